@@ -139,7 +139,7 @@ pub fn canonical_network(network: IpNet) -> IpNet {
     network
 }
 
-/// The `for` of one RFC 7239 element. `None` when it is missing, given twice or no address.
+/// The `for` of one RFC 7239 element. `None` when it is missing, given twice or not an address.
 fn forwarded_for(element: &[u8]) -> Option<IpAddr> {
     let mut found = None;
     let mut pairs = FromRight::new(element, b';');

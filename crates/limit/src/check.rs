@@ -54,7 +54,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// As every body, header, table and metric spells it.
+    /// The verdict's name in bodies, headers, tables and metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -113,7 +113,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// As every body, table, trace and metric spells it.
+    /// The source's name in bodies, tables, traces and metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -1,26 +1,27 @@
 //! When a charge is committed: before its answer, or in the background.
 //!
-//! A leader may admit a few units of each counter before they are in the log. After a crash its successor does not know
-//! which counters those were, so it charges that many to all of them. The allowance is therefore small, and smaller
-//! still where the loss lasts.
+//! A leader may admit a few units of each counter before they are in the log. After a crash its
+//! successor does not know which counters those were, so it charges that many to all of them. That
+//! *allowance* is therefore small, and smaller still for a *long limit*: a slow bucket or long
+//! window, which recovers slowly.
 
 use leasehold_model::Nanos;
 
 use crate::{Algorithm, Limit, Operation};
 
-/// A crash costs a counter at most one part in this many of its capacity,
+/// A crash costs a counter at most one part in this many of its capacity.
 const CAPACITY_DIVISOR: u64 = 10;
-/// at most what it earns in this time,
+/// A crash costs a counter at most what it refills in this time.
 const REFILL_MAX: Nanos = Nanos::from_secs(3);
-/// and at most this many units. Busier counters are served from leases.
+/// The largest allowance. Busier counters are served from leases.
 const UNITS_MAX: u64 = 1_000;
 /// A window keeps a loss until it ends, so longer ones have the allowance of a long limit.
 const WINDOW_MAX: Nanos = Nanos::from_secs(60);
 /// Deciding from memory copies a counter's state, which for a sliding log grows with its limit.
 const LOG_UNITS_MAX: u64 = 1_000;
-/// A crash costs a long limit at most one part in this many,
+/// A crash costs a long limit at most one part in this many.
 const LONG_DIVISOR: u64 = 1_000;
-/// and at most this many units, which serve any key that is too quiet for a lease.
+/// The largest allowance of a long limit. It serves any key that is too quiet for a lease.
 const LONG_UNITS_MAX: u64 = 5;
 /// Limits over more than a month always commit first.
 const LONG_PERIOD_MAX: Nanos = Nanos::from_secs(31 * 86_400);

@@ -8,7 +8,7 @@ use leasehold_model::Nanos;
 /// values are valid: a `min` of 0 counts as 1, and a `max` below `min` as `min`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ask {
-    /// Fewest units worth having.
+    /// The fewest tokens to accept.
     pub min: u64,
     /// Most units wanted.
     pub max: u64,

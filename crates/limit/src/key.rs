@@ -131,7 +131,8 @@ pub fn region_bits(name: &str) -> u128 {
 pub struct RuleKeys {
     key0: u64,
     key1: u64,
-    /// Tells its keys from those of the rule that it [shares shards with](Self::sharded_with).
+    /// Distinguishes this rule's keys from those of the rule that it [shares shards
+    /// with](Self::sharded_with).
     salt: u64,
 }
 

@@ -41,14 +41,14 @@ pub enum Operation {
     /// Closes a reservation. The demand's minimum is the reserved cost, and its maximum the counter's usage just after the
     /// reservation. Always allowed; grants one token if the reservation was open.
     Settle {
-        /// Tells the hold's key from the counter's.
+        /// Derives the hold's key from the counter's.
         hold: u64,
         /// The true cost.
         cost: u64,
     },
     /// Restarts the expiry of a concurrency slot. Always allowed; grants one token if the slot was still held.
     Renew {
-        /// Tells the hold's key from the counter's.
+        /// Derives the hold's key from the counter's.
         hold: u64,
     },
     /// Only reads. Always allowed; `remaining` is the usage, and `next_unit_after` what is left of a lockout.

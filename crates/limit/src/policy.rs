@@ -4,7 +4,7 @@ use leasehold_model::{Nanos, RefillRate};
 
 use crate::{CommitMode, Operation, RegionCopy, RegionShare};
 
-/// Rate, capacity and algorithm of one limit. Checked when it is made; everything after trusts it.
+/// Rate, capacity and algorithm of one limit. It is validated on construction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Limit {
     algorithm: Algorithm,
@@ -73,7 +73,7 @@ pub enum CalendarUnit {
     Day,
     /// Monday to Monday.
     Week,
-    /// First to first.
+    /// From the first of a month to the first of the next.
     Month,
     /// 1 January to 1 January.
     Year,
@@ -398,7 +398,7 @@ impl Limit {
         self.billing_day
     }
 
-    /// How it counts.
+    /// The algorithm.
     #[must_use]
     pub const fn algorithm(&self) -> &Algorithm {
         &self.algorithm
@@ -418,7 +418,7 @@ impl Limit {
 }
 
 impl Algorithm {
-    /// As rules and policies spell it.
+    /// The algorithm's name in rule files and responses.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {

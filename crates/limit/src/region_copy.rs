@@ -15,7 +15,7 @@ pub enum Consistency {
 }
 
 impl Consistency {
-    /// As JSON output spells it.
+    /// The mode's name in JSON output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -75,7 +75,8 @@ impl Share {
         scaled.map(|scaled| scaled.with_options_of(limit))
     }
 
-    /// n·parts a period·of, which loses nothing; where that doesn't fit, ⌊n·parts/of⌋ a period.
+    /// Scales the rate exactly, to n·parts per period·of. If that overflows, it is ⌊n·parts/of⌋ per
+    /// period.
     fn bucket(self, limit: &Limit, algorithm: Algorithm) -> Option<Limit> {
         let (n, period) = (limit.n(), limit.period().0);
         let exact = n.checked_mul(self.parts).zip(period.checked_mul(self.of));

@@ -14,7 +14,8 @@ use super::{Counting, Want};
 use crate::policy::FULL_REFILL_MAX;
 use crate::{BucketState, Decision, Out, RetryAfter};
 
-/// The parameters of a token or leaky bucket. Usage is counted in parts: see [`Rate`].
+/// The parameters of a token or leaky bucket. Usage is counted in *parts*, exact fractions of a
+/// token: see [`Rate`].
 #[derive(Clone, Copy)]
 pub(super) struct Bucket {
     pub(super) rate: Rate,

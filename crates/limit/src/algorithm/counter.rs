@@ -1,7 +1,8 @@
 //! Sliding counter: an estimate from two neighbouring epoch-aligned windows.
 //!
-//! The estimate is `previous · (period − elapsed)/period + current`; what counts is its floor. It never rises by itself,
-//! so the first nanosecond at which a cost fits is well defined. Two numbers a key; not exact like the sliding log.
+//! The estimate is `previous · (period − elapsed)/period + current`; what counts is its floor. It
+//! never rises by itself, so the first nanosecond at which a cost fits is well defined. It stores
+//! two numbers per key, and is approximate.
 //!
 //! A lease is charged to the current window and expires in it, so no more is spent in a window than was charged to it. The
 //! previous window's weight only falls, so the estimate of what was spent never exceeds its value at the last grant. A
@@ -40,7 +41,8 @@ impl Counter {
         View { state: CounterState { window, previous, current }, elapsed: at % self.period }
     }
 
-    /// As [`view`](Self::view), and counts the outstanding tokens in every window since the state was last settled.
+    /// As [`view`](Self::view), and counts the outstanding tokens in every window since the state
+    /// was last advanced.
     fn view_beside(self, state: &CounterState, at: Stamp, out: u64) -> View {
         let mut view = self.view(state, at);
         if view.state.window.saturating_sub(state.window) > 1 {
@@ -55,7 +57,7 @@ impl Counter {
         u128::from(view.state.previous) * u128::from(self.period - view.elapsed)
     }
 
-    /// What counts: the estimate's floor.
+    /// The usage: the estimate, rounded down.
     fn used(self, view: View) -> u128 {
         self.weighted(view) / u128::from(self.period) + u128::from(view.state.current)
     }
@@ -95,7 +97,7 @@ impl Counter {
         Stamp(over).since(at)
     }
 
-    /// Time until neither count weighs anything.
+    /// Time until neither count contributes to the estimate.
     fn until_fresh(self, view: View) -> Nanos {
         let to_next = self.period - view.elapsed;
         match (view.state.previous, view.state.current) {
@@ -148,7 +150,7 @@ impl Counting for Counter {
         *state = self.view(state, at).with(cost).state;
     }
 
-    /// Lowers the count of the window that was charged, while it still weighs.
+    /// Lowers the count of the window that was charged, while it still contributes to the estimate.
     fn refund(&self, state: &mut CounterState, at: Stamp, cost: u64, charged_at: Stamp, out: u64) -> u64 {
         let mut now = self.view_beside(state, at, out).state;
         let (count, kept) = match now.window.checked_sub(charged_at.0 / self.period) {

@@ -60,7 +60,8 @@ impl Limit {
     /// When a charge stops counting: it has left its window, or a bucket has had time to refill it and a whole burst.
     #[must_use]
     pub fn charge_expiry(&self, units: u64, charged_at: Stamp) -> Stamp {
-        // During a partition the other regions use all but 1/R of the refill, which a strict limit has to allow for.
+        // During a partition of R regions, the others use all but 1/R of the refill, which a strict
+        // limit has to allow for.
         let bursts =
             self.region_copy().filter(|_| self.is_strict()).map_or(1, |copy| u64::from(copy.regions()) + 1);
         let (mut state, units) = (self.fresh(), units.max(self.cap()).saturating_mul(bursts));

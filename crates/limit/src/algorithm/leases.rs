@@ -5,7 +5,8 @@
 //! used, and refill only after they are reported as spent or expire. So no interval admits more than it would without
 //! leases, whatever the holders do.
 //!
-//! A counter must be [settled](Limit::settle) before its outstanding amount changes. Every method here does that.
+//! A counter must be [settled](Limit::settle), that is advanced to the current time, before its
+//! outstanding amount changes. Every method here does that.
 
 use leasehold_model::{Nanos, Stamp};
 

@@ -1,4 +1,5 @@
-//! The algorithms: each a handful of pure functions over its state; this file only picks among them.
+//! Dispatches a limit's operations to its algorithm. Each algorithm is a set of pure functions over
+//! a counter's state.
 //!
 //! Invariant: every function is total, for any timestamp and cost. A timestamp before the state's own counts as the state's
 //! own, so a clock that runs backwards cannot over-admit.
@@ -203,9 +204,10 @@ impl Limit {
 
     /// Gives back units that were charged at `charged_at` and not spent; returns how many whole units came back.
     ///
-    /// Never gives back more than a history without that charge would hold now, so no interval gains anything: a window
-    /// that ended credits nothing; a bucket credits what has not been refilled since; a shaper's slot stays empty.
-    /// That holds for one limit: units charged before the last [`Limit::carry_over`] must not be refunded after it.
+    /// The counter never ends up with more than it would have without that charge, so a refund
+    /// cannot over-admit: a window that ended credits nothing; a bucket credits what has not been
+    /// refilled since; a shaper's slot stays empty. That holds for one limit: units charged before
+    /// the last [`Limit::carry_over`] must not be refunded after it.
     pub fn refund(&self, state: &mut State, at: Stamp, cost: u64, charged_at: Stamp) -> u64 {
         self.refund_beside(state, at, cost, charged_at, Out::NONE)
     }

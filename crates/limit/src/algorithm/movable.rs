@@ -16,18 +16,18 @@ const WASTE_DIVISOR: u128 = 8;
 /// The usage that a counter had when a transfer began, without leased tokens, less what has refilled or been credited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Movable {
-    /// In a bucket's parts of a unit, or a window's units.
+    /// Fractions of a token for a bucket (see [`Rate`]), whole tokens for a window.
     amount: u128,
     since: Stamp,
 }
 
 impl Movable {
-    /// What is left of a bucket's at `at`.
+    /// A bucket's movable usage that is left at `at`.
     pub(super) fn left(&self, rate: Rate, at: Stamp) -> u128 {
         rate.drained(self.amount, at.since(self.since))
     }
 
-    /// Takes up to `parts` out of a bucket's, and returns how many that was.
+    /// Removes up to `parts` of a bucket's movable usage, and returns how many.
     pub(super) fn take(&mut self, rate: Rate, at: Stamp, parts: u128) -> u128 {
         let left = self.left(rate, at);
         *self = Self { amount: left.saturating_sub(parts), since: at };

@@ -31,7 +31,7 @@ impl Limit {
                     ..peek
                 };
             }
-            // These depend on the hold, which only a shard has.
+            // These depend on the reservation's hold, which only a shard has.
             Operation::Settle { .. } | Operation::Renew { .. } => return Decision::UNSEEN,
             Operation::Check | Operation::Hold | Operation::Bind | Operation::BindRefused => {
                 return self.check_within(Nanos::MAX, state, at, ask, out);

@@ -92,7 +92,7 @@ impl Counting for Queue {
         *state = QueueState { ahead: charged.min(self.room_for(0).max(ahead)), at };
     }
 
-    /// A slot that was given away stays empty: the departures behind it were promised already.
+    /// Credits nothing, because later departures are already scheduled.
     fn refund(&self, _: &mut QueueState, _at: Stamp, _cost: u64, _charged_at: Stamp, _out: u64) -> u64 {
         0
     }

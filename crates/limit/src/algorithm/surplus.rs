@@ -1,8 +1,10 @@
 //! Tokens that a small [share](crate::RegionShare) has paid for and has no room to hold.
 //!
-//! A share of one or two tokens is often full. It then wastes its refill, and part of each transfer. Both put the sum of
-//! all shares' usage above that of an exact bucket. That gap cannot shrink while the exact bucket has usage, because it
-//! refills at least as fast as all shares together. The gap can therefore be credited against later usage.
+//! A share of one or two tokens is often full. It then wastes its refill, and part of each
+//! transfer. Both put the sum of all shares' usage above that of an *exact bucket*, one undivided
+//! counter for the whole limit. That gap cannot shrink while the exact bucket has usage, because it
+//! refills at least as fast as all shares together. The gap can therefore be credited against later
+//! usage.
 //!
 //! Invariant: a surplus is at most its share's part of that gap. It drains at the whole limit's rate whenever the exact
 //! bucket may be full.
@@ -22,7 +24,7 @@ const UNITS_MAX: u64 = 3;
 /// Less than one part in this many of a unit is not worth a log entry.
 const CREDIT_MIN_DIVISOR: u128 = 64;
 
-/// See the module. Amounts are in the share's parts of a unit.
+/// The credit that a small share has saved for later usage. Amounts are in fractions of a token.
 #[derive(Clone, Copy, Debug)]
 pub struct Surplus {
     rate: Rate,
@@ -32,7 +34,7 @@ pub struct Surplus {
     used: Option<u128>,
     /// The usage of an exact bucket that counts only what this share admitted.
     exact_used: u128,
-    /// The exact bucket has had usage ever since.
+    /// Since when the exact bucket has continuously had usage.
     busy_since: Stamp,
     admitted_at: Stamp,
     at: Stamp,
@@ -77,13 +79,13 @@ impl Surplus {
         *self = Self { amount: 0, used: None, exact_used: 0, busy_since: at, admitted_at: at, at, ..*self };
     }
 
-    /// The whole units that it holds.
+    /// The whole tokens in the surplus.
     #[must_use]
     pub fn units(&self) -> u64 {
         self.rate.units_floor(self.amount)
     }
 
-    /// Whether the share has usage that it can pay for.
+    /// Whether the share has usage that the surplus can offset.
     #[must_use]
     pub fn has_credit(&self) -> bool {
         self.used.is_some_and(|used| used.min(self.amount) > self.rate.parts(1) / CREDIT_MIN_DIVISOR)

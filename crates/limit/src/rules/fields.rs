@@ -42,7 +42,7 @@ const SYNONYMS: [(&str, &str); 15] = [
 ];
 
 impl<'n> Fields<'n> {
-    /// `node` as a map of `known` fields. Unknown ones are reported and passed over.
+    /// `node` as a map of `known` fields. Unknown ones are reported and skipped.
     pub(super) fn read(node: &'n Node, path: &str, known: &[&str], report: &mut Report<'_>) -> Option<Self> {
         Self::read_with(node, path, known, report, |_, _| false)
     }

@@ -27,7 +27,8 @@ pub const RULES_MAX: usize = 256;
 /// Most rules of one domain.
 pub const DOMAIN_RULES_MAX: usize = 10_000;
 
-/// Most overrides of one domain. Past it, give the values a plan as an attribute and the plan a rule.
+/// Most overrides of one domain. For more, send the customer's tier as an attribute, and write one
+/// rule per tier.
 pub const OVERRIDES_MAX: usize = 100_000;
 
 /// Up to this many rules are tested one by one, without an index.
@@ -119,7 +120,7 @@ fn read_native(
         .and_then(|node| list(node, "limits", DOMAIN_RULES_MAX, "- { name: login, limit: 5/min }", report));
     let limits = limits.unwrap_or_default();
     let names = read_names(limits, report);
-    // A domain without a good name is refused anyway; its rules are still checked.
+    // A domain with an invalid name is refused anyway; its rules are still checked.
     let domain = domain.unwrap_or_default();
     let secret = secret(domain);
     let drafts: Vec<Draft> = limits
@@ -222,7 +223,7 @@ fn finish(
     }
 }
 
-/// The names of all rules, good or not; a name given twice is reported where it comes again.
+/// The names of all rules, valid or not. A duplicate is reported at its second occurrence.
 fn read_names<'n>(limits: &'n [Node], report: &mut Report<'_>) -> Vec<&'n str> {
     let mut first: BTreeMap<&str, Place> = BTreeMap::new();
     for (index, node) in limits.iter().enumerate() {

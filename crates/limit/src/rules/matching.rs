@@ -170,7 +170,8 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> View<'r, C> {
         });
         captured.or_else(|| {
             let normal = named(values.normal, name).next()?;
-            // A path that meets the rule in another reading only counts as that reading.
+            // If the rule matches only an alternative interpretation of an ambiguous path, that
+            // interpretation selects the counter.
             let reading = named(values.readings, name).find(|reading| self.accepts(name, reading));
             Some(reading.filter(|_| !self.accepts(name, normal)).unwrap_or(normal))
         })

@@ -165,7 +165,7 @@ pub enum Scope {
     /// All regions.
     #[default]
     Global,
-    /// Every region for itself.
+    /// Each region counts separately.
     Region,
 }
 

@@ -50,11 +50,11 @@ struct Normalizer {
 pub(super) struct Values<'a> {
     /// Normalized values, then the originals of addresses, which are more precise than their networks.
     pub(super) normal: &'a [Attribute<'a>],
-    /// The same, then the originals of the other values that changed, and other readings of paths.
+    /// `normal`, then the originals of the other values that changed, then `readings`.
     pub(super) all: &'a [Attribute<'a>],
-    /// The readings alone.
+    /// The other ways in which servers may interpret ambiguous paths.
     pub(super) readings: &'a [Attribute<'a>],
-    /// Of those, the places that paths may lead to.
+    /// The readings that are paths which a server may route to.
     pub(super) destinations: &'a [Attribute<'a>],
 }
 

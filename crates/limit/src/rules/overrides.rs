@@ -9,7 +9,7 @@ use std::sync::Arc;
 use leasehold_model::Key;
 
 pub use self::stored::{StoredOverride, StoredOverrides};
-use self::table::{ByNetwork, Numbers};
+use self::table::{ByNetwork, OverrideLimit};
 pub(super) use self::table::{Exact, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{Fields, all, list, text};
@@ -33,12 +33,12 @@ pub(super) struct Target {
     pub(super) networks: ByNetwork,
 }
 
-/// What the overrides of all rules are collected in.
+/// The overrides of all rules, collected during parsing.
 #[derive(Default)]
 struct Collected {
     exact: Exact,
     /// Overrides with equal limits share them, which keeps a large table in the CPU's cache.
-    numbers: BTreeMap<(Limit, u32, u16), Arc<Numbers>>,
+    numbers: BTreeMap<(Limit, u32, u16), Arc<OverrideLimit>>,
 }
 
 /// Reads the overrides under `node` and those stored with `source`, and puts each with its rule.
@@ -118,7 +118,7 @@ impl Target {
         let fallback = self.draft.fallback;
         let numbers = numbers.entry((limit, fallback.local_share_ppm, fallback.edges)).or_insert_with_key(
             |(limit, ..)| {
-                Arc::new(Numbers { escrow: fallback.escrow(limit), limit: Arc::new(limit.clone()) })
+                Arc::new(OverrideLimit { escrow: fallback.escrow(limit), limit: Arc::new(limit.clone()) })
             },
         );
         for values in values.chunks(self.draft.per.len()) {

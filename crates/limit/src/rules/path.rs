@@ -2,9 +2,10 @@
 //!
 //! Invariant: normalizing twice changes nothing. Reserved characters stay encoded, and the query is kept.
 //!
-//! Servers disagree on the rest. nginx routes `%2F` as a slash, servlet containers drop `;parameters`, and WHATWG parsers
-//! take a backslash as a slash. A path that contains any of these has several readings. Callers disagree on the query:
-//! Envoy sends it as part of `:path`. So the path alone is a reading too.
+//! Servers disagree on the rest. nginx routes `%2F` as a slash, servlet containers drop
+//! `;parameters`, and WHATWG parsers take a backslash as a slash. A path that contains any of these
+//! has several *readings*, or interpretations. Callers disagree on the query: Envoy sends it as
+//! part of `:path`. So the path alone is a reading too.
 
 /// Whether an attribute holds a URL path, going by the end of its name: `path`, `:path`, `request_uri`, `fullUrl`.
 pub(super) fn is_path_name(name: &str) -> bool {
@@ -32,9 +33,9 @@ pub(super) fn normalize(target: &[u8]) -> Option<Vec<u8>> {
     (normal != target).then_some(normal)
 }
 
-/// What servers may take an ambiguous path for.
+/// The ways in which servers may interpret an ambiguous path.
 pub(super) struct Readings {
-    /// The places that it may lead to.
+    /// The paths that a server may route it to.
     pub(super) destinations: Vec<Vec<u8>>,
     /// Those with all escapes decoded, and with only the necessary ones; first without the query. The first is that of
     /// the normal form.

@@ -1,4 +1,5 @@
-//! The rule fields `concurrency`, `reservation_ttl` and `caller_limit`, and limits whose numbers arrive at run time.
+//! The rule fields `concurrency`, `reservation_ttl` and `caller_limit`, and limits whose rate and
+//! burst arrive at run time.
 
 use leasehold_model::Nanos;
 
@@ -20,7 +21,7 @@ const TTL_MAX: Nanos = Nanos::from_secs(31 * 86_400);
 const RATE_FIELDS: [&str; 8] =
     ["limit", "burst", "queue", "algorithm", "zone", "post_paid", "block_for", "billing_day"];
 
-/// See the module.
+/// A rule's settings for concurrency, reservations and caller-supplied limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct QuotaFields {
     ttl: Option<Nanos>,
@@ -28,7 +29,7 @@ pub(super) struct QuotaFields {
 }
 
 impl QuotaFields {
-    /// Also reads the rule's numbers, which depend on these fields.
+    /// Also reads the rule's limit, which depends on these fields.
     pub(super) fn read(rule: &Fields<'_>, report: &mut Report<'_>) -> (Self, Option<Spec>) {
         for field in ["concurrency", "reservation_ttl", "caller_limit"] {
             if let Some(node) = rule.get(field) {
@@ -114,13 +115,13 @@ impl Rule {
         self.options.quota.ttl.unwrap_or(if self.is_concurrency() { SLOT_TTL_DEFAULT } else { TTL_DEFAULT })
     }
 
-    /// Whether callers may pass its numbers.
+    /// Whether callers may supply the rule's rate and burst.
     #[must_use]
     pub const fn caller_limit(&self) -> bool {
         self.options.quota.caller_limit
     }
 
-    /// This rule's limit with other numbers. `limit` is spelled as in a rule file.
+    /// This rule's limit with another rate and burst. `limit` is spelled as in a rule file.
     ///
     /// # Errors
     /// What is wrong, and the fix.

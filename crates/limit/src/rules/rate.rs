@@ -1,4 +1,4 @@
-//! The text of a rate: `5/min`, `6000/hour`, `100/1h30m`; and a limit's numbers as text again.
+//! Parses and formats rates such as `5/min`, `6000/hour` and `100/1h30m`.
 //!
 //! Invariant: what [`describe`] writes for a limit, [`parse`] reads as the same rate. No floats: `1.5/s` is read as
 //! `3/2s`.
@@ -25,9 +25,10 @@ pub struct Rate {
 /// The time a rate counts over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Period {
-    /// A unit word. A second is a length; the others are the calendar's for fixed windows, a nominal length elsewhere.
+    /// The unit `second`, which is always a fixed length.
     Second,
-    /// See [`Period::Second`].
+    /// A larger unit: a calendar window for fixed windows, and a nominal length for other
+    /// algorithms.
     Calendar(CalendarUnit),
     /// A length, never zero.
     Length(Nanos),
@@ -51,7 +52,7 @@ pub enum RateError {
     /// It has no slash.
     #[error("{0} is not a rate: it has no unit of time")]
     NoSlash(String),
-    /// What is before the slash is no whole number.
+    /// The text before the slash is not a whole number.
     #[error("{0} is not a whole number")]
     NotWhole(String),
     /// A whole number past 2^64 - 1.

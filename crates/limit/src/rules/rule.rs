@@ -95,7 +95,7 @@ pub(super) struct Draft {
     pub(super) quota: QuotaFields,
 }
 
-/// The attributes that a file declares; `None` when it declares none and every name is good.
+/// The attributes that a file declares; `None` when it declares none and every name is valid.
 pub(super) struct Declared<'n>(pub(super) Option<Vec<&'n str>>);
 
 impl Declared<'_> {

@@ -156,7 +156,8 @@ pub(super) fn parse(text: &str, report: &mut Report<'_>) -> Option<Vec<Document>
     Some(builder.documents)
 }
 
-/// The parser speaks of anchors where somebody wrote a star for "any".
+/// Suggests a fix for a syntax error. For example, the parser reports an unquoted wildcard star as
+/// a bad anchor.
 fn syntax_fix(info: &str, nearby: &str) -> &'static str {
     if info.contains("anchor") {
         "a text that begins with * or & needs quotes, such as '*'"

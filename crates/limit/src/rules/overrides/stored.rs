@@ -109,7 +109,7 @@ impl StoredOverride {
 }
 
 impl StoredOverrides {
-    /// The most of one domain. Every change sends and parses them all.
+    /// The most overrides per domain. Every change sends and parses them all.
     pub const MAX: usize = 10_000;
 
     /// Splits a domain's text into the rules as their author wrote them, and what is appended to those.
@@ -119,7 +119,7 @@ impl StoredOverrides {
         source.split_at(source.rfind(MARKER).filter(is_tail).unwrap_or(source.len()))
     }
 
-    /// Those that are appended to a domain's text.
+    /// Parses the overrides that are appended to a domain's text.
     #[must_use]
     pub fn of(source: &str) -> Self {
         Self(Self::split(source).1.lines().filter_map(StoredOverride::parse).collect())

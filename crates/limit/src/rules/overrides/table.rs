@@ -16,13 +16,13 @@ use crate::{Limit, RuleKeys};
 
 /// The limit and reserve that an override sets.
 #[derive(Debug)]
-pub(in crate::rules) struct Numbers {
+pub(in crate::rules) struct OverrideLimit {
     pub(in crate::rules) limit: Arc<Limit>,
     pub(in crate::rules) escrow: Option<Escrow>,
 }
 
 /// The overrides that name exact values, of all rules of a domain: a counter's key includes its rule.
-pub(in crate::rules) type Exact = Table<Key, Arc<Numbers>>;
+pub(in crate::rules) type Exact = Table<Key, Arc<OverrideLimit>>;
 
 /// The overrides of one rule that name networks, grouped by the positions in `per` that hold addresses.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ struct Networks {
 #[derive(Debug)]
 struct Entry {
     further: Vec<IpNet>,
-    numbers: Arc<Numbers>,
+    numbers: Arc<OverrideLimit>,
 }
 
 impl ByNetwork {
@@ -58,7 +58,7 @@ impl ByNetwork {
         &mut self,
         keys: &RuleKeys,
         values: &[Option<&[u8]>],
-        numbers: &Arc<Numbers>,
+        numbers: &Arc<OverrideLimit>,
         goes_first: bool,
     ) {
         let addresses =
@@ -94,7 +94,7 @@ impl OverrideTable {
         keys: &RuleKeys,
         key: Key,
         values: &[Option<&[u8]>],
-    ) -> Option<&Numbers> {
+    ) -> Option<&OverrideLimit> {
         if let Some(numbers) = self.exact.get(&key) {
             return Some(numbers);
         }
@@ -107,7 +107,7 @@ impl OverrideTable {
 }
 
 impl Networks {
-    fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>], positions: &[usize]) -> Option<&Numbers> {
+    fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>], positions: &[usize]) -> Option<&OverrideLimit> {
         let address = |at: usize| network((*values.get(at)?)?);
         let (client, others) = (address(positions[0])?.trunc(), other_values(keys, values, positions));
         let inside = self.v6.range((others, client)..).copied();
