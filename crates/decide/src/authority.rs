@@ -138,7 +138,7 @@ pub struct LocalReply {
 }
 
 impl LocalReply {
-    /// Whether the acquire was admitted, and for each demand, in order, its decision and who took it.
+    /// Whether the acquire was admitted, and for each demand, in order, its decision and source.
     #[inline]
     pub fn new(admitted: bool, decisions: impl IntoIterator<Item = (Decision, Source)>) -> Self {
         Self { admitted, decisions: decisions.into_iter().collect() }

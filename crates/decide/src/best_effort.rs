@@ -28,7 +28,7 @@ pub(crate) struct LocalDemand {
     pub(crate) shadow: bool,
 }
 
-/// See the module.
+/// This process's `best_effort` counters, in a lock-striped table.
 #[derive(Debug)]
 pub(crate) struct LocalCounters {
     stripes: Vec<Mutex<Stripe>>,

@@ -75,7 +75,7 @@ impl Probe {
         Self { limits: [spec], terms, acquire: Acquire { demands, ..Acquire::default() } }
     }
 
-    /// Whether the shard answered, if that ends the probing. `None`: it waited in vain.
+    /// Whether the shard answered, if that ends the probing. `None`: the probe timed out.
     async fn send<A: Authority>(self: Arc<Self>, authority: Arc<A>) -> Option<bool> {
         let sent = Instant::now();
         let deadline = Some(sent + PROBE_TIMEOUT);

@@ -8,15 +8,16 @@ use tokio::time::Instant;
 use crate::engine::overloaded;
 use crate::{CheckError, ProposeError};
 
-/// What is lost whatever the timeout. The caller's timer may fire 4 ms early: Envoy's reads a clock that advances once per
-/// kernel tick. Ours fires up to 2 ms late, because the runtime rounds both the deadline and its sleep up to milliseconds.
-/// The last 3 ms are for the request and the answer, on a connection that may have to be opened first.
+/// The smallest margin between our deadline and the caller's. The caller's timer may fire 4 ms
+/// early: Envoy's reads a clock that advances once per kernel tick. Ours fires up to 2 ms late,
+/// because the runtime rounds both the deadline and its sleep up to milliseconds. The last 3 ms are
+/// for the request and the answer, on a connection that may have to be opened first.
 const MARGIN_MIN: Duration = Duration::from_millis(9);
 /// Enough for a round trip within a region and a pause of the scheduler.
 const MARGIN_MAX: Duration = Duration::from_millis(100);
 
-/// The part of a caller's timeout that a decision may take. The rest is for the way here and back: a quarter, from 9 to
-/// 100 ms, and never more than half.
+/// The part of a caller's timeout that a decision may take. The rest is for the round trip: a
+/// quarter, from 9 to 100 ms, and never more than half.
 #[must_use]
 pub fn less_margin(timeout: Duration) -> Duration {
     timeout - (timeout / 4).clamp(MARGIN_MIN, MARGIN_MAX).min(timeout / 2)

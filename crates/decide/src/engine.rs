@@ -22,7 +22,7 @@ use self::check::Begun;
 use self::outage::Local;
 use crate::breaker::Breaker;
 use crate::deadline::{CallResult, Deadline};
-use crate::plan::{Plan, Planner, Told};
+use crate::plan::{Plan, Planner, SourcedDecisions};
 use crate::region::{self, counter};
 use crate::shaping::Holds;
 use crate::{
@@ -198,25 +198,26 @@ impl<A: Authority, H: Host> Engine<A, H> {
         decided
     }
 
-    /// Settles `plan`. If the domain is at its key limit, retries with a `rebuilt` plan that omits the new counters.
-    async fn settle_within_bounds(
+    /// Decides `plan`. If the domain is at its key limit, retries with a `rebuilt` plan that omits
+    /// the new counters.
+    async fn decide_within_key_limit(
         &self,
         plan: &mut Plan,
         rebuilt: impl Fn() -> Result<Plan, CheckError>,
         planner: &Planner<'_>,
         deadline: Deadline,
-    ) -> Result<Settled, CheckError> {
+    ) -> Result<PlanStatus, CheckError> {
         let id = planner.request.request_id.map(|id| scoped(id, planner));
         let mut rounds = 0;
         loop {
-            let settled = self.decide_plan(plan, id, deadline).await?;
-            if settled != Settled::KeysFull {
-                return Ok(settled);
+            let status = self.decide_plan(plan, id, deadline).await?;
+            if status != PlanStatus::KeysFull {
+                return Ok(status);
             }
             self.host.full(planner.request.domain);
             if plan.has_holds() {
                 plan.refuse_at_key_bound();
-                return Ok(Settled::Done);
+                return Ok(PlanStatus::Done);
             }
             rounds += 1;
             if rounds > ROUNDS_MAX {
@@ -264,9 +265,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         plan: &mut Plan,
         id: Option<RequestId>,
         deadline: Deadline,
-    ) -> Result<Settled, CheckError> {
+    ) -> Result<PlanStatus, CheckError> {
         if plan.demands().is_empty() {
-            return Ok(Settled::Done);
+            return Ok(PlanStatus::Done);
         }
         if plan.only_peeks() || (plan.is_refused() && !plan.keep_unconditional()) {
             // Boxed, so that the future of a plain check does not carry its size.
@@ -279,11 +280,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
     /// count as unavailable. The rest are charged, unless one of the unavailable ones fails closed.
     async fn omit_new_counters(&self, plan: &mut Plan, deadline: Deadline) -> Result<(), CheckError> {
         let previewed = decisions_of(self.preview(plan, plan.as_peeks(), deadline).await?);
-        let Some(Told { acquired: previewed, .. }) = previewed else { return Ok(()) };
-        plan.let_go_of_new(&previewed.decisions);
-        let result = self.preview(plan, plan.as_asked(), deadline).await?;
+        let Some(SourcedDecisions { acquired: previewed, .. }) = previewed else { return Ok(()) };
+        plan.make_new_counters_optional(&previewed.decisions);
+        let result = self.preview(plan, plan.as_preview(), deadline).await?;
         if is_at_key_limit(&result) {
-            plan.give_up_new(&previewed.decisions);
+            plan.drop_new_counters(&previewed.decisions);
         }
         Ok(())
     }
@@ -294,7 +295,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         plan: &mut Plan,
         id: Option<RequestId>,
         deadline: Deadline,
-    ) -> Result<Settled, CheckError> {
+    ) -> Result<PlanStatus, CheckError> {
         let records_usage = plan.records_usage();
         let proposal = plan.take_proposal(id);
         match deadline.call(|| self.authority.propose(proposal, deadline.0)).await? {
@@ -309,34 +310,34 @@ impl<A: Authority, H: Host> Engine<A, H> {
             {
                 Err(bounds::invalid("cost", NO_USAGE))
             }
-            CallResult::Answered(proposed) => settle_by(plan, proposed),
-            CallResult::Unreachable => Ok(Settled::Unreachable),
-            CallResult::Late => Ok(Settled::Done),
+            CallResult::Answered(proposed) => record_reply(plan, proposed),
+            CallResult::Unreachable => Ok(PlanStatus::Unreachable),
+            CallResult::Late => Ok(PlanStatus::Done),
         }
     }
 
     /// Evaluates without charging: for peeks, and for a request that is already refused.
-    async fn evaluate(&self, plan: &mut Plan, deadline: Deadline) -> Result<Settled, CheckError> {
-        let result = self.preview(plan, plan.as_asked(), deadline).await?;
+    async fn evaluate(&self, plan: &mut Plan, deadline: Deadline) -> Result<PlanStatus, CheckError> {
+        let result = self.preview(plan, plan.as_preview(), deadline).await?;
         // Only a peek falls back to the reserve. A refused request must not spend it.
         if matches!(result, CallResult::Unreachable) && plan.only_peeks() {
-            return Ok(Settled::Unreachable);
+            return Ok(PlanStatus::Unreachable);
         }
-        let Some(mut previewed) = decisions_of(result) else { return Ok(Settled::Done) };
+        let Some(mut previewed) = decisions_of(result) else { return Ok(PlanStatus::Done) };
         if plan.only_peeks() {
             let no_room = self.without_room(plan, &previewed.acquired.decisions, deadline).await?;
             plan.decided(&previewed);
             plan.no_room_for(&no_room);
-            return Ok(Settled::Done);
+            return Ok(PlanStatus::Done);
         }
         if previewed.acquired.admitted {
             // The preview's numbers include a charge that will not happen, so report the counters as they are.
             let current = decisions_of(self.preview(plan, plan.as_peeks(), deadline).await?);
-            let Some(current) = current else { return Ok(Settled::Done) };
-            previewed.see(&current);
+            let Some(current) = current else { return Ok(PlanStatus::Done) };
+            previewed.replace_with_peeks(&current);
         }
         plan.decided(&previewed);
-        Ok(Settled::Done)
+        Ok(PlanStatus::Done)
     }
 
     /// The indices of the demands that would hit the key limit if this peek were a check.
@@ -355,9 +356,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if !is_at_key_limit(&result) {
             return Ok(Vec::new());
         }
-        plan.let_go_of_new_among(&mut checks, peeks);
+        plan.make_new_counters_optional_in(&mut checks, peeks);
         Ok(match decisions_of(self.preview(plan, checks, deadline).await?) {
-            Some(Told { acquired, .. }) if acquired.admitted => {
+            Some(SourcedDecisions { acquired, .. }) if acquired.admitted => {
                 new.into_iter().filter(|&index| acquired.decisions[index].granted == 0).collect()
             }
             // An existing counter denies the check, so every counter reports its actual state.
@@ -379,7 +380,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
 
 /// The result of sending a plan to the authority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Settled {
+enum PlanStatus {
     /// The plan holds all decisions that were made.
     Done,
     /// Nothing was charged: a demand needs a new counter, and the domain is at its key limit.
@@ -389,10 +390,10 @@ enum Settled {
 }
 
 /// The decisions in a reply, if it has any.
-fn decisions_of(result: CallResult<Proposed>) -> Option<Told> {
+fn decisions_of(result: CallResult<Proposed>) -> Option<SourcedDecisions> {
     match result {
         CallResult::Answered(Proposed { reply: Reply::Acquired(acquired), sources }) => {
-            Some(Told { acquired, sources })
+            Some(SourcedDecisions { acquired, sources })
         }
         CallResult::Answered(_) | CallResult::Unreachable | CallResult::Late => None,
     }
@@ -402,7 +403,7 @@ const fn is_at_key_limit(result: &CallResult<Proposed>) -> bool {
     matches!(result, CallResult::Answered(Proposed { reply: Reply::Refused(Refusal::KeysFull(_)), .. }))
 }
 
-fn settle_by(plan: &mut Plan, Proposed { reply, sources }: Proposed) -> Result<Settled, CheckError> {
+fn record_reply(plan: &mut Plan, Proposed { reply, sources }: Proposed) -> Result<PlanStatus, CheckError> {
     match reply {
         Reply::Acquired(mut acquired) => {
             // A hold refuses only while an earlier reservation under the same request id is open.
@@ -410,17 +411,17 @@ fn settle_by(plan: &mut Plan, Proposed { reply, sources }: Proposed) -> Result<S
                 return Err(CheckError::RequestIdReused);
             }
             acquired.decisions.truncate(plan.shown());
-            plan.taken(&Told { acquired, sources });
+            plan.taken(&SourcedDecisions { acquired, sources });
         }
         Reply::Refused(Refusal::RequestIdReused) => return Err(CheckError::RequestIdReused),
-        Reply::Refused(Refusal::KeysFull(_)) => return Ok(Settled::KeysFull),
+        Reply::Refused(Refusal::KeysFull(_)) => return Ok(PlanStatus::KeysFull),
         // Failing open would let a caller bypass limits by filling the reply cache with ids.
         Reply::Refused(refusal @ Refusal::RepliesFull(_)) => return Err(overloaded(refusal)),
         Reply::Refused(Refusal::Malformed) | Reply::Refunded(_) | Reply::Reset(_) | Reply::Leased(_) => {
             tracing::error!(?reply, "an acquire was answered with this: please report it");
         }
     }
-    Ok(Settled::Done)
+    Ok(PlanStatus::Done)
 }
 
 /// Saturates after 584 years.
@@ -458,7 +459,7 @@ fn domain_with<'a>(book: &'a RuleBook, domain: &str, rule: Option<&str>) -> Resu
     Ok(domain)
 }
 
-/// For each counter, its key and those that shards have it under.
+/// For each counter, its key and the keys of its regional copies or shares.
 fn reset_keys(
     book: &RuleBook,
     region: Option<&Region>,

@@ -62,10 +62,11 @@ impl fmt::Debug for XRateLimit {
     }
 }
 
-/// A limit as headers put it: `quota` units in each `window`.
+/// A limit as headers express it: `quota` tokens per `window`.
 ///
-/// For buckets and shapers that is what they hold and how long they take to refill it, not the rate's own numbers: a
-/// client that spends `quota` a `window` is never refused, and what remains never exceeds `quota`.
+/// For buckets and shapers these are the capacity and its refill time, not the configured rate. A
+/// client that spends `quota` per `window` is then never refused, and the remaining tokens never
+/// exceed `quota`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Policy {
     quota: u64,

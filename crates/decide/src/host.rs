@@ -20,8 +20,9 @@ pub trait Host: Send + Sync + 'static {
     /// The active rule set. `None` until it is loaded.
     fn active(&self) -> Option<Arc<Active<Self::Meters>>>;
 
-    /// The rule set of before a restart. Until [`Self::active`] is known, proxies are answered as it declares, because
-    /// they may fail open on an error. Other callers get the error, and can try another server.
+    /// The rule set saved before a restart. Until [`Self::active`] is known, proxies are answered
+    /// as it declares, because they may fail open on an error. Other callers get the error, and can
+    /// try another server.
     fn last_known(&self) -> Option<Arc<Active<Self::Meters>>> {
         None
     }

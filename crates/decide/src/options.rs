@@ -32,7 +32,7 @@ pub enum Hits {
     Negative,
 }
 
-/// A change to counters that asks for no permission.
+/// A change to counters that is applied without a limit check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Usage {
@@ -85,7 +85,8 @@ impl<'a> CheckOptions<'a> {
         Self { may_reset, ..self }
     }
 
-    /// Uses the caller's numbers for rules with `caller_limit: true`. Never take them from an end user.
+    /// Uses the caller's rate and burst for rules with `caller_limit: true`. Never take them from
+    /// an end user.
     #[must_use]
     pub const fn with_limits(self, limits: &'a [CallerLimit<'a>]) -> Self {
         Self { limits, ..self }

@@ -34,7 +34,7 @@ fn take_exact<T>(few: &mut Few<T>) -> Vec<T> {
     all
 }
 
-/// One request on its way to an answer.
+/// The demands of one request, and their outcomes so far.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// Outcomes are `Unavailable` until the counter has answered.
@@ -59,13 +59,13 @@ pub(crate) struct Plan {
 
 /// An acquire's decisions, with their sources.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct SourcedDecisions {
     pub(crate) acquired: Acquired,
     /// Empty if the owner made all of them.
     pub(crate) sources: Vec<Source>,
 }
 
-impl Told {
+impl SourcedDecisions {
     fn decisions(&self) -> impl Iterator<Item = (Decision, Source)> {
         let source = |index| self.sources.get(index).copied().unwrap_or_default();
         self.acquired.decisions.iter().enumerate().map(move |(index, decision)| (*decision, source(index)))
@@ -73,7 +73,7 @@ impl Told {
 
     /// Replaces each allowing decision with a peek's, because its charge will not happen. Denials, which come from shadow
     /// rules here, are kept.
-    pub(crate) fn see(&mut self, seen: &Self) {
+    pub(crate) fn replace_with_peeks(&mut self, seen: &Self) {
         if self.sources.len() < seen.sources.len() {
             self.sources.resize(seen.sources.len(), Source::Owner);
         }
@@ -179,7 +179,7 @@ impl Plan {
     }
 
     /// The demands as an acquire that is only previewed.
-    pub(crate) fn as_asked(&self) -> Acquire {
+    pub(crate) fn as_preview(&self) -> Acquire {
         Acquire { id: None, demands: self.demands.to_vec(), remember_denial: true }
     }
 
@@ -195,10 +195,10 @@ impl Plan {
         Acquire { id: None, demands: self.demands.iter().map(check).collect(), remember_denial: true }
     }
 
-    /// Like [`Self::let_go_of_new`], but changes `checks` instead of the plan.
-    pub(crate) fn let_go_of_new_among(&self, checks: &mut Acquire, looks: &[Decision]) {
-        for (index, (demand, look)) in checks.demands.iter_mut().zip(looks).enumerate() {
-            demand.shadow |= self.is_new(index, look) && self.may_go_uncharged(index);
+    /// Like [`Self::make_new_counters_optional`], but changes `checks` instead of the plan.
+    pub(crate) fn make_new_counters_optional_in(&self, checks: &mut Acquire, peeks: &[Decision]) {
+        for (index, (demand, peek)) in checks.demands.iter_mut().zip(peeks).enumerate() {
+            demand.shadow |= self.is_new(index, peek) && self.may_go_uncharged(index);
         }
     }
 
@@ -213,18 +213,18 @@ impl Plan {
     ///
     /// Such a demand is sent as a shadow: it is charged if there is room, and does not block the others if there is none.
     /// The request keeps its identity under its id, so a retry gets the first reply.
-    pub(crate) fn let_go_of_new(&mut self, looks: &[Decision]) {
-        for (index, look) in looks.iter().enumerate() {
-            if self.needs_room(index, look) && self.may_go_uncharged(index) {
+    pub(crate) fn make_new_counters_optional(&mut self, peeks: &[Decision]) {
+        for (index, peek) in peeks.iter().enumerate() {
+            if self.needs_room(index, peek) && self.may_go_uncharged(index) {
                 self.demands[index].shadow = true;
             }
         }
     }
 
     /// Drops the demands that need a new counter and fail closed. Their outcome stays `Unavailable`.
-    pub(crate) fn give_up_new(&mut self, looks: &[Decision]) {
+    pub(crate) fn drop_new_counters(&mut self, peeks: &[Decision]) {
         let given_up: Vec<_> =
-            looks.iter().enumerate().map(|(index, look)| self.needs_room(index, look)).collect();
+            peeks.iter().enumerate().map(|(index, peek)| self.needs_room(index, peek)).collect();
         for index in (0..given_up.len()).filter(|&index| given_up[index]) {
             self.answer_mut(index).set_at_key_bound();
         }
@@ -234,13 +234,13 @@ impl Plan {
         self.slots.retain(|_| each.next() != Some(&true));
     }
 
-    fn needs_room(&self, index: usize, look: &Decision) -> bool {
-        self.is_new(index, look) && !self.slots[index].peek
+    fn needs_room(&self, index: usize, peek: &Decision) -> bool {
+        self.is_new(index, peek) && !self.slots[index].peek
     }
 
     /// Whether an enforced demand may need a new counter. A peek cannot tell a missing counter from an unused one.
-    pub(crate) fn is_new(&self, index: usize, look: &Decision) -> bool {
-        look.reset_after == Nanos::ZERO && !self.demands[index].shadow
+    pub(crate) fn is_new(&self, index: usize, peek: &Decision) -> bool {
+        peek.reset_after == Nanos::ZERO && !self.demands[index].shadow
     }
 
     pub(crate) fn may_go_uncharged(&self, index: usize) -> bool {
@@ -251,15 +251,15 @@ impl Plan {
     ///
     /// A cached reply may predate a change of a rule's `shadow` flag. The answer then shows the earlier flag, so that a
     /// retry is answered as it was charged.
-    pub(crate) fn decided(&mut self, told: &Told) {
-        debug_assert_eq!(told.acquired.decisions.len(), self.slots.len());
-        self.record(told.acquired.admitted, told.decisions());
+    pub(crate) fn decided(&mut self, reply: &SourcedDecisions) {
+        debug_assert_eq!(reply.acquired.decisions.len(), self.slots.len());
+        self.record(reply.acquired.admitted, reply.decisions());
     }
 
     /// As [`Self::decided`], for demands that were charged and not only previewed.
-    pub(crate) fn taken(&mut self, told: &Told) {
-        self.decided(told);
-        self.mark_uncharged(told.acquired.admitted);
+    pub(crate) fn taken(&mut self, reply: &SourcedDecisions) {
+        self.decided(reply);
+        self.mark_uncharged(reply.acquired.admitted);
     }
 
     /// As [`Self::taken`], of demands that were decided in this process.

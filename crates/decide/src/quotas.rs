@@ -10,7 +10,7 @@ use leasehold_model::Nanos;
 
 use crate::Reservation;
 
-/// A caller's numbers for a rule with `caller_limit: true`.
+/// A caller's rate and burst for a rule with `caller_limit: true`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallerLimit<'a> {
     pub(crate) rule: Cow<'a, str>,

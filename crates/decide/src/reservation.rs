@@ -76,7 +76,7 @@ impl Reservation {
         &self.domain
     }
 
-    /// How long its slots last after it was made or renewed. `None` if it has none.
+    /// How long its concurrency slots last after it was made or renewed. `None` if it has none.
     #[must_use]
     pub fn slot_ttl(&self) -> Option<Nanos> {
         self.parts.iter().filter(|part| part.kind == Kind::Slot).map(|part| part.limit.period()).min()

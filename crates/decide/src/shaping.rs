@@ -1,4 +1,5 @@
-//! Shapers behind proxies, which cannot wait by themselves: the answer is held until the request's turn.
+//! Delays the answer to a proxy until the request's *turn*, the time for which a shaper scheduled
+//! it. Proxies cannot wait by themselves.
 //!
 //! A turn beyond the caller's deadline is refused by the owner, without a charge.
 

@@ -11,7 +11,7 @@ use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_model::{Key, Nanos};
 use tokio::time::Instant;
 
-use super::{Engine, Settled, decisions_of, domain_with, nanos, overloaded};
+use super::{Engine, PlanStatus, decisions_of, domain_with, nanos, overloaded};
 use crate::deadline::{Deadline, less_margin};
 use crate::plan::{Plan, Planner};
 use crate::{Active, Authority, CheckError, CheckOptions, Host, shaping};
@@ -30,7 +30,8 @@ pub(super) enum Begun<'a> {
 pub(super) struct Timing {
     started: Instant,
     pub(super) deadline: Deadline,
-    /// How long the answer may be held for a shaper's turn. `None`: the caller waits by itself.
+    /// How long the answer may be delayed until a shaper's scheduled time. `None`: the caller waits
+    /// by itself.
     hold_timeout: Option<Duration>,
     /// The longest wait that a shaper may give.
     wait_max: Option<Nanos>,
@@ -53,21 +54,28 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let planner = self.planner(&active, request, &options, timing);
         let mut plan = planner.plan()?;
         let down = self.known_down(&planner, &plan, timing.deadline);
-        if !down.is_empty() || !self.settle_at_once(&mut plan, request, timing) {
+        if !down.is_empty() || !self.try_decide_locally(&mut plan, request, timing) {
             return Ok(Begun::Waiting(Box::pin(async move {
                 let planner = self.planner(&active, request, &options, timing);
-                let settled = match planner.local_copies(&plan).map(Box::new) {
-                    None => self.settle_by_owners(&planner, &mut plan, &down, timing.deadline).await,
+                let status = match planner.local_copies(&plan).map(Box::new) {
+                    None => self.decide_by_owners(&planner, &mut plan, &down, timing.deadline).await,
                     Some(copies) => {
-                        Box::pin(self.settle_far(&planner, &mut plan, *copies, &down, timing.deadline)).await
+                        Box::pin(self.decide_by_remote_owners(
+                            &planner,
+                            &mut plan,
+                            *copies,
+                            &down,
+                            timing.deadline,
+                        ))
+                        .await
                     }
                 };
-                let answer = self.conclude(&planner, plan, settled, timing)?;
+                let answer = self.conclude(&planner, plan, status, timing)?;
                 self.count(&active, &planner, &answer, timing);
                 self.hold(answer, timing).await
             })));
         }
-        let answer = self.conclude(&planner, plan, Ok(Settled::Done), timing)?;
+        let answer = self.conclude(&planner, plan, Ok(PlanStatus::Done), timing)?;
         self.count(&active, &planner, &answer, timing);
         Ok(match timing.hold_timeout.and_then(|_| shaping::turn(&answer)) {
             None => Begun::Decided(answer),
@@ -99,7 +107,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     /// Whether the plan needs no counter, or the authority has decided it without waiting.
-    fn settle_at_once(&self, plan: &mut Plan, request: &Request<'_>, timing: Timing) -> bool {
+    fn try_decide_locally(&self, plan: &mut Plan, request: &Request<'_>, timing: Timing) -> bool {
         if plan.demands().is_empty() {
             return true;
         }
@@ -119,43 +127,43 @@ impl<A: Authority, H: Host> Engine<A, H> {
 
     /// Asks owners in other regions. If they do not answer in time, a local copy that is used up refuses the request:
     /// late checks are still charged, and would otherwise all fail open.
-    async fn settle_far(
+    async fn decide_by_remote_owners(
         &self,
         planner: &Planner<'_>,
         plan: &mut Plan,
         mut copies: Plan,
         down: &[Key],
         deadline: Deadline,
-    ) -> Result<Settled, CheckError> {
+    ) -> Result<PlanStatus, CheckError> {
         let soon =
             Deadline::within(Instant::now(), Some(deadline.left(Instant::now()).min(LOCAL_COPY_TIMEOUT)));
-        let look = self.preview(&copies, copies.as_asked(), soon);
-        let (settled, seen) = tokio::join!(self.settle_by_owners(planner, plan, down, deadline), look);
-        match (settled?, seen.ok().and_then(decisions_of)) {
-            (Settled::Unreachable, Some(denied)) if !denied.acquired.admitted => {
+        let look = self.preview(&copies, copies.as_preview(), soon);
+        let (status, seen) = tokio::join!(self.decide_by_owners(planner, plan, down, deadline), look);
+        match (status?, seen.ok().and_then(decisions_of)) {
+            (PlanStatus::Unreachable, Some(denied)) if !denied.acquired.admitted => {
                 copies.decided(&denied);
                 *plan = copies;
-                Ok(Settled::Done)
+                Ok(PlanStatus::Done)
             }
-            (settled, _) => Ok(settled),
+            (status, _) => Ok(status),
         }
     }
 
     /// Asks the owners that are not known to be `down`.
-    async fn settle_by_owners(
+    async fn decide_by_owners(
         &self,
         planner: &Planner<'_>,
         plan: &mut Plan,
         down: &[Key],
         deadline: Deadline,
-    ) -> Result<Settled, CheckError> {
+    ) -> Result<PlanStatus, CheckError> {
         if down.is_empty() {
-            self.settle_within_bounds(plan, || planner.plan(), planner, deadline).await
+            self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await
         } else if down.len() == plan.demands().len() {
-            Ok(Settled::Unreachable)
+            Ok(PlanStatus::Unreachable)
         } else {
             // Boxed, so that the future of a healthy request does not carry its size.
-            Box::pin(self.settle_around(planner, plan, down, deadline)).await
+            Box::pin(self.decide_in_partial_outage(planner, plan, down, deadline)).await
         }
     }
 
@@ -164,13 +172,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
         &self,
         planner: &Planner<'_>,
         mut plan: Plan,
-        settled: Result<Settled, CheckError>,
+        status: Result<PlanStatus, CheckError>,
         Timing { started, deadline, .. }: Timing,
     ) -> Result<Answer, CheckError> {
         let options = planner.options;
-        match settled {
-            Ok(Settled::Done | Settled::KeysFull) => {}
-            Ok(Settled::Unreachable) => {
+        match status {
+            Ok(PlanStatus::Done | PlanStatus::KeysFull) => {}
+            Ok(PlanStatus::Unreachable) => {
                 plan = self.without_owners(planner)?;
                 self.suspect(&plan, started, deadline);
             }
@@ -185,12 +193,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         if plan.has_local() {
             let local = self.local();
-            plan.settle_locally(&local.counters, local.stamp(started), local.stamp(Instant::now()));
+            plan.decide_best_effort(&local.counters, local.stamp(started), local.stamp(Instant::now()));
         }
         let answer = plan.into_answer();
         let is_uncounted =
             || answer.matched().any(|one| one.outcome == Outcome::Unavailable && !one.rule.shadow);
-        match settled {
+        match status {
             Err(error) if answer.verdict == Verdict::Allowed && is_uncounted() => Err(error),
             Ok(_) | Err(_) => Ok(answer),
         }

@@ -9,7 +9,7 @@ use leasehold_model::{Key, Stamp};
 use leasehold_shard::Demand;
 use tokio::time::Instant;
 
-use super::{Engine, Settled, nanos};
+use super::{Engine, PlanStatus, nanos};
 use crate::best_effort::LocalCounters;
 use crate::breaker::Probe;
 use crate::deadline::Deadline;
@@ -64,13 +64,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     /// Decides the `down` counters by fallback and the rest by their owners.
-    pub(super) async fn settle_around(
+    pub(super) async fn decide_in_partial_outage(
         &self,
         planner: &Planner<'_>,
         plan: &mut Plan,
         down: &[Key],
         deadline: Deadline,
-    ) -> Result<Settled, CheckError> {
+    ) -> Result<PlanStatus, CheckError> {
         let mut fallback = planner.plan()?;
         fallback.retain(|key| down.contains(key));
         self.spend_reserve(&mut fallback, false);
@@ -87,15 +87,15 @@ impl<A: Authority, H: Host> Engine<A, H> {
         *plan = reachable()?;
         if planner.request.request_id.is_some() {
             // An id is bound to the whole request, so no part may be charged under it. A part can still refuse.
-            let settled = self.evaluate(plan, deadline).await?;
-            return Ok(if plan.is_admitted() { Settled::Unreachable } else { settled });
+            let status = self.evaluate(plan, deadline).await?;
+            return Ok(if plan.is_admitted() { PlanStatus::Unreachable } else { status });
         }
-        let settled = self.settle_within_bounds(plan, reachable, planner, deadline).await?;
-        if settled == Settled::Done && plan.is_admitted() {
+        let status = self.decide_within_key_limit(plan, reachable, planner, deadline).await?;
+        if status == PlanStatus::Done && plan.is_admitted() {
             self.spend_reserve(&mut fallback, true);
             plan.adopt(&fallback);
         }
-        Ok(settled)
+        Ok(status)
     }
 
     /// The plan of a request that no owner decides.
@@ -108,7 +108,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         Ok(plan)
     }
 
-    /// Starts probing the shards of a request that waited in vain.
+    /// Starts probing the shards of a request that timed out.
     pub(super) fn suspect(&self, plan: &Plan, started: Instant, deadline: Deadline) {
         if started.elapsed() < SLOW_FAILURE.min(deadline.left(started) / 2) {
             return;

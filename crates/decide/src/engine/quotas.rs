@@ -1,6 +1,7 @@
 //! Opens, settles and renews reservations, and reads usage.
 //!
-//! Invariant: a reservation is settled in the region that made it, so one shard orders all attempts.
+//! Invariant: a reservation is settled in the region that made it, so one shard orders all
+//! attempts. A *part* is what it reserved of one counter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ const KEEP_STORED_LIMIT: RulesVersion = RulesVersion(0);
 /// tried again after this long.
 const RELEASE_WAIT: Duration = Duration::from_millis(25);
 
-/// No lease and no fallback takes part.
+/// Disables leases and fallback.
 const OWNER_ONLY: Terms = Terms {
     lease: Lease::Never,
     scope: Scope::Global,

@@ -14,10 +14,11 @@ use crate::best_effort::LocalDemand;
 use crate::region::{Route, counter, id_goes_home, locate};
 use crate::{CheckError, CheckOptions, Hits, Region, Terms, Usage, bounds};
 
-/// Stands for the rule in the keys of overridden descriptors. No rule file can spell it, so no rule's counters are theirs.
+/// Replaces the rule's name in the keys of overridden descriptors. It is not a valid name, so it
+/// collides with no rule's counters.
 const OVERRIDE_KEYS: &str = "\0override";
 
-/// Everything that a plan follows from. Proposing a plan consumes its demands, so it may have to be built again.
+/// The inputs of a plan. Proposing a plan consumes its demands, so it may have to be built again.
 #[derive(Debug)]
 pub(crate) struct Planner<'a> {
     pub(crate) book: &'a RuleBook,
@@ -72,7 +73,7 @@ impl Planner<'_> {
                     .nonce
                     .filter(|_| sent.cost > 0 && (is_concurrency || !self.options.slots_only));
                 let hold = nonce.map(|nonce| NonZeroU64::MIN | (nonce ^ ((descriptor as u64) << 1)));
-                // Only a reservation can release a slot, so nothing else takes one.
+                // Only a reservation can release a concurrency slot, so nothing else takes one.
                 let slot = Slot {
                     descriptor,
                     place: answers.len(),
@@ -220,7 +221,7 @@ fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit:
     let mut post_paid = book.matching(domain, &descriptor.attributes).unwrap_or_default();
     post_paid.retain(|matched| matched.rule.post_paid());
     if !post_paid.is_empty() {
-        // Of several budgets, the numbers are meant for those of their period.
+        // If several post-paid rules match, the sent limit is meant for those with the same period.
         let has_period = |matched: &Matched| matched.limit.period() == limit.period();
         let any_has_period = post_paid.iter().any(has_period);
         for matched in post_paid.iter_mut().filter(|matched| !any_has_period || has_period(matched)) {

@@ -1,4 +1,5 @@
-//! Puts the numbers that a caller has sent in place of its rules' own.
+//! Replaces a rule's rate and burst with those that the caller sent, for rules with
+//! `caller_limit: true`.
 
 use std::sync::Arc;
 
@@ -39,7 +40,8 @@ impl<'a> CallerLimits<'a> {
         self.0.iter().find(|(name, _)| *name == rule).map(|(_, limit)| limit)
     }
 
-    /// Applies them where no override sets the numbers, and drops the matches that become unlimited.
+    /// Applies the caller's limits to matches without an override, and drops those that become
+    /// unlimited.
     pub(crate) fn apply(&self, matches: &mut Vec<Matched>) {
         matches.retain_mut(|Matched { rule, limit, key, .. }| {
             let Some((sent, key)) = self.get(&rule.name).zip(*key) else { return true };

@@ -1,4 +1,5 @@
-//! The part of a plan whose owners are unreachable, and what decides it instead: reserved shares and local counters.
+//! Decides the demands of a plan whose owners are unreachable, from fallback reserves and local
+//! `best_effort` counters.
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
 use leasehold_limit::{Ask, Decision};
@@ -23,14 +24,14 @@ impl Plan {
         }
     }
 
-    /// Whether any demand may have a reserved share.
+    /// Whether any demand may have a fallback reserve.
     pub(crate) fn has_reserve(&self) -> bool {
         self.slots.iter().any(|&slot| self.at(slot).rule.sets_aside())
     }
 
-    /// The demands on reserved shares. Those serve checks only, so reports and refunds are peeks.
+    /// The demands on fallback reserves. Those serve checks only, so reports and refunds are peeks.
     pub(crate) fn as_reserve_demands(&self) -> Acquire {
-        let mut acquire = self.as_asked();
+        let mut acquire = self.as_preview();
         for demand in &mut acquire.demands {
             if demand.operation(&self.limits).is_unconditional() {
                 demand.ask = Ask::PEEK;
@@ -39,7 +40,7 @@ impl Plan {
         acquire
     }
 
-    /// Notes what reserved shares decided, one entry for each demand.
+    /// Records the decisions of fallback reserves, one entry per demand.
     pub(crate) fn decided_by_reserve(&mut self, decisions: &[Option<Decision>]) {
         for (index, decision) in decisions.iter().enumerate().take(self.slots.len()) {
             let answer = self.answer_mut(index);
@@ -70,7 +71,7 @@ impl Plan {
     }
 
     /// Decides the undecided `best_effort` demands by local counters, and records there what the others were charged.
-    pub(crate) fn settle_locally(&mut self, counters: &LocalCounters, started: Stamp, now: Stamp) {
+    pub(crate) fn decide_best_effort(&mut self, counters: &LocalCounters, started: Stamp, now: Stamp) {
         let local = std::mem::take(&mut self.local);
         let (mut slots, mut undecided): (Vec<Slot>, Vec<&LocalDemand>) = Default::default();
         for (slot, demand) in &local {

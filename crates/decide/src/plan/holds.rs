@@ -1,4 +1,5 @@
-//! The part of a plan that makes it a reservation: a hold beside each reserved counter, which stays until the settlement.
+//! Turns a plan into a reservation. Each reserved counter gets a *hold*, a one-token counter that
+//! marks the reservation as open.
 
 use std::sync::Arc;
 
