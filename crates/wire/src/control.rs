@@ -37,9 +37,9 @@ pub enum ControlError {
 /// What an entry of the control group's log holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogEntry {
-    /// Any node may request one.
+    /// A command, which any node may request.
     Command(Command),
-    /// Only the leader decides on one.
+    /// A reassignment of regions' refill, which only the leader proposes.
     Refill(Change),
 }
 

@@ -1,4 +1,4 @@
-//! Lengths of time between `google.protobuf.Duration` and [`Nanos`].
+//! Converts between `google.protobuf.Duration` and [`Nanos`].
 
 use leasehold_model::Nanos;
 /// Re-exported, so that callers need not depend on `prost-types`.

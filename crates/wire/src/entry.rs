@@ -48,14 +48,14 @@ pub enum EntryError {
         /// The missing field.
         field: &'static str,
     },
-    /// A reset whose columns differ in length.
+    /// A reset whose lists of high and low key halves differ in length.
     #[error("commands[{index}].reset: {high} upper halves of keys for {low} lower ones")]
     KeyColumns {
         /// Its position.
         index: usize,
-        /// Length of one column.
+        /// The number of high halves.
         high: usize,
-        /// Length of the other.
+        /// The number of low halves.
         low: usize,
     },
 }

@@ -30,11 +30,11 @@ pub use sampled_keys::AskedKey;
 
 /// The highest stream feature level of this version. A stream uses the lower level of its two ends.
 pub const FEATURE_LEVEL: u32 = 4;
-/// The first level of a stream at which a sidecar names regional shares by itself.
+/// The first level of a stream at which a sidecar computes the keys of regional shares by itself.
 pub const SHARES_LEVEL: u32 = 2;
 /// The first level at which a node names shard leaders and accepts direct streams.
 pub const DIRECT_LEVEL: u32 = 3;
-/// The first level whose sidecars name the regions' copies of a counter.
+/// The first level whose sidecars compute the keys of the regions' copies of a counter.
 pub const COPIES_LEVEL: u32 = 4;
 /// Ends the bytes of a replicated [`ShareMap`]. No region has this index.
 const REPLICATED: u8 = u8::MAX;

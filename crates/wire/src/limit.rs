@@ -35,9 +35,9 @@ pub enum LimitProtoError {
     /// The regional share is out of range, or the limit cannot be divided.
     #[error("options.region: this limit has no share {region} of {regions}; send 0 regions")]
     RegionShare {
-        /// Which share.
+        /// The region's index.
         region: u32,
-        /// Of how many.
+        /// The number of regions.
         regions: u32,
     },
 }

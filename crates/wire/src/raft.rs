@@ -1,7 +1,7 @@
 //! The messages of Raft between peers. Their bytes travel as payloads of the peer transport.
 //!
-//! Invariant: an absent part is an error here, never a default that means something. What the parts mean to Raft is known
-//! to the consensus crate alone.
+//! Invariant: a missing required field is an error, never a default value. Only the consensus crate
+//! interprets the fields.
 
 use bytes::Bytes;
 use prost::Message;

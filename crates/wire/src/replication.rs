@@ -1,4 +1,5 @@
-//! What regions replicate, as bytes: frames between shards, and the field that log entries and snapshots carry it in.
+//! Encodes cross-region replication: *frames* (messages between shards), a log entry's *exchange*
+//! (its cross-region part), and the replication state in snapshots.
 
 use bytes::Bytes;
 use leasehold_shard::{Encoded, Entry, Exchange, Frame, Replication};
@@ -8,13 +9,13 @@ use crate::entry::{encode_log_entry, limits_from_proto, limits_to_proto};
 use crate::proto::leasehold::storage::v1 as storage;
 use crate::snapshot::reply;
 
-/// Bytes that no program of this version wrote.
+/// The bytes are not a valid encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("replication: it is malformed")]
 #[non_exhaustive]
 pub struct Malformed;
 
-/// Encodes a log entry with its exchange. Without one they are those of [`encode_log_entry`].
+/// Encodes a log entry with its exchange. Without one the bytes are those of [`encode_log_entry`].
 #[must_use]
 pub fn encode_entry(entry: &Entry, exchange: &Exchange) -> Bytes {
     let bytes = encode_log_entry(entry);

@@ -1,6 +1,7 @@
 //! Envoy's rate limit service: a request becomes a borrowed [`Request`], an [`Answer`] becomes a response.
 //!
-//! Each descriptor's entries are its attributes. Statuses stand for descriptors one to one and in order.
+//! Each descriptor's entries are its attributes. The response has one status per descriptor, in
+//! order.
 
 mod call;
 mod ratelimit;
@@ -87,7 +88,8 @@ impl RlsRequestError {
 
 /// The request, borrowed from the message. It has no request id: the protocol knows none.
 ///
-/// A descriptor's own `hits_addend` is its cost, 0 included (a peek). Without one the request's counts, where 0 is 1.
+/// A descriptor's own `hits_addend` is its cost, 0 included (a peek). Without one the request's
+/// `hits_addend` applies, where 0 means 1.
 ///
 /// # Errors
 /// [`RlsRequestError`] for the first field at fault. A [`Request`] alone cannot express a refund: see [`Call::request`].

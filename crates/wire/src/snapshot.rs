@@ -63,14 +63,14 @@ pub enum SnapshotError {
         /// The missing field.
         field: &'static str,
     },
-    /// A log whose columns differ in length.
+    /// A sliding log whose parallel lists differ in length.
     #[error("counters[{index}]: the log has {stamps} timestamps for {units} units")]
     LogColumns {
         /// Its position.
         index: usize,
-        /// Length of one column.
+        /// The number of timestamps.
         stamps: usize,
-        /// Length of the other.
+        /// The number of token counts.
         units: usize,
     },
     /// An unknown kind of refusal.

@@ -1,4 +1,4 @@
-//! Commands of the control group.
+//! Converts the control group's commands to and from protobuf.
 
 use leasehold_control::{Command, RulesChange};
 use leasehold_model::{NodeId, RulesVersion, ShardId};

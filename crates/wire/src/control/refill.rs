@@ -1,4 +1,5 @@
-//! Who has each region's refill.
+//! Converts the control group's record of which region may use each region's part of a global
+//! refill rate.
 
 use leasehold_control::refill::Phase;
 

@@ -1,4 +1,4 @@
-//! Replies of the control group.
+//! Converts the control group's replies to and from protobuf.
 
 use leasehold_control::{Refusal, Reply};
 use leasehold_model::{Epoch, NodeId, RulesVersion};

@@ -29,7 +29,7 @@ pub enum SnapshotError {
     Part(#[from] PartError),
 }
 
-/// Encodes a snapshot in which every region has its refill.
+/// Encodes a snapshot in which no region's refill is reassigned.
 #[must_use]
 pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
     encode_state(snapshot, &Refills::default())

@@ -1,4 +1,4 @@
-//! Commands of an entry.
+//! Converts the commands of a shard's log entry to and from protobuf.
 
 use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, MilliRate, Usage};
 use leasehold_limit::Ask;

@@ -1,4 +1,5 @@
-//! A limit's operation, lockout, billing day, commit mode and share between `leasehold.v1.LimitOptions` and [`Limit`].
+//! Converts a limit's operation, lockout, billing day, commit mode and share between
+//! `leasehold.v1.LimitOptions` and [`Limit`].
 //!
 //! Invariant: a limit without options encodes to the same bytes as before feature level 4.
 

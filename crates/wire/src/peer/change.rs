@@ -1,4 +1,4 @@
-//! Changes of a group's members or leader, asked of its leader.
+//! Requests to a Raft group's leader to change its members or transfer leadership.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! A node asks the control leader to confirm who has each region's refill.
+//! The message by which a node confirms with the control leader that its view of the regions'
+//! refill leases is current.
 
 use bytes::{Buf, Bytes};
 use prost::Message as _;

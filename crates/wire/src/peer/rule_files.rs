@@ -1,4 +1,5 @@
-//! Which rule files a node follows: an extension of its `FiguresReply`, which older nodes skip and never send.
+//! A digest of the rule files that a node watches. It extends the node's statistics
+//! (`FiguresReply`) with a field, which older nodes skip and never send.
 
 use bytes::Bytes;
 use prost::Message;

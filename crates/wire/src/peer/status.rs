@@ -58,7 +58,7 @@ pub struct ReplicaStatus {
     pub last_log: Option<u64>,
     /// The last entry that it knows to be committed.
     pub committed: Option<u64>,
-    /// The last entry applied to its machine.
+    /// The last entry applied to its state machine.
     pub applied: Option<u64>,
     /// The last entry in its newest snapshot.
     pub snapshot: Option<u64>,
@@ -76,7 +76,7 @@ pub struct ReplicaStatus {
     pub keys: Option<u64>,
 }
 
-/// The hash of a machine's state. Replicas that applied the same entries have the same.
+/// The hash of a replica's state. It is equal on replicas that applied the same entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateHash {
     /// The last entry that is in the state.

@@ -48,8 +48,7 @@ impl Call {
     ///
     /// A descriptor may have no entries: Envoy sends one when the end user omits a header with `skip_if_absent`.
     ///
-    /// # Errors
-    /// There is no descriptor, or an override is no limit.
+    /// # Errors There is no descriptor, or an override is invalid.
     pub fn request(&self) -> Result<Request<'_>, RlsRequestError> {
         let mut request = super::borrow(&self.message)?;
         for (descriptor, entry, value) in &self.binary {

@@ -1,4 +1,4 @@
-//! Counters of a snapshot.
+//! Converts a shard snapshot's counters to and from protobuf.
 
 use leasehold_limit::{BucketState, CounterState, QueueState, State, WindowState};
 use leasehold_model::{Key, Stamp};

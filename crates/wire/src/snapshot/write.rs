@@ -1,7 +1,7 @@
 //! Encodes a snapshot through a small buffer.
 //!
-//! Invariant: the bytes depend on the state alone. Encoded fields laid end to end are the message that has them all, so
-//! the body never has to exist as one value.
+//! Invariant: the bytes depend on the state alone. Concatenated protobuf fields form a valid
+//! message, so the body is never held in memory whole.
 
 use std::borrow::Borrow;
 use std::io::{self, Write};
