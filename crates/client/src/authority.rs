@@ -157,7 +157,8 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &Terms) -> bool {
-        // A leader's lease from itself would waste tokens in a crash, which a limit that commits first is spared.
+        // A leader's lease from itself would waste tokens in a crash, so limits that commit first
+        // do not take one.
         let may_lease_own = || limit.writes_behind(1) && self.is_leased_only_when_hot(key, terms);
         terms.lease == Lease::Auto && limit.lends() && (may_lease_own() || !self.upstream().is_here(key))
     }
@@ -206,7 +207,8 @@ impl<U: Upstream> LeaseAuthority<U> {
         let Some((cost, (spec, terms))) = leased(&demand).zip(limit_of(&demand, limits, terms)) else {
             return Path::Exact;
         };
-        // A lease request can be met in part, which wastes that part, and it tells when one unit is back, not `cost` of them.
+        // A lease request may be granted in part, which wastes those tokens. Its retry time is also
+        // for one token, not for `cost`.
         let is_large = cost > 1 && Pace::of(&spec.limit) == Pace::Slow;
         if self.holder.cell(demand.key).is_none() && self.is_leased_only_when_hot(demand.key, terms) {
             Path::Cold { demand }

@@ -259,7 +259,8 @@ impl<U: Upstream> Holder<U> {
         self.shared.notify(notice)
     }
 
-    /// Clears cached denials and returns all leases. A key does not tell its rule, so only the next check knows its new limit.
+    /// Clears cached denials and returns all leases. A key does not identify its rule, so only the
+    /// next check knows its new limit.
     pub(crate) fn rules_changed(&self) {
         let now = self.now();
         for stripe in 0..STRIPES {

@@ -69,7 +69,7 @@ impl Attributes {
         }
     }
 
-    /// Sets the numbers of a rule with `caller_limit: true`.
+    /// Sets the rate and burst of a rule with `caller_limit: true`.
     #[must_use]
     pub fn with_limit(mut self, limit: CallerLimit<'static>) -> Self {
         self.limits.push(limit);

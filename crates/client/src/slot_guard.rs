@@ -7,7 +7,7 @@ use leasehold_decide::{Decider, Reservation, Settlement};
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Renewals within the lifetime of a slot, so that it outlasts a failed one.
+/// Renewals per slot lifetime, so that a slot survives one failed renewal.
 const RENEWALS_PER_TTL: u64 = 3;
 /// After this many failed releases, a second apart, the slots are left to expire.
 const RELEASE_ATTEMPTS: u32 = 3;

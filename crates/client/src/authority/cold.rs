@@ -1,4 +1,4 @@
-//! Checks of the long tail: one demand on a counter that is not held here, which its owner decides.
+//! Checks of one *cold* key, which is too quiet for a lease, so its owner decides.
 //!
 //! Invariant: the wallet learns of a key only once it is hot or denied, so a quiet key costs no memory here.
 

@@ -22,7 +22,8 @@ struct Threshold {
 }
 
 impl Threshold {
-    /// Four in a quarter of a second. Below, a lease would go back before it served two.
+    /// Four requests in a quarter of a second. At a lower rate, a lease would be returned before it
+    /// served two.
     const WRITE_BEHIND: Self = Self { requests: 4, window_bits: 28 };
     /// Two in half a second. Each request without a lease costs a commit, so even a short lease saves work.
     const WRITE_THROUGH: Self = Self { requests: 2, window_bits: 29 };

@@ -30,7 +30,8 @@ impl<U: Upstream> LeaseAuthority<U> {
         let spent = self.holder.spend(demand.key, cost, now)?;
         let (decision, source) = match spent {
             Spent::Taken { left, known, .. } => leased(limit, cost, left, known),
-            // The cache tells when one unit is back. Under a slow limit, only the owner knows when more are.
+            // A cached denial has the retry time of one token. Under a slow limit, only the owner
+            // knows that of a larger cost.
             Spent::Denied(_) if cost > 1 && Pace::of(limit) == Pace::Slow => return None,
             Spent::Denied(denial) => (denied(limit, cost, denial), Source::DenyCache),
             Spent::Miss => return None,

@@ -35,7 +35,7 @@ struct Taken {
     key: Key,
     units: u64,
     from: Generation,
-    /// The lease that they are pinned in.
+    /// The lease that the tokens are pinned in, so that they can still be put back.
     pinned: Option<leasehold_lease::LeaseId>,
 }
 

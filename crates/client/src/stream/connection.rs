@@ -34,7 +34,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A request unanswered for this long ends its connection and is resent on the next. It exceeds the node's own retry
 /// time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A direct stream that owes answers and sends none for this long is ended, and its checks are sent on the primary one.
+/// A direct stream with pending requests and no response for this long is ended, and its checks are
+/// sent on the primary one.
 const DIRECT_SILENCE_MAX: Duration = Duration::from_millis(200);
 /// A direct stream without a check for this long is closed.
 const DIRECT_IDLE_MAX: Duration = Duration::from_secs(30);

@@ -15,7 +15,8 @@ use super::connection::{Role, handshake};
 
 /// Direct streams, and attempts to open one. With more, each would carry too few checks to batch them.
 const STREAMS_MAX: usize = 8;
-/// The pause between attempts at one address doubles from the first to the longest, until a stream lasts that long.
+/// The initial backoff for one address. It doubles up to the maximum, and resets once a stream has
+/// lasted that long.
 const PAUSE_FIRST: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -40,7 +41,8 @@ impl Backoff {
         is_due
     }
 
-    /// A stream has ended. The pauses go on growing if it was short, as those to an overloaded leader are.
+    /// Records the end of a stream. The backoff keeps growing if the stream was short-lived, as
+    /// with an overloaded leader.
     fn ended(&mut self, lasted: Duration, now: Instant) {
         if lasted >= PAUSE_MAX {
             self.pause = PAUSE_FIRST;

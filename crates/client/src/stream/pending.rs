@@ -20,8 +20,9 @@ use crate::{Answers, Grant, NoGrant, UpstreamAnswer};
 /// Further requests fail as overloaded. This is a few seconds of a node's throughput, and a later response would be
 /// useless.
 const OPEN_MAX: usize = 64 << 10;
-/// Sessions with an unsent [`Settled`] watermark. Further updates are dropped until the next message, which only makes
-/// the node keep its cached replies longer.
+/// Sessions with an unsent [`Settled`] watermark, the sequence number below which nothing will be
+/// retried. Further updates are dropped until the next message, which only makes the node keep its
+/// cached replies longer.
 const UNSENT_WATERMARKS_MAX: usize = 512;
 
 /// While the primary node reaches no owner, one check in this many skips the direct streams. That node may otherwise
@@ -193,9 +194,9 @@ impl PendingRequests {
 
     /// Requeues the open requests of a lost connection.
     ///
-    /// The old node may still be processing one of them, so its session is never settled further and a new one begins.
-    /// Otherwise a shard that had forgotten the request could deny the late copy, which would refund what another shard
-    /// charged for the admitted one.
+    /// The old node may still be processing one of them, so the session's watermark stops advancing
+    /// and a new session begins. Otherwise a shard that had forgotten the request could deny the
+    /// late copy, which would refund what another shard charged for the admitted one.
     pub(super) fn lost(&mut self, via: Via) {
         let in_flight = &self.queues.of(via).in_flight;
         if self.own.values().any(|tag| in_flight.contains_key(tag)) {

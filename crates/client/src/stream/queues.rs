@@ -12,8 +12,8 @@ use leasehold_placement::Shards;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// A direct stream that owes an answer and has sent none for this long gets no new requests. It is about what a check may
-/// take behind a proxy.
+/// A direct stream with pending requests and no response for this long gets no new requests. It is
+/// about what a check may take behind a proxy.
 const BYPASS_AFTER: Duration = Duration::from_millis(10);
 /// Direct streams are worth their connections once this many checks in [`DETOURS_WITHIN`] would have used one.
 const DETOURS_MIN: u32 = 64;
@@ -34,7 +34,7 @@ pub(super) struct Queue {
     pub(super) in_flight: BTreeMap<u64, Instant>,
     /// The last watermark sent to this node: the sidecar will not retry its own sequence numbers below it.
     pub(super) settled_below: u64,
-    /// Since when its node owes an answer and has sent none.
+    /// Since when the stream has had pending requests and no response.
     pub(super) silent_since: Option<Instant>,
     /// Wakes the task of its stream.
     pub(super) wake: Arc<Notify>,
@@ -45,7 +45,7 @@ pub(super) struct Queue {
 pub(super) struct Queues {
     pub(super) primary: Queue,
     direct: BTreeMap<NodeId, Queue>,
-    /// By shard, according to the node of the primary stream.
+    /// Each shard's leader, according to the node of the primary stream.
     leaders: Vec<Option<NodeId>>,
     /// Checks that lacked a direct stream, and when the first of them came.
     detours: Option<(u32, Instant)>,

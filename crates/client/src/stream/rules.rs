@@ -55,7 +55,7 @@ impl KnownRules {
         self.origin
     }
 
-    /// Whether the counter's shard is at home in the node's region, or there are no regions.
+    /// Whether the home region of the counter's shard is the node's, or there are no regions.
     pub(super) fn is_home(&self, key: Key) -> bool {
         self.received.as_deref().is_some_and(|(set, region)| {
             region.is_empty()
