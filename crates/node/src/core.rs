@@ -23,7 +23,7 @@ use crate::metrics::{Metrics, RuleMeters};
 use crate::rules::{Active, RuleStore, RulesInForce};
 use key_bound::KeyBound;
 
-/// See the module.
+/// The state shared by a node's client and admin APIs.
 #[derive(Debug)]
 pub(crate) struct Core<A> {
     pub(crate) rules: Arc<RulesInForce>,

@@ -74,7 +74,7 @@ impl NodeInfo {
     }
 }
 
-/// See the module. Clones share their state.
+/// The gRPC service for sidecar streams. Clones share their state.
 #[derive(Debug)]
 pub(crate) struct LeaseService<O, L>(Arc<Shared<O, L>>);
 

@@ -20,7 +20,7 @@ use cluster::ClusterCollector;
 use ledger::LedgerCollector;
 use wallet::WalletCollector;
 
-/// See the module.
+/// A node's metrics registry.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     shared: leasehold_service::metrics::Metrics,

@@ -26,7 +26,7 @@ use crate::rules::RuleStore;
 /// How often state without change notifications is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// See the module.
+/// The background task that turns state changes into events.
 pub(crate) struct EventRecorder<A> {
     core: Arc<Core<A>>,
     cluster: Option<ClusterWatch>,

@@ -25,7 +25,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The leases of a node on counters that other nodes lead.
 pub(crate) type NodeLeases = LeaseAuthority<NodeUpstream>;
 
-/// See the module.
+/// Decides checks from the node's leases, or through the shard leaders.
 #[derive(Debug)]
 pub(crate) struct ClusterAuthority {
     cluster: Cluster,

@@ -34,7 +34,7 @@ impl Clock for NodeClock {
     }
 }
 
-/// See the module.
+/// The cluster, as the source of a node's own leases.
 pub(crate) struct NodeUpstream {
     edge: EdgeId,
     cluster: Cluster,

@@ -49,7 +49,8 @@ pub(crate) async fn open(
         peers_advertise: None,
         gossip_listen: (Ipv4Addr::LOCALHOST, 0).into(),
         gossip_advertise: None,
-        // Nobody reads it, but it needs a real port, and the client listener is not bound yet.
+        // This address is unused, but it needs a real port, and the client listener is not bound
+        // yet.
         clients_advertise: address.to_string(),
         credentials,
         gossip_key: GossipKey::from_bytes(random("generating a gossip key")?),

@@ -10,10 +10,10 @@ use crate::rules::RuleStore;
 
 /// `leasehold health` fails for this long after a refusal.
 const ALARM_DURATION: Nanos = Nanos::from_secs(30);
-/// A flood renews the report this often.
+/// How often the alarm is renewed while refusals continue.
 const RENEW_EVERY: Nanos = Nanos::from_secs(1);
 
-/// See the module.
+/// Tracks recent refusals at the key limit, and reports them.
 #[derive(Debug, Default)]
 pub(crate) struct KeyBound {
     cluster: Option<Cluster>,
@@ -43,7 +43,8 @@ impl KeyBound {
         *last = Some((now, text));
     }
 
-    /// The report of a standalone node. A cluster has its alarm.
+    /// The reason that a standalone node is degraded, if any. A cluster node raises an alarm
+    /// instead.
     pub(crate) fn degraded(&self, now: BootTime) -> Option<String> {
         let (at, text) = self.last.lock().clone()?;
         (self.cluster.is_none() && now.since(at) < ALARM_DURATION).then_some(text)

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use crate::rules::Active;
 
-/// See the module.
+/// The domains that one sidecar stream may use.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AllowedDomains {
     /// `None`: every domain is allowed.

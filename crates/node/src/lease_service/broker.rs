@@ -23,7 +23,8 @@ use tokio::time::Instant;
 use super::{SubLeaseRequest, SubLeaser};
 use crate::authority::{ClusterAuthority, NodeLeases};
 
-/// A placeholder: the wallet passes terms along with each request, but the cluster does not read them.
+/// A placeholder: the wallet passes a rule's lease settings along with each request, but the
+/// cluster does not read them.
 const TERMS: Terms = Terms {
     lease: Lease::Auto,
     scope: Scope::Global,
@@ -33,7 +34,7 @@ const TERMS: Terms = Terms {
     edges: 0,
 };
 
-/// See the module.
+/// Serves sidecars' lease requests for remote counters from the node's own leases.
 #[derive(Debug)]
 pub(crate) struct Broker {
     leases: Option<Arc<NodeLeases>>,

@@ -1,6 +1,7 @@
 //! The opening and the end of one stream with a sidecar.
 //!
-//! Invariant: nothing but a hello is read before the welcome, and a stream that fails ends with a status that says why.
+//! Invariant: only the sidecar's `Hello` is read before the node sends `Welcome`, and a stream that
+//! fails ends with a status that says why.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the final status of a stream may wait to be written.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// A new sidecar stream, before its `Hello` has arrived.
 pub(super) struct Handshake<O, L> {
     shared: Arc<Shared<O, L>>,
     allowed_domains: AllowedDomains,

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::authority::{ClusterAuthority, LocalAuthority};
 
-/// See the module.
+/// Sends sidecars' commands to the owners of their counters.
 pub(crate) trait Owners: Send + Sync + 'static {
     /// How counters are spread over shards. `None`: there is one shard, or nothing is known yet.
     fn shards(&self) -> Option<Shards>;
@@ -37,7 +37,8 @@ pub(crate) trait Owners: Send + Sync + 'static {
         None
     }
 
-    /// Subscribes to their notices, as soon as there can be any. `None`: the node stopped first.
+    /// Subscribes to the owners' notices, as soon as there can be any. `None`: the node stopped
+    /// first.
     fn notices(&self) -> impl Future<Output = Option<broadcast::Receiver<Notice>>> + Send;
 
     /// Applies a batch by `deadline`, and returns one reply per command, in order.

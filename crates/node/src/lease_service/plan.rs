@@ -17,8 +17,9 @@ use leasehold_wire::lease::{Answer, Ask, AskedLease, AskedLimit, Asks, Outcome, 
 
 use super::SubLeaseRequest;
 
-/// Sessions that one stream remembers. A sidecar has one for each part of its wallet, and starts another whenever it loses a
-/// stream. At the bound all are forgotten, and those in use are reported again with their next request.
+/// Sessions that one stream remembers. A sidecar has one for each lock stripe of its wallet, and
+/// starts another whenever it loses a stream. At the bound all are forgotten, and those in use are
+/// reported again with their next request.
 const SESSIONS_MAX: usize = 1_024;
 
 /// One work item. A tag identifies a request on its stream.
@@ -80,7 +81,8 @@ pub(super) fn single_check<'a>(
 ) -> Option<(&'a LimitSpec, Demand)> {
     let What::Acquire(demands) = &ask.what else { return None };
     let [demand] = demands[..] else { return None };
-    // A session that never settles is a caller's own request id. A traced request needs its spans.
+    // An id whose session has sent no acknowledgement was chosen by the caller. A traced request
+    // needs its spans.
     sessions.of(ask.id.session).filter(|_| ask.trace.is_none())?;
     Some((&limit_at(limits, demand.limit)?.spec, demand))
 }

@@ -1,7 +1,8 @@
 //! Redirects requests for a global counter to the regional copy or share that the cluster keeps it in.
 //!
-//! They come from older sidecars, or from those that have not received the map yet. Invariant: the region follows from
-//! the request alone, so a request that is sent again through another node is the same request.
+//! Such requests come from older sidecars, or from those that have not received the [`ShareMap`]
+//! yet. Invariant: the region follows from the request alone, so a request that is sent again
+//! through another node is the same request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use leasehold_wire::lease::{AskedLimit, Asks, What};
 /// The number of limits whose rules one stream caches. A full cache is cleared.
 const CACHE_MAX: usize = 1 << 10;
 
-/// See the module. One for each stream.
+/// Rewrites the requests of one stream, and caches the rules that it looks up.
 #[derive(Debug, Default)]
 pub(super) struct Redirector {
     version: RulesVersion,

@@ -22,7 +22,7 @@ const REPEAT_AFTER: Duration = Duration::from_millis(400);
 /// How long a credit is kept for sidecars that reconnect: as long as they cache a denial.
 const REPLAY_FOR: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The notice queues of connected sidecars, and the recent credits.
 #[derive(Debug, Default)]
 pub(super) struct Relay(Mutex<Subscribers>);
 

@@ -69,7 +69,7 @@ pub(super) fn malformed(error: LeaseProtoError) -> Status {
     status::invalid(&field, &problem)
 }
 
-/// See the module.
+/// The state of one sidecar stream: its requests in flight and its unsent messages.
 pub(super) struct SidecarStream<O, L> {
     shared: Arc<Shared<O, L>>,
     allowed_domains: AllowedDomains,

@@ -1,7 +1,8 @@
 //! A copy of the cluster's rules in a node's data directory.
 //!
-//! A node that restarts without a quorum cannot tell which entries of its log are committed, so it has no rules. The copy
-//! says what to answer proxies meanwhile. It is never put in force, and losing it prevents nothing.
+//! A node that restarts without a quorum cannot tell which entries of its log are committed, so it
+//! has no rules. The copy says what to answer proxies meanwhile. It never becomes the active rule
+//! set, and a node starts without it too.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -13,10 +14,10 @@ use leasehold_model::RulesVersion;
 use super::{atomic_file, domains};
 use crate::files::read_text;
 
-/// As much as a sidecar takes from a node. A larger copy is ignored.
+/// The same size limit as for a sidecar's rules. A larger file is ignored.
 const BYTES_MAX: usize = 64 << 20;
 
-/// See the module.
+/// The file that holds the cached rules.
 #[derive(Clone, Debug)]
 pub(crate) struct RuleCache(PathBuf);
 

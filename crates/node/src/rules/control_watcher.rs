@@ -21,7 +21,7 @@ const INITIAL_RULES_DELAY: Duration = Duration::from_secs(1);
 /// The timeout for proposing one domain's rules.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// The background task that applies control group changes to this node's rules and readiness.
 pub(crate) struct ControlWatcher {
     cluster: Cluster,
     rules: Arc<ClusterRules>,

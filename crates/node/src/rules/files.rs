@@ -23,7 +23,7 @@ use crate::metrics::Metrics;
 use overrides::OverrideFile;
 use versions::Versions;
 
-/// See the module.
+/// Loads, reloads and edits a standalone node's rule files.
 #[derive(Debug)]
 pub(crate) struct FileRules {
     in_force: Arc<RulesInForce>,

@@ -1,7 +1,8 @@
 //! Keeps a cluster's rules equal to the files that a majority of its nodes have.
 //!
-//! Invariant: a stale mount never rolls rules back. Mounts only move forward and any two majorities share a node, so once
-//! one has had a set, none has an older one. A change is conditional on the rules' version from before the count.
+//! Invariant: a stale volume mount never rolls rules back. Mounts only move forward and any two
+//! majorities share a node, so once a majority has had a set of files, no majority has an older
+//! set. A change is conditional on the rules version from before the nodes were polled.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +28,8 @@ const POLLS_PER_WARNING: u32 = 120;
 /// Validation and digests need no secrecy.
 const NO_SECRET: KeySecret = KeySecret::new([0; 16]);
 
-/// See the module.
+/// Polls this node's rule files, and proposes them once a majority has the same. Unrelated to a
+/// Raft follower.
 #[derive(Debug)]
 pub(crate) struct Follower {
     source: Source,
@@ -48,7 +50,7 @@ impl Follower {
         Self { source, digest: Mutex::default(), has_synced: AtomicBool::new(false) }
     }
 
-    /// This node's vote.
+    /// The digest of this node's files, which nodes compare to find a majority.
     pub(crate) fn digest(&self) -> Option<RuleFilesDigest> {
         *self.digest.lock()
     }
@@ -146,7 +148,8 @@ fn digest(rules: &InitialRules) -> RuleFilesDigest {
 fn changes(control: &Control, rules: &InitialRules) -> Vec<(Arc<str>, Option<Arc<str>>)> {
     let (held, wanted) = (control.rules(), rules.texts());
     let without_file = held.iter().filter(|(domain, _)| wanted.iter().all(|(name, _)| name != *domain));
-    // Stored overrides wait in an empty domain for their file to come back.
+    // A domain with stored overrides is emptied, not removed, so that they survive until its file
+    // returns.
     let removed = without_file.map(|(name, held)| {
         let has_overrides = !StoredOverrides::split(&held.text).1.is_empty();
         (Arc::clone(name), has_overrides.then(|| Arc::<str>::from(format!("domain: '{name}'\nlimits: []\n"))))

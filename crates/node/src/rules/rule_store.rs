@@ -20,7 +20,7 @@ pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// is reported as successful anyway.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a change gives way to concurrent ones before it fails.
+/// How long a change is retried after conflicts with concurrent ones.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where a node's rules are stored.

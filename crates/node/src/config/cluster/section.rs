@@ -1,4 +1,4 @@
-//! The section `cluster:` as a file has it.
+//! The serialized form of the `cluster:` section.
 //!
 //! A file lists each seed once and gives the number of initial nodes as `bootstrap_expect`. A [`ClusterConfig`] has one entry in
 //! `seeds` for each initial node.

@@ -1,6 +1,7 @@
 //! The overrides of a standalone node. They are kept apart from its rule files, which others may replace.
 //!
-//! The data directory's file `overrides` has one paragraph for each domain: its name, with the overrides appended as to its rules.
+//! The data directory's file `overrides` has one paragraph for each domain: its name, followed by
+//! its overrides in the format that is appended to rule texts.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -13,7 +14,7 @@ use leasehold_limit::rules::{RuleError, SENT_TEXT, StoredOverrides, parse_one};
 use crate::rules::source::ReadError;
 use crate::rules::{Active, atomic_file};
 
-/// See the module.
+/// The overrides of all domains, and the file that stores them.
 #[derive(Clone, Debug)]
 pub(super) struct OverrideFile {
     /// `None`: they last as long as the process.

@@ -14,7 +14,7 @@ use crate::clock;
 use crate::rules::atomic_file;
 use crate::rules::source::ReadError;
 
-/// See the module.
+/// The source of rule versions and activation times.
 #[derive(Debug)]
 pub(super) enum Versions {
     /// Counters are in memory only. Timestamps come from the shard's clock, if there is one.
