@@ -34,7 +34,7 @@ const STARTUP_POLL: Duration = Duration::from_millis(10);
 
 type Active = leasehold_decide::Active<RuleMeters>;
 
-/// See the module.
+/// The state shared by a sidecar's client and admin APIs.
 #[derive(Debug)]
 pub(crate) struct Core {
     pub(crate) stream: NodeStream,

@@ -1,4 +1,5 @@
-//! Rules that a sidecar brings itself, using the cluster only for counters, as envoyproxy/ratelimit uses Redis.
+//! Rules that a sidecar loads locally. It then uses the cluster only for counters, as
+//! envoyproxy/ratelimit uses Redis.
 //!
 //! Invariant: sidecars of one cluster with the same key prefix derive the same counter keys. Their rules all carry the
 //! cluster's version, so each request is decided by its own sidecar's limit, and a fixed window keeps its count.
@@ -10,7 +11,7 @@ use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleBook, SENT_TEXT, parse};
 use tokio::sync::watch;
 
-/// See the module.
+/// A subscription to locally loaded rules, and the prefix of their counter keys.
 #[derive(Clone)]
 pub struct OwnRules {
     pub(crate) books: watch::Receiver<Option<Arc<RuleBook>>>,

@@ -18,7 +18,7 @@ use leasehold_service::security::FileError;
 
 use crate::config::RulesConfig;
 
-/// See the module.
+/// The rules read at startup, from the cache or local files.
 #[derive(Debug)]
 pub(crate) struct StartupRules {
     pub(crate) book: Arc<RuleBook>,

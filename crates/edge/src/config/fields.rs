@@ -27,7 +27,7 @@ struct Upstream(Address);
 impl<'de> Deserialize<'de> for Upstream {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        // The scheme of a bare address is settled once `tls` has been read.
+        // The scheme of a bare address is chosen once `tls` has been read.
         parse_upstream(&text, false).map(Self).map_err(D::Error::custom)
     }
 }
