@@ -48,7 +48,7 @@ pub struct MemberStatus {
     pub zone: String,
     /// Its region.
     pub region: String,
-    /// Share of the work.
+    /// Its share of replicas and load, relative to other nodes.
     pub weight: u32,
     /// Its lifecycle state.
     pub standing: NodeState,

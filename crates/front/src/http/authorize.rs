@@ -1,15 +1,17 @@
 //! `/v1/authorize`: a proxy asks whether a request may pass (nginx `auth_request`, Traefik ForwardAuth, Caddy
 //! `forward_auth`, Envoy and Gateway API HTTP external authorization).
 //!
-//! The attributes are `path` (without the query), `method`, `host` (lower case, without port), `ip` (the client's network)
-//! and the configured headers, with any bytes and of any length. Rule matching normalises the path. 200 with an empty body
-//! lets the request pass, once a shaper's turn has come; `x-leasehold-verdict` says `allowed`, `over_limit` or `unavailable`
-//! for proxies that fold statuses. The body is never read, and no deadline is taken from the headers: both are the client's.
-//! The client may see the answer, so it shows no shadow rules.
+//! The attributes are `path` (without the query), `method`, `host` (lower case, without port), `ip`
+//! (the client's network) and the configured headers, with any bytes and of any length. Rule
+//! matching normalises the path. 200 with an empty body lets the request pass, after any delay that
+//! a shaper imposes; `x-leasehold-verdict` says `allowed`, `over_limit` or `unavailable` for
+//! proxies that do not preserve the status. The body is never read, and no deadline is taken from
+//! the headers: both are the client's. The client may see the answer, so it shows no shadow rules.
 //!
-//! Query parameters: `domain`, `cost` (default 1), `deny_status` (400 to 599; nginx needs 403) and `timeout_ms` (how long the
-//! proxy waits). They are the proxy's, so they are taken at `/v1/authorize` alone. Below it, at `/v1/authorize/...`, the rest
-//! of the URL is the client's own (Envoy's `path_prefix`) and the configuration alone decides.
+//! Query parameters: `domain`, `cost` (default 1), `deny_status` (400 to 599; nginx needs 403) and
+//! `timeout_ms` (how long the proxy waits). Only the proxy may set them, so they are read only at
+//! exactly `/v1/authorize`. Below it, at `/v1/authorize/...`, the rest of the URL is the client's
+//! own (Envoy's `path_prefix`) and the configuration alone decides.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -271,7 +273,8 @@ async fn decide<D: Decider>(
     let attributes = attributes(original, ip.as_deref(), &parts.headers, config);
     let descriptors = vec![Descriptor { attributes, cost: parameters.cost, limit_override: None }];
     let request = Checked { domain, descriptors, request_id: None };
-    // A deadline header here may be the client's own, forwarded: with it the client would choose how the limit fails.
+    // Ignore deadline headers: the proxy may have forwarded the client's, which could then force
+    // the failure mode.
     match api.decider.check_with(&request, timeout::for_proxy(parameters.timeout)).await {
         Ok(answer) => {
             let unknown_domain = is_unknown_domain(&*api.decider, domain, &answer);

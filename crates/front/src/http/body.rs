@@ -19,8 +19,9 @@ pub(crate) trait Body: hyper::body::Body<Data = Bytes, Error: Send> + Unpin + Se
 
 impl<B: hyper::body::Body<Data = Bytes, Error: Send> + Unpin + Send> Body for B {}
 
-/// The caller's deadline in milliseconds, for the whole request. What is not decided within it ends in the rules' declared
-/// failure behaviour. Absent: the server's own bound. `/v1/authorize` ignores it: there it would be the client's.
+/// The caller's deadline in milliseconds, for the whole request. Limits that are undecided by then
+/// get their failure mode. The default is the server's timeout. `/v1/authorize` ignores it: there
+/// it would be the client's.
 pub(super) const BUDGET: HeaderName = HeaderName::from_static("x-request-timeout-ms");
 /// The correlation id. It is added to the tracing span and echoed in the response.
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");

@@ -1,8 +1,8 @@
 //! A JSON tree that is validated after parsing. This lets errors name a field by its path and say why a number is invalid,
 //! and keeps the order of an object's members.
 //!
-//! Text is borrowed from the body where it holds no escapes. Depth is bounded by `serde_json`'s recursion limit (128),
-//! size by the body's. It knows no field of any request.
+//! Text is borrowed from the body where it holds no escapes. Depth is bounded by `serde_json`'s
+//! recursion limit (128), size by the body's. This module is independent of the request schemas.
 
 use std::borrow::Cow;
 use std::fmt;

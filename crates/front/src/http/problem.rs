@@ -1,6 +1,6 @@
 //! Errors as `application/problem+json` (RFC 9457): what is wrong, which field, and what to send instead.
 //!
-//! Over the limit is not among them: that is an answer, and `answer` renders it.
+//! A rate limit denial is not an error, and the `answer` module renders it.
 
 use axum::response::{IntoResponse, Response};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};

@@ -1,4 +1,5 @@
-//! `/v1/reserve`, `/v1/settle`, `/v1/renew` and `/v1/usage`.
+//! The HTTP handlers for reservations and usage queries: `/v1/reserve`, `/v1/settle`, `/v1/renew`
+//! and `/v1/usage`.
 
 use axum::extract::{Request, State};
 use axum::response::Response;

@@ -106,7 +106,7 @@ impl<'a> Check<'a> {
         Ok((Self::of(check, Mode::Check)?, rule))
     }
 
-    /// Reads a body of `/v1/reserve`, and whether it asks for slots only.
+    /// Reads a body of `/v1/reserve`, and whether it asks for concurrency slots only.
     pub(super) fn parse_reservation(body: &'a [u8]) -> Result<(Self, bool), CheckError> {
         let known = ["domain", "attributes", "cost", "descriptors", "request_id", "limits", "slots_only"];
         let [check @ .., slots_only] = Json::parse(body)?.fields(&Path::Root, known)?;

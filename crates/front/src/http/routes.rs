@@ -143,7 +143,8 @@ async fn decide<D: Decider>(
     }
 }
 
-/// Decides a batch, until its answer is full: `{"results": [...]}`, in order, each with its own `status`.
+/// Decides a batch, until its response reaches the size limit: `{"results": [...]}`, in order, each
+/// with its own `status`.
 ///
 /// Its items share the caller's deadline: each gets what is left when it begins.
 async fn batch<D: Decider>(

@@ -1,6 +1,7 @@
-//! `/v1/report` and `/v1/refund`: usage that has happened, or turned out smaller than what was charged.
+//! `/v1/report` records usage after the fact, and `/v1/refund` credits an overcharge.
 //!
-//! The body is that of one check, with an optional `rule`. The answer is 200 with the counters afterwards, also in debt.
+//! The body is that of one check, with an optional `rule`. The answer is 200 with the counters
+//! afterwards, even if they are in debt.
 
 use axum::extract::{Request, State};
 use axum::response::Response;

@@ -30,7 +30,7 @@ pub(crate) fn capped(timeout: Duration) -> Duration {
 pub(crate) fn for_proxy<'a>(timeout: Option<Duration>) -> leasehold_decide::CheckOptions<'a> {
     let hold_max = capped(timeout.unwrap_or_else(|| ServerLimits::default().request_timeout));
     let options = leasehold_decide::CheckOptions::within(timeout.map(capped)).for_proxy(hold_max);
-    // Held answers are in flight, and must leave room for other checks.
+    // Answers that a shaper delays count as in flight, and must leave room for other checks.
     LISTENER.try_with(|listener| options.holding_at_most(listener.in_flight_max / 2)).unwrap_or(options)
 }
 

@@ -41,7 +41,8 @@ impl Frame {
     }
 }
 
-/// See the module.
+/// A connection wrapper that repairs incoming HEADERS frames and inspects outgoing frames for
+/// errors.
 pub(super) struct Http2Stream<S> {
     stream: S,
     peer: SocketAddr,

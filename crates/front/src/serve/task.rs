@@ -67,8 +67,8 @@ impl Streams {
 
 /// A waker that turns a wake-up during a poll into another round.
 ///
-/// A connection and its requests wake each other for every response. Tokio takes a task that wakes itself for one that
-/// yields, and wakes another thread to steal it.
+/// A connection and its requests wake each other for every response. Tokio treats a task that wakes
+/// itself as yielding, and wakes another thread to steal it.
 #[derive(Default)]
 struct Wakeup {
     state: AtomicU8,

@@ -1,4 +1,5 @@
-//! The gRPC service `leasehold.v1.Overrides`.
+//! The gRPC service `leasehold.v1.Overrides`: sets, lists and removes the limits of single
+//! customers.
 
 use std::sync::Arc;
 

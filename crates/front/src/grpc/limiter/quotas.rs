@@ -1,4 +1,4 @@
-//! The gRPC service `leasehold.v1.Quotas`.
+//! The gRPC service `leasehold.v1.Quotas`: reservations, caller-supplied limits and usage queries.
 
 use std::sync::Arc;
 

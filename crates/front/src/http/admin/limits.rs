@@ -1,4 +1,4 @@
-//! The limit of each rule as its file spells it, for the status page.
+//! Looks up and caches the text of each rule's limit, such as `5/min`, for the status page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
