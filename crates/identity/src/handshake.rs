@@ -194,7 +194,7 @@ impl Credentials {
                 }
             }
             (ListenerKind::Clients, None) => PeerCertificate::Nothing,
-            // TLS has demanded one already.
+            // The TLS layer has already required a certificate.
             (ListenerKind::Peers | ListenerKind::Operators, None) => {
                 return Err(HandshakeError::NotMeant("it presented no certificate".to_owned()));
             }

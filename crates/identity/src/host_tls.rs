@@ -31,14 +31,14 @@ use crate::{
 /// CAs in one file: enough for a system's trust store. More are refused.
 const CAS_MAX: usize = 1024;
 
-/// The server's end.
+/// Accepts TLS connections, without assigning roles.
 pub struct HostAcceptor {
     config: ArcSwap<ServerConfig>,
     client_name: Option<String>,
     observer: Observer,
 }
 
-/// The client's end, in the form that tonic's channels take.
+/// A TLS connector for tonic's channels that verifies the server's host name.
 #[derive(Clone)]
 pub struct HostConnector {
     connector: TlsConnector,

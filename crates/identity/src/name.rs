@@ -67,7 +67,7 @@ pub enum NameError {
     /// It has another scheme.
     #[error("it does not begin with {SCHEME}")]
     Scheme,
-    /// It has fewer or more parts.
+    /// The URI has the wrong number of path segments.
     #[error("it is not {SCHEME}CLUSTER/ROLE/NAME")]
     Shape,
     /// The role is unknown.
@@ -90,7 +90,7 @@ pub enum NameError {
 }
 
 impl Role {
-    /// As a certificate and a command line spell it.
+    /// The role's name in certificates and on the command line.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -138,7 +138,7 @@ impl Domains {
         Ok(if all { Self::All } else { Self::These(these) })
     }
 
-    /// Whether this one is among them.
+    /// Whether `domain` is allowed.
     #[must_use]
     pub fn has(&self, domain: &str) -> bool {
         match self {
@@ -157,7 +157,7 @@ impl Domains {
     }
 }
 
-/// For a sentence: `domains api, web`.
+/// Formats the list for messages: `domains api, web`.
 impl fmt::Display for Domains {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -220,7 +220,7 @@ impl fmt::Display for Name {
 }
 
 impl Name {
-    /// For a sentence: `edge gateway-1`.
+    /// The role and name for messages: `edge gateway-1`.
     #[must_use]
     pub fn who(&self) -> String {
         format!("{} {}", self.role, self.name)

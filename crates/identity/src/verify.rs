@@ -20,13 +20,13 @@ const SCHEME: &str = "leasehold:";
 
 #[derive(Clone, Debug)]
 pub(crate) struct CertificateInfo {
-    /// Its holder; the error says why it has none.
+    /// The certificate's identity, or why it has none.
     pub(crate) name: Result<Name, NoName>,
     /// When it expires, in seconds since the Unix epoch.
     pub(crate) not_after: u64,
 }
 
-/// A certificate without a holder's name.
+/// Why a certificate has no identity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NoName {
     #[error(
