@@ -28,7 +28,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(40);
 const MEASURE_FOR: Duration = Duration::from_secs(30);
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
 
-/// As shells report an interrupt.
+/// The exit code that shells use for SIGINT.
 const INTERRUPTED: u8 = 130;
 
 /// Arguments of `leasehold chaos`.

@@ -76,7 +76,8 @@ pub(super) fn parse_limit(text: &str) -> Result<pb::CallerLimit, String> {
 }
 
 impl Descriptor {
-    /// Only the newer service takes limits.
+    /// Checks through the `Quotas` service, because `Limiter` does not accept caller-supplied
+    /// limits.
     async fn check_with_limits(
         &self,
         remote: &Remote,

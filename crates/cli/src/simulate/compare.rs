@@ -18,7 +18,7 @@ pub(crate) struct Lane {
 /// The totals of a replay, without peeks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Totals {
-    /// As policies spell it.
+    /// The algorithm's name in policy files.
     pub(crate) algorithm: String,
     /// Requests admitted.
     pub(crate) allowed: u64,

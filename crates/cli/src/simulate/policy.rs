@@ -1,11 +1,12 @@
-//! Policies as files and flags spell them, checked into a [`Limit`]. Every error names its field.
+//! Parses a *policy*, the algorithm and parameters of one simulated limit, into a [`Limit`]. Every
+//! error names its field.
 
 use leasehold_limit::rules::rate;
 use leasehold_limit::{Algorithm, CalendarUnit, Limit, LimitError, Window, Zone};
 use leasehold_model::Nanos;
 use serde::Deserialize;
 
-/// A policy as JSON spells it. Numbers are integers up to 2^64 - 1; nothing passes through a float.
+/// A policy's JSON form. Numbers are integers up to 2^64 - 1; nothing passes through a float.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PolicyFile {
@@ -62,7 +63,7 @@ pub(crate) enum PolicyError {
         "p: give the period in nanoseconds, for example 60000000000 for a minute (or, for fixed_window, a unit)"
     )]
     NoPeriod,
-    /// Two fields that say the same thing.
+    /// Both `unit` and `p` are set.
     #[error("unit: a window has a unit or a period p, not both")]
     UnitAndPeriod,
     /// A zone without a calendar.

@@ -1,7 +1,7 @@
 //! Charts replays as SVG: one lane each, with allowed and denied tokens as stacked bars over time.
 //!
-//! It stands alone: no script, no outside font, colours for light and dark, shapes as well as colours.
-//! Coordinates are floats; no decision comes from here.
+//! The SVG needs no script or external font, supports light and dark themes, and does not rely on
+//! colour alone. Coordinates are floats; no decision comes from here.
 
 mod axis;
 mod bars;

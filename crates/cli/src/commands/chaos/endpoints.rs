@@ -1,4 +1,5 @@
-//! The endpoints of measure-only mode, reached as every other command reaches a server.
+//! Connects to the user's own servers for `chaos --endpoint`, which measures them without injecting
+//! faults.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,13 +38,14 @@ impl Args {
         !self.endpoint.is_empty()
     }
 
-    /// The regions that they name.
+    /// The regions named in `--endpoint` flags.
     pub(super) fn regions(&self) -> Vec<String> {
         let named = self.endpoint.iter().filter_map(|given| Some(given.split_once('=')?.0.to_owned()));
         named.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Connects to all of them. A connection that breaks later is opened again for the next request.
+    /// Connects to every endpoint. A connection that breaks later is opened again for the next
+    /// request.
     pub(super) async fn connect(&self) -> Result<Vec<Endpoint>, Failure> {
         let mut endpoints = Vec::new();
         for given in &self.endpoint {

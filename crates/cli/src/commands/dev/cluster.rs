@@ -28,7 +28,8 @@ const PORT_STRIDE: u16 = 10;
 /// The cluster's name, which isolates it from other clusters on this machine.
 const NAME: &str = "dev";
 
-/// How long the nodes may take to find each other. They are in one process: what takes longer is broken.
+/// The timeout for forming the cluster. All nodes are in one process, so exceeding it indicates a
+/// fault.
 const FORMED_WITHIN: Duration = Duration::from_secs(60);
 
 /// More nodes in one process would only compete for the CPU.

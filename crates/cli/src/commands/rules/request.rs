@@ -1,4 +1,4 @@
-//! One request as a file describes it: who sent it, through which proxies, with which attributes.
+//! Parses the request file of `rules explain`: the peer, its proxy headers, and the attributes.
 
 use std::fmt;
 use std::io::Read;

@@ -101,12 +101,13 @@ async fn sample(servers: &[AdminServer], options: Options) -> Result<Sample, Fai
         decided: decided.into_iter().collect(),
         keys: keys.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned()),
         leases: leases.ok().and_then(|leases| leases.into_inner().totals),
-        // An older server has none.
+        // An older server has no events API.
         events: events::latest(&remote, EVENTS).await.map(|feed| feed.events).unwrap_or_default(),
     })
 }
 
-/// The decision counts that a server reports, by node name. A process without one goes by its address.
+/// The decision counts that a server reports, by node name. A process without a name is listed
+/// under its address.
 fn counts(server: &AdminServer, overview: Option<Overview>) -> Vec<(String, Option<Overview>)> {
     let named = |name: String| if name.is_empty() { server.address().to_owned() } else { name };
     match overview {
