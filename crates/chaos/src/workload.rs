@@ -87,6 +87,7 @@ impl Workload {
         let sent: Vec<_> = sent
             .map(|(attributes, _)| json!({ "attributes": if attributes.is_empty() { &filler } else { attributes }, "cost": cost }))
             .collect();
+        // In a ratelimit file, a limit can name others that it `replaces`.
         rules::drop_replaced(&mut matched);
         let counted = matched.iter().flatten().filter(|one| cost > 0 && !is_unlimited(&one.limit));
         let counters: Vec<_> =
@@ -118,7 +119,7 @@ impl Workload {
         let borrowed: Vec<_> =
             attributes.iter().map(|(name, value)| Attribute { name, value: value.as_bytes() }).collect();
         let mut matched = self.book.matching(domain, &borrowed).unwrap_or_default();
-        // Checks take no slots.
+        // A concurrency rule counts no plain check. It refuses one only if it is `blocked` or lacks an attribute.
         matched.retain(|one| !one.rule.is_concurrency() || one.fixed(1).is_some() || one.key.is_none());
         matched
     }

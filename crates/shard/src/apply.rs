@@ -175,7 +175,9 @@ impl Shard {
             self.export_revocation(acquire_id, item, at);
         }
         let tenant = refund.items.iter().find_map(|item| self.tenant_of(item.key, at));
-        let Some(tenant) = tenant.filter(|_| !self.is_charged_elsewhere(acquire_id)) else {
+        let Some(tenant) =
+            tenant.filter(|_| !self.is_charged_elsewhere(acquire_id) && !self.is_rollback_too_late(refund))
+        else {
             return Reply::Refunded(vec![0; refund.items.len()]);
         };
         if self.replies_full(tenant, refund.items.len()) {

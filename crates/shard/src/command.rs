@@ -131,6 +131,9 @@ pub struct Refund {
     /// Makes the refund idempotent.
     pub id: RequestId,
     /// The charges to credit.
+    ///
+    /// From feature level 10, a last item of cost 0 that repeats an earlier key names a reservation's hold. Nothing is refunded
+    /// once that reservation has been settled or renewed.
     pub items: Vec<RefundItem>,
 }
 

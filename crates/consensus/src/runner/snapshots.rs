@@ -282,7 +282,13 @@ fn header_crc(head: &[u8], state_len: u64) -> io::Result<u32> {
 }
 
 fn damaged(path: &Path) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged", path.display()))
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!(
+            "{} is damaged. In a cluster, move the data directory away, and this node joins as a new one",
+            path.display()
+        ),
+    )
 }
 
 #[cfg(test)]

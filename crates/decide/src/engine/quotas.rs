@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use leasehold_limit::check::{Request, Verdict};
 use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, Scope};
-use leasehold_limit::{Ask, Consistency, Decision, Limit, Operation, RegionCopy};
-use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
+use leasehold_limit::{Ask, Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy};
+use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
 use tokio::time::{Instant, sleep};
 
@@ -53,10 +53,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         let active = self.host.active().ok_or_else(|| self.without_rules())?;
         options.nonce =
-            Some(request.request_id.map_or_else(
-                || self.host.nonce(),
-                |id| Key::from_u128(id.session).low ^ id.seq.rotate_left(32),
-            ));
+            Some(request.request_id.map_or_else(|| self.host.nonce(), |id| nonce_of(id, request)));
         let started = Instant::now();
         let mut answer = self.check_under(Some(Arc::clone(&active)), request, options).await?;
         let lacks_slot =
@@ -241,6 +238,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
             Reply::Refused(refusal) => Err(overloaded(refusal)),
         }
     }
+}
+
+/// The same for every retry. It depends on the costs, so that an old reservation under a reused id cannot settle a smaller one.
+fn nonce_of(id: RequestId, request: &Request<'_>) -> u64 {
+    let words = request.descriptors.iter().map(|sent| sent.cost).chain([id.seq]);
+    let bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
+    Key::from_u128(DomainSecret::new(id.session.to_le_bytes()).session(&bytes)).low
 }
 
 pub(super) fn needs_upgrade() -> CheckError {

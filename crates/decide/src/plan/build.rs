@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::rules::{Lease, Matched, Rule, RuleBook, drop_replaced};
-use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Operation, RuleKeys};
+use leasehold_limit::{Algorithm, Ask, CommitMode, Consistency, Limit, Operation, RuleKeys};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
 
@@ -60,7 +60,16 @@ impl Planner<'_> {
             let limits = CallerLimits::new(self.book.domains.get(self.request.domain), self.options.limits)?;
             matches.iter_mut().for_each(|matches| limits.apply(matches));
         }
-        let home = self.request.request_id.is_some() && id_goes_home(self.region, matches.iter().flatten());
+        // Retries in two regions would give two reservation ids, which could both be settled at once.
+        let is_strict_reservation = || {
+            self.options.nonce.is_some()
+                && matches
+                    .iter()
+                    .flatten()
+                    .any(|one| one.rule.consistency(&one.limit) == Some(Consistency::Strict))
+        };
+        let home = self.request.request_id.is_some()
+            && (id_goes_home(self.region, matches.iter().flatten()) || is_strict_reservation());
         let route = if home { Route::Home } else { route };
         let mut plan = Plan { version: self.book.version, since: self.book.since, ..Plan::default() };
         plan.descriptors.reserve_exact(descriptors.len());

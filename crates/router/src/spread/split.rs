@@ -189,15 +189,15 @@ fn nothing_granted(decision: Decision, operation: Operation) -> Decision {
 
 /// The refund items that roll back an admitted part.
 pub(crate) fn taken(part: &Part, acquired: &Acquired) -> Vec<RefundItem> {
-    let granted = part.acquire.demands.iter().zip(&acquired.decisions);
+    let granted = part.acquire.demands.iter().zip(&acquired.decisions).filter(|(demand, decision)| {
+        acquired.admitted && decision.granted > 0 && !demand.operation(&part.limits).is_unconditional()
+    });
+    let item = |demand: &Demand, cost| RefundItem { key: demand.key, cost, charged_at: acquired.at };
+    // A caller that failed open may settle its reservation before the rollback arrives.
+    let hold = granted.clone().find(|(demand, _)| demand.operation(&part.limits) == Operation::Hold);
     granted
-        .filter(|(_, decision)| acquired.admitted && decision.granted > 0)
-        .filter(|(demand, _)| !demand.operation(&part.limits).is_unconditional())
-        .map(|(demand, decision)| RefundItem {
-            key: demand.key,
-            cost: decision.granted,
-            charged_at: acquired.at,
-        })
+        .map(|(demand, decision)| item(demand, decision.granted))
+        .chain(hold.map(|(demand, _)| item(demand, 0)))
         .collect()
 }
 

@@ -12,7 +12,7 @@ use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, Regi
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
 use super::event::{Change, Charge};
-use crate::{Demand, LimitSpec, Shard};
+use crate::{Demand, LimitSpec, Refund, RefundItem, Shard};
 
 /// Derives the key of the log of a bucket's recent credits.
 const CREDITS_SALT: u64 = u64::from_be_bytes(*b"credited");
@@ -56,6 +56,13 @@ impl Shard {
         let is_open = at.since(charged_at) < self.limits.get(hold.limit).spec.limit.period();
         let is_renewal = matches!(operation, Operation::Renew { .. });
         (is_open && (!is_renewal || self.still_counts(key, spec, charged_at, at))).then_some(charged_at)
+    }
+
+    /// Whether `refund` rolls back a reservation that is no longer as it was made.
+    pub(crate) fn is_rollback_too_late(&self, refund: &Refund) -> bool {
+        let [earlier @ .., RefundItem { key, cost: 0, charged_at }] = &refund.items[..] else { return false };
+        let is_unchanged = self.table.get(*key).is_some_and(|hold| matches!(hold.state.get(), State::Log(log) if log.entries().iter().any(|(at, _)| at == charged_at)));
+        self.replication.is_enabled() && earlier.iter().any(|item| item.key == *key) && !is_unchanged
     }
 
     /// Applies a demand that settles or renews. Any other is ignored.
@@ -150,5 +157,61 @@ impl Shard {
             .iter()
             .filter(|&&(at, _)| at >= since)
             .fold(0, |sum, &(_, units)| sum.saturating_add(units))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_limit::{Ask, Window};
+    use leasehold_model::{RequestId, TenantId};
+
+    use super::*;
+    use crate::{Acquire, Batch, Bounds, Command};
+
+    #[test]
+    fn of_a_settlement_and_a_rollback_only_the_first_credits() {
+        let (key, at, hour) = (Key { high: 1, low: 0 }, Stamp(5), Nanos::from_secs(3_600));
+        let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 1_000, hour).unwrap();
+        let spec = LimitSpec {
+            tenant: TenantId(1),
+            version: RulesVersion(1),
+            since: Stamp::ZERO,
+            limit: limit.clone(),
+        };
+        let settling =
+            LimitSpec { limit: limit.with_operation(Operation::Settle { hold: 8, cost: 120 }), ..spec };
+        let acquire = |demands: &[(Key, u32, u64)]| {
+            let demands = demands.iter().map(|&(key, limit, cost)| Demand {
+                key,
+                limit,
+                ask: Ask::exactly(cost),
+                shadow: false,
+            });
+            Command::Acquire(Acquire { demands: demands.collect(), ..Acquire::default() })
+        };
+        let items = [(key, 700), (hold_key(key, 8), 1), (hold_key(key, 8), 0)]
+            .map(|(key, cost)| RefundItem { key, cost, charged_at: at });
+        let (settle, rollback) = (
+            acquire(&[(key, 2, 700)]),
+            Command::Refund(Refund { id: RequestId { session: 1, seq: 0 }, items: items.into() }),
+        );
+        for (first, second, used) in [(&settle, &rollback, 320), (&rollback, &settle, 200)] {
+            let commands = vec![
+                acquire(&[(key, 0, 200)]),
+                acquire(&[(key, 0, 700), (hold_key(key, 8), 1, 1)]),
+                first.clone(),
+                second.clone(),
+            ];
+            let mut shard = Shard::standalone(Bounds::default());
+            shard.apply(
+                &Batch {
+                    limits: vec![spec.clone(), spec.hold(hour), settling.clone()],
+                    commands,
+                    ..Batch::default()
+                },
+                at,
+            );
+            assert_eq!(shard.charged(key, &spec, at), used);
+        }
     }
 }
