@@ -317,6 +317,7 @@ const PURE_MAY_USE: &[&str] = &[
     "ipnet",
     "saphyr-parser",
     "strsim",
+    "percent-encoding",
     "regex",
     "memchr",
     "jiff",

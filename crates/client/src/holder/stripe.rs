@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_lease::{Answer, Event, Leased, Ticket, Totals, Wallet};
-use leasehold_model::{BootTime, Key, RequestId};
+use leasehold_model::{BootTime, Key, Nanos, RequestId};
 use leasehold_shard::Settled;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -14,6 +14,10 @@ use crate::{Grant, NoGrant, UpstreamAsk};
 
 /// The value of `due` when no timer is set.
 const NEVER: u64 = u64::MAX;
+
+/// A request that was resent is acknowledged this much later. Its owner would otherwise forget the response while a copy is on
+/// its way, and grant that copy a second lease that nobody uses.
+const RESENT_UNACKNOWLEDGED: Nanos = Nanos::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Stripe {
@@ -28,6 +32,8 @@ pub(super) struct StripeState {
     waiting: BTreeMap<Ticket, oneshot::Sender<WaitResult>>,
     /// Queued sub-lease requests. A retry adds a second channel, and both get the response.
     waiting_children: BTreeMap<RequestId, Vec<oneshot::Sender<Option<Leased>>>>,
+    /// When each recently resent request was last sent, by sequence number.
+    resent: BTreeMap<u64, BootTime>,
     is_draining: bool,
     drained: bool,
 }
@@ -61,6 +67,7 @@ impl Stripe {
             wallet,
             waiting: BTreeMap::new(),
             waiting_children: BTreeMap::new(),
+            resent: BTreeMap::new(),
             is_draining: false,
             drained: false,
         };
@@ -130,11 +137,16 @@ impl StripeState {
                 self.event(event, outcome, effects);
             }
             let Some(outgoing) = self.wallet.poll_ask(now) else { break };
+            if outgoing.again {
+                self.resent.insert(outgoing.id.seq, now);
+            }
             let LeasePolicy { spec, terms } = outgoing.limit;
             effects.asks.push(UpstreamAsk { id: outgoing.id, spec, terms, ask: outgoing.ask });
         }
         if !effects.asks.is_empty() {
             let (session, below) = self.wallet.settled();
+            self.resent.retain(|_, sent| now.since(*sent) < RESENT_UNACKNOWLEDGED);
+            let below = self.resent.keys().next().map_or(below, |&seq| seq.min(below));
             effects.settled = Some(Settled { session, below });
         }
         if self.is_draining && !self.drained && self.wallet.is_empty() {

@@ -158,7 +158,16 @@ async fn rejoin(inner: &Inner, services: &Services, leader: NodeId) {
     };
     let mut text = "this node was declared dead and is rejoining; keep its data directory".to_owned();
     match reply {
-        Some(JoinReply::Refused(why)) => return inner.fatal.report(&why),
+        Some(JoinReply::Refused(why)) => {
+            // The leader can refuse before this node has noticed that its own decommission is finished.
+            if tokio::time::timeout(REGISTER_TIMEOUT, inner.left.subscribe().wait_for(|left| *left))
+                .await
+                .is_err()
+            {
+                inner.fatal.report(&why);
+            }
+            return;
+        }
         Some(JoinReply::Later(why)) => text = format!("{text}: {why}"),
         Some(JoinReply::Welcome { .. }) | None => {}
     }

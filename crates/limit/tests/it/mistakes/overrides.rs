@@ -38,7 +38,7 @@ fn an_override_sets_something() {
 fn an_override_sets_numbers_only() {
     override_with(
         "limit: plan, values: [acme], set: { algorithm: shaper }",
-        "8:43: overrides[1].set.algorithm: unknown field \"algorithm\"; the fields here are limit, burst, queue, block_for, billing_day",
+        "8:43: overrides[1].set.algorithm: unknown field \"algorithm\"; the fields here are limit, burst, queue, block_for, billing_day, concurrency",
     );
 }
 
