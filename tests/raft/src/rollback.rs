@@ -1,4 +1,4 @@
-//! The rollback fault: replaces a log's segments with an older copy, which loses synced writes.
+//! A log that goes back in time: its segments are replaced by an older copy.
 
 use std::io;
 
