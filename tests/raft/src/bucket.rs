@@ -11,16 +11,16 @@ pub const SECOND: u64 = 1_000_000_000;
 pub struct Bucket {
     /// The capacity.
     pub burst: u64,
-    /// Units a second.
+    /// Tokens per second.
     pub rate: u64,
 }
 
-/// One unit, admitted some time between two moments, in simulated nanoseconds.
+/// One token, admitted at some time between its request and its response. Times are simulated nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Admitted {
-    /// When it was answered.
+    /// When the response arrived.
     pub returned: u64,
-    /// When it was first asked for.
+    /// When the request was first sent.
     pub invoked: u64,
 }
 
@@ -31,8 +31,8 @@ impl Bucket {
             .expect("a sound limit")
     }
 
-    /// Finds an interval with more than burst + rate × length admissions. A unit counts only if both its request and
-    /// its response are inside the interval.
+    /// Finds an interval with more than burst + rate × length admissions. A token counts only if both its
+    /// request and its response are inside the interval.
     pub fn overshoot(self, mut admitted: Vec<Admitted>) -> Option<String> {
         admitted.sort_unstable();
         admitted.iter().find_map(|&Admitted { invoked: from, .. }| {

@@ -13,15 +13,15 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use crate::bucket::{Admitted, Bucket, SECOND};
-use crate::node::{Asked, Asker, GROUPS, Shared, Told, WITHIN, spec};
-use crate::observed::Breach;
+use crate::node::{COMMIT_TIMEOUT, GROUPS, Request, Requester, Response, Shared, spec};
+use crate::observed::Violation;
 
 /// The limit of the counters that refill.
 const BUCKET: Bucket = Bucket { burst: 20, rate: 5 };
 /// The quota of the tally counters, which only count admissions: no run exhausts it, and the window outlasts the run.
 const COUNTED: u64 = 1_000_000;
 /// A request without a response is retried after this long.
-const SILENCE: u64 = WITHIN.as_nanos() as u64 + SECOND / 2;
+const RETRY_AFTER_NS: u64 = COMMIT_TIMEOUT.as_nanos() as u64 + SECOND / 2;
 
 /// One request and its retries.
 #[derive(Clone, Debug)]
@@ -30,9 +30,9 @@ struct Op {
     id: RequestId,
     invoked: u64,
     /// The node and send time of the attempt in flight.
-    asked: Option<(u64, u64)>,
-    again: u64,
-    /// An earlier try may have been carried out.
+    attempt: Option<(u64, u64)>,
+    retry_at: u64,
+    /// Whether an earlier attempt may have been applied.
     unknown: bool,
     done: Option<Done>,
 }
@@ -83,8 +83,8 @@ pub struct Clients {
     ops: Vec<Op>,
     open: Vec<usize>,
     /// The first responses of requests that are being replayed.
-    echoes: BTreeMap<usize, Done>,
-    breaches: Vec<Breach>,
+    replayed: BTreeMap<usize, Done>,
+    violations: Vec<Violation>,
 }
 
 impl Default for Clients {
@@ -96,25 +96,39 @@ impl Default for Clients {
                 counters.push(Counter { group, key: key(low), bucket: bucket.map(key) });
             }
         }
-        Self { counters, ops: Vec::new(), open: Vec::new(), echoes: BTreeMap::new(), breaches: Vec::new() }
+        Self {
+            counters,
+            ops: Vec::new(),
+            open: Vec::new(),
+            replayed: BTreeMap::new(),
+            violations: Vec::new(),
+        }
     }
 }
 
 impl Clients {
     /// Starts a request for a random counter.
-    pub fn begin(&mut self, at: u64, chance: &mut SmallRng) {
+    pub fn begin(&mut self, at: u64, rng: &mut SmallRng) {
         let number = self.ops.len();
         let id = RequestId { session: u128::MAX, seq: number as u64 };
-        let counter = chance.random_range(0..self.counters.len());
-        self.ops.push(Op { counter, id, invoked: at, asked: None, again: at, unknown: false, done: None });
+        let counter = rng.random_range(0..self.counters.len());
+        self.ops.push(Op {
+            counter,
+            id,
+            invoked: at,
+            attempt: None,
+            retry_at: at,
+            unknown: false,
+            done: None,
+        });
         self.open.push(number);
     }
 
     /// Sends the attempts that are due.
-    pub fn step(&mut self, at: u64, shared: &Shared, chance: &mut SmallRng) {
+    pub fn step(&mut self, at: u64, shared: &Shared, rng: &mut SmallRng) {
         for number in std::mem::take(&mut self.open) {
-            self.ask(number, at, shared, chance);
-            if self.ops[number].done.is_none() || self.echoes.contains_key(&number) {
+            self.ask(number, at, shared, rng);
+            if self.ops[number].done.is_none() || self.replayed.contains_key(&number) {
                 self.open.push(number);
             }
         }
@@ -126,119 +140,124 @@ impl Clients {
     }
 
     /// Replays every request under its id. The responses must not change.
-    pub fn echo(&mut self, at: u64) {
+    pub fn replay(&mut self, at: u64) {
         for (number, op) in self.ops.iter_mut().enumerate() {
             if let Some(done) = op.done {
-                (op.asked, op.again) = (None, at);
-                self.echoes.insert(number, done);
+                (op.attempt, op.retry_at) = (None, at);
+                self.replayed.insert(number, done);
                 self.open.push(number);
             }
         }
     }
 
     /// Whether `node` has a request in flight.
-    pub fn is_asked(&self, node: u64) -> bool {
-        self.open.iter().any(|number| self.ops[*number].asked.is_some_and(|(asked, _)| asked == node))
+    pub fn has_request_at(&self, node: u64) -> bool {
+        self.open.iter().any(|number| self.ops[*number].attempt.is_some_and(|(target, _)| target == node))
     }
 
     /// Retries the requests that were in flight on a crashed node.
     pub fn died(&mut self, node: u64, at: u64) {
         for number in &self.open {
             let op = &mut self.ops[*number];
-            if op.asked.is_some_and(|(asked, _)| asked == node) {
-                (op.asked, op.again, op.unknown) = (None, at, true);
+            if op.attempt.is_some_and(|(target, _)| target == node) {
+                (op.attempt, op.retry_at, op.unknown) = (None, at, true);
             }
         }
     }
 
     /// Makes nodes report the remaining quota of the tally counters.
-    pub fn want_left(&self, shared: &mut Shared) {
+    pub fn request_remaining(&self, shared: &mut Shared) {
         shared.left.clear();
         for counter in &self.counters {
             shared.wanted.insert(counter.key, (counter.group, spec(counting())));
         }
     }
 
-    /// Checks all answers, once everything is over.
-    pub fn judge(mut self, shared: &Shared, at: u64) -> Vec<Breach> {
+    /// Checks all responses at the end of a run.
+    pub fn final_check(mut self, shared: &Shared, at: u64) -> Vec<Violation> {
         for (index, counter) in self.counters.iter().enumerate() {
-            let mut breach = |invariant, what| {
-                self.breaches.push(Breach { invariant, at, what: format!("counter {index}: {what}") });
+            let mut violation = |invariant, what| {
+                self.violations.push(Violation { invariant, at, what: format!("counter {index}: {what}") });
             };
             let admitted: Vec<Admitted> =
                 self.ops.iter().filter(|op| op.counter == index).filter_map(Op::admitted).collect();
             let (count, left) = (admitted.len() as u64, shared.left.get(&counter.key));
             if let Some(what) = counter.bucket.and_then(|_| BUCKET.overshoot(admitted)) {
-                breach("bounded_overshoot", what);
+                violation("bounded_overshoot", what);
             }
             // Each admitted request is charged exactly once, and one that its bucket denied not at all.
             if left != Some(&(COUNTED - count)) {
                 let invariant = if counter.bucket.is_some() { "all_or_none" } else { "conservation" };
-                breach(invariant, format!("{count} admitted of {COUNTED}, left {left:?}"));
+                violation(invariant, format!("{count} admitted of {COUNTED}, left {left:?}"));
             }
         }
-        self.breaches
+        self.violations
     }
 
-    /// A node answered.
-    pub fn hear(
+    /// Handles a node's response.
+    pub fn handle_response(
         &mut self,
         number: usize,
         node: u64,
-        told: Told,
+        response: Response,
         at: u64,
         shared: &mut Shared,
-        chance: &mut SmallRng,
+        rng: &mut SmallRng,
     ) {
         let op = &mut self.ops[number];
-        let awaited = op.asked.is_some_and(|(asked, _)| asked == node);
-        match told {
-            Told::Decided { admitted, at: stamp, anew } => {
+        let awaited = op.attempt.is_some_and(|(target, _)| target == node);
+        match response {
+            Response::Decided { admitted, at: stamp, is_new } => {
                 shared.observed.fold(&[number as u64, u64::from(admitted), stamp.0]);
-                let echo = self.echoes.remove(&number);
-                let before = echo.or(op.done);
+                let replay = self.replayed.remove(&number);
+                let before = replay.or(op.done);
                 if let Some(before) =
                     before.filter(|before| (before.admitted, before.at) != (admitted, stamp))
                 {
                     let what = format!("ask {number}: first {before:?}, again {admitted} at {}", stamp.0);
-                    self.breaches.push(Breach { invariant: "acked_survives", at, what });
+                    self.violations.push(Violation { invariant: "acked_survives", at, what });
                 }
                 if op.done.is_none() {
                     if op.unknown {
                         let reached = &mut shared.observed.reached;
                         let found =
-                            if anew { &mut reached.unknown_absent } else { &mut reached.unknown_committed };
+                            if is_new { &mut reached.unknown_absent } else { &mut reached.unknown_committed };
                         *found += 1;
                     }
                     op.done = Some(Done { admitted, at: stamp, returned: at });
                 }
-                op.asked = None;
+                op.attempt = None;
             }
-            Told::Elsewhere if awaited => {
+            Response::Elsewhere if awaited => {
                 shared.observed.reached.deposed_asked +=
                     u64::from(shared.serving.values().any(|known| *known == node));
-                (op.asked, op.again) = (None, at + chance.random_range(1..30) * 1_000_000);
+                (op.attempt, op.retry_at) = (None, at + rng.random_range(1..30) * 1_000_000);
             }
-            Told::Unknown if awaited => {
-                (op.asked, op.again, op.unknown) = (None, at + chance.random_range(1..30) * 1_000_000, true);
+            Response::Unknown if awaited => {
+                (op.attempt, op.retry_at, op.unknown) =
+                    (None, at + rng.random_range(1..30) * 1_000_000, true);
             }
-            Told::Elsewhere | Told::Unknown | Told::Leased(_) => {}
+            Response::Elsewhere | Response::Unknown | Response::Leased(_) => {}
         }
     }
 
-    fn ask(&mut self, number: usize, at: u64, shared: &Shared, chance: &mut SmallRng) {
+    fn ask(&mut self, number: usize, at: u64, shared: &Shared, rng: &mut SmallRng) {
         let op = &mut self.ops[number];
-        if op.asked.is_some_and(|(_, since)| since + SILENCE < at) {
-            (op.asked, op.again, op.unknown) = (None, at, true);
+        if op.attempt.is_some_and(|(_, since)| since + RETRY_AFTER_NS < at) {
+            (op.attempt, op.retry_at, op.unknown) = (None, at, true);
         }
-        if op.asked.is_some() || at < op.again || (op.done.is_some() && !self.echoes.contains_key(&number)) {
+        if op.attempt.is_some()
+            || at < op.retry_at
+            || (op.done.is_some() && !self.replayed.contains_key(&number))
+        {
             return;
         }
         let counter = &self.counters[op.counter];
-        let asked = Asked { by: Asker::Client(number), group: counter.group, batch: op.batch(counter) };
-        match shared.send(asked, chance) {
-            Some(node) => op.asked = Some((node, at)),
-            None => op.again = at + chance.random_range(1..50) * 1_000_000,
+        let request =
+            Request { by: Requester::Client(number), group: counter.group, batch: op.batch(counter) };
+        match shared.send(request, rng) {
+            Some(node) => op.attempt = Some((node, at)),
+            None => op.retry_at = at + rng.random_range(1..50) * 1_000_000,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Edges with the real wallet, which lease from the replicated shards while leaders come and go.
+//! Simulated lease holders (*edges*) with the production wallet. They lease from the replicated shards while
+//! leaders change.
 //!
 //! Invariant: an edge learns only from the answers that reach it. The invariants see every answer, also one that is lost.
 
@@ -14,14 +15,14 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use crate::bucket::{Admitted, Bucket};
-use crate::node::{Asked, Asker, GROUPS, Shared, Told, spec};
+use crate::node::{GROUPS, Request, Requester, Response, Shared, spec};
 use crate::observed::Observed;
 use crate::world::MS;
 
 const EDGES: u128 = 2;
 /// Slightly above the edges' demand between surges, so that they hold leases.
-const LENT: Bucket = Bucket { burst: 20, rate: 40 };
-/// One request of an edge for a counter in this many steps, on average.
+const LEASED_BUCKET: Bucket = Bucket { burst: 20, rate: 40 };
+/// The mean number of steps between an edge's requests for one counter.
 const REQUEST_EVERY: u32 = 80;
 /// One of this many requests comes with a whole burst of others.
 const SURGE_EVERY: u32 = 40;
@@ -29,19 +30,19 @@ const SURGE_EVERY: u32 = 40;
 const LOST_EVERY: u32 = 10;
 /// No lease lasts longer.
 pub const LIFETIME_MAX_NS: u64 = 1_500 * MS;
-/// How long a request waits for an owner.
-const PATIENCE_NS: u64 = 1_000 * MS;
+/// How long a request waits for the owner's response.
+const CHECK_TIMEOUT_NS: u64 = 1_000 * MS;
 
 /// All simulated edges.
 #[derive(Debug)]
 pub struct Edges {
     /// Indexed by session minus one.
     wallets: Vec<Wallet<GroupId>>,
-    /// Requests that wait, by edge: for which group's counter, and since when.
+    /// The waiting requests by edge and ticket, each with its counter's group and its start time.
     waiting: BTreeMap<(usize, Ticket), (GroupId, u64)>,
-    /// Answers on their way, with when they arrive.
+    /// Responses in flight, with their arrival times.
     arriving: Vec<(u64, RequestId, Leased)>,
-    /// The first answer under each id that gave anything.
+    /// The first response that granted tokens, by request id.
     granted: BTreeMap<RequestId, Leased>,
     /// When each lease expires on its shard's clock.
     ends: BTreeMap<(GroupId, LeaseId), Stamp>,
@@ -59,12 +60,10 @@ fn pairs() -> impl Iterator<Item = (usize, GroupId)> {
 }
 
 impl Edges {
-    /// With leases about as long as a failover: some outlast their leader, some end under the next.
-    pub fn new(chance: &mut SmallRng) -> Self {
-        let settings = Settings {
-            lifetime: Nanos(chance.random_range(300 * MS..LIFETIME_MAX_NS)),
-            ..Settings::default()
-        };
+    /// Leases last about as long as a failover, so some outlast their leader, some end under the next.
+    pub fn new(rng: &mut SmallRng) -> Self {
+        let settings =
+            Settings { lifetime: Nanos(rng.random_range(300 * MS..LIFETIME_MAX_NS)), ..Settings::default() };
         Self {
             wallets: (1..=EDGES).map(|session| Wallet::new(EdgeId(session), session, settings)).collect(),
             waiting: BTreeMap::new(),
@@ -75,19 +74,24 @@ impl Edges {
         }
     }
 
-    /// The requests of one step.
-    pub fn begin(&mut self, at: u64, shared: &mut Shared, chance: &mut SmallRng) {
+    /// Starts the requests of one step.
+    pub fn begin(&mut self, at: u64, shared: &mut Shared, rng: &mut SmallRng) {
         for (edge, group) in pairs() {
-            if chance.random_ratio(1, REQUEST_EVERY) {
-                let requests = if chance.random_ratio(1, SURGE_EVERY) { LENT.burst } else { 1 };
+            if rng.random_ratio(1, REQUEST_EVERY) {
+                let requests = if rng.random_ratio(1, SURGE_EVERY) { LEASED_BUCKET.burst } else { 1 };
                 (0..requests).for_each(|_| self.request(edge, group, at, shared));
             }
         }
     }
 
     fn request(&mut self, edge: usize, group: GroupId, at: u64, shared: &mut Shared) {
-        match self.wallets[edge].handle_check(key(group), &group, 1, BootTime(at + PATIENCE_NS), BootTime(at))
-        {
+        match self.wallets[edge].handle_check(
+            key(group),
+            &group,
+            1,
+            BootTime(at + CHECK_TIMEOUT_NS),
+            BootTime(at),
+        ) {
             Checked::Answered(Answer::Taken { .. }) => {
                 shared.observed.reached.spent_without_leader +=
                     u64::from(!shared.serving.contains_key(&group));
@@ -99,33 +103,35 @@ impl Edges {
     }
 
     /// Handles a response. Every leader must repeat the first grant for a request id (`lease_once`).
-    pub fn hear(
+    pub fn handle_response(
         &mut self,
         (group, id): (GroupId, RequestId),
-        told: Told,
+        response: Response,
         at: u64,
         observed: &mut Observed,
-        chance: &mut SmallRng,
+        rng: &mut SmallRng,
     ) {
         // Otherwise the wallet retries after its timeout.
-        let Told::Leased(leased) = told else { return };
+        let Response::Leased(leased) = response else { return };
         observed.fold(&[id.seq, leased.granted, leased.sync, leased.at.0]);
         match self.granted.get(&id) {
             Some(first) if *first == leased => observed.reached.granted_again += 1,
-            Some(first) => observed.breach("lease_once", at, format!("{id:?}: {first:?}, then {leased:?}")),
+            Some(first) => {
+                observed.violation("lease_once", at, format!("{id:?}: {first:?}, then {leased:?}"))
+            }
             None if leased.granted + leased.sync > 0 => drop(self.granted.insert(id, leased)),
             None => {}
         }
         if let Some(lease) = leased.lease {
             self.ends.insert((group, lease), leased.at.after(owner_lifetime(leased.lifetime)));
         }
-        if !chance.random_ratio(1, LOST_EVERY) {
-            self.arriving.push((at + chance.random_range(0..40) * MS, id, leased));
+        if !rng.random_ratio(1, LOST_EVERY) {
+            self.arriving.push((at + rng.random_range(0..40) * MS, id, leased));
         }
     }
 
-    /// Wallets get what has arrived, and do what is due.
-    pub fn step(&mut self, at: u64, shared: &mut Shared, chance: &mut SmallRng) {
+    /// Delivers the responses that have arrived, and runs the wallets' due work.
+    pub fn step(&mut self, at: u64, shared: &mut Shared, rng: &mut SmallRng) {
         let now = BootTime(at);
         for (_, id, leased) in self.arriving.extract_if(.., |(arrives, ..)| *arrives <= at) {
             self.wallets[id.session as usize - 1].handle_leased(id, &leased, now);
@@ -133,7 +139,7 @@ impl Edges {
         for (edge, wallet) in self.wallets.iter_mut().enumerate() {
             wallet.handle_timeout(now);
             while let Some(outgoing) = wallet.poll_ask(now) {
-                shared.send(asked(outgoing), chance);
+                shared.send(lease_request(outgoing), rng);
             }
             while let Some(event) = wallet.poll_event() {
                 if let Event::Answered { ticket, answer } = event
@@ -150,12 +156,12 @@ impl Edges {
     /// A lease must not expire on the shard's clock before it expires in the wallet, across leader changes too
     /// (`stops_first`).
     fn stops_first(&mut self, at: u64, shared: &mut Shared) {
-        for (&group, line) in &shared.lines {
+        for (&group, latest) in &shared.latest_stamps {
             let held = self.wallets.iter().flat_map(|wallet| wallet.holdings(key(group)));
             for holding in held.filter(|holding| holding.deadline > BootTime(at)) {
-                if self.ends.get(&(group, holding.id)).is_some_and(|end| end <= line) {
+                if self.ends.get(&(group, holding.id)).is_some_and(|end| end <= latest) {
                     self.ends.remove(&(group, holding.id));
-                    shared.observed.breach("stops_first", at, format!("group {group} ended {holding:?}"));
+                    shared.observed.violation("stops_first", at, format!("group {group} ended {holding:?}"));
                 }
             }
         }
@@ -169,19 +175,19 @@ impl Edges {
     }
 
     /// Checks the combined admissions of all edges at the end of a run (`bounded_overshoot`).
-    pub fn judge(self, at: u64, observed: &mut Observed) {
+    pub fn final_check(self, at: u64, observed: &mut Observed) {
         for group in GROUPS {
             let of_all = self.admitted.range((group, 0)..=(group, usize::MAX));
             let admitted = of_all.flat_map(|(_, admitted)| admitted).copied().collect();
-            if let Some(what) = LENT.overshoot(admitted) {
-                observed.breach("bounded_overshoot", at, format!("lent by group {group}: {what}"));
+            if let Some(what) = LEASED_BUCKET.overshoot(admitted) {
+                observed.violation("bounded_overshoot", at, format!("lent by group {group}: {what}"));
             }
         }
     }
 }
 
-fn asked(Outgoing { id, ask, limit: group, .. }: Outgoing<GroupId>) -> Asked {
+fn lease_request(Outgoing { id, ask, limit: group, .. }: Outgoing<GroupId>) -> Request {
     let commands = vec![Command::Lease(LeaseCommand { id: Some(id), limit: 0, ask })];
-    let batch = Batch { limits: vec![spec(LENT.limit())], commands, ..Batch::default() };
-    Asked { by: Asker::Edge(group, id), group, batch }
+    let batch = Batch { limits: vec![spec(LEASED_BUCKET.limit())], commands, ..Batch::default() };
+    Request { by: Requester::Edge(group, id), group, batch }
 }

@@ -19,7 +19,7 @@ pub struct ShardMachine {
     pub restored: u64,
 }
 
-/// The simulation's time: every machine has been on since it began.
+/// The simulated time, which is every machine's boot time.
 pub fn now() -> BootTime {
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
     BootTime(u64::try_from(elapsed.as_nanos()).expect("simulations are short"))
@@ -38,17 +38,17 @@ impl Default for ShardMachine {
 
 impl ShardMachine {
     /// The shard clock for a new leader.
-    pub fn line(&self) -> SteeredClock {
+    pub fn start_clock(&self) -> SteeredClock {
         let ground = Ground { anchor: self.anchor, empty: !self.shard.holds_anything() };
         ground.line(now(), wall())
     }
 
-    /// What is replicated.
+    /// The replicated state.
     pub fn shard(&self) -> &Shard {
         &self.shard
     }
 
-    /// Units that a counter has left.
+    /// Tokens that a counter has left.
     pub fn left(&self, key: Key, spec: LimitSpec) -> u64 {
         let demand = Demand { key, limit: 0, ask: Ask::PEEK, shadow: false };
         let peek = Acquire { demands: vec![demand], ..Acquire::default() };

@@ -1,8 +1,8 @@
 //! `raft-simulation`: three nodes with the production Raft, log and shards, on a simulated network, disks and clock
 //! with seeded faults.
 //!
-//! Invariant: the seed determines a run. A sweep fails if any run violates an invariant, and is inconclusive if it does
-//! not cover every target state.
+//! Invariant: the seed determines a run. A sweep over many seeds fails if any run violates an invariant, and
+//! is inconclusive if it does not cover every target state.
 
 mod bucket;
 mod clients;
@@ -31,11 +31,11 @@ use world::Outcome;
 #[command(about = "Three nodes with the real Raft, log and shards on simulated network, disks and time")]
 struct Arguments {
     #[command(subcommand)]
-    command: Wanted,
+    command: Mode,
 }
 
 #[derive(Subcommand)]
-enum Wanted {
+enum Mode {
     /// Runs one seed and prints its events.
     Run {
         #[arg(long)]
@@ -79,7 +79,7 @@ const BUGS: [&str; 9] = [
 ];
 
 thread_local! {
-    /// The one that this thread runs.
+    /// The seed that this thread is running.
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -89,7 +89,7 @@ fn run(seed: u64) -> Outcome {
 }
 
 /// What `run` prints for a seed, in a process of its own.
-fn run_apart(seed: u64, bug: Option<&str>) -> String {
+fn run_in_subprocess(seed: u64, bug: Option<&str>) -> String {
     let mut run = Command::new(std::env::current_exe().expect("this program has a path"));
     run.args(["run", "--seed", &seed.to_string()]).args(bug.map(|bug| format!("--bug={bug}")));
     String::from_utf8_lossy(&run.output().expect("this program can be started").stdout).into_owned()
@@ -102,10 +102,10 @@ fn main() -> ExitCode {
         process::exit(1);
     }));
     match Arguments::parse().command {
-        Wanted::Run { seed, bug } => one(seed, bug),
-        Wanted::Sweep { seeds, from } => sweep(from, seeds),
-        Wanted::Twice { seed } => twice(seed),
-        Wanted::Planted { seeds, bugs } => {
+        Mode::Run { seed, bug } => one(seed, bug),
+        Mode::Sweep { seeds, from } => sweep(from, seeds),
+        Mode::Twice { seed } => twice(seed),
+        Mode::Planted { seeds, bugs } => {
             planted(seeds, &if bugs.is_empty() { BUGS.map(String::from).into() } else { bugs })
         }
     }
@@ -117,23 +117,23 @@ fn one(seed: u64, bug: Option<String>) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let outcome = run(seed);
-    for line in &outcome.story {
+    for line in &outcome.trace {
         println!("{line}");
     }
     println!("seed {seed}: {} asks, events {:016x}", outcome.asks, outcome.hash);
-    tell(seed, &outcome)
+    print_violations(seed, &outcome)
 }
 
-fn tell(seed: u64, outcome: &Outcome) -> ExitCode {
-    for breach in &outcome.breaches {
+fn print_violations(seed: u64, outcome: &Outcome) -> ExitCode {
+    for violation in &outcome.violations {
         println!(
             "seed {seed} broke {} at {:.3} s: {}",
-            breach.invariant,
-            breach.at as f64 / 1e9,
-            breach.what
+            violation.invariant,
+            violation.at as f64 / 1e9,
+            violation.what
         );
     }
-    if outcome.breaches.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if outcome.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn sweep(from: u64, seeds: u64) -> ExitCode {
@@ -149,11 +149,11 @@ fn sweep(from: u64, seeds: u64) -> ExitCode {
                         return;
                     }
                     let outcome = run(seed);
-                    tell(seed, &outcome);
+                    print_violations(seed, &outcome);
                     let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
                     sum.0.add(&outcome.reached);
                     sum.1 += outcome.asks;
-                    sum.2 += u64::from(!outcome.breaches.is_empty());
+                    sum.2 += u64::from(!outcome.violations.is_empty());
                 }
             });
         }
@@ -180,11 +180,11 @@ fn planted(seeds: u64, bugs: &[String]) -> ExitCode {
     for bug in bugs {
         let began = Instant::now();
         let caught = (0..seeds).find_map(|seed| {
-            let printed = run_apart(seed, Some(bug));
+            let printed = run_in_subprocess(seed, Some(bug));
             let (_, finding) = printed.split_once(&format!("seed {seed} broke "))?;
             let invariant = finding.split(' ').next()?.to_owned();
             // A panic may be the harness's own.
-            (invariant != "assertion" || !run_apart(seed, None).contains(" broke "))
+            (invariant != "assertion" || !run_in_subprocess(seed, None).contains(" broke "))
                 .then_some((seed, invariant))
         });
         let took = began.elapsed().as_secs_f64();
@@ -202,7 +202,7 @@ fn planted(seeds: u64, bugs: &[String]) -> ExitCode {
 }
 
 fn twice(seed: u64) -> ExitCode {
-    let (first, second) = (run_apart(seed, None), run_apart(seed, None));
+    let (first, second) = (run_in_subprocess(seed, None), run_in_subprocess(seed, None));
     if first == second && first.contains(" events ") {
         println!("seed {seed}: the same events twice");
         return ExitCode::SUCCESS;

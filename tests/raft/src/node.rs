@@ -35,12 +35,12 @@ pub const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 /// Every group that the nodes replicate.
 pub const ALL_GROUPS: [GroupId; 3] = [GROUPS[0], GROUPS[1], write_behind::GROUP];
 /// How long a node tries to have an entry committed.
-pub const WITHIN: Duration = Duration::from_secs(2);
+pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Steps between handovers.
 const HANDOVER_EVERY: u64 = 300;
 const PORT: u16 = 7601;
-/// Small, so that a run meets rolled segments, purges and installed snapshots.
+/// Small, so that a run covers segment rollovers, purges and installed snapshots.
 const LOG: LogConfig =
     LogConfig { segment_bytes: 128 << 10, reserve_bytes: 16 << 10, tail_bytes_max: 16 << 10 };
 const SNAPSHOT_EVERY: u64 = 60;
@@ -50,9 +50,9 @@ pub const ENTRIES_MAX: u64 = 2 * SNAPSHOT_EVERY + KEEP_ENTRIES;
 
 /// A request to a node.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct Request {
     /// Who gets the answer.
-    pub by: Asker,
+    pub by: Requester,
     /// The shard's group.
     pub group: GroupId,
     /// One command.
@@ -61,16 +61,16 @@ pub struct Asked {
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug)]
-pub enum Asker {
-    /// A client's, by its number.
+pub enum Requester {
+    /// A client request, by its index.
     Client(usize),
-    /// An edge's, of a group and under an id.
+    /// An edge's lease request, with its group and request id.
     Edge(GroupId, RequestId),
 }
 
-/// What a node answered.
+/// A node's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum Response {
     /// The decision for a client.
     Decided {
         /// Whether it was admitted.
@@ -78,42 +78,42 @@ pub enum Told {
         /// The decision's timestamp on the shard clock.
         at: Stamp,
         /// Whether this attempt made the decision, rather than an earlier one with the same id.
-        anew: bool,
+        is_new: bool,
     },
-    /// Decided, for an edge.
+    /// The response to an edge's lease request.
     Leased(Leased),
     /// Not executed; try another node.
     Elsewhere,
-    /// It may have been carried out.
+    /// The request may have been applied.
     Unknown,
 }
 
-/// What the nodes and the world share.
+/// The state that the nodes share with the harness.
 #[derive(Debug, Default)]
 pub struct Shared {
-    /// What was seen.
+    /// The invariant checker.
     pub observed: Observed,
     /// The request queues of running nodes.
-    pub inboxes: BTreeMap<u64, UnboundedSender<Asked>>,
+    pub inboxes: BTreeMap<u64, UnboundedSender<Request>>,
     /// Undelivered responses, with their recipient and sending node.
-    pub told: Vec<(Asker, u64, Told)>,
+    pub responses: Vec<(Requester, u64, Response)>,
     /// Nodes that reported a fatal error, and why.
     pub fatal: BTreeMap<u64, String>,
     /// Nodes whose term increased in this step.
-    pub risen: BTreeSet<u64>,
-    /// Who serves a group, as it says itself.
+    pub term_increased: BTreeSet<u64>,
+    /// The node that reports itself as each group's serving leader.
     pub serving: BTreeMap<GroupId, u64>,
-    /// Units left of a counter at the replica that serves it.
+    /// Each counter's remaining tokens at its serving leader.
     pub left: BTreeMap<Key, u64>,
     /// Applied index and hash of every replica.
     pub states: BTreeMap<(GroupId, u64), (u64, u64)>,
     /// The tally counters whose remaining quota and rules version nodes report.
     pub wanted: BTreeMap<Key, (GroupId, LimitSpec)>,
     /// The latest timestamp that any replica has applied.
-    pub lines: BTreeMap<GroupId, Stamp>,
+    pub latest_stamps: BTreeMap<GroupId, Stamp>,
     /// Entries that each replica keeps beside its snapshot.
     pub entries: BTreeMap<(GroupId, u64), u64>,
-    /// The simulation's steps.
+    /// The number of simulation steps so far.
     pub tick: u64,
     /// The checks without ids.
     pub write_behind: Traffic,
@@ -125,29 +125,29 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// A number far from all earlier ones.
+    /// A seed far from all earlier ones.
     pub fn next_seed(&mut self) -> u64 {
         self.starts += 1;
         self.starts << 32
     }
 
     /// Sends a request, usually to its group's leader. Returns the node if it is running.
-    pub fn send(&self, asked: Asked, chance: &mut SmallRng) -> Option<u64> {
-        let known = self.serving.get(&asked.group).copied().filter(|_| chance.random_ratio(9, 10));
-        let node = known.unwrap_or_else(|| NODES[chance.random_range(0..NODES.len())]);
-        self.inboxes.get(&node)?.send(asked).ok().map(|()| node)
+    pub fn send(&self, request: Request, rng: &mut SmallRng) -> Option<u64> {
+        let known = self.serving.get(&request.group).copied().filter(|_| rng.random_ratio(9, 10));
+        let node = known.unwrap_or_else(|| NODES[rng.random_range(0..NODES.len())]);
+        self.inboxes.get(&node)?.send(request).ok().map(|()| node)
     }
 }
 
-/// [`Shared`], from everywhere. One thread runs a simulation; hooks of the consensus crate have to be `Send`.
+/// A handle to [`Shared`]. A simulation has one thread, but the consensus crate's hooks have to be `Send`.
 pub type World = Arc<Mutex<Shared>>;
 
 /// Locks the shared state.
-pub fn open(world: &World) -> MutexGuard<'_, Shared> {
+pub fn lock_world(world: &World) -> MutexGuard<'_, Shared> {
     world.lock().expect("nothing panics while it holds the world")
 }
 
-/// The numbers of a limit as an entry carries them.
+/// A limit in the form that log entries carry.
 pub fn spec(limit: Limit) -> LimitSpec {
     LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }
 }
@@ -157,7 +157,7 @@ pub fn name(node: u64) -> String {
     format!("n{node}")
 }
 
-/// Runs until it is killed. When its log can't be read back it says so and stays down.
+/// Runs a node until it is killed. If its log is unreadable, the node reports that and stays down.
 ///
 /// # Errors
 /// When the simulated network fails at once.
@@ -165,18 +165,19 @@ pub async fn run(me: u64, disk: SimDisk, dir: PathBuf, world: World) -> turmoil:
     let (runner, log) = match start(me, disk, dir, &world).await {
         Ok(started) => started,
         Err(reason) => {
-            open(&world).fatal.insert(me, reason);
+            lock_world(&world).fatal.insert(me, reason);
             return std::future::pending().await;
         }
     };
     let (inbox, asks) = unbounded_channel();
-    open(&world).inboxes.insert(me, inbox);
+    lock_world(&world).inboxes.insert(me, inbox);
     serve(me, runner, log, asks, world).await
 }
 
 async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<(Runner, Log), String> {
-    let (told, told_too) = (Arc::clone(world), Arc::clone(world));
-    let on_disk_fatal = Arc::new(move |error: &std::io::Error| end(&told_too, me, error.to_string()));
+    let (runner_world, disk_world) = (Arc::clone(world), Arc::clone(world));
+    let on_disk_fatal =
+        Arc::new(move |error: &std::io::Error| record_fatal(&disk_world, me, error.to_string()));
     let log = Log::open_on(Arc::new(disk), LOG, on_disk_fatal).map_err(|error| error.to_string())?;
     let listener =
         turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await.map_err(|error| error.to_string())?;
@@ -189,8 +190,9 @@ async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<(R
     for peer in NODES {
         transport.set_peer(NodeId(peer), &format!("{}:{PORT}", name(peer)));
     }
-    let on_fatal =
-        Arc::new(move |group: GroupId, reason: &str| end(&told, me, format!("group {group}: {reason}")));
+    let on_fatal = Arc::new(move |group: GroupId, reason: &str| {
+        record_fatal(&runner_world, me, format!("group {group}: {reason}"))
+    });
     let mut config = RunnerConfig::new(NodeId(me), dir, me, on_fatal);
     config.snapshot_every = SNAPSHOT_EVERY;
     config.keep_entries = KEEP_ENTRIES;
@@ -207,29 +209,29 @@ async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<(R
     Ok((runner, log))
 }
 
-fn end(world: &World, me: u64, reason: String) {
-    open(world).fatal.entry(me).or_insert(reason);
+fn record_fatal(world: &World, me: u64, reason: String) {
+    lock_world(world).fatal.entry(me).or_insert(reason);
 }
 
 async fn serve(
     me: u64,
     runner: Runner,
     log: Log,
-    mut asks: UnboundedReceiver<Asked>,
+    mut asks: UnboundedReceiver<Request>,
     world: World,
 ) -> turmoil::Result {
-    let lines = Arc::new(Mutex::new(BTreeMap::new()));
-    tokio::spawn(write_behind::run(runner.clone(), Arc::clone(&lines), Arc::clone(&world)));
+    let clocks = Arc::new(Mutex::new(BTreeMap::new()));
+    tokio::spawn(write_behind::run(runner.clone(), Arc::clone(&clocks), Arc::clone(&world)));
     loop {
-        while let Ok(asked) = asks.try_recv() {
-            let (runner, world, lines) = (runner.clone(), Arc::clone(&world), Arc::clone(&lines));
+        while let Ok(request) = asks.try_recv() {
+            let (runner, world, clocks) = (runner.clone(), Arc::clone(&world), Arc::clone(&clocks));
             tokio::spawn(async move {
-                let by = asked.by;
-                let told = answer(&runner, asked, &lines).await;
-                open(&world).told.push((by, me, told));
+                let by = request.by;
+                let response = answer(&runner, request, &clocks).await;
+                lock_world(&world).responses.push((by, me, response));
             });
         }
-        look(me, &runner, &log, &world);
+        report_state(me, &runner, &log, &world);
         hand_over(me, &runner, &world);
         sleep(Duration::from_millis(1)).await;
     }
@@ -237,7 +239,7 @@ async fn serve(
 
 /// Resigns from the group whose turn it is, whatever faults are going on.
 fn hand_over(me: u64, runner: &Runner, world: &World) {
-    let shared = open(world);
+    let shared = lock_world(world);
     if !shared.hands_over || !shared.tick.is_multiple_of(HANDOVER_EVERY) {
         return;
     }
@@ -245,49 +247,51 @@ fn hand_over(me: u64, runner: &Runner, world: &World) {
     let (group, to) = (ALL_GROUPS[(turn % 3) as usize], NodeId((me + turn % 2) % 3 + 1));
     let (runner, world) = (runner.clone(), Arc::clone(world));
     tokio::spawn(async move {
-        let resigned = runner.resign(group, to, WITHIN).await.is_ok();
-        open(&world).observed.reached.resignations += u64::from(resigned);
+        let resigned = runner.resign(group, to, COMMIT_TIMEOUT).await.is_ok();
+        lock_world(&world).observed.reached.resignations += u64::from(resigned);
     });
 }
 
 /// The clock of each group that a node leads, with its term.
-pub type Lines = Mutex<BTreeMap<GroupId, (u64, SteeredClock)>>;
+pub type GroupClocks = Mutex<BTreeMap<GroupId, (u64, SteeredClock)>>;
 
-async fn answer(runner: &Runner, asked: Asked, lines: &Lines) -> Told {
-    let Some(stamp) = stamp(runner, asked.group, lines) else { return Told::Elsewhere };
-    let entry = encode_entry(stamp, &asked.batch);
-    match runner.propose(asked.group, entry, Instant::now() + WITHIN).await {
+async fn answer(runner: &Runner, request: Request, clocks: &GroupClocks) -> Response {
+    let Some(stamp) = stamp(runner, request.group, clocks) else { return Response::Elsewhere };
+    let entry = encode_entry(stamp, &request.batch);
+    match runner.propose(request.group, entry, Instant::now() + COMMIT_TIMEOUT).await {
         Ok(answer) => match answer.downcast::<Vec<Reply>>().expect("a shard answers so").first() {
-            Some(Reply::Acquired(acquired)) => {
-                Told::Decided { admitted: acquired.admitted, at: acquired.at, anew: acquired.at >= stamp }
-            }
-            Some(Reply::Leased(leased)) => Told::Leased(*leased),
+            Some(Reply::Acquired(acquired)) => Response::Decided {
+                admitted: acquired.admitted,
+                at: acquired.at,
+                is_new: acquired.at >= stamp,
+            },
+            Some(Reply::Leased(leased)) => Response::Leased(*leased),
             other => panic!("an ask was answered by {other:?}"),
         },
-        Err(ProposeError::Unknown { .. }) => Told::Unknown,
-        Err(_) => Told::Elsewhere,
+        Err(ProposeError::Unknown { .. }) => Response::Unknown,
+        Err(_) => Response::Elsewhere,
     }
 }
 
 /// The current time on the leader's shard clock, which is reinitialised in each term.
-pub fn stamp(runner: &Runner, group: GroupId, lines: &Lines) -> Option<Stamp> {
+pub fn stamp(runner: &Runner, group: GroupId, clocks: &GroupClocks) -> Option<Stamp> {
     let term = runner.leadership(group)?.borrow().term;
     if !runner.is_leader(group) {
         return None;
     }
-    let begun = runner.with_machine(group, ShardMachine::line)?;
-    let mut lines = lines.lock().expect("nothing panics while it holds the lines");
-    let line = lines.entry(group).or_insert((term, begun));
-    if line.0 != term {
-        *line = (term, begun);
+    let begun = runner.with_machine(group, ShardMachine::start_clock)?;
+    let mut clocks = clocks.lock().expect("nothing panics while it holds the lines");
+    let clock = clocks.entry(group).or_insert((term, begun));
+    if clock.0 != term {
+        *clock = (term, begun);
     }
-    Some(line.1.stamp(now(), wall))
+    Some(clock.1.stamp(now(), wall))
 }
 
 /// Reports this node's state to the invariant checker.
-fn look(me: u64, runner: &Runner, log: &Log, world: &World) {
+fn report_state(me: u64, runner: &Runner, log: &Log, world: &World) {
     let at = now().0;
-    let mut world = open(world);
+    let mut world = lock_world(world);
     let tick = world.tick;
     for group in ALL_GROUPS {
         let serving = runner.is_leader(group);
@@ -298,10 +302,10 @@ fn look(me: u64, runner: &Runner, log: &Log, world: &World) {
         if let Some(leadership) = runner.leadership(group) {
             let known = *leadership.borrow();
             if world.observed.leads(me, group, known, at) {
-                world.risen.insert(me);
+                world.term_increased.insert(me);
             }
         }
-        runner.with_machine(group, |machine| look_at(machine, (group, me), serving, &mut world));
+        runner.with_machine(group, |machine| report_replica(machine, (group, me), serving, &mut world));
         if tick.is_multiple_of(64)
             && let Some((Some(index), hash)) = runner.state_hash(group)
         {
@@ -315,10 +319,10 @@ fn look(me: u64, runner: &Runner, log: &Log, world: &World) {
 }
 
 /// Reports one replica's state.
-fn look_at(machine: &ShardMachine, (group, me): (GroupId, u64), serving: bool, world: &mut Shared) {
+fn report_replica(machine: &ShardMachine, (group, me): (GroupId, u64), serving: bool, world: &mut Shared) {
     world.observed.restored(me, group, machine.restored);
-    let line = world.lines.entry(group).or_insert(Stamp::ZERO);
-    *line = machine.shard().last().max(*line);
+    let latest = world.latest_stamps.entry(group).or_insert(Stamp::ZERO);
+    *latest = machine.shard().last().max(*latest);
     for (&key, (_, spec)) in world.wanted.iter().filter(|(_, (of, _))| *of == group) {
         if let Some((under, _)) = machine.shard().counter(key) {
             world.observed.counts_under(me, key, under.spec.version, now().0);

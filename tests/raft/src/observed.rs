@@ -10,12 +10,12 @@ use leasehold_model::{Key, RulesVersion};
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Breach {
+pub struct Violation {
     /// The invariant's name, as in all harnesses.
     pub invariant: &'static str,
     /// Simulated nanoseconds.
     pub at: u64,
-    /// What was seen.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -24,11 +24,11 @@ pub struct Breach {
 pub struct Reached {
     /// A leader was killed with a request in flight.
     pub killed_while_asked: u64,
-    /// A retry was answered although its first try had no answer: it was committed all the same.
+    /// A retry found that its unanswered first attempt had been committed.
     pub unknown_committed: u64,
-    /// A retry was decided anew: its first try had been lost.
+    /// A retry was decided as a new request, because its first attempt had been lost.
     pub unknown_absent: u64,
-    /// A former leader refused.
+    /// A deposed leader refused a request.
     pub deposed_asked: u64,
     /// A running replica installed a snapshot.
     pub snapshots_installed: u64,
@@ -53,7 +53,7 @@ pub struct Reached {
 }
 
 impl Reached {
-    /// Adds another run's.
+    /// Adds another run's counts.
     pub fn add(&mut self, other: &Self) {
         self.killed_while_asked += other.killed_while_asked;
         self.unknown_committed += other.unknown_committed;
@@ -71,7 +71,7 @@ impl Reached {
         self.stalled_transfers += other.stalled_transfers;
     }
 
-    /// Name and count of each.
+    /// The name and count of each state.
     pub fn rows(&self) -> [(&'static str, u64); 14] {
         [
             ("a leader killed while it was asked", self.killed_while_asked),
@@ -96,10 +96,10 @@ impl Reached {
 #[derive(Debug, Default)]
 pub struct Observed {
     /// The violations found so far.
-    pub breaches: Vec<Breach>,
-    /// States that were visited.
+    pub violations: Vec<Violation>,
+    /// The coverage counts.
     pub reached: Reached,
-    /// Folded over everything that was seen: equal for equal seeds.
+    /// A hash of all observed events. It is equal for equal seeds.
     pub hash: u64,
     serving: BTreeMap<(GroupId, u64), u64>,
     terms: BTreeMap<(GroupId, u64), u64>,
@@ -118,8 +118,8 @@ impl Observed {
     }
 
     /// Records a violation.
-    pub fn breach(&mut self, invariant: &'static str, at: u64, what: String) {
-        self.breaches.push(Breach { invariant, at, what });
+    pub fn violation(&mut self, invariant: &'static str, at: u64, what: String) {
+        self.violations.push(Violation { invariant, at, what });
     }
 
     /// At most one replica of a group serves at a time (`one_granter`). `tick` counts the simulation's steps.
@@ -135,7 +135,7 @@ impl Observed {
             .map(|((_, other), _)| *other);
         let also: Vec<u64> = also.collect();
         if !also.is_empty() {
-            self.breach("one_granter", at, format!("group {group}: node {node} serves beside {also:?}"));
+            self.violation("one_granter", at, format!("group {group}: node {node} serves beside {also:?}"));
         }
     }
 
@@ -148,31 +148,31 @@ impl Observed {
         let known = self.terms.entry((group, node)).or_default();
         let before = std::mem::replace(known, now.term.max(*known));
         if now.term < before {
-            self.breach(
+            self.violation(
                 "epoch_monotonic",
                 at,
                 format!("group {group}: node {node} went from term {before} to {}", now.term),
             );
         }
-        let risen = now.term > before;
-        let Some(leader) = now.leader else { return risen };
+        let term_increased = now.term > before;
+        let Some(leader) = now.leader else { return term_increased };
         let named = *self.leaders.entry((group, now.term)).or_insert(leader.0);
         if named != leader.0 {
-            self.breach(
+            self.violation(
                 "one_granter",
                 at,
                 format!("group {group}: term {} has leaders {named} and {}", now.term, leader.0),
             );
         }
         self.fold(&[u64::from(group.0), node, now.term, leader.0, at]);
-        risen
+        term_increased
     }
 
     /// Equal prefixes of the log give equal states (`equal_prefix_equal_hash`).
     pub fn applied(&mut self, node: u64, group: GroupId, index: u64, hash: u64, at: u64) {
         let known = *self.hashes.entry((group, index)).or_insert(hash);
         if known != hash {
-            self.breach(
+            self.violation(
                 "equal_prefix_equal_hash",
                 at,
                 format!("group {group}: node {node} differs after entry {index}"),
@@ -185,7 +185,7 @@ impl Observed {
     /// depends on this.
     pub fn counts_under(&mut self, node: u64, key: Key, version: RulesVersion, at: u64) {
         if let Some(before) = self.versions.insert((key, node), version).filter(|before| *before > version) {
-            self.breach(
+            self.violation(
                 "rules_monotonic",
                 at,
                 format!("node {node}: {key:?} went from {before} to {version}"),
@@ -200,13 +200,13 @@ impl Observed {
         *known = count;
     }
 
-    /// The node's stored votes were taken from it, so it starts in an older term.
+    /// Records that the node lost its stored votes, so it may start in an older term.
     pub fn rolled_back(&mut self, node: u64) {
         self.reached.rollbacks += 1;
         self.terms.retain(|(_, other), _| *other != node);
     }
 
-    /// The node's memory is gone.
+    /// Records that the node crashed and lost its memory.
     pub fn crashed(&mut self, node: u64) {
         self.serving.retain(|(_, other), _| *other != node);
         self.versions.retain(|(_, other), _| *other != node);

@@ -1,4 +1,4 @@
-//! A log that goes back in time: its segments are replaced by an older copy.
+//! The rollback fault: replaces a log's segments with an older copy, which loses synced writes.
 
 use std::io;
 

@@ -18,8 +18,8 @@ use tokio::time::{Instant, Sleep, sleep};
 use turmoil::net::TcpStream;
 
 use crate::machine::now;
-use crate::node::{NODES, World, open};
-use crate::world::{MS, TROUBLE};
+use crate::node::{NODES, World, lock_world};
+use crate::world::{FAULT_PHASE_NS, MS};
 
 /// A stalling node is stopped for the first `STOPPED` of every `PERIOD`.
 const STOPPED: u64 = 80 * MS;
@@ -39,12 +39,12 @@ enum Slowdown {
     Stalls,
 }
 
-/// Nodes and their slowdowns, each for an equal part of the time of faults.
+/// Nodes and their slowdowns, each for an equal part of the fault phase.
 #[derive(Clone, Debug, Default)]
 pub struct Schedule(Vec<(u64, Slowdown)>);
 
 impl Schedule {
-    /// Every kind once in two of five seeds, and none in the others.
+    /// Two seeds in five get every kind of slowdown once. The others get none.
     pub fn new(seed: u64) -> Self {
         if seed % 5 < 3 {
             return Self::default();
@@ -76,7 +76,7 @@ impl Schedule {
     }
 
     fn slowdown(&self, node: u64, at: u64) -> Option<Slowdown> {
-        let &(slow, kind) = self.0.get((at * self.0.len() as u64 / TROUBLE) as usize)?;
+        let &(slow, kind) = self.0.get((at * self.0.len() as u64 / FAULT_PHASE_NS) as usize)?;
         (slow == node).then_some(kind)
     }
 }
@@ -92,7 +92,7 @@ pub struct Network {
 impl Network {
     /// The network as `node` sees it.
     pub fn new(node: u64, world: &World) -> Self {
-        Self { node, schedule: open(world).slow.clone(), world: Arc::clone(world) }
+        Self { node, schedule: lock_world(world).slow.clone(), world: Arc::clone(world) }
     }
 
     fn pace<T>(&self, half: T) -> Box<Paced<T>> {
@@ -130,7 +130,7 @@ impl<T: Unpin> Paced<T> {
         let Network { node, schedule, world } = &self.network;
         let (stall, backlog) = (schedule.stall_left(*node, now().0), self.busy_until - Instant::now());
         if !stall.max(backlog).is_zero() {
-            let reached = &mut open(world).observed.reached;
+            let reached = &mut lock_world(world).observed.reached;
             reached.stalled_transfers += u64::from(!stall.is_zero());
             reached.queued_transfers += u64::from(!backlog.is_zero());
             ready!(self.pause.insert(Box::pin(sleep(stall.max(backlog)))).as_mut().poll(context));

@@ -20,14 +20,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::bucket::{Admitted, Bucket};
 use crate::machine::{ShardMachine, now};
-use crate::node::{Lines, WITHIN, World, open, spec, stamp};
+use crate::node::{COMMIT_TIMEOUT, GroupClocks, World, lock_world, spec, stamp};
 use crate::observed::Observed;
-use crate::world::{MS, TROUBLE};
+use crate::world::{FAULT_PHASE_NS, MS};
 
-/// The group.
+/// The Raft group for these checks.
 pub const GROUP: GroupId = GroupId(3);
 
-/// Five units may be uncommitted, and take longer to refill than a failover does.
+/// Five tokens may be uncommitted, and take longer to refill than a failover does.
 const BUCKET: Bucket = Bucket { burst: 50, rate: 2 };
 const CHECK_UNITS: u64 = 5;
 /// A new counter is used every so many milliseconds.
@@ -35,7 +35,7 @@ const KEY_EVERY_MS: u64 = 80;
 /// A counter is drained once so many newer ones have been used.
 const DRAIN_AFTER_KEYS: u64 = 12;
 
-/// What all nodes admitted.
+/// The checks without ids, and what all nodes admitted of them.
 #[derive(Debug, Default)]
 pub struct Traffic {
     admitted: BTreeMap<u64, Vec<Admitted>>,
@@ -43,15 +43,15 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// The checks of this millisecond: counters and units.
+    /// The checks that are due in this millisecond, each with its counter and cost.
     fn due(&mut self, at: u64) -> Vec<(u64, Ask)> {
         let (key, phase) = (at / MS / KEY_EVERY_MS, at / MS % KEY_EVERY_MS);
         let mut checks = Vec::new();
         // Every other counter gets more than may be uncommitted.
-        if at < TROUBLE && (phase == 0 || (key % 2 == 1 && phase < 4)) {
+        if at < FAULT_PHASE_NS && (phase == 0 || (key % 2 == 1 && phase < 4)) {
             checks.push((key, Ask::exactly(CHECK_UNITS)));
         }
-        if self.next_drain + DRAIN_AFTER_KEYS <= key && self.next_drain * KEY_EVERY_MS * MS < TROUBLE {
+        if self.next_drain + DRAIN_AFTER_KEYS <= key && self.next_drain * KEY_EVERY_MS * MS < FAULT_PHASE_NS {
             checks.push((self.next_drain, Ask { min: 1, max: BUCKET.burst }));
             self.next_drain += 1;
         }
@@ -66,19 +66,19 @@ impl Traffic {
     }
 
     /// Checks the overshoot bound of every counter.
-    pub fn judge(self, at: u64, observed: &mut Observed) {
+    pub fn final_check(self, at: u64, observed: &mut Observed) {
         for (key, admitted) in self.admitted {
             if let Some(what) = BUCKET.overshoot(admitted) {
-                observed.breach("bounded_overshoot", at, format!("write-behind counter {key}: {what}"));
+                observed.violation("bounded_overshoot", at, format!("write-behind counter {key}: {what}"));
             }
         }
     }
 }
 
-/// Sends the checks to this node whenever it takes itself for the leader, and commits its entries.
-pub async fn run(runner: Runner, lines: Arc<Lines>, world: World) {
+/// Sends the checks to this node whenever it believes that it leads, and commits its entries.
+pub async fn run(runner: Runner, clocks: Arc<GroupClocks>, world: World) {
     // Differs between the nodes, and after every restart.
-    let seed = open(&world).next_seed();
+    let seed = lock_world(&world).next_seed();
     let mut leader = Leader::new(Bounds::default(), seed, Arc::default());
     let mut in_flight: Option<JoinHandle<Option<Vec<Reply>>>> = None;
     let level = FeatureLevels::THIS.max;
@@ -94,14 +94,14 @@ pub async fn run(runner: Runner, lines: Arc<Lines>, world: World) {
             }
         }
         let term = runner.leadership(GROUP).map(|leadership| leadership.borrow().term);
-        let next = term.zip(stamp(&runner, GROUP, &lines)).and_then(|(term, at)| {
+        let next = term.zip(stamp(&runner, GROUP, &clocks)).and_then(|(term, at)| {
             runner.with_machine(GROUP, |machine: &ShardMachine| {
                 let replica = Replica { shard: machine.shard(), term, at, level, spans_regions: false };
-                let mut world = open(&world);
+                let mut world = lock_world(&world);
                 for (key, ask) in world.write_behind.due(now().0) {
                     let ticket = (key, now().0);
                     if let Submitted::Done(replies) =
-                        leader.submit(replica, check(key, ask), WITHIN, || ticket)
+                        leader.submit(replica, check(key, ask), COMMIT_TIMEOUT, || ticket)
                     {
                         world.observed.reached.answered_from_memory += u64::from(ask.max == CHECK_UNITS);
                         world.write_behind.note(ticket, &replies);
@@ -115,7 +115,7 @@ pub async fn run(runner: Runner, lines: Arc<Lines>, world: World) {
                 let runner = runner.clone();
                 in_flight = Some(tokio::spawn(async move {
                     let answer = runner
-                        .propose(GROUP, encode_log_entry(&entry), Instant::now() + WITHIN)
+                        .propose(GROUP, encode_log_entry(&entry), Instant::now() + COMMIT_TIMEOUT)
                         .await
                         .ok()?;
                     Some(*answer.downcast().expect("a shard answers so"))
@@ -125,7 +125,7 @@ pub async fn run(runner: Runner, lines: Arc<Lines>, world: World) {
             None => leader.step_down(),
         }
         for (ticket, replies) in leader.take_finished() {
-            open(&world).write_behind.note(ticket, &replies);
+            lock_world(&world).write_behind.note(ticket, &replies);
         }
         sleep(Duration::from_millis(1)).await;
     }

@@ -7,7 +7,7 @@ use super::*;
 const GROUP: GroupId = GroupId(1);
 
 fn names(observed: &Observed) -> Vec<&'static str> {
-    observed.breaches.iter().map(|breach| breach.invariant).collect()
+    observed.violations.iter().map(|violation| violation.invariant).collect()
 }
 
 #[test]
@@ -16,7 +16,7 @@ fn two_that_serve_in_one_step_are_noticed_and_one_after_the_other_is_fine() {
     observed.serves(1, GROUP, true, 10, 0);
     observed.serves(1, GROUP, false, 11, 0);
     observed.serves(2, GROUP, true, 11, 0);
-    assert!(observed.breaches.is_empty());
+    assert!(observed.violations.is_empty());
     observed.serves(1, GROUP, true, 11, 0);
     assert_eq!(names(&observed), ["one_granter"]);
 }
