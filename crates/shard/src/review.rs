@@ -27,6 +27,9 @@ impl Shard {
             // A cached denial would keep the retry time of before the report.
             deepened(&batch.limits, command, reply).for_each(|key| recalls.refunded(key, at));
             self.review_reply(recalls, &batch.limits, command, reply, at);
+            if ignores_leases(&batch.limits, command) {
+                command.keys().for_each(|key| self.recall_outdated(recalls, key, at));
+            }
         }
         for (key, (units, spec)) in refunded {
             // Only an empty counter has cached denials. Both amounts are rounded down, hence the
@@ -36,6 +39,17 @@ impl Shard {
             if units > 0 && left.is_some_and(|left| left <= units.saturating_add(1)) {
                 recalls.refunded(key, at);
             }
+        }
+    }
+
+    /// Recalls a counter's leases if reported usage has taken their tokens, or a credit waits for what was spent of them.
+    fn recall_outdated(&self, recalls: &mut Recalls, key: Key, at: Stamp) {
+        if self.ledger.holds(key)
+            && let Some(stored) = self.table.get(key)
+            && let Some((counter, _)) = self.counter_at(key, &self.limits.get(stored.limit).spec, at)
+            && (counter.left == 0 || self.has_new_pending_credit(key, at))
+        {
+            recalls.recall(counter);
         }
     }
 
@@ -198,6 +212,17 @@ impl Reply {
     #[must_use]
     pub fn is_deferred(&self) -> bool {
         matches!(self, Self::Acquired(acquired) if !acquired.admitted && acquired.at == DEFERRED)
+    }
+}
+
+/// Whether a command changes its counters whatever is leased of them.
+fn ignores_leases(limits: &[LimitSpec], command: &Command) -> bool {
+    match command {
+        Command::Acquire(acquire) => {
+            acquire.demands.iter().any(|demand| demand.operation(limits).is_unconditional())
+        }
+        Command::Reset(_) => true,
+        Command::Lease(_) | Command::Refund(_) => false,
     }
 }
 

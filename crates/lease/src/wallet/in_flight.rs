@@ -13,6 +13,8 @@ use crate::{LeaseAsk, edge_lifetime};
 pub(super) struct InFlight {
     pub(super) id: RequestId,
     pub(super) ask: LeaseAsk,
+    /// A recall has arrived since, and may have overtaken the lease in the response.
+    pub(super) is_recalled: bool,
     /// When it was first sent.
     pub(super) sent: BootTime,
     tries: u32,
@@ -21,7 +23,14 @@ pub(super) struct InFlight {
 
 impl InFlight {
     pub(super) fn new(id: RequestId, ask: LeaseAsk, now: BootTime, round_trip: Nanos) -> Self {
-        Self { id, ask, sent: now, tries: 0, resend_at: sizing::resend_at(now, 0, round_trip) }
+        Self {
+            id,
+            ask,
+            is_recalled: false,
+            sent: now,
+            tries: 0,
+            resend_at: sizing::resend_at(now, 0, round_trip),
+        }
     }
 
     /// Only a request that was never retried gives an unambiguous round-trip time.

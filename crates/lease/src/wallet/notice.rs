@@ -24,6 +24,9 @@ impl<L: Clone> Wallet<L> {
     fn recall(&mut self, key: Key, now: BootTime) -> Vec<Notice> {
         let Some(entry) = self.keys.get_mut(&key) else { return Vec::new() };
         entry.leases.recall();
+        if let Some(in_flight) = &mut entry.in_flight {
+            in_flight.is_recalled = true;
+        }
         entry.expect_scarcity(now);
         entry.yields_until = after(now, sizing::yield_for(entry.round_trip(&self.shared)));
         let children: BTreeSet<_> = entry.children.holders().collect();

@@ -63,6 +63,9 @@ impl<L> Entry<L> {
         let lifetime = edge_lifetime(leased.lifetime.min(LIFETIME_MAX));
         let from = if planted::is(Bug::TtlFromReply) { now } else { in_flight.sent };
         self.leases.add(id, leased.granted, after(from, lifetime));
+        if in_flight.is_recalled {
+            self.leases.recall();
+        }
         shared.totals.leases += 1;
         shared.totals.granted += leased.granted;
         // The lease may have expired in transit.

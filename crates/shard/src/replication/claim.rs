@@ -181,7 +181,9 @@ impl Guard {
         if !is_active && (!holds_last_units || announced.until <= at) {
             self.reservation.claiming_since = None;
         }
-        self.reservation.is_waiting &= is_active;
+        // A cost that no longer fits must not keep smaller ones from their claim.
+        let fits = self.reservation.need <= context.left.saturating_add(context.leased).max(1);
+        self.reservation.is_waiting &= is_active && fits;
 
         let (target, own) = (self.target(context, is_alone), &mut self.reservation);
         let may_grow = is_active && (own.requested_at == at || own.units < own.need);

@@ -60,14 +60,22 @@ impl PendingCredit {
 }
 
 impl Shard {
+    /// Whether a refund or reset at `at` found less usage than it may credit.
+    pub(crate) fn has_new_pending_credit(&self, key: Key, at: Stamp) -> bool {
+        self.replication
+            .credits
+            .get(&key)
+            .is_some_and(|credits| credits.iter().any(|credit| credit.refunded_at >= at))
+    }
+
     /// Keeps what is left of a refund that has `credited` some units already.
     pub(super) fn defer_credit(&mut self, key: Key, credit: PendingCredit, mut credited: u64, at: Stamp) {
         let mut credits = self.replication.credits.remove(&key).unwrap_or_default();
         credits.retain(|old| !old.has_expired(at));
-        // It may have taken the charge that an earlier refund waits for, and left its own.
+        // It may have taken the charge that another region's earlier refund waits for, and left its own.
         for index in 0..credits.len() {
             let old = &mut credits[index];
-            if old.refunded_at < credit.refunded_at {
+            if !old.is_local && old.refunded_at < credit.refunded_at {
                 let moved =
                     PendingCredit { units: old.units.min(credited), refunded_at: credit.refunded_at, ..*old };
                 (old.units, credited) = (old.units - moved.units, credited - moved.units);

@@ -15,7 +15,7 @@ use crate::{Acquire, Demand, LimitSpec, RefundItem, Shard};
 const MERGE_LOOKBACK: usize = 8;
 
 impl Shard {
-    /// What an evaluated acquire will do to replicated or leased counters. Call it before the commit.
+    /// What an evaluated acquire will do to replicated or refunded counters. Call it before the commit.
     pub(crate) fn effects(
         &self,
         limits: &[LimitSpec],
@@ -27,8 +27,7 @@ impl Shard {
             let (key, cost, operation) = (demand.key, demand.ask.max, demand.operation(limits));
             let Some(spec) = demand.spec(limits) else { continue };
             let is_refund = operation == Operation::Refund;
-            let is_leased_refund = is_refund && self.replication.is_enabled() && self.ledger.holds(key);
-            if !self.is_exported(key, spec) && !is_leased_refund {
+            if !(self.is_exported(key, spec) || (is_refund && self.replication.is_enabled())) {
                 continue;
             }
             let mut effect = Effect { key, spec: Arc::new(spec.clone()), units: 0, tested: 0, uncredited: 0 };
@@ -70,7 +69,10 @@ impl Shard {
             if *units > 0 {
                 self.export(*key, spec, at, Change::Credit { units: *units });
             }
-            self.defer_credit(*key, PendingCredit::local(effect.uncredited, at), *units, at);
+            self.log_credit(*key, spec, *units, at);
+            if self.is_exported(*key, spec) || self.ledger.holds(*key) {
+                self.defer_credit(*key, PendingCredit::local(effect.uncredited, at), *units, at);
+            }
         }
         if let Some(Effect { key, spec, .. }) = effects.first().cloned()
             && is_portable(limits, acquire)
@@ -147,6 +149,8 @@ impl Shard {
                 at,
             };
             self.note_reset(key, cleared, at);
+            // Holders have spent an unknown part of their leases, and report it when they are recalled.
+            self.defer_credit(key, PendingCredit::local(self.ledger.out(key, at).units(), at), 0, at);
             self.observe(
                 self.replication.own(),
                 &Event { key, spec: Arc::clone(&spec), version: 0, at, change: Change::Credit { units } },

@@ -140,9 +140,11 @@ impl Shard {
         self.export(key, spec, at, Change::Credit { units });
     }
 
-    /// Remembers a settlement's credit to a bucket, for as long as the bucket takes to refill.
+    /// Remembers a settlement's or refund's credit to a bucket, for as long as the bucket takes to refill.
     pub(super) fn log_credit(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) {
-        if units > 0 && spec.limit.operation().hold().is_some() {
+        let operation = spec.limit.operation();
+        let is_bucket = matches!(spec.limit.fresh(), State::Bucket(_));
+        if units > 0 && is_bucket && (operation.hold().is_some() || operation == Operation::Refund) {
             let log = spec.side_log(CREDITS_MAX, spec.limit.charge_expiry(0, at).since(at));
             self.change_counter(hold_key(key, CREDITS_SALT), &log, at, |limit, state, _| {
                 limit.record_past(state, at, units, at, 0)
