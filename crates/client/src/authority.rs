@@ -3,33 +3,31 @@
 //! Invariant: tokens taken from a lease are put back unless the request is admitted. Checks with a request id, shapers
 //! and limits that never lease are always decided by the owner.
 
-mod cold;
+mod check;
 mod decision;
 mod heat;
 mod local;
-mod several;
+mod queued;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms};
-use leasehold_lease::recall::{Notice, Pace};
-use leasehold_lease::{
-    Answer, CellHandle, CounterEstimate, KeyCell, Leased, Paid, Settings as WalletSettings,
-};
+use leasehold_lease::recall::Notice;
+use leasehold_lease::{CellHandle, KeyCell, Leased, Settings as WalletSettings};
 use leasehold_limit::check::Source;
 use leasehold_limit::rules::Lease;
 use leasehold_limit::{Decision, Limit, Operation};
 use leasehold_model::{BootTime, Key, ShardId, Stamp};
-use leasehold_shard::{Acquire, Acquired, Command, Demand, LimitSpec, Reply, Settled};
+use leasehold_shard::{Acquire, Command, Demand, LimitSpec, Reply, Settled};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use crate::counts::Meters;
-use crate::holder::{CheckState, Holder, LeasePolicy, Spent, SubLeaseState, WaitLimit, WaitResult};
+use crate::holder::{Holder, LeasePolicy, Spent, SubLeaseState};
 use crate::reserves::ReserveDemand;
 use crate::{Clock, Counts, NoGrant, Upstream, UpstreamAsk};
-use decision::{denied, denied_by, taken};
+
 use heat::Heat;
 
 /// How a [`LeaseAuthority`] behaves.
@@ -54,19 +52,6 @@ pub struct LeaseAuthority<U: Upstream> {
     heat: Heat,
     meters: Meters,
     timeout: Duration,
-}
-
-/// How a proposal is decided.
-#[derive(Clone, Copy, Debug)]
-enum Path {
-    /// By its owners alone.
-    Exact,
-    /// From local leases, and by one request to the owners for the rest.
-    Several,
-    /// By its owner, because the key is not hot enough for a lease.
-    Cold { demand: Demand },
-    /// From a lease, which is requested if need be.
-    Single { demand: Demand, cost: u64 },
 }
 
 impl<U: Upstream> LeaseAuthority<U> {
@@ -192,138 +177,24 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    fn path(&self, Proposal { batch, terms }: &Proposal) -> Path {
-        let Some(Command::Acquire(acquire)) = batch.commands.first() else { return Path::Exact };
-        let limits = &batch.limits;
-        // `several` may submit a request twice, which would record its usage twice.
-        if acquire.id.is_some() || limits.iter().any(|spec| spec.limit.operation().is_unconditional()) {
-            return Path::Exact;
-        }
-        let leased = |demand: &Demand| self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0);
-        let [demand] = acquire.demands[..] else {
-            let is_leased = acquire.demands.iter().any(|demand| leased(demand).is_some());
-            return if is_leased { Path::Several } else { Path::Exact };
-        };
-        let Some((cost, (spec, terms))) = leased(&demand).zip(limit_of(&demand, limits, terms)) else {
-            return Path::Exact;
-        };
-        // A lease request may be granted in part, which wastes those tokens. Its retry time is also
-        // for one token, not for `cost`.
-        let is_large = cost > 1 && Pace::of(&spec.limit) == Pace::Slow;
-        if self.holder.cell(demand.key).is_none() && self.is_leased_only_when_hot(demand.key, terms) {
-            Path::Cold { demand }
-        } else if is_large {
-            Path::Several
-        } else {
-            Path::Single { demand, cost }
-        }
+    /// The proposal's acquire, if a lease may pay any of its demands.
+    fn leasable<'a>(&self, Proposal { batch, terms }: &'a Proposal) -> Option<&'a Acquire> {
+        let Some(Command::Acquire(acquire)) = batch.commands.first() else { return None };
+        // Such a check may be submitted twice, which would record its usage twice.
+        let is_exact =
+            acquire.id.is_some() || batch.limits.iter().any(|spec| spec.limit.operation().is_unconditional());
+        let is_leasable =
+            |demand| self.leased_cost(demand, &batch.limits, terms).is_some_and(|cost| cost > 0);
+        (!is_exact && acquire.demands.iter().any(is_leasable)).then_some(acquire)
     }
 
-    /// One demand: from the cell, or by waiting for the wallet.
-    async fn single(
-        &self,
-        proposal: Proposal,
-        demand: Demand,
-        cost: u64,
-        deadline: Instant,
-    ) -> Result<Proposed, ProposeError> {
-        let now = self.holder.now();
-        let (spec, terms) =
-            limit_of(&demand, &proposal.batch.limits, &proposal.terms).expect("a leased demand has a limit");
-        let limit = &spec.limit;
-        if let Some(spent) = self.holder.spend(demand.key, cost, now) {
-            self.note(demand.key, &spent, now);
-            match spent {
-                Spent::Taken { left, known: CounterEstimate { beside, reset_after }, .. } => {
-                    let decision = taken(limit, cost, left.saturating_add(beside), reset_after);
-                    return Ok(proposed(&demand, decision, Source::Lease));
-                }
-                Spent::Denied(denial) => {
-                    return Ok(proposed(&demand, denied(limit, cost, denial), Source::DenyCache));
-                }
-                Spent::Miss => {}
-            }
+    async fn decide(&self, proposal: Proposal, deadline: Instant) -> Result<Proposed, ProposeError> {
+        let Some(acquire) = self.leasable(&proposal) else { return self.exact(proposal, deadline).await };
+        match self.queues_for_lease(acquire, &proposal) {
+            // Boxed, so that the future of a quiet key's request does not carry its size.
+            Some((demand, policy)) => Box::pin(self.await_lease(proposal, demand, policy, deadline)).await,
+            None => self.check(&proposal, deadline).await,
         }
-        let policy = LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms };
-        self.wait(proposal, demand, policy, cost, deadline).await
-    }
-
-    async fn wait(
-        &self,
-        proposal: Proposal,
-        demand: Demand,
-        policy: LeasePolicy,
-        cost: u64,
-        deadline: Instant,
-    ) -> Result<Proposed, ProposeError> {
-        let wait_limit =
-            if self.upstream().away().is_some() { WaitLimit::None } else { WaitLimit::Until(deadline) };
-        let started = self.holder.now();
-        let result = match self.holder.check(demand.key, &policy, cost, wait_limit) {
-            CheckState::NoRoom => return self.exact(proposal, deadline).await,
-            CheckState::Answered(answer) => Some(WaitResult::Answer(answer)),
-            CheckState::Waiting(wait) => {
-                let wanted = self.reserve_demand(&demand, &policy.spec, policy.terms);
-                // An owner in this region answers in time, and knows what remains.
-                if !self.upstream().is_near(demand.key)
-                    && let Some(decision) = self.holder.reserves().try_overshoot(wanted, started)
-                {
-                    wait.detach();
-                    self.meters.decided(Source::Fallback);
-                    return Ok(proposed(&demand, decision, Source::Fallback));
-                }
-                let result = wait.until(deadline).await;
-                self.meters.waited(self.holder.now().since(started));
-                if policy.terms.sets_aside() {
-                    // A broker's responses carry no fallback slot.
-                    self.holder.ensure_fallback_slot(demand.key, &policy);
-                }
-                result
-            }
-        };
-        // The owner has not seen this cost, so it has recalled nothing for it. A cached denial shows that it would not.
-        if cost > 1
-            && matches!(result, Some(WaitResult::Answer(Answer::Denied { asked: true, .. })))
-            && !matches!(self.holder.spend(demand.key, 0, self.holder.now()), Some(Spent::Denied(_)))
-            && let Ok(proposed) = self.several(&proposal, deadline).await
-        {
-            return Ok(proposed);
-        }
-        self.reply_from(&demand, &policy.spec.limit, cost, result)
-    }
-
-    /// Converts the wallet's result, or `None` for a timeout, to a reply.
-    fn reply_from(
-        &self,
-        demand: &Demand,
-        limit: &Limit,
-        cost: u64,
-        result: Option<WaitResult>,
-    ) -> Result<Proposed, ProposeError> {
-        let (decision, source) = match result {
-            Some(WaitResult::Answer(Answer::Taken { paid, remaining, reset_after })) => {
-                let source = match paid {
-                    Paid::Owner => Source::Owner,
-                    Paid::Lease => Source::Lease,
-                };
-                (taken(limit, cost, remaining, reset_after), source)
-            }
-            Some(WaitResult::Answer(Answer::Denied { retry_after, reset_after, asked })) => {
-                let CounterEstimate { beside, .. } = self.holder.known(demand.key, self.holder.now());
-                let source = if asked { Source::Owner } else { Source::DenyCache };
-                (denied_by(limit, cost, beside, retry_after, reset_after), source)
-            }
-            Some(WaitResult::Refused(refusal)) => return Ok(Proposed::by_owner(Reply::Refused(refusal))),
-            Some(WaitResult::Overloaded) => {
-                return Err(ProposeError::Overloaded("the counter's owner is overloaded"));
-            }
-            Some(WaitResult::Answer(Answer::Undecided)) | None => {
-                self.meters.undecided(1);
-                return Err(ProposeError::Unreachable);
-            }
-        };
-        self.meters.decided(source);
-        Ok(proposed(demand, decision, source))
     }
 
     /// Forwards a command to its owners.
@@ -397,21 +268,12 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         if leasehold_observe::trace::is_traced() {
             return None;
         }
-        self.spend_held(demands, limits, terms).or_else(|| self.cold_locally(demands, limits, terms))
+        self.spend_held(demands, limits, terms).or_else(|| self.ask_local_owner(demands, limits, terms))
     }
 
     async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
         let span = leasehold_observe::child!("wallet", leasehold.source = tracing::field::Empty);
-        let deadline = self.until(deadline);
-        // The paths of leased keys are boxed, so that the future of a cold key's request does not carry their size.
-        let proposed = match self.path(&proposal) {
-            Path::Exact => self.exact(proposal, deadline).instrument(span.clone()).await,
-            Path::Cold { demand } => self.cold(proposal, demand, deadline).instrument(span.clone()).await,
-            Path::Several => Box::pin(self.several(&proposal, deadline)).instrument(span.clone()).await,
-            Path::Single { demand, cost } => {
-                Box::pin(self.single(proposal, demand, cost, deadline)).instrument(span.clone()).await
-            }
-        };
+        let proposed = self.decide(proposal, self.until(deadline)).instrument(span.clone()).await;
         if !span.is_none() {
             span.record("leasehold.source", source_name(&proposed));
         }
@@ -481,13 +343,6 @@ fn credited(Proposal { batch, .. }: &Proposal) -> Vec<Key> {
         }
         Some(Command::Lease(_)) | None => Vec::new(),
     }
-}
-
-/// The answer to a single demand.
-fn proposed(demand: &Demand, decision: Decision, source: Source) -> Proposed {
-    let acquired =
-        Acquired { admitted: decision.allowed || demand.shadow, at: NO_TIMESTAMP, decisions: vec![decision] };
-    Proposed { reply: Reply::Acquired(acquired), sources: vec![source] }
 }
 
 /// The decision's source, as a span attribute.

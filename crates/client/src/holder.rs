@@ -166,6 +166,10 @@ impl<U: Upstream> Holder<U> {
         self.shared.cells(key).hold(key)
     }
 
+    pub(crate) fn has_cell(&self, key: Key) -> bool {
+        self.shared.cells(key).find(key).is_some()
+    }
+
     /// The counter's state as its owner last reported it.
     pub(crate) fn known(&self, key: Key, now: BootTime) -> CounterEstimate {
         self.shared.cells(key).find(key).map(|cell| cell.known(now)).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Checks of several counters, and dry runs: uses local leases first, and sends the rest to the owners in one acquire.
+//! Checks and dry runs: they use local leases first, and send the rest to the owners in one acquire.
 //!
 //! Invariant: tokens taken from leases are put back unless the request is known to be admitted, even if it is
 //! cancelled.
@@ -10,6 +10,7 @@ use leasehold_limit::Decision;
 use leasehold_limit::check::Source;
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
+use smallvec::{SmallVec, smallvec};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -23,9 +24,9 @@ use crate::holder::{CheckState, LeasePolicy, Spent, WaitResult};
 #[derive(Debug)]
 struct PartialCheck<'a, U: Upstream> {
     authority: &'a LeaseAuthority<U>,
-    found: Vec<Option<(Decision, Source)>>,
+    found: SmallVec<[Option<(Decision, Source)>; 1]>,
     /// To be put back, unless the request is admitted.
-    taken: Vec<Taken>,
+    taken: SmallVec<[Taken; 1]>,
     is_admitted: bool,
 }
 
@@ -79,11 +80,11 @@ impl<U: Upstream> PartialCheck<'_, U> {
         };
         let admitted = demands.iter().zip(&self.found).all(passes);
         self.is_admitted = admitted;
-        let found: Vec<_> = self.found.iter().copied().flatten().collect();
+        let found = self.found.iter().flatten();
         let decisions =
-            found.iter().map(|&(decision, _)| if admitted { decision } else { untaken(decision) });
+            found.clone().map(|&(decision, _)| if admitted { decision } else { untaken(decision) });
         let reply = Reply::Acquired(Acquired { admitted, at: NO_TIMESTAMP, decisions: decisions.collect() });
-        Proposed { reply, sources: found.iter().map(|&(_, source)| source).collect() }
+        Proposed { reply, sources: found.map(|&(_, source)| source).collect() }
     }
 }
 
@@ -92,7 +93,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ///
     /// An owner may deny a check because this process has just leased the missing tokens, so a denial is final only
     /// once no lease is in flight.
-    pub(super) async fn several(
+    pub(super) async fn check(
         &self,
         proposal: &Proposal,
         deadline: Instant,
@@ -106,7 +107,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Asks again once recalled or requested tokens have arrived. The denial stands if that fails: an error could fail open.
-    pub(super) async fn retry_denied(
+    async fn retry_denied(
         &self,
         proposal: &Proposal,
         (mut proposed, mut refused): (Proposed, Vec<Key>),
@@ -168,7 +169,8 @@ impl<U: Upstream> LeaseAuthority<U> {
             }
             return Ok((partial.answer(demands), Vec::new()));
         }
-        let open: Vec<usize> = (0..demands.len()).filter(|&index| partial.needs_owner(index)).collect();
+        let open: SmallVec<[usize; 4]> =
+            (0..demands.len()).filter(|&index| partial.needs_owner(index)).collect();
         let rest = open.iter().map(|&index| demands[index]).collect();
         let commands = vec![Command::Acquire(Acquire { demands: rest, ..*acquire })];
         let rest = Batch {
@@ -188,11 +190,16 @@ impl<U: Upstream> LeaseAuthority<U> {
         for (&index, decision) in open.iter().zip(&acquired.decisions) {
             partial.found[index] = Some((*decision, Source::Owner));
             let demand = &demands[index];
-            if let Some(policy) = self.policy_if_tracked(demand, decision, &batch.limits, terms) {
-                self.holder.decided_elsewhere(demand.key, &policy, demand.ask.max, decision);
-                if !decision.allowed && !demand.shadow {
-                    refused.push(demand.key);
-                }
+            let is_leasable = self.leased_cost(demand, &batch.limits, terms).is_some_and(|cost| cost > 0);
+            let Some(limit) = limit_of(demand, &batch.limits, terms).filter(|_| is_leasable) else {
+                continue;
+            };
+            // The denial of a counter's second demand does not say that the counter is empty.
+            if decision.allowed || demands[..index].iter().all(|earlier| earlier.key != demand.key) {
+                self.track(demand, limit, decision);
+            }
+            if !decision.allowed && !demand.shadow {
+                refused.push(demand.key);
             }
         }
         for _ in 0..demands.len() - open.len() {
@@ -206,16 +213,14 @@ impl<U: Upstream> LeaseAuthority<U> {
         let mut partial = PartialCheck {
             authority: self,
             is_admitted: false,
-            found: vec![None; demands.len()],
-            taken: Vec::with_capacity(demands.len()),
+            found: smallvec![None; demands.len()],
+            taken: SmallVec::new(),
         };
         let now = self.holder.now();
         for (found, demand) in partial.found.iter_mut().zip(demands) {
-            let Some((cost, (spec, _))) =
-                self.leased_cost(demand, limits, terms).zip(limit_of(demand, limits, terms))
-            else {
-                continue;
-            };
+            let cost =
+                self.holder.has_cell(demand.key).then(|| self.leased_cost(demand, limits, terms)).flatten();
+            let Some((cost, (spec, _))) = cost.zip(limit_of(demand, limits, terms)) else { continue };
             match self.holder.spend(demand.key, cost, now) {
                 Some(Spent::Taken {
                     left,
@@ -244,20 +249,15 @@ impl<U: Upstream> LeaseAuthority<U> {
         partial
     }
 
-    /// What the wallet needs, if it is to cache the owner's denial of a demand or to lease its counter.
-    fn policy_if_tracked(
-        &self,
-        demand: &Demand,
-        decision: &Decision,
-        limits: &[LimitSpec],
-        terms: &[Terms],
-    ) -> Option<LeasePolicy> {
-        self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0)?;
-        let (spec, terms) = limit_of(demand, limits, terms)?;
-        let is_cold = decision.allowed
+    /// Tells the wallet of a leasable counter that its owner has denied, or that is worth a lease. A quiet key costs no memory.
+    pub(super) fn track(&self, demand: &Demand, (spec, terms): (&LimitSpec, &Terms), decision: &Decision) {
+        let is_quiet = decision.allowed
             && self.is_leased_only_when_hot(demand.key, terms)
             && !self.heat.note(demand.key, &spec.limit, self.holder.now());
-        (!is_cold).then(|| LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms })
+        if !is_quiet {
+            let policy = LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms };
+            self.holder.decided_elsewhere(demand.key, &policy, demand.ask.max, decision);
+        }
     }
 
     /// A dry run of an acquire, from local state where possible and otherwise from the owners.
@@ -272,11 +272,11 @@ impl<U: Upstream> LeaseAuthority<U> {
         let mut partial = PartialCheck {
             authority: self,
             is_admitted: false,
-            found: Vec::with_capacity(demands.len()),
-            taken: Vec::new(),
+            found: demands.iter().map(|demand| self.peek(demand, limits, terms)).collect(),
+            taken: SmallVec::new(),
         };
-        partial.found.extend(demands.iter().map(|demand| self.peek(demand, limits, terms)));
-        let open: Vec<usize> = (0..demands.len()).filter(|&index| partial.found[index].is_none()).collect();
+        let open: SmallVec<[usize; 4]> =
+            (0..demands.len()).filter(|&index| partial.found[index].is_none()).collect();
         if !open.is_empty() {
             if self.upstream().away().is_some() {
                 return partial.without_owners(demands, ProposeError::Unreachable);
@@ -303,7 +303,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         limits: &[LimitSpec],
         terms: &[Terms],
     ) -> Option<(Decision, Source)> {
-        let cost = self.leased_cost(demand, limits, terms)?;
+        let cost = self.holder.has_cell(demand.key).then(|| self.leased_cost(demand, limits, terms))??;
         let (spec, _) = limit_of(demand, limits, terms)?;
         match self.holder.spend(demand.key, 0, self.holder.now())? {
             Spent::Taken { left, known: CounterEstimate { beside, reset_after }, .. }

@@ -1,11 +1,12 @@
-//! Checks that leases or cached denials decide without waiting.
+//! Checks that leases, cached denials or an owner in this process decide without waiting.
 
 use leasehold_decide::{LocalReply, Terms};
 use leasehold_lease::recall::Pace;
 use leasehold_lease::{CounterEstimate, Generation};
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Limit};
-use leasehold_shard::{Demand, LimitSpec};
+use leasehold_model::Key;
+use leasehold_shard::{Demand, LimitSpec, Reply};
 use smallvec::SmallVec;
 
 use super::decision::{denied, taken};
@@ -26,9 +27,43 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
         let [demand] = demands else { return self.spend_all(demands, limits, terms) };
         let (cost, limit) = self.local_cost(demand, limits, terms)?;
+        let (decision, source) = self.spend_one(demand.key, limit, cost)?;
+        Some(LocalReply::new(decision.allowed || demand.shadow, [(decision, source)]))
+    }
+
+    /// Has an owner in this process decide a check of one unleased counter from memory.
+    pub(super) fn ask_local_owner(
+        &self,
+        demands: &[Demand],
+        limits: &[LimitSpec],
+        terms: &[Terms],
+    ) -> Option<LocalReply> {
+        let &[demand] = demands else { return None };
+        let (spec, terms) = limit_of(&demand, limits, terms)?;
+        let is_local = spec.limit.fits_allowance(demand.ask.max)
+            && self.upstream().is_here(demand.key)
+            && !terms.sets_aside()
+            && !self.holder.has_cell(demand.key);
+        let Reply::Acquired(acquired) = is_local.then(|| self.upstream().check_locally(spec, demand))??
+        else {
+            return None;
+        };
+        let is_leasable = self.is_leasable(demand.key, &spec.limit, terms);
+        // A leasable key's denial is not final before `Self::check` has retried it.
+        let decision =
+            acquired.decisions.first().copied().filter(|decision| decision.allowed || !is_leasable)?;
+        self.meters.exact();
+        self.meters.decided(Source::Owner);
+        if is_leasable {
+            self.track(&demand, (spec, terms), &decision);
+        }
+        Some(LocalReply::new(acquired.admitted, [(decision, Source::Owner)]))
+    }
+
+    pub(super) fn spend_one(&self, key: Key, limit: &Limit, cost: u64) -> Option<(Decision, Source)> {
         let now = self.holder.now();
-        let spent = self.holder.spend(demand.key, cost, now)?;
-        let (decision, source) = match spent {
+        let spent = self.holder.spend(key, cost, now)?;
+        let decided = match spent {
             Spent::Taken { left, known, .. } => leased(limit, cost, left, known),
             // A cached denial has the retry time of one token. Under a slow limit, only the owner
             // knows that of a larger cost.
@@ -36,8 +71,8 @@ impl<U: Upstream> LeaseAuthority<U> {
             Spent::Denied(denial) => (denied(limit, cost, denial), Source::DenyCache),
             Spent::Miss => return None,
         };
-        self.note(demand.key, &spent, now);
-        Some(LocalReply::new(decision.allowed || demand.shadow, [(decision, source)]))
+        self.note(key, &spent, now);
+        Some(decided)
     }
 
     fn spend_all(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
@@ -47,7 +82,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             return None;
         }
         let now = self.holder.now();
-        let mut spent: SmallVec<[((Decision, Source), Generation); 2]> = SmallVec::new();
+        let mut spent: SmallVec<[((Decision, Source), Generation, bool); 2]> = SmallVec::new();
         for demand in demands {
             let Some((cost, limit)) = self.local_cost(demand, limits, terms) else { break };
             let Some(Spent::Taken { left, low, generation, known }) =
@@ -55,20 +90,23 @@ impl<U: Upstream> LeaseAuthority<U> {
             else {
                 break;
             };
-            if low {
-                self.holder.low(demand.key, now);
-            }
-            spent.push((leased(limit, cost, left, known), generation));
+            spent.push((leased(limit, cost, left, known), generation, low));
         }
         if spent.len() < demands.len() {
-            for (demand, (_, generation)) in demands.iter().zip(spent) {
+            for (demand, (_, generation, _)) in demands.iter().zip(spent) {
                 self.meters.put_back(demand.ask.max);
                 self.holder.put_back(demand.key, demand.ask.max, generation);
             }
             return None;
         }
-        demands.iter().for_each(|_| self.meters.decided(Source::Lease));
-        Some(LocalReply::new(true, spent.iter().map(|(decided, _)| *decided)))
+        for (demand, &(.., low)) in demands.iter().zip(&spent) {
+            self.meters.decided(Source::Lease);
+            // This may report the tokens as spent, after which they could not be put back.
+            if low {
+                self.holder.low(demand.key, now);
+            }
+        }
+        Some(LocalReply::new(true, spent.iter().map(|(decided, ..)| *decided)))
     }
 
     /// The units of a demand that a lease may pay, and its limit.

@@ -1,0 +1,122 @@
+//! Checks of one busy or distant counter. They queue in the wallet, so that one lease request serves them all.
+
+use std::sync::Arc;
+
+use leasehold_decide::{Proposal, ProposeError, Proposed};
+use leasehold_lease::recall::Pace;
+use leasehold_lease::{Answer, CounterEstimate, Paid};
+use leasehold_limit::check::Source;
+use leasehold_limit::{Decision, Limit};
+use leasehold_shard::{Acquire, Acquired, Demand, Reply};
+use tokio::time::Instant;
+
+use super::decision::{denied_by, taken};
+use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
+use crate::Upstream;
+use crate::holder::{CheckState, LeasePolicy, Spent, WaitLimit, WaitResult};
+
+impl<U: Upstream> LeaseAuthority<U> {
+    /// The only demand of a leasable acquire, if it is to wait for a lease rather than go to its owner.
+    pub(super) fn queues_for_lease(
+        &self,
+        acquire: &Acquire,
+        proposal: &Proposal,
+    ) -> Option<(Demand, LeasePolicy)> {
+        let [demand] = acquire.demands[..] else { return None };
+        let (spec, terms) = limit_of(&demand, &proposal.batch.limits, &proposal.terms)?;
+        let is_quiet = !self.holder.has_cell(demand.key) && self.is_leased_only_when_hot(demand.key, terms);
+        // A lease request may be granted in part, so a larger cost can take two round trips. Its retry time is for one token.
+        let is_large = demand.ask.max > 1
+            && (Pace::of(&spec.limit) == Pace::Slow || self.upstream().is_near(demand.key));
+        (!is_quiet && !is_large)
+            .then(|| (demand, LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms }))
+    }
+
+    pub(super) async fn await_lease(
+        &self,
+        proposal: Proposal,
+        demand: Demand,
+        policy: LeasePolicy,
+        deadline: Instant,
+    ) -> Result<Proposed, ProposeError> {
+        let cost = demand.ask.max;
+        if let Some((decision, source)) = self.spend_one(demand.key, &policy.spec.limit, cost) {
+            return Ok(proposed(&demand, decision, source));
+        }
+        let wait_limit =
+            if self.upstream().away().is_some() { WaitLimit::None } else { WaitLimit::Until(deadline) };
+        let started = self.holder.now();
+        let result = match self.holder.check(demand.key, &policy, cost, wait_limit) {
+            CheckState::NoRoom => return self.exact(proposal, deadline).await,
+            CheckState::Answered(answer) => Some(WaitResult::Answer(answer)),
+            CheckState::Waiting(wait) => {
+                let wanted = self.reserve_demand(&demand, &policy.spec, policy.terms);
+                // An owner in this region answers in time, and knows what remains.
+                if !self.upstream().is_near(demand.key)
+                    && let Some(decision) = self.holder.reserves().try_overshoot(wanted, started)
+                {
+                    wait.detach();
+                    self.meters.decided(Source::Fallback);
+                    return Ok(proposed(&demand, decision, Source::Fallback));
+                }
+                let result = wait.until(deadline).await;
+                self.meters.waited(self.holder.now().since(started));
+                if policy.terms.sets_aside() {
+                    // A broker's responses carry no fallback slot.
+                    self.holder.ensure_fallback_slot(demand.key, &policy);
+                }
+                result
+            }
+        };
+        // The owner has not seen this cost, so it has recalled nothing for it. A cached denial shows that it would not.
+        if cost > 1
+            && matches!(result, Some(WaitResult::Answer(Answer::Denied { asked: true, .. })))
+            && !matches!(self.holder.spend(demand.key, 0, self.holder.now()), Some(Spent::Denied(_)))
+            && let Ok(proposed) = self.check(&proposal, deadline).await
+        {
+            return Ok(proposed);
+        }
+        self.reply_from(&demand, &policy.spec.limit, cost, result)
+    }
+
+    /// Converts the wallet's result, or `None` for a timeout, to a reply.
+    fn reply_from(
+        &self,
+        demand: &Demand,
+        limit: &Limit,
+        cost: u64,
+        result: Option<WaitResult>,
+    ) -> Result<Proposed, ProposeError> {
+        let (decision, source) = match result {
+            Some(WaitResult::Answer(Answer::Taken { paid, remaining, reset_after })) => {
+                let source = match paid {
+                    Paid::Owner => Source::Owner,
+                    Paid::Lease => Source::Lease,
+                };
+                (taken(limit, cost, remaining, reset_after), source)
+            }
+            Some(WaitResult::Answer(Answer::Denied { retry_after, reset_after, asked })) => {
+                let CounterEstimate { beside, .. } = self.holder.known(demand.key, self.holder.now());
+                let source = if asked { Source::Owner } else { Source::DenyCache };
+                (denied_by(limit, cost, beside, retry_after, reset_after), source)
+            }
+            Some(WaitResult::Refused(refusal)) => return Ok(Proposed::by_owner(Reply::Refused(refusal))),
+            Some(WaitResult::Overloaded) => {
+                return Err(ProposeError::Overloaded("the counter's owner is overloaded"));
+            }
+            Some(WaitResult::Answer(Answer::Undecided)) | None => {
+                self.meters.undecided(1);
+                return Err(ProposeError::Unreachable);
+            }
+        };
+        self.meters.decided(source);
+        Ok(proposed(demand, decision, source))
+    }
+}
+
+/// The answer to a single demand.
+fn proposed(demand: &Demand, decision: Decision, source: Source) -> Proposed {
+    let acquired =
+        Acquired { admitted: decision.allowed || demand.shadow, at: NO_TIMESTAMP, decisions: vec![decision] };
+    Proposed { reply: Reply::Acquired(acquired), sources: vec![source] }
+}
