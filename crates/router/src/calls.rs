@@ -27,6 +27,8 @@ const HOLD_MAX: Duration = Duration::from_millis(10);
 /// Behind a message that waits for a commit they wait only this long, or they would miss the entry that it is waiting for.
 /// It doubles with each message in flight, so that a distant leader's round trip does not use up [`IN_FLIGHT_MAX`].
 const HOLD_MIN: Duration = Duration::from_millis(1);
+/// Nor do they wait for more than one part in this many of their callers' timeout.
+const HOLD_DIVISOR: u32 = 16;
 /// This many commands are worth a message of their own, and do not wait at all.
 const COMMANDS_UNHELD: usize = 256;
 /// Messages in flight per queue.
@@ -422,7 +424,8 @@ impl Calls {
         if is_batch {
             let queue = self.queue(group, kind);
             (queue.queued, queue.sent) = (queue.queued - commands, queue.sent + commands);
-            (queue.messages, queue.held_until) = (queue.messages + 1, now + kind.hold(queue.messages));
+            let hold = kind.hold(queue.messages).min(HOLD_MIN.max(deadline.since(now) / HOLD_DIVISOR));
+            (queue.messages, queue.held_until) = (queue.messages + 1, now + hold);
         }
         if is_batch && to != node {
             self.meters.count(Count::Forwards);

@@ -23,6 +23,7 @@ mod shard_call;
 mod shares;
 mod spread;
 mod time;
+mod uncancellable;
 
 pub use counts::{Count, Counts, Meters, ReplicationCounts};
 pub use error::{AttemptError, Unanswered};

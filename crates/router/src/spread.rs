@@ -24,6 +24,7 @@ use leasehold_shard::{
 use crate::permits::Permit;
 use crate::shares::Divided;
 use crate::time::timeout_at;
+use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, Router, Time, Unanswered};
 use acquire::Spread;
 pub(crate) use refusers::Refusers;
@@ -57,16 +58,14 @@ impl<H: Host> Router<H> {
             let (limits, commands) =
                 (divided.limits.clone(), vec![Command::Acquire(divided.acquire.clone())]);
             let batch = Batch { limits, commands, ..batch };
-            let mut replies =
-                Box::pin(self.detach_spread(batch, shards, deadline, self.spread_permit()?)).await?;
+            let mut replies = self.spread(batch, shards, deadline, self.spread_permit()?).await?;
             replies.iter_mut().for_each(|reply| divided.merge(reply));
             return Ok(replies);
         }
         if is_report(&batch)
             && let Some(permit) = self.0.reporting.try_acquire()
         {
-            let report =
-                self.detach_spread(batch, shards, deadline.max(self.host().now() + REPORT_MAX), permit);
+            let report = self.spread(batch, shards, deadline.max(self.host().now() + REPORT_MAX), permit);
             return Box::pin(timeout_at(self.host(), deadline, report))
                 .await
                 .unwrap_or(Err(Unanswered::Deadline));
@@ -77,7 +76,7 @@ impl<H: Host> Router<H> {
                 if level >= FeatureLevels::LONG_WRITE_BEHIND {
                     request_id::leave_to_parts(&mut batch);
                 }
-                self.detach_spread(batch, shards, deadline, self.spread_permit()?).await
+                self.spread(batch, shards, deadline, self.spread_permit()?).await
             }
         }
     }
@@ -148,20 +147,22 @@ impl<H: Host> Router<H> {
         })
     }
 
-    /// Runs in a task of its own: a caller that goes away must not leave the batch half done.
-    fn detach_spread(
+    /// A caller that goes away must not leave the batch half done.
+    fn spread(
         &self,
         batch: Batch,
         shards: Shards,
         deadline: Time,
         permit: Permit,
-    ) -> impl Future<Output = Result<Vec<Reply>, Unanswered>> + Send + use<H> {
+    ) -> Uncancellable<'_, H, Result<Vec<Reply>, Unanswered>> {
         let router = self.clone();
-        let replies = self.detach(async move {
-            let _permit = permit;
-            router.one_by_one(&batch, shards, deadline).await
-        });
-        async move { replies.await.unwrap_or(Err(Unanswered::Deadline)) }
+        Uncancellable::new(
+            self.host(),
+            Box::pin(async move {
+                let _permit = permit;
+                router.one_by_one(&batch, shards, deadline).await
+            }),
+        )
     }
 
     async fn one_by_one(
@@ -174,9 +175,9 @@ impl<H: Host> Router<H> {
         for command in &batch.commands {
             let answered = match command {
                 Command::Acquire(acquire) => Spread::new(self, batch, acquire, shards, deadline).run().await,
-                Command::Refund(refund) => self.refund(refund, shards, deadline).await,
-                Command::Reset(reset) => self.reset(reset, shards, deadline).await,
-                Command::Lease(lease) => self.lease(&batch.limits, lease, shards, deadline).await,
+                Command::Refund(refund) => Box::pin(self.refund(refund, shards, deadline)).await,
+                Command::Reset(reset) => Box::pin(self.reset(reset, shards, deadline)).await,
+                Command::Lease(lease) => Box::pin(self.lease(&batch.limits, lease, shards, deadline)).await,
             };
             replies.push(answered.map_err(|error| error.of_whole(!replies.is_empty()))?);
         }

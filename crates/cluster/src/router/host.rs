@@ -107,7 +107,10 @@ impl Host for NodeHost {
     }
 
     fn spawn(&self, task: Task) {
-        leasehold_task::spawn(task.instrument(leasehold_observe::trace::current_span()));
+        // A request may be dropped after its runtime.
+        if tokio::runtime::Handle::try_current().is_ok() {
+            leasehold_task::spawn(task.instrument(leasehold_observe::trace::current_span()));
+        }
     }
 
     fn wake(&self) {

@@ -11,6 +11,9 @@
 //!
 //! Below feature level 4 there is no digest and no revocation, and a caller's id keeps the order by shard.
 
+use std::ops::Range;
+use std::time::Duration;
+
 use futures_util::future::{FutureExt as _, join, join_all};
 use leasehold_limit::{Ask, Decision, Operation};
 use leasehold_placement::Shards;
@@ -22,7 +25,13 @@ use super::rollback::{Denial, ROLLBACK_TIMEOUT};
 use super::split::{Outcome, Part, bind, merge_acquired, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
+use crate::time::timeout_at;
 use crate::{Count, Host, Router, Time, Unanswered};
+
+/// A few commits in turn can take longer than this on a network disk.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(60);
+/// Parts are asked in turn during one part in this many of a shorter timeout.
+const IN_TURN_DIVISOR: u32 = 4;
 
 /// One attempt at an acquire.
 pub(super) struct Spread<'a, H> {
@@ -127,15 +136,14 @@ impl<'a, H: Host> Spread<'a, H> {
         } else {
             vec![1; self.parts.len()]
         };
-        let mut passed: Vec<Acquired> = Vec::with_capacity(self.parts.len());
+        let (mut passed, mut end) = (Vec::<Acquired>::with_capacity(self.parts.len()), 0);
         for length in rounds {
-            let (first, end) = (passed.len(), passed.len() + length);
-            let calls: Vec<_> =
-                self.parts[first..end].iter().map(|part| self.ask(part, Operation::Bind, end > 1)).collect();
-            let replies = join_all(calls.iter().map(|call| call.reply(self.deadline))).await;
+            end += length;
+            let first = passed.len();
+            let replies = self.round(first..end.max(first), now).await;
             let (mut denied, mut failures) = (None, Vec::new());
             // The parts that passed move to the front, followed by the first that was denied.
-            for (index, (call, reply)) in (first..).zip(calls.into_iter().zip(replies)) {
+            for (index, (call, reply)) in (first..).zip(replies) {
                 match reply {
                     Ok(Reply::Acquired(acquired)) if !is_denial(&acquired) => {
                         self.parts[passed.len()..=index].rotate_right(1);
@@ -162,11 +170,16 @@ impl<'a, H: Host> Spread<'a, H> {
                 worst = worst.filter(|_| !is_unknown).or(Some(failure));
             }
             if let Some(denied) = denied {
-                return Ok(Reply::Acquired(self.refused(passed, denied).await));
+                return Ok(Reply::Acquired(Box::pin(self.refused(passed, denied)).await));
             }
             let Some(failure) = worst else { continue };
             if undone {
-                self.router.roll_back(self.parts.iter().zip(&passed).collect(), None, self.deadline).await;
+                Box::pin(self.router.roll_back(
+                    self.parts.iter().zip(&passed).collect(),
+                    None,
+                    self.deadline,
+                ))
+                .await;
             }
             return failure.map_err(|error| error.of_whole(!undone && !passed.is_empty()));
         }
@@ -177,6 +190,40 @@ impl<'a, H: Host> Spread<'a, H> {
         }
         let outcomes: Vec<Outcome> = passed.into_iter().map(Outcome::Decided).collect();
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
+    }
+
+    /// Asks these parts. If that takes much of a short timeout, later parts are asked too: a late answer would fail open.
+    async fn round(
+        &self,
+        parts: Range<usize>,
+        started: Time,
+    ) -> Vec<(ShardCall<H>, Result<Reply, Unanswered>)> {
+        let (timeout, mut later) = (self.deadline.since(started), parts.end..parts.end);
+        if timeout < SHORT_TIMEOUT && self.router.has_operations() {
+            later.end = parts.end.max(
+                parts.start + self.router.0.refusers.lock().parallel_max(&self.parts[parts.start..], started),
+            );
+        }
+        let after_charges = later.end > 1;
+        let ask = |parts: Range<usize>| {
+            join_all(parts.map(|index| async move {
+                let call = self.ask(&self.parts[index], Operation::Bind, after_charges);
+                let reply = call.reply(self.deadline).await;
+                (call, reply)
+            }))
+        };
+        let mut asked = ask(parts);
+        if later.is_empty() {
+            return asked.await;
+        }
+        if let Some(replies) =
+            timeout_at(self.router.host(), started + timeout / IN_TURN_DIVISOR, &mut asked).await
+        {
+            return replies;
+        }
+        let (mut replies, more) = join(asked, ask(later)).await;
+        replies.extend(more);
+        replies
     }
 
     /// Rolls back the parts before the one that was denied, and completes the answer with those after it.

@@ -13,6 +13,7 @@ use leasehold_shard::{Acquired, Demand, LimitSpec};
 
 use super::split::{Part, order};
 use crate::Time;
+use crate::await_recall::changes_when_refused;
 
 /// Slots in the table of recent refusals. Colliding counters replace each other; keys are keyed
 /// hashes, so a caller cannot force a collision.
@@ -100,6 +101,16 @@ impl Refusers {
             }
         }
         rounds
+    }
+
+    /// How many of the sorted parts may be asked at once if time runs short. None of them is expected to refuse, and a
+    /// rollback undoes all that those after the first can do.
+    pub(super) fn parallel_max(&self, parts: &[Part], now: Time) -> usize {
+        let is_safe = |&(index, part): &(usize, &Part)| {
+            (index == 0 || !(part.has_shaper() || changes_when_refused(&part.limits)))
+                && part.acquire.demands.iter().all(|demand| !self.refuses(demand.key, now))
+        };
+        parts.iter().enumerate().take_while(is_safe).count()
     }
 
     fn refuses(&self, key: Key, now: Time) -> bool {

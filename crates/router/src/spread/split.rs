@@ -23,6 +23,19 @@ pub(crate) struct Part {
 }
 
 impl Part {
+    fn add(&mut self, place: usize, demand: &Demand, spec: Option<&LimitSpec>) {
+        let index = spec.map(|spec| {
+            self.limits.iter().position(|known| known == spec).unwrap_or_else(|| {
+                self.limits.push(spec.clone());
+                self.limits.len() - 1
+            })
+        });
+        // An invalid index stays invalid.
+        let limit = index.and_then(|index| u32::try_from(index).ok()).unwrap_or(u32::MAX);
+        self.acquire.demands.push(Demand { limit, ..*demand });
+        self.places.push(place);
+    }
+
     /// Whether the part has a shaper, which cannot be rolled back because later requests are
     /// already scheduled behind it.
     pub(super) fn has_shaper(&self) -> bool {
@@ -77,14 +90,17 @@ pub(crate) fn only_shard(batch: &Batch, shards: Shards) -> Option<ShardId> {
 /// rollback. Charges follow by ascending shard, so that concurrent requests use the same order.
 /// Parts with only shadow demands, which never refuse, come last.
 pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Shards) -> Vec<Part> {
-    let mut by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+    let mut parts = Vec::<Part>::with_capacity(acquire.demands.len());
     for (place, demand) in acquire.demands.iter().enumerate() {
-        by_shard.entry(shards.of(demand.key)).or_default().push(place);
+        let shard = shards.of(demand.key);
+        let index = parts.iter().position(|part| part.shard == shard).unwrap_or_else(|| {
+            let acquire = Acquire { demands: Vec::with_capacity(1), ..*acquire };
+            parts.push(Part { shard, limits: Vec::with_capacity(1), acquire, places: Vec::new() });
+            parts.len() - 1
+        });
+        parts[index].add(place, demand, demand.spec(limits));
     }
-    let mut parts: Vec<Part> =
-        by_shard.into_iter().map(|(shard, places)| part(shard, limits, acquire, places)).collect();
-    // Stable: shards stay ascending.
-    parts.sort_by_key(|part| order(&part.acquire.demands));
+    parts.sort_unstable_by_key(|part| (order(&part.acquire.demands), part.shard));
     parts
 }
 
@@ -102,28 +118,6 @@ pub(super) fn order(demands: &[Demand]) -> u8 {
     } else {
         0
     }
-}
-
-fn part(shard: ShardId, limits: &[LimitSpec], acquire: &Acquire, places: Vec<usize>) -> Part {
-    let mut part = Part {
-        shard,
-        limits: Vec::new(),
-        acquire: Acquire { demands: Vec::with_capacity(places.len()), ..*acquire },
-        places,
-    };
-    let mut moved: BTreeMap<u32, u32> = BTreeMap::new();
-    for &place in &part.places {
-        let demand = acquire.demands[place];
-        let limit = *moved.entry(demand.limit).or_insert_with(|| {
-            let spec = usize::try_from(demand.limit).ok().and_then(|at| limits.get(at));
-            // An invalid index stays invalid.
-            let Some(spec) = spec else { return u32::MAX };
-            part.limits.push(spec.clone());
-            u32::try_from(part.limits.len() - 1).unwrap_or(u32::MAX)
-        });
-        part.acquire.demands.push(Demand { limit, ..demand });
-    }
-    part
 }
 
 /// Merges the parts' outcomes into one reply. Its `at` is the timestamp of the last decided part.
@@ -158,9 +152,16 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
     };
     let is_denied = !merged.admitted && parts.iter().any(is_denied);
     for part in parts.iter().filter(|_| !merged.admitted) {
+        let mut returned = BTreeMap::<Key, u64>::new();
         for (&place, demand) in part.places.iter().zip(&part.acquire.demands) {
-            let decision = &mut merged.decisions[place];
-            *decision = nothing_granted(*decision, demand.operation(&part.limits));
+            let (decision, operation) = (&mut merged.decisions[place], demand.operation(&part.limits));
+            if decision.granted > 0 && !operation.is_unconditional() {
+                // Its `remaining` is after the earlier demands on the same counter.
+                let sum = returned.entry(demand.key).or_default();
+                *sum = sum.saturating_add(decision.granted);
+                decision.granted = *sum;
+            }
+            *decision = nothing_granted(*decision, operation);
             // A limit that has the tokens is not why the request is refused.
             if is_denied && is_pending(&part.limits, demand, decision) {
                 (decision.allowed, decision.retry_after) = (true, None);

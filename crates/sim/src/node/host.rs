@@ -70,6 +70,15 @@ impl std::fmt::Debug for Runtime {
     }
 }
 
+impl Drop for Runtime {
+    /// Dropped requests spawn their remaining work, which would keep the router alive.
+    fn drop(&mut self) {
+        self.tasks.clear();
+        let spawned = std::mem::take(&mut self.shared().spawned);
+        drop(spawned);
+    }
+}
+
 impl Runtime {
     pub(super) fn new(node: NodeId, retry_window: Nanos, seed: u128) -> Self {
         let shared = Mutex::new(Shared { random: seed, ..Shared::default() });
