@@ -68,7 +68,16 @@ impl Region {
     /// Maps a rule's key to this region's counter.
     #[must_use]
     pub fn key(&self, key: Key) -> Key {
-        let own = Key::from_u128(key.to_u128() ^ self.bits);
+        self.place(Key::from_u128(key.to_u128() ^ self.bits))
+    }
+
+    /// A hash of its name.
+    pub(crate) const fn id(&self) -> u32 {
+        (self.bits >> 96) as u32
+    }
+
+    /// Moves a counter of this region to its current shards.
+    pub(crate) fn place(&self, own: Key) -> Key {
         self.homes.as_ref().map_or(own, |Homes { shards, here }| shards.place_among(own, here))
     }
 }

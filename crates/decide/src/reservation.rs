@@ -51,7 +51,8 @@ pub(crate) struct Part {
     pub(crate) reserved: u64,
     /// The counter's usage just afterwards.
     pub(crate) usage: u64,
-    pub(crate) is_global: bool,
+    /// The [id](crate::Region::id) of the region that a regional counter belongs to. `None` for a global one.
+    pub(crate) region: Option<u32>,
     pub(crate) limit: Limit,
 }
 
@@ -89,7 +90,7 @@ impl Reservation {
     fn payload(&self) -> Vec<u8> {
         let mut to = Writer(vec![FORMAT]);
         to.text(&self.domain);
-        for Part { rule, kind, key, hold, reserved, usage, is_global, limit } in &self.parts {
+        for Part { rule, kind, key, hold, reserved, usage, region, limit } in &self.parts {
             to.text(rule);
             to.numbers([
                 index(&KINDS, kind),
@@ -98,7 +99,7 @@ impl Reservation {
                 *hold,
                 *reserved,
                 *usage,
-                (*is_global).into(),
+                region.map_or(0, |id| u64::from(id) + 1),
             ]);
             to.limit(limit);
         }
@@ -117,7 +118,7 @@ impl Reservation {
                 hold: from.number()?,
                 reserved: from.number()?,
                 usage: from.number()?,
-                is_global: from.one_of(&[false, true])?,
+                region: from.number::<u64>()?.checked_sub(1).map(u32::try_from).transpose().ok()?,
                 limit: from.limit()?,
             });
         }

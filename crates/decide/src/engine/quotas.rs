@@ -74,7 +74,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
         {
             return Ok(Reserved { answer, reservation: None });
         }
-        let parts = self.planner(&active, request, &options, self.timing(&options)).plan()?.reserved(&answer);
+        let parts = self
+            .planner(&active, request, &options, self.timing(&options))
+            .plan()?
+            .reserved(&answer, active.region.as_ref());
         let secret = active.book.domains.get(request.domain).map(|domain| &domain.secret);
         let reservation = (!options.slots_only || !parts.is_empty())
             .then(|| Reservation::new(request.domain, parts, secret));
@@ -149,8 +152,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
             ));
         }
         let demands = reservation.parts.iter().filter_map(|part| {
-            let (key, limit) =
-                current_copy(active.region.as_ref(), part).unwrap_or_else(|| (part.key, part.limit.clone()));
+            let (key, limit) = current_counter(active.region.as_ref(), part)
+                .unwrap_or_else(|| (part.key, part.limit.clone()));
             let spec = LimitSpec {
                 tenant: domain.secret.tenant(),
                 version: KEEP_STORED_LIMIT,
@@ -251,9 +254,13 @@ pub(super) fn needs_upgrade() -> CheckError {
     CheckError::Forbidden("reservations and usage need feature level 10; upgrade all nodes and run `leasehold feature-level raise`".into())
 }
 
-/// The regional copy that settles a part. It has another key if regions have been added or retired since.
-fn current_copy(region: Option<&Region>, part: &Part) -> Option<(Key, Limit)> {
-    let map = region?.share_map().filter(|map| part.is_global && map.is_replicated())?;
+/// The counter that settles a part. It has another key if regions have been added or retired since.
+fn current_counter(region: Option<&Region>, part: &Part) -> Option<(Key, Limit)> {
+    let region = region?;
+    if let Some(id) = part.region {
+        return (id == region.id()).then(|| (region.place(part.key), part.limit.clone()));
+    }
+    let map = region.share_map().filter(|map| map.is_replicated())?;
     let (index, consistency) = part
         .limit
         .region_copy()

@@ -9,8 +9,8 @@ use leasehold_limit::rules::{Lease, OnUnavailable, Rule, Scope};
 use leasehold_shard::{Demand, hold_key};
 
 use super::Plan;
-use crate::Terms;
 use crate::reservation::{Kind, Part};
+use crate::{Region, Terms};
 
 impl Plan {
     pub(crate) fn has_holds(&self) -> bool {
@@ -58,7 +58,7 @@ impl Plan {
     }
 
     /// What an equal plan has reserved, given its answer.
-    pub(crate) fn reserved(&self, answer: &Answer) -> Vec<Part> {
+    pub(crate) fn reserved(&self, answer: &Answer, region: Option<&Region>) -> Vec<Part> {
         let parts = self.demands.iter().zip(&self.slots).filter_map(|(demand, slot)| {
             let (hold, limit) = (slot.hold?.get(), demand.spec(&self.limits)?.limit.stored());
             let matched = &answer.descriptors[slot.descriptor].matched[slot.place];
@@ -74,15 +74,14 @@ impl Plan {
             let usage = decision
                 .map_or(0, |decision| limit.cap().saturating_sub(decision.remaining))
                 .max(demand.ask.max);
-            let (rule, is_global) = (Arc::clone(&matched.rule.name), matched.rule.scope == Scope::Global);
             Some(Part {
-                rule,
+                rule: Arc::clone(&matched.rule.name),
                 kind,
                 key: demand.key,
                 hold,
                 reserved: demand.ask.max,
                 usage,
-                is_global,
+                region: (matched.rule.scope == Scope::Region).then(|| region.map_or(0, Region::id)),
                 limit,
             })
         });
