@@ -378,14 +378,16 @@ fn a_quiet_cluster_with_slow_disks_decides_a_plan_in_20_ms() {
         "limit: 1000/hour, algorithm: sliding_counter",
         "limit: 100000/month, algorithm: fixed_window",
     ];
-    simulate(async {
-        let world = &World::new(1, 0, &rules(&plan));
-        world.cluster.commit_ms.store(5, Relaxed);
-        assert_eq!(
-            passed(world, 1_300, (0..20).map(|user| Call::check(&user.to_string(), 1).hurried())).await,
-            20
-        );
-    });
+    for plan in [plan, ["limit: 5/s", "limit: 10/min", "limit: 100/day"]] {
+        simulate(async {
+            let world = &World::new(1, 0, &rules(&plan));
+            world.cluster.commit_ms.store(5, Relaxed);
+            assert_eq!(
+                passed(world, 1_300, (0..20).map(|user| Call::check(&user.to_string(), 1).hurried())).await,
+                20
+            );
+        });
+    }
 }
 
 #[test]

@@ -43,19 +43,43 @@ pub(crate) struct Shape {
     pub(crate) is_regional: bool,
     /// Each rule's algorithm, and the seconds in which it gains a token.
     rules: Vec<(u64, u64)>,
+    /// The numbers of tokens that its limits may have.
+    sizes: &'static [u64],
 }
 
 impl Shape {
     pub(crate) fn new(rng: &mut Rng) -> Self {
         let rules =
             (0..rng.pick(&[1, 1, 2, 3])).map(|_| (rng.below(11), GRID_SECONDS * rng.pick(&[1, 6]))).collect();
-        Self { is_ratelimit: rng.one_in(10), is_regional: rng.one_in(10), rules }
+        Self {
+            is_ratelimit: rng.one_in(10),
+            is_regional: rng.one_in(10),
+            rules,
+            sizes: &[1, 2, 3, 5, 20, 100, 2_000],
+        }
+    }
+
+    /// Limits that gain no token within minutes, and are large enough to be leased.
+    pub(crate) fn slow(rng: &mut Rng) -> Self {
+        let mut shape = Self { sizes: &[20, 50, 100, 100, 2_000], ..Self::new(rng) };
+        shape.rules.iter_mut().for_each(|(algorithm, _)| *algorithm %= 10);
+        shape
+    }
+
+    /// Gives one rule another algorithm and period.
+    pub(crate) fn change_algorithm(&mut self, rng: &mut Rng) {
+        let index = rng.index(self.rules.len());
+        self.rules[index] = (rng.below(10), GRID_SECONDS * rng.pick(&[1, 6]));
     }
 
     /// Other numbers for the first rule, from a caller or an override.
     pub(crate) fn limit(&self, rng: &mut Rng) -> String {
         let (algorithm, seconds) = self.rules[0];
-        numbers(algorithm, seconds, rng).split([' ', ',']).nth(1).expect("a value").to_owned()
+        numbers(algorithm, seconds, rng.pick(self.sizes), rng)
+            .split([' ', ','])
+            .nth(1)
+            .expect("a value")
+            .to_owned()
     }
 
     /// A valid rule file.
@@ -82,7 +106,8 @@ impl Shape {
         lines.extend(DOMAIN_OPTIONS.iter().filter(|_| rng.one_in(5)).map(ToString::to_string));
         lines.push("limits:".into());
         for (index, &(algorithm, seconds)) in self.rules.iter().enumerate() {
-            let mut fields = vec![format!("name: r{index}"), numbers(algorithm, seconds, rng)];
+            let mut fields =
+                vec![format!("name: r{index}"), numbers(algorithm, seconds, rng.pick(self.sizes), rng)];
             fields.extend((index < 2).then(|| "per: [user]".into()));
             fields.extend((index == 0 && self.is_regional).then(|| "scope: region".into()));
             fields.extend(
@@ -99,8 +124,7 @@ impl Shape {
     }
 }
 
-fn numbers(algorithm: u64, seconds: u64, rng: &mut Rng) -> String {
-    let n = rng.pick(&[1, 2, 3, 5, 20, 100, 2_000]);
+fn numbers(algorithm: u64, seconds: u64, n: u64, rng: &mut Rng) -> String {
     let rate = format!("limit: {n}/{}s", n * seconds);
     match algorithm {
         0 => rate,

@@ -1,10 +1,12 @@
 //! Runs the shipped engine, lease client, router, leaders and shards as clusters and regions in virtual time, and compares
 //! their answers with a standalone node's. Raft, the transport and the sidecar's stream are modelled as delays.
 
+mod busy;
 mod cases;
 mod cluster;
 mod concurrent;
 mod generate;
+mod legal;
 mod process;
 mod quotas;
 mod spaced;
@@ -46,7 +48,7 @@ fn sweep(quick: u64, test: impl AsyncFn(Rng) -> Result<(), String>) {
         failures.is_empty(),
         "{} seeds failed:\n{}",
         failures.len(),
-        failures[..failures.len().min(12)].join("\n\n")
+        failures[..failures.len().min(100)].join("\n\n")
     );
 }
 

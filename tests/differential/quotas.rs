@@ -90,6 +90,19 @@ fn a_bucket_credits_what_it_has_not_refilled() {
 }
 
 #[test]
+fn a_bucket_that_a_refund_has_emptied_sooner_credits_nothing_twice() {
+    everywhere(&["limit: 10/10min"], async |world| {
+        world.send(0, &Call::check("a", 7)).await;
+        let id = reserve(world, 3).await.unwrap();
+        assert_eq!(used(world).await, 10);
+        world.send(1, &Call::check("a", 7).recording(Usage::Refund)).await;
+        pause(240_000).await;
+        assert!(reserve(world, 2).await.is_some() && settle(world, &id, 0).await);
+        assert_eq!(used(world).await, 2);
+    });
+}
+
+#[test]
 fn a_retry_at_another_process_is_the_same_reservation() {
     everywhere(&["limit: 900/day"], async |world| {
         let call = Call { id: Some(1), ..Call::check("a", 200) };

@@ -31,7 +31,7 @@ fn the_comparison_finds_the_wrong_answers_of_regional_shares() {
 }
 
 async fn history(mut rng: Rng, level: u32) -> Result<(), String> {
-    let (shape, regions) = (Shape::new(&mut rng), rng.pick(&[1, 2, 3, 3, 5]));
+    let (mut shape, regions) = (Shape::new(&mut rng), rng.pick(&[1, 2, 3, 3, 5]));
     let mut story = vec![format!("{regions} regions"), shape.file(&mut rng)];
     let world = World::at_level(level, regions, rng.below(u64::MAX), &story[1]);
     let (mut retried, mut reservations) = (None, Vec::<(Reservation, Reservation)>::new());
@@ -61,7 +61,8 @@ async fn history(mut rng: Rng, level: u32) -> Result<(), String> {
                 }
             }
             22..=26 => {
-                let call = Call { cost: call.cost.max(1), id: call.id.map(|_| STEPS + step), ..call };
+                let call =
+                    Call { cost: call.cost.max(1), second: None, id: call.id.map(|_| STEPS + step), ..call };
                 let (got, expected) = (
                     call.reserve(process).await.expect("an answer"),
                     call.reserve(&world.oracle).await.expect("an answer"),
@@ -103,6 +104,9 @@ async fn history(mut rng: Rng, level: u32) -> Result<(), String> {
             }
 
             0 => {
+                if rng.one_in(2) {
+                    shape.change_algorithm(&mut rng);
+                }
                 story.push(shape.file(&mut rng));
                 world.set_rules(&story[story.len() - 1]);
             }
@@ -119,9 +123,9 @@ async fn history(mut rng: Rng, level: u32) -> Result<(), String> {
             }
             _ => {
                 let (got, expected) = (call.send(process).await, call.send(&world.oracle).await);
-                let Call { user, path, cost, id, usage, .. } = &call;
+                let Call { user, path, cost, id, usage, second, .. } = &call;
                 story.push(format!(
-                    "{place}: {user:?} {path:?} cost {cost} id {id:?} {usage:?}: {:?}",
+                    "{place}: {user:?} {path:?} cost {cost} and {second:?} id {id:?} {usage:?}: {:?}",
                     got.as_ref().map(describe)
                 ));
                 if !matches!((&got, &expected), (Ok(got), Ok(expected)) if agree(got, expected)) {
@@ -147,6 +151,7 @@ fn draw(rng: &mut Rng, step: u64) -> Call {
             .map(Into::into),
         path: rng.pick(&[None, Some("/a"), Some("/a"), Some("/b"), Some("/c")]),
         id: rng.one_in(4).then_some(step),
+        second: rng.one_in(5).then(|| (rng.pick(&["a", "b"]), rng.pick(&[1, 2, 15]))),
         usage: (cost > 0 && rng.one_in(5)).then(|| (rng.pick(&[Usage::Report, Usage::Refund]), None)),
         ..Call::check("", cost)
     }
@@ -165,7 +170,7 @@ fn agree(got: &Answer, expected: &Answer) -> bool {
         && same_retry
 }
 
-fn describe(answer: &Answer) -> String {
+pub(crate) fn describe(answer: &Answer) -> String {
     let rules = answer.matched().map(|rule| {
         format!(
             "{} {}{} by {}",

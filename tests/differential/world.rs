@@ -37,6 +37,8 @@ pub(crate) struct Call {
     pub(crate) user: Option<String>,
     pub(crate) path: Option<&'static str>,
     pub(crate) cost: u64,
+    /// The user and cost of a second descriptor.
+    pub(crate) second: Option<(&'static str, u64)>,
     pub(crate) slots_only: bool,
     pub(crate) id: Option<u64>,
     pub(crate) usage: Option<(Usage, Option<&'static str>)>,
@@ -155,11 +157,16 @@ impl Call {
     }
 
     fn request(&self, to: &impl Decider) -> Request<'_> {
-        let descriptors = vec![Descriptor {
+        let mut descriptors = vec![Descriptor {
             attributes: self.attributes(),
             cost: self.cost,
             limit_override: self.limit.clone(),
         }];
+        descriptors.extend(self.second.map(|(user, cost)| Descriptor {
+            attributes: vec![Attribute { name: "user", value: user.as_bytes() }],
+            cost,
+            limit_override: None,
+        }));
         Request {
             domain: "api",
             descriptors,

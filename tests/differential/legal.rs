@@ -1,0 +1,69 @@
+//! Concurrent callers that use up to half of short limits are all admitted within Envoy's timeout.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::future::join_all;
+
+use crate::spaced::describe;
+use crate::world::{Call, World, pause};
+use crate::{Rng, sweep};
+
+#[test]
+fn bursts_within_half_of_the_limits_are_admitted_in_20_ms() {
+    sweep(60, async |mut rng| {
+        let (regions, commit_ms) = (rng.pick(&[1, 1, 3]), rng.pick(&[1, 2]));
+        let limits: Vec<_> = (0..=rng.below(3)).map(|index| rule(index, regions, &mut rng)).collect();
+        let file = |factor: u64| {
+            let rules = limits.iter().map(|(n, rest)| format!("  - {{ limit: {}/{rest} }}\n", n * factor));
+            format!("domain: api\nlimits:\n{}", rules.collect::<String>())
+        };
+        let (world, halved) =
+            (World::new(regions, rng.below(u64::MAX), &file(2)), World::new(1, 0, &file(1)));
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        let (mut calls, mut at_ms, cost_max) = (Vec::new(), 0, rng.pick(&[1, 1, 5]));
+        for _ in 0..10 {
+            let (user, gap_ms) = (rng.pick(&["a", "a", "b"]), rng.pick(&[1, 10, 100]));
+            let places = [0; 2].map(|_| rng.index(world.processes.len()));
+            for _ in 0..rng.below(40) {
+                at_ms += rng.below(gap_ms);
+                calls.push((at_ms, rng.pick(&places), Call::check(user, 1 + rng.below(cost_max)).hurried()));
+            }
+        }
+        let send = async |(at_ms, place, call): (u64, usize, Call)| {
+            pause(at_ms).await;
+            call.send(&halved.oracle).await.expect("an answer").is_allowed().then_some(())?;
+            let answer = world.send(place, &call).await;
+            (!answer.is_allowed() || answer.degraded).then(|| {
+                format!(
+                    "{place} at {at_ms} ms, cost {}: {}, degraded: {}",
+                    call.cost,
+                    describe(&answer),
+                    answer.degraded
+                )
+            })
+        };
+        let wrong: Vec<_> = join_all(calls.into_iter().map(send)).await.into_iter().flatten().collect();
+        wrong.first().map_or(Ok(()), |first| {
+            Err(format!(
+                "{regions} regions, {commit_ms} ms commits\n{}{} wrong, first {first}",
+                file(2),
+                wrong.len()
+            ))
+        })
+    });
+}
+
+/// A rule's number of tokens, and its text from the period on.
+fn rule(index: u64, regions: usize, rng: &mut Rng) -> (u64, String) {
+    let (period, per) = (rng.pick(&["s", "s", "min", "day"]), rng.pick(&["[user]", "[user]", "[]"]));
+    let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+    let option = rng.pick(&["", "", "", ", block_for: 1m", ", post_paid: true"]);
+    // Across regions, a burst under `deny` may have to be retried.
+    let mode = if regions == 1 && rng.one_in(2) { "deny" } else { "allow" };
+    (
+        rng.pick(&[5, 10, 50, 500]),
+        format!(
+            "{period}, name: r{index}, per: {per}, algorithm: {algorithm}, on_unavailable: {mode}{option}"
+        ),
+    )
+}
