@@ -8,55 +8,88 @@ use std::collections::BTreeMap;
 
 use super::undershoot::by_key;
 use super::{Finding, seconds};
-use crate::history::{Algorithm, Call, History, Limit, OnUnavailable, Outcome, PhaseName};
+use crate::history::{Algorithm, Call, History, Limit, Name, OnUnavailable, Outcome, PhaseName};
 
 /// The longest retry time of a denial that only leased tokens cause.
 const RETRY_AT_ONCE_NS: u64 = 500_000_000;
 
-pub(super) fn findings(history: &History) -> Vec<Finding> {
-    let [rules] = history.rules.as_slice() else { return Vec::new() };
-    let expired = expired(history);
-    let faults_from = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
-    let steady_from = history.began(PhaseName::Steady).unwrap_or(u64::MAX);
-    let mut findings = Vec::new();
-    for (key, calls) in by_key(history) {
-        let Some(limit) = history.limit(key, rules) else { continue };
-        let Some((capacity, refill_ns)) = capacity(limit, history.cost_max(key)) else { continue };
-        // The most expensive request can lock a key out for all others.
-        let locking_cost = if limit.block_for_ns > 0 { history.cost_max(key) } else { 0 };
-        let refill_ns = refill_ns.saturating_add(limit.block_for_ns);
-        let (denials, others): (Vec<&Call>, Vec<&Call>) =
-            calls.into_iter().partition(|call| claims_used_up(history, call));
-        let begun = Costs::by(&others, |call| call.invoked);
-        let ended = Costs::by(&others, |call| call.returned.unwrap_or(u64::MAX));
-        for denial in denials {
-            // A charge may be reported a lease's lifetime late, and a lease request may be as late again.
-            let from = denial.invoked.saturating_sub(refill_ns.saturating_add(2 * history.run.lease_ns));
-            let to = denial.returned.unwrap_or(u64::MAX);
-            let used_max = begun.before(to.saturating_add(1)) - ended.before(from) + expired;
-            if (to < faults_from || from >= steady_from)
-                && used_max + denial.cost.max(locking_cost) <= capacity
-            {
-                let (process, key) = (history.text(denial.endpoint), history.text(key));
-                let retry = seconds(denial.retry_after_ns.unwrap_or_default());
-                findings.push(Finding::at(
-                    to,
-                    format!("{process} refused {key} for {retry} with at most {used_max} of {capacity} used"),
-                ));
-            }
-        }
-    }
-    findings
+/// What may have been charged to one counter.
+struct Counter {
+    capacity: u64,
+    /// How long a charge can count against it.
+    memory_ns: u64,
+    /// The most expensive request can lock a key out for all others.
+    locking_cost: u64,
+    begun: Costs,
+    ended: Costs,
+    /// The expired tokens that can have been this counter's.
+    expired: u64,
 }
 
-/// Whether a denial says that its counter is used up now. A request with an id may get a cached answer, and
-/// with several limits any may have refused.
-fn claims_used_up(history: &History, call: &Call) -> bool {
+pub(super) fn findings(history: &History) -> Vec<Finding> {
+    let expired = expired(history);
+    let counters: BTreeMap<_, _> = by_key(history)
+        .into_iter()
+        .filter_map(|(key, calls)| Some((key, Counter::new(history, key, &calls, expired)?)))
+        .collect();
+    let faults_from = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
+    let steady_from = history.began(PhaseName::Steady).unwrap_or(u64::MAX);
+    let finding = |denial: &Call| {
+        let (keys, to) = (history.keys(denial.keys), denial.returned.unwrap_or(u64::MAX));
+        let with_room = keys.iter().map(|key| {
+            let Counter { capacity, memory_ns, locking_cost, begun, ended, expired } = counters.get(key)?;
+            let from = denial.invoked.saturating_sub(*memory_ns);
+            let own = if may_charge(history, denial) { denial.cost } else { 0 };
+            let used_max = begun.before(to.saturating_add(1)) - ended.before(from) - own + expired;
+            let fits = used_max + denial.cost.max(*locking_cost) <= *capacity;
+            (fits && (to < faults_from || from >= steady_from))
+                .then(|| format!("{} with at most {used_max} of {capacity} used", history.text(*key)))
+        });
+        let with_room = with_room.collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())?.join(" and ");
+        let retry = seconds(denial.retry_after_ns.unwrap_or_default());
+        Some(Finding::at(to, format!("{} refused {with_room}, for {retry}", history.text(denial.endpoint))))
+    };
+    history.calls.iter().filter(|call| claims_used_up(call)).filter_map(finding).collect()
+}
+
+impl Counter {
+    /// Any version of the rules may have decided, so it has the smallest of their capacities.
+    fn new(history: &History, key: Name, calls: &[&Call], expired: u64) -> Option<Self> {
+        let cost_max = history.cost_max(key);
+        let limits: Vec<_> = history.rules.iter().filter_map(|rules| history.limit(key, rules)).collect();
+        let sizes: Vec<_> = limits.iter().map(|limit| capacity(limit, cost_max)).collect::<Option<_>>()?;
+        let block_for_ns = limits.iter().map(|limit| limit.block_for_ns).max()?;
+        // Usage that is carried over to another limit can last longer than under either.
+        let refill_ns = if sizes.iter().all(|size| *size == sizes[0]) { sizes[0].1 } else { u64::MAX };
+        let charges: Vec<_> = calls.iter().copied().filter(|call| may_charge(history, call)).collect();
+        // Owners count expired tokens per shard, not per key. A lone request takes no lease.
+        let may_be_leased = calls.windows(2).any(|pair| {
+            pair[1].invoked < pair[0].returned.unwrap_or(u64::MAX).saturating_add(history.run.lease_ns)
+        });
+        Some(Self {
+            capacity: sizes.iter().map(|&(capacity, _)| capacity).min()?,
+            // A charge may be reported a lease's lifetime late, and a lease request may be as late again.
+            memory_ns: refill_ns.saturating_add(block_for_ns).saturating_add(2 * history.run.lease_ns),
+            locking_cost: if block_for_ns > 0 { cost_max } else { 0 },
+            begun: Costs::by(&charges, |call| call.invoked),
+            ended: Costs::by(&charges, |call| call.returned.unwrap_or(u64::MAX)),
+            expired: if may_be_leased { expired } else { 0 },
+        })
+    }
+}
+
+/// Whether a denial says that a counter is used up now. A request with an id may get a cached answer.
+fn claims_used_up(call: &Call) -> bool {
     call.outcome == Outcome::OverLimit
+        && call.cost > 0
         && !call.degraded
         && call.id.is_none()
-        && history.keys(call.keys).len() == 1
         && call.retry_after_ns.is_some_and(|retry| retry > RETRY_AT_ONCE_NS)
+}
+
+/// A refused request with several limits holds tokens until its rollback.
+fn may_charge(history: &History, call: &Call) -> bool {
+    !claims_used_up(call) || history.keys(call.keys).len() > 1
 }
 
 /// A counter's capacity, and how long a charge can count against it.
@@ -105,8 +138,10 @@ impl Costs {
 mod tests {
     use super::super::expect;
     use super::*;
-    use crate::history::sample::{MS, SECOND, allowed, fault, history, over_limit, phase, unknown};
-    use crate::history::{Check, FaultPhase};
+    use crate::history::sample::{
+        MS, SECOND, allowed, fault, history, limit, over_limit, phase, unknown, with_limits,
+    };
+    use crate::history::{Check, Event, FaultPhase, LeaseTotals, Rules, State};
 
     fn denied(at: u64, retry_ns: u64) -> Check {
         Check { retry_after_ns: Some(retry_ns), ..over_limit(at, 1) }
@@ -118,6 +153,36 @@ mod tests {
         expect(&after(9, 5), 1, "at most 9 of 10 used");
         expect(&after(10, 5), 0, "");
         expect(&after(10, 12 * SECOND), 1, "at most 0 of 10 used");
+    }
+
+    #[test]
+    fn a_denial_under_several_limits_is_false_if_all_have_room() {
+        let both = || Check { keys: vec!["shop/a=x".into(), "shop/b=x".into()], ..denied(5, SECOND) };
+        let after = |used| {
+            findings(
+                &with_limits(vec![limit("a", 10), limit("b", 1)]).with_checks([allowed(1, used), both()]),
+            )
+        };
+        expect(&after(9), 1, "9 of 10 used and shop/b=x");
+        expect(&after(10), 0, "");
+    }
+
+    #[test]
+    fn a_denial_is_false_if_every_version_of_the_rules_has_room() {
+        let lowered =
+            || Event::Rules(Rules { version: 2, pushed: 2, in_force: Some(3), limits: vec![limit("a", 5)] });
+        let after =
+            |used| findings(&history().with(lowered()).with_checks([allowed(1, used), denied(5, SECOND)]));
+        expect(&after(4), 1, "at most 4 of 5 used");
+        expect(&after(5), 0, "");
+    }
+
+    #[test]
+    fn expired_tokens_do_not_excuse_a_key_that_had_no_lease() {
+        let lease_totals = Some(LeaseTotals { wasted: 100, ..LeaseTotals::default() });
+        let expired = || history().with(Event::State(State { lease_totals, ..State::default() }));
+        expect(&findings(&expired().with_checks([denied(5, SECOND)])), 1, "at most 0 of 10 used");
+        expect(&findings(&expired().with_checks([allowed(1, 1), denied(5, SECOND)])), 0, "");
     }
 
     #[test]
