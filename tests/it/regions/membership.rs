@@ -3,7 +3,7 @@
 use leasehold_tests::cluster::Status;
 use leasehold_tests::machine::is_nightly;
 use leasehold_tests::regions::{NAMES, Regions};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{DIVIDED, LIMIT, RULES, WITHIN, request, settled, spend, spend_until};
 
@@ -53,8 +53,21 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
         assert_eq!(settled(&first, &request(rule, &user, 30)).await.status, 200);
     }
 
+    let mut reservations = Vec::new();
+    for user in users() {
+        reservations.push(
+            first.post("/v1/reserve", &request("regional", &user, 25)).await.json()["reservation"].clone(),
+        );
+    }
+
     regions.add_region().await;
     wait_until_homes_are(&regions, &[0, 1], 1).await;
+    for reservation in reservations {
+        assert_eq!(
+            first.post("/v1/settle", &json!({ "reservation": reservation, "cost": 0 })).await.json()["settled"],
+            true
+        );
+    }
     let (second, far_calls) = (regions.sidecars[1].http(), regions.far_calls().await);
     for user in users() {
         assert_eq!(spend(&second, "bucket", &format!("new {user}"), 1).await, 1);

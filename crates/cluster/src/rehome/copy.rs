@@ -10,7 +10,7 @@ use futures_util::stream::{self, StreamExt as _};
 use leasehold_consensus::types::GroupId;
 use leasehold_limit::{Ask, Operation};
 use leasehold_model::{Key, Nanos, ShardId, TenantId};
-use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Reset};
 use leasehold_task::spawn_blocking;
 use leasehold_wire::snapshot::decode_snapshot;
 use tokio::time::Instant;
@@ -32,6 +32,7 @@ type CounterCounts = BTreeMap<(ShardId, TenantId), u64>;
 
 impl Rehomer {
     /// Reads all shards and computes the new counters. The first pass excludes leased tokens, which may still be returned.
+    /// It also resets the unused counters that have the new keys.
     /// The second, after the switch, includes them and skips the counters in `copied`.
     pub(super) async fn read(
         &self,
@@ -41,7 +42,7 @@ impl Rehomer {
         let (mut targets, mut held) = (Targets::new(), CounterCounts::new());
         for shard in change.shards.iter() {
             let bytes = self.state(shard).await?;
-            let (change, copied) = (Arc::clone(change), copied.cloned());
+            let (planned, change, copied) = (change, Arc::clone(change), copied.cloned());
             let added = spawn_blocking(move || {
                 let snapshot = decode_snapshot(&bytes).ok()?;
                 let mut leased = BTreeMap::<Key, u64>::new();
@@ -49,21 +50,41 @@ impl Rehomer {
                     *leased.entry(lease.key).or_default() +=
                         lease.granted.saturating_sub(lease.spent).saturating_sub(lease.returned);
                 }
+                let mut stale = Vec::new();
                 let is_copy = |key: &Key| copied.as_ref().is_some_and(|copied| copied.contains_key(key));
                 for counter in snapshot.counters.into_iter().filter(|counter| !is_copy(&counter.key)) {
                     let spec = snapshot.limits.get(usize::try_from(counter.limit).ok()?)?.spec.clone();
+                    if copied.is_none() && change.revives(counter.key, &spec) {
+                        stale.push(counter.key);
+                        continue;
+                    }
                     *held.entry((shard, spec.tenant)).or_default() += 1;
                     let leased = leased.get(&counter.key).copied().unwrap_or(0);
                     change.add(&mut targets, counter.key, Counter { spec, state: counter.state, leased });
                 }
-                Some((targets, held))
+                Some((targets, held, stale))
             });
-            (targets, held) = added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
+            let stale;
+            (targets, held, stale) = added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
+            self.reset(planned, &stale).await.ok_or(RehomeError::Write(shard))?;
         }
         if copied.is_none() {
             self.check_room(change, &targets, held)?;
         }
         Ok(targets)
+    }
+
+    async fn reset(&self, change: &Change, keys: &[Key]) -> Option<()> {
+        for keys in keys.chunks(CHUNK * CONCURRENCY) {
+            change.is_pending(&self.context.control()).then_some(())?;
+            let commands =
+                keys.chunks(CHUNK).map(|keys| Command::Reset(Reset { keys: keys.to_vec() })).collect();
+            self.router
+                .propose(Batch { commands, ..Batch::default() }, Instant::now() + REQUEST_TIMEOUT)
+                .await
+                .ok()?;
+        }
+        Some(())
     }
 
     async fn state(&self, shard: ShardId) -> Result<Vec<u8>, RehomeError> {

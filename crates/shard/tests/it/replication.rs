@@ -107,6 +107,12 @@ impl Peers {
 
     fn heal(&mut self) {
         (0..120).for_each(|_| self.round(|_, _| true));
+        // An idle claim may have been withdrawn in the last round.
+        for _ in 0..10 {
+            if self.shards.iter().any(|(shard, _)| shard.replication().backlog() > 0) {
+                self.round(|_, _| true);
+            }
+        }
     }
 
     fn total(&self) -> u64 {
