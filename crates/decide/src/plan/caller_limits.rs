@@ -8,8 +8,18 @@ use leasehold_limit::rules::{Domain, Matched, is_unlimited};
 
 use crate::{CallerLimit, CheckError, bounds};
 
+impl CallerLimit<'_> {
+    /// Applies `limits` to matches in `domain` as a check does, and drops those that become unlimited.
+    ///
+    /// # Errors
+    /// A limit is malformed or repeated, or names no rule with `caller_limit: true`.
+    pub fn apply_all(limits: &[Self], domain: &Domain, matches: &mut Vec<Matched>) -> Result<(), CheckError> {
+        CallerLimits::new(Some(domain), limits).map(|limits| limits.apply(matches))
+    }
+}
+
 /// Validated limits by rule name.
-pub(crate) struct CallerLimits<'a>(Vec<(&'a str, Arc<Limit>)>);
+pub(crate) struct CallerLimits<'a>(Vec<(&'a str, Limit)>);
 
 impl<'a> CallerLimits<'a> {
     /// In an unknown domain nothing is limited, so they are ignored.
@@ -29,28 +39,24 @@ impl<'a> CallerLimits<'a> {
             if limits.get(name).is_some() {
                 return Err(invalid("it is there twice; send it once"));
             }
-            limits
-                .0
-                .push((name, Arc::new(rule.limit_with(limit, *burst).map_err(|message| invalid(&message))?)));
+            limits.0.push((name, rule.limit_with(limit, *burst).map_err(|message| invalid(&message))?));
         }
         Ok(limits)
     }
 
-    pub(crate) fn get(&self, rule: &str) -> Option<&Arc<Limit>> {
+    pub(crate) fn get(&self, rule: &str) -> Option<&Limit> {
         self.0.iter().find(|(name, _)| *name == rule).map(|(_, limit)| limit)
     }
 
-    /// Applies the caller's limits to matches without an override, and drops those that become
-    /// unlimited.
+    /// Applies the caller's limits to matches whose numbers no override sets, and drops those that
+    /// become unlimited.
     pub(crate) fn apply(&self, matches: &mut Vec<Matched>) {
-        matches.retain_mut(|Matched { rule, limit, key, .. }| {
-            let Some((sent, key)) = self.get(&rule.name).zip(*key) else { return true };
-            if *limit == rule.limit && !rule.overrides.contains_key(&key) {
-                *limit = Arc::clone(sent);
-            } else if *limit != rule.limit && Limit::clone(limit).with_timing_of(&rule.limit) == *rule.limit {
-                *limit = Arc::new(Limit::clone(sent).with_timing_of(limit));
+        matches.retain_mut(|matched| {
+            let Some(sent) = matched.key.and(self.get(&matched.rule.name)) else { return true };
+            if matched.has_default_numbers() {
+                matched.limit = Arc::new(sent.clone().with_timing_of(&matched.limit));
             }
-            !is_unlimited(limit)
+            !is_unlimited(&matched.limit)
         });
     }
 }

@@ -84,6 +84,17 @@ impl Rule {
     }
 }
 
+impl Matched {
+    /// Whether the rate, burst and queue come from the rule. They do under an override that sets only `billing_day` or
+    /// `block_for`, but not under one that repeats the rule's numbers.
+    #[must_use]
+    pub fn has_default_numbers(&self) -> bool {
+        let Self { rule, limit, .. } = self;
+        !rule.options.overrides.as_ref().is_some_and(|table| table.sets_numbers(limit))
+            && Limit::clone(limit).with_timing_of(&rule.limit) == *rule.limit
+    }
+}
+
 /// What matching reads of a rule, borrowed from the rule or from its packed form.
 pub(super) struct View<'r, C> {
     pub(super) conditions: C,

@@ -33,12 +33,21 @@ pub(super) struct Target {
     pub(super) networks: ByNetwork,
 }
 
+/// What an override sets.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Setting {
+    /// A rate, burst or queue. It takes precedence over a caller's limit.
+    Numbers(Limit),
+    /// Only `billing_day` or `block_for`, which also apply to a caller's limit.
+    Timing(Limit),
+}
+
 /// The overrides of all rules, collected during parsing.
 #[derive(Default)]
 struct Collected {
     exact: Exact,
     /// Overrides with equal limits share them, which keeps a large table in the CPU's cache.
-    numbers: BTreeMap<(Limit, u32, u16), Arc<OverrideLimit>>,
+    numbers: BTreeMap<(Setting, u32, u16), Arc<OverrideLimit>>,
 }
 
 /// Reads the overrides under `node` and those stored with `source`, and puts each with its rule.
@@ -68,13 +77,13 @@ pub(super) fn read(
         // An invalid rule has been reported already, so its overrides are skipped.
         let target = read_name(&fields, names, report).and_then(|name| targets.get_mut(name));
         let values = read_values(&fields, report);
-        let limit = read_set(&fields, target.as_ref().map(|target| &target.draft), report);
+        let setting = read_set(&fields, target.as_ref().map(|target| &target.draft), report);
         if let (Some(target), Some(values)) = (target, values)
             && check_arity(&values, &target.draft, &fields, report)
-            && let Some(limit) = limit
+            && let Some(setting) = setting
         {
             total += values.len() / target.draft.per.len();
-            if !target.add(&values, limit, &mut collected, normalizers) {
+            if !target.add(&values, setting, &mut collected, normalizers) {
                 let message = format!("a second override of {} for these values", target.draft.name);
                 report.add(fields.place("values"), &fields.path("values"), message, "keep one of them");
             }
@@ -92,10 +101,11 @@ pub(super) fn read(
             && let Some(values) = stored.values(&target.draft.per, normalizers)
             && let Ok(limit) = target.draft.spec.limit_with(&stored.limit, stored.burst)
         {
-            let in_file = collected.exact.get(&target.keys.key(values.iter().map(|value| Some(&**value))));
+            let in_file =
+                collected.exact.by_key.get(&target.keys.key(values.iter().map(|value| Some(&**value))));
             let limit =
                 in_file.into_iter().fold(limit, |limit, numbers| limit.with_timing_of(&numbers.limit));
-            target.add(&values, limit, &mut collected, normalizers);
+            target.add(&values, Setting::Numbers(limit), &mut collected, normalizers);
         }
     }
     collected.exact
@@ -110,15 +120,19 @@ impl Target {
     fn add(
         &mut self,
         values: &[Box<[u8]>],
-        limit: Limit,
+        setting: Setting,
         Collected { exact, numbers }: &mut Collected,
         normalizers: &Normalizers,
     ) -> bool {
         let mut is_new = true;
         let fallback = self.draft.fallback;
-        let numbers = numbers.entry((limit, fallback.local_share_ppm, fallback.edges)).or_insert_with_key(
-            |(limit, ..)| {
-                Arc::new(OverrideLimit { escrow: fallback.escrow(limit), limit: Arc::new(limit.clone()) })
+        let numbers = numbers.entry((setting, fallback.local_share_ppm, fallback.edges)).or_insert_with_key(
+            |(setting, ..)| {
+                let limit = match setting {
+                    Setting::Numbers(limit) => exact.intern(limit),
+                    Setting::Timing(limit) => Arc::new(limit.clone()),
+                };
+                Arc::new(OverrideLimit { escrow: fallback.escrow(&limit), limit })
             },
         );
         for values in values.chunks(self.draft.per.len()) {
@@ -135,8 +149,8 @@ impl Target {
             let normal: Vec<_> = normal.iter().map(|value| Some(&**value)).collect();
             // Of two spellings of one value, the normal one wins, or else the first.
             let normal_key = self.keys.key(normal.iter().copied());
-            if normal_key == key || !exact.contains_key(&normal_key) {
-                exact.insert(normal_key, Arc::clone(numbers));
+            if normal_key == key || !exact.by_key.contains_key(&normal_key) {
+                exact.by_key.insert(normal_key, Arc::clone(numbers));
             }
             self.networks.insert(&self.keys, &normal, numbers, !is_new);
         }
@@ -144,10 +158,10 @@ impl Target {
     }
 }
 
-fn read_set(fields: &Fields<'_>, rule: Option<&Draft>, report: &mut Report<'_>) -> Option<Limit> {
+fn read_set(fields: &Fields<'_>, rule: Option<&Draft>, report: &mut Report<'_>) -> Option<Setting> {
     let (node, path) = (fields.require("set", "write set: { limit: 100/min }", report)?, fields.path("set"));
     if let Some(limit) = read_keyword(node, &path, report) {
-        return Some(limit);
+        return Some(Setting::Numbers(limit));
     }
     let set = Fields::read(
         node,
@@ -161,7 +175,10 @@ fn read_set(fields: &Fields<'_>, rule: Option<&Draft>, report: &mut Report<'_>) 
     if set.get("block_for").is_some() {
         rule?.check_owner_only("block_for", &set, report);
     }
-    rule?.spec.with(&set, report)?.limit(&set, report)
+    let limit = rule?.spec.with(&set, report)?.limit(&set, report)?;
+    let has_numbers =
+        ["limit", "burst", "queue", "concurrency"].into_iter().any(|field| set.get(field).is_some());
+    Some(if has_numbers { Setting::Numbers(limit) } else { Setting::Timing(limit) })
 }
 
 fn read_name<'n>(fields: &Fields<'n>, names: &[&str], report: &mut Report<'_>) -> Option<&'n str> {

@@ -21,8 +21,14 @@ pub(in crate::rules) struct OverrideLimit {
     pub(in crate::rules) escrow: Option<Escrow>,
 }
 
-/// The overrides that name exact values, of all rules of a domain: a counter's key includes its rule.
-pub(in crate::rules) type Exact = Table<Key, Arc<OverrideLimit>>;
+/// What the override tables of all rules of a domain share.
+#[derive(Debug, Default)]
+pub(in crate::rules) struct Exact {
+    /// The overrides that name exact values. A counter's key includes its rule.
+    pub(super) by_key: Table<Key, Arc<OverrideLimit>>,
+    /// The limits of all overrides that set a rate, burst or queue.
+    with_numbers: BTreeSet<Arc<Limit>>,
+}
 
 /// The overrides of one rule that name networks, grouped by the positions in `per` that hold addresses.
 #[derive(Debug, Default)]
@@ -50,6 +56,15 @@ struct Networks {
 struct Entry {
     further: Vec<IpNet>,
     numbers: Arc<OverrideLimit>,
+}
+
+impl Exact {
+    /// Allocates the limit of an override that sets numbers, so that [`OverrideTable::sets_numbers`] recognizes it.
+    pub(super) fn intern(&mut self, limit: &Limit) -> Arc<Limit> {
+        let interned = self.with_numbers.get(limit).cloned().unwrap_or_else(|| Arc::new(limit.clone()));
+        self.with_numbers.insert(Arc::clone(&interned));
+        interned
+    }
 }
 
 impl ByNetwork {
@@ -89,13 +104,18 @@ impl OverrideTable {
         (Arc::as_ptr(&self.exact), self.networks.as_ref().map(Arc::as_ptr))
     }
 
+    /// Whether `limit` belongs to an override that sets numbers. It compares pointers, since a rule's limit may be equal.
+    pub(in crate::rules) fn sets_numbers(&self, limit: &Arc<Limit>) -> bool {
+        self.exact.with_numbers.get(limit).is_some_and(|interned| Arc::ptr_eq(interned, limit))
+    }
+
     pub(in crate::rules) fn find(
         &self,
         keys: &RuleKeys,
         key: Key,
         values: &[Option<&[u8]>],
     ) -> Option<&OverrideLimit> {
-        if let Some(numbers) = self.exact.get(&key) {
+        if let Some(numbers) = self.exact.by_key.get(&key) {
             return Some(numbers);
         }
         self.networks
