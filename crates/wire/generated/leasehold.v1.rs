@@ -268,6 +268,7 @@ pub struct Limit {
     #[prost(uint64, tag = "2")]
     pub n: u64,
     /// For calendar windows a nominal length: a month is 30 days, a year 365.
+    /// Absent in the decision of a concurrency rule: `n` is then the number of requests that may be in flight.
     #[prost(message, optional, tag = "3")]
     pub period: ::core::option::Option<::prost_types::Duration>,
     /// Capacity of a token or leaky bucket.

@@ -1,8 +1,8 @@
 //! Checks of `leasehold.v1`: a request becomes a borrowed [`Descriptor`], an [`Answer`] becomes a response.
 
-use leasehold_limit::RetryAfter;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Outcome, RuleAnswer, Source, Verdict};
 use leasehold_limit::rules::RuleError;
+use leasehold_limit::{Algorithm, RetryAfter};
 use leasehold_model::Nanos;
 
 use crate::duration::to_proto;
@@ -72,9 +72,13 @@ impl From<&RuleAnswer> for v1::MatchedRule {
             Outcome::Unavailable => v1::Outcome::Unavailable,
             Outcome::Unidentified => v1::Outcome::Unidentified,
         };
+        let mut limit = v1::Limit::from(&*matched.limit);
+        if counts_slots(matched) {
+            limit.period = None;
+        }
         let mut proto = Self {
             rule: matched.rule.name.as_ref().to_owned(),
-            limit: Some(matched.limit.as_ref().into()),
+            limit: Some(limit),
             shadow: matched.rule.shadow,
             outcome: outcome.into(),
             allowed: !matched.refused(),
@@ -93,6 +97,19 @@ impl From<&RuleAnswer> for v1::MatchedRule {
             proto.wait = decision.wait.map(to_proto);
         }
         proto
+    }
+}
+
+/// Whether the limit is a number of slots. Its period is then a slot's lifetime, which clients would mistake for a rate.
+pub(crate) fn counts_slots(matched: &RuleAnswer) -> bool {
+    matched.rule.is_concurrency() && *matched.limit.algorithm() == Algorithm::SlidingLog
+}
+
+impl v1::Limit {
+    /// The number of requests that may be in flight, if this is the limit of a concurrency rule in a response.
+    #[must_use]
+    pub fn concurrency(&self) -> Option<u64> {
+        (self.algorithm() == v1::Algorithm::SlidingLog && self.period.is_none()).then_some(self.n)
     }
 }
 

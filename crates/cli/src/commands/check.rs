@@ -76,26 +76,6 @@ pub(super) fn parse_limit(text: &str) -> Result<pb::CallerLimit, String> {
 }
 
 impl Descriptor {
-    /// Checks through the `Quotas` service, because `Limiter` does not accept caller-supplied
-    /// limits.
-    async fn check_with_limits(
-        &self,
-        remote: &Remote,
-        limits: &[pb::CallerLimit],
-        cost: u64,
-        request_id: String,
-    ) -> Result<pb::CheckResponse, Failure> {
-        let request = pb::QuotaRequest {
-            domain: self.domain.clone(),
-            attributes: self.attributes(),
-            cost: Some(cost),
-            request_id,
-            limits: limits.to_vec(),
-            ..pb::QuotaRequest::default()
-        };
-        into_message(remote, QuotasClient::new(remote.channel.clone()).check(remote.request(request)).await)
-    }
-
     fn attributes(&self) -> Vec<pb::Attribute> {
         let attribute = |(name, value): &(String, String)| pb::Attribute {
             name: name.clone(),
@@ -116,10 +96,7 @@ pub(super) fn check(args: &CheckArgs, format: Format) -> Result<Outcome, Failure
     let answer = block_on(async {
         let remote = args.descriptor.server.connect().await?;
         if !args.limit.is_empty() {
-            return args
-                .descriptor
-                .check_with_limits(&remote, &args.limit, args.cost, request.request_id)
-                .await;
+            return check_with_limits(&remote, request, &args.limit).await;
         }
         let answer = LimiterClient::new(remote.channel.clone()).check(remote.request(request)).await;
         into_message(&remote, answer)
@@ -131,15 +108,40 @@ pub(super) fn check(args: &CheckArgs, format: Format) -> Result<Outcome, Failure
 pub(super) fn peek(args: &PeekArgs, format: Format) -> Result<Outcome, Failure> {
     let request =
         pb::PeekRequest { domain: args.descriptor.domain.clone(), attributes: args.descriptor.attributes() };
-    let answer = block_on(async {
-        let remote = args.descriptor.server.connect().await?;
-        if !args.limit.is_empty() {
-            return args.descriptor.check_with_limits(&remote, &args.limit, 0, String::new()).await;
-        }
-        let answer = LimiterClient::new(remote.channel.clone()).peek(remote.request(request)).await;
-        into_message(&remote, answer)
-    })?;
+    let answer =
+        block_on(async { send_peek(&args.descriptor.server.connect().await?, request, &args.limit).await })?;
     Ok(show(&answer, true, format))
+}
+
+pub(super) async fn send_peek(
+    remote: &Remote,
+    request: pb::PeekRequest,
+    limits: &[pb::CallerLimit],
+) -> Result<pb::CheckResponse, Failure> {
+    if !limits.is_empty() {
+        let pb::PeekRequest { domain, attributes } = request;
+        let request = pb::CheckRequest { domain, attributes, cost: Some(0), request_id: String::new() };
+        return check_with_limits(remote, request, limits).await;
+    }
+    into_message(remote, LimiterClient::new(remote.channel.clone()).peek(remote.request(request)).await)
+}
+
+/// Checks through the `Quotas` service, because `Limiter` does not accept caller-supplied limits.
+async fn check_with_limits(
+    remote: &Remote,
+    request: pb::CheckRequest,
+    limits: &[pb::CallerLimit],
+) -> Result<pb::CheckResponse, Failure> {
+    let pb::CheckRequest { domain, attributes, cost, request_id } = request;
+    let request = pb::QuotaRequest {
+        domain,
+        attributes,
+        cost,
+        request_id,
+        limits: limits.to_vec(),
+        ..pb::QuotaRequest::default()
+    };
+    into_message(remote, QuotasClient::new(remote.channel.clone()).check(remote.request(request)).await)
 }
 
 pub(super) fn reset(args: &ResetArgs, format: Format) -> Result<Outcome, Failure> {
@@ -271,6 +273,9 @@ fn retry(matched: &pb::MatchedRule) -> String {
 
 /// Returns a dash for a limit of a newer server that this version cannot read.
 fn describe_limit(limit: &pb::Limit) -> String {
+    if let Some(slots) = limit.concurrency() {
+        return format!("{slots} in flight");
+    }
     Limit::try_from(limit).map_or_else(|_| "-".to_owned(), |limit| describe(&limit))
 }
 

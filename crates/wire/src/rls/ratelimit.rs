@@ -8,7 +8,8 @@ use leasehold_model::Nanos;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 
-use super::{Code, HeaderValue, RateLimitDescriptor, RateLimitRequest, RateLimitResponse, unit_of};
+use super::unit::unit_of_rule;
+use super::{Code, HeaderValue, RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
 use crate::duration::to_proto_secs;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::{DescriptorStatus, RateLimit};
 
@@ -108,7 +109,7 @@ fn status(limit: Option<&RuleAnswer>) -> DescriptorStatus {
     };
     status.limit_remaining = u32::try_from(decision.remaining).unwrap_or(u32::MAX);
     if !is_unlimited(&answer.limit) {
-        let period = unit_of(answer.limit.period());
+        let period = unit_of_rule(answer, answer.limit.period());
         status.current_limit = Some(RateLimit {
             requests_per_unit: u32::try_from(answer.limit.n()).unwrap_or(u32::MAX),
             unit: period.unit.into(),

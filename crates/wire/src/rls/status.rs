@@ -4,7 +4,7 @@ use leasehold_limit::RetryAfter;
 use leasehold_limit::check::{DescriptorAnswer, RuleAnswer};
 use leasehold_model::Nanos;
 
-use super::unit::unit_of;
+use super::unit::unit_of_rule;
 use crate::duration::to_proto_secs;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::{Code, DescriptorStatus, RateLimit};
 
@@ -47,7 +47,7 @@ fn rate_limit(matched: &RuleAnswer) -> RateLimit {
     } else {
         (limit.n(), limit.period())
     };
-    let period = unit_of(period);
+    let period = unit_of_rule(matched, period);
     RateLimit {
         requests_per_unit: u32::try_from(quota).unwrap_or(u32::MAX),
         unit: period.unit.into(),

@@ -1,7 +1,9 @@
 //! Lengths of time as Envoy's units: a month is 30 days and a year 365.
 
+use leasehold_limit::check::RuleAnswer;
 use leasehold_model::Nanos;
 
+use crate::check::counts_slots;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::rate_limit::Unit;
 use crate::proto::envoy::r#type::v3::RateLimitUnit;
 
@@ -13,6 +15,8 @@ pub struct UnitCount {
     /// How many; 1 for an unknown unit.
     pub count: u32,
 }
+
+const UNKNOWN: UnitCount = UnitCount { unit: Unit::Unknown, count: 1 };
 
 const LONGEST_FIRST: [(Unit, Nanos); 7] = [
     (Unit::Year, Nanos::from_secs(31_536_000)),
@@ -32,7 +36,12 @@ const LONGEST_FIRST: [(Unit, Nanos); 7] = [
 pub fn unit_of(period: Nanos) -> UnitCount {
     let fitting = LONGEST_FIRST.iter().find(|(_, length)| period.0 > 0 && period.0.is_multiple_of(length.0));
     let counted = fitting.and_then(|(unit, length)| Some((*unit, u32::try_from(period.0 / length.0).ok()?)));
-    counted.map_or(UnitCount { unit: Unit::Unknown, count: 1 }, |(unit, count)| UnitCount { unit, count })
+    counted.map_or(UNKNOWN, |(unit, count)| UnitCount { unit, count })
+}
+
+/// The unit of a rule's limit per `period`. A concurrency rule has none.
+pub(super) fn unit_of_rule(matched: &RuleAnswer, period: Nanos) -> UnitCount {
+    if counts_slots(matched) { UNKNOWN } else { unit_of(period) }
 }
 
 /// The length of an override's unit; `None` for UNKNOWN and for numbers that are no unit.

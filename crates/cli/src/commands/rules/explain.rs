@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use leasehold_client::{CallerLimit, CheckError};
 use leasehold_limit::check::Attribute;
 use leasehold_limit::rules::rate::describe;
 use leasehold_limit::rules::{Domain, Escrow, Matched, Mismatch, OnUnavailable, Rule};
 use leasehold_limit::{Ask, Consistency, Decision};
 use leasehold_model::Stamp;
 use leasehold_wire::proto::leasehold::v1 as pb;
-use pb::limiter_client::LimiterClient;
 use serde_json::{Value, json};
 
 use super::facts::{Values, bytes, exemption, pattern};
@@ -37,6 +37,9 @@ pub(crate) struct Args {
     /// The request, as JSON; `-` reads standard input.
     #[arg(long, value_name = "REQ.json")]
     request: PathBuf,
+    /// The customer's numbers for a rule with `caller_limit`, such as tokens=5000/day.
+    #[arg(long, value_name = "RULE=LIMIT", value_parser = check::parse_limit)]
+    limit: Vec<pb::CallerLimit>,
     /// Ask this running server what a peek would answer, instead of a fresh counter.
     #[arg(long, value_name = "URL")]
     server: Option<String>,
@@ -56,7 +59,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         Failure::error(anyhow!("domain {:?} has no rules in {}", request.domain, args.rules.display()))
             .next(format!("the domains there are: {}", names.join(", ")))
     })?;
-    let verdicts: Vec<_> = domain.rules.iter().map(|rule| evaluate(rule, &request)).collect();
+    let verdicts = evaluate(&domain, &request, &args.limit).map_err(Failure::error)?;
     let live = args.server.as_ref().map(|server| peek(server, args, &request)).transpose()?;
     match format {
         Format::Json => output::json(&to_json(&request, &verdicts, live.as_ref())),
@@ -91,8 +94,7 @@ fn peek(url: &str, args: &Args, request: &Request) -> Result<pb::CheckResponse, 
     block_on(async {
         let (certificates, timeout) = (&args.certificates, args.timeout);
         let remote = Remote::connect(ConnectOptions { url, flag: "--server", certificates, timeout }).await?;
-        let answer = LimiterClient::new(remote.channel.clone()).peek(remote.request(message)).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| remote.refused(&status))
+        check::send_peek(&remote, message, &args.limit).await
     })
 }
 
@@ -100,22 +102,45 @@ fn peek(url: &str, args: &Args, request: &Request) -> Result<pb::CheckResponse, 
 struct Verdict<'a> {
     rule: &'a Arc<Rule>,
     result: Result<(Matched, Option<Decision>), String>,
+    /// A note on where the limit comes from. Empty for the rule's own.
+    origin: &'static str,
 }
 
-fn evaluate<'a>(rule: &'a Arc<Rule>, request: &Request) -> Verdict<'a> {
+fn evaluate<'a>(
+    domain: &'a Domain,
+    request: &Request,
+    limits: &[pb::CallerLimit],
+) -> Result<Vec<Verdict<'a>>, CheckError> {
     let attributes: Vec<_> =
         request.attributes.iter().map(|(name, value)| Attribute { name, value }).collect();
-    let result = match Rule::explain(rule, &attributes) {
-        Ok(matched) => {
-            let decision = matched.key.map(|_| {
-                let ask = if request.cost <= 1 { Ask::PEEK } else { Ask::exactly(request.cost) };
-                matched.owner().decide(&matched.owner().fresh(), Stamp::ZERO, ask)
-            });
-            Ok((matched, decision))
-        }
-        Err(mismatch) => Err(why_not(mismatch, &attributes)),
-    };
-    Verdict { rule, result }
+    let limits: Vec<_> =
+        limits.iter().map(|one| CallerLimit::new(&one.rule, &one.limit, one.burst)).collect();
+    let results: Vec<_> = domain.rules.iter().map(|rule| Rule::explain(rule, &attributes)).collect();
+    let mut applied = results.iter().flatten().cloned().collect();
+    CallerLimit::apply_all(&limits, domain, &mut applied)?;
+    let verdicts = domain.rules.iter().zip(results).map(|(rule, result)| {
+        let skipped = |reason| Verdict { rule, result: Err(reason), origin: "" };
+        let declared = match result {
+            Ok(matched) => matched.limit,
+            Err(mismatch) => return skipped(why_not(mismatch, &attributes)),
+        };
+        let Some(matched) = applied.iter().find(|matched| Arc::ptr_eq(&matched.rule, rule)) else {
+            return skipped("--limit makes it unlimited".to_owned());
+        };
+        let origin = match (Arc::ptr_eq(&matched.limit, &declared), Arc::ptr_eq(&declared, &rule.limit)) {
+            (false, _) => ", from --limit",
+            (true, false) => ", from an override",
+            (true, true) => "",
+        };
+        Verdict { rule, result: Ok((matched.clone(), decide_fresh(matched, request.cost))), origin }
+    });
+    Ok(verdicts.collect())
+}
+
+/// The decision of an unused counter. A request needs one concurrency slot, whatever its cost.
+fn decide_fresh(matched: &Matched, cost: u64) -> Option<Decision> {
+    let ask = if cost <= 1 || matched.rule.is_concurrency() { Ask::PEEK } else { Ask::exactly(cost) };
+    matched.key.map(|_| matched.owner().decide(&matched.owner().fresh(), Stamp::ZERO, ask))
 }
 
 /// Why a rule doesn't apply, in words.
@@ -154,13 +179,12 @@ fn to_text(request: &Request, verdicts: &[Verdict<'_>], fresh: bool) -> String {
         let _ = writeln!(text, "{label:<12}{name} = {}", bytes(value));
     }
     let _ = writeln!(text, "cost        {}", request.cost);
-    for Verdict { rule, result } in verdicts {
+    for Verdict { rule, result, origin } in verdicts {
         match result {
             Ok((matched, decision)) => {
                 let shadow = if rule.shadow { " (shadow: recorded, not enforced)" } else { "" };
                 let numbers = matched.rule.describe(&matched.limit);
                 let algorithm = matched.rule.algorithm_name(&matched.limit);
-                let origin = if Arc::ptr_eq(&matched.limit, &rule.limit) { "" } else { ", from an override" };
                 let _ = write!(
                     text,
                     "\n{} applies{shadow}\n  limit     {numbers}, {algorithm}{origin}\n",
@@ -233,7 +257,7 @@ fn answer(decision: &Decision) -> String {
 fn to_json(request: &Request, verdicts: &[Verdict<'_>], live: Option<&pb::CheckResponse>) -> Value {
     let attributes: serde_json::Map<_, _> =
         request.attributes.iter().map(|(name, value)| (name.clone(), Value::from(bytes(value)))).collect();
-    let rules = verdicts.iter().map(|Verdict { rule, result }| match result {
+    let rules = verdicts.iter().map(|Verdict { rule, result, .. }| match result {
         Ok((matched, decision)) => json!({
             "rule": &*rule.name,
             "applies": true,

@@ -1,6 +1,5 @@
 //! Renders a rule field by field, for `rules diff` and for the redacted rules in a debug bundle.
 
-use leasehold_limit::rules::rate::describe;
 use leasehold_limit::rules::{Absent, Lease, OnUnavailable, Override, Pattern, Predicate, Rule, Scope};
 
 /// A field's name and value.
@@ -85,14 +84,15 @@ fn per(rule: &Rule) -> String {
 }
 
 fn overrides(rule: &Rule, values: Values) -> String {
-    let mut listed: Vec<_> = rule.overrides.values().map(|entry| override_text(entry, values)).collect();
+    let mut listed: Vec<_> =
+        rule.overrides.values().map(|entry| override_text(rule, entry, values)).collect();
     listed.sort();
     if listed.is_empty() { "none".to_owned() } else { listed.join("; ") }
 }
 
-fn override_text(entry: &Override, values: Values) -> String {
+fn override_text(rule: &Rule, entry: &Override, values: Values) -> String {
     let key: Vec<_> = entry.values.iter().map(|value| shown(value, values)).collect();
-    format!("{}: {}", key.join(" "), describe(&entry.limit))
+    format!("{}: {}", key.join(" "), rule.describe(&entry.limit))
 }
 
 /// A pattern as rules write it.

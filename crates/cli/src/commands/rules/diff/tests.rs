@@ -90,3 +90,10 @@ fn a_rule_that_changes_its_shards_is_said_to_start_again() {
     let new = OLD.replace("limit: 1/s }", "limit: 1/s, shard_with: all }\n  - { name: all, limit: 9/day }");
     assert!(to_text(&compared(&new), true).contains("-> all\n      it starts with new counters\n"));
 }
+
+#[test]
+fn an_override_of_a_concurrency_rule_is_not_shown_as_a_rate() {
+    let new = OLD.replace("limit: 5/min", "concurrency: 3").replace("limit: 50/min", "concurrency: 8");
+    let text = to_text(&compared(&new), true);
+    assert!(text.contains("10.0.0.1: 8 in flight"), "{text}");
+}
