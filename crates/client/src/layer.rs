@@ -11,7 +11,10 @@
 //! Rejections have headers but no body. Under a shaper, the layer delays the request before it calls the service.
 //!
 //! Concurrency slots are held until the service has returned its response or was cancelled. To hold them while a body streams,
-//! take the [`SlotGuard`] from the request's extensions and move it into the stream.
+//! use [`RateLimitLayer::streaming`]. For work that outlives the body, such as a WebSocket, take the [`SlotGuard`] from the
+//! request's extensions.
+
+mod streaming;
 
 use std::fmt;
 use std::future::Future;
@@ -28,6 +31,7 @@ use leasehold_limit::check::{Answer, Attribute, RuleAnswer, Verdict};
 use tower_layer::Layer;
 use tower_service::Service;
 
+pub use self::streaming::{ResponseBody, Streaming};
 use crate::SlotGuard;
 
 const GRPC: &str = "application/grpc";
@@ -104,6 +108,11 @@ impl<D, F> RateLimitLayer<D, F> {
     pub fn new(decider: D, domain: impl Into<Arc<str>>, attributes: F) -> Self {
         Self { decider, domain: domain.into(), attributes }
     }
+
+    /// Holds concurrency slots until the response's body ends, fails or is dropped. The body becomes a [`ResponseBody`].
+    pub const fn streaming(self) -> Streaming<Self> {
+        Streaming(self)
+    }
 }
 
 impl<D, F> fmt::Debug for RateLimitLayer<D, F> {
@@ -144,12 +153,34 @@ where
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        self.call_with(request, |body, _slots| body)
+    }
+}
+
+type ResponseFuture<R, E> = Pin<Box<dyn Future<Output = Result<Response<R>, E>> + Send>>;
+
+impl<S, D, F> RateLimit<S, D, F> {
+    /// Limits one request. `wrap` gets the service's response body, and the slots to keep or drop.
+    fn call_with<B, R, W>(
+        &mut self,
+        mut request: Request<B>,
+        wrap: impl FnOnce(R, Option<SlotGuard>) -> W + Send + 'static,
+    ) -> ResponseFuture<W, S::Error>
+    where
+        S: Service<Request<B>, Response = Response<R>> + Clone + Send + 'static,
+        S::Future: Send,
+        D: Decider + Clone,
+        F: Fn(&Request<B>) -> Option<Attributes>,
+        B: Send + 'static,
+        W: Default,
+    {
         // Only the original was polled for readiness, so call it and keep the clone.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
         let Some(attributes) = (self.limits.attributes)(&request) else {
-            return Box::pin(inner.call(request));
+            let response = inner.call(request);
+            return Box::pin(async move { Ok(response.await?.map(|body| wrap(body, None))) });
         };
         let (decider, domain) = (self.limits.decider.clone(), Arc::clone(&self.limits.domain));
         Box::pin(async move {
@@ -167,7 +198,7 @@ where
             }
             let mut response = inner.call(request).await?;
             insert(&answer, response.headers_mut());
-            Ok(response)
+            Ok(response.map(|body| wrap(body, slots)))
         })
     }
 }
