@@ -1,5 +1,8 @@
 //! Reservations and overrides on real processes: both APIs, restarts and bounds.
 
+mod limits;
+mod streaming;
+
 use std::time::Duration;
 
 use http::Method;
