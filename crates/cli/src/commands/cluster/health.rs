@@ -22,6 +22,7 @@ pub(super) use survival::lacks_quorum;
 
 use super::is_standalone;
 use super::names::Names;
+use super::show::living;
 use super::watch::{Rendered, Watch};
 use crate::failure::{Failure, Outcome};
 use crate::metrics::Page;
@@ -197,13 +198,13 @@ fn headline(report: &ServerReport, reasons: &[Reason]) -> String {
             (false, _) => format!("{verdict}\n"),
         };
     };
-    let responding = cluster.members.iter().filter(|member| member.answers).count();
+    let responding = living(cluster).filter(|member| member.answers).count();
     let led = cluster.shards.iter().filter(|shard| shard.leader != 0).count();
     output::visible(&format!(
         "{verdict}: {}, as {} sees it\n{}, {led} of {} led\n",
         cluster.name,
         Names::of(cluster).or_dash(cluster.node),
-        nodes(responding, cluster.members.len()),
+        nodes(responding, living(cluster).count()),
         plural(cluster.shards.len(), "shard"),
     ))
 }

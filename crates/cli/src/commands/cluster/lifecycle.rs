@@ -154,7 +154,7 @@ pub(in crate::commands) fn feature_level(command: &LevelCommand, format: Format)
 
 fn show(cluster: &pb::ClusterResponse, format: Format) -> Result<Outcome, Failure> {
     let (level, highest) = (cluster.feature_level, cluster.feature_level_max);
-    let living = cluster.members.iter().filter(|member| member.standing() != pb::Standing::Dead);
+    let living = super::show::living(cluster);
     if format == Format::Json {
         let members: Vec<_> = living
             .map(|member| {

@@ -146,6 +146,11 @@ pub(in crate::commands) fn state(member: &pb::Member) -> State {
     }
 }
 
+/// The members that are expected to answer. Dead and replaced nodes stay listed, but do not count.
+pub(in crate::commands) fn living(cluster: &pb::ClusterResponse) -> impl Iterator<Item = &pb::Member> {
+    cluster.members.iter().filter(|member| member.standing() != pb::Standing::Dead)
+}
+
 pub(in crate::commands) fn members_text(cluster: &pb::ClusterResponse) -> String {
     let names = Names::of(cluster);
     // Without regions, round trips are negligible and not worth two columns.

@@ -57,7 +57,7 @@ pub(super) async fn server(
     if let Some(cluster) = cluster {
         add("members.txt", show::members_text(cluster).into());
         add("shards.txt", show::shards_text(cluster, false).into());
-        let unreachable: Vec<_> = cluster.members.iter().filter(|member| !member.answers).collect();
+        let unreachable: Vec<_> = show::living(cluster).filter(|member| !member.answers).collect();
         if !unreachable.is_empty() {
             let names = Names::of(cluster);
             let unreachable: Vec<_> = unreachable.iter().map(|member| names.or_dash(member.id)).collect();

@@ -274,11 +274,11 @@ pub(super) fn plain(model: &Model) -> String {
     }
     if let Some(cluster) = &sample.report.cluster {
         let led = cluster.shards.iter().filter(|shard| shard.leader != 0).count();
-        let responding = cluster.members.iter().filter(|member| member.answers).count();
+        let responding = show::living(cluster).filter(|member| member.answers).count();
         let _ = writeln!(
             text,
             "{responding} of {} nodes answer, {led} of {} shards led",
-            cluster.members.len(),
+            show::living(cluster).count(),
             cluster.shards.len()
         );
     }
@@ -313,8 +313,8 @@ pub(super) fn json(model: &Model) -> Value {
             "allowed": rates.allowed, "over_limit": rates.over_limit, "unavailable": rates.unavailable,
         },
         "keys_held": sample.report.overview.keys,
-        "nodes": cluster.map(|cluster| cluster.members.len()),
-        "nodes_answering": cluster.map(|cluster| cluster.members.iter().filter(|member| member.answers).count()),
+        "nodes": cluster.map(|cluster| show::living(cluster).count()),
+        "nodes_answering": cluster.map(|cluster| show::living(cluster).filter(|member| member.answers).count()),
         "shards": cluster.map(|cluster| cluster.shards.len()),
         "shards_led": cluster.map(|cluster| cluster.shards.iter().filter(|shard| shard.leader != 0).count()),
         "leases": sample.leases.map(|totals| totals.leases),

@@ -114,6 +114,23 @@ fn dead_and_drained_nodes_are_not_problems() {
 }
 
 #[test]
+fn replaced_nodes_are_not_counted() {
+    let report = report(|report| {
+        let members = &mut report.cluster.as_mut().unwrap().members;
+        for (id, answers) in [(98, false), (99, true)] {
+            members.push(pb::Member {
+                id,
+                answers,
+                standing: pb::Standing::Dead.into(),
+                ..Default::default()
+            });
+        }
+    });
+    let text = to_text(&report, &find_problems(&report));
+    assert!(text.contains("3 of 3 nodes answer"), "{text}");
+}
+
+#[test]
 fn warnings_are_reported_with_the_nodes_name() {
     check(
         |cluster| cluster.members[1].warnings = vec!["little room".to_owned()],
