@@ -268,10 +268,21 @@ const LONG: usize = 32 * 1024 * 1024;
 
 #[tokio::test]
 async fn a_peer_that_never_reads_its_answers_is_cut() {
-    let limits = ServerLimits { write_timeout: Duration::from_millis(100), ..ServerLimits::default() };
-    let mut stream = with_large_response(limits).await.connect().await;
+    let limits = ServerLimits {
+        write_timeout: Duration::from_millis(100),
+        connections_max: 1,
+        ..ServerLimits::default()
+    };
+    let server = with_large_response(limits).await;
+    let mut stream = server.connect().await;
     stream.write_all(get_request("/").as_bytes()).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(600)).await;
+    // The server takes another connection only after it has cut this one.
+    let cut = async {
+        while status(&server.exchange(&get_request("/other")).await) != "404" {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, cut).await.expect("the connection should be cut");
     assert!(all(&mut stream).await.len() < LONG);
 }
 
