@@ -147,14 +147,16 @@ impl RulesInForce {
         &self,
         version: RulesVersion,
         since: Stamp,
-        region: Option<Region>,
         texts: impl Iterator<Item = (String, &'t str)>,
-    ) -> Result<(Active, Origins), Vec<RuleError>> {
+    ) -> Result<(RuleBook, Origins), Vec<RuleError>> {
         let domains = domains(texts, &self.secret())?;
         let names = domains.iter().map(|(file, domain)| (Arc::clone(&domain.name), file.clone())).collect();
-        let book = RuleBook { since, ..RuleBook::new(version, domains)? };
-        let meters = self.metrics.meters(&book);
-        Ok((Active { book: Arc::new(book), meters, region }, names))
+        Ok((RuleBook { since, ..RuleBook::new(version, domains)? }, names))
+    }
+
+    /// Registers the metrics of a set that is about to be activated.
+    fn with_meters(&self, book: RuleBook, region: Option<Region>) -> Active {
+        Active { meters: self.metrics.meters(&book), book: Arc::new(book), region }
     }
 
     /// Activates the initial set, which does not count as a reload.

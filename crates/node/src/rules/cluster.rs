@@ -90,12 +90,13 @@ impl ClusterRules {
         let region = Region::new(&self.region, cluster.shards, control.map().at_home(&self.region));
         let region = Region::with_shares(region, control.share_map());
         let texts = control.rules().iter().map(|(domain, rules)| (domain.to_string(), &*rules.text));
-        match self.in_force.build(version, control.rules_since(), region, texts) {
-            Ok((first, _)) if self.in_force.active().is_none() => {
+        let built = self.in_force.build(version, control.rules_since(), texts);
+        match built.map(|(book, _)| self.in_force.with_meters(book, region)) {
+            Ok(first) if self.in_force.active().is_none() => {
                 self.in_force.activate_initial(first);
                 tracing::info!(%version, "the cluster's rules are in force");
             }
-            Ok((next, _)) => drop(self.in_force.accept(next)),
+            Ok(next) => drop(self.in_force.accept(next)),
             Err(mistakes) => {
                 self.in_force.refuse(mistakes);
                 tracing::error!(

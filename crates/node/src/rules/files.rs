@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use leasehold_front::AdminError;
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{RuleError, documents, join_documents};
+use leasehold_limit::rules::{RuleBook, RuleError, SENT_TEXT, documents, join_documents, parse_one};
 use leasehold_model::{RulesVersion, Stamp};
 use parking_lot::Mutex;
 
 use super::source::{ReadError, RuleFile, Source};
-use super::{Active, RulesInForce, atomic_file};
+use super::{RulesInForce, atomic_file};
 use crate::authority::ShardClock;
 use crate::metrics::Metrics;
 use overrides::OverrideFile;
@@ -90,9 +90,9 @@ impl FileRules {
         let (mut first, domain_files) =
             build(&in_force, &overrides, &files, versions.first()).map_err(LoadError::Mistakes)?;
         versions.reserve(versions.first()).map_err(LoadError::Mistakes)?;
-        Arc::make_mut(&mut first.book).since = versions.now();
+        first.since = versions.now();
         if source != Source::Pushed {
-            in_force.activate_initial(first);
+            in_force.activate_initial(in_force.with_meters(first, None));
         }
         let state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
         Ok(Self {
@@ -165,14 +165,17 @@ impl FileRules {
         domain: &str,
         edit: impl FnOnce(Option<&str>) -> Result<String, AdminError>,
     ) -> Result<RulesVersion, AdminError> {
-        let state = self.change.lock();
-        let old = self.in_force.require_domain(domain)?.source;
-        let (new, mut overrides) = (edit(Some(&old))?, self.overrides.lock().clone());
-        if new == *old {
+        let _change = self.change.lock();
+        let old = self.in_force.require_domain(domain)?;
+        let (new, mut overrides) = (edit(Some(&old.source))?, self.overrides.lock().clone());
+        if new == *old.source {
             return Ok(self.in_force.version());
         }
         overrides.set(domain, &new);
-        let (next, _) = self.build_with(&overrides, &state.accepted).map_err(AdminError::Invalid)?;
+        let mut next = self.in_force.active().map(|active| RuleBook::clone(&active.book)).unwrap_or_default();
+        next.domains.insert(old.name, parse_one(SENT_TEXT, &new, &old.secret).map_err(AdminError::Invalid)?);
+        next.version = self.next_version();
+        self.versions.reserve(next.version).map_err(AdminError::Invalid)?;
         overrides.save()?;
         *self.overrides.lock() = overrides;
         // Files that were refused are still not in force.
@@ -296,17 +299,18 @@ impl FileRules {
     }
 
     fn build(&self, files: &[RuleFile]) -> Result<Built, Vec<RuleError>> {
-        self.build_with(&self.overrides.lock(), files)
-    }
-
-    fn build_with(&self, overrides: &OverrideFile, files: &[RuleFile]) -> Result<Built, Vec<RuleError>> {
-        let version = RulesVersion(self.in_force.version().0.saturating_add(1)).max(self.versions.first());
-        let built = build(&self.in_force, overrides, files, version)?;
+        let version = self.next_version();
+        let built = build(&self.in_force, &self.overrides.lock(), files, version)?;
         self.versions.reserve(version)?;
         Ok(built)
     }
 
-    fn accept(&self, mut next: Active) -> RulesVersion {
+    fn next_version(&self) -> RulesVersion {
+        RulesVersion(self.in_force.version().0.saturating_add(1)).max(self.versions.first())
+    }
+
+    fn accept(&self, next: RuleBook) -> RulesVersion {
+        let mut next = self.in_force.with_meters(next, None);
         Arc::make_mut(&mut next.book).since = self.versions.now();
         self.in_force.accept(next)
     }
@@ -316,7 +320,7 @@ impl FileRules {
     }
 }
 
-type Built = (Active, BTreeMap<Arc<str>, PathBuf>);
+type Built = (RuleBook, BTreeMap<Arc<str>, PathBuf>);
 
 fn build(
     in_force: &RulesInForce,
@@ -325,13 +329,12 @@ fn build(
     version: RulesVersion,
 ) -> Result<Built, Vec<RuleError>> {
     let texts = files.iter().map(|file| (file.path.display().to_string(), &*file.text));
-    let (mut active, names) = in_force.build(version, Stamp::ZERO, None, texts)?;
-    overrides.apply(&mut active)?;
-    active.meters = in_force.metrics.meters(&active.book);
+    let (mut book, names) = in_force.build(version, Stamp::ZERO, texts)?;
+    overrides.apply(&mut book)?;
     let paths: BTreeMap<_, _> =
         files.iter().map(|file| (file.path.display().to_string(), &file.path)).collect();
     let domain_files = names.into_iter().map(|(domain, file)| (domain, paths[&file].clone()));
-    Ok((active, domain_files.collect()))
+    Ok((book, domain_files.collect()))
 }
 
 fn replaced(files: &[RuleFile], path: &Path, text: &str) -> Vec<RuleFile> {

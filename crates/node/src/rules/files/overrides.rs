@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use leasehold_front::AdminError;
-use leasehold_limit::rules::{RuleError, SENT_TEXT, StoredOverrides, parse_one};
+use leasehold_limit::rules::{RuleBook, RuleError, SENT_TEXT, StoredOverrides, parse_one};
 
+use crate::rules::atomic_file;
 use crate::rules::source::ReadError;
-use crate::rules::{Active, atomic_file};
 
 /// The overrides of all domains, and the file that stores them.
 #[derive(Clone, Debug)]
@@ -54,8 +53,8 @@ impl OverrideFile {
     }
 
     /// Adds the overrides to rules that were read from files.
-    pub(super) fn apply(&self, rules: &mut Active) -> Result<(), Vec<RuleError>> {
-        for (name, domain) in &mut Arc::make_mut(&mut rules.book).domains {
+    pub(super) fn apply(&self, book: &mut RuleBook) -> Result<(), Vec<RuleError>> {
+        for (name, domain) in &mut book.domains {
             if let Some(appended) = self.appended.get(&**name) {
                 *domain =
                     parse_one(SENT_TEXT, &[domain.written_source(), appended].concat(), &domain.secret)?;
