@@ -8,22 +8,17 @@ use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::rate_limit_
 use leasehold_wire::proto::envoy::service::ratelimit::v3::RateLimitRequest;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::rate_limit::Unit;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_client::RateLimitServiceClient;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::request;
 
 const RULES: &str = "
 domain: api
-normalize: { user: lowercase }
 limits:
-  - { name: tokens, per: [user], limit: 100/month, algorithm: fixed_window, caller_limit: true }
+  - { name: tokens, per: [user], limit: 100/hour, caller_limit: true }
   - { name: slots, per: [user], concurrency: 3, caller_limit: true }
 overrides:
-  - { limit: tokens, values: [exact, UPPER, 10.0.0.0/8], set: { limit: 100/month } }
-  - { limit: tokens, values: [both], set: { limit: 100/month, billing_day: 5 } }
-  - { limit: tokens, values: [day, stored, 192.0.2.0/24], set: { billing_day: 5 } }
-  - { limit: tokens, values: [first], set: { billing_day: 1 } }
-  - { limit: slots, values: [10.0.0.0/8], set: { concurrency: 3 } }
+  - { limit: tokens, values: [10.0.0.0/8], set: { limit: 100/hour } }
   - { limit: slots, values: [banned], set: blocked }
 ";
 
@@ -34,39 +29,21 @@ fn command(node: &TestNode, args: &[&str]) -> Command {
 }
 
 fn explain(node: &TestNode, user: &str, limit: &str) -> Output {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("request.json");
-    std::fs::write(&file, request(user, 50).to_string()).unwrap();
+    std::fs::write(&file, request(user, 50).to_string()).expect("the folder is writable");
     let mut command = command(node, &["rules", "explain", "--limit", limit]);
-    command.arg("--rules").arg(node.rules_path()).arg("--request").arg(file).output().unwrap()
+    command
+        .arg("--rules")
+        .arg(node.rules_path())
+        .arg("--request")
+        .arg(file)
+        .output()
+        .expect("the binary runs")
 }
 
 fn parse(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
-}
-
-#[tokio::test]
-async fn an_override_that_repeats_the_default_takes_precedence_over_the_caller() {
-    let node = TestNode::start(RULES);
-    let stored = json!({ "domain": "api", "rule": "tokens", "attributes": { "user": "stored" }, "limit": "100/month" });
-    assert_eq!(node.admin_http().post("/v1/overrides/set", &stored).await.status, 200);
-    for (user, tokens, slots) in [
-        ("other", "900/month", "8 in flight"),
-        ("exact", "100/month", "8 in flight"),
-        ("upper", "100/month", "8 in flight"),
-        ("10.1.2.3", "100/month", "3 in flight"),
-        ("both", "100/month from day 5", "8 in flight"),
-        ("stored", "100/month from day 5", "8 in flight"),
-        ("day", "900/month from day 5", "8 in flight"),
-        ("192.0.2.1", "900/month from day 5", "8 in flight"),
-        ("first", "900/month", "8 in flight"),
-    ] {
-        let mut body = request(user, 0);
-        body["limits"] = json!({ "tokens": "900/month", "slots": 8 });
-        let reply = node.http().post("/v1/usage", &body).await.json();
-        assert_eq!(reply["usage"][0]["limit"], tokens, "{user}");
-        assert_eq!(reply["usage"][1]["limit"], slots, "{user}");
-    }
 }
 
 #[tokio::test]
@@ -88,8 +65,8 @@ async fn a_concurrency_rule_is_not_shown_as_a_rate() {
 #[tokio::test]
 async fn explain_applies_a_callers_limit_as_the_server_does() {
     let node = TestNode::start(RULES);
-    for (user, expected) in [("a", "900/month"), ("10.1.2.3", "100/month")] {
-        let report = parse(&explain(&node, user, "tokens=900/month"));
+    for (user, expected) in [("a", "900/hour"), ("10.1.2.3", "100/hour")] {
+        let report = parse(&explain(&node, user, "tokens=900/hour"));
         assert_eq!(report["rules"][0]["limit"], expected);
         assert_eq!(report["server"]["matched"][0]["limit"], expected);
         assert_eq!(report["rules"][1]["fresh_counter"]["allowed"], true, "any cost takes one slot");

@@ -60,3 +60,53 @@ impl<'a> CallerLimits<'a> {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use leasehold_limit::KeySecret;
+    use leasehold_limit::check::Attribute;
+    use leasehold_limit::rules::{Rule, StoredOverride, StoredOverrides, parse};
+
+    use super::*;
+
+    const RULES: &str = "
+domain: api
+normalize: { user: lowercase }
+limits:
+  - { name: tokens, per: [user], limit: 100/month, algorithm: fixed_window, caller_limit: true }
+  - { name: slots, per: [user], concurrency: 3, caller_limit: true }
+overrides:
+  - { limit: tokens, values: [exact, UPPER, 10.0.0.0/8], set: { limit: 100/month } }
+  - { limit: tokens, values: [both], set: { limit: 100/month, billing_day: 5 } }
+  - { limit: tokens, values: [day, stored, 192.0.2.0/24], set: { billing_day: 5 } }
+  - { limit: tokens, values: [first], set: { billing_day: 1 } }
+  - { limit: slots, values: [10.0.0.0/8], set: { concurrency: 3 } }
+";
+
+    #[test]
+    fn an_override_that_repeats_the_default_takes_precedence_over_the_caller() {
+        let read = |text: &str| parse("rules", text, &KeySecret::new([0; 16])).unwrap();
+        let (mut stored, attributes) = (StoredOverrides::of(RULES), [("user".into(), "stored".into())]);
+        stored.set(&read(RULES), StoredOverride::new("tokens".into(), attributes.into(), "100/month".into()));
+        let domain = read(&stored.append_to(RULES).unwrap());
+        let sent = [CallerLimit::new("tokens", "900/month", None), CallerLimit::new("slots", "8", None)];
+        for (user, tokens, slots) in [
+            ("other", "900/month", "8 in flight"),
+            ("exact", "100/month", "8 in flight"),
+            ("upper", "100/month", "8 in flight"),
+            ("10.1.2.3", "100/month", "3 in flight"),
+            ("both", "100/month from day 5", "8 in flight"),
+            ("stored", "100/month from day 5", "8 in flight"),
+            ("day", "900/month from day 5", "8 in flight"),
+            ("192.0.2.1", "900/month from day 5", "8 in flight"),
+            ("first", "900/month", "8 in flight"),
+        ] {
+            let attributes = [Attribute { name: "user", value: user.as_bytes() }];
+            let mut matches =
+                domain.rules.iter().filter_map(|rule| Rule::matched(rule, &attributes)).collect();
+            CallerLimit::apply_all(&sent, &domain, &mut matches).unwrap();
+            let applied: Vec<_> = matches.iter().map(|one| one.rule.describe(&one.limit)).collect();
+            assert_eq!(applied, [tokens, slots], "{user}");
+        }
+    }
+}
