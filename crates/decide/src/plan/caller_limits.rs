@@ -8,8 +8,18 @@ use leasehold_limit::rules::{Domain, Matched, is_unlimited};
 
 use crate::{CallerLimit, CheckError, bounds};
 
+impl CallerLimit<'_> {
+    /// Applies `limits` to matches in `domain` as a check does, and drops those that become unlimited.
+    ///
+    /// # Errors
+    /// A limit is malformed or repeated, or names no rule with `caller_limit: true`.
+    pub fn apply_all(limits: &[Self], domain: &Domain, matches: &mut Vec<Matched>) -> Result<(), CheckError> {
+        CallerLimits::new(Some(domain), limits).map(|limits| limits.apply(matches))
+    }
+}
+
 /// Validated limits by rule name.
-pub(crate) struct CallerLimits<'a>(Vec<(&'a str, Arc<Limit>)>);
+pub(crate) struct CallerLimits<'a>(Vec<(&'a str, Limit)>);
 
 impl<'a> CallerLimits<'a> {
     /// In an unknown domain nothing is limited, so they are ignored.
@@ -29,28 +39,74 @@ impl<'a> CallerLimits<'a> {
             if limits.get(name).is_some() {
                 return Err(invalid("it is there twice; send it once"));
             }
-            limits
-                .0
-                .push((name, Arc::new(rule.limit_with(limit, *burst).map_err(|message| invalid(&message))?)));
+            limits.0.push((name, rule.limit_with(limit, *burst).map_err(|message| invalid(&message))?));
         }
         Ok(limits)
     }
 
-    pub(crate) fn get(&self, rule: &str) -> Option<&Arc<Limit>> {
+    pub(crate) fn get(&self, rule: &str) -> Option<&Limit> {
         self.0.iter().find(|(name, _)| *name == rule).map(|(_, limit)| limit)
     }
 
-    /// Applies the caller's limits to matches without an override, and drops those that become
-    /// unlimited.
+    /// Applies the caller's limits to matches whose numbers no override sets, and drops those that
+    /// become unlimited.
     pub(crate) fn apply(&self, matches: &mut Vec<Matched>) {
-        matches.retain_mut(|Matched { rule, limit, key, .. }| {
-            let Some((sent, key)) = self.get(&rule.name).zip(*key) else { return true };
-            if *limit == rule.limit && !rule.overrides.contains_key(&key) {
-                *limit = Arc::clone(sent);
-            } else if *limit != rule.limit && Limit::clone(limit).with_timing_of(&rule.limit) == *rule.limit {
-                *limit = Arc::new(Limit::clone(sent).with_timing_of(limit));
+        matches.retain_mut(|matched| {
+            let Some(sent) = matched.key.and(self.get(&matched.rule.name)) else { return true };
+            if matched.has_default_numbers() {
+                matched.limit = Arc::new(sent.clone().with_timing_of(&matched.limit));
             }
-            !is_unlimited(limit)
+            !is_unlimited(&matched.limit)
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_limit::KeySecret;
+    use leasehold_limit::check::Attribute;
+    use leasehold_limit::rules::{Rule, StoredOverride, StoredOverrides, parse};
+
+    use super::*;
+
+    const RULES: &str = "
+domain: api
+normalize: { user: lowercase }
+limits:
+  - { name: tokens, per: [user], limit: 100/month, algorithm: fixed_window, caller_limit: true }
+  - { name: slots, per: [user], concurrency: 3, caller_limit: true }
+overrides:
+  - { limit: tokens, values: [exact, UPPER, 10.0.0.0/8], set: { limit: 100/month } }
+  - { limit: tokens, values: [both], set: { limit: 100/month, billing_day: 5 } }
+  - { limit: tokens, values: [day, stored, 192.0.2.0/24], set: { billing_day: 5 } }
+  - { limit: tokens, values: [first], set: { billing_day: 1 } }
+  - { limit: slots, values: [10.0.0.0/8], set: { concurrency: 3 } }
+";
+
+    #[test]
+    fn an_override_that_repeats_the_default_takes_precedence_over_the_caller() {
+        let read = |text: &str| parse("rules", text, &KeySecret::new([0; 16])).unwrap();
+        let (mut stored, attributes) = (StoredOverrides::of(RULES), [("user".into(), "stored".into())]);
+        stored.set(&read(RULES), StoredOverride::new("tokens".into(), attributes.into(), "100/month".into()));
+        let domain = read(&stored.append_to(RULES).unwrap());
+        let sent = [CallerLimit::new("tokens", "900/month", None), CallerLimit::new("slots", "8", None)];
+        for (user, tokens, slots) in [
+            ("other", "900/month", "8 in flight"),
+            ("exact", "100/month", "8 in flight"),
+            ("upper", "100/month", "8 in flight"),
+            ("10.1.2.3", "100/month", "3 in flight"),
+            ("both", "100/month from day 5", "8 in flight"),
+            ("stored", "100/month from day 5", "8 in flight"),
+            ("day", "900/month from day 5", "8 in flight"),
+            ("192.0.2.1", "900/month from day 5", "8 in flight"),
+            ("first", "900/month", "8 in flight"),
+        ] {
+            let attributes = [Attribute { name: "user", value: user.as_bytes() }];
+            let mut matches =
+                domain.rules.iter().filter_map(|rule| Rule::matched(rule, &attributes)).collect();
+            CallerLimit::apply_all(&sent, &domain, &mut matches).unwrap();
+            let applied: Vec<_> = matches.iter().map(|one| one.rule.describe(&one.limit)).collect();
+            assert_eq!(applied, [tokens, slots], "{user}");
+        }
     }
 }

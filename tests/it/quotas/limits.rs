@@ -1,0 +1,82 @@
+//! Which limit applies to a customer, and how the APIs and commands show it.
+
+use std::process::{Command, Output};
+
+use leasehold_tests::{TestNode, binary};
+use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
+use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::Entry;
+use leasehold_wire::proto::envoy::service::ratelimit::v3::RateLimitRequest;
+use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::rate_limit::Unit;
+use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_client::RateLimitServiceClient;
+use serde_json::Value;
+
+use super::request;
+
+const RULES: &str = "
+domain: api
+limits:
+  - { name: tokens, per: [user], limit: 100/hour, caller_limit: true }
+  - { name: slots, per: [user], concurrency: 3, caller_limit: true }
+overrides:
+  - { limit: tokens, values: [10.0.0.0/8], set: { limit: 100/hour } }
+  - { limit: slots, values: [banned], set: blocked }
+";
+
+fn command(node: &TestNode, args: &[&str]) -> Command {
+    let mut command = Command::new(binary::leasehold());
+    command.args(args).args(["--output", "json", "--server", &format!("http://{}", node.clients)]);
+    command
+}
+
+fn explain(node: &TestNode, user: &str, limit: &str) -> Output {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let file = folder.path().join("request.json");
+    std::fs::write(&file, request(user, 50).to_string()).expect("the folder is writable");
+    let mut command = command(node, &["rules", "explain", "--limit", limit]);
+    command
+        .arg("--rules")
+        .arg(node.rules_path())
+        .arg("--request")
+        .arg(file)
+        .output()
+        .expect("the binary runs")
+}
+
+fn parse(output: &Output) -> Value {
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
+}
+
+#[tokio::test]
+async fn a_concurrency_rule_is_not_shown_as_a_rate() {
+    let node = TestNode::start(RULES);
+    for (user, expected) in [("user=a", "3 in flight"), ("user=banned", "blocked")] {
+        let answer = parse(&command(&node, &["check", "api", user]).output().unwrap());
+        assert_eq!(answer["matched"][1]["limit"], expected);
+    }
+    let entries = vec![Entry { key: "user".into(), value: "a".into() }];
+    let descriptors = vec![RateLimitDescriptor { entries, ..RateLimitDescriptor::default() }];
+    let request = RateLimitRequest { domain: "api".into(), descriptors, hits_addend: 0 };
+    let mut envoy = RateLimitServiceClient::connect(format!("http://{}", node.clients)).await.unwrap();
+    let response = envoy.should_rate_limit(request).await.unwrap().into_inner();
+    let limit = response.statuses[0].current_limit.as_ref().unwrap();
+    assert_eq!((limit.requests_per_unit, limit.unit(), limit.unit_multiplier), (3, Unit::Unknown, None));
+}
+
+#[tokio::test]
+async fn explain_applies_a_callers_limit_as_the_server_does() {
+    let node = TestNode::start(RULES);
+    for (user, expected) in [("a", "900/hour"), ("10.1.2.3", "100/hour")] {
+        let report = parse(&explain(&node, user, "tokens=900/hour"));
+        assert_eq!(report["rules"][0]["limit"], expected);
+        assert_eq!(report["server"]["matched"][0]["limit"], expected);
+        assert_eq!(report["rules"][1]["fresh_counter"]["allowed"], true, "any cost takes one slot");
+    }
+    assert_eq!(parse(&explain(&node, "a", "tokens=unlimited"))["rules"][0]["applies"], false);
+    for (limit, field) in [("token=5/day", "limits.token:"), ("slots=5/day", "limits.slots:")] {
+        let output = explain(&node, "a", limit);
+        assert!(
+            !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(field),
+            "{output:?}"
+        );
+    }
+}
