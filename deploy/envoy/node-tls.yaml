@@ -1,4 +1,4 @@
-# The node of the Envoy TLS example. README.md has the commands that create the certificates.
+# The node of the Envoy TLS example. docs/proxies.md has the commands that create the certificates.
 clients: { listen: "127.0.0.1:7600" }
 admin: { listen: "127.0.0.1:7602", plaintext: true }
 rules: rules.yaml

@@ -4,15 +4,12 @@ use leasehold_tests::example::example;
 
 use super::program::{check_command, commands};
 
-const GUIDES: [&str; 10] = [
+const GUIDES: [&str; 7] = [
     "README.md",
-    "edge/README.md",
-    "envoy/README.md",
     "../docs/proxies.md",
     "../docs/kubernetes.md",
     "../docs/upgrade.md",
     "../README.md",
-    "../docs/cli.md",
     "../docs/configuration.md",
     "../docs/regions.md",
 ];

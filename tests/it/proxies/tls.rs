@@ -21,7 +21,7 @@ async fn envoy_checks_over_mtls_and_the_node_reports_a_tls_1_2_client() {
         command.args(line.split(' ').skip(1)).current_dir(folder.path());
         command
     };
-    for line in example("envoy/README.md").lines().filter(|line| line.starts_with("leasehold certs ")) {
+    for line in example("../docs/proxies.md").lines().filter(|line| line.starts_with("leasehold certs ")) {
         let output = command(line).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
     }
