@@ -76,6 +76,47 @@ fn a_settlement_credits_nothing_after_its_window_or_a_reset() {
 }
 
 #[test]
+fn a_reset_and_a_credit_in_another_region_remove_the_same_usage_once() {
+    sweep(40, async |mut rng| {
+        let (algorithm, cut_ms, is_refund) =
+            (rng.pick(&ALGORITHMS), rng.pick(&[0, 300, 3_000]), rng.one_in(2));
+        let rules = rules(&[&format!(
+            "limit: 100/year, algorithm: {algorithm}, on_unavailable: {}",
+            rng.pick(&["allow", "deny"])
+        )]);
+        let world = &World::new(rng.pick(&[2, 3]), rng.below(u64::MAX), &rules);
+        let id = reserve(world, 20).await.unwrap();
+        pause(3_000).await;
+        world.cluster.cut.lock().extend([(0, 1), (1, 0)].into_iter().filter(|_| cut_ms > 0));
+        let report = |cost| Call::check("a", cost).recording(Usage::Report);
+        let reset = async {
+            Call::check("a", 0).reset(&world.processes[1]).await;
+            world.send(1, &report(7)).await;
+        };
+        let credit = async {
+            if is_refund {
+                world.send(0, &Call::check("a", 20).recording(Usage::Refund)).await;
+            } else {
+                world.processes[0].settle(&id, Settlement::new(Some(0), &[]), None).await.unwrap();
+            }
+            world.send(0, &report(4)).await;
+        };
+        join(reset, credit).await;
+        pause(cut_ms).await;
+        world.cluster.cut.lock().remove(&rng.pick(&[(0, 1), (1, 0)]));
+        pause(rng.below(2_000)).await;
+        world.cluster.cut.lock().clear();
+        pause(2_000).await;
+        // Enough for a bucket to refill a part of a token.
+        world.cluster.clock.skip(leasehold_model::Nanos::from_secs(60));
+        let left = world.remaining("a").await;
+        (left == [89])
+            .then_some(())
+            .ok_or_else(|| format!("{left:?} after a cut of {cut_ms} ms, refund: {is_refund}\n{rules}"))
+    });
+}
+
+#[test]
 fn a_bucket_credits_what_it_has_not_refilled() {
     // The 3 tokens wait behind 7 others, unless those are cancelled.
     for (earlier_cost, expected) in [(7, 5), (0, 2)] {

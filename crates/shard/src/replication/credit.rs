@@ -9,11 +9,14 @@ use leasehold_limit::{Ask, Operation};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
-use super::event::{Change, Event};
+use super::event::{Change, Charge, Event};
 use crate::{LimitSpec, RefundItem, Shard};
 
 /// How long a local refund waits for its charge: twice the default lifetime of a lease.
 const LOCAL_WAIT: Nanos = Nanos::from_secs(10);
+
+/// The [`Charge::since`] of an undone credit, so that any pending one offsets it.
+const UNDONE: Stamp = Stamp::ZERO;
 
 /// Counters with a pending credit. At the bound a refund credits only what has arrived.
 const COUNTERS_MAX: usize = 64 << 10;
@@ -108,6 +111,49 @@ impl Shard {
         self.log_credit(event.key, &event.spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
         self.defer_credit(event.key, PendingCredit::remote(rest, event.at, &event.spec), credited, at);
+    }
+
+    /// What this region has credited of earlier usage, from `position` of its stream to `peer` on. A reset that the peer
+    /// made without those events removes that usage a second time.
+    pub(super) fn credited_since_position(&self, key: Key, peer: usize, position: u64) -> u64 {
+        let link = &self.replication.links[peer];
+        let seen = usize::try_from(position.saturating_sub(link.acknowledged)).unwrap_or(usize::MAX);
+        let unseen = link
+            .window
+            .iter()
+            .skip(seen)
+            .chain(link.backlog.get(&key).into_iter().flatten())
+            .chain(&self.replication.staged);
+        let (mut charged, mut credited) = (0_u64, 0_u64);
+        for event in unseen.filter(|event| event.key == key) {
+            match event.change {
+                Change::Charge { charge } if charge.since == UNDONE => {
+                    credited = credited.saturating_sub(charge.units)
+                }
+                Change::Charge { charge } => charged = charged.saturating_add(charge.units),
+                Change::Credit { units } | Change::Rollback { units, .. } => {
+                    credited = credited.saturating_add(units.saturating_sub(charged));
+                    charged = charged.saturating_sub(units);
+                }
+                Change::Reset { .. }
+                | Change::Lockout { .. }
+                | Change::Claim { .. }
+                | Change::Reply { .. }
+                | Change::Revoke { .. } => {}
+            }
+        }
+        credited
+    }
+
+    /// Charges units again that two regions have both credited.
+    pub(super) fn undo_credit(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) {
+        if units > 0 {
+            self.change_counter(key, spec, at, |limit, state, out| {
+                limit.record_past(state, at, units, at, out.units())
+            });
+            self.export(key, spec, at, Change::Charge { charge: Charge::new(units, 0, UNDONE) });
+            self.apply_pending_credits(key, spec, units, UNDONE, at);
+        }
     }
 
     /// What the resets of a counter had cleared at `at`.

@@ -34,6 +34,8 @@ pub(super) enum Change {
     /// The same for a reset.
     Reset {
         cleared: Cleared,
+        /// How many events of each region's stream the sender had applied.
+        received: Vec<u64>,
     },
     /// The charge of a request that another shard refused.
     Rollback {
@@ -127,7 +129,7 @@ codec!(enum Change {
     4 => Claim { claim, raised, replaces },
     5 => Reply { reply, effects },
     6 => Revoke { id, charged_at },
-    7 => Reset { cleared },
+    7 => Reset { cleared, received },
 });
 codec!(Charge { units, tested, unclaimed, since });
 codec!(Effect { key, spec, units, tested, uncredited });
@@ -180,7 +182,7 @@ impl Event {
             | Change::Rollback { units, .. } => units == 0 || limit.charge_expiry(units, self.at) <= now,
             // The end of a lockout has the lockout's own limit, whose period is its length.
             Change::Lockout { .. } => now.since(self.at) >= limit.block_for().unwrap_or(limit.period()),
-            Change::Reset { cleared } => cleared.until <= now,
+            Change::Reset { cleared, .. } => cleared.until <= now,
             Change::Claim { claim, replaces, .. } => !replaces && claim == Claim::default(),
             Change::Reply { .. } | Change::Revoke { .. } => false,
         }

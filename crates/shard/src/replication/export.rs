@@ -155,7 +155,8 @@ impl Shard {
                 self.replication.own(),
                 &Event { key, spec: Arc::clone(&spec), version: 0, at, change: Change::Credit { units } },
             );
-            self.export(key, &spec, at, Change::Reset { cleared });
+            let received = self.replication.links.iter().map(|link| link.received).collect();
+            self.export(key, &spec, at, Change::Reset { cleared, received });
         }
         if let Some(spec) = self.stored_spec(crate::lockout::lockout_key(key)) {
             self.export(key, &spec, at, Change::Lockout { is_locked: false });

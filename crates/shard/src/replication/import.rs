@@ -45,9 +45,9 @@ impl Shard {
         if !self.replication.is_from_peer(frame) {
             return;
         }
-        let link = &mut self.replication.links[frame.from];
-        link.acknowledge(frame.received);
-        let Some(repeated) = link.received.checked_sub(frame.first) else { return };
+        let Some(repeated) = self.replication.links[frame.from].received.checked_sub(frame.first) else {
+            return;
+        };
         for event in frame.events.iter().skip(usize::try_from(repeated).unwrap_or(usize::MAX)) {
             self.replication.links[frame.from].received += 1;
             if !event.has_expired(at) {
@@ -55,6 +55,8 @@ impl Shard {
             }
         }
         let (own, links) = (self.replication.own(), &mut self.replication.links);
+        // Only now, because a reset is compared with the events that its sender had not seen.
+        links[frame.from].acknowledge(frame.received);
         for (known, &version) in links[frame.from].versions.iter_mut().zip(frame.versions.iter().flatten()) {
             *known = version.max(*known);
         }
@@ -78,9 +80,11 @@ impl Shard {
             Change::Reset { .. } if matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }) => {
                 self.change_counter(key, spec, at, |limit, state, out| *state = limit.fresh_beside(at, out));
             }
-            &Change::Reset { cleared } => {
-                let change = Change::Credit { units: self.note_reset(key, cleared, event.at) };
-                self.apply_event(from, &Event { change, ..event.clone() }, at);
+            Change::Reset { cleared, received } => {
+                let units = self.note_reset(key, *cleared, event.at);
+                let seen = received.get(self.replication.own()).copied().unwrap_or(u64::MAX);
+                self.undo_credit(key, spec, units.min(self.credited_since_position(key, from, seen)), at);
+                self.apply_event(from, &Event { change: Change::Credit { units }, ..event.clone() }, at);
             }
             &Change::Rollback { units, charged_at } => {
                 self.defer_rollback(&RefundItem { key, cost: units, charged_at }, spec, at);
@@ -133,12 +137,7 @@ impl Shard {
         self.replies.remember(Remembered { id: undone(theirs.id), at, ..theirs.clone() });
         for effect @ Effect { key, spec, units, .. } in effects.iter().filter(|effect| effect.units > 0) {
             if effect.is_refund() {
-                let charge = Charge::new(*units, 0, Stamp::ZERO);
-                self.change_counter(*key, spec, at, |limit, state, out| {
-                    limit.record_past(state, at, *units, at, out.units())
-                });
-                self.export(*key, spec, at, Change::Charge { charge });
-                self.apply_pending_credits(*key, spec, *units, charge.since, at);
+                self.undo_credit(*key, spec, *units, at);
             } else {
                 self.give_back(&RefundItem { key: *key, cost: *units, charged_at }, at);
             }
