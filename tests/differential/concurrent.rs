@@ -90,6 +90,48 @@ fn once_quiet_usage_is_what_was_admitted_less_what_was_refunded() {
 }
 
 #[test]
+fn a_flood_under_several_limits_gets_exactly_the_smallest() {
+    sweep(60, async |mut rng| {
+        // They differ: if two run out together, concurrent requests can each hold the last token of one.
+        let mut unused = vec![5, 20, 50, 5_000];
+        let sizes: Vec<u64> =
+            (0..=rng.below(3)).map(|_| unused.swap_remove(rng.index(unused.len()))).collect();
+        let fields: Vec<_> = sizes
+            .iter()
+            .map(|n| {
+                format!(
+                    "limit: {n}/{}, algorithm: {}{}",
+                    rng.pick(&["hour", "year"]),
+                    rng.pick(&["fixed_window", "sliding_log", "sliding_counter"]),
+                    rng.pick(&["", "", "", ", lease: never", ", block_for: 1h", ", post_paid: true"])
+                )
+            })
+            .collect();
+        let text = rules(&fields.iter().map(String::as_str).collect::<Vec<_>>());
+        let (world, spread_ms, is_hurried) =
+            (World::new(1, rng.below(u64::MAX), &text), rng.pick(&[1, 20, 300]), rng.one_in(2));
+        let call = if is_hurried { Call::check("a", 1).hurried() } else { Call::check("a", 1) };
+        let send = async |(at_ms, process)| {
+            pause(at_ms).await;
+            u64::from(world.send(process, &call).await.is_allowed())
+        };
+        let calls = (0..100).map(|_| (rng.below(spread_ms), rng.index(world.processes.len())));
+        let admitted: u64 = join_all(calls.map(send)).await.iter().sum();
+        pause(3_000).await;
+        let (usage, smallest) =
+            (Call::check("a", 0).used(&world.processes[0]).await, sizes.iter().copied().fold(100, u64::min));
+        let is_right = admitted == smallest
+            && usage
+                .iter()
+                .zip(&sizes)
+                .all(|(&(used, _, is_locked), &n)| used == admitted && (!is_locked || n == smallest));
+        is_right.then_some(()).ok_or_else(|| {
+            format!("{admitted} passed in {spread_ms} ms, hurried: {is_hurried}, {usage:?}\n{text}")
+        })
+    });
+}
+
+#[test]
 fn each_lost_token_is_traced_to_a_crash_of_its_shard() {
     const ALLOWANCE: u64 = 2;
     sweep(6, async |mut rng| {

@@ -98,6 +98,26 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_outlasts_a_return_to_the_former_regions() {
+    let mut regions = Regions::prepare(2, 1, Some(4), RULES).await;
+    regions.start().await;
+    let node = regions.cluster.http(0);
+    assert_eq!(settled(&node, &request("window", "a", 30)).await.status, 200);
+    let changes: usize = (0..2).map(|node| regions.cluster.carry_overs(node)).sum();
+    regions.add_region().await;
+    wait_until_homes_are(&regions, &[0, 1, 2], changes + 1).await;
+    assert_eq!(
+        node.post("/v1/reset", &json!({ "domain": "shop", "attributes": { "window": "a" } })).await.status,
+        200
+    );
+    regions.wait_until_replicated().await;
+    let (done, said) = operate(&regions, 0, &["decommission", "n2"]);
+    assert!(done, "{said}");
+    wait_until_homes_are(&regions, &[0, 1], 0).await;
+    assert_eq!(settled(&node, &request("window", "a", LIMIT)).await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
     let mut regions = Regions::prepare(3, nodes_each(), Some(4), RULES).await;
     regions.start().await;

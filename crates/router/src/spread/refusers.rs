@@ -7,7 +7,9 @@
 //!
 //! Invariant: this is only a hint. It changes the order of calls, never what a shard may answer.
 
-use leasehold_limit::{Operation, RetryAfter};
+use std::cmp::Reverse;
+
+use leasehold_limit::{Limit, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquired, Demand, LimitSpec};
 
@@ -57,19 +59,37 @@ impl Refusers {
     /// meanwhile, and then shapers, which return nothing. Refunds come last, because a request that
     /// finds no room on another shard is proposed again.
     pub(super) fn sort(&self, parts: &mut [Part], now: Time) {
+        let limits = || {
+            parts
+                .iter()
+                .flat_map(|part| &part.limits)
+                .map(|spec| &spec.limit)
+                .filter(|limit| limit.operation() != Operation::Hold)
+        };
+        let has_lockout = limits().any(|limit| limit.block_for().is_some());
+        let smallest = has_lockout.then(|| limits().map(Limit::cap).min()).flatten();
         parts.sort_by_key(|part| {
+            // A burst that a smaller limit refuses must not fill this one meanwhile, and start its lockout.
+            let lockout_cap = part
+                .limits
+                .iter()
+                .filter(|spec| spec.limit.block_for().is_some())
+                .map(|spec| spec.limit.cap())
+                .min()
+                .filter(|&cap| Some(cap) > smallest);
             let enforced = part.acquire.demands.iter().filter(|demand| !demand.shadow);
             let likeliest = enforced
                 .map(|demand| {
                     (
                         self.refuses(demand.key, now),
+                        Reverse(lockout_cap),
                         demand.operation(&part.limits) != Operation::Overdraw,
                         unit_time(part, demand),
                     )
                 })
                 .max();
             let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
-            (refunds, order(&part.acquire.demands), part.has_shaper(), std::cmp::Reverse(likeliest))
+            (refunds, order(&part.acquire.demands), part.has_shaper(), Reverse(likeliest))
         });
     }
 

@@ -29,8 +29,8 @@ pub(super) fn retire(args: &RetireArgs, format: Format) -> Result<Outcome, Failu
     }
     let region = output::visible(&args.region);
     let loss = format!(
-        "{} ({}) can never rejoin with their data. {} of {} shards start again empty, which forgets the usage in this \
-         region's share of every global limit, its regional counters, and every single-owner counter on those shards.",
+        "{} ({}) can never rejoin with their data. {} of {} shards start again empty, which forgets this \
+         region's regional counters and the usage that no other region has received.",
         plural(lost.nodes.len(), "node"),
         output::visible(&lost.nodes.join(", ")),
         lost.lost_shards.len(),

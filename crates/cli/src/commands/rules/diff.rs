@@ -157,6 +157,8 @@ fn domain_text(domain: &DomainDiff) -> String {
                     text.push_str(&format!("      {}: {} -> {}\n", field.name, field.from, field.to));
                     if field.name == "shard_with" {
                         text.push_str("      it starts with new counters\n");
+                    } else if field.name == "scope" {
+                        text.push_str("      in a cluster with regions, it has other counters\n");
                     }
                 }
             }
