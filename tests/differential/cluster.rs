@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold_control::{self as control, ClusterId, Control, FeatureLevels, NodeRecord};
 use leasehold_lease::recall::Notice;
 use leasehold_model::{BootTime, Nanos, NodeId, ShardId, Stamp};
-use leasehold_placement::{Placement, ShardMap, Standing};
+use leasehold_placement::{NodeState, Placement, ShardMap};
 use leasehold_router::{
     AttemptError, Group, Host, Leader, Leaders, Message, Meters, Next, Replica, Request, Response, Router,
     Submitted, Task, Time, Timer, peers,
@@ -241,7 +241,7 @@ impl Cluster {
             sleep(Duration::from_millis(step_ms)).await;
             for shard in (0..SHARDS).map(ShardId) {
                 let started = self.serve(shard, |leader, replica| {
-                    if (step * step_ms).is_multiple_of(1_000) && replica.shard.holds_anything() {
+                    if (step * step_ms).is_multiple_of(1_000) && replica.shard.has_time_dependent_state() {
                         leader.tick();
                     }
                     leader.take_transfers()
@@ -299,7 +299,7 @@ fn create(regions: usize, nodes: usize, level: u32) -> Control {
         zone: "".into(),
         region: region(node),
         weight: 100,
-        standing: Standing::Active,
+        standing: NodeState::Active,
         levels: FeatureLevels { min: 1, max: level },
     };
     let placement = |node: usize| Placement {

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_client::{Answers, Grant, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk};
-use leasehold_decide::{Active, Authority, Host, Proposal, ProposeError, Proposed, Readiness, Region, Terms};
+use leasehold_client::{AnswerSender, Grant, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest};
+use leasehold_decide::{
+    Active, Authority, Host, LeaseSettings, Proposal, ProposalReply, ProposeError, Readiness, Region,
+};
 use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
 use leasehold_limit::check::Answer;
@@ -90,8 +92,8 @@ impl Upstream for Link {
         self.edge
     }
 
-    fn lease(&self, asks: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers) {
-        for UpstreamAsk { id, spec, ask, .. } in asks {
+    fn lease(&self, asks: Vec<UpstreamRequest>, settled: Settled, deadline: Instant, answers: &AnswerSender) {
+        for UpstreamRequest { id, spec, ask, .. } in asks {
             let command = LeaseCommand { id: (ask.need > 0 || ask.want > 0).then_some(id), limit: 0, ask };
             let batch = Batch {
                 limits: vec![LimitSpec::clone(&spec)],
@@ -103,7 +105,7 @@ impl Upstream for Link {
             tokio::spawn(async move {
                 let outcome = match router.propose(batch, deadline).await.as_deref() {
                     Ok(&[Reply::Leased(leased)]) => Ok(Grant { leased, slot_parts: 1 }),
-                    _ => Err(NoGrant::Unreachable),
+                    _ => Err(LeaseError::Unreachable),
                 };
                 answers.send(UpstreamAnswer { id, outcome })
             });
@@ -129,7 +131,7 @@ impl Upstream for Link {
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        _: &[Terms],
+        _: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
@@ -166,18 +168,18 @@ impl Authority for Standalone {
         None
     }
 
-    async fn propose(&self, proposal: Proposal, _: Option<Instant>) -> Result<Proposed, ProposeError> {
-        Ok(Proposed::by_owner(self.shard.lock().apply(&proposal.batch, self.clock.stamp()).remove(0)))
+    async fn propose(&self, proposal: Proposal, _: Option<Instant>) -> Result<ProposalReply, ProposeError> {
+        Ok(ProposalReply::by_owner(self.shard.lock().apply(&proposal.batch, self.clock.stamp()).remove(0)))
     }
 
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        _: &[Terms],
+        _: &[LeaseSettings],
         acquire: &Acquire,
         _: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
-        Ok(Proposed::by_owner(self.shard.lock().preview(limits, acquire, self.clock.stamp())))
+    ) -> Result<ProposalReply, ProposeError> {
+        Ok(ProposalReply::by_owner(self.shard.lock().preview(limits, acquire, self.clock.stamp())))
     }
 
     fn health(&self) -> Result<(), String> {

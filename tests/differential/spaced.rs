@@ -21,7 +21,7 @@ const RETRY_TOLERANCE: Nanos = Nanos::from_secs(1);
 
 #[test]
 fn spaced_operations_get_the_answers_of_a_standalone_node() {
-    sweep(240, async |rng| history(rng, FeatureLevels::THIS.max).await);
+    sweep(240, async |rng| history(rng, FeatureLevels::SUPPORTED.max).await);
 }
 
 #[test]

@@ -50,7 +50,7 @@ pub(crate) struct Call {
 impl World {
     /// `seed` decides where keys are.
     pub(crate) fn new(regions: usize, seed: u64, rules: &str) -> Self {
-        Self::at_level(FeatureLevels::THIS.max, regions, seed, rules)
+        Self::at_level(FeatureLevels::SUPPORTED.max, regions, seed, rules)
     }
 
     pub(crate) fn at_level(level: u32, regions: usize, seed: u64, text: &str) -> Self {

@@ -227,7 +227,7 @@ const TECHNOLOGIES: &[Technology] = &[
     Technology {
         crates: &["tonic-health", "tonic-reflection"],
         known_by: &["front", "tests"],
-        why: "two ready-made services beside the doors; tests call them",
+        why: "two ready-made services beside the APIs; tests call them",
     },
     Technology {
         crates: &["redis"],
@@ -237,7 +237,7 @@ const TECHNOLOGIES: &[Technology] = &[
     Technology {
         crates: &["axum", "socket2"],
         known_by: &["front", "tests", "fuzz"],
-        why: "doors and listener; the floor bench",
+        why: "APIs and listener; the floor bench",
     },
     Technology {
         crates: &["hyper", "hyper-util"],
@@ -441,6 +441,7 @@ const CLUSTER_MODULES: &[&str] = &[
     "rehome",
     "coordinator",
     "member",
+    "renamed",
 ];
 
 #[test]

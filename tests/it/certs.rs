@@ -35,10 +35,10 @@ const OBSERVER: &str = "leasehold://test/observer/prometheus";
 const ELSEWHERE: &str = "leasehold://staging/admin/ann";
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Longer than any door waits for a handshake.
+/// Longer than any listener's handshake timeout.
 const CLOSED_WITHIN: Duration = Duration::from_secs(60);
 
-/// A node that is a cluster by itself, so that it has all three doors.
+/// A one-node cluster, which has all three listeners.
 struct Guarded {
     certs: Certs,
     cluster: TestCluster,
@@ -69,19 +69,19 @@ impl Guarded {
         if let Some(key) = key {
             request.metadata_mut().insert("x-leasehold-key", key.parse().expect("a header"));
         }
-        told(LimiterClient::new(self.clients(shows).await?).check(request).await.map(drop))
+        reported(LimiterClient::new(self.clients(shows).await?).check(request).await.map(drop))
     }
 
     /// What an operator's look is answered with, and a change.
     async fn operate(&self, shows: Shows) -> Option<(Code, Code)> {
         let channel = self.certs.channel(self.cluster.admin(0), shows).await.ok()?;
         let mut client = AdminClient::new(channel);
-        let look = told(client.status(v1::StatusRequest {}).await.map(drop))?;
+        let look = reported(client.status(v1::StatusRequest {}).await.map(drop))?;
         let change = v1::RemoveRulesRequest { domain: "nothing".into(), expected_version: None };
-        Some((look, told(client.remove_rules(change).await.map(drop))?))
+        Some((look, reported(client.remove_rules(change).await.map(drop))?))
     }
 
-    /// Whether the door for peers goes on to listen.
+    /// Whether the peer listener keeps the connection open.
     async fn peers(&self, shows: Shows) -> bool {
         let stream = TcpStream::connect(self.cluster.peers(0)).await.expect("it listens");
         let Ok(mut stream) = self.certs.credentials(shows).connect(Callee::Peer, stream).await else {
@@ -98,7 +98,7 @@ fn check(domain: &str) -> v1::CheckRequest {
 }
 
 /// The answer's code; none when the connection broke.
-fn told(answer: Result<(), Status>) -> Option<Code> {
+fn reported(answer: Result<(), Status>) -> Option<Code> {
     match answer {
         Ok(()) => Some(Code::Ok),
         Err(status) if std::error::Error::source(&status).is_some() => None,
@@ -177,10 +177,10 @@ async fn edges_and_keys_are_held_to_their_domains() {
 }
 
 /// Says nothing until the other side has had enough.
-async fn wait_until_closed(door: &str, server: SocketAddr) {
+async fn wait_until_closed(listener: &str, server: SocketAddr) {
     let mut stream = TcpStream::connect(server).await.expect("it listens");
     let heard = tokio::time::timeout(CLOSED_WITHIN, stream.read_u8()).await;
-    assert!(heard.unwrap_or_else(|_| panic!("{door} wait on and on")).is_err(), "{door} spoke first");
+    assert!(heard.unwrap_or_else(|_| panic!("{listener} wait on and on")).is_err(), "{listener} spoke first");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

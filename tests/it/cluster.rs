@@ -21,7 +21,7 @@ use leasehold_tests::cluster::{Plan, Replica, Status, TestCluster};
 use leasehold_tests::load::{Load, Recording};
 use serde_json::json;
 
-/// `hot` refills quickly, so that what a fault mints would show within the test; `quota` and `ten` don't refill at all
+/// `hot` refills quickly, so that over-admission would show within the test; `quota` and `ten` don't refill at all
 /// while a test runs, so that what was charged can be counted: to the unit and at any moment, so that nodes hold no leases on
 /// them.
 const RULES: &str = "

@@ -1,4 +1,4 @@
-//! Sidecars in front of a node, as processes: the same answers over every door, limits that hold while leases decide, what
+//! Sidecars in front of a node, as processes: the same answers over every API, limits that hold while leases decide, what
 //! happens without a node, and what comes back at the end.
 
 mod deploy;

@@ -80,12 +80,12 @@ async fn one_source_cannot_take_all_connections() {
 }
 
 /// While one source has opened so many connections.
-async fn assert_another_source_is_served(door: SocketAddr, connections: usize) {
-    let held: Vec<TcpStream> = (0..connections).map(|_| connect(door)).collect();
+async fn assert_another_source_is_served(listener: SocketAddr, connections: usize) {
+    let held: Vec<TcpStream> = (0..connections).map(|_| connect(listener)).collect();
     // Loopback has many addresses: this one is another source.
     let other = tokio::net::TcpSocket::new_v4().expect("a socket");
     other.bind("127.0.0.77:0".parse().expect("an address")).expect("all of 127/8 is this machine's");
-    let mut stream = other.connect(door).await.expect("the node accepts").into_std().expect("a socket");
+    let mut stream = other.connect(listener).await.expect("the node accepts").into_std().expect("a socket");
     stream.set_nonblocking(false).expect("a mode");
     stream.set_read_timeout(Some(ANSWERS_WITHIN * 5)).expect("a timeout can be set");
     stream

@@ -1,4 +1,4 @@
-//! Limits whose units are lent to sidecars, over real processes: never exceeded, whoever dies, stops or is cut off, and
+//! Limits whose tokens are leased to sidecars, over real processes: never exceeded, whoever dies, stops or is cut off, and
 //! reached again when it is calm.
 //!
 //! What was admitted is judged from outside, on this process's clock. `LEASEHOLD_LEASES_MINUTES` has the trouble go on for

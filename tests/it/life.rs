@@ -56,7 +56,7 @@ fn refused(output: &Output) -> String {
 }
 
 /// What a node says at one of its paths for operators.
-async fn told(cluster: &TestCluster, node: usize, path: &str) -> Value {
+async fn reported(cluster: &TestCluster, node: usize, path: &str) -> Value {
     cluster.admin_http(node).get(path).await.json()
 }
 

@@ -55,7 +55,7 @@ async fn sigterm_finishes_what_is_in_flight_takes_nobody_new_and_exits_0() {
     assert_eq!(node.process.wait(Duration::from_secs(10)).code(), Some(0), "{}", node.process.printed());
 }
 
-/// Whether somebody new would be served: an answer of 503 and a closed door both say no.
+/// Whether a new client would be served. A 503 and a refused connection both mean no.
 async fn is_ready(node: &TestNode) -> bool {
     let answer =
         Http::new(node.clients).try_send(http::Method::GET, "/readyz", &[], bytes::Bytes::new()).await;

@@ -243,10 +243,10 @@ async fn the_bound_that_is_proven_stands_beside_what_is_measured_while_units_are
     let node = TestNode::start(RULES);
     let edge = TestEdge::start(node.clients);
     // An edge gives back what nobody asks for.
-    let (door, searches) = (edge.http(), check("api", &[("path", "/search"), ("ip", "203.0.113.7")]));
+    let (listener, searches) = (edge.http(), check("api", &[("path", "/search"), ("ip", "203.0.113.7")]));
     let traffic = tokio::spawn(async move {
         loop {
-            assert_eq!(door.post("/v1/check", &searches).await.status, 200);
+            assert_eq!(listener.post("/v1/check", &searches).await.status, 200);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });

@@ -258,7 +258,7 @@ async fn a_cluster_and_its_sidecar_enforce_a_folder_that_was_applied() {
     let cluster = TestCluster::start(Plan::of_three(NATIVE)).await;
     let folder = cluster.folder().join("applied");
     write_files(&folder, &[NATIVE, CONFIG]);
-    let applied = cluster.operate(0, &["rules", "apply", folder.to_str().unwrap()]);
+    let applied = cluster.run_cli(0, &["rules", "apply", folder.to_str().unwrap()]);
     assert!(applied.status.success(), "{applied:?}");
     let edge = TestEdge::start(cluster.clients(0));
     check_counting(cluster.clients(0), edge.clients).await;
@@ -282,7 +282,7 @@ async fn a_cluster_below_feature_level_4_refuses_the_file() {
     (0..3).for_each(|node| cluster.restart(node));
     cluster.wait_until_all_ready().await;
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/it/ratelimit/config.yaml");
-    let refused = cluster.operate(0, &["rules", "apply", file]);
+    let refused = cluster.run_cli(0, &["rules", "apply", file]);
     assert!(
         String::from_utf8_lossy(&refused.stderr).contains("leasehold feature-level raise"),
         "{refused:?}"

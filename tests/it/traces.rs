@@ -40,10 +40,10 @@ fn traceparent(number: u32, flags: &str) -> String {
 }
 
 /// A check over HTTP within a trace of the caller's.
-async fn ask(door: SocketAddr, kind: &str, user: &str, traceparent: &str) {
+async fn ask(listener: SocketAddr, kind: &str, user: &str, traceparent: &str) {
     let headers = [("content-type", "application/json"), ("traceparent", traceparent)];
     let body = Bytes::from(check("api", &[("kind", kind), ("user", user)]).to_string());
-    let reply = Http::new(door).send(Method::POST, "/v1/check", &headers, body).await;
+    let reply = Http::new(listener).send(Method::POST, "/v1/check", &headers, body).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
 }
 
@@ -79,13 +79,13 @@ async fn one_trace_goes_from_the_front_door_through_the_ask_to_the_commit_on_ano
         // What this node leads it decides without holding anything, of leases and exactly alike.
         let spans = collector.trace(&trace(number), |spans| is_complete(spans, &names)).await;
         check_chain(&spans, &names);
-        let (door, commit) = (one(&spans, "http check"), one(&spans, "commit"));
-        assert_eq!(door.of, ("leasehold-node".to_owned(), "n0".to_owned()));
+        let (listener, commit) = (one(&spans, "http check"), one(&spans, "commit"));
+        assert_eq!(listener.of, ("leasehold-node".to_owned(), "n0".to_owned()));
         elsewhere += u32::from(commit.of.1 != "n0");
         assert_eq!(one(&spans, "decide").attribute("leasehold.verdict"), Some("allowed"));
         assert_eq!(one(&spans, "decide").attribute("leasehold.domain"), Some("api"));
         assert_eq!(one(&spans, "wallet").attribute("leasehold.source"), Some("owner"));
-        assert!(commit.took_ns <= door.took_ns || commit.of.1 != "n0", "{spans:#?}");
+        assert!(commit.took_ns <= listener.took_ns || commit.of.1 != "n0", "{spans:#?}");
     }
     assert!(elsewhere > 0, "every one of seven counters is led by the node that was asked");
     let all = format!("{:?}", collector.spans());
@@ -118,11 +118,11 @@ async fn a_trace_comes_in_over_grpc_and_envoys_service_as_over_http() {
     *request.metadata_mut() = within(request.metadata().clone(), 2);
     let mut envoy = rls::rate_limit_service_client::RateLimitServiceClient::new(channel);
     envoy.should_rate_limit(request).await.expect("an answer");
-    for (number, door) in [(1, "grpc Check"), (2, "rls ShouldRateLimit")] {
-        let names = [door, "decide"];
+    for (number, listener) in [(1, "grpc Check"), (2, "rls ShouldRateLimit")] {
+        let names = [listener, "decide"];
         let spans = collector.trace(&trace(number), |spans| is_complete(spans, &names)).await;
         check_chain(&spans, &names);
-        assert_eq!(one(&spans, door).attribute("http.response.status_code"), Some("IntValue(200)"));
+        assert_eq!(one(&spans, listener).attribute("http.response.status_code"), Some("IntValue(200)"));
     }
 }
 
@@ -157,19 +157,20 @@ async fn a_callers_word_decides_and_without_one_chance_does() {
     let collector = Collector::start().await;
     let none = TestNode::start_with(leasehold_tests::own_port(), RULES, &collector.config("0"));
     let every = TestNode::start_with(leasehold_tests::own_port(), RULES, &collector.config("1"));
-    for door in [none.clients, every.clients] {
+    for listener in [none.clients, every.clients] {
         // The caller doesn't record its trace.
-        ask(door, "exact", SECRET, &traceparent(1, "00")).await;
+        ask(listener, "exact", SECRET, &traceparent(1, "00")).await;
         let body = check("api", &[("kind", "exact"), ("user", SECRET)]);
-        assert_eq!(Http::new(door).post("/v1/check", &body).await.status, 200);
-        assert_eq!(Http::new(door).get("/livez").await.status, 200);
+        assert_eq!(Http::new(listener).post("/v1/check", &body).await.status, 200);
+        assert_eq!(Http::new(listener).get("/livez").await.status, 200);
     }
     ask(every.clients, "exact", SECRET, &traceparent(2, "01")).await;
     collector.trace(&trace(2), |spans| is_complete(spans, &["http check"])).await;
-    let doors: Vec<Span> = collector.spans().into_iter().filter(|span| span.name == "http check").collect();
-    assert!(doors.iter().all(|span| span.trace != trace(1)), "{doors:#?}");
-    let chance: Vec<_> = doors.iter().filter(|span| span.parent.is_empty()).collect();
-    assert_eq!((doors.len(), chance.len()), (2, 1), "{doors:#?}");
+    let server_spans: Vec<Span> =
+        collector.spans().into_iter().filter(|span| span.name == "http check").collect();
+    assert!(server_spans.iter().all(|span| span.trace != trace(1)), "{server_spans:#?}");
+    let sampled_roots: Vec<_> = server_spans.iter().filter(|span| span.parent.is_empty()).collect();
+    assert_eq!((server_spans.len(), sampled_roots.len()), (2, 1), "{server_spans:#?}");
     assert!(collector.spans().iter().all(|span| span.name == "http check" || span.name == "decide"));
 }
 

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::binary::leasehold;
 use crate::http::Http;
 use crate::process::Process;
-use crate::seat::{Seat, listen};
+use crate::process_setup::{ProcessSetup, listen};
 
 /// Long enough for a debug build on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ impl TestEdge {
     /// When its files can't be written.
     #[must_use]
     pub fn launch(nodes: &[SocketAddr], config: &str) -> Self {
-        Self::launch_at(&Seat::own(), nodes, config)
+        Self::launch_at(&ProcessSetup::on_loopback(), nodes, config)
     }
 
     /// Starts an edge with mTLS to its nodes and plaintext listeners.
@@ -65,7 +65,7 @@ impl TestEdge {
     /// When its files can't be written.
     #[must_use]
     pub fn launch_over_tls(nodes: &[SocketAddr], tls: &str) -> Self {
-        Self::write_and_start(&Seat::own(), "https", nodes, (", plaintext: true", tls))
+        Self::write_and_start(&ProcessSetup::on_loopback(), "https", nodes, (", plaintext: true", tls))
     }
 
     /// Like [`Self::launch`], with the given addresses and environment.
@@ -73,13 +73,13 @@ impl TestEdge {
     /// # Panics
     /// When its files can't be written.
     #[must_use]
-    pub fn launch_at(seat: &Seat, nodes: &[SocketAddr], config: &str) -> Self {
+    pub fn launch_at(seat: &ProcessSetup, nodes: &[SocketAddr], config: &str) -> Self {
         Self::write_and_start(seat, "http", nodes, ("", config))
     }
 
     /// `listener_options` is appended to both listeners, and `config` to the file.
     fn write_and_start(
-        seat: &Seat,
+        seat: &ProcessSetup,
         scheme: &str,
         nodes: &[SocketAddr],
         (listener_options, config): (&str, &str),

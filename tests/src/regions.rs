@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::cluster::Plan;
-use crate::{Deadline, Seat, TestCluster, TestEdge};
+use crate::{Deadline, ProcessSetup, TestCluster, TestEdge};
 
 /// The regions' names, of which a cluster uses the first few.
 pub const NAMES: [&str; 3] = ["ap", "eu", "us"];
@@ -27,7 +27,10 @@ impl Regions {
     /// Writes the files of `regions` regions of `nodes_each` nodes, and starts none. A shard has a replica on each node of
     /// its region.
     pub async fn prepare(regions: usize, nodes_each: u32, shards: Option<u32>, rules: &str) -> Self {
-        let seat = |name: &&str| Seat { cluster_config: format!("  region: {name}\n"), ..Seat::own() };
+        let seat = |name: &&str| ProcessSetup {
+            cluster_config: format!("  region: {name}\n"),
+            ..ProcessSetup::on_loopback()
+        };
         let seats: Vec<_> = NAMES.iter().flat_map(|name| (0..nodes_each).map(move |_| seat(name))).collect();
         let (replicas, nodes_each) = (nodes_each, seats.len() / NAMES.len());
         let plan = Plan {
@@ -45,7 +48,7 @@ impl Regions {
     pub async fn start(&mut self) {
         (0..self.regions * self.nodes_each).for_each(|node| self.cluster.restart(node));
         self.cluster.wait_until_all_ready().await;
-        self.cluster.wait_until_led(LED_WITHIN).await;
+        self.cluster.wait_for_leaders(LED_WITHIN).await;
         self.connect();
     }
 
@@ -103,7 +106,7 @@ impl Regions {
     }
 
     /// The requests that running nodes have sent to shards in other regions.
-    pub async fn far_calls(&self) -> u64 {
+    pub async fn cross_region_calls(&self) -> u64 {
         self.sum("leasehold_cluster_far_calls_total").await
     }
 

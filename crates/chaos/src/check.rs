@@ -32,7 +32,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::history::{BusyPeriods, History, Mode};
-use crate::meter::{RuleFigures, by_rule_without};
+use crate::meter::{RuleStats, by_rule_without};
 
 pub(crate) use bounded_overshoot::{PeakUsage, overshoot, peak_usage};
 pub(crate) use heals::{EXITED, NOT_HEALED, failovers, undecided_when_steady};
@@ -177,7 +177,7 @@ pub(crate) struct Checked {
 
 impl Checked {
     /// Checks a history, and the per-rule statistics derived from it.
-    pub(crate) fn of(history: &History, rules: &[RuleFigures]) -> Self {
+    pub(crate) fn of(history: &History, rules: &[RuleStats]) -> Self {
         let applies = |invariant: &&Invariant| match history.run.mode {
             Mode::Scenario => true,
             // These two need request ids, and counters that are read back.

@@ -11,7 +11,7 @@ pub mod http;
 pub mod links;
 pub mod ports;
 pub mod process;
-pub mod seat;
+pub mod process_setup;
 pub mod tools;
 
 pub use clock::{Deadline, Timeline};
@@ -20,4 +20,6 @@ pub use http::Http;
 pub use links::Links;
 pub use ports::own_port;
 pub use process::Process;
-pub use seat::Seat;
+pub use process_setup::ProcessSetup;
+
+pub use crate::renamed::in_kit::*;

@@ -16,6 +16,7 @@ mod net;
 mod planted;
 mod poll;
 mod record;
+mod renamed;
 mod report;
 mod run;
 mod scenario;
@@ -25,7 +26,7 @@ mod workload;
 mod world;
 
 pub use isolate::{enter, interruptible};
-pub use meter::RuleFigures;
+pub use meter::RuleStats;
 pub use planted::Trial;
 pub use record::Progress;
 pub use report::{Report, Verdict, html};
@@ -33,6 +34,8 @@ pub use run::Runner;
 pub use scenario::{Scenario, ScenarioError, Settings};
 pub use traffic::player::{Endpoint, Response, Transport};
 pub use workload::{Attributes, RATE_MAX, REQUESTS_MAX, Workload};
+
+pub use renamed::*;
 
 /// The name of each invariant, and the guarantee that it checks.
 pub fn invariants() -> impl Iterator<Item = (&'static str, &'static str)> {

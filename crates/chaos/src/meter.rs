@@ -21,7 +21,7 @@ use crate::kit::bound::Operation;
 /// One rule's statistics for a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
-pub struct RuleFigures {
+pub struct RuleStats {
     /// The rule's domain.
     pub domain: String,
     /// Its name.
@@ -74,21 +74,21 @@ pub(crate) fn failed_open(call: &Call) -> bool {
 }
 
 /// The statistics of every rule that had traffic.
-pub(crate) fn by_rule(history: &History) -> Vec<RuleFigures> {
+pub(crate) fn by_rule(history: &History) -> Vec<RuleStats> {
     by_rule_without(history, &BusyPeriods::NONE)
 }
 
 /// The same without the waits, denials and fail-open admissions that the `excused` periods can have caused.
-pub(crate) fn by_rule_without(history: &History, excused: &BusyPeriods) -> Vec<RuleFigures> {
+pub(crate) fn by_rule_without(history: &History, excused: &BusyPeriods) -> Vec<RuleStats> {
     let (mut charged, faults) = (charges(history), outages::faults(history));
     let is_excused =
         |call: &Call| excused.affects(call) && !faults.iter().any(|fault| fault.contains(&call.invoked));
-    let figures = |((domain, rule), counters): ((&str, &str), Counters<'_>)| {
+    let rule_stats = |((domain, rule), counters): ((&str, &str), Counters<'_>)| {
         let calls: Vec<&Call> = counters.iter().flat_map(|(.., calls)| calls).copied().collect();
         let count = |wanted: &dyn Fn(&Call) -> bool| calls.iter().filter(|call| wanted(call)).count() as u64;
         let failovers_ms = outages::failovers_ms(history, &calls, &faults, excused);
         let own_numbers = counters.iter().map(|(_, limit, _)| limit).min_by_key(|limit| &limit.name);
-        let mut figures = RuleFigures {
+        let mut rule_stats = RuleStats {
             domain: domain.to_owned(),
             rule: rule.to_owned(),
             limit: own_numbers.map(|limit| limit.text.clone()).unwrap_or_default(),
@@ -100,22 +100,22 @@ pub(crate) fn by_rule_without(history: &History, excused: &BusyPeriods) -> Vec<R
             unanswered: count(&|call| call.outcome == Outcome::Unknown),
             failover_ms_max: failovers_ms.iter().copied().max(),
             failovers_ms,
-            ..RuleFigures::default()
+            ..RuleStats::default()
         };
         for (key, limit, calls) in &counters {
-            figures.add_overshoot(history, *key, charged.remove(key).unwrap_or_default(), calls);
+            rule_stats.add_overshoot(history, *key, charged.remove(key).unwrap_or_default(), calls);
             if history.rules.len() == 1 {
                 let found = denials::false_denials(history, limit, calls, &faults, excused);
-                *figures.false_denials.get_or_insert(0) += found.healthy;
-                *figures.fault_denials.get_or_insert(0) += found.around_faults;
+                *rule_stats.false_denials.get_or_insert(0) += found.healthy;
+                *rule_stats.fault_denials.get_or_insert(0) += found.around_faults;
             }
         }
-        figures
+        rule_stats
     };
-    counters(history).into_iter().map(figures).collect()
+    counters(history).into_iter().map(rule_stats).collect()
 }
 
-impl RuleFigures {
+impl RuleStats {
     fn add_overshoot(&mut self, history: &History, key: Name, mut admitted: Vec<Operation>, calls: &[&Call]) {
         self.overshoot_granted = self.overshoot_granted.max(overshoot(history, key, &admitted));
         admitted.extend(calls.iter().filter(|call| failed_open(call)).filter_map(|call| {

@@ -48,7 +48,7 @@ pub(crate) enum Net {
         /// One in front of each node's client listener.
         proxies: Links,
         /// The proxies' addresses, by node.
-        through: Vec<std::net::SocketAddr>,
+        proxy_addresses: Vec<std::net::SocketAddr>,
         /// How many nodes there are.
         nodes: usize,
     },

@@ -22,7 +22,7 @@ use serde::Serialize;
 
 use crate::check::Checked;
 use crate::history::{History, Mode, PhaseName};
-use crate::meter::{self, RuleFigures};
+use crate::meter::{self, RuleStats};
 
 pub use page::html;
 
@@ -74,7 +74,7 @@ pub struct Report {
     /// What the run did not test.
     pub warnings: Vec<String>,
     /// The statistics of each rule that had traffic.
-    pub rules: Vec<RuleFigures>,
+    pub rules: Vec<RuleStats>,
     /// From the start of the fault phase to the first violation.
     #[serde(skip)]
     pub(crate) failed_after: Duration,
@@ -147,8 +147,8 @@ impl Report {
 }
 
 /// What the run did not test.
-fn warnings(history: &History, rules: &[RuleFigures]) -> Vec<String> {
-    let about = |why: &str, applies: fn(&RuleFigures) -> bool| {
+fn warnings(history: &History, rules: &[RuleStats]) -> Vec<String> {
+    let about = |why: &str, applies: fn(&RuleStats) -> bool| {
         let names: Vec<_> = rules.iter().filter(|rule| applies(rule)).map(|rule| &*rule.rule).collect();
         (!names.is_empty() && history.run.mode != Mode::Scenario)
             .then(|| format!("{why}, so their overshoot proves little: {}", names.join(", ")))

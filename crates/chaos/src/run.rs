@@ -39,10 +39,10 @@ const HISTORY: &str = "history.jsonl";
 const WARM_UP: Duration = Duration::from_secs(2);
 
 /// A limit with at least this period barely refills during a run, so its usage is compared with what was admitted.
-const HARDLY_REFILLS_S: u64 = 3_600;
+const QUOTA_PERIOD_MIN_S: u64 = 3_600;
 
 /// Leases have expired by then: five seconds, and the margin for clocks.
-const LEASES_END: Duration = Duration::from_millis(5_600);
+const LEASE_EXPIRY_WAIT: Duration = Duration::from_millis(5_600);
 
 /// A request can wait for this many round trips between regions in a healthy cluster.
 const ROUND_TRIPS_MAX: u64 = 4;
@@ -74,11 +74,11 @@ impl Scenario {
     /// The approximate time for which the scenario sends load.
     #[must_use]
     pub fn length(&self) -> Duration {
-        WARM_UP + self.fault_phase() + self.leases_end() + Duration::from_secs(self.phases.steady_s)
+        WARM_UP + self.fault_phase() + self.lease_expiry_wait() + Duration::from_secs(self.phases.steady_s)
     }
 
-    const fn leases_end(&self) -> Duration {
-        if self.topology.edges > 0 { LEASES_END } else { WARM_UP }
+    const fn lease_expiry_wait(&self) -> Duration {
+        if self.topology.edges > 0 { LEASE_EXPIRY_WAIT } else { WARM_UP }
     }
 }
 
@@ -171,7 +171,7 @@ impl Runner {
             mode: Mode::MeasureOnly,
             warnings: workload.untested().into_iter().collect(),
             expectations,
-            ..self.about("measure", &record, settings.round_trip.unwrap_or_default())
+            ..self.run_header("measure", &record, settings.round_trip.unwrap_or_default())
         };
         begin(&record, run, 1, workload.limits());
         record.print_line(&format!("sending requests for {} s; inject your faults now", length.as_secs()));
@@ -202,7 +202,7 @@ impl Runner {
         let mut world = World::start(program, scenario, rules, self.seed, self.planted).await?;
         let record = Record::create(&folder.join(HISTORY), self.progress.clone())?;
         let (run, version) =
-            (self.about_scenario(scenario, &record), rules_version(&world).await.unwrap_or(1));
+            (self.scenario_header(scenario, &record), rules_version(&world).await.unwrap_or(1));
         let monitor = Monitor::start(record.clone(), world.cluster.folder())?;
         let mut watching = JoinSet::new();
         let ran = if let Some(workload) = workload {
@@ -233,7 +233,7 @@ impl Runner {
         world.write_logs(&folder.join("logs")).and(ran)
     }
 
-    fn about(&self, name: &str, record: &Record, round_trip: Duration) -> Run {
+    fn run_header(&self, name: &str, record: &Record, round_trip: Duration) -> Run {
         let defaults = Run::default();
         let date = Command::new("date").args(["-u", "+%Y-%m-%dT%H:%M:%SZ"]).output();
         let started = date.map(|date| String::from_utf8_lossy(&date.stdout).trim().to_owned());
@@ -251,9 +251,9 @@ impl Runner {
         }
     }
 
-    fn about_scenario(&self, scenario: &Scenario, record: &Record) -> Run {
+    fn scenario_header(&self, scenario: &Scenario, record: &Record) -> Run {
         let (expectations, run) =
-            (&scenario.expectations, self.about(&scenario.name, record, scenario.round_trip()));
+            (&scenario.expectations, self.run_header(&scenario.name, record, scenario.round_trip()));
         let sets_clocks = scenario.has(FaultKind::ClockStep) || scenario.has(FaultKind::ClockDrift);
         let faults: BTreeSet<FaultKind> = scenario.faults.iter().map(|fault| fault.kind).collect();
         let stall = expectations.stall_max_ms.zip(scenario.loads.first());
@@ -296,11 +296,11 @@ async fn phases(scenario: &Scenario, seed: u64, world: &mut World, record: &Reco
 
     record.phase(PhaseName::Recovery);
     record.print_line("waiting for recovery");
-    let unserved = world.heal(Duration::from_secs(scenario.phases.recovery_s)).await;
-    if !unserved.is_empty() {
-        record.reached(NOT_HEALED, unserved.join("; "));
+    let health_problems = world.heal(Duration::from_secs(scenario.phases.recovery_s)).await;
+    if !health_problems.is_empty() {
+        record.reached(NOT_HEALED, health_problems.join("; "));
     }
-    sleep(scenario.leases_end()).await;
+    sleep(scenario.lease_expiry_wait()).await;
 
     record.phase(PhaseName::Steady);
     record.print_line("measuring the steady state");
@@ -314,7 +314,7 @@ async fn with_loads(scenario: &Scenario, seed: u64, world: &mut World, record: &
     let (nodes, edges) = (world.node_listeners(), world.edge_listeners());
     let mut traffic = Traffic::new(record.clone(), nodes, edges, admins, &scenario.limits, seed);
     traffic.begin(&scenario.loads[0]).await;
-    world.find_hot().await;
+    world.find_hot_shard().await;
     for (number, load) in scenario.loads.iter().enumerate() {
         traffic.start(number, load);
     }
@@ -328,9 +328,9 @@ async fn with_loads(scenario: &Scenario, seed: u64, world: &mut World, record: &
         traffic.begun()
     ));
     // Leased tokens count as used until the sidecars return them.
-    sleep(scenario.leases_end()).await;
+    sleep(scenario.lease_expiry_wait()).await;
     let quotas: Vec<&LimitSpec> =
-        scenario.limits.iter().filter(|limit| limit.period_s >= HARDLY_REFILLS_S).collect();
+        scenario.limits.iter().filter(|limit| limit.period_s >= QUOTA_PERIOD_MIN_S).collect();
     traffic.peek(&scenario.loads, &quotas).await;
     Ok(())
 }

@@ -22,12 +22,12 @@ pub(crate) struct Shim {
 }
 
 impl Shim {
-    /// Compiles the library in a temporary folder within `beside`.
+    /// Compiles the library in a temporary folder within `parent_folder`.
     ///
     /// # Errors
     /// When compilation fails. The error has the compiler's output.
-    pub(crate) fn build(beside: &Path) -> io::Result<Self> {
-        let folder = tempfile::tempdir_in(beside)?;
+    pub(crate) fn build(parent_folder: &Path) -> io::Result<Self> {
+        let folder = tempfile::tempdir_in(parent_folder)?;
         let (source, library) = (folder.path().join("disk.c"), folder.path().join("disk.so"));
         fs::write(&source, SOURCE)?;
         let mut compile = Command::new("cc");

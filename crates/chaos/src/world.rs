@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use crate::kit::cluster::{Cluster, Plan, ShardStatus, Status};
 use crate::kit::faketime::Clocks;
-use crate::kit::seat::listen;
+use crate::kit::process_setup::listen;
 use crate::kit::tools::find_faketime;
-use crate::kit::{Deadline, Http, Links, Process, Seat, SmallDisk, own_port};
+use crate::kit::{Deadline, Http, Links, Process, ProcessSetup, SmallDisk, own_port};
 use leasehold_model::planted::Bug;
 
 use crate::check::EXITED;
@@ -59,7 +59,7 @@ pub(crate) struct World {
 /// A sidecar, with what is needed to restart it.
 #[derive(Debug)]
 pub(crate) struct Edge {
-    seat: Seat,
+    seat: ProcessSetup,
     config: PathBuf,
     running: Option<Process>,
     /// The output of its earlier processes.
@@ -79,13 +79,13 @@ impl World {
         planted: Option<Bug>,
     ) -> io::Result<Self> {
         let topology = &scenario.topology;
-        let (mut net, inside) = (None, isolate::is_isolated());
-        if inside {
+        let (mut net, is_isolated) = (None, isolate::is_isolated());
+        if is_isolated {
             net = Some(Switch::new(seed)?);
         }
-        let seats =
-            (0..topology.nodes).map(|node| seat(net.as_mut(), Host::Node(node), scenario.region(node)));
-        let seats = seats.collect::<io::Result<Vec<Seat>>>()?;
+        let seats = (0..topology.nodes)
+            .map(|node| process_setup(net.as_mut(), Host::Node(node), scenario.region(node)));
+        let seats = seats.collect::<io::Result<Vec<ProcessSetup>>>()?;
         let plan = Plan {
             founders: topology.nodes,
             shards: Some(topology.shards),
@@ -93,7 +93,7 @@ impl World {
             rules,
             config: format!("{}\n{}", node_config(&topology.node_config), topology.node_config),
             cluster_config: topology.cluster_config.clone(),
-            links: !inside,
+            links: !is_isolated,
             seats,
         };
         let cluster = Cluster::prepare(&program, plan).await;
@@ -137,12 +137,15 @@ impl World {
                 let last = lines[lines.len().saturating_sub(QUOTED_LINES)..].join("\n");
                 return Err(io::Error::other(format!("{who} exited:\n{last}")));
             }
-            let unserved = self.unserved().await;
-            if unserved.is_empty() {
+            let health_problems = self.health_problems().await;
+            if health_problems.is_empty() {
                 return Ok(());
             }
             if deadline.passed() {
-                return Err(io::Error::other(format!("after {START_TIMEOUT:?}, {}", unserved.join("; "))));
+                return Err(io::Error::other(format!(
+                    "after {START_TIMEOUT:?}, {}",
+                    health_problems.join("; ")
+                )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -200,14 +203,14 @@ impl World {
 
     async fn start_edges(&mut self, count: usize) -> io::Result<()> {
         for edge in 0..count {
-            let seat = seat(self.switch_mut(), Host::Edge(edge), None)?;
+            let seat = process_setup(self.switch_mut(), Host::Edge(edge), None)?;
             let nodes = 0..self.scenario.topology.nodes;
             let upstreams: Vec<_> = match &mut self.net {
                 Net::Namespaces(_) => nodes.map(|node| self.cluster.clients(node)).collect(),
-                Net::Loopback { proxies, through, .. } => {
+                Net::Loopback { proxies, proxy_addresses, .. } => {
                     // This only gives the sidecar an index. Nothing connects to it through the proxy.
                     proxies.add(own_port()).await;
-                    nodes.map(|node| through[node]).collect()
+                    nodes.map(|node| proxy_addresses[node]).collect()
                 }
             };
             let config = self.cluster.folder().join(format!("edge-{edge}.yaml"));
@@ -225,7 +228,7 @@ impl World {
         }
     }
 
-    fn edge_config(&self, index: usize, seat: &Seat, upstreams: &[SocketAddr]) -> String {
+    fn edge_config(&self, index: usize, seat: &ProcessSetup, upstreams: &[SocketAddr]) -> String {
         let upstreams: Vec<String> = upstreams.iter().map(|node| format!("'http://{node}'")).collect();
         let (upstreams, clients, admin) = (upstreams.join(", "), listen(seat.clients), listen(seat.admin));
         let region =
@@ -266,7 +269,7 @@ impl World {
     ///
     /// # Panics
     /// When no shard reports a counter.
-    pub(crate) async fn find_hot(&mut self) {
+    pub(crate) async fn find_hot_shard(&mut self) {
         let busy = |status: &Status| {
             let holds = |shard: &&ShardStatus| shard.group.keys.is_some_and(|keys| keys > 0);
             status.shards.iter().find(holds).map(|shard| shard.shard)
@@ -291,16 +294,16 @@ impl World {
             }
         }
         loop {
-            let unserved = self.unserved().await;
-            if unserved.is_empty() || deadline.passed() {
-                return unserved;
+            let health_problems = self.health_problems().await;
+            if health_problems.is_empty() || deadline.passed() {
+                return health_problems;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Describes each process that is not healthy, and each shard without a leader.
-    async fn unserved(&mut self) -> Vec<String> {
+    async fn health_problems(&mut self) -> Vec<String> {
         let mut found = Vec::new();
         for node in self.cluster.running() {
             if self.cluster.has_ended(node) {
@@ -330,8 +333,8 @@ impl World {
         match self.cluster.status().await {
             None => found.push("no node reports the cluster's status".to_owned()),
             Some(status) => {
-                let unled = status.shards.iter().filter(|shard| shard.group.leader.is_none());
-                found.extend(unled.map(|shard| format!("shard {} has no leader", shard.shard)));
+                let leaderless = status.shards.iter().filter(|shard| shard.group.leader.is_none());
+                found.extend(leaderless.map(|shard| format!("shard {} has no leader", shard.shard)));
             }
         }
         found
@@ -427,8 +430,9 @@ fn hosts(nodes: usize, edges: usize) -> Vec<Host> {
 }
 
 /// A process's addresses: in its own namespace if there is a switch, else on loopback.
-fn seat(net: Option<&mut Switch>, host: Host, region: Option<&str>) -> io::Result<Seat> {
-    let mut seat = net.map_or_else(|| Ok(Seat::own()), |switch| switch.seat(host))?;
+fn process_setup(net: Option<&mut Switch>, host: Host, region: Option<&str>) -> io::Result<ProcessSetup> {
+    let mut seat =
+        net.map_or_else(|| Ok(ProcessSetup::on_loopback()), |switch| switch.process_setup(host))?;
     if let Some(region) = region {
         seat.cluster_config = format!("  region: '{region}'\n");
     }
@@ -442,9 +446,9 @@ fn node_config(own: &str) -> &'static str {
 
 async fn loopback(cluster: &Cluster, nodes: usize) -> Net {
     let mut proxies = Links::new();
-    let mut through = Vec::new();
+    let mut proxy_addresses = Vec::new();
     for node in 0..nodes {
-        through.push(proxies.add(cluster.clients(node)).await);
+        proxy_addresses.push(proxies.add(cluster.clients(node)).await);
     }
-    Net::Loopback { proxies, through, nodes }
+    Net::Loopback { proxies, proxy_addresses, nodes }
 }

@@ -13,8 +13,8 @@ use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 use leasehold_client::{
     AuthoritySettings, Client, Clock, KnownRules, LeaseAuthority, LocalDecision, SystemClock,
 };
-use leasehold_decide::{Authority, Proposal, Terms};
-use leasehold_limit::Ask;
+use leasehold_decide::{Authority, LeaseSettings, Proposal};
+use leasehold_limit::TokenRequest;
 use leasehold_limit::check::Attribute;
 use leasehold_model::{RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec};
@@ -56,10 +56,10 @@ fn proposal(rules: &KnownRules, user: &str) -> Proposal {
         limit: matched.limit.as_ref().clone(),
     };
     let key = matched.key.expect("a counter");
-    let demands = vec![Demand { key, limit: 0, ask: Ask::exactly(1), shadow: false }];
+    let demands = vec![Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
     let acquire = Acquire { id: None, remember_denial: true, demands };
     let batch = Batch { limits: vec![spec], commands: vec![Command::Acquire(acquire)], ..Batch::default() };
-    Proposal { batch, terms: vec![Terms::of(&matched)] }
+    Proposal { batch, terms: vec![LeaseSettings::of(&matched)] }
 }
 
 fn clock(criterion: &mut Criterion) {

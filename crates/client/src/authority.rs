@@ -12,9 +12,9 @@ mod queued;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_decide::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms};
+use leasehold_decide::{Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError};
 use leasehold_lease::recall::Notice;
-use leasehold_lease::{CellHandle, KeyCell, Leased, Settings as WalletSettings};
+use leasehold_lease::{CellHandle, KeyCell, LeaseReply, Settings as WalletSettings};
 use leasehold_limit::check::Source;
 use leasehold_limit::rules::Lease;
 use leasehold_limit::{Decision, Limit, Operation};
@@ -26,7 +26,7 @@ use tracing::Instrument as _;
 use crate::counts::Meters;
 use crate::holder::{Holder, LeasePolicy, Spent, SubLeaseState};
 use crate::reserves::ReserveDemand;
-use crate::{Clock, Counts, NoGrant, Upstream, UpstreamAsk};
+use crate::{Clock, Counts, LeaseError, Upstream, UpstreamRequest};
 
 use heat::Heat;
 
@@ -96,12 +96,12 @@ impl<U: Upstream> LeaseAuthority<U> {
     ///
     /// # Errors
     /// The owner is unreachable, or this holder is full or draining.
-    pub async fn lend(&self, ask: UpstreamAsk, deadline: Instant) -> Result<Leased, NoGrant> {
-        let UpstreamAsk { id, spec, terms, ask } = ask;
-        match self.holder.lend(id, &ask, &LeasePolicy { spec, terms }, deadline) {
+    pub async fn sub_lease(&self, ask: UpstreamRequest, deadline: Instant) -> Result<LeaseReply, LeaseError> {
+        let UpstreamRequest { id, spec, terms, ask } = ask;
+        match self.holder.sub_lease(id, &ask, &LeasePolicy { spec, terms }, deadline) {
             SubLeaseState::Answered(leased) => Ok(leased),
-            SubLeaseState::Waiting(answer) => answer.await.ok().flatten().ok_or(NoGrant::Unreachable),
-            SubLeaseState::NoRoom => Err(NoGrant::Overloaded),
+            SubLeaseState::Waiting(answer) => answer.await.ok().flatten().ok_or(LeaseError::Unreachable),
+            SubLeaseState::NoRoom => Err(LeaseError::Overloaded),
         }
     }
 
@@ -141,20 +141,22 @@ impl<U: Upstream> LeaseAuthority<U> {
         spent
     }
 
-    pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &Terms) -> bool {
+    pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &LeaseSettings) -> bool {
         // A leader's lease from itself would waste tokens in a crash, so limits that commit first
         // do not take one.
         let may_lease_own = || limit.writes_behind(1) && self.is_leased_only_when_hot(key, terms);
-        terms.lease == Lease::Auto && limit.lends() && (may_lease_own() || !self.upstream().is_here(key))
+        terms.lease == Lease::Auto
+            && limit.is_leasable()
+            && (may_lease_own() || !self.upstream().is_here(key))
     }
 
     /// Whether the owner is so near that a key with few requests is better served without the wallet.
-    fn is_leased_only_when_hot(&self, key: Key, terms: &Terms) -> bool {
-        !terms.sets_aside() && self.upstream().is_near(key)
+    fn is_leased_only_when_hot(&self, key: Key, terms: &LeaseSettings) -> bool {
+        !terms.has_reserve_or_overshoot() && self.upstream().is_near(key)
     }
 
     /// The demand's cost, if a lease may pay it.
-    fn leased_cost(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> Option<u64> {
+    fn leased_cost(&self, demand: &Demand, limits: &[LimitSpec], terms: &[LeaseSettings]) -> Option<u64> {
         let (spec, terms) = limit_of(demand, limits, terms)?;
         let cost = demand.ask.max;
         // A cost above the capacity goes to the owner, which answers that it can never succeed.
@@ -188,7 +190,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         (!is_exact && acquire.demands.iter().any(is_leasable)).then_some(acquire)
     }
 
-    async fn decide(&self, proposal: Proposal, deadline: Instant) -> Result<Proposed, ProposeError> {
+    async fn decide(&self, proposal: Proposal, deadline: Instant) -> Result<ProposalReply, ProposeError> {
         let Some(acquire) = self.leasable(&proposal) else { return self.exact(proposal, deadline).await };
         match self.queues_for_lease(acquire, &proposal) {
             // Boxed, so that the future of a quiet key's request does not carry its size.
@@ -198,7 +200,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Forwards a command to its owners.
-    async fn exact(&self, proposal: Proposal, deadline: Instant) -> Result<Proposed, ProposeError> {
+    async fn exact(&self, proposal: Proposal, deadline: Instant) -> Result<ProposalReply, ProposeError> {
         let demands = match proposal.batch.commands.first() {
             Some(Command::Acquire(acquire)) => acquire.demands.len(),
             Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => 0,
@@ -220,19 +222,19 @@ impl<U: Upstream> LeaseAuthority<U> {
             Ok(_) | Err(ProposeError::Overloaded(_)) => {}
             Err(ProposeError::Unreachable) => self.meters.undecided(demands),
         }
-        reply.map(Proposed::by_owner)
+        reply.map(ProposalReply::by_owner)
     }
 
     /// Requests fallback slots for forwarded checks, so that they too have a reserve during an outage.
     fn ensure_fallback_slots(&self, proposal: &Proposal) {
         let Proposal { batch, terms } = proposal;
-        if !terms.iter().any(Terms::sets_aside) {
+        if !terms.iter().any(LeaseSettings::has_reserve_or_overshoot) {
             return;
         }
         let Some(Command::Acquire(acquire)) = batch.commands.first() else { return };
         for demand in &acquire.demands {
             if let Some((spec, terms)) = limit_of(demand, &batch.limits, terms)
-                && terms.sets_aside()
+                && terms.has_reserve_or_overshoot()
             {
                 self.holder.ensure_fallback_slot(
                     demand.key,
@@ -242,7 +244,12 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    fn reserve_demand<'a>(&self, demand: &Demand, spec: &'a LimitSpec, terms: Terms) -> ReserveDemand<'a> {
+    fn reserve_demand<'a>(
+        &self,
+        demand: &Demand,
+        spec: &'a LimitSpec,
+        terms: LeaseSettings,
+    ) -> ReserveDemand<'a> {
         ReserveDemand {
             shard: self.upstream().shard(demand.key),
             key: demand.key,
@@ -263,7 +270,12 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         Some(self.timeout)
     }
 
-    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
+    fn try_local(
+        &self,
+        demands: &[Demand],
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Option<LocalReply> {
         // A traced request is proposed, which gives it a span.
         if leasehold_observe::trace::is_traced() {
             return None;
@@ -271,7 +283,11 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         self.spend_held(demands, limits, terms).or_else(|| self.ask_local_owner(demands, limits, terms))
     }
 
-    async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
+    async fn propose(
+        &self,
+        proposal: Proposal,
+        deadline: Option<Instant>,
+    ) -> Result<ProposalReply, ProposeError> {
         let span = leasehold_observe::child!("wallet", leasehold.source = tracing::field::Empty);
         let proposed = self.decide(proposal, self.until(deadline)).instrument(span.clone()).await;
         if !span.is_none() {
@@ -283,10 +299,10 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         self.dry_run(limits, terms, acquire, self.until(deadline)).await
     }
 
@@ -294,13 +310,18 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         self.upstream().shard(key)
     }
 
-    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> bool {
+    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[LeaseSettings]) -> bool {
         let decides = self.peek(demand, limits, terms).is_some();
         self.meters.undecided(usize::from(!decides));
         decides
     }
 
-    fn stand_in(&self, acquire: &Acquire, limits: &[LimitSpec], terms: &[Terms]) -> Vec<Option<Decision>> {
+    fn stand_in(
+        &self,
+        acquire: &Acquire,
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Vec<Option<Decision>> {
         let wanted: Option<Vec<_>> = acquire
             .demands
             .iter()
@@ -324,8 +345,8 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
 fn limit_of<'a>(
     demand: &Demand,
     limits: &'a [LimitSpec],
-    terms: &'a [Terms],
-) -> Option<(&'a LimitSpec, &'a Terms)> {
+    terms: &'a [LeaseSettings],
+) -> Option<(&'a LimitSpec, &'a LeaseSettings)> {
     let index = usize::try_from(demand.limit).ok()?;
     limits.get(index).zip(terms.get(index))
 }
@@ -346,9 +367,9 @@ fn credited(Proposal { batch, .. }: &Proposal) -> Vec<Key> {
 }
 
 /// The decision's source, as a span attribute.
-fn source_name(proposed: &Result<Proposed, ProposeError>) -> &'static str {
+fn source_name(proposed: &Result<ProposalReply, ProposeError>) -> &'static str {
     match proposed {
-        Ok(Proposed { sources, .. }) => match sources[..] {
+        Ok(ProposalReply { sources, .. }) => match sources[..] {
             [] => "owner",
             [source] => source.name(),
             [..] => "several",

@@ -383,7 +383,7 @@ impl ActiveRules {
     /// The sample buffer, if the current request is chosen for sampling.
     #[inline]
     pub(crate) fn sampler(&self) -> Option<&KeySamples> {
-        self.samples.as_deref().filter(|_| top_keys::draws())
+        self.samples.as_deref().filter(|_| top_keys::should_sample())
     }
 
     #[inline]
@@ -410,7 +410,7 @@ impl Host for ActiveRules {
 
     fn asked(&self, active: &Active<()>, request: &Request<'_>, answer: &Answer) {
         if let Some(keys) = self.sampler() {
-            let asked = top_keys::asked_keys(active.region.as_ref(), request, answer);
+            let asked = top_keys::key_samples(active.region.as_ref(), request, answer);
             asked.into_iter().for_each(|key| keys.note(key));
         }
     }

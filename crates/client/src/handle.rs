@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use leasehold_decide::top_keys::AskedKey;
-use leasehold_decide::{CheckError, Host, Terms, bounds};
+use leasehold_decide::top_keys::KeySample;
+use leasehold_decide::{CheckError, Host, LeaseSettings, bounds};
 use leasehold_lease::CellHandle;
 use leasehold_limit::check::{Answer, Attribute, Verdict};
 use leasehold_limit::rules::{Rule, Scope};
@@ -150,7 +150,7 @@ impl<U: Upstream> Handle<U> {
 fn note(keys: &KeySamples, resolved: &Resolved, decision: LocalDecision) {
     let (Some(rule), Some(key)) = (&resolved.rule, resolved.reported.or(resolved.counter)) else { return };
     let (domain, rule) = (Arc::clone(&rule.domain), Arc::clone(&rule.name));
-    keys.note(AskedKey {
+    keys.note(KeySample {
         domain,
         rule,
         key,
@@ -176,7 +176,7 @@ fn resolve<U: Upstream>(client: &Client<U>, domain: &str, attributes: &[(String,
         let matched = active.book.matching(domain, &borrowed(attributes))?;
         let [only] = &matched[..] else { return None };
         let leasable = |key: &Key| {
-            !only.rule.shadow && client.authority().is_leasable(*key, only.owner(), &Terms::of(only))
+            !only.rule.shadow && client.authority().is_leasable(*key, only.owner(), &LeaseSettings::of(only))
         };
         rule = Some(Arc::clone(&only.rule));
         reported = only.key.filter(|_| only.rule.scope == Scope::Global);

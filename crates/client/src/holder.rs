@@ -16,10 +16,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use leasehold_decide::Terms;
-use leasehold_lease::recall::{Notice, Pace};
+use leasehold_decide::LeaseSettings;
+use leasehold_lease::recall::{Notice, RefillSpeed};
 use leasehold_lease::{
-    Answer, CellHandle, Cells, Checked, CounterEstimate, Denial, Generation, KeyCell, Settings, Spend,
+    Answer, CellHandle, Cells, CheckOutcome, CounterEstimate, Denial, Generation, KeyCell, Settings, Spend,
     Totals, Wallet,
 };
 use leasehold_limit::Decision;
@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::reserves::Reserves;
-use crate::{Answers, Clock, Upstream};
+use crate::{AnswerSender, Clock, Upstream};
 pub(crate) use children::SubLeaseState;
 use fallback_slots::SlotRequests;
 use stripe::{Effects, Stripe, StripeState};
@@ -44,7 +44,7 @@ const STRIPES_MASK: u128 = STRIPES as u128 - 1;
 #[derive(Clone, Debug)]
 pub(crate) struct LeasePolicy {
     pub(crate) spec: Arc<LimitSpec>,
-    pub(crate) terms: Terms,
+    pub(crate) terms: LeaseSettings,
 }
 
 /// The result delivered to a queued request.
@@ -89,7 +89,7 @@ struct Shared<U> {
     cells: Box<[Arc<Cells>]>,
     /// Random, except that the low bits are reserved for a stripe's index.
     session: u128,
-    answers: Answers,
+    answers: AnswerSender,
     reserves: Reserves,
     fallback_slots: SlotRequests,
     /// The boot time at which the driver task next wakes.
@@ -121,7 +121,7 @@ impl<U: Upstream> Holder<U> {
         let edge = upstream.edge();
         let wallet = |number: u128| {
             Wallet::new(edge, session | number, each)
-                .shrinking(|policy: &LeasePolicy| Pace::of(&policy.spec.limit))
+                .shrinking(|policy: &LeasePolicy| RefillSpeed::of(&policy.spec.limit))
                 .without_partial_charges()
         };
         let wallets: Vec<_> = (0..=STRIPES_MASK).map(wallet).collect();
@@ -171,13 +171,13 @@ impl<U: Upstream> Holder<U> {
     }
 
     /// The counter's state as its owner last reported it.
-    pub(crate) fn known(&self, key: Key, now: BootTime) -> CounterEstimate {
-        self.shared.cells(key).find(key).map(|cell| cell.known(now)).unwrap_or_default()
+    pub(crate) fn estimate(&self, key: Key, now: BootTime) -> CounterEstimate {
+        self.shared.cells(key).find(key).map(|cell| cell.estimate(now)).unwrap_or_default()
     }
 
     /// Reports that a cell is running low. Skipped if the stripe is locked, because the lock's holder will notice too.
     pub(crate) fn low(&self, key: Key, now: BootTime) {
-        self.shared.try_with_key(key, now, |wallet| wallet.handle_low(key, now));
+        self.shared.try_with_key(key, now, |wallet| wallet.handle_low_water(key, now));
     }
 
     /// The slow path for a check that the cell could not serve.
@@ -195,7 +195,7 @@ impl<U: Upstream> Holder<U> {
         };
         self.shared.with_key(key, now, |state| {
             let checked = state.wallet.handle_check(key, policy, cost, deadline, now);
-            if let Checked::Waiting(ticket) = checked
+            if let CheckOutcome::Waiting(ticket) = checked
                 && wait_limit == WaitLimit::None
             {
                 state.wallet.give_up(key, ticket, now);
@@ -215,11 +215,11 @@ impl<U: Upstream> Holder<U> {
         })
     }
 
-    fn check_state(&self, key: Key, state: &mut StripeState, checked: Checked) -> CheckState<'_, U> {
+    fn check_state(&self, key: Key, state: &mut StripeState, checked: CheckOutcome) -> CheckState<'_, U> {
         match checked {
-            Checked::Answered(answer) => CheckState::Answered(answer),
-            Checked::NoRoom => CheckState::NoRoom,
-            Checked::Waiting(ticket) => {
+            CheckOutcome::Answered(answer) => CheckState::Answered(answer),
+            CheckOutcome::NoRoom => CheckState::NoRoom,
+            CheckOutcome::Waiting(ticket) => {
                 CheckState::Waiting(Wait::new(&self.shared, key, ticket, state.wait_for(ticket)))
             }
         }

@@ -4,7 +4,7 @@
 
 use std::mem;
 
-use leasehold_decide::top_keys::AskedKey;
+use leasehold_decide::top_keys::KeySample;
 use parking_lot::Mutex;
 
 /// Distinct keys per report. Further keys are dropped until the next report; a hot key will be sampled again.
@@ -12,7 +12,7 @@ const KEYS_MAX: usize = 256;
 
 /// Sampled keys that have not been reported to a node yet.
 #[derive(Debug)]
-pub struct KeySamples(Mutex<Vec<AskedKey>>);
+pub struct KeySamples(Mutex<Vec<KeySample>>);
 
 impl Default for KeySamples {
     fn default() -> Self {
@@ -22,7 +22,7 @@ impl Default for KeySamples {
 
 impl KeySamples {
     /// Records a sample, or drops it if another thread holds the lock.
-    pub fn note(&self, sample: AskedKey) {
+    pub fn note(&self, sample: KeySample) {
         let Some(mut keys) = self.0.try_lock() else { return };
         if let Some(known) = keys.iter_mut().find(|known| known.key == sample.key) {
             known.drawn = known.drawn.saturating_add(sample.drawn);
@@ -36,7 +36,7 @@ impl KeySamples {
         self.0.lock().is_empty()
     }
 
-    pub(crate) fn take(&self) -> Vec<AskedKey> {
+    pub(crate) fn take(&self) -> Vec<KeySample> {
         mem::replace(&mut *self.0.lock(), Vec::with_capacity(KEYS_MAX))
     }
 }
@@ -49,9 +49,9 @@ mod tests {
 
     use super::*;
 
-    fn sample(low: u64, refused: u64) -> AskedKey {
+    fn sample(low: u64, refused: u64) -> KeySample {
         let (domain, rule) = (Arc::from("d"), Arc::from("r"));
-        AskedKey { domain, rule, key: Key { high: 0, low }, drawn: 1, refused }
+        KeySample { domain, rule, key: Key { high: 0, low }, drawn: 1, refused }
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod holder;
 mod key_samples;
 pub mod layer;
 pub mod overrides;
+mod renamed;
 mod reserves;
 mod slot_guard;
 pub mod stream;
@@ -26,27 +27,31 @@ pub use clock::{Clock, SystemClock};
 pub use counts::Counts;
 pub use handle::{Handle, LocalDecision};
 pub use key_samples::KeySamples;
-pub use leasehold_decide::top_keys::AskedKey;
+pub use leasehold_decide::top_keys::KeySample;
 pub use leasehold_decide::{
-    Authority, CallerLimit, CheckError, CheckOptions, Decider, Hits, Proposal, ProposeError, Proposed,
-    Readiness, Region, Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Terms, Usage,
+    Authority, CallerLimit, CheckError, CheckOptions, Decider, Hits, LeaseSettings, Proposal, ProposalReply,
+    ProposeError, Readiness, Region, Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Usage,
 };
 pub use leasehold_identity::{Credentials, Pem, PemError};
 pub use leasehold_lease::recall::Notice;
 pub use leasehold_lease::{
-    EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, Settings as WalletSettings, SlotAsk,
+    EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, LeaseRequest, MilliRate, Settings as WalletSettings,
     Totals as WalletTotals, Usage as LeaseUsage,
 };
 pub use leasehold_limit::check::{
     Answer, Attribute, Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source, Verdict,
 };
 pub use leasehold_limit::rules::{self, OnUnavailable, Rule, RuleBook, RuleError};
-pub use leasehold_limit::{Algorithm, Ask, Decision, Limit, LimitError, RetryAfter, Window};
+pub use leasehold_limit::{Algorithm, Decision, Limit, LimitError, RetryAfter, TokenRequest, Window};
 pub use leasehold_model::{BootTime, Key, Nanos, NodeId, RequestId, RulesVersion, ShardId, Stamp, TenantId};
 pub use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refusal, Reply, Settled};
 pub use slot_guard::SlotGuard;
 pub use stream::{KnownRules, NodeStream};
-pub use upstream::{Answers, Away, Grant, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk};
+pub use upstream::{
+    AnswerSender, Grant, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest, UpstreamUnavailable,
+};
+
+pub use renamed::*;
 
 /// The former name of [`KeySamples`].
 #[deprecated(note = "use `KeySamples`")]

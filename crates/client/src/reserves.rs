@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leasehold_decide::Terms;
+use leasehold_decide::LeaseSettings;
 use leasehold_lease::{Allowances, SLOT_LIFETIME};
 use leasehold_limit::{Decision, Limit, RetryAfter};
 use leasehold_model::{BootTime, Key, ShardId};
@@ -30,7 +30,7 @@ pub(crate) struct ReserveDemand<'a> {
     pub(crate) shard: ShardId,
     pub(crate) key: Key,
     pub(crate) limit: &'a Limit,
-    pub(crate) terms: Terms,
+    pub(crate) terms: LeaseSettings,
     pub(crate) cost: u64,
     pub(crate) shadow: bool,
 }
@@ -105,7 +105,7 @@ impl Reserves {
             wanted.iter().zip(&previews).all(|(one, preview)| one.shadow || preview.passes(one.terms));
         let decide = |(one, preview): (&ReserveDemand<'_>, Preview)| {
             // A rule that fails open is not denied because its share is empty.
-            let (kind, decision) = preview.found.filter(|_| preview.fits || !one.terms.lets_pass())?;
+            let (kind, decision) = preview.found.filter(|_| preview.fits || !one.terms.fails_open())?;
             if !admitted && preview.fits {
                 return Some(decision);
             }
@@ -133,8 +133,8 @@ struct Preview {
 impl Preview {
     const NOTHING: Self = Self { key: None, cost: 0, found: None, fits: false, fits_only_alone: false };
 
-    fn passes(&self, terms: Terms) -> bool {
-        self.fits || terms.lets_pass()
+    fn passes(&self, terms: LeaseSettings) -> bool {
+        self.fits || terms.fails_open()
     }
 }
 

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_decide::{Proposal, ProposeError, Terms};
+use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
 use leasehold_identity::Credentials;
 use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
@@ -29,14 +29,16 @@ use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Command, LimitSpec, Refusal, Reply, Settled};
-use leasehold_wire::lease::{Decisions, Outcome, Unanswered};
+use leasehold_wire::lease::{Decisions, Outcome, UndecidedReason};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{Answers, Away, KeySamples, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk};
+use crate::{
+    AnswerSender, KeySamples, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest, UpstreamUnavailable,
+};
 pub use address::{Address, AddressError};
 use pack::Operation;
 use pending::{PendingRequests, Responder};
@@ -201,18 +203,18 @@ impl NodeStream {
             pending.put_exact(id, traced, times, responder)
         });
         // No timeout is needed: the expiry task replies at the deadline, and shutdown fails all requests.
-        let outcome = answer.await.unwrap_or(Outcome::Unanswered(Unanswered::Unreachable));
+        let outcome = answer.await.unwrap_or(Outcome::Unanswered(UndecidedReason::Unreachable));
         match outcome {
             Outcome::Acquired(acquired) => Ok(Reply::Acquired(acquired)),
             Outcome::Refunded(units) => Ok(Reply::Refunded(units)),
             Outcome::Reset(held) => Ok(Reply::Reset(held)),
             Outcome::Refused(refusal) => Ok(Reply::Refused(refusal)),
-            Outcome::Unanswered(Unanswered::Overloaded) if self.shared.is_closed() => {
+            Outcome::Unanswered(UndecidedReason::Overloaded) if self.shared.is_closed() => {
                 Err(ProposeError::Overloaded(CLOSED))
             }
-            Outcome::Unanswered(Unanswered::Overloaded) => Err(ProposeError::Overloaded(FULL)),
+            Outcome::Unanswered(UndecidedReason::Overloaded) => Err(ProposeError::Overloaded(FULL)),
             // A response of the wrong type counts as no response.
-            Outcome::Unanswered(Unanswered::Unreachable) | Outcome::Leased { .. } => {
+            Outcome::Unanswered(UndecidedReason::Unreachable) | Outcome::Leased { .. } => {
                 Err(ProposeError::Unreachable)
             }
         }
@@ -239,7 +241,7 @@ impl Shared {
             put
         };
         if let Err(responder) = refused {
-            responder.respond(Outcome::Unanswered(Unanswered::Overloaded));
+            responder.respond(Outcome::Unanswered(UndecidedReason::Overloaded));
         }
     }
 
@@ -264,7 +266,7 @@ impl Shared {
             let expired = self.pending.lock().expired(Instant::now());
             self.status.count_expired(expired.len());
             for responder in expired {
-                responder.respond(Outcome::Unanswered(Unanswered::Unreachable));
+                responder.respond(Outcome::Unanswered(UndecidedReason::Unreachable));
             }
         }
     }
@@ -275,7 +277,7 @@ impl Shared {
         self.status.disconnected("the stream was closed");
         let responders = self.pending.lock().clear();
         for responder in responders {
-            responder.respond(Outcome::Unanswered(Unanswered::Unreachable));
+            responder.respond(Outcome::Unanswered(UndecidedReason::Unreachable));
         }
     }
 
@@ -294,12 +296,12 @@ impl Upstream for NodeStream {
         self.shared.edge
     }
 
-    fn lease(&self, asks: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers) {
+    fn lease(&self, asks: Vec<UpstreamRequest>, settled: Settled, deadline: Instant, answers: &AnswerSender) {
         self.shared.pending.lock().settle(settled);
         let (trace, times) = (leasehold_observe::trace::current(), (Instant::now(), deadline));
-        for UpstreamAsk { id, spec, terms, ask } in asks {
+        for UpstreamRequest { id, spec, terms, ask } in asks {
             let Some(operation) = Operation::lease(spec, terms.scope, ask) else {
-                let outcome = Err(NoGrant::Refused(Refusal::Malformed));
+                let outcome = Err(LeaseError::Refused(Refusal::Malformed));
                 let _ = answers.send(UpstreamAnswer { id, outcome });
                 continue;
             };
@@ -331,7 +333,7 @@ impl Upstream for NodeStream {
     fn preview(
         &self,
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, ProposeError>> + Send {
@@ -348,7 +350,7 @@ impl Upstream for NodeStream {
         self.shared.rules.borrow().as_ref().is_some_and(|known| known.is_home(key))
     }
 
-    fn away(&self) -> Option<Away> {
+    fn away(&self) -> Option<UpstreamUnavailable> {
         self.shared.status.away(Instant::now())
     }
 
@@ -365,7 +367,7 @@ impl Upstream for NodeStream {
     }
 }
 
-fn with_scopes(limits: Vec<LimitSpec>, terms: &[Terms]) -> Vec<(LimitSpec, Scope)> {
+fn with_scopes(limits: Vec<LimitSpec>, terms: &[LeaseSettings]) -> Vec<(LimitSpec, Scope)> {
     let scopes = terms.iter().map(|terms| terms.scope).chain(std::iter::repeat(Scope::default()));
     limits.into_iter().zip(scopes).collect()
 }

@@ -3,9 +3,9 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use leasehold_decide::{Proposal, ProposeError, Terms};
+use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
 use leasehold_lease::recall::Notice;
-use leasehold_lease::{EdgeId, LeaseAsk, Leased};
+use leasehold_lease::{EdgeId, LeaseReply, LeaseRequest};
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_shard::{Acquire, Demand, LimitSpec, Refusal, Reply, Settled};
 use tokio::sync::{broadcast, mpsc};
@@ -22,7 +22,7 @@ pub trait Upstream: Send + Sync + 'static {
     /// separately so that a slow owner delays no other. A duplicate of a pending request gets no second response.
     ///
     /// A request that times out may still be applied. `settled` says which requests of the session will not be retried.
-    fn lease(&self, asks: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers);
+    fn lease(&self, asks: Vec<UpstreamRequest>, settled: Settled, deadline: Instant, answers: &AnswerSender);
 
     /// Sends one command to the owners of its counters. The future does nothing until polled, and completes by
     /// `deadline`.
@@ -42,7 +42,7 @@ pub trait Upstream: Send + Sync + 'static {
     fn preview(
         &self,
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, ProposeError>> + Send;
@@ -73,7 +73,7 @@ pub trait Upstream: Send + Sync + 'static {
     }
 
     /// `Some` if the upstream is known to be unavailable. Checks then use their failure mode without waiting.
-    fn away(&self) -> Option<Away> {
+    fn away(&self) -> Option<UpstreamUnavailable> {
         None
     }
 
@@ -93,42 +93,42 @@ pub trait Upstream: Send + Sync + 'static {
 }
 
 /// Receives lease responses. The requests in flight bound its length, because each gets at most one.
-pub type Answers = mpsc::UnboundedSender<UpstreamAnswer>;
+pub type AnswerSender = mpsc::UnboundedSender<UpstreamAnswer>;
 
 /// A lease request with its id and limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UpstreamAsk {
+pub struct UpstreamRequest {
     /// The idempotency key.
     pub id: RequestId,
     /// The limit.
     pub spec: Arc<LimitSpec>,
     /// The rule's lease and failure options.
-    pub terms: Terms,
+    pub terms: LeaseSettings,
     /// The request, made under the id from [`Upstream::edge`].
-    pub ask: LeaseAsk,
+    pub ask: LeaseRequest,
 }
 
-/// The answer to one [`UpstreamAsk`].
+/// The answer to one [`UpstreamRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UpstreamAnswer {
     /// The request's id.
     pub id: RequestId,
     /// The grant or error.
-    pub outcome: Result<Grant, NoGrant>,
+    pub outcome: Result<Grant, LeaseError>,
 }
 
 /// A lease response from an owner or broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The leased tokens, or the denial.
-    pub leased: Leased,
-    /// This holder gets `1 / slot_parts` of the share of [`Leased::slot`]. At least 1.
+    pub leased: LeaseReply,
+    /// This holder gets `1 / slot_parts` of the share of [`LeaseReply::slot`]. At least 1.
     pub slot_parts: u32,
 }
 
 /// Why a lease request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoGrant {
+pub enum LeaseError {
     /// The request timed out, and may or may not have been applied.
     #[error("no node answered in time")]
     Unreachable,
@@ -143,7 +143,7 @@ pub enum NoGrant {
 /// The upstream is currently unavailable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no node can be reached: {why}")]
-pub struct Away {
+pub struct UpstreamUnavailable {
     /// When the connection was lost.
     pub since: Instant,
     /// The error of the last connection attempt.

@@ -14,7 +14,7 @@ use leasehold_shard::Bounds;
 
 /// A callback for unrecoverable errors. It is called once, with the reason, and must end the process.
 #[derive(Clone)]
-pub struct Fatal(pub Arc<dyn Fn(&str) + Send + Sync>);
+pub struct FatalHandler(pub Arc<dyn Fn(&str) + Send + Sync>);
 
 /// The settings of a cluster node.
 #[derive(Clone, Debug)]
@@ -74,7 +74,7 @@ pub struct ClusterConfig {
     pub clock_offset_max: Duration,
 }
 
-impl fmt::Debug for Fatal {
+impl fmt::Debug for FatalHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Fatal(..)")
     }

@@ -12,9 +12,9 @@ use leasehold_consensus::transport::Transport;
 use leasehold_control::{Command, Control, Reply};
 use leasehold_gossip::Members;
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
-use leasehold_router::Unanswered;
-use leasehold_wire::peer::Founding;
+use leasehold_placement::NodeState;
+use leasehold_router::RequestError;
+use leasehold_wire::peer::BootstrapRecord;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -24,7 +24,9 @@ use crate::warnings::alarms::{Alarm, Alarms};
 
 /// Submits a command to the control group, with a deadline.
 pub(crate) type Commands = Arc<
-    dyn Fn(Command, Instant) -> Pin<Box<dyn Future<Output = Result<Reply, Unanswered>> + Send>> + Send + Sync,
+    dyn Fn(Command, Instant) -> Pin<Box<dyn Future<Output = Result<Reply, RequestError>> + Send>>
+        + Send
+        + Sync,
 >;
 
 pub(crate) struct Context {
@@ -39,7 +41,7 @@ pub(crate) struct Context {
     pub(crate) members: Arc<dyn Fn() -> Arc<Members> + Send + Sync>,
     pub(crate) commands: Commands,
     /// The bootstrap record, if this node is an initial member.
-    pub(crate) bootstrap_record: Option<Founding>,
+    pub(crate) bootstrap_record: Option<BootstrapRecord>,
     /// Rules that a new cluster starts with: domain and text.
     pub(crate) rules: Vec<(Arc<str>, Arc<str>)>,
     /// A node that is unreachable for this long is replaced.
@@ -65,7 +67,7 @@ impl Context {
     }
 
     /// A node's membership state, according to the local control state.
-    pub(crate) fn standing(&self, node: NodeId) -> Option<Standing> {
+    pub(crate) fn standing(&self, node: NodeId) -> Option<NodeState> {
         self.control.borrow().nodes().get(&node).map(|record| record.standing)
     }
 
@@ -74,7 +76,7 @@ impl Context {
         if self.leaving.load(Ordering::SeqCst) {
             return Some("the node is stopping");
         }
-        if self.standing(self.node) == Some(Standing::Draining) {
+        if self.standing(self.node) == Some(NodeState::Draining) {
             return Some("the node is drained");
         }
         if self.alarms.is_raised(Alarm::Slow) {

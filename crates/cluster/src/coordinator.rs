@@ -111,7 +111,7 @@ impl Coordinator {
     }
 
     /// Sends a query to all other members.
-    pub(crate) async fn ask_members(&self, query: MemberQuery, payload: Bytes) -> Vec<MemberReply> {
+    pub(crate) async fn query_members(&self, query: MemberQuery, payload: Bytes) -> Vec<MemberReply> {
         queries::ask_all(&self.context, query, payload).await
     }
 

@@ -15,7 +15,7 @@ use leasehold_consensus::meta::{Identity, Meta, MetaError};
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{ClusterId, FeatureLevels};
 use leasehold_model::{NodeId, WallTime};
-use leasehold_wire::peer::Founding;
+use leasehold_wire::peer::BootstrapRecord;
 use parking_lot::Mutex;
 
 use crate::error::StartError;
@@ -144,7 +144,7 @@ impl DataDir {
     ///
     /// # Errors
     /// When it can't be read.
-    pub(crate) fn bootstrap_record(&self) -> Result<Option<Founding>, MetaError> {
+    pub(crate) fn bootstrap_record(&self) -> Result<Option<BootstrapRecord>, MetaError> {
         self.with(bootstrap_record)
     }
 
@@ -152,7 +152,7 @@ impl DataDir {
     ///
     /// # Errors
     /// When the disk fails.
-    pub(crate) fn agree(&self, offered: Founding) -> Result<Founding, MetaError> {
+    pub(crate) fn agree(&self, offered: BootstrapRecord) -> Result<BootstrapRecord, MetaError> {
         self.with(|meta| {
             if let Some(stored) = bootstrap_record(meta)? {
                 return Ok(stored);
@@ -263,9 +263,9 @@ fn cluster(meta: &Meta) -> Result<Option<ClusterId>, MetaError> {
     Ok(meta.identity()?.map(|identity| ClusterId(identity.cluster)))
 }
 
-fn bootstrap_record(meta: &Meta) -> Result<Option<Founding>, MetaError> {
+fn bootstrap_record(meta: &Meta) -> Result<Option<BootstrapRecord>, MetaError> {
     let Some(bytes) = meta.get(BOOTSTRAP_RECORD)? else { return Ok(None) };
-    let bootstrap_record = Founding::decode(Bytes::from(bytes));
+    let bootstrap_record = BootstrapRecord::decode(Bytes::from(bytes));
     Ok(Some(bootstrap_record.map_err(|_| MetaError::Malformed { key: BOOTSTRAP_RECORD.to_owned() })?))
 }
 
@@ -294,7 +294,7 @@ fn check_name(meta: &Meta, path: &Path, configured: &str) -> Result<(), StartErr
 fn check_level(meta: &Meta, supported: FeatureLevels) -> Result<(), StartError> {
     let Some(level) = read_number(meta, LEVEL)? else { return Ok(()) };
     let level = u32::try_from(level).unwrap_or(u32::MAX);
-    if supported.hold(level) { Ok(()) } else { Err(StartError::Level { level, supported }) }
+    if supported.contains(level) { Ok(()) } else { Err(StartError::Level { level, supported }) }
 }
 
 pub(crate) fn load_or_create_node_id(meta: &Meta) -> Result<NodeId, StartError> {

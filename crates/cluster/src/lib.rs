@@ -18,6 +18,7 @@
 //! | `rebalance`, `archive` | moving replicas and leaders; backup and restore |
 //! | `rehome` | adding and retiring regions, and carrying used quota over |
 //! | `coordinator`, `member` | start all of these, and present them as a [`Cluster`] |
+//! | `renamed` | deprecated aliases |
 
 pub mod archive;
 mod clock;
@@ -33,11 +34,12 @@ mod membership;
 mod peers;
 mod rebalance;
 mod rehome;
+mod renamed;
 mod router;
 mod warnings;
 
 pub use clock::{Clock, SystemClock};
-pub use config::{ClusterConfig, Fatal};
+pub use config::{ClusterConfig, FatalHandler};
 pub use error::StartError;
 pub use inspect::leases::LeaseReport;
 pub use inspect::queries::{MemberQuery, MemberReply};
@@ -45,8 +47,8 @@ pub use inspect::removal::QuorumLoss;
 pub use inspect::report::{GroupReport, MemberReport, ReplicaReport, Report};
 pub use inspect::request_status::RequestOutcome;
 pub use leasehold_gossip::{Counts as GossipCounts, Key as GossipKey, Load, Reason};
-pub use leasehold_router::{Count, Counts, Unanswered};
-pub use leasehold_wire::peer::{RecalledPart, Role, StateHash};
+pub use leasehold_router::{Count, Counts, RequestError};
+pub use leasehold_wire::peer::{CachedPart, Role, StateHash};
 pub use machine::machines;
 pub use member::{Addresses, Cluster, ClusterEvent, CounterStats, Gauges, LeaderChange, Phase};
 pub use rehome::{RehomeError, RetireError, Retirement};
@@ -56,6 +58,8 @@ pub use warnings::{ClockOffset, Clocks, Disk, Warning};
 
 // Former names. Re-exports, unlike type aliases, keep imports of their variants working.
 pub use {ClusterEvent as Happening, MemberQuery as Question};
+
+pub use renamed::*;
 
 /// The former name of [`CounterStats`].
 #[deprecated(note = "use `CounterStats`")]

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_consensus::machine::{Answer, Arrival, Decoded, Decoder, Machine, MachineError, View};
-use leasehold_consensus::runner::Machines;
+use leasehold_consensus::runner::MachineFactory;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Control, FeatureLevels};
 use leasehold_model::{BootTime, Nanos, Stamp};
-use leasehold_shard::{Anchor, Bounds, Ground, Shard, checksum};
+use leasehold_shard::{Anchor, Bounds, ClockOrigin, Shard, checksum};
 use leasehold_wire::control::LogEntry;
 use leasehold_wire::{control, entry, replication, snapshot};
 use tokio::sync::watch;
@@ -86,8 +86,8 @@ impl ShardMachine {
     }
 
     /// The starting point for a new leader's shard clock.
-    pub(crate) fn ground(&self) -> Ground {
-        Ground { anchor: self.arrivals.anchor, empty: !self.shard.holds_anything() }
+    pub(crate) fn clock_origin(&self) -> ClockOrigin {
+        ClockOrigin { anchor: self.arrivals.anchor, empty: !self.shard.has_time_dependent_state() }
     }
 }
 
@@ -160,9 +160,9 @@ impl ControlMachine {
         Self { control: Control::new(), levels, updates, arrivals: ArrivalTracker::new(clock) }
     }
 
-    /// See [`ShardMachine::ground`].
-    pub(crate) const fn ground(&self) -> Ground {
-        Ground { anchor: self.arrivals.anchor, empty: false }
+    /// See [`ShardMachine::clock_origin`].
+    pub(crate) const fn clock_origin(&self) -> ClockOrigin {
+        ClockOrigin { anchor: self.arrivals.anchor, empty: false }
     }
 
     /// See [`ShardMachine::is_live`].
@@ -221,7 +221,7 @@ pub fn machines(
     levels: FeatureLevels,
     clock: Arc<dyn Clock>,
     updates: watch::Sender<Arc<Control>>,
-) -> Machines {
+) -> MachineFactory {
     Arc::new(move |group: GroupId| match group.shard() {
         Some(_) => Box::new(ShardMachine::new(bounds, &clock)),
         None => Box::new(ControlMachine::new(levels, &clock, updates.clone())),

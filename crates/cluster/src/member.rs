@@ -30,8 +30,8 @@ use leasehold_control::Control;
 use leasehold_model::{Key, NodeId, RulesVersion, ShardId};
 use leasehold_observe::DurationsSnapshot;
 use leasehold_placement::Shards;
-use leasehold_router::{Counts, Unanswered};
-use leasehold_shard::LeaseNumbers;
+use leasehold_router::{Counts, RequestError};
+use leasehold_shard::LeaseStats;
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
@@ -41,7 +41,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::archive::{ArchiveStream, SaveError};
 use crate::clock::Clock;
-use crate::config::{ClusterConfig, Fatal};
+use crate::config::{ClusterConfig, FatalHandler};
 use crate::data::DataDir;
 use crate::error::StartError;
 use crate::inspect::queries::{self, MemberQuery};
@@ -124,7 +124,7 @@ struct Inner {
 /// Reports the first fatal error.
 #[derive(Clone, Debug)]
 struct FatalReporter {
-    fatal: Fatal,
+    fatal: FatalHandler,
     reported: Arc<AtomicBool>,
     /// Errors during shutdown are ignored.
     stop: CancellationToken,
@@ -149,7 +149,7 @@ impl Cluster {
     pub async fn start(
         config: ClusterConfig,
         clock: Arc<dyn Clock>,
-        fatal: Fatal,
+        fatal: FatalHandler,
     ) -> Result<Self, StartError> {
         start::start(config, None, clock, fatal).await.map(Self)
     }
@@ -163,7 +163,7 @@ impl Cluster {
         listener: std::net::TcpListener,
         config: ClusterConfig,
         clock: Arc<dyn Clock>,
-        fatal: Fatal,
+        fatal: FatalHandler,
     ) -> Result<Self, StartError> {
         start::start(config, Some(listener), clock, fatal).await.map(Self)
     }
@@ -318,7 +318,7 @@ impl Cluster {
     }
 
     /// Registers the handler for a query from other members. The handler returns `None` for a malformed payload.
-    pub fn answer_members(
+    pub fn register_query_handler(
         &self,
         query: MemberQuery,
         answer: impl Fn(Bytes) -> Option<Bytes> + Send + Sync + 'static,
@@ -328,8 +328,8 @@ impl Cluster {
 
     /// Lease statistics for each shard that this node leads.
     #[must_use]
-    pub fn lease_numbers(&self) -> Vec<(ShardId, LeaseNumbers)> {
-        self.0.services.get().map(Services::lease_numbers).unwrap_or_default()
+    pub fn lease_stats(&self) -> Vec<(ShardId, LeaseStats)> {
+        self.0.services.get().map(Services::lease_stats).unwrap_or_default()
     }
 }
 
@@ -349,11 +349,11 @@ impl Inner {
         });
     }
 
-    fn services(&self) -> Result<&Services, Unanswered> {
+    fn services(&self) -> Result<&Services, RequestError> {
         if self.stop.is_cancelled() {
-            return Err(Unanswered::Stopping);
+            return Err(RequestError::Stopping);
         }
-        self.services.get().ok_or(Unanswered::Forming)
+        self.services.get().ok_or(RequestError::Forming)
     }
 
     fn health(&self) -> Result<(), String> {
@@ -443,13 +443,13 @@ impl Services {
         })
     }
 
-    fn lease_numbers(&self) -> Vec<(ShardId, LeaseNumbers)> {
+    fn lease_stats(&self) -> Vec<(ShardId, LeaseStats)> {
         let led = self.runner.groups().into_iter().filter(|group| self.runner.is_leader(*group));
-        let numbers = led.filter_map(|group| {
-            let numbers = |machine: &ShardMachine| machine.shard.lease_numbers();
-            Some((group.shard()?, self.runner.with_machine(group, numbers)?))
+        let stats = led.filter_map(|group| {
+            let stats = |machine: &ShardMachine| machine.shard.lease_stats();
+            Some((group.shard()?, self.runner.with_machine(group, stats)?))
         });
-        numbers.collect()
+        stats.collect()
     }
 }
 

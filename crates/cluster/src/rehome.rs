@@ -16,8 +16,8 @@ use std::time::Duration;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, FeatureLevels, Refusal, Reply};
 use leasehold_model::{Epoch, ShardId};
-use leasehold_placement::{ShardMap, Standing, rehome};
-use leasehold_router::Unanswered;
+use leasehold_placement::{NodeState, ShardMap, rehome};
+use leasehold_router::RequestError;
 use leasehold_shard::Bounds;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -55,7 +55,7 @@ pub enum RehomeError {
     NoRoom(ShardId),
     /// The control group did not answer.
     #[error("{0}")]
-    Unanswered(#[from] Unanswered),
+    Unanswered(#[from] RequestError),
 }
 
 /// Runs counter migrations. Clones share their state.
@@ -124,14 +124,14 @@ impl Rehomer {
         }
         let next = rehome(control.map(), &control.members(), control.layout()?.replicas)?;
         let living =
-            || control.nodes().values().filter(|node| node.standing != Standing::Dead).map(|node| node.id);
+            || control.nodes().values().filter(|node| node.standing != NodeState::Dead).map(|node| node.id);
         let is_held =
             control.map().shards.iter().all(|shard| living().any(|node| shard.replicas.contains(&node)));
         (is_held && living().all(|node| self.context.connected(node))).then_some(next)
     }
 
     /// Proposes the homes of `next` on the newest map, as long as that has the homes of `old`.
-    async fn set_homes(&self, old: &ShardMap, next: &ShardMap) -> Result<Reply, Unanswered> {
+    async fn set_homes(&self, old: &ShardMap, next: &ShardMap) -> Result<Reply, RequestError> {
         for _ in 0..SWITCH_ATTEMPTS {
             let mut map = self.context.control().map().clone();
             if map.has_homes_of(next) {
@@ -157,7 +157,7 @@ impl Rehomer {
         &self,
         control: &Control,
         next: &ShardMap,
-        switch: impl Future<Output = Result<Reply, Unanswered>>,
+        switch: impl Future<Output = Result<Reply, RequestError>>,
     ) -> Result<Reply, RehomeError> {
         self.carry_over_at(control.feature_level(), control, next, switch).await
     }
@@ -168,9 +168,9 @@ impl Rehomer {
         level: u32,
         control: &Control,
         next: &ShardMap,
-        switch: impl Future<Output = Result<Reply, Unanswered>>,
+        switch: impl Future<Output = Result<Reply, RequestError>>,
     ) -> Result<Reply, RehomeError> {
-        let change = Arc::new(Change::new(control, next, level).ok_or(Unanswered::Forming)?);
+        let change = Arc::new(Change::new(control, next, level).ok_or(RequestError::Forming)?);
         tracing::info!(regions = change.regions(), "copying used quota to the regions' new counters");
         let copied = Arc::new(self.read(&change, None).await?);
         self.write(&change, &copied, None).await?;
@@ -189,7 +189,7 @@ impl Rehomer {
         Ok(reply?)
     }
 
-    async fn command(&self, command: Command) -> Result<Reply, Unanswered> {
+    async fn command(&self, command: Command) -> Result<Reply, RequestError> {
         self.router.command(command, Instant::now() + COMMAND_TIMEOUT).await
     }
 }

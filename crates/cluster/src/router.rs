@@ -27,7 +27,7 @@ use leasehold_lease::recall::Notice;
 use leasehold_model::{Key, NodeId, RequestId, RulesVersion, ShardId};
 use leasehold_observe::DurationsSnapshot;
 use leasehold_placement::Shards;
-use leasehold_router::{ControlReply, Counts, Group, Meters, Unanswered};
+use leasehold_router::{ControlReply, Counts, Group, Meters, RequestError};
 use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
@@ -113,9 +113,9 @@ impl Router {
     /// refused as malformed.
     ///
     /// # Errors
-    /// [`Unanswered`] says whether the batch may have been applied. A retry under the same request ids is
+    /// [`RequestError`] says whether the batch may have been applied. A retry under the same request ids is
     /// safe.
-    pub async fn propose(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, Unanswered> {
+    pub async fn propose(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, RequestError> {
         self.core.propose(batch, self.host().timer.time(deadline)).await
     }
 
@@ -138,7 +138,7 @@ impl Router {
         limits: &[LimitSpec],
         acquire: &Acquire,
         deadline: Instant,
-    ) -> Result<Reply, Unanswered> {
+    ) -> Result<Reply, RequestError> {
         self.core.preview(limits, acquire, self.host().timer.time(deadline)).await
     }
 
@@ -146,12 +146,12 @@ impl Router {
     /// command.
     ///
     /// # Errors
-    /// [`Unanswered`] says whether the command may have been applied.
+    /// [`RequestError`] says whether the command may have been applied.
     pub async fn command(
         &self,
         command: control::Command,
         deadline: Instant,
-    ) -> Result<control::Reply, Unanswered> {
+    ) -> Result<control::Reply, RequestError> {
         match self.core.command(command.clone(), self.host().timer.time(deadline)).await? {
             ControlReply {
                 reply: control::Reply::Refused(control::Refusal::RulesConflict(version)),
@@ -174,8 +174,8 @@ impl Router {
     }
 
     /// How many checks were sent to leaders in other regions.
-    pub(crate) fn far_checks(&self) -> u64 {
-        self.leaders().meters.far_checks()
+    pub(crate) fn cross_region_checks(&self) -> u64 {
+        self.leaders().meters.cross_region_checks()
     }
 
     /// The latency from proposal to apply, for the shards that this node leads.

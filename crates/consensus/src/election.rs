@@ -27,7 +27,7 @@ impl Timing {
     /// Timeouts for round trips of up to 400 ms between voters, so that latency alone neither expires the lease nor
     /// triggers an election.
     #[must_use]
-    pub fn far_apart() -> Self {
+    pub fn cross_region() -> Self {
         Self {
             lease: Nanos::from_millis(600),
             election_min: Nanos::from_millis(600),
@@ -150,7 +150,7 @@ impl Election {
     }
 
     /// Restarts the timer if this contact with a leader is the latest.
-    pub fn heard(&mut self, at: Stamp) {
+    pub fn record_leader_contact(&mut self, at: Stamp) {
         if at > self.last_contact {
             self.last_contact = at;
             self.due = at.after(self.random_timeout());

@@ -8,6 +8,7 @@ pub mod election;
 pub mod log;
 pub mod machine;
 pub mod meta;
+mod renamed;
 pub mod runner;
 pub mod transport;
 pub mod types;

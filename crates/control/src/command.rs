@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leasehold_model::{Epoch, NodeId, RulesVersion, ShardId};
-use leasehold_placement::{Move, ShardMap, Standing};
+use leasehold_placement::{Move, NodeState, ShardMap};
 
 use crate::{Cluster, FeatureLevels, NodeRecord};
 
@@ -28,7 +28,7 @@ pub enum Command {
         /// The node.
         node: NodeId,
         /// Its new state.
-        standing: Standing,
+        standing: NodeState,
         /// The caller, for the audit log.
         by: Arc<str>,
     },
@@ -79,7 +79,7 @@ impl Command {
     #[must_use]
     pub const fn level(&self) -> u32 {
         match self {
-            Self::SetStanding { standing: Standing::Leaving, .. } => FeatureLevels::DECOMMISSION,
+            Self::SetStanding { standing: NodeState::Leaving, .. } => FeatureLevels::DECOMMISSION,
             Self::Retire { .. } => FeatureLevels::REGION_SHARES,
             Self::Reinstate(_) => FeatureLevels::REINSTATE,
             Self::Create { .. }

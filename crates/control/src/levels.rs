@@ -18,11 +18,11 @@ impl FeatureLevels {
     /// The levels assumed for a node that reports none.
     pub const FIRST: Self = Self { min: 1, max: 1 };
     /// The levels of this build.
-    pub const THIS: Self = Self { min: 1, max: 10 };
+    pub const SUPPORTED: Self = Self { min: 1, max: 10 };
     /// The first level at which nodes can be decommissioned.
     pub const DECOMMISSION: u32 = 2;
     /// The first level at which lease holders request and release fallback slots explicitly.
-    pub const SLOT_ASKS: u32 = 3;
+    pub const SLOT_REQUESTS: u32 = 3;
     /// The first level with usage reports and refunds, request ids that are bound to a whole request, and the rule syntax
     /// and lease messages that were added with them.
     pub const USAGE_REPORTS: u32 = 4;
@@ -53,7 +53,7 @@ impl FeatureLevels {
 
     /// Whether `level` is in this range.
     #[must_use]
-    pub const fn hold(self, level: u32) -> bool {
+    pub const fn contains(self, level: u32) -> bool {
         self.min <= level && level <= self.max
     }
 }

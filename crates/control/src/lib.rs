@@ -9,6 +9,7 @@ mod levels;
 mod machine;
 mod record;
 pub mod refill;
+mod renamed;
 mod snapshot;
 
 pub use command::{Command, Refusal, Reply, RulesChange};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use leasehold_model::planted::{self, Bug};
-use leasehold_model::{Epoch, NodeId, RulesVersion, ShardId, Stamp, TimeLine};
-use leasehold_placement::{Layout, Member, Move, ShardMap, Shards, ShareMap, Standing};
+use leasehold_model::{Epoch, MonotonicTime, NodeId, RulesVersion, ShardId, Stamp};
+use leasehold_placement::{Layout, Member, Move, NodeState, ShardMap, Shards, ShareMap};
 
 use crate::refill::Refills;
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 /// The control group's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Control {
-    pub(crate) clock: TimeLine,
+    pub(crate) clock: MonotonicTime,
     pub(crate) cluster: Option<Cluster>,
     pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
     pub(crate) rules: BTreeMap<Arc<str>, RulesText>,
@@ -93,7 +93,7 @@ impl Control {
     }
 
     fn register(&mut self, record: NodeRecord, at: Stamp) -> Result<Reply, Refusal> {
-        if self.nodes.get(&record.id).is_some_and(|known| known.standing == Standing::Dead) {
+        if self.nodes.get(&record.id).is_some_and(|known| known.standing == NodeState::Dead) {
             return Err(Refusal::Replaced(record.id));
         }
         self.store_record(record, at)
@@ -102,8 +102,8 @@ impl Control {
     fn reinstate(&mut self, record: NodeRecord, at: Stamp) -> Result<Reply, Refusal> {
         let (node, name) = (record.id, Arc::clone(&record.name));
         self.store_record(record, at)?;
-        if let Some(known) = self.nodes.get_mut(&node).filter(|known| known.standing == Standing::Dead) {
-            known.standing = Standing::Active;
+        if let Some(known) = self.nodes.get_mut(&node).filter(|known| known.standing == NodeState::Dead) {
+            known.standing = NodeState::Active;
             self.record(at, &name, format!("node {node} rejoined"));
         }
         Ok(Reply::Done)
@@ -111,11 +111,11 @@ impl Control {
 
     fn store_record(&mut self, record: NodeRecord, at: Stamp) -> Result<Reply, Refusal> {
         self.check_not_retired(record.id)?;
-        if !record.levels.hold(self.feature_level()) {
+        if !record.levels.contains(self.feature_level()) {
             return Err(Refusal::OtherLevel(self.feature_level()));
         }
         let namesake = self.nodes.values().find(|known| {
-            known.name == record.name && known.id != record.id && known.standing != Standing::Dead
+            known.name == record.name && known.id != record.id && known.standing != NodeState::Dead
         });
         if let Some(known) = namesake {
             return Err(Refusal::NameTaken(known.id));
@@ -135,7 +135,7 @@ impl Control {
     fn set_standing(
         &mut self,
         node: NodeId,
-        standing: Standing,
+        standing: NodeState,
         by: &str,
         at: Stamp,
     ) -> Result<Reply, Refusal> {
@@ -143,7 +143,7 @@ impl Control {
         if known.standing == standing {
             return Ok(Reply::Done);
         }
-        if known.standing == Standing::Dead {
+        if known.standing == NodeState::Dead {
             return Err(Refusal::Replaced(node));
         }
         known.standing = standing;
@@ -166,7 +166,7 @@ impl Control {
 
     fn retire(&mut self, region: &str, by: &str, at: Stamp) -> Reply {
         for node in self.nodes.values_mut().filter(|node| *node.region == *region) {
-            (node.standing, node.peer_address) = (Standing::Dead, NodeRecord::RETIRED.into());
+            (node.standing, node.peer_address) = (NodeState::Dead, NodeRecord::RETIRED.into());
         }
         self.record(at, by, format!("region {region} retired"));
         Reply::Done
@@ -345,7 +345,7 @@ impl Control {
     /// The levels that all nodes support that aren't dead; `None` when there is no such level.
     #[must_use]
     pub fn common_levels(&self) -> Option<FeatureLevels> {
-        let living = || self.nodes.values().filter(|record| record.standing != Standing::Dead);
+        let living = || self.nodes.values().filter(|record| record.standing != NodeState::Dead);
         let (min, max) = (
             living().map(|record| record.levels.min).max()?,
             living().map(|record| record.levels.max).min()?,
@@ -356,8 +356,8 @@ impl Control {
     /// A node that is not dead and does not support `level`.
     #[must_use]
     pub fn node_without(&self, level: u32) -> Option<NodeId> {
-        let mut living = self.nodes.values().filter(|record| record.standing != Standing::Dead);
-        living.find(|record| !record.levels.hold(level)).map(|record| record.id)
+        let mut living = self.nodes.values().filter(|record| record.standing != NodeState::Dead);
+        living.find(|record| !record.levels.contains(level)).map(|record| record.id)
     }
 
     /// Who changed what and when, oldest first.
@@ -368,7 +368,7 @@ impl Control {
     /// Who last declared the node dead, as long as the audit log has that entry.
     #[must_use]
     pub fn declared_dead_by(&self, node: NodeId) -> Option<&str> {
-        let what = standing_text(node, Standing::Dead);
+        let what = standing_text(node, NodeState::Dead);
         self.audit.iter().rfind(|entry| *entry.what == what).map(|entry| &*entry.by)
     }
 
@@ -379,12 +379,12 @@ impl Control {
     }
 }
 
-fn standing_text(node: NodeId, standing: Standing) -> String {
+fn standing_text(node: NodeId, standing: NodeState) -> String {
     let word = match standing {
-        Standing::Active => "active",
-        Standing::Draining => "draining",
-        Standing::Leaving => "leaving",
-        Standing::Dead => "dead",
+        NodeState::Active => "active",
+        NodeState::Draining => "draining",
+        NodeState::Leaving => "leaving",
+        NodeState::Dead => "dead",
     };
     format!("node {node} is {word}")
 }

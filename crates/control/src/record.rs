@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leasehold_model::{NodeId, RulesVersion, Stamp};
-use leasehold_placement::{Member, Standing};
+use leasehold_placement::{Member, NodeState};
 
 use crate::FeatureLevels;
 
@@ -60,7 +60,7 @@ pub struct NodeRecord {
     /// Its relative share of replicas, usually 100.
     pub weight: u32,
     /// Its lifecycle state.
-    pub standing: Standing,
+    pub standing: NodeState,
     /// The feature levels that its program supports.
     pub levels: FeatureLevels,
 }
@@ -72,7 +72,7 @@ impl NodeRecord {
     /// Whether its region was [retired](crate::Command::Retire).
     #[must_use]
     pub fn is_retired(&self) -> bool {
-        self.standing == Standing::Dead && *self.peer_address == *Self::RETIRED
+        self.standing == NodeState::Dead && *self.peer_address == *Self::RETIRED
     }
 
     /// Converts the record to the input of shard placement.

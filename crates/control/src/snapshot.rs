@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use leasehold_model::{Epoch, NodeId, RulesVersion, ShardId, Stamp, TimeLine};
+use leasehold_model::{Epoch, MonotonicTime, NodeId, RulesVersion, ShardId, Stamp};
 use leasehold_placement::{Move, ShardMap, Shards};
 
 use crate::refill::Refills;
@@ -59,7 +59,7 @@ pub enum RestoreError {
 impl Snapshot {
     /// Turns a backup into the initial state of a new cluster with only `node`, and advances its clock to at least `at`. The
     /// rules, the key secret and the shards' home regions stay. `what` goes into the audit log.
-    pub fn begin_anew(&mut self, id: ClusterId, node: NodeRecord, at: Stamp, what: &str) {
+    pub fn prepare_for_new_cluster(&mut self, id: ClusterId, node: NodeRecord, at: Stamp, what: &str) {
         self.last = self.last.max(at);
         if let Some(cluster) = &mut self.cluster {
             cluster.id = id;
@@ -119,7 +119,7 @@ impl Control {
             return Err(RestoreError::Newer(domain.clone()));
         }
         Ok(Self {
-            clock: TimeLine::from(snapshot.last),
+            clock: MonotonicTime::from(snapshot.last),
             cluster: snapshot.cluster,
             nodes: snapshot.nodes.into_iter().map(|node| (node.id, node)).collect(),
             rules: snapshot.rules.into_iter().collect(),

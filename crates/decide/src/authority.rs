@@ -20,7 +20,12 @@ pub trait Authority: Send + Sync + 'static {
     /// `terms[i]` belongs to `limits[i]`.
     ///
     /// `None`: nothing was charged, and the acquire has to be proposed.
-    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
+    fn try_local(
+        &self,
+        demands: &[Demand],
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Option<LocalReply> {
         let _ = (demands, limits, terms);
         None
     }
@@ -33,7 +38,7 @@ pub trait Authority: Send + Sync + 'static {
         &self,
         proposal: Proposal,
         deadline: Option<Instant>,
-    ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send;
+    ) -> impl Future<Output = Result<ProposalReply, ProposeError>> + Send;
 
     /// A dry run of an acquire: charges and records nothing, and ends by `deadline`. `terms[i]` belongs to `limits[i]`.
     ///
@@ -42,16 +47,21 @@ pub trait Authority: Send + Sync + 'static {
     fn preview(
         &self,
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Option<Instant>,
-    ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send;
+    ) -> impl Future<Output = Result<ProposalReply, ProposeError>> + Send;
 
     /// Decides an acquire from this process's fallback reserve, after [`ProposeError::Unreachable`]. Returns one entry per
     /// demand, with `None` for a demand without a reserve. An empty vector means that no demand has one.
     ///
     /// Charges all or nothing: nothing if an enforced demand is denied, or has no reserve and fails closed.
-    fn stand_in(&self, acquire: &Acquire, limits: &[LimitSpec], terms: &[Terms]) -> Vec<Option<Decision>> {
+    fn stand_in(
+        &self,
+        acquire: &Acquire,
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Vec<Option<Decision>> {
         let _ = (acquire, limits, terms);
         Vec::new()
     }
@@ -63,7 +73,7 @@ pub trait Authority: Send + Sync + 'static {
     }
 
     /// Whether a lease or a cached denial decides a demand whose circuit breaker is open. If not, it is left undecided.
-    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> bool {
+    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[LeaseSettings]) -> bool {
         let _ = (demand, limits, terms);
         false
     }
@@ -81,12 +91,12 @@ pub struct Proposal {
     /// Its limits and exactly one command.
     pub batch: Batch,
     /// `terms[i]` belongs to `batch.limits[i]`.
-    pub terms: Vec<Terms>,
+    pub terms: Vec<LeaseSettings>,
 }
 
 /// A rule's settings for leasing and fallback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub struct LeaseSettings {
     /// Whether tokens may be leased.
     pub lease: Lease,
     /// Whether the limit is global or regional.
@@ -102,7 +112,7 @@ pub struct Terms {
     pub edges: u16,
 }
 
-impl Terms {
+impl LeaseSettings {
     /// The settings of a matched rule.
     #[must_use]
     pub fn of(matched: &Matched) -> Self {
@@ -119,13 +129,13 @@ impl Terms {
 
     /// Whether the rule has a fallback reserve or allows overshoot.
     #[must_use]
-    pub fn sets_aside(&self) -> bool {
+    pub fn has_reserve_or_overshoot(&self) -> bool {
         self.local.is_some() || self.overshoot.is_some()
     }
 
     /// Whether the rule fails open when there is no reserve.
     #[must_use]
-    pub fn lets_pass(&self) -> bool {
+    pub fn fails_open(&self) -> bool {
         self.on_unavailable == OnUnavailable::Allow
     }
 }
@@ -147,14 +157,14 @@ impl LocalReply {
 
 /// The answer to a [`Proposal`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proposed {
+pub struct ProposalReply {
     /// The shard's reply.
     pub reply: Reply,
     /// For an acquire, the source of each decision. Empty if the owner made all of them.
     pub sources: Vec<Source>,
 }
 
-impl Proposed {
+impl ProposalReply {
     /// A reply that came entirely from the owner.
     #[must_use]
     pub const fn by_owner(reply: Reply) -> Self {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use leasehold_limit::{Algorithm, Ask, Decision, Limit, Operation, Out, State};
+use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Stamp};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -182,7 +182,7 @@ impl Counter {
         if cost > 0 {
             self.charged_at = now;
         }
-        self.limit.perform(operation, &mut self.state, now, Ask::exactly(cost), Out::NONE)
+        self.limit.perform(operation, &mut self.state, now, TokenRequest::exactly(cost), Outstanding::NONE)
     }
 
     /// A very long log counts as a quarter of a generation, so that using it does not flush its neighbours.

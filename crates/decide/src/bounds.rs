@@ -7,6 +7,8 @@ use std::fmt;
 use leasehold_limit::check::Attribute;
 pub use leasehold_limit::rules::{ATTRIBUTE_NAME_BYTES_MAX, DOMAIN_BYTES_MAX};
 
+pub use crate::renamed::in_bounds::*;
+
 use crate::CheckError;
 
 /// Attributes of one descriptor: matching looks through all of them for each rule. More: refused as invalid.
@@ -66,7 +68,7 @@ pub fn attributes(path: impl fmt::Display, attributes: &[Attribute<'_>]) -> Resu
 ///
 /// # Errors
 /// [`CheckError::Invalid`] when there are none: they were forgotten, or filled in under another name.
-pub fn some_attributes(path: impl Into<String>, attributes: &[Attribute<'_>]) -> Result<(), CheckError> {
+pub fn nonempty_attributes(path: impl Into<String>, attributes: &[Attribute<'_>]) -> Result<(), CheckError> {
     if attributes.is_empty() {
         return Err(invalid(path, "it is empty; send at least one name and value"));
     }

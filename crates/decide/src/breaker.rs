@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leasehold_limit::Ask;
+use leasehold_limit::TokenRequest;
 use leasehold_limit::rules::Lease;
 use leasehold_model::{Key, ShardId};
 use leasehold_shard::{Acquire, Demand, LimitSpec};
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Authority, ProposeError, Terms};
+use crate::{Authority, LeaseSettings, ProposeError};
 
 /// Probes go unanswered this long before the breaker opens: more than a round trip between regions.
 const OPEN_AFTER: Duration = Duration::from_millis(250);
@@ -63,15 +63,15 @@ impl Drop for Outage {
 #[derive(Debug)]
 pub(crate) struct Probe {
     limits: [LimitSpec; 1],
-    terms: [Terms; 1],
+    terms: [LeaseSettings; 1],
     acquire: Acquire,
 }
 
 impl Probe {
-    pub(crate) fn new(key: Key, spec: &LimitSpec, terms: Terms) -> Self {
+    pub(crate) fn new(key: Key, spec: &LimitSpec, terms: LeaseSettings) -> Self {
         let spec = LimitSpec { limit: spec.limit.stored(), ..*spec };
-        let demands = vec![Demand { key, limit: 0, ask: Ask::PEEK, shadow: false }];
-        let terms = [Terms { lease: Lease::Never, ..terms }];
+        let demands = vec![Demand { key, limit: 0, ask: TokenRequest::PEEK, shadow: false }];
+        let terms = [LeaseSettings { lease: Lease::Never, ..terms }];
         Self { limits: [spec], terms, acquire: Acquire { demands, ..Acquire::default() } }
     }
 

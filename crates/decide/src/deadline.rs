@@ -19,7 +19,7 @@ const MARGIN_MAX: Duration = Duration::from_millis(100);
 /// The part of a caller's timeout that a decision may take. The rest is for the round trip: a
 /// quarter, from 9 to 100 ms, and never more than half.
 #[must_use]
-pub fn less_margin(timeout: Duration) -> Duration {
+pub fn decision_budget(timeout: Duration) -> Duration {
     timeout - (timeout / 4).clamp(MARGIN_MIN, MARGIN_MAX).min(timeout / 2)
 }
 

@@ -18,7 +18,7 @@ use leasehold_shard::{Acquire, Batch, Command, REFUND_SALT, REPORT_SALT, Refusal
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
-use self::check::Begun;
+use self::check::CheckProgress;
 use self::outage::Local;
 use crate::breaker::Breaker;
 use crate::deadline::{CallResult, Deadline};
@@ -26,7 +26,7 @@ use crate::plan::{Plan, Planner, SourcedDecisions};
 use crate::region::{self, counter};
 use crate::shaping::Holds;
 use crate::{
-    Active, Authority, CheckError, CheckOptions, Decider, Host, Proposal, Proposed, Readiness, Region,
+    Active, Authority, CheckError, CheckOptions, Decider, Host, Proposal, ProposalReply, Readiness, Region,
     Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Usage, bounds,
 };
 
@@ -188,8 +188,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
             leasehold.limits = tracing::field::Empty,
         );
         let decided = match span.in_scope(|| self.begin(rules, request, options)) {
-            Ok(Begun::Decided(answer)) => Ok(answer),
-            Ok(Begun::Waiting(rest)) => rest.instrument(span.clone()).await,
+            Ok(CheckProgress::Decided(answer)) => Ok(answer),
+            Ok(CheckProgress::Waiting(rest)) => rest.instrument(span.clone()).await,
             Err(error) => Err(error),
         };
         if !span.is_none() {
@@ -299,13 +299,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let records_usage = plan.records_usage();
         let proposal = plan.take_proposal(id);
         match deadline.call(|| self.authority.propose(proposal, deadline.0)).await? {
-            CallResult::Answered(Proposed { reply: Reply::Refused(Refusal::Malformed), .. })
+            CallResult::Answered(ProposalReply { reply: Reply::Refused(Refusal::Malformed), .. })
                 if plan.has_holds() =>
             {
                 Err(quotas::needs_upgrade())
             }
             // An older node cannot say more than that it does not understand the command. No retry changes that.
-            CallResult::Answered(Proposed { reply: Reply::Refused(Refusal::Malformed), .. })
+            CallResult::Answered(ProposalReply { reply: Reply::Refused(Refusal::Malformed), .. })
                 if records_usage =>
             {
                 Err(bounds::invalid("cost", NO_USAGE))
@@ -373,7 +373,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         plan: &Plan,
         acquire: Acquire,
         deadline: Deadline,
-    ) -> Result<CallResult<Proposed>, CheckError> {
+    ) -> Result<CallResult<ProposalReply>, CheckError> {
         deadline.call(|| self.authority.preview(plan.limits(), plan.terms(), &acquire, deadline.0)).await
     }
 }
@@ -390,20 +390,23 @@ enum PlanStatus {
 }
 
 /// The decisions in a reply, if it has any.
-fn decisions_of(result: CallResult<Proposed>) -> Option<SourcedDecisions> {
+fn decisions_of(result: CallResult<ProposalReply>) -> Option<SourcedDecisions> {
     match result {
-        CallResult::Answered(Proposed { reply: Reply::Acquired(acquired), sources }) => {
+        CallResult::Answered(ProposalReply { reply: Reply::Acquired(acquired), sources }) => {
             Some(SourcedDecisions { acquired, sources })
         }
         CallResult::Answered(_) | CallResult::Unreachable | CallResult::Late => None,
     }
 }
 
-const fn is_at_key_limit(result: &CallResult<Proposed>) -> bool {
-    matches!(result, CallResult::Answered(Proposed { reply: Reply::Refused(Refusal::KeysFull(_)), .. }))
+const fn is_at_key_limit(result: &CallResult<ProposalReply>) -> bool {
+    matches!(result, CallResult::Answered(ProposalReply { reply: Reply::Refused(Refusal::KeysFull(_)), .. }))
 }
 
-fn record_reply(plan: &mut Plan, Proposed { reply, sources }: Proposed) -> Result<PlanStatus, CheckError> {
+fn record_reply(
+    plan: &mut Plan,
+    ProposalReply { reply, sources }: ProposalReply,
+) -> Result<PlanStatus, CheckError> {
     match reply {
         Reply::Acquired(mut acquired) => {
             // A hold refuses only while an earlier reservation under the same request id is open.

@@ -16,13 +16,14 @@ mod options;
 mod plan;
 mod quotas;
 mod region;
+mod renamed;
 mod reservation;
 mod shaping;
 pub mod sketch;
 pub mod top_keys;
 
-pub use authority::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms};
-pub use deadline::less_margin;
+pub use authority::{Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError};
+pub use deadline::decision_budget;
 pub use decider::{CheckError, Decider, Readiness, ResetTarget};
 pub use engine::Engine;
 pub use host::{Active, Host};
@@ -31,3 +32,5 @@ pub use quotas::{CallerLimit, Reserved, RuleUsage, Settlement};
 pub use region::Region;
 pub use reservation::Reservation;
 pub use top_keys::TopKeys;
+
+pub use renamed::*;

@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 use leasehold_limit::check::{Answer, DescriptorAnswer, Outcome, RuleAnswer, Source, Verdict};
 use leasehold_limit::rules::{OnUnavailable, Rule};
-use leasehold_limit::{Ask, Decision, Operation, RetryAfter};
+use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec};
 use smallvec::SmallVec;
 
 use crate::best_effort::LocalDemand;
-use crate::{LocalReply, Proposal, Terms};
+use crate::{LeaseSettings, LocalReply, Proposal};
 pub(crate) use build::Planner;
 pub(crate) use caller_limits::CallerLimits;
 
@@ -25,10 +25,10 @@ pub(crate) use caller_limits::CallerLimits;
 const CONCURRENCY_RETRY: Nanos = Nanos::from_secs(1);
 
 /// Most requests match one or two rules, and their plans allocate only what the answer keeps.
-type Few<T> = SmallVec<[T; 2]>;
+type InlineVec<T> = SmallVec<[T; 2]>;
 
 /// Moves all elements into a vector of just their size. `into_vec` would allocate room for four.
-fn take_exact<T>(few: &mut Few<T>) -> Vec<T> {
+fn take_exact<T>(few: &mut InlineVec<T>) -> Vec<T> {
     let mut all = Vec::with_capacity(few.len());
     all.extend(few.drain(..));
     all
@@ -39,12 +39,12 @@ fn take_exact<T>(few: &mut Few<T>) -> Vec<T> {
 pub(crate) struct Plan {
     /// Outcomes are `Unavailable` until the counter has answered.
     descriptors: Vec<DescriptorAnswer>,
-    limits: Few<LimitSpec>,
+    limits: InlineVec<LimitSpec>,
     /// One for each of `limits`.
-    terms: Few<Terms>,
-    demands: Few<Demand>,
+    terms: InlineVec<LeaseSettings>,
+    demands: InlineVec<Demand>,
     /// Where each demand's outcome goes.
-    slots: Few<Slot>,
+    slots: InlineVec<Slot>,
     /// Matches without a demand of their own, each with the earlier match on the same counter whose outcome it shows.
     repeats: Vec<(Slot, Slot)>,
     /// The demands of `best_effort` rules.
@@ -109,7 +109,7 @@ impl Plan {
         &self.limits
     }
 
-    pub(crate) fn terms(&self) -> &[Terms] {
+    pub(crate) fn terms(&self) -> &[LeaseSettings] {
         &self.terms
     }
 
@@ -150,7 +150,7 @@ impl Plan {
         let any = self.demands.iter().any(is_kept);
         for (demand, slot) in self.demands.iter_mut().zip(&mut self.slots) {
             if any && !is_kept(demand) {
-                (demand.ask, slot.peek) = (Ask::PEEK, true);
+                (demand.ask, slot.peek) = (TokenRequest::PEEK, true);
             }
         }
         any
@@ -185,13 +185,13 @@ impl Plan {
 
     /// The demands as peeks.
     pub(crate) fn as_peeks(&self) -> Acquire {
-        let peek = |demand: &Demand| Demand { ask: Ask::PEEK, ..*demand };
+        let peek = |demand: &Demand| Demand { ask: TokenRequest::PEEK, ..*demand };
         Acquire { id: None, demands: self.demands.iter().map(peek).collect(), remember_denial: true }
     }
 
     /// The demands as checks of cost 1, which is what a peek predicts.
     pub(crate) fn as_checks(&self) -> Acquire {
-        let check = |demand: &Demand| Demand { ask: Ask::exactly(1), ..*demand };
+        let check = |demand: &Demand| Demand { ask: TokenRequest::exactly(1), ..*demand };
         Acquire { id: None, demands: self.demands.iter().map(check).collect(), remember_denial: true }
     }
 

@@ -40,12 +40,12 @@ impl<V> Default for Sketch<V> {
 
 impl<V> Sketch<V> {
     /// Records one occurrence. `value` is called if the key is not tracked yet.
-    pub fn see(&mut self, key: Key, refused: bool, value: impl FnOnce() -> V) {
-        self.see_many(key, 1, refused.into(), value);
+    pub fn record(&mut self, key: Key, refused: bool, value: impl FnOnce() -> V) {
+        self.record_many(key, 1, refused.into(), value);
     }
 
     /// Records `seen` occurrences, of which `refused` were denials.
-    pub fn see_many(&mut self, key: Key, seen: u64, refused: u64, value: impl FnOnce() -> V) {
+    pub fn record_many(&mut self, key: Key, seen: u64, refused: u64, value: impl FnOnce() -> V) {
         self.total = self.total.saturating_add(seen);
         if let Some(entry) = self.entries.iter_mut().find(|entry| entry.key == key) {
             entry.count = entry.count.saturating_add(seen);
@@ -85,7 +85,7 @@ impl<V> Sketch<V> {
 impl<V: Clone> Sketch<V> {
     /// Merges two sketches into up to twice as many entries, with the same error bounds.
     #[must_use]
-    pub fn and(&self, other: &Self) -> Vec<Entry<V>> {
+    pub fn merge(&self, other: &Self) -> Vec<Entry<V>> {
         let mut both: Vec<_> = self.entries.iter().map(|entry| plus(entry, other)).collect();
         let ours = |entry: &&Entry<V>| self.entries.iter().any(|held| held.key == entry.key);
         both.extend(other.entries.iter().filter(|entry| !ours(entry)).map(|entry| plus(entry, self)));

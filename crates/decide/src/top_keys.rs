@@ -17,6 +17,8 @@ use crate::Region;
 use crate::region::counter;
 use crate::sketch::{Entry, Sketch};
 
+pub use crate::renamed::in_top_keys::*;
+
 /// The average sampling interval. Sampling costs almost nothing, and a hot key still gets hundreds of samples.
 pub const SAMPLED_ONE_IN: u32 = 64;
 /// Results cover the current window and the previous one.
@@ -62,7 +64,7 @@ pub struct HeavyKey {
 
 /// The sampled requests for one key, as one process reports them to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AskedKey {
+pub struct KeySample {
     /// The rule's domain.
     pub domain: Arc<str>,
     /// The rule.
@@ -119,24 +121,24 @@ impl TopKeys {
     /// Whether to sample this request.
     #[inline]
     #[must_use]
-    pub fn draws(&self) -> bool {
-        draws()
+    pub fn should_sample(&self) -> bool {
+        should_sample()
     }
 
     /// Records a sampled request. Limits sent with the request belong to no rule, and are skipped.
-    pub fn see(&self, now: BootTime, region: Option<&Region>, request: &Request<'_>, answer: &Answer) {
+    pub fn record(&self, now: BootTime, region: Option<&Region>, request: &Request<'_>, answer: &Answer) {
         let mut recent = self.lock();
         recent.rotate(now);
         for_each_key(region, request, answer, |descriptor, answered, key| {
-            recent.see(&single_sample(answered, key), || self.values(&answered.rule, descriptor));
+            recent.record(&single_sample(answered, key), || self.values(&answered.rule, descriptor));
         });
     }
 
     /// Adds samples that another process reports only to this one. They carry no attribute values.
-    pub fn hear(&self, now: BootTime, asked: &AskedKey) {
+    pub fn record_remote(&self, now: BootTime, asked: &KeySample) {
         let mut recent = self.lock();
         recent.rotate(now);
-        recent.see(asked, Values::default);
+        recent.record(asked, Values::default);
     }
 
     /// Returns up to `most` top keys, optionally of one domain, and the length of time that they cover.
@@ -173,7 +175,7 @@ impl TopKeys {
 /// Whether to sample the current thread's next request.
 #[inline]
 #[must_use]
-pub fn draws() -> bool {
+pub fn should_sample() -> bool {
     SAMPLER.with(|sampler| {
         let Sampler { left, rng } = sampler.get();
         if let Some(left) = left.checked_sub(1) {
@@ -187,7 +189,7 @@ pub fn draws() -> bool {
 
 /// The keys of one sampled request, for reporting to another process.
 #[must_use]
-pub fn asked_keys(region: Option<&Region>, request: &Request<'_>, answer: &Answer) -> Vec<AskedKey> {
+pub fn key_samples(region: Option<&Region>, request: &Request<'_>, answer: &Answer) -> Vec<KeySample> {
     let mut keys = Vec::new();
     for_each_key(region, request, answer, |_, answered, key| keys.push(single_sample(answered, key)));
     keys
@@ -197,20 +199,20 @@ fn for_each_key<'a>(
     region: Option<&Region>,
     request: &'a Request<'_>,
     answer: &'a Answer,
-    mut see: impl FnMut(&'a Descriptor<'_>, &'a RuleAnswer, Key),
+    mut record: impl FnMut(&'a Descriptor<'_>, &'a RuleAnswer, Key),
 ) {
     for (descriptor, answered) in request.descriptors.iter().zip(&answer.descriptors) {
         for answered in answered.matched.iter().filter(|_| descriptor.cost > 0) {
             if let Some(key) = asked(region, descriptor, answered) {
-                see(descriptor, answered, key);
+                record(descriptor, answered, key);
             }
         }
     }
 }
 
-fn single_sample(answered: &RuleAnswer, key: Key) -> AskedKey {
+fn single_sample(answered: &RuleAnswer, key: Key) -> KeySample {
     let (domain, rule) = (Arc::clone(&answered.rule.domain), Arc::clone(&answered.rule.name));
-    AskedKey { domain, rule, key, drawn: 1, refused: answered.refused().into() }
+    KeySample { domain, rule, key, drawn: 1, refused: answered.refused().into() }
 }
 
 /// The counter that a matched rule uses for a descriptor.
@@ -252,13 +254,13 @@ impl Recent {
         self.began = Some(now);
     }
 
-    fn see(&mut self, asked: &AskedKey, values: impl FnOnce() -> Values) {
+    fn record(&mut self, asked: &KeySample, values: impl FnOnce() -> Values) {
         let name = (Arc::clone(&asked.domain), Arc::clone(&asked.rule));
         if self.rules.len() >= RULES_MAX && !self.rules.contains_key(&name) {
             return;
         }
         let windows = self.rules.entry(name).or_default();
-        windows.now.see_many(asked.key, asked.drawn, asked.refused, values);
+        windows.now.record_many(asked.key, asked.drawn, asked.refused, values);
     }
 
     fn window(&self, now: BootTime) -> Nanos {
@@ -283,7 +285,7 @@ impl Windows {
             rule_requests,
             unlisted_max,
         };
-        self.now.and(&self.before).into_iter().map(heavy).collect()
+        self.now.merge(&self.before).into_iter().map(heavy).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use leasehold_client::{Clock, SystemClock};
 use leasehold_decide::Decider;
-use leasehold_front::cluster::{AuditEntry, ClusterStatus, Standing};
+use leasehold_front::cluster::{AuditEntry, ClusterStatus, NodeState};
 use leasehold_front::events::EventsStatus;
 use leasehold_front::leases::LeasesStatus;
 use leasehold_front::overview::{Overview, ProcessRole, RegionsStatus};
@@ -10,7 +10,7 @@ use leasehold_front::top_keys::{TopKeysQuery, TopKeysStatus};
 use leasehold_front::traffic::TrafficStatus;
 use leasehold_front::{Admin, AdminError, DomainStatus, RulesStatus, Status};
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{RuleError, SENT_TEXT, parse};
+use leasehold_limit::rules::{RuleError, UPLOADED_FILE_NAME, parse};
 use leasehold_model::{RulesVersion, ShardId};
 use leasehold_service::top_keys;
 use tokio::sync::watch;
@@ -51,7 +51,7 @@ impl Admin for Core {
 
     fn rules_validate(&self, text: &str) -> Result<String, Vec<RuleError>> {
         // The key secret does not affect validation.
-        parse(SENT_TEXT, text, &KeySecret::new([0; 16])).map(|domain| domain.name.to_string())
+        parse(UPLOADED_FILE_NAME, text, &KeySecret::new([0; 16])).map(|domain| domain.name.to_string())
     }
 
     fn rules_status(&self) -> RulesStatus {
@@ -145,7 +145,7 @@ impl Admin for Core {
         Err(node_only())
     }
 
-    async fn set_standing<'a>(&'a self, _: &'a str, _: Standing, _: &'a str) -> Result<(), AdminError> {
+    async fn set_standing<'a>(&'a self, _: &'a str, _: NodeState, _: &'a str) -> Result<(), AdminError> {
         Err(node_only())
     }
 

@@ -204,7 +204,7 @@ impl Config {
 impl WalletConfig {
     /// The timeout of a request that sets none.
     #[must_use]
-    pub const fn patience(&self) -> Duration {
+    pub const fn default_timeout(&self) -> Duration {
         Duration::from_millis(self.patience_ms)
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use leasehold_client::{Clock, LeaseAuthority, NodeStream, SystemClock, Upstream};
-use leasehold_decide::top_keys::asked_keys;
+use leasehold_decide::top_keys::key_samples;
 use leasehold_decide::{
     CheckError, CheckOptions, Decider, Engine, Host, Readiness, Region, Reservation, Reserved, ResetTarget,
     RuleUsage, Settlement, TopKeys,
@@ -263,11 +263,11 @@ impl Host for EngineHost {
     }
 
     fn asked(&self, active: &Active, request: &Request<'_>, answer: &Answer) {
-        if self.top_keys.draws() {
+        if self.top_keys.should_sample() {
             let region = active.region.as_ref();
-            self.top_keys.see(SystemClock.boot(), region, request, answer);
+            self.top_keys.record(SystemClock.boot(), region, request, answer);
             if let Some(samples) = self.stream.asked_keys() {
-                asked_keys(region, request, answer).into_iter().for_each(|key| samples.note(key));
+                key_samples(region, request, answer).into_iter().for_each(|key| samples.note(key));
             }
         }
     }

@@ -138,7 +138,7 @@ impl Edge {
         addresses.iter().for_each(warn_of_plaintext);
         let stream = NodeStream::open(StreamConfig { addresses, region, name, credentials });
         let settings =
-            AuthoritySettings { patience: config.wallet.patience(), wallet: config.wallet.settings() };
+            AuthoritySettings { patience: config.wallet.default_timeout(), wallet: config.wallet.settings() };
         let authority =
             Arc::new(LeaseAuthority::start(Arc::new(stream.clone()), Arc::new(SystemClock), settings));
         let metrics = Arc::new(metrics(&authority));
@@ -270,19 +270,19 @@ fn check_certificate(security: &Security, has_own_rules: bool) -> Result<(), Sta
     if name.role != Role::Edge {
         return Err(StartError::Certificate(format!(
             "it is for {}, but a sidecar needs the role edge; make one with leasehold certs issue edge NAME --domain DOMAIN",
-            name.who()
+            name.display_name()
         )));
     }
     if has_own_rules && name.domains != Domains::All {
         return Err(StartError::Certificate(format!(
             "{} is bound to domains, but brings its own rules; make one with leasehold certs issue edge NAME --domain '*'",
-            name.who()
+            name.display_name()
         )));
     }
     if matches!(&name.domains, Domains::These(these) if these.is_empty()) {
         return Err(StartError::Certificate(format!(
             "{} is not allowed any domain by it; make one with leasehold certs issue edge NAME --domain DOMAIN",
-            name.who()
+            name.display_name()
         )));
     }
     Ok(())

@@ -11,6 +11,7 @@ mod edge;
 mod events;
 mod metrics;
 mod own_rules;
+mod renamed;
 mod startup_rules;
 
 pub use config::{Config, DEFAULT_CONFIG_YAML};

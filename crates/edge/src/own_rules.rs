@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use leasehold_client::KnownRules;
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{RuleBook, SENT_TEXT, parse};
+use leasehold_limit::rules::{RuleBook, UPLOADED_FILE_NAME, parse};
 use tokio::sync::watch;
 
 /// A subscription to locally loaded rules, and the prefix of their counter keys.
@@ -28,10 +28,9 @@ impl OwnRules {
     /// `book` with the counter keys of the cluster that sent `known`. Takes as long as parsing it.
     pub(crate) fn keyed(&self, book: &RuleBook, known: &KnownRules) -> Option<RuleBook> {
         let secret = KeySecret::new(KeySecret::new(known.origin()).domain(&self.key_prefix).to_bytes());
-        let domains = book
-            .domains
-            .iter()
-            .map(|(name, domain)| Some((Arc::clone(name), parse(SENT_TEXT, &domain.source, &secret).ok()?)));
+        let domains = book.domains.iter().map(|(name, domain)| {
+            Some((Arc::clone(name), parse(UPLOADED_FILE_NAME, &domain.source, &secret).ok()?))
+        });
         Some(RuleBook { domains: domains.collect::<Option<_>>()?, ..*known.book })
     }
 }

@@ -15,6 +15,7 @@ mod admin;
 mod erased;
 pub mod grpc;
 pub mod http;
+mod renamed;
 mod request;
 pub mod rls;
 mod serve;

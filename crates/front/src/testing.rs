@@ -216,7 +216,7 @@ impl Admin for Fake {
     }
 }
 
-/// A mistake in a rule file.
+/// An error in a rule file.
 pub(crate) fn rule_error() -> RuleError {
     let (field, message, fix) = ("domain".into(), "it is missing".into(), "name it".into());
     RuleError { file: "rules".into(), line: 1, column: 1, field, message, fix }
@@ -238,7 +238,7 @@ pub(crate) fn answer(verdict: Verdict, outcome: Outcome) -> Answer {
     }
 }
 
-/// One taken, nine left.
+/// An allowed decision with nine tokens remaining.
 pub(crate) fn passed() -> Outcome {
     Outcome::Decided(Decision {
         allowed: true,
@@ -251,7 +251,7 @@ pub(crate) fn passed() -> Outcome {
     })
 }
 
-/// Refused until then.
+/// A denied decision.
 pub(crate) fn refused(retry_after: RetryAfter) -> Outcome {
     Outcome::Decided(Decision {
         allowed: false,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold_model::NodeId;
 
-use crate::seal::{Boot, KeyRing};
+use crate::seal::{Incarnation, KeyRing};
 use crate::state::{FieldError, Profile, is_address, is_name};
 
 const SEEDS_MAX: usize = 64;
@@ -17,7 +17,7 @@ pub struct GossipConfig {
     /// This node.
     pub id: NodeId,
     /// Its incarnation number.
-    pub boot: Boot,
+    pub boot: Incarnation,
     /// Where to listen; port 0 takes any.
     pub listen: SocketAddr,
     /// Where others reach this node, if that isn't where it listens. Required when it listens on all addresses.

@@ -24,6 +24,7 @@ mod gossip;
 mod members;
 mod message;
 mod probe;
+mod renamed;
 mod seal;
 mod seeds;
 mod state;
@@ -34,8 +35,12 @@ pub use counters::{Counters, Counts, Reason};
 pub use gossip::Gossip;
 pub use members::{Change, Liveness, MEMBERS_MAX, Member, Members};
 pub use message::{DELTA_INFLATED_MAX, IDS_MAX};
-pub use probe::{Probed, probe};
-pub use seal::{Boot, KEY_LEN, Key, KeyRing, NONCE_LEN, OVERHEAD, Opened, Opener, PLAIN_MAX, SENDERS_MAX};
+pub use probe::{ProbeResult, probe};
+pub use seal::{
+    Incarnation, KEY_LEN, Key, KeyRing, NONCE_LEN, OVERHEAD, Opened, Opener, PLAIN_MAX, SENDERS_MAX,
+};
 pub use seal::{SealError, Sealer};
 pub use state::{FieldError, GROUPS_MAX, HINTS_MAX, LeaderHint, Load, Profile};
 pub use transport::inspect;
+
+pub use renamed::*;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use leasehold_model::NodeId;
 
-use crate::seal::Boot;
+use crate::seal::Incarnation;
 use crate::state::{LeaderHint, Profile};
 
 /// At this limit the member that has been dead longest is evicted. If all are live, a new node is dropped and counted.
@@ -27,7 +27,7 @@ pub struct Member {
     /// Its id.
     pub id: NodeId,
     /// Its incarnation number.
-    pub boot: Boot,
+    pub boot: Incarnation,
     /// Where gossip reaches it.
     pub gossip_address: SocketAddr,
     /// The state that it advertises.
@@ -140,7 +140,7 @@ fn change(before: Option<&Member>, now: &Member) -> Option<Change> {
 #[derive(Clone, Debug)]
 pub(crate) struct NodeReport {
     pub(crate) id: NodeId,
-    pub(crate) boot: Boot,
+    pub(crate) boot: Incarnation,
     pub(crate) gossip_address: SocketAddr,
     pub(crate) profile: Profile,
     pub(crate) live: bool,
@@ -153,7 +153,7 @@ pub(crate) struct MemberTable {
     reported_at: BTreeMap<NodeId, Instant>,
     /// Dead incarnations that were removed and must not reappear. An entry is dropped when chitchat stops reporting the
     /// node.
-    forgotten: BTreeMap<NodeId, Boot>,
+    forgotten: BTreeMap<NodeId, Incarnation>,
 }
 
 impl MemberTable {

@@ -13,14 +13,14 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
 use crate::message::Checker;
-use crate::seal::{Boot, KeyRing, NONCE_LEN, OVERHEAD, Opener, PLAIN_MAX, Sealer};
+use crate::seal::{Incarnation, KeyRing, NONCE_LEN, OVERHEAD, Opener, PLAIN_MAX, Sealer};
 
 /// Attempts within the timeout, since datagrams can be lost.
 const TRIES: u32 = 3;
 
 /// The result of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Probed {
+pub enum ProbeResult {
     /// A node of the cluster replied after this long.
     Answered(Duration),
     /// No reply: the node is down, datagrams are dropped, or the key or cluster name differs.
@@ -31,7 +31,12 @@ pub enum Probed {
 ///
 /// # Errors
 /// On an I/O error. `ConnectionRefused` means that nothing listens there.
-pub async fn probe(keys: &KeyRing, to: SocketAddr, boot: Boot, within: Duration) -> io::Result<Probed> {
+pub async fn probe(
+    keys: &KeyRing,
+    to: SocketAddr,
+    boot: Incarnation,
+    within: Duration,
+) -> io::Result<ProbeResult> {
     let any: SocketAddr =
         if to.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
     let socket = UdpSocket::bind(any).await?;
@@ -47,10 +52,10 @@ pub async fn probe(keys: &KeyRing, to: SocketAddr, boot: Boot, within: Duration)
         let datagram = sealer.seal(keys, nonce, &request).map_err(io::Error::other)?;
         socket.send(&datagram).await?;
         if answered(&socket, keys, began + within * turn / TRIES).await? {
-            return Ok(Probed::Answered(began.elapsed()));
+            return Ok(ProbeResult::Answered(began.elapsed()));
         }
     }
-    Ok(Probed::Silent)
+    Ok(ProbeResult::Silent)
 }
 
 /// Whether a datagram of the cluster arrives in time.

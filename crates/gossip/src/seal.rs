@@ -47,7 +47,7 @@ const TAG_LEN: usize = 16;
 /// A node's incarnation number. It must increase with every start, even if the clock steps back: persist it and use
 /// `max(previous + 1, wall clock in ms)`. Peers ignore an incarnation below one that they have seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Boot(pub u64);
+pub struct Incarnation(pub u64);
 
 /// The cluster's shared secret. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq)]
@@ -133,14 +133,14 @@ pub enum SealError {
 #[derive(Debug)]
 pub struct Sealer {
     sender: NodeId,
-    boot: Boot,
+    boot: Incarnation,
     sent: u64,
 }
 
 impl Sealer {
     /// Create only one per incarnation, because receivers refuse a repeated counter.
     #[must_use]
-    pub const fn new(sender: NodeId, boot: Boot) -> Self {
+    pub const fn new(sender: NodeId, boot: Incarnation) -> Self {
         Self { sender, boot, sent: 0 }
     }
 
@@ -180,7 +180,7 @@ pub struct Opened {
     /// Who sealed it.
     pub sender: NodeId,
     /// The sender's incarnation.
-    pub boot: Boot,
+    pub boot: Incarnation,
     /// The sender's count of datagrams in that incarnation, from 1.
     pub counter: u64,
     /// The message.
@@ -196,7 +196,7 @@ pub struct Opener {
 
 #[derive(Debug)]
 struct SenderState {
-    boot: Boot,
+    boot: Incarnation,
     window: Window,
     last_used: u64,
 }
@@ -220,7 +220,7 @@ impl Opener {
         }
         let message = ring.open(header, body).ok_or(Reason::Forged)?;
         let (sender, boot, counter) =
-            (NodeId(u64_at(header, 1)), Boot(u64_at(header, 9)), u64_at(header, 17));
+            (NodeId(u64_at(header, 1)), Incarnation(u64_at(header, 9)), u64_at(header, 17));
         self.admit(sender, boot, counter)?;
         Ok(Opened { sender, boot, counter, message })
     }
@@ -231,7 +231,7 @@ impl Opener {
         self.senders.len()
     }
 
-    fn admit(&mut self, sender: NodeId, boot: Boot, counter: u64) -> Result<(), Reason> {
+    fn admit(&mut self, sender: NodeId, boot: Incarnation, counter: u64) -> Result<(), Reason> {
         self.opened += 1;
         let last_used = self.opened;
         match self.senders.get_mut(&sender) {

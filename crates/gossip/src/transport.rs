@@ -24,7 +24,7 @@ use tracing::debug;
 use crate::budget::Budget;
 use crate::counters::{Counters, Reason};
 use crate::message::{Checker, Fitted, Malformed};
-use crate::seal::{Boot, KeyRing, NONCE_LEN, OVERHEAD, Opener, PLAIN_MAX, Sealer};
+use crate::seal::{Incarnation, KeyRing, NONCE_LEN, OVERHEAD, Opener, PLAIN_MAX, Sealer};
 
 /// The longest datagram that is opened.
 const DATAGRAM_MAX: usize = PLAIN_MAX + OVERHEAD;
@@ -57,7 +57,7 @@ struct Inbound {
 impl Endpoint {
     pub(crate) fn new(
         own: NodeId,
-        boot: Boot,
+        boot: Incarnation,
         socket: UdpSocket,
         keys: KeyRing,
         counters: Arc<Counters>,

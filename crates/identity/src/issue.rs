@@ -110,7 +110,7 @@ pub fn issue(
     let issuer = KeyPair::from_pem(&ca.key)
         .and_then(|key| Issuer::from_ca_cert_pem(&ca.certificate, key))
         .map_err(|error| IssueError::Ca(error.to_string()))?;
-    let mut params = params(&name.who(), validity);
+    let mut params = params(&name.display_name(), validity);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =

@@ -12,6 +12,7 @@ mod host_tls;
 pub mod issue;
 mod keys;
 mod name;
+mod renamed;
 mod roles;
 mod verify;
 

@@ -92,7 +92,7 @@ pub enum NameError {
 impl Role {
     /// The role's name in certificates and on the command line.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Node => "node",
             Self::Edge => "edge",
@@ -107,13 +107,13 @@ impl FromStr for Role {
 
     fn from_str(word: &str) -> Result<Self, NameError> {
         let all = [Self::Node, Self::Edge, Self::Admin, Self::Observer];
-        all.into_iter().find(|role| role.word() == word).ok_or_else(|| NameError::Role(word.to_owned()))
+        all.into_iter().find(|role| role.as_str() == word).ok_or_else(|| NameError::Role(word.to_owned()))
     }
 }
 
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
@@ -222,7 +222,7 @@ impl fmt::Display for Name {
 impl Name {
     /// The role and name for messages: `edge gateway-1`.
     #[must_use]
-    pub fn who(&self) -> String {
+    pub fn display_name(&self) -> String {
         format!("{} {}", self.role, self.name)
     }
 }

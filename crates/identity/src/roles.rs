@@ -135,7 +135,7 @@ mod tests {
             (URI("spiffe://corp/ns//sa/web"), None),
             (DNSName("spiffe://corp/ns/shop/sa/web"), None),
         ] {
-            assert_eq!(map.find(&[name]).as_ref().map(Name::who).as_deref(), expected);
+            assert_eq!(map.find(&[name]).as_ref().map(Name::display_name).as_deref(), expected);
         }
         assert_eq!(map.push("a", Role::Edge, &[]), Err(RoleMapError::NoDomains));
         assert!(map.push("**.example", Role::Node, &[]).is_err());

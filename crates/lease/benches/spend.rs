@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
-use leasehold_lease::{Cells, EdgeId, LeaseId, Leased, Settings, Spend, Wallet};
+use leasehold_lease::{Cells, EdgeId, LeaseId, LeaseReply, Settings, Spend, Wallet};
 use leasehold_limit::{KeySecret, RuleKeys};
 use leasehold_model::{BootTime, Key, Nanos, Stamp};
 use rustix::time::{ClockId, clock_gettime};
@@ -73,9 +73,9 @@ fn lease(wallet: &mut Wallet<()>, keys: &[Key]) {
         let _waits = wallet.handle_check(key, &(), UNITS, far, now);
     }
     let mut id = now.0;
-    while let Some(asked) = wallet.poll_ask(now) {
+    while let Some(asked) = wallet.poll_request(now) {
         id += 1;
-        let leased = Leased {
+        let leased = LeaseReply {
             lease: Some(LeaseId(id)),
             granted: 2 * UNITS,
             sync: asked.ask.need,
@@ -144,16 +144,16 @@ fn line<'a>(name: &'static str, threads: u64, body: impl Fn(u64, u64) + Sync + '
 
 /// Rounds of all lines in turn; the median of each.
 fn run(title: &str, lines: &[Line<'_>]) {
-    let mut figures = vec![Vec::new(); lines.len()];
+    let mut measurements = vec![Vec::new(); lines.len()];
     for _ in 0..ROUNDS {
-        for (line, figures) in lines.iter().zip(&mut figures) {
-            figures.push(round(line.threads, SPENDS_A_ROUND, &*line.body));
+        for (line, measurements) in lines.iter().zip(&mut measurements) {
+            measurements.push(round(line.threads, SPENDS_A_ROUND, &*line.body));
         }
     }
     println!("{title}");
-    for (line, mut figures) in lines.iter().zip(figures) {
-        figures.sort_by(f64::total_cmp);
-        println!("  {:58} {:7.1} ns", line.name, figures[ROUNDS / 2]);
+    for (line, mut measurements) in lines.iter().zip(measurements) {
+        measurements.sort_by(f64::total_cmp);
+        println!("  {:58} {:7.1} ns", line.name, measurements[ROUNDS / 2]);
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_limit::{Algorithm, Ask, CalendarUnit, Decision, Limit, Share, State, Window};
+use leasehold_limit::{Algorithm, CalendarUnit, Decision, Limit, Share, State, TokenRequest, Window};
 use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{BootTime, Key, Nanos, Stamp};
 
@@ -129,7 +129,7 @@ impl Allowances {
         }
         let allowance = keys.get_mut(&key)?;
         let at = allowance.stamp(now);
-        Some(allowance.limit.acquire(&mut allowance.state, at, Ask::exactly(cost)))
+        Some(allowance.limit.acquire(&mut allowance.state, at, TokenRequest::exactly(cost)))
     }
 
     /// Drops allowances that are as full as those of keys never seen.

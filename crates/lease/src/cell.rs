@@ -62,7 +62,7 @@ pub enum Spend {
     Taken {
         /// Tokens left in the cell.
         left: u64,
-        /// The cell is below its low-water mark. Call [`Wallet::handle_low`](crate::Wallet::handle_low) when the lock
+        /// The cell is below its low-water mark. Call [`Wallet::handle_low_water`](crate::Wallet::handle_low_water) when the lock
         /// is free.
         low: bool,
         /// Needed to put the tokens back.
@@ -154,7 +154,7 @@ impl Cell {
     }
 
     #[inline]
-    fn known(&self, now: BootTime) -> CounterEstimate {
+    fn estimate(&self, now: BootTime) -> CounterEstimate {
         let reset_at = BootTime(self.reset_at.load(Ordering::Acquire));
         CounterEstimate { beside: self.beside.load(Ordering::Acquire), reset_after: reset_at.since(now) }
     }
@@ -183,7 +183,7 @@ impl<'a> KeyCell<'a> {
             if tokens < cost.max(1) {
                 return Spend::Short;
             }
-            let (known, low) = (cell.known(now), cell.low.load(Ordering::Relaxed));
+            let (known, low) = (cell.estimate(now), cell.low.load(Ordering::Relaxed));
             let exchanged = match cost {
                 0 => Self::unchanged(cell.word.load(Ordering::Acquire), word),
                 _ => cell.word.compare_exchange_weak(word, word - cost, Ordering::AcqRel, Ordering::Acquire),
@@ -228,7 +228,7 @@ impl<'a> KeyCell<'a> {
     #[must_use]
     pub fn refuse(self, cost: u64, now: BootTime) -> Option<Denial> {
         let (denied_until, known) =
-            self.read(|cell| (BootTime(cell.denied_until.load(Ordering::Acquire)), cell.known(now)))?;
+            self.read(|cell| (BootTime(cell.denied_until.load(Ordering::Acquire)), cell.estimate(now)))?;
         let retry_after = denied_until.since(now);
         if retry_after == Nanos::ZERO {
             return None;
@@ -242,8 +242,8 @@ impl<'a> KeyCell<'a> {
 
     /// The counter's last known state, or the default if the cell has been reassigned.
     #[must_use]
-    pub fn known(self, now: BootTime) -> CounterEstimate {
-        self.read(|cell| cell.known(now)).unwrap_or_default()
+    pub fn estimate(self, now: BootTime) -> CounterEstimate {
+        self.read(|cell| cell.estimate(now)).unwrap_or_default()
     }
 
     /// Reads like a seqlock: retries until the generation is the same before and after.

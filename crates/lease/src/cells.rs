@@ -15,7 +15,7 @@ use leasehold_model::Key;
 use crate::cell::{Cell, KeyCell};
 use crate::sync::{AtomicU32, Ordering};
 
-/// Cells in the first segment, as a power of two. Tests begin with two, to grow soon.
+/// Cells in the first segment, as a power of two. Tests begin with two cells, so that the table grows early.
 const FIRST_BITS: u32 = if cfg!(test) { 1 } else { 4 };
 const FIRST: u32 = 1 << FIRST_BITS;
 /// Bits of an index entry that hold the slot. The rest hold a tag from the key, which avoids loading most other keys'
@@ -96,7 +96,7 @@ impl Cells {
     #[must_use]
     pub fn hold(&self, key: Key) -> Option<CellHandle> {
         let (_, slot) = self.search(key)?;
-        self.held(key, slot)
+        self.handle_for(key, slot)
     }
 
     #[inline]
@@ -130,7 +130,7 @@ impl Cells {
         self.segments[segment].get()?.get(offset)
     }
 
-    fn held(&self, key: Key, slot: u32) -> Option<CellHandle> {
+    fn handle_for(&self, key: Key, slot: u32) -> Option<CellHandle> {
         let (segment, offset) = locate(slot);
         Some(CellHandle { segment: Arc::clone(self.segments[segment].get()?), offset, slot, key })
     }
@@ -151,7 +151,7 @@ impl Slab {
         self.known_cell(slot).open(key);
         let index = self.cells.index().expect("an index of every size that is in use");
         insert(index, key, slot);
-        self.cells.held(key, slot)
+        self.cells.handle_for(key, slot)
     }
 
     /// Frees a key's cell.

@@ -15,17 +15,19 @@ mod slots;
 mod tests;
 
 pub use entry::{HOLDERS_PER_KEY_MAX, LEASES_PER_KEY_MAX, USAGE_MAX};
-pub use record::{HolderRecord, LeaseRecord, LedgerError, LedgerRecord, Totals, VOIDED_NAMES};
+pub use record::{HolderRecord, LeaseRecord, LedgerError, LedgerRecord, Totals, VOIDED_LEASE_IDS};
 pub use slots::{SLOTS_MAX, SlotRecord};
+
+pub use crate::renamed::in_ledger::*;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leasehold_limit::{Limit, Out, State};
+use leasehold_limit::{Limit, Outstanding, State};
 use leasehold_model::{Key, Stamp};
 
 use self::entry::{Allotment, Counter, KeyEntry, Outcome};
 use self::slots::{Slot, Slots};
-use crate::{LeaseAsk, LeaseId, Leased};
+use crate::{LeaseId, LeaseReply, LeaseRequest};
 
 /// All leases of one shard.
 #[derive(Clone, Debug, Default)]
@@ -47,9 +49,9 @@ pub struct Ledger {
 
 /// The result of [`Ledger::ask`]: the response, and what the caller must store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct LedgerOutcome {
     /// The response.
-    pub leased: Leased,
+    pub leased: LeaseReply,
     /// Whether the counter's state changed and must be stored.
     pub counter: bool,
     /// Whether the counter or the ledger changed.
@@ -59,32 +61,32 @@ pub struct Asked {
 impl Ledger {
     /// Charges leases that have expired by `at` to `state`, and returns the tokens still outstanding.
     ///
-    /// The ledger is not changed. A caller that stores `state` must next call [`Ledger::drop_ended`] with the same
+    /// The ledger is not changed. A caller that stores `state` must next call [`Ledger::drop_expired`] with the same
     /// timestamp.
-    pub fn beside(&self, key: Key, limit: &Limit, state: &mut State, at: Stamp) -> Out<'_> {
+    pub fn charge_expired(&self, key: Key, limit: &Limit, state: &mut State, at: Stamp) -> Outstanding<'_> {
         match self.keys.get(&key) {
-            Some(entry) => entry.beside(&mut Counter { limit, state, at }),
-            None => Out::NONE,
+            Some(entry) => entry.charge_expired(&mut Counter { limit, state, at }),
+            None => Outstanding::NONE,
         }
     }
 
-    /// The counter's outstanding tokens, for a state that [`Ledger::beside`] has already advanced to `at`.
+    /// The counter's outstanding tokens, for a state that [`Ledger::charge_expired`] has already advanced to `at`.
     #[must_use]
-    pub fn out(&self, key: Key, at: Stamp) -> Out<'_> {
-        self.keys.get(&key).map_or(Out::NONE, |entry| entry.out_at(at))
+    pub fn outstanding(&self, key: Key, at: Stamp) -> Outstanding<'_> {
+        self.keys.get(&key).map_or(Outstanding::NONE, |entry| entry.out_at(at))
     }
 
     /// Removes the key's leases that have expired by `at`. They must already be charged to its state.
-    pub fn drop_ended(&mut self, key: Key, at: Stamp) {
+    pub fn drop_expired(&mut self, key: Key, at: Stamp) {
         if self.keys.contains_key(&key) {
-            self.change(key, |entry, totals| entry.drop_ended(at, totals));
+            self.change(key, |entry, totals| entry.drop_expired(at, totals));
         }
     }
 
     /// Charges and removes the counter's leases that have expired by `at`.
     pub fn settle(&mut self, key: Key, limit: &Limit, state: &mut State, at: Stamp) {
-        self.beside(key, limit, state, at);
-        self.drop_ended(key, at);
+        self.charge_expired(key, limit, state, at);
+        self.drop_expired(key, at);
     }
 
     /// Handles a lease request: applies its usage reports, charges what is available of `need`, and leases what it may
@@ -96,9 +98,9 @@ impl Ledger {
         limit: &Limit,
         state: &mut State,
         at: Stamp,
-        ask: &LeaseAsk,
+        ask: &LeaseRequest,
         held_max: usize,
-    ) -> Asked {
+    ) -> LedgerOutcome {
         self.settle(ask.key, limit, state, at);
         let slot_due = self.slots.peek(ask.edge, ask.slot, at) == Slot::NeedsWrite;
         let allotment = Allotment {
@@ -111,26 +113,28 @@ impl Ledger {
             self.change(ask.key, |entry, totals| entry.ask(&mut counter, ask, allotment, totals));
         self.next += u64::from(leased.lease.is_some());
         self.check_invariants(ask.key, limit, &leased);
-        Asked { leased, counter, changed: changed || slot_due }
+        LedgerOutcome { leased, counter, changed: changed || slot_due }
     }
 
     /// The response to `ask` if it would change nothing, because no tokens are available and it reports no new usage.
-    /// [`Ledger::beside`] must have advanced `state` to `at`.
+    /// [`Ledger::charge_expired`] must have advanced `state` to `at`.
     #[must_use]
     pub fn settled(
         &self,
         limit: &Limit,
         state: &State,
         at: Stamp,
-        ask: &LeaseAsk,
+        ask: &LeaseRequest,
         held_max: usize,
-    ) -> Option<Leased> {
+    ) -> Option<LeaseReply> {
         let slot = match self.slots.peek(ask.edge, ask.slot, at) {
             Slot::Kept(slot) => Some(slot),
             Slot::None => None,
             Slot::NeedsWrite => return None,
         };
-        let left = limit.decide_beside(state, at, leasehold_limit::Ask::PEEK, self.out(ask.key, at)).allowed;
+        let left = limit
+            .decide_with_leases(state, at, leasehold_limit::TokenRequest::PEEK, self.outstanding(ask.key, at))
+            .allowed;
         if left && ask.need > 0 {
             return None;
         }
@@ -139,7 +143,7 @@ impl Ledger {
             return None;
         }
         let mut totals = self.totals;
-        entry.drop_ended(at, &mut totals);
+        entry.drop_expired(at, &mut totals);
         let dropped = self.keys.get(&ask.key).map_or(0, KeyEntry::len) - entry.len();
         let room = held_max.saturating_sub(self.entries - dropped);
         let allotment = Allotment { id: LeaseId(self.next), slot, room };
@@ -150,7 +154,7 @@ impl Ledger {
 
     /// A key with an entry that has expired by `at`. Call [`Ledger::settle`] on it and repeat.
     #[must_use]
-    pub fn next_ended(&self, at: Stamp) -> Option<Key> {
+    pub fn next_expired(&self, at: Stamp) -> Option<Key> {
         self.expiries.first().filter(|(expiry, _)| *expiry <= at).map(|&(_, key)| key)
     }
 
@@ -239,9 +243,9 @@ impl Ledger {
     }
 
     /// Checks the module's invariant, in release builds too.
-    fn check_invariants(&mut self, key: Key, limit: &Limit, leased: &Leased) {
+    fn check_invariants(&mut self, key: Key, limit: &Limit, leased: &LeaseReply) {
         let entry = self.keys.get(&key);
-        let out = entry.map_or(0, |entry| entry.out().units());
+        let out = entry.map_or(0, |entry| entry.outstanding().units());
         let excess = excess(limit, leased.remaining, out);
         self.excess_max = self.excess_max.max(excess);
         let coupled = excess == 0;
@@ -257,5 +261,5 @@ impl Ledger {
 /// Two cases are exempt: a lowered capacity, which leaves nothing remaining, and a limit without leases that replaced
 /// one with them.
 fn excess(limit: &Limit, left: u64, out: u64) -> u64 {
-    if left == 0 || !limit.lends() { 0 } else { left.saturating_add(out).saturating_sub(limit.cap()) }
+    if left == 0 || !limit.is_leasable() { 0 } else { left.saturating_add(out).saturating_sub(limit.cap()) }
 }

@@ -20,6 +20,7 @@ mod fair;
 pub mod ledger;
 mod protocol;
 pub mod recall;
+mod renamed;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -28,12 +29,17 @@ pub mod wallet;
 pub use allowance::Allowances;
 pub use cell::{CounterEstimate, Denial, Generation, KeyCell, Spend};
 pub use cells::{CellHandle, Cells};
-pub use ledger::{Asked, Ledger};
+pub use ledger::{Ledger, LedgerOutcome};
 pub use protocol::{
-    DRIFT_PER_MILLE, EdgeId, LIFETIME_DEFAULT, LIFETIME_MAX, LIFETIME_MIN, LeaseAsk, LeaseId, Leased,
-    MilliRate, SLOT_LIFETIME, SlotAsk, Usage, edge_lifetime, owner_lifetime,
+    DRIFT_PER_MILLE, EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LIFETIME_MAX, LIFETIME_MIN, LeaseId,
+    LeaseReply, LeaseRequest, MilliRate, SLOT_LIFETIME, Usage, edge_lifetime, owner_lifetime,
 };
-pub use wallet::{Answer, Checked, Event, Holding, Lent, Outgoing, Paid, Settings, Ticket, Totals, Wallet};
+pub use wallet::{
+    Answer, CheckOutcome, Event, LeaseBalance, Outgoing, Settings, SubLeaseOutcome, Ticket, TokenSource,
+    Totals, Wallet,
+};
 
 #[expect(deprecated, reason = "released names stay available")]
 pub use {cell::Known, cells::Held};
+
+pub use renamed::*;

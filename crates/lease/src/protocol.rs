@@ -37,7 +37,7 @@ pub struct MilliRate(pub u64);
 
 /// A holder's lease request for one counter, with usage reports on its existing leases.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct LeaseAsk {
+pub struct LeaseRequest {
     /// The holder.
     pub edge: EdgeId,
     /// The counter.
@@ -53,12 +53,12 @@ pub struct LeaseAsk {
     /// Usage reports. Leases that are not listed are unchanged.
     pub usage: Vec<Usage>,
     /// The fallback slot to request or release.
-    pub slot: SlotAsk,
+    pub slot: FallbackSlotRequest,
 }
 
-/// A request about the holder's fallback slot on a shard. See [`Leased::slot`].
+/// A request about the holder's fallback slot on a shard. See [`LeaseReply::slot`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum SlotAsk {
+pub enum FallbackSlotRequest {
     /// Requests a slot below this bound, a rule's `edges`. The holder keeps its current slot if that qualifies or none
     /// is free.
     Below(u16),
@@ -66,7 +66,7 @@ pub enum SlotAsk {
     Release,
 }
 
-impl SlotAsk {
+impl FallbackSlotRequest {
     /// Requests any slot.
     pub const ANY: Self = Self::Below(u16::MAX);
     /// Neither requests nor renews a slot.
@@ -84,9 +84,9 @@ pub struct Usage {
     pub returned_total: u64,
 }
 
-/// The owner's answer to a [`LeaseAsk`].
+/// The owner's answer to a [`LeaseRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Leased {
+pub struct LeaseReply {
     /// The new lease, if one was granted.
     pub lease: Option<LeaseId>,
     /// Tokens in the new lease.

@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use leasehold_limit::{Decision, Limit, RetryAfter};
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
-use crate::{EdgeId, LeaseId, Leased, Ledger};
+use crate::{EdgeId, LeaseId, LeaseReply, Ledger};
+
+pub use crate::renamed::in_recall::*;
 
 /// The retry time of a denial that a recall may overturn: at once. Holders that predate recalls do not cache it either.
 pub const PROVISIONAL: RetryAfter = RetryAfter::In(Nanos(1));
@@ -19,7 +21,7 @@ pub const PROVISIONAL: RetryAfter = RetryAfter::In(Nanos(1));
 pub const WAIT_MAX: Nanos = Nanos::from_secs(1);
 /// The longest retry time while outstanding tokens could cover a request that does not wait for them.
 const RETRY_LEASED_OUT: Nanos = Nanos::from_millis(100);
-/// The longest [gate](Leased::gate) in that case.
+/// The longest [gate](LeaseReply::gate) in that case.
 const GATE_LEASED_OUT: Nanos = Nanos::from_millis(500);
 /// How long a counter stays overloaded after the last sign of it.
 const OVERLOAD: Nanos = Nanos::from_secs(1);
@@ -51,7 +53,7 @@ pub enum Notice {
 
 /// How quickly a limit refills. The slower it is, the more latency an exact decision is worth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
+pub enum RefillSpeed {
     /// Below 20 tokens a second. Once the counter runs low, its owner can decide every admission itself.
     Slow,
     /// Below 200 a second. Under overload, holders need fair shares to keep their calls to the owner few.
@@ -107,13 +109,13 @@ enum Cause {
 }
 
 impl Recalls {
-    /// Says whether holders may be in other regions. If so, demand alone makes a [`Pace::Fast`] counter overloaded.
+    /// Says whether holders may be in other regions. If so, demand alone makes a [`RefillSpeed::Fast`] counter overloaded.
     pub const fn set_spans_regions(&mut self, spans_regions: bool) {
         self.spans_regions = spans_regions;
     }
 
     /// Reviews the response to a lease request that needed `need` tokens immediately.
-    pub fn review_lease(&mut self, counter: Counter<'_>, need: u64, leased: &mut Leased) {
+    pub fn review_lease(&mut self, counter: Counter<'_>, need: u64, leased: &mut LeaseReply) {
         // `need` sums many requests, so even one returned token can admit one of them.
         let cause = (leased.sync < need).then(|| self.cause(counter, 1));
         if let Some(cause) = cause {
@@ -165,7 +167,7 @@ impl Recalls {
 
     fn cause(&mut self, counter: Counter<'_>, need: u64) -> Cause {
         let Counter { key, limit, left, ledger, at } = counter;
-        let unspent_max = left.saturating_add(ledger.out(key, at).units());
+        let unspent_max = left.saturating_add(ledger.outstanding(key, at).units());
         if unspent_max < need {
             if unspent_max <= limit.cap() / OVERLOAD_DIVISOR {
                 self.mark_overloaded(counter);
@@ -201,7 +203,7 @@ impl Recalls {
     /// Their tokens are not idle then, and a recall would only move denials from one holder to another.
     fn confirm_overload(&mut self, counter: Counter<'_>) -> bool {
         let overloaded = within(self.history(counter.key).overloaded_at, OVERLOAD, counter.at);
-        let presumed = self.spans_regions && Pace::of(counter.limit) == Pace::Fast;
+        let presumed = self.spans_regions && RefillSpeed::of(counter.limit) == RefillSpeed::Fast;
         if (overloaded || presumed) && counter.ledger.demand_reaches_rate(counter.key, counter.limit) {
             self.mark_overloaded(counter);
             return true;
@@ -210,7 +212,7 @@ impl Recalls {
     }
 
     fn mark_overloaded(&mut self, Counter { key, limit, at, .. }: Counter<'_>) {
-        if Pace::of(limit) != Pace::Slow {
+        if RefillSpeed::of(limit) != RefillSpeed::Slow {
             self.store(key, History { overloaded_at: Some(at), ..self.history(key) }, at);
         }
     }
@@ -246,7 +248,7 @@ impl Cause {
     }
 }
 
-impl Pace {
+impl RefillSpeed {
     /// The pace of a limit.
     #[must_use]
     pub fn of(limit: &Limit) -> Self {

@@ -8,12 +8,12 @@
 //! their [`Cells`] without the lock. To decide a request:
 //!
 //! - Call `cells.find(key)`, then `cell.spend(cost, now)`. `Taken` admits it. If `low` is set, try the wallet's lock
-//!   and call [`Wallet::handle_low`].
+//!   and call [`Wallet::handle_low_water`].
 //! - Otherwise call `cell.refuse(cost, now)`. `Some` denies it.
 //! - Otherwise, or without a cell, lock the wallet and call [`Wallet::handle_check`]. On `Waiting`, unlock and await
 //!   the ticket's [`Event::Answered`], or cancel with [`Wallet::give_up`].
 //!
-//! After any call, and under the same lock, drain [`Wallet::poll_event`] and [`Wallet::poll_ask`]. A timer calls
+//! After any call, and under the same lock, drain [`Wallet::poll_event`] and [`Wallet::poll_request`]. A timer calls
 //! [`Wallet::handle_timeout`] at [`Wallet::next_deadline`]. If another limit denies a request, return its tokens with
 //! [`KeyCell::put_back`], or with [`Wallet::handle_put_back`] if that fails.
 
@@ -41,16 +41,20 @@ use std::sync::Arc;
 use leasehold_limit::Decision;
 use leasehold_model::{BootTime, Key, RequestId};
 
-pub use self::answer::{Answer, Checked, Event, Holding, Lent, Outgoing, Paid, Totals};
+pub use self::answer::{
+    Answer, CheckOutcome, Event, LeaseBalance, Outgoing, SubLeaseOutcome, TokenSource, Totals,
+};
 use self::entry::{Entry, Next, Shared};
 use self::replies::Replies;
 pub use self::sizing::Settings;
 pub use self::waiters::Ticket;
+
 use self::waiters::{Requester, Waiter};
 use crate::cell::{Generation, KeyCell};
 use crate::cells::{Cells, Slab};
-use crate::recall::Pace;
-use crate::{EdgeId, LeaseAsk, LeaseId, Leased};
+use crate::recall::RefillSpeed;
+pub use crate::renamed::in_wallet::*;
+use crate::{EdgeId, LeaseId, LeaseReply, LeaseRequest};
 
 /// A holder's leases, by key. `L` is the caller's data for sending a key's lease requests, such as its limit.
 #[derive(Debug)]
@@ -69,7 +73,7 @@ pub struct Wallet<L> {
     in_flight_keys: BTreeMap<u64, Key>,
     replies: Replies,
     /// See [`Wallet::shrinking`].
-    pace: fn(&L) -> Pace,
+    pace: fn(&L) -> RefillSpeed,
 }
 
 impl<L: Clone> Wallet<L> {
@@ -99,14 +103,14 @@ impl<L: Clone> Wallet<L> {
             ready: VecDeque::new(),
             in_flight_keys: BTreeMap::new(),
             replies: Replies::default(),
-            pace: |_| Pace::Fast,
+            pace: |_| RefillSpeed::Fast,
         }
     }
 
-    /// Sizes leases by what their counter has left, also before any recall: always for [`Pace::Slow`], and for
-    /// [`Pace::Medium`] while a key is so new that its demand may be a single burst.
+    /// Sizes leases by what their counter has left, also before any recall: always for [`RefillSpeed::Slow`], and for
+    /// [`RefillSpeed::Medium`] while a key is so new that its demand may be a single burst.
     #[must_use]
-    pub fn shrinking(self, pace: fn(&L) -> Pace) -> Self {
+    pub fn shrinking(self, pace: fn(&L) -> RefillSpeed) -> Self {
         Self { pace, ..self }
     }
 
@@ -127,9 +131,9 @@ impl<L: Clone> Wallet<L> {
         cost: u64,
         deadline: BootTime,
         now: BootTime,
-    ) -> Checked {
+    ) -> CheckOutcome {
         if self.shared.draining || !self.open(key, limit, now) {
-            return Checked::NoRoom;
+            return CheckOutcome::NoRoom;
         }
         let ticket = Ticket(self.next_ticket);
         let settings = self.shared.settings;
@@ -139,11 +143,11 @@ impl<L: Clone> Wallet<L> {
         entry.demand.add(cost, now);
         entry.used_at = now;
         let checked = if entry.spend(cost, now) {
-            Checked::Answered(entry.taken(Paid::Lease, now))
+            CheckOutcome::Answered(entry.taken(TokenSource::Lease, now))
         } else if entry.is_denied(now) && entry.leases.held(now) == 0 {
-            Checked::Answered(entry.cached_denial(now))
+            CheckOutcome::Answered(entry.cached_denial(now))
         } else if entry.waiters.len() >= settings.waiters_max || (cost > 1 && !entry.is_leasable) {
-            Checked::NoRoom
+            CheckOutcome::NoRoom
         } else {
             self.next_ticket += 1;
             shared.totals.waited += 1;
@@ -156,14 +160,14 @@ impl<L: Clone> Wallet<L> {
                 asked: false,
                 recall: None,
             });
-            Checked::Waiting(ticket)
+            CheckOutcome::Waiting(ticket)
         };
         self.review(key, now);
         checked
     }
 
     /// Handles a cell that has fallen below its low-water mark.
-    pub fn handle_low(&mut self, key: Key, now: BootTime) {
+    pub fn handle_low_water(&mut self, key: Key, now: BootTime) {
         self.review(key, now);
     }
 
@@ -211,14 +215,14 @@ impl<L: Clone> Wallet<L> {
     /// Handles an owner's denial of a check that bypassed this wallet, whose own lease may have taken the missing
     /// tokens.
     ///
-    /// Returns [`Checked::Answered`] if it holds tokens, so that a retry is worthwhile, [`Checked::Waiting`] if a lease
-    /// request is in flight, and [`Checked::NoRoom`] otherwise.
-    pub fn handle_refused_elsewhere(&mut self, key: Key, deadline: BootTime, now: BootTime) -> Checked {
+    /// Returns [`CheckOutcome::Answered`] if it holds tokens, so that a retry is worthwhile, [`CheckOutcome::Waiting`] if a lease
+    /// request is in flight, and [`CheckOutcome::NoRoom`] otherwise.
+    pub fn handle_refused_elsewhere(&mut self, key: Key, deadline: BootTime, now: BootTime) -> CheckOutcome {
         let waiters_max = self.shared.settings.waiters_max;
-        let Some(entry) = self.keys.get_mut(&key) else { return Checked::NoRoom };
+        let Some(entry) = self.keys.get_mut(&key) else { return CheckOutcome::NoRoom };
         entry.refresh(&mut self.shared, now);
         let checked = if entry.leases.held(now) > 0 {
-            Checked::Answered(entry.taken(Paid::Lease, now))
+            CheckOutcome::Answered(entry.taken(TokenSource::Lease, now))
         } else if entry.awaits_lease() && entry.waiters.len() < waiters_max {
             let ticket = Ticket(self.next_ticket);
             self.next_ticket += 1;
@@ -233,16 +237,16 @@ impl<L: Clone> Wallet<L> {
                 asked: true,
                 recall: None,
             });
-            Checked::Waiting(ticket)
+            CheckOutcome::Waiting(ticket)
         } else {
-            Checked::NoRoom
+            CheckOutcome::NoRoom
         };
         self.review(key, now);
         checked
     }
 
     /// Handles the owner's response. Returns `false`, and ignores it, if the request is no longer in flight.
-    pub fn handle_leased(&mut self, id: RequestId, leased: &Leased, now: BootTime) -> bool {
+    pub fn handle_leased(&mut self, id: RequestId, leased: &LeaseReply, now: BootTime) -> bool {
         let Some(key) = self.in_flight_key(id) else { return false };
         let entry = self.keys.get_mut(&key).expect("a key with a request in flight has an entry");
         // A lease from so old a request would already have expired, so a new request replaces it.
@@ -328,45 +332,51 @@ impl<L: Clone> Wallet<L> {
     }
 
     /// As a broker, handles a child's lease request. It may be queued until `deadline`.
-    pub fn handle_child_ask(
+    pub fn handle_child_request(
         &mut self,
         id: RequestId,
-        ask: &LeaseAsk,
+        ask: &LeaseRequest,
         limit: &L,
         deadline: BootTime,
         now: BootTime,
-    ) -> Lent {
+    ) -> SubLeaseOutcome {
         if let Some(leased) = self.replies.get(id) {
-            return Lent::Answered(leased);
+            return SubLeaseOutcome::Answered(leased);
         }
         if !self.open(ask.key, limit, now) {
-            return Lent::NoRoom;
+            return SubLeaseOutcome::NoRoom;
         }
         let lent = self.sub_lease(id, ask, deadline, now);
-        if let Lent::Answered(leased) = lent {
+        if let SubLeaseOutcome::Answered(leased) = lent {
             self.replies.remember(id, leased, self.shared.settings.child_replies_max, now);
         }
         self.review(ask.key, now);
         lent
     }
 
-    fn sub_lease(&mut self, id: RequestId, ask: &LeaseAsk, deadline: BootTime, now: BootTime) -> Lent {
+    fn sub_lease(
+        &mut self,
+        id: RequestId,
+        ask: &LeaseRequest,
+        deadline: BootTime,
+        now: BootTime,
+    ) -> SubLeaseOutcome {
         let settings = self.shared.settings;
         let shared = &mut self.shared;
         let entry = self.keys.get_mut(&ask.key).expect("the key was opened");
         if entry.waiters.has_child(id) {
-            return Lent::Waiting;
+            return SubLeaseOutcome::Waiting;
         }
         entry.apply_child_report(ask, shared, now);
         let (need, want) = (ask.need, ask.want.max(ask.need));
         if shared.draining && want > 0 {
-            return Lent::NoRoom;
+            return SubLeaseOutcome::NoRoom;
         }
         if let Some(leased) = entry.answer_child(ask, shared, now) {
-            return Lent::Answered(leased);
+            return SubLeaseOutcome::Answered(leased);
         }
         if entry.waiters.len() >= settings.waiters_max {
-            return Lent::NoRoom;
+            return SubLeaseOutcome::NoRoom;
         }
         let requester = Requester::Child { id, edge: ask.edge, lifetime: ask.lifetime };
         entry.waiters.push(Waiter {
@@ -378,7 +388,7 @@ impl<L: Clone> Wallet<L> {
             asked: false,
             recall: None,
         });
-        Lent::Waiting
+        SubLeaseOutcome::Waiting
     }
 
     /// Drops cached responses to a child's session below a sequence number, which it will not retry.
@@ -404,7 +414,7 @@ impl<L: Clone> Wallet<L> {
     }
 
     /// The next lease request to send. Its lease's lifetime starts at `now`, so send it immediately or report it lost.
-    pub fn poll_ask(&mut self, now: BootTime) -> Option<Outgoing<L>> {
+    pub fn poll_request(&mut self, now: BootTime) -> Option<Outgoing<L>> {
         while let Some(key) = self.ready.pop_front() {
             let Some(entry) = self.keys.get_mut(&key) else { continue };
             entry.queued = false;
@@ -457,8 +467,8 @@ impl<L: Clone> Wallet<L> {
     }
 
     /// The accounting of each lease on a key, including spends from its cell. For tests.
-    pub fn holdings(&self, key: Key) -> impl Iterator<Item = Holding> {
-        self.keys.get(&key).into_iter().flat_map(|entry| entry.leases.holdings())
+    pub fn balances(&self, key: Key) -> impl Iterator<Item = LeaseBalance> {
+        self.keys.get(&key).into_iter().flat_map(|entry| entry.leases.balances())
     }
 
     /// The lease that a live sub-lease was taken from. For tests.
@@ -487,7 +497,7 @@ impl<L: Clone> Wallet<L> {
     /// Creates the key's entry, or updates its limit. Returns `false` if the wallet is full.
     fn open(&mut self, key: Key, limit: &L, now: BootTime) -> bool {
         let pace = (self.pace)(limit);
-        let slow = pace == Pace::Slow;
+        let slow = pace == RefillSpeed::Slow;
         if let Some(entry) = self.keys.get_mut(&key) {
             entry.limit = limit.clone();
             entry.is_outdated = false;
@@ -500,7 +510,7 @@ impl<L: Clone> Wallet<L> {
         let Some(held) = self.slab.open(key) else { return false };
         let mut entry = Entry::new(limit.clone(), held, now);
         entry.slow = slow;
-        if pace == Pace::Medium {
+        if pace == RefillSpeed::Medium {
             entry.expect_scarcity(now);
         }
         self.keys.insert(key, entry);

@@ -1,7 +1,7 @@
 //! The hot path of a wallet: taking units from a key's cell, and refusing what it knows isn't there, allocates nothing.
 
 use allocation_counter::measure;
-use leasehold_lease::{EdgeId, LeaseId, Leased, Settings, Spend, Wallet};
+use leasehold_lease::{EdgeId, LeaseId, LeaseReply, Settings, Spend, Wallet};
 use leasehold_limit::RetryAfter;
 use leasehold_model::{BootTime, Key, Nanos, Stamp};
 
@@ -13,9 +13,9 @@ const SPENDS: u64 = 10_000;
 fn wallet(key: Key, granted: u64) -> Wallet<()> {
     let mut wallet = Wallet::new(EdgeId(1), 1, Settings::default());
     let _waits = wallet.handle_check(key, &(), SPENDS, FAR, NOW);
-    let asked = wallet.poll_ask(NOW).expect("it asks");
+    let asked = wallet.poll_request(NOW).expect("it asks");
     let wait = Nanos::from_secs(1);
-    let leased = Leased {
+    let leased = LeaseReply {
         lease: (granted > 0).then_some(LeaseId(1)),
         granted,
         sync: if granted > 0 { asked.ask.need } else { 0 },

@@ -11,7 +11,7 @@ use std::time::Duration;
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use governor::clock::FakeRelativeClock;
 use governor::{Quota, RateLimiter};
-use leasehold_limit::{Algorithm, Ask, CalendarUnit, Limit, State, Window, Zone};
+use leasehold_limit::{Algorithm, CalendarUnit, Limit, State, TokenRequest, Window, Zone};
 use leasehold_model::{Nanos, Stamp};
 
 const START: Stamp = Stamp(1_795_000_020_000_000_000);
@@ -46,7 +46,7 @@ fn one_hot_state(criterion: &mut Criterion) {
         group.bench_function(BenchmarkId::from_parameter(name), |bencher| {
             bencher.iter(|| {
                 at = at.after(STEP);
-                limit.acquire(black_box(&mut state), at, black_box(Ask::exactly(1)))
+                limit.acquire(black_box(&mut state), at, black_box(TokenRequest::exactly(1)))
             });
         });
     }
@@ -59,7 +59,7 @@ fn refusal(group: &mut criterion::BenchmarkGroup<'_, criterion::measurement::Wal
     let mut state = limit.fresh();
     limit.charge(&mut state, START, 5);
     group.bench_function("token_bucket_refuses", |bencher| {
-        bencher.iter(|| limit.acquire(black_box(&mut state), START, black_box(Ask::exactly(1))));
+        bencher.iter(|| limit.acquire(black_box(&mut state), START, black_box(TokenRequest::exactly(1))));
     });
 }
 
@@ -91,7 +91,7 @@ fn many_states(criterion: &mut Criterion) {
                 at = at.after(STEP);
                 // Knuth's multiplier steps through all keys in an order that caches can't foresee.
                 index = (index + 2_654_435_761) % KEYS;
-                limit.acquire(black_box(&mut states[index]), at, black_box(Ask::exactly(1)))
+                limit.acquire(black_box(&mut states[index]), at, black_box(TokenRequest::exactly(1)))
             });
         });
     }

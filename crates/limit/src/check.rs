@@ -179,7 +179,7 @@ impl RuleAnswer {
     #[must_use]
     pub fn decision(&self) -> Option<&Decision> {
         match &self.outcome {
-            Outcome::Decided(decision) => (*decision != Decision::UNSEEN).then_some(decision),
+            Outcome::Decided(decision) => (*decision != Decision::NOT_EVALUATED).then_some(decision),
             Outcome::Unavailable | Outcome::Unidentified => None,
         }
     }

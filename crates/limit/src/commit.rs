@@ -94,7 +94,7 @@ impl Limit {
     #[must_use]
     pub fn writes_behind(&self, cost: u64) -> bool {
         self.commit_mode() == CommitMode::WriteBehind
-            && (self.lends() || (self.operation() == Operation::Count && self.block_for().is_none()))
+            && (self.is_leasable() || (self.operation() == Operation::Count && self.block_for().is_none()))
             && cost.max(1) <= self.uncommitted_max()
     }
 }

@@ -7,14 +7,14 @@ use leasehold_model::Nanos;
 /// A check has `min == max == cost`. `max == 0` is a peek, which is decided like a cost of 1 and charges nothing. All
 /// values are valid: a `min` of 0 counts as 1, and a `max` below `min` as `min`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Ask {
+pub struct TokenRequest {
     /// The fewest tokens to accept.
     pub min: u64,
     /// Most units wanted.
     pub max: u64,
 }
 
-impl Ask {
+impl TokenRequest {
     /// Exactly `cost` units or none; 0 peeks.
     #[must_use]
     pub const fn exactly(cost: u64) -> Self {
@@ -63,7 +63,7 @@ pub struct Decision {
 
 impl Decision {
     /// A non-blocking placeholder for a counter that was not consulted, because another limit had denied the request.
-    pub const UNSEEN: Self = Self {
+    pub const NOT_EVALUATED: Self = Self {
         allowed: true,
         granted: 0,
         remaining: 0,

@@ -11,25 +11,28 @@ mod commit;
 mod decision;
 mod key;
 mod operation;
-mod out;
+mod outstanding;
 mod policy;
 mod region_copy;
 mod region_share;
+mod renamed;
 pub mod rules;
 mod share;
 mod state;
 
-pub use algorithm::{Movable, Surplus};
+pub use algorithm::{Surplus, TransferableUsage};
 pub use commit::{CommitMode, UNCOMMITTED_LOSS_MAX};
-pub use decision::{Ask, Decision, RetryAfter};
+pub use decision::{Decision, RetryAfter, TokenRequest};
 pub use key::{DomainSecret, KeyBuilder, KeySecret, RuleKeys, region_bits, rule_key};
 /// Moved to a crate of its own.
 #[doc(hidden)]
 pub use leasehold_connections as slots;
 pub use operation::Operation;
-pub use out::{Due, Out};
+pub use outstanding::{Outstanding, OutstandingLease};
 pub use policy::{Algorithm, CalendarUnit, Limit, LimitError, Window, Zone};
 pub use region_copy::{Consistency, RegionCopy};
 pub use region_share::RegionShare;
 pub use share::Share;
 pub use state::{BucketState, CounterState, LogState, QueueState, State, WindowState};
+
+pub use renamed::*;

@@ -353,7 +353,7 @@ impl Limit {
 
     /// Whether both have the same parameters, so that they can share a counter's state.
     #[must_use]
-    pub fn counts_like(&self, other: &Self) -> bool {
+    pub fn has_same_parameters(&self, other: &Self) -> bool {
         (&self.algorithm, self.n, self.period, self.billing_day, self.region_share)
             == (&other.algorithm, other.n, other.period, other.billing_day, other.region_share)
     }

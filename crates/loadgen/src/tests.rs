@@ -107,9 +107,9 @@ fn keys_stay_in_range_and_equal_seeds_draw_equal_keys() {
         [Distribution::Uniform, Distribution::Zipf(0.0), Distribution::Zipf(1.0), Distribution::Zipf(2.5)]
     {
         for keys in [1, 2, 100] {
-            let drawn = draw(distribution, keys, 7);
-            assert!(drawn.iter().all(|key| *key < keys), "{distribution} of {keys}");
-            assert_eq!(drawn, draw(distribution, keys, 7));
+            let sampled = draw(distribution, keys, 7);
+            assert!(sampled.iter().all(|key| *key < keys), "{distribution} of {keys}");
+            assert_eq!(sampled, draw(distribution, keys, 7));
         }
     }
     assert_ne!(draw(Distribution::Uniform, 100, 1), draw(Distribution::Uniform, 100, 2));

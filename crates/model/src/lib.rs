@@ -5,10 +5,13 @@
 mod id;
 pub mod planted;
 mod refill;
+mod renamed;
 mod time;
 mod trace;
 
 pub use id::{Epoch, Key, NodeId, RequestId, RulesVersion, ShardId, TenantId};
 pub use refill::RefillRate;
-pub use time::{BootTime, Nanos, Stamp, TimeLine, WallTime};
+pub use time::{BootTime, MonotonicTime, Nanos, Stamp, WallTime};
 pub use trace::TraceContext;
+
+pub use renamed::*;

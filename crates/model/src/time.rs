@@ -121,11 +121,11 @@ impl fmt::Display for Nanos {
 
 /// Keeps timestamps monotonic by raising each to the latest one seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TimeLine {
+pub struct MonotonicTime {
     last: Stamp,
 }
 
-impl TimeLine {
+impl MonotonicTime {
     /// Continues from `last`.
     #[must_use]
     pub const fn from(last: Stamp) -> Self {
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn timestamps_never_decrease() {
-        let mut line = TimeLine::from(Stamp(5));
+        let mut line = MonotonicTime::from(Stamp(5));
         assert_eq!(line.advance(Stamp(3)), Stamp(5));
         assert_eq!(line.read(Stamp(9)), Stamp(9));
         assert_eq!(line.advance(Stamp(7)), Stamp(7));

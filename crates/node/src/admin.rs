@@ -91,7 +91,7 @@ impl<A: NodeAuthority> Admin for Core<A> {
 
     async fn status(&self) -> Status {
         let authority = Arc::clone(&self.authority);
-        let walk = leasehold_task::spawn_blocking(move || (authority.holdings(), authority.state_hash()));
+        let walk = leasehold_task::spawn_blocking(move || (authority.key_counts(), authority.state_hash()));
         // The task fails only if it panicked, which is logged, or the runtime is shutting down.
         let (holdings, state_hash) = walk.await.unwrap_or_default();
         Status { keys: holdings.keys, state_hash, ..self.own_status() }
@@ -118,7 +118,7 @@ impl<A: NodeAuthority> Admin for Core<A> {
     }
 
     async fn far_checks(&self) -> BTreeMap<String, u64> {
-        self.far_checks_by_region().await
+        self.cross_region_checks_by_region().await
     }
 
     async fn traffic(&self, count_max: u32, this_node: bool) -> TrafficStatus {
@@ -138,8 +138,8 @@ impl<A: NodeAuthority> Admin for Core<A> {
     }
 
     fn metrics(&self) -> String {
-        let holdings = self.authority.holdings();
-        self.metrics.set_lease_stats(self.authority.lease_numbers());
+        let holdings = self.authority.key_counts();
+        self.metrics.set_lease_stats(self.authority.lease_stats());
         self.metrics.page(holdings.keys, holdings.evicted)
     }
 

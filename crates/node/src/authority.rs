@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_cluster::{LeaseReport, MemberQuery, MemberReply, await_recall};
-use leasehold_decide::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms};
+use leasehold_decide::{Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError};
 use leasehold_front::AdminError;
 use leasehold_lease::recall::{Notice, Recalls};
 use leasehold_limit::check::Source;
 use leasehold_model::{ShardId, Stamp, TenantId};
 use leasehold_shard::{
-    Acquire, Batch, Bounds, Command, Demand, LeaseNumbers, LentLeases, LimitSpec, Reply, Shard, SteeredClock,
+    Acquire, Batch, Bounds, Command, Demand, LeaseListing, LeaseStats, LimitSpec, Reply, Shard, SlewingClock,
 };
 use leasehold_wire::peer::LeaseFlow;
 use parking_lot::Mutex;
@@ -30,10 +30,10 @@ pub(crate) use cluster::{ClusterAuthority, NodeLeases};
 
 /// An [`Authority`] that stores counters, and reports on them for the admin API and metrics.
 pub(crate) trait NodeAuthority: Authority {
-    fn holdings(&self) -> KeyCounts;
+    fn key_counts(&self) -> KeyCounts;
 
     /// Lease statistics of each shard that this node leads.
-    fn lease_numbers(&self) -> Vec<(ShardId, LeaseNumbers)>;
+    fn lease_stats(&self) -> Vec<(ShardId, LeaseStats)>;
 
     /// The `leases_max` leases with the most outstanding tokens, optionally of one tenant, and the totals.
     ///
@@ -46,14 +46,14 @@ pub(crate) trait NodeAuthority: Authority {
     ) -> impl Future<Output = Result<LeaseReport, AdminError>> + Send;
 
     /// Sends a query to every other member. Empty on a standalone node.
-    fn ask_members(
+    fn query_members(
         &self,
-        question: MemberQuery,
+        query: MemberQuery,
         payload: Bytes,
     ) -> impl Future<Output = Vec<MemberReply>> + Send;
 
     /// Statistics of the leases that this node holds, and of its sub-leases to sidecars.
-    fn flow(&self) -> LeaseFlow;
+    fn lease_flow(&self) -> LeaseFlow;
 
     /// The state hash of a standalone node. This scans every counter, so call it on a blocking thread and not for each
     /// scrape.
@@ -84,7 +84,7 @@ pub(crate) struct LocalAuthority {
 struct Owner {
     shard: Shard,
     recalls: Recalls,
-    shard_clock: SteeredClock,
+    shard_clock: SlewingClock,
 }
 
 impl LocalAuthority {
@@ -168,7 +168,7 @@ impl Authority for LocalAuthority {
         None
     }
 
-    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], _: &[Terms]) -> Option<LocalReply> {
+    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], _: &[LeaseSettings]) -> Option<LocalReply> {
         let acquire = Acquire { id: None, demands: demands.to_vec(), remember_denial: true };
         let batch =
             Batch { limits: limits.to_vec(), commands: vec![Command::Acquire(acquire)], ..Batch::default() };
@@ -185,23 +185,27 @@ impl Authority for LocalAuthority {
         }
     }
 
-    async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
+    async fn propose(
+        &self,
+        proposal: Proposal,
+        deadline: Option<Instant>,
+    ) -> Result<ProposalReply, ProposeError> {
         // A proposal has one command, and so one reply.
         self.submit(&proposal.batch, deadline)
             .await?
             .pop()
-            .map(Proposed::by_owner)
+            .map(ProposalReply::by_owner)
             .ok_or(ProposeError::Unreachable)
     }
 
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        _: &[Terms],
+        _: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
-        self.peek(limits, acquire, deadline).await.map(Proposed::by_owner)
+    ) -> Result<ProposalReply, ProposeError> {
+        self.peek(limits, acquire, deadline).await.map(ProposalReply::by_owner)
     }
 
     fn health(&self) -> Result<(), String> {
@@ -210,7 +214,7 @@ impl Authority for LocalAuthority {
 }
 
 impl NodeAuthority for LocalAuthority {
-    fn holdings(&self) -> KeyCounts {
+    fn key_counts(&self) -> KeyCounts {
         let owner = self.owner.lock();
         KeyCounts {
             keys: u64::try_from(owner.shard.keys()).unwrap_or(u64::MAX),
@@ -218,8 +222,8 @@ impl NodeAuthority for LocalAuthority {
         }
     }
 
-    fn lease_numbers(&self) -> Vec<(ShardId, LeaseNumbers)> {
-        vec![(ONLY_SHARD, self.owner.lock().shard.lease_numbers())]
+    fn lease_stats(&self) -> Vec<(ShardId, LeaseStats)> {
+        vec![(ONLY_SHARD, self.owner.lock().shard.lease_stats())]
     }
 
     async fn list_leases(
@@ -232,19 +236,19 @@ impl NodeAuthority for LocalAuthority {
         let scan = leasehold_task::spawn_blocking(move || {
             let mut owner = owner.lock();
             let now = clock::stamp(&mut owner.shard_clock);
-            (owner.shard.lent(tenant, now, leases_max), owner.shard.lease_numbers())
+            (owner.shard.list_leases(tenant, now, leases_max), owner.shard.lease_stats())
         });
         // The task fails only if it panicked, which is logged, or the runtime is shutting down.
-        let (LentLeases { leases, more }, numbers) = scan.await.unwrap_or_default();
+        let (LeaseListing { leases, more }, numbers) = scan.await.unwrap_or_default();
         let leases = leases.into_iter().map(|lease| (ONLY_SHARD, lease)).collect();
         Ok(LeaseReport { leases, more, numbers, unanswered: 0 })
     }
 
-    async fn ask_members(&self, _: MemberQuery, _: Bytes) -> Vec<MemberReply> {
+    async fn query_members(&self, _: MemberQuery, _: Bytes) -> Vec<MemberReply> {
         Vec::new()
     }
 
-    fn flow(&self) -> LeaseFlow {
+    fn lease_flow(&self) -> LeaseFlow {
         LeaseFlow::default()
     }
 

@@ -97,7 +97,7 @@ pub(crate) fn security(config: &Config) -> Result<Security, StartError> {
     match (security.credentials.as_ref().and_then(Credentials::name), &config.cluster) {
         (Some(name), _) if name.role != Role::Node => wrong(format!(
             "it is for {}, but a node needs the role node; make one with leasehold certs issue node NAME",
-            name.who()
+            name.display_name()
         )),
         (Some(name), Some(cluster)) if name.cluster != cluster.name => wrong(format!(
             "it is of cluster {:?}, and cluster.name is {:?}; make one with --cluster {}",

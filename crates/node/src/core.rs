@@ -121,8 +121,8 @@ impl Host for EngineHost {
     }
 
     fn asked(&self, active: &Active, request: &Request<'_>, answer: &Answer) {
-        if self.top_keys.draws() {
-            self.top_keys.see(clock::boot(), active.region.as_ref(), request, answer);
+        if self.top_keys.should_sample() {
+            self.top_keys.record(clock::boot(), active.region.as_ref(), request, answer);
         }
     }
 

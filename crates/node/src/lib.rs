@@ -17,6 +17,7 @@ mod core;
 mod lease_service;
 mod metrics;
 mod node;
+mod renamed;
 mod rules;
 pub mod snapshot;
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use leasehold_cluster::Cluster;
 use leasehold_model::ShardId;
 pub(crate) use leasehold_service::metrics::{RuleMeters, Totals};
-use leasehold_shard::LeaseNumbers;
+use leasehold_shard::LeaseStats;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
@@ -61,8 +61,8 @@ impl Metrics {
     }
 
     /// Updates the lease statistics of the shards that this node leads, before a scrape.
-    pub(crate) fn set_lease_stats(&self, numbers: Vec<(ShardId, LeaseNumbers)>) {
-        self.ledger.set(numbers);
+    pub(crate) fn set_lease_stats(&self, stats: Vec<(ShardId, LeaseStats)>) {
+        self.ledger.set(stats);
     }
 
     /// The metrics of sidecar streams.

@@ -199,7 +199,7 @@ impl Node {
         };
         let (core, rules) = boot::cluster::core(&config, &section.name, &prepared, cluster.clone());
         let core = Arc::new(core);
-        usage::answer_members(&cluster, &core);
+        usage::register_query_handler(&cluster, &core);
         let node_info = boot::cluster::node_info(&config, &section, &prepared, &cluster);
         let follow = ControlWatcher::new(cluster.clone(), rules, Arc::clone(&core.gate), prepared.first);
         let broker = Broker::new(&core.authority, section.region.clone());
@@ -326,7 +326,7 @@ impl Node {
 
     /// The number of request messages that this node has sent to leaders in other regions.
     #[must_use]
-    pub fn far_calls(&self) -> u64 {
+    pub fn cross_region_calls(&self) -> u64 {
         match &self.rule_store {
             RuleStore::Files(_) => 0,
             RuleStore::Cluster { cluster, .. } => cluster.counts().of(Count::Far),

@@ -21,7 +21,9 @@ use arc_swap::ArcSwapOption;
 use leasehold_decide::Region;
 use leasehold_front::{AdminError, DomainStatus, RulesStatus};
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{Domain, RuleBook, RuleError, SENT_TEXT, merge_ratelimit, parse, parse_all};
+use leasehold_limit::rules::{
+    Domain, RuleBook, RuleError, UPLOADED_FILE_NAME, merge_ratelimit, parse, parse_all,
+};
 use leasehold_model::{RulesVersion, Stamp};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -124,7 +126,7 @@ impl RulesInForce {
     /// # Errors
     /// Every error found.
     pub(crate) fn parse(&self, text: &str) -> Result<Domain, Vec<RuleError>> {
-        parse(SENT_TEXT, text, &self.secret())
+        parse(UPLOADED_FILE_NAME, text, &self.secret())
     }
 
     /// A domain's active rules.

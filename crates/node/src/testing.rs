@@ -4,7 +4,7 @@ mod log;
 
 use leasehold_control::{FeatureLevels, NodeRecord};
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 
 pub(crate) use log::Log;
 
@@ -19,7 +19,7 @@ pub(crate) fn record(id: u64, name: &str) -> NodeRecord {
         zone: "".into(),
         region: "".into(),
         weight: 100,
-        standing: Standing::Active,
-        levels: FeatureLevels::THIS,
+        standing: NodeState::Active,
+        levels: FeatureLevels::SUPPORTED,
     }
 }

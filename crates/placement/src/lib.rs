@@ -12,6 +12,7 @@ mod map;
 mod member;
 mod moves;
 mod quota;
+mod renamed;
 mod score;
 mod share_map;
 
@@ -19,6 +20,8 @@ pub use assign::{Layout, LayoutError, assign};
 pub use homes::{first_map, rehome};
 pub use leaders::{prefer_leader, prefer_leaders};
 pub use map::{Placement, ShardMap, Shards, ShardsError};
-pub use member::{Member, Standing};
+pub use member::{Member, NodeState};
 pub use moves::{Move, MoveBounds, Phase, Progress, Step, next_steps};
 pub use share_map::ShareMap;
+
+pub use renamed::*;

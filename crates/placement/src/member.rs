@@ -16,12 +16,12 @@ pub struct Member {
     /// Its region. A shard's replicas stay in its home region where that has enough nodes.
     pub region: Arc<str>,
     /// Its state, which decides whether it may hold replicas.
-    pub standing: Standing,
+    pub standing: NodeState,
 }
 
 /// Whether a node may hold replicas, and lead any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum NodeState {
     /// The node may hold replicas and lead.
     Active,
     /// The node keeps its replicas but leads none, for maintenance.
@@ -36,12 +36,12 @@ impl Member {
     /// Whether the node may hold replicas.
     #[must_use]
     pub fn eligible(&self) -> bool {
-        matches!(self.standing, Standing::Active | Standing::Draining) && self.weight > 0
+        matches!(self.standing, NodeState::Active | NodeState::Draining) && self.weight > 0
     }
 
     /// Whether the node may lead its shards.
     #[must_use]
     pub fn may_lead(&self) -> bool {
-        self.standing == Standing::Active && self.weight > 0
+        self.standing == NodeState::Active && self.weight > 0
     }
 }

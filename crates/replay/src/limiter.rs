@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::{
-    Active, Authority, CheckError, Decider, Engine, Host, Proposal, ProposeError, Proposed, Readiness, Terms,
+    Active, Authority, CheckError, Decider, Engine, Host, LeaseSettings, Proposal, ProposalReply,
+    ProposeError, Readiness,
 };
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
 use leasehold_limit::rules::{Domain, Rule, RuleBook};
@@ -80,20 +81,20 @@ impl Authority for Counters {
         None
     }
 
-    async fn propose(&self, proposal: Proposal, _: Option<Instant>) -> Result<Proposed, ProposeError> {
+    async fn propose(&self, proposal: Proposal, _: Option<Instant>) -> Result<ProposalReply, ProposeError> {
         let (shard, now) = &mut *self.0.lock();
-        shard.apply(&proposal.batch, *now).pop().map(Proposed::by_owner).ok_or(ProposeError::Unreachable)
+        shard.apply(&proposal.batch, *now).pop().map(ProposalReply::by_owner).ok_or(ProposeError::Unreachable)
     }
 
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        _: &[Terms],
+        _: &[LeaseSettings],
         acquire: &Acquire,
         _: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         let (shard, now) = &*self.0.lock();
-        Ok(Proposed::by_owner(shard.preview(limits, acquire, *now)))
+        Ok(ProposalReply::by_owner(shard.preview(limits, acquire, *now)))
     }
 
     fn health(&self) -> Result<(), String> {

@@ -19,7 +19,7 @@ use crate::merge::{COMMANDS_MAX, COMMANDS_WAITING_MAX, Merger, Size};
 use crate::route::{Attempt, Route};
 use crate::sessions::Session;
 use crate::{
-    AttemptError, Count, Group, Leaders, Message, MessageId, Meters, Request, Response, Time, Unanswered,
+    AttemptError, Count, Group, Leaders, Message, MessageId, Meters, Request, RequestError, Response, Time,
 };
 
 /// Commands wait at most this long for the message in flight, which may itself wait for a commit or another region.
@@ -49,7 +49,7 @@ pub(crate) struct Finished {
 }
 
 /// Where a call's outcome arrives. Dropping it cancels further attempts.
-pub(crate) type Pending = oneshot::Receiver<Result<Finished, Unanswered>>;
+pub(crate) type Pending = oneshot::Receiver<Result<Finished, RequestError>>;
 
 type CallId = u64;
 
@@ -68,7 +68,7 @@ pub(crate) struct Calls {
     backlog: BTreeSet<(Group, Kind)>,
     /// Queued previews and control commands, which are not batched.
     singles: VecDeque<CallId>,
-    flights: BTreeMap<MessageId, Flight>,
+    flights: BTreeMap<MessageId, InFlightCall>,
     /// When the host polls next by itself. `None`: not before it is woken.
     polled_by: Option<Time>,
     stopped: bool,
@@ -84,7 +84,7 @@ struct Call {
     state: State,
     attempts: u32,
     unknown: bool,
-    done: oneshot::Sender<Result<Finished, Unanswered>>,
+    done: oneshot::Sender<Result<Finished, RequestError>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +122,7 @@ struct Queue {
 }
 
 #[derive(Debug)]
-struct Flight {
+struct InFlightCall {
     group: Group,
     kind: Kind,
     to: NodeId,
@@ -149,11 +149,11 @@ impl Call {
         }
     }
 
-    fn fail(self, why: Unanswered) {
+    fn fail(self, why: RequestError) {
         let is_open =
             self.unknown || (self.state == State::Sent && !matches!(self.request, Request::Preview(_)));
         // The caller may be gone.
-        let _ = self.done.send(Err(if is_open { Unanswered::Deadline } else { why }));
+        let _ = self.done.send(Err(if is_open { RequestError::Deadline } else { why }));
     }
 }
 
@@ -242,7 +242,7 @@ impl Calls {
         while let Some(&(_, id)) = self.timers.first().filter(|&&(due, _)| due <= now) {
             let call = self.remove(id).expect("a timer belongs to a call");
             if call.deadline <= now {
-                call.fail(Unanswered::Unreached);
+                call.fail(RequestError::Unreached);
             } else {
                 self.retry(id, call);
             }
@@ -326,20 +326,20 @@ impl Calls {
     pub(crate) fn stop(&mut self) {
         self.stopped = true;
         while let Some(call) = self.calls.keys().next().copied().and_then(|id| self.remove(id)) {
-            call.fail(Unanswered::Stopping);
+            call.fail(RequestError::Stopping);
         }
     }
 
     fn enqueue(&mut self, id: CallId, mut call: Call) {
         call.state = State::Queued;
         if self.stopped {
-            return call.fail(Unanswered::Stopping);
+            return call.fail(RequestError::Stopping);
         }
         if matches!(call.request, Request::Commands(_)) {
             let queue = self.queue(call.group, call.kind);
             if queue.queued + queue.sent + call.commands() > COMMANDS_WAITING_MAX {
                 self.meters.count(Count::Overloaded);
-                return call.fail(Unanswered::Overloaded);
+                return call.fail(RequestError::Overloaded);
             }
             queue.queued += call.commands();
             queue.calls.push_back(id);
@@ -435,7 +435,15 @@ impl Calls {
         let (id, timeout) = (MessageId(self.next_id), route_timeout.min(deadline.since(now)));
         self.flights.insert(
             id,
-            Flight { group, kind, to, sent_at: now, cut_short: timeout < route_timeout, calls, is_batch },
+            InFlightCall {
+                group,
+                kind,
+                to,
+                sent_at: now,
+                cut_short: timeout < route_timeout,
+                calls,
+                is_batch,
+            },
         );
         Some(Message { id, to, group, request, timeout, traces })
     }
@@ -453,7 +461,7 @@ impl Calls {
         match failed {
             AttemptError::Overloaded => {
                 self.meters.count(Count::Overloaded);
-                return call.fail(Unanswered::Overloaded);
+                return call.fail(RequestError::Overloaded);
             }
             AttemptError::Unknown if !matches!(call.request, Request::Preview(_)) => {
                 self.meters.count(Count::Unknown);
@@ -533,7 +541,7 @@ impl Kind {
 /// What a response says about the node that it came from, and why the attempt failed if it did.
 fn classify(
     response: &Response,
-    flight: &Flight,
+    flight: &InFlightCall,
     me: NodeId,
     now: Time,
 ) -> (Option<Attempt>, Option<AttemptError>) {

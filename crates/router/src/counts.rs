@@ -37,12 +37,12 @@ pub enum Count {
 
 impl Count {
     /// The number of variants.
-    pub const MANY: usize = Self::Stranded as usize + 1;
+    pub const VARIANT_COUNT: usize = Self::Stranded as usize + 1;
 }
 
 /// The total of each [`Count`] since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts([u64; Count::MANY]);
+pub struct Counts([u64; Count::VARIANT_COUNT]);
 
 impl Counts {
     /// The total of one metric.
@@ -67,8 +67,8 @@ pub struct ReplicationCounts {
 /// The atomic counters behind [`Counts`] and [`ReplicationCounts`].
 #[derive(Debug, Default)]
 pub struct Meters {
-    counts: [AtomicU64; Count::MANY],
-    far_checks: AtomicU64,
+    counts: [AtomicU64; Count::VARIANT_COUNT],
+    cross_region_checks: AtomicU64,
     frames: AtomicU64,
     frame_bytes: AtomicU64,
     overshoot: AtomicU64,
@@ -87,7 +87,7 @@ impl Meters {
 
     /// Counts the requests in a batch for another region that a caller waits for. Transfers and
     /// background leases are not counted.
-    pub fn count_far_checks(&self, batch: &Batch) {
+    pub fn count_cross_region_checks(&self, batch: &Batch) {
         let is_awaited = |command: &&Command| match command {
             Command::Acquire(acquire) => {
                 let is_transfer = |demand: &Demand| {
@@ -101,13 +101,14 @@ impl Meters {
             Command::Lease(lease) => lease.ask.need > 0,
             Command::Refund(_) | Command::Reset(_) => false,
         };
-        self.far_checks.fetch_add(batch.commands.iter().filter(is_awaited).count() as u64, Ordering::Relaxed);
+        self.cross_region_checks
+            .fetch_add(batch.commands.iter().filter(is_awaited).count() as u64, Ordering::Relaxed);
     }
 
-    /// The total of [`Self::count_far_checks`].
+    /// The total of [`Self::count_cross_region_checks`].
     #[must_use]
-    pub fn far_checks(&self) -> u64 {
-        self.far_checks.load(Ordering::Relaxed)
+    pub fn cross_region_checks(&self) -> u64 {
+        self.cross_region_checks.load(Ordering::Relaxed)
     }
 
     /// Counts a replication frame that was sent.

@@ -14,7 +14,7 @@ pub enum AttemptError {
 /// Why a request has no reply. Only after [`Self::Deadline`] may it have been carried out, in whole or in part. After any
 /// other, what a request over several shards was charged is rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unanswered {
+pub enum RequestError {
     /// No leader answered by the deadline. Whether it was carried out isn't known.
     #[error("no leader answered in time")]
     Deadline,
@@ -32,7 +32,7 @@ pub enum Unanswered {
     Stopping,
 }
 
-impl Unanswered {
+impl RequestError {
     /// The error's name in traces.
     pub(crate) const fn name(self) -> &'static str {
         match self {

@@ -274,7 +274,7 @@ impl<T> Leader<T> {
     /// Whether to poll now.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        self.needs_entry() || (self.in_flight.is_none() && self.streams.has_news())
+        self.needs_entry() || (self.in_flight.is_none() && self.streams.has_new_input())
     }
 
     fn needs_entry(&self) -> bool {
@@ -446,7 +446,7 @@ impl<T> Leader<T> {
     /// Drops the transfers of buckets when the refill rate changes, because their credits depend on
     /// that rate.
     fn follow_refill(&mut self, shard: &Shard) {
-        if !RefillLease::is_like(self.refill, shard.standing().refill) {
+        if !RefillLease::has_same_rate(self.refill, shard.standing().refill) {
             self.refill = shard.standing().refill;
             self.transfers.forget_buckets();
         }
@@ -487,7 +487,7 @@ impl<T> Leader<T> {
         let mut batch = Batch { bounds: Some(self.bounds), ..merger.finish() };
         let (refill, current) = (self.next_refill, replica.shard.standing().refill);
         // Counters in memory would keep the old rate.
-        let keeps_rate = RefillLease::is_like(current, refill.or(current))
+        let keeps_rate = RefillLease::has_same_rate(current, refill.or(current))
             && !current.into_iter().chain(refill).any(|lease| lease.has_expired(at));
         self.transfers.start_entry(&mut batch, at, keeps_rate);
         let renew = replica.level >= FeatureLevels::WRITE_BEHIND

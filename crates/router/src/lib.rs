@@ -16,6 +16,7 @@ mod merge;
 mod message;
 pub mod peers;
 mod permits;
+mod renamed;
 mod route;
 mod router;
 mod sessions;
@@ -26,10 +27,12 @@ mod time;
 mod uncancellable;
 
 pub use counts::{Count, Counts, Meters, ReplicationCounts};
-pub use error::{AttemptError, Unanswered};
+pub use error::{AttemptError, RequestError};
 pub use host::{Host, Leaders, Span, Task};
 pub use leader::{Leader, Next, Replica, Submitted};
 pub use merge::fits;
 pub use message::{Group, Message, MessageId, Request, Response};
 pub use router::{ControlReply, Router};
 pub use time::{Time, Timer};
+
+pub use renamed::*;

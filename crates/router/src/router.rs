@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::calls::{Calls, Finished};
 use crate::permits::Permits;
 use crate::spread::Refusers;
-use crate::{Group, Host, Message, MessageId, Meters, Request, Response, Time, Unanswered};
+use crate::{Group, Host, Message, MessageId, Meters, Request, RequestError, Response, Time};
 
 /// Routes commands to the leaders of their groups. Clones share one router.
 pub struct Router<H>(pub(crate) Arc<Shared<H>>);
@@ -116,14 +116,17 @@ impl<H: Host> Router<H> {
     /// Has the control group apply a command. It is repeated after an unknown outcome.
     ///
     /// # Errors
-    /// [`Unanswered`] says whether it may have been applied.
+    /// [`RequestError`] says whether it may have been applied.
     pub async fn command(
         &self,
         command: control::Command,
         deadline: Time,
-    ) -> Result<ControlReply, Unanswered> {
+    ) -> Result<ControlReply, RequestError> {
         let finished = self.call(Group::Control, Request::Control(Arc::new(command)), deadline, None).await?;
-        Ok(ControlReply { reply: finished.control.ok_or(Unanswered::Deadline)?, repeated: finished.repeated })
+        Ok(ControlReply {
+            reply: finished.control.ok_or(RequestError::Deadline)?,
+            repeated: finished.repeated,
+        })
     }
 
     /// What one shard would answer an acquire now, without waiting for a recall.
@@ -133,7 +136,7 @@ impl<H: Host> Router<H> {
         limits: &[LimitSpec],
         acquire: &Acquire,
         deadline: Time,
-    ) -> Result<Reply, Unanswered> {
+    ) -> Result<Reply, RequestError> {
         // A peek changes nothing, so it can be batched with checks.
         let is_peek = acquire.id.is_none() && matches!(acquire.demands[..], [demand] if demand.ask.is_peek());
         let request = if is_peek && self.layout()?.1 >= control::FeatureLevels::LONG_WRITE_BEHIND {
@@ -153,7 +156,7 @@ impl<H: Host> Router<H> {
             .await?
             .replies
             .pop()
-            .ok_or(Unanswered::Unreached)
+            .ok_or(RequestError::Unreached)
     }
 
     pub(crate) async fn call(
@@ -162,12 +165,12 @@ impl<H: Host> Router<H> {
         request: Request,
         deadline: Time,
         trace: Option<TraceContext>,
-    ) -> Result<Finished, Unanswered> {
+    ) -> Result<Finished, RequestError> {
         let (pending, wake) = self.0.calls.lock().start(group, request, deadline, trace);
         if wake {
             self.host().wake();
         }
-        pending.await.unwrap_or(Err(Unanswered::Deadline))
+        pending.await.unwrap_or(Err(RequestError::Deadline))
     }
 
     /// Runs `work` to its end, whether or not anybody waits for the result.
@@ -183,9 +186,9 @@ impl<H: Host> Router<H> {
     }
 
     /// How keys map to shards, and the cluster's feature level.
-    pub(crate) fn layout(&self) -> Result<(Shards, u32), Unanswered> {
+    pub(crate) fn layout(&self) -> Result<(Shards, u32), RequestError> {
         let control = self.host().control();
-        Ok((control.layout().ok_or(Unanswered::Forming)?.shards, control.feature_level()))
+        Ok((control.layout().ok_or(RequestError::Forming)?.shards, control.feature_level()))
     }
 
     /// Whether every replica applies operations other than a check, and revokes the replies that it rolls back.

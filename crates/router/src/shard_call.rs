@@ -8,12 +8,12 @@
 use std::sync::Arc;
 
 use leasehold_control::FeatureLevels;
-use leasehold_lease::SlotAsk;
+use leasehold_lease::FallbackSlotRequest;
 use leasehold_model::ShardId;
 use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Refusal, Reply};
 
 use crate::sessions::OpenIds;
-use crate::{Group, Host, Request, Router, Span as _, Time, Unanswered, await_recall, fits};
+use crate::{Group, Host, Request, RequestError, Router, Span as _, Time, await_recall, fits};
 
 /// A batch, its shard, and the request ids generated for it.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl<H: Host> Router<H> {
         limits: &[LimitSpec],
         acquire: &Acquire,
         deadline: Time,
-    ) -> Result<Reply, Unanswered> {
+    ) -> Result<Reply, RequestError> {
         let preview = || self.preview_once(shard, limits, acquire, deadline);
         await_recall::preview(self.host(), Some(deadline), preview, |reply| {
             !reply.is_provisional(limits, acquire)
@@ -71,8 +71,8 @@ impl<H: Host> ShardCall<H> {
     /// Sends the batch until a leader answers. Returns one reply per command.
     ///
     /// # Errors
-    /// [`Unanswered`] says whether anything may have been done this time. It says nothing about earlier times.
-    pub(crate) async fn replies(&self, deadline: Time) -> Result<Vec<Reply>, Unanswered> {
+    /// [`RequestError`] says whether anything may have been done this time. It says nothing about earlier times.
+    pub(crate) async fn replies(&self, deadline: Time) -> Result<Vec<Reply>, RequestError> {
         let Self { router, shard, batch, .. } = self;
         if !fits(batch) {
             return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
@@ -92,7 +92,7 @@ impl<H: Host> ShardCall<H> {
         };
         let preview = |acquire| router.preview_once(*shard, &batch.limits, acquire, deadline);
         let replies = await_recall::submit(router.host(), batch, Some(deadline), submit, preview).await;
-        span.outcome(replies.as_ref().err().copied().map_or("answered", Unanswered::name));
+        span.outcome(replies.as_ref().err().copied().map_or("answered", RequestError::name));
         replies
     }
 
@@ -100,7 +100,7 @@ impl<H: Host> ShardCall<H> {
     ///
     /// # Errors
     /// As for [`Self::replies`].
-    pub(crate) async fn reply(&self, deadline: Time) -> Result<Reply, Unanswered> {
+    pub(crate) async fn reply(&self, deadline: Time) -> Result<Reply, RequestError> {
         Ok(self.replies(deadline).await?.pop().unwrap_or(Reply::Refused(Refusal::Malformed)))
     }
 }
@@ -109,31 +109,32 @@ impl<H: Host> ShardCall<H> {
 fn keep_to_level(batch: &mut Batch, level: impl Fn() -> u32) {
     for command in &mut batch.commands {
         if let Command::Lease(lease) = command
-            && level() < FeatureLevels::SLOT_ASKS
+            && level() < FeatureLevels::SLOT_REQUESTS
         {
-            lease.ask.slot = SlotAsk::ANY;
+            lease.ask.slot = FallbackSlotRequest::ANY;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate};
+    use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseRequest, MilliRate};
     use leasehold_model::Key;
     use leasehold_shard::LeaseCommand;
 
     use super::*;
 
-    fn asking(slot: SlotAsk) -> Batch {
+    fn asking(slot: FallbackSlotRequest) -> Batch {
         let (edge, rate, lifetime) = (EdgeId(1), MilliRate(0), LIFETIME_DEFAULT);
-        let ask = LeaseAsk { edge, key: Key::MIN, need: 0, want: 0, rate, lifetime, usage: Vec::new(), slot };
+        let ask =
+            LeaseRequest { edge, key: Key::MIN, need: 0, want: 0, rate, lifetime, usage: Vec::new(), slot };
         Batch { commands: vec![Command::Lease(LeaseCommand { id: None, limit: 0, ask })], ..Batch::default() }
     }
 
     #[test]
     fn no_number_is_released_in_a_log_that_older_programs_may_apply() {
-        for (level, logged) in [(2, SlotAsk::ANY), (3, SlotAsk::Release)] {
-            let mut batch = asking(SlotAsk::Release);
+        for (level, logged) in [(2, FallbackSlotRequest::ANY), (3, FallbackSlotRequest::Release)] {
+            let mut batch = asking(FallbackSlotRequest::Release);
             keep_to_level(&mut batch, || level);
             assert_eq!(batch, asking(logged));
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_limit::{Ask, Decision, Operation};
+use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_model::Nanos;
 use leasehold_placement::ShareMap;
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Transfer};
@@ -61,7 +61,7 @@ impl Divided {
                         demands.push(Demand {
                             key,
                             limit,
-                            ask: Ask::exactly(share.part_of(demand.ask.max)),
+                            ask: TokenRequest::exactly(share.part_of(demand.ask.max)),
                             ..*demand
                         });
                     }
@@ -103,8 +103,9 @@ fn merge(parts: &[(Decision, u64)]) -> Option<Decision> {
     if let [(only, _)] = parts {
         return Some(*only);
     }
-    let decisions =
-        || parts.iter().map(|(decision, _)| decision).filter(|decision| **decision != Decision::UNSEEN);
+    let decisions = || {
+        parts.iter().map(|(decision, _)| decision).filter(|decision| **decision != Decision::NOT_EVALUATED)
+    };
     let allowed = decisions().all(|decision| decision.allowed);
     let granted = decisions().map(|decision| decision.granted).filter(|_| allowed).sum::<u64>();
     let cost = parts.iter().map(|(_, cost)| cost).sum::<u64>();

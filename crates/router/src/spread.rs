@@ -25,7 +25,7 @@ use crate::permits::Permit;
 use crate::shares::Divided;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
-use crate::{Count, Host, Router, Time, Unanswered};
+use crate::{Count, Host, RequestError, Router, Time};
 use acquire::Spread;
 pub(crate) use refusers::Refusers;
 use split::{Outcome, merge_acquired, only_shard, split_acquire, split_refund, split_reset};
@@ -39,8 +39,8 @@ impl<H: Host> Router<H> {
     /// carried out one after the other. A batch that needs a higher feature level is refused as malformed.
     ///
     /// # Errors
-    /// [`Unanswered`] says whether anything may have been done. A retry under the same request ids is safe.
-    pub async fn propose(&self, mut batch: Batch, deadline: Time) -> Result<Vec<Reply>, Unanswered> {
+    /// [`RequestError`] says whether anything may have been done. A retry under the same request ids is safe.
+    pub async fn propose(&self, mut batch: Batch, deadline: Time) -> Result<Vec<Reply>, RequestError> {
         let (shards, level) = self.layout()?;
         if !fit_to_level(&mut batch.limits, level) {
             return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
@@ -68,7 +68,7 @@ impl<H: Host> Router<H> {
             let report = self.spread(batch, shards, deadline.max(self.host().now() + REPORT_MAX), permit);
             return Box::pin(timeout_at(self.host(), deadline, report))
                 .await
-                .unwrap_or(Err(Unanswered::Deadline));
+                .unwrap_or(Err(RequestError::Deadline));
         }
         match only_shard(&batch, shards) {
             Some(shard) => self.shard_call(shard, batch).replies(deadline).await,
@@ -90,7 +90,7 @@ impl<H: Host> Router<H> {
         limits: &[LimitSpec],
         acquire: &Acquire,
         deadline: Time,
-    ) -> Result<Reply, Unanswered> {
+    ) -> Result<Reply, RequestError> {
         let Some(divided) = self.divide(limits, acquire) else {
             return self.preview_parts(limits, acquire, deadline).await;
         };
@@ -108,7 +108,7 @@ impl<H: Host> Router<H> {
         limits: &[LimitSpec],
         acquire: &Acquire,
         deadline: Time,
-    ) -> Result<Reply, Unanswered> {
+    ) -> Result<Reply, RequestError> {
         let (shards, level) = self.layout()?;
         if lacks_quotas(limits, level) {
             return Ok(Reply::Refused(Refusal::Malformed));
@@ -140,10 +140,10 @@ impl<H: Host> Router<H> {
         }
     }
 
-    fn spread_permit(&self) -> Result<Permit, Unanswered> {
+    fn spread_permit(&self) -> Result<Permit, RequestError> {
         self.0.spreading.try_acquire().ok_or_else(|| {
             self.0.meters.count(Count::Overloaded);
-            Unanswered::Overloaded
+            RequestError::Overloaded
         })
     }
 
@@ -154,7 +154,7 @@ impl<H: Host> Router<H> {
         shards: Shards,
         deadline: Time,
         permit: Permit,
-    ) -> Uncancellable<'_, H, Result<Vec<Reply>, Unanswered>> {
+    ) -> Uncancellable<'_, H, Result<Vec<Reply>, RequestError>> {
         let router = self.clone();
         Uncancellable::new(
             self.host(),
@@ -170,7 +170,7 @@ impl<H: Host> Router<H> {
         batch: &Batch,
         shards: Shards,
         deadline: Time,
-    ) -> Result<Vec<Reply>, Unanswered> {
+    ) -> Result<Vec<Reply>, RequestError> {
         let mut replies = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
             let answered = match command {
@@ -184,7 +184,7 @@ impl<H: Host> Router<H> {
         Ok(replies)
     }
 
-    async fn refund(&self, refund: &Refund, shards: Shards, deadline: Time) -> Result<Reply, Unanswered> {
+    async fn refund(&self, refund: &Refund, shards: Shards, deadline: Time) -> Result<Reply, RequestError> {
         let mut units = vec![0; refund.items.len()];
         for (nth, (shard, (part, places))) in split_refund(refund, shards).into_iter().enumerate() {
             let answered = self.call_one(shard, Vec::new(), Command::Refund(part), deadline).await;
@@ -200,7 +200,7 @@ impl<H: Host> Router<H> {
         Ok(Reply::Refunded(units))
     }
 
-    async fn reset(&self, reset: &Reset, shards: Shards, deadline: Time) -> Result<Reply, Unanswered> {
+    async fn reset(&self, reset: &Reset, shards: Shards, deadline: Time) -> Result<Reply, RequestError> {
         let mut held: u32 = 0;
         for (nth, (shard, part)) in split_reset(reset, shards).into_iter().enumerate() {
             let answered = self.call_one(shard, Vec::new(), Command::Reset(part), deadline).await;
@@ -220,7 +220,7 @@ impl<H: Host> Router<H> {
         lease: &LeaseCommand,
         shards: Shards,
         deadline: Time,
-    ) -> Result<Reply, Unanswered> {
+    ) -> Result<Reply, RequestError> {
         let spec = usize::try_from(lease.limit).ok().and_then(|at| limits.get(at));
         let Some(spec) = spec else { return Ok(Reply::Refused(Refusal::Malformed)) };
         let command = Command::Lease(LeaseCommand { limit: 0, ..lease.clone() });
@@ -233,7 +233,7 @@ impl<H: Host> Router<H> {
         limits: Vec<LimitSpec>,
         command: Command,
         deadline: Time,
-    ) -> Result<Reply, Unanswered> {
+    ) -> Result<Reply, RequestError> {
         self.shard_call(shard, alone(limits, command)).reply(deadline).await
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_wire::lease::{ASKS_MAX, Decisions, RuleCounts, Verdicts};
+use leasehold_wire::lease::{BATCH_REQUESTS_MAX, Decisions, RuleCounts, Verdicts};
 
 use crate::metrics::{RuleTally, Totals};
 use crate::traffic::RULES_KEPT;
@@ -40,7 +40,7 @@ impl Reported {
         {
             let (name, now) = ((domain, rule), RuleCounts { allowed, denied, degraded });
             let mut reported = sent.get(&name).copied().unwrap_or_default();
-            if now != reported && rules.len() < ASKS_MAX && is_short(&name) {
+            if now != reported && rules.len() < BATCH_REQUESTS_MAX && is_short(&name) {
                 rules.push((name.clone(), now.zip(reported, gain)));
                 reported = now;
             }

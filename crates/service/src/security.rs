@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use leasehold_front::{Authenticator, SharedKeys};
-use leasehold_identity::{ApiKeys, Credentials, Door, KeyRecord, Part, Pem};
+use leasehold_identity::{ApiKeys, Credentials, KeyRecord, ListenerKind, Part, Pem};
 use serde::Deserialize;
 
 use crate::config::read::parse;
@@ -89,7 +89,7 @@ impl Security {
     /// The TLS and authentication settings of the client listener. `plaintext` turns TLS off.
     #[must_use]
     pub fn clients(&self, plaintext: bool) -> Authenticator {
-        let tls = self.tls_for(Door::Clients, plaintext);
+        let tls = self.tls_for(ListenerKind::Clients, plaintext);
         // Without TLS or API keys, nobody can authenticate.
         let anonymous = self.anonymous || tls.is_none() && self.keys.is_none();
         Authenticator { tls, keys: self.keys.clone(), anonymous }
@@ -98,10 +98,10 @@ impl Security {
     /// The TLS and authentication settings of the admin listener, which accepts no API keys.
     #[must_use]
     pub fn operators(&self, plaintext: bool) -> Authenticator {
-        Authenticator { tls: self.tls_for(Door::Operators, plaintext), ..Authenticator::open() }
+        Authenticator { tls: self.tls_for(ListenerKind::Operators, plaintext), ..Authenticator::open() }
     }
 
-    fn tls_for(&self, listener: Door, plaintext: bool) -> Option<(Credentials, Door)> {
+    fn tls_for(&self, listener: ListenerKind, plaintext: bool) -> Option<(Credentials, ListenerKind)> {
         self.credentials.clone().filter(|_| !plaintext).map(|credentials| (credentials, listener))
     }
 

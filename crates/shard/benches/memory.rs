@@ -10,7 +10,7 @@
 
 use std::time::{Duration, Instant};
 
-use leasehold_limit::{Algorithm, Ask, CommitMode, Limit};
+use leasehold_limit::{Algorithm, CommitMode, Limit, TokenRequest};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Acquire, Batch, Bounds, Command, Demand, Entry, LimitSpec, Reply, Shard};
 
@@ -104,7 +104,7 @@ impl Bench {
 
     fn batch(&self, keys: impl Iterator<Item = u64>) -> Batch {
         let command = |n| {
-            let demand = Demand { key: key(n), limit: 0, ask: Ask::exactly(1), shadow: false };
+            let demand = Demand { key: key(n), limit: 0, ask: TokenRequest::exactly(1), shadow: false };
             Command::Acquire(Acquire { id: None, demands: vec![demand], remember_denial: true })
         };
         Batch { limits: self.limits.clone(), commands: keys.map(command).collect(), ..Batch::default() }

@@ -5,9 +5,9 @@ use leasehold_model::{Key, Nanos, RequestId, Stamp, TenantId};
 
 use crate::evaluate::{Evaluation, LimitRef, Touched};
 use crate::hash::{fingerprint_acquire, fingerprint_refund};
-use crate::intern::Under;
+use crate::intern::StoredLimit;
 use crate::replication::is_pending;
-use crate::replies::{Remembered, weight};
+use crate::replies::{CachedReply, weight};
 use crate::table::Held;
 use crate::{
     Acquire, Acquired, Command, LimitSpec, Refund, RefundItem, Refusal, Reply, Reset, Shard, Uncommitted,
@@ -63,7 +63,7 @@ impl Shard {
         if let Some(id) = acquire.id
             && let Some(reply) = self
                 .replies
-                .recall(id, fingerprint, at, self.bounds.retry_window)
+                .cached_reply(id, fingerprint, at, self.bounds.retry_window)
                 .or_else(|| self.imported_reply(limits, acquire, fingerprint, at))
                 .or_else(|| self.void_refund(limits, acquire, at, uncommitted))
         {
@@ -130,7 +130,7 @@ impl Shard {
         }
         let reply = Reply::Acquired(acquired);
         if let Some((id, fingerprint, tenant)) = open.remember {
-            self.replies.remember(Remembered { id, at, fingerprint, tenant, reply: reply.clone() });
+            self.replies.remember(CachedReply { id, at, fingerprint, tenant, reply: reply.clone() });
         }
         self.export_acquire(limits, acquire, effects, at);
         reply
@@ -138,7 +138,7 @@ impl Shard {
 
     pub(crate) fn commit(&mut self, limits: &[LimitSpec], touched: Touched, at: Stamp) {
         let Touched { key, limit_ref, state, taken, carried, .. } = touched;
-        self.drop_ended_leases(key, at);
+        self.drop_expired_leases(key, at);
         let Some(state) = state else {
             let LimitRef::Stored(id) = limit_ref else { return };
             let limit = &self.limits.get(id).spec.limit;
@@ -151,7 +151,7 @@ impl Shard {
             }
             LimitRef::InBatch(asked) => {
                 let spec = LimitSpec { limit: limits[asked].limit.stored(), ..limits[asked] };
-                let id = self.limits.take(&Under { spec, carried });
+                let id = self.limits.take(&StoredLimit { spec, carried });
                 if let Some(before) = self.table.put(key, id, state) {
                     self.limits.release(before);
                 }
@@ -166,7 +166,7 @@ impl Shard {
             return Reply::Refused(Refusal::Malformed);
         }
         let fingerprint = fingerprint_refund(refund);
-        if let Some(reply) = self.replies.recall(refund.id, fingerprint, at, self.bounds.retry_window) {
+        if let Some(reply) = self.replies.cached_reply(refund.id, fingerprint, at, self.bounds.retry_window) {
             return reply;
         }
         let acquire_id = Refund::rollback_id(refund.id);
@@ -184,14 +184,14 @@ impl Shard {
             return Reply::Refused(Refusal::RepliesFull(tenant));
         }
         let reply = Reply::Refunded(refund.items.iter().map(|item| self.give_back(item, at)).collect());
-        self.replies.remember(Remembered { id: refund.id, at, fingerprint, tenant, reply: reply.clone() });
+        self.replies.remember(CachedReply { id: refund.id, at, fingerprint, tenant, reply: reply.clone() });
         reply
     }
 
     pub(crate) fn give_back(&mut self, item: &RefundItem, at: Stamp) -> u64 {
         let Some(counter) = self.table.get(item.key) else { return 0 };
         let id = counter.limit;
-        let Under { spec: LimitSpec { limit, since, .. }, carried } = self.limits.get(id);
+        let StoredLimit { spec: LimitSpec { limit, since, .. }, carried } = self.limits.get(id);
         // After the retry window, a duplicate refund could not be detected.
         if at.since(item.charged_at) >= self.bounds.retry_window {
             return 0;
@@ -204,11 +204,11 @@ impl Shard {
             return 0;
         }
         let mut state = counter.state.into_owned();
-        let out = self.ledger.beside(item.key, limit, &mut state, at);
-        let refund = if is_current { Limit::roll_back } else { Limit::refund_beside };
+        let out = self.ledger.charge_expired(item.key, limit, &mut state, at);
+        let refund = if is_current { Limit::roll_back } else { Limit::refund_with_leases };
         let returned = refund(limit, &mut state, at, item.cost, item.charged_at, out);
         self.export_rollback(item, at);
-        self.keep(item.key, id, state, at);
+        self.store_counter(item.key, id, state, at);
         returned
     }
 
@@ -223,11 +223,11 @@ impl Shard {
             self.export_reset(key, at);
             self.unlock(key);
             let Some(id) = self.table.get(key).map(|counter| counter.limit) else { continue };
-            self.drop_ended_leases(key, at);
-            let out = self.ledger.out(key, at);
+            self.drop_expired_leases(key, at);
+            let out = self.ledger.outstanding(key, at);
             if out.units() > 0 {
                 // Outstanding tokens can still be spent, so they stay charged.
-                let state = self.limits.get(id).spec.limit.fresh_beside(at, out);
+                let state = self.limits.get(id).spec.limit.fresh_with_leases(at, out);
                 self.table.put(key, id, state);
             } else {
                 self.table.remove(key);
@@ -238,8 +238,8 @@ impl Shard {
     }
 
     /// Stores a counter, or drops it if it is fresh. `state` must already count leases that expired by `at` as spent.
-    pub(crate) fn keep(&mut self, key: Key, id: u32, state: State, at: Stamp) {
-        self.drop_ended_leases(key, at);
+    pub(crate) fn store_counter(&mut self, key: Key, id: u32, state: State, at: Stamp) {
+        self.drop_expired_leases(key, at);
         if self.is_fresh(key, id, &state, at) {
             self.drop_counter(key);
         } else {
@@ -249,7 +249,7 @@ impl Shard {
 
     /// Whether a counter equals a fresh one. `state` must already count expired leases as spent.
     pub(crate) fn is_fresh(&self, key: Key, id: u32, state: &State, at: Stamp) -> bool {
-        self.limits.get(id).spec.limit.fresh_at(state) <= at && self.ledger.out(key, at).units() == 0
+        self.limits.get(id).spec.limit.fresh_at(state) <= at && self.ledger.outstanding(key, at).units() == 0
     }
 
     /// The state after counting the leases that expired by `at` as spent.
@@ -264,14 +264,14 @@ impl Shard {
             return state;
         }
         let mut state = state.into_owned();
-        self.ledger.beside(key, limit, &mut state, at);
+        self.ledger.charge_expired(key, limit, &mut state, at);
         Held::Narrow(state)
     }
 
     /// The counter's tenant, unless the counter is absent or fresh.
     pub(crate) fn tenant_of(&self, key: Key, at: Stamp) -> Option<TenantId> {
         let counter = self.table.get(key)?;
-        let Under { spec, .. } = self.limits.get(counter.limit);
+        let StoredLimit { spec, .. } = self.limits.get(counter.limit);
         let state = self.after_lease_expiry(key, &spec.limit, counter.state, at);
         (!self.is_fresh(key, counter.limit, state.get(), at)).then_some(spec.tenant)
     }

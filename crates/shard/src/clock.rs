@@ -14,7 +14,7 @@ const STEER_EVERY: Nanos = Nanos::from_secs(1);
 
 /// A clock that follows the boot clock and slews toward wall time.
 #[derive(Clone, Copy, Debug)]
-pub struct SteeredClock {
+pub struct SlewingClock {
     /// The boot time and timestamp at the last adjustment.
     boot: BootTime,
     stamp: Stamp,
@@ -22,7 +22,7 @@ pub struct SteeredClock {
     offset: i128,
 }
 
-impl SteeredClock {
+impl SlewingClock {
     /// A clock that starts at wall time.
     #[must_use]
     pub const fn new(boot: BootTime, wall: WallTime) -> Self {

@@ -1,7 +1,7 @@
 //! The commands of a shard, and their replies.
 
-use leasehold_lease::{LeaseAsk, Leased};
-use leasehold_limit::{Ask, Decision, Limit, Operation};
+use leasehold_lease::{LeaseReply, LeaseRequest};
+use leasehold_limit::{Decision, Limit, Operation, TokenRequest};
 use leasehold_model::{Key, RequestId, RulesVersion, Stamp, TenantId};
 
 /// The commands of one log entry. They refer to `limits` by index.
@@ -47,7 +47,9 @@ pub struct LimitSpec {
 impl LimitSpec {
     /// Whether both have the same tenant, version and counting parameters, regardless of `since`.
     pub(crate) fn same_numbers(&self, other: &Self) -> bool {
-        self.version == other.version && self.tenant == other.tenant && self.limit.counts_like(&other.limit)
+        self.version == other.version
+            && self.tenant == other.tenant
+            && self.limit.has_same_parameters(&other.limit)
     }
 }
 
@@ -106,7 +108,7 @@ pub struct Demand {
     /// Index into the batch's `limits`.
     pub limit: u32,
     /// How many tokens.
-    pub ask: Ask,
+    pub ask: TokenRequest,
     /// A shadow demand is decided, and charged when everything else is admitted and it fits; it never refuses the rest.
     pub shadow: bool,
 }
@@ -172,7 +174,7 @@ pub struct LeaseCommand {
     /// Index into the batch's `limits`.
     pub limit: u32,
     /// The request and usage report.
-    pub ask: LeaseAsk,
+    pub ask: LeaseRequest,
 }
 
 /// The answer to one command.
@@ -187,7 +189,7 @@ pub enum Reply {
     /// It was not carried out, and nothing changed.
     Refused(Refusal),
     /// To [`Command::Lease`].
-    Leased(Leased),
+    Leased(LeaseReply),
 }
 
 /// The answer to an acquire.

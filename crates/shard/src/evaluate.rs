@@ -3,12 +3,12 @@
 //! Invariant: evaluation changes nothing, and storing its result needs no further decision. A counter that is fresh
 //! under its stored limit counts as absent, so the sweep's progress affects no answer.
 
-use leasehold_limit::{Ask, Decision, Limit, Operation, RetryAfter, State};
+use leasehold_limit::{Decision, Limit, Operation, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, Stamp, TenantId};
 use smallvec::SmallVec;
 
-use crate::intern::Under;
+use crate::intern::StoredLimit;
 use crate::lockout::locked;
 use crate::replication::{is_pending, pending, tested_units};
 use crate::table::Held;
@@ -37,7 +37,7 @@ pub(crate) struct Touched {
     pub(crate) state: Option<State>,
     /// Units taken by demands whose charge isn't in `state` yet.
     pub(crate) taken: u64,
-    /// See [`Under::carried`].
+    /// See [`StoredLimit::carried`].
     pub(crate) carried: Stamp,
     pub(crate) stored: bool,
     changed: bool,
@@ -148,9 +148,9 @@ impl Shard {
     pub(crate) fn load(&self, key: Key, limit_index: usize, spec: &LimitSpec, at: Stamp) -> Touched {
         let fresh = |stored| Touched::new(key, limit_index, self.absent(spec, at), stored);
         let Some(counter) = self.table.get(key) else { return fresh(false) };
-        let Under { spec: under, carried } = self.limits.get(counter.limit);
+        let StoredLimit { spec: under, carried } = self.limits.get(counter.limit);
         let held = self.after_lease_expiry(key, &under.limit, counter.state, at);
-        let out = self.ledger.out(key, at);
+        let out = self.ledger.outstanding(key, at);
         if out.units() == 0 && under.limit.fresh_at(held.get()) <= at {
             return fresh(true);
         }
@@ -164,7 +164,7 @@ impl Shard {
             return Touched { state, limit_ref: LimitRef::Stored(counter.limit), ..stored };
         }
         let mut state = held.into_owned();
-        if under.limit.counts_like(&spec.limit) {
+        if under.limit.has_same_parameters(&spec.limit) {
             return Touched { state: Some(state), ..stored };
         }
         // A caller's rate applies from the counter's last change. Refused requests would otherwise keep the old refill.
@@ -173,7 +173,7 @@ impl Shard {
             && matches!(state, State::Bucket(_) | State::Queue(_))
             && out.units() == 0;
         let since = if is_callers_rate { Stamp::ZERO } else { effective_at(under, spec, at) };
-        spec.limit.carry_over_beside(&under.limit, &mut state, since, out);
+        spec.limit.carry_over_with_leases(&under.limit, &mut state, since, out);
         Touched { state: Some(state), carried: carried_at(at), ..stored }
     }
 
@@ -213,7 +213,7 @@ impl<'a> Evaluator<'a> {
         let operation = spec.limit.operation();
         if operation.hold().is_some() {
             let is_open = self.shard.reserved_at(demand.key, spec, self.at).is_some();
-            return Ok(Decision { granted: is_open.into(), ..Decision::UNSEEN });
+            return Ok(Decision { granted: is_open.into(), ..Decision::NOT_EVALUATED });
         }
         let i = match self.touched.iter().position(|touched| touched.key == demand.key) {
             Some(i) => {
@@ -237,7 +237,7 @@ impl<'a> Evaluator<'a> {
             }
             // An uncharged demand still gets the retry time of its own cost.
             let is_denied = operation == Operation::Check && !self.decide(i, demand.ask).allowed;
-            let ask = if is_denied || operation.is_unconditional() { demand.ask } else { Ask::PEEK };
+            let ask = if is_denied || operation.is_unconditional() { demand.ask } else { TokenRequest::PEEK };
             return Ok(locked(self.perform(i, &Demand { ask, ..*demand }, operation), left));
         }
         let decision = self.perform(i, demand, operation);
@@ -262,7 +262,7 @@ impl<'a> Evaluator<'a> {
             return self.check(i, demand);
         }
         let (limit, at) = (&self.spec(self.touched[i].limit_ref).limit, self.at);
-        let out = self.shard.ledger.out(demand.key, at);
+        let out = self.shard.ledger.outstanding(demand.key, at);
         let decision = limit.perform(operation, self.owned(i), at, demand.ask, out);
         let touched = &mut self.touched[i];
         if operation.is_unconditional() {
@@ -291,22 +291,25 @@ impl<'a> Evaluator<'a> {
             return;
         }
         let (old, at) = (under.limit.clone(), self.at);
-        let out = self.shard.ledger.out(self.touched[i].key, at);
+        let out = self.shard.ledger.outstanding(self.touched[i].key, at);
         let state = self.owned(i);
-        if !old.counts_like(&spec.limit) {
-            spec.limit.carry_over_beside(&old, state, at, out);
+        if !old.has_same_parameters(&spec.limit) {
+            spec.limit.carry_over_with_leases(&old, state, at, out);
             self.touched[i].carried = carried_at(at);
         }
         self.touched[i].limit_ref = LimitRef::InBatch(limit_index);
     }
 
-    fn decide(&self, i: usize, ask: Ask) -> Decision {
+    fn decide(&self, i: usize, ask: TokenRequest) -> Decision {
         let touched = &self.touched[i];
         let limit = &self.spec(touched.limit_ref).limit;
         match &touched.state {
-            Some(state) => {
-                limit.decide_beside(state, self.at, ask, self.shard.ledger.out(touched.key, self.at))
-            }
+            Some(state) => limit.decide_with_leases(
+                state,
+                self.at,
+                ask,
+                self.shard.ledger.outstanding(touched.key, self.at),
+            ),
             None => limit.decide(self.stored(touched.key).get(), self.at, ask),
         }
     }
@@ -316,11 +319,11 @@ impl<'a> Evaluator<'a> {
         let taken = std::mem::take(&mut self.touched[i].taken);
         if taken > 0 {
             let (limit_ref, at) = (self.touched[i].limit_ref, self.at);
-            let out = self.shard.ledger.out(self.touched[i].key, at).units();
+            let out = self.shard.ledger.outstanding(self.touched[i].key, at).units();
             self.owned(i);
             let limit = &self.spec(limit_ref).limit;
             if let Some(state) = &mut self.touched[i].state {
-                limit.charge_beside(state, at, taken, out);
+                limit.charge_with_leases(state, at, taken, out);
             }
         }
     }
@@ -373,7 +376,7 @@ impl<'a> Evaluator<'a> {
                 unconditional.push(demand);
             } else if decision.granted > 0 {
                 self.touched.clear();
-                let untouched = self.demand(&Demand { ask: Ask::PEEK, ..*demand })?;
+                let untouched = self.demand(&Demand { ask: TokenRequest::PEEK, ..*demand })?;
                 *decision = nothing_granted(*decision, untouched);
             }
         }

@@ -5,13 +5,13 @@
 
 use std::hash::Hasher as _;
 
-use leasehold_lease::Leased;
+use leasehold_lease::LeaseReply;
 use leasehold_lease::ledger::{HolderRecord, LeaseRecord, LedgerRecord, SlotRecord, Totals};
 use leasehold_limit::{Algorithm, CalendarUnit, CommitMode, Decision, Operation, RetryAfter, State, Window};
 use leasehold_model::{Key, RequestId, Stamp};
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
-use crate::{Acquire, LeaseCommand, LimitSpec, Refund, Refusal, Reply, Standing, View};
+use crate::{Acquire, LeaderPermissions, LeaseCommand, LimitSpec, Refund, Refusal, Reply, View};
 
 /// Feeds numbers to SipHash-1-3.
 struct Feed(SipHasher13);
@@ -158,8 +158,8 @@ pub(crate) fn state_hash(shard: &View) -> u128 {
 }
 
 /// Feeds nothing for a shard without write-behind, which hashes as it does in older programs.
-fn feed_standing(feed: &mut Feed, standing: &Standing) {
-    if *standing != Standing::default() {
+fn feed_standing(feed: &mut Feed, standing: &LeaderPermissions) {
+    if *standing != LeaderPermissions::default() {
         optional(standing.lease.map(|lease| lease.holder)).into_iter().for_each(|n| feed.u64(n));
         feed.u64(standing.lease.map_or(0, |lease| lease.until.0));
         standing.takeovers.iter().for_each(|takeover| feed.u64(takeover.0));
@@ -293,7 +293,7 @@ fn feed_reply(feed: &mut Feed, reply: &Reply) {
     }
 }
 
-fn feed_leased(feed: &mut Feed, leased: &Leased) {
+fn feed_leased(feed: &mut Feed, leased: &LeaseReply) {
     let [lends, lease] = optional(leased.lease.map(|lease| lease.0));
     let [gates, gate] = optional(leased.gate.map(|gate| gate.0));
     let [retry, retry_in] = retry(leased.retry_after);

@@ -12,7 +12,7 @@ use crate::LimitSpec;
 
 /// The limit that a counter was last written under.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Under {
+pub struct StoredLimit {
     /// The limit, with its tenant and version.
     pub spec: LimitSpec,
     /// When the counter was last carried over from a different limit; [`Stamp::ZERO`] if never. Charges up to then
@@ -24,20 +24,20 @@ pub struct Under {
 #[derive(Debug, Default)]
 pub(crate) struct Interned {
     slots: Vec<Option<Slot>>,
-    ids: BTreeMap<Arc<Under>, u32>,
+    ids: BTreeMap<Arc<StoredLimit>, u32>,
     free: Vec<u32>,
     keys: BTreeMap<TenantId, u32>,
 }
 
 #[derive(Debug)]
 struct Slot {
-    under: Arc<Under>,
+    under: Arc<StoredLimit>,
     counters: u32,
 }
 
 impl Interned {
     /// Distinct limits, each with the number of counters that refer to it. A limit's id is its position.
-    pub(crate) fn with_counts(limits: impl Iterator<Item = (Under, u32)>) -> Self {
+    pub(crate) fn with_counts(limits: impl Iterator<Item = (StoredLimit, u32)>) -> Self {
         let mut interned = Self::default();
         for (under, counters) in limits {
             let id = interned.add(&under);
@@ -47,7 +47,7 @@ impl Interned {
     }
 
     /// The limit of a counter that is stored.
-    pub(crate) fn get(&self, id: u32) -> &Under {
+    pub(crate) fn get(&self, id: u32) -> &StoredLimit {
         let slot = self.slot(id).expect("a stored counter refers to an interned limit");
         &slot.under
     }
@@ -58,7 +58,7 @@ impl Interned {
     }
 
     /// One more counter refers to `under`; returns its id.
-    pub(crate) fn take(&mut self, under: &Under) -> u32 {
+    pub(crate) fn take(&mut self, under: &StoredLimit) -> u32 {
         let id = match self.ids.get(under) {
             Some(&id) => id,
             None => self.add(under),
@@ -99,7 +99,8 @@ impl Interned {
         self.ids.clear();
         for (id, slot) in (0..).zip(&mut self.slots) {
             if let Some(slot) = slot {
-                slot.under = Arc::new(Under { spec: change(&slot.under.spec), carried: slot.under.carried });
+                slot.under =
+                    Arc::new(StoredLimit { spec: change(&slot.under.spec), carried: slot.under.carried });
                 self.ids.insert(Arc::clone(&slot.under), id);
             }
         }
@@ -114,7 +115,7 @@ impl Interned {
     }
 
     /// Every live limit, ascending.
-    pub(crate) fn sorted(&self) -> impl Iterator<Item = &Under> {
+    pub(crate) fn sorted(&self) -> impl Iterator<Item = &StoredLimit> {
         self.ids.keys().map(|under| &**under)
     }
 
@@ -131,7 +132,7 @@ impl Interned {
         self.slots.get(at(id))?.as_ref()
     }
 
-    fn add(&mut self, under: &Under) -> u32 {
+    fn add(&mut self, under: &StoredLimit) -> u32 {
         let id = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1)
@@ -185,11 +186,11 @@ mod tests {
 
     use super::*;
 
-    fn under(tenant: u64, n: u64) -> Under {
+    fn under(tenant: u64, n: u64) -> StoredLimit {
         let limit = Limit::new(Algorithm::SlidingLog, n, Nanos(1)).expect("valid");
         let spec =
             LimitSpec { tenant: TenantId(tenant), version: RulesVersion(1), since: Stamp::ZERO, limit };
-        Under { spec, carried: Stamp::ZERO }
+        StoredLimit { spec, carried: Stamp::ZERO }
     }
 
     #[test]

@@ -3,13 +3,13 @@
 //! Invariant: the timing of lease cleanup affects no answer, because every read of a counter first accounts for its
 //! expired leases. Cleanup here only frees memory and updates the totals.
 
-use leasehold_lease::Leased;
+use leasehold_lease::LeaseReply;
 use leasehold_lease::ledger::{LeaseRecord, Totals};
 use leasehold_model::{Key, Stamp};
 
 use crate::evaluate::{LimitRef, Touched};
 use crate::hash::fingerprint_lease;
-use crate::replies::Remembered;
+use crate::replies::CachedReply;
 use crate::table::Held;
 use crate::{LeaseCommand, LimitSpec, Refusal, Reply, Shard};
 
@@ -45,7 +45,7 @@ impl Shard {
         let reply = Reply::Leased(self.complete_lease(spec, ask, asked.leased));
         if let Some(id) = id.filter(|_| took(&asked.leased)) {
             let (fingerprint, tenant) = (fingerprint_lease(command), spec.tenant);
-            self.replies.remember(Remembered { id, at, fingerprint, tenant, reply: reply.clone() });
+            self.replies.remember(CachedReply { id, at, fingerprint, tenant, reply: reply.clone() });
         }
         reply
     }
@@ -97,7 +97,7 @@ impl Shard {
     /// Expires the due leases of up to `keys_max` keys.
     pub(crate) fn end_leases(&mut self, at: Stamp, keys_max: usize) {
         for _ in 0..keys_max {
-            let Some(key) = self.ledger.next_ended(at) else { return };
+            let Some(key) = self.ledger.next_expired(at) else { return };
             self.end_leases_of(key, at);
         }
     }
@@ -107,14 +107,14 @@ impl Shard {
             Some(counter) => {
                 let id = counter.limit;
                 let state = self.after_lease_expiry(key, &self.limits.get(id).spec.limit, counter.state, at);
-                self.keep(key, id, state.into_owned(), at);
+                self.store_counter(key, id, state.into_owned(), at);
             }
-            None => self.drop_ended_leases(key, at),
+            None => self.drop_expired_leases(key, at),
         }
     }
 
     fn recall_lease(&self, command: &LeaseCommand, at: Stamp) -> Option<Reply> {
-        self.replies.recall(command.id?, fingerprint_lease(command), at, self.bounds.retry_window)
+        self.replies.cached_reply(command.id?, fingerprint_lease(command), at, self.bounds.retry_window)
     }
 
     /// A copy of the counter, and the index of its limit in the batch. `None` if the index is invalid.
@@ -138,6 +138,6 @@ impl Shard {
     }
 }
 
-const fn took(leased: &Leased) -> bool {
+const fn took(leased: &LeaseReply) -> bool {
     leased.granted > 0 || leased.sync > 0
 }

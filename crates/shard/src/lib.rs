@@ -8,19 +8,20 @@
 
 mod apply;
 mod clock;
+mod clock_origin;
 mod command;
 mod directory;
 mod evaluate;
-mod ground;
 mod hash;
 mod intern;
 mod lease;
-mod lent;
+mod lease_listing;
 mod lockout;
 mod long_limits;
 mod pack;
 mod pages;
 mod refill;
+mod renamed;
 mod replication;
 mod replies;
 mod request_ids;
@@ -32,29 +33,31 @@ mod table;
 mod transfers;
 mod uncommitted;
 
-pub use clock::SteeredClock;
+pub use clock::SlewingClock;
+pub use clock_origin::{Anchor, ClockOrigin};
 pub use command::{
     Acquire, Acquired, Batch, Bounds, Command, DECISIONS_PER_REPLY, Demand, LeaseCommand, LimitSpec, Refund,
     RefundItem, Refusal, Reply, Reset, Settled,
 };
-pub use ground::{Anchor, Ground};
 pub use hash::{Checksum, checksum};
-pub use intern::Under;
-pub use lent::{LeaseNumbers, LentLease, LentLeases};
+pub use intern::StoredLimit;
+pub use lease_listing::{LeaseListing, LeaseStats, ListedLease};
 pub use refill::RefillLease;
 pub use replication::{
     Encoded, Exchange, Frame, Replication, Streams, Topology, hold_key, is_pending, pending_retry,
 };
-pub use replies::Remembered;
+pub use replies::CachedReply;
 pub use request_ids::{REFUND_SALT, REPORT_SALT, ROUTED_REFUND_SALT};
 pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};
-pub use standing::{Charge, Entry, STANDING_LEASE, Standing, StandingLease, Usage};
+pub use standing::{Charge, Entry, LeaderPermissions, STANDING_LEASE, StandingLease, Usage};
 pub use transfers::{Transfer, Transfers};
 pub use uncommitted::Uncommitted;
 
+pub use renamed::*;
+
 use leasehold_lease::Ledger;
 use leasehold_limit::State;
-use leasehold_model::{Key, RequestId, Stamp, TimeLine};
+use leasehold_model::{Key, MonotonicTime, RequestId, Stamp};
 
 use intern::Interned;
 use replies::Replies;
@@ -64,13 +67,13 @@ use table::Table;
 #[derive(Debug)]
 pub struct Shard {
     bounds: Bounds,
-    time: TimeLine,
+    time: MonotonicTime,
     table: Table,
     limits: Interned,
     replies: Replies,
     /// A counter is kept while it has outstanding tokens.
     ledger: Ledger,
-    standing: Standing,
+    standing: LeaderPermissions,
     replication: Replication,
     /// Where the eviction scan continues.
     cursor: Key,
@@ -86,12 +89,12 @@ impl Shard {
     pub fn new(bounds: Bounds) -> Self {
         Self {
             bounds,
-            time: TimeLine::default(),
+            time: MonotonicTime::default(),
             table: Table::new(),
             limits: Interned::default(),
             replies: Replies::default(),
             ledger: Ledger::default(),
-            standing: Standing::default(),
+            standing: LeaderPermissions::default(),
             cursor: Key::MIN,
             evicted: 0,
             overshoot: 0,
@@ -147,7 +150,7 @@ impl Shard {
         self.time.last()
     }
 
-    /// Counters held now.
+    /// The number of stored counters.
     #[must_use]
     pub fn keys(&self) -> usize {
         self.table.len()
@@ -161,13 +164,13 @@ impl Shard {
 
     /// The cached reply for a request id.
     #[must_use]
-    pub fn recall(&self, id: RequestId) -> Option<&Remembered> {
+    pub fn cached_reply(&self, id: RequestId) -> Option<&CachedReply> {
         self.replies.unexpired(id, self.last(), self.bounds.retry_window)
     }
 
     /// Whether the shard has any time-dependent state.
     #[must_use]
-    pub fn holds_anything(&self) -> bool {
+    pub fn has_time_dependent_state(&self) -> bool {
         self.keys() > 0
             || self.replies() > 0
             || self.standing.lease.is_some()
@@ -178,7 +181,7 @@ impl Shard {
 
     /// A counter as it is stored, and the limit it was last charged under. For operators and tests.
     #[must_use]
-    pub fn counter(&self, key: Key) -> Option<(&Under, State)> {
+    pub fn counter(&self, key: Key) -> Option<(&StoredLimit, State)> {
         let counter = self.table.get(key)?;
         Some((self.limits.get(counter.limit), counter.state.into_owned()))
     }

@@ -10,7 +10,7 @@
 use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use crate::{LimitSpec, Shard, Under};
+use crate::{LimitSpec, Shard, StoredLimit};
 
 /// Derives a lockout's key from its counter's. The low half selects the shard and stays.
 const KEY_SALT: u64 = u64::from_be_bytes(*b"lockouts");
@@ -70,7 +70,7 @@ impl Shard {
         let mut state =
             stored.filter(|state| matches!(state, State::Log(_))).unwrap_or_else(|| limit.fresh());
         limit.charge(&mut state, at, 1);
-        let id = self.limits.take(&Under { spec: LimitSpec { limit, ..*spec }, carried: Stamp::ZERO });
+        let id = self.limits.take(&StoredLimit { spec: LimitSpec { limit, ..*spec }, carried: Stamp::ZERO });
         if let Some(before) = self.table.put(key, id, state) {
             self.limits.release(before);
         }

@@ -17,7 +17,7 @@ use crate::{LimitSpec, Shard};
 pub struct RefillLease {
     /// It applies to limits that are divided among this many regions.
     pub regions: u8,
-    /// Until `until`.
+    /// The refill rate while the lease lasts.
     pub rate: RefillRate,
     /// From then on the rate is [`RefillRate::FLOOR`].
     pub until: Stamp,
@@ -36,7 +36,7 @@ impl RefillLease {
 
     /// Whether both leases give the same refill rate, ignoring their expiry.
     #[must_use]
-    pub fn is_like(one: Option<Self>, other: Option<Self>) -> bool {
+    pub fn has_same_rate(one: Option<Self>, other: Option<Self>) -> bool {
         one.map(|lease| (lease.regions, lease.rate)) == other.map(|lease| (lease.regions, lease.rate))
     }
 }
@@ -49,7 +49,7 @@ fn rate_of(limit: &Limit, lease: Option<RefillLease>) -> RefillRate {
     lease.filter(applies).map_or(RefillRate::NORMAL, |lease| lease.rate)
 }
 
-fn under(spec: &LimitSpec, lease: Option<RefillLease>) -> LimitSpec {
+fn with_lease_rate(spec: &LimitSpec, lease: Option<RefillLease>) -> LimitSpec {
     LimitSpec { limit: spec.limit.clone().with_refill_rate(rate_of(&spec.limit, lease)), ..*spec }
 }
 
@@ -62,14 +62,14 @@ impl Shard {
         if limits.iter().all(|spec| spec.limit.refill_rate() == rate_of(&spec.limit, lease)) {
             Cow::Borrowed(limits)
         } else {
-            limits.iter().map(|spec| under(spec, lease)).collect()
+            limits.iter().map(|spec| with_lease_rate(spec, lease)).collect()
         }
     }
 
     /// Puts the lease of an entry with timestamp `at` in force. Without one, the current lease runs out.
     pub(crate) fn renew_refill(&mut self, lease: Option<RefillLease>, at: Stamp) {
         match (self.standing.refill, lease) {
-            // Nothing says what these shares were allowed since the last entry.
+            // No lease covered these shares since the last entry, so they refilled at the floor.
             (old, Some(new)) if old.is_none_or(|old| old.regions != new.regions) => {
                 self.change_refill(RefillLease::floor(new.regions), self.last());
             }
@@ -92,19 +92,19 @@ impl Shard {
     }
 
     /// Gives the limits of stored counters the rate of the current lease, without changing a counter.
-    pub(crate) fn label_refill_rate(&mut self) {
+    pub(crate) fn update_stored_refill_rates(&mut self) {
         let lease = self.standing.refill;
-        self.limits.change_all(|spec| under(spec, lease));
+        self.limits.change_all(|spec| with_lease_rate(spec, lease));
     }
 
     fn change_refill(&mut self, new: RefillLease, at: Stamp) {
         let old = self.standing.refill.replace(new);
-        if RefillLease::is_like(old, Some(new)) {
+        if RefillLease::has_same_rate(old, Some(new)) {
             return;
         }
         let at = self.time.advance(at);
         self.refill_shares(at);
-        self.label_refill_rate();
+        self.update_stored_refill_rates();
         if old.is_some_and(|old| new.rate > old.rate) {
             self.standing.refill_raised = at;
         }
@@ -116,11 +116,11 @@ impl Shard {
         self.table.update(&shares, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;
             if self.ledger.holds(key) {
-                self.ledger.beside(key, limit, state, at);
+                self.ledger.charge_expired(key, limit, state, at);
             }
-            limit.carry_over_beside(limit, state, at, self.ledger.out(key, at));
-            self.ledger.drop_ended(key, at);
-            if limit.fresh_at(state) <= at && self.ledger.out(key, at).units() == 0 {
+            limit.carry_over_with_leases(limit, state, at, self.ledger.outstanding(key, at));
+            self.ledger.drop_expired(key, at);
+            if limit.fresh_at(state) <= at && self.ledger.outstanding(key, at).units() == 0 {
                 fresh.push(key);
             }
         });

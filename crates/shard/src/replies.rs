@@ -14,7 +14,7 @@ use crate::{Refusal, Reply};
 
 /// A cached reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remembered {
+pub struct CachedReply {
     /// The command's id.
     pub id: RequestId,
     /// When it was applied.
@@ -27,7 +27,7 @@ pub struct Remembered {
     pub reply: Reply,
 }
 
-impl Remembered {
+impl CachedReply {
     fn weight(&self) -> u32 {
         weight(match &self.reply {
             Reply::Acquired(acquired) => acquired.decisions.len(),
@@ -47,7 +47,7 @@ pub(crate) fn weight(decisions: usize) -> u32 {
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
     /// Keyed by an increasing position.
-    oldest_first: PagedMap<Remembered>,
+    oldest_first: PagedMap<CachedReply>,
     positions: BTreeMap<RequestId, u64>,
     next: u64,
     tenants: BTreeMap<TenantId, u32>,
@@ -60,7 +60,13 @@ impl Replies {
     }
 
     /// The reply to a command seen before, or the refusal of one that uses another's id.
-    pub(crate) fn recall(&self, id: RequestId, fingerprint: u64, at: Stamp, window: Nanos) -> Option<Reply> {
+    pub(crate) fn cached_reply(
+        &self,
+        id: RequestId,
+        fingerprint: u64,
+        at: Stamp,
+        window: Nanos,
+    ) -> Option<Reply> {
         let remembered = self.unexpired(id, at, window)?;
         if remembered.fingerprint != fingerprint {
             return Some(Reply::Refused(Refusal::RequestIdReused));
@@ -69,7 +75,7 @@ impl Replies {
     }
 
     /// The unexpired reply for an id.
-    pub(crate) fn unexpired(&self, id: RequestId, at: Stamp, window: Nanos) -> Option<&Remembered> {
+    pub(crate) fn unexpired(&self, id: RequestId, at: Stamp, window: Nanos) -> Option<&CachedReply> {
         self.get(id).filter(|remembered| !expired(remembered, at, window))
     }
 
@@ -84,7 +90,7 @@ impl Replies {
     }
 
     /// Remembers a reply, in place of an expired one under the same id.
-    pub(crate) fn remember(&mut self, remembered: Remembered) {
+    pub(crate) fn remember(&mut self, remembered: CachedReply) {
         if let Some(expired) = self.positions.insert(remembered.id, self.next) {
             self.remove(expired);
         }
@@ -98,7 +104,7 @@ impl Replies {
     /// so that a retry can be given the first answer.
     pub(crate) fn revoke(&mut self, id: RequestId, charged_at: Stamp) {
         let remembered = self.positions.get(&id).and_then(|position| self.oldest_first.get_mut(*position));
-        if let Some(Remembered { reply: Reply::Acquired(acquired), .. }) = remembered
+        if let Some(CachedReply { reply: Reply::Acquired(acquired), .. }) = remembered
             && acquired.at == charged_at
         {
             acquired.admitted = false;
@@ -127,16 +133,16 @@ impl Replies {
     }
 
     /// All replies held, oldest first.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Remembered> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &CachedReply> {
         self.oldest_first.values()
     }
 
     /// A cheap copy of all replies held, oldest first.
-    pub(crate) fn share(&self) -> PagedMap<Remembered> {
+    pub(crate) fn share(&self) -> PagedMap<CachedReply> {
         self.oldest_first.clone()
     }
 
-    fn get(&self, id: RequestId) -> Option<&Remembered> {
+    fn get(&self, id: RequestId) -> Option<&CachedReply> {
         self.oldest_first.get(*self.positions.get(&id)?)
     }
 
@@ -152,7 +158,7 @@ impl Replies {
     }
 }
 
-fn expired(remembered: &Remembered, at: Stamp, window: Nanos) -> bool {
+fn expired(remembered: &CachedReply, at: Stamp, window: Nanos) -> bool {
     at.since(remembered.at) >= window
 }
 
@@ -162,8 +168,8 @@ mod tests {
 
     const WINDOW: Nanos = Nanos(10);
 
-    fn reply(seq: u64, at: u64) -> Remembered {
-        Remembered {
+    fn reply(seq: u64, at: u64) -> CachedReply {
+        CachedReply {
             id: RequestId { session: 1, seq },
             at: Stamp(at),
             fingerprint: 5,
@@ -177,9 +183,12 @@ mod tests {
         let mut replies = Replies::default();
         replies.remember(reply(1, 100));
         let id = RequestId { session: 1, seq: 1 };
-        assert_eq!(replies.recall(id, 5, Stamp(109), WINDOW), Some(Reply::Reset(100)));
-        assert_eq!(replies.recall(id, 6, Stamp(109), WINDOW), Some(Reply::Refused(Refusal::RequestIdReused)));
-        assert_eq!(replies.recall(id, 5, Stamp(110), WINDOW), None);
+        assert_eq!(replies.cached_reply(id, 5, Stamp(109), WINDOW), Some(Reply::Reset(100)));
+        assert_eq!(
+            replies.cached_reply(id, 6, Stamp(109), WINDOW),
+            Some(Reply::Refused(Refusal::RequestIdReused))
+        );
+        assert_eq!(replies.cached_reply(id, 5, Stamp(110), WINDOW), None);
         replies.expire(Stamp(109), WINDOW, 9);
         assert_eq!(replies.of(TenantId(1)), 1);
         replies.expire(Stamp(110), WINDOW, 9);
@@ -196,7 +205,7 @@ mod tests {
         assert!(replies.iter().eq([&reply(2, 101), &reply(1, 110)]));
         replies.expire(Stamp(115), WINDOW, 9);
         assert!(replies.iter().eq([&reply(1, 110)]));
-        assert_eq!(replies.recall(reply(1, 0).id, 5, Stamp(119), WINDOW), Some(Reply::Reset(110)));
+        assert_eq!(replies.cached_reply(reply(1, 0).id, 5, Stamp(119), WINDOW), Some(Reply::Reset(110)));
     }
 
     #[test]
@@ -205,7 +214,7 @@ mod tests {
         for seq in 1..=4 {
             replies.remember(reply(seq, 100));
         }
-        let other = Remembered { id: RequestId { session: 2, seq: 1 }, ..reply(1, 100) };
+        let other = CachedReply { id: RequestId { session: 2, seq: 1 }, ..reply(1, 100) };
         replies.remember(other.clone());
         replies.settle(1, 3);
         assert!(replies.iter().eq([&reply(3, 100), &reply(4, 100), &other]));

@@ -2,7 +2,7 @@
 //!
 //! A check, its report and its refund may have the same id. Each is cached under its own, which is derived by a salt.
 
-use leasehold_limit::{Ask, Operation};
+use leasehold_limit::{Operation, TokenRequest};
 use leasehold_model::{RequestId, Stamp};
 
 use crate::replication::imported;
@@ -38,7 +38,7 @@ impl Shard {
                 && cached(salt ^ REPORT_SALT).is_none()
         })?;
         let peeks: Vec<_> =
-            acquire.demands.iter().map(|&demand| Demand { ask: Ask::PEEK, ..demand }).collect();
+            acquire.demands.iter().map(|&demand| Demand { ask: TokenRequest::PEEK, ..demand }).collect();
         let mut acquired = self.evaluate(limits, &peeks, at, uncommitted).ok()?.acquired;
         for (decision, demand) in acquired.decisions.iter_mut().zip(&acquire.demands) {
             decision.granted = demand.ask.max;

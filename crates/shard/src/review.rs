@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_lease::recall::{Counter, PROVISIONAL, Recalls};
-use leasehold_limit::{Ask, CommitMode, Decision, Operation};
+use leasehold_limit::{CommitMode, Decision, Operation, TokenRequest};
 use leasehold_model::{Key, Stamp};
 
 use crate::evaluate::LimitRef;
@@ -147,7 +147,7 @@ impl Shard {
         for (demand, decision) in
             decided.filter(|(demand, decision)| !decision.allowed && is_current(demand.key))
         {
-            let spec = demand.spec(limits).filter(|spec| spec.limit.lends());
+            let spec = demand.spec(limits).filter(|spec| spec.limit.is_leasable());
             if let Some((counter, _)) = spec.and_then(|spec| self.counter_at(demand.key, spec, at)) {
                 let same = acquire.demands.iter().filter(|other| other.key == demand.key);
                 let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
@@ -170,8 +170,10 @@ impl Shard {
             LimitRef::InBatch(_) => &spec.limit,
         };
         let peek = match &loaded.state {
-            Some(state) => limit.decide_beside(state, at, Ask::PEEK, self.ledger.out(key, at)),
-            None => limit.decide(self.table.get(key)?.state.get(), at, Ask::PEEK),
+            Some(state) => {
+                limit.decide_with_leases(state, at, TokenRequest::PEEK, self.ledger.outstanding(key, at))
+            }
+            None => limit.decide(self.table.get(key)?.state.get(), at, TokenRequest::PEEK),
         };
         Some((Counter { key, limit, left: peek.remaining, ledger: &self.ledger, at }, peek))
     }

@@ -9,14 +9,14 @@ use leasehold_lease::Ledger;
 use leasehold_lease::ledger::{LedgerError, LedgerRecord};
 use leasehold_limit::{Algorithm, State};
 use leasehold_model::planted::{self, Bug};
-use leasehold_model::{Key, RequestId, Stamp, TimeLine};
+use leasehold_model::{Key, MonotonicTime, RequestId, Stamp};
 
 use crate::directory::Directory;
-use crate::intern::{Interned, Ranks, Under};
+use crate::intern::{Interned, Ranks, StoredLimit};
 use crate::pages::PagedMap;
-use crate::replies::{Remembered, Replies};
+use crate::replies::{CachedReply, Replies};
 use crate::table::Table;
-use crate::{Bounds, Replication, Shard, Standing, hash};
+use crate::{Bounds, LeaderPermissions, Replication, Shard, hash};
 
 /// The small part of a shard's state: everything but its counters and replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,11 +26,11 @@ pub struct Head {
     /// Where the eviction scan continues.
     pub cursor: Key,
     /// The limits that counters were written under, ascending.
-    pub limits: Vec<Under>,
+    pub limits: Vec<StoredLimit>,
     /// Outstanding leases, and sidecars' slots.
     pub ledger: LedgerRecord,
     /// The standing lease, recent takeovers and the refill lease.
-    pub standing: Standing,
+    pub standing: LeaderPermissions,
 }
 
 /// A shard's state at one moment, to be read on another thread while the shard goes on. It shares the shard's memory: the
@@ -40,7 +40,7 @@ pub struct View {
     pub(crate) head: Head,
     pub(crate) table: Table,
     pub(crate) ranks: Ranks,
-    pub(crate) replies: PagedMap<Remembered>,
+    pub(crate) replies: PagedMap<CachedReply>,
     pub(crate) replication: Replication,
 }
 
@@ -59,11 +59,11 @@ pub struct Snapshot {
     /// Where the eviction scan continues.
     pub cursor: Key,
     /// The limits that counters were written under, ascending: their order is the same on every replica.
-    pub limits: Vec<Under>,
+    pub limits: Vec<StoredLimit>,
     /// Every counter held, keys ascending.
     pub counters: Vec<SnapshotCounter>,
     /// Every reply remembered, oldest first.
-    pub replies: Vec<Remembered>,
+    pub replies: Vec<CachedReply>,
     /// Outstanding leases, and sidecars' fallback slots.
     pub ledger: LedgerRecord,
 }
@@ -148,7 +148,7 @@ pub enum RestoreError {
 impl Snapshot {
     /// Prepares the snapshot for a restore into a new cluster. Leases are detached from their holders but stay counted
     /// until they expire, and the clock advances to `at` if that is later.
-    pub fn begin_anew(&mut self, at: Stamp) {
+    pub fn prepare_for_new_cluster(&mut self, at: Stamp) {
         self.ledger.void();
         self.last = self.last.max(at);
     }
@@ -192,7 +192,11 @@ impl Shard {
         let Snapshot { last, cursor, limits, counters, replies, ledger } = snapshot;
         let mut loader = Loader::new(counters.len());
         counters.into_iter().try_for_each(|counter| loader.push(counter))?;
-        loader.finish(Head { last, cursor, limits, ledger, standing: Standing::default() }, replies, bounds)
+        loader.finish(
+            Head { last, cursor, limits, ledger, standing: LeaderPermissions::default() },
+            replies,
+            bounds,
+        )
     }
 }
 
@@ -219,7 +223,7 @@ impl View {
     }
 
     /// Every reply remembered, oldest first.
-    pub fn replies(&self) -> impl Iterator<Item = &Remembered> {
+    pub fn replies(&self) -> impl Iterator<Item = &CachedReply> {
         self.replies.values().filter(|_| !planted::is(Bug::ReplyCacheNotInSnapshot))
     }
 
@@ -253,7 +257,12 @@ impl Loader {
     ///
     /// # Errors
     /// [`RestoreError`] names the first thing that contradicts another.
-    pub fn finish(self, head: Head, replies: Vec<Remembered>, bounds: Bounds) -> Result<Shard, RestoreError> {
+    pub fn finish(
+        self,
+        head: Head,
+        replies: Vec<CachedReply>,
+        bounds: Bounds,
+    ) -> Result<Shard, RestoreError> {
         let Head { last, cursor, limits, ledger: record, standing } = head;
         let table = self.table;
         let limits = restore_limits(limits, &table)?;
@@ -264,12 +273,12 @@ impl Loader {
         }
         let shard = Shard {
             bounds,
-            time: TimeLine::from(last),
+            time: MonotonicTime::from(last),
             table,
             limits,
             replies,
             ledger,
-            standing: Standing::default(),
+            standing: LeaderPermissions::default(),
             cursor,
             evicted: 0,
             overshoot: 0,
@@ -280,7 +289,7 @@ impl Loader {
 }
 
 /// The table's counters refer to limits by their position in `unders`.
-fn restore_limits(unders: Vec<Under>, table: &Table) -> Result<Interned, RestoreError> {
+fn restore_limits(unders: Vec<StoredLimit>, table: &Table) -> Result<Interned, RestoreError> {
     if let Some(index) = unders.windows(2).position(|pair| pair[0] >= pair[1]) {
         return Err(RestoreError::LimitOrder { index: index + 1 });
     }
@@ -309,7 +318,7 @@ fn check_state(state: &State, algorithm: &Algorithm, index: usize) -> Result<(),
     }
 }
 
-fn restore_replies(from: Vec<Remembered>, last: Stamp) -> Result<Replies, RestoreError> {
+fn restore_replies(from: Vec<CachedReply>, last: Stamp) -> Result<Replies, RestoreError> {
     let mut replies = Replies::default();
     let mut before = Stamp::ZERO;
     for (index, remembered) in from.into_iter().enumerate() {

@@ -6,7 +6,7 @@
 //! Invariant: after a takeover no counter has more left than it would have with the lost usage. See
 //! [`Limit::allowance`] for the amount, and [`crate::Uncommitted`] for the leader's side.
 
-use leasehold_limit::{Ask, Limit, Operation, State, UNCOMMITTED_LOSS_MAX};
+use leasehold_limit::{Limit, Operation, State, TokenRequest, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::planted::write_behind::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, RefillRate, Stamp};
 
@@ -20,7 +20,7 @@ const TAKEOVERS_MAX: usize = 8;
 
 /// The replicated state of what leaders are permitted: write-behind, and the refill of regional shares.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct LeaderPermissions {
     /// The lease that has not been closed, which may have run out.
     pub lease: Option<StandingLease>,
     /// The timestamps at which recent takeovers charged every counter, ascending.
@@ -141,15 +141,15 @@ impl Shard {
 
     /// What leaders are permitted. A [`View`](crate::View) contains it, and a [`Snapshot`](crate::Snapshot) does not.
     #[must_use]
-    pub const fn standing(&self) -> &Standing {
+    pub const fn standing(&self) -> &LeaderPermissions {
         &self.standing
     }
 
-    /// A [restored](Self::restore) shard with the [`Standing`] that was stored beside its snapshot.
+    /// A [restored](Self::restore) shard with the [`LeaderPermissions`] that was stored beside its snapshot.
     #[must_use]
-    pub fn with_standing(self, standing: Standing) -> Self {
+    pub fn with_standing(self, standing: LeaderPermissions) -> Self {
         let mut shard = Self { standing, ..self };
-        shard.label_refill_rate();
+        shard.update_stored_refill_rates();
         shard
     }
 
@@ -196,7 +196,7 @@ impl Shard {
             && touched
                 .state
                 .as_ref()
-                .is_some_and(|state| !limit.decide(state, at, Ask::exactly(charge.units)).allowed);
+                .is_some_and(|state| !limit.decide(state, at, TokenRequest::exactly(charge.units)).allowed);
         match &mut touched.state {
             Some(state) => limit.charge(state, at, charge.units),
             None => touched.taken = charge.units,
@@ -212,6 +212,6 @@ impl Shard {
 fn charge_lost(limit: &Limit, state: &mut State, at: Stamp) {
     let units = limit.allowance();
     if units > 0 {
-        limit.acquire(state, at, Ask { min: 1, max: units });
+        limit.acquire(state, at, TokenRequest { min: 1, max: units });
     }
 }

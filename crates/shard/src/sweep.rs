@@ -45,7 +45,7 @@ impl Shard {
             let fresh = self.is_fresh(key, id, state.get(), at);
             self.cursor = Key::from_u128(key.to_u128().wrapping_add(1));
             if fresh || (planted::is(Bug::NonFreshEvicted) && !self.ledger.holds(key)) {
-                self.drop_ended_leases(key, at);
+                self.drop_expired_leases(key, at);
                 self.drop_counter(key);
             }
         }

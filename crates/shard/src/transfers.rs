@@ -4,7 +4,7 @@
 //! [reviews](Transfers::review) its replies, and puts the credits into its own entries.
 //!
 //! Invariant: a share is credited once, after the other region has committed the charge, and by no more than the
-//! [movable](leasehold_limit::Movable) usage. None of this state is replicated: losing it wastes the tokens in transit, and
+//! [transferable](leasehold_limit::TransferableUsage) usage. None of this state is replicated: losing it wastes the tokens in transit, and
 //! never over-admits.
 
 mod key;
@@ -14,7 +14,7 @@ mod review;
 use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_lease::recall::Recalls;
-use leasehold_limit::{Ask, Operation};
+use leasehold_limit::{Operation, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use self::key::Tracked;
@@ -38,7 +38,7 @@ pub struct Transfer {
     /// The other share's limit, with [`Operation::TransferIn`].
     pub spec: LimitSpec,
     /// What to request under it. A peek only finds out what the other share has left.
-    pub ask: Ask,
+    pub ask: TokenRequest,
     id: u64,
     sent: Stamp,
 }
@@ -129,7 +129,7 @@ impl Transfers {
                 batch.limits.len() - 1
             });
             let limit = u32::try_from(index).unwrap_or(u32::MAX);
-            let demands = vec![Demand { key, limit, ask: Ask::exactly(units), shadow: false }];
+            let demands = vec![Demand { key, limit, ask: TokenRequest::exactly(units), shadow: false }];
             batch.commands.push(Command::Acquire(Acquire { demands, ..Acquire::default() }));
         }
     }

@@ -196,7 +196,8 @@ impl Uncommitted {
 
     /// The counter, if it is ahead of the log under this limit.
     pub(crate) fn load(&self, key: Key, asked: usize, spec: &LimitSpec) -> Option<Touched> {
-        let counter = self.counters.get(&key).filter(|counter| counter.limit.counts_like(&spec.limit))?;
+        let counter =
+            self.counters.get(&key).filter(|counter| counter.limit.has_same_parameters(&spec.limit))?;
         Some(Touched::new(key, asked, counter.state.clone(), true))
     }
 
@@ -222,7 +223,7 @@ impl Uncommitted {
         let stored = stored.filter(|(stored, state)| stored.limit.fresh_at(state.get()) > at);
         if stored
             .as_ref()
-            .is_some_and(|&(stored, _)| !stored.limit.counts_like(&spec.limit) || !is_covered(stored))
+            .is_some_and(|&(stored, _)| !stored.limit.has_same_parameters(&spec.limit) || !is_covered(stored))
         {
             return false;
         }
@@ -231,7 +232,7 @@ impl Uncommitted {
             let fits = !decision.allowed
                 || ahead <= spec.limit.allowance()
                 || planted::is(Bug::UncommittedUnbounded);
-            return fits && counter.limit.counts_like(&spec.limit);
+            return fits && counter.limit.has_same_parameters(&spec.limit);
         }
         // Replicas may have swept a fresh counter by the time they replay this, so it needs room like a new one.
         let unlogged = self.counters.len() + self.in_flight.len() + acquire.demands.len();

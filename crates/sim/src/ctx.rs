@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_lease::recall::Notice;
-use leasehold_lease::{LeaseAsk, Leased};
+use leasehold_lease::{LeaseReply, LeaseRequest};
 use leasehold_model::{BootTime, Key, RequestId, RulesVersion, Stamp};
 use leasehold_router::{MessageId, Request, Response};
 use leasehold_shard::{LimitSpec, Settled, Transfer};
@@ -54,7 +54,7 @@ pub(crate) enum Message {
     /// A sidecar's lease request.
     Ask {
         id: RequestId,
-        ask: Rc<LeaseAsk>,
+        ask: Rc<LeaseRequest>,
         spec: Rc<LimitSpec>,
         /// The requests that the sidecar will not retry.
         settled: Settled,
@@ -63,7 +63,7 @@ pub(crate) enum Message {
     Leased {
         id: RequestId,
         /// `None`: the request was refused.
-        leased: Option<Leased>,
+        leased: Option<LeaseReply>,
     },
     /// From a leader to every node, and from a node to a holder.
     Notice(Notice),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use crate::log::{Durable, Entry, RaftMessage, Snap};
+use crate::log::{Durable, Entry, LogSnapshot, RaftMessage};
 use crate::rng::Rng;
 
 /// One write by a Raft replica.
@@ -24,7 +24,7 @@ pub(crate) enum Write {
     /// A snapshot, which purges the entries up to an index.
     Snapshot {
         /// The state machine's snapshot.
-        snap: Rc<Snap>,
+        snap: Rc<LogSnapshot>,
         /// The index of the last purged entry.
         purged: u64,
     },

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use leasehold_lease::recall::Notice;
-use leasehold_lease::{Leased, Settings};
+use leasehold_lease::{LeaseReply, Settings};
 use leasehold_model::{BootTime, Key, RequestId};
 
 use crate::clocks::{Clocks, SECOND, Time};
@@ -104,7 +104,7 @@ impl Edge {
     }
 
     /// Handles the response to a lease request.
-    pub(crate) fn leased(&mut self, from: usize, id: RequestId, leased: Option<&Leased>, ctx: &mut Ctx) {
+    pub(crate) fn leased(&mut self, from: usize, id: RequestId, leased: Option<&LeaseReply>, ctx: &mut Ctx) {
         if from == self.node {
             (self.waiting_since, self.is_waiting, self.is_searching) = (ctx.now, false, false);
         }

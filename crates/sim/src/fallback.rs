@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_lease::{Allowances, EdgeId, LeaseAsk, MilliRate, SlotAsk};
+use leasehold_lease::{Allowances, EdgeId, FallbackSlotRequest, LeaseRequest, MilliRate};
 use leasehold_limit::{Algorithm, Limit, Share, Window};
 use leasehold_model::{BootTime, Key, Nanos, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Batch, Bounds, Command, Entry, LeaseCommand, LimitSpec, Reply, Shard};
@@ -112,12 +112,12 @@ impl World {
             0..2 => *sidecar = self.start(),
             // Stopped gracefully.
             2..12 if is_connected => {
-                self.request(sidecar.id, SlotAsk::Release);
+                self.request(sidecar.id, FallbackSlotRequest::Release);
                 *sidecar = self.start();
             }
             12..16 => sidecar.cut_off_until_ns = self.now_ns + self.rng.below(4 * HOUR_NS),
             16..500 if is_connected => {
-                let slot = self.request(sidecar.id, SlotAsk::Below(EDGES));
+                let slot = self.request(sidecar.id, FallbackSlotRequest::Below(EDGES));
                 // Some replies are later than a slot lasts.
                 let late_ns = if self.rng.per_mille(50) { self.rng.below(3 * HOUR_NS) } else { 0 };
                 sidecar.replies.extend(slot.map(|slot| (self.now_ns + late_ns, now, slot)));
@@ -141,9 +141,9 @@ impl World {
         }
     }
 
-    fn request(&mut self, edge: EdgeId, slot: SlotAsk) -> Option<u16> {
+    fn request(&mut self, edge: EdgeId, slot: FallbackSlotRequest) -> Option<u16> {
         let (rate, lifetime, limit) = (MilliRate(0), Nanos::from_secs(1), self.limit.clone());
-        let ask = LeaseAsk { edge, key: KEY, need: 0, want: 0, rate, lifetime, usage: Vec::new(), slot };
+        let ask = LeaseRequest { edge, key: KEY, need: 0, want: 0, rate, lifetime, usage: Vec::new(), slot };
         let batch = Batch {
             limits: vec![LimitSpec {
                 tenant: TenantId(1),

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use leasehold_lease::recall::{Notice, Pace};
+use leasehold_lease::recall::{Notice, RefillSpeed};
 use leasehold_lease::{
-    Answer, Checked, EdgeId, Event, Holding, LeaseAsk, Leased, Lent, Outgoing, Settings, Spend, Ticket,
-    Wallet,
+    Answer, CheckOutcome, EdgeId, Event, LeaseBalance, LeaseReply, LeaseRequest, Outgoing, Settings, Spend,
+    SubLeaseOutcome, Ticket, Wallet,
 };
 use leasehold_limit::RetryAfter;
 use leasehold_model::{BootTime, Key, Nanos, RequestId};
@@ -30,7 +30,7 @@ pub(crate) struct Holder {
     wallet: Wallet<Rc<LimitSpec>>,
     waiting: BTreeMap<Ticket, (Key, u64)>,
     children: BTreeMap<RequestId, (Key, usize)>,
-    given: BTreeMap<RequestId, Leased>,
+    given: BTreeMap<RequestId, LeaseReply>,
     /// The key of each recent request, for late responses.
     asked: BTreeMap<RequestId, Key>,
     /// Tokens granted to requests that waited.
@@ -62,7 +62,7 @@ pub(crate) struct Output {
     /// Lease requests to send.
     pub(crate) asks: Vec<Outgoing<Rc<LimitSpec>>>,
     /// Answers to children, by sidecar.
-    pub(crate) answers: Vec<(usize, RequestId, Leased)>,
+    pub(crate) answers: Vec<(usize, RequestId, LeaseReply)>,
     /// The results of requests that waited.
     pub(crate) results: Vec<(Key, CheckResult)>,
 }
@@ -72,7 +72,7 @@ impl Holder {
     pub(crate) fn new(session: u128, settings: Settings, broker_of: Option<usize>) -> Self {
         Self {
             wallet: Wallet::new(EdgeId(session), session, settings)
-                .shrinking(|spec: &Rc<LimitSpec>| Pace::of(&spec.limit)),
+                .shrinking(|spec: &Rc<LimitSpec>| RefillSpeed::of(&spec.limit)),
             waiting: BTreeMap::new(),
             children: BTreeMap::new(),
             given: BTreeMap::new(),
@@ -93,9 +93,9 @@ impl Holder {
     /// Whether a lease with unspent tokens expires between `now` and `then`.
     #[must_use]
     pub(crate) fn ending(&self, keys: &[Key], now: BootTime, then: BootTime) -> bool {
-        let ends = |holding: Holding| holding.deadline > now && holding.deadline <= then;
-        let rest = |holding: &Holding| holding.granted > holding.spent + holding.returned + holding.lent;
-        keys.iter().any(|&key| self.wallet.holdings(key).filter(rest).any(ends))
+        let ends = |holding: LeaseBalance| holding.deadline > now && holding.deadline <= then;
+        let rest = |holding: &LeaseBalance| holding.granted > holding.spent + holding.returned + holding.lent;
+        keys.iter().any(|&key| self.wallet.balances(key).filter(rest).any(ends))
     }
 
     /// Handles a check of one key.
@@ -107,7 +107,7 @@ impl Holder {
         now: BootTime,
         ctx: &mut Ctx,
     ) -> CheckResult {
-        let before = self.holdings(key);
+        let before = self.balances(key);
         let result = self.decide(spec, key, cost, now);
         self.report(key, &before, ctx);
         result
@@ -117,7 +117,7 @@ impl Holder {
         if let Some(cell) = self.wallet.cell(key) {
             if let Spend::Taken { low, .. } = cell.spend(cost, now) {
                 if low {
-                    self.wallet.handle_low(key, now);
+                    self.wallet.handle_low_water(key, now);
                 }
                 return CheckResult::Passed;
             }
@@ -127,12 +127,12 @@ impl Holder {
         }
         let deadline = BootTime(now.0 + BUDGET.0);
         match self.wallet.handle_check(key, spec, cost, deadline, now) {
-            Checked::Answered(answer) => self.settle(cost, &answer),
-            Checked::Waiting(ticket) => {
+            CheckOutcome::Answered(answer) => self.settle(cost, &answer),
+            CheckOutcome::Waiting(ticket) => {
                 self.waiting.insert(ticket, (key, cost));
                 CheckResult::Waits
             }
-            Checked::NoRoom => CheckResult::Elsewhere,
+            CheckOutcome::NoRoom => CheckResult::Elsewhere,
         }
     }
 
@@ -151,14 +151,14 @@ impl Holder {
     pub(crate) fn leased(
         &mut self,
         id: RequestId,
-        leased: Option<&Leased>,
+        leased: Option<&LeaseReply>,
         now: BootTime,
         output: &mut Output,
         ctx: &mut Ctx,
     ) {
         let Some(key) = self.asked.get(&id).copied() else { return };
         let Some(leased) = leased else { return self.wallet.handle_refused(id, now) };
-        let before = self.holdings(key);
+        let before = self.balances(key);
         let lost = self.wallet.totals().sync_lost;
         let passed = self.passed;
         let heeded = self.wallet.handle_leased(id, leased, now);
@@ -179,23 +179,23 @@ impl Holder {
     pub(crate) fn child_ask(
         &mut self,
         (edge, id): (usize, RequestId),
-        ask: &LeaseAsk,
+        ask: &LeaseRequest,
         spec: &Rc<LimitSpec>,
         now: BootTime,
         output: &mut Output,
         ctx: &mut Ctx,
     ) {
         let deadline = BootTime(now.0 + CHILD_BUDGET.0);
-        match self.wallet.handle_child_ask(id, ask, spec, deadline, now) {
-            Lent::Answered(leased) => {
+        match self.wallet.handle_child_request(id, ask, spec, deadline, now) {
+            SubLeaseOutcome::Answered(leased) => {
                 let consumed = self.record_child_response(ask.key, id, leased, ctx);
                 ctx.checker.spent_by_broker(ask.key, consumed, ctx.now);
                 output.answers.push((edge, id, leased));
             }
-            Lent::Waiting => {
+            SubLeaseOutcome::Waiting => {
                 self.children.insert(id, (ask.key, edge));
             }
-            Lent::NoRoom => {}
+            SubLeaseOutcome::NoRoom => {}
         }
     }
 
@@ -210,7 +210,7 @@ impl Holder {
     }
 
     /// Records a response to a child, and returns the tokens charged for its waiting requests. A duplicate counts 0.
-    fn record_child_response(&mut self, key: Key, id: RequestId, leased: Leased, ctx: &mut Ctx) -> u64 {
+    fn record_child_response(&mut self, key: Key, id: RequestId, leased: LeaseReply, ctx: &mut Ctx) -> u64 {
         if self.given.insert(id, leased) == Some(leased) {
             return 0;
         }
@@ -244,7 +244,7 @@ impl Holder {
     pub(crate) fn poll(&mut self, now: BootTime, output: &mut Output, ctx: &mut Ctx) {
         let consumed = self.act(output, ctx);
         debug_assert_eq!(consumed, 0, "children are answered by answers");
-        while let Some(outgoing) = self.wallet.poll_ask(now) {
+        while let Some(outgoing) = self.wallet.poll_request(now) {
             self.asked.insert(outgoing.id, outgoing.ask.key);
             output.asks.push(outgoing);
         }
@@ -288,14 +288,14 @@ impl Holder {
         consumed
     }
 
-    fn holdings(&self, key: Key) -> Vec<Holding> {
-        self.wallet.holdings(key).collect()
+    fn balances(&self, key: Key) -> Vec<LeaseBalance> {
+        self.wallet.balances(key).collect()
     }
 
     /// Reports the tokens spent from each lease since `before` to the checker, and returns their sum.
-    fn report(&self, key: Key, before: &[Holding], ctx: &mut Ctx) -> u64 {
+    fn report(&self, key: Key, before: &[LeaseBalance], ctx: &mut Ctx) -> u64 {
         let mut sum = 0;
-        for after in self.wallet.holdings(key) {
+        for after in self.wallet.balances(key) {
             let spent = before.iter().find(|before| before.id == after.id).map_or(0, |before| before.spent);
             if after.spent > spent {
                 ctx.checker.spent(key, after.id, after.spent - spent, ctx.now);

@@ -8,6 +8,7 @@
 mod anonymous;
 mod client;
 mod clocks;
+pub mod coverage;
 mod ctx;
 mod disk;
 mod edge;
@@ -20,7 +21,7 @@ mod machine;
 mod net;
 mod node;
 mod plan;
-pub mod reached;
+mod renamed;
 mod rng;
 pub mod shares;
 pub mod standing_model;
@@ -31,6 +32,8 @@ mod world;
 pub use invariants::Finding;
 pub use traffic::Traffic;
 pub use world::Outcome;
+
+pub use renamed::*;
 
 use plan::Plan;
 use world::World;

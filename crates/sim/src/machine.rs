@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use leasehold_control::Control;
 use leasehold_model::{BootTime, Stamp};
-use leasehold_shard::{Anchor, Bounds, Ground, Shard, SteeredClock};
+use leasehold_shard::{Anchor, Bounds, ClockOrigin, Shard, SlewingClock};
 
 use crate::clocks::{Clocks, Time};
-use crate::log::{Body, Content, Entry, Snap};
+use crate::log::{Body, Content, Entry, LogSnapshot};
 
 /// The replicated state of one group.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct Machine {
     bounds: Bounds,
     anchor: Option<Anchor>,
     receipts: BTreeMap<u64, (u64, BootTime)>,
-    shard_clock: Option<(u64, SteeredClock)>,
+    shard_clock: Option<(u64, SlewingClock)>,
     /// The index of the snapshot that it was restored from, or 0.
     pub(crate) restored_at: u64,
 }
@@ -97,37 +97,41 @@ impl Machine {
 
     /// The current timestamp for a leader in `term`.
     pub(crate) fn stamp(&mut self, term: u64, clocks: &Clocks, now: Time) -> Stamp {
-        let ground = self.ground();
+        let clock_origin = self.clock_origin();
         let shard_clock = match &mut self.shard_clock {
             Some((of, shard_clock)) if *of == term => shard_clock,
-            shard_clock => &mut shard_clock.insert((term, ground.line(clocks.boot(now), clocks.wall(now)))).1,
+            shard_clock => {
+                &mut shard_clock
+                    .insert((term, clock_origin.start_clock(clocks.boot(now), clocks.wall(now))))
+                    .1
+            }
         };
         shard_clock.stamp(clocks.boot(now), || clocks.wall(now))
     }
 
-    fn ground(&self) -> Ground {
+    fn clock_origin(&self) -> ClockOrigin {
         let empty = match &self.state {
-            State::Shard(shard) => !shard.holds_anything(),
+            State::Shard(shard) => !shard.has_time_dependent_state(),
             State::Control(_) => false,
         };
-        Ground { anchor: self.anchor, empty }
+        ClockOrigin { anchor: self.anchor, empty }
     }
 
     /// Takes a snapshot at this log position.
     #[must_use]
-    pub(crate) fn snapshot(&self, index: u64, term: u64) -> Snap {
+    pub(crate) fn snapshot(&self, index: u64, term: u64) -> LogSnapshot {
         let content = match &self.state {
             State::Shard(shard) => Content::Shard(shard.snapshot(), shard.standing().clone()),
             State::Control(control) => Content::Control(control.snapshot(), control.refills().clone()),
         };
-        Snap { index, term, content }
+        LogSnapshot { index, term, content }
     }
 
     /// Restores a snapshot. The panic for an inconsistent one becomes a finding.
     ///
     /// # Panics
     /// If the snapshot contradicts itself.
-    pub(crate) fn restore(&mut self, snap: &Snap, boot: BootTime) {
+    pub(crate) fn restore(&mut self, snap: &LogSnapshot, boot: BootTime) {
         self.state = match snap.content.clone() {
             Content::Shard(values, standing) => {
                 let shard = Shard::restore(values, self.bounds);

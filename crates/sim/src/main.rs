@@ -10,11 +10,11 @@ use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Parser, Subcommand};
+use leasehold_sim::coverage::State;
 use leasehold_sim::invariants::ALL;
-use leasehold_sim::reached::State;
 use leasehold_sim::shares::{self, Scenario};
-use leasehold_sim::standing_model::{Explored, explore};
-use leasehold_sim::sweep::{Swept, sweep};
+use leasehold_sim::standing_model::{SearchResults, explore};
+use leasehold_sim::sweep::{SweepResults, sweep};
 use leasehold_sim::{Outcome, replay, run, run_fleet};
 
 /// The system allocator takes a seventh of a sweep's time.
@@ -145,7 +145,7 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         Mode::Twice { seed, length } => twice(seed, length.seconds),
         Mode::Model { depth } => {
-            let Explored { sequences, counterexample } = explore(depth);
+            let SearchResults { sequences, counterexample } = explore(depth);
             println!(
                 "{sequences} sequences of up to {depth} steps: {}",
                 counterexample.as_deref().unwrap_or("overshoot 0")
@@ -153,7 +153,7 @@ fn main() -> anyhow::Result<ExitCode> {
             Ok(code(counterexample.is_none()))
         }
         Mode::Shares { depth, seeds } => {
-            let Explored { sequences, counterexample } = shares::explore(depth);
+            let SearchResults { sequences, counterexample } = shares::explore(depth);
             let failed: Vec<_> = overshooting(0..seeds).collect();
             println!(
                 "{sequences} sequences of up to {depth} steps: {}",
@@ -221,7 +221,7 @@ fn print_findings(outcome: &Outcome) {
     }
 }
 
-fn report(swept: &Swept, seconds: u64, took: f64) -> ExitCode {
+fn report(swept: &SweepResults, seconds: u64, took: f64) -> ExitCode {
     let worlds = swept.worlds;
     println!(
         "{worlds} worlds of {seconds} s, {} events, {} units admitted, hash {:016x}",

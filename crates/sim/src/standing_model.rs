@@ -8,13 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
-use leasehold_lease::{EdgeId, LeaseAsk, MilliRate, SlotAsk};
-use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Window};
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseRequest, MilliRate};
+use leasehold_limit::{Algorithm, CommitMode, Limit, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use leasehold_router::{Leader, Next, Replica, Submitted};
 use leasehold_shard::{
     Acquire, Batch, Bounds, Command, Demand, Entry, LeaseCommand, LimitSpec, Reply, Shard,
 };
+
+pub use crate::renamed::in_standing_model::*;
 
 /// The limit is this many tokens per second, of which [`AHEAD`] may be uncommitted.
 const CAPACITY: u64 = 20;
@@ -60,7 +62,7 @@ const STEPS: [Step; 9] = [
 
 /// The result of an exhaustive search.
 #[derive(Debug, Default)]
-pub struct Explored {
+pub struct SearchResults {
     /// Sequences that were run.
     pub sequences: u64,
     /// The first sequence that over-admitted.
@@ -69,14 +71,14 @@ pub struct Explored {
 
 /// Runs every sequence of up to `depth` steps under each algorithm.
 #[must_use]
-pub fn explore(depth: usize) -> Explored {
+pub fn explore(depth: usize) -> SearchResults {
     let algorithms = [
         Algorithm::TokenBucket { burst: CAPACITY },
         Algorithm::FixedWindow(Window::Epoch),
         Algorithm::SlidingLog,
         Algorithm::SlidingCounter,
     ];
-    let mut explored = Explored::default();
+    let mut explored = SearchResults::default();
     for algorithm in algorithms {
         let limit = Limit::new(algorithm, CAPACITY, Nanos(SECOND)).expect("a valid limit");
         let limit = limit.with_commit_mode(CommitMode::WriteBehind);
@@ -86,7 +88,7 @@ pub fn explore(depth: usize) -> Explored {
     explored
 }
 
-fn search(spec: &LimitSpec, steps: &mut Vec<Step>, depth: usize, explored: &mut Explored) {
+fn search(spec: &LimitSpec, steps: &mut Vec<Step>, depth: usize, explored: &mut SearchResults) {
     let mut world = World::new(spec);
     if explored.counterexample.is_some() || !steps.iter().all(|&step| world.step(step)) {
         return;
@@ -126,7 +128,7 @@ impl Node {
     }
 
     fn lead<R>(&mut self, at: Stamp, work: impl FnOnce(&mut Leader<Key>, Replica<'_>) -> R) -> R {
-        let level = FeatureLevels::THIS.max;
+        let level = FeatureLevels::SUPPORTED.max;
         work(
             &mut self.leader,
             Replica { shard: &self.shard, term: self.term, at, level, spans_regions: false },
@@ -148,12 +150,13 @@ impl<'a> World<'a> {
     /// Returns whether the step is possible.
     fn step(&mut self, step: Step) -> bool {
         match step {
-            Step::Check => self.submit(KEY, acquire(KEY, Ask::exactly(AHEAD))),
-            Step::Drain => self.submit(KEY, acquire(KEY, Ask { min: 1, max: CAPACITY })),
+            Step::Check => self.submit(KEY, acquire(KEY, TokenRequest::exactly(AHEAD))),
+            Step::Drain => self.submit(KEY, acquire(KEY, TokenRequest { min: 1, max: CAPACITY })),
             Step::Lease => self.submit(KEY, lease()),
             Step::CheckDeposed => {
                 let Some(deposed) = &mut self.deposed else { return false };
-                let (limits, command) = (std::slice::from_ref(self.spec), acquire(KEY, Ask::exactly(AHEAD)));
+                let (limits, command) =
+                    (std::slice::from_ref(self.spec), acquire(KEY, TokenRequest::exactly(AHEAD)));
                 let Some(reply) =
                     deposed.lead(self.now, |leader, replica| leader.answer(replica, limits, &command))
                 else {
@@ -167,7 +170,7 @@ impl<'a> World<'a> {
                 let Some(entry) = self.in_flight.take() else { return false };
                 let Node { leader, shard, .. } = &mut self.current;
                 let replies = shard.apply_entry(&entry);
-                leader.applied(shard, FeatureLevels::THIS.max, replies, Nanos::ZERO);
+                leader.applied(shard, FeatureLevels::SUPPORTED.max, replies, Nanos::ZERO);
                 for (key, replies) in leader.take_finished() {
                     self.note(key, &replies.unwrap_or_default());
                 }
@@ -193,7 +196,7 @@ impl<'a> World<'a> {
     fn propose(&mut self) {
         loop {
             for _ in 0..2 {
-                self.submit(OTHER_KEY, acquire(OTHER_KEY, Ask::exactly(1)));
+                self.submit(OTHER_KEY, acquire(OTHER_KEY, TokenRequest::exactly(1)));
             }
             self.current.leader.tick();
             match self.current.lead(self.now, Leader::poll) {
@@ -232,7 +235,7 @@ impl<'a> World<'a> {
     }
 }
 
-fn acquire(key: Key, ask: Ask) -> Command {
+fn acquire(key: Key, ask: TokenRequest) -> Command {
     Command::Acquire(Acquire {
         demands: vec![Demand { key, limit: 0, ask, shadow: false }],
         ..Acquire::default()
@@ -241,7 +244,7 @@ fn acquire(key: Key, ask: Ask) -> Command {
 
 fn lease() -> Command {
     let (edge, rate, lifetime) = (EdgeId(1), MilliRate(1_000), Nanos::from_millis(250));
-    let ask = LeaseAsk {
+    let ask = LeaseRequest {
         edge,
         key: KEY,
         need: 0,
@@ -249,7 +252,7 @@ fn lease() -> Command {
         rate,
         lifetime,
         usage: Vec::new(),
-        slot: SlotAsk::ANY,
+        slot: FallbackSlotRequest::ANY,
     };
     Command::Lease(LeaseCommand { id: None, limit: 0, ask })
 }

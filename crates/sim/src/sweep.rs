@@ -6,18 +6,20 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::reached::{Reached, State};
+use crate::coverage::{Coverage, State};
 use crate::{Outcome, run};
+
+pub use crate::renamed::in_sweep::*;
 
 /// The combined results of a sweep.
 #[derive(Debug, Default)]
-pub struct Swept {
+pub struct SweepResults {
     /// Worlds that were run.
     pub worlds: u64,
     /// The worlds with findings, sorted by seed.
     pub failed: Vec<Outcome>,
     /// In how many worlds each state was visited.
-    pub reached: Reached,
+    pub reached: Coverage,
     /// Events processed.
     pub events: u64,
     /// Tokens admitted.
@@ -26,7 +28,7 @@ pub struct Swept {
     pub hash: u64,
 }
 
-impl Swept {
+impl SweepResults {
     /// States that no world visited.
     #[must_use]
     pub fn missed(&self) -> Vec<State> {
@@ -36,7 +38,7 @@ impl Swept {
 
 /// Runs the worlds of `count` seeds. With `stop_at_first`, ends soon after one has found something.
 #[must_use]
-pub fn sweep(first: u64, count: u64, seconds: u64, threads: usize, stop_at_first: bool) -> Swept {
+pub fn sweep(first: u64, count: u64, seconds: u64, threads: usize, stop_at_first: bool) -> SweepResults {
     let next = AtomicU64::new(first);
     let outcomes = Mutex::new(Vec::new());
     let work = || {
@@ -59,7 +61,7 @@ pub fn sweep(first: u64, count: u64, seconds: u64, threads: usize, stop_at_first
     });
     let mut outcomes = outcomes.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
     outcomes.sort_by_key(|outcome| outcome.seed);
-    let mut swept = Swept::default();
+    let mut swept = SweepResults::default();
     for outcome in outcomes {
         swept.worlds += 1;
         swept.reached.add_world(&outcome.reached);

@@ -9,19 +9,19 @@ use std::sync::Arc;
 
 use leasehold_control::{Cluster, ClusterId, FeatureLevels, NodeRecord};
 use leasehold_model::NodeId;
-use leasehold_placement::{Layout, Member, ShardMap, Standing, first_map};
+use leasehold_placement::{Layout, Member, NodeState, ShardMap, first_map};
 use leasehold_router::Response;
 
 use crate::anonymous;
 use crate::client::Client;
 use crate::clocks::{Clocks, MILLI, SECOND, Time};
+use crate::coverage::{Coverage, State};
 use crate::ctx::{Ctx, Event, Message, Recovery};
 use crate::edge::Edge;
 use crate::invariants::Finding;
 use crate::net::Endpoint;
 use crate::node::{Node, node_id};
 use crate::plan::{FaultKind, Plan};
-use crate::reached::{Reached, State};
 use crate::traffic::Traffic;
 
 /// Per node. It is many times a busy world's rate, so exceeding it means an endless loop.
@@ -49,7 +49,7 @@ pub struct Outcome {
     /// The violated invariants.
     pub findings: Vec<Finding>,
     /// The coverage states that were reached.
-    pub reached: Reached,
+    pub reached: Coverage,
     /// A hash of the run, which shows whether two runs were identical.
     pub hash: u64,
     /// The number of events.
@@ -472,7 +472,7 @@ fn member(node: usize, plan: &Plan) -> Member {
         weight: 100,
         zone: Arc::from(format!("zone {node}")),
         region: Arc::from(format!("region {}", node % plan.regions)),
-        standing: Standing::Active,
+        standing: NodeState::Active,
     }
 }
 
@@ -489,7 +489,7 @@ fn record(node: usize, plan: &Plan) -> NodeRecord {
         region,
         weight,
         standing,
-        levels: if plan.shares.is_some() { crate::shares::LEVELS } else { FeatureLevels::THIS },
+        levels: if plan.shares.is_some() { crate::shares::LEVELS } else { FeatureLevels::SUPPORTED },
     }
 }
 

@@ -24,9 +24,11 @@ use crate::proto::leasehold::v1 as proto;
 pub use decisions::{Decisions, RuleCounts, Verdicts};
 pub use handshake::{DomainRules, Hello, RuleSet, Welcome};
 pub use notice::{decode_notices, encode_notices};
-pub use request::{Ask, AskedLease, AskedLimit, Asks, What};
-pub use response::{Answer, Outcome, Unanswered};
-pub use sampled_keys::AskedKey;
+pub use request::{BatchedRequest, RequestBatch, RequestKind, RequestedLease, RequestedLimit};
+pub use response::{Answer, Outcome, UndecidedReason};
+pub use sampled_keys::KeySample;
+
+pub use crate::renamed::in_lease::*;
 
 /// The highest stream feature level of this version. A stream uses the lower level of its two ends.
 pub const FEATURE_LEVEL: u32 = 4;
@@ -41,7 +43,7 @@ const REPLICATED: u8 = u8::MAX;
 
 /// The most requests, and the most limits, in one message: as many as fit into one log entry. More are rejected as
 /// malformed.
-pub const ASKS_MAX: usize = 1 << 10;
+pub const BATCH_REQUESTS_MAX: usize = 1 << 10;
 /// The most usage reports in one request, which covers all of a holder's leases on a counter. More are rejected as
 /// malformed.
 pub const USAGE_MAX: usize = 256;
@@ -63,15 +65,15 @@ pub const NAME_BYTES_MAX: usize = 128;
 
 /// A message from a sidecar.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LeaseRequest {
+pub enum StreamRequest {
     /// Opens the primary stream.
     Hello(Hello),
     /// A batch of requests.
-    Asks(Asks),
+    Asks(RequestBatch),
     /// The sidecar will send no more requests.
     Bye,
     /// A sample of the keys that it has served, for the list of hottest keys.
-    Asked(Vec<AskedKey>),
+    Asked(Vec<KeySample>),
     /// What a sidecar has decided, for operators.
     Decisions(Decisions),
     /// Opens an additional stream, for the checks of the shards that this node leads.
@@ -82,7 +84,7 @@ pub enum LeaseRequest {
 
 /// A message from a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LeaseResponse {
+pub enum StreamResponse {
     /// Completes the handshake.
     Welcome(Welcome),
     /// A rule set, or a part of one.
@@ -128,26 +130,26 @@ impl LeaseProtoError {
     }
 }
 
-impl From<LeaseRequest> for proto::LeaseRequest {
-    fn from(request: LeaseRequest) -> Self {
+impl From<StreamRequest> for proto::LeaseRequest {
+    fn from(request: StreamRequest) -> Self {
         use proto::lease_request::Message;
         let message = match request {
-            LeaseRequest::Hello(hello) => Some(Message::Hello(hello.into())),
-            LeaseRequest::Asks(asks) => Some(Message::Asks(asks.into())),
-            LeaseRequest::Bye => Some(Message::Bye(proto::Bye {})),
-            LeaseRequest::Asked(keys) => {
+            StreamRequest::Hello(hello) => Some(Message::Hello(hello.into())),
+            StreamRequest::Asks(asks) => Some(Message::Asks(asks.into())),
+            StreamRequest::Bye => Some(Message::Bye(proto::Bye {})),
+            StreamRequest::Asked(keys) => {
                 let keys = keys.into_iter().map(proto::AskedKey::from).collect();
                 Some(Message::Asked(proto::AskedKeys { keys }))
             }
-            LeaseRequest::Decisions(decisions) => Some(Message::Decisions(decisions.into())),
-            LeaseRequest::DirectHello(hello) => Some(Message::DirectHello(hello.into())),
-            LeaseRequest::Later => None,
+            StreamRequest::Decisions(decisions) => Some(Message::Decisions(decisions.into())),
+            StreamRequest::DirectHello(hello) => Some(Message::DirectHello(hello.into())),
+            StreamRequest::Later => None,
         };
         Self { message }
     }
 }
 
-impl TryFrom<proto::LeaseRequest> for LeaseRequest {
+impl TryFrom<proto::LeaseRequest> for StreamRequest {
     type Error = LeaseProtoError;
 
     fn try_from(proto: proto::LeaseRequest) -> Result<Self, LeaseProtoError> {
@@ -158,31 +160,31 @@ impl TryFrom<proto::LeaseRequest> for LeaseRequest {
             Some(Message::Asks(asks)) => Self::Asks(asks.try_into()?),
             Some(Message::Bye(_)) => Self::Bye,
             Some(Message::Decisions(decisions)) => {
-                bounded(&decisions.rules, ASKS_MAX, "decisions.rules")?;
+                bounded(&decisions.rules, BATCH_REQUESTS_MAX, "decisions.rules")?;
                 Self::Decisions(decisions.into())
             }
             Some(Message::Asked(asked)) => {
-                bounded(&asked.keys, ASKS_MAX, "asked.keys")?;
-                Self::Asked(asked.keys.into_iter().map(AskedKey::from).collect())
+                bounded(&asked.keys, BATCH_REQUESTS_MAX, "asked.keys")?;
+                Self::Asked(asked.keys.into_iter().map(KeySample::from).collect())
             }
             None => Self::Later,
         })
     }
 }
 
-impl From<LeaseResponse> for proto::LeaseResponse {
-    fn from(response: LeaseResponse) -> Self {
+impl From<StreamResponse> for proto::LeaseResponse {
+    fn from(response: StreamResponse) -> Self {
         use proto::lease_response::Message;
         let message = match response {
-            LeaseResponse::Welcome(welcome) => Some(Message::Welcome(welcome.into())),
-            LeaseResponse::Rules(rules) => Some(Message::Rules(rules.into())),
-            LeaseResponse::Answers(answers) => {
+            StreamResponse::Welcome(welcome) => Some(Message::Welcome(welcome.into())),
+            StreamResponse::Rules(rules) => Some(Message::Rules(rules.into())),
+            StreamResponse::Answers(answers) => {
                 let answers = answers.into_iter().map(proto::LeaseAnswer::from).collect();
                 Some(Message::Answers(proto::Answers { answers }))
             }
-            LeaseResponse::GoAway => Some(Message::GoAway(proto::GoAway {})),
-            LeaseResponse::Notices(notices) => Some(Message::Notices(notice::to_proto(&notices))),
-            LeaseResponse::ShareMap(map) => Some(Message::ShareMap(proto::ShareMap {
+            StreamResponse::GoAway => Some(Message::GoAway(proto::GoAway {})),
+            StreamResponse::Notices(notices) => Some(Message::Notices(notice::to_proto(&notices))),
+            StreamResponse::ShareMap(map) => Some(Message::ShareMap(proto::ShareMap {
                 regions: map
                     .by_shard()
                     .iter()
@@ -190,17 +192,17 @@ impl From<LeaseResponse> for proto::LeaseResponse {
                     .chain(map.is_replicated().then_some(REPLICATED))
                     .collect(),
             })),
-            LeaseResponse::ShardLeaders(leaders) => {
+            StreamResponse::ShardLeaders(leaders) => {
                 let nodes = leaders.iter().map(|leader| leader.map_or(0, |node| node.0)).collect();
                 Some(Message::ShardLeaders(proto::ShardLeaders { nodes }))
             }
-            LeaseResponse::Later => None,
+            StreamResponse::Later => None,
         };
         Self { message }
     }
 }
 
-impl TryFrom<proto::LeaseResponse> for LeaseResponse {
+impl TryFrom<proto::LeaseResponse> for StreamResponse {
     type Error = LeaseProtoError;
 
     fn try_from(proto: proto::LeaseResponse) -> Result<Self, LeaseProtoError> {

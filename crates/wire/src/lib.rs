@@ -17,6 +17,7 @@ pub mod peer;
 pub mod proto;
 pub mod raft;
 mod refill;
+mod renamed;
 pub mod replication;
 mod reply;
 pub mod rls;

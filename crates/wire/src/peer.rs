@@ -26,19 +26,22 @@ use crate::part::PartError;
 use crate::proto::leasehold::peer::v1 as proto;
 
 pub use bootstrap::{
-    FORM_NODES_MAX, FORM_TEXT_BYTES_MAX, FormReply, FormRequest, FoundReply, Founding, JoinReply, JoinRequest,
+    BOOTSTRAP_NODES_MAX, BOOTSTRAP_TEXT_BYTES_MAX, BootstrapRecord, BootstrapRecordReply,
+    BootstrapStateReply, BootstrapStateRequest, JoinReply, JoinRequest,
 };
 pub use change::{Change, ChangeReply, ChangeRequest};
 pub use clock::ClockReply;
-pub use export::{ExportPiece, ExportRequest};
-pub use leader::{Answered, AskRequest, CommandRequest, Payload, PreviewRequest};
+pub use export::{ExportChunk, ExportRequest};
+pub use leader::{CommandRequest, ForwardedBatch, LeaderResponse, Payload, PreviewRequest};
 pub use leases::{LeasesReply, LeasesRequest};
 pub use names::{EdgeNamesReply, EdgeNamesRequest};
 pub use refill::RefillVersion;
-pub use request_lookup::{RecallReply, RecallRequest, RecalledPart};
+pub use request_lookup::{CachedPart, LookupReply, LookupRequest};
 pub use rule_files::RuleFilesDigest;
-pub use stats::{FiguresReply, FiguresRequest, LeaseFlow, RuleTraffic, Step};
+pub use stats::{LeaseFlow, RuleTraffic, StatsReply, StatsRequest, Step};
 pub use status::{ReplicaStatus, Role, StateHash, StatusReply, StatusRequest};
+
+pub use crate::renamed::in_peer::*;
 
 /// An invalid message from a peer. It is answered as malformed, and has no other effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! Converts a shard's replies, for sidecars, peers and snapshots alike.
 
-use leasehold_lease::{LeaseId, Leased};
+use leasehold_lease::{LeaseId, LeaseReply};
 use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::{Nanos, Stamp, TenantId};
 use leasehold_shard::{Acquired, Refusal};
@@ -24,7 +24,7 @@ pub(crate) fn acquired_from_proto(proto: &proto::ExactDecisions) -> Acquired {
 }
 
 /// Leaves `slot_parts` at 0, because a shard does not know it.
-pub(crate) fn leased_to_proto(leased: &Leased) -> proto::Granted {
+pub(crate) fn leased_to_proto(leased: &LeaseReply) -> proto::Granted {
     use proto::granted::Retry;
     proto::Granted {
         lease: leased.lease.map(|lease| lease.0),
@@ -45,9 +45,9 @@ pub(crate) fn leased_to_proto(leased: &Leased) -> proto::Granted {
 }
 
 /// `None` if the fallback slot is out of range.
-pub(crate) fn leased_from_proto(proto: &proto::Granted) -> Option<Leased> {
+pub(crate) fn leased_from_proto(proto: &proto::Granted) -> Option<LeaseReply> {
     use proto::granted::Retry;
-    Some(Leased {
+    Some(LeaseReply {
         lease: proto.lease.map(LeaseId),
         granted: proto.granted,
         sync: proto.sync,

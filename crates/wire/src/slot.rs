@@ -1,21 +1,23 @@
 //! Converts a request for a fallback slot to the two fields that both the stream and the log use.
 //!
-//! Invariant: without either field it is [`SlotAsk::ANY`], which is all that programs before feature level 3 know.
+//! Invariant: without either field it is [`FallbackSlotRequest::ANY`], which is all that programs before feature level 3 know.
 
-use leasehold_lease::SlotAsk;
+use leasehold_lease::FallbackSlotRequest;
 
 /// `slot_below` and `slot_release`.
-pub(crate) fn to_proto(ask: SlotAsk) -> (Option<u32>, bool) {
+pub(crate) fn to_proto(ask: FallbackSlotRequest) -> (Option<u32>, bool) {
     match ask {
-        SlotAsk::ANY => (None, false),
-        SlotAsk::Below(below) => (Some(below.into()), false),
-        SlotAsk::Release => (None, true),
+        FallbackSlotRequest::ANY => (None, false),
+        FallbackSlotRequest::Below(below) => (Some(below.into()), false),
+        FallbackSlotRequest::Release => (None, true),
     }
 }
 
-pub(crate) fn from_proto(below: Option<u32>, release: bool) -> SlotAsk {
+pub(crate) fn from_proto(below: Option<u32>, release: bool) -> FallbackSlotRequest {
     if release {
-        return SlotAsk::Release;
+        return FallbackSlotRequest::Release;
     }
-    below.and_then(|below| u16::try_from(below).ok()).map_or(SlotAsk::ANY, SlotAsk::Below)
+    below
+        .and_then(|below| u16::try_from(below).ok())
+        .map_or(FallbackSlotRequest::ANY, FallbackSlotRequest::Below)
 }

@@ -14,7 +14,7 @@ pub(crate) mod reply;
 mod write;
 
 use leasehold_model::RefillRate;
-use leasehold_shard::{Bounds, Head, Shard, Snapshot, Standing};
+use leasehold_shard::{Bounds, Head, LeaderPermissions, Shard, Snapshot};
 use prost::{DecodeError, Message as _};
 
 use crate::envelope;
@@ -111,7 +111,7 @@ fn decode_body(body: storage::Snapshot) -> Result<Snapshot, SnapshotError> {
 
 /// A [`Snapshot`] has no refill lease, so its shares must read correctly without one. `None`: they do, or the snapshot is
 /// inconsistent, which restoring it will report.
-fn at_normal_refill(snapshot: &Snapshot, standing: Standing) -> Option<Snapshot> {
+fn at_normal_refill(snapshot: &Snapshot, standing: LeaderPermissions) -> Option<Snapshot> {
     standing.refill.filter(|lease| lease.rate != RefillRate::NORMAL)?;
     let mut shard = Shard::restore(snapshot.clone(), Bounds::default()).ok()?.with_standing(standing);
     shard.end_refill_lease();

@@ -23,7 +23,7 @@ use super::{
 const TELLING: &str = "http: { x_rate_limit: epoch_seconds }";
 
 /// What a node says of its calendar is rounded, and some time on its way.
-const TOLD_WITHIN_S: u64 = 5;
+const REPORTED_WITHIN_S: u64 = 5;
 
 /// Between two steps of a clock: a few refills.
 const BETWEEN_STEPS: Duration = Duration::from_secs(2);
@@ -38,12 +38,12 @@ async fn start(library: &Path, clocks: &Clocks, first: [&str; 3]) -> TestCluster
     }
     cluster.wait_until_all_ready().await;
     for (node, offset) in (0..).zip(first) {
-        wait_until_told(&cluster, node, offset).await;
+        wait_until_reported(&cluster, node, offset).await;
     }
     cluster
 }
 
-/// A cluster of so many founders that tell their calendars.
+/// A cluster of this many nodes, which report their wall clocks.
 fn telling(founders: usize) -> Plan {
     Plan { founders, config: TELLING.to_owned(), ..Plan::of_three(RULES) }
 }
@@ -71,27 +71,27 @@ async fn ahead_s(cluster: &TestCluster, node: usize) -> Option<i64> {
 }
 
 /// Waits until a node's calendar is as far ahead as was set for it: if the library had no effect, it never is.
-async fn wait_until_told(cluster: &TestCluster, node: usize, offset: &str) {
+async fn wait_until_reported(cluster: &TestCluster, node: usize, offset: &str) {
     let offset = offset.split(' ').next().and_then(|offset| offset.parse::<i64>().ok());
     let offset = offset.expect("an offset begins with whole seconds");
     let deadline = Deadline::after(SETTLES_WITHIN);
     loop {
-        let told = ahead_s(cluster, node).await;
-        if told.is_some_and(|told| told.abs_diff(offset) <= TOLD_WITHIN_S) {
+        let reported = ahead_s(cluster, node).await;
+        if reported.is_some_and(|reported| reported.abs_diff(offset) <= REPORTED_WITHIN_S) {
             return;
         }
-        assert!(!deadline.passed(), "n{node} is {told:?} s ahead, not {offset} s");
+        assert!(!deadline.passed(), "n{node} is {reported:?} s ahead, not {offset} s");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Has the leader of the only busy shard killed, so that another node with another clock takes over.
 async fn change_leader(cluster: &mut TestCluster) {
-    cluster.wait_until_led(SETTLES_WITHIN).await;
+    cluster.wait_for_leaders(SETTLES_WITHIN).await;
     let shard = cluster.wait_for("the counter is somewhere", SETTLES_WITHIN, busy_shard).await;
     let leader = cluster.wait_for_leader_of(shard, SETTLES_WITHIN).await;
     cluster.kill(leader);
-    cluster.wait_until_led(SETTLES_WITHIN).await;
+    cluster.wait_for_leaders(SETTLES_WITHIN).await;
     cluster.restart(leader);
     cluster.wait_until_ready(leader).await;
 }
@@ -131,7 +131,7 @@ async fn wall_clocks_that_step_by_an_hour_and_differ_by_30_seconds_mint_nothing_
         tokio::time::sleep(BETWEEN_STEPS).await;
         for (node, offset) in (0..).zip(offsets) {
             clocks.set(node, offset);
-            wait_until_told(&cluster, node, offset).await;
+            wait_until_reported(&cluster, node, offset).await;
         }
         tokio::time::sleep(BETWEEN_STEPS).await;
         change_leader(&mut cluster).await;

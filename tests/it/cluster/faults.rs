@@ -64,7 +64,7 @@ async fn a_node_whose_sync_fails_ends_with_a_message_and_the_others_go_on() {
     drop(tracer);
 
     load.set_nodes(cluster.all_clients());
-    cluster.wait_until_led(SETTLES_WITHIN).await;
+    cluster.wait_for_leaders(SETTLES_WITHIN).await;
     go_on(&load, 100).await;
     // The disk works again: so does the node.
     cluster.restart(failing);

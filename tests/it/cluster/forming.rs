@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{RULES, SETTLES_WITHIN, assert_replicas_become_equal, remaining, settled, take, three};
 
-/// Three founders would long have formed by then.
+/// Far longer than three nodes take to bootstrap.
 const WOULD_HAVE_FORMED: Duration = Duration::from_secs(5);
 
 /// Three founders of which the last says something else than the others: each says for whom it waits and what of that it
@@ -141,7 +141,7 @@ async fn a_node_alone_forms_a_cluster_of_one_and_two_that_join_make_it_three_rep
     assert_replicas_become_equal(&cluster).await;
     // What the first one knew, all know: of three, any two go on.
     cluster.kill(0);
-    cluster.wait_until_led(SETTLES_WITHIN).await;
+    cluster.wait_for_leaders(SETTLES_WITHIN).await;
     let mut admitted = 0;
     for turn in 0..12 {
         admitted += u32::from(take(&cluster, 1 + turn % 2, "ten", "a").await);

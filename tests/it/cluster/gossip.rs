@@ -44,12 +44,12 @@ async fn a_node_that_hears_no_gossip_grants_what_the_others_grant() {
     }
     cluster.wait_until_all_ready().await;
     assert_grants_are_exact(&cluster).await;
-    let status = cluster.status_by(0).await.expect("a cluster says how it is");
+    let status = cluster.status_from(0).await.expect("a cluster says how it is");
     let deaf = status.members.iter().find(|member| member.name == "n2");
     assert!(deaf.is_some_and(|member| member.answers && !member.live), "{:?}", status.members);
     // Nor does a change of leaders need it.
     cluster.kill(0);
-    cluster.wait_until_led(SETTLES_WITHIN).await;
+    cluster.wait_for_leaders(SETTLES_WITHIN).await;
     assert_eq!(remaining(&cluster, 2, "ten", "v0").await, 0);
     assert_eq!(remaining(&cluster, 1, "quota", "b").await, QUOTA);
 }

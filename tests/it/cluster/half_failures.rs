@@ -11,7 +11,7 @@ use super::{RULES, SETTLES_WITHIN, assert_replicas_become_equal, remaining, take
 
 /// What `leasehold health` prints at a node, on one line.
 fn health(cluster: &TestCluster, node: usize) -> String {
-    String::from_utf8_lossy(&cluster.operate(node, &["health"]).stdout)
+    String::from_utf8_lossy(&cluster.run_cli(node, &["health"]).stdout)
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ")
@@ -21,7 +21,7 @@ fn health(cluster: &TestCluster, node: usize) -> String {
 async fn a_node_with_half_of_its_log_waits_for_the_intact_copy_and_no_charge_is_lost() {
     let mut cluster = three().await;
     cluster.kill(2);
-    cluster.wait_until_led(SETTLES_WITHIN).await;
+    cluster.wait_for_leaders(SETTLES_WITHIN).await;
     for turn in 0..200 {
         assert!(take(&cluster, turn % 2, "ten", &(turn % 20).to_string()).await);
     }

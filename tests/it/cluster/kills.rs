@@ -30,7 +30,7 @@ async fn a_leader_killed_repeatedly_under_load_overshoots_nothing_loses_nothing_
     let rounds = if is_nightly() { 20 } else { 5 };
     let mut kills = Vec::new();
     for _ in 0..rounds {
-        cluster.wait_until_led(SETTLES_WITHIN).await;
+        cluster.wait_for_leaders(SETTLES_WITHIN).await;
         let leader = cluster.wait_for_leader_of(shard, SETTLES_WITHIN).await;
         kills.push(clock.now_ns());
         cluster.kill(leader);

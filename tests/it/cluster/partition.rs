@@ -24,7 +24,7 @@ async fn assert_gossip_hears_it(cluster: &TestCluster, cut_off: usize) {
         (member.live && !member.answers).then_some(())
     };
     let other = (cut_off + 1) % 3;
-    cluster.wait_for_by(other, "a node that is cut off is heard", SETTLES_WITHIN, heard).await;
+    cluster.wait_for_on_node(other, "a node that is cut off is heard", SETTLES_WITHIN, heard).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,7 +51,7 @@ async fn a_minority_grants_nothing_and_the_majority_notices_no_longer_than_an_el
     let reconnected_at = clock.now_ns();
     cluster.links().heal();
     cluster.wait_until_all_ready().await;
-    cluster.wait_until_led(SETTLES_WITHIN).await;
+    cluster.wait_for_leaders(SETTLES_WITHIN).await;
     let all = all.stop().await;
     println!("majority: {all}\nminority: {cut_off}");
     assert_eq!(cut_off.count(Fate::Admitted), 0, "the minority granted");
@@ -71,7 +71,7 @@ async fn a_leader_that_was_stopped_and_resumes_grants_nothing_beyond_the_limit()
     tokio::time::sleep(IN_FLIGHT).await;
     let shard = cluster.wait_for("the counter is somewhere", SETTLES_WITHIN, busy_shard).await;
     for _ in 0..3 {
-        cluster.wait_until_led(SETTLES_WITHIN).await;
+        cluster.wait_for_leaders(SETTLES_WITHIN).await;
         let leader = cluster.wait_for_leader_of(shard, SETTLES_WITHIN).await;
         cluster.pause(leader);
         tokio::time::sleep(Duration::from_secs(3)).await;

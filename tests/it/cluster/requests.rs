@@ -162,7 +162,7 @@ async fn a_retry_through_another_node_after_the_leader_was_killed_gets_the_same_
 async fn a_request_that_its_leader_took_with_it_is_charged_once_by_its_retry_through_another_node() {
     let mut cluster = start(1).await;
     for round in 0..3 {
-        cluster.wait_until_led(SETTLES_WITHIN).await;
+        cluster.wait_for_leaders(SETTLES_WITHIN).await;
         let leader = cluster.wait_for_leader_of(0, SETTLES_WITHIN).await;
         let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
         cluster.pause(leader);
@@ -196,7 +196,7 @@ async fn check_within_20_ms(cluster: &TestCluster, node: usize, attribute: &str)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deadline_that_ends_while_the_leader_is_paused_ends_in_what_the_rule_declares_and_is_counted() {
     let mut cluster = start(1).await;
-    cluster.wait_until_led(SETTLES_WITHIN).await;
+    cluster.wait_for_leaders(SETTLES_WITHIN).await;
     let leader = cluster.wait_for_leader_of(0, SETTLES_WITHIN).await;
     let asked = (leader + 1) % 3;
     cluster.pause(leader);

@@ -71,7 +71,7 @@ async fn after_all_nodes_are_killed_at_once_nothing_acknowledged_is_lost() {
         cluster.restart(node);
     }
     cluster.wait_until_all_ready().await;
-    cluster.wait_until_led(SETTLES_WITHIN).await;
+    cluster.wait_for_leaders(SETTLES_WITHIN).await;
     let recording = load.stop().await;
     println!("{recording}");
     let charged = QUOTA - remaining(&cluster, 2, "quota", "a").await;

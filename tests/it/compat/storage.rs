@@ -10,7 +10,7 @@ use leasehold_control::FeatureLevels;
 use leasehold_tests::binary::leasehold;
 use leasehold_tests::cluster::{Plan, Status};
 use leasehold_tests::regions::NAMES;
-use leasehold_tests::{Http, Seat, TestCluster, TestEdge, TestNode, own_port};
+use leasehold_tests::{Http, ProcessSetup, TestCluster, TestEdge, TestNode, own_port};
 use serde_json::{Value, json};
 
 use super::quota::{Stage, assert_requests_left};
@@ -32,9 +32,9 @@ fn plan() -> Plan {
 }
 
 /// Peer addresses are part of the stored data.
-fn recorded_seat(host: u8) -> Seat {
+fn recorded_seat(host: u8) -> ProcessSetup {
     let address = |port| SocketAddr::from(([127, 63, 0, host], port));
-    Seat { peers: address(9601), gossip: address(9603), ..Seat::own() }
+    ProcessSetup { peers: address(9601), gossip: address(9603), ..ProcessSetup::on_loopback() }
 }
 
 async fn remaining(http: &Http, attributes: &Value) -> u64 {
@@ -44,7 +44,7 @@ async fn remaining(http: &Http, attributes: &Value) -> u64 {
 }
 
 async fn assert_quota_is_still_used(release: Release, cluster: &TestCluster) {
-    cluster.wait_until_led(TIMEOUT).await;
+    cluster.wait_for_leaders(TIMEOUT).await;
     let (http, recorded) = (cluster.http(0), release.recorded());
     for counter in items(&recorded["used"]) {
         assert_eq!(remaining(&http, &counter["attributes"]).await, counter["remaining"], "{counter}");
@@ -58,7 +58,7 @@ async fn assert_quota_is_still_used(release: Release, cluster: &TestCluster) {
 
 /// The quota check that follows shows that the retry was not charged again.
 async fn retry_recorded_request(release: Release, cluster: &TestCluster) {
-    cluster.wait_until_led(TIMEOUT).await;
+    cluster.wait_for_leaders(TIMEOUT).await;
     let reply = cluster.http(1).post("/v1/check", &release.recorded()["idempotent"]).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
 }
@@ -89,7 +89,7 @@ fn unpack(archive: &Path, folder: &Path) {
 
 /// Takes a cluster of three nodes to `stage` from the stage before it, and returns a client of each node.
 async fn advance(release: Release, cluster: &mut TestCluster, stage: Stage) -> Vec<Http> {
-    let latest = FeatureLevels::THIS.max;
+    let latest = FeatureLevels::SUPPORTED.max;
     match stage {
         Stage::Started | Stage::Restarted => {
             cluster.running().into_iter().for_each(|node| cluster.kill(node));
@@ -99,15 +99,15 @@ async fn advance(release: Release, cluster: &mut TestCluster, stage: Stage) -> V
         Stage::Raised => {
             let upgraded = |status: &Status| (status.feature_level_max == latest).then_some(());
             cluster.wait_for("all nodes support the latest level", TIMEOUT, upgraded).await;
-            done(&cluster.operate(0, &["feature-level", "raise", "--to", &latest.to_string()]));
+            done(&cluster.run_cli(0, &["feature-level", "raise", "--to", &latest.to_string()]));
         }
     }
     let level = if stage == Stage::Started { release.feature_level } else { latest };
     for node in 0..3 {
         let reached = |status: &Status| (status.feature_level == level).then_some(());
-        cluster.wait_for_by(node, &format!("the feature level is {level}"), TIMEOUT, reached).await;
+        cluster.wait_for_on_node(node, &format!("the feature level is {level}"), TIMEOUT, reached).await;
     }
-    cluster.wait_until_led(TIMEOUT).await;
+    cluster.wait_for_leaders(TIMEOUT).await;
     (0..3).map(|node| cluster.http(node)).collect()
 }
 
@@ -143,7 +143,8 @@ async fn released_data_directories_keep_used_quota_through_a_level_raise_and_a_r
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_regions_keep_used_quota_through_a_level_raise_and_a_restart() {
     let _lock = lock_addresses("compat-regions");
-    let seat = |(name, host)| Seat { cluster_config: format!("  region: {name}\n"), ..recorded_seat(host) };
+    let seat =
+        |(name, host)| ProcessSetup { cluster_config: format!("  region: {name}\n"), ..recorded_seat(host) };
     let seats = NAMES.into_iter().zip(6..).map(seat).collect();
     let mut cluster = TestCluster::prepare(Plan { seats, shards: Some(4), replicas: 1, ..plan() }).await;
     unpack(&SECOND.fixture("regions.tar.gz"), cluster.folder());

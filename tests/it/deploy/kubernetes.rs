@@ -154,14 +154,14 @@ async fn a_node_answers_the_probes() {
     let container = container();
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
         let asked = &container[probe]["httpGet"];
-        let door = match asked["port"].as_str() {
+        let listener = match asked["port"].as_str() {
             Some("clients") => node.http(),
             Some("admin") => node.admin_http(),
             other => panic!("{probe} asks {other:?}"),
         };
         // Where the nodes have certificates, the probes' answers are encrypted, and the same.
         assert_eq!(asked["scheme"] == "HTTPS", config()["tls"].is_object(), "{probe}");
-        let reply = door.get(asked["path"].as_str().expect("a path")).await;
+        let reply = listener.get(asked["path"].as_str().expect("a path")).await;
         assert_eq!(reply.status, 200, "{probe}");
     }
 }

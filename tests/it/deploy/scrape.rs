@@ -35,12 +35,12 @@ impl Scrape {
         let cluster = TestCluster::start(plan).await;
         let mut edge = TestEdge::launch(&cluster.all_clients(), &collector.config("0.5"));
         edge.wait_until_ready();
-        for door in [cluster.http(0), cluster.http(1), edge.http()] {
+        for listener in [cluster.http(0), cluster.http(1), edge.http()] {
             for (path, user) in [("/login", "a"), ("/login", "a"), ("/other", "b"), ("/other", "c")] {
                 let user = format!("{SECRET}-{user}");
-                door.post("/v1/check", &check("api", &[("path", path), ("user", &user)])).await;
+                listener.post("/v1/check", &check("api", &[("path", path), ("user", &user)])).await;
             }
-            door.post("/v1/check", &check("unknown", &[("user", SECRET)])).await;
+            listener.post("/v1/check", &check("unknown", &[("user", SECRET)])).await;
         }
         // Nodes compare their clocks now and then.
         let mut node = shows(&cluster.admin_http(0), "leasehold_clock_offset_seconds").await;
@@ -76,7 +76,7 @@ async fn certified() -> Page {
     fs::write(&config, text).expect("the temporary folder can be written to");
     let mut node = Process::spawn("node", Command::new(leasehold()).args(["node", "--config"]).arg(config));
     node.wait_for_port(admin, Duration::from_secs(30));
-    // Its doors are open before it is known when its certificates end.
+    // Its listeners open before its certificates' expiry is known.
     shows(&Http::new(admin), "leasehold_certificate_expiry_timestamp_seconds").await
 }
 

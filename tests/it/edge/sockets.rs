@@ -1,4 +1,4 @@
-//! Doors on socket files.
+//! Listeners on Unix sockets.
 
 use std::fs;
 use std::io::{Read, Write};

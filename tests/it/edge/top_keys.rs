@@ -18,7 +18,7 @@ const REQUESTS_MIN: u64 = 10 * 64;
 /// Requests through the sidecar between two looks; one in ten is for the key that is asked for seldom.
 const BETWEEN_LOOKS: usize = 200;
 
-const TOLD_WITHIN: Duration = Duration::from_secs(60);
+const REPORTED_WITHIN: Duration = Duration::from_secs(60);
 
 /// What `leasehold keys top` says of a node.
 fn keys_top(node: &TestNode) -> Value {
@@ -32,7 +32,7 @@ fn keys_top(node: &TestNode) -> Value {
 
 /// The counter that the edge holds units of while it is asked for one key alone, as the node names it.
 async fn leased_key(node: &TestNode, http: &Http) -> Value {
-    let within = Deadline::after(TOLD_WITHIN);
+    let within = Deadline::after(REPORTED_WITHIN);
     loop {
         for _ in 0..20 {
             assert_eq!(asked(http, "api", "often").await.status, 200);
@@ -53,25 +53,25 @@ async fn leased_key(node: &TestNode, http: &Http) -> Value {
 async fn what_an_edge_is_asked_for_most_often_is_known_to_its_node_by_hashes() {
     let node = TestNode::start(RULES);
     let edge = TestEdge::start(node.clients);
-    let (http, within) = (edge.http(), Deadline::after(TOLD_WITHIN));
+    let (http, within) = (edge.http(), Deadline::after(REPORTED_WITHIN));
     let mut sent = 0;
-    let told = loop {
+    let reported = loop {
         for turn in 0..BETWEEN_LOOKS {
             let user = if turn % 10 == 0 { "seldom" } else { "often" };
             assert_eq!(asked(&http, "api", user).await.status, 200);
             sent += 1;
         }
-        let told = tokio::task::block_in_place(|| keys_top(&node));
-        if told["keys"][0]["requests"].as_u64() >= Some(REQUESTS_MIN) {
-            break told;
+        let reported = tokio::task::block_in_place(|| keys_top(&node));
+        if reported["keys"][0]["requests"].as_u64() >= Some(REQUESTS_MIN) {
+            break reported;
         }
-        assert!(!within.passed(), "after {sent} requests: {told}");
+        assert!(!within.passed(), "after {sent} requests: {reported}");
     };
-    let most = &told["keys"][0];
+    let most = &reported["keys"][0];
     assert_eq!(
         (&most["domain"], &most["rule"], &most["values"]),
         (&json!("api"), &json!("many"), &Value::Null)
     );
-    assert_eq!(leased_key(&node, &http).await, most["key"], "{told}");
-    assert!(most["requests"].as_u64() <= Some(3 * sent), "{sent} were sent: {told}");
+    assert_eq!(leased_key(&node, &http).await, most["key"], "{reported}");
+    assert!(most["requests"].as_u64() <= Some(3 * sent), "{sent} were sent: {reported}");
 }

@@ -1,4 +1,4 @@
-//! A sidecar that is cut off from its node, and limits that say what it may do then: a share that was set aside exceeds
+//! A sidecar that is cut off from its node, and limits that say what it may do then: a fallback reserve exceeds
 //! nothing, and `max_overshoot` no more than it says.
 
 use std::time::Duration;
@@ -17,7 +17,7 @@ limits:
   - { name: over, per: [over], limit: 80/second, on_unavailable: deny, max_overshoot: 0.25, edges: 2 }
 ";
 
-/// What is set aside of it is part of it.
+/// The fallback reserve is part of the limit.
 const OWN: Bound = Bound::bucket(80, Duration::from_secs(1));
 
 /// (1 + x)(b + r·w), with x of a quarter.

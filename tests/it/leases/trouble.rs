@@ -1,4 +1,4 @@
-//! A cluster whose sidecars lend from it, in trouble: the owner of the hot counter is killed every five seconds, and
+//! A cluster that leases to sidecars, under faults: the owner of the hot counter is killed every five seconds, and
 //! sidecars are killed, stopped for longer than a lease, and cut off, what they hand back meanwhile being lost.
 //!
 //! Nothing is taken for granted of the machine: whatever the test is about is waited for, or gone on with until it was.
@@ -80,7 +80,7 @@ async fn kill_owners(cluster: &mut TestCluster, shard: u32, ends: Deadline) -> u
     let mut kills = 0;
     while !ends.passed() || kills < KILLS_MIN {
         let next = Deadline::after(BETWEEN_KILLS);
-        cluster.wait_until_led(SETTLES_WITHIN).await;
+        cluster.wait_for_leaders(SETTLES_WITHIN).await;
         let owner = cluster.wait_for_leader_of(shard, SETTLES_WITHIN).await;
         cluster.kill(owner);
         kills += 1;
@@ -134,11 +134,13 @@ async fn trouble_sidecars(fleet: &mut Fleet, ends: Deadline) -> Troubled {
 async fn lapsed(cluster: &TestCluster) -> u64 {
     let within = Deadline::after(SETTLES_WITHIN);
     loop {
-        let told = cluster.admin_http(0).get("/v1/leases").await.json();
-        if told["shards_unanswered"] == 0 {
-            return told["totals"]["lapsed"].as_u64().unwrap_or_else(|| panic!("no totals in {told}"));
+        let reported = cluster.admin_http(0).get("/v1/leases").await.json();
+        if reported["shards_unanswered"] == 0 {
+            return reported["totals"]["lapsed"]
+                .as_u64()
+                .unwrap_or_else(|| panic!("no totals in {reported}"));
         }
-        assert!(!within.passed(), "{told}");
+        assert!(!within.passed(), "{reported}");
     }
 }
 

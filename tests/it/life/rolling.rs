@@ -54,9 +54,9 @@ async fn upgrading_every_node_under_load_fails_no_check_and_the_level_is_raised_
         // Old and new serve side by side, at the level that both support.
         let level = cluster.status().await.map(|status| status.feature_level);
         assert_eq!(level, Some(1));
-        let refusal = refused(&cluster.operate(0, &["feature-level", "raise", "--to", "2"]));
+        let refusal = refused(&cluster.run_cli(0, &["feature-level", "raise", "--to", "2"]));
         assert!(refusal.contains("doesn't support that level"), "{refusal}");
-        let refusal = refused(&cluster.operate(0, &["decommission", "n2", "--no-wait"]));
+        let refusal = refused(&cluster.run_cli(0, &["decommission", "n2", "--no-wait"]));
         assert!(refusal.contains("without n2") || refusal.contains("feature level 2"), "{refusal}");
         roll(&mut cluster, node).await;
     }
@@ -64,7 +64,7 @@ async fn upgrading_every_node_under_load_fails_no_check_and_the_level_is_raised_
     // A node says what it supports a moment after it has come back.
     let supported = |status: &Status| (status.feature_level_max == 10).then_some(());
     cluster.wait_for("every node supports level 10", MOVED_WITHIN, supported).await;
-    let said = done(&cluster.operate(0, &["feature-level", "raise"]));
+    let said = done(&cluster.run_cli(0, &["feature-level", "raise"]));
     assert!(said.contains("feature level 10"), "{said}");
     let load = load.stop().await;
     println!("{load}");

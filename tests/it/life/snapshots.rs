@@ -17,13 +17,13 @@ use super::{RULES, done, quota_load, refused, remaining, take, three, wait_until
 /// A node needs a moment to see what answers at its seeds.
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
 
-/// Checks of a counter that is busy enough to be lent.
+/// Checks of a counter that is busy enough to be leased.
 const BUSY: usize = 1_000;
 
 /// Saves a cluster by its first node.
 fn save(cluster: &TestCluster, name: &str) -> PathBuf {
     let file = cluster.folder().join(name);
-    done(&cluster.operate(0, &["snapshot", "save", file.to_str().expect("a path of text")]));
+    done(&cluster.run_cli(0, &["snapshot", "save", file.to_str().expect("a path of text")]));
     file
 }
 
@@ -74,10 +74,10 @@ async fn of_10_seven_are_spent_and_saved_and_exactly_three_are_left_in_a_cluster
     assert_eq!(admitted, 3);
     let id = |status: &Value| status["id"].as_str().map(str::to_owned);
     let (before, after) =
-        (super::told(&old, 0, "/v1/cluster").await, super::told(&new, 0, "/v1/cluster").await);
+        (super::reported(&old, 0, "/v1/cluster").await, super::reported(&new, 0, "/v1/cluster").await);
     assert_ne!(id(&before), id(&after), "no node of the one is ever one of the other");
     assert_eq!(after["rules_version"], before["rules_version"]);
-    let audit = super::told(&new, 1, "/v1/audit").await.to_string();
+    let audit = super::reported(&new, 1, "/v1/audit").await.to_string();
     assert!(audit.contains("restored from a snapshot"), "{audit}");
 }
 
@@ -152,6 +152,6 @@ async fn a_node_of_the_old_cluster_is_no_node_of_the_restored_one() {
     fs::rename(old.data(1), new.data(1)).expect("both lie in temporary folders");
     new.restart(1);
     new.wait_until_unready(1, "another cluster", SEEN_WITHIN).await;
-    let members = super::told(&new, 0, "/v1/cluster").await["members"].as_array().map(Vec::len);
+    let members = super::reported(&new, 0, "/v1/cluster").await["members"].as_array().map(Vec::len);
     assert_eq!(members, Some(1));
 }

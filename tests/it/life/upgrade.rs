@@ -39,7 +39,7 @@ async fn sidecar(cluster: &TestCluster, program: Option<&Path>) -> TestEdge {
         edge.restart_as(program);
     }
     edge.wait_until_ready();
-    cluster.wait_until_led(MOVED_WITHIN).await;
+    cluster.wait_for_leaders(MOVED_WITHIN).await;
     edge
 }
 
@@ -64,7 +64,7 @@ async fn a_cluster_of_an_older_build_is_upgraded_under_load_and_no_check_fails()
     }
     let raisable = |status: &Status| Some(status.feature_level_max > status.feature_level);
     if cluster.wait_for("the feature level is known", MOVED_WITHIN, raisable).await {
-        println!("{}", done(&cluster.operate(0, &["feature-level", "raise"])));
+        println!("{}", done(&cluster.run_cli(0, &["feature-level", "raise"])));
     }
     spent += spend(&old_edge).await + spend(&new_edge).await;
     let charged = QUOTA - remaining(&cluster, 0, "held", "a").await;

@@ -6,7 +6,7 @@ use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use leasehold_tests::faketime::Clocks;
 use leasehold_tests::{Deadline, require};
 
-use super::{RULES, done, three, told};
+use super::{RULES, done, reported, three};
 
 /// Nodes look every ten seconds.
 const WARNED_WITHIN: Duration = Duration::from_secs(60);
@@ -31,10 +31,10 @@ async fn little_room_on_the_disk_is_told_before_it_is_full() {
     for line in ["leasehold_disk_low 1\n", "leasehold_data_free_bytes ", "leasehold_clocks_apart 0\n"] {
         assert!(metrics.contains(line), "{line:?} in\n{metrics}");
     }
-    let events = told(&cluster, 0, "/v1/events").await.to_string();
+    let events = reported(&cluster, 0, "/v1/events").await.to_string();
     assert!(events.contains("disk_low"), "{events}");
     // Right after the start it may say besides that shards have no leader yet.
-    let said = String::from_utf8_lossy(&cluster.operate(0, &["status"]).stdout).into_owned();
+    let said = String::from_utf8_lossy(&cluster.run_cli(0, &["status"]).stdout).into_owned();
     assert!(said.contains("warning"), "{said}");
 }
 
@@ -66,13 +66,13 @@ async fn a_node_whose_cluster_is_away_is_healthy_by_itself_until_it_is_restarted
     cluster.kill(1);
     cluster.kill(2);
     cluster.wait_until_unready(0, "leader", WARNED_WITHIN).await;
-    let said = done(&cluster.operate(0, &["health", "--this-node"]));
+    let said = done(&cluster.run_cli(0, &["health", "--this-node"]));
     assert!(said.starts_with("healthy, 1 warning"), "{said}");
-    assert_eq!(cluster.operate(0, &["health"]).status.code(), Some(10));
+    assert_eq!(cluster.run_cli(0, &["health"]).status.code(), Some(10));
     cluster.kill(0);
     cluster.restart(0);
     cluster.wait_until_unready(0, "leader", WARNED_WITHIN).await;
-    let said = cluster.operate(0, &["health", "--this-node"]);
+    let said = cluster.run_cli(0, &["health", "--this-node"]);
     assert_eq!(said.status.code(), Some(10), "who upgrades node by node waits for it: {said:?}");
 }
 

@@ -48,7 +48,7 @@ pub(super) async fn cluster(shards: Option<u32>, rules: impl Fn(Kind) -> String)
         cluster.restart(node);
     }
     cluster.wait_until_all_ready().await;
-    cluster.wait_until_led(WAIT_MAX).await;
+    cluster.wait_for_leaders(WAIT_MAX).await;
     cluster
 }
 

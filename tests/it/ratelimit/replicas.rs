@@ -89,7 +89,7 @@ async fn a_cluster_follows_the_files_of_a_majority() {
         wait_for_limit(cluster.clients(node), Some(3)).await;
     }
     assert_eq!(cluster.admin_http(0).get("/metrics").await.metric("leasehold_rules_version"), 2);
-    let refused = cluster.operate(0, &["rules", "apply", mounts[2].to_str().unwrap()]);
+    let refused = cluster.run_cli(0, &["rules", "apply", mounts[2].to_str().unwrap()]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--follow-rules"), "{refused:?}");
 
     write(&[0, 1], &per_user(1));

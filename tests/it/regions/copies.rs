@@ -41,7 +41,7 @@ async fn wait_until_all_have(regions: &Regions, rule: &str, user: &str, remainin
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_regions_answer_as_a_standalone_node_does() {
     let (regions, standalone) = (start().await, TestNode::start(&[RULES, MORE_RULES].concat()));
-    let (oracle, far_calls) = (standalone.http(), regions.far_calls().await);
+    let (oracle, cross_region_calls) = (standalone.http(), regions.cross_region_calls().await);
     let history = [
         ("check", 1, 0),
         ("check", 70, 1),
@@ -79,11 +79,11 @@ async fn three_regions_answer_as_a_standalone_node_does() {
         .await;
         assert!((LIMIT - 3..=LIMIT).contains(&everywhere.iter().sum()), "{rule}: {everywhere:?}");
     }
-    assert_eq!(regions.far_calls().await, far_calls, "no request left its region");
+    assert_eq!(regions.cross_region_calls().await, cross_region_calls, "no request left its region");
     regions.cluster.wait_until_equal(WITHIN).await;
 
     let file = standalone.rules_path().display().to_string();
-    let applied = tokio::task::block_in_place(|| regions.cluster.operate(0, &["rules", "apply", &file]));
+    let applied = tokio::task::block_in_place(|| regions.cluster.run_cli(0, &["rules", "apply", &file]));
     let warnings = String::from_utf8_lossy(&applied.stderr);
     assert!(
         applied.status.success() && warnings.contains("shop/exact") && !warnings.contains("shop/lockout"),

@@ -8,7 +8,7 @@ use leasehold_tests::binary::leasehold;
 use leasehold_tests::cluster::Status;
 use leasehold_tests::example::{example, replaced, with_addresses};
 use leasehold_tests::machine::Permit;
-use leasehold_tests::{Deadline, Http, Process, Seat};
+use leasehold_tests::{Deadline, Http, Process, ProcessSetup};
 use serde_json::json;
 
 use super::{WITHIN, settled};
@@ -18,8 +18,8 @@ async fn the_example_grows_to_a_second_region_that_decides_locally() {
     let (_permit, folder) = (Permit::acquire(), tempfile::tempdir().unwrap());
     fs::write(folder.path().join("rules.yaml"), example("regions/rules.yaml")).unwrap();
     fs::write(folder.path().join("gossip.key"), "5a".repeat(32)).unwrap();
-    let seats: Vec<_> = (0..6).map(|_| Seat::own()).collect();
-    let start = |(node, seat): (usize, &Seat)| {
+    let seats: Vec<_> = (0..6).map(|_| ProcessSetup::on_loopback()).collect();
+    let start = |(node, seat): (usize, &ProcessSetup)| {
         let addresses = [
             ("0.0.0.0:7600", seat.clients),
             ("0.0.0.0:7601", seat.peers),
@@ -62,8 +62,8 @@ async fn the_example_grows_to_a_second_region_that_decides_locally() {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 
-    let far_calls = async || admin.get("/metrics").await.metric("leasehold_cluster_far_calls_total");
-    let before = far_calls().await;
+    let cross_region_calls = async || admin.get("/metrics").await.metric("leasehold_cluster_far_calls_total");
+    let before = cross_region_calls().await;
     for user in 0..20 {
         let check = json!({ "domain": "api", "attributes": { "api_key": user, "tenant": user, "ip": format!("192.0.2.{user}") } });
         let reply = settled(&Http::new(seats[3].clients), &check).await;
@@ -74,5 +74,5 @@ async fn the_example_grows_to_a_second_region_that_decides_locally() {
             reply.text()
         );
     }
-    assert_eq!(far_calls().await, before);
+    assert_eq!(cross_region_calls().await, before);
 }

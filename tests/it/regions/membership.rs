@@ -11,8 +11,8 @@ fn nodes_each() -> u32 {
     if is_nightly() { 3 } else { 1 }
 }
 
-fn operate(regions: &Regions, node: usize, arguments: &[&str]) -> (bool, String) {
-    let output = tokio::task::block_in_place(|| regions.cluster.operate(node, arguments));
+fn run_cli(regions: &Regions, node: usize, arguments: &[&str]) -> (bool, String) {
+    let output = tokio::task::block_in_place(|| regions.cluster.run_cli(node, arguments));
     let text =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
     (output.status.success(), text.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -38,7 +38,7 @@ async fn wait_until_homes_are(regions: &Regions, homes: &[usize], changes: usize
             regions.cluster.running().into_iter().map(|node| regions.cluster.carry_overs(node)).sum();
         (used == homes && carried >= changes).then_some(())
     };
-    regions.cluster.wait_for_by(node, "every shard is in its home region", WITHIN, is_settled).await;
+    regions.cluster.wait_for_on_node(node, "every shard is in its home region", WITHIN, is_settled).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,20 +68,20 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
             true
         );
     }
-    let (second, far_calls) = (regions.sidecars[1].http(), regions.far_calls().await);
+    let (second, cross_region_calls) = (regions.sidecars[1].http(), regions.cross_region_calls().await);
     for user in users() {
         assert_eq!(spend(&second, "bucket", &format!("new {user}"), 1).await, 1);
         assert_eq!(spend(&second, "regional", &format!("new {user}"), 1).await, 1);
         assert_eq!(spend(&first, "regional", &user, 10).await, 10);
     }
-    assert_eq!(regions.far_calls().await, far_calls, "both regions decide locally");
+    assert_eq!(regions.cross_region_calls().await, cross_region_calls, "both regions decide locally");
     for rule in DIVIDED {
         assert_eq!(spend(&second, rule, "0", LIMIT).await, LIMIT - 30, "{rule}");
         assert_eq!(spend(&second, rule, "1", 20).await, 20, "{rule}");
     }
 
     for node in regions.nodes(1) {
-        let (done, said) = operate(&regions, 0, &["decommission", &format!("n{node}")]);
+        let (done, said) = run_cli(&regions, 0, &["decommission", &format!("n{node}")]);
         assert!(done, "{said}");
     }
     wait_until_homes_are(&regions, &[0], 2).await;
@@ -111,7 +111,7 @@ async fn a_reset_outlasts_a_return_to_the_former_regions() {
         200
     );
     regions.wait_until_replicated().await;
-    let (done, said) = operate(&regions, 0, &["decommission", "n2"]);
+    let (done, said) = run_cli(&regions, 0, &["decommission", "n2"]);
     assert!(done, "{said}");
     wait_until_homes_are(&regions, &[0, 1], 0).await;
     assert_eq!(settled(&node, &request("window", "a", LIMIT)).await.status, 200);
@@ -139,22 +139,22 @@ async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
         assert_eq!(settled(&sidecar, &request(rule, "a", 10)).await.status, 200);
     }
     let retire = ["members", "retire-region", NAMES[lost], "--yes"];
-    let (done, said) = operate(&regions, here, &retire);
+    let (done, said) = run_cli(&regions, here, &retire);
     assert!(!done && said.contains("is running"), "{said}");
 
     regions.nodes(lost).for_each(|node| regions.cluster.kill(node));
     regions
         .cluster
-        .wait_for_by(here, "the control group has a leader elsewhere", WITHIN, |status| {
+        .wait_for_on_node(here, "the control group has a leader elsewhere", WITHIN, |status| {
             status.place(status.control.leader?).filter(|node| !regions.nodes(lost).contains(node))
         })
         .await;
-    let (done, said) = operate(&regions, here, &retire[..3]);
+    let (done, said) = run_cli(&regions, here, &retire[..3]);
     assert!(
         done && said.contains("of 4 shards start again empty") && said.contains("Nothing was changed"),
         "{said}"
     );
-    let (done, said) = operate(&regions, here, &[&retire[..], &["--output", "json"]].concat());
+    let (done, said) = run_cli(&regions, here, &[&retire[..], &["--output", "json"]].concat());
     let retired: Value = serde_json::from_str(&said).unwrap_or_else(|_| panic!("{said}"));
     assert!(
         done && retired["done"] == true
@@ -172,10 +172,10 @@ async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
         );
     }
     let archive = regions.cluster.folder().join("saved");
-    let (done, said) = operate(&regions, here, &["snapshot", "save", &archive.display().to_string()]);
+    let (done, said) = run_cli(&regions, here, &["snapshot", "save", &archive.display().to_string()]);
     assert!(done, "{said}");
 
-    let (done, said) = operate(&regions, here, &["members", "forget", &format!("n{lost_node}")]);
+    let (done, said) = run_cli(&regions, here, &["members", "forget", &format!("n{lost_node}")]);
     assert!(!done && said.contains("retired region"), "{said}");
     regions.cluster.restart(lost_node);
     assert!(!regions.cluster.wait_until_ended(lost_node).await.success());

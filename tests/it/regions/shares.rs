@@ -37,7 +37,7 @@ fn remaining(reply: &Reply) -> u64 {
 async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
     let regions = start().await;
     let sidecars: Vec<_> = regions.sidecars.iter().map(|sidecar| sidecar.http()).collect();
-    let far_calls = regions.far_calls().await;
+    let cross_region_calls = regions.cross_region_calls().await;
     for (user, sidecar) in sidecars.iter().cycle().take(30).enumerate() {
         for rule in DIVIDED {
             assert_eq!(
@@ -46,7 +46,7 @@ async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
             );
         }
     }
-    assert_eq!(regions.far_calls().await, far_calls, "first requests stay in their region");
+    assert_eq!(regions.cross_region_calls().await, cross_region_calls, "first requests stay in their region");
     assert_eq!(far_decisions(&regions).await, 0);
 
     let each_rule = DIVIDED.map(async |rule| {
@@ -166,19 +166,19 @@ async fn upgrade(older: &Path, old_sidecar: bool) {
     }
     regions
         .cluster
-        .wait_for_by(1, "the level can be raised", WITHIN, |status| {
+        .wait_for_on_node(1, "the level can be raised", WITHIN, |status| {
             (status.feature_level_max >= 10).then_some(())
         })
         .await;
-    let raised = tokio::task::block_in_place(|| regions.cluster.operate(1, &["feature-level", "raise"]));
+    let raised = tokio::task::block_in_place(|| regions.cluster.run_cli(1, &["feature-level", "raise"]));
     assert!(raised.status.success(), "{raised:?}");
 
     let (first, second) = (regions.sidecars[0].http(), regions.sidecars[1].http());
-    let far_calls = regions.far_calls().await;
+    let cross_region_calls = regions.cross_region_calls().await;
     for user in 0..10 {
         assert_eq!(spend(&second, "bucket", &format!("new {user}"), 1).await, 1);
     }
-    assert_eq!(regions.far_calls().await, far_calls, "each region has a copy");
+    assert_eq!(regions.cross_region_calls().await, cross_region_calls, "each region has a copy");
     for rule in DIVIDED {
         assert_eq!(
             spend(&first, rule, "a", 10).await + spend(&second, rule, "a", LIMIT).await,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leasehold_consensus::types::GroupId;
-use leasehold_limit::{Algorithm, Ask, Limit, Window};
+use leasehold_limit::{Algorithm, Limit, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec};
 use rand::Rng;
@@ -69,8 +69,12 @@ impl Op {
         let version = RulesVersion(1 + self.invoked / SECOND);
         let limits = [counting(), BUCKET.limit()].map(|limit| LimitSpec { version, ..spec(limit) });
         let keys = [counter.key].into_iter().chain(counter.bucket);
-        let demands =
-            keys.zip(0..).map(|(key, limit)| Demand { key, limit, ask: Ask::exactly(1), shadow: false });
+        let demands = keys.zip(0..).map(|(key, limit)| Demand {
+            key,
+            limit,
+            ask: TokenRequest::exactly(1),
+            shadow: false,
+        });
         let acquire = Acquire { id: Some(self.id), remember_denial: true, demands: demands.collect() };
         Batch { limits: limits.into(), commands: vec![Command::Acquire(acquire)], ..Batch::default() }
     }

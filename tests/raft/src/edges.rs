@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use leasehold_consensus::types::GroupId;
 use leasehold_lease::{
-    Answer, Checked, EdgeId, Event, LeaseId, Leased, Outgoing, Settings, Ticket, Wallet, owner_lifetime,
+    Answer, CheckOutcome, EdgeId, Event, LeaseId, LeaseReply, Outgoing, Settings, Ticket, Wallet,
+    owner_lifetime,
 };
 use leasehold_model::{BootTime, Key, Nanos, RequestId, Stamp};
 use leasehold_shard::{Batch, Command, LeaseCommand};
@@ -41,9 +42,9 @@ pub struct Edges {
     /// The waiting requests by edge and ticket, each with its counter's group and its start time.
     waiting: BTreeMap<(usize, Ticket), (GroupId, u64)>,
     /// Responses in flight, with their arrival times.
-    arriving: Vec<(u64, RequestId, Leased)>,
+    arriving: Vec<(u64, RequestId, LeaseReply)>,
     /// The first response that granted tokens, by request id.
-    granted: BTreeMap<RequestId, Leased>,
+    granted: BTreeMap<RequestId, LeaseReply>,
     /// When each lease expires on its shard's clock.
     ends: BTreeMap<(GroupId, LeaseId), Stamp>,
     admitted: BTreeMap<(GroupId, usize), Vec<Admitted>>,
@@ -92,13 +93,13 @@ impl Edges {
             BootTime(at + CHECK_TIMEOUT_NS),
             BootTime(at),
         ) {
-            Checked::Answered(Answer::Taken { .. }) => {
+            CheckOutcome::Answered(Answer::Taken { .. }) => {
                 shared.observed.reached.spent_without_leader +=
                     u64::from(!shared.serving.contains_key(&group));
                 self.admitted.entry((group, edge)).or_default().push(Admitted { returned: at, invoked: at });
             }
-            Checked::Waiting(ticket) => drop(self.waiting.insert((edge, ticket), (group, at))),
-            Checked::Answered(_) | Checked::NoRoom => {}
+            CheckOutcome::Waiting(ticket) => drop(self.waiting.insert((edge, ticket), (group, at))),
+            CheckOutcome::Answered(_) | CheckOutcome::NoRoom => {}
         }
     }
 
@@ -138,7 +139,7 @@ impl Edges {
         }
         for (edge, wallet) in self.wallets.iter_mut().enumerate() {
             wallet.handle_timeout(now);
-            while let Some(outgoing) = wallet.poll_ask(now) {
+            while let Some(outgoing) = wallet.poll_request(now) {
                 shared.send(lease_request(outgoing), rng);
             }
             while let Some(event) = wallet.poll_event() {
@@ -157,7 +158,7 @@ impl Edges {
     /// (`stops_first`).
     fn stops_first(&mut self, at: u64, shared: &mut Shared) {
         for (&group, latest) in &shared.latest_stamps {
-            let held = self.wallets.iter().flat_map(|wallet| wallet.holdings(key(group)));
+            let held = self.wallets.iter().flat_map(|wallet| wallet.balances(key(group)));
             for holding in held.filter(|holding| holding.deadline > BootTime(at)) {
                 if self.ends.get(&(group, holding.id)).is_some_and(|end| end <= latest) {
                     self.ends.remove(&(group, holding.id));

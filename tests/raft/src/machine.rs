@@ -4,10 +4,10 @@
 //! host's wall clock.
 
 use leasehold_consensus::machine::{Answer, Arrival, Machine, MachineError};
-use leasehold_limit::Ask;
+use leasehold_limit::TokenRequest;
 use leasehold_model::{BootTime, Key, WallTime};
 use leasehold_shard::{
-    Acquire, Anchor, Bounds, Demand, Ground, LimitSpec, Reply, Shard, SteeredClock, checksum,
+    Acquire, Anchor, Bounds, ClockOrigin, Demand, LimitSpec, Reply, Shard, SlewingClock, checksum,
 };
 use leasehold_wire::{entry, snapshot};
 
@@ -38,9 +38,9 @@ impl Default for ShardMachine {
 
 impl ShardMachine {
     /// The shard clock for a new leader.
-    pub fn start_clock(&self) -> SteeredClock {
-        let ground = Ground { anchor: self.anchor, empty: !self.shard.holds_anything() };
-        ground.line(now(), wall())
+    pub fn start_clock(&self) -> SlewingClock {
+        let clock_origin = ClockOrigin { anchor: self.anchor, empty: !self.shard.has_time_dependent_state() };
+        clock_origin.start_clock(now(), wall())
     }
 
     /// The replicated state.
@@ -50,7 +50,7 @@ impl ShardMachine {
 
     /// Tokens that a counter has left.
     pub fn left(&self, key: Key, spec: LimitSpec) -> u64 {
-        let demand = Demand { key, limit: 0, ask: Ask::PEEK, shadow: false };
+        let demand = Demand { key, limit: 0, ask: TokenRequest::PEEK, shadow: false };
         let peek = Acquire { demands: vec![demand], ..Acquire::default() };
         match self.shard.preview(&[spec], &peek, self.shard.last()) {
             Reply::Acquired(acquired) => acquired.decisions[0].remaining,

@@ -13,10 +13,10 @@ use leasehold_consensus::machine::Machine;
 use leasehold_consensus::runner::{CreateError, ProposeError, Runner, RunnerConfig};
 use leasehold_consensus::transport::{ClusterId, Identity, Transport, TransportConfig};
 use leasehold_consensus::types::GroupId;
-use leasehold_lease::Leased;
+use leasehold_lease::LeaseReply;
 use leasehold_limit::Limit;
 use leasehold_model::{Key, NodeId, RequestId, RulesVersion, Stamp, TenantId};
-use leasehold_shard::{Batch, LimitSpec, Reply, SteeredClock};
+use leasehold_shard::{Batch, LimitSpec, Reply, SlewingClock};
 use leasehold_wire::entry::encode_entry;
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -81,7 +81,7 @@ pub enum Response {
         is_new: bool,
     },
     /// The response to an edge's lease request.
-    Leased(Leased),
+    Leased(LeaseReply),
     /// Not executed; try another node.
     Elsewhere,
     /// The request may have been applied.
@@ -253,7 +253,7 @@ fn hand_over(me: u64, runner: &Runner, world: &World) {
 }
 
 /// The clock of each group that a node leads, with its term.
-pub type GroupClocks = Mutex<BTreeMap<GroupId, (u64, SteeredClock)>>;
+pub type GroupClocks = Mutex<BTreeMap<GroupId, (u64, SlewingClock)>>;
 
 async fn answer(runner: &Runner, request: Request, clocks: &GroupClocks) -> Response {
     let Some(stamp) = stamp(runner, request.group, clocks) else { return Response::Elsewhere };

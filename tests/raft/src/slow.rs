@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use leasehold_consensus::transport::{Secure, SecureStream, Wrapped};
+use leasehold_consensus::transport::{HandshakeFuture, SecureStream, StreamSecurity};
 use leasehold_model::NodeId;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -100,12 +100,12 @@ impl Network {
     }
 }
 
-impl Secure for Network {
-    fn connect(&self, stream: TcpStream, _to: Option<NodeId>) -> Wrapped<'_> {
+impl StreamSecurity for Network {
+    fn connect(&self, stream: TcpStream, _to: Option<NodeId>) -> HandshakeFuture<'_> {
         self.accept(stream)
     }
 
-    fn accept(&self, stream: TcpStream) -> Wrapped<'_> {
+    fn accept(&self, stream: TcpStream) -> HandshakeFuture<'_> {
         let (reader, writer) = stream.into_split();
         let stream = SecureStream { reader: self.pace(reader), writer: self.pace(writer), proven: None };
         Box::pin(std::future::ready(Ok(stream)))

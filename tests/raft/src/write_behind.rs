@@ -10,7 +10,7 @@ use std::time::Duration;
 use leasehold_consensus::runner::Runner;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::FeatureLevels;
-use leasehold_limit::{Ask, CommitMode};
+use leasehold_limit::{CommitMode, TokenRequest};
 use leasehold_model::{Key, Nanos};
 use leasehold_router::{AttemptError, Leader, Next, Replica, Submitted};
 use leasehold_shard::{Acquire, Batch, Bounds, Command, Demand, Reply};
@@ -44,15 +44,15 @@ pub struct Traffic {
 
 impl Traffic {
     /// The checks that are due in this millisecond, each with its counter and cost.
-    fn due(&mut self, at: u64) -> Vec<(u64, Ask)> {
+    fn due(&mut self, at: u64) -> Vec<(u64, TokenRequest)> {
         let (key, phase) = (at / MS / KEY_EVERY_MS, at / MS % KEY_EVERY_MS);
         let mut checks = Vec::new();
         // Every other counter gets more than may be uncommitted.
         if at < FAULT_PHASE_NS && (phase == 0 || (key % 2 == 1 && phase < 4)) {
-            checks.push((key, Ask::exactly(CHECK_UNITS)));
+            checks.push((key, TokenRequest::exactly(CHECK_UNITS)));
         }
         if self.next_drain + DRAIN_AFTER_KEYS <= key && self.next_drain * KEY_EVERY_MS * MS < FAULT_PHASE_NS {
-            checks.push((self.next_drain, Ask { min: 1, max: BUCKET.burst }));
+            checks.push((self.next_drain, TokenRequest { min: 1, max: BUCKET.burst }));
             self.next_drain += 1;
         }
         checks
@@ -81,7 +81,7 @@ pub async fn run(runner: Runner, clocks: Arc<GroupClocks>, world: World) {
     let seed = lock_world(&world).next_seed();
     let mut leader = Leader::new(Bounds::default(), seed, Arc::default());
     let mut in_flight: Option<JoinHandle<Option<Vec<Reply>>>> = None;
-    let level = FeatureLevels::THIS.max;
+    let level = FeatureLevels::SUPPORTED.max;
     loop {
         if let Some(proposal) = in_flight.take_if(|proposal| proposal.is_finished()) {
             match proposal.await.expect("a proposal does not panic") {
@@ -131,7 +131,7 @@ pub async fn run(runner: Runner, clocks: Arc<GroupClocks>, world: World) {
     }
 }
 
-fn check(key: u64, ask: Ask) -> Arc<Batch> {
+fn check(key: u64, ask: TokenRequest) -> Arc<Batch> {
     let demands = vec![Demand { key: Key { high: key << 48, low: 0 }, limit: 0, ask, shadow: false }];
     let limits = vec![spec(BUCKET.limit().with_commit_mode(CommitMode::WriteBehind))];
     let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];

@@ -42,7 +42,7 @@ pub(crate) fn peak_usage(history: &History) -> Vec<PeakUsage> {
                 let nothing = Bound { burst: 0, ..span.bound };
                 worst_excess(operations, nothing).map_or(0, |excess| excess.beyond)
             }),
-            at_once_max: spans.iter().map(|span| at_once(span.bound)).max().unwrap_or(0),
+            at_once_max: spans.iter().map(|span| burst_levels(span.bound)).max().unwrap_or(0),
             overshoot: overshoot(history, key, &operations),
         }
     };
@@ -57,7 +57,7 @@ pub(crate) fn overshoot(history: &History, key: Name, operations: &[Operation]) 
     intervals.map(|excess| excess.beyond).chain(windows.map(|one| one.admitted - one.most)).max().unwrap_or(0)
 }
 
-fn at_once(bound: Bound) -> u64 {
+fn burst_levels(bound: Bound) -> u64 {
     let units = u128::from(bound.burst) * u128::from(1_000_000 + bound.over_ppm) / 1_000_000;
     u64::try_from(units).unwrap_or(u64::MAX)
 }

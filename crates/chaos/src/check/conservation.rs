@@ -25,12 +25,12 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
                 format!("{}: owners counted {} violations", state.node, lease_totals.violations),
             )
         });
-    let forgotten =
+    let undercounted =
         quotas(history).into_iter().filter(|quota| quota.used < quota.admitted_before).map(|quota| {
             let (key, used, admitted) = (history.text(quota.key), quota.used, quota.admitted_before);
             Finding::at(quota.at, format!("{key}: {admitted} tokens were admitted, {used} are used"))
         });
-    unequal.chain(reported).chain(forgotten).collect()
+    unequal.chain(reported).chain(undercounted).collect()
 }
 
 #[cfg(test)]
@@ -53,20 +53,20 @@ mod tests {
 
     #[test]
     fn leased_tokens_are_accounted_for() {
-        let sound =
+        let balanced =
             LeaseTotals { granted: 10, spent: 4, returned: 3, wasted: 2, outstanding: 1, violations: 0 };
-        expect(&findings(&lease_totals(sound)), 0, "");
+        expect(&findings(&lease_totals(balanced)), 0, "");
         expect(
-            &findings(&lease_totals(LeaseTotals { returned: 4, ..sound })),
+            &findings(&lease_totals(LeaseTotals { returned: 4, ..balanced })),
             1,
             "10 tokens were leased, and 11",
         );
         expect(
-            &findings(&lease_totals(LeaseTotals { wasted: 1, ..sound })),
+            &findings(&lease_totals(LeaseTotals { wasted: 1, ..balanced })),
             1,
             "10 tokens were leased, and 9",
         );
-        expect(&findings(&lease_totals(LeaseTotals { violations: 2, ..sound })), 1, "2 violations");
+        expect(&findings(&lease_totals(LeaseTotals { violations: 2, ..balanced })), 1, "2 violations");
     }
 
     #[test]

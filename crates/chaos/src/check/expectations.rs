@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::undershoot::undershoot;
 use crate::history::{BusyPeriods, History, Outcome, Thresholds};
-use crate::meter::RuleFigures;
+use crate::meter::RuleStats;
 
 /// The expectations that were not met, outside the `excused` periods.
-pub(super) fn unmet(history: &History, rules: &[RuleFigures], excused: &BusyPeriods) -> Vec<String> {
+pub(super) fn unmet(history: &History, rules: &[RuleStats], excused: &BusyPeriods) -> Vec<String> {
     let expectations = &history.run.expectations;
     let stall = expectations.stall_max.as_ref().and_then(|(limit, most_ns)| {
         let (stall, most) = (longest_stall(history, limit, excused), Duration::from_nanos(*most_ns));
@@ -24,13 +24,13 @@ pub(super) fn unmet(history: &History, rules: &[RuleFigures], excused: &BusyPeri
         .collect()
 }
 
-fn exceeded(expectations: &Thresholds, rule: &RuleFigures) -> Vec<String> {
-    let figures = [
+fn exceeded(expectations: &Thresholds, rule: &RuleStats) -> Vec<String> {
+    let measurements = [
         ("false denials", rule.false_denials, expectations.false_denials_max),
         ("fail-open admissions", Some(rule.fail_open), expectations.fail_open_max),
         ("ms of failover", rule.failover_ms_max, expectations.failover_max_ms),
     ];
-    let over = figures.into_iter().filter_map(|(what, value, most)| {
+    let over = measurements.into_iter().filter_map(|(what, value, most)| {
         let (value, most) = value.zip(most).filter(|(value, most)| value > most)?;
         Some(format!("{}/{}: {value} {what}, and the maximum is {most}", rule.domain, rule.rule))
     });

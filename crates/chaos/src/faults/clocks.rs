@@ -12,7 +12,7 @@ pub(super) fn step(world: &World, targets: &[Host], spec: &FaultSpec, rng: &mut 
     let Some(clocks) = &world.clocks else { return "the run has no fake clocks".to_owned() };
     let mut notes = Vec::new();
     for node in nodes(targets) {
-        let seconds = spec.seconds.map_or(0.0, |seconds| seconds.draw(rng));
+        let seconds = spec.seconds.map_or(0.0, |seconds| seconds.sample(rng));
         clocks.set(node, &format!("{seconds:+.0}"));
         notes.push(format!("{seconds:+.0} s"));
     }
@@ -32,7 +32,7 @@ pub(super) fn step_back(world: &World, targets: &[Host]) -> String {
 pub(super) fn drift(world: &mut World, targets: &[Host], spec: &FaultSpec, rng: &mut SmallRng) -> String {
     let mut notes = Vec::new();
     for node in nodes(targets) {
-        let percent = spec.percent.map_or(0.0, |percent| percent.draw(rng));
+        let percent = spec.percent.map_or(0.0, |percent| percent.sample(rng));
         restart_with_clock(world, node, &format!("+0 x{:.4}", 1.0 + percent / 100.0));
         notes.push(format!("{percent:+.2} %"));
     }

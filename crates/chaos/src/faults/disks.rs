@@ -137,11 +137,11 @@ pub(super) async fn flip_byte(world: &mut World, targets: &[Host]) -> String {
 pub(super) fn rejoin(world: &mut World, targets: &[Host]) -> io::Result<String> {
     for node in nodes(targets) {
         let data = world.cluster.data(node);
-        let mut away = data.with_extension("damaged");
-        while away.exists() {
-            away.set_extension("damaged-before");
+        let mut moved_to = data.with_extension("damaged");
+        while moved_to.exists() {
+            moved_to.set_extension("damaged-before");
         }
-        fs::rename(&data, away)?;
+        fs::rename(&data, moved_to)?;
         world.cluster.restart(node);
     }
     Ok("its data is moved away, and it joins as a new node".to_owned())

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn remove(world: &mut World, record: &Record, targets: &[Host]) -> io::Result<String> {
     let change = Change::begin(world, record, targets);
     for node in nodes(targets) {
-        operate(world, targets, &["decommission", &format!("n{node}")]).await?;
+        run_cli(world, targets, &["decommission", &format!("n{node}")]).await?;
         world.cluster.kill(node);
     }
     change.end(world, record).await?;
@@ -32,7 +32,7 @@ pub(super) async fn remove(world: &mut World, record: &Record, targets: &[Host])
 pub(super) async fn retire(world: &mut World, record: &Record, targets: &[Host]) -> io::Result<String> {
     let change = Change::begin(world, record, targets);
     processes::kill(world, targets);
-    operate(world, targets, &["members", "retire-region", &change.region, "--yes"]).await?;
+    run_cli(world, targets, &["members", "retire-region", &change.region, "--yes"]).await?;
     change.end(world, record).await?;
     Ok("kill -9, then retired".to_owned())
 }
@@ -46,7 +46,7 @@ pub(super) async fn add(world: &mut World, record: &Record, targets: &[Host]) ->
 }
 
 /// Repeats a command at a node of another region until it succeeds.
-async fn operate(world: &World, targets: &[Host], arguments: &[&str]) -> io::Result<()> {
+async fn run_cli(world: &World, targets: &[Host], arguments: &[&str]) -> io::Result<()> {
     let node = world.cluster.running().into_iter().find(|node| !targets.contains(&Host::Node(*node)));
     let node = node.ok_or_else(|| io::Error::other("no node of another region is running"))?;
     let deadline = Deadline::after(TIMEOUT);

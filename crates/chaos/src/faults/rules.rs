@@ -26,7 +26,7 @@ pub(super) async fn push(world: &World, record: &Record, other: bool, rng: &mut 
         .scenario
         .limits
         .iter()
-        .map(|limit| if other { limit.pushed() } else { limit.clone() })
+        .map(|limit| if other { limit.with_other_amount() } else { limit.clone() })
         .collect();
     let (text, deadline) = (yaml(&limits), Deadline::after(APPLY_TIMEOUT));
     let pushed = record.now_ns();

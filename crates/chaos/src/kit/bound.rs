@@ -7,6 +7,8 @@
 use std::fmt;
 use std::time::Duration;
 
+pub use crate::renamed::in_kit_bound::*;
+
 const MILLION: i128 = 1_000_000;
 
 /// One admitted check, on the tester's clock.
@@ -139,7 +141,7 @@ pub fn worst_span(operations: &[Operation], units: u64, length: Duration) -> Opt
 /// # Panics
 /// As [`worst_excess`].
 #[must_use]
-pub fn at_once(operations: &[Operation], bound: Bound) -> Vec<(u64, u64)> {
+pub fn burst_levels(operations: &[Operation], bound: Bound) -> Vec<(u64, u64)> {
     let ticks = Ticks { burst: 0, ..bound.ticks() };
     let mut levels = Vec::with_capacity(operations.len());
     sweep(operations, ticks, u64::MAX, |end, _, beyond| levels.push((end, ticks.units(beyond))));

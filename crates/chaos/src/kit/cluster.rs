@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use crate::kit::clock::Deadline;
 use crate::kit::http::{Http, Reply};
 use crate::kit::links::Links;
-use crate::kit::seat::Seat;
+use crate::kit::process_setup::ProcessSetup;
 use node::Node;
 
 pub use status::{GroupStatus, Member, Replica, ShardStatus, StateHash, Status};
@@ -49,7 +49,7 @@ pub struct Plan {
     /// Whether peers reach each other through [`Links`], which can be cut.
     pub links: bool,
     /// The nodes' addresses and launch settings, by index. Further nodes run on loopback.
-    pub seats: Vec<Seat>,
+    pub seats: Vec<ProcessSetup>,
 }
 
 impl Plan {
@@ -118,7 +118,7 @@ impl Cluster {
 
     async fn prepare_node(&mut self) -> usize {
         let index = self.nodes.len();
-        let seat = self.plan.seats.get(index).cloned().unwrap_or_else(Seat::own);
+        let seat = self.plan.seats.get(index).cloned().unwrap_or_else(ProcessSetup::on_loopback);
         let mut node = Node::new(self.folder.path(), index, seat);
         if let Some(links) = &mut self.links {
             node.peers_advertised = links.add(node.seat.peers).await;
@@ -162,7 +162,7 @@ impl Cluster {
     /// # Panics
     /// When it can't be started.
     #[must_use]
-    pub fn operate(&self, index: usize, arguments: &[&str]) -> Output {
+    pub fn run_cli(&self, index: usize, arguments: &[&str]) -> Output {
         let mut command = self.operation(index, arguments);
         command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("starting {command:?}: {error}"))
     }

@@ -1,10 +1,10 @@
-//! Tests the figures on small synthetic histories.
+//! Tests the rules' statistics on small synthetic histories.
 
 use super::*;
 use crate::history::sample::{MS, SECOND, allowed, fault, history, limit, over_limit, with_limits};
 use crate::history::{Algorithm, Check, FaultPhase, Mode, OnUnavailable, Source};
 
-fn figures(history: &History) -> RuleFigures {
+fn rule_stats(history: &History) -> RuleStats {
     by_rule(history).pop().expect("one rule")
 }
 
@@ -17,7 +17,7 @@ fn failed_open(at: u64, cost: u64) -> Check {
 fn check_denial(limit: Limit, used: u64, at: u64, expected: u64) {
     let mut history = with_limits(vec![limit]).with_checks([allowed(0, used), over_limit(at, 1)]);
     history.run.began_unix_ns = Some(100 * SECOND + 500 * MS);
-    assert_eq!(figures(&history).false_denials, Some(expected));
+    assert_eq!(rule_stats(&history).false_denials, Some(expected));
 }
 
 #[test]
@@ -43,13 +43,13 @@ fn a_fallback_reserve_and_a_lockout_refuse_by_design() {
     check_denial(local(), 7, 1, 1);
     let locking = with_limits(vec![Limit { block_for_ns: 60 * SECOND, ..limit("a", 10) }]);
     let locked = locking.with_checks([allowed(0, 10), over_limit(1, 1), over_limit(30 * SECOND, 1)]);
-    assert_eq!(figures(&locked).false_denials, Some(0));
+    assert_eq!(rule_stats(&locked).false_denials, Some(0));
 }
 
 #[test]
 fn each_lost_token_is_one_false_denial() {
     let lost = history().with_checks([allowed(0, 8)]).with_checks((1..50).map(|at| over_limit(at, 1)));
-    assert_eq!((figures(&lost).denied, figures(&lost).false_denials), (49, Some(2)));
+    assert_eq!((rule_stats(&lost).denied, rule_stats(&lost).false_denials), (49, Some(2)));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn denials_count_for_a_fault_until_the_counter_has_refilled() {
         let history = with_limits(vec![Limit { period_ns, ..limit("a", 10) }])
             .with(fault(SECOND, "kill", "node-1", FaultPhase::Once))
             .with_checks([allowed(0, 5), over_limit(20 * SECOND, 1)]);
-        (figures(&history).false_denials, figures(&history).fault_denials)
+        (rule_stats(&history).false_denials, rule_stats(&history).fault_denials)
     };
     assert_eq!(denied_after_kill(3_600 * SECOND), (Some(0), Some(1)));
     assert_eq!(denied_after_kill(SECOND), (Some(1), Some(0)));
@@ -67,7 +67,7 @@ fn denials_count_for_a_fault_until_the_counter_has_refilled() {
 #[test]
 fn fail_open_admissions_overshoot_without_breaking_the_guarantee() {
     let best_effort = Check { source: Some(Source::BestEffort), ..failed_open(0, 1) };
-    let found = figures(&history().with_checks([allowed(0, 10), failed_open(0, 2), best_effort]));
+    let found = rule_stats(&history().with_checks([allowed(0, 10), failed_open(0, 2), best_effort]));
     assert_eq!((found.fail_open, found.overshoot, found.overshoot_granted), (2, 3, 0));
 }
 
@@ -75,7 +75,7 @@ fn fail_open_admissions_overshoot_without_breaking_the_guarantee() {
 fn a_large_yearly_quota_is_measured_to_the_token() {
     let tokens = 1_000_000_000_000;
     let quota = with_limits(vec![Limit { period_ns: 31_536_000 * SECOND, ..limit("a", tokens) }]);
-    assert_eq!(figures(&quota.with_checks([allowed(0, tokens + 1)])).overshoot_granted, 1);
+    assert_eq!(rule_stats(&quota.with_checks([allowed(0, tokens + 1)])).overshoot_granted, 1);
 }
 
 #[test]
@@ -84,9 +84,9 @@ fn failover_lasts_from_the_first_affected_request_to_the_last() {
     let checks =
         [allowed(0, 1), failed_open(SECOND, 1), allowed(1_100 * MS, 1), waited, failed_open(60 * SECOND, 1)];
     let mut history = history().with_checks(checks).with(fault(SECOND, "kill", "node-1", FaultPhase::Once));
-    assert_eq!(figures(&history).failovers_ms, [700]);
+    assert_eq!(rule_stats(&history).failovers_ms, [700]);
     history.run.mode = Mode::MeasureOnly;
-    assert_eq!(figures(&history).failovers_ms, [700, 0]);
+    assert_eq!(rule_stats(&history).failovers_ms, [700, 0]);
 }
 
 #[test]

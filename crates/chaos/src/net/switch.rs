@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use crate::kit::{Deadline, Process, Seat, Timeline};
+use crate::kit::{Deadline, Process, ProcessSetup, Timeline};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
@@ -97,7 +97,7 @@ impl Switch {
     ///
     /// # Errors
     /// When it can't be made.
-    pub(crate) fn seat(&mut self, host: Host) -> io::Result<Seat> {
+    pub(crate) fn process_setup(&mut self, host: Host) -> io::Result<ProcessSetup> {
         let address = address(host);
         let holder =
             Process::spawn("namespace", Command::new("unshare").args(["--net", "sleep", "infinity"]));
@@ -115,13 +115,13 @@ impl Switch {
         self.plug(host, address, device);
         self.holders.push(holder);
         let at = |port| SocketAddr::from((address, port));
-        Ok(Seat {
+        Ok(ProcessSetup {
             clients: at(CLIENTS),
             admin: at(ADMIN),
             peers: at(PEERS),
             gossip: at(GOSSIP),
             enter: vec![OsString::from("nsenter"), OsString::from(enter)],
-            ..Seat::own()
+            ..ProcessSetup::on_loopback()
         })
     }
 

@@ -8,7 +8,7 @@ use super::panel::duration;
 use super::{Report, failover, faults, rules, timeline};
 use crate::check::{Checked, reached};
 use crate::history::{History, Mode};
-use crate::meter::RuleFigures;
+use crate::meter::RuleStats;
 
 const LEGEND: [(&str, &str); 5] = [
     (
@@ -74,7 +74,7 @@ fn millis(ms: Option<u64>) -> String {
 }
 
 /// The HTML that follows a run's verdict.
-pub(super) fn details(history: &History, figures: &[RuleFigures], checked: &Checked) -> String {
+pub(super) fn details(history: &History, rule_stats: &[RuleStats], checked: &Checked) -> String {
     let (run, measures) = (&history.run, Measures::of(history));
     let about = format!(
         "{}. Started {}, {} long. Leasehold {}; {}.",
@@ -96,7 +96,7 @@ pub(super) fn details(history: &History, figures: &[RuleFigures], checked: &Chec
         "fail open",
         "failover",
     ];
-    page += &table(&titles, 2, figures.iter().map(rule_row));
+    page += &table(&titles, 2, rule_stats.iter().map(rule_row));
     let legend: String =
         LEGEND.iter().map(|(term, meaning)| element("dt", term) + &element("dd", meaning)).collect();
     page += &format!("<dl>\n{legend}</dl>\n");
@@ -121,7 +121,7 @@ pub(super) fn details(history: &History, figures: &[RuleFigures], checked: &Chec
     page + &element("h3", "Totals") + &table(&["figure", "value"], 1, totals(history, &measures))
 }
 
-fn rule_row(rule: &RuleFigures) -> Vec<String> {
+fn rule_row(rule: &RuleStats) -> Vec<String> {
     vec![
         format!("{}/{}", rule.domain, rule.rule),
         rule.limit.clone(),

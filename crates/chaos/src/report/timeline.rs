@@ -1,6 +1,6 @@
 //! Plots a run over time: faults, usage against the bound, decision sources and latency.
 
-use crate::kit::bound::at_once;
+use crate::kit::bound::burst_levels;
 use leasehold_plot::{begin, escape, finish, put};
 
 use super::measure::{DecidedBy, Latency, SOURCES};
@@ -164,7 +164,7 @@ fn fullness(history: &History, time: Time, top: f64) -> Plot {
         for span in spans(history, key) {
             let inside = operations.iter().filter(|op| span.from <= op.invoked && op.returned <= span.to);
             let most = as_length(span.bound.burst) * (1.0 + as_length(span.bound.over_ppm) / 1e6);
-            for (at, units) in at_once(&inside.copied().collect::<Vec<_>>(), span.bound) {
+            for (at, units) in burst_levels(&inside.copied().collect::<Vec<_>>(), span.bound) {
                 let share = 100.0 * as_length(units) / most.max(1.0);
                 let highest = &mut fullest[bins.bin(at)];
                 *highest = highest.max(share);

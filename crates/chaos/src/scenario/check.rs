@@ -25,19 +25,19 @@ const KEYS_MAX: u64 = 100_000;
 const FLOOD_MAX: f64 = 5_000.0;
 
 /// The field, what is wrong with it, and what to write instead.
-type Mistake = (String, String, String);
+type FieldError = (String, String, String);
 
 pub(super) fn mistake<T>(
     field: impl Into<String>,
     message: impl Into<String>,
     fix: impl Into<String>,
-) -> Result<T, Mistake> {
+) -> Result<T, FieldError> {
     Err((field.into(), message.into(), fix.into()))
 }
 
 /// # Errors
 /// The first mistake.
-pub(super) fn check(scenario: &Scenario) -> Result<(), Mistake> {
+pub(super) fn check(scenario: &Scenario) -> Result<(), FieldError> {
     check_topology(&scenario.topology)?;
     let Phases { faults_s, recovery_s, steady_s } = scenario.phases;
     for (name, seconds) in [("faults_s", faults_s), ("recovery_s", recovery_s), ("steady_s", steady_s)] {
@@ -61,14 +61,14 @@ pub(super) fn check(scenario: &Scenario) -> Result<(), Mistake> {
     scenario.faults.iter().enumerate().try_for_each(|(number, fault)| check_fault(scenario, number, fault))
 }
 
-fn in_range(field: impl Into<String>, value: u64, least: u64, most: u64) -> Result<(), Mistake> {
+fn in_range(field: impl Into<String>, value: u64, least: u64, most: u64) -> Result<(), FieldError> {
     if (least..=most).contains(&value) {
         return Ok(());
     }
     mistake(field, format!("{value} is out of range"), format!("write {least} to {most}"))
 }
 
-fn check_topology(topology: &Topology) -> Result<(), Mistake> {
+fn check_topology(topology: &Topology) -> Result<(), FieldError> {
     if topology.nodes == 0 || topology.nodes.saturating_add(topology.edges) > PROCESSES_MAX {
         let message = format!("{} nodes and {} sidecars", topology.nodes, topology.edges);
         return mistake(
@@ -97,7 +97,7 @@ fn check_topology(topology: &Topology) -> Result<(), Mistake> {
 }
 
 /// Checks the last of these limits.
-fn check_limit(limits: &[LimitSpec]) -> Result<(), Mistake> {
+fn check_limit(limits: &[LimitSpec]) -> Result<(), FieldError> {
     let [earlier @ .., limit] = limits else { return Ok(()) };
     let field = |name: &str| format!("limit[{}].{name}", earlier.len());
     in_range(field("amount"), limit.amount, 1, u64::from(u32::MAX))?;
@@ -111,7 +111,7 @@ fn check_limit(limits: &[LimitSpec]) -> Result<(), Mistake> {
     })
 }
 
-fn check_load(scenario: &Scenario, number: usize, load: &LoadSpec) -> Result<(), Mistake> {
+fn check_load(scenario: &Scenario, number: usize, load: &LoadSpec) -> Result<(), FieldError> {
     let field = |name: &str| format!("load[{number}].{name}");
     let known = |name: &String| scenario.limits.iter().any(|limit| limit.name == *name);
     if load.limits.is_empty() {
@@ -151,7 +151,7 @@ fn check_load(scenario: &Scenario, number: usize, load: &LoadSpec) -> Result<(),
     Ok(())
 }
 
-fn check_expectations(scenario: &Scenario) -> Result<(), Mistake> {
+fn check_expectations(scenario: &Scenario) -> Result<(), FieldError> {
     let expectations = &scenario.expectations;
     if let Some(unknown) = expectations.must_reach.iter().find(|name| !STATES.contains(&name.as_str())) {
         return mistake(
@@ -180,7 +180,7 @@ fn check_expectations(scenario: &Scenario) -> Result<(), Mistake> {
     Ok(())
 }
 
-fn check_fault(scenario: &Scenario, number: usize, fault: &FaultSpec) -> Result<(), Mistake> {
+fn check_fault(scenario: &Scenario, number: usize, fault: &FaultSpec) -> Result<(), FieldError> {
     let field = |name: &str| format!("fault[{number}].{name}");
     let kind = fault.kind.name();
     match (&fault.target, fault.kind.has_target()) {
@@ -225,7 +225,12 @@ fn check_fault(scenario: &Scenario, number: usize, fault: &FaultSpec) -> Result<
     check_numbers(number, fault)
 }
 
-fn check_target(scenario: &Scenario, kind: FaultKind, target: &Target, field: String) -> Result<(), Mistake> {
+fn check_target(
+    scenario: &Scenario,
+    kind: FaultKind,
+    target: &Target,
+    field: String,
+) -> Result<(), FieldError> {
     let topology = &scenario.topology;
     if target.is_edges() && topology.edges == 0 {
         return mistake(field, "there are no sidecars", "set topology.sidecars");
@@ -262,7 +267,7 @@ fn check_region_change(
     kind: FaultKind,
     target: &Target,
     field: String,
-) -> Result<(), Mistake> {
+) -> Result<(), FieldError> {
     let (topology, name) = (&scenario.topology, kind.name());
     if !matches!(target, Target::Region(_)) {
         return mistake(field, format!("{name} applies to a region"), "write region-NAME");
@@ -285,7 +290,7 @@ fn check_region_change(
     }
 }
 
-fn check_numbers(number: usize, fault: &FaultSpec) -> Result<(), Mistake> {
+fn check_numbers(number: usize, fault: &FaultSpec) -> Result<(), FieldError> {
     let field = |name: &str| format!("fault[{number}].{name}");
     let within = |name: &str, parameter: Option<Parameter>, least: f64, most: f64| {
         let (from, to) = parameter.map_or((least, most), Parameter::bounds);

@@ -271,14 +271,14 @@ impl Parameter {
     }
 
     /// Samples uniformly.
-    pub(crate) fn draw(self, rng: &mut impl Rng) -> f64 {
+    pub(crate) fn sample(self, rng: &mut impl Rng) -> f64 {
         let (least, most) = self.bounds();
         if least < most { rng.random_range(least..=most) } else { least }
     }
 
     /// Samples a number of seconds.
     pub(crate) fn sample_seconds(self, rng: &mut impl Rng) -> Duration {
-        Duration::from_secs_f64(self.draw(rng).max(0.0))
+        Duration::from_secs_f64(self.sample(rng).max(0.0))
     }
 
     /// Samples and rounds to a non-negative integer.
@@ -288,7 +288,7 @@ impl Parameter {
         reason = "from f64 `as` saturates, and a scenario's numbers are small"
     )]
     pub(crate) fn sample_integer(self, rng: &mut impl Rng) -> u64 {
-        self.draw(rng).round() as u64
+        self.sample(rng).round() as u64
     }
 }
 

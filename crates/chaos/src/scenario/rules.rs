@@ -48,7 +48,7 @@ impl LimitSpec {
     }
 
     /// This limit with the amount that the `push-rules` fault gives it.
-    pub(crate) fn pushed(&self) -> Self {
+    pub(crate) fn with_other_amount(&self) -> Self {
         Self { amount: self.other_amount.unwrap_or(self.amount), ..self.clone() }
     }
 

@@ -135,7 +135,7 @@ fn every_scenario_that_comes_with_the_harness_can_be_read_and_has_a_history_of_i
 fn every_scenario_has_valid_rules() {
     for name in Scenario::expand("all") {
         let scenario = Scenario::named(name).unwrap_or_else(|error| panic!("{error}"));
-        let pushed: Vec<LimitSpec> = scenario.limits.iter().map(LimitSpec::pushed).collect();
+        let pushed: Vec<LimitSpec> = scenario.limits.iter().map(LimitSpec::with_other_amount).collect();
         for limits in [&scenario.limits, &pushed] {
             let text = yaml(limits);
             let parsed =

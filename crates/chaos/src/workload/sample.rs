@@ -32,10 +32,11 @@ pub(super) fn attributes(rule: &Rule, values: &[Box<[u8]>], random: &mut SmallRn
     attributes
         .extend(rule.per.iter().zip(values).map(|(one, value)| (one.attribute.to_string(), text(value))));
     let plain = rule.when.iter().map(|one| (one.attribute.to_string(), of_pattern(&one.pattern, random)));
-    let mut drawn: Attributes = plain.collect();
-    drawn.extend(rule.predicates().iter().map(|one| (one.attribute().to_owned(), of_predicate(one, random))));
-    drawn.retain(|(name, _)| attributes.iter().all(|(given, _)| given != name));
-    attributes.extend(drawn);
+    let mut sampled: Attributes = plain.collect();
+    sampled
+        .extend(rule.predicates().iter().map(|one| (one.attribute().to_owned(), of_predicate(one, random))));
+    sampled.retain(|(name, _)| attributes.iter().all(|(given, _)| given != name));
+    attributes.extend(sampled);
     for dimension in &rule.per {
         if !rule.predicates().iter().any(|predicate| predicate.captures(&dimension.attribute)) {
             fill(&mut attributes, &dimension.attribute, random);

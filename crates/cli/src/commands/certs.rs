@@ -130,8 +130,8 @@ fn issue(args: &IssueArgs, format: Format) -> Result<Outcome, Failure> {
     let (certificate, key) = (file("pem"), file("key"));
     write(&args.dir, [(&certificate, &issued.certificate), (&key, &issued.key)], args.force)?;
     let what = match name.role {
-        Role::Edge => format!("{}, which may spend {}", name.who(), name.domains),
-        Role::Node | Role::Admin | Role::Observer => name.who(),
+        Role::Edge => format!("{}, which may spend {}", name.display_name(), name.domains),
+        Role::Node | Role::Admin | Role::Observer => name.display_name(),
     };
     let what = format!("a certificate for {what}, of cluster {}, for {} days", name.cluster, args.days);
     report(format, &what, &[certificate.clone(), key.clone()], &next(&name, &args.dir, &certificate, &key));

@@ -19,10 +19,10 @@ fn in_one_line_each_cause_is_said_once() {
 #[test]
 fn long_text_is_wrapped_below_where_it_begins() {
     let text = "word ".repeat(20);
-    let told = wrapped("next: ", &text);
-    assert!(told.lines().all(|line| line.chars().count() <= COLUMNS), "{told}");
+    let reported = wrapped("next: ", &text);
+    assert!(reported.lines().all(|line| line.chars().count() <= COLUMNS), "{reported}");
     assert_eq!(
-        (told.lines().count(), told.lines().nth(1).map(|line| line.starts_with("      word"))),
+        (reported.lines().count(), reported.lines().nth(1).map(|line| line.starts_with("      word"))),
         (2, Some(true))
     );
     assert_eq!(wrapped("a ", &"x".repeat(100)).lines().count(), 1);

@@ -8,8 +8,8 @@ pub(crate) mod events;
 pub(crate) mod policy;
 pub(crate) mod svg;
 
-use leasehold_limit::{Ask, Limit, State};
-use leasehold_model::{Stamp, TimeLine};
+use leasehold_limit::{Limit, State, TokenRequest};
+use leasehold_model::{MonotonicTime, Stamp};
 
 use answer::{Answer, Step};
 use events::{Action, Event};
@@ -21,7 +21,7 @@ mod tests;
 ///
 /// Time never runs backwards: an event stamped before the latest one is decided at the latest.
 pub(crate) fn replay(limit: &Limit, events: &[Event]) -> Vec<Step> {
-    let mut counter = Counter { limit: limit.clone(), state: limit.fresh(), clock: TimeLine::default() };
+    let mut counter = Counter { limit: limit.clone(), state: limit.fresh(), clock: MonotonicTime::default() };
     events.iter().map(|event| counter.step(event)).collect()
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn replay(limit: &Limit, events: &[Event]) -> Vec<Step> {
 struct Counter {
     limit: Limit,
     state: State,
-    clock: TimeLine,
+    clock: MonotonicTime,
 }
 
 impl Counter {
@@ -44,7 +44,7 @@ impl Counter {
     fn take(&mut self, at: Stamp, cost: i128) -> Answer {
         let Ok(cost) = u64::try_from(cost) else { return Answer::InvalidCost { cost } };
         let at = self.clock.advance(at);
-        let decision = self.limit.acquire(&mut self.state, at, Ask::exactly(cost));
+        let decision = self.limit.acquire(&mut self.state, at, TokenRequest::exactly(cost));
         let shaper = matches!(self.limit.algorithm(), leasehold_limit::Algorithm::Shaper { .. });
         Answer::Decided { cost, decision, shaper }
     }

@@ -3,8 +3,8 @@
 //! Invariant: tokens taken from leases are put back unless the request is known to be admitted, even if it is
 //! cancelled.
 
-use leasehold_decide::{Proposal, ProposeError, Proposed, Terms};
-use leasehold_lease::recall::{self, Pace};
+use leasehold_decide::{LeaseSettings, Proposal, ProposalReply, ProposeError};
+use leasehold_lease::recall::{self, RefillSpeed};
 use leasehold_lease::{Answer, CounterEstimate, Generation};
 use leasehold_limit::Decision;
 use leasehold_limit::check::Source;
@@ -62,19 +62,23 @@ impl<U: Upstream> PartialCheck<'_, U> {
     }
 
     /// The result when the owners are unreachable. A cached denial stands, whatever the other rules' failure modes are.
-    fn without_owners(mut self, demands: &[Demand], error: ProposeError) -> Result<Proposed, ProposeError> {
+    fn without_owners(
+        mut self,
+        demands: &[Demand],
+        error: ProposeError,
+    ) -> Result<ProposalReply, ProposeError> {
         let mut enforced = demands.iter().zip(&self.found).filter(|(demand, _)| !demand.shadow);
         if !enforced.any(|(_, found)| found.is_some_and(|(decision, _)| !decision.allowed)) {
             return Err(error);
         }
         for found in &mut self.found {
-            found.get_or_insert((Decision::UNSEEN, Source::DenyCache));
+            found.get_or_insert((Decision::NOT_EVALUATED, Source::DenyCache));
         }
         Ok(self.answer(demands))
     }
 
     /// Builds the reply once every demand is decided.
-    fn answer(mut self, demands: &[Demand]) -> Proposed {
+    fn answer(mut self, demands: &[Demand]) -> ProposalReply {
         let passes = |(demand, found): (&Demand, &Option<(Decision, Source)>)| {
             demand.shadow || found.is_some_and(|(decision, _)| decision.allowed)
         };
@@ -84,7 +88,7 @@ impl<U: Upstream> PartialCheck<'_, U> {
         let decisions =
             found.clone().map(|&(decision, _)| if admitted { decision } else { untaken(decision) });
         let reply = Reply::Acquired(Acquired { admitted, at: NO_TIMESTAMP, decisions: decisions.collect() });
-        Proposed { reply, sources: found.map(|&(_, source)| source).collect() }
+        ProposalReply { reply, sources: found.map(|&(_, source)| source).collect() }
     }
 }
 
@@ -97,7 +101,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         &self,
         proposal: &Proposal,
         deadline: Instant,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         let started = Instant::now();
         let (proposed, refused) = self.acquire(proposal, deadline).await?;
         if refused.is_empty() && !is_provisional(proposal, &proposed) {
@@ -110,10 +114,10 @@ impl<U: Upstream> LeaseAuthority<U> {
     async fn retry_denied(
         &self,
         proposal: &Proposal,
-        (mut proposed, mut refused): (Proposed, Vec<Key>),
+        (mut proposed, mut refused): (ProposalReply, Vec<Key>),
         started: Instant,
         deadline: Instant,
-    ) -> Proposed {
+    ) -> ProposalReply {
         // The owner may have recorded this denial under the attempt's id, so it takes a new attempt to wait for the recall.
         let retry_until = started
             + (deadline.saturating_duration_since(started) / 2).min(Duration::from_nanos(recall::WAIT_MAX.0));
@@ -151,7 +155,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         &self,
         proposal: &Proposal,
         deadline: Instant,
-    ) -> Result<(Proposed, Vec<Key>), ProposeError> {
+    ) -> Result<(ProposalReply, Vec<Key>), ProposeError> {
         let Proposal { batch, terms } = proposal;
         let Some(Command::Acquire(acquire)) = batch.commands.last() else {
             return Err(ProposeError::Unreachable);
@@ -183,7 +187,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             Ok(answered) => answered,
             Err(error) => return Ok((partial.without_owners(demands, error)?, Vec::new())),
         };
-        let Proposed { reply: Reply::Acquired(acquired), .. } = answered else {
+        let ProposalReply { reply: Reply::Acquired(acquired), .. } = answered else {
             return Ok((answered, Vec::new()));
         };
         let mut refused = Vec::new();
@@ -209,7 +213,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Takes what the cells have.
-    fn take(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> PartialCheck<'_, U> {
+    fn take(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[LeaseSettings]) -> PartialCheck<'_, U> {
         let mut partial = PartialCheck {
             authority: self,
             is_admitted: false,
@@ -229,7 +233,8 @@ impl<U: Upstream> LeaseAuthority<U> {
                     known: CounterEstimate { beside, reset_after },
                 }) => {
                     // Pinning takes a lock, which is not worth it where a lost token is back within moments.
-                    let is_lasting = Pace::of(&spec.limit) == Pace::Slow || spec.limit.uncommitted_max() == 0;
+                    let is_lasting = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow
+                        || spec.limit.uncommitted_max() == 0;
                     let pinned = (is_lasting && cost > 0 && demands.len() > 1)
                         .then(|| self.holder.pin(demand.key, cost, generation))
                         .flatten();
@@ -250,7 +255,12 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Tells the wallet of a leasable counter that its owner has denied, or that is worth a lease. A quiet key costs no memory.
-    pub(super) fn track(&self, demand: &Demand, (spec, terms): (&LimitSpec, &Terms), decision: &Decision) {
+    pub(super) fn track(
+        &self,
+        demand: &Demand,
+        (spec, terms): (&LimitSpec, &LeaseSettings),
+        decision: &Decision,
+    ) {
         let is_quiet = decision.allowed
             && self.is_leased_only_when_hot(demand.key, terms)
             && !self.heat.note(demand.key, &spec.limit, self.holder.now());
@@ -264,10 +274,10 @@ impl<U: Upstream> LeaseAuthority<U> {
     pub(super) async fn dry_run(
         &self,
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Instant,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         let Acquire { id, remember_denial, demands } = acquire;
         let mut partial = PartialCheck {
             authority: self,
@@ -288,7 +298,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                 Ok(reply) => reply,
                 Err(error) => return partial.without_owners(demands, error),
             };
-            let Reply::Acquired(acquired) = reply else { return Ok(Proposed::by_owner(reply)) };
+            let Reply::Acquired(acquired) = reply else { return Ok(ProposalReply::by_owner(reply)) };
             for (&index, decision) in open.iter().zip(&acquired.decisions) {
                 partial.found[index] = Some((*decision, Source::Owner));
             }
@@ -301,7 +311,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         &self,
         demand: &Demand,
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
     ) -> Option<(Decision, Source)> {
         let cost = self.holder.has_cell(demand.key).then(|| self.leased_cost(demand, limits, terms))??;
         let (spec, _) = limit_of(demand, limits, terms)?;
@@ -318,13 +328,14 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 }
 
-fn is_provisional(Proposal { batch, .. }: &Proposal, proposed: &Proposed) -> bool {
+fn is_provisional(Proposal { batch, .. }: &Proposal, proposed: &ProposalReply) -> bool {
     matches!(batch.commands.last(), Some(Command::Acquire(acquire)) if proposed.reply.is_provisional(&batch.limits, acquire))
 }
 
 /// Whether a cached denial could understate the retry time of this demand by much.
 fn needs_owners_retry_time(demand: &Demand, limits: &[LimitSpec]) -> bool {
     demand.spec(limits).is_some_and(|spec| {
-        Pace::of(&spec.limit) == Pace::Slow && further_wait(&spec.limit, demand.ask.max).is_none()
+        RefillSpeed::of(&spec.limit) == RefillSpeed::Slow
+            && further_wait(&spec.limit, demand.ask.max).is_none()
     })
 }

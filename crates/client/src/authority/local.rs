@@ -1,8 +1,8 @@
 //! Checks that leases, cached denials or an owner in this process decide without waiting.
 
-use leasehold_decide::{LocalReply, Terms};
-use leasehold_lease::recall::Pace;
-use leasehold_lease::{CounterEstimate, Generation};
+use leasehold_decide::{LeaseSettings, LocalReply};
+use leasehold_lease::CounterEstimate;
+use leasehold_lease::recall::RefillSpeed;
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Limit};
 use leasehold_model::Key;
@@ -20,7 +20,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         &self,
         demands: &[Demand],
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
     ) -> Option<LocalReply> {
         if limits.iter().any(|spec| spec.limit.operation().is_unconditional()) {
             return None;
@@ -36,13 +36,13 @@ impl<U: Upstream> LeaseAuthority<U> {
         &self,
         demands: &[Demand],
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
     ) -> Option<LocalReply> {
         let &[demand] = demands else { return None };
         let (spec, terms) = limit_of(&demand, limits, terms)?;
         let is_local = spec.limit.fits_allowance(demand.ask.max)
             && self.upstream().is_here(demand.key)
-            && !terms.sets_aside()
+            && !terms.has_reserve_or_overshoot()
             && !self.holder.has_cell(demand.key);
         let Reply::Acquired(acquired) = is_local.then(|| self.upstream().check_locally(spec, demand))??
         else {
@@ -67,7 +67,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             Spent::Taken { left, known, .. } => leased(limit, cost, left, known),
             // A cached denial has the retry time of one token. Under a slow limit, only the owner
             // knows that of a larger cost.
-            Spent::Denied(_) if cost > 1 && Pace::of(limit) == Pace::Slow => return None,
+            Spent::Denied(_) if cost > 1 && RefillSpeed::of(limit) == RefillSpeed::Slow => return None,
             Spent::Denied(denial) => (denied(limit, cost, denial), Source::DenyCache),
             Spent::Miss => return None,
         };
@@ -75,14 +75,19 @@ impl<U: Upstream> LeaseAuthority<U> {
         Some(decided)
     }
 
-    fn spend_all(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
+    fn spend_all(
+        &self,
+        demands: &[Demand],
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Option<LocalReply> {
         // Peek first: a hot key beside a cold one would otherwise be taken and put back for every request.
         let is_held = |demand| self.peek(demand, limits, terms).is_some_and(|(decision, _)| decision.allowed);
         if !demands.iter().all(is_held) {
             return None;
         }
         let now = self.holder.now();
-        let mut spent: SmallVec<[((Decision, Source), Generation, bool); 2]> = SmallVec::new();
+        let mut spent: SmallVec<[_; 2]> = SmallVec::new();
         for demand in demands {
             let Some((cost, limit)) = self.local_cost(demand, limits, terms) else { break };
             let Some(Spent::Taken { left, low, generation, known }) =
@@ -114,7 +119,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         &self,
         demand: &Demand,
         limits: &'a [LimitSpec],
-        terms: &'a [Terms],
+        terms: &'a [LeaseSettings],
     ) -> Option<(u64, &'a Limit)> {
         let cost = self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0)?;
         Some((cost, &limit_of(demand, limits, terms)?.0.limit))

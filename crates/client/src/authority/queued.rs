@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use leasehold_decide::{Proposal, ProposeError, Proposed};
-use leasehold_lease::recall::Pace;
-use leasehold_lease::{Answer, CounterEstimate, Paid};
+use leasehold_decide::{Proposal, ProposalReply, ProposeError};
+use leasehold_lease::recall::RefillSpeed;
+use leasehold_lease::{Answer, CounterEstimate, TokenSource};
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Limit};
 use leasehold_shard::{Acquire, Acquired, Demand, Reply};
@@ -27,7 +27,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let is_quiet = !self.holder.has_cell(demand.key) && self.is_leased_only_when_hot(demand.key, terms);
         // A lease request may be granted in part, so a larger cost can take two round trips. Its retry time is for one token.
         let is_large = demand.ask.max > 1
-            && (Pace::of(&spec.limit) == Pace::Slow || self.upstream().is_near(demand.key));
+            && (RefillSpeed::of(&spec.limit) == RefillSpeed::Slow || self.upstream().is_near(demand.key));
         (!is_quiet && !is_large)
             .then(|| (demand, LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms }))
     }
@@ -38,7 +38,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         demand: Demand,
         policy: LeasePolicy,
         deadline: Instant,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         let cost = demand.ask.max;
         if let Some((decision, source)) = self.spend_one(demand.key, &policy.spec.limit, cost) {
             return Ok(proposed(&demand, decision, source));
@@ -61,7 +61,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                 }
                 let result = wait.until(deadline).await;
                 self.meters.waited(self.holder.now().since(started));
-                if policy.terms.sets_aside() {
+                if policy.terms.has_reserve_or_overshoot() {
                     // A broker's responses carry no fallback slot.
                     self.holder.ensure_fallback_slot(demand.key, &policy);
                 }
@@ -86,21 +86,23 @@ impl<U: Upstream> LeaseAuthority<U> {
         limit: &Limit,
         cost: u64,
         result: Option<WaitResult>,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         let (decision, source) = match result {
             Some(WaitResult::Answer(Answer::Taken { paid, remaining, reset_after })) => {
                 let source = match paid {
-                    Paid::Owner => Source::Owner,
-                    Paid::Lease => Source::Lease,
+                    TokenSource::Owner => Source::Owner,
+                    TokenSource::Lease => Source::Lease,
                 };
                 (taken(limit, cost, remaining, reset_after), source)
             }
             Some(WaitResult::Answer(Answer::Denied { retry_after, reset_after, asked })) => {
-                let CounterEstimate { beside, .. } = self.holder.known(demand.key, self.holder.now());
+                let CounterEstimate { beside, .. } = self.holder.estimate(demand.key, self.holder.now());
                 let source = if asked { Source::Owner } else { Source::DenyCache };
                 (denied_by(limit, cost, beside, retry_after, reset_after), source)
             }
-            Some(WaitResult::Refused(refusal)) => return Ok(Proposed::by_owner(Reply::Refused(refusal))),
+            Some(WaitResult::Refused(refusal)) => {
+                return Ok(ProposalReply::by_owner(Reply::Refused(refusal)));
+            }
             Some(WaitResult::Overloaded) => {
                 return Err(ProposeError::Overloaded("the counter's owner is overloaded"));
             }
@@ -115,8 +117,8 @@ impl<U: Upstream> LeaseAuthority<U> {
 }
 
 /// The answer to a single demand.
-fn proposed(demand: &Demand, decision: Decision, source: Source) -> Proposed {
+fn proposed(demand: &Demand, decision: Decision, source: Source) -> ProposalReply {
     let acquired =
         Acquired { admitted: decision.allowed || demand.shadow, at: NO_TIMESTAMP, decisions: vec![decision] };
-    Proposed { reply: Reply::Acquired(acquired), sources: vec![source] }
+    ProposalReply { reply: Reply::Acquired(acquired), sources: vec![source] }
 }

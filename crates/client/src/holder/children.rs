@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use leasehold_lease::{EdgeId, LeaseAsk, Leased, Lent};
+use leasehold_lease::{EdgeId, LeaseReply, LeaseRequest, SubLeaseOutcome};
 use leasehold_model::RequestId;
 use leasehold_shard::Settled;
 use tokio::sync::oneshot;
@@ -16,29 +16,29 @@ use crate::Upstream;
 /// The result of a child's lease request.
 #[derive(Debug)]
 pub(crate) enum SubLeaseState {
-    Answered(Leased),
+    Answered(LeaseReply),
     /// Yields `None` if the request could not be decided.
-    Waiting(oneshot::Receiver<Option<Leased>>),
+    Waiting(oneshot::Receiver<Option<LeaseReply>>),
     /// The wallet is full or draining.
     NoRoom,
 }
 
 impl<U: Upstream> Holder<U> {
     /// Handles a child's lease request, which may be queued until `deadline`.
-    pub(crate) fn lend(
+    pub(crate) fn sub_lease(
         &self,
         id: RequestId,
-        ask: &LeaseAsk,
+        ask: &LeaseRequest,
         policy: &LeasePolicy,
         deadline: Instant,
     ) -> SubLeaseState {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
         self.shared.with_key(ask.key, now, |state| {
-            match state.wallet.handle_child_ask(id, ask, policy, deadline, now) {
-                Lent::Answered(leased) => SubLeaseState::Answered(leased),
-                Lent::Waiting => SubLeaseState::Waiting(state.wait_for_sub_lease(id)),
-                Lent::NoRoom => SubLeaseState::NoRoom,
+            match state.wallet.handle_child_request(id, ask, policy, deadline, now) {
+                SubLeaseOutcome::Answered(leased) => SubLeaseState::Answered(leased),
+                SubLeaseOutcome::Waiting => SubLeaseState::Waiting(state.wait_for_sub_lease(id)),
+                SubLeaseOutcome::NoRoom => SubLeaseState::NoRoom,
             }
         })
     }

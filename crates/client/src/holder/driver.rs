@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Shared;
 use super::stripe::{Effects, Slot};
-use crate::{NoGrant, Upstream, UpstreamAnswer};
+use crate::{LeaseError, Upstream, UpstreamAnswer};
 
 /// Responses handled before timers are checked again.
 const ANSWERS_MAX: usize = 1_024;
@@ -80,9 +80,9 @@ impl<U: Upstream> Shared<U> {
             Ok(grant) => {
                 state.wallet.handle_leased(*id, &grant.leased, now);
             }
-            Err(NoGrant::Overloaded | NoGrant::Refused(_)) => state.wallet.handle_refused(*id, now),
+            Err(LeaseError::Overloaded | LeaseError::Refused(_)) => state.wallet.handle_refused(*id, now),
             // The wallet retries on its own timer.
-            Err(NoGrant::Unreachable) => {}
+            Err(LeaseError::Unreachable) => {}
         }
         state.collect(now, Some(outcome), &mut effects);
         self.stripes[number].unlock(state);
@@ -91,7 +91,7 @@ impl<U: Upstream> Shared<U> {
 
     /// Call this after unlocking the stripe.
     pub(super) fn run_effects(&self, effects: Effects) {
-        let Effects { replies, lent, mut asks, settled, slots, drained, due } = effects;
+        let Effects { replies, sub_lease_replies, mut asks, settled, slots, drained, due } = effects;
         for Slot { key, number, parts, sent } in slots {
             self.reserves.slot(self.upstream.shard(key), number, parts, sent, self.clock.boot());
         }
@@ -105,7 +105,7 @@ impl<U: Upstream> Shared<U> {
             // The waiter may have been dropped.
             let _ = waiting.send(wait_result);
         }
-        for (waiting, leased) in lent {
+        for (waiting, leased) in sub_lease_replies {
             let _ = waiting.send(leased);
         }
         if drained {

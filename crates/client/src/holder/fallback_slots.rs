@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_lease::{LIFETIME_DEFAULT, LeaseAsk, Leased, MilliRate, SlotAsk};
+use leasehold_lease::{FallbackSlotRequest, LIFETIME_DEFAULT, LeaseReply, LeaseRequest, MilliRate};
 use leasehold_model::{BootTime, Key, Nanos, RequestId, ShardId};
 use leasehold_shard::Settled;
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use super::{LeasePolicy, Shared};
-use crate::{Grant, Upstream, UpstreamAnswer, UpstreamAsk};
+use crate::{Grant, Upstream, UpstreamAnswer, UpstreamRequest};
 
 /// After this timeout, the next check on the shard requests a slot again.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -99,9 +99,9 @@ impl SlotRequests {
 
 impl<U: Upstream> Shared<U> {
     /// Adds a slot request to a lease request, if its rule has a reserve.
-    pub(super) fn add_slot_request(&self, ask: &mut UpstreamAsk) {
-        if ask.terms.sets_aside() && !self.reserves.is_released() {
-            ask.ask.slot = SlotAsk::Below(ask.terms.edges);
+    pub(super) fn add_slot_request(&self, ask: &mut UpstreamRequest) {
+        if ask.terms.has_reserve_or_overshoot() && !self.reserves.is_released() {
+            ask.ask.slot = FallbackSlotRequest::Below(ask.terms.edges);
             let (key, policy) = (ask.ask.key, LeasePolicy { spec: Arc::clone(&ask.spec), terms: ask.terms });
             self.fallback_slots.requests.lock().wanted.insert(self.upstream.shard(key), (key, policy));
         }
@@ -114,7 +114,7 @@ impl<U: Upstream> Shared<U> {
             return;
         }
         let Some((id, settled)) = self.fallback_slots.begin(shard, now) else { return };
-        let mut ask = self.slot_request(id, key, policy.clone(), SlotAsk::NONE);
+        let mut ask = self.slot_request(id, key, policy.clone(), FallbackSlotRequest::NONE);
         self.add_slot_request(&mut ask);
         self.upstream.lease(vec![ask], settled, Instant::now() + RESPONSE_TIMEOUT, &self.answers);
     }
@@ -133,7 +133,7 @@ impl<U: Upstream> Shared<U> {
         let asked = all.len();
         for (id, key, policy) in all {
             self.upstream.lease(
-                vec![self.slot_request(id, key, policy, SlotAsk::Release)],
+                vec![self.slot_request(id, key, policy, FallbackSlotRequest::Release)],
                 settled,
                 deadline,
                 &answers,
@@ -159,9 +159,9 @@ impl<U: Upstream> Shared<U> {
         id: RequestId,
         key: Key,
         LeasePolicy { spec, terms }: LeasePolicy,
-        slot: SlotAsk,
-    ) -> UpstreamAsk {
-        let ask = LeaseAsk {
+        slot: FallbackSlotRequest,
+    ) -> UpstreamRequest {
+        let ask = LeaseRequest {
             edge: self.upstream.edge(),
             key,
             need: 0,
@@ -171,7 +171,7 @@ impl<U: Upstream> Shared<U> {
             usage: Vec::new(),
             slot,
         };
-        UpstreamAsk { id, spec, terms, ask }
+        UpstreamRequest { id, spec, terms, ask }
     }
 
     /// Handles the response to a slot request. Returns `false` for any other response.
@@ -180,7 +180,7 @@ impl<U: Upstream> Shared<U> {
             return false;
         }
         let Some((shard, sent)) = self.fallback_slots.end(answer.id) else { return true };
-        let Ok(Grant { leased: Leased { slot, .. }, slot_parts }) = answer.outcome else { return true };
+        let Ok(Grant { leased: LeaseReply { slot, .. }, slot_parts }) = answer.outcome else { return true };
         let now = self.clock.boot();
         if let Some(slot) = slot {
             self.reserves.slot(shard, slot, slot_parts, sent, now);

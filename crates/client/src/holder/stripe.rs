@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leasehold_lease::{Answer, Event, Leased, Ticket, Totals, Wallet};
+use leasehold_lease::{Answer, Event, LeaseReply, Ticket, Totals, Wallet};
 use leasehold_model::{BootTime, Key, Nanos, RequestId};
 use leasehold_shard::Settled;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::{LeasePolicy, WaitResult};
-use crate::{Grant, NoGrant, UpstreamAsk};
+use crate::{Grant, LeaseError, UpstreamRequest};
 
 /// The value of `due` when no timer is set.
 const NEVER: u64 = u64::MAX;
@@ -31,7 +31,7 @@ pub(super) struct StripeState {
     pub(super) wallet: Wallet<LeasePolicy>,
     waiting: BTreeMap<Ticket, oneshot::Sender<WaitResult>>,
     /// Queued sub-lease requests. A retry adds a second channel, and both get the response.
-    waiting_children: BTreeMap<RequestId, Vec<oneshot::Sender<Option<Leased>>>>,
+    waiting_children: BTreeMap<RequestId, Vec<oneshot::Sender<Option<LeaseReply>>>>,
     /// When each recently resent request was last sent, by sequence number.
     resent: BTreeMap<u64, BootTime>,
     is_draining: bool,
@@ -42,8 +42,8 @@ pub(super) struct StripeState {
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     pub(super) replies: Vec<(oneshot::Sender<WaitResult>, WaitResult)>,
-    pub(super) lent: Vec<(oneshot::Sender<Option<Leased>>, Option<Leased>)>,
-    pub(super) asks: Vec<UpstreamAsk>,
+    pub(super) sub_lease_replies: Vec<(oneshot::Sender<Option<LeaseReply>>, Option<LeaseReply>)>,
+    pub(super) asks: Vec<UpstreamRequest>,
     /// The sequence number below which this stripe will retry no request.
     pub(super) settled: Option<Settled>,
     pub(super) slots: Vec<Slot>,
@@ -108,7 +108,7 @@ impl StripeState {
     }
 
     /// Registers the reply channel of a queued sub-lease request. It gets a reply however the wait ends.
-    pub(super) fn wait_for_sub_lease(&mut self, id: RequestId) -> oneshot::Receiver<Option<Leased>> {
+    pub(super) fn wait_for_sub_lease(&mut self, id: RequestId) -> oneshot::Receiver<Option<LeaseReply>> {
         let (sender, receiver) = oneshot::channel();
         self.waiting_children.entry(id).or_default().push(sender);
         receiver
@@ -129,19 +129,19 @@ impl StripeState {
     pub(super) fn collect(
         &mut self,
         now: BootTime,
-        outcome: Option<&Result<Grant, NoGrant>>,
+        outcome: Option<&Result<Grant, LeaseError>>,
         effects: &mut Effects,
     ) {
         loop {
             while let Some(event) = self.wallet.poll_event() {
                 self.event(event, outcome, effects);
             }
-            let Some(outgoing) = self.wallet.poll_ask(now) else { break };
+            let Some(outgoing) = self.wallet.poll_request(now) else { break };
             if outgoing.again {
                 self.resent.insert(outgoing.id.seq, now);
             }
             let LeasePolicy { spec, terms } = outgoing.limit;
-            effects.asks.push(UpstreamAsk { id: outgoing.id, spec, terms, ask: outgoing.ask });
+            effects.asks.push(UpstreamRequest { id: outgoing.id, spec, terms, ask: outgoing.ask });
         }
         if !effects.asks.is_empty() {
             let (session, below) = self.wallet.settled();
@@ -156,7 +156,7 @@ impl StripeState {
         effects.due = self.wallet.next_deadline();
     }
 
-    fn event(&mut self, event: Event, outcome: Option<&Result<Grant, NoGrant>>, effects: &mut Effects) {
+    fn event(&mut self, event: Event, outcome: Option<&Result<Grant, LeaseError>>, effects: &mut Effects) {
         match event {
             Event::Answered { ticket, answer } => {
                 if let Some(waiting) = self.waiting.remove(&ticket) {
@@ -170,17 +170,17 @@ impl StripeState {
             }
             Event::Lent { id, leased } => {
                 let waiting = self.waiting_children.remove(&id).unwrap_or_default();
-                effects.lent.extend(waiting.into_iter().map(|waiting| (waiting, leased)));
+                effects.sub_lease_replies.extend(waiting.into_iter().map(|waiting| (waiting, leased)));
             }
         }
     }
 }
 
 /// Replaces `Undecided` with the upstream's specific error, if there is one.
-fn wait_result(answer: Answer, outcome: Option<&Result<Grant, NoGrant>>) -> WaitResult {
+fn wait_result(answer: Answer, outcome: Option<&Result<Grant, LeaseError>>) -> WaitResult {
     match (answer, outcome) {
-        (Answer::Undecided, Some(Err(NoGrant::Refused(refusal)))) => WaitResult::Refused(*refusal),
-        (Answer::Undecided, Some(Err(NoGrant::Overloaded))) => WaitResult::Overloaded,
+        (Answer::Undecided, Some(Err(LeaseError::Refused(refusal)))) => WaitResult::Refused(*refusal),
+        (Answer::Undecided, Some(Err(LeaseError::Overloaded))) => WaitResult::Overloaded,
         (answer, _) => WaitResult::Answer(answer),
     }
 }

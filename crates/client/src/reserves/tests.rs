@@ -23,7 +23,7 @@ fn wanted(matched: &Matched, cost: u64) -> ReserveDemand<'_> {
         shard: SHARD,
         key: matched.key.expect("a counter"),
         limit: matched.owner(),
-        terms: Terms::of(matched),
+        terms: LeaseSettings::of(matched),
         cost,
         shadow: false,
     }

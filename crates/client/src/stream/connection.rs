@@ -12,8 +12,8 @@ use leasehold_decide::top_keys;
 use leasehold_model::NodeId;
 use leasehold_placement::ShareMap;
 use leasehold_wire::lease::{
-    Answer, AskedKey, FEATURE_LEVEL, Hello, LeaseProtoError, LeaseRequest, LeaseResponse, NAME_BYTES_MAX,
-    RuleSet, Welcome,
+    Answer, FEATURE_LEVEL, Hello, KeySample, LeaseProtoError, NAME_BYTES_MAX, RuleSet, StreamRequest,
+    StreamResponse, Welcome,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use tokio::sync::mpsc;
@@ -25,7 +25,7 @@ use super::Shared;
 use super::address::ConnectFailure;
 use super::backoff::{Backoff, jitter};
 use super::picker::NodePicker;
-use super::queues::Via;
+use super::queues::StreamChoice;
 use super::rules::{KnownRules, Parts, PartsError, publish};
 use super::status::count;
 
@@ -140,7 +140,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
                 ended = failed;
             }
         }
-        shared.pending.lock().lost(Via::Primary);
+        shared.pending.lock().lost(StreamChoice::Primary);
         shared.status.disconnected(&ended.to_string());
         if matches!(ended, Ended::Bye) {
             return;
@@ -210,14 +210,14 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
     let mut client = address.connect(shared.config.credentials.as_ref()).await?;
     let (requests, sent) = mpsc::channel(MESSAGES_WAITING_MAX);
     let hello = match role {
-        Role::Primary => LeaseRequest::Hello(hello(shared)),
-        Role::Direct => LeaseRequest::DirectHello(hello(shared)),
+        Role::Primary => StreamRequest::Hello(hello(shared)),
+        Role::Direct => StreamRequest::DirectHello(hello(shared)),
     };
     // The channel is empty, so this cannot fail.
     let _ = requests.try_send(hello.into());
     let mut responses = client.lease(ReceiverStream::new(sent)).await?.into_inner();
     let first = responses.message().await?.ok_or(Ended::Stream)?;
-    let LeaseResponse::Welcome(welcome) = first.try_into()? else { return Err(Ended::NoWelcome) };
+    let StreamResponse::Welcome(welcome) = first.try_into()? else { return Err(Ended::NoWelcome) };
     if welcome.feature_level > FEATURE_LEVEL {
         return Err(Ended::Level(welcome.feature_level));
     }
@@ -269,14 +269,14 @@ impl<'a> Connection<'a> {
         // Each node has its own view of the leaders, and older versions send none.
         shared.pending.lock().queues.set_leaders(Vec::new());
         let local = tokio::select! {
-            served = self.serve(Via::Primary) => {
+            served = self.serve(StreamChoice::Primary) => {
                 let Err(ended) = served;
                 return (ended, None);
             }
             local = find_local_node(shared, picker) => local,
         };
         self.draining.get_or_insert((Instant::now() + DRAIN_TIMEOUT, Ended::LocalNodeBack));
-        let Err(ended) = self.serve(Via::Primary).await;
+        let Err(ended) = self.serve(StreamChoice::Primary).await;
         (ended, Some(local))
     }
 
@@ -300,7 +300,7 @@ impl Connection<'_> {
     }
 
     /// Sends the requests of one queue and takes the node's messages, until the stream ends.
-    pub(super) async fn serve(&mut self, via: Via) -> Result<std::convert::Infallible, Ended> {
+    pub(super) async fn serve(&mut self, via: StreamChoice) -> Result<std::convert::Infallible, Ended> {
         let (shared, requests) = (self.shared, self.requests.clone());
         let wake = Arc::clone(&shared.pending.lock().queues.of(via).wake);
         let (mut closing, mut is_closing) = (pin!(shared.closing.cancelled()), false);
@@ -337,31 +337,31 @@ impl Connection<'_> {
         self.samples_sent_at.elapsed() >= SAMPLE_REPORT_INTERVAL && !self.shared.samples.is_empty()
     }
 
-    fn next_message(&mut self, via: Via) -> Option<proto::LeaseRequest> {
-        if via == Via::Primary {
+    fn next_message(&mut self, via: StreamChoice) -> Option<proto::LeaseRequest> {
+        if via == StreamChoice::Primary {
             if let Some(decisions) = self.shared.decisions.lock().take() {
-                return Some(LeaseRequest::Decisions(decisions).into());
+                return Some(StreamRequest::Decisions(decisions).into());
             }
             if self.has_samples_due() {
                 self.samples_sent_at = Instant::now();
                 let sampled = self.shared.samples.take().into_iter().map(to_wire);
-                return Some(LeaseRequest::Asked(sampled.collect()).into());
+                return Some(StreamRequest::Asked(sampled.collect()).into());
             }
         }
         self.sent_at = Instant::now();
         let asks = self.shared.pending.lock().next_batch(via, self.asks_max, self.sent_at)?;
         count(&self.shared.status.meters.messages, 1);
         count(&self.shared.status.meters.asks, asks.asks.len());
-        Some(LeaseRequest::Asks(asks).into())
+        Some(StreamRequest::Asks(asks).into())
     }
 
     /// Breaks when the stream is over.
-    fn step(&mut self, via: Via, is_closing: bool) -> ControlFlow<Ended, Step> {
-        let (now, is_primary) = (Instant::now(), via == Via::Primary);
+    fn step(&mut self, via: StreamChoice, is_closing: bool) -> ControlFlow<Ended, Step> {
+        let (now, is_primary) = (Instant::now(), via == StreamChoice::Primary);
         let mut pending = self.shared.pending.lock();
         if self.draining.is_none() && is_primary && is_closing && pending.open() == 0 {
             // Best effort: a lost `Bye` does not affect leases.
-            let _ = self.requests.try_send(LeaseRequest::Bye.into());
+            let _ = self.requests.try_send(StreamRequest::Bye.into());
             self.draining = Some((now + DRAIN_TIMEOUT, Ended::Bye));
         }
         if !is_primary && (is_closing || now >= self.sent_at + DIRECT_IDLE_MAX) {
@@ -397,43 +397,43 @@ impl Connection<'_> {
         })
     }
 
-    fn take(&mut self, via: Via, response: LeaseResponse) -> Result<(), Ended> {
+    fn take(&mut self, via: StreamChoice, response: StreamResponse) -> Result<(), Ended> {
         match response {
-            LeaseResponse::Answers(answers) => self.answered(via, answers)?,
-            LeaseResponse::Rules(part) => {
+            StreamResponse::Answers(answers) => self.answered(via, answers)?,
+            StreamResponse::Rules(part) => {
                 if let Some(set) = self.parts.add(part)? {
                     self.activate_rules(set);
                 }
             }
-            LeaseResponse::Notices(notices) => {
+            StreamResponse::Notices(notices) => {
                 for notice in notices {
                     // Without a wallet nothing is leased or cached.
                     let _ = self.shared.notices.send(notice);
                 }
             }
-            LeaseResponse::ShareMap(map) => self.share_map = Some(map),
-            LeaseResponse::ShardLeaders(leaders) => self.shared.pending.lock().queues.set_leaders(leaders),
-            LeaseResponse::GoAway => {
+            StreamResponse::ShareMap(map) => self.share_map = Some(map),
+            StreamResponse::ShardLeaders(leaders) => self.shared.pending.lock().queues.set_leaders(leaders),
+            StreamResponse::GoAway => {
                 self.draining.get_or_insert((Instant::now() + DRAIN_TIMEOUT, Ended::GoAway));
             }
             // A second welcome changes nothing.
-            LeaseResponse::Welcome(_) | LeaseResponse::Later => {}
+            StreamResponse::Welcome(_) | StreamResponse::Later => {}
         }
         Ok(())
     }
 
-    fn answered(&self, via: Via, answers: Vec<Answer>) -> Result<(), Ended> {
+    fn answered(&self, via: StreamChoice, answers: Vec<Answer>) -> Result<(), Ended> {
         let now = Instant::now();
         for answer in answers {
             let mut pending = self.shared.pending.lock();
-            if via == Via::Primary && pending.should_switch_node(&answer, now) {
+            if via == StreamChoice::Primary && pending.should_switch_node(&answer, now) {
                 return Err(Ended::NoOwner);
             }
             let due = pending.answered(via, answer, now);
             drop(pending);
             if let Some((due, took)) = due {
                 // The round-trip time sizes leases, which use only the primary stream.
-                if via == Via::Primary {
+                if via == StreamChoice::Primary {
                     self.shared.note_round_trip(took);
                 }
                 count(&self.shared.status.meters.answers, 1);
@@ -467,7 +467,7 @@ impl Connection<'_> {
     }
 }
 
-fn to_wire(sampled: top_keys::AskedKey) -> AskedKey {
-    let top_keys::AskedKey { domain, rule, key, drawn, refused } = sampled;
-    AskedKey { domain: domain.to_string(), rule: rule.to_string(), key, drawn, refused }
+fn to_wire(sampled: top_keys::KeySample) -> KeySample {
+    let top_keys::KeySample { domain, rule, key, drawn, refused } = sampled;
+    KeySample { domain: domain.to_string(), rule: rule.to_string(), key, drawn, refused }
 }

@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leasehold_lease::LeaseAsk;
+use leasehold_lease::LeaseRequest;
 use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, TraceContext};
 use leasehold_shard::{Command, Demand, LimitSpec};
 use leasehold_wire::lease::{
-    ASKS_MAX, Ask, AskedLease, AskedLimit, Asks, ITEMS_MAX, REQUEST_BYTES_MAX, USAGE_MAX, What,
+    BATCH_REQUESTS_MAX, BatchedRequest, ITEMS_MAX, REQUEST_BYTES_MAX, RequestBatch, RequestKind,
+    RequestedLease, RequestedLimit, USAGE_MAX,
 };
 use smallvec::SmallVec;
 
@@ -27,9 +28,9 @@ const MESSAGE_BYTES: usize = REQUEST_BYTES_MAX / 2;
 #[derive(Clone, Debug)]
 pub(super) enum Operation {
     /// A lease request.
-    Lease { spec: Arc<LimitSpec>, scope: Scope, ask: LeaseAsk },
+    Lease { spec: Arc<LimitSpec>, scope: Scope, ask: LeaseRequest },
     /// A command that only an owner can decide. Its limit indexes refer to `limits`.
-    Exact { limits: Vec<(LimitSpec, Scope)>, what: What },
+    Exact { limits: Vec<(LimitSpec, Scope)>, what: RequestKind },
 }
 
 /// An operation with its trace context, if it has one.
@@ -51,16 +52,16 @@ impl Operation {
     }
 
     /// A lease request, or `None` if a node would reject it as malformed.
-    pub(super) fn lease(spec: Arc<LimitSpec>, scope: Scope, ask: LeaseAsk) -> Option<Self> {
+    pub(super) fn lease(spec: Arc<LimitSpec>, scope: Scope, ask: LeaseRequest) -> Option<Self> {
         (ask.usage.len() <= USAGE_MAX).then_some(Self::Lease { spec, scope, ask })
     }
 
     /// A command for an owner, or `None` if a node would reject it as malformed.
     pub(super) fn exact(limits: Vec<(LimitSpec, Scope)>, command: Command) -> Option<Self> {
         let what = match command {
-            Command::Acquire(acquire) => What::Acquire(acquire.demands),
-            Command::Refund(refund) => What::Refund(refund.items),
-            Command::Reset(reset) => What::Reset(reset.keys),
+            Command::Acquire(acquire) => RequestKind::Acquire(acquire.demands),
+            Command::Refund(refund) => RequestKind::Refund(refund.items),
+            Command::Reset(reset) => RequestKind::Reset(reset.keys),
             // Leases use `Self::lease`, which is sent under the holder's own id.
             Command::Lease(_) => return None,
         };
@@ -69,7 +70,7 @@ impl Operation {
 
     /// A dry run of an acquire, or `None` if a node would reject it as malformed.
     pub(super) fn preview(limits: Vec<(LimitSpec, Scope)>, demands: Vec<Demand>) -> Option<Self> {
-        Self::checked(limits, What::Preview(demands))
+        Self::checked(limits, RequestKind::Preview(demands))
     }
 
     /// The counter of a check that names only one.
@@ -78,7 +79,7 @@ impl Operation {
         if let [demand] = demands(what) { Some(demand.key) } else { None }
     }
 
-    fn checked(limits: Vec<(LimitSpec, Scope)>, what: What) -> Option<Self> {
+    fn checked(limits: Vec<(LimitSpec, Scope)>, what: RequestKind) -> Option<Self> {
         let listed = listed(&what);
         let has_limit = |demand: &Demand| usize::try_from(demand.limit).is_ok_and(|at| at < limits.len());
         let is_valid = (1..=ITEMS_MAX).contains(&listed)
@@ -96,20 +97,20 @@ impl Operation {
     }
 }
 
-fn demands(what: &What) -> &[Demand] {
+fn demands(what: &RequestKind) -> &[Demand] {
     match what {
-        What::Acquire(demands) | What::Preview(demands) => demands,
-        What::Lease(_) | What::Refund(_) | What::Reset(_) | What::Later => &[],
+        RequestKind::Acquire(demands) | RequestKind::Preview(demands) => demands,
+        RequestKind::Lease(_) | RequestKind::Refund(_) | RequestKind::Reset(_) | RequestKind::Later => &[],
     }
 }
 
-fn listed(what: &What) -> usize {
+fn listed(what: &RequestKind) -> usize {
     match what {
-        What::Acquire(demands) | What::Preview(demands) => demands.len(),
-        What::Refund(items) => items.len(),
-        What::Reset(keys) => keys.len(),
-        What::Lease(lease) => lease.usage.len(),
-        What::Later => 0,
+        RequestKind::Acquire(demands) | RequestKind::Preview(demands) => demands.len(),
+        RequestKind::Refund(items) => items.len(),
+        RequestKind::Reset(keys) => keys.len(),
+        RequestKind::Lease(lease) => lease.usage.len(),
+        RequestKind::Later => 0,
     }
 }
 
@@ -117,8 +118,8 @@ fn listed(what: &What) -> usize {
 #[derive(Debug, Default)]
 pub(super) struct Packer<'a> {
     indexes: BTreeMap<(&'a LimitSpec, bool), u32>,
-    limits: Vec<AskedLimit>,
-    asks: Vec<Ask>,
+    limits: Vec<RequestedLimit>,
+    asks: Vec<BatchedRequest>,
     bytes: usize,
 }
 
@@ -135,8 +136,8 @@ impl<'a> Packer<'a> {
             Operation::Lease { .. } => 1,
             Operation::Exact { limits, .. } => limits.len(),
         };
-        let full = self.asks.len() >= ASKS_MAX
-            || self.limits.len() + limits > ASKS_MAX
+        let full = self.asks.len() >= BATCH_REQUESTS_MAX
+            || self.limits.len() + limits > BATCH_REQUESTS_MAX
             || self.bytes + bytes > MESSAGE_BYTES;
         if full && !self.asks.is_empty() {
             return false;
@@ -144,7 +145,7 @@ impl<'a> Packer<'a> {
         self.bytes += bytes;
         let what = match operation {
             Operation::Lease { spec, scope, ask } => {
-                What::Lease(AskedLease::new(ask, self.limit_index(spec, *scope)))
+                RequestKind::Lease(RequestedLease::new(ask, self.limit_index(spec, *scope)))
             }
             Operation::Exact { limits, what } => {
                 let indexes: SmallVec<[u32; 4]> =
@@ -152,26 +153,26 @@ impl<'a> Packer<'a> {
                 reindex(what.clone(), &indexes)
             }
         };
-        self.asks.push(Ask { tag, id, budget: Some(budget), trace: *trace, what });
+        self.asks.push(BatchedRequest { tag, id, budget: Some(budget), trace: *trace, what });
         true
     }
 
-    pub(super) fn finish(self) -> Asks {
-        Asks { limits: self.limits, asks: self.asks, settled: Vec::new() }
+    pub(super) fn finish(self) -> RequestBatch {
+        RequestBatch { limits: self.limits, asks: self.asks, settled: Vec::new() }
     }
 
     /// The limit's index in the message. Adds the limit if it is new.
     fn limit_index(&mut self, spec: &'a LimitSpec, scope: Scope) -> u32 {
         *self.indexes.entry((spec, scope == Scope::Region)).or_insert_with(|| {
-            self.limits.push(AskedLimit { spec: spec.clone(), scope });
+            self.limits.push(RequestedLimit { spec: spec.clone(), scope });
             u32::try_from(self.limits.len() - 1).expect("a message has few limits")
         })
     }
 }
 
 /// Rewrites limit indexes from the request's list to the message's.
-fn reindex(mut what: What, indexes: &[u32]) -> What {
-    if let What::Acquire(demands) | What::Preview(demands) = &mut what {
+fn reindex(mut what: RequestKind, indexes: &[u32]) -> RequestKind {
+    if let RequestKind::Acquire(demands) | RequestKind::Preview(demands) = &mut what {
         for demand in demands {
             let at = usize::try_from(demand.limit).ok().and_then(|at| indexes.get(at));
             demand.limit = *at.expect("an operation's limit indexes were checked");

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use leasehold_model::{Nanos, RequestId};
 use leasehold_shard::Settled;
-use leasehold_wire::lease::{ASKS_MAX, Answer, Asks, Outcome, Unanswered};
+use leasehold_wire::lease::{Answer, BATCH_REQUESTS_MAX, Outcome, RequestBatch, UndecidedReason};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::pack::{Operation, Packer, Traced};
-use super::queues::{Queues, Via};
+use super::queues::{Queues, StreamChoice};
 use super::reachability::Reachability;
-use crate::{Answers, Grant, NoGrant, UpstreamAnswer};
+use crate::{AnswerSender, Grant, LeaseError, UpstreamAnswer};
 
 /// Further requests fail as overloaded. This is a few seconds of a node's throughput, and a later response would be
 /// useless.
@@ -60,7 +60,7 @@ struct Open {
 #[derive(Debug)]
 pub(super) enum Responder {
     /// A channel shared by many lease requests.
-    Pool { id: RequestId, answers: Answers },
+    Pool { id: RequestId, answers: AnswerSender },
     /// A caller that waits for this response alone.
     Caller(oneshot::Sender<Outcome>),
 }
@@ -79,17 +79,17 @@ impl Responder {
     }
 }
 
-fn grant(outcome: Outcome) -> Result<Grant, NoGrant> {
-    use Unanswered::{Overloaded, Unreachable};
+fn grant(outcome: Outcome) -> Result<Grant, LeaseError> {
+    use UndecidedReason::{Overloaded, Unreachable};
     match outcome {
         Outcome::Leased { leased, slot_parts } => Ok(Grant { leased, slot_parts }),
-        Outcome::Refused(refusal) => Err(NoGrant::Refused(refusal)),
-        Outcome::Unanswered(Overloaded) => Err(NoGrant::Overloaded),
+        Outcome::Refused(refusal) => Err(LeaseError::Refused(refusal)),
+        Outcome::Unanswered(Overloaded) => Err(LeaseError::Overloaded),
         // A response of the wrong type counts as no response.
         Outcome::Unanswered(Unreachable)
         | Outcome::Acquired(_)
         | Outcome::Refunded(_)
-        | Outcome::Reset(_) => Err(NoGrant::Unreachable),
+        | Outcome::Reset(_) => Err(LeaseError::Unreachable),
     }
 }
 
@@ -171,7 +171,7 @@ impl PendingRequests {
         self.next_tag += 1;
         let is_probe = self.reachability.is_failing() && tag.is_multiple_of(PROBE_EVERY);
         let key = traced.operation.only_key().filter(|_| !is_probe);
-        let via = key.map_or(Via::Primary, |key| self.queues.route(key, now));
+        let via = key.map_or(StreamChoice::Primary, |key| self.queues.route(key, now));
         self.open.insert(tag, Open { id, traced, deadline, responder });
         self.deadlines.insert((deadline, tag));
         let queue = self.queues.of(via);
@@ -197,14 +197,14 @@ impl PendingRequests {
     /// The old node may still be processing one of them, so the session's watermark stops advancing
     /// and a new session begins. Otherwise a shard that had forgotten the request could deny the
     /// late copy, which would refund what another shard charged for the admitted one.
-    pub(super) fn lost(&mut self, via: Via) {
+    pub(super) fn lost(&mut self, via: StreamChoice) {
         let in_flight = &self.queues.of(via).in_flight;
         if self.own.values().any(|tag| in_flight.contains_key(tag)) {
             self.own.clear();
             (self.session, self.next_seq) = (self.session.wrapping_add(1), 1);
             self.queues.all().for_each(|queue| queue.settled_below = 0);
         }
-        if via == Via::Primary {
+        if via == StreamChoice::Primary {
             self.reachability.lost();
         }
         self.queues.lost(via, |tag| self.open.contains_key(&tag));
@@ -212,9 +212,15 @@ impl PendingRequests {
 
     /// Builds a stream's next message, oldest requests first. `None` if the queue is empty or the in-flight limit is
     /// reached.
-    pub(super) fn next_batch(&mut self, via: Via, asks_max: usize, now: Instant) -> Option<Asks> {
+    pub(super) fn next_batch(
+        &mut self,
+        via: StreamChoice,
+        asks_max: usize,
+        now: Instant,
+    ) -> Option<RequestBatch> {
         let queue = self.queues.of(via);
-        let room = asks_max.saturating_sub(queue.in_flight.len()).min(ASKS_MAX).min(queue.unsent.len());
+        let room =
+            asks_max.saturating_sub(queue.in_flight.len()).min(BATCH_REQUESTS_MAX).min(queue.unsent.len());
         let mut packer = Packer::with_capacity(room);
         for _ in 0..room {
             let tag = *queue.unsent.first()?;
@@ -227,13 +233,16 @@ impl PendingRequests {
             queue.silent_since.get_or_insert(now);
         }
         let asks = Some(packer.finish()).filter(|asks| !asks.asks.is_empty())?;
-        Some(Asks { settled: self.take_watermarks(via), ..asks })
+        Some(RequestBatch { settled: self.take_watermarks(via), ..asks })
     }
 
     /// The watermarks that this stream's node has not received yet.
-    fn take_watermarks(&mut self, via: Via) -> Vec<Settled> {
-        let mut watermarks =
-            if via == Via::Primary { std::mem::take(&mut self.unsent_watermarks) } else { BTreeMap::new() };
+    fn take_watermarks(&mut self, via: StreamChoice) -> Vec<Settled> {
+        let mut watermarks = if via == StreamChoice::Primary {
+            std::mem::take(&mut self.unsent_watermarks)
+        } else {
+            BTreeMap::new()
+        };
         let below = self.own.keys().next().copied().unwrap_or(self.next_seq);
         let queue = self.queues.of(via);
         // Send one even before anything is settled: a node treats the ids of an unknown session as supplied by the
@@ -251,14 +260,15 @@ impl PendingRequests {
             self.reachability.reached(now);
             return false;
         };
-        let sent = self.queues.primary.in_flight.get(&answer.tag).filter(|_| *why == Unanswered::Unreachable);
+        let sent =
+            self.queues.primary.in_flight.get(&answer.tag).filter(|_| *why == UndecidedReason::Unreachable);
         sent.is_some_and(|&sent| self.reachability.missed(sent, now))
     }
 
     /// Completes a request, and returns its response and latency. `None` if it is no longer open.
     pub(super) fn answered(
         &mut self,
-        via: Via,
+        via: StreamChoice,
         answer: Answer,
         now: Instant,
     ) -> Option<(Completed, Duration)> {

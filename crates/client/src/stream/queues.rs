@@ -21,7 +21,7 @@ const DETOURS_WITHIN: Duration = Duration::from_secs(1);
 
 /// One of a sidecar's streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Via {
+pub(super) enum StreamChoice {
     Primary,
     Direct(NodeId),
 }
@@ -55,21 +55,21 @@ pub(super) struct Queues {
 
 impl Queues {
     /// The stream for a check of one counter.
-    pub(super) fn route(&mut self, key: Key, now: Instant) -> Via {
-        let Some(leader) = self.leader(key) else { return Via::Primary };
+    pub(super) fn route(&mut self, key: Key, now: Instant) -> StreamChoice {
+        let Some(leader) = self.leader(key) else { return StreamChoice::Primary };
         let Some(queue) = self.direct.get(&leader) else {
             self.count_detour(now);
-            return Via::Primary;
+            return StreamChoice::Primary;
         };
         let is_silent = queue.silent_since.is_some_and(|since| now >= since + BYPASS_AFTER);
-        if is_silent || queue.is_closing { Via::Primary } else { Via::Direct(leader) }
+        if is_silent || queue.is_closing { StreamChoice::Primary } else { StreamChoice::Direct(leader) }
     }
 
     /// The queue of a stream that is open.
-    pub(super) fn of(&mut self, via: Via) -> &mut Queue {
+    pub(super) fn of(&mut self, via: StreamChoice) -> &mut Queue {
         match via {
-            Via::Primary => &mut self.primary,
-            Via::Direct(node) => self.direct.get_mut(&node).expect("a direct stream has its queue"),
+            StreamChoice::Primary => &mut self.primary,
+            StreamChoice::Direct(node) => self.direct.get_mut(&node).expect("a direct stream has its queue"),
         }
     }
 
@@ -82,16 +82,16 @@ impl Queues {
     }
 
     /// Routes the node's checks to a new direct stream, if it leads a shard and has none.
-    pub(super) fn open(&mut self, node: NodeId) -> Option<Via> {
+    pub(super) fn open(&mut self, node: NodeId) -> Option<StreamChoice> {
         (self.leaders.contains(&Some(node)) && !self.direct.contains_key(&node)).then(|| {
             self.direct.insert(node, Queue::default());
-            Via::Direct(node)
+            StreamChoice::Direct(node)
         })
     }
 
     /// Stops sending on a direct stream, and moves its unsent requests to the primary one.
-    pub(super) fn close(&mut self, via: Via) {
-        if via != Via::Primary {
+    pub(super) fn close(&mut self, via: StreamChoice) {
+        if via != StreamChoice::Primary {
             let queue = self.of(via);
             queue.is_closing = true;
             let unsent = std::mem::take(&mut queue.unsent);
@@ -101,13 +101,13 @@ impl Queues {
     }
 
     /// A stream has ended. Its requests that are still `open` are sent again on the primary one.
-    pub(super) fn lost(&mut self, via: Via, open: impl Fn(u64) -> bool) {
+    pub(super) fn lost(&mut self, via: StreamChoice, open: impl Fn(u64) -> bool) {
         self.close(via);
         let queue = self.of(via);
         let in_flight = std::mem::take(&mut queue.in_flight);
         (queue.settled_below, queue.silent_since) = (0, None);
         self.primary.unsent.extend(in_flight.into_keys().filter(|&tag| open(tag)));
-        if let Via::Direct(node) = via {
+        if let StreamChoice::Direct(node) = via {
             self.direct.remove(&node);
         }
     }
@@ -153,7 +153,7 @@ mod tests {
             for check in 0..1_000 {
                 assert_eq!(
                     queues.route(Key::MIN, start + Duration::from_secs(1) * check / per_second),
-                    Via::Primary
+                    StreamChoice::Primary
                 );
             }
             assert_eq!(queues.wants_direct.notified().now_or_never().is_some(), is_wanted);
@@ -168,9 +168,9 @@ mod tests {
         assert_eq!((queues.open(LEADER), queues.route(Key::MIN, now)), (None, direct));
         queues.of(direct).silent_since = Some(now);
         assert_eq!(queues.route(Key::MIN, now + BYPASS_AFTER / 2), direct);
-        assert_eq!(queues.route(Key::MIN, now + BYPASS_AFTER), Via::Primary);
+        assert_eq!(queues.route(Key::MIN, now + BYPASS_AFTER), StreamChoice::Primary);
         queues.set_leaders(vec![None]);
-        assert_eq!(queues.route(Key::MIN, now), Via::Primary);
+        assert_eq!(queues.route(Key::MIN, now), StreamChoice::Primary);
     }
 
     #[test]
@@ -180,7 +180,10 @@ mod tests {
         queues.of(direct).in_flight.extend([(1, now), (2, now)]);
         queues.of(direct).unsent.insert(3);
         queues.close(direct);
-        assert_eq!((queues.route(Key::MIN, now), &queues.primary.unsent), (Via::Primary, &[3].into()));
+        assert_eq!(
+            (queues.route(Key::MIN, now), &queues.primary.unsent),
+            (StreamChoice::Primary, &[3].into())
+        );
         queues.lost(direct, |tag| tag != 1);
         assert_eq!((&queues.primary.unsent, queues.direct_streams()), (&[2, 3].into(), 0));
     }

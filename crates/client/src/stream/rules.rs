@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use leasehold_decide::Region;
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{Domain, RuleBook, RuleError, SENT_TEXT, parse, parse_one};
+use leasehold_limit::rules::{Domain, RuleBook, RuleError, UPLOADED_FILE_NAME, parse, parse_one};
 use leasehold_model::{Key, RulesVersion};
 use leasehold_placement::{Shards, ShareMap};
 use leasehold_wire::lease::{DOMAINS_MAX, RuleSet};
@@ -44,7 +44,7 @@ impl KnownRules {
         domains: impl IntoIterator<Item = String>,
     ) -> Result<Self, Vec<RuleError>> {
         let secret = KeySecret::new(secret);
-        let domains = read(domains.into_iter().map(|text| parse(SENT_TEXT, &text, &secret)))?;
+        let domains = read(domains.into_iter().map(|text| parse(UPLOADED_FILE_NAME, &text, &secret)))?;
         let book = Arc::new(RuleBook::new(version, domains)?);
         Ok(Self { book, region: None, shards: 0, origin: secret.origin(), received: None })
     }
@@ -68,7 +68,8 @@ impl KnownRules {
     /// # Errors
     /// Returns every parse error. The usual cause is rules written for a later version.
     pub(super) fn read(set: &RuleSet, region: &str) -> Result<Self, Vec<RuleError>> {
-        let domains = read(set.domains.iter().map(|one| parse_one(SENT_TEXT, &one.text, &one.secret)))?;
+        let domains =
+            read(set.domains.iter().map(|one| parse_one(UPLOADED_FILE_NAME, &one.text, &one.secret)))?;
         let book = RuleBook { since: set.since, ..RuleBook::new(set.version, domains)? };
         let received = Some(Arc::new((set.clone(), region.to_owned())));
         let region = Region::new(region, set.shards, set.home_shards.iter().copied());
@@ -98,7 +99,7 @@ fn read(
     let (mut domains, mut errors) = (Vec::new(), Vec::new());
     for parsed in texts {
         match parsed {
-            Ok(domain) => domains.push((SENT_TEXT.to_owned(), domain)),
+            Ok(domain) => domains.push((UPLOADED_FILE_NAME.to_owned(), domain)),
             Err(found) => errors.extend(found),
         }
     }

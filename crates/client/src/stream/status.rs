@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Address;
-use crate::Away;
+use crate::UpstreamUnavailable;
 
 /// After this long without a connection the upstream counts as unavailable, even if some addresses are untried. It is
 /// several times a healthy node's connect time.
@@ -119,12 +119,12 @@ impl ConnectionStatus {
     }
 
     /// `Some` once every address has failed, or after [`UNAVAILABLE_AFTER`] without a connection.
-    pub(super) fn away(&self, now: Instant) -> Option<Away> {
+    pub(super) fn away(&self, now: Instant) -> Option<UpstreamUnavailable> {
         match &*self.state.lock() {
             State::Connected(_) => None,
             State::Disconnected { since, failures, why } => {
                 let is_away = *failures >= self.addresses || now.duration_since(*since) >= UNAVAILABLE_AFTER;
-                is_away.then(|| Away { since: *since, why: Arc::clone(why) })
+                is_away.then(|| UpstreamUnavailable { since: *since, why: Arc::clone(why) })
             }
         }
     }

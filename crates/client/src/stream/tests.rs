@@ -5,14 +5,15 @@ mod direct;
 use std::io;
 use std::time::Duration;
 
-use leasehold_decide::{Proposal, Terms};
-use leasehold_lease::{LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk};
+use leasehold_decide::{LeaseSettings, Proposal};
+use leasehold_lease::{FallbackSlotRequest, LeaseId, LeaseReply, LeaseRequest, MilliRate};
 use leasehold_limit::DomainSecret;
 use leasehold_limit::rules::parse;
 use leasehold_model::{Key, NodeId, RulesVersion, ShardId, Stamp, TenantId};
 use leasehold_shard::{Batch, Command, Reset};
 use leasehold_wire::lease::{
-    Answer, Asks, DomainRules, FEATURE_LEVEL, Hello, LeaseRequest, LeaseResponse, RuleSet, Welcome, What,
+    Answer, DomainRules, FEATURE_LEVEL, Hello, RequestBatch, RequestKind, RuleSet, StreamRequest,
+    StreamResponse, Welcome,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::proto::leasehold::v1::lease_service_server::{LeaseService, LeaseServiceServer};
@@ -86,7 +87,7 @@ impl Node {
     /// Accepts the next stream and completes its handshake.
     async fn welcome(&mut self, asks_max: u32) -> (Session, Hello) {
         let mut session = within(self.streams.recv()).await.unwrap();
-        let LeaseRequest::Hello(hello) = session.receive().await else { panic!("no greeting") };
+        let StreamRequest::Hello(hello) = session.receive().await else { panic!("no greeting") };
         session.send(welcome(1, asks_max)).await;
         (session, hello)
     }
@@ -97,9 +98,9 @@ impl Node {
         let greeting = tokio::spawn(async move {
             let mut sessions = Vec::new();
             while let Some(mut session) = streams.recv().await {
-                let LeaseResponse::Welcome(welcome) = welcome(1, 8) else { unreachable!() };
+                let StreamResponse::Welcome(welcome) = welcome(1, 8) else { unreachable!() };
                 session.receive().await;
-                session.send(LeaseResponse::Welcome(Welcome { region: region.into(), ..welcome })).await;
+                session.send(StreamResponse::Welcome(Welcome { region: region.into(), ..welcome })).await;
                 sessions.push(session);
             }
         });
@@ -123,29 +124,29 @@ impl Greeting {
     }
 }
 
-fn welcome(feature_level: u32, asks_max: u32) -> LeaseResponse {
+fn welcome(feature_level: u32, asks_max: u32) -> StreamResponse {
     let (node_name, region) = ("n1".into(), "eu".into());
-    LeaseResponse::Welcome(Welcome { feature_level, node: NodeId(4), node_name, region, asks_max })
+    StreamResponse::Welcome(Welcome { feature_level, node: NodeId(4), node_name, region, asks_max })
 }
 
 impl Session {
-    async fn receive(&mut self) -> LeaseRequest {
+    async fn receive(&mut self) -> StreamRequest {
         let heard = within(self.requests.message()).await.unwrap();
         heard.expect("the edge goes on").try_into().unwrap()
     }
 
-    async fn receive_asks(&mut self) -> Asks {
+    async fn receive_asks(&mut self) -> RequestBatch {
         let heard = self.receive().await;
-        let LeaseRequest::Asks(asks) = heard else { panic!("no asks: {heard:?}") };
+        let StreamRequest::Asks(asks) = heard else { panic!("no asks: {heard:?}") };
         asks
     }
 
-    async fn send(&self, response: LeaseResponse) {
+    async fn send(&self, response: StreamResponse) {
         self.responses.send(Ok(response.into())).await.unwrap();
     }
 
     async fn answer(&self, tag: u64, outcome: Outcome) {
-        self.send(LeaseResponse::Answers(vec![Answer { tag, outcome }])).await;
+        self.send(StreamResponse::Answers(vec![Answer { tag, outcome }])).await;
     }
 
     async fn grant(&self, tag: u64, granted: u64) {
@@ -172,8 +173,8 @@ async fn within<T>(future: impl Future<Output = T>) -> T {
     timeout(TIMEOUT, future).await.expect("it should not take so long")
 }
 
-fn leased(granted: u64) -> Leased {
-    Leased {
+fn leased(granted: u64) -> LeaseReply {
+    LeaseReply {
         lease: Some(LeaseId(7)),
         granted,
         sync: 1,
@@ -197,15 +198,15 @@ fn stream_in(region: Option<&str>, nodes: &[&Node]) -> NodeStream {
     NodeStream::open(StreamConfig { addresses, region, name: "edge-1".into(), credentials: None })
 }
 
-fn ask(stream: &NodeStream, seq: u64) -> UpstreamAsk {
+fn ask(stream: &NodeStream, seq: u64) -> UpstreamRequest {
     let secret = leasehold_limit::KeySecret::new([1; 16]);
     let domain = parse("d", "{domain: d, limits: [{name: a, limit: 100/s}]}", &secret).unwrap();
     let (rule, version) = (&domain.rules[0], RulesVersion(1));
     let limit = rule.limit.as_ref().clone();
     let spec = LimitSpec { tenant: TenantId(1), version, since: Stamp::ZERO, limit };
     let matched = leasehold_limit::rules::Rule::matched(rule, &[]).unwrap();
-    let terms = Terms::of(&matched);
-    let ask = LeaseAsk {
+    let terms = LeaseSettings::of(&matched);
+    let ask = LeaseRequest {
         edge: stream.edge(),
         key: Key::MIN,
         need: 1,
@@ -213,9 +214,9 @@ fn ask(stream: &NodeStream, seq: u64) -> UpstreamAsk {
         rate: MilliRate(5),
         lifetime: Nanos::from_secs(5),
         usage: Vec::new(),
-        slot: SlotAsk::ANY,
+        slot: FallbackSlotRequest::ANY,
     };
-    UpstreamAsk { id: RequestId { session: 77, seq }, spec: Arc::new(spec), terms, ask }
+    UpstreamRequest { id: RequestId { session: 77, seq }, spec: Arc::new(spec), terms, ask }
 }
 
 /// An edge whose stream a node has welcomed.
@@ -242,7 +243,7 @@ async fn open_at(mut node: Node, asks_max: u32) -> Open {
 /// Asks for tokens and takes the answers.
 struct Wallet {
     stream: NodeStream,
-    answers: Answers,
+    answers: AnswerSender,
     received: mpsc::UnboundedReceiver<UpstreamAnswer>,
 }
 
@@ -261,7 +262,7 @@ impl Wallet {
         self.stream.lease(asks, Settled { session: 77, below: 0 }, deadline, &self.answers);
     }
 
-    async fn next(&mut self) -> (u64, Result<Grant, NoGrant>) {
+    async fn next(&mut self) -> (u64, Result<Grant, LeaseError>) {
         let answer = within(self.received.recv()).await.unwrap();
         (answer.id.seq, answer.outcome)
     }
@@ -284,7 +285,7 @@ async fn a_holder_sends_hello_and_no_request_before_the_welcome() {
     let wallet = Wallet::of(&stream);
     wallet.ask([1]);
     let mut session = within(node.streams.recv()).await.unwrap();
-    let LeaseRequest::Hello(hello) = session.receive().await else { panic!("no greeting") };
+    let StreamRequest::Hello(hello) = session.receive().await else { panic!("no greeting") };
     assert_eq!((hello.edge, hello.feature_level, &*hello.name), (stream.edge(), FEATURE_LEVEL, "edge-1"));
     assert!(session.is_quiet().await);
     assert_eq!(stream.peer(), None);
@@ -345,7 +346,7 @@ async fn an_unanswered_request_fails_at_its_deadline() {
     let stream = stream(&[&node]);
     let mut wallet = Wallet::of(&stream);
     wallet.ask_until([1], Instant::now() + Duration::from_millis(50));
-    assert_eq!(wallet.next().await, (1, Err(NoGrant::Unreachable)));
+    assert_eq!(wallet.next().await, (1, Err(LeaseError::Unreachable)));
     let deadline = Instant::now() + Duration::from_millis(50);
     assert_eq!(within(stream.propose(reset(1), deadline)).await, Err(ProposeError::Unreachable));
     let (mut session, _) = node.welcome(2).await;
@@ -361,7 +362,7 @@ async fn exact_commands_and_their_replies_pass_unchanged() {
         tokio::spawn(async move { stream.propose(reset(2), Instant::now() + TIMEOUT).await })
     };
     let asked = session.receive_asks().await.asks.remove(0);
-    assert_eq!(asked.what, What::Reset(vec![Key::MIN; 2]));
+    assert_eq!(asked.what, RequestKind::Reset(vec![Key::MIN; 2]));
     assert!(asked.budget.is_some_and(|budget| budget <= Nanos::from_secs(10)));
     session.answer(asked.tag, Outcome::Reset(2)).await;
     assert_eq!(within(asking).await.unwrap(), Ok(Reply::Reset(2)));
@@ -374,12 +375,12 @@ async fn why_nobody_answers_is_told() {
     let Open { mut session, mut wallet, .. } = open(8).await;
     wallet.ask([1, 2, 3]);
     let asks = session.receive_asks().await.asks;
-    session.answer(asks[0].tag, Outcome::Unanswered(Unanswered::Overloaded)).await;
-    assert_eq!(wallet.next().await, (1, Err(NoGrant::Overloaded)));
-    session.answer(asks[1].tag, Outcome::Unanswered(Unanswered::Unreachable)).await;
-    assert_eq!(wallet.next().await, (2, Err(NoGrant::Unreachable)));
+    session.answer(asks[0].tag, Outcome::Unanswered(UndecidedReason::Overloaded)).await;
+    assert_eq!(wallet.next().await, (1, Err(LeaseError::Overloaded)));
+    session.answer(asks[1].tag, Outcome::Unanswered(UndecidedReason::Unreachable)).await;
+    assert_eq!(wallet.next().await, (2, Err(LeaseError::Unreachable)));
     session.answer(asks[2].tag, Outcome::Refused(Refusal::KeysFull(TenantId(1)))).await;
-    assert_eq!(wallet.next().await, (3, Err(NoGrant::Refused(Refusal::KeysFull(TenantId(1))))));
+    assert_eq!(wallet.next().await, (3, Err(LeaseError::Refused(Refusal::KeysFull(TenantId(1))))));
 }
 
 #[tokio::test]
@@ -408,7 +409,7 @@ async fn a_node_of_a_level_that_was_not_offered_is_left() {
     drop(stream);
     let Open { session, stream, .. } = open(8).await;
     // A message from a later version is ignored.
-    session.send(LeaseResponse::Later).await;
+    session.send(StreamResponse::Later).await;
     assert_eq!(stream.away(), None);
 }
 
@@ -423,7 +424,7 @@ async fn a_node_that_stops_is_left_for_another_after_its_answers() {
     };
     wallet.ask([1]);
     let tag = session.receive_asks().await.asks[0].tag;
-    session.send(LeaseResponse::GoAway).await;
+    session.send(StreamResponse::GoAway).await;
     tokio::time::sleep(Duration::from_millis(20)).await;
     wallet.ask([2]);
     assert!(session.is_quiet().await, "nothing new is asked of it");
@@ -438,7 +439,7 @@ async fn valid_rules_are_activated_and_invalid_ones_are_not() {
     let Open { session, stream, .. } = open(8).await;
     let mut rules = stream.rules();
     let set = |version, text: &str| {
-        LeaseResponse::Rules(RuleSet {
+        StreamResponse::Rules(RuleSet {
             version: RulesVersion(version),
             since: Stamp(3),
             origin: [1; 16],
@@ -491,12 +492,12 @@ async fn closing_finishes_pending_requests_and_rejects_new_ones() {
     };
     assert!(session.is_quiet().await);
     session.grant(tag, 5).await;
-    assert_eq!(session.receive().await, LeaseRequest::Bye);
+    assert_eq!(session.receive().await, StreamRequest::Bye);
     drop(session);
     assert!(within(closing).await.unwrap());
     assert_eq!(wallet.granted().await, (1, 5));
     wallet.ask([2]);
-    assert_eq!(wallet.next().await, (2, Err(NoGrant::Overloaded)));
+    assert_eq!(wallet.next().await, (2, Err(LeaseError::Overloaded)));
 }
 
 #[tokio::test]

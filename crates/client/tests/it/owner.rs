@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_client::{
-    Answers, Away, Clock, Grant, KeySamples, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk,
+    AnswerSender, Clock, Grant, KeySamples, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest,
+    UpstreamUnavailable,
 };
-use leasehold_decide::{Proposal, ProposeError, Terms};
+use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
 use leasehold_lease::EdgeId;
 use leasehold_lease::recall::{Notice, Recalls};
 use leasehold_limit::Decision;
@@ -47,7 +48,7 @@ pub(crate) struct Faults {
     /// Time a message takes each way.
     pub(crate) delay: Duration,
     /// Extra delay for lease responses.
-    pub(crate) lending: Duration,
+    pub(crate) lease_delay: Duration,
     /// Drops every nth message in each direction; 0 drops none.
     pub(crate) loses_every: u64,
     /// Nothing gets through, and the edge knows.
@@ -98,7 +99,7 @@ impl Owner {
 
     /// What is left of a counter.
     pub(crate) fn look(&self, key: Key, spec: &LimitSpec) -> Decision {
-        let demand = Demand { key, limit: 0, ask: leasehold_limit::Ask::PEEK, shadow: false };
+        let demand = Demand { key, limit: 0, ask: leasehold_limit::TokenRequest::PEEK, shadow: false };
         let acquire = Acquire { id: None, remember_denial: false, demands: vec![demand] };
         match self.shard.lock().preview(std::slice::from_ref(spec), &acquire, self.stamp()) {
             Reply::Acquired(acquired) => acquired.decisions[0],
@@ -145,12 +146,12 @@ impl Owner {
         !(lost || faults.away || faults.silent)
     }
 
-    async fn lend(&self, ask: UpstreamAsk, settled: Settled) -> Option<Result<Grant, NoGrant>> {
+    async fn grant_lease(&self, ask: UpstreamRequest, settled: Settled) -> Option<Result<Grant, LeaseError>> {
         if !self.cross().await {
             return None;
         }
         let Faults { overloaded, refuses, .. } = self.faults();
-        let UpstreamAsk { id, spec, ask, .. } = ask;
+        let UpstreamRequest { id, spec, ask, .. } = ask;
         let command = Command::Lease(LeaseCommand { id: Some(id), limit: 0, ask });
         let batch = Batch {
             limits: vec![LimitSpec::clone(&spec)],
@@ -159,14 +160,14 @@ impl Owner {
             bounds: None,
         };
         let outcome = match refuses {
-            _ if overloaded => Err(NoGrant::Overloaded),
-            Some(refusal) => Err(NoGrant::Refused(refusal)),
+            _ if overloaded => Err(LeaseError::Overloaded),
+            Some(refusal) => Err(LeaseError::Refused(refusal)),
             None => match self.apply(&batch).pop() {
                 Some(Reply::Leased(leased)) => Ok(Grant { leased, slot_parts: 1 }),
                 reply => panic!("{reply:?}"),
             },
         };
-        sleep(self.faults().lending).await;
+        sleep(self.faults().lease_delay).await;
         self.cross().await.then_some(outcome)
     }
 
@@ -205,16 +206,16 @@ impl Upstream for Edge {
         self.id
     }
 
-    fn lease(&self, asks: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers) {
+    fn lease(&self, asks: Vec<UpstreamRequest>, settled: Settled, deadline: Instant, answers: &AnswerSender) {
         for ask in asks {
             let (owner, answers) = (Arc::clone(&self.owner), answers.clone());
             tokio::spawn(async move {
                 let id = ask.id;
-                let outcome = match owner.lend(ask, settled).await {
+                let outcome = match owner.grant_lease(ask, settled).await {
                     Some(outcome) => outcome,
                     None => {
                         sleep_until(deadline).await;
-                        Err(NoGrant::Unreachable)
+                        Err(LeaseError::Unreachable)
                     }
                 };
                 let _ = answers.send(UpstreamAnswer { id, outcome });
@@ -235,7 +236,7 @@ impl Upstream for Edge {
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        _: &[Terms],
+        _: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
@@ -247,8 +248,8 @@ impl Upstream for Edge {
         Ok(self.owner.shard.lock().preview(limits, acquire, at))
     }
 
-    fn away(&self) -> Option<Away> {
-        self.owner.faults().away.then(|| Away { since: Instant::now(), why: "cut off".into() })
+    fn away(&self) -> Option<UpstreamUnavailable> {
+        self.owner.faults().away.then(|| UpstreamUnavailable { since: Instant::now(), why: "cut off".into() })
     }
 
     /// Collects key samples, as a node does.

@@ -64,8 +64,8 @@ async fn limits_that_are_leased_are_soon_decided_here_however_many_apply() {
 #[tokio::test(start_paused = true)]
 async fn an_edge_alone_gets_all_of_a_small_limit_one_right_after_the_other() {
     let rules = "  - { name: few, per: [user], limit: 3/8760h }\n  - { name: all, limit: 1000/8760h }";
-    let lending = Duration::from_millis(20);
-    let world = World::new(rules, Faults { lending, ..Faults::default() });
+    let lease_delay = Duration::from_millis(20);
+    let world = World::new(rules, Faults { lease_delay, ..Faults::default() });
     let client = world.client(1);
     for user in ["a", "b", "c", "d"] {
         for turn in 1..=3 {

@@ -12,7 +12,7 @@ use leasehold_consensus::transport::{Incoming, Refusal};
 use leasehold_consensus::types::GroupId;
 use leasehold_router::AttemptError;
 use leasehold_task::spawn_blocking;
-use leasehold_wire::peer::{ExportPiece, ExportRequest};
+use leasehold_wire::peer::{ExportChunk, ExportRequest};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -71,7 +71,7 @@ pub(crate) async fn piece(
     backups: &Backups,
     group: GroupId,
     request: ExportRequest,
-) -> Result<ExportPiece, AttemptError> {
+) -> Result<ExportChunk, AttemptError> {
     let export = match request.export {
         Some(export) => export,
         None => begin(backups, group).await?,
@@ -83,7 +83,7 @@ pub(crate) async fn piece(
         backups.exports.end(export);
     }
     let bytes = u64::try_from(state.len()).unwrap_or(u64::MAX);
-    Ok(ExportPiece { export, node: backups.context.node, applied, bytes, piece: state.slice(offset..end) })
+    Ok(ExportChunk { export, node: backups.context.node, applied, bytes, piece: state.slice(offset..end) })
 }
 
 /// Starts an export. Encoding is linear in the size of the state, so it runs on a blocking thread.

@@ -11,7 +11,7 @@ use leasehold_consensus::types::GroupId;
 use leasehold_model::{NodeId, WallTime};
 use leasehold_router::AttemptError;
 use leasehold_wire::archive::{ARCHIVE_FORMAT, ArchiveHead, ArchivePart};
-use leasehold_wire::peer::{Answered, ExportPiece, ExportRequest};
+use leasehold_wire::peer::{ExportChunk, ExportRequest, LeaderResponse};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -107,7 +107,7 @@ async fn send_group(
     output: &Output,
 ) -> Result<bool, SaveError> {
     let mut current = first_piece(backups, group).await?;
-    let ExportPiece { node, applied, bytes, .. } = current;
+    let ExportChunk { node, applied, bytes, .. } = current;
     if !send(output, encoder.part(&ArchivePart { group: group.0, node, applied, bytes })).await {
         return Ok(false);
     }
@@ -138,9 +138,9 @@ pub(crate) async fn state(backups: &Backups, group: GroupId) -> Result<Vec<u8>, 
 async fn next_piece(
     backups: &Backups,
     group: GroupId,
-    earlier: &ExportPiece,
+    earlier: &ExportChunk,
     offset: u64,
-) -> Result<ExportPiece, SaveError> {
+) -> Result<ExportChunk, SaveError> {
     let next =
         request_piece(backups, earlier.node, group, ExportRequest { export: Some(earlier.export), offset })
             .await
@@ -154,7 +154,7 @@ async fn send(output: &Output, bytes: Bytes) -> bool {
 }
 
 /// Finds the group's leader and starts an export there.
-async fn first_piece(backups: &Backups, group: GroupId) -> Result<ExportPiece, SaveError> {
+async fn first_piece(backups: &Backups, group: GroupId) -> Result<ExportChunk, SaveError> {
     let deadline = Instant::now() + LEADER_TIMEOUT;
     let request = ExportRequest { export: None, offset: 0 };
     while Instant::now() < deadline {
@@ -192,16 +192,16 @@ async fn request_piece(
     node: NodeId,
     group: GroupId,
     request: ExportRequest,
-) -> Result<ExportPiece, AttemptError> {
+) -> Result<ExportChunk, AttemptError> {
     if node == backups.context.node {
         return export::piece(backups, group, request).await;
     }
     let answer =
         backups.context.transport.call(node, calls::EXPORT, group, request.encode(), PIECE_TIMEOUT).await;
-    match answer.ok().and_then(|answer| Answered::<ExportPiece>::decode(answer).ok()) {
-        Some(Answered::Reply(piece)) => Ok(piece),
-        Some(Answered::NotLeader { .. }) => Err(AttemptError::NotLeader),
-        Some(Answered::Overloaded) => Err(AttemptError::Overloaded),
-        Some(Answered::Unknown { .. }) | None => Err(AttemptError::Unknown),
+    match answer.ok().and_then(|answer| LeaderResponse::<ExportChunk>::decode(answer).ok()) {
+        Some(LeaderResponse::Reply(piece)) => Ok(piece),
+        Some(LeaderResponse::NotLeader { .. }) => Err(AttemptError::NotLeader),
+        Some(LeaderResponse::Overloaded) => Err(AttemptError::Overloaded),
+        Some(LeaderResponse::Unknown { .. }) | None => Err(AttemptError::Unknown),
     }
 }

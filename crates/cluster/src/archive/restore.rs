@@ -18,7 +18,7 @@ use leasehold_consensus::runner::store_initial_replica;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{ClusterId, FeatureLevels, NodeRecord};
 use leasehold_model::{NodeId, Stamp, WallTime};
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use leasehold_wire::{control, snapshot};
 
 use super::file::{ArchiveError, Reader, Section, damaged};
@@ -122,7 +122,7 @@ pub enum RestoreError {
 pub fn restore(archive: &Path, into: &RestoreInto, time: ElapsedTime) -> Result<Restored, RestoreError> {
     let summary = summary::read(archive)?;
     let level = summary.head.feature_level;
-    if !into.levels.hold(level) {
+    if !into.levels.contains(level) {
         return Err(RestoreError::Level { level, supported: into.levels });
     }
     let cluster = random_cluster_id()
@@ -179,12 +179,12 @@ fn initial_state(
     let section = Section::Group(group);
     if group.shard().is_some() {
         let mut values = snapshot::decode_snapshot(state).map_err(|error| damaged(section, error))?;
-        values.begin_anew(new.at);
+        values.prepare_for_new_cluster(new.at);
         return Ok(snapshot::encode_snapshot(&values));
     }
     let mut values = control::decode_snapshot(state).map_err(|error| damaged(section, error))?;
     let what = format!("restored from a snapshot of cluster {}", new.from);
-    values.begin_anew(new.cluster, record(into, new.node), new.at, &what);
+    values.prepare_for_new_cluster(new.cluster, record(into, new.node), new.at, &what);
     Ok(control::encode_snapshot(&values))
 }
 
@@ -199,7 +199,7 @@ fn record(into: &RestoreInto, id: NodeId) -> NodeRecord {
         zone: into.zone.as_str().into(),
         region: into.region.as_str().into(),
         weight: into.weight,
-        standing: Standing::Active,
+        standing: NodeState::Active,
         levels: into.levels,
     }
 }

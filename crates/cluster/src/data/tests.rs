@@ -7,7 +7,7 @@ use leasehold_consensus::log::{Change, Entry, EntryId};
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Cluster, ClusterId, FeatureLevels};
 use leasehold_model::{NodeId, WallTime};
-use leasehold_wire::peer::Founding;
+use leasehold_wire::peer::BootstrapRecord;
 
 use super::DataDir;
 use crate::StartError;
@@ -19,9 +19,9 @@ fn open(path: &Path) -> DataDir {
     DataDir::open(path, "main", LEVELS, WALL).unwrap()
 }
 
-fn bootstrap_record(id: u128) -> Founding {
+fn bootstrap_record(id: u128) -> BootstrapRecord {
     let cluster = Cluster { id: ClusterId(id), secret: [3; 16], shards: 4, replicas: 3 };
-    Founding { cluster, name: "main".to_owned(), founders: Vec::new() }
+    BootstrapRecord { cluster, name: "main".to_owned(), founders: Vec::new() }
 }
 
 #[test]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use leasehold_consensus::runner::Runner;
 use leasehold_consensus::transport::{Incoming, Refusal};
 use leasehold_model::{NodeId, ShardId, TenantId};
-use leasehold_shard::{LeaseNumbers, LentLease, LentLeases};
+use leasehold_shard::{LeaseListing, LeaseStats, ListedLease};
 use leasehold_task::spawn_blocking;
 use leasehold_wire::peer::{LeasesReply, LeasesRequest};
 
@@ -29,11 +29,11 @@ pub(crate) const LEASES_MAX: u32 = 1_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseReport {
     /// The leases and their shards, most outstanding tokens first.
-    pub leases: Vec<(ShardId, LentLease)>,
+    pub leases: Vec<(ShardId, ListedLease)>,
     /// Whether the list was truncated.
     pub more: bool,
     /// The totals over all shards whose leader replied.
-    pub numbers: LeaseNumbers,
+    pub numbers: LeaseStats,
     /// Shards that no leader answered for.
     pub unanswered: u64,
 }
@@ -70,9 +70,9 @@ fn read_leases(runner: &Runner, request: LeasesRequest) -> LeasesReply {
         let Some(shard) = group.shard().filter(|_| runner.is_leader(group)) else { continue };
         let found = runner.with_machine(group, |machine: &ShardMachine| {
             let held = &machine.shard;
-            (held.lent(request.tenant, held.last(), most), held.lease_numbers())
+            (held.list_leases(request.tenant, held.last(), most), held.lease_stats())
         });
-        let Some((LentLeases { leases, more }, numbers)) = found else { continue };
+        let Some((LeaseListing { leases, more }, numbers)) = found else { continue };
         reply.shards.push((shard, numbers));
         reply.leases.extend(leases.into_iter().map(|lease| (shard, lease)));
         reply.more |= more;
@@ -82,8 +82,8 @@ fn read_leases(runner: &Runner, request: LeasesRequest) -> LeasesReply {
 }
 
 /// Keeps the leases with the most outstanding tokens. Returns whether any were dropped.
-fn keep_largest(leases: &mut Vec<(ShardId, LentLease)>, most: usize) -> bool {
-    leases.sort_by_key(|(shard, lease)| (Reverse(lease.out()), *shard, lease.key, lease.edge));
+fn keep_largest(leases: &mut Vec<(ShardId, ListedLease)>, most: usize) -> bool {
+    leases.sort_by_key(|(shard, lease)| (Reverse(lease.outstanding()), *shard, lease.key, lease.edge));
     let cut = leases.len() > most;
     leases.truncate(most);
     cut
@@ -91,7 +91,7 @@ fn keep_largest(leases: &mut Vec<(ShardId, LentLease)>, most: usize) -> bool {
 
 /// Two nodes can report the same shard during a leader change. Either report will do, so the first is used.
 fn merge(replies: BTreeMap<NodeId, LeasesReply>, shards: usize, most: usize) -> LeaseReport {
-    let mut reported: BTreeMap<ShardId, (NodeId, LeaseNumbers)> = BTreeMap::new();
+    let mut reported: BTreeMap<ShardId, (NodeId, LeaseStats)> = BTreeMap::new();
     let mut report = LeaseReport::default();
     for (node, reply) in replies {
         for (shard, numbers) in reply.shards {
@@ -102,7 +102,7 @@ fn merge(replies: BTreeMap<NodeId, LeasesReply>, shards: usize, most: usize) -> 
         report.more |= reply.more;
     }
     report.more |= keep_largest(&mut report.leases, most);
-    report.numbers = reported.values().fold(LeaseNumbers::default(), |sum, (_, numbers)| sum.plus(*numbers));
+    report.numbers = reported.values().fold(LeaseStats::default(), |sum, (_, numbers)| sum.plus(*numbers));
     report.unanswered = u64::try_from(shards.saturating_sub(reported.len())).unwrap_or(u64::MAX);
     report
 }

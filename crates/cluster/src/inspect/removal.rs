@@ -5,7 +5,7 @@
 
 use leasehold_control::{Command, Control};
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use leasehold_wire::peer::Role;
 
 use crate::inspect::report::{GroupReport, MemberReport, Report};
@@ -55,7 +55,7 @@ impl Report {
     #[must_use]
     pub fn declare_dead(&self, node: NodeId, by: &str) -> Command {
         let mark = if self.is_up(node) { WHILE_RUNNING } else { "" };
-        Command::SetStanding { node, standing: Standing::Dead, by: format!("{by}{mark}").into() }
+        Command::SetStanding { node, standing: NodeState::Dead, by: format!("{by}{mark}").into() }
     }
 
     fn member(&self, node: NodeId) -> Option<&MemberReport> {
@@ -63,7 +63,7 @@ impl Report {
     }
 
     fn is_up(&self, node: NodeId) -> bool {
-        self.member(node).is_some_and(|member| member.answered && member.record.standing != Standing::Dead)
+        self.member(node).is_some_and(|member| member.answered && member.record.standing != NodeState::Dead)
     }
 }
 

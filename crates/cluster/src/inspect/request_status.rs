@@ -10,8 +10,8 @@ use bytes::Bytes;
 use leasehold_consensus::runner::Runner;
 use leasehold_consensus::transport::{Incoming, Refusal};
 use leasehold_model::{NodeId, RequestId, ShardId, Stamp};
-use leasehold_shard::{Remembered, Reply};
-use leasehold_wire::peer::{RecallReply, RecallRequest, RecalledPart};
+use leasehold_shard::{CachedReply, Reply};
+use leasehold_wire::peer::{CachedPart, LookupReply, LookupRequest};
 
 use crate::context::Context;
 use crate::machine::ShardMachine;
@@ -24,36 +24,36 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestOutcome {
     /// The reply of each shard that was involved.
-    pub parts: BTreeMap<ShardId, RecalledPart>,
+    pub parts: BTreeMap<ShardId, CachedPart>,
     /// The number of shards whose leader did not reply. They may have been involved.
     pub unanswered: u64,
 }
 
 /// Queries all reachable nodes.
 pub(crate) async fn gather(context: &Context, id: RequestId) -> RequestOutcome {
-    let request = RecallRequest(id);
+    let request = LookupRequest(id);
     let survey = Survey { kind: calls::RECALL, payload: request.encode(), within: TIMEOUT };
     let own = std::future::ready(local_reply(&context.runner, request));
     let replies = survey
-        .ask_with_own((context.node, &context.transport), context.reachable_nodes(), own, RecallReply::decode)
+        .ask_with_own((context.node, &context.transport), context.reachable_nodes(), own, LookupReply::decode)
         .await;
     merge(replies, context.control().map().shards.len())
 }
 
 /// Handles a `RECALL` call, which is a reply cache lookup and unrelated to recalling leases.
 pub(crate) fn answer(context: &Context, call: Incoming) -> Result<Bytes, Refusal> {
-    let request = RecallRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
+    let request = LookupRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     Ok(local_reply(&context.runner, request).encode())
 }
 
-fn local_reply(runner: &Runner, RecallRequest(id): RecallRequest) -> RecallReply {
-    let mut reply = RecallReply::default();
+fn local_reply(runner: &Runner, LookupRequest(id): LookupRequest) -> LookupReply {
+    let mut reply = LookupReply::default();
     for group in runner.groups() {
         // A serving leader has applied all entries of earlier terms.
         let Some(shard) = group.shard().filter(|_| runner.is_leader(group)) else { continue };
         let lookup = |machine: &ShardMachine| {
             let shard = &machine.shard;
-            shard.recall(id).and_then(|remembered| part(remembered, shard.last()))
+            shard.cached_reply(id).and_then(|remembered| part(remembered, shard.last()))
         };
         let Some(part) = runner.with_machine(group, lookup) else { continue };
         reply.shards.push(shard);
@@ -63,14 +63,14 @@ fn local_reply(runner: &Runner, RecallRequest(id): RecallRequest) -> RecallReply
 }
 
 /// Only acquires are reported.
-fn part(remembered: &Remembered, now: Stamp) -> Option<RecalledPart> {
+fn part(remembered: &CachedReply, now: Stamp) -> Option<CachedPart> {
     let Reply::Acquired(acquired) = &remembered.reply else { return None };
     let counters = u32::try_from(acquired.decisions.len()).unwrap_or(u32::MAX);
-    Some(RecalledPart { admitted: acquired.admitted, counters, ago: now.since(remembered.at) })
+    Some(CachedPart { admitted: acquired.admitted, counters, ago: now.since(remembered.at) })
 }
 
 /// Two nodes can report the same shard during a leader change. Both report committed state.
-fn merge(replies: BTreeMap<NodeId, RecallReply>, shards: usize) -> RequestOutcome {
+fn merge(replies: BTreeMap<NodeId, LookupReply>, shards: usize) -> RequestOutcome {
     let mut answered: BTreeSet<ShardId> = BTreeSet::new();
     let mut recalled = RequestOutcome::default();
     for reply in replies.into_values() {
@@ -89,8 +89,8 @@ mod tests {
 
     #[test]
     fn unanswered_shards_are_counted_and_duplicate_reports_are_merged() {
-        let part = |admitted| RecalledPart { admitted, counters: 1, ago: Nanos(5) };
-        let reply = |shards: &[u32], parts: &[(u32, bool)]| RecallReply {
+        let part = |admitted| CachedPart { admitted, counters: 1, ago: Nanos(5) };
+        let reply = |shards: &[u32], parts: &[(u32, bool)]| LookupReply {
             shards: shards.iter().copied().map(ShardId).collect(),
             parts: parts.iter().map(|&(shard, admitted)| (ShardId(shard), part(admitted))).collect(),
         };

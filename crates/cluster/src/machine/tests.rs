@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use leasehold_control::{Command as ControlCommand, Reply as ControlReply};
-use leasehold_limit::{Algorithm, Ask, Limit};
+use leasehold_limit::{Algorithm, Limit, TokenRequest};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, TenantId, WallTime};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 
@@ -30,7 +30,7 @@ fn clock(boot: u64) -> Arc<dyn Clock> {
 fn entry_at(at: u64) -> Bytes {
     let limit = Limit::new(Algorithm::SlidingLog, 1, Nanos::from_secs(1)).unwrap();
     let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
-    let demand = Demand { key: Key::MIN, limit: 0, ask: Ask::exactly(1), shadow: false };
+    let demand = Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(1), shadow: false };
     let id = Some(RequestId { session: 1, seq: at });
     let acquire = Acquire { id, remember_denial: true, demands: vec![demand] };
     let commands = vec![Command::Acquire(acquire)];
@@ -48,7 +48,7 @@ fn check_unread<M: Machine>(mut machine: M) {
 #[test]
 fn an_entry_that_cannot_be_read_is_an_error_that_asks_for_another_version_and_changes_nothing() {
     check_unread(ShardMachine::new(Bounds::default(), &clock(5)));
-    check_unread(ControlMachine::new(FeatureLevels::THIS, &clock(5), watch::channel(Arc::default()).0));
+    check_unread(ControlMachine::new(FeatureLevels::SUPPORTED, &clock(5), watch::channel(Arc::default()).0));
 }
 
 /// The clock anchor after applying entries with these timestamps and ages at boot time 50.
@@ -57,7 +57,7 @@ fn check_anchor(entries: &[(u64, u64)], boot: u64, stamp: u64) {
     for (at, age) in entries {
         machine.apply(&entry_at(*at), Arrival { age: Nanos(*age) }).unwrap();
     }
-    assert_eq!(machine.ground().anchor, Some(Anchor { boot: BootTime(boot), stamp: Stamp(stamp) }));
+    assert_eq!(machine.clock_origin().anchor, Some(Anchor { boot: BootTime(boot), stamp: Stamp(stamp) }));
 }
 
 #[test]
@@ -92,8 +92,8 @@ fn the_clock_anchor_is_not_replicated_state() {
     let mut restored = ShardMachine::new(Bounds::default(), &clock(77));
     restored.restore(&machine.snapshot()).unwrap();
     assert_eq!(restored.state_hash(), machine.state_hash());
-    assert_eq!(restored.ground().anchor, Some(Anchor { boot: BootTime(77), stamp: Stamp(100) }));
-    assert!(restored.shard.holds_anything());
+    assert_eq!(restored.clock_origin().anchor, Some(Anchor { boot: BootTime(77), stamp: Stamp(100) }));
+    assert!(restored.shard.has_time_dependent_state());
     assert!(restored.restore(b"no snapshot").is_err());
 }
 
@@ -101,13 +101,13 @@ fn the_clock_anchor_is_not_replicated_state() {
 fn a_restored_machine_that_was_never_applied_to_has_no_anchor() {
     let mut machine = ShardMachine::new(Bounds::default(), &clock(5));
     machine.restore(&ShardMachine::new(Bounds::default(), &clock(5)).snapshot()).unwrap();
-    assert_eq!((machine.ground().anchor, machine.shard.holds_anything()), (None, false));
+    assert_eq!((machine.clock_origin().anchor, machine.shard.has_time_dependent_state()), (None, false));
 }
 
 #[test]
 fn the_control_state_is_published_on_every_change() {
-    let (told, state) = watch::channel(Arc::default());
-    let mut machine = ControlMachine::new(FeatureLevels::THIS, &clock(5), told);
+    let (reported, state) = watch::channel(Arc::default());
+    let mut machine = ControlMachine::new(FeatureLevels::SUPPORTED, &clock(5), reported);
     let cluster = leasehold_control::Cluster {
         id: leasehold_control::ClusterId(1),
         secret: [0; 16],
@@ -119,19 +119,19 @@ fn the_control_state_is_published_on_every_change() {
     let answer = machine.apply(&control::encode_command(Stamp(9), &create), Arrival::default()).unwrap();
     assert_eq!(*answer.downcast::<ControlReply>().unwrap(), ControlReply::Done);
     assert_eq!(**state.borrow(), machine.control);
-    let (told, state) = watch::channel(Arc::default());
-    let mut restored = ControlMachine::new(FeatureLevels::THIS, &clock(6), told);
+    let (reported, state) = watch::channel(Arc::default());
+    let mut restored = ControlMachine::new(FeatureLevels::SUPPORTED, &clock(6), reported);
     restored.restore(&machine.snapshot()).unwrap();
     assert_eq!(**state.borrow(), machine.control);
     assert_eq!(restored.state_hash(), machine.state_hash());
-    assert_eq!(restored.ground().anchor, Some(Anchor { boot: BootTime(6), stamp: Stamp(9) }));
+    assert_eq!(restored.clock_origin().anchor, Some(Anchor { boot: BootTime(6), stamp: Stamp(9) }));
 }
 
 #[test]
 fn a_command_above_the_supported_level_is_unreadable() {
     let levels = FeatureLevels { min: 1, max: 1 };
     let mut machine = ControlMachine::new(levels, &clock(5), watch::channel(Arc::default()).0);
-    let (node, standing) = (leasehold_model::NodeId(1), leasehold_placement::Standing::Leaving);
+    let (node, standing) = (leasehold_model::NodeId(1), leasehold_placement::NodeState::Leaving);
     let leaving = ControlCommand::SetStanding { node, standing, by: "x".into() };
     let entry = control::encode_command(Stamp(9), &leaving);
     let MachineError(said) = machine.apply(&entry, Arrival::default()).unwrap_err();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::Control;
 use leasehold_model::{NodeId, ShardId};
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use tokio::time::{Instant, sleep};
 
 use super::replicas::{ALARM_LASTS, STUCK_AFTER};
@@ -138,7 +138,7 @@ impl Progress {
         // Without a bound, restarting all nodes during a rebuild would leave none of them ready.
         let awaits_all = no_outage && (self.was_empty || waited < QUORUM_WAIT_MAX);
         let name = control.nodes().get(&self.me).map(|node| &node.name);
-        let dead = control.nodes().values().filter(|node| node.standing == Standing::Dead);
+        let dead = control.nodes().values().filter(|node| node.standing == NodeState::Dead);
         dead.filter(move |node| has_room && (awaits_all || Some(&node.name) == name)).map(|node| node.id)
     }
 }
@@ -152,5 +152,5 @@ fn votes(view: &GroupView, node: NodeId) -> bool {
 }
 
 pub(super) fn is_dead(control: &Control, node: NodeId) -> bool {
-    control.nodes().get(&node).is_some_and(|record| record.standing == Standing::Dead)
+    control.nodes().get(&node).is_some_and(|record| record.standing == NodeState::Dead)
 }

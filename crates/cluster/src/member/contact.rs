@@ -219,7 +219,7 @@ fn report_waiting(inner: &Inner, foreign_seeds: &[String]) {
         .map(|bootstrap_record| bootstrap_record.founders)
         .unwrap_or_default();
     let name = |node: NodeId| {
-        let record = founders.iter().find(|founder| founder.id == node);
+        let record = founders.iter().find(|initial_member| initial_member.id == node);
         record.map_or_else(|| format!("node {node}"), |record| record.peer_address.to_string())
     };
     let disconnected: Vec<String> =

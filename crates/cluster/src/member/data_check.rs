@@ -81,7 +81,7 @@ async fn misplaced(inner: &Inner) -> Result<Option<String>, StartError> {
         .own_bootstrap_record()
         .map(|bootstrap_record| bootstrap_record.founders)
         .unwrap_or_default();
-    let founders = founders.iter().map(|founder| founder.peer_address.to_string());
+    let founders = founders.iter().map(|initial_member| initial_member.peer_address.to_string());
     let peers = inner.data.peers()?.into_iter().map(|(_, address)| address.to_string());
     let probe = ClusterProbe {
         me: Identity { cluster: ClusterId(cluster.0), node: inner.data.node() },

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_consensus::types::GroupId;
 use leasehold_control::Command;
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use tokio::time::{Instant, sleep};
 
 use super::services::HAND_OVER_TIMEOUT;
@@ -28,7 +28,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
     let mut control = inner.control.subscribe();
     loop {
         let standing = control.borrow_and_update().nodes().get(&inner.data.node()).map(|node| node.standing);
-        let drained = standing == Some(Standing::Draining);
+        let drained = standing == Some(NodeState::Draining);
         if inner.drained.swap(drained, Ordering::SeqCst) != drained {
             let state =
                 if drained { "drained: it isn't ready and leads nothing" } else { "no longer drained" };
@@ -55,11 +55,11 @@ async fn end_earlier_drain(inner: &Inner, services: &Services) {
     let node = inner.data.node();
     loop {
         let standing = inner.control.borrow().nodes().get(&node).map(|known| known.standing);
-        if standing != Some(Standing::Draining) {
+        if standing != Some(NodeState::Draining) {
             return;
         }
         let by = "the node: it was restarted".into();
-        let activate = Command::SetStanding { node, standing: Standing::Active, by };
+        let activate = Command::SetStanding { node, standing: NodeState::Active, by };
         if let Err(error) = services.router.command(activate, Instant::now() + COMMAND_TIMEOUT).await {
             tracing::debug!(%error, "could not end the drain from before the restart");
         }

@@ -33,8 +33,8 @@ pub struct Gauges {
 impl Cluster {
     /// How many checks this node has sent to leaders in other regions, for itself and its sidecars.
     #[must_use]
-    pub fn far_checks(&self) -> u64 {
-        self.0.services.get().map_or(0, |services| services.router.far_checks())
+    pub fn cross_region_checks(&self) -> u64 {
+        self.0.services.get().map_or(0, |services| services.router.cross_region_checks())
     }
 
     /// The metrics of replication between regions, and the number of usage events that this node's leaders

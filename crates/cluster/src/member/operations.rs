@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use leasehold_control as control;
 use leasehold_model::{NodeId, RequestId, ShardId, TenantId};
-use leasehold_router::Unanswered;
+use leasehold_router::RequestError;
 use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::time::Instant;
 
@@ -24,9 +24,13 @@ impl Cluster {
     /// Sends commands to the leaders of their shards. Returns one reply per command, in order.
     ///
     /// # Errors
-    /// [`Unanswered`].
+    /// [`RequestError`].
     #[inline(never)]
-    pub fn propose(&self, batch: Batch, deadline: Instant) -> BoxFuture<'_, Result<Vec<Reply>, Unanswered>> {
+    pub fn propose(
+        &self,
+        batch: Batch,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Vec<Reply>, RequestError>> {
         Box::pin(async move { self.0.services()?.router.propose(batch, deadline).await })
     }
 
@@ -40,27 +44,27 @@ impl Cluster {
     /// Evaluates an acquire without charging or recording anything.
     ///
     /// # Errors
-    /// [`Unanswered`].
+    /// [`RequestError`].
     #[inline(never)]
     pub fn preview<'a>(
         &'a self,
         limits: &'a [LimitSpec],
         acquire: &'a Acquire,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<Reply, Unanswered>> {
+    ) -> BoxFuture<'a, Result<Reply, RequestError>> {
         Box::pin(async move { self.0.services()?.router.preview(limits, acquire, deadline).await })
     }
 
     /// Submits a command to the control group.
     ///
     /// # Errors
-    /// [`Unanswered`]. A refusal is a reply, not an error.
+    /// [`RequestError`]. A refusal is a reply, not an error.
     #[inline(never)]
     pub fn command(
         &self,
         command: control::Command,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<control::Reply, Unanswered>> {
+    ) -> BoxFuture<'_, Result<control::Reply, RequestError>> {
         Box::pin(async move { self.0.services()?.router.command(command, deadline).await })
     }
 
@@ -102,17 +106,17 @@ impl Cluster {
     async fn detach<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, Unanswered> {
+    ) -> Result<T, RequestError> {
         let done = tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(work)).await;
-        done.ok().flatten().ok_or(Unanswered::Stopping)
+        done.ok().flatten().ok_or(RequestError::Stopping)
     }
 
     /// Collects the status of all reachable nodes, with state hashes if `hashes` is set.
     ///
     /// # Errors
-    /// [`Unanswered`] while the node belongs to no cluster.
+    /// [`RequestError`] while the node belongs to no cluster.
     #[inline(never)]
-    pub fn report(&self, hashes: bool) -> BoxFuture<'_, Result<Report, Unanswered>> {
+    pub fn report(&self, hashes: bool) -> BoxFuture<'_, Result<Report, RequestError>> {
         Box::pin(async move {
             let mut report = self.0.services()?.coordinator.report(hashes).await;
             if !self.0.readiness.rules_settled(report.rules, self.0.clock.boot()) {
@@ -130,13 +134,13 @@ impl Cluster {
     /// filters the list. Each leader reports at most 1,000 leases.
     ///
     /// # Errors
-    /// [`Unanswered`] while the node belongs to no cluster.
+    /// [`RequestError`] while the node belongs to no cluster.
     #[inline(never)]
     pub fn leases(
         &self,
         tenant: Option<TenantId>,
         most: u32,
-    ) -> BoxFuture<'_, Result<LeaseReport, Unanswered>> {
+    ) -> BoxFuture<'_, Result<LeaseReport, RequestError>> {
         Box::pin(async move { Ok(self.0.services()?.coordinator.leases(tenant, most).await) })
     }
 
@@ -146,36 +150,36 @@ impl Cluster {
         &self,
         tenant: Option<TenantId>,
         most: u32,
-    ) -> BoxFuture<'_, Result<LeaseReport, Unanswered>> {
+    ) -> BoxFuture<'_, Result<LeaseReport, RequestError>> {
         self.leases(tenant, most)
     }
 
     /// Looks up a request's outcome in the reply caches of all reachable leaders. Charges nothing.
     ///
     /// # Errors
-    /// [`Unanswered`] while the node belongs to no cluster.
+    /// [`RequestError`] while the node belongs to no cluster.
     #[inline(never)]
-    pub fn request_status(&self, id: RequestId) -> BoxFuture<'_, Result<RequestOutcome, Unanswered>> {
+    pub fn request_status(&self, id: RequestId) -> BoxFuture<'_, Result<RequestOutcome, RequestError>> {
         Box::pin(async move { Ok(self.0.services()?.coordinator.request_status(id).await) })
     }
 
     /// The former name of [`Self::request_status`].
     #[deprecated(note = "use `request_status`")]
-    pub fn recall(&self, id: RequestId) -> BoxFuture<'_, Result<RequestOutcome, Unanswered>> {
+    pub fn recall(&self, id: RequestId) -> BoxFuture<'_, Result<RequestOutcome, RequestError>> {
         self.request_status(id)
     }
 
     /// Sends a query to all other members. Replies are sorted by name, and have no answer if the member timed out.
     ///
     /// # Errors
-    /// [`Unanswered`] while the node belongs to no cluster.
+    /// [`RequestError`] while the node belongs to no cluster.
     #[inline(never)]
-    pub fn ask_members(
+    pub fn query_members(
         &self,
         query: MemberQuery,
         payload: Bytes,
-    ) -> BoxFuture<'_, Result<Vec<MemberReply>, Unanswered>> {
-        Box::pin(async move { Ok(self.0.services()?.coordinator.ask_members(query, payload).await) })
+    ) -> BoxFuture<'_, Result<Vec<MemberReply>, RequestError>> {
+        Box::pin(async move { Ok(self.0.services()?.coordinator.query_members(query, payload).await) })
     }
 
     /// Transfers a shard's leadership to its replica on `to`.

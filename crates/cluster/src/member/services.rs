@@ -10,7 +10,7 @@ use leasehold_consensus::runner::{CreateError, Runner, RunnerConfig};
 use leasehold_consensus::types::GroupId;
 use leasehold_control::NodeRecord;
 use leasehold_model::NodeId;
-use leasehold_wire::peer::Founding;
+use leasehold_wire::peer::BootstrapRecord;
 use parking_lot::Mutex;
 
 use super::{Inner, Phase, catch_up, contact, data_check, drain, events, load, monitor, replicas, slow};
@@ -107,7 +107,7 @@ fn context(
     inner: &Arc<Inner>,
     runner: &Runner,
     router: &Router,
-    bootstrap_record: Option<Founding>,
+    bootstrap_record: Option<BootstrapRecord>,
 ) -> Arc<Context> {
     let (weak, router) = (Arc::downgrade(inner), router.clone());
     Arc::new(Context {
@@ -135,11 +135,11 @@ fn context(
 /// Gives the transport the peer addresses that are known before the control state is.
 fn set_initial_peers(
     inner: &Inner,
-    bootstrap_record: Option<&Founding>,
+    bootstrap_record: Option<&BootstrapRecord>,
     peers: &[(NodeId, String)],
 ) -> Result<(), StartError> {
-    for founder in bootstrap_record.iter().flat_map(|bootstrap_record| &bootstrap_record.founders) {
-        inner.transport.set_peer(founder.id, &founder.peer_address);
+    for initial_member in bootstrap_record.iter().flat_map(|bootstrap_record| &bootstrap_record.founders) {
+        inner.transport.set_peer(initial_member.id, &initial_member.peer_address);
     }
     for (node, address) in inner.data.peers()? {
         inner.transport.set_peer(node, &address);
@@ -159,7 +159,7 @@ async fn open_runner(inner: &Arc<Inner>) -> Result<Runner, StartError> {
     })?;
     let reporter = inner.fatal.clone();
     let config = RunnerConfig {
-        control_timing: Timing::far_apart(),
+        control_timing: Timing::cross_region(),
         snapshot_every: inner.config.snapshot_every,
         keep_entries: inner.config.keep_entries,
         ..RunnerConfig::new(
@@ -179,7 +179,7 @@ async fn open_runner(inner: &Arc<Inner>) -> Result<Runner, StartError> {
 /// Initial voters create the control group. Other nodes start an empty replica of it.
 async fn join_control(
     runner: &Runner,
-    bootstrap_record: Option<&Founding>,
+    bootstrap_record: Option<&BootstrapRecord>,
     me: NodeId,
 ) -> Result<(), CreateError> {
     let founders = bootstrap_record.map(voters).filter(|founders| founders.contains(&me));
@@ -193,8 +193,13 @@ async fn join_control(
     }
 }
 
-fn voters(bootstrap_record: &Founding) -> BTreeSet<NodeId> {
-    bootstrap_record.founders.iter().map(|founder: &NodeRecord| founder.id).take(CONTROL_VOTERS_MAX).collect()
+fn voters(bootstrap_record: &BootstrapRecord) -> BTreeSet<NodeId> {
+    bootstrap_record
+        .founders
+        .iter()
+        .map(|initial_member: &NodeRecord| initial_member.id)
+        .take(CONTROL_VOTERS_MAX)
+        .collect()
 }
 
 /// Spawns the background tasks.

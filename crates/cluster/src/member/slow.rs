@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use leasehold_consensus::transport::{Access, Incoming, Refusal};
 use leasehold_model::{Nanos, NodeId};
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use tokio::time::Instant;
 
 use super::services::HAND_OVER_TIMEOUT;
@@ -78,7 +78,7 @@ async fn delays_of_peers(inner: &Inner) -> Vec<Option<Nanos>> {
     let region = control
         .nodes()
         .values()
-        .filter(|node| *node.region == *inner.config.region && node.standing != Standing::Dead);
+        .filter(|node| *node.region == *inner.config.region && node.standing != NodeState::Dead);
     let peers: Vec<NodeId> = region.map(|node| node.id).filter(|node| *node != inner.data.node()).collect();
     let survey = Survey { kind: DELAY, payload: Bytes::new(), within: SURVEY_TIMEOUT };
     let replies = survey.ask(&inner.transport, peers).await;

@@ -10,7 +10,7 @@ use leasehold_consensus::log::Log;
 use leasehold_consensus::transport::{ClusterId, Identity, Transport, TransportConfig};
 use leasehold_control::NodeRecord;
 use leasehold_placement::Shards;
-use leasehold_wire::peer::{FORM_NODES_MAX, FORM_TEXT_BYTES_MAX, FormRequest};
+use leasehold_wire::peer::{BOOTSTRAP_NODES_MAX, BOOTSTRAP_TEXT_BYTES_MAX, BootstrapStateRequest};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ use super::events::Events;
 use super::readiness::Readiness;
 use super::{Addresses, FatalReporter, Inner, Phase, data_check, monitor, services};
 use crate::clock::Clock;
-use crate::config::{ClusterConfig, Fatal};
+use crate::config::{ClusterConfig, FatalHandler};
 use crate::data::DataDir;
 use crate::error::StartError;
 use crate::membership::bootstrap::{self, BootstrapState};
@@ -37,7 +37,7 @@ pub(super) fn start(
     config: ClusterConfig,
     listener: Option<std::net::TcpListener>,
     clock: Arc<dyn Clock>,
-    fatal: Fatal,
+    fatal: FatalHandler,
 ) -> Pin<Box<dyn Future<Output = Result<Arc<Inner>, StartError>> + Send>> {
     Box::pin(boot(config, listener, clock, fatal))
 }
@@ -46,7 +46,7 @@ async fn boot(
     config: ClusterConfig,
     listener: Option<std::net::TcpListener>,
     clock: Arc<dyn Clock>,
-    fatal: Fatal,
+    fatal: FatalHandler,
 ) -> Result<Arc<Inner>, StartError> {
     check(&config)?;
     let stop = CancellationToken::new();
@@ -156,11 +156,11 @@ async fn join(inner: &Arc<Inner>) -> Result<(), StartError> {
 
 fn check(config: &ClusterConfig) -> Result<(), StartError> {
     let fail = |field, message: String| Err(StartError::Setting { field, message });
-    if config.seeds.is_empty() || config.seeds.len() > FORM_NODES_MAX {
-        return fail("cluster.seeds", format!("name 1 to {FORM_NODES_MAX} seeds"));
+    if config.seeds.is_empty() || config.seeds.len() > BOOTSTRAP_NODES_MAX {
+        return fail("cluster.seeds", format!("name 1 to {BOOTSTRAP_NODES_MAX} seeds"));
     }
     let is_address = |seed: &String| {
-        seed.len() <= FORM_TEXT_BYTES_MAX
+        seed.len() <= BOOTSTRAP_TEXT_BYTES_MAX
             && seed.rsplit_once(':').is_some_and(|(host, port)| {
                 !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
             })
@@ -199,7 +199,7 @@ struct Ports {
     transport: Transport,
     gossip: GossipService,
     addresses: Addresses,
-    request: FormRequest,
+    request: BootstrapStateRequest,
 }
 
 async fn open_ports(
@@ -231,12 +231,12 @@ async fn open_ports(
 }
 
 /// Builds this node's discovery request, and a seed for the transport's RNG.
-fn request(config: &ClusterConfig, record: NodeRecord) -> Result<(FormRequest, u64), StartError> {
+fn request(config: &ClusterConfig, record: NodeRecord) -> Result<(BootstrapStateRequest, u64), StartError> {
     let failed = |error| StartError::System { what: "generating a nonce", source: io::Error::other(error) };
     let mut nonce = [0; 16];
     getrandom::fill(&mut nonce).map_err(failed)?;
     let seed = getrandom::u64().map_err(failed)?;
-    let request = FormRequest {
+    let request = BootstrapStateRequest {
         cluster: config.name.clone(),
         seeds: config.seeds.iter().cloned().collect::<BTreeSet<_>>(),
         shards: config.shards,

@@ -2,7 +2,7 @@
 //!
 //! Each initial member queries all seeds, including itself. When all have replied with matching settings, the node behind
 //! the smallest seed generates the cluster's id and secret. It stores them, with the list of initial members, as the
-//! *bootstrap record* ([`Founding`]), and offers that to the others. Any node that has the record also returns it to an
+//! *bootstrap record* ([`BootstrapRecord`]), and offers that to the others. Any node that has the record also returns it to an
 //! initial member that queries it. A node that has stored the record belongs to the cluster, and starts its control replica
 //! with the initial members as voters. Raft elects a leader once a majority has done so.
 //!
@@ -32,7 +32,9 @@ use leasehold_consensus::meta::MetaError;
 use leasehold_consensus::transport::{Access, CallError, Incoming, Refusal, Transport};
 use leasehold_control::{Cluster, ClusterId, NodeRecord};
 use leasehold_model::NodeId;
-use leasehold_wire::peer::{FormReply, FormRequest, FoundReply, Founding, JoinReply, JoinRequest};
+use leasehold_wire::peer::{
+    BootstrapRecord, BootstrapRecordReply, BootstrapStateReply, BootstrapStateRequest, JoinReply, JoinRequest,
+};
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -61,7 +63,7 @@ const MORE_NODES_WAIT: Duration = Duration::from_secs(15);
 pub(crate) struct BootstrapState {
     data: Arc<DataDir>,
     /// This node's own discovery request.
-    request: FormRequest,
+    request: BootstrapStateRequest,
     state: RwLock<State>,
     /// Notified when a bootstrap record is accepted.
     accepted: Notify,
@@ -69,7 +71,7 @@ pub(crate) struct BootstrapState {
 
 #[derive(Debug, Default)]
 struct State {
-    bootstrap_record: Option<Founding>,
+    bootstrap_record: Option<BootstrapRecord>,
     cluster: Option<ClusterId>,
     /// Which node has reserved this one, and when.
     reserved: Option<(NodeId, Instant)>,
@@ -79,7 +81,7 @@ struct State {
 #[derive(Debug)]
 pub(crate) enum JoinOutcome {
     /// It is named in this bootstrap record.
-    InitialMember(Founding),
+    InitialMember(BootstrapRecord),
     /// It joined an existing cluster.
     Joined {
         cluster: ClusterId,
@@ -93,20 +95,20 @@ impl BootstrapState {
     ///
     /// # Errors
     /// The metadata cannot be read.
-    pub(crate) fn read(data: Arc<DataDir>, request: FormRequest) -> Result<Self, MetaError> {
+    pub(crate) fn read(data: Arc<DataDir>, request: BootstrapStateRequest) -> Result<Self, MetaError> {
         let state =
             State { bootstrap_record: data.bootstrap_record()?, cluster: data.cluster()?, reserved: None };
         Ok(Self { data, request, state: RwLock::new(state), accepted: Notify::new() })
     }
 
     /// The bootstrap record that this node has accepted.
-    pub(crate) fn bootstrap_record(&self) -> Option<Founding> {
+    pub(crate) fn bootstrap_record(&self) -> Option<BootstrapRecord> {
         self.state.read().bootstrap_record.clone()
     }
 
     /// The bootstrap record of this node's cluster. Ignores a record that was accepted while the node joined another
     /// cluster.
-    pub(crate) fn own_bootstrap_record(&self) -> Option<Founding> {
+    pub(crate) fn own_bootstrap_record(&self) -> Option<BootstrapRecord> {
         let state = self.state.read();
         state
             .bootstrap_record
@@ -120,7 +122,7 @@ impl BootstrapState {
     }
 
     /// This node's discovery request, which includes its registration record.
-    pub(crate) const fn request(&self) -> &FormRequest {
+    pub(crate) const fn request(&self) -> &BootstrapStateRequest {
         &self.request
     }
 
@@ -135,7 +137,7 @@ impl BootstrapState {
         Ok(())
     }
 
-    async fn agree(&self, bootstrap_record: Founding) -> Result<Founding, MetaError> {
+    async fn agree(&self, bootstrap_record: BootstrapRecord) -> Result<BootstrapRecord, MetaError> {
         let stored = blocking(&self.data, move |data| data.agree(bootstrap_record)).await?;
         self.state.write().bootstrap_record = Some(stored.clone());
         self.accepted.notify_waiters();
@@ -143,7 +145,7 @@ impl BootstrapState {
     }
 
     /// Answers a discovery request.
-    fn answer(&self, sender: &FormRequest) -> FormReply {
+    fn answer(&self, sender: &BootstrapStateRequest) -> BootstrapStateReply {
         let state = self.state.read();
         agree::answer(&self.request, state.bootstrap_record.as_ref(), state.cluster, sender)
     }
@@ -160,16 +162,16 @@ impl BootstrapState {
         is_free
     }
 
-    async fn offered(&self, bootstrap_record: Founding) -> Result<FoundReply, MetaError> {
+    async fn offered(&self, bootstrap_record: BootstrapRecord) -> Result<BootstrapRecordReply, MetaError> {
         let offered = bootstrap_record.cluster.id;
         if let Some(cluster) = self.cluster().filter(|cluster| *cluster != offered) {
-            return Ok(FoundReply::Other(cluster));
+            return Ok(BootstrapRecordReply::Other(cluster));
         }
         if !agree::names(&bootstrap_record, &self.request) {
-            return Ok(FoundReply::NotMe);
+            return Ok(BootstrapRecordReply::NotMe);
         }
         let stored = self.agree(bootstrap_record).await?.cluster.id;
-        Ok(if stored == offered { FoundReply::Stored } else { FoundReply::Other(stored) })
+        Ok(if stored == offered { BootstrapRecordReply::Stored } else { BootstrapRecordReply::Other(stored) })
     }
 }
 
@@ -183,7 +185,7 @@ pub(crate) fn serve(
     transport.register(RESERVE, Access::Anyone, move |call: Incoming| {
         let identity = weak.upgrade();
         async move {
-            let by = FormRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?.record.id;
+            let by = BootstrapStateRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?.record.id;
             identity
                 .is_some_and(|identity| identity.reserve(by, Instant::now()))
                 .then(Bytes::new)
@@ -194,7 +196,7 @@ pub(crate) fn serve(
     transport.register(DISCOVER, Access::Anyone, move |call: Incoming| {
         let identity = weak.upgrade();
         async move {
-            let sender = FormRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
+            let sender = BootstrapStateRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
             Ok(identity.ok_or(Refusal::NotServed)?.answer(&sender).encode())
         }
     });
@@ -202,7 +204,7 @@ pub(crate) fn serve(
     transport.register(BOOTSTRAP, Access::Anyone, move |call: Incoming| {
         let (identity, fatal) = (weak.upgrade(), Arc::clone(&fatal));
         async move {
-            let bootstrap_record = Founding::decode(call.payload).map_err(|_| Refusal::Malformed)?;
+            let bootstrap_record = BootstrapRecord::decode(call.payload).map_err(|_| Refusal::Malformed)?;
             match identity.ok_or(Refusal::NotServed)?.offered(bootstrap_record).await {
                 Ok(reply) => Ok(reply.encode()),
                 Err(error) => {
@@ -289,7 +291,7 @@ async fn ask_all(identity: &Arc<BootstrapState>, transport: &Transport) -> Disco
 
 /// Reserves the nodes that this one would bootstrap a cluster with. The error says what it waits for.
 async fn prepare(
-    me: &FormRequest,
+    me: &BootstrapStateRequest,
     transport: &Transport,
     found: &Discovered,
     expected: usize,
@@ -322,7 +324,7 @@ async fn prepare(
 
 async fn ask(transport: &Transport, seed: &str, payload: Bytes) -> SeedResponse {
     match transport.call_address(seed, DISCOVER, payload, PROBE_TIMEOUT).await {
-        Ok((_, answer)) => FormReply::decode(answer).map_or_else(
+        Ok((_, answer)) => BootstrapStateReply::decode(answer).map_or_else(
             |_| SeedResponse::Failed("sent an invalid response".to_owned()),
             SeedResponse::Reply,
         ),
@@ -348,7 +350,7 @@ async fn bootstrap(
     identity: &Arc<BootstrapState>,
     transport: &Transport,
     founders: Vec<NodeRecord>,
-) -> Result<Founding, MetaError> {
+) -> Result<BootstrapRecord, MetaError> {
     let request = &identity.request;
     let failed = |error| MetaError::Io(std::io::Error::other(error));
     let (mut id, mut secret) = ([0; 16], [0; 16]);
@@ -361,10 +363,12 @@ async fn bootstrap(
         replicas: request.replicas,
     };
     let bootstrap_record =
-        identity.agree(Founding { cluster, name: request.cluster.clone(), founders }).await?;
+        identity.agree(BootstrapRecord { cluster, name: request.cluster.clone(), founders }).await?;
     tracing::info!(cluster = %bootstrap_record.cluster.id, founders = bootstrap_record.founders.len(), "cluster bootstrapped");
-    for founder in bootstrap_record.founders.iter().filter(|founder| founder.id != request.record.id) {
-        let (transport, address) = (transport.clone(), Arc::clone(&founder.peer_address));
+    for initial_member in
+        bootstrap_record.founders.iter().filter(|initial_member| initial_member.id != request.record.id)
+    {
+        let (transport, address) = (transport.clone(), Arc::clone(&initial_member.peer_address));
         let offer = bootstrap_record.clone().encode();
         // A node that misses the offer gets the record with its next query.
         leasehold_task::spawn(async move {

@@ -13,8 +13,8 @@ use leasehold_consensus::transport::{Access, Incoming, Refusal as Refused, Trans
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{ClusterId, Command, Control, NodeRecord, Refusal, Reply};
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
-use leasehold_wire::peer::{FormRequest, JoinReply, JoinRequest};
+use leasehold_placement::NodeState;
+use leasehold_wire::peer::{BootstrapStateRequest, JoinReply, JoinRequest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -41,7 +41,7 @@ pub(crate) struct JoinHandler {
     /// The cluster's name.
     pub(crate) name: String,
     /// This node's discovery request, used as a probe.
-    pub(crate) request: FormRequest,
+    pub(crate) request: BootstrapStateRequest,
     pub(crate) runner: Runner,
     pub(crate) transport: Transport,
     pub(crate) router: Router,
@@ -86,11 +86,10 @@ pub(crate) fn consider(cluster_name: &str, control: &Control, name: &str, record
             record.id
         ));
     }
-    let same_name = control
-        .nodes()
-        .values()
-        .find(|known| known.name == record.name && known.id != record.id && known.standing != Standing::Dead);
-    let dead = control.nodes().get(&record.id).is_some_and(|known| known.standing == Standing::Dead);
+    let same_name = control.nodes().values().find(|known| {
+        known.name == record.name && known.id != record.id && known.standing != NodeState::Dead
+    });
+    let dead = control.nodes().get(&record.id).is_some_and(|known| known.standing == NodeState::Dead);
     match (same_name, dead) {
         (None, false) => Admission::Register,
         (None, true) => Admission::Reinstate,
@@ -171,7 +170,7 @@ impl JoinHandler {
                 self.claims.lock().remove(&known.id);
                 let (node, by) = (known.id, format!("its successor {}", record.id).into());
                 tracing::info!(node = node.0, successor = record.id.0, name = %record.name, "node replaced");
-                match self.command(Command::SetStanding { node, standing: Standing::Dead, by }).await {
+                match self.command(Command::SetStanding { node, standing: NodeState::Dead, by }).await {
                     Ok(()) => self.register(cluster, record.id, Command::Register(record)).await,
                     Err(reply) => reply,
                 }
@@ -224,7 +223,7 @@ impl JoinHandler {
         }
         let control = Arc::clone(&self.control.borrow());
         let others =
-            control.nodes().values().filter(|known| known.id != node && known.standing != Standing::Dead);
+            control.nodes().values().filter(|known| known.id != node && known.standing != NodeState::Dead);
         let peers = others.map(|known| (known.id, known.peer_address.to_string())).collect();
         JoinReply::Welcome { cluster, peers }
     }

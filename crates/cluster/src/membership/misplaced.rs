@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use leasehold_consensus::transport::{Identity, Transport};
-use leasehold_wire::peer::FormRequest;
+use leasehold_wire::peer::BootstrapStateRequest;
 use tokio::task::JoinSet;
 
 use crate::peers::calls::DISCOVER;
@@ -23,7 +23,7 @@ pub(crate) struct ClusterProbe {
     /// The node, and the cluster that its directory belongs to.
     pub(crate) me: Identity,
     /// This node's discovery request.
-    pub(crate) request: FormRequest,
+    pub(crate) request: BootstrapStateRequest,
     /// The last known peer addresses in the directory.
     pub(crate) known: BTreeSet<String>,
 }

@@ -14,8 +14,8 @@ use leasehold_consensus::transport::Transport;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Control, FeatureLevels, NodeRecord};
 use leasehold_model::{Nanos, NodeId, ShardId};
-use leasehold_placement::{self as placement, Layout, ShardMap, Shards, Standing};
-use leasehold_wire::peer::{Founding, StatusReply, StatusRequest};
+use leasehold_placement::{self as placement, Layout, NodeState, ShardMap, Shards};
+use leasehold_wire::peer::{BootstrapRecord, StatusReply, StatusRequest};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -58,7 +58,7 @@ pub(crate) enum ReconcileError {
 }
 
 /// Computes the first shard map from the bootstrap record. Every initial member gets the same result.
-pub(crate) fn first_map(bootstrap_record: &Founding) -> Option<ShardMap> {
+pub(crate) fn first_map(bootstrap_record: &BootstrapRecord) -> Option<ShardMap> {
     let layout = Layout {
         shards: Shards::new(bootstrap_record.cluster.shards).ok()?,
         replicas: usize::try_from(bootstrap_record.cluster.replicas).ok()?,
@@ -122,7 +122,7 @@ pub(crate) fn is_leaving_empty(control: &Control, node: NodeId) -> bool {
         placement.replicas.contains(&node)
             && control.moves().get(&shard).is_none_or(|moving| moving.from != Some(node))
     };
-    control.nodes().get(&node).is_some_and(|record| record.standing == Standing::Leaving)
+    control.nodes().get(&node).is_some_and(|record| record.standing == NodeState::Leaving)
         && !(0..).map(ShardId).zip(&control.map().shards).any(stays)
 }
 
@@ -132,7 +132,7 @@ fn holds_shards(control: &Control, node: NodeId) -> bool {
 
 /// The addresses of all other nodes that are not dead.
 pub(crate) fn addresses(control: &Control, me: NodeId) -> BTreeMap<NodeId, Arc<str>> {
-    let others = control.nodes().values().filter(|node| node.id != me && node.standing != Standing::Dead);
+    let others = control.nodes().values().filter(|node| node.id != me && node.standing != NodeState::Dead);
     others.map(|node| (node.id, Arc::clone(&node.peer_address))).collect()
 }
 
@@ -193,7 +193,7 @@ impl Reconciler {
     /// Fails if this binary does not support the cluster's feature level. Otherwise stores the level for the next start.
     async fn check_level(&mut self, control: &Control) -> Result<(), ReconcileError> {
         let level = control.feature_level();
-        if !self.levels.hold(level) {
+        if !self.levels.contains(level) {
             return Err(ReconcileError::Level(StartError::Level { level, supported: self.levels }));
         }
         if level != self.level {
@@ -210,8 +210,8 @@ impl Reconciler {
     /// it may be reinstated, or be replaying the log from before it was.
     fn has_left(&mut self, control: &Control) -> bool {
         let standing = control.nodes().get(&self.me).map(|node| node.standing);
-        if standing != Some(Standing::Dead) {
-            self.leaving = standing == Some(Standing::Leaving);
+        if standing != Some(NodeState::Dead) {
+            self.leaving = standing == Some(NodeState::Leaving);
             return false;
         }
         self.leaving && !holds_shards(control, self.me)
@@ -308,7 +308,7 @@ impl Reconciler {
 
     fn update_preferred(&mut self, control: &Control) {
         let full = *self.full.borrow_and_update();
-        let drained = control.nodes().get(&self.me).is_some_and(|node| node.standing == Standing::Draining);
+        let drained = control.nodes().get(&self.me).is_some_and(|node| node.standing == NodeState::Draining);
         for (shard, placement) in (0..).map(ShardId).zip(&control.map().shards) {
             let group = GroupId::of_shard(shard);
             let preferred = placement.leader == Some(self.me) && !full && !drained;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use leasehold_control::NodeRecord;
 use leasehold_gossip::Profile;
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -120,7 +120,7 @@ pub(crate) fn record(config: &ClusterConfig, id: NodeId, advertised: &Advertised
         zone: config.zone.as_str().into(),
         region: config.region.as_str().into(),
         weight: config.weight,
-        standing: Standing::Active,
+        standing: NodeState::Active,
         levels: config.levels,
     }
 }

@@ -3,7 +3,7 @@
 use leasehold_consensus::transport::Kind;
 use leasehold_model::NodeId;
 use leasehold_router::AttemptError;
-use leasehold_wire::peer::Answered;
+use leasehold_wire::peer::LeaderResponse;
 
 /// Discovery: queries a seed's bootstrap state. Open to non-members.
 pub(crate) const DISCOVER: Kind = Kind::app(1);
@@ -47,11 +47,11 @@ pub(crate) const RECALL: Kind = Kind::app(17);
 pub(crate) const TOP_KEYS: Kind = Kind::app(11);
 
 /// Converts the outcome of a leader-only call into its reply. `hint` is the leader, if another is known.
-pub(crate) fn answered<T>(outcome: Result<T, AttemptError>, hint: Option<NodeId>) -> Answered<T> {
+pub(crate) fn answered<T>(outcome: Result<T, AttemptError>, hint: Option<NodeId>) -> LeaderResponse<T> {
     match outcome {
-        Ok(reply) => Answered::Reply(reply),
-        Err(AttemptError::NotLeader) => Answered::NotLeader { hint },
-        Err(AttemptError::Overloaded) => Answered::Overloaded,
-        Err(AttemptError::Unknown) => Answered::Unknown { hint },
+        Ok(reply) => LeaderResponse::Reply(reply),
+        Err(AttemptError::NotLeader) => LeaderResponse::NotLeader { hint },
+        Err(AttemptError::Overloaded) => LeaderResponse::Overloaded,
+        Err(AttemptError::Unknown) => LeaderResponse::Unknown { hint },
     }
 }

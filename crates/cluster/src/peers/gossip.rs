@@ -10,10 +10,10 @@ use leasehold_consensus::runner::Runner;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Control, NodeRecord};
 use leasehold_gossip::{
-    Boot, Counts, Gossip, GossipConfig, KeyRing, LeaderHint, Load, Members, StartError as Failed,
+    Counts, Gossip, GossipConfig, Incarnation, KeyRing, LeaderHint, Load, Members, StartError as Failed,
 };
 use leasehold_model::{NodeId, RulesVersion};
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use parking_lot::RwLock;
 use tokio::net::UdpSocket;
 
@@ -46,7 +46,7 @@ impl GossipService {
     ) -> Result<Self, StartError> {
         let config = GossipConfig {
             id: record.id,
-            boot: Boot(boot),
+            boot: Incarnation(boot),
             listen: SocketAddr::new(config.gossip_listen.ip(), port),
             advertise: Some(advertised),
             seeds: gossip_seeds(&config.seeds, port),
@@ -90,7 +90,7 @@ impl GossipService {
 
     /// Adds the registered nodes as gossip contacts.
     pub(crate) fn follow(&self, control: &Control) {
-        let living = control.nodes().values().filter(|node| node.standing != Standing::Dead);
+        let living = control.nodes().values().filter(|node| node.standing != NodeState::Dead);
         let addresses = living.filter_map(|node| node.gossip_address.parse().ok()).take(KNOWN_MAX).collect();
         self.with(|gossip| gossip.set_known(addresses));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use leasehold_wire::peer::FORM_NODES_MAX;
+use leasehold_wire::peer::BOOTSTRAP_NODES_MAX;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -22,7 +22,7 @@ pub(crate) async fn addresses(seed: &str) -> BTreeSet<SocketAddr> {
         return HOSTS.lock().iter().filter(|(name, _)| name == seed).map(|(_, address)| *address).collect();
     }
     let found = timeout(LOOKUP_TIMEOUT, lookup_host(seed)).await.ok().and_then(Result::ok);
-    found.into_iter().flatten().take(2 * FORM_NODES_MAX).collect()
+    found.into_iter().flatten().take(2 * BOOTSTRAP_NODES_MAX).collect()
 }
 
 /// What to dial to reach every node behind `seed`. A name with one address is kept, so that it is looked up on each connect.

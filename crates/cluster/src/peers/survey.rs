@@ -11,7 +11,7 @@ use leasehold_consensus::transport::{Kind, Transport};
 use leasehold_consensus::types::GroupId;
 use leasehold_control::Control;
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use leasehold_wire::peer::PeerError;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -71,6 +71,6 @@ impl Survey {
 
 /// The names of all other nodes that are not dead.
 pub(crate) fn others(control: &Control, me: NodeId) -> BTreeMap<NodeId, Arc<str>> {
-    let others = control.nodes().values().filter(|node| node.id != me && node.standing != Standing::Dead);
+    let others = control.nodes().values().filter(|node| node.id != me && node.standing != NodeState::Dead);
     others.map(|node| (node.id, Arc::clone(&node.name))).collect()
 }

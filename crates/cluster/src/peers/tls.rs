@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use leasehold_consensus::transport::{Plain, Secure, SecureStream, Wrapped};
+use leasehold_consensus::transport::{HandshakeFuture, Plain, SecureStream, StreamSecurity};
 use leasehold_identity::{Callee, Credentials, ListenerKind, server_valid_for};
 use leasehold_model::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, split};
@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
 /// The security layer for peer connections: TLS if there are credentials, otherwise plaintext.
-pub(crate) fn secure(credentials: Option<Credentials>) -> Arc<dyn Secure> {
+pub(crate) fn secure(credentials: Option<Credentials>) -> Arc<dyn StreamSecurity> {
     match credentials {
         Some(credentials) => Arc::new(Tls(credentials)),
         None => Arc::new(Plain),
@@ -28,8 +28,8 @@ pub(crate) fn secure(credentials: Option<Credentials>) -> Arc<dyn Secure> {
 #[derive(Clone, Debug)]
 struct Tls(Credentials);
 
-impl Secure for Tls {
-    fn connect(&self, stream: TcpStream, _to: Option<NodeId>) -> Wrapped<'_> {
+impl StreamSecurity for Tls {
+    fn connect(&self, stream: TcpStream, _to: Option<NodeId>) -> HandshakeFuture<'_> {
         Box::pin(async move {
             let stream = self.0.connect(Callee::Peer, stream).await?;
             let valid_for = server_valid_for(&stream);
@@ -37,7 +37,7 @@ impl Secure for Tls {
         })
     }
 
-    fn accept(&self, stream: TcpStream) -> Wrapped<'_> {
+    fn accept(&self, stream: TcpStream) -> HandshakeFuture<'_> {
         Box::pin(async move {
             let peer = stream.peer_addr().ok();
             let accepted =

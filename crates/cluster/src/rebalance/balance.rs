@@ -11,7 +11,7 @@ use std::time::Duration;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, Refusal, Reply};
 use leasehold_model::{Epoch, NodeId, ShardId};
-use leasehold_placement::{Standing, prefer_leader};
+use leasehold_placement::{NodeState, prefer_leader};
 use leasehold_wire::peer::{Change, ChangeReply, ChangeRequest, ReplicaStatus};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -142,7 +142,7 @@ async fn hand_over_one(context: &Context, group: GroupId) {
     let control = context.control();
     let placement = group.shard().and_then(|shard| control.map().shards.get(usize::try_from(shard.0).ok()?));
     let stays =
-        |node: NodeId| control.nodes().get(&node).is_some_and(|record| record.standing == Standing::Active);
+        |node: NodeId| control.nodes().get(&node).is_some_and(|record| record.standing == NodeState::Active);
     let preferred = |node: NodeId| placement.is_some_and(|placement| placement.leader == Some(node));
     let mut best = ready(context, &status);
     best.sort_by_key(|node| {

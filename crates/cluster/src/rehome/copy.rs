@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
 use leasehold_consensus::types::GroupId;
-use leasehold_limit::{Ask, Operation};
+use leasehold_limit::{Operation, TokenRequest};
 use leasehold_model::{Key, Nanos, ShardId, TenantId};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Reset};
 use leasehold_task::spawn_blocking;
@@ -156,8 +156,12 @@ impl Rehomer {
             .iter()
             .map(|(_, target)| spec_with(target, Operation::TransferOut(Nanos::ZERO)))
             .collect();
-        let peeks =
-            (0..).zip(targets).map(|(limit, &(key, _))| Demand { key, limit, ask: Ask::PEEK, shadow: true });
+        let peeks = (0..).zip(targets).map(|(limit, &(key, _))| Demand {
+            key,
+            limit,
+            ask: TokenRequest::PEEK,
+            shadow: true,
+        });
         let acquire = Acquire { demands: peeks.collect(), ..Acquire::default() };
 
         let Ok(Reply::Acquired(peeked)) = self.router.preview(&peeking, &acquire, deadline).await else {
@@ -182,7 +186,7 @@ impl Rehomer {
                 demands.push(Demand {
                     key,
                     limit: limits.len().try_into().ok()?,
-                    ask: Ask::exactly(units),
+                    ask: TokenRequest::exactly(units),
                     shadow: true,
                 });
                 limits.push(spec_with(target, operation));

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, FeatureLevels, Refusal, Reply};
 use leasehold_model::{Epoch, ShardId};
-use leasehold_placement::{ShardMap, Standing};
-use leasehold_router::Unanswered;
+use leasehold_placement::{NodeState, ShardMap};
+use leasehold_router::RequestError;
 
 use super::Rehomer;
 use crate::inspect::report::{self, GroupReport, ReplicaReport, Report};
@@ -59,7 +59,7 @@ pub enum RetireError {
     Refused(Refusal),
     /// The control group did not answer.
     #[error("{0}")]
-    Unanswered(#[from] Unanswered),
+    Unanswered(#[from] RequestError),
     /// A new replica could not be created.
     #[error("shard {0} could not be created on this node: {1}")]
     Create(ShardId, String),
@@ -119,7 +119,7 @@ fn plan(report: &Report, region: &str) -> Result<Retirement, RetireError> {
         return Err(RetireError::Running(Arc::clone(&member.record.name)));
     }
     if let Some(member) =
-        outside.iter().find(|member| !member.answered && member.record.standing != Standing::Dead)
+        outside.iter().find(|member| !member.answered && member.record.standing != NodeState::Dead)
     {
         return Err(RetireError::Unreachable(Arc::clone(&member.record.name)));
     }

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leasehold_control::Control;
-use leasehold_limit::rules::{SENT_TEXT, Scope, parse};
-use leasehold_limit::{Ask, CommitMode, Consistency, KeySecret, RegionCopy, RegionShare, State};
+use leasehold_limit::rules::{Scope, UPLOADED_FILE_NAME, parse};
+use leasehold_limit::{CommitMode, Consistency, KeySecret, RegionCopy, RegionShare, State, TokenRequest};
 use leasehold_model::{Key, RulesVersion, ShardId, Stamp, TenantId};
 use leasehold_placement::{ShardMap, Shards, ShareMap};
 use leasehold_shard::LimitSpec;
@@ -53,7 +53,7 @@ impl Change {
     pub(super) fn new(control: &Control, next: &ShardMap, level: u32) -> Option<Self> {
         let secret = KeySecret::new(control.cluster()?.secret);
         let domains =
-            control.rules().values().filter_map(|rules| parse(SENT_TEXT, &rules.text, &secret).ok());
+            control.rules().values().filter_map(|rules| parse(UPLOADED_FILE_NAME, &rules.text, &secret).ok());
         let rules: Vec<_> = domains.flat_map(|domain| domain.rules).collect();
         let regions: BTreeSet<_> = next.shards.iter().filter_map(|shard| shard.home.as_deref()).collect();
         let homes = regions.into_iter().map(|region| (control.map().at_home(region), next.at_home(region)));
@@ -169,7 +169,7 @@ impl Target {
         for (charged_at, units) in self.newest(self.usage(at), at) {
             limit.record_past(&mut state, at, units, charged_at, 0);
         }
-        limit.decide(&state, at, Ask::PEEK).remaining
+        limit.decide(&state, at, TokenRequest::PEEK).remaining
     }
 
     /// The newest `units` tokens of the inherited usage, in at most [`CHARGES_MAX`] charges. Merged ones get

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use leasehold_consensus::transport::{Access, Incoming, Refusal, Transport};
 use leasehold_consensus::types::GroupId;
 use leasehold_model::{BootTime, Nanos, NodeId, Stamp};
-use leasehold_shard::{Anchor, Ground};
+use leasehold_shard::{Anchor, ClockOrigin};
 use leasehold_wire::peer::ClockReply;
 use parking_lot::Mutex;
 
@@ -57,9 +57,14 @@ impl CatchUp {
         self.enabled.store(false, Relaxed);
     }
 
-    /// Advances `ground`, the clock's starting point, to the wall time that a majority of `voters` have
+    /// Advances `clock_origin`, the clock's starting point, to the wall time that a majority of `voters` have
     /// reached. `None` while their clocks are being read.
-    pub(crate) fn resume(&self, group: GroupId, voters: &BTreeSet<NodeId>, ground: Ground) -> Option<Ground> {
+    pub(crate) fn resume(
+        &self,
+        group: GroupId,
+        voters: &BTreeSet<NodeId>,
+        clock_origin: ClockOrigin,
+    ) -> Option<ClockOrigin> {
         let (reached, now) = (self.clock.reached_by(voters), self.clock.boot());
         if !reached.is_some_and(|reached| reached.conclusive) {
             if now.since(*self.waiting_since.lock().entry(group).or_insert(now)) < WAIT_MAX {
@@ -68,15 +73,15 @@ impl CatchUp {
             }
             tracing::warn!(group = group.0, "no majority of wall clocks agrees: the shard clock may lag");
         }
-        let Some((anchor, reached)) = ground.anchor.zip(reached) else { return Some(ground) };
+        let Some((anchor, reached)) = clock_origin.anchor.zip(reached) else { return Some(clock_origin) };
         // The former leader's clock may be the slowest of those that agree. Slewing closes the rest.
         let stamp = Stamp(reached.wall.0).before(reached.spread);
         let lag = stamp.since(anchor.stamp.after(now.since(anchor.boot)));
         if lag == Nanos::ZERO || !self.enabled.load(Relaxed) {
-            return Some(ground);
+            return Some(clock_origin);
         }
         tracing::info!(group = group.0, %lag, "shard clock caught up with the majority of wall clocks");
-        Some(Ground { anchor: Some(Anchor { boot: now, stamp }), ..ground })
+        Some(ClockOrigin { anchor: Some(Anchor { boot: now, stamp }), ..clock_origin })
     }
 
     /// Reads the voters' clocks in the background.

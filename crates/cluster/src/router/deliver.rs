@@ -11,7 +11,7 @@ use leasehold_router::{
     AttemptError, Count, Group, Host as _, Message, MessageId, Request, Response, Router,
 };
 use leasehold_wire::entry::encode_traced;
-use leasehold_wire::peer::{Answered, CommandRequest, Payload, PreviewRequest};
+use leasehold_wire::peer::{CommandRequest, LeaderResponse, Payload, PreviewRequest};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -86,7 +86,7 @@ async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, ..
     let (kind, payload, read): (_, _, fn(Bytes) -> Response) = match request {
         Request::Commands(batch) => {
             if is_cross_region {
-                host.leaders.meters.count_far_checks(&batch);
+                host.leaders.meters.count_cross_region_checks(&batch);
             }
             (calls::ASK, encode_traced(&batch, &traces), |bytes| read(bytes, Response::Replies))
         }
@@ -107,11 +107,11 @@ async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, ..
 }
 
 fn read<T: Payload>(bytes: Bytes, response: impl FnOnce(T) -> Response) -> Response {
-    match Answered::<T>::decode(bytes) {
-        Ok(Answered::Reply(reply)) => response(reply),
-        Ok(Answered::Overloaded) => Response::Failed(AttemptError::Overloaded, None),
-        Ok(Answered::NotLeader { hint }) => Response::Failed(AttemptError::NotLeader, hint),
-        Ok(Answered::Unknown { hint }) => Response::Failed(AttemptError::Unknown, hint),
+    match LeaderResponse::<T>::decode(bytes) {
+        Ok(LeaderResponse::Reply(reply)) => response(reply),
+        Ok(LeaderResponse::Overloaded) => Response::Failed(AttemptError::Overloaded, None),
+        Ok(LeaderResponse::NotLeader { hint }) => Response::Failed(AttemptError::NotLeader, hint),
+        Ok(LeaderResponse::Unknown { hint }) => Response::Failed(AttemptError::Unknown, hint),
         Err(_) => Response::Malformed { sent: true },
     }
 }

@@ -1,7 +1,7 @@
 //! The clocks with which this node timestamps log entries: one for each group that it leads, restarted in
 //! each Raft term.
 //!
-//! Invariant: a clock starts once per term, from the local replica's last applied timestamp (its [`Ground`]).
+//! Invariant: a clock starts once per term, from the local replica's last applied timestamp (its [`ClockOrigin`]).
 //! After that it only slews towards wall time.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use leasehold_consensus::types::GroupId;
 use leasehold_model::Stamp;
-use leasehold_shard::{Ground, SteeredClock};
+use leasehold_shard::{ClockOrigin, SlewingClock};
 use parking_lot::Mutex;
 
 use crate::clock::Clock;
@@ -24,7 +24,7 @@ pub(crate) struct GroupClocks {
 #[derive(Clone, Copy, Debug)]
 struct TermClock {
     term: u64,
-    clock: SteeredClock,
+    clock: SlewingClock,
 }
 
 impl GroupClocks {
@@ -34,13 +34,18 @@ impl GroupClocks {
 
     /// The current timestamp for a leader in `term`. Starts that term's clock if needed. `None` if this node
     /// has since led a later term.
-    pub(crate) fn stamp(&self, group: GroupId, term: u64, ground: impl FnOnce() -> Ground) -> Option<Stamp> {
+    pub(crate) fn stamp(
+        &self,
+        group: GroupId,
+        term: u64,
+        clock_origin: impl FnOnce() -> ClockOrigin,
+    ) -> Option<Stamp> {
         if let Some(stamp) = self.known(group, term) {
             return stamp;
         }
         // Called without the lock, so that a busy state machine does not block other groups.
-        let ground = ground();
-        let started = ground.line(self.clock.boot(), self.clock.wall());
+        let clock_origin = clock_origin();
+        let started = clock_origin.start_clock(self.clock.boot(), self.clock.wall());
         let mut by_group = self.by_group.lock();
         let current = by_group.entry(group).or_insert(TermClock { term, clock: started });
         if current.term < term {

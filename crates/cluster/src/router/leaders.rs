@@ -27,7 +27,7 @@ use super::notices::Notifier;
 use super::refill::Refill;
 use super::transfers::Started;
 use crate::machine::ShardMachine;
-use crate::router::local_groups::{APPLIED_MAX, LocalGroups};
+use crate::router::local_groups::{APPLY_TIMEOUT, LocalGroups};
 
 /// How often a leader with uncommitted usage checks whether it has its Raft lease back.
 const SUSPENDED_POLL: Duration = Duration::from_millis(20);
@@ -224,7 +224,7 @@ impl Leaders {
     pub(super) fn tick(self: &Arc<Self>) {
         for led in self.local.runner.groups().into_iter().filter_map(|group| self.led(group.shard()?)) {
             self.serve(&led, |leader, replica| {
-                if replica.shard.holds_anything() {
+                if replica.shard.has_time_dependent_state() {
                     leader.tick();
                 }
             });
@@ -392,7 +392,7 @@ impl Leaders {
         let exchange = led.leader.lock().exchange().clone();
         let outcome = self
             .local
-            .propose::<Vec<Reply>>(led.group, encode_entry(entry, &exchange), proposed + APPLIED_MAX)
+            .propose::<Vec<Reply>>(led.group, encode_entry(entry, &exchange), proposed + APPLY_TIMEOUT)
             .await;
         let took = Nanos(u64::try_from(proposed.elapsed().as_nanos()).unwrap_or(u64::MAX));
         let level = self.control.borrow().feature_level();

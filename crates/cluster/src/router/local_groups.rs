@@ -11,7 +11,7 @@ use leasehold_consensus::runner::{ProposeError, Runner};
 use leasehold_consensus::types::GroupId;
 use leasehold_model::{NodeId, Stamp};
 use leasehold_router::AttemptError;
-use leasehold_shard::Ground;
+use leasehold_shard::ClockOrigin;
 use tokio::time::{Instant, sleep};
 
 use crate::machine::{ControlMachine, ShardMachine};
@@ -20,7 +20,7 @@ use crate::router::group_clocks::GroupClocks;
 
 /// The timeout of a proposal, longer than a slow disk takes. The entry's requests are then retried, possibly
 /// at another leader.
-pub(crate) const APPLIED_MAX: Duration = Duration::from_secs(2);
+pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a pending proposal checks that this node still serves the group. A deposed leader may never
 /// learn the outcome.
 const LEADERSHIP_POLL: Duration = Duration::from_millis(50);
@@ -57,25 +57,29 @@ impl LocalGroups {
         let stamp = match self.clocks.known(group, term) {
             Some(stamp) => stamp,
             None => {
-                let ground = self.ground(group)?;
-                self.clocks.stamp(group, term, || ground)
+                let clock_origin = self.clock_origin(group)?;
+                self.clocks.stamp(group, term, || clock_origin)
             }
         };
         // Check the Raft lease after taking the timestamp: the process may have been suspended in between.
         self.serves(group).then_some((term, stamp?))
     }
 
-    fn ground(&self, group: GroupId) -> Option<Ground> {
-        let (ground, live) = match group.shard() {
+    fn clock_origin(&self, group: GroupId) -> Option<ClockOrigin> {
+        let (clock_origin, live) = match group.shard() {
             Some(_) => self
                 .runner
-                .with_machine(group, |machine: &ShardMachine| (machine.ground(), machine.is_live())),
+                .with_machine(group, |machine: &ShardMachine| (machine.clock_origin(), machine.is_live())),
             None => self
                 .runner
-                .with_machine(group, |machine: &ControlMachine| (machine.ground(), machine.is_live())),
+                .with_machine(group, |machine: &ControlMachine| (machine.clock_origin(), machine.is_live())),
         }?;
         // An ordinary failover continues by the boot clock, even if every wall clock has stepped.
-        if live { Some(ground) } else { self.catch_up.resume(group, &self.runner.voters(group), ground) }
+        if live {
+            Some(clock_origin)
+        } else {
+            self.catch_up.resume(group, &self.runner.voters(group), clock_origin)
+        }
     }
 
     /// Proposes an entry, and returns the state machine's reply of type `A`. If the replica loses its Raft
@@ -88,7 +92,7 @@ impl LocalGroups {
     ) -> Result<A, AttemptError> {
         // A rule file can take longer to replicate, and a retry would append it again.
         let deadline =
-            if group == GroupId::CONTROL { deadline } else { deadline.min(Instant::now() + APPLIED_MAX) };
+            if group == GroupId::CONTROL { deadline } else { deadline.min(Instant::now() + APPLY_TIMEOUT) };
         let mut proposal = pin!(self.runner.propose(group, entry, deadline));
         loop {
             tokio::select! {

@@ -28,7 +28,7 @@ pub(super) fn answer_as_follower(
     }
     let batch = Batch { limits: limits.to_vec(), commands: vec![command.clone()], ..Batch::default() };
     let decide = |machine: &ShardMachine| {
-        let anchor = machine.ground().anchor?;
+        let anchor = machine.clock_origin().anchor?;
         let mut shard = Shard::restore(machine.shard.snapshot(), machine.bounds()).ok()?;
         let at = Stamp(anchor.stamp.0 + SystemClock.boot().0.saturating_sub(anchor.boot.0));
         shard.apply(&batch, at).pop()

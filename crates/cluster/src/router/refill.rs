@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Leaders;
-use super::local_groups::APPLIED_MAX;
+use super::local_groups::APPLY_TIMEOUT;
 use crate::clock::Clock as _;
 use crate::peers::calls;
 
@@ -66,7 +66,7 @@ pub(super) fn start(transport: &Transport, leaders: &Arc<Leaders>) -> impl Futur
     });
     let (transport, leaders) = (transport.clone(), Arc::clone(leaders));
     async move {
-        tokio::join!(leaders.renew_for_ever(&transport), leaders.plan_for_ever());
+        tokio::join!(leaders.renewal_loop(&transport), leaders.planning_loop());
     }
 }
 
@@ -88,7 +88,7 @@ impl Leaders {
             .map_or(RefillRate::NORMAL, |lease| lease.rate)
     }
 
-    async fn renew_for_ever(&self, transport: &Transport) {
+    async fn renewal_loop(&self, transport: &Transport) {
         loop {
             self.await_leasing().await;
             let requested = self.now();
@@ -124,7 +124,7 @@ impl Leaders {
         })
     }
 
-    async fn plan_for_ever(&self) {
+    async fn planning_loop(&self) {
         loop {
             self.await_leasing().await;
             sleep(INTERVAL / 2).await;
@@ -133,7 +133,7 @@ impl Leaders {
                 Some((change, control.region_name(change.region)?, at))
             });
             let Some((change, region, at)) = next.flatten() else { continue };
-            let (entry, deadline) = (encode_refill_change(at, change), Instant::now() + APPLIED_MAX);
+            let (entry, deadline) = (encode_refill_change(at, change), Instant::now() + APPLY_TIMEOUT);
             if self.local.propose(GroupId::CONTROL, entry, deadline).await == Ok(true) {
                 tracing::info!(%region, phase = ?change.phase, "a region's refill changed phase");
             }

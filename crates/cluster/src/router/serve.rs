@@ -8,7 +8,7 @@ use leasehold_consensus::transport::{Access, Incoming, Kind, Refusal, Transport}
 use leasehold_consensus::types::GroupId;
 use leasehold_router::{AttemptError, fits};
 use leasehold_wire::lease::decode_notices;
-use leasehold_wire::peer::{AskRequest, CommandRequest, Payload, PreviewRequest};
+use leasehold_wire::peer::{CommandRequest, ForwardedBatch, Payload, PreviewRequest};
 use tokio::time::Instant;
 
 use super::Leaders;
@@ -37,7 +37,8 @@ where
 }
 
 async fn commands(leaders: Arc<Leaders>, call: Incoming) -> Served {
-    let AskRequest { batch, traces } = AskRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
+    let ForwardedBatch { batch, traces } =
+        ForwardedBatch::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     let shard = call.group.shard().filter(|_| fits(&batch)).ok_or(Refusal::Malformed)?;
     let span = |trace| {
         leasehold_observe::follow!(

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leasehold_cluster::Cluster;
-use leasehold_limit::{Algorithm, Ask, Limit, Window};
+use leasehold_limit::{Algorithm, Limit, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, NodeId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 use parking_lot::Mutex;
@@ -134,7 +134,7 @@ fn one(kind: usize, n: u64) -> Batch {
     let key = Key { high: n.wrapping_mul(0x9e37_79b9_7f4a_7c15), low: n * 2 + kind as u64 };
     let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), QUOTAS[kind], A_CENTURY).unwrap();
     let limit = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
-    let demand = Demand { key, limit: 0, ask: Ask::exactly(1), shadow: false };
+    let demand = Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false };
     let acquire = Acquire { demands: vec![demand], ..Acquire::default() };
     Batch { limits: vec![limit], commands: vec![Command::Acquire(acquire)], ..Batch::default() }
 }

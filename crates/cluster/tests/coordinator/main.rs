@@ -11,18 +11,18 @@ use std::time::Duration;
 use leasehold_cluster::{Report, Role};
 use leasehold_control::{Command, Reply};
 use leasehold_model::{NodeId, ShardId};
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 
 use load::Load;
 use testbed::{Testbed, settled};
 
-fn by_test(node: NodeId, standing: Standing) -> Command {
+fn by_test(node: NodeId, standing: NodeState) -> Command {
     Command::SetStanding { node, standing, by: "a test".into() }
 }
 
 /// The highest replica count of a node, as a percentage of the mean over eligible nodes.
 fn imbalance(report: &Report) -> usize {
-    let active = report.members.iter().filter(|member| member.record.standing == Standing::Active);
+    let active = report.members.iter().filter(|member| member.record.standing == NodeState::Active);
     let loads: Vec<usize> = active.map(|member| member.replicas).collect();
     loads.iter().max().copied().unwrap_or_default() * 100 * loads.len() / loads.iter().sum::<usize>()
 }
@@ -40,11 +40,11 @@ async fn three_become_five_become_three_under_load() {
     bed.states_agree().await;
     drop(pause);
     for id in [4, 5] {
-        bed.command(by_test(bed.id(id), Standing::Leaving)).await;
+        bed.command(by_test(bed.id(id), NodeState::Leaving)).await;
     }
     let empty = |report: &Report| {
         report.members.iter().all(|member| {
-            member.record.standing == Standing::Active || (member.replicas == 0 && !member.votes)
+            member.record.standing == NodeState::Active || (member.replicas == 0 && !member.votes)
         })
     };
     let three = bed.until("three hold all again", |report| settled(report) && empty(report)).await;
@@ -98,7 +98,7 @@ async fn a_dead_nodes_replicas_are_replaced_after_the_grace() {
     let report = bed
         .until("three hold all", |report| {
             let dead = report.members.iter().find(|member| member.record.id == gone);
-            dead.is_some_and(|member| member.record.standing == Standing::Dead && member.replicas == 0)
+            dead.is_some_and(|member| member.record.standing == NodeState::Dead && member.replicas == 0)
                 && settled(report)
         })
         .await;

@@ -5,10 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_cluster::{Cluster, ClusterConfig, Fatal, GossipKey, Phase, Report, Role, SystemClock};
+use leasehold_cluster::{Cluster, ClusterConfig, FatalHandler, GossipKey, Phase, Report, Role, SystemClock};
 use leasehold_control::{Command, Reply};
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use leasehold_shard::Bounds;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
@@ -27,7 +27,7 @@ pub(crate) struct Testbed {
 
 /// Whether every shard has a leader and its assigned replicas, and no move is in progress.
 pub(crate) fn settled(report: &Report) -> bool {
-    let active = report.members.iter().filter(|member| member.record.standing == Standing::Active).count();
+    let active = report.members.iter().filter(|member| member.record.standing == NodeState::Active).count();
     let votes = report.members.iter().filter(|member| member.votes).count();
     let roles = |role: Option<Role>| matches!(role, Some(Role::Leader | Role::Follower));
     let shard_settled = |shard: &leasehold_cluster::GroupReport| {
@@ -39,10 +39,10 @@ pub(crate) fn settled(report: &Report) -> bool {
     let loads: Vec<usize> = report
         .members
         .iter()
-        .filter(|member| member.record.standing == Standing::Active)
+        .filter(|member| member.record.standing == NodeState::Active)
         .map(|member| member.replicas)
         .collect();
-    let living = report.members.iter().filter(|member| member.record.standing != Standing::Dead).count();
+    let living = report.members.iter().filter(|member| member.record.standing != NodeState::Dead).count();
     let follow = report.control.replicas.iter().filter(|replica| replica.role == Some(Role::Learner)).count();
     let even = loads.iter().max().zip(loads.iter().min()).is_some_and(|(most, least)| most - least <= 1);
     let control_settled = votes == active.min(3) && follow == living - votes;
@@ -101,7 +101,7 @@ impl Testbed {
             bounds: Bounds::default(),
             snapshot_every: 20_000,
             keep_entries: 5_000,
-            levels: leasehold_control::FeatureLevels::THIS,
+            levels: leasehold_control::FeatureLevels::SUPPORTED,
             disk_free_min_bytes: 0,
             clock_offset_max: Duration::from_secs(1),
         };
@@ -110,7 +110,7 @@ impl Testbed {
     }
 
     async fn open(&mut self, id: u8) {
-        let fatal = Fatal(Arc::new(move |reason| panic!("node {id} can't go on: {reason}")));
+        let fatal = FatalHandler(Arc::new(move |reason| panic!("node {id} can't go on: {reason}")));
         let cluster = Cluster::start(self.config(id), Arc::new(SystemClock), fatal).await.unwrap();
         self.nodes.insert(id, cluster);
     }

@@ -87,7 +87,7 @@ fn the_timeout_is_within_bounds_and_shortest_for_the_preferred_replica() {
         let at = Stamp(1_000_000_000);
         let [preferred, other] = [true, false].map(|preferred| {
             let mut election = Election::new(timing, seed, preferred, Stamp::ZERO);
-            election.heard(at);
+            election.record_leader_contact(at);
             election.due().unwrap().since(at)
         });
         assert!(timing.election_min <= preferred && preferred < other && other <= timing.election_max);
@@ -101,7 +101,7 @@ fn the_preferred_replica_campaigns_immediately_only_in_a_new_group() {
     assert!(election.due().unwrap() > now);
     election.prefer(true, now);
     assert_eq!(election.due(), Some(now));
-    election.heard(now);
+    election.record_leader_contact(now);
     election.prefer(true, now);
     assert!(election.due().unwrap() > now);
 }
@@ -110,7 +110,7 @@ fn the_preferred_replica_campaigns_immediately_only_in_a_new_group() {
 fn a_broken_connection_shortens_the_timeout() {
     for (preferred, most) in [(true, DISCONNECT_DELAY), (false, DISCONNECT_DELAY_OTHERS.1)] {
         let mut election = Election::new(Timing::default(), 3, preferred, Stamp::ZERO);
-        election.heard(Stamp(5_000_000_000));
+        election.record_leader_contact(Stamp(5_000_000_000));
         election.leader_lost(Stamp(5_000_000_000));
         assert!(election.due().unwrap().since(Stamp(5_000_000_000)) <= most);
     }
@@ -121,7 +121,7 @@ fn leader_contact_postpones_the_pre_vote() {
     let mut election = Election::new(Timing::default(), 3, false, Stamp::ZERO);
     let (lost, heard) = (Stamp(5_000_000_000), Stamp(5_000_000_001));
     election.leader_lost(lost);
-    election.heard(heard);
+    election.record_leader_contact(heard);
     assert!(!election.start_pre_vote(heard.after(Nanos::from_millis(299))));
     assert!(election.start_pre_vote(heard.after(Nanos::from_millis(600))));
 }

@@ -70,10 +70,10 @@ fn tick_election(group: &Arc<Group>, now: Stamp) -> Option<Stamp> {
             leasehold_task::spawn(async move { step_down(&group, term).await });
         }
         // Keep resetting the timer, so that a deposed leader does not campaign immediately.
-        election.heard(now);
+        election.record_leader_contact(now);
         return None;
     }
-    election.heard(group.contact.last_leader_contact());
+    election.record_leader_contact(group.contact.last_leader_contact());
     if election.start_pre_vote(now) {
         let group = Arc::clone(group);
         leasehold_task::spawn(async move { campaign(&group).await });

@@ -54,6 +54,8 @@ pub use bootstrap::{store_initial_replica, store_initial_replica as store_founde
 pub use corruption::Comparison;
 pub use error::{CreateError, MemberError, ProposeError, TransferError};
 
+pub use crate::renamed::in_runner::*;
+
 /// The longest proposal, in bytes. It fits into one message to a follower, with others before it.
 pub const PROPOSAL_BYTES_MAX: usize = 4 << 20;
 /// Proposals are refused as overloaded at this many unapplied entries. Otherwise the log would keep growing without a
@@ -69,7 +71,7 @@ const REMOVED: &str = "removed";
 /// Called once with the reason when a replica fails. It must terminate the process.
 pub type OnFatal = Arc<dyn Fn(GroupId, &str) + Send + Sync>;
 /// Creates a group's empty state machine.
-pub type Machines = Arc<dyn Fn(GroupId) -> Box<dyn Machine> + Send + Sync>;
+pub type MachineFactory = Arc<dyn Fn(GroupId) -> Box<dyn Machine> + Send + Sync>;
 
 /// The configuration of a [`Runner`].
 #[derive(Clone)]
@@ -157,7 +159,7 @@ struct Inner {
     log: Log,
     /// The log had no group at the start, so there is nothing to recover.
     began_empty: bool,
-    machines: Machines,
+    machines: MachineFactory,
     transport: Transport,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
     /// Held while a group is added or removed.
@@ -185,7 +187,7 @@ impl Runner {
         config: RunnerConfig,
         log: Log,
         transport: Transport,
-        machines: Machines,
+        machines: MachineFactory,
     ) -> Result<Self, CreateError> {
         config.timing.check().map_err(CreateError::Timing)?;
         config.control_timing.check().map_err(CreateError::Timing)?;

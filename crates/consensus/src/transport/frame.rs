@@ -124,15 +124,15 @@ impl Frame {
 /// The input is not a valid sequence of frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct NoFrame(FrameError);
+pub struct InvalidFrames(FrameError);
 
 /// Decodes and discards complete frames, and returns their number. For fuzzing.
 ///
 /// # Errors
 /// If a frame is invalid.
-pub fn skip_frames(from: &mut BytesMut) -> Result<usize, NoFrame> {
+pub fn skip_frames(from: &mut BytesMut) -> Result<usize, InvalidFrames> {
     let mut frames = 0;
-    while Frame::decode(from).map_err(NoFrame)?.is_some() {
+    while Frame::decode(from).map_err(InvalidFrames)?.is_some() {
         frames += 1;
     }
     Ok(frames)

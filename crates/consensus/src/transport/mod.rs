@@ -44,8 +44,10 @@ use link::Link;
 use net::TcpListener;
 
 pub use delay::Delays;
-pub use frame::{FRAME_BYTES_MAX, NoFrame, skip_frames};
-pub use stream::{Plain, ReadHalf, Secure, SecureStream, Wrapped, WriteHalf};
+pub use frame::{FRAME_BYTES_MAX, InvalidFrames, skip_frames};
+pub use stream::{HandshakeFuture, Plain, ReadHalf, SecureStream, StreamSecurity, WriteHalf};
+
+pub use crate::renamed::in_transport::*;
 
 /// The version of the peer protocol. Nodes with different levels refuse each other's connections.
 pub const PROTOCOL_LEVEL: u32 = 1;
@@ -255,7 +257,7 @@ pub struct TransportConfig {
     /// Seeds the reconnect jitter.
     pub seed: u64,
     /// TLS or plaintext.
-    pub secure: Arc<dyn Secure>,
+    pub secure: Arc<dyn StreamSecurity>,
 }
 
 /// A shared handle to a node's RPC client and server.
@@ -266,7 +268,7 @@ type Registered = (Access, Arc<dyn Handler>);
 
 struct Inner {
     identity: watch::Sender<Option<Identity>>,
-    secure: Arc<dyn Secure>,
+    secure: Arc<dyn StreamSecurity>,
     links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     handlers: RwLock<BTreeMap<Kind, Registered>>,
     events: broadcast::Sender<PeerEvent>,

@@ -1,4 +1,4 @@
-//! The byte stream of a connection. [`Secure`] hides whether it is plain TCP or TLS.
+//! The byte stream of a connection. [`StreamSecurity`] hides whether it is plain TCP or TLS.
 
 use std::fmt;
 use std::future::Future;
@@ -15,7 +15,7 @@ pub type ReadHalf = Box<dyn AsyncRead + Send + Unpin>;
 /// What a connection is written to.
 pub type WriteHalf = Box<dyn AsyncWrite + Send + Unpin>;
 /// A wrapped stream, once its handshake is done.
-pub type Wrapped<'a> = Pin<Box<dyn Future<Output = io::Result<SecureStream>> + Send + 'a>>;
+pub type HandshakeFuture<'a> = Pin<Box<dyn Future<Output = io::Result<SecureStream>> + Send + 'a>>;
 
 /// Both halves of a connection, and who is at its other end.
 pub struct SecureStream {
@@ -35,23 +35,23 @@ impl fmt::Debug for SecureStream {
 }
 
 /// Wraps a TCP stream before the first byte: the place for TLS.
-pub trait Secure: fmt::Debug + Send + Sync + 'static {
+pub trait StreamSecurity: fmt::Debug + Send + Sync + 'static {
     /// The client side. `to` is the expected node, if known.
-    fn connect(&self, stream: TcpStream, to: Option<NodeId>) -> Wrapped<'_>;
+    fn connect(&self, stream: TcpStream, to: Option<NodeId>) -> HandshakeFuture<'_>;
     /// The server side.
-    fn accept(&self, stream: TcpStream) -> Wrapped<'_>;
+    fn accept(&self, stream: TcpStream) -> HandshakeFuture<'_>;
 }
 
 /// No encryption: for loopback and tests.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Plain;
 
-impl Secure for Plain {
-    fn connect(&self, stream: TcpStream, _to: Option<NodeId>) -> Wrapped<'_> {
+impl StreamSecurity for Plain {
+    fn connect(&self, stream: TcpStream, _to: Option<NodeId>) -> HandshakeFuture<'_> {
         Box::pin(std::future::ready(Ok(halves(stream))))
     }
 
-    fn accept(&self, stream: TcpStream) -> Wrapped<'_> {
+    fn accept(&self, stream: TcpStream) -> HandshakeFuture<'_> {
         Box::pin(std::future::ready(Ok(halves(stream))))
     }
 }

@@ -294,12 +294,12 @@ async fn a_non_member_learns_the_servers_identity_and_may_make_only_open_calls()
 #[derive(Debug)]
 struct Proves(NodeId);
 
-impl Secure for Proves {
-    fn connect(&self, stream: TcpStream, to: Option<NodeId>) -> Wrapped<'_> {
+impl StreamSecurity for Proves {
+    fn connect(&self, stream: TcpStream, to: Option<NodeId>) -> HandshakeFuture<'_> {
         Plain.connect(stream, to)
     }
 
-    fn accept(&self, stream: TcpStream) -> Wrapped<'_> {
+    fn accept(&self, stream: TcpStream) -> HandshakeFuture<'_> {
         let accepted = Plain.accept(stream);
         Box::pin(async move { Ok(SecureStream { proven: Some(self.0), ..accepted.await? }) })
     }

@@ -17,8 +17,8 @@ fn node(id: u64) -> NodeRecord {
         zone: "z".into(),
         region: "r".into(),
         weight: 100,
-        standing: Standing::Active,
-        levels: FeatureLevels::THIS,
+        standing: NodeState::Active,
+        levels: FeatureLevels::SUPPORTED,
     }
 }
 
@@ -115,7 +115,7 @@ fn a_change_that_expects_another_version_is_refused() {
 #[test]
 fn a_dead_node_is_reinstated_at_level_four_unless_its_name_is_taken() {
     let mut control = created();
-    let dead = || Command::SetStanding { node: NodeId(2), standing: Standing::Dead, by: "alice".into() };
+    let dead = || Command::SetStanding { node: NodeId(2), standing: NodeState::Dead, by: "alice".into() };
     check(&mut control, dead(), Reply::Done);
     assert_eq!([2, 3].map(|id| control.declared_dead_by(NodeId(id))), [Some("alice"), None]);
     let mut old = Control { level: 3, ..control.clone() };
@@ -131,8 +131,8 @@ fn a_dead_node_is_reinstated_at_level_four_unless_its_name_is_taken() {
 fn registering_or_activating_does_not_revive_a_dead_node() {
     let mut control = created();
     let standing = |standing| Command::SetStanding { node: NodeId(2), standing, by: "grace".into() };
-    check(&mut control, standing(Standing::Dead), Reply::Done);
-    check(&mut control, standing(Standing::Active), Reply::Refused(Refusal::Replaced(NodeId(2))));
+    check(&mut control, standing(NodeState::Dead), Reply::Done);
+    check(&mut control, standing(NodeState::Active), Reply::Refused(Refusal::Replaced(NodeId(2))));
     check(&mut control, Command::Register(node(2)), Reply::Refused(Refusal::Replaced(NodeId(2))));
     let heir = NodeRecord { name: "n2".into(), ..node(9) };
     check(&mut control, Command::Register(heir), Reply::Done);
@@ -143,12 +143,12 @@ fn registering_or_activating_does_not_revive_a_dead_node() {
 #[test]
 fn registering_again_changes_addresses_and_keeps_the_state() {
     let mut control = created();
-    let drain = Command::SetStanding { node: NodeId(1), standing: Standing::Draining, by: "me".into() };
+    let drain = Command::SetStanding { node: NodeId(1), standing: NodeState::Draining, by: "me".into() };
     check(&mut control, drain, Reply::Done);
     let moved = NodeRecord { peer_address: "127.0.0.1:9999".into(), ..node(1) };
     check(&mut control, Command::Register(moved), Reply::Done);
     let known = &control.nodes()[&NodeId(1)];
-    assert_eq!((&*known.peer_address, known.standing), ("127.0.0.1:9999", Standing::Draining));
+    assert_eq!((&*known.peer_address, known.standing), ("127.0.0.1:9999", NodeState::Draining));
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn created_by(max: u32) -> Control {
 fn a_cluster_starts_at_the_highest_level_common_to_its_initial_nodes() {
     assert_eq!(created_by(1).feature_level(), 1);
     assert_eq!(created_by(7).feature_level(), 7);
-    assert_eq!(created().feature_level(), FeatureLevels::THIS.max);
+    assert_eq!(created().feature_level(), FeatureLevels::SUPPORTED.max);
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn a_level_is_raised_only_when_every_node_that_is_not_dead_supports_it() {
     }
     check(&mut control, raise(2), Reply::Refused(Refusal::MemberBehind(NodeId(3))));
     assert_eq!(control.common_levels(), Some(FeatureLevels { min: 1, max: 1 }));
-    let dead = Command::SetStanding { node: NodeId(3), standing: Standing::Dead, by: "me".into() };
+    let dead = Command::SetStanding { node: NodeId(3), standing: NodeState::Dead, by: "me".into() };
     check(&mut control, dead, Reply::Done);
     check(&mut control, raise(2), Reply::Done);
     check(&mut control, raise(2), Reply::Done);
@@ -238,7 +238,7 @@ fn a_node_whose_program_does_not_support_the_level_is_not_let_in() {
 
 #[test]
 fn what_older_programs_would_not_understand_waits_for_its_level() {
-    let leaving = || Command::SetStanding { node: NodeId(1), standing: Standing::Leaving, by: "me".into() };
+    let leaving = || Command::SetStanding { node: NodeId(1), standing: NodeState::Leaving, by: "me".into() };
     check(&mut created_by(1), leaving(), Reply::Refused(Refusal::NeedsLevel(2)));
     check(&mut created_by(2), leaving(), Reply::Done);
 }
@@ -248,15 +248,18 @@ fn a_restored_cluster_has_another_id_one_node_and_the_same_rules_and_secret() {
     let mut control = created();
     control.apply(rules("a", Some("x"), None), NOW);
     let mut snapshot = control.snapshot();
-    snapshot.begin_anew(ClusterId(8), node(9), Stamp(5_000), "restored");
-    let anew = Control::restore(snapshot).expect("a whole state");
-    let known = anew.cluster().expect("it has a cluster");
+    snapshot.prepare_for_new_cluster(ClusterId(8), node(9), Stamp(5_000), "restored");
+    let new_cluster = Control::restore(snapshot).expect("a whole state");
+    let known = new_cluster.cluster().expect("it has a cluster");
     assert_eq!((known.id, known.secret, known.shards), (ClusterId(8), cluster().secret, 8));
-    assert_eq!((anew.nodes().len(), anew.last()), (1, Stamp(5_000)));
-    assert_eq!((anew.rules(), anew.rules_version()), (control.rules(), control.rules_version()));
-    assert!(anew.epoch() > control.epoch() && anew.moves().is_empty());
-    assert!(anew.map().shards.iter().all(|placement| placement.replicas == [NodeId(9)]));
-    assert_eq!(anew.audit().next_back().map(|entry| &*entry.what), Some("restored"));
+    assert_eq!((new_cluster.nodes().len(), new_cluster.last()), (1, Stamp(5_000)));
+    assert_eq!(
+        (new_cluster.rules(), new_cluster.rules_version()),
+        (control.rules(), control.rules_version())
+    );
+    assert!(new_cluster.epoch() > control.epoch() && new_cluster.moves().is_empty());
+    assert!(new_cluster.map().shards.iter().all(|placement| placement.replicas == [NodeId(9)]));
+    assert_eq!(new_cluster.audit().next_back().map(|entry| &*entry.what), Some("restored"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{BootTime, Nanos, NodeId, ShardId};
-use leasehold_placement::{ShareMap, Standing};
+use leasehold_placement::{NodeState, ShareMap};
 
 use super::{Change, LEASE, Phase};
 use crate::Control;
@@ -81,7 +81,7 @@ impl Planner {
         let name = control.region_name(region);
         let mut nodes = control.nodes().values().filter(|node| Some(&node.region) == name.as_ref());
         nodes.all(|node| {
-            node.standing == Standing::Dead
+            node.standing == NodeState::Dead
                 || self
                     .requests
                     .get(&node.id)

@@ -1,7 +1,7 @@
 //! When a region's refill changes hands, and at what rates.
 
 use leasehold_model::{BootTime, Epoch, NodeId};
-use leasehold_placement::{Placement, ShardMap, Standing};
+use leasehold_placement::{NodeState, Placement, ShardMap};
 
 use super::*;
 use crate::{Cluster, ClusterId, Command, NodeRecord};
@@ -35,7 +35,7 @@ impl World {
             zone: "z".into(),
             region: NAMES[usize::try_from(id / 3).unwrap()].into(),
             weight: 100,
-            standing: Standing::Active,
+            standing: NodeState::Active,
             levels: FeatureLevels { min: 1, max: level },
         };
         let cluster = Cluster { id: ClusterId(7), secret: [1; 16], shards: 4, replicas: 3 };

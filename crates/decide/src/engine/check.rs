@@ -12,7 +12,7 @@ use leasehold_model::{Key, Nanos};
 use tokio::time::Instant;
 
 use super::{Engine, PlanStatus, decisions_of, domain_with, nanos, overloaded};
-use crate::deadline::{Deadline, less_margin};
+use crate::deadline::{Deadline, decision_budget};
 use crate::plan::{Plan, Planner};
 use crate::{Active, Authority, CheckError, CheckOptions, Host, shaping};
 
@@ -20,7 +20,7 @@ use crate::{Active, Authority, CheckError, CheckOptions, Host, shaping};
 const LOCAL_COPY_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// How far a check got without waiting.
-pub(super) enum Begun<'a> {
+pub(super) enum CheckProgress<'a> {
     Decided(Answer),
     Waiting(Pin<Box<dyn Future<Output = Result<Answer, CheckError>> + Send + 'a>>),
 }
@@ -43,7 +43,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         rules: Option<Arc<Active<H::Meters>>>,
         request: &'a Request<'a>,
         options: CheckOptions<'a>,
-    ) -> Result<Begun<'a>, CheckError> {
+    ) -> Result<CheckProgress<'a>, CheckError> {
         let timing = self.timing(&options);
         let last_known = || options.proxy_timeout.and_then(|_| self.host.last_known());
         let active =
@@ -55,7 +55,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let mut plan = planner.plan()?;
         let down = self.known_down(&planner, &plan, timing.deadline);
         if !down.is_empty() || !self.try_decide_locally(&mut plan, request, timing) {
-            return Ok(Begun::Waiting(Box::pin(async move {
+            return Ok(CheckProgress::Waiting(Box::pin(async move {
                 let planner = self.planner(&active, request, &options, timing);
                 let status = match planner.local_copies(&plan).map(Box::new) {
                     None => self.decide_by_owners(&planner, &mut plan, &down, timing.deadline).await,
@@ -78,8 +78,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let answer = self.conclude(&planner, plan, Ok(PlanStatus::Done), timing)?;
         self.count(&active, &planner, &answer, timing);
         Ok(match timing.hold_timeout.and_then(|_| shaping::turn(&answer)) {
-            None => Begun::Decided(answer),
-            Some(_) => Begun::Waiting(Box::pin(self.hold(answer, timing))),
+            None => CheckProgress::Decided(answer),
+            Some(_) => CheckProgress::Waiting(Box::pin(self.hold(answer, timing))),
         })
     }
 
@@ -88,9 +88,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let timeout = match self.authority.patience() {
             // This authority never waits, so only a deadline that has already passed matters.
             None => options.budget.filter(Duration::is_zero),
-            patience => options.budget.map(less_margin).or(patience),
+            patience => options.budget.map(decision_budget).or(patience),
         };
-        let hold_timeout = options.proxy_timeout.map(less_margin);
+        let hold_timeout = options.proxy_timeout.map(decision_budget);
         let wait_max = hold_timeout.map(|timeout| nanos(self.holds.wait_max(timeout, options.held_max)));
         Timing { started, deadline: Deadline::within(started, timeout), hold_timeout, wait_max }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_limit::check::{Request, Verdict};
 use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, Scope};
-use leasehold_limit::{Ask, Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy};
+use leasehold_limit::{Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy, TokenRequest};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
 use tokio::time::{Instant, sleep};
@@ -19,8 +19,8 @@ use crate::plan::CallerLimits;
 use crate::region::{Route, counter, locate};
 use crate::reservation::{Kind, Part};
 use crate::{
-    Authority, CheckError, CheckOptions, Host, Proposal, Region, Reservation, Reserved, RuleUsage,
-    Settlement, Terms, bounds,
+    Authority, CheckError, CheckOptions, Host, LeaseSettings, Proposal, Region, Reservation, Reserved,
+    RuleUsage, Settlement, bounds,
 };
 
 /// Under this version, a counter keeps the limit that it was last charged under.
@@ -31,7 +31,7 @@ const KEEP_STORED_LIMIT: RulesVersion = RulesVersion(0);
 const RELEASE_WAIT: Duration = Duration::from_millis(25);
 
 /// Disables leases and fallback.
-const OWNER_ONLY: Terms = Terms {
+const OWNER_ONLY: LeaseSettings = LeaseSettings {
     lease: Lease::Never,
     scope: Scope::Global,
     on_unavailable: OnUnavailable::Deny,
@@ -160,7 +160,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 since: Stamp::ZERO,
                 limit: limit.with_operation(operation(part)?),
             };
-            Some((key, spec, Ask { min: part.reserved, max: part.usage }))
+            Some((key, spec, TokenRequest { min: part.reserved, max: part.usage }))
         });
         let demands: Vec<_> = demands.collect();
         Ok(self.call_owners(&demands, budget).await?.iter().map(|decision| decision.granted > 0).collect())
@@ -198,7 +198,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                     since: book.since,
                     limit: limit.with_operation(Operation::Inspect),
                 },
-                Ask::PEEK,
+                TokenRequest::PEEK,
             ))
         });
         let demands: Vec<_> = demands.collect();
@@ -213,7 +213,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     /// The owners' decisions. No failure mode applies, so an unreachable owner is an error.
     async fn call_owners(
         &self,
-        demands: &[(Key, LimitSpec, Ask)],
+        demands: &[(Key, LimitSpec, TokenRequest)],
         budget: Option<Duration>,
     ) -> Result<Vec<Decision>, CheckError> {
         let Some((.., first)) = demands.first() else { return Ok(Vec::new()) };

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::rules::{Lease, Matched, Rule, RuleBook, drop_replaced};
-use leasehold_limit::{Algorithm, Ask, CommitMode, Consistency, Limit, Operation, RuleKeys};
+use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RuleKeys, TokenRequest};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
 
-use super::{CallerLimits, Few, Plan, Slot};
+use super::{CallerLimits, InlineVec, Plan, Slot};
 use crate::best_effort::LocalDemand;
 use crate::region::{Route, counter, id_goes_home, locate};
-use crate::{CheckError, CheckOptions, Hits, Region, Terms, Usage, bounds};
+use crate::{CheckError, CheckOptions, Hits, LeaseSettings, Region, Usage, bounds};
 
 /// Replaces the rule's name in the keys of overridden descriptors. It is not a valid name, so it
 /// collides with no rule's counters.
@@ -54,7 +54,8 @@ impl Planner<'_> {
 
     fn plan_by(&self, route: Route) -> Result<Plan, CheckError> {
         let descriptors = &self.request.descriptors;
-        let mut matches: Few<_> = descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
+        let mut matches: InlineVec<_> =
+            descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
         drop_replaced(&mut matches);
         if !self.options.limits.is_empty() {
             let limits = CallerLimits::new(self.book.domains.get(self.request.domain), self.options.limits)?;
@@ -155,7 +156,7 @@ impl Planner<'_> {
         let operation = self.operation(matched, self.options.hits(slot.descriptor), cost)?;
         let cost = if operation == Operation::Overdraw { cost.min(overdraft_max(&limit)) } else { cost };
         let limit = plan.limit(matched, limit.with_operation(operation), slot);
-        plan.demands.push(Demand { key, limit, ask: Ask::exactly(cost), shadow });
+        plan.demands.push(Demand { key, limit, ask: TokenRequest::exactly(cost), shadow });
         plan.slots.push(slot);
         if rule.best_effort() {
             let limit = Arc::clone(&matched.limit);
@@ -199,13 +200,14 @@ impl Plan {
         let limit = limit.with_commit_mode(commit_mode);
         // A hold and its charge must be in one command.
         let lease = if slot.hold.is_some() { Lease::Never } else { matched.rule.lease };
-        let terms = Terms { lease, edges: limit.own_slots(matched.rule.edges), ..Terms::of(matched) };
+        let terms =
+            LeaseSettings { lease, edges: limit.own_slots(matched.rule.edges), ..LeaseSettings::of(matched) };
         self.is_strict |= limit.is_strict();
         let spec = LimitSpec { tenant: matched.rule.tenant, version: self.version, since: self.since, limit };
         self.limit_index(spec, terms)
     }
 
-    pub(super) fn limit_index(&mut self, spec: LimitSpec, terms: Terms) -> u32 {
+    pub(super) fn limit_index(&mut self, spec: LimitSpec, terms: LeaseSettings) -> u32 {
         let known = self.limits.iter().zip(&self.terms).position(|known| known == (&spec, &terms));
         let index = known.unwrap_or_else(|| {
             self.terms.push(terms);

@@ -2,7 +2,7 @@
 //! `best_effort` counters.
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
-use leasehold_limit::{Ask, Decision};
+use leasehold_limit::{Decision, TokenRequest};
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::Acquire;
 
@@ -26,7 +26,7 @@ impl Plan {
 
     /// Whether any demand may have a fallback reserve.
     pub(crate) fn has_reserve(&self) -> bool {
-        self.slots.iter().any(|&slot| self.at(slot).rule.sets_aside())
+        self.slots.iter().any(|&slot| self.at(slot).rule.has_reserve_or_overshoot())
     }
 
     /// The demands on fallback reserves. Those serve checks only, so reports and refunds are peeks.
@@ -34,7 +34,7 @@ impl Plan {
         let mut acquire = self.as_preview();
         for demand in &mut acquire.demands {
             if demand.operation(&self.limits).is_unconditional() {
-                demand.ask = Ask::PEEK;
+                demand.ask = TokenRequest::PEEK;
             }
         }
         acquire
@@ -45,7 +45,7 @@ impl Plan {
         for (index, decision) in decisions.iter().enumerate().take(self.slots.len()) {
             let answer = self.answer_mut(index);
             if let Some(decision) = decision
-                && answer.rule.sets_aside()
+                && answer.rule.has_reserve_or_overshoot()
             {
                 fall_back(answer, *decision);
             }

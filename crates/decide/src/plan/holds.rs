@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use leasehold_limit::Ask;
+use leasehold_limit::TokenRequest;
 use leasehold_limit::check::{Answer, Source};
 use leasehold_limit::rules::{Lease, OnUnavailable, Rule, Scope};
 use leasehold_shard::{Demand, hold_key};
 
 use super::Plan;
 use crate::reservation::{Kind, Part};
-use crate::{Region, Terms};
+use crate::{LeaseSettings, Region};
 
 impl Plan {
     pub(crate) fn has_holds(&self) -> bool {
@@ -24,7 +24,7 @@ impl Plan {
             let (demand, rule) = (self.demands[index], &self.answer(index).rule);
             let spec =
                 demand.spec(&self.limits).expect("a planned demand has a limit").hold(rule.reservation_ttl());
-            let terms = Terms {
+            let terms = LeaseSettings {
                 lease: Lease::Never,
                 scope: rule.scope,
                 on_unavailable: rule.on_unavailable,
@@ -36,7 +36,7 @@ impl Plan {
             self.demands.push(Demand {
                 key: hold_key(demand.key, hold.get()),
                 limit,
-                ask: Ask::exactly(1),
+                ask: TokenRequest::exactly(1),
                 ..demand
             });
         }

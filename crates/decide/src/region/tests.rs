@@ -65,6 +65,6 @@ fn without_a_name_there_is_no_region() {
 
 #[test]
 fn without_shard_information_a_sidecars_counters_may_be_on_any_shard() {
-    let told = Region::new("eu", 0, [ShardId(0)]).unwrap();
-    assert_eq!(told, region("eu", &[]));
+    let reported = Region::new("eu", 0, [ShardId(0)]).unwrap();
+    assert_eq!(reported, region("eu", &[]));
 }

@@ -14,7 +14,7 @@ fn key(number: u64) -> Key {
 fn sketch(stream: &[u64]) -> Sketch<()> {
     let mut sketch = Sketch::default();
     for &number in stream {
-        sketch.see(key(number), number.is_multiple_of(2), || ());
+        sketch.record(key(number), number.is_multiple_of(2), || ());
     }
     sketch
 }
@@ -62,14 +62,15 @@ proptest! {
     fn two_sketches_together_promise_the_same_of_both_streams(one in stream(), other in stream()) {
         let (first, second) = (sketch(&one), sketch(&other));
         let unlisted = first.unlisted_max() + second.unlisted_max();
-        check(&[one, other].concat(), &first.and(&second), unlisted);
+        check(&[one, other].concat(), &first.merge(&second), unlisted);
     }
 }
 
 #[test]
 fn few_keys_are_counted_exactly_and_with_their_refusals() {
     let sketch = sketch(&[1, 2, 2, 3, 2]);
-    let told: Vec<_> = sketch.entries().iter().map(|e| (e.key.high, e.count, e.error, e.refused)).collect();
-    assert_eq!(told, [(1, 1, 0, 0), (2, 3, 0, 3), (3, 1, 0, 0)]);
+    let reported: Vec<_> =
+        sketch.entries().iter().map(|e| (e.key.high, e.count, e.error, e.refused)).collect();
+    assert_eq!(reported, [(1, 1, 0, 0), (2, 3, 0, 3), (3, 1, 0, 0)]);
     assert_eq!((sketch.total(), sketch.unlisted_max()), (5, 0));
 }

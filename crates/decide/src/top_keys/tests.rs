@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use leasehold_limit::Ask;
 use leasehold_limit::KeySecret;
+use leasehold_limit::TokenRequest;
 use leasehold_limit::check::{DescriptorAnswer, Outcome, Source, Verdict};
 use leasehold_limit::rules::{Domain, parse};
 use leasehold_model::{RulesVersion, Stamp};
@@ -26,14 +26,14 @@ fn domain() -> Domain {
 }
 
 /// Records `times` requests of a user, which every rule answers with `allowed`.
-fn see(top: &TopKeys, now: BootTime, user: &str, times: u32, allowed: bool) {
+fn record(top: &TopKeys, now: BootTime, user: &str, times: u32, allowed: bool) {
     let attributes =
         vec![Attribute { name: "user", value: user.as_bytes() }, Attribute { name: "zone", value: b"eu" }];
     let descriptors = vec![Descriptor { attributes, cost: 1, limit_override: None }];
     let request = Request { domain: "d", descriptors, request_id: None };
     let matched = domain().rules.into_iter().map(|rule| {
         let limit = Arc::clone(&rule.limit);
-        let ask = Ask::exactly(if allowed { 1 } else { limit.cap() + 1 });
+        let ask = TokenRequest::exactly(if allowed { 1 } else { limit.cap() + 1 });
         let outcome = Outcome::Decided(limit.decide(&limit.fresh(), Stamp::ZERO, ask));
         RuleAnswer { rule, limit, outcome, source: Source::Owner }
     });
@@ -44,12 +44,12 @@ fn see(top: &TopKeys, now: BootTime, user: &str, times: u32, allowed: bool) {
         rules_version: RulesVersion(1),
     };
     for _ in 0..times {
-        top.see(now, None, &request, &answer);
+        top.record(now, None, &request, &answer);
     }
 }
 
 /// The rule, sampled requests and denials of each reported key.
-fn told(top: &TopKeys, now: BootTime) -> Vec<(String, u64, u64)> {
+fn reported(top: &TopKeys, now: BootTime) -> Vec<(String, u64, u64)> {
     let one_in = u64::from(SAMPLED_ONE_IN);
     let (keys, _) = top.read(now, None, 10);
     keys.iter().map(|key| (key.rule.to_string(), key.requests / one_in, key.refused / one_in)).collect()
@@ -62,9 +62,9 @@ fn row(rule: &str, requests: u64, refused: u64) -> (String, u64, u64) {
 #[test]
 fn keys_are_reported_per_rule_with_the_most_requested_first() {
     let top = TopKeys::new(false);
-    see(&top, at(1), "ann", 3, true);
-    see(&top, at(2), "bob", 1, false);
-    assert_eq!(told(&top, at(2)), [row("all", 4, 1), row("users", 3, 0), row("users", 1, 1)]);
+    record(&top, at(1), "ann", 3, true);
+    record(&top, at(2), "bob", 1, false);
+    assert_eq!(reported(&top, at(2)), [row("all", 4, 1), row("users", 3, 0), row("users", 1, 1)]);
     let (keys, window) = top.read(at(9), Some("d"), 1);
     assert_eq!((keys.len(), window), (1, Nanos::from_secs(8)));
     let one_in = u64::from(SAMPLED_ONE_IN);
@@ -75,7 +75,7 @@ fn keys_are_reported_per_rule_with_the_most_requested_first() {
 #[test]
 fn a_key_is_the_counters_own() {
     let top = TopKeys::new(false);
-    see(&top, at(1), "ann", 1, true);
+    record(&top, at(1), "ann", 1, true);
     let values = [Some(&b"ann"[..]), Some(b"eu")];
     let expected = leasehold_limit::rule_key(&KeySecret::new([7; 16]), "d", "users", values.into_iter());
     assert!(top.read(at(1), None, 10).0.iter().any(|key| key.key == expected));
@@ -85,7 +85,7 @@ fn a_key_is_the_counters_own() {
 fn attribute_values_are_reported_only_if_stored() {
     for keep in [false, true] {
         let top = TopKeys::new(keep);
-        see(&top, at(1), &"a".repeat(VALUE_BYTES_MAX + 1), 1, true);
+        record(&top, at(1), &"a".repeat(VALUE_BYTES_MAX + 1), 1, true);
         let (keys, _) = top.read(at(1), None, 10);
         let users = keys.iter().find(|key| &*key.rule == "users").expect("seen");
         let values: Vec<_> = users.values.iter().map(|(name, value)| (&**name, value.len())).collect();
@@ -96,18 +96,18 @@ fn attribute_values_are_reported_only_if_stored() {
 #[test]
 fn requests_older_than_two_windows_are_dropped() {
     let top = TopKeys::new(false);
-    see(&top, at(0), "ann", 2, true);
-    see(&top, at(61), "bob", 1, true);
-    assert_eq!(told(&top, at(62)), [row("all", 3, 0), row("users", 2, 0), row("users", 1, 0)]);
+    record(&top, at(0), "ann", 2, true);
+    record(&top, at(61), "bob", 1, true);
+    assert_eq!(reported(&top, at(62)), [row("all", 3, 0), row("users", 2, 0), row("users", 1, 0)]);
     assert_eq!(top.read(at(62), None, 10).1, Nanos::from_secs(62));
-    assert_eq!(told(&top, at(122)), [row("all", 1, 0), row("users", 1, 0)]);
-    assert_eq!(told(&top, at(300)), []);
+    assert_eq!(reported(&top, at(122)), [row("all", 1, 0), row("users", 1, 0)]);
+    assert_eq!(reported(&top, at(300)), []);
 }
 
 #[test]
 fn the_sampling_rate_holds_for_periodic_traffic() {
     let top = TopKeys::new(false);
-    let drawn = (0..640_000).map(|_| top.draws());
+    let drawn = (0..640_000).map(|_| top.should_sample());
     // Every 64th request must be sampled as often as any other.
     let (mut all, mut of_one_kind) = (0, 0);
     for (index, drawn) in drawn.enumerate() {

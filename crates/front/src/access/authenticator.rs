@@ -66,7 +66,7 @@ impl Authenticator {
             Access::Requires(roles) if roles.intersects(caller.roles()) => Ok(Some(caller)),
             Access::Requires(roles) => Err(Rejection {
                 status: StatusCode::FORBIDDEN,
-                message: format!("{} is not authorized; this needs {roles}", caller.who()),
+                message: format!("{} is not authorized; this needs {roles}", caller.display_name()),
             }),
             Access::OtherMethod => Err(Rejection {
                 status: StatusCode::METHOD_NOT_ALLOWED,

@@ -42,9 +42,9 @@ impl Caller {
 
     /// The caller's name for error messages and the audit log.
     #[must_use]
-    pub fn who(&self) -> String {
+    pub fn display_name(&self) -> String {
         match self {
-            Self::Certified(name) => name.who(),
+            Self::Certified(name) => name.display_name(),
             Self::Keyed(key) => format!("API key {}", key.name),
             Self::Anonymous => "an unknown caller".to_owned(),
         }
@@ -58,7 +58,8 @@ impl Caller {
 pub(crate) fn may_see_values(caller: Option<&Caller>) -> Result<(), CheckError> {
     match caller {
         Some(caller) if !caller.roles().intersects(Roles::of(Role::Admin)) => {
-            let text = format!("show_values: {} may not see values of keys; it takes admin", caller.who());
+            let text =
+                format!("show_values: {} may not see values of keys; it takes admin", caller.display_name());
             Err(CheckError::Forbidden(text))
         }
         Some(_) | None => Ok(()),
@@ -78,7 +79,7 @@ pub(crate) fn may_use_domain(extensions: &Extensions, domain: &str) -> Result<()
     match extensions.get::<Caller>() {
         Some(caller) if !caller.domains().has(domain) => Err(CheckError::Forbidden(format!(
             "domain: {} may use {}, not {domain:?}",
-            caller.who(),
+            caller.display_name(),
             caller.domains()
         ))),
         Some(_) | None => Ok(()),

@@ -1,7 +1,7 @@
 //! Admin API types for outstanding leases. Counters appear as hashes, without attribute values.
 
 use leasehold_model::{Key, Nanos, ShardId};
-use leasehold_shard::LeaseNumbers;
+use leasehold_shard::LeaseStats;
 
 /// The default number of leases in a response.
 pub const LEASES_DEFAULT: u32 = 50;
@@ -16,7 +16,7 @@ pub struct LeasesStatus {
     /// Whether there are more.
     pub more: bool,
     /// All leases together, whatever their domain.
-    pub totals: LeaseNumbers,
+    pub totals: LeaseStats,
     /// Shards whose leader did not respond. Their leases are missing.
     pub shards_unanswered: u64,
 }
@@ -47,7 +47,7 @@ pub struct LeaseStatus {
 impl LeaseStatus {
     /// The outstanding tokens: neither spent nor returned.
     #[must_use]
-    pub const fn out(&self) -> u64 {
+    pub const fn outstanding(&self) -> u64 {
         self.granted.saturating_sub(self.spent).saturating_sub(self.returned)
     }
 }

@@ -82,7 +82,7 @@ impl<D: Decider> Limiter for LimiterService<D> {
         let attributes = attributes(&message.attributes);
         bounds::domain(&message.domain).map_err(|error| check_status(&error))?;
         may_use_domain(&extensions, &message.domain).map_err(|error| check_status(&error))?;
-        bounds::some_attributes("attributes", &attributes).map_err(|error| check_status(&error))?;
+        bounds::nonempty_attributes("attributes", &attributes).map_err(|error| check_status(&error))?;
         bounds::attributes("attributes", &attributes).map_err(|error| check_status(&error))?;
         let rule = (!message.rule.is_empty()).then_some(message.rule.as_str());
         let target = ResetTarget { domain: &message.domain, attributes: &attributes, rule };
@@ -203,7 +203,7 @@ impl<D: Decider> LimiterService<D> {
     ) -> Result<Request<'a>, CheckError> {
         bounds::domain(domain)?;
         may_use_domain(extensions, domain)?;
-        bounds::some_attributes("attributes", &descriptor.attributes)?;
+        bounds::nonempty_attributes("attributes", &descriptor.attributes)?;
         bounds::attributes("attributes", &descriptor.attributes)?;
         let request_id = match request_id {
             "" => None,

@@ -194,7 +194,7 @@ async fn validate<D: Admin>(State(admin): State<Arc<D>>, request: Request) -> Re
 
 /// The caller's name for the audit log: its identity, if authenticated, and its address.
 pub(crate) fn actor(extensions: &Extensions) -> String {
-    let actor = extensions.get::<Caller>().map_or_else(|| "operator".to_owned(), Caller::who);
+    let actor = extensions.get::<Caller>().map_or_else(|| "operator".to_owned(), Caller::display_name);
     match extensions.get::<ConnectInfo<SocketAddr>>() {
         Some(ConnectInfo(peer)) => format!("{actor} at {}", peer.ip()),
         None => actor,

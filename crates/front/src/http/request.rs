@@ -233,7 +233,7 @@ impl<'a> Reset<'a> {
             return Err(bounds::invalid("rule", "it is empty; name a rule or leave it out for all of them"));
         }
         // With only `null` values it would reset the counters that all callers share.
-        bounds::some_attributes("attributes", &reset.attributes())?;
+        bounds::nonempty_attributes("attributes", &reset.attributes())?;
         bounds::attributes("attributes", &reset.attributes())?;
         Ok(reset)
     }

@@ -4,9 +4,11 @@
 
 pub use leasehold_decide::bounds::{
     ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX, ATTRIBUTES_MAX, DESCRIPTORS_MAX, DOMAIN_BYTES_MAX,
-    REQUEST_ID_BYTES_MAX, at_most, attributes, domain, invalid, request_id, some_attributes,
+    REQUEST_ID_BYTES_MAX, at_most, attributes, domain, invalid, nonempty_attributes, request_id,
 };
 pub use leasehold_limit::rules::FILE_BYTES_MAX as RULES_BYTES_MAX;
+
+pub use crate::renamed::in_bounds::*;
 
 /// Checks of one batch, so that one message can't hold a worker for long. More: refused as invalid.
 pub const BATCH_MAX: usize = 1000;

@@ -20,7 +20,7 @@ use crate::config::GossipConfig;
 use crate::counters::{Counts, Reason};
 use crate::members::{Change, NodeReport};
 use crate::message::IDS_MAX;
-use crate::seal::Boot;
+use crate::seal::Incarnation;
 use crate::seeds::Seeds;
 use crate::state::{self, LEAVING};
 
@@ -59,7 +59,7 @@ const REFUSED_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) struct Supervisor {
     id: NodeId,
-    boot: Boot,
+    boot: Incarnation,
     cluster: String,
     own_address: SocketAddr,
     interval: Duration,
@@ -364,7 +364,7 @@ fn read_node(id: &ChitchatId, node_state: &NodeState, live: bool) -> (Option<Nod
     let decoded = state::decode(node, node_state.key_values());
     let node_report = decoded.profile.map(|profile| NodeReport {
         id: node,
-        boot: Boot(id.generation_id),
+        boot: Incarnation(id.generation_id),
         gossip_address: id.gossip_advertise_addr,
         profile,
         live: live && !decoded.left,

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::counters::Reason;
-use crate::seal::{Boot, KEY_LEN, Key};
+use crate::seal::{Incarnation, KEY_LEN, Key};
 
 #[derive(Clone, Copy, Debug)]
 enum Failure {
@@ -20,18 +20,21 @@ enum Failure {
 /// A transport whose socket fails when told.
 struct Flaky {
     inner: SealedTransport,
-    told: Arc<tokio::sync::Mutex<mpsc::Receiver<Failure>>>,
+    reported: Arc<tokio::sync::Mutex<mpsc::Receiver<Failure>>>,
 }
 
 struct FlakySocket {
     inner: Box<dyn Socket>,
-    told: Arc<tokio::sync::Mutex<mpsc::Receiver<Failure>>>,
+    reported: Arc<tokio::sync::Mutex<mpsc::Receiver<Failure>>>,
 }
 
 #[async_trait]
 impl Transport for Flaky {
     async fn open(&self, listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        Ok(Box::new(FlakySocket { inner: self.inner.open(listen).await?, told: Arc::clone(&self.told) }))
+        Ok(Box::new(FlakySocket {
+            inner: self.inner.open(listen).await?,
+            reported: Arc::clone(&self.reported),
+        }))
     }
 }
 
@@ -42,10 +45,10 @@ impl Socket for FlakySocket {
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        let mut told = self.told.lock().await;
+        let mut reported = self.reported.lock().await;
         tokio::select! {
             received = self.inner.recv() => received,
-            Some(failure) = told.recv() => match failure {
+            Some(failure) = reported.recv() => match failure {
                 Failure::Error => anyhow::bail!("the socket broke"),
                 Failure::Panic => panic!("the task was made to panic"),
             },
@@ -57,7 +60,7 @@ fn config(id: u64, seeds: Vec<String>) -> GossipConfig {
     let address = format!("127.0.0.1:{}", 7_000 + id);
     GossipConfig {
         id: NodeId(id),
-        boot: Boot(1),
+        boot: Incarnation(1),
         listen: ([127, 0, 0, 1], 0).into(),
         advertise: None,
         seeds,
@@ -78,10 +81,10 @@ async fn flaky(config: GossipConfig) -> (Gossip, mpsc::Sender<Failure>) {
     let socket = UdpSocket::bind(config.listen).await.unwrap();
     let address = socket.local_addr().unwrap();
     let endpoint = Endpoint::new(config.id, config.boot, socket, keys, Arc::clone(&counters));
-    let (endpoint, (tell, told)) = (Arc::new(endpoint), mpsc::channel(1));
+    let (endpoint, (tell, reported)) = (Arc::new(endpoint), mpsc::channel(1));
     let transport = Flaky {
         inner: SealedTransport(Arc::clone(&endpoint)),
-        told: Arc::new(tokio::sync::Mutex::new(told)),
+        reported: Arc::new(tokio::sync::Mutex::new(reported)),
     };
     (Gossip::run(config, address, endpoint, Box::new(transport), counters), tell)
 }
@@ -106,7 +109,7 @@ async fn a_gossip_task_that_dies_is_started_again_and_is_unhealthy_meanwhile() {
     let (restarted, tell) = flaky(config(2, vec![steady.local_address().to_string()])).await;
     until("both hear each other", || live(&steady) == 2 && live(&restarted) == 2).await;
     for (round, failure) in [Failure::Error, Failure::Panic].into_iter().enumerate() {
-        let boot = Boot(2 + u64::try_from(round).unwrap());
+        let boot = Incarnation(2 + u64::try_from(round).unwrap());
         tell.send(failure).await.unwrap();
         until("unhealthy", || !restarted.healthy()).await;
         assert_eq!(live(&restarted), 2, "keeps what it knew");

@@ -33,7 +33,7 @@ impl Watched {
 
 fn node_report(id: u64, boot: u64, live: bool) -> NodeReport {
     let gossip_address = ([127, 0, 0, 1], 7_000).into();
-    NodeReport { id: NodeId(id), boot: Boot(boot), gossip_address, profile: Profile::default(), live }
+    NodeReport { id: NodeId(id), boot: Incarnation(boot), gossip_address, profile: Profile::default(), live }
 }
 
 #[test]
@@ -91,13 +91,13 @@ fn a_full_table_evicts_the_longest_dead_member() {
 #[test]
 fn the_latest_leader_hint_of_a_live_node_wins() {
     let mut watched = Watched::new();
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for (id, term, live) in [(1, 5, true), (2, 6, true), (3, 9, false)] {
         let mut node_report = node_report(id, 1, live);
         node_report.profile.hints = [(0, LeaderHint { leader: NodeId(id), term })].into();
-        told.push(node_report);
+        reported.push(node_report);
     }
-    watched.table.report(watched.at(0), told);
+    watched.table.report(watched.at(0), reported);
     let members = watched.table.members();
     assert_eq!(members.leader_hint(0), Some(LeaderHint { leader: NodeId(2), term: 6 }));
     assert_eq!(members.leader_hint(1), None);

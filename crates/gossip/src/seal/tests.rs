@@ -15,7 +15,7 @@ fn ring(sealing: u8, other: Option<u8>) -> KeyRing {
 }
 
 fn sealer(boot: u64) -> Sealer {
-    Sealer::new(NodeId(5), Boot(boot))
+    Sealer::new(NodeId(5), Incarnation(boot))
 }
 
 fn sealed(message: &[u8]) -> Vec<u8> {
@@ -30,7 +30,10 @@ fn check(datagram: &[u8], with: &KeyRing, expected: Result<&[u8], Reason>) {
 #[test]
 fn what_was_sealed_opens_and_names_its_sender() {
     let opened = Opener::default().open(&ring(1, None), &sealed(b"hello")).unwrap();
-    assert_eq!(opened, Opened { sender: NodeId(5), boot: Boot(1), counter: 1, message: b"hello".to_vec() });
+    assert_eq!(
+        opened,
+        Opened { sender: NodeId(5), boot: Incarnation(1), counter: 1, message: b"hello".to_vec() }
+    );
 }
 
 #[test]
@@ -118,7 +121,7 @@ fn a_retired_key_is_rejected() {
 fn the_least_recent_sender_is_evicted() {
     let (ring, mut opener) = (ring(1, None), Opener::default());
     let datagrams: Vec<Vec<u8>> = (0..=u64::try_from(SENDERS_MAX).unwrap())
-        .map(|id| Sealer::new(NodeId(id), Boot(1)).seal(&ring, NONCE, b"x").unwrap())
+        .map(|id| Sealer::new(NodeId(id), Incarnation(1)).seal(&ring, NONCE, b"x").unwrap())
         .collect();
     for datagram in &datagrams {
         opener.open(&ring, datagram).unwrap();

@@ -12,11 +12,11 @@ fn ring() -> KeyRing {
 
 async fn endpoint() -> Endpoint {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    Endpoint::new(NodeId(1), Boot(1), socket, ring(), Arc::default())
+    Endpoint::new(NodeId(1), Incarnation(1), socket, ring(), Arc::default())
 }
 
 fn sealed(sender: u64, message: &[u8]) -> Vec<u8> {
-    Sealer::new(NodeId(sender), Boot(1)).seal(&ring(), [0; NONCE_LEN], message).unwrap()
+    Sealer::new(NodeId(sender), Incarnation(1)).seal(&ring(), [0; NONCE_LEN], message).unwrap()
 }
 
 fn goodbye() -> Vec<u8> {

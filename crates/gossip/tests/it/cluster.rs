@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use leasehold_gossip::{Boot, Change, Gossip, GossipConfig, KeyRing, LeaderHint, Load, Reason};
+use leasehold_gossip::{Change, Gossip, GossipConfig, Incarnation, KeyRing, LeaderHint, Load, Reason};
 use leasehold_model::{NodeId, RulesVersion};
 use tokio::time::Instant;
 
@@ -19,14 +19,14 @@ async fn three_nodes_discover_each_other_and_exchange_profiles() {
     nodes[1].set_load(load);
     nodes[1].set_rules(RulesVersion(4));
     nodes[1].set_hints(BTreeMap::from([(9, hint)]));
-    let told = until("what node 2 tells is heard", || {
+    let reported = until("what node 2 tells is heard", || {
         nodes.iter().all(|node| {
             let members = node.members();
             let of = members.get(NodeId(2)).map(|member| (member.profile.load, member.profile.rules));
             of == Some((load, RulesVersion(4))) && members.leader_hint(9) == Some(hint)
         })
     });
-    println!("a change was told to 3 nodes in {:?}", told.await);
+    println!("a change was told to 3 nodes in {:?}", reported.await);
     let members = nodes[0].members();
     let third = members.get(NodeId(3)).unwrap();
     assert_eq!((&*third.profile.name, &*third.profile.peer_address), ("node-3", "10.0.0.3:7400"));
@@ -56,10 +56,10 @@ async fn a_death_is_seen_within_three_seconds_and_a_return_too() {
         if std::env::var_os("LEASEHOLD_NIGHTLY").is_some() {
             assert!(silent.elapsed() < Duration::from_secs(3), "{:?}", silent.elapsed());
         }
-        let back = GossipConfig { boot: Boot(boot), ..config(3, &[seed]) };
+        let back = GossipConfig { boot: Incarnation(boot), ..config(3, &[seed]) };
         nodes.push(Gossip::start(back).await.unwrap());
         println!("its return was seen by all after {:?}", until_live(&nodes, &[1, 2, 3]).await);
-        assert_eq!(nodes[0].members().get(NodeId(3)).unwrap().boot, Boot(boot));
+        assert_eq!(nodes[0].members().get(NodeId(3)).unwrap().boot, Incarnation(boot));
     }
 }
 
@@ -130,9 +130,9 @@ async fn a_latecomer_learns_more_than_fits_a_datagram() {
     }
     until_live(&nodes, &[1, 2, 3, 4, 5, 6]).await;
     nodes.push(Gossip::start(config(7, &[nodes[0].local_address()])).await.unwrap());
-    let told =
+    let reported =
         |node: &Gossip| node.members().iter().filter(|member| member.profile.hints.len() == 200).count();
-    let took = until("everything is told to all", || nodes.iter().all(|node| told(node) == 6)).await;
+    let took = until("everything is told to all", || nodes.iter().all(|node| reported(node) == 6)).await;
     let trimmed: u64 = nodes.iter().map(|node| node.counts().trimmed).sum();
     println!("a latecomer knew 1200 hints in {took:?}; {trimmed} messages were cut to fit");
     assert!(trimmed > 0);
@@ -168,8 +168,8 @@ async fn twenty_nodes_find_each_other_and_see_a_death() {
     until_live(&nodes, &all).await;
     println!("20 nodes converged in {:?}", began.elapsed());
     until("everything is told", || {
-        let told = |node: &Gossip| node.members().iter().all(|member| member.profile.hints.len() == 8);
-        nodes.iter().all(told)
+        let reported = |node: &Gossip| node.members().iter().all(|member| member.profile.hints.len() == 8);
+        nodes.iter().all(reported)
     })
     .await;
     println!("20 nodes had told all in {:?}", began.elapsed());

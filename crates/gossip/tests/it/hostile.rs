@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chitchat::transport::UdpTransport;
 use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig};
-use leasehold_gossip::{Boot, Gossip, GossipConfig, Members, NONCE_LEN, Opener, Reason, Sealer};
+use leasehold_gossip::{Gossip, GossipConfig, Incarnation, Members, NONCE_LEN, Opener, Reason, Sealer};
 use leasehold_model::NodeId;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -156,7 +156,7 @@ async fn a_holder_of_the_key_cannot_make_a_task_panic() {
     let recorded = fixture.recorded(1).await;
     let genuine = Opener::default().open(&keys, &recorded[0]).unwrap().message;
     let mut rng = StdRng::seed_from_u64(SEED);
-    let mut sealer = Sealer::new(NodeId(900), Boot(1));
+    let mut sealer = Sealer::new(NodeId(900), Incarnation(1));
     let damaged = (0..1_000).map(|number: usize| {
         let mut message = if number.is_multiple_of(2) {
             panic_trigger(fixture.nodes[1].local_address())
@@ -211,10 +211,10 @@ fn panic_trigger(address: SocketAddr) -> Vec<u8> {
 async fn two_nodes_with_one_id_do_not_take_each_other_for_themselves() {
     let _turn = turn().await;
     let first = start(1).await;
-    let twin = GossipConfig { boot: Boot(2), ..config(1, &[first[0].local_address()]) };
+    let twin = GossipConfig { boot: Incarnation(2), ..config(1, &[first[0].local_address()]) };
     let twin = Gossip::start(twin).await.unwrap();
     until("the twin knocked", || first[0].counts().dropped_for(Reason::Echo) > 3).await;
-    assert_eq!(first[0].members().get(NodeId(1)).unwrap().boot, Boot(1));
+    assert_eq!(first[0].members().get(NodeId(1)).unwrap().boot, Incarnation(1));
     drop(twin);
 }
 
@@ -224,7 +224,7 @@ async fn too_many_ids_restart_gossip_and_real_nodes_are_rediscovered() {
     let nodes = start(3).await;
     until_live(&nodes, &[1, 2, 3]).await;
     let liar = UdpSocket::bind("127.0.0.2:0").await.unwrap();
-    let mut sealer = Sealer::new(NodeId(900), Boot(1));
+    let mut sealer = Sealer::new(NodeId(900), Incarnation(1));
     for first in [1_000, 2_000] {
         let datagram = sealer.seal(&ring(1, None), [3; NONCE_LEN], &invented(first, 200)).unwrap();
         liar.send_to(&datagram, nodes[0].local_address()).await.unwrap();

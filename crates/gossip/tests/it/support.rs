@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use leasehold_gossip::{Boot, Gossip, GossipConfig, KEY_LEN, Key, KeyRing, Profile};
+use leasehold_gossip::{Gossip, GossipConfig, Incarnation, KEY_LEN, Key, KeyRing, Profile};
 use leasehold_model::NodeId;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -33,7 +33,7 @@ pub(crate) fn config(id: u64, seeds: &[SocketAddr]) -> GossipConfig {
     };
     GossipConfig {
         id: NodeId(id),
-        boot: Boot(1),
+        boot: Incarnation(1),
         listen: ([127, 0, 0, 1], 0).into(),
         advertise: None,
         seeds: seeds.iter().map(SocketAddr::to_string).collect(),

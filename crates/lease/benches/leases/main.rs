@@ -10,7 +10,7 @@ mod sim;
 
 use std::process::ExitCode;
 
-use sim::{ALL, COLUMNS, Report, Which, Workload};
+use sim::{ALL, COLUMNS, PolicyKind, Report, Workload};
 
 const USUAL: Workload = Workload {
     keys: 40,
@@ -21,7 +21,7 @@ const USUAL: Workload = Workload {
     seconds: 20,
     seed: 1,
 };
-const LEASES: [Which; 2] = [Which::Leases, Which::Brokers];
+const LEASES: [PolicyKind; 2] = [PolicyKind::Leases, PolicyKind::Brokers];
 
 /// What leases through brokers may cost on the usual workload.
 struct Goal {
@@ -48,7 +48,8 @@ fn main() -> ExitCode {
     ];
     let leases = others.iter().flatten().chain(&usual).filter(|(which, _)| LEASES.contains(which));
     let exact = leases.filter(|(_, report)| report.overshoot_ppm > 0).count() == 0;
-    let (_, brokers) = usual.iter().find(|(which, _)| *which == Which::Brokers).expect("it is among all");
+    let (_, brokers) =
+        usual.iter().find(|(which, _)| *which == PolicyKind::Brokers).expect("it is among all");
     let missed = GOALS.iter().filter(|goal| !goal.judge(brokers)).count();
     if exact && missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -66,7 +67,12 @@ impl Goal {
 }
 
 /// Prints a table and returns its reports.
-fn table(title: &str, workload: Workload, policies: &[Which], crashes: bool) -> Vec<(Which, Report)> {
+fn table(
+    title: &str,
+    workload: Workload,
+    policies: &[PolicyKind],
+    crashes: bool,
+) -> Vec<(PolicyKind, Report)> {
     let Workload { keys, per_second, limit_per_second, limit_burst, seconds, seed, .. } = workload;
     println!(
         "{title}: {per_second} requests a second for {keys} keys, each limited to {limit_per_second} a second"

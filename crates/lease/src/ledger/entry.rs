@@ -3,13 +3,13 @@
 //! Invariant: `due` and `leases` are parallel vectors sorted by expiry, and every lease has outstanding tokens. The
 //! counter's state is always advanced before the outstanding amount changes.
 
-use leasehold_limit::{Ask, Decision, Due, Limit, Out, RetryAfter, State};
+use leasehold_limit::{Decision, Limit, Outstanding, OutstandingLease, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::sizing::{self, Demand, Share, Supply};
 use super::{HolderRecord, LeaseRecord, Totals};
-use crate::{EdgeId, LIFETIME_MAX, LIFETIME_MIN, LeaseAsk, LeaseId, Leased, MilliRate, Usage};
+use crate::{EdgeId, LIFETIME_MAX, LIFETIME_MIN, LeaseId, LeaseReply, LeaseRequest, MilliRate, Usage};
 use crate::{edge_lifetime, owner_lifetime};
 
 /// At this many leases on a key, requests get only the tokens that they need immediately.
@@ -21,12 +21,12 @@ pub const USAGE_MAX: usize = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyEntry {
-    due: Vec<Due>,
+    due: Vec<OutstandingLease>,
     leases: Vec<Lease>,
     holders: Vec<Holder>,
 }
 
-/// A lease. Its outstanding tokens and expiry are in the matching [`Due`].
+/// A lease. Its outstanding tokens and expiry are in the matching [`OutstandingLease`].
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     id: LeaseId,
@@ -63,7 +63,7 @@ pub(super) struct Allotment {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Outcome {
-    pub(super) leased: Leased,
+    pub(super) leased: LeaseReply,
     /// Whether the counter changed.
     pub(super) counter: bool,
     /// Whether the counter or the holder's entry changed.
@@ -74,8 +74,8 @@ impl KeyEntry {
     /// Charges expired leases to the counter, each at its expiry time, and returns the tokens still outstanding.
     ///
     /// The state advances only to the last expiry, so the result does not depend on when this runs.
-    pub(super) fn beside(&self, counter: &mut Counter<'_>) -> Out<'_> {
-        let mut out = Out::new(&self.due);
+    pub(super) fn charge_expired(&self, counter: &mut Counter<'_>) -> Outstanding<'_> {
+        let mut out = Outstanding::new(&self.due);
         while let Some((ended, rest)) = out.due().split_first()
             && ended.at <= counter.at
         {
@@ -84,13 +84,13 @@ impl KeyEntry {
             } else {
                 counter.limit.spent(counter.state, ended.at, ended.units, out.units());
             }
-            out = Out::new(rest);
+            out = Outstanding::new(rest);
         }
         out
     }
 
     /// Removes expired leases and holder entries.
-    pub(super) fn drop_ended(&mut self, at: Stamp, totals: &mut Totals) {
+    pub(super) fn drop_expired(&mut self, at: Stamp, totals: &mut Totals) {
         let ended = self.due.partition_point(|due| due.at <= at);
         self.leases.drain(..ended);
         for due in self.due.drain(..ended) {
@@ -100,13 +100,13 @@ impl KeyEntry {
         self.holders.retain(|holder| holder.until > at);
     }
 
-    pub(super) fn out(&self) -> Out<'_> {
-        Out::new(&self.due)
+    pub(super) fn outstanding(&self) -> Outstanding<'_> {
+        Outstanding::new(&self.due)
     }
 
     /// Outstanding tokens at `at`, ignoring expired leases that are still stored.
-    pub(super) fn out_at(&self, at: Stamp) -> Out<'_> {
-        Out::new(&self.due[self.due.partition_point(|due| due.at <= at)..])
+    pub(super) fn out_at(&self, at: Stamp) -> Outstanding<'_> {
+        Outstanding::new(&self.due[self.due.partition_point(|due| due.at <= at)..])
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -146,7 +146,7 @@ impl KeyEntry {
     pub(super) fn ask(
         &mut self,
         counter: &mut Counter<'_>,
-        ask: &LeaseAsk,
+        ask: &LeaseRequest,
         allotment: Allotment,
         totals: &mut Totals,
     ) -> Outcome {
@@ -165,13 +165,18 @@ impl KeyEntry {
             && known
             && is_worth_leasing
             && lifetime.is_some()
-            && counter.limit.lends()
+            && counter.limit.is_leasable()
             && self.fits(allotment.room);
         let fair = self.fair(counter.limit, ask);
         let share = self.share(counter, demand, fair, may_lease);
         let lifetime = lifetime.unwrap_or(LIFETIME_MIN);
         let lease = self.grant(counter, ask.edge, share, lifetime, allotment.id, totals);
-        let after = counter.limit.decide_beside(counter.state, counter.at, Ask::PEEK, self.out());
+        let after = counter.limit.decide_with_leases(
+            counter.state,
+            counter.at,
+            TokenRequest::PEEK,
+            self.outstanding(),
+        );
         let gate = gate(counter.limit, demand, share, fair, (registers && !is_worth_leasing, &after));
         let taken = share.sync > 0 || share.granted > 0;
         counted |= taken;
@@ -186,7 +191,7 @@ impl KeyEntry {
             Some(wait) => wait,
             None => RetryAfter::In(gate.unwrap_or(Nanos::ZERO)),
         });
-        let leased = Leased {
+        let leased = LeaseReply {
             lease,
             granted: share.granted,
             sync: share.sync,
@@ -210,7 +215,7 @@ impl KeyEntry {
         totals: &mut Totals,
     ) -> bool {
         let Some(index) = self.find_lease(edge, usage.lease) else { return false };
-        let (lease, out) = (self.leases[index], self.out().units());
+        let (lease, out) = (self.leases[index], self.outstanding().units());
         let spent = usage.spent_total.saturating_sub(lease.spent).min(self.due[index].units);
         let rest = self.due[index].units - spent;
         let returned = usage.returned_total.saturating_sub(lease.returned).min(rest);
@@ -234,8 +239,8 @@ impl KeyEntry {
     }
 
     fn share(&self, counter: &Counter<'_>, wanted: Wanted, fair: MilliRate, may_lease: bool) -> Share {
-        let out = self.out();
-        let decision = counter.limit.decide_beside(counter.state, counter.at, Ask::PEEK, out);
+        let out = self.outstanding();
+        let decision = counter.limit.decide_with_leases(counter.state, counter.at, TokenRequest::PEEK, out);
         let supply = Supply { left: decision.remaining, out: out.units() };
         let others = self.holders.iter().filter(|holder| holder.edge != wanted.edge);
         let total = others.map(|holder| u128::from(holder.rate.0)).sum::<u128>() + u128::from(wanted.rate.0);
@@ -243,7 +248,7 @@ impl KeyEntry {
         sizing::share(counter.limit, supply, demand, may_lease)
     }
 
-    fn fair(&self, limit: &Limit, ask: &LeaseAsk) -> MilliRate {
+    fn fair(&self, limit: &Limit, ask: &LeaseRequest) -> MilliRate {
         let others = self.holders.iter().filter(|holder| holder.edge != ask.edge).map(|holder| holder.rate);
         sizing::fair(limit, ask.rate, others)
     }
@@ -259,15 +264,15 @@ impl KeyEntry {
         totals: &mut Totals,
     ) -> Option<LeaseId> {
         let Counter { limit, state, at } = counter;
-        let (at, out, granted) = (*at, self.out().units(), share.granted);
+        let (at, out, granted) = (*at, self.outstanding().units(), share.granted);
         if share.sync > 0 {
-            limit.charge_beside(state, at, share.sync, out);
+            limit.charge_with_leases(state, at, share.sync, out);
         }
         if granted == 0 {
             return None;
         }
-        limit.lend(state, at, granted, out);
-        let due = Due { at: at.after(owner_lifetime(lifetime)), units: granted };
+        limit.lease(state, at, granted, out);
+        let due = OutstandingLease { at: at.after(owner_lifetime(lifetime)), units: granted };
         let index = self.due.partition_point(|other| other.at <= due.at);
         self.due.insert(index, due);
         self.leases.insert(index, Lease { id, edge, granted, spent: 0, returned: 0, granted_at: at });
@@ -304,7 +309,7 @@ impl KeyEntry {
 
     /// Whether every leased token is accounted for.
     pub(super) fn conserves(&self) -> bool {
-        let whole = |(lease, due): (&Lease, &Due)| {
+        let whole = |(lease, due): (&Lease, &OutstandingLease)| {
             due.units > 0
                 && u128::from(lease.granted)
                     == u128::from(lease.spent) + u128::from(lease.returned) + u128::from(due.units)
@@ -339,7 +344,7 @@ impl KeyEntry {
         if self.due.last().is_some_and(|last| last.at > expires) {
             return false;
         }
-        self.due.push(Due { at: expires, units });
+        self.due.push(OutstandingLease { at: expires, units });
         self.leases.push(Lease { id, edge, granted, spent, returned, granted_at });
         true
     }
@@ -361,7 +366,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn of(ask: &LeaseAsk) -> Self {
+    fn of(ask: &LeaseRequest) -> Self {
         Self { edge: ask.edge, need: ask.need, want: ask.want.max(ask.need), rate: ask.rate }
     }
 }

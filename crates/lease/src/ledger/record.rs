@@ -83,7 +83,7 @@ pub struct LedgerRecord {
 
 /// Lease ids that [`LedgerRecord::void`] skips. Leases granted after the record was made have them, and may still be
 /// reported.
-pub const VOIDED_NAMES: u64 = 1 << 40;
+pub const VOIDED_LEASE_IDS: u64 = 1 << 40;
 
 impl LedgerRecord {
     /// Detaches every lease from its holder, so that it can be neither reported nor returned. Its tokens stay
@@ -95,7 +95,7 @@ impl LedgerRecord {
             lease.edge = EdgeId::NOBODY;
         }
         self.holders.clear();
-        self.next = self.next.saturating_add(VOIDED_NAMES);
+        self.next = self.next.saturating_add(VOIDED_LEASE_IDS);
     }
 }
 

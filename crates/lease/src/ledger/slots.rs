@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use leasehold_model::Stamp;
 
-use crate::{EdgeId, SLOT_LIFETIME, SlotAsk, owner_lifetime};
+use crate::{EdgeId, FallbackSlotRequest, SLOT_LIFETIME, owner_lifetime};
 
 /// Fallback slots per shard. Further holders get no share until a slot is free.
 pub const SLOTS_MAX: u16 = 1_024;
@@ -44,11 +44,15 @@ pub(super) enum Slot {
 }
 
 impl Slots {
-    pub(super) fn peek(&self, edge: EdgeId, ask: SlotAsk, at: Stamp) -> Slot {
+    pub(super) fn peek(&self, edge: EdgeId, ask: FallbackSlotRequest, at: Stamp) -> Slot {
         match (self.of(edge), ask) {
-            (_, SlotAsk::NONE) => Slot::None,
-            (_, SlotAsk::Below(below)) if self.lower_free_slot(edge, below, at).is_some() => Slot::NeedsWrite,
-            (Some((slot, until)), SlotAsk::Below(_)) if until.since(at) >= owner_lifetime(SLOT_LIFETIME) => {
+            (_, FallbackSlotRequest::NONE) => Slot::None,
+            (_, FallbackSlotRequest::Below(below)) if self.lower_free_slot(edge, below, at).is_some() => {
+                Slot::NeedsWrite
+            }
+            (Some((slot, until)), FallbackSlotRequest::Below(_))
+                if until.since(at) >= owner_lifetime(SLOT_LIFETIME) =>
+            {
                 Slot::Kept(slot)
             }
             (Some(_), _) => Slot::NeedsWrite,
@@ -57,13 +61,13 @@ impl Slots {
     }
 
     /// Assigns, renews or releases the holder's slot.
-    pub(super) fn take(&mut self, edge: EdgeId, ask: SlotAsk, at: Stamp) -> Option<u16> {
+    pub(super) fn take(&mut self, edge: EdgeId, ask: FallbackSlotRequest, at: Stamp) -> Option<u16> {
         match self.peek(edge, ask, at) {
             Slot::Kept(slot) => return Some(slot),
             Slot::None => return None,
             Slot::NeedsWrite => {}
         }
-        let SlotAsk::Below(below) = ask else {
+        let FallbackSlotRequest::Below(below) = ask else {
             self.held.retain(|&(holder, _), _| holder != edge);
             return None;
         };
@@ -116,26 +120,33 @@ mod tests {
     fn a_slot_is_reassigned_only_after_its_holder_must_have_stopped_using_it() {
         let mut slots = Slots::default();
         for edge in 0..u128::from(SLOTS_MAX) {
-            assert_eq!(slots.take(EdgeId(edge), SlotAsk::ANY, Stamp(5)), u16::try_from(edge).ok());
+            assert_eq!(
+                slots.take(EdgeId(edge), FallbackSlotRequest::ANY, Stamp(5)),
+                u16::try_from(edge).ok()
+            );
         }
-        assert_eq!(slots.take(EdgeId(9_999), SlotAsk::ANY, Stamp(5)), None);
+        assert_eq!(slots.take(EdgeId(9_999), FallbackSlotRequest::ANY, Stamp(5)), None);
         // The last moment at which holder 7 needs no renewal.
         let last = Stamp(5).after(SLOT_LIFETIME);
-        assert_eq!(slots.peek(EdgeId(7), SlotAsk::ANY, last), Slot::Kept(7));
-        assert_eq!(slots.peek(EdgeId(7), SlotAsk::ANY, last.after(Nanos(1))), Slot::NeedsWrite);
+        assert_eq!(slots.peek(EdgeId(7), FallbackSlotRequest::ANY, last), Slot::Kept(7));
+        assert_eq!(slots.peek(EdgeId(7), FallbackSlotRequest::ANY, last.after(Nanos(1))), Slot::NeedsWrite);
         let over = last.after(owner_lifetime(SLOT_LIFETIME));
-        assert_eq!(slots.take(EdgeId(9_999), SlotAsk::ANY, over.before(Nanos(1))), None);
-        assert_eq!(slots.take(EdgeId(9_999), SlotAsk::ANY, over), Some(0));
+        assert_eq!(slots.take(EdgeId(9_999), FallbackSlotRequest::ANY, over.before(Nanos(1))), None);
+        assert_eq!(slots.take(EdgeId(9_999), FallbackSlotRequest::ANY, over), Some(0));
     }
 
     #[test]
     fn a_holder_keeps_its_slot_while_it_sends_requests() {
         let mut slots = Slots::default();
-        slots.take(EdgeId(1), SlotAsk::ANY, Stamp(0));
-        slots.take(EdgeId(2), SlotAsk::ANY, Stamp(0));
+        slots.take(EdgeId(1), FallbackSlotRequest::ANY, Stamp(0));
+        slots.take(EdgeId(2), FallbackSlotRequest::ANY, Stamp(0));
         for hours in 1..9 {
             assert_eq!(
-                slots.take(EdgeId(2), SlotAsk::ANY, Stamp::ZERO.after(Nanos::from_secs(hours * 3_600))),
+                slots.take(
+                    EdgeId(2),
+                    FallbackSlotRequest::ANY,
+                    Stamp::ZERO.after(Nanos::from_secs(hours * 3_600))
+                ),
                 Some(1)
             );
         }
@@ -144,26 +155,26 @@ mod tests {
     #[test]
     fn a_holder_gets_no_slot_that_it_cannot_use() {
         let mut slots = Slots::default();
-        assert_eq!(slots.take(EdgeId(1), SlotAsk::NONE, Stamp(0)), None);
-        assert_eq!(slots.take(EdgeId(2), SlotAsk::Below(1), Stamp(0)), Some(0));
-        assert_eq!(slots.take(EdgeId(3), SlotAsk::Below(1), Stamp(0)), None);
-        assert_eq!(slots.take(EdgeId(2), SlotAsk::NONE, Stamp(0)), None, "nor is one renewed");
+        assert_eq!(slots.take(EdgeId(1), FallbackSlotRequest::NONE, Stamp(0)), None);
+        assert_eq!(slots.take(EdgeId(2), FallbackSlotRequest::Below(1), Stamp(0)), Some(0));
+        assert_eq!(slots.take(EdgeId(3), FallbackSlotRequest::Below(1), Stamp(0)), None);
+        assert_eq!(slots.take(EdgeId(2), FallbackSlotRequest::NONE, Stamp(0)), None, "nor is one renewed");
         assert_eq!(slots.iter().count(), 1);
     }
 
     #[test]
     fn a_holder_moves_to_a_released_slot_and_its_old_one_stays_reserved() {
         let mut slots = Slots::default();
-        slots.take(EdgeId(1), SlotAsk::ANY, Stamp(0));
-        slots.take(EdgeId(2), SlotAsk::ANY, Stamp(0));
-        assert_eq!(slots.peek(EdgeId(2), SlotAsk::Below(1), Stamp(1)), Slot::Kept(1));
-        assert_eq!(slots.take(EdgeId(1), SlotAsk::Release, Stamp(1)), None);
-        assert_eq!(slots.take(EdgeId(2), SlotAsk::Below(1), Stamp(1)), Some(0));
+        slots.take(EdgeId(1), FallbackSlotRequest::ANY, Stamp(0));
+        slots.take(EdgeId(2), FallbackSlotRequest::ANY, Stamp(0));
+        assert_eq!(slots.peek(EdgeId(2), FallbackSlotRequest::Below(1), Stamp(1)), Slot::Kept(1));
+        assert_eq!(slots.take(EdgeId(1), FallbackSlotRequest::Release, Stamp(1)), None);
+        assert_eq!(slots.take(EdgeId(2), FallbackSlotRequest::Below(1), Stamp(1)), Some(0));
 
         let mut restored = Slots::default();
         assert!(slots.iter().all(|record| restored.restore(record)));
         let over = Stamp(0).after(SLOT_LIFETIME).after(owner_lifetime(SLOT_LIFETIME));
-        assert_eq!(restored.take(EdgeId(3), SlotAsk::Below(2), over.before(Nanos(1))), None);
-        assert_eq!(restored.take(EdgeId(3), SlotAsk::Below(2), over), Some(1));
+        assert_eq!(restored.take(EdgeId(3), FallbackSlotRequest::Below(2), over.before(Nanos(1))), None);
+        assert_eq!(restored.take(EdgeId(3), FallbackSlotRequest::Below(2), over), Some(1));
     }
 }

@@ -1,10 +1,10 @@
 //! The ledger's guarantees, case by case. Random schedules are in `tests/it/bounds.rs`.
 
-use leasehold_limit::{Algorithm, Ask, Limit, RetryAfter, State, Window};
+use leasehold_limit::{Algorithm, Limit, RetryAfter, State, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::*;
-use crate::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate, SlotAsk, Usage, owner_lifetime};
+use crate::{EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseRequest, MilliRate, Usage, owner_lifetime};
 
 const KEY: Key = Key { high: 1, low: 2 };
 const SECOND: u64 = 1_000_000_000;
@@ -49,32 +49,32 @@ impl Owner {
         self
     }
 
-    fn ask(&mut self, ask: &LeaseAsk) -> Leased {
+    fn ask(&mut self, ask: &LeaseRequest) -> LeaseReply {
         self.ledger.ask(&self.limit, &mut self.state, self.at, ask, ROOM).leased
     }
 
     /// Leases `units` to edge 1; there must be as many.
-    fn lend(&mut self, units: u64) -> LeaseId {
+    fn grant_lease(&mut self, units: u64) -> LeaseId {
         let leased = self.ask(&wants(1, 0, units));
         assert_eq!(leased.granted, units);
         leased.lease.expect("units were lent")
     }
 
-    fn report(&mut self, lease: LeaseId, spent: u64, returned: u64) -> Leased {
-        self.ask(&told(lease, spent, returned))
+    fn report(&mut self, lease: LeaseId, spent: u64, returned: u64) -> LeaseReply {
+        self.ask(&reported(lease, spent, returned))
     }
 
     fn left(&mut self) -> u64 {
-        let out = self.ledger.beside(KEY, &self.limit, &mut self.state, self.at);
-        let left = self.limit.decide_beside(&self.state, self.at, Ask::PEEK, out).remaining;
-        self.ledger.drop_ended(KEY, self.at);
+        let out = self.ledger.charge_expired(KEY, &self.limit, &mut self.state, self.at);
+        let left = self.limit.decide_with_leases(&self.state, self.at, TokenRequest::PEEK, out).remaining;
+        self.ledger.drop_expired(KEY, self.at);
         left
     }
 }
 
-fn wants(edge: u128, need: u64, want: u64) -> LeaseAsk {
+fn wants(edge: u128, need: u64, want: u64) -> LeaseRequest {
     let rate = MilliRate(1_000);
-    LeaseAsk {
+    LeaseRequest {
         edge: EdgeId(edge),
         key: KEY,
         need,
@@ -82,19 +82,19 @@ fn wants(edge: u128, need: u64, want: u64) -> LeaseAsk {
         rate,
         lifetime: LIFETIME_DEFAULT,
         usage: Vec::new(),
-        slot: SlotAsk::ANY,
+        slot: FallbackSlotRequest::ANY,
     }
 }
 
-fn told(lease: LeaseId, spent_total: u64, returned_total: u64) -> LeaseAsk {
-    LeaseAsk { usage: vec![Usage { lease, spent_total, returned_total }], ..wants(1, 0, 0) }
+fn reported(lease: LeaseId, spent_total: u64, returned_total: u64) -> LeaseRequest {
+    LeaseRequest { usage: vec![Usage { lease, spent_total, returned_total }], ..wants(1, 0, 0) }
 }
 
 #[test]
 fn an_expired_lease_credits_nothing() {
     for limit in every_kind() {
         let mut owner = Owner::of(limit);
-        owner.lend(7);
+        owner.grant_lease(7);
         owner.wait(owner_lifetime(LIFETIME_DEFAULT));
         // A bucket has refilled the three that were left already, and none of the seven.
         let left = owner.left();
@@ -106,7 +106,7 @@ fn an_expired_lease_credits_nothing() {
 #[test]
 fn what_is_out_does_not_refill() {
     let mut owner = Owner::of(bucket());
-    owner.lend(75);
+    owner.grant_lease(75);
     owner.wait(Nanos::from_secs(5));
     assert_eq!(owner.left(), 25);
     let lease = owner.ledger.leases().next().expect("live").id;
@@ -119,7 +119,7 @@ fn what_is_out_does_not_refill() {
 fn a_duplicate_report_counts_once() {
     for limit in every_kind() {
         let mut owner = Owner::of(limit);
-        let lease = owner.lend(6);
+        let lease = owner.grant_lease(6);
         owner.report(lease, 2, 1);
         let (state, record) = (owner.state.clone(), owner.ledger.record());
         for (spent, returned) in [(2, 1), (1, 1), (0, 0), (2, 0)] {
@@ -132,7 +132,7 @@ fn a_duplicate_report_counts_once() {
 #[test]
 fn no_report_lifts_a_lease_above_what_was_granted() {
     let mut owner = Owner::of(bucket());
-    let lease = owner.lend(10);
+    let lease = owner.grant_lease(10);
     owner.report(lease, 7, u64::MAX);
     let totals = owner.ledger.totals();
     assert_eq!((totals.spent, totals.returned, totals.live), (7, 3, 0));
@@ -143,7 +143,7 @@ fn no_report_lifts_a_lease_above_what_was_granted() {
 fn returned_tokens_are_available_immediately() {
     for limit in every_kind() {
         let mut owner = Owner::of(limit);
-        let lease = owner.lend(7);
+        let lease = owner.grant_lease(7);
         owner.wait(Nanos::from_secs(2));
         owner.report(lease, 0, 7);
         assert_eq!(owner.left(), 10, "{:?}", owner.limit);
@@ -153,7 +153,7 @@ fn returned_tokens_are_available_immediately() {
 #[test]
 fn a_report_of_an_ended_lease_changes_nothing() {
     let mut owner = Owner::of(bucket());
-    let lease = owner.lend(10);
+    let lease = owner.grant_lease(10);
     owner.wait(Nanos::from_secs(6)).report(lease, 3, 7);
     assert_eq!(owner.left(), 90);
 }
@@ -161,17 +161,17 @@ fn a_report_of_an_ended_lease_changes_nothing() {
 #[test]
 fn a_report_on_another_holders_or_keys_lease_is_ignored() {
     let mut owner = Owner::of(bucket());
-    let lease = owner.lend(10);
-    owner.ask(&LeaseAsk { edge: EdgeId(2), ..told(lease, 0, 10) });
-    owner.ask(&LeaseAsk { key: Key { high: 1, low: 3 }, ..told(lease, 0, 10) });
+    let lease = owner.grant_lease(10);
+    owner.ask(&LeaseRequest { edge: EdgeId(2), ..reported(lease, 0, 10) });
+    owner.ask(&LeaseRequest { key: Key { high: 1, low: 3 }, ..reported(lease, 0, 10) });
     assert_eq!(owner.ledger.totals().live, 10);
 }
 
 #[test]
 fn a_new_lease_lies_beside_the_old_one() {
     let mut owner = Owner::of(bucket());
-    let first = owner.lend(10);
-    let second = owner.wait(Nanos::from_secs(1)).lend(10);
+    let first = owner.grant_lease(10);
+    let second = owner.wait(Nanos::from_secs(1)).grant_lease(10);
     assert_eq!((owner.ledger.totals().live, owner.ledger.leases().count()), (20, 2));
     owner.report(first, 10, 0);
     assert_eq!(owner.ledger.leases().map(|lease| lease.id).collect::<Vec<_>>(), [second]);
@@ -220,10 +220,10 @@ fn a_lease_ends_in_its_window() {
 #[test]
 fn a_denial_due_to_outstanding_tokens_reports_their_expiry() {
     let mut owner = Owner::of(bucket());
-    owner.lend(75);
+    owner.grant_lease(75);
     let refused = |owner: &mut Owner, cost| {
-        let out = owner.ledger.beside(KEY, &owner.limit, &mut owner.state, owner.at);
-        owner.limit.decide_beside(&owner.state, owner.at, Ask::exactly(cost), out).retry_after
+        let out = owner.ledger.charge_expired(KEY, &owner.limit, &mut owner.state, owner.at);
+        owner.limit.decide_with_leases(&owner.state, owner.at, TokenRequest::exactly(cost), out).retry_after
     };
     // Its end is 5.01 s away; from then on one comes back each second.
     let ended = owner_lifetime(LIFETIME_DEFAULT).0;
@@ -246,7 +246,7 @@ fn a_small_limit_with_many_holders_is_never_leased() {
 }
 
 #[test]
-fn a_shaper_lends_nothing() {
+fn a_shaper_leases_nothing() {
     let mut owner = Owner::of(limit(Algorithm::Shaper { queue: 50 }));
     let leased = owner.ask(&wants(1, 1, 9));
     assert_eq!((leased.sync, leased.granted, leased.lease), (1, 0, None));
@@ -283,31 +283,31 @@ fn a_repeated_denial_changes_nothing() {
 #[test]
 fn edges_that_are_gone_count_no_more() {
     let mut owner = Owner::of(bucket());
-    owner.lend(5);
-    assert!(owner.ledger.held() == 2 && owner.ledger.next_ended(owner.at).is_none());
+    owner.grant_lease(5);
+    assert!(owner.ledger.held() == 2 && owner.ledger.next_expired(owner.at).is_none());
     owner.wait(Nanos::from_secs(60));
-    assert_eq!(owner.ledger.next_ended(owner.at), Some(KEY));
+    assert_eq!(owner.ledger.next_expired(owner.at), Some(KEY));
     owner.left();
-    assert_eq!((owner.ledger.held(), owner.ledger.next_ended(owner.at)), (0, None));
+    assert_eq!((owner.ledger.held(), owner.ledger.next_expired(owner.at)), (0, None));
 }
 
 #[test]
 fn a_restored_ledger_is_equal_and_reuses_no_lease_id() {
     let mut owner = Owner::of(bucket());
-    let first = owner.lend(10);
-    owner.wait(Nanos::from_secs(1)).lend(5);
+    let first = owner.grant_lease(10);
+    owner.wait(Nanos::from_secs(1)).grant_lease(5);
     owner.report(first, 3, 2);
     let record = owner.ledger.record();
     owner.ledger = Ledger::restore(&record).expect("consistent");
     assert_eq!(owner.ledger.record(), record);
-    assert_eq!(owner.lend(1), LeaseId(2));
+    assert_eq!(owner.grant_lease(1), LeaseId(2));
 }
 
 #[track_caller]
 fn check_record(change: impl FnOnce(&mut LedgerRecord), expected: LedgerError) {
     let mut owner = Owner::of(bucket());
-    owner.lend(10);
-    owner.wait(Nanos::from_secs(1)).lend(5);
+    owner.grant_lease(10);
+    owner.wait(Nanos::from_secs(1)).grant_lease(5);
     let mut record = owner.ledger.record();
     change(&mut record);
     assert_eq!(Ledger::restore(&record).expect_err("inconsistent"), expected);
@@ -328,12 +328,12 @@ fn a_record_that_contradicts_itself_is_refused() {
 #[test]
 fn a_voided_lease_stays_counted_and_its_edge_can_neither_report_nor_return_it() {
     let mut owner = Owner::of(bucket());
-    let lease = owner.lend(60);
+    let lease = owner.grant_lease(60);
     let mut record = owner.ledger.record();
     record.void();
     owner.ledger = Ledger::restore(&record).expect("a voided record is one");
-    let told = Usage { lease, spent_total: 10, returned_total: 50 };
-    let leased = owner.ask(&LeaseAsk { usage: vec![told], ..wants(1, 0, 0) });
+    let reported = Usage { lease, spent_total: 10, returned_total: 50 };
+    let leased = owner.ask(&LeaseRequest { usage: vec![reported], ..wants(1, 0, 0) });
     assert_eq!((leased.remaining, owner.ledger.totals().live), (40, 60));
     // Nothing refills what may still be spent; what ends is spent.
     owner.wait(owner_lifetime(LIFETIME_DEFAULT));
@@ -346,12 +346,12 @@ fn a_voided_lease_stays_counted_and_its_edge_can_neither_report_nor_return_it() 
 #[test]
 fn a_voided_ledger_skips_ids_issued_after_its_record() {
     let mut owner = Owner::of(bucket());
-    owner.lend(1);
+    owner.grant_lease(1);
     let mut record = owner.ledger.record();
-    let later = owner.lend(1);
+    let later = owner.grant_lease(1);
     record.void();
     owner.ledger = Ledger::restore(&record).expect("a voided record is one");
-    assert!(owner.lend(1).0 > later.0 + VOIDED_NAMES / 2);
+    assert!(owner.grant_lease(1).0 > later.0 + VOIDED_LEASE_IDS / 2);
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn a_reused_cell_keeps_no_state_of_its_previous_key() {
     held.cell().withdraw();
     slab.close(&held);
     let next = slab.open(two).expect("room");
-    assert_eq!((next.cell().refuse(1, now), next.cell().known(now)), (None, CounterEstimate::default()));
+    assert_eq!((next.cell().refuse(1, now), next.cell().estimate(now)), (None, CounterEstimate::default()));
     assert_eq!(next.cell().take_refused(), 0);
     assert!(!is_taken(next.cell().spend(1, now)));
 }

@@ -4,7 +4,7 @@ use leasehold_limit::RetryAfter;
 use leasehold_model::{Key, Nanos, RequestId};
 
 use super::waiters::Ticket;
-use crate::{LeaseAsk, Leased};
+use crate::{LeaseReply, LeaseRequest};
 
 /// The answer to one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub enum Answer {
     /// The request is admitted and charged.
     Taken {
         /// Where its tokens came from.
-        paid: Paid,
+        paid: TokenSource,
         /// The estimated tokens left, in this wallet and at the owner.
         remaining: u64,
         /// Time until the counter equals a fresh one, as far as is known.
@@ -34,7 +34,7 @@ pub enum Answer {
 
 /// Where a request's tokens came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Paid {
+pub enum TokenSource {
     /// Charged by the owner for requests that waited.
     Owner,
     /// Spent from a lease.
@@ -43,7 +43,7 @@ pub enum Paid {
 
 /// The result of [`Wallet::handle_check`](super::Wallet::handle_check).
 #[derive(Clone, Debug)]
-pub enum Checked {
+pub enum CheckOutcome {
     /// Decided immediately.
     Answered(Answer),
     /// Queued. An [`Event::Answered`] with this ticket follows.
@@ -55,9 +55,9 @@ pub enum Checked {
 
 /// The result of a child's lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lent {
+pub enum SubLeaseOutcome {
     /// Decided immediately.
-    Answered(Leased),
+    Answered(LeaseReply),
     /// Queued. An [`Event::Lent`] with its id follows.
     Waiting,
     /// The wallet is full or draining. The child should retry later or elsewhere.
@@ -79,7 +79,7 @@ pub enum Event {
         /// The request's id.
         id: RequestId,
         /// `None` if it was not decided. The child then retries under the same id.
-        leased: Option<Leased>,
+        leased: Option<LeaseReply>,
     },
     /// The owner assigned or renewed this holder's fallback slot (see [`crate::Allowances`]).
     Slot {
@@ -98,7 +98,7 @@ pub struct Outgoing<L> {
     /// The idempotency key.
     pub id: RequestId,
     /// The request, which is identical on a retry.
-    pub ask: LeaseAsk,
+    pub ask: LeaseRequest,
     /// The caller's data for the key, such as its limit.
     pub limit: L,
     /// Whether it was sent before.
@@ -107,7 +107,7 @@ pub struct Outgoing<L> {
 
 /// A holder's accounting of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Holding {
+pub struct LeaseBalance {
     /// The lease.
     pub id: crate::LeaseId,
     /// When the holder stops spending it.

@@ -10,11 +10,11 @@ use leasehold_model::{BootTime, Nanos};
 use super::children::sub_lifetime;
 use super::entry::{Entry, Shared};
 use super::waiters::{Requester, Waiter};
-use crate::{EdgeId, LIFETIME_MAX, LeaseAsk, LeaseId, Leased};
+use crate::{EdgeId, LIFETIME_MAX, LeaseId, LeaseReply, LeaseRequest};
 
 impl<L> Entry<L> {
     /// Applies a child's usage reports and records its demand.
-    pub(super) fn apply_child_report(&mut self, ask: &LeaseAsk, shared: &mut Shared, now: BootTime) {
+    pub(super) fn apply_child_report(&mut self, ask: &LeaseRequest, shared: &mut Shared, now: BootTime) {
         self.refresh(shared, now);
         self.withdraw(now);
         let _moved = self.children.report(ask.edge, &ask.usage, &mut self.leases);
@@ -27,10 +27,10 @@ impl<L> Entry<L> {
     /// The answer to a child, if there is one without asking the owner.
     pub(super) fn answer_child(
         &mut self,
-        ask: &LeaseAsk,
+        ask: &LeaseRequest,
         shared: &mut Shared,
         now: BootTime,
-    ) -> Option<Leased> {
+    ) -> Option<LeaseReply> {
         let want = ask.want.max(ask.need);
         if want == 0 {
             return Some(self.empty_response(now));
@@ -39,7 +39,7 @@ impl<L> Entry<L> {
         if held == 0 && self.is_denied(now) {
             let gate = (!self.slow).then(|| self.denied_until.since(now));
             let retry_after = Some(RetryAfter::In(self.admits_at().since(now)));
-            return Some(Leased { gate, retry_after, ..self.empty_response(now) });
+            return Some(LeaseReply { gate, retry_after, ..self.empty_response(now) });
         }
         if held < ask.need || held == 0 {
             return None;
@@ -50,18 +50,18 @@ impl<L> Entry<L> {
         if ask.need == 0 && lease.is_none() {
             return None;
         }
-        Some(Leased { lease, granted, lifetime, sync: ask.need, ..self.empty_response(now) })
+        Some(LeaseReply { lease, granted, lifetime, sync: ask.need, ..self.empty_response(now) })
     }
 
     /// Serves a queued child from the owner's response. On `None` it keeps waiting.
     pub(super) fn serve_child(
         &mut self,
         waiter: &Waiter,
-        from_owner: &Leased,
+        from_owner: &LeaseReply,
         sync: &mut u64,
         shared: &mut Shared,
         now: BootTime,
-    ) -> Option<Leased> {
+    ) -> Option<LeaseReply> {
         let Requester::Child { edge, lifetime, .. } = waiter.requester else { return None };
         if !waiter.asked && self.leases.held(now) < waiter.need.max(1) {
             return None;
@@ -76,7 +76,7 @@ impl<L> Entry<L> {
         let gate = from_owner.gate.filter(|_| lease.is_none());
         let retry_after = from_owner.retry_after.filter(|_| given < waiter.need);
         let base = self.empty_response(now);
-        Some(Leased { lease, granted, lifetime, sync: given, gate, retry_after, ..base })
+        Some(LeaseReply { lease, granted, lifetime, sync: given, gate, retry_after, ..base })
     }
 
     fn sub_lease(
@@ -114,8 +114,8 @@ impl<L> Entry<L> {
     }
 
     /// A response that grants no tokens.
-    fn empty_response(&self, now: BootTime) -> Leased {
-        Leased {
+    fn empty_response(&self, now: BootTime) -> LeaseReply {
+        LeaseReply {
             lease: None,
             granted: 0,
             sync: 0,

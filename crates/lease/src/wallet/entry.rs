@@ -17,7 +17,7 @@ use super::sizing::{LEASES_MAX, SCARCE_DIVISOR, SCARCE_FOR, Settings};
 use super::waiters::{Requester, Waiter, Waiters};
 use crate::cells::CellHandle;
 use crate::recall::PROVISIONAL;
-use crate::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk};
+use crate::{EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, LeaseRequest, MilliRate};
 
 /// How long an empty entry is kept, so that its demand estimate survives between requests.
 const KEEP_EMPTY_FOR: Nanos = Nanos(4 * TIME_CONSTANT.0);
@@ -38,7 +38,7 @@ pub(super) struct Shared {
     /// See [`Wallet::without_partial_charges`](super::Wallet::without_partial_charges).
     pub(super) charges_in_part: bool,
     /// Responses to queued children, to be added to the reply cache.
-    pub(super) answered: Vec<(RequestId, Leased)>,
+    pub(super) answered: Vec<(RequestId, LeaseReply)>,
     pub(super) sub_leases: u64,
     /// The base for sub-lease ids. It comes from the random session, so a restarted process reuses none.
     pub(super) sub_lease_base: u64,
@@ -392,11 +392,11 @@ impl<L> Entry<L> {
         id: RequestId,
         shared: &mut Shared,
         now: BootTime,
-    ) -> Option<LeaseAsk> {
+    ) -> Option<LeaseRequest> {
         self.refresh(shared, now);
         let (need, want) = self.plan_request(shared, now)?;
         self.withdraw(now);
-        let ask = LeaseAsk {
+        let ask = LeaseRequest {
             edge: shared.edge,
             key,
             need,
@@ -405,7 +405,7 @@ impl<L> Entry<L> {
             lifetime: shared.settings.lifetime,
             usage: self.leases.report_usage(),
             // The wallet's caller manages fallback slots, and sets this if it needs one.
-            slot: SlotAsk::NONE,
+            slot: FallbackSlotRequest::NONE,
         };
         if self.share_at.is_some() && need == 0 {
             self.refuse_until_answered(shared, now);
@@ -424,7 +424,7 @@ impl<L> Entry<L> {
         &mut self,
         shared: &mut Shared,
         now: BootTime,
-    ) -> Option<(RequestId, LeaseAsk)> {
+    ) -> Option<(RequestId, LeaseRequest)> {
         let round_trip = self.round_trip(shared);
         if !std::mem::take(&mut self.resend) {
             return None;

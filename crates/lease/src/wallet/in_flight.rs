@@ -6,13 +6,13 @@
 use leasehold_model::{BootTime, Nanos, RequestId};
 
 use super::sizing;
-use crate::{LeaseAsk, edge_lifetime};
+use crate::{LeaseRequest, edge_lifetime};
 
 #[cfg_attr(test, derive(Hash))]
 #[derive(Clone, Debug)]
 pub(super) struct InFlight {
     pub(super) id: RequestId,
-    pub(super) ask: LeaseAsk,
+    pub(super) ask: LeaseRequest,
     /// A recall has arrived since, and may have overtaken the lease in the response.
     pub(super) is_recalled: bool,
     /// When it was first sent.
@@ -22,7 +22,7 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    pub(super) fn new(id: RequestId, ask: LeaseAsk, now: BootTime, round_trip: Nanos) -> Self {
+    pub(super) fn new(id: RequestId, ask: LeaseRequest, now: BootTime, round_trip: Nanos) -> Self {
         Self {
             id,
             ask,

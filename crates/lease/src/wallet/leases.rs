@@ -6,7 +6,7 @@
 
 use leasehold_model::BootTime;
 
-use super::answer::Holding;
+use super::answer::LeaseBalance;
 use crate::cell::{Generation, KeyCell, TOKENS_MAX};
 use crate::cells::CellHandle;
 use crate::{LeaseId, Usage};
@@ -329,12 +329,12 @@ impl Leases {
         self.all.first().map(|lease| lease.deadline)
     }
 
-    pub(super) fn holdings(&self) -> impl Iterator<Item = Holding> {
+    pub(super) fn balances(&self) -> impl Iterator<Item = LeaseBalance> {
         self.all.iter().map(|lease| {
             let inside = self.in_cell.filter(|(id, _)| *id == lease.id);
             let spent_inside = inside.map_or(0, |(_, units)| units.saturating_sub(self.cell().tokens()));
             let Lease { id, deadline, granted, spent, returned, lent, .. } = *lease;
-            Holding { id, deadline, granted, spent: spent + spent_inside, returned, lent }
+            LeaseBalance { id, deadline, granted, spent: spent + spent_inside, returned, lent }
         })
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use leasehold_model::{BootTime, Nanos, RequestId};
 
-use crate::{LIFETIME_MAX, Leased};
+use crate::{LIFETIME_MAX, LeaseReply};
 
 /// No request is retried for longer, because its lease would have expired.
 const KEPT: Nanos = LIFETIME_MAX;
@@ -14,18 +14,18 @@ const KEPT: Nanos = LIFETIME_MAX;
 #[cfg_attr(test, derive(Clone, Hash))]
 #[derive(Debug, Default)]
 pub(super) struct Replies {
-    by_id: BTreeMap<(u128, u64), Leased>,
+    by_id: BTreeMap<(u128, u64), LeaseReply>,
     /// Insertion order, for eviction.
     given: VecDeque<(BootTime, RequestId)>,
 }
 
 impl Replies {
-    pub(super) fn get(&self, id: RequestId) -> Option<Leased> {
+    pub(super) fn get(&self, id: RequestId) -> Option<LeaseReply> {
         self.by_id.get(&(id.session, id.seq)).copied()
     }
 
     /// Caches a response, and evicts the oldest beyond `max`.
-    pub(super) fn remember(&mut self, id: RequestId, leased: Leased, max: usize, now: BootTime) {
+    pub(super) fn remember(&mut self, id: RequestId, leased: LeaseReply, max: usize, now: BootTime) {
         if self.by_id.insert((id.session, id.seq), leased).is_some() {
             return;
         }

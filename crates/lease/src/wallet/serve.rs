@@ -7,12 +7,12 @@ use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{BootTime, Key, Nanos};
 
-use super::answer::{Answer, Event, Paid};
+use super::answer::{Answer, Event, TokenSource};
 use super::entry::{Entry, OwnerState, Shared};
 use super::in_flight::InFlight;
 use super::waiters::{Requester, Waiter};
 use crate::recall::PROVISIONAL;
-use crate::{LIFETIME_MAX, Leased, edge_lifetime};
+use crate::{LIFETIME_MAX, LeaseReply, edge_lifetime};
 
 /// The longest that a denial is cached. An exhausted daily quota is rechecked once a minute, so that changes are
 /// noticed and a flood of such keys does not fill the wallet for a day.
@@ -25,7 +25,7 @@ impl<L> Entry<L> {
         &mut self,
         key: Key,
         in_flight: &InFlight,
-        leased: &Leased,
+        leased: &LeaseReply,
         shared: &mut Shared,
         now: BootTime,
     ) {
@@ -58,7 +58,7 @@ impl<L> Entry<L> {
         BootTime(now.0 - trip.0 / 2)
     }
 
-    fn take_lease(&mut self, in_flight: &InFlight, leased: &Leased, shared: &mut Shared, now: BootTime) {
+    fn take_lease(&mut self, in_flight: &InFlight, leased: &LeaseReply, shared: &mut Shared, now: BootTime) {
         let Some(id) = leased.lease.filter(|_| leased.granted > 0) else { return };
         let lifetime = edge_lifetime(leased.lifetime.min(LIFETIME_MAX));
         let from = if planted::is(Bug::TtlFromReply) { now } else { in_flight.sent };
@@ -76,7 +76,7 @@ impl<L> Entry<L> {
     fn update_backoff(
         &mut self,
         in_flight: &InFlight,
-        leased: &Leased,
+        leased: &LeaseReply,
         shared: &Shared,
         when: BootTime,
         now: BootTime,
@@ -136,7 +136,7 @@ impl<L> Entry<L> {
         self.denied_until = BootTime(self.denied_until.0.max(answered));
     }
 
-    fn serve(&mut self, leased: &Leased, shared: &mut Shared, now: BootTime) {
+    fn serve(&mut self, leased: &LeaseReply, shared: &mut Shared, now: BootTime) {
         let mut sync = leased.sync;
         let mut blocked = false;
         self.withdraw(now);
@@ -176,18 +176,18 @@ impl<L> Entry<L> {
     fn answer(
         &mut self,
         waiter: &Waiter,
-        leased: &Leased,
+        leased: &LeaseReply,
         sync: &mut u64,
         blocked: bool,
         now: BootTime,
     ) -> Option<Answer> {
         if waiter.asked && waiter.need == 0 {
             let any = leased.remaining > 0 || self.leases.held(now) > 0;
-            return Some(if any { self.taken(Paid::Owner, now) } else { self.denied(leased, now) });
+            return Some(if any { self.taken(TokenSource::Owner, now) } else { self.denied(leased, now) });
         }
         if waiter.asked && !waiter.exact {
             if self.leases.spend(waiter.need, now) {
-                return Some(self.taken(Paid::Lease, now));
+                return Some(self.taken(TokenSource::Lease, now));
             }
             // If the owner has enough tokens but did not lease them, the next request has them charged directly.
             let enough = leased.remaining.saturating_add(self.leases.held(now)) >= waiter.need;
@@ -197,22 +197,22 @@ impl<L> Entry<L> {
             let part = waiter.need.min(*sync);
             if part == waiter.need || self.leases.spend(waiter.need - part, now) {
                 *sync -= part;
-                return Some(self.taken(if part > 0 { Paid::Owner } else { Paid::Lease }, now));
+                return Some(self.taken(if part > 0 { TokenSource::Owner } else { TokenSource::Lease }, now));
             }
             return Some(self.denied(leased, now));
         }
         if !blocked && self.spend(waiter.need, now) {
-            return Some(self.taken(Paid::Lease, now));
+            return Some(self.taken(TokenSource::Lease, now));
         }
         (self.is_denied(now) && self.leases.held(now) == 0).then(|| self.cached_denial(now))
     }
 
-    pub(super) fn taken(&self, paid: Paid, now: BootTime) -> Answer {
+    pub(super) fn taken(&self, paid: TokenSource, now: BootTime) -> Answer {
         let remaining = self.owner_state.remaining.saturating_add(self.leases.held(now));
         Answer::Taken { paid, remaining, reset_after: self.owner_state.reset_at.since(now) }
     }
 
-    fn denied(&self, leased: &Leased, now: BootTime) -> Answer {
+    fn denied(&self, leased: &LeaseReply, now: BootTime) -> Answer {
         let wait = RetryAfter::In(leased.gate.unwrap_or(RETRY_UNKNOWN));
         // A zero retry time only says that one token is available, not enough for this request.
         let reported = leased.retry_after.filter(|&reported| reported > RetryAfter::In(Nanos::ZERO));

@@ -18,10 +18,10 @@ pub struct Settings {
     pub round_trip: Nanos,
     /// How long before its parent a sub-lease expires.
     pub guard: Nanos,
-    /// The most keys. Further ones get [`Checked::NoRoom`](super::Checked::NoRoom).
+    /// The most keys. Further ones get [`CheckOutcome::NoRoom`](super::CheckOutcome::NoRoom).
     pub keys_max: usize,
     /// The most queued requests per key, including children's. Further ones get
-    /// [`Checked::NoRoom`](super::Checked::NoRoom).
+    /// [`CheckOutcome::NoRoom`](super::CheckOutcome::NoRoom).
     pub waiters_max: usize,
     /// The most sub-leases per key. At the bound, children get only the tokens that they need immediately.
     pub sub_leases_max: usize,

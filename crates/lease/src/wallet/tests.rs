@@ -26,13 +26,13 @@ fn edge() -> Edge {
 }
 
 /// What an owner with plenty answers.
-fn plenty(ask: &LeaseAsk, id: u64) -> Leased {
+fn plenty(ask: &LeaseRequest, id: u64) -> LeaseReply {
     let granted = ask.want.max(ask.need) - ask.need;
-    Leased { lease: (granted > 0).then_some(LeaseId(id)), granted, sync: ask.need, ..nothing() }
+    LeaseReply { lease: (granted > 0).then_some(LeaseId(id)), granted, sync: ask.need, ..nothing() }
 }
 
-fn nothing() -> Leased {
-    Leased {
+fn nothing() -> LeaseReply {
+    LeaseReply {
         lease: None,
         granted: 0,
         sync: 0,
@@ -47,15 +47,15 @@ fn nothing() -> Leased {
 }
 
 impl Edge {
-    fn check(&mut self, cost: u64, at: u64) -> Checked {
+    fn check(&mut self, cost: u64, at: u64) -> CheckOutcome {
         self.wallet.handle_check(KEY, &"limit", cost, ms(at + 10_000), ms(at))
     }
 
     fn waits(&mut self, cost: u64, at: u64) -> Ticket {
         match self.check(cost, at) {
-            Checked::Waiting(ticket) => ticket,
-            Checked::Answered(answer) => panic!("answered {answer:?}"),
-            Checked::NoRoom => panic!("no room"),
+            CheckOutcome::Waiting(ticket) => ticket,
+            CheckOutcome::Answered(answer) => panic!("answered {answer:?}"),
+            CheckOutcome::NoRoom => panic!("no room"),
         }
     }
 
@@ -67,15 +67,15 @@ impl Edge {
     }
 
     fn ask(&mut self, at: u64) -> Outgoing<&'static str> {
-        self.wallet.poll_ask(ms(at)).expect("something to ask")
+        self.wallet.poll_request(ms(at)).expect("something to ask")
     }
 
     fn asks_nothing(&mut self, at: u64) {
-        let ask = self.wallet.poll_ask(ms(at));
+        let ask = self.wallet.poll_request(ms(at));
         assert!(ask.is_none(), "{ask:?}");
     }
 
-    fn leased(&mut self, id: RequestId, leased: &Leased, at: u64) -> Vec<(Ticket, Answer)> {
+    fn leased(&mut self, id: RequestId, leased: &LeaseReply, at: u64) -> Vec<(Ticket, Answer)> {
         assert!(self.wallet.handle_leased(id, leased, ms(at)), "an ask under way");
         self.answers()
     }
@@ -93,7 +93,7 @@ impl Edge {
     fn hold(&mut self, id: u64, granted: u64, at: u64) {
         self.waits_often(at);
         let ask = self.ask(at);
-        let leased = Leased { lease: Some(LeaseId(id)), granted, ..plenty(&ask.ask, id) };
+        let leased = LeaseReply { lease: Some(LeaseId(id)), granted, ..plenty(&ask.ask, id) };
         assert_eq!(self.leased(ask.id, &leased, at + TRIP).len(), 10);
     }
 
@@ -112,7 +112,7 @@ impl Edge {
     }
 }
 
-fn is_taken(answer: &Answer, by: Paid) -> bool {
+fn is_taken(answer: &Answer, by: TokenSource) -> bool {
     matches!(answer, Answer::Taken { paid, .. } if *paid == by)
 }
 
@@ -122,10 +122,10 @@ fn a_key_that_is_asked_for_once_is_checked_exactly_and_leases_nothing() {
     let ticket = edge.waits(1, 0);
     let Outgoing { id, ask, again, .. } = edge.ask(0);
     assert_eq!((ask.need, ask.want, ask.usage, again), (1, 1, vec![], false));
-    let answers = edge.leased(id, &Leased { sync: 1, ..nothing() }, TRIP);
+    let answers = edge.leased(id, &LeaseReply { sync: 1, ..nothing() }, TRIP);
     assert_eq!(answers.len(), 1);
     assert_eq!(answers[0].0, ticket);
-    assert!(is_taken(&answers[0].1, Paid::Owner));
+    assert!(is_taken(&answers[0].1, TokenSource::Owner));
     edge.asks_nothing(TRIP);
 }
 
@@ -148,7 +148,7 @@ fn one_ask_a_key_is_under_way() {
     let asked = edge.ask(0);
     let second = edge.waits(1, 1);
     edge.asks_nothing(1);
-    let answers = edge.leased(asked.id, &Leased { sync: 1, ..nothing() }, TRIP);
+    let answers = edge.leased(asked.id, &LeaseReply { sync: 1, ..nothing() }, TRIP);
     assert_eq!(answers.len(), 1, "the second came after the ask left");
     let asked = edge.ask(TRIP);
     assert_eq!(asked.ask.need, 1);
@@ -162,7 +162,7 @@ fn tokens_charged_at_the_owner_never_serve_a_later_request() {
     let asked = edge.ask(0);
     edge.wallet.give_up(KEY, gone, ms(1));
     let _later = edge.waits(1, 2);
-    assert_eq!(edge.leased(asked.id, &Leased { sync: 1, ..nothing() }, TRIP), vec![]);
+    assert_eq!(edge.leased(asked.id, &LeaseReply { sync: 1, ..nothing() }, TRIP), vec![]);
     assert_eq!(edge.wallet.totals().sync_lost, 1);
 }
 
@@ -186,7 +186,7 @@ fn a_lease_counts_from_the_first_attempt_of_its_request() {
     let first = edge.ask(0);
     edge.time(250);
     let _second = edge.ask(250);
-    let leased = Leased { lease: Some(LeaseId(1)), granted: 9, sync: 10, ..nothing() };
+    let leased = LeaseReply { lease: Some(LeaseId(1)), granted: 9, sync: 10, ..nothing() };
     edge.leased(first.id, &leased, 260);
     // τ(1 − 2ρ) = 4.99 s.
     assert!(matches!(edge.spend(1, 4_989), Spend::Taken { .. }));
@@ -247,7 +247,7 @@ fn what_a_lease_still_holds_at_its_deadline_goes_back() {
     let mut edge = edge();
     edge.hold(1, 5, 0);
     for at in (TRIP..4_990).step_by(100) {
-        edge.wallet.handle_low(KEY, ms(at));
+        edge.wallet.handle_low_water(KEY, ms(at));
         edge.wallet.keys.get_mut(&KEY).expect("held").used_at = ms(at);
     }
     edge.time(4_990);
@@ -288,8 +288,8 @@ fn unreported_tokens_can_be_put_back_after_a_withdrawal() {
     let mut edge = edge();
     edge.hold(1, 5, 0);
     let Spend::Taken { generation, .. } = edge.spend(2, TRIP) else { panic!("five are there") };
-    let Checked::Answered(answer) = edge.check(3, 20) else { panic!("three are left") };
-    assert!(is_taken(&answer, Paid::Lease));
+    let CheckOutcome::Answered(answer) = edge.check(3, 20) else { panic!("three are left") };
+    assert!(is_taken(&answer, TokenSource::Lease));
     assert!(!edge.wallet.cell(KEY).expect("held").put_back(2, generation));
     assert!(edge.wallet.handle_put_back(KEY, 2, generation, ms(21)));
     assert_eq!(edge.wallet.held(KEY, ms(21)), 2);
@@ -301,7 +301,7 @@ fn a_denied_key_is_refused_without_the_wallet_until_its_time() {
     let _ticket = edge.waits(1, 0);
     let asked = edge.ask(0);
     let wait = Some(RetryAfter::In(Nanos::from_millis(500)));
-    let answers = edge.leased(asked.id, &Leased { retry_after: wait, remaining: 0, ..nothing() }, TRIP);
+    let answers = edge.leased(asked.id, &LeaseReply { retry_after: wait, remaining: 0, ..nothing() }, TRIP);
     assert!(
         matches!(answers[0].1, Answer::Denied { retry_after, asked: true, .. } if Some(retry_after) == wait)
     );
@@ -309,7 +309,7 @@ fn a_denied_key_is_refused_without_the_wallet_until_its_time() {
     // Decided half a round trip before the answer came.
     assert_eq!(cell.refuse(1, ms(504)).expect("denied").retry_after, Nanos::from_millis(1));
     assert_eq!(cell.refuse(1, ms(505)), None);
-    assert!(matches!(edge.check(1, 400), Checked::Answered(Answer::Denied { asked: false, .. })));
+    assert!(matches!(edge.check(1, 400), CheckOutcome::Answered(Answer::Denied { asked: false, .. })));
     let _ticket = edge.waits(1, 505);
 }
 
@@ -319,7 +319,7 @@ fn denials_are_forgotten_when_rules_change() {
     let _ticket = edge.waits(1, 0);
     let asked = edge.ask(0);
     let wait = Some(RetryAfter::In(Nanos::from_secs(50)));
-    edge.leased(asked.id, &Leased { retry_after: wait, remaining: 0, ..nothing() }, TRIP);
+    edge.leased(asked.id, &LeaseReply { retry_after: wait, remaining: 0, ..nothing() }, TRIP);
     edge.wallet.handle_rules_changed(|_, _| Some("other"), ms(20));
     assert_eq!(edge.wallet.cell(KEY).expect("held").refuse(1, ms(20)), None);
     let _ticket = edge.waits(1, 20);
@@ -345,8 +345,8 @@ fn a_gate_refuses_locally_and_asks_by_itself_when_it_opens() {
     }
     let asked = edge.ask(0);
     let gate = Some(Nanos::from_millis(200));
-    let answers = edge.leased(asked.id, &Leased { sync: 5, gate, remaining: 0, ..nothing() }, TRIP);
-    let taken = answers.iter().filter(|(_, answer)| is_taken(answer, Paid::Owner)).count();
+    let answers = edge.leased(asked.id, &LeaseReply { sync: 5, gate, remaining: 0, ..nothing() }, TRIP);
+    let taken = answers.iter().filter(|(_, answer)| is_taken(answer, TokenSource::Owner)).count();
     assert_eq!((answers.len(), taken), (20, 5));
     edge.time(150);
     edge.asks_nothing(150);
@@ -371,8 +371,8 @@ fn running_low_asks_ahead() {
         let Spend::Taken { low, .. } = edge.spend(1, at) else { panic!("held") };
         if low {
             called += 1;
-            edge.wallet.handle_low(KEY, ms(at));
-            if let Some(asked) = edge.wallet.poll_ask(ms(at)) {
+            edge.wallet.handle_low_water(KEY, ms(at));
+            if let Some(asked) = edge.wallet.poll_request(ms(at)) {
                 assert_eq!(asked.ask.need, 0);
                 assert!(turn < held - 1, "before the last is gone");
                 assert!(called < 12, "{called} calls");
@@ -386,7 +386,7 @@ fn running_low_asks_ahead() {
 #[test]
 fn a_request_that_times_out_is_undecided() {
     let mut edge = edge();
-    let Checked::Waiting(ticket) = edge.wallet.handle_check(KEY, &"limit", 1, ms(20), ms(0)) else {
+    let CheckOutcome::Waiting(ticket) = edge.wallet.handle_check(KEY, &"limit", 1, ms(20), ms(0)) else {
         panic!("nothing is held")
     };
     let _asked = edge.ask(0);
@@ -412,9 +412,9 @@ fn bounds_turn_newcomers_away() {
     let settings = Settings { keys_max: 1, waiters_max: 1, ..Settings::default() };
     let mut wallet = Wallet::new(EDGE, 99, settings);
     let check = |wallet: &mut Wallet<()>, key| wallet.handle_check(key, &(), 1, ms(100), ms(0));
-    assert!(matches!(check(&mut wallet, KEY), Checked::Waiting(_)));
-    assert!(matches!(check(&mut wallet, KEY), Checked::NoRoom));
-    assert!(matches!(check(&mut wallet, Key::MIN), Checked::NoRoom));
+    assert!(matches!(check(&mut wallet, KEY), CheckOutcome::Waiting(_)));
+    assert!(matches!(check(&mut wallet, KEY), CheckOutcome::NoRoom));
+    assert!(matches!(check(&mut wallet, Key::MIN), CheckOutcome::NoRoom));
 }
 
 #[test]
@@ -422,7 +422,7 @@ fn an_empty_key_is_removed() {
     let mut edge = edge();
     let _ticket = edge.waits(1, 0);
     let asked = edge.ask(0);
-    edge.leased(asked.id, &Leased { sync: 1, ..nothing() }, TRIP);
+    edge.leased(asked.id, &LeaseReply { sync: 1, ..nothing() }, TRIP);
     edge.time(2_000);
     assert_eq!((edge.wallet.keys(), edge.wallet.next_deadline()), (0, None));
 }
@@ -445,7 +445,7 @@ fn draining_returns_everything_and_takes_no_new_lease() {
     let mut edge = edge();
     edge.hold(1, 5, 0);
     edge.wallet.return_all(ms(20));
-    assert!(matches!(edge.check(1, 20), Checked::NoRoom));
+    assert!(matches!(edge.check(1, 20), CheckOutcome::NoRoom));
     assert!(!edge.wallet.is_empty());
     let asked = edge.ask(20);
     assert_eq!(asked.ask.usage[0].returned_total, 5);
@@ -459,9 +459,9 @@ fn a_lease_that_comes_after_its_end_goes_back_whole() {
     let _ticket = edge.waits(1, 0);
     let asked = edge.ask(0);
     let short =
-        Leased { lease: Some(LeaseId(1)), granted: 9, lifetime: Nanos::from_millis(100), ..nothing() };
-    let answers = edge.leased(asked.id, &Leased { sync: 1, ..short }, 150);
-    assert!(is_taken(&answers[0].1, Paid::Owner));
+        LeaseReply { lease: Some(LeaseId(1)), granted: 9, lifetime: Nanos::from_millis(100), ..nothing() };
+    let answers = edge.leased(asked.id, &LeaseReply { sync: 1, ..short }, 150);
+    assert!(is_taken(&answers[0].1, TokenSource::Owner));
     assert_eq!(edge.wallet.held(KEY, ms(150)), 0);
     assert_eq!(edge.ask(150).ask.usage[0].returned_total, 9);
 }
@@ -505,23 +505,23 @@ fn a_denial_that_bypassed_the_wallet_is_cached() {
 fn a_denial_that_bypassed_the_wallet_waits_for_a_lease_in_flight() {
     let mut edge = edge();
     let unknown = edge.wallet.handle_refused_elsewhere(KEY, ms(900), ms(0));
-    assert!(matches!(unknown, Checked::NoRoom), "nothing is known of it");
+    assert!(matches!(unknown, CheckOutcome::NoRoom), "nothing is known of it");
     for at in [0, 5] {
         edge.wallet.handle_decided_elsewhere(KEY, &"limit", 1, &decided(true, 1), ms(at));
     }
     let ask = edge.ask(5);
-    let Checked::Waiting(ticket) = edge.wallet.handle_refused_elsewhere(KEY, ms(900), ms(6)) else {
+    let CheckOutcome::Waiting(ticket) = edge.wallet.handle_refused_elsewhere(KEY, ms(900), ms(6)) else {
         panic!("an ask is under way")
     };
-    let one = Leased { lease: Some(LeaseId(1)), granted: 1, remaining: 0, ..nothing() };
+    let one = LeaseReply { lease: Some(LeaseId(1)), granted: 1, remaining: 0, ..nothing() };
     let answers = edge.leased(ask.id, &one, TRIP);
     assert!(
-        answers.iter().any(|(told, answer)| *told == ticket && is_taken(answer, Paid::Owner)),
+        answers.iter().any(|(reported, answer)| *reported == ticket && is_taken(answer, TokenSource::Owner)),
         "{answers:?}"
     );
     assert_eq!(edge.wallet.held(KEY, ms(TRIP)), 1, "whoever waited took nothing by it");
     let again = edge.wallet.handle_refused_elsewhere(KEY, ms(900), ms(TRIP));
-    assert!(matches!(again, Checked::Answered(answer) if is_taken(&answer, Paid::Lease)));
+    assert!(matches!(again, CheckOutcome::Answered(answer) if is_taken(&answer, TokenSource::Lease)));
 }
 
 #[test]
@@ -530,7 +530,7 @@ fn a_denial_that_bypassed_the_wallet_stands_without_a_lease_in_flight() {
     let _ticket = edge.waits(1, 0);
     let _asked = edge.ask(0);
     let refused = edge.wallet.handle_refused_elsewhere(KEY, ms(900), ms(1));
-    assert!(matches!(refused, Checked::NoRoom), "the ask under way is for the one who waits alone");
+    assert!(matches!(refused, CheckOutcome::NoRoom), "the ask under way is for the one who waits alone");
 }
 
 #[test]
@@ -539,12 +539,12 @@ fn a_request_for_more_than_there_is_consumes_nothing() {
     let _ticket = edge.waits(100, 0);
     let asked = edge.ask(0);
     assert_eq!((asked.ask.need, asked.ask.want), (0, 100));
-    let part = Leased { lease: Some(LeaseId(1)), granted: 60, remaining: 0, ..nothing() };
+    let part = LeaseReply { lease: Some(LeaseId(1)), granted: 60, remaining: 0, ..nothing() };
     let answers = edge.leased(asked.id, &part, TRIP);
     assert!(matches!(answers[0].1, Answer::Denied { .. }));
     assert_eq!(edge.wallet.held(KEY, ms(TRIP)), 60);
-    let Checked::Answered(answer) = edge.check(50, 20) else { panic!("they are there") };
-    assert!(is_taken(&answer, Paid::Lease));
+    let CheckOutcome::Answered(answer) = edge.check(50, 20) else { panic!("they are there") };
+    assert!(is_taken(&answer, TokenSource::Lease));
 }
 
 #[test]
@@ -552,13 +552,13 @@ fn what_a_large_request_lacks_of_a_lease_is_consumed_at_the_owner() {
     let mut edge = edge();
     let ticket = edge.waits(100, 0);
     let asked = edge.ask(0);
-    let part = Leased { lease: Some(LeaseId(1)), granted: 75, remaining: 25, ..nothing() };
+    let part = LeaseReply { lease: Some(LeaseId(1)), granted: 75, remaining: 25, ..nothing() };
     assert_eq!(edge.leased(asked.id, &part, TRIP), vec![]);
     let asked = edge.ask(TRIP);
     assert_eq!(asked.ask.need, 25);
-    let answers = edge.leased(asked.id, &Leased { sync: 25, ..nothing() }, 2 * TRIP);
+    let answers = edge.leased(asked.id, &LeaseReply { sync: 25, ..nothing() }, 2 * TRIP);
     assert_eq!(answers[0].0, ticket);
-    assert!(is_taken(&answers[0].1, Paid::Owner));
+    assert!(is_taken(&answers[0].1, TokenSource::Owner));
     assert_eq!(edge.wallet.held(KEY, ms(2 * TRIP)), 0);
 }
 
@@ -567,8 +567,8 @@ fn a_multi_token_request_on_an_unleased_limit_needs_an_exact_check() {
     let mut edge = edge();
     edge.waits_often(0);
     let asked = edge.ask(0);
-    edge.leased(asked.id, &Leased { sync: 10, ..nothing() }, TRIP);
-    assert!(matches!(edge.check(2, 20), Checked::NoRoom));
+    edge.leased(asked.id, &LeaseReply { sync: 10, ..nothing() }, TRIP);
+    assert!(matches!(edge.check(2, 20), CheckOutcome::NoRoom));
     let _ticket = edge.waits(1, 20);
 }
 

@@ -5,9 +5,10 @@
 //! and is restored from its record before each step, must give the same answers.
 
 use leasehold_lease::{
-    EdgeId, LeaseAsk, LeaseId, Leased, Ledger, MilliRate, SlotAsk, Usage, edge_lifetime, owner_lifetime,
+    EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, LeaseRequest, Ledger, MilliRate, Usage, edge_lifetime,
+    owner_lifetime,
 };
-use leasehold_limit::{Algorithm, Ask, Decision, Limit, State, Window};
+use leasehold_limit::{Algorithm, Decision, Limit, State, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, Stamp};
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
@@ -71,24 +72,24 @@ struct World {
 }
 
 impl Owner {
-    fn decide(&mut self, limit: &Limit, at: Stamp, ask: Ask) -> Decision {
+    fn decide(&mut self, limit: &Limit, at: Stamp, ask: TokenRequest) -> Decision {
         self.ledger.settle(KEY, limit, &mut self.state, at);
-        let out = self.ledger.out(KEY, at);
-        let decision = limit.decide_beside(&self.state, at, ask, out);
+        let out = self.ledger.outstanding(KEY, at);
+        let decision = limit.decide_with_leases(&self.state, at, ask, out);
         if decision.granted > 0 {
-            limit.charge_beside(&mut self.state, at, decision.granted, out.units());
+            limit.charge_with_leases(&mut self.state, at, decision.granted, out.units());
         }
         decision
     }
 
     fn refund(&mut self, limit: &Limit, at: Stamp, units: u64, charged_at: Stamp) -> u64 {
         self.ledger.settle(KEY, limit, &mut self.state, at);
-        limit.refund_beside(&mut self.state, at, units, charged_at, self.ledger.out(KEY, at))
+        limit.refund_with_leases(&mut self.state, at, units, charged_at, self.ledger.outstanding(KEY, at))
     }
 
     fn change(&mut self, old: &Limit, new: &Limit, at: Stamp) {
         self.ledger.settle(KEY, old, &mut self.state, at);
-        new.carry_over_beside(old, &mut self.state, at, self.ledger.out(KEY, at));
+        new.carry_over_with_leases(old, &mut self.state, at, self.ledger.outstanding(KEY, at));
     }
 
     /// Expires leases eagerly, then restores the ledger from its record.
@@ -135,8 +136,8 @@ impl World {
                 }
             }
             Step::Acquire(cost) => {
-                let decision = self.lazy.decide(&self.limit, self.at, Ask::exactly(cost));
-                assert_eq!(decision, self.eager.decide(&self.limit, self.at, Ask::exactly(cost)));
+                let decision = self.lazy.decide(&self.limit, self.at, TokenRequest::exactly(cost));
+                assert_eq!(decision, self.eager.decide(&self.limit, self.at, TokenRequest::exactly(cost)));
                 if decision.granted > 0 {
                     self.charges.push(self.meter.len());
                     self.meter.push((self.at, decision.granted));
@@ -154,7 +155,7 @@ impl World {
         }
     }
 
-    fn word(&mut self, edge: usize, need: u64, want: u64, lifetime: Nanos, tells: Tells) -> LeaseAsk {
+    fn word(&mut self, edge: usize, need: u64, want: u64, lifetime: Nanos, tells: Tells) -> LeaseRequest {
         let now: Vec<Usage> = self.edges[edge].iter().map(|held| held.usage).collect();
         let (edge, usage) = match tells {
             Tells::Nothing => (edge, Vec::new()),
@@ -166,16 +167,16 @@ impl World {
         };
         self.said.push((edge, usage.clone()));
         let (edge, rate) = (EdgeId(u128::try_from(edge).expect("small")), MilliRate(want * 500));
-        LeaseAsk { edge, key: KEY, need, want, rate, lifetime, usage, slot: SlotAsk::ANY }
+        LeaseRequest { edge, key: KEY, need, want, rate, lifetime, usage, slot: FallbackSlotRequest::ANY }
     }
 
-    fn ask(&mut self, edge: usize, ask: &LeaseAsk, lost: bool) {
+    fn ask(&mut self, edge: usize, ask: &LeaseRequest, lost: bool) {
         let leased = self.lazy.ledger.ask(&self.limit, &mut self.lazy.state, self.at, ask, ROOM).leased;
         let same = self.eager.ledger.ask(&self.limit, &mut self.eager.state, self.at, ask, ROOM).leased;
         assert_eq!(leased, same);
         // Requests waited for them, whether they were told or not.
         self.meter.push((self.at, leased.sync));
-        let Leased { lease: Some(lease), granted, lifetime, .. } = leased else { return };
+        let LeaseReply { lease: Some(lease), granted, lifetime, .. } = leased else { return };
         // A replayed report may be another holder's, in which case this one gets no lease.
         let own = ask.edge == EdgeId(u128::try_from(edge).expect("small"));
         if !lost && own {

@@ -6,9 +6,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use leasehold_lease::{
-    Answer, Checked, EdgeId, Event, Leased, Ledger, Lent, Outgoing, Settings, Ticket, Wallet,
+    Answer, CheckOutcome, EdgeId, Event, LeaseReply, Ledger, Outgoing, Settings, SubLeaseOutcome, Ticket,
+    Wallet,
 };
-use leasehold_limit::{Algorithm, Ask, Limit, State, Window};
+use leasehold_limit::{Algorithm, Limit, State, TokenRequest, Window};
 use leasehold_model::{BootTime, Key, Nanos, RequestId, Stamp};
 
 const KEY: Key = Key { high: 1, low: 2 };
@@ -37,7 +38,7 @@ impl Owner {
         Stamp(1_000_000_000_000 + at_ms * 1_000_000)
     }
 
-    fn lend(&mut self, asked: &Outgoing<()>, at_ms: u64) -> Leased {
+    fn grant_lease(&mut self, asked: &Outgoing<()>, at_ms: u64) -> LeaseReply {
         let Self { limit, state, ledger } = self;
         ledger.ask(limit, state, Self::stamp(at_ms), &asked.ask, ROOM).leased
     }
@@ -46,8 +47,8 @@ impl Owner {
     fn charged(&mut self, at_ms: u64) -> u64 {
         let Self { limit, state, ledger } = self;
         ledger.settle(KEY, limit, state, Self::stamp(at_ms));
-        let out = ledger.out(KEY, Self::stamp(at_ms));
-        UNITS - limit.decide_beside(state, Self::stamp(at_ms), Ask::PEEK, out).remaining
+        let out = ledger.outstanding(KEY, Self::stamp(at_ms));
+        UNITS - limit.decide_with_leases(state, Self::stamp(at_ms), TokenRequest::PEEK, out).remaining
     }
 }
 
@@ -57,7 +58,7 @@ struct World {
     broker: Option<Wallet<()>>,
     child: Wallet<()>,
     asks: VecDeque<(u64, Outgoing<()>)>,
-    answers: VecDeque<(u64, RequestId, Leased)>,
+    answers: VecDeque<(u64, RequestId, LeaseReply)>,
     waiting: BTreeSet<Ticket>,
     /// Requests of the child's that passed.
     admitted: u64,
@@ -81,9 +82,9 @@ impl World {
     /// One request of the child's.
     fn request(&mut self, at_ms: u64) {
         match self.child.handle_check(KEY, &(), 1, boot(at_ms + 1_000), boot(at_ms)) {
-            Checked::Answered(answer) => self.answered(answer),
-            Checked::Waiting(ticket) => assert!(self.waiting.insert(ticket)),
-            Checked::NoRoom => panic!("there is room"),
+            CheckOutcome::Answered(answer) => self.answered(answer),
+            CheckOutcome::Waiting(ticket) => assert!(self.waiting.insert(ticket)),
+            CheckOutcome::NoRoom => panic!("there is room"),
         }
     }
 
@@ -95,7 +96,7 @@ impl World {
     fn tick(&mut self, at_ms: u64) {
         let now = boot(at_ms);
         while let Some((_, asked)) = self.asks.pop_front_if(|(due, _)| *due <= at_ms) {
-            let leased = self.owner.lend(&asked, at_ms);
+            let leased = self.owner.grant_lease(&asked, at_ms);
             self.answers.push_back((at_ms + ONE_WAY_MS, asked.id, leased));
         }
         while let Some((_, id, leased)) = self.answers.pop_front_if(|(due, ..)| *due <= at_ms) {
@@ -104,10 +105,10 @@ impl World {
             }
         }
         self.child.handle_timeout(now);
-        while let Some(asked) = self.child.poll_ask(now) {
+        while let Some(asked) = self.child.poll_request(now) {
             let Some(broker) = &mut self.broker else { continue };
-            let lent = broker.handle_child_ask(asked.id, &asked.ask, &(), boot(at_ms + 2_000), now);
-            if let Lent::Answered(leased) = lent {
+            let lent = broker.handle_child_request(asked.id, &asked.ask, &(), boot(at_ms + 2_000), now);
+            if let SubLeaseOutcome::Answered(leased) = lent {
                 self.child.handle_leased(asked.id, &leased, now);
             }
         }
@@ -118,7 +119,7 @@ impl World {
                     self.child.handle_leased(id, &leased, now);
                 }
             }
-            while let Some(asked) = broker.poll_ask(now) {
+            while let Some(asked) = broker.poll_request(now) {
                 self.asks.push_back((at_ms + ONE_WAY_MS, asked));
             }
         }

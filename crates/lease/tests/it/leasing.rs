@@ -6,7 +6,7 @@
 #[path = "../../benches/leases/sim/mod.rs"]
 mod sim;
 
-use sim::{ALL, COLUMNS, Report, Which, Workload};
+use sim::{ALL, COLUMNS, PolicyKind, Report, Workload};
 
 const SMALL: Workload = Workload {
     keys: 20,
@@ -20,7 +20,7 @@ const SMALL: Workload = Workload {
 /// Timer wake-ups per 1,000 decisions. A wallet that spins has about a million.
 const WAKES_MAX: u64 = 400;
 
-fn run(which: Which) -> Report {
+fn run(which: PolicyKind) -> Report {
     let report = sim::run(which, SMALL, false);
     println!("{} {COLUMNS}\n{report}", which.name());
     report
@@ -28,7 +28,7 @@ fn run(which: Which) -> Report {
 
 #[test]
 fn leases_by_brokers_cost_few_calls_and_little_undershoot_and_never_overshoot() {
-    let report = run(Which::Brokers);
+    let report = run(PolicyKind::Brokers);
     assert_eq!(report.overshoot_ppm, 0);
     assert!(report.wan_per_1000() <= 60.0);
     assert!(report.undershoot_percent() <= 5.0);
@@ -38,7 +38,7 @@ fn leases_by_brokers_cost_few_calls_and_little_undershoot_and_never_overshoot() 
 
 #[test]
 fn leases_from_the_owners_themselves_never_overshoot() {
-    let report = run(Which::Leases);
+    let report = run(PolicyKind::Leases);
     assert_eq!(report.overshoot_ppm, 0);
     assert!(report.undershoot_percent() <= 5.0);
     assert!(report.wakes * 1_000 <= WAKES_MAX * report.decisions, "{} timers rang", report.wakes);
@@ -46,7 +46,7 @@ fn leases_from_the_owners_themselves_never_overshoot() {
 
 #[test]
 fn owners_that_crash_six_times_never_overshoot() {
-    for which in [Which::Leases, Which::Brokers] {
+    for which in [PolicyKind::Leases, PolicyKind::Brokers] {
         let report = sim::run(which, Workload { seconds: 15, ..SMALL }, true);
         assert_eq!(report.overshoot_ppm, 0, "{}", which.name());
     }
@@ -57,23 +57,23 @@ fn the_meters_see_what_the_other_policies_do() {
     for which in ALL {
         let report = run(which);
         match which {
-            Which::AskPerRequest => {
+            PolicyKind::AskPerRequest => {
                 assert_eq!((report.calls, report.waited), (report.decisions, report.admitted));
                 assert_eq!(report.overshoot_ppm, 0);
             }
-            Which::Static => {
+            PolicyKind::Static => {
                 assert_eq!((report.calls, report.overshoot_ppm), (0, 0));
                 assert!(report.undershoot_percent() > 2.0);
             }
-            Which::Optimistic => assert!(report.overshoot_ppm > 100_000),
-            Which::Leases | Which::Brokers => assert_eq!(report.overshoot_ppm, 0),
+            PolicyKind::Optimistic => assert!(report.overshoot_ppm > 100_000),
+            PolicyKind::Leases | PolicyKind::Brokers => assert_eq!(report.overshoot_ppm, 0),
             // How far these go depends on the traffic.
-            Which::FixedBatch(_) | Which::QuarterOfRemaining | Which::Uncoupled => {}
+            PolicyKind::FixedBatch(_) | PolicyKind::QuarterOfRemaining | PolicyKind::Uncoupled => {}
         }
     }
 }
 
 #[test]
 fn a_seed_gives_one_table() {
-    assert_eq!(run(Which::Brokers), run(Which::Brokers));
+    assert_eq!(run(PolicyKind::Brokers), run(PolicyKind::Brokers));
 }

@@ -10,9 +10,9 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Nanos, Stamp};
 
 use super::parts::{Rate, rescale_ceil};
-use super::{Counting, Want};
+use super::{AlgorithmOps, Want};
 use crate::policy::FULL_REFILL_MAX;
-use crate::{BucketState, Decision, Out, RetryAfter};
+use crate::{BucketState, Decision, Outstanding, RetryAfter};
 
 /// The parameters of a token or leaky bucket. Usage is counted in *parts*, exact fractions of a
 /// token: see [`Rate`].
@@ -34,13 +34,13 @@ impl Bucket {
     }
 
     /// Time until at most `target` of `used` parts are left.
-    fn until(self, target: u128, used: u128, at: Stamp, out: Out<'_>) -> Nanos {
+    fn until(self, target: u128, used: u128, at: Stamp, out: Outstanding<'_>) -> Nanos {
         let clipped_to = if self.is_in_debt(used, out.units()) { used } else { self.capacity() };
         self.rate.time_to_reach(target, (used, clipped_to), at, out)
     }
 
     /// Time until `cost` (at most `burst`) units fit beside `used` parts.
-    fn until_fits(self, used: u128, cost: u64, at: Stamp, out: Out<'_>) -> Nanos {
+    fn until_fits(self, used: u128, cost: u64, at: Stamp, out: Outstanding<'_>) -> Nanos {
         self.until(self.rate.parts(self.burst - cost), used, at, out)
     }
 
@@ -77,14 +77,14 @@ impl Bucket {
     }
 }
 
-impl Counting for Bucket {
+impl AlgorithmOps for Bucket {
     type State = BucketState;
 
     fn cap(&self) -> u64 {
         self.burst
     }
 
-    fn decide(&self, state: &BucketState, at: Stamp, want: Want, out: Out<'_>) -> Decision {
+    fn decide(&self, state: &BucketState, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
         let (used, at) = self.used(state, at, out.units());
         let left = self.rate.units_floor(self.capacity().saturating_sub(used));
         let grant = want.grant(left);

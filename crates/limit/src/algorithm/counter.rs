@@ -11,8 +11,8 @@
 use leasehold_model::{Nanos, Stamp};
 
 use super::parts::div_ceil;
-use super::{Counting, Want};
-use crate::{CounterState, Decision, Out, RetryAfter};
+use super::{AlgorithmOps, Want};
+use crate::{CounterState, Decision, Outstanding, RetryAfter};
 
 /// The parameters of a sliding counter.
 #[derive(Clone, Copy)]
@@ -43,7 +43,7 @@ impl Counter {
 
     /// As [`view`](Self::view), and counts the outstanding tokens in every window since the state
     /// was last advanced.
-    fn view_beside(self, state: &CounterState, at: Stamp, out: u64) -> View {
+    fn view_with_leases(self, state: &CounterState, at: Stamp, out: u64) -> View {
         let mut view = self.view(state, at);
         if view.state.window.saturating_sub(state.window) > 1 {
             view.state.previous = out;
@@ -90,7 +90,7 @@ impl Counter {
     }
 
     /// The time until leases that outlast this window no longer affect the estimate. Zero if there are none.
-    fn until_over(self, view: View, at: Stamp, out: Out<'_>) -> Nanos {
+    fn until_over(self, view: View, at: Stamp, out: Outstanding<'_>) -> Nanos {
         let next = at.after(Nanos(self.period - view.elapsed));
         let Some(last) = out.last().filter(|&last| last >= next) else { return Nanos::ZERO };
         let over = (last.0 / self.period).saturating_add(2).saturating_mul(self.period);
@@ -115,15 +115,15 @@ impl View {
     }
 }
 
-impl Counting for Counter {
+impl AlgorithmOps for Counter {
     type State = CounterState;
 
     fn cap(&self) -> u64 {
         self.n
     }
 
-    fn decide(&self, state: &CounterState, at: Stamp, want: Want, out: Out<'_>) -> Decision {
-        let view = self.view_beside(state, at, out.units());
+    fn decide(&self, state: &CounterState, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
+        let view = self.view_with_leases(state, at, out.units());
         let at = at.max(Stamp(state.window.saturating_mul(self.period)));
         let left = self.left(self.used(view));
         let grant = want.grant(left);
@@ -152,7 +152,7 @@ impl Counting for Counter {
 
     /// Lowers the count of the window that was charged, while it still contributes to the estimate.
     fn refund(&self, state: &mut CounterState, at: Stamp, cost: u64, charged_at: Stamp, out: u64) -> u64 {
-        let mut now = self.view_beside(state, at, out).state;
+        let mut now = self.view_with_leases(state, at, out).state;
         let (count, kept) = match now.window.checked_sub(charged_at.0 / self.period) {
             Some(0) => (&mut now.current, out),
             Some(1) => (&mut now.previous, 0),
@@ -165,7 +165,7 @@ impl Counting for Counter {
     }
 
     fn credit(&self, state: &mut CounterState, at: Stamp, units: u64, out: u64) {
-        *state = self.view_beside(state, at, out).state;
+        *state = self.view_with_leases(state, at, out).state;
         let of_current = units.min(state.current - out);
         state.current -= of_current;
         state.previous = state.previous.saturating_sub(units - of_current);
@@ -176,11 +176,11 @@ impl Counting for Counter {
     }
 
     fn settle(&self, state: &mut CounterState, at: Stamp, out: u64) {
-        *state = self.view_beside(state, at, out).state;
+        *state = self.view_with_leases(state, at, out).state;
     }
 
     fn in_use(&self, state: &CounterState, at: Stamp, out: u64) -> (u64, Stamp) {
-        let view = self.view_beside(state, at, out);
+        let view = self.view_with_leases(state, at, out);
         let units = div_ceil(self.weighted(view), self.period).saturating_add(view.state.current);
         (units, at.max(Stamp(state.window.saturating_mul(self.period))))
     }

@@ -4,8 +4,8 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{Counting, Kind, with};
-use crate::{Limit, Out, State};
+use super::{AlgorithmOps, Kind, with};
+use crate::{Limit, Outstanding, State};
 
 /// Charges of a sliding log are merged within one part in this many of its period.
 const LOG_SLOTS: u64 = 16;
@@ -34,16 +34,16 @@ impl Limit {
         }
     }
 
-    /// As [`Self::refund_beside`]. If a refund or a merge has taken the units out of their log entry, others are credited.
+    /// As [`Self::refund_with_leases`]. If a refund or a merge has taken the units out of their log entry, others are credited.
     pub fn roll_back(
         &self,
         state: &mut State,
         at: Stamp,
         units: u64,
         charged_at: Stamp,
-        out: Out<'_>,
+        out: Outstanding<'_>,
     ) -> u64 {
-        let returned = self.refund_beside(state, at, units, charged_at, out);
+        let returned = self.refund_with_leases(state, at, units, charged_at, out);
         match (self.kind(), state) {
             (Kind::Log(log), State::Log(own)) if at.since(charged_at) < log.period => {
                 let rest = log.in_use(own, at, 0).0.min(units - returned);

@@ -10,14 +10,14 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{Counting, Kind, Want, with};
-use crate::{Algorithm, Ask, Decision, Limit, Operation, Out, State};
+use super::{AlgorithmOps, Kind, Want, with};
+use crate::{Algorithm, Decision, Limit, Operation, Outstanding, State, TokenRequest};
 
 impl Limit {
     /// Whether its tokens can be leased. A shaper's cannot, because the owner schedules each one. Lockouts and operations
     /// other than a check need the owner too.
     #[must_use]
-    pub const fn lends(&self) -> bool {
+    pub const fn is_leasable(&self) -> bool {
         match self.algorithm() {
             Algorithm::Shaper { .. } => false,
             Algorithm::TokenBucket { .. }
@@ -43,7 +43,13 @@ impl Limit {
     /// As [`Limit::decide`], with outstanding tokens. Waits assume that every lease expires unreported, and counts as spent
     /// from then on.
     #[must_use]
-    pub fn decide_beside(&self, state: &State, at: Stamp, ask: Ask, out: Out<'_>) -> Decision {
+    pub fn decide_with_leases(
+        &self,
+        state: &State,
+        at: Stamp,
+        ask: TokenRequest,
+        out: Outstanding<'_>,
+    ) -> Decision {
         with!(self, state, |algorithm, own| algorithm.decide(own, at, Want::of(ask), out))
     }
 
@@ -55,15 +61,15 @@ impl Limit {
     }
 
     /// As [`Limit::charge`], with outstanding tokens.
-    pub fn charge_beside(&self, state: &mut State, at: Stamp, cost: u64, out: u64) {
+    pub fn charge_with_leases(&self, state: &mut State, at: Stamp, cost: u64, out: u64) {
         self.settle(state, at, out);
         self.charge(state, at, cost);
     }
 
-    /// Leases `units` in addition to `out`. [`Limit::decide_beside`] must have allowed them at `at`.
-    pub fn lend(&self, state: &mut State, at: Stamp, units: u64, out: u64) {
+    /// Leases `units` in addition to `out`. [`Limit::decide_with_leases`] must have allowed them at `at`.
+    pub fn lease(&self, state: &mut State, at: Stamp, units: u64, out: u64) {
         self.settle(state, at, out);
-        with!(self, state, |algorithm, own| algorithm.lend(own, at, units));
+        with!(self, state, |algorithm, own| algorithm.lease(own, at, units));
     }
 
     /// Marks `units` of the outstanding tokens as spent, because they were reported or their lease expired at `at`.
@@ -81,13 +87,13 @@ impl Limit {
     }
 
     /// As [`Limit::refund`], but never lowers usage below the outstanding tokens.
-    pub fn refund_beside(
+    pub fn refund_with_leases(
         &self,
         state: &mut State,
         at: Stamp,
         cost: u64,
         charged_at: Stamp,
-        out: Out<'_>,
+        out: Outstanding<'_>,
     ) -> u64 {
         // A share's charge may have moved to other regions, and refilled in all of them at once.
         let charged_at = match (self.region_share(), self.kind()) {
@@ -101,7 +107,7 @@ impl Limit {
 
     /// A state whose only usage is the outstanding tokens.
     #[must_use]
-    pub fn fresh_beside(&self, at: Stamp, out: Out<'_>) -> State {
+    pub fn fresh_with_leases(&self, at: Stamp, out: Outstanding<'_>) -> State {
         match out.units() {
             0 => self.fresh(),
             units => self.holding(units, at, units),
@@ -109,7 +115,7 @@ impl Limit {
     }
 
     /// As [`Limit::carry_over`]. All outstanding tokens stay counted under the new limit.
-    pub fn carry_over_beside(&self, old: &Self, state: &mut State, at: Stamp, out: Out<'_>) {
+    pub fn carry_over_with_leases(&self, old: &Self, state: &mut State, at: Stamp, out: Outstanding<'_>) {
         let out = out.units();
         old.settle(state, at, out);
         match (self.kind(), old.kind(), &mut *state) {

@@ -9,8 +9,8 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{Counting, Want};
-use crate::{Decision, LogState, Out, RetryAfter};
+use super::{AlgorithmOps, Want};
+use crate::{Decision, LogState, Outstanding, RetryAfter};
 
 /// The parameters of a sliding log.
 #[derive(Clone, Copy)]
@@ -52,7 +52,7 @@ impl Log {
         at: Stamp,
         used: u128,
         cost: u64,
-        (taken, out): (u64, Out<'_>),
+        (taken, out): (u64, Outstanding<'_>),
     ) -> Nanos {
         if self.fits(used, cost) {
             return Nanos::ZERO;
@@ -79,14 +79,14 @@ impl Log {
     }
 }
 
-impl Counting for Log {
+impl AlgorithmOps for Log {
     type State = LogState;
 
     fn cap(&self) -> u64 {
         self.n
     }
 
-    fn decide(&self, state: &LogState, at: Stamp, want: Want, out: Out<'_>) -> Decision {
+    fn decide(&self, state: &LogState, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
         let at = Self::now(state, at);
         let used = self.used(state, at) + u128::from(out.units());
         let left = u64::try_from(u128::from(self.n).saturating_sub(used)).unwrap_or(u64::MAX);
@@ -161,7 +161,7 @@ impl Counting for Log {
 
     fn settle(&self, _state: &mut LogState, _at: Stamp, _out: u64) {}
 
-    fn lend(&self, _state: &mut LogState, _at: Stamp, _units: u64) {}
+    fn lease(&self, _state: &mut LogState, _at: Stamp, _units: u64) {}
 
     fn spent(&self, state: &mut LogState, at: Stamp, units: u64, _out: u64) {
         self.charge(state, at, units);

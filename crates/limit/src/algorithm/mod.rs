@@ -24,23 +24,23 @@ use leasehold_model::{Nanos, Stamp};
 use self::bucket::Bucket;
 use self::counter::Counter;
 use self::log::Log;
-pub use self::movable::Movable;
+pub use self::movable::TransferableUsage;
 use self::parts::Rate;
 use self::queue::Queue;
 pub use self::surplus::Surplus;
 use self::window::Windows;
-use crate::{Algorithm, Ask, Decision, Limit, Out, RetryAfter, State};
+use crate::{Algorithm, Decision, Limit, Outstanding, RetryAfter, State, TokenRequest};
 
 /// The interface of an algorithm, documented on [`Limit`]'s methods of the same names. `out` is the tokens outstanding on
 /// leases.
-trait Counting {
+trait AlgorithmOps {
     type State;
 
     fn cap(&self) -> u64;
-    fn decide(&self, state: &Self::State, at: Stamp, want: Want, out: Out<'_>) -> Decision;
+    fn decide(&self, state: &Self::State, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision;
     fn charge(&self, state: &mut Self::State, at: Stamp, cost: u64);
     fn acquire(&self, state: &mut Self::State, at: Stamp, want: Want) -> Decision {
-        let decision = self.decide(state, at, want, Out::NONE);
+        let decision = self.decide(state, at, want, Outstanding::NONE);
         if decision.granted > 0 {
             self.charge(state, at, decision.granted);
         }
@@ -68,7 +68,7 @@ trait Counting {
     /// Advances the state to `at`, given that `out` has not changed since it was last settled.
     fn settle(&self, state: &mut Self::State, at: Stamp, out: u64);
     /// Leases tokens. The state must be settled at `at`.
-    fn lend(&self, state: &mut Self::State, at: Stamp, units: u64) {
+    fn lease(&self, state: &mut Self::State, at: Stamp, units: u64) {
         self.charge(state, at, units);
     }
     /// Marks leased tokens as spent, leaving `out` outstanding. The state must be settled at `at`.
@@ -79,7 +79,7 @@ trait Counting {
     }
 }
 
-/// A normalized [`Ask`]: 1 ≤ least ≤ most.
+/// A normalized [`TokenRequest`]: 1 ≤ least ≤ most.
 #[derive(Clone, Copy)]
 struct Want {
     least: u64,
@@ -96,7 +96,7 @@ struct Grant {
 }
 
 impl Want {
-    fn of(ask: Ask) -> Self {
+    fn of(ask: TokenRequest) -> Self {
         let least = if ask.is_peek() { 1 } else { ask.min.max(1) };
         Self { least, most: ask.max.max(least), peek: ask.is_peek() }
     }
@@ -188,8 +188,8 @@ impl Limit {
     /// # Panics
     /// When `state` is another algorithm's; the same holds for every method that takes one.
     #[must_use]
-    pub fn decide(&self, state: &State, at: Stamp, ask: Ask) -> Decision {
-        self.decide_beside(state, at, ask, Out::NONE)
+    pub fn decide(&self, state: &State, at: Stamp, ask: TokenRequest) -> Decision {
+        self.decide_with_leases(state, at, ask, Outstanding::NONE)
     }
 
     /// Takes `cost` units that [`Limit::decide`] said fit at `at`.
@@ -198,7 +198,7 @@ impl Limit {
     }
 
     /// Decides and, when allowed, takes. A refusal and a peek change nothing.
-    pub fn acquire(&self, state: &mut State, at: Stamp, ask: Ask) -> Decision {
+    pub fn acquire(&self, state: &mut State, at: Stamp, ask: TokenRequest) -> Decision {
         with!(self, state, |algorithm, own| algorithm.acquire(own, at, Want::of(ask)))
     }
 
@@ -209,7 +209,7 @@ impl Limit {
     /// refilled since; a shaper's slot stays empty. That holds for one limit: units charged before
     /// the last [`Limit::carry_over`] must not be refunded after it.
     pub fn refund(&self, state: &mut State, at: Stamp, cost: u64, charged_at: Stamp) -> u64 {
-        self.refund_beside(state, at, cost, charged_at, Out::NONE)
+        self.refund_with_leases(state, at, cost, charged_at, Outstanding::NONE)
     }
 
     /// Converts `state` from the `old` limit to this one at `at`. Usage is kept, and clipped to the new capacity.
@@ -218,7 +218,7 @@ impl Limit {
     /// and logs keep their counts, so raising a limit again frees nothing. If the window length or the algorithm changes,
     /// all usage that might still apply is counted.
     pub fn carry_over(&self, old: &Self, state: &mut State, at: Stamp) {
-        self.carry_over_beside(old, state, at, Out::NONE);
+        self.carry_over_with_leases(old, state, at, Outstanding::NONE);
     }
 
     /// The time from which `state` equals an unused one, and may be evicted. Saturates at the largest timestamp.

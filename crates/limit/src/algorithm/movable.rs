@@ -15,13 +15,13 @@ const WASTE_DIVISOR: u128 = 8;
 
 /// The usage that a counter had when a transfer began, without leased tokens, less what has refilled or been credited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Movable {
+pub struct TransferableUsage {
     /// Fractions of a token for a bucket (see [`Rate`]), whole tokens for a window.
     amount: u128,
     since: Stamp,
 }
 
-impl Movable {
+impl TransferableUsage {
     /// A bucket's movable usage that is left at `at`.
     pub(super) fn left(&self, rate: Rate, at: Stamp) -> u128 {
         rate.drained(self.amount, at.since(self.since))
@@ -46,7 +46,7 @@ pub(super) fn credit_operation(n: u64, parts_per_unit: u128, parts: u128) -> (Op
 impl Limit {
     /// The usage that can move out of a counter of which `out` units are leased.
     #[must_use]
-    pub fn movable(&self, state: &State, at: Stamp, out: u64) -> Movable {
+    pub fn movable(&self, state: &State, at: Stamp, out: u64) -> TransferableUsage {
         let amount = match (self.kind(), state) {
             (Kind::Bucket(bucket), State::Bucket(own)) => {
                 bucket.rate.drained(own.used, at.since(own.at)).saturating_sub(bucket.rate.parts(out))
@@ -56,13 +56,13 @@ impl Limit {
             }
             _ => 0,
         };
-        Movable { amount, since: at }
+        TransferableUsage { amount, since: at }
     }
 
     /// The units that a transfer which ends at `at` can move with little or no waste. Half a unit counts as one, or a
     /// share of a single unit that refills quickly could never move any.
     #[must_use]
-    pub fn movable_units(&self, movable: &Movable, at: Stamp) -> u64 {
+    pub fn movable_units(&self, movable: &TransferableUsage, at: Stamp) -> u64 {
         let (amount, unit) = self.amount_at(movable, at);
         let units = u64::try_from(amount.saturating_add(unit / WASTE_DIVISOR) / unit).unwrap_or(u64::MAX);
         units.max(u64::from(amount >= unit.div_ceil(2)))
@@ -70,19 +70,19 @@ impl Limit {
 
     /// Whether `units` can still be credited in full at `at`.
     #[must_use]
-    pub fn covers(&self, movable: &Movable, at: Stamp, units: u64) -> bool {
+    pub fn covers(&self, movable: &TransferableUsage, at: Stamp, units: u64) -> bool {
         let (amount, unit) = self.amount_at(movable, at);
         amount >= u128::from(units) * unit
     }
 
     /// Takes up to `units` out of `movable`. Returns the operation and the cost that credit them to the counter at `at`.
-    pub fn take_movable(&self, movable: &mut Movable, at: Stamp, units: u64) -> (Operation, u64) {
+    pub fn take_movable(&self, movable: &mut TransferableUsage, at: Stamp, units: u64) -> (Operation, u64) {
         if planted::is(Bug::CreditInFull) {
             return (Operation::TransferOut(Nanos::ZERO), units);
         }
         let (amount, unit) = self.amount_at(movable, at);
         let credit = amount.min(u128::from(units) * unit);
-        *movable = Movable { amount: amount - credit, since: at };
+        *movable = TransferableUsage { amount: amount - credit, since: at };
         credit_operation(self.n(), unit, credit)
     }
 
@@ -103,7 +103,7 @@ impl Limit {
     }
 
     /// What is left at `at`, and how much of that makes one unit.
-    fn amount_at(&self, movable: &Movable, at: Stamp) -> (u128, u128) {
+    fn amount_at(&self, movable: &TransferableUsage, at: Stamp) -> (u128, u128) {
         match self.kind() {
             Kind::Bucket(bucket) => (movable.left(bucket.rate, at), bucket.rate.parts(1)),
             Kind::Window(_) if self.is_same_window(movable.since, at) => (movable.amount, 1),

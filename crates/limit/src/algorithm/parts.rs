@@ -5,7 +5,7 @@
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Nanos, RefillRate, Stamp};
 
-use crate::Out;
+use crate::Outstanding;
 
 /// `n` tokens per `period`. Both are at least 1 (see [`crate::Limit::new`]).
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +56,7 @@ impl Rate {
         target: u128,
         (mut parts, capacity): (u128, u128),
         at: Stamp,
-        out: Out<'_>,
+        out: Outstanding<'_>,
     ) -> Nanos {
         let (mut now, mut units) = (at, out.units());
         for due in out.due() {

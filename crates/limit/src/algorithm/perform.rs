@@ -4,8 +4,8 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{Counting, Kind, with};
-use crate::{Ask, Decision, Limit, Operation, Out, RetryAfter, State};
+use super::{AlgorithmOps, Kind, with};
+use crate::{Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
 
 impl Limit {
     /// Decides `ask` and applies it to `state`, as the only demand of a request. `out` is what leases hold.
@@ -17,13 +17,13 @@ impl Limit {
         operation: Operation,
         state: &mut State,
         at: Stamp,
-        ask: Ask,
-        out: Out<'_>,
+        ask: TokenRequest,
+        out: Outstanding<'_>,
     ) -> Decision {
         let cost = ask.max;
         let needed = match operation {
             Operation::Inspect => {
-                let peek = allowed(0, None, self.decide_beside(state, at, Ask::PEEK, out));
+                let peek = allowed(0, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
                 let (used, _) = with!(self, &*state, |algorithm, own| algorithm.in_use(own, at, out.units()));
                 return Decision {
                     remaining: used.saturating_sub(out.units()),
@@ -32,14 +32,14 @@ impl Limit {
                 };
             }
             // These depend on the reservation's hold, which only a shard has.
-            Operation::Settle { .. } | Operation::Renew { .. } => return Decision::UNSEEN,
+            Operation::Settle { .. } | Operation::Renew { .. } => return Decision::NOT_EVALUATED,
             Operation::Check | Operation::Hold | Operation::Bind | Operation::BindRefused => {
                 return self.check_within(Nanos::MAX, state, at, ask, out);
             }
             Operation::CheckWithin(wait_max) => return self.check_within(wait_max, state, at, ask, out),
             Operation::Refund => {
                 with!(self, &mut *state, |algorithm, own| algorithm.credit(own, at, cost, out.units()));
-                return allowed(cost, None, self.decide_beside(state, at, Ask::PEEK, out));
+                return allowed(cost, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
             }
             Operation::TransferIn { keep } => return self.transfer_in(keep, state, at, ask, out),
             Operation::TransferOut(refilled) => {
@@ -51,27 +51,27 @@ impl Limit {
                     charged_at,
                     out.units()
                 ));
-                return allowed(cost, None, self.decide_beside(state, at, Ask::PEEK, out));
+                return allowed(cost, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
             }
             Operation::Import(charged_at) => {
                 self.record_past(state, at, cost, charged_at, out.units());
-                return allowed(cost, None, self.decide_beside(state, at, Ask::PEEK, out));
+                return allowed(cost, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
             }
             Operation::Count if cost == 0 && !self.is_in_debt(state, at, out) => {
-                return allowed(0, None, self.decide_beside(state, at, Ask::PEEK, out));
+                return allowed(0, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
             }
-            Operation::Count => Ask::exactly(cost),
-            Operation::Overdraw | Operation::Report => Ask::PEEK,
+            Operation::Count => TokenRequest::exactly(cost),
+            Operation::Overdraw | Operation::Report => TokenRequest::PEEK,
         };
-        let before = self.decide_beside(state, at, needed, out);
+        let before = self.decide_with_leases(state, at, needed, out);
         if cost > 0 && (before.allowed || operation.is_unconditional()) {
             self.settle(state, at, out.units());
             with!(self, &mut *state, |algorithm, own| algorithm.record(own, at, cost));
         }
         if before.allowed {
-            allowed(cost, before.wait, self.decide_beside(state, at, Ask::PEEK, out))
+            allowed(cost, before.wait, self.decide_with_leases(state, at, TokenRequest::PEEK, out))
         } else {
-            self.decide_beside(state, at, needed, out)
+            self.decide_with_leases(state, at, needed, out)
         }
     }
 
@@ -80,12 +80,12 @@ impl Limit {
         wait_max: Nanos,
         state: &mut State,
         at: Stamp,
-        ask: Ask,
-        out: Out<'_>,
+        ask: TokenRequest,
+        out: Outstanding<'_>,
     ) -> Decision {
-        let decision = self.decide_beside(state, at, ask, out);
+        let decision = self.decide_with_leases(state, at, ask, out);
         if matches!(self.kind(), Kind::Queue(_)) {
-            let unchanged = self.decide_beside(state, at, Ask::PEEK, out);
+            let unchanged = self.decide_with_leases(state, at, TokenRequest::PEEK, out);
             // The next free slot departs when the queue has drained.
             if let Some(excess @ 1..) = unchanged.reset_after.0.checked_sub(wait_max.0) {
                 let retry_after = decision.retry_after.max(Some(RetryAfter::In(Nanos(excess))));
@@ -95,13 +95,20 @@ impl Limit {
             }
         }
         if decision.granted > 0 {
-            self.charge_beside(state, at, decision.granted, out.units());
+            self.charge_with_leases(state, at, decision.granted, out.units());
         }
         decision
     }
 
-    fn transfer_in(&self, keep: u64, state: &mut State, at: Stamp, ask: Ask, out: Out<'_>) -> Decision {
-        let unchanged = self.decide_beside(state, at, Ask::PEEK, out);
+    fn transfer_in(
+        &self,
+        keep: u64,
+        state: &mut State,
+        at: Stamp,
+        ask: TokenRequest,
+        out: Outstanding<'_>,
+    ) -> Decision {
+        let unchanged = self.decide_with_leases(state, at, TokenRequest::PEEK, out);
         match ask.max.min(unchanged.remaining.saturating_sub(keep)) {
             0 if ask.is_peek() || !unchanged.allowed => unchanged,
             0 => Decision {
@@ -109,11 +116,11 @@ impl Limit {
                 retry_after: Some(RetryAfter::In(unchanged.reset_after)),
                 ..unchanged
             },
-            units => self.check_within(Nanos::MAX, state, at, Ask::exactly(units), out),
+            units => self.check_within(Nanos::MAX, state, at, TokenRequest::exactly(units), out),
         }
     }
 
-    fn is_in_debt(&self, state: &State, at: Stamp, out: Out<'_>) -> bool {
+    fn is_in_debt(&self, state: &State, at: Stamp, out: Outstanding<'_>) -> bool {
         with!(self, state, |algorithm, own| algorithm.in_use(own, at, out.units()).0 > algorithm.cap())
     }
 }

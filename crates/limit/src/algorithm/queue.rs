@@ -8,8 +8,8 @@
 use leasehold_model::{Nanos, Stamp};
 
 use super::parts::{Rate, rescale_ceil};
-use super::{Counting, Want};
-use crate::{Decision, Out, QueueState, RetryAfter};
+use super::{AlgorithmOps, Want};
+use crate::{Decision, Outstanding, QueueState, RetryAfter};
 
 /// The parameters of a shaper. A slot is `period` parts, like a token in a bucket.
 #[derive(Clone, Copy)]
@@ -35,11 +35,11 @@ impl Queue {
         self.rate.parts(self.queue - cost) + u128::from(self.rate.period)
     }
 
-    fn until(self, target: u128, ahead: u128, at: Stamp, out: Out<'_>) -> Nanos {
+    fn until(self, target: u128, ahead: u128, at: Stamp, out: Outstanding<'_>) -> Nanos {
         self.rate.time_to_reach(target, (ahead, self.room_for(0)), at, out)
     }
 
-    fn until_fits(self, ahead: u128, cost: u64, at: Stamp, out: Out<'_>) -> Nanos {
+    fn until_fits(self, ahead: u128, cost: u64, at: Stamp, out: Outstanding<'_>) -> Nanos {
         self.until(self.room_for(cost), ahead, at, out)
     }
 
@@ -58,14 +58,14 @@ impl Queue {
     }
 }
 
-impl Counting for Queue {
+impl AlgorithmOps for Queue {
     type State = QueueState;
 
     fn cap(&self) -> u64 {
         self.queue
     }
 
-    fn decide(&self, state: &QueueState, at: Stamp, want: Want, out: Out<'_>) -> Decision {
+    fn decide(&self, state: &QueueState, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
         let (ahead, at) = self.ahead(state, at, out.units());
         let left = self.queue.saturating_sub(self.waiting(ahead));
         let grant = want.grant(left);

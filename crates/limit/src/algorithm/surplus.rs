@@ -14,7 +14,7 @@ use leasehold_model::{Nanos, Stamp};
 
 use super::movable::credit_operation;
 use super::parts::Rate;
-use super::{Kind, Movable};
+use super::{Kind, TransferableUsage};
 use crate::{Limit, Operation};
 
 /// Larger shares waste less than 3 % without a surplus. These never write behind, so the log shows all their usage.
@@ -63,7 +63,7 @@ impl Limit {
 impl Surplus {
     /// Notes the share's usage at `at`, and the units that it admitted then. Call it for every change of that usage, in
     /// the order of the log. `usage` is `None` while tokens are leased.
-    pub fn observe(&mut self, at: Stamp, usage: Option<Movable>, admitted: u64) {
+    pub fn observe(&mut self, at: Stamp, usage: Option<TransferableUsage>, admitted: u64) {
         self.advance(at);
         self.used = usage.map(|usage| usage.left(self.rate, at));
         // A retry with the same timestamp repeats the grant of its original.
@@ -94,7 +94,7 @@ impl Surplus {
     /// The units that transfers must add so that it pays for `usage` and has `reserve` units left. `None` if it could not
     /// keep the rest of a transfer.
     #[must_use]
-    pub fn shortfall(&self, usage: &Movable, reserve: u64, at: Stamp) -> Option<u64> {
+    pub fn shortfall(&self, usage: &TransferableUsage, reserve: u64, at: Stamp) -> Option<u64> {
         let wanted = usage.left(self.rate, at) + self.rate.parts(reserve);
         let is_busy = self.exact_used > self.whole_refill(at.since(self.at));
         (is_busy && self.used.is_some()).then(|| self.rate.units_ceil(wanted.saturating_sub(self.amount)))
@@ -102,7 +102,13 @@ impl Surplus {
 
     /// As [`Limit::take_movable`], for `charged` units that other shares took over at `since` or later. It keeps those
     /// that `movable` does not cover, and adds what it holds to the credit.
-    pub fn take(&mut self, movable: &mut Movable, at: Stamp, charged: u64, since: Stamp) -> (Operation, u64) {
+    pub fn take(
+        &mut self,
+        movable: &mut TransferableUsage,
+        at: Stamp,
+        charged: u64,
+        since: Stamp,
+    ) -> (Operation, u64) {
         self.advance(at);
         let direct = movable.take(self.rate, at, self.rate.parts(charged));
         let lost = self.whole_refill(self.busy_since.since(since));

@@ -2,7 +2,7 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use crate::{Algorithm, Ask, Decision, Limit, RetryAfter, State, Window};
+use crate::{Algorithm, Decision, Limit, RetryAfter, State, TokenRequest, Window};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -21,7 +21,7 @@ fn at(seconds: u64) -> Stamp {
 
 /// Acquires exactly `cost` tokens.
 fn take(limit: &Limit, state: &mut State, seconds: u64, cost: u64) -> Decision {
-    limit.acquire(state, at(seconds), Ask::exactly(cost))
+    limit.acquire(state, at(seconds), TokenRequest::exactly(cost))
 }
 
 #[track_caller]
@@ -48,17 +48,17 @@ fn two_bursts_tell_the_algorithms_apart() {
 fn a_range_gets_what_is_left_and_nothing_below_its_least() {
     let limit = bucket(5, 60 * SECOND, 5);
     let mut state = limit.fresh();
-    assert_eq!(limit.acquire(&mut state, at(0), Ask { min: 2, max: 3 }).granted, 3);
-    let refused = limit.acquire(&mut state, at(0), Ask { min: 3, max: 9 });
+    assert_eq!(limit.acquire(&mut state, at(0), TokenRequest { min: 2, max: 3 }).granted, 3);
+    let refused = limit.acquire(&mut state, at(0), TokenRequest { min: 3, max: 9 });
     assert_eq!((refused.allowed, refused.granted, refused.remaining), (false, 0, 2));
     assert_eq!(refused.retry_after, Some(RetryAfter::In(Nanos::from_secs(12))));
-    assert_eq!(limit.acquire(&mut state, at(0), Ask { min: 1, max: 9 }).granted, 2);
+    assert_eq!(limit.acquire(&mut state, at(0), TokenRequest { min: 1, max: 9 }).granted, 2);
 }
 
 #[test]
 fn degenerate_token_ranges_are_normalized() {
     let limit = bucket(5, SECOND, 5);
-    let decide = |min, max| limit.decide(&limit.fresh(), at(0), Ask { min, max });
+    let decide = |min, max| limit.decide(&limit.fresh(), at(0), TokenRequest { min, max });
     assert_eq!(decide(4, 2), decide(4, 4));
     assert_eq!(decide(0, 2), decide(1, 2));
     assert_eq!(decide(9, 0), decide(0, 0));
@@ -68,10 +68,13 @@ fn degenerate_token_ranges_are_normalized() {
 fn a_peek_is_decided_as_one_unit_and_takes_nothing() {
     let limit = bucket(1, SECOND, 1);
     let mut state = limit.fresh();
-    let peek = limit.acquire(&mut state, at(0), Ask::PEEK);
+    let peek = limit.acquire(&mut state, at(0), TokenRequest::PEEK);
     assert_eq!((peek.allowed, peek.granted, peek.remaining), (true, 0, 1));
     take(&limit, &mut state, 0, 1);
-    assert_eq!(limit.decide(&state, at(0), Ask::PEEK).retry_after, Some(RetryAfter::In(Nanos(SECOND))));
+    assert_eq!(
+        limit.decide(&state, at(0), TokenRequest::PEEK).retry_after,
+        Some(RetryAfter::In(Nanos(SECOND)))
+    );
 }
 
 #[test]
@@ -79,7 +82,7 @@ fn a_limit_of_zero_blocks_everything_for_ever() {
     for algorithm in [Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog, Algorithm::SlidingCounter]
     {
         let limit = Limit::new(algorithm, 0, Nanos(SECOND)).unwrap();
-        let decision = limit.decide(&limit.fresh(), at(7), Ask::PEEK);
+        let decision = limit.decide(&limit.fresh(), at(7), TokenRequest::PEEK);
         assert_eq!((decision.allowed, decision.retry_after), (false, Some(RetryAfter::Never)));
         assert_eq!((decision.next_unit_after, decision.reset_after), (Nanos::MAX, Nanos::ZERO));
     }
@@ -92,7 +95,7 @@ fn a_bucket_credits_only_what_was_not_refilled_since_the_charge() {
     take(&limit, &mut state, 0, 10);
     take(&limit, &mut state, 4, 4);
     assert_eq!(limit.refund(&mut state, at(4), 10, at(0)), 6, "4 of the 10 came back by themselves");
-    assert_eq!(limit.decide(&state, at(4), Ask::PEEK).remaining, 6);
+    assert_eq!(limit.decide(&state, at(4), TokenRequest::PEEK).remaining, 6);
 }
 
 #[test]
@@ -149,15 +152,15 @@ fn another_algorithm_takes_over_what_is_used() {
     take(&minute, &mut state, 60, 4);
     let log = five_a_minute(Algorithm::SlidingLog);
     log.carry_over(&minute, &mut state, at(61));
-    assert_eq!(log.decide(&state, at(61), Ask::PEEK).remaining, 1);
+    assert_eq!(log.decide(&state, at(61), TokenRequest::PEEK).remaining, 1);
     let small = bucket(1, SECOND, 2);
     small.carry_over(&log, &mut state, at(61));
     assert_eq!(
-        small.decide(&state, at(61), Ask::PEEK).remaining,
+        small.decide(&state, at(61), TokenRequest::PEEK).remaining,
         0,
         "clipped to its burst: full, not in debt"
     );
-    assert_eq!(small.decide(&state, at(62), Ask::PEEK).remaining, 1);
+    assert_eq!(small.decide(&state, at(62), TokenRequest::PEEK).remaining, 1);
 }
 
 #[test]

@@ -6,8 +6,8 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{Counting, Want, calendar};
-use crate::{Decision, Out, RetryAfter, Window, WindowState};
+use super::{AlgorithmOps, Want, calendar};
+use crate::{Decision, Outstanding, RetryAfter, Window, WindowState};
 
 /// The parameters of a fixed window limit.
 #[derive(Clone, Copy)]
@@ -48,7 +48,7 @@ impl Windows<'_> {
     }
 
     /// The time until the first window in which `cost` (at most n) fits, given the tokens outstanding at its start.
-    fn until_fits(&self, at: Stamp, bounds: Bounds, cost: u64, out: Out<'_>) -> Nanos {
+    fn until_fits(&self, at: Stamp, bounds: Bounds, cost: u64, out: Outstanding<'_>) -> Nanos {
         let mut next = at.after(bounds.left);
         if out.units_at(next) <= self.n - cost {
             return bounds.left;
@@ -66,7 +66,7 @@ impl Windows<'_> {
     }
 
     /// The time until a window without usage or outstanding tokens.
-    fn until_fresh(&self, at: Stamp, bounds: Bounds, out: Out<'_>) -> Nanos {
+    fn until_fresh(&self, at: Stamp, bounds: Bounds, out: Outstanding<'_>) -> Nanos {
         match out.last().filter(|&last| last >= at.after(bounds.left)) {
             Some(last) => last.after(self.bounds(last).left).since(at),
             None => bounds.left,
@@ -74,7 +74,7 @@ impl Windows<'_> {
     }
 
     /// Decides `want` in a window with this usage.
-    fn answer(&self, (used, bounds): (u64, Bounds), at: Stamp, want: Want, out: Out<'_>) -> Decision {
+    fn answer(&self, (used, bounds): (u64, Bounds), at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
         let left = self.n.saturating_sub(used);
         let grant = want.grant(left);
         let remaining = left - grant.units;
@@ -109,14 +109,14 @@ impl Windows<'_> {
     }
 }
 
-impl Counting for Windows<'_> {
+impl AlgorithmOps for Windows<'_> {
     type State = WindowState;
 
     fn cap(&self) -> u64 {
         self.n
     }
 
-    fn decide(&self, state: &WindowState, at: Stamp, want: Want, out: Out<'_>) -> Decision {
+    fn decide(&self, state: &WindowState, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
         self.answer(self.used(state, at, out.units()), at.max(state.start), want, out)
     }
 
@@ -128,7 +128,7 @@ impl Counting for Windows<'_> {
     /// Looks the window up once: in a zone that is most of the work.
     fn acquire(&self, state: &mut WindowState, at: Stamp, want: Want) -> Decision {
         let (used, bounds) = self.used(state, at, 0);
-        let decision = self.answer((used, bounds), at.max(state.start), want, Out::NONE);
+        let decision = self.answer((used, bounds), at.max(state.start), want, Outstanding::NONE);
         if decision.granted > 0 {
             *state = WindowState { start: bounds.start, count: used + decision.granted };
         }

@@ -3,7 +3,7 @@
 use leasehold_model::Stamp;
 
 use super::*;
-use crate::{Ask, Operation, Out, State, Window};
+use crate::{Operation, Outstanding, State, TokenRequest, Window};
 
 const AT: Stamp = Stamp(6_000_000_000_000);
 
@@ -20,7 +20,7 @@ fn share(limit: &Limit, region: u8) -> Limit {
 }
 
 fn left(limit: &Limit, state: &State, at: Stamp) -> u64 {
-    limit.decide(state, at, Ask::PEEK).remaining
+    limit.decide(state, at, TokenRequest::PEEK).remaining
 }
 
 fn used(limit: &Limit, units: u64) -> State {
@@ -66,8 +66,8 @@ fn a_transfer_takes_no_more_than_the_counter_can_spare() {
             Operation::TransferIn { keep },
             &mut state,
             AT,
-            Ask { min: 1, max: units },
-            Out::NONE,
+            TokenRequest { min: 1, max: units },
+            Outstanding::NONE,
         );
         assert_eq!((decision.granted, decision.allowed), (expected, expected > 0));
         assert_eq!((decision.remaining, left(&limit, &state, AT)), (23 - expected, 23 - expected));
@@ -88,7 +88,7 @@ fn only_usage_that_stayed_throughout_a_transfer_is_credited() {
         (Operation::TransferOut(Nanos::from_secs(1)), 8),
         "7.5 units are left of 10"
     );
-    limit.perform(operation, &mut state, later, Ask::exactly(units), Out::NONE);
+    limit.perform(operation, &mut state, later, TokenRequest::exactly(units), Outstanding::NONE);
     assert_eq!(left(&limit, &state, later), 10);
     assert_eq!(limit.take_movable(&mut movable, later, 10).1, 0);
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
 use super::file::domain_place;
-use super::numbers::{is_blocked, is_unlimited};
+use super::limit_fields::{is_blocked, is_unlimited};
 use super::options::Lookup;
 use super::{Domain, Escrow, Rule, RuleError};
 use crate::check::Attribute;
@@ -99,13 +99,13 @@ impl Matched {
     pub fn fixed(&self, cost: u64) -> Option<Decision> {
         self.key?;
         if is_unlimited(&self.limit) {
-            return Some(Decision { granted: cost, remaining: u64::MAX, ..Decision::UNSEEN });
+            return Some(Decision { granted: cost, remaining: u64::MAX, ..Decision::NOT_EVALUATED });
         }
         is_blocked(&self.limit).then_some(Decision {
             allowed: false,
             retry_after: Some(RetryAfter::Never),
             next_unit_after: Nanos::MAX,
-            ..Decision::UNSEEN
+            ..Decision::NOT_EVALUATED
         })
     }
 }

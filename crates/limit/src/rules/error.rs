@@ -46,12 +46,12 @@ impl std::error::Error for RuleError {}
 
 /// A position in a file. Lines and columns start at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct Position {
     pub(super) line: usize,
     pub(super) column: usize,
 }
 
-impl Place {
+impl Position {
     /// Where a file begins.
     pub(super) const START: Self = Self { line: 1, column: 1 };
 }
@@ -71,40 +71,52 @@ impl<'f> Report<'f> {
     }
 
     /// Notes a mistake. Past [`ERRORS_MAX`] it is dropped; [`Report::into_errors`] says so.
-    pub(super) fn add(&mut self, at: Place, field: &str, message: impl Into<String>, fix: impl Into<String>) {
+    pub(super) fn add(
+        &mut self,
+        at: Position,
+        field: &str,
+        message: impl Into<String>,
+        fix: impl Into<String>,
+    ) {
         if !self.is_full() {
             self.errors.push(self.entry(at, field, message.into(), fix.into()));
         }
     }
 
     /// Notes something that is valid but probably not intended.
-    pub(super) fn warn(&mut self, at: Place, field: &str, message: String, fix: String) {
+    pub(super) fn warn(&mut self, at: Position, field: &str, message: String, fix: String) {
         if self.warnings.len() < ERRORS_MAX {
             self.warnings.push(self.entry(at, field, message, fix));
         }
     }
 
     /// Notes syntax that programs below feature level 4 cannot read. Every extension of the language must call this.
-    pub(super) fn needs_level_4(&mut self, at: Place, field: &str, what: &str) {
+    pub(super) fn needs_level_4(&mut self, at: Position, field: &str, what: &str) {
         if self.level_4_syntax.is_none() {
             self.level_4_syntax = Some(self.level_error(4, at, field, what));
         }
     }
 
-    pub(super) fn needs_level_10(&mut self, at: Place, field: &str, what: &str) {
+    pub(super) fn needs_level_10(&mut self, at: Position, field: &str, what: &str) {
         if self.level_10_syntax.is_none() {
             self.level_10_syntax = Some(self.level_error(10, at, field, what));
         }
     }
 
     /// The error for something that programs below this feature level cannot read.
-    pub(super) fn level_error(&self, level: u32, at: Place, field: &str, what: &str) -> RuleError {
+    pub(super) fn level_error(&self, level: u32, at: Position, field: &str, what: &str) -> RuleError {
         let fix = "upgrade all nodes and sidecars, then run `leasehold feature-level raise`; or write the rules without it";
         let message = format!("{what} needs feature level {level}, which this cluster has not reached");
         self.entry(at, field, message, fix.to_owned())
     }
 
-    fn entry(&self, Place { line, column }: Place, field: &str, message: String, fix: String) -> RuleError {
+    fn entry(
+        &self,
+        Position { line, column }: Position,
+        field: &str,
+        message: String,
+        fix: String,
+    ) -> RuleError {
         RuleError { file: self.file.to_owned(), line, column, field: field.to_owned(), message, fix }
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::OnUnavailable;
 use super::error::Report;
 use super::fields::{Fields, count};
-use super::numbers::{is_blocked, is_unlimited, read_share};
+use super::limit_fields::{is_blocked, is_unlimited, read_share};
 use crate::{Limit, Share};
 
 /// The default `local_share` under `on_unavailable: local`, in parts per million.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: `None` means that the value is absent or its error was reported. A `Refused` node is not reported again.
 
-use super::error::{Place, QUOTE_LEN_MAX, Report, did_you_mean, quoted};
+use super::error::{Position, QUOTE_LEN_MAX, Report, did_you_mean, quoted};
 use super::rate::{parse_count, spelling};
 use super::yaml::{Entry, Node, Value};
 
@@ -17,7 +17,7 @@ pub(super) const BOOL: [(&str, bool); 2] = [("true", true), ("false", false)];
 /// A map whose keys are all known.
 pub(super) struct Fields<'n> {
     /// Where the map is.
-    pub(super) at: Place,
+    pub(super) at: Position,
     path: String,
     entries: &'n [Entry],
 }
@@ -110,7 +110,7 @@ impl<'n> Fields<'n> {
     }
 
     /// The position of a field's value, or of the map if the field is absent.
-    pub(super) fn place(&self, name: &str) -> Place {
+    pub(super) fn position(&self, name: &str) -> Position {
         self.get(name).map_or(self.at, |node| node.at)
     }
 

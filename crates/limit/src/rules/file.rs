@@ -7,7 +7,7 @@ use std::sync::Arc;
 use leasehold_model::TenantId;
 
 use super::conditions::read_unless;
-use super::error::{Place, Report, quoted};
+use super::error::{Position, Report, quoted};
 use super::escrow::FallbackSettings;
 use super::fields::{Fields, choice, domain_name, is_attribute_name, list, text};
 use super::index::Index;
@@ -76,9 +76,9 @@ fn parse_by(
 }
 
 /// Where a text names its domain; the beginning if it doesn't.
-pub(super) fn domain_place(text: &str) -> Place {
+pub(super) fn domain_place(text: &str) -> Position {
     let documents = yaml::parse(text, &mut Report::new("")).unwrap_or_default();
-    documents.first().and_then(|first| first.root.field("domain")).map_or(Place::START, |node| node.at)
+    documents.first().and_then(|first| first.root.field("domain")).map_or(Position::START, |node| node.at)
 }
 
 fn read(
@@ -139,7 +139,7 @@ fn read_native(
         .into_iter()
         .map(|target| Arc::new(finish(target, &name, tenant, &normalizers, &exact)))
         .collect();
-    let lookup = lookup(&rules, root.place("limits"), report);
+    let lookup = lookup(&rules, root.position("limits"), report);
     let FailureMode { declared: on_unavailable, best_effort } = context.failure_mode;
     let overridden = RuleOptions { best_effort, ..RuleOptions::default() };
     let options =
@@ -164,7 +164,7 @@ fn read_context<'n>(root: &Fields<'n>, report: &mut Report<'_>) -> Context<'n> {
     context
 }
 
-fn lookup(rules: &[Arc<Rule>], at: Place, report: &mut Report<'_>) -> Lookup {
+fn lookup(rules: &[Arc<Rule>], at: Position, report: &mut Report<'_>) -> Lookup {
     if rules.len() <= SCAN_RULES_MAX {
         return Lookup::Scan;
     }
@@ -225,7 +225,7 @@ fn finish(
 
 /// The names of all rules, valid or not. A duplicate is reported at its second occurrence.
 fn read_names<'n>(limits: &'n [Node], report: &mut Report<'_>) -> Vec<&'n str> {
-    let mut first: BTreeMap<&str, Place> = BTreeMap::new();
+    let mut first: BTreeMap<&str, Position> = BTreeMap::new();
     for (index, node) in limits.iter().enumerate() {
         let Value::Map(entries) = &node.value else { continue };
         let Some(entry) = entries.iter().find(|entry| entry.key == "name") else { continue };

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use leasehold_model::Key;
 
 use super::conditions::Exemption;
+use super::limit_fields::is_unlimited;
 use super::normalize::{Values, named};
-use super::numbers::is_unlimited;
 use super::overrides::OverrideTable;
 use super::pattern::Comparison;
 use super::{Absent, Condition, Dimension, Escrow, Matched, Override, PER_MAX, Predicate, Rule};

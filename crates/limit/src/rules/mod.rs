@@ -14,9 +14,9 @@ mod escrow;
 mod fields;
 mod file;
 mod index;
+mod limit_fields;
 mod matching;
 mod normalize;
-mod numbers;
 mod options;
 mod overrides;
 mod packed;
@@ -43,18 +43,20 @@ pub use self::error::RuleError;
 pub use self::escrow::{EDGES_DEFAULT, EDGES_MAX, Escrow, LOCAL_SHARE_PPM_DEFAULT, LOCAL_SHARE_PPM_MAX};
 pub use self::fields::{ATTRIBUTE_NAME_BYTES_MAX, DOMAIN_BYTES_MAX, is_attribute_name, is_domain_name};
 pub use self::file::{DOMAIN_RULES_MAX, OVERRIDES_MAX, RULES_MAX, parse, parse_one};
+pub use self::limit_fields::is_unlimited;
 pub use self::matching::Mismatch;
-pub use self::numbers::is_unlimited;
 pub use self::options::{DomainOptions, RuleOptions};
 pub use self::overrides::{StoredOverride, StoredOverrides};
 pub use self::pattern::{Pattern, Predicate};
 pub use self::ratelimit::{Metadata, RATELIMIT_DOMAIN_BYTES_MAX, RatelimitRule, drop_replaced};
 use self::rule::PER_MAX;
 pub use self::yaml::FILE_BYTES_MAX;
+
+pub use crate::renamed::in_rules::*;
 use crate::{DomainSecret, Limit, RuleKeys, Share};
 
 /// The file name in errors about a text that was sent to a server.
-pub const SENT_TEXT: &str = "rules";
+pub const UPLOADED_FILE_NAME: &str = "rules";
 
 /// One rule, checked.
 #[derive(Clone, Debug)]
@@ -108,13 +110,13 @@ impl Rule {
     pub fn has_region_shares(&self) -> bool {
         self.scope == Scope::Global
             && self.lease == Lease::Auto
-            && !self.sets_aside()
+            && !self.has_reserve_or_overshoot()
             && self.ratelimit().is_none()
     }
 
     /// Whether the rule has a fallback reserve or allows overshoot.
     #[must_use]
-    pub fn sets_aside(&self) -> bool {
+    pub fn has_reserve_or_overshoot(&self) -> bool {
         self.local_share_ppm > 0 || self.max_overshoot_ppm > 0
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::conditions::Exemption;
 use super::index::Index;
+use super::limit_fields::Spec;
 use super::normalize::Normalizers;
-use super::numbers::Spec;
 use super::overrides::OverrideTable;
 use super::quota_fields::QuotaFields;
 use super::ratelimit::{RatelimitRule, Tree};

@@ -13,14 +13,14 @@ use self::table::{ByNetwork, OverrideLimit};
 pub(super) use self::table::{Exact, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{Fields, all, list, text};
+use super::limit_fields::read_keyword;
 use super::normalize::Normalizers;
-use super::numbers::read_keyword;
 use super::rule::Draft;
 use super::yaml::Node;
 use super::{OVERRIDES_MAX, Override};
 use crate::{Limit, RuleKeys};
 
-/// Most overrides that programs below feature level 4 read.
+/// The most overrides that builds below feature level 4 accept.
 const LEVEL_3_OVERRIDES_MAX: usize = 10_000;
 
 /// A parsed rule that is collecting its overrides.
@@ -47,11 +47,11 @@ enum Setting {
 struct Collected {
     exact: Exact,
     /// Overrides with equal limits share them, which keeps a large table in the CPU's cache.
-    numbers: BTreeMap<(Setting, u32, u16), Arc<OverrideLimit>>,
+    interned: BTreeMap<(Setting, u32, u16), Arc<OverrideLimit>>,
 }
 
 /// Reads the overrides under `node` and those stored with `source`, and puts each with its rule.
-/// `names` are all rules of the file, sorted, the wrong ones too.
+/// `names` are all rules of the file, sorted, including invalid ones.
 pub(super) fn read(
     node: Option<&Node>,
     source: &str,
@@ -85,7 +85,7 @@ pub(super) fn read(
             total += values.len() / target.draft.per.len();
             if !target.add(&values, setting, &mut collected, normalizers) {
                 let message = format!("a second override of {} for these values", target.draft.name);
-                report.add(fields.place("values"), &fields.path("values"), message, "keep one of them");
+                report.add(fields.position("values"), &fields.path("values"), message, "keep one of them");
             }
         }
         if total > OVERRIDES_MAX {
@@ -103,8 +103,7 @@ pub(super) fn read(
         {
             let in_file =
                 collected.exact.by_key.get(&target.keys.key(values.iter().map(|value| Some(&**value))));
-            let limit =
-                in_file.into_iter().fold(limit, |limit, numbers| limit.with_timing_of(&numbers.limit));
+            let limit = in_file.into_iter().fold(limit, |limit, shared| limit.with_timing_of(&shared.limit));
             target.add(&values, Setting::Numbers(limit), &mut collected, normalizers);
         }
     }
@@ -121,12 +120,12 @@ impl Target {
         &mut self,
         values: &[Box<[u8]>],
         setting: Setting,
-        Collected { exact, numbers }: &mut Collected,
+        Collected { exact, interned }: &mut Collected,
         normalizers: &Normalizers,
     ) -> bool {
         let mut is_new = true;
         let fallback = self.draft.fallback;
-        let numbers = numbers.entry((setting, fallback.local_share_ppm, fallback.edges)).or_insert_with_key(
+        let shared = interned.entry((setting, fallback.local_share_ppm, fallback.edges)).or_insert_with_key(
             |(setting, ..)| {
                 let limit = match setting {
                     Setting::Numbers(limit) => exact.intern(limit),
@@ -139,8 +138,8 @@ impl Target {
             let key = self.keys.key(values.iter().map(|value| Some(&**value)));
             let written = Override {
                 values: values.to_vec(),
-                limit: numbers.limit.clone(),
-                escrow: numbers.escrow.clone(),
+                limit: shared.limit.clone(),
+                escrow: shared.escrow.clone(),
             };
             is_new &= self.overrides.insert(key, written).is_none();
             let pairs = self.draft.per.iter().zip(values);
@@ -150,9 +149,9 @@ impl Target {
             // Of two spellings of one value, the normal one wins, or else the first.
             let normal_key = self.keys.key(normal.iter().copied());
             if normal_key == key || !exact.by_key.contains_key(&normal_key) {
-                exact.by_key.insert(normal_key, Arc::clone(numbers));
+                exact.by_key.insert(normal_key, Arc::clone(shared));
             }
-            self.networks.insert(&self.keys, &normal, numbers, !is_new);
+            self.networks.insert(&self.keys, &normal, shared, !is_new);
         }
         is_new
     }
@@ -216,7 +215,7 @@ fn read_values(fields: &Fields<'_>, report: &mut Report<'_>) -> Option<Vec<Box<[
 }
 
 fn check_arity(values: &[Box<[u8]>], draft: &Draft, fields: &Fields<'_>, report: &mut Report<'_>) -> bool {
-    let (at, path) = (fields.place("values"), fields.path("values"));
+    let (at, path) = (fields.position("values"), fields.path("values"));
     if draft.per.is_empty() {
         let message = format!("{} has no per: it has one counter and nothing to tell apart", draft.name);
         report.add(at, &path, message, "change the rule's own numbers, or give it a per");

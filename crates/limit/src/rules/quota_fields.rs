@@ -3,9 +3,9 @@
 
 use leasehold_model::Nanos;
 
-use super::error::{Place, Report};
+use super::error::{Position, Report};
 use super::fields::{BOOL, Fields};
-use super::numbers::{Spec, is_blocked, is_unlimited, read_duration};
+use super::limit_fields::{Spec, is_blocked, is_unlimited, read_duration};
 use super::rule::pick;
 use super::yaml::{Entry, Node, Value};
 use super::{Rule, rate};
@@ -40,7 +40,7 @@ impl QuotaFields {
         let ttl = rule.get("reservation_ttl").and_then(|node| read_duration(node, &path, report));
         if let Some(ttl) = ttl.filter(|ttl| !(TTL_MIN..=TTL_MAX).contains(ttl)) {
             report.add(
-                rule.place("reservation_ttl"),
+                rule.position("reservation_ttl"),
                 &path,
                 format!("{ttl} is out of range"),
                 "write 1s to 31d",
@@ -51,12 +51,12 @@ impl QuotaFields {
         if rule.get("concurrency").is_none() {
             return (fields, Spec::read(rule, report));
         }
-        refuse_beside_concurrency(rule, RATE_FIELDS.into_iter(), report);
+        reject_with_concurrency(rule, RATE_FIELDS.into_iter(), report);
         (fields, Spec::read_concurrency(rule, ttl.unwrap_or(SLOT_TTL_DEFAULT), report))
     }
 }
 
-pub(super) fn refuse_beside_concurrency(
+pub(super) fn reject_with_concurrency(
     from: &Fields<'_>,
     fields: impl Iterator<Item = &'static str>,
     report: &mut Report<'_>,
@@ -64,7 +64,7 @@ pub(super) fn refuse_beside_concurrency(
     for field in fields.filter(|field| from.get(field).is_some()) {
         let message = format!("a concurrency rule has no {field}");
         report.add(
-            from.place(field),
+            from.position(field),
             &from.path(field),
             message,
             "leave it out, or write a second rule for the rate",
@@ -75,7 +75,7 @@ pub(super) fn refuse_beside_concurrency(
 impl Spec {
     /// The limit that an override with these fields would have in a file.
     pub(super) fn limit_with(&self, limit: &str, burst: Option<u64>) -> Result<Limit, String> {
-        let at = Place::START;
+        let at = Position::START;
         let given = [("limit", Some(limit.to_owned())), ("burst", burst.map(|burst| burst.to_string()))];
         let entries = given.into_iter().filter_map(|(key, text)| {
             Some(Entry { key: key.into(), at, node: Node::new(at, Value::Scalar(text?)) })

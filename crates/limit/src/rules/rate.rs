@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use leasehold_model::Nanos;
 
 use super::error::{did_you_mean, quoted};
-use super::numbers::{is_blocked, is_unlimited};
+use super::limit_fields::{is_blocked, is_unlimited};
 use crate::{Algorithm, CalendarUnit, Limit, Window};
 
 /// Tokens per period.

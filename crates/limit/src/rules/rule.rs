@@ -7,11 +7,11 @@ use std::sync::Arc;
 use regex::bytes::Regex;
 
 use super::conditions::{Conditions, Exemption};
-use super::error::{Place, Report, did_you_mean, quoted};
+use super::error::{Position, Report, did_you_mean, quoted};
 use super::escrow::FallbackSettings;
 use super::fields::{BOOL, Fields, choice, is_attribute_name, list, name, text};
+use super::limit_fields::Spec;
 use super::normalize::Normalizers;
-use super::numbers::Spec;
 use super::quota_fields::QuotaFields;
 use super::shard_with::ShardWith;
 use super::yaml::{Node, Value};
@@ -100,7 +100,7 @@ pub(super) struct Declared<'n>(pub(super) Option<Vec<&'n str>>);
 
 impl Declared<'_> {
     /// Whether `name` can be an attribute here; reports why not.
-    pub(super) fn check(&self, name: &str, at: Place, path: &str, report: &mut Report<'_>) -> bool {
+    pub(super) fn check(&self, name: &str, at: Position, path: &str, report: &mut Report<'_>) -> bool {
         if !is_attribute_name(name) {
             let fix = "an attribute's name has 1 to 128 bytes and no blanks";
             report.add(at, path, format!("{} is not an attribute name", quoted(name)), fix);
@@ -178,7 +178,7 @@ impl Draft {
         }
         if quota.caller_limit && super::is_unlimited(&draft.limit) {
             report.add(
-                rule.place("caller_limit"),
+                rule.position("caller_limit"),
                 &rule.path("caller_limit"),
                 "an unlimited rule never applies",
                 "give it a default limit; callers can send unlimited",
@@ -208,7 +208,7 @@ impl Draft {
         ];
         for (_, setting, fix) in conflicts.into_iter().filter(|(conflicts, ..)| *conflicts) {
             report.add(
-                from.place(field),
+                from.position(field),
                 &from.path(field),
                 format!("it cannot be combined with {setting}"),
                 fix,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::error::{Place, Report, did_you_mean, quoted};
+use super::error::{Position, Report, did_you_mean, quoted};
 use super::fields::{Fields, name};
 use super::rule::Draft;
 use crate::{DomainSecret, RuleKeys};
@@ -15,7 +15,7 @@ const FIELD: &str = "shard_with";
 /// The field as written.
 pub(super) struct ShardWith {
     pub(super) rule: String,
-    at: Place,
+    at: Position,
     path: String,
 }
 

@@ -8,7 +8,7 @@ use std::fmt;
 
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle};
 
-use super::error::{Place, Report, quoted};
+use super::error::{Position, Report, quoted};
 use super::fields::one_or_many;
 
 /// Bytes of one rule file, which must fit into one Raft entry. A longer one is refused unread.
@@ -29,7 +29,7 @@ pub(super) const MAP_LEN_MAX: usize = 128;
 /// One value and where it is.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
-    pub(super) at: Place,
+    pub(super) at: Position,
     pub(super) value: Value,
     /// Whether YAML takes the scalar as a string even if it looks like a number.
     pub(super) quoted: bool,
@@ -37,7 +37,7 @@ pub(super) struct Node {
 
 /// A document that is not empty, and where it begins.
 pub(super) struct Document {
-    pub(super) at: Place,
+    pub(super) at: Position,
     pub(super) root: Node,
 }
 
@@ -57,7 +57,7 @@ pub(super) enum Value {
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) key: String,
-    pub(super) at: Place,
+    pub(super) at: Position,
     pub(super) node: Node,
 }
 
@@ -75,7 +75,7 @@ impl Value {
 }
 
 impl Node {
-    pub(super) const fn new(at: Place, value: Value) -> Self {
+    pub(super) const fn new(at: Position, value: Value) -> Self {
         Self { at, value, quoted: false }
     }
 
@@ -128,19 +128,19 @@ impl fmt::Display for Node {
 pub(super) fn parse(text: &str, report: &mut Report<'_>) -> Option<Vec<Document>> {
     if text.len() > FILE_BYTES_MAX {
         let message = format!("the file has {} bytes, more than {FILE_BYTES_MAX}", text.len());
-        report.add(Place::START, "", message, "split the rules over several domains");
+        report.add(Position::START, "", message, "split the rules over several domains");
         return None;
     }
     if text.len() > LEVEL_3_FILE_BYTES_MAX {
-        report.needs_level_4(Place::START, "", "a file of more than 1 MiB");
+        report.needs_level_4(Position::START, "", "a file of more than 1 MiB");
     }
     let (open, documents, anchors) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut builder = Builder { report, open, documents, begun: None, anchors, copied_bytes: 0 };
     for event in Parser::new_from_str(text) {
         match event {
-            Ok((event, span)) => builder.take(event, place(&span.start))?,
+            Ok((event, span)) => builder.take(event, position(&span.start))?,
             Err(error) => {
-                let at = place(error.marker());
+                let at = position(error.marker());
                 let fix = syntax_fix(
                     error.info(),
                     &text.lines().skip(at.line.saturating_sub(2)).take(2).collect::<String>(),
@@ -151,7 +151,7 @@ pub(super) fn parse(text: &str, report: &mut Report<'_>) -> Option<Vec<Document>
         }
     }
     if builder.documents.is_empty() && builder.report.is_empty() {
-        builder.report.add(Place::START, "", "the file is empty", "write at least `domain` and `limits`");
+        builder.report.add(Position::START, "", "the file is empty", "write at least `domain` and `limits`");
     }
     Some(builder.documents)
 }
@@ -170,8 +170,8 @@ fn syntax_fix(info: &str, nearby: &str) -> &'static str {
     }
 }
 
-fn place(marker: &Marker) -> Place {
-    Place { line: marker.line().max(1), column: marker.col() + 1 }
+fn position(marker: &Marker) -> Position {
+    Position { line: marker.line().max(1), column: marker.col() + 1 }
 }
 
 /// Turns events into a tree without recursion: `open` holds the lists and maps that haven't ended.
@@ -180,13 +180,13 @@ struct Builder<'r, 'f> {
     open: Vec<Open>,
     documents: Vec<Document>,
     /// Where the current document begins.
-    begun: Option<Place>,
+    begun: Option<Position>,
     anchors: BTreeMap<usize, Node>,
     copied_bytes: usize,
 }
 
 struct Open {
-    at: Place,
+    at: Position,
     /// 0 if it has none.
     anchor: usize,
     inner: Inner,
@@ -195,12 +195,12 @@ struct Open {
 enum Inner {
     List(Vec<Node>),
     /// The entries so far, and the key whose value comes next. `None` inside: a key that isn't text.
-    Map(Vec<Entry>, Option<(Option<String>, Place)>),
+    Map(Vec<Entry>, Option<(Option<String>, Position)>),
 }
 
 impl Builder<'_, '_> {
     /// `None` when reading further makes no sense.
-    fn take(&mut self, event: Event<'_>, at: Place) -> Option<()> {
+    fn take(&mut self, event: Event<'_>, at: Position) -> Option<()> {
         match event {
             Event::DocumentStart(_) => {
                 if self.begun.replace(at).is_some() {
@@ -234,7 +234,7 @@ impl Builder<'_, '_> {
         Some(())
     }
 
-    fn refuse_tag(&mut self, tagged: bool, at: Place) {
+    fn refuse_tag(&mut self, tagged: bool, at: Position) {
         if tagged {
             self.report.add(
                 at,
@@ -256,7 +256,7 @@ impl Builder<'_, '_> {
         Some(())
     }
 
-    fn count_copy(&mut self, node: &Node, at: Place) -> Option<()> {
+    fn count_copy(&mut self, node: &Node, at: Position) -> Option<()> {
         let (bytes, depth) = node.measure();
         self.copied_bytes += bytes;
         if self.copied_bytes > COPIED_BYTES_MAX || self.open.len() + depth > DEPTH_MAX {
@@ -294,7 +294,7 @@ impl Builder<'_, '_> {
         Some(())
     }
 
-    fn end(&mut self, at: Place) -> Option<()> {
+    fn end(&mut self, at: Position) -> Option<()> {
         let Some(mut open) = self.open.pop() else {
             self.report.add(at, "", "something ends here that never began", syntax_fix("", ""));
             return None;
@@ -343,7 +343,7 @@ impl Builder<'_, '_> {
     }
 }
 
-fn key_of(node: Node, report: &mut Report<'_>) -> (Option<String>, Place) {
+fn key_of(node: Node, report: &mut Report<'_>) -> (Option<String>, Position) {
     let key = match node.value {
         Value::Scalar(text) => Some(text),
         Value::Refused => None,

@@ -7,8 +7,10 @@
 
 use std::path::Path;
 
-use leasehold_limit::{Algorithm, Ask, CalendarUnit, Decision, Limit, RetryAfter, State, Window, Zone};
-use leasehold_model::{Nanos, Stamp, TimeLine};
+use leasehold_limit::{
+    Algorithm, CalendarUnit, Decision, Limit, RetryAfter, State, TokenRequest, Window, Zone,
+};
+use leasehold_model::{MonotonicTime, Nanos, Stamp};
 use serde_json::{Map, Value, json};
 
 #[test]
@@ -34,12 +36,12 @@ fn check_file(name: &str, cases: usize) {
 struct Replay {
     limit: Limit,
     state: State,
-    line: TimeLine,
+    line: MonotonicTime,
 }
 
 fn check_case(case: &Value) -> Vec<String> {
     let limit = limit(&case["policy"]);
-    let mut replay = Replay { state: limit.fresh(), limit, line: TimeLine::default() };
+    let mut replay = Replay { state: limit.fresh(), limit, line: MonotonicTime::default() };
     let events = case["events"].as_array().unwrap();
     assert!(!events.is_empty(), "{} has no events", case["id"]);
     let mut allowed = 0_u64;
@@ -74,7 +76,7 @@ impl Replay {
             return Some(Map::from_iter([("error".to_owned(), json!("invalid_cost"))]));
         };
         let at = self.line.advance(at);
-        Some(answer(&self.limit.acquire(&mut self.state, at, Ask::exactly(cost))))
+        Some(answer(&self.limit.acquire(&mut self.state, at, TokenRequest::exactly(cost))))
     }
 }
 

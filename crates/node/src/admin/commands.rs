@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold_cluster::archive::SaveError;
 use leasehold_cluster::{
-    Cluster, Phase, RecalledPart, RehomeError, Report, RetireError, Retirement, Unanswered,
+    CachedPart, Cluster, Phase, RehomeError, Report, RequestError, RetireError, Retirement,
 };
 use leasehold_control::{Command, Control, NodeRecord, Refusal, Reply};
 use leasehold_front::cluster::{AuditEntry, ClusterStatus, NodeState, Retired};
@@ -42,8 +42,8 @@ pub(crate) async fn status(cluster: &Cluster, hashes: bool) -> Result<ClusterSta
 pub(crate) async fn recall(cluster: &Cluster, id: RequestId) -> Result<RequestStatus, AdminError> {
     control(cluster)?;
     let recalled = cluster.request_status(id).await.map_err(unanswered)?;
-    let part = |(shard, part): (&ShardId, &RecalledPart)| {
-        let RecalledPart { admitted, counters, ago } = *part;
+    let part = |(shard, part): (&ShardId, &CachedPart)| {
+        let CachedPart { admitted, counters, ago } = *part;
         PartStatus { shard: *shard, admitted, counters, ago }
     };
     let parts = recalled.parts.iter().map(part).collect();
@@ -87,9 +87,9 @@ pub(crate) async fn set_standing(
 ) -> Result<(), AdminError> {
     let node = node(&*control(cluster)?, member)?;
     let standing = match standing {
-        NodeState::Active => placement::Standing::Active,
-        NodeState::Draining => placement::Standing::Draining,
-        NodeState::Leaving => placement::Standing::Leaving,
+        NodeState::Active => placement::NodeState::Active,
+        NodeState::Draining => placement::NodeState::Draining,
+        NodeState::Leaving => placement::NodeState::Leaving,
         NodeState::Dead => {
             let report = check_removal(cluster, node).await?;
             return command(cluster, report.declare_dead(node, by)).await;
@@ -192,7 +192,7 @@ async fn command(cluster: &Cluster, command: Command) -> Result<(), AdminError> 
 fn node(control: &Control, id_or_name: &str) -> Result<NodeId, AdminError> {
     let by_id = id_or_name.parse().map(NodeId).ok().filter(|id| control.nodes().contains_key(id));
     let mut matches: Vec<_> = control.nodes().values().filter(|node| *node.name == *id_or_name).collect();
-    matches.sort_by_key(|node| node.standing == placement::Standing::Dead);
+    matches.sort_by_key(|node| node.standing == placement::NodeState::Dead);
     by_id.or_else(|| matches.first().map(|node| node.id)).ok_or_else(|| {
         let names: Vec<_> = control.nodes().values().map(|node| &*node.name).collect();
         AdminError::NotFound(format!("there is no node {id_or_name:?}; there are: {}", names.join(", ")))
@@ -200,13 +200,13 @@ fn node(control: &Control, id_or_name: &str) -> Result<NodeId, AdminError> {
 }
 
 /// The error for a command that got no reply.
-pub(crate) fn unanswered(unanswered: Unanswered) -> AdminError {
+pub(crate) fn unanswered(unanswered: RequestError) -> AdminError {
     AdminError::Unavailable(match unanswered {
-        Unanswered::Deadline => {
+        RequestError::Deadline => {
             "the control group has not answered in time: check whether the change was applied before trying again"
                 .to_owned()
         }
-        Unanswered::Unreached | Unanswered::Overloaded | Unanswered::Forming | Unanswered::Stopping => {
+        RequestError::Unreached | RequestError::Overloaded | RequestError::Forming | RequestError::Stopping => {
             format!("{unanswered}; nothing was changed")
         }
     })
@@ -231,13 +231,13 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    fn record(id: u64, name: &str, standing: placement::Standing) -> NodeRecord {
+    fn record(id: u64, name: &str, standing: placement::NodeState) -> NodeRecord {
         NodeRecord { standing, ..testing::record(id, name) }
     }
 
     /// Asserts the node that a name resolves to, or the error.
     fn check(id_or_name: &str, expected: Result<u64, &str>) {
-        use placement::Standing::{Active, Dead};
+        use placement::NodeState::{Active, Dead};
         let cluster =
             leasehold_control::Cluster { id: ClusterId(1), secret: [1; 16], shards: 1, replicas: 1 };
         let nodes = vec![record(1, "a", Dead), record(2, "a", Active), record(3, "b", Dead)];

@@ -17,10 +17,10 @@ use leasehold_front::overview::{
 use leasehold_front::traffic::{RuleTraffic, TRAFFIC_MAX, TRAFFIC_STEPS, TrafficStatus};
 use leasehold_front::{AdminError, Status};
 use leasehold_model::{BootTime, Nanos, NodeId};
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use leasehold_service::busiest_first;
 use leasehold_wire::lease::Verdicts;
-use leasehold_wire::peer::{FiguresReply, FiguresRequest};
+use leasehold_wire::peer::{StatsReply, StatsRequest};
 
 use crate::authority::NodeAuthority;
 use crate::clock;
@@ -41,31 +41,31 @@ struct MemberStats {
     node: NodeId,
     name: String,
     /// `None`: the member did not respond.
-    stats: Option<FiguresReply>,
+    stats: Option<StatsReply>,
 }
 
 impl<A: NodeAuthority> Core<A> {
     /// Handles a peer's request for this node's statistics.
     pub(crate) fn handle_stats_request(&self, request: Bytes) -> Option<Bytes> {
-        let FiguresRequest { rules_max } = FiguresRequest::decode(request).ok()?;
+        let StatsRequest { rules_max } = StatsRequest::decode(request).ok()?;
         let reply = self.own_stats(rules_max).encode();
         let RuleStore::Cluster { rules, .. } = &self.rule_store else { return Some(reply) };
         let digest = rules.follower.get().and_then(|follower| follower.digest());
         Some(digest.map(|digest| digest.append_to(&reply)).unwrap_or(reply))
     }
 
-    fn own_stats(&self, rules_max: u32) -> FiguresReply {
+    fn own_stats(&self, rules_max: u32) -> StatsReply {
         let (rules, more_rules) = self.traffic.read(usize::try_from(rules_max).unwrap_or(usize::MAX));
         let verdicts = self.verdicts();
         let far_checks = match &self.rule_store {
-            RuleStore::Cluster { cluster, .. } => cluster.far_checks(),
+            RuleStore::Cluster { cluster, .. } => cluster.cross_region_checks(),
             RuleStore::Files(_) => 0,
         };
-        FiguresReply {
+        StatsReply {
             far_checks,
             verdicts,
             rules_version: self.rules.version(),
-            flow: LeaseFlow { decisions: decisions(verdicts), ..self.authority.flow() },
+            flow: LeaseFlow { decisions: decisions(verdicts), ..self.authority.lease_flow() },
             rules,
             more_rules,
         }
@@ -83,7 +83,7 @@ impl<A: NodeAuthority> Core<A> {
     }
 
     /// The checks that each region's reachable nodes have sent to other regions, by the region's name.
-    pub(crate) async fn far_checks_by_region(&self) -> BTreeMap<String, u64> {
+    pub(crate) async fn cross_region_checks_by_region(&self) -> BTreeMap<String, u64> {
         let others = self.others().await.into_iter().filter_map(|member| Some((member.node, member.stats?)));
         let (records, mut sums) = (self.records(), BTreeMap::<String, u64>::new());
         for (node, stats) in others.chain(self.own_name().0.map(|me| (me, self.own_stats(0)))) {
@@ -103,8 +103,8 @@ impl<A: NodeAuthority> Core<A> {
         {
             return members.clone();
         }
-        let request = FiguresRequest { rules_max: TRAFFIC_MAX }.encode();
-        let responses = self.authority.ask_members(MemberQuery::Figures, request).await;
+        let request = StatsRequest { rules_max: TRAFFIC_MAX }.encode();
+        let responses = self.authority.query_members(MemberQuery::Figures, request).await;
         let members: Vec<_> = responses.into_iter().map(member).collect();
         *cache = Some((clock::boot(), members.clone()));
         members
@@ -143,7 +143,7 @@ impl<A: NodeAuthority> Core<A> {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             readiness: self.readiness(),
             uptime: clock::boot().since(self.started),
-            keys: self.authority.holdings().keys,
+            keys: self.authority.key_counts().keys,
             allowed,
             over_limit,
             unavailable,
@@ -203,7 +203,7 @@ fn decisions(Verdicts { allowed, over_limit, unavailable }: Verdicts) -> u64 {
 }
 
 fn member(response: MemberReply) -> MemberStats {
-    let stats = response.answer.and_then(|answer| FiguresReply::decode(answer).ok());
+    let stats = response.answer.and_then(|answer| StatsReply::decode(answer).ok());
     MemberStats { node: response.node, name: response.name.to_string(), stats }
 }
 
@@ -229,7 +229,7 @@ fn truncate_steps(mut rule: RuleTraffic) -> RuleTraffic {
 }
 
 /// Sums the nodes' traffic per rule. Time series are aligned at their newest step, because nodes start at different times.
-fn merge_traffic(own: FiguresReply, others: Vec<MemberStats>, rules_max: usize) -> TrafficStatus {
+fn merge_traffic(own: StatsReply, others: Vec<MemberStats>, rules_max: usize) -> TrafficStatus {
     let mut nodes_unanswered = Vec::new();
     let mut replies = vec![own];
     for other in others {
@@ -281,7 +281,7 @@ fn by_region(
 ) -> RegionsStatus {
     let mut regions: BTreeMap<&str, RegionStatus> = BTreeMap::new();
     let mut answered: BTreeSet<NodeId> = BTreeSet::new();
-    let living = || records.values().filter(|record| record.standing != Standing::Dead);
+    let living = || records.values().filter(|record| record.standing != NodeState::Dead);
     for record in living() {
         let region = regions.entry(&*record.region).or_default();
         region.nodes += 1;

@@ -13,7 +13,7 @@ use leasehold_front::top_keys::{TOP_KEYS_MAX, TopKeysQuery, TopKeysStatus};
 use leasehold_lease::EdgeId;
 use leasehold_model::{ShardId, TenantId};
 use leasehold_service::top_keys;
-use leasehold_shard::LentLease;
+use leasehold_shard::ListedLease;
 use leasehold_wire::Message as _;
 use leasehold_wire::peer::{EdgeNamesReply, EdgeNamesRequest};
 use leasehold_wire::proto::leasehold::v1 as pb;
@@ -47,7 +47,7 @@ impl<A: NodeAuthority> Core<A> {
             return known;
         }
         let request = EdgeNamesRequest(unknown).encode();
-        for response in self.authority.ask_members(MemberQuery::EdgeNames, request).await {
+        for response in self.authority.query_members(MemberQuery::EdgeNames, request).await {
             let reply =
                 response.answer.and_then(|answer| EdgeNamesReply::decode(answer).ok()).unwrap_or_default();
             for (edge, name) in reply.0 {
@@ -75,7 +75,7 @@ impl<A: NodeAuthority> Core<A> {
             this_node: true,
         };
         let responses =
-            self.authority.ask_members(MemberQuery::TopKeys, request.encode_to_vec().into()).await;
+            self.authority.query_members(MemberQuery::TopKeys, request.encode_to_vec().into()).await;
         Ok(merge_top_keys(here, responses, query.most))
     }
 
@@ -99,17 +99,18 @@ impl<A: NodeAuthority> Core<A> {
 }
 
 /// Registers the handlers for peers' admin queries.
-pub(crate) fn answer_members<A: NodeAuthority>(cluster: &Cluster, core: &Arc<Core<A>>) {
+pub(crate) fn register_query_handler<A: NodeAuthority>(cluster: &Cluster, core: &Arc<Core<A>>) {
     // The references are weak, because the core owns the cluster.
     let (names, keys, stats) = (Arc::downgrade(core), Arc::downgrade(core), Arc::downgrade(core));
-    cluster.answer_members(MemberQuery::EdgeNames, move |request| {
+    cluster.register_query_handler(MemberQuery::EdgeNames, move |request| {
         names.upgrade()?.handle_names_request(request)
     });
-    cluster.answer_members(MemberQuery::TopKeys, move |request| {
+    cluster.register_query_handler(MemberQuery::TopKeys, move |request| {
         keys.upgrade()?.handle_top_keys_request(request)
     });
-    cluster
-        .answer_members(MemberQuery::Figures, move |request| stats.upgrade()?.handle_stats_request(request));
+    cluster.register_query_handler(MemberQuery::Figures, move |request| {
+        stats.upgrade()?.handle_stats_request(request)
+    });
 }
 
 fn names(active: &Active) -> BTreeMap<TenantId, String> {
@@ -133,11 +134,11 @@ fn leases(
 
 fn lease(
     shard: ShardId,
-    listed: LentLease,
+    listed: ListedLease,
     names: &BTreeMap<TenantId, String>,
     edges: &BTreeMap<EdgeId, String>,
 ) -> LeaseStatus {
-    let LentLease { key, tenant, edge, granted, spent, returned, expires_in } = listed;
+    let ListedLease { key, tenant, edge, granted, spent, returned, expires_in } = listed;
     let domain = names.get(&tenant).cloned();
     let (edge, edge_name) = (edge.0, edges.get(&edge).cloned());
     LeaseStatus { key, domain, shard, edge, edge_name, granted, spent, returned, expires_in }

@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_client::{AuthoritySettings, LeaseAuthority};
-use leasehold_cluster::{Cluster, Count, LeaseReport, MemberQuery, MemberReply, Unanswered};
-use leasehold_decide::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms, less_margin};
+use leasehold_cluster::{Cluster, Count, LeaseReport, MemberQuery, MemberReply, RequestError};
+use leasehold_decide::{
+    Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError, decision_budget,
+};
 use leasehold_front::AdminError;
 use leasehold_lease::EdgeId;
 use leasehold_limit::Decision;
 use leasehold_model::{Key, ShardId, TenantId};
-use leasehold_shard::{Acquire, Batch, Demand, LeaseNumbers, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Batch, Demand, LeaseStats, LimitSpec, Reply};
 use leasehold_wire::peer::LeaseFlow;
 use tokio::time::Instant;
 
@@ -36,7 +38,7 @@ pub(crate) struct ClusterAuthority {
 impl ClusterAuthority {
     /// `request_timeout` is the client listener's. The authority gives up a little earlier.
     pub(crate) fn new(cluster: Cluster, request_timeout: Duration) -> Self {
-        Self { cluster, timeout: less_margin(request_timeout).min(TIMEOUT_MAX), leases: None }
+        Self { cluster, timeout: decision_budget(request_timeout).min(TIMEOUT_MAX), leases: None }
     }
 
     /// Enables leasing. `edge` is the node's holder id, which is random for each process.
@@ -84,34 +86,48 @@ impl Authority for ClusterAuthority {
         Some(self.timeout)
     }
 
-    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
+    fn try_local(
+        &self,
+        demands: &[Demand],
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Option<LocalReply> {
         self.leases.as_ref()?.try_local(demands, limits, terms)
     }
 
-    async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
+    async fn propose(
+        &self,
+        proposal: Proposal,
+        deadline: Option<Instant>,
+    ) -> Result<ProposalReply, ProposeError> {
         if let Some(leases) = &self.leases {
             return leases.propose(proposal, deadline).await;
         }
         let mut replies = self.submit(proposal.batch, self.deadline_or_default(deadline)).await?;
         // A proposal has one command, and so one reply.
         let reply = replies.pop();
-        reply.map(Proposed::by_owner).ok_or(ProposeError::Unreachable)
+        reply.map(ProposalReply::by_owner).ok_or(ProposeError::Unreachable)
     }
 
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         if let Some(leases) = &self.leases {
             return leases.preview(limits, terms, acquire, deadline).await;
         }
-        self.peek(limits, acquire, self.deadline_or_default(deadline)).await.map(Proposed::by_owner)
+        self.peek(limits, acquire, self.deadline_or_default(deadline)).await.map(ProposalReply::by_owner)
     }
 
-    fn stand_in(&self, acquire: &Acquire, limits: &[LimitSpec], terms: &[Terms]) -> Vec<Option<Decision>> {
+    fn stand_in(
+        &self,
+        acquire: &Acquire,
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Vec<Option<Decision>> {
         let leases = self.leases.as_ref();
         leases.map_or_else(Vec::new, |leases| leases.stand_in(acquire, limits, terms))
     }
@@ -120,7 +136,7 @@ impl Authority for ClusterAuthority {
         self.cluster.shards().map_or(ShardId(0), |shards| shards.of(key))
     }
 
-    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> bool {
+    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[LeaseSettings]) -> bool {
         self.leases.as_ref().is_some_and(|leases| leases.decides_locally(demand, limits, terms))
     }
 
@@ -130,13 +146,13 @@ impl Authority for ClusterAuthority {
 }
 
 impl NodeAuthority for ClusterAuthority {
-    fn holdings(&self) -> KeyCounts {
+    fn key_counts(&self) -> KeyCounts {
         let holdings = self.cluster.counter_stats();
         KeyCounts { keys: holdings.keys, evicted: holdings.evicted }
     }
 
-    fn lease_numbers(&self) -> Vec<(ShardId, LeaseNumbers)> {
-        self.cluster.lease_numbers()
+    fn lease_stats(&self) -> Vec<(ShardId, LeaseStats)> {
+        self.cluster.lease_stats()
     }
 
     async fn list_leases(
@@ -147,12 +163,12 @@ impl NodeAuthority for ClusterAuthority {
         self.cluster.leases(tenant, leases_max).await.map_err(|why| AdminError::Unavailable(why.to_string()))
     }
 
-    async fn ask_members(&self, question: MemberQuery, payload: Bytes) -> Vec<MemberReply> {
+    async fn query_members(&self, query: MemberQuery, payload: Bytes) -> Vec<MemberReply> {
         // A node that has not joined yet knows no other members.
-        self.cluster.ask_members(question, payload).await.unwrap_or_default()
+        self.cluster.query_members(query, payload).await.unwrap_or_default()
     }
 
-    fn flow(&self) -> LeaseFlow {
+    fn lease_flow(&self) -> LeaseFlow {
         let far_messages = self.cluster.counts().of(Count::Far);
         let Some(leases) = &self.leases else { return LeaseFlow { far_messages, ..LeaseFlow::default() } };
         let counts = leases.counts();
@@ -175,11 +191,13 @@ impl NodeAuthority for ClusterAuthority {
     }
 }
 
-pub(super) fn error(unanswered: Unanswered) -> ProposeError {
+pub(super) fn error(unanswered: RequestError) -> ProposeError {
     match unanswered {
-        Unanswered::Deadline | Unanswered::Unreached => ProposeError::Unreachable,
-        Unanswered::Overloaded => ProposeError::Overloaded("too many requests are waiting for the counters"),
-        Unanswered::Forming => ProposeError::Overloaded("the cluster is forming"),
-        Unanswered::Stopping => ProposeError::Overloaded("the node is stopping"),
+        RequestError::Deadline | RequestError::Unreached => ProposeError::Unreachable,
+        RequestError::Overloaded => {
+            ProposeError::Overloaded("too many requests are waiting for the counters")
+        }
+        RequestError::Forming => ProposeError::Overloaded("the cluster is forming"),
+        RequestError::Stopping => ProposeError::Overloaded("the node is stopping"),
     }
 }

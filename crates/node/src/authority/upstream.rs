@@ -7,9 +7,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use leasehold_client::{Answers, Clock, Grant, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk};
+use leasehold_client::{AnswerSender, Clock, Grant, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest};
 use leasehold_cluster::Cluster;
-use leasehold_decide::{Proposal, ProposeError, Terms};
+use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
 use leasehold_lease::EdgeId;
 use leasehold_model::{BootTime, Key, Nanos, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LeaseCommand, LimitSpec, Reply, Settled};
@@ -79,10 +79,10 @@ impl NodeUpstream {
     }
 
     /// Groups requests by shard and marks them as in flight. Drops those that already are.
-    fn by_shard(&self, requests: Vec<UpstreamAsk>) -> BTreeMap<ShardId, Vec<UpstreamAsk>> {
+    fn by_shard(&self, requests: Vec<UpstreamRequest>) -> BTreeMap<ShardId, Vec<UpstreamRequest>> {
         let shards = self.cluster.shards();
         let mut in_flight = self.shared.in_flight.lock();
-        let mut by_shard: BTreeMap<ShardId, Vec<UpstreamAsk>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<ShardId, Vec<UpstreamRequest>> = BTreeMap::new();
         for ask in requests.into_iter().filter(|ask| in_flight.insert(ask.id)) {
             let shard = shards.map_or(ShardId(0), |shards| shards.of(ask.ask.key));
             by_shard.entry(shard).or_default().push(ask);
@@ -96,7 +96,13 @@ impl Upstream for NodeUpstream {
         self.edge
     }
 
-    fn lease(&self, requests: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers) {
+    fn lease(
+        &self,
+        requests: Vec<UpstreamRequest>,
+        settled: Settled,
+        deadline: Instant,
+        answers: &AnswerSender,
+    ) {
         for (shard, requests) in self.by_shard(requests) {
             self.count(shard, requests.len());
             let (cluster, shared, answers) =
@@ -136,7 +142,7 @@ impl Upstream for NodeUpstream {
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        _: &[Terms],
+        _: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
@@ -180,9 +186,9 @@ impl Shared {
 }
 
 /// Builds the batch for one shard's requests.
-fn batch(requests: Vec<UpstreamAsk>, settled: Settled) -> Batch {
+fn batch(requests: Vec<UpstreamRequest>, settled: Settled) -> Batch {
     let mut batch = Batch { settled: vec![settled], ..Batch::default() };
-    for UpstreamAsk { id, spec, ask, .. } in requests {
+    for UpstreamRequest { id, spec, ask, .. } in requests {
         let limit = batch.limits.iter().position(|known| *known == *spec).unwrap_or_else(|| {
             batch.limits.push(spec.as_ref().clone());
             batch.limits.len() - 1
@@ -199,18 +205,18 @@ fn batch(requests: Vec<UpstreamAsk>, settled: Settled) -> Batch {
 fn to_answers(ids: &[RequestId], replies: Result<Vec<Reply>, ProposeError>) -> Vec<UpstreamAnswer> {
     let outcomes: Vec<_> = match replies {
         Ok(replies) if replies.len() == ids.len() => replies.into_iter().map(outcome).collect(),
-        Ok(_) | Err(ProposeError::Unreachable) => vec![Err(NoGrant::Unreachable); ids.len()],
-        Err(ProposeError::Overloaded(_)) => vec![Err(NoGrant::Overloaded); ids.len()],
+        Ok(_) | Err(ProposeError::Unreachable) => vec![Err(LeaseError::Unreachable); ids.len()],
+        Err(ProposeError::Overloaded(_)) => vec![Err(LeaseError::Overloaded); ids.len()],
     };
     let answers = ids.iter().zip(outcomes);
     answers.map(|(&id, outcome)| UpstreamAnswer { id, outcome }).collect()
 }
 
-fn outcome(reply: Reply) -> Result<Grant, NoGrant> {
+fn outcome(reply: Reply) -> Result<Grant, LeaseError> {
     match reply {
         Reply::Leased(leased) => Ok(Grant { leased, slot_parts: 1 }),
-        Reply::Refused(refusal) => Err(NoGrant::Refused(refusal)),
-        Reply::Acquired(_) | Reply::Refunded(_) | Reply::Reset(_) => Err(NoGrant::Unreachable),
+        Reply::Refused(refusal) => Err(LeaseError::Refused(refusal)),
+        Reply::Acquired(_) | Reply::Refunded(_) | Reply::Reset(_) => Err(LeaseError::Unreachable),
     }
 }
 

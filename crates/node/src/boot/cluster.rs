@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_cluster::{Fatal, GossipKey, StartError as ClusterStartError};
+use leasehold_cluster::{FatalHandler, GossipKey, StartError as ClusterStartError};
 use leasehold_decide::TopKeys;
 use leasehold_lease::EdgeId;
 use leasehold_limit::KeySecret;
@@ -169,8 +169,8 @@ pub(crate) fn node_info(
 }
 
 /// Prints the reason and exits. A node that ran on without its Raft log or vote would be unsafe.
-pub(crate) fn fatal() -> Fatal {
-    Fatal(Arc::new(|why| {
+pub(crate) fn fatal() -> FatalHandler {
+    FatalHandler(Arc::new(|why| {
         eprintln!("leasehold: this node can't go on: {why}");
         std::process::exit(EXIT_FATAL);
     }))

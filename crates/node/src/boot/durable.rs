@@ -93,7 +93,7 @@ async fn recovered(store: &Cluster) -> Result<KeySecret, String> {
         Phase::Waiting(why) => return Err(why),
     };
     // A standalone node accepts all rule syntax, and has no peer that an upgrade would wait for.
-    let level = FeatureLevels::THIS.max;
+    let level = FeatureLevels::SUPPORTED.max;
     if control.feature_level() < level {
         let raise = Command::RaiseLevel { level, by: "the node: it was upgraded".into() };
         store.command(raise, Instant::now() + COMMAND_MAX).await.map_err(|error| error.to_string())?;

@@ -120,7 +120,7 @@ pub(super) mod defaults {
     }
 
     pub(super) fn levels() -> FeatureLevels {
-        FeatureLevels::THIS
+        FeatureLevels::SUPPORTED
     }
 
     pub(in crate::config) fn leases() -> bool {

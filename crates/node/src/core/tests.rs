@@ -53,7 +53,7 @@ async fn checks_are_counted_and_peeks_are_not() {
         assert_eq!(check(&core, &request(&[("user", "u")], cost)).await, verdict);
     }
     assert_eq!(core.metrics.totals(), Totals { allowed: 1, over_limit: 1, unavailable: 0 });
-    assert_eq!(core.authority.holdings().keys, 1);
+    assert_eq!(core.authority.key_counts().keys, 1);
 }
 
 #[tokio::test]

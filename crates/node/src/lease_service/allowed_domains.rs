@@ -11,7 +11,7 @@ use leasehold_front::Caller;
 use leasehold_identity::Domains;
 use leasehold_limit::KeySecret;
 use leasehold_model::TenantId;
-use leasehold_wire::lease::Asks;
+use leasehold_wire::lease::RequestBatch;
 use tonic::Status;
 
 use crate::rules::Active;
@@ -48,7 +48,7 @@ impl AllowedDomains {
     ///
     /// # Errors
     /// The status that ends the stream. It lists the allowed domains.
-    pub(super) fn check(&self, requests: &Asks, active: Option<&Arc<Active>>) -> Result<(), Status> {
+    pub(super) fn check(&self, requests: &RequestBatch, active: Option<&Arc<Active>>) -> Result<(), Status> {
         let Some(caller) = &self.caller else { return Ok(()) };
         let other = requests.limits.iter().position(|limit| !self.tenants.contains(&limit.spec.tenant));
         let Some(index) = other else { return Ok(()) };
@@ -59,7 +59,7 @@ impl AllowedDomains {
             named.map_or_else(|| "another domain".to_owned(), |domain| format!("domain {:?}", domain.name));
         Err(Status::permission_denied(format!(
             "limits[{index}]: {} may spend {}, not {domain}",
-            caller.who(),
+            caller.display_name(),
             caller.domains()
         )))
     }

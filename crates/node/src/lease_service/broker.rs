@@ -9,14 +9,14 @@
 
 use std::sync::Arc;
 
-use leasehold_client::{NoGrant, UpstreamAsk};
+use leasehold_client::{LeaseError, UpstreamRequest};
 use leasehold_cluster::{Cluster, Phase};
-use leasehold_decide::Terms;
+use leasehold_decide::LeaseSettings;
 use leasehold_lease::recall::Notice;
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
 use leasehold_model::Key;
 use leasehold_shard::Settled;
-use leasehold_wire::lease::{Outcome, Unanswered};
+use leasehold_wire::lease::{Outcome, UndecidedReason};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ use crate::authority::{ClusterAuthority, NodeLeases};
 
 /// A placeholder: the wallet passes a rule's lease settings along with each request, but the
 /// cluster does not read them.
-const TERMS: Terms = Terms {
+const TERMS: LeaseSettings = LeaseSettings {
     lease: Lease::Auto,
     scope: Scope::Global,
     on_unavailable: OnUnavailable::Deny,
@@ -71,13 +71,13 @@ impl SubLeaser for Broker {
 
     async fn sub_lease(&self, ask: SubLeaseRequest, deadline: Instant) -> Outcome {
         let SubLeaseRequest { id, spec, ask } = ask;
-        let Some(leases) = &self.leases else { return Outcome::Unanswered(Unanswered::Unreachable) };
-        let ask = UpstreamAsk { id, spec: Arc::new(spec), terms: TERMS, ask };
-        match leases.lend(ask, deadline).await {
+        let Some(leases) = &self.leases else { return Outcome::Unanswered(UndecidedReason::Unreachable) };
+        let ask = UpstreamRequest { id, spec: Arc::new(spec), terms: TERMS, ask };
+        match leases.sub_lease(ask, deadline).await {
             Ok(leased) => Outcome::Leased { leased, slot_parts: 1 },
-            Err(NoGrant::Unreachable) => Outcome::Unanswered(Unanswered::Unreachable),
-            Err(NoGrant::Overloaded) => Outcome::Unanswered(Unanswered::Overloaded),
-            Err(NoGrant::Refused(refusal)) => Outcome::Refused(refusal),
+            Err(LeaseError::Unreachable) => Outcome::Unanswered(UndecidedReason::Unreachable),
+            Err(LeaseError::Overloaded) => Outcome::Unanswered(UndecidedReason::Overloaded),
+            Err(LeaseError::Refused(refusal)) => Outcome::Refused(refusal),
         }
     }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_wire::lease::{FEATURE_LEVEL, Hello, LeaseRequest, LeaseResponse, Welcome};
+use leasehold_wire::lease::{FEATURE_LEVEL, Hello, StreamRequest, StreamResponse, Welcome};
 use leasehold_wire::status;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -56,32 +56,32 @@ impl<O: Owners, L: SubLeaser> Handshake<O, L> {
         let first = first.map_err(|_| Status::deadline_exceeded("hello: not received in time"))??;
         let Some(first) = first else { return Ok(()) };
         let shared = Arc::clone(&self.shared);
-        match LeaseRequest::try_from(first).map_err(malformed)? {
-            LeaseRequest::Hello(hello) => {
+        match StreamRequest::try_from(first).map_err(malformed)? {
+            StreamRequest::Hello(hello) => {
                 let _registration = shared.names.register(hello.edge, &hello.name);
                 shared.meters.streams.inc();
                 let ended = self.welcome_and_run(&hello, Role::Primary).await;
                 shared.meters.streams.dec();
                 ended
             }
-            LeaseRequest::DirectHello(hello) => {
+            StreamRequest::DirectHello(hello) => {
                 drop(permit);
                 let full = |_| Status::unavailable("the node is at its limit on direct streams");
                 let _permit = shared.direct_streams.try_acquire().map_err(full)?;
                 self.welcome_and_run(&hello, Role::Direct).await
             }
-            LeaseRequest::Asks(_)
-            | LeaseRequest::Bye
-            | LeaseRequest::Asked(_)
-            | LeaseRequest::Decisions(_)
-            | LeaseRequest::Later => Err(status::invalid("hello", "must be the first message of a stream")),
+            StreamRequest::Asks(_)
+            | StreamRequest::Bye
+            | StreamRequest::Asked(_)
+            | StreamRequest::Decisions(_)
+            | StreamRequest::Later => Err(status::invalid("hello", "must be the first message of a stream")),
         }
     }
 
     async fn welcome_and_run(&mut self, hello: &Hello, role: Role) -> Result<(), Status> {
         let Hello { name, version, feature_level: level, .. } = hello;
         tracing::debug!(name, version, level, ?role, "sidecar connected");
-        let welcome = LeaseResponse::Welcome(welcome(&self.shared.node_info, hello));
+        let welcome = StreamResponse::Welcome(welcome(&self.shared.node_info, hello));
         if self.responses.send(Ok(welcome.into())).await.is_err() {
             return Ok(());
         }

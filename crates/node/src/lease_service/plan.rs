@@ -13,7 +13,9 @@ use leasehold_placement::Shards;
 use leasehold_shard::{
     Acquire, Batch, Command, Demand, LeaseCommand, LimitSpec, Refund, Refusal, Reset, Settled,
 };
-use leasehold_wire::lease::{Answer, Ask, AskedLease, AskedLimit, Asks, Outcome, What};
+use leasehold_wire::lease::{
+    Answer, BatchedRequest, Outcome, RequestBatch, RequestKind, RequestedLease, RequestedLimit,
+};
 
 use super::SubLeaseRequest;
 
@@ -75,11 +77,11 @@ impl Sessions {
 
 /// The arguments of [`Owners::check_locally`](super::Owners::check_locally), if that may decide the request.
 pub(super) fn single_check<'a>(
-    ask: &Ask,
-    limits: &'a [AskedLimit],
+    ask: &BatchedRequest,
+    limits: &'a [RequestedLimit],
     sessions: &Sessions,
 ) -> Option<(&'a LimitSpec, Demand)> {
-    let What::Acquire(demands) = &ask.what else { return None };
+    let RequestKind::Acquire(demands) = &ask.what else { return None };
     let [demand] = demands[..] else { return None };
     // An id whose session has sent no acknowledgement was chosen by the caller. A traced request
     // needs its spans.
@@ -88,8 +90,12 @@ pub(super) fn single_check<'a>(
 }
 
 /// Returns the work items of a message, and the responses that need no work.
-pub(super) fn plan(asks: Asks, sessions: &Sessions, context: &Context<'_>) -> (Vec<Work>, Vec<Answer>) {
-    let Asks { limits, asks, settled: _ } = asks;
+pub(super) fn plan(
+    asks: RequestBatch,
+    sessions: &Sessions,
+    context: &Context<'_>,
+) -> (Vec<Work>, Vec<Answer>) {
+    let RequestBatch { limits, asks, settled: _ } = asks;
     let mut planner = Planner { limits: &limits, sessions, context, leases: BTreeMap::new() };
     let (mut work, mut answers) = (Vec::new(), Vec::new());
     for ask in asks {
@@ -109,7 +115,7 @@ pub(super) fn plan(asks: Asks, sessions: &Sessions, context: &Context<'_>) -> (V
 type Planned = Result<Option<Work>, Refusal>;
 
 struct Planner<'a> {
-    limits: &'a [AskedLimit],
+    limits: &'a [RequestedLimit],
     sessions: &'a Sessions,
     context: &'a Context<'a>,
     leases: BTreeMap<ShardId, Group>,
@@ -124,27 +130,30 @@ struct Group {
 }
 
 impl Planner<'_> {
-    fn plan_request(&mut self, Ask { tag, id, budget, trace: _, what }: Ask) -> Planned {
+    fn plan_request(
+        &mut self,
+        BatchedRequest { tag, id, budget, trace: _, what }: BatchedRequest,
+    ) -> Planned {
         let timeout = self.timeout(budget);
         match what {
-            What::Lease(lease) => self.lease(tag, id, lease, timeout),
-            What::Acquire(demands) => {
+            RequestKind::Lease(lease) => self.lease(tag, id, lease, timeout),
+            RequestKind::Acquire(demands) => {
                 let (limits, demands) = self.demands(demands);
                 let acquire = Acquire { id: Some(id), remember_denial: true, demands };
                 self.unbatched(tag, id, limits, Command::Acquire(acquire), timeout)
             }
-            What::Preview(demands) => {
+            RequestKind::Preview(demands) => {
                 let (limits, demands) = self.demands(demands);
                 let acquire = Acquire { id: None, remember_denial: false, demands };
                 Ok(Some(Work::Preview { tag, limits, acquire, timeout }))
             }
-            What::Refund(items) => {
+            RequestKind::Refund(items) => {
                 self.unbatched(tag, id, Vec::new(), Command::Refund(Refund { id, items }), timeout)
             }
-            What::Reset(keys) if self.context.reset => {
+            RequestKind::Reset(keys) if self.context.reset => {
                 self.unbatched(tag, id, Vec::new(), Command::Reset(Reset { keys }), timeout)
             }
-            What::Reset(_) | What::Later => Err(Refusal::Malformed),
+            RequestKind::Reset(_) | RequestKind::Later => Err(Refusal::Malformed),
         }
     }
 
@@ -153,8 +162,8 @@ impl Planner<'_> {
         budget.min(self.context.timeout_max)
     }
 
-    fn lease(&mut self, tag: u64, id: RequestId, lease: AskedLease, timeout: Duration) -> Planned {
-        let Some(AskedLimit { spec, scope }) = limit_at(self.limits, lease.limit) else {
+    fn lease(&mut self, tag: u64, id: RequestId, lease: RequestedLease, timeout: Duration) -> Planned {
+        let Some(RequestedLimit { spec, scope }) = limit_at(self.limits, lease.limit) else {
             return Err(Refusal::Malformed);
         };
         let (key, index) = (lease.key, lease.limit);
@@ -210,7 +219,7 @@ impl Planner<'_> {
     }
 }
 
-fn limit_at(limits: &[AskedLimit], index: u32) -> Option<&AskedLimit> {
+fn limit_at(limits: &[RequestedLimit], index: u32) -> Option<&RequestedLimit> {
     limits.get(usize::try_from(index).ok()?)
 }
 

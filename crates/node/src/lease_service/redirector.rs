@@ -12,7 +12,7 @@ use leasehold_limit::{CommitMode, Consistency, Limit, RegionCopy, RegionShare};
 use leasehold_model::{Key, RulesVersion, TenantId};
 use leasehold_placement::ShareMap;
 use leasehold_shard::LimitSpec;
-use leasehold_wire::lease::{AskedLimit, Asks, What};
+use leasehold_wire::lease::{RequestBatch, RequestKind, RequestedLimit};
 
 /// The number of limits whose rules one stream caches. A full cache is cleared.
 const CACHE_MAX: usize = 1 << 10;
@@ -27,12 +27,18 @@ pub(super) struct Redirector {
 
 impl Redirector {
     /// Rewrites the keys and limits of `asks`. A sidecar that `knows_map` names the right keys in its resets by itself.
-    pub(super) fn redirect(&mut self, asks: &mut Asks, book: &RuleBook, map: &ShareMap, knows_map: bool) {
-        let Asks { limits, asks, .. } = asks;
+    pub(super) fn redirect(
+        &mut self,
+        asks: &mut RequestBatch,
+        book: &RuleBook,
+        map: &ShareMap,
+        knows_map: bool,
+    ) {
+        let RequestBatch { limits, asks, .. } = asks;
         let (sent, mut positions) = (limits.len(), BTreeMap::new());
         let mut redirect = |key: &mut Key, position: &mut u32| {
             let index = usize::try_from(*position).ok().filter(|&index| index < sent)?;
-            let AskedLimit { spec, scope: Scope::Global } = &limits[index] else { return None };
+            let RequestedLimit { spec, scope: Scope::Global } = &limits[index] else { return None };
             let (region, limit) = if map.is_replicated() {
                 self.copy(*key, spec, book, map)?
             } else {
@@ -40,7 +46,7 @@ impl Redirector {
             };
             let (spec, next) = (LimitSpec { limit, ..*spec }, u32::try_from(limits.len()).ok()?);
             *position = *positions.entry((index, region)).or_insert_with(|| {
-                limits.push(AskedLimit { spec, scope: Scope::Global });
+                limits.push(RequestedLimit { spec, scope: Scope::Global });
                 next
             });
             *key = map.key(*key, region);
@@ -48,20 +54,20 @@ impl Redirector {
         };
         for ask in asks {
             match &mut ask.what {
-                What::Lease(lease) => drop(redirect(&mut lease.key, &mut lease.limit)),
-                What::Acquire(demands) | What::Preview(demands) => {
+                RequestKind::Lease(lease) => drop(redirect(&mut lease.key, &mut lease.limit)),
+                RequestKind::Acquire(demands) | RequestKind::Preview(demands) => {
                     for demand in demands {
                         redirect(&mut demand.key, &mut demand.limit);
                     }
                 }
-                What::Reset(keys) if !knows_map && map.is_replicated() => {
+                RequestKind::Reset(keys) if !knows_map && map.is_replicated() => {
                     let copies: BTreeSet<_> = keys.iter().map(|&key| map.key(key, map.home(key))).collect();
                     keys.extend(copies);
                 }
-                What::Reset(keys) if !knows_map => {
+                RequestKind::Reset(keys) if !knows_map => {
                     *keys = keys.iter().flat_map(|&key| map.keys(key).chain([key])).collect();
                 }
-                What::Reset(_) | What::Refund(_) | What::Later => {}
+                RequestKind::Reset(_) | RequestKind::Refund(_) | RequestKind::Later => {}
             }
         }
     }
@@ -123,8 +129,8 @@ fn has_parameters(rule: &Rule, limit: &Limit) -> bool {
     let overrides = rule.overrides.values().map(|other| (&other.limit, &other.escrow));
     let mut all = [(&rule.limit, &rule.escrow)].into_iter().chain(overrides);
     let is_like = |own: &Limit| match limit.region_share() {
-        Some(share) => own.clone().with_region_share(share).is_some_and(|own| own.counts_like(limit)),
-        None => own.counts_like(limit),
+        Some(share) => own.clone().with_region_share(share).is_some_and(|own| own.has_same_parameters(limit)),
+        None => own.has_same_parameters(limit),
     };
     all.any(|(whole, escrow)| is_like(escrow.as_ref().map_or(whole, |escrow| &escrow.owner)))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leasehold_decide::Region;
 use leasehold_limit::KeySecret;
 use leasehold_placement::ShareMap;
-use leasehold_wire::lease::{DomainRules, LeaseResponse, RULES_PER_MESSAGE_BYTES_MAX, RuleSet};
+use leasehold_wire::lease::{DomainRules, RULES_PER_MESSAGE_BYTES_MAX, RuleSet, StreamResponse};
 
 use super::HomeShards;
 use super::allowed_domains::AllowedDomains;
@@ -53,9 +53,9 @@ impl RuleMessages {
     }
 
     /// The next message: as many files as fit, one at least.
-    pub(super) fn next(&mut self) -> LeaseResponse {
+    pub(super) fn next(&mut self) -> StreamResponse {
         if let Some(map) = self.share_map.take() {
-            return LeaseResponse::ShareMap(map);
+            return StreamResponse::ShareMap(map);
         }
         let home_shards = if self.sent == 0 { self.home.here.clone() } else { Vec::new() };
         let (mut domains, mut bytes) = (Vec::new(), 0);
@@ -71,7 +71,7 @@ impl RuleMessages {
         }
         self.ended = remaining.peek().is_none();
         self.sent += domains.len();
-        LeaseResponse::Rules(RuleSet {
+        StreamResponse::Rules(RuleSet {
             version: self.active.book.version,
             since: self.active.book.since,
             origin: self.origin,

@@ -17,8 +17,8 @@ use leasehold_lease::recall::Notice;
 use leasehold_model::NodeId;
 use leasehold_shard::Reply;
 use leasehold_wire::lease::{
-    Answer, AskedKey, Asks, COPIES_LEVEL, DIRECT_LEVEL, Hello, LeaseProtoError, LeaseRequest, LeaseResponse,
-    Outcome, SHARES_LEVEL, Unanswered, What,
+    Answer, COPIES_LEVEL, DIRECT_LEVEL, Hello, KeySample, LeaseProtoError, Outcome, RequestBatch,
+    RequestKind, SHARES_LEVEL, StreamRequest, StreamResponse, UndecidedReason,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::status;
@@ -187,33 +187,33 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         self.requests_ended && self.in_flight.is_empty() && self.answers.is_empty()
     }
 
-    fn handle_message(&mut self, request: LeaseRequest) -> Result<(), Status> {
+    fn handle_message(&mut self, request: StreamRequest) -> Result<(), Status> {
         match request {
-            LeaseRequest::Asks(asks) => self.handle_requests(asks),
-            LeaseRequest::Bye => {
+            StreamRequest::Asks(asks) => self.handle_requests(asks),
+            StreamRequest::Bye => {
                 self.requests_ended = true;
                 Ok(())
             }
-            LeaseRequest::Hello(_) | LeaseRequest::DirectHello(_) => {
+            StreamRequest::Hello(_) | StreamRequest::DirectHello(_) => {
                 Err(status::invalid("hello", "already received on this stream"))
             }
-            LeaseRequest::Asked(keys) => {
+            StreamRequest::Asked(keys) => {
                 self.record_hot_keys(keys);
                 Ok(())
             }
-            LeaseRequest::Decisions(mut report) => {
+            StreamRequest::Decisions(mut report) => {
                 report.rules.retain(|((domain, _), _)| self.allowed_domains.has(domain));
                 self.shared.meters.decisions.lock().add(report);
                 Ok(())
             }
-            LeaseRequest::Later => Ok(()),
+            StreamRequest::Later => Ok(()),
         }
     }
 
     /// Records the sidecar's sample of hot keys. Ignores unknown rules and domains that it may not use.
-    fn record_hot_keys(&self, keys: Vec<AskedKey>) {
+    fn record_hot_keys(&self, keys: Vec<KeySample>) {
         let Some(active) = self.shared.rules.active() else { return };
-        for AskedKey { domain, rule, key, drawn, refused } in keys {
+        for KeySample { domain, rule, key, drawn, refused } in keys {
             let rules = active.book.domains.get(&*domain).filter(|_| self.allowed_domains.has(&domain));
             let named = rules.and_then(|domain| domain.rules.iter().find(|known| *known.name == *rule));
             let Some(named) = named else { continue };
@@ -221,11 +221,11 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
             let (drawn, refused) = (drawn.min(SAMPLES_MAX), refused.min(SAMPLES_MAX));
             self.shared
                 .top_keys
-                .hear(clock::boot(), &top_keys::AskedKey { domain, rule, key, drawn, refused });
+                .record_remote(clock::boot(), &top_keys::KeySample { domain, rule, key, drawn, refused });
         }
     }
 
-    fn handle_requests(&mut self, mut asks: Asks) -> Result<(), Status> {
+    fn handle_requests(&mut self, mut asks: RequestBatch) -> Result<(), Status> {
         let active = self.shared.rules.active();
         self.allowed_domains.check(&asks, active.as_ref())?;
         if let Some(active) = &active
@@ -257,7 +257,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         }
         let permits = u32::try_from(asks.asks.len()).unwrap_or(u32::MAX);
         let Ok(permits) = Arc::clone(&self.shared.request_permits).try_acquire_many_owned(permits) else {
-            let overloaded = |tag| unanswered(tag, Unanswered::Overloaded);
+            let overloaded = |tag| unanswered(tag, UndecidedReason::Overloaded);
             self.answer(asks.asks.iter().map(|ask| overloaded(ask.tag)).collect());
             return Ok(());
         };
@@ -266,7 +266,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
     }
 
     /// Answers and removes the checks that need no waiting.
-    fn answer_locally(&mut self, Asks { limits, asks, .. }: &mut Asks) {
+    fn answer_locally(&mut self, RequestBatch { limits, asks, .. }: &mut RequestBatch) {
         asks.retain(|ask| {
             let reply = single_check(ask, limits, &self.sessions)
                 .and_then(|(spec, demand)| self.shared.owners.check_locally(spec, demand, ask.id));
@@ -276,7 +276,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         });
     }
 
-    fn start_work(&mut self, asks: Asks, permits: Arc<OwnedSemaphorePermit>) {
+    fn start_work(&mut self, asks: RequestBatch, permits: Arc<OwnedSemaphorePermit>) {
         let shared = Arc::clone(&self.shared);
         let context = Context {
             edge: self.edge,
@@ -322,8 +322,8 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         }
     }
 
-    fn count(&self, asks: &Asks) {
-        let leases = asks.asks.iter().filter(|ask| matches!(ask.what, What::Lease(_))).count();
+    fn count(&self, asks: &RequestBatch) {
+        let leases = asks.asks.iter().filter(|ask| matches!(ask.what, RequestKind::Lease(_))).count();
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         self.shared.meters.lease_requests.inc_by(count(leases));
         self.shared.meters.exact.inc_by(count(asks.asks.len() - leases));
@@ -339,18 +339,18 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
     }
 
     /// Notices and answers first: requests wait for both.
-    fn next_message(&mut self) -> Option<LeaseResponse> {
+    fn next_message(&mut self) -> Option<StreamResponse> {
         if !self.notices.is_empty() {
-            return Some(LeaseResponse::Notices(std::mem::take(&mut self.notices)));
+            return Some(StreamResponse::Notices(std::mem::take(&mut self.notices)));
         }
         if !self.answers.is_empty() {
-            return Some(LeaseResponse::Answers(self.next_answers()));
+            return Some(StreamResponse::Answers(self.next_answers()));
         }
         if std::mem::take(&mut self.go_away) {
-            return Some(LeaseResponse::GoAway);
+            return Some(StreamResponse::GoAway);
         }
         if let Some(leaders) = self.leaders.take() {
-            return Some(LeaseResponse::ShardLeaders(leaders));
+            return Some(StreamResponse::ShardLeaders(leaders));
         }
         if self.rules.is_none() && std::mem::take(&mut self.rules_due) {
             let home = self.shared.owners.home();
@@ -412,10 +412,10 @@ fn answers(tags: &[u64], replies: Result<Vec<Reply>, ProposeError>) -> Vec<Answe
             tagged.map(|(&tag, reply)| Answer { tag, outcome: outcome(reply) }).collect()
         }
         Ok(_) | Err(ProposeError::Unreachable) => {
-            tags.iter().map(|&tag| unanswered(tag, Unanswered::Unreachable)).collect()
+            tags.iter().map(|&tag| unanswered(tag, UndecidedReason::Unreachable)).collect()
         }
         Err(ProposeError::Overloaded(_)) => {
-            tags.iter().map(|&tag| unanswered(tag, Unanswered::Overloaded)).collect()
+            tags.iter().map(|&tag| unanswered(tag, UndecidedReason::Overloaded)).collect()
         }
     }
 }
@@ -430,6 +430,6 @@ fn outcome(reply: Reply) -> Outcome {
     }
 }
 
-const fn unanswered(tag: u64, why: Unanswered) -> Answer {
+const fn unanswered(tag: u64, why: UndecidedReason) -> Answer {
     Answer { tag, outcome: Outcome::Unanswered(why) }
 }

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use leasehold_lease::LeaseAsk;
+use leasehold_lease::LeaseRequest;
 use leasehold_lease::recall::Notice;
 use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, RequestId};
@@ -31,7 +31,7 @@ pub(crate) struct SubLeaseRequest {
     /// The idempotency key.
     pub(crate) id: RequestId,
     pub(crate) spec: LimitSpec,
-    pub(crate) ask: LeaseAsk,
+    pub(crate) ask: LeaseRequest,
 }
 
 /// Never sub-leases, so every request goes to its owner.
@@ -44,7 +44,7 @@ impl SubLeaser for NoSubLeases {
     }
 
     async fn sub_lease(&self, _: SubLeaseRequest, _: Instant) -> Outcome {
-        Outcome::Unanswered(leasehold_wire::lease::Unanswered::Unreachable)
+        Outcome::Unanswered(leasehold_wire::lease::UndecidedReason::Unreachable)
     }
 
     fn settled(&self, _: Settled) {}

@@ -4,7 +4,7 @@
 //! traces get only the duration.
 
 use leasehold_model::TraceContext;
-use leasehold_wire::lease::Asks;
+use leasehold_wire::lease::RequestBatch;
 use tracing::Span;
 
 /// The trace contexts of one message, by request tag.
@@ -16,7 +16,7 @@ pub(super) struct Traces(Vec<(u64, TraceContext)>);
 pub(super) struct Spans(Vec<Span>);
 
 impl Traces {
-    pub(super) fn of(asks: &Asks) -> Self {
+    pub(super) fn of(asks: &RequestBatch) -> Self {
         if !leasehold_observe::trace::is_on() {
             return Self(Vec::new());
         }

@@ -79,7 +79,7 @@ fn gauges(gauges: Gauges) -> [Row; 8] {
     ]
 }
 
-fn counters(counts: Counts) -> [Row; Count::MANY] {
+fn counters(counts: Counts) -> [Row; Count::VARIANT_COUNT] {
     [
         (
             Count::Entries,

@@ -7,7 +7,7 @@ use std::fmt;
 
 use leasehold_model::ShardId;
 use leasehold_service::metrics::RecentRatio;
-use leasehold_shard::LeaseNumbers;
+use leasehold_shard::LeaseStats;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -20,25 +20,25 @@ use crate::clock;
 /// The statistics read for the current scrape.
 #[derive(Debug, Default)]
 pub(super) struct LedgerCollector {
-    shards: Mutex<Vec<(ShardId, LeaseNumbers)>>,
+    shards: Mutex<Vec<(ShardId, LeaseStats)>>,
     expired: RecentRatio,
 }
 
 impl LedgerCollector {
-    pub(super) fn set(&self, stats: Vec<(ShardId, LeaseNumbers)>) {
+    pub(super) fn set(&self, stats: Vec<(ShardId, LeaseStats)>) {
         *self.shards.lock() = stats;
     }
 
     /// The fraction of leased tokens that expired unreported. It bounds how many denied requests an exact limit would have
     /// allowed. It omits the refill that unreported usage holds back, which is brief: holders report sooner when tokens are
     /// scarce.
-    fn undershoot(&self, sum: &LeaseNumbers) -> f64 {
+    fn undershoot(&self, sum: &LeaseStats) -> f64 {
         self.expired.ratio(clock::boot(), sum.lapsed, sum.granted)
     }
 }
 
 /// Selects one statistic of a shard.
-type Read = fn(&LeaseNumbers) -> u64;
+type Read = fn(&LeaseStats) -> u64;
 
 /// A metric's name, help text and value.
 type Row = (&'static str, &'static str, Read);
@@ -76,7 +76,7 @@ const STATES: [(&str, Read); 3] =
 impl Collector for LedgerCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let shards = self.shards.lock();
-        let sum = shards.iter().fold(LeaseNumbers::default(), |sum, (_, stats)| sum.plus(*stats));
+        let sum = shards.iter().fold(LeaseStats::default(), |sum, (_, stats)| sum.plus(*stats));
         for (name, help, read) in GAUGES {
             let gauge = ConstGauge::new(read(&sum));
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn gauges_are_summed_and_counters_are_per_shard() {
         let collector = Arc::new(LedgerCollector::default());
-        let stats = |out, grants| LeaseNumbers {
+        let stats = |out, grants| LeaseStats {
             leases: 1,
             entries: 2,
             out,
@@ -124,7 +124,7 @@ mod tests {
             granted: 10 * grants,
             lapsed: 3,
             excess_max: out,
-            ..LeaseNumbers::default()
+            ..LeaseStats::default()
         };
         collector.set(vec![(ShardId(0), stats(5, 1)), (ShardId(7), stats(6, 2))]);
         let mut registry = Registry::default();

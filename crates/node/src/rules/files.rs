@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use leasehold_front::AdminError;
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{RuleBook, RuleError, SENT_TEXT, documents, join_documents, parse_one};
+use leasehold_limit::rules::{RuleBook, RuleError, UPLOADED_FILE_NAME, documents, join_documents, parse_one};
 use leasehold_model::{RulesVersion, Stamp};
 use parking_lot::Mutex;
 
@@ -173,7 +173,8 @@ impl FileRules {
         }
         overrides.set(domain, &new);
         let mut next = self.in_force.active().map(|active| RuleBook::clone(&active.book)).unwrap_or_default();
-        next.domains.insert(old.name, parse_one(SENT_TEXT, &new, &old.secret).map_err(AdminError::Invalid)?);
+        next.domains
+            .insert(old.name, parse_one(UPLOADED_FILE_NAME, &new, &old.secret).map_err(AdminError::Invalid)?);
         next.version = self.next_version();
         self.versions.reserve(next.version).map_err(AdminError::Invalid)?;
         overrides.save()?;

@@ -12,7 +12,7 @@ use leasehold_cluster::{Cluster, MemberQuery, Phase};
 use leasehold_control::{Command, Control, Refusal, Reply, RulesChange};
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleError, StoredOverrides, join_documents};
-use leasehold_wire::peer::{FiguresRequest, RuleFilesDigest};
+use leasehold_wire::peer::{RuleFilesDigest, StatsRequest};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -114,7 +114,7 @@ impl Follower {
         rules: &InitialRules,
     ) -> Result<(), String> {
         let others =
-            cluster.ask_members(MemberQuery::Figures, FiguresRequest { rules_max: 0 }.encode()).await;
+            cluster.query_members(MemberQuery::Figures, StatsRequest { rules_max: 0 }.encode()).await;
         let others = others.map_err(|error| error.to_string())?;
         let digests = others.iter().filter_map(|other| RuleFilesDigest::find_in(other.answer.as_ref()?));
         let (votes, nodes) =

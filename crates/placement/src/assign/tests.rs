@@ -7,7 +7,7 @@ use leasehold_model::NodeId;
 use proptest::prelude::*;
 
 use super::*;
-use crate::Standing;
+use crate::NodeState;
 
 fn member(id: u64, zone: u64) -> Member {
     Member {
@@ -15,7 +15,7 @@ fn member(id: u64, zone: u64) -> Member {
         weight: 100,
         zone: format!("z{zone}").into(),
         region: "here".into(),
-        standing: Standing::Active,
+        standing: NodeState::Active,
     }
 }
 
@@ -112,7 +112,7 @@ fn the_order_of_members_does_not_matter() {
 fn a_drained_node_ends_with_nothing() {
     let mut members = cluster(5, 1);
     let before = fresh(16, &members);
-    members[2].standing = Standing::Leaving;
+    members[2].standing = NodeState::Leaving;
     let after = assign(&layout(16), &members, &before).expect("members");
     assert!(!after.loads().contains_key(&NodeId(3)));
 }
@@ -141,7 +141,7 @@ fn shards_stay_in_their_home_region_while_it_has_enough_nodes() {
         let here = placement.home.as_deref() == Some("here");
         assert!(placement.replicas.iter().all(|node| (node.0 <= 3) == here), "{placement:?}");
     }
-    members[0].standing = Standing::Dead;
+    members[0].standing = NodeState::Dead;
     let short = assign(&layout(16), &members, &map).expect("members");
     assert!(short.shards.iter().all(|placement| placement.replicas.len() == 3));
 }
@@ -177,7 +177,7 @@ fn check_changes(changes: &[(u64, u64, u32, u8)]) {
         cluster(3, 3).into_iter().map(|member| (member.id.0, member)).collect();
     let mut map = fresh(32, &members.values().cloned().collect::<Vec<_>>());
     for &(id, zone, weight, standing) in changes {
-        let standing = [Standing::Active, Standing::Leaving, Standing::Dead][usize::from(standing)];
+        let standing = [NodeState::Active, NodeState::Leaving, NodeState::Dead][usize::from(standing)];
         members.insert(id, Member { weight: weight * 50, standing, ..member(id, zone) });
         let all: Vec<Member> = members.values().cloned().collect();
         let able: Vec<Member> = all.iter().filter(|member| member.eligible()).cloned().collect();

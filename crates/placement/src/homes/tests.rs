@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use leasehold_model::NodeId;
 
 use super::*;
-use crate::{Shards, Standing};
+use crate::{NodeState, Shards};
 
 /// Members of regions of so many nodes each, told apart by a letter.
 fn members(regions: &[(&str, u64)]) -> Vec<Member> {
@@ -15,7 +15,7 @@ fn members(regions: &[(&str, u64)]) -> Vec<Member> {
         weight: 100,
         zone: "".into(),
         region: region.into(),
-        standing: Standing::Active,
+        standing: NodeState::Active,
     };
     (1..).zip(nodes).map(member).collect()
 }
@@ -79,7 +79,7 @@ fn replicas_and_leaders_are_at_home() {
 fn shards_stay_at_home_when_members_come_and_go() {
     let mut members = members(&[("eu", 4), ("us", 3)]);
     let before = first(&members);
-    members[0].standing = Standing::Dead;
+    members[0].standing = NodeState::Dead;
     let map = assign(&layout(), &members, &before).unwrap();
     check_at_home(&map, &members);
     // A region that comes later is nobody's home.

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Layout, Shards, Standing, assign};
+use crate::{Layout, NodeState, Shards, assign};
 
 fn cluster(nodes: u64) -> Vec<Member> {
     let member = |id| Member {
@@ -11,7 +11,7 @@ fn cluster(nodes: u64) -> Vec<Member> {
         weight: 100,
         zone: format!("z{}", id % 3).into(),
         region: "here".into(),
-        standing: Standing::Active,
+        standing: NodeState::Active,
     };
     (1..=nodes).map(member).collect()
 }
@@ -72,7 +72,7 @@ fn a_node_that_may_not_lead_or_has_no_replica_is_refused_and_nothing_changes() {
     let mut members = cluster(3);
     let mut map = fresh(8, &members);
     let before = map.clone();
-    members[1].standing = Standing::Draining;
+    members[1].standing = NodeState::Draining;
     assert!(!prefer_leader(&mut map, &members, ShardId(0), members[1].id));
     assert!(!prefer_leader(&mut map, &members, ShardId(0), NodeId(77)));
     assert!(!prefer_leader(&mut map, &members, ShardId(8), members[0].id));

@@ -1,7 +1,7 @@
 //! Moves carried out step by step until the maps agree.
 
 use super::*;
-use crate::{Layout, Member, Placement, Shards, Standing, assign};
+use crate::{Layout, Member, NodeState, Placement, Shards, assign};
 
 fn map(replicas: &[&[u64]]) -> ShardMap {
     let shards = replicas
@@ -90,7 +90,7 @@ fn every_move_arrives_within_bounds_and_never_below_a_quorum() {
         weight: 100,
         zone: "z".into(),
         region: "r".into(),
-        standing: Standing::Active,
+        standing: NodeState::Active,
     };
     let layout = Layout { shards: Shards::new(32).expect("a power of two"), replicas: 3 };
     let three: Vec<Member> = (1..=3).map(member).collect();

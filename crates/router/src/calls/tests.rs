@@ -59,7 +59,7 @@ fn sizes(messages: &[Message]) -> Vec<usize> {
     messages.iter().map(size).collect()
 }
 
-fn outcome(pending: &mut Pending) -> Option<Result<Vec<Reply>, Unanswered>> {
+fn outcome(pending: &mut Pending) -> Option<Result<Vec<Reply>, RequestError>> {
     pending.try_recv().unwrap().map(|outcome| outcome.map(|finished| finished.replies))
 }
 
@@ -135,10 +135,10 @@ fn a_former_leader_does_not_follow_a_hint_to_itself() {
 fn messages_and_queues_are_bounded() {
     let mut node = Node::new();
     let _all: Vec<_> = (0..COMMANDS_WAITING_MAX).map(|_| node.start(1)).collect();
-    assert_eq!(outcome(&mut node.start(1)), Some(Err(Unanswered::Overloaded)));
+    assert_eq!(outcome(&mut node.start(1)), Some(Err(RequestError::Overloaded)));
     let messages = node.poll();
     assert_eq!(sizes(&messages), [COMMANDS_MAX; COMMANDS_WAITING_MAX / COMMANDS_MAX]);
-    assert_eq!(outcome(&mut node.start(1)), Some(Err(Unanswered::Overloaded)));
+    assert_eq!(outcome(&mut node.start(1)), Some(Err(RequestError::Overloaded)));
     node.reply(&messages[0]);
     assert_eq!(outcome(&mut node.start(1)), None);
 }
@@ -150,8 +150,8 @@ fn a_call_ends_at_its_deadline_and_is_unknown_only_if_it_was_sent() {
     node.poll();
     let mut held = node.start_within(1, HOLD_MIN / 2).0;
     assert!(node.poll_after(HOLD_MAX).is_empty());
-    assert_eq!(outcome(&mut sent), Some(Err(Unanswered::Deadline)));
-    assert_eq!(outcome(&mut held), Some(Err(Unanswered::Unreached)));
+    assert_eq!(outcome(&mut sent), Some(Err(RequestError::Deadline)));
+    assert_eq!(outcome(&mut held), Some(Err(RequestError::Unreached)));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_redirect_is_followed_at_once_and_later_failures_after_a_pause() {
     assert!(node.poll().is_empty());
     let third = node.poll_after(Duration::from_millis(2 * PAUSE_MS.1)).remove(0);
     node.respond(&third, Response::Failed(AttemptError::Overloaded, None));
-    assert_eq!(outcome(&mut call), Some(Err(Unanswered::Overloaded)));
+    assert_eq!(outcome(&mut call), Some(Err(RequestError::Overloaded)));
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn after_an_unknown_outcome_no_error_promises_that_nothing_was_done() {
         // Only the first response to a message counts.
         node.reply(&first);
         node.respond(&second, Response::Failed(AttemptError::Overloaded, None));
-        assert_eq!(outcome(&mut call), Some(Err(Unanswered::Deadline)));
+        assert_eq!(outcome(&mut call), Some(Err(RequestError::Deadline)));
     }
 }
 
@@ -215,7 +215,7 @@ fn a_preview_waits_for_no_commands_and_leaves_nothing_unknown() {
     let (mut preview, wake) = node.calls.start(SHARD, request, node.now + HOLD_MAX, None);
     assert!(wake && node.poll().len() == 1);
     node.poll_after(HOLD_MAX);
-    assert_eq!(outcome(&mut preview), Some(Err(Unanswered::Unreached)));
+    assert_eq!(outcome(&mut preview), Some(Err(RequestError::Unreached)));
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn a_stopped_router_leaves_nobody_waiting() {
     node.poll();
     let mut queued = node.start(1);
     node.calls.stop();
-    assert_eq!(outcome(&mut sent), Some(Err(Unanswered::Deadline)));
-    assert_eq!(outcome(&mut queued), Some(Err(Unanswered::Stopping)));
-    assert_eq!(outcome(&mut node.start(1)), Some(Err(Unanswered::Stopping)));
+    assert_eq!(outcome(&mut sent), Some(Err(RequestError::Deadline)));
+    assert_eq!(outcome(&mut queued), Some(Err(RequestError::Stopping)));
+    assert_eq!(outcome(&mut node.start(1)), Some(Err(RequestError::Stopping)));
 }

@@ -2,7 +2,7 @@
 
 mod long_limits;
 
-use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Window};
+use leasehold_limit::{Algorithm, CommitMode, Limit, TokenRequest, Window};
 use leasehold_model::{Key, RequestId, RulesVersion, TenantId};
 use leasehold_shard::{Demand, Reset, STANDING_LEASE};
 use proptest::prelude::*;
@@ -42,7 +42,7 @@ fn key(n: u64) -> Key {
 
 fn acquire(n: u64, cost: u64) -> Acquire {
     Acquire {
-        demands: vec![Demand { key: key(n), limit: 0, ask: Ask::exactly(cost), shadow: false }],
+        demands: vec![Demand { key: key(n), limit: 0, ask: TokenRequest::exactly(cost), shadow: false }],
         ..Acquire::default()
     }
 }
@@ -54,7 +54,7 @@ fn batch(spec: &LimitSpec, command: Command) -> Batch {
 impl Group {
     fn new() -> Self {
         let (bounds, now) = (Bounds::default(), Stamp(Nanos::from_secs(600).0));
-        let (leader, level) = (Leader::new(bounds, 1, Arc::default()), FeatureLevels::THIS.max);
+        let (leader, level) = (Leader::new(bounds, 1, Arc::default()), FeatureLevels::SUPPORTED.max);
         Self { shard: Shard::new(bounds), leader, term: 1, level, now, in_flight: None }
     }
 

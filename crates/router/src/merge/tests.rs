@@ -1,6 +1,6 @@
 //! Merged batches mean what their parts meant.
 
-use leasehold_limit::{Algorithm, Ask, Limit};
+use leasehold_limit::{Algorithm, Limit, TokenRequest};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Acquire, Demand, Refund, Reset};
 use proptest::prelude::*;
@@ -16,7 +16,7 @@ fn demand() -> impl Strategy<Value = Demand> {
     (0..9_u64, 0..5_u32, any::<bool>()).prop_map(|(key, limit, shadow)| Demand {
         key: Key { high: key, low: 0 },
         limit,
-        ask: Ask::exactly(1),
+        ask: TokenRequest::exactly(1),
         shadow,
     })
 }
@@ -100,11 +100,11 @@ proptest! {
     fn of_what_a_session_settled_the_furthest_counts(parts in parts()) {
         let batch = merged(&parts);
         for session in 0..3 {
-            let told = |batch: &Batch| {
+            let reported = |batch: &Batch| {
                 batch.settled.iter().filter(|s| s.session == session).map(|s| s.below).collect::<Vec<_>>()
             };
-            let furthest = parts.iter().flat_map(|(part, _)| told(part)).max();
-            prop_assert_eq!(told(&batch), furthest.into_iter().collect::<Vec<_>>());
+            let furthest = parts.iter().flat_map(|(part, _)| reported(part)).max();
+            prop_assert_eq!(reported(&batch), furthest.into_iter().collect::<Vec<_>>());
         }
     }
 }

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt as _, join, join_all};
-use leasehold_limit::{Ask, Decision, Operation};
+use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply};
 
@@ -26,7 +26,7 @@ use super::split::{Outcome, Part, bind, merge_acquired, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
-use crate::{Count, Host, Router, Time, Unanswered};
+use crate::{Count, Host, RequestError, Router, Time};
 
 /// A few commits in turn can take longer than this on a network disk.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(60);
@@ -64,7 +64,7 @@ impl<'a, H: Host> Spread<'a, H> {
         Self { router, batch, acquire, origin, digest, parts, deadline }
     }
 
-    pub(super) async fn run(mut self) -> Result<Reply, Unanswered> {
+    pub(super) async fn run(mut self) -> Result<Reply, RequestError> {
         if self.parts.len() > 1 {
             self.router.0.meters.count(Count::Spread);
         }
@@ -97,8 +97,10 @@ impl<'a, H: Host> Spread<'a, H> {
     async fn peek_obscured(&self, part: &Part, outcome: &mut Outcome) {
         let (Outcome::Returned(acquired) | Outcome::Previewed(acquired)) = outcome else { return };
         let obscured = part.obscured(acquired);
-        let demands =
-            obscured.iter().map(|&index| Demand { ask: Ask::PEEK, ..part.acquire.demands[index] }).collect();
+        let demands = obscured
+            .iter()
+            .map(|&index| Demand { ask: TokenRequest::PEEK, ..part.acquire.demands[index] })
+            .collect();
         if !obscured.is_empty()
             && let Some(seen) = self.preview(part, &Acquire { demands, ..Acquire::default() }).await
         {
@@ -116,7 +118,7 @@ impl<'a, H: Host> Spread<'a, H> {
     }
 
     /// Unconditional demands do not depend on each other, and nothing of them is rolled back.
-    async fn all_at_once(&self) -> Result<Reply, Unanswered> {
+    async fn all_at_once(&self) -> Result<Reply, RequestError> {
         let asks: Vec<_> = self.parts.iter().map(|part| self.ask(part, Operation::Bind, false)).collect();
         let mut outcomes = Vec::with_capacity(asks.len());
         for reply in join_all(asks.iter().map(|ask| ask.reply(self.deadline))).await {
@@ -129,7 +131,7 @@ impl<'a, H: Host> Spread<'a, H> {
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
     }
 
-    async fn in_rounds(&mut self) -> Result<Reply, Unanswered> {
+    async fn in_rounds(&mut self) -> Result<Reply, RequestError> {
         let now = self.router.host().now();
         let rounds = if self.router.has_operations() {
             self.router.0.refusers.lock().rounds(&self.parts, now)
@@ -160,7 +162,7 @@ impl<'a, H: Host> Spread<'a, H> {
             // A router that has stopped sends no rollbacks either.
             let undone = (self.origin == IdOrigin::Node
                 || (self.origin == IdOrigin::Session && denied.is_some()))
-                && failures.iter().all(|(.., failure)| *failure != Err(Unanswered::Stopping));
+                && failures.iter().all(|(.., failure)| *failure != Err(RequestError::Stopping));
             let mut worst = None;
             for (part, call, failure) in failures {
                 let is_unknown = failure.as_ref().is_err_and(|error| !error.had_no_effect());
@@ -186,7 +188,7 @@ impl<'a, H: Host> Spread<'a, H> {
         if passed.iter().any(|acquired| !acquired.admitted) {
             // The denial has expired a moment before the replies that it revoked. The caller must retry: any other error
             // could fail open.
-            return Err(Unanswered::Overloaded);
+            return Err(RequestError::Overloaded);
         }
         let outcomes: Vec<Outcome> = passed.into_iter().map(Outcome::Decided).collect();
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
@@ -197,7 +199,7 @@ impl<'a, H: Host> Spread<'a, H> {
         &self,
         parts: Range<usize>,
         started: Time,
-    ) -> Vec<(ShardCall<H>, Result<Reply, Unanswered>)> {
+    ) -> Vec<(ShardCall<H>, Result<Reply, RequestError>)> {
         let (timeout, mut later) = (self.deadline.since(started), parts.end..parts.end);
         if timeout < SHORT_TIMEOUT && self.router.has_operations() {
             later.end = parts.end.max(

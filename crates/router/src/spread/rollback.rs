@@ -12,7 +12,7 @@ use leasehold_shard::{Acquire, Acquired, Command, Refund, RefundItem, Refusal, R
 use super::split::{Part, taken};
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
-use crate::{Count, Host, Router, Time, Unanswered};
+use crate::{Count, Host, RequestError, Router, Time};
 
 /// A rollback is retried for this long, and so is a part whose outcome is unknown; then the tokens are wasted. Longer than
 /// an election, and no longer than replies are remembered.
@@ -126,10 +126,10 @@ impl<H: Host> Router<H> {
     }
 
     /// Sends a call until there is a reply, through overload.
-    async fn retry(&self, call: &ShardCall<H>, deadline: Time) -> Result<Reply, Unanswered> {
+    async fn retry(&self, call: &ShardCall<H>, deadline: Time) -> Result<Reply, RequestError> {
         loop {
             match call.reply(deadline).await {
-                Err(Unanswered::Overloaded) | Ok(Reply::Refused(Refusal::RepliesFull(_)))
+                Err(RequestError::Overloaded) | Ok(Reply::Refused(Refusal::RepliesFull(_)))
                     if self.host().now() < deadline =>
                 {
                     self.host().sleep_until(self.host().now() + ROLLBACK_PAUSE).await;

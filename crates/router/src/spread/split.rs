@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_limit::{Algorithm, Ask, Decision, Operation};
+use leasehold_limit::{Algorithm, Decision, Operation, TokenRequest};
 use leasehold_model::{Key, Nanos, ShardId, Stamp};
 use leasehold_placement::Shards;
 use leasehold_shard::{
@@ -63,7 +63,7 @@ pub(super) fn bind(limits: &mut Vec<LimitSpec>, acquire: &mut Acquire, marker: O
     let (Some(first), Ok(limit)) = (limits.first(), u32::try_from(limits.len())) else { return };
     limits.push(LimitSpec { limit: first.limit.stored().with_operation(marker), ..*first });
     let key = Key { high: digest, low: 0 };
-    acquire.demands.push(Demand { key, limit, ask: Ask::exactly(1), shadow: false });
+    acquire.demands.push(Demand { key, limit, ask: TokenRequest::exactly(1), shadow: false });
 }
 
 /// How far a part got.
@@ -123,7 +123,8 @@ pub(super) fn order(demands: &[Demand]) -> u8 {
 /// Merges the parts' outcomes into one reply. Its `at` is the timestamp of the last decided part.
 pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
     let demands = parts.iter().map(|part| part.places.len()).sum();
-    let mut merged = Acquired { admitted: true, at: Stamp::ZERO, decisions: vec![Decision::UNSEEN; demands] };
+    let mut merged =
+        Acquired { admitted: true, at: Stamp::ZERO, decisions: vec![Decision::NOT_EVALUATED; demands] };
     for (part, outcome) in parts.iter().zip(outcomes) {
         let acquired = match outcome {
             Outcome::Decided(acquired) => {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use leasehold_observe::{Durations, TimesTaken};
+use leasehold_observe::{Durations, DurationsSnapshot};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -32,7 +32,7 @@ pub fn encode_durations(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
-    times: &TimesTaken,
+    times: &DurationsSnapshot,
 ) -> fmt::Result {
     let seconds = |nanos: u64| nanos as f64 / 1e9;
     let end = |end: Option<leasehold_model::Nanos>| end.map_or(f64::INFINITY, |end| seconds(end.0));

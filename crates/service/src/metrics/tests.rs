@@ -2,7 +2,7 @@
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
 use leasehold_limit::rules::parse;
-use leasehold_limit::{Ask, KeySecret};
+use leasehold_limit::{KeySecret, TokenRequest};
 use leasehold_model::Stamp;
 
 use super::*;
@@ -66,7 +66,7 @@ fn decisions_are_counted_by_source_and_fallbacks_also_as_degraded() {
     let meters = metrics.meters(&book);
     let rule = &book.domains["d"].rules[0];
     for source in [Source::Owner, Source::Lease, Source::Lease, Source::DenyCache, Source::Fallback] {
-        let ask = Ask::exactly(if source == Source::DenyCache { 2 } else { 1 });
+        let ask = TokenRequest::exactly(if source == Source::DenyCache { 2 } else { 1 });
         let decision = rule.limit.decide(&rule.limit.fresh(), Stamp::ZERO, ask);
         let (rule, limit, outcome) = (Arc::clone(rule), Arc::clone(&rule.limit), Outcome::Decided(decision));
         meters.count(&RuleAnswer { rule, limit, outcome, source });
@@ -134,7 +134,8 @@ fn each_rule_tallies_allowed_and_denied_requests() {
     let book = book(1, rules);
     let meters = metrics.meters(&book);
     for rule in &book.domains["d"].rules {
-        let decided = |units| rule.limit.decide(&rule.limit.fresh(), Stamp::ZERO, Ask::exactly(units));
+        let decided =
+            |units| rule.limit.decide(&rule.limit.fresh(), Stamp::ZERO, TokenRequest::exactly(units));
         let [passes, refuses] = [1, 2].map(|units| Outcome::Decided(decided(units)));
         for outcome in [passes, passes, refuses, Outcome::Unidentified, Outcome::Unavailable] {
             let (rule, limit) = (Arc::clone(rule), Arc::clone(&rule.limit));

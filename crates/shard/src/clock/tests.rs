@@ -9,7 +9,7 @@ const WALL: u64 = 1_700_000_000 * SECOND;
 
 /// Runs a clock for (boot seconds, wall seconds since its start) and returns how far it got, in nanoseconds.
 fn run(readings: &[(u64, i64)]) -> u64 {
-    let mut clock = SteeredClock::new(BootTime(0), WallTime(WALL));
+    let mut clock = SlewingClock::new(BootTime(0), WallTime(WALL));
     let mut last = Stamp(WALL);
     for &(boot, wall) in readings {
         let boot = BootTime(boot * SECOND);
@@ -41,7 +41,7 @@ fn a_wall_step_backward_slows_and_never_reverses() {
 #[test]
 fn a_continued_clock_ignores_the_new_wall_clock() {
     for skew in [-3_600, -30, 30, 3_600_i64] {
-        let mut clock = SteeredClock::continued(BootTime(5 * SECOND), Stamp(WALL));
+        let mut clock = SlewingClock::continued(BootTime(5 * SECOND), Stamp(WALL));
         let wall = WALL.saturating_add_signed(skew * 1_000_000_000);
         clock.steer(BootTime(6 * SECOND), WallTime(wall));
         assert_eq!(clock.read(BootTime(6 * SECOND)), Stamp(WALL + SECOND));
@@ -58,7 +58,7 @@ fn suspend_counts_as_time() {
 #[test]
 fn a_small_error_is_met_and_not_overshot() {
     // An error of 2 ms takes two seconds to correct, however rarely the clock is read.
-    let mut clock = SteeredClock::new(BootTime(0), WallTime(WALL));
+    let mut clock = SlewingClock::new(BootTime(0), WallTime(WALL));
     clock.steer(BootTime(0), WallTime(WALL + 2_000_000));
     assert_eq!(clock.read(BootTime(SECOND)).0, WALL + SECOND + 1_000_000);
     assert_eq!(clock.read(BootTime(500 * SECOND)).0, WALL + 500 * SECOND + 2_000_000);
@@ -66,7 +66,7 @@ fn a_small_error_is_met_and_not_overshot() {
 
 #[test]
 fn a_second_passes_between_two_steerings() {
-    let clock = SteeredClock::new(BootTime(7), WallTime(WALL));
+    let clock = SlewingClock::new(BootTime(7), WallTime(WALL));
     assert!(!clock.wants_steering(BootTime(7 + SECOND - 1)));
     assert!(clock.wants_steering(BootTime(7 + SECOND)));
 }
@@ -76,7 +76,7 @@ proptest! {
     fn whatever_wall_time_does_stamps_follow_boot_time(
         readings in prop::collection::vec((0..10 * SECOND, any::<u64>()), 1..50)
     ) {
-        let mut clock = SteeredClock::new(BootTime(0), WallTime(WALL));
+        let mut clock = SlewingClock::new(BootTime(0), WallTime(WALL));
         let (mut boot, mut last) = (0, Stamp(WALL));
         for (step, wall) in readings {
             boot += step;

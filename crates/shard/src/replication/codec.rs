@@ -11,7 +11,7 @@ use leasehold_limit::{BucketState, CounterState, LogState, QueueState, State, Wi
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
 use super::{Exchange, Frame, Replication};
-use crate::{LimitSpec, Remembered};
+use crate::{CachedReply, LimitSpec};
 
 /// A [`Replication`], [`Exchange`] or [`Frame`] as plain values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Encoded {
     /// Referred to by position.
     pub limits: Vec<LimitSpec>,
     /// In the order in which they occur.
-    pub replies: Vec<Remembered>,
+    pub replies: Vec<CachedReply>,
 }
 
 #[derive(Default)]
@@ -34,7 +34,7 @@ pub(crate) struct Writer {
 pub(crate) struct Reader {
     words: std::vec::IntoIter<u64>,
     limits: Vec<Arc<LimitSpec>>,
-    replies: std::vec::IntoIter<Remembered>,
+    replies: std::vec::IntoIter<CachedReply>,
 }
 
 pub(crate) trait Codec: Sized {
@@ -181,9 +181,9 @@ impl Codec for Arc<LimitSpec> {
     }
 }
 
-impl Codec for Arc<Remembered> {
+impl Codec for Arc<CachedReply> {
     fn write(&self, to: &mut Writer) {
-        to.encoded.replies.push(Remembered::clone(self));
+        to.encoded.replies.push(CachedReply::clone(self));
     }
 
     fn read(from: &mut Reader) -> Option<Self> {

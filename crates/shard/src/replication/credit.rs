@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use leasehold_limit::{Ask, Operation};
+use leasehold_limit::{Operation, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
@@ -210,10 +210,10 @@ impl Shard {
     pub(super) fn credit(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) -> u64 {
         self.change_counter(key, spec, at, |limit, state, out| {
             let credited = limit.charged(state, at, out.units()).min(units);
-            limit.perform(Operation::Refund, state, at, Ask::exactly(credited), out);
+            limit.perform(Operation::Refund, state, at, TokenRequest::exactly(credited), out);
             // A sliding log's usage can exceed the largest cost of one refund.
             if credited == u64::MAX {
-                *state = limit.fresh_beside(at, out);
+                *state = limit.fresh_with_leases(at, out);
             }
             credited
         })

@@ -9,7 +9,7 @@ use super::Topology;
 use super::claim::Claim;
 use super::codec::codec;
 use super::credit::Cleared;
-use crate::{LimitSpec, Remembered};
+use crate::{CachedReply, LimitSpec};
 
 /// One committed change to a counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub(super) enum Change {
     },
     /// The reply under a caller's request id, and what that request did.
     Reply {
-        reply: Arc<Remembered>,
+        reply: Arc<CachedReply>,
         effects: Vec<Effect>,
     },
     /// That request was rolled back.
@@ -160,7 +160,7 @@ impl Charge {
 }
 
 impl Event {
-    /// Its size, in plain events.
+    /// Its size for queue limits: one, plus one for each effect of a reply.
     pub(super) fn weight(&self) -> usize {
         1 + self.effects().len()
     }

@@ -76,7 +76,7 @@ impl Shard {
         }
         if let Some(Effect { key, spec, .. }) = effects.first().cloned()
             && is_portable(limits, acquire)
-            && let Some(reply) = acquire.id.and_then(|id| self.recall(id))
+            && let Some(reply) = acquire.id.and_then(|id| self.cached_reply(id))
         {
             self.export(key, &spec, at, Change::Reply { reply: Arc::new(reply.clone()), effects });
         }
@@ -106,15 +106,15 @@ impl Shard {
     }
 
     /// Drops the leases of a counter that have ended, and exports their tokens as spent.
-    pub(crate) fn drop_ended_leases(&mut self, key: Key, at: Stamp) {
+    pub(crate) fn drop_expired_leases(&mut self, key: Key, at: Stamp) {
         if self.replication.replicates(key) {
-            let leases = self.ledger.out(key, Stamp::ZERO).due();
+            let leases = self.ledger.outstanding(key, Stamp::ZERO).due();
             let ended: Vec<_> = leases.iter().copied().take_while(|due| due.at <= at).collect();
             for due in ended {
                 self.export_stored(key, due.at, Change::Charge { charge: Charge::new(due.units, 0, due.at) });
             }
         }
-        self.ledger.drop_ended(key, at);
+        self.ledger.drop_expired(key, at);
     }
 
     /// Call it before the counter is credited.
@@ -126,7 +126,7 @@ impl Shard {
     }
 
     pub(crate) fn export_revocation(&mut self, id: RequestId, item: &RefundItem, at: Stamp) {
-        if self.recall(id).is_some() {
+        if self.cached_reply(id).is_some() {
             self.export_stored(item.key, at, Change::Revoke { id, charged_at: item.charged_at });
         }
     }
@@ -150,7 +150,7 @@ impl Shard {
             };
             self.note_reset(key, cleared, at);
             // Holders have spent an unknown part of their leases, and report it when they are recalled.
-            self.defer_credit(key, PendingCredit::local(self.ledger.out(key, at).units(), at), 0, at);
+            self.defer_credit(key, PendingCredit::local(self.ledger.outstanding(key, at).units(), at), 0, at);
             self.observe(
                 self.replication.own(),
                 &Event { key, spec: Arc::clone(&spec), version: 0, at, change: Change::Credit { units } },
@@ -210,7 +210,7 @@ impl Shard {
     /// The most that a refund can credit.
     pub(super) fn charged(&self, key: Key, spec: &LimitSpec, at: Stamp) -> u64 {
         let (limit, state) = self.read_counter(key, spec, at);
-        limit.charged(&state, at, self.ledger.out(key, at).units())
+        limit.charged(&state, at, self.ledger.outstanding(key, at).units())
     }
 }
 

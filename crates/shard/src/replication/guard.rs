@@ -13,7 +13,7 @@
 use std::mem::discriminant;
 use std::sync::Arc;
 
-use leasehold_limit::{Ask, Limit, Operation, Out, State};
+use leasehold_limit::{Limit, Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Nanos, Stamp};
 
 use super::claim::{Claim, Reservation, usable_until};
@@ -130,7 +130,7 @@ impl Guard {
     /// What the regions of this side have left together.
     pub(super) fn available(&self, context: Context<'_>) -> u64 {
         let Some(side) = &self.side else { return context.left };
-        let left = self.spec.limit.decide(&side.counter, context.at, Ask::PEEK).remaining;
+        let left = self.spec.limit.decide(&side.counter, context.at, TokenRequest::PEEK).remaining;
         let parts = (u128::from(left) * u128::from(self.members())).saturating_sub(side.remainder.into());
         saturate(parts / u128::from(self.regions())).saturating_sub(context.leased).min(context.left)
     }
@@ -176,7 +176,13 @@ impl Guard {
                 }
             }
             (&Change::Credit { units }, Some(side)) => {
-                limit.perform(Operation::Refund, &mut side.counter, at, Ask::exactly(units), Out::NONE);
+                limit.perform(
+                    Operation::Refund,
+                    &mut side.counter,
+                    at,
+                    TokenRequest::exactly(units),
+                    Outstanding::NONE,
+                );
                 return;
             }
             (&Change::Rollback { units, charged_at }, Some(side)) => {
@@ -209,7 +215,9 @@ impl Guard {
     /// Follows a change of rules.
     pub(super) fn set_spec(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
         if spec.version >= self.spec.version {
-            if let Some(side) = self.side.as_mut().filter(|_| !spec.limit.counts_like(&self.spec.limit)) {
+            if let Some(side) =
+                self.side.as_mut().filter(|_| !spec.limit.has_same_parameters(&self.spec.limit))
+            {
                 spec.limit.carry_over(&self.spec.limit, &mut side.counter, at);
             }
             self.spec = Arc::clone(spec);
@@ -324,7 +332,7 @@ impl Guard {
                 & !(1 << context.own);
         let mut side = self.side.take().unwrap_or_else(|| {
             let (stored, mut counter) = counter();
-            if !limit.counts_like(stored) {
+            if !limit.has_same_parameters(stored) {
                 limit.carry_over(stored, &mut counter, at);
             }
             Side { excluded, since: at, counter, remainder: 0, versions: vec![0; self.claims.len()] }
@@ -378,7 +386,7 @@ impl Guard {
             record(
                 &self.spec.limit,
                 &mut side.counter,
-                Out::NONE,
+                Outstanding::NONE,
                 (Charge::new(units, tested, charge.since), charged_at),
                 at,
             );

@@ -5,14 +5,14 @@
 
 use std::slice;
 
-use leasehold_limit::{Algorithm, Ask, Limit, Operation, Out, State};
+use leasehold_limit::{Algorithm, Limit, Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
 use super::event::{Change, Charge, Effect, Event};
 use super::export::is_portable;
 use super::{Exchange, Frame, Replication};
 use crate::evaluate::Touched;
-use crate::{Acquire, LimitSpec, RefundItem, Remembered, Reply, Shard};
+use crate::{Acquire, CachedReply, LimitSpec, RefundItem, Reply, Shard};
 
 /// A charge that is older than this was delayed by a fault.
 const DELAYED: Nanos = Nanos::from_secs(2);
@@ -78,7 +78,9 @@ impl Shard {
             &Change::Credit { units } => self.import_credit(event, units, at),
             // A shaper takes no credit, and has no concurrent charges to keep.
             Change::Reset { .. } if matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }) => {
-                self.change_counter(key, spec, at, |limit, state, out| *state = limit.fresh_beside(at, out));
+                self.change_counter(key, spec, at, |limit, state, out| {
+                    *state = limit.fresh_with_leases(at, out)
+                });
             }
             Change::Reset { cleared, received } => {
                 let units = self.note_reset(key, *cleared, event.at);
@@ -110,10 +112,10 @@ impl Shard {
                     self.undo_duplicate(reply, effects, at);
                 }
                 if self.replies.of(reply.tenant) < self.bounds.replies_per_tenant_max / REPLIES_DIVISOR {
-                    self.replies.remember(Remembered {
+                    self.replies.remember(CachedReply {
                         id: imported(reply.id),
                         at,
-                        ..Remembered::clone(reply)
+                        ..CachedReply::clone(reply)
                     });
                 }
             }
@@ -125,16 +127,17 @@ impl Shard {
     }
 
     /// Undoes a request that a region with a lower index has applied too, before either knew of the other.
-    fn undo_duplicate(&mut self, theirs: &Remembered, effects: &[Effect], at: Stamp) {
-        let Some(own) = self.recall(theirs.id).filter(|own| own.fingerprint == theirs.fingerprint) else {
+    fn undo_duplicate(&mut self, theirs: &CachedReply, effects: &[Effect], at: Stamp) {
+        let Some(own) = self.cached_reply(theirs.id).filter(|own| own.fingerprint == theirs.fingerprint)
+        else {
             return;
         };
         let (Reply::Acquired(own), Reply::Acquired(other)) = (&own.reply, &theirs.reply) else { return };
-        if own.admitted != other.admitted || self.recall(undone(theirs.id)).is_some() {
+        if own.admitted != other.admitted || self.cached_reply(undone(theirs.id)).is_some() {
             return;
         }
         let charged_at = own.at;
-        self.replies.remember(Remembered { id: undone(theirs.id), at, ..theirs.clone() });
+        self.replies.remember(CachedReply { id: undone(theirs.id), at, ..theirs.clone() });
         for effect @ Effect { key, spec, units, .. } in effects.iter().filter(|effect| effect.units > 0) {
             if effect.is_refund() {
                 self.undo_credit(*key, spec, *units, at);
@@ -153,7 +156,7 @@ impl Shard {
         at: Stamp,
     ) -> Option<Reply> {
         let id = acquire.id.filter(|_| is_portable(limits, acquire))?;
-        let reply = self.replies.recall(imported(id), fingerprint, at, self.bounds.retry_window)?;
+        let reply = self.replies.cached_reply(imported(id), fingerprint, at, self.bounds.retry_window)?;
         // The digest of a larger request differs between regions if it has regional counters.
         let is_part =
             matches!(acquire.demands.last()?.operation(limits), Operation::Bind | Operation::BindRefused);
@@ -162,8 +165,8 @@ impl Shard {
 
     /// Whether the charge of the acquire `id` is another region's to roll back.
     pub(crate) fn is_charged_elsewhere(&self, id: RequestId) -> bool {
-        self.recall(undone(id)).is_some()
-            || (self.recall(imported(id)).is_some() && self.recall(id).is_none())
+        self.cached_reply(undone(id)).is_some()
+            || (self.cached_reply(imported(id)).is_some() && self.cached_reply(id).is_none())
     }
 
     /// Changes a counter under its effective limit, and stores it.
@@ -172,10 +175,11 @@ impl Shard {
         key: Key,
         spec: &LimitSpec,
         at: Stamp,
-        change: impl FnOnce(&Limit, &mut State, Out<'_>) -> R,
+        change: impl FnOnce(&Limit, &mut State, Outstanding<'_>) -> R,
     ) -> R {
         let (limits, (mut touched, mut state)) = (slice::from_ref(spec), self.load_owned(key, spec, at));
-        let result = change(self.limit_of(touched.limit_ref, limits), &mut state, self.ledger.out(key, at));
+        let result =
+            change(self.limit_of(touched.limit_ref, limits), &mut state, self.ledger.outstanding(key, at));
         touched.state = Some(state);
         self.commit(limits, touched, at);
         result
@@ -206,11 +210,11 @@ impl Replication {
 pub(super) fn record(
     limit: &Limit,
     state: &mut State,
-    out: Out<'_>,
+    out: Outstanding<'_>,
     (charge, charged_at): (Charge, Stamp),
     at: Stamp,
 ) -> u64 {
-    let left = limit.decide_beside(state, at, Ask::PEEK, out).remaining;
+    let left = limit.decide_with_leases(state, at, TokenRequest::PEEK, out).remaining;
     let (units, mut counted_from) = (charge.units, charged_at);
     if let Some(refilled) = limit.refill_in(at.since(charged_at)) {
         // A bucket does not know how much of its refill since then went to other charges, so it counts this one from now.
@@ -224,7 +228,7 @@ pub(super) fn record(
             let forgiven = excess.min(limit.refill_in(delay).unwrap_or(0));
             if forgiven > 0 {
                 // This stops at an empty bucket, to the last part of a unit.
-                limit.charge_beside(state, at, left.saturating_add(forgiven), out.units());
+                limit.charge_with_leases(state, at, left.saturating_add(forgiven), out.units());
                 limit.record_past(state, at, units - left - forgiven, at, out.units());
                 return excess - forgiven;
             }

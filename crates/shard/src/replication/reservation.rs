@@ -164,7 +164,7 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use leasehold_limit::{Ask, Window};
+    use leasehold_limit::{TokenRequest, Window};
     use leasehold_model::{RequestId, TenantId};
 
     use super::*;
@@ -186,7 +186,7 @@ mod tests {
             let demands = demands.iter().map(|&(key, limit, cost)| Demand {
                 key,
                 limit,
-                ask: Ask::exactly(cost),
+                ask: TokenRequest::exactly(cost),
                 shadow: false,
             });
             Command::Acquire(Acquire { demands: demands.collect(), ..Acquire::default() })

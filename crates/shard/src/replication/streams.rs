@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use leasehold_lease::recall::{PROVISIONAL, Pace, Recalls};
+use leasehold_lease::recall::{PROVISIONAL, Recalls, RefillSpeed};
 use leasehold_limit::RetryAfter;
 use leasehold_model::{Key, Nanos, Stamp};
 
@@ -53,7 +53,7 @@ pub struct Streams {
     inbox: Vec<(Stamp, Frame)>,
     wants: BTreeMap<Key, Want>,
     outbox: Vec<(u8, Frame)>,
-    has_news: bool,
+    has_new_input: bool,
 }
 
 /// What was last sent to one peer.
@@ -78,7 +78,7 @@ impl Streams {
         }
         let replication = &shard.replication;
         self.follow(replication);
-        self.has_news = true;
+        self.has_new_input = true;
         let mut due = at;
         if replication.is_from_peer(&frame) {
             let (sender, link) = (&mut self.senders[frame.from], &replication.links[frame.from]);
@@ -103,8 +103,8 @@ impl Streams {
 
     /// Whether anything has arrived since the last [`Self::send`].
     #[must_use]
-    pub const fn has_news(&self) -> bool {
-        self.has_news
+    pub const fn has_new_input(&self) -> bool {
+        self.has_new_input
     }
 
     /// When an entry is needed, if one is.
@@ -136,7 +136,7 @@ impl Streams {
     pub fn send(&mut self, shard: &Shard, at: Stamp) -> Option<Stamp> {
         let replication = &shard.replication;
         self.follow(replication);
-        self.has_news = false;
+        self.has_new_input = false;
         replication.peers().filter_map(|peer| self.send_to(replication, peer, at)).min()
     }
 
@@ -196,7 +196,8 @@ impl Streams {
         let mut credited = BTreeMap::<Key, u64>::new();
         for event in exchange.events() {
             let counter = || shard.counter_at(event.key, &event.spec, at).map(|(counter, _)| counter);
-            let is_recallable = shard.ledger.holds(event.key) && Pace::of(&event.spec.limit) == Pace::Slow;
+            let is_recallable =
+                shard.ledger.holds(event.key) && RefillSpeed::of(&event.spec.limit) == RefillSpeed::Slow;
             let scarce = match event.change {
                 Change::Credit { units } | Change::Rollback { units, .. } => {
                     // Only an empty counter has cached denials. Both amounts are rounded down,
@@ -231,9 +232,9 @@ impl Streams {
         {
             let want = self.wants.entry(key).or_insert_with(|| Want { spec: Arc::new(spec.clone()), units });
             want.units = want.units.max(units);
-            self.has_news = true;
+            self.has_new_input = true;
         }
-        let is_slow = Pace::of(&spec.limit) == Pace::Slow;
+        let is_slow = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow;
         let is_used_up =
             guard.is_some_and(|guard| guard.available(context) < units && !guard.may_rejoin(context));
         match (is_slow, is_used_up) {
@@ -268,10 +269,10 @@ impl Streams {
             sender.is_probing = !link.window.is_empty();
         }
         let has_more = |sender: &Sender| {
-            let has_news = sender.position < link.end()
+            let has_new_input = sender.position < link.end()
                 || sender.received != link.received
                 || sender.versions != *versions;
-            !sender.is_probing && (has_news || sender.owes_reply)
+            !sender.is_probing && (has_new_input || sender.owes_reply)
         };
         if timed_out || (has_more(sender) && at.since(sender.sent_at) >= SEND_INTERVAL) {
             let (first, mut weight) = (sender.position, 0);

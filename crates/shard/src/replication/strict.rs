@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use leasehold_lease::{LeaseAsk, Leased};
+use leasehold_lease::{LeaseReply, LeaseRequest};
 use leasehold_limit::{Decision, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos, Stamp};
 
@@ -59,9 +59,9 @@ impl Shard {
     pub(crate) fn restrict_lease<'a>(
         &self,
         spec: &LimitSpec,
-        ask: &'a LeaseAsk,
+        ask: &'a LeaseRequest,
         at: Stamp,
-    ) -> Cow<'a, LeaseAsk> {
+    ) -> Cow<'a, LeaseRequest> {
         if !spec.limit.is_strict() {
             return Cow::Borrowed(ask);
         }
@@ -72,11 +72,16 @@ impl Shard {
         let lifetime = Nanos(lasts.0.saturating_sub(LEASE_MARGIN.0));
         let need = ask.need.min(room.total);
         let want = if lifetime < LEASE_MARGIN { need } else { ask.want.min(room.claimed).max(need) };
-        Cow::Owned(LeaseAsk { need, want, lifetime: ask.lifetime.min(lifetime), ..ask.clone() })
+        Cow::Owned(LeaseRequest { need, want, lifetime: ask.lifetime.min(lifetime), ..ask.clone() })
     }
 
     /// Gives a [restricted](Self::restrict_lease) request the retry time of the units that it was not allowed to ask for.
-    pub(crate) fn complete_lease(&self, spec: &LimitSpec, ask: &LeaseAsk, mut leased: Leased) -> Leased {
+    pub(crate) fn complete_lease(
+        &self,
+        spec: &LimitSpec,
+        ask: &LeaseRequest,
+        mut leased: LeaseReply,
+    ) -> LeaseReply {
         if leased.sync < ask.need && leased.retry_after.is_none() {
             leased.retry_after = self.context(ask.key, spec, leased.at).1.retry_after.or(Some(PENDING_RETRY));
         }
@@ -84,7 +89,7 @@ impl Shard {
     }
 
     /// Moves leased units out of the reserve, and claims more for the next lease.
-    pub(crate) fn note_lease(&mut self, spec: &LimitSpec, ask: &LeaseAsk, leased: &Leased) {
+    pub(crate) fn note_lease(&mut self, spec: &LimitSpec, ask: &LeaseRequest, leased: &LeaseReply) {
         if spec.limit.is_strict() {
             self.with_guard(ask.key, &Arc::new(spec.clone()), leased.at, |guard, _| {
                 guard.reservation.divide_need();
@@ -96,7 +101,7 @@ impl Shard {
     }
 
     /// Whether a lease request has to be committed even if it gets nothing, because it would start a claim.
-    pub(crate) fn starts_claim(&self, spec: &LimitSpec, ask: &LeaseAsk, at: Stamp) -> bool {
+    pub(crate) fn starts_claim(&self, spec: &LimitSpec, ask: &LeaseRequest, at: Stamp) -> bool {
         spec.limit.is_strict()
             && ask.want > ask.need
             && !self.replication.guards.get(&ask.key).is_some_and(|guard| guard.reservation.is_active(at))
@@ -152,7 +157,7 @@ impl Shard {
     pub(super) fn context(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (Context<'_>, Decision) {
         let (_, peek) = self.counter_at(key, spec, at).expect("a counter without a copy is stored");
         let (links, own, leased) =
-            (&self.replication.links, self.replication.own(), self.ledger.out(key, at).units());
+            (&self.replication.links, self.replication.own(), self.ledger.outstanding(key, at).units());
         (Context { links, own, at, left: peek.remaining, leased }, peek)
     }
 

@@ -1,6 +1,6 @@
 //! Snapshots, taken and restored.
 
-use leasehold_limit::{Ask, BucketState, Limit, WindowState};
+use leasehold_limit::{BucketState, Limit, TokenRequest, WindowState};
 use leasehold_model::{Nanos, RulesVersion, TenantId};
 
 use super::*;
@@ -16,7 +16,7 @@ fn taken() -> Snapshot {
     let mut shard = Shard::new(Bounds::default());
     let acquire = |seq, limit| {
         let key = Key { high: seq << 60, low: seq };
-        let demands = vec![Demand { key, limit, ask: Ask::exactly(3), shadow: false }];
+        let demands = vec![Demand { key, limit, ask: TokenRequest::exactly(3), shadow: false }];
         Command::Acquire(Acquire { id: Some(RequestId { session: 9, seq }), remember_denial: true, demands })
     };
     let limits = vec![spec(Algorithm::TokenBucket { burst: 10 }), spec(Algorithm::SlidingLog)];
@@ -96,7 +96,7 @@ fn a_shard_may_be_restored_beyond_its_bounds_and_then_refuses_newcomers() {
     let bounds = Bounds { keys_max: 1, ..Bounds::default() };
     let mut shard = Shard::restore(taken(), bounds).expect("consistent");
     let demands =
-        vec![Demand { key: Key { high: 5, low: 5 }, limit: 0, ask: Ask::exactly(1), shadow: false }];
+        vec![Demand { key: Key { high: 5, low: 5 }, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
     let commands = vec![Command::Acquire(Acquire { id: None, demands, remember_denial: true })];
     let limits = vec![spec(Algorithm::SlidingLog)];
     let replies = shard.apply(&Batch { limits, commands, ..Batch::default() }, Stamp(1_000));
@@ -107,7 +107,7 @@ fn a_shard_may_be_restored_beyond_its_bounds_and_then_refuses_newcomers() {
 fn a_shard_that_begins_anew_goes_on_from_its_snapshots_time_or_later() {
     let began = |at| {
         let mut snapshot = taken();
-        snapshot.begin_anew(Stamp(at));
+        snapshot.prepare_for_new_cluster(Stamp(at));
         Shard::restore(snapshot, Bounds::default()).expect("consistent").last()
     };
     assert_eq!((began(500), began(7_000)), (Stamp(1_000), Stamp(7_000)));

@@ -1,19 +1,19 @@
 //! The transfers of one counter: when to start them, to which regions, and for how much.
 //!
-//! Invariant: all transfers in progress draw on one [`Movable`], the record of how much usage may
+//! Invariant: all transfers in progress draw on one [`TransferableUsage`], the record of how much usage may
 //! move to other regions. It is replaced by a newer one only while it still covers them, so no
 //! usage is moved twice.
 
 use std::cmp::Reverse;
 
-use leasehold_lease::recall::Pace;
+use leasehold_lease::recall::RefillSpeed;
 use leasehold_limit::{
-    Algorithm, Ask, CommitMode, Decision, Limit, Movable, Operation, RegionShare, Surplus,
+    Algorithm, CommitMode, Decision, Limit, Operation, RegionShare, Surplus, TokenRequest, TransferableUsage,
 };
 use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use super::peer::{Flight, LONG_WAIT, Link, OVERDUE, Peer, SOON};
+use super::peer::{LONG_WAIT, Link, OVERDUE, Peer, PendingTransfer, SOON};
 use super::{Outbox, PRUNE_INTERVAL, Transfer};
 use crate::{LimitSpec, Reply};
 
@@ -38,7 +38,7 @@ pub(super) struct Tracked {
     peers: Vec<Peer>,
     /// What a share without a reply yet is taken to have left, for `remaining`.
     assumed_left: u64,
-    movable: Option<Movable>,
+    movable: Option<TransferableUsage>,
     charged: Option<Charged>,
     /// Tracked only for a small share.
     pub(super) surplus: Option<Surplus>,
@@ -118,7 +118,7 @@ impl Tracked {
         key: Key,
         level: Level,
         outbox: &mut Outbox,
-        movable: impl FnOnce() -> Option<Movable>,
+        movable: impl FnOnce() -> Option<TransferableUsage>,
     ) {
         for peer in &mut self.peers {
             // Its end was never reported.
@@ -187,7 +187,7 @@ impl Tracked {
         key: Key,
         level: Level,
         mut givers: Vec<(usize, u64)>,
-        movable: Movable,
+        movable: TransferableUsage,
         outbox: &mut Outbox,
     ) {
         let Level { left, need, at } = level;
@@ -238,7 +238,7 @@ impl Tracked {
 
     fn has_room_for_more(&self, usage: u64, at: Stamp) -> bool {
         let in_transit = self.in_transit();
-        let is_covered = |movable: &Movable| self.spec.limit.covers(movable, at, in_transit);
+        let is_covered = |movable: &TransferableUsage| self.spec.limit.covers(movable, at, in_transit);
         usage > in_transit && self.movable.as_ref().is_none_or(is_covered)
     }
 
@@ -264,10 +264,10 @@ impl Tracked {
         outbox.last_id += 1;
         let is_promising =
             units > 0 && peer.seen.is_none_or(|(seen, _)| seen.remaining > 0 || seen.next_unit_after > SOON);
-        peer.flight = Some(Flight { id: outbox.last_id, sent: at, units, is_promising });
+        peer.flight = Some(PendingTransfer { id: outbox.last_id, sent: at, units, is_promising });
         outbox.links.entry(peer.region).or_default().sent(at);
         let limit = peer.limit.clone().with_operation(Operation::TransferIn { keep });
-        let (spec, ask) = (LimitSpec { limit, ..self.spec }, Ask { min: units.min(1), max: units });
+        let (spec, ask) = (LimitSpec { limit, ..self.spec }, TokenRequest { min: units.min(1), max: units });
         outbox.transfers.push(Transfer { key, region: peer.region, spec, ask, id: outbox.last_id, sent: at });
     }
 
@@ -286,7 +286,8 @@ impl Tracked {
             Some(_) | None => None,
         };
         let Some((decision, charged_at)) = decided else {
-            let empty = Decision { next_unit_after: LONG_WAIT, reset_after: LONG_WAIT, ..Decision::UNSEEN };
+            let empty =
+                Decision { next_unit_after: LONG_WAIT, reset_after: LONG_WAIT, ..Decision::NOT_EVALUATED };
             peer.seen = reply.map(|_| (empty, at)).or(peer.seen);
             if planted::is(Bug::CreditUnanswered) {
                 self.note_charge(transfer.ask.max, transfer.sent);
@@ -396,7 +397,7 @@ impl Tracked {
         let is_low = |peer: &Peer| {
             peer.recently_left(OVERDUE, at).is_some_and(|left| left <= peer.limit.cap() / LOW_DIVISOR)
         };
-        let is_overloaded = Pace::of(&self.spec.limit) != Pace::Slow && reachable().all(is_low);
+        let is_overloaded = RefillSpeed::of(&self.spec.limit) != RefillSpeed::Slow && reachable().all(is_low);
         is_moving && (is_crediting || most >= missing) && !is_overloaded
     }
 

@@ -33,12 +33,12 @@ pub(super) struct Peer {
     pub(super) seen: Option<(Decision, Stamp)>,
     /// Whether tokens may have reached it since.
     pub(super) is_doubted: bool,
-    pub(super) flight: Option<Flight>,
+    pub(super) flight: Option<PendingTransfer>,
 }
 
 /// A transfer without a reply yet.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Flight {
+pub(super) struct PendingTransfer {
     pub(super) id: u64,
     pub(super) sent: Stamp,
     pub(super) units: u64,

@@ -3,9 +3,9 @@
 //!
 //! Invariant: a review changes only `remaining` and the waits in a reply, never a grant.
 
-use leasehold_lease::Leased;
+use leasehold_lease::LeaseReply;
 use leasehold_lease::recall::{PROVISIONAL, Recalls};
-use leasehold_limit::{Decision, Movable, Operation, RetryAfter};
+use leasehold_limit::{Decision, Operation, RetryAfter, TransferableUsage};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::key::{Level, Tracked};
@@ -113,7 +113,7 @@ impl Transfers {
     fn observe_share(&mut self, shard: &Shard, key: Key, admitted: u64, at: Stamp) {
         let Some(tracked) = self.keys.get_mut(&key) else { return };
         let Some(surplus) = &mut tracked.surplus else { return };
-        let is_leased = shard.ledger.out(key, at).units() > 0;
+        let is_leased = shard.ledger.outstanding(key, at).units() > 0;
         surplus.observe(at, shard.movable(key, &tracked.spec, at).filter(|_| !is_leased), admitted);
         if surplus.has_credit() {
             self.due.insert(key);
@@ -149,7 +149,14 @@ impl Transfers {
         }
     }
 
-    fn review_lease(&mut self, shard: &Shard, key: Key, spec: &LimitSpec, leased: &mut Leased, at: Stamp) {
+    fn review_lease(
+        &mut self,
+        shard: &Shard,
+        key: Key,
+        spec: &LimitSpec,
+        leased: &mut LeaseReply,
+        at: Stamp,
+    ) {
         // With tokens left, a refusal is a holder's fair share being used up.
         let need = (leased.retry_after.is_some() && leased.remaining == 0).then_some(1);
         let level = Level { left: leased.remaining, need, at };
@@ -180,7 +187,7 @@ impl Transfers {
         let (cap, whole) = (spec.limit.cap(), spec.limit.whole_cap());
         self.prune(at);
         if self.keys.get(&key).is_some_and(|tracked| {
-            tracked.spec.version < spec.version && !tracked.spec.limit.counts_like(&spec.limit)
+            tracked.spec.version < spec.version && !tracked.spec.limit.has_same_parameters(&spec.limit)
         }) {
             self.keys.remove(&key);
         }
@@ -217,16 +224,16 @@ impl Transfers {
 
 impl Shard {
     /// `None` if the counter's limit differs from `spec`.
-    fn movable(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<Movable> {
+    fn movable(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<TransferableUsage> {
         let at = self.time.read(at);
         let loaded = self.load(key, 0, spec, at);
         let limit = self.limit_of(loaded.limit_ref, std::slice::from_ref(spec));
-        let out = self.ledger.out(key, at).units();
+        let out = self.ledger.outstanding(key, at).units();
         let movable = match &loaded.state {
             Some(state) => limit.movable(state, at, out),
             None => limit.movable(self.table.get(key)?.state.get(), at, out),
         };
-        limit.counts_like(&spec.limit).then_some(movable)
+        limit.has_same_parameters(&spec.limit).then_some(movable)
     }
 
     /// Tells the other region that leased tokens may come back soon, and recalls them if it has run out.
@@ -239,7 +246,7 @@ impl Shard {
         decision: &mut Decision,
         at: Stamp,
     ) {
-        if decision.remaining > 0 || self.ledger.out(key, at).units() == 0 {
+        if decision.remaining > 0 || self.ledger.outstanding(key, at).units() == 0 {
             return;
         }
         decision.next_unit_after = decision.next_unit_after.min(SOON);

@@ -1,6 +1,6 @@
 //! Acquires are atomic and ordered, and peeks charge nothing.
 
-use leasehold_limit::{Algorithm, Ask, RetryAfter};
+use leasehold_limit::{Algorithm, RetryAfter, TokenRequest};
 use leasehold_shard::{Acquire, Refusal, Reply};
 
 use super::*;
@@ -72,7 +72,7 @@ fn concurrent_asks_of_one_batch_admit_exactly_the_limit() {
 #[test]
 fn a_range_is_granted_as_far_as_it_fits() {
     let mut bench = Bench::new([bucket(10)]);
-    let range = |min, max| Demand { ask: Ask { min, max }, ..take(1, 0) };
+    let range = |min, max| Demand { ask: TokenRequest { min, max }, ..take(1, 0) };
     assert_eq!(granted(&bench.acquire(secs(0), [range(1, 7)])), [7]);
     assert_eq!(granted(&bench.acquire(secs(0), [range(1, 7)])), [3]);
     assert!(!bench.acquire(secs(0), [range(1, 7)]).admitted);
@@ -166,7 +166,7 @@ fn a_reset_makes_counters_fresh_and_counts_those_that_held_anything() {
 fn a_command_that_no_honest_peer_sends_is_refused_and_changes_nothing() {
     let bounds = Bounds { items_max: 2, ..Bounds::default() };
     let mut bench = Bench::within(bounds, [bucket(10)]);
-    let backwards = Demand { ask: Ask { min: 2, max: 1 }, ..take(1, 0) };
+    let backwards = Demand { ask: TokenRequest { min: 2, max: 1 }, ..take(1, 0) };
     for command in [
         acquire([take(1, 1), under(1, take(2, 1))]),
         acquire_as(1, [under(u32::MAX, take(2, 1))]),

@@ -1,15 +1,16 @@
 //! Lease accounting, expiry and idempotency.
 
 use leasehold_lease::{
-    EdgeId, LIFETIME_DEFAULT, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk, Usage, owner_lifetime,
+    EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseId, LeaseReply, LeaseRequest, MilliRate, Usage,
+    owner_lifetime,
 };
 use leasehold_limit::{RetryAfter, Window};
 
 use super::*;
 
-fn wants(n: u64, need: u64, want: u64) -> LeaseAsk {
+fn wants(n: u64, need: u64, want: u64) -> LeaseRequest {
     let rate = MilliRate(1_000);
-    LeaseAsk {
+    LeaseRequest {
         edge: EdgeId(1),
         key: key(n),
         need,
@@ -17,20 +18,20 @@ fn wants(n: u64, need: u64, want: u64) -> LeaseAsk {
         rate,
         lifetime: LIFETIME_DEFAULT,
         usage: Vec::new(),
-        slot: SlotAsk::ANY,
+        slot: FallbackSlotRequest::ANY,
     }
 }
 
-fn told(n: u64, lease: LeaseId, spent_total: u64, returned_total: u64) -> LeaseAsk {
-    LeaseAsk { usage: vec![Usage { lease, spent_total, returned_total }], ..wants(n, 0, 0) }
+fn reported(n: u64, lease: LeaseId, spent_total: u64, returned_total: u64) -> LeaseRequest {
+    LeaseRequest { usage: vec![Usage { lease, spent_total, returned_total }], ..wants(n, 0, 0) }
 }
 
-fn lease_as(id: Option<RequestId>, ask: LeaseAsk) -> Command {
+fn lease_as(id: Option<RequestId>, ask: LeaseRequest) -> Command {
     Command::Lease(LeaseCommand { id, limit: 0, ask })
 }
 
 #[track_caller]
-fn leased(reply: Reply) -> Leased {
+fn leased(reply: Reply) -> LeaseReply {
     match reply {
         Reply::Leased(leased) => leased,
         Reply::Acquired(_) | Reply::Refunded(_) | Reply::Reset(_) | Reply::Refused(_) => {
@@ -40,11 +41,11 @@ fn leased(reply: Reply) -> Leased {
 }
 
 impl Bench {
-    fn lease(&mut self, after: Nanos, ask: LeaseAsk) -> Leased {
+    fn lease(&mut self, after: Nanos, ask: LeaseRequest) -> LeaseReply {
         leased(self.one(after, lease_as(None, ask)))
     }
 
-    fn settled(&self, after: Nanos, id: Option<RequestId>, ask: LeaseAsk) -> Option<Reply> {
+    fn settled(&self, after: Nanos, id: Option<RequestId>, ask: LeaseRequest) -> Option<Reply> {
         self.shard.settled_lease(&self.limits, &LeaseCommand { id, limit: 0, ask }, START.after(after))
     }
 }
@@ -103,7 +104,7 @@ fn an_id_identifies_one_lease_request() {
     bench.one(secs(0), lease_as(Some(id(1)), wants(1, 2, 50)));
     let reused = bench.one(secs(0), lease_as(Some(id(1)), wants(1, 2, 51)));
     assert_eq!(reused, Reply::Refused(leasehold_shard::Refusal::RequestIdReused));
-    let more = LeaseAsk {
+    let more = LeaseRequest {
         usage: vec![Usage { lease: LeaseId(0), spent_total: 1, returned_total: 0 }],
         ..wants(1, 2, 50)
     };
@@ -135,7 +136,7 @@ fn a_reset_leaves_used_what_may_be_spent_still() {
     assert_eq!(bench.one(secs(0), reset([1, 2])), Reply::Reset(1));
     assert_eq!(bench.left(secs(0), 1), 70);
     let lease = bench.shard.leases().next().expect("live").id;
-    bench.lease(secs(0), told(1, lease, 0, 30));
+    bench.lease(secs(0), reported(1, lease, 0, 30));
     assert_eq!(bench.left(secs(0), 1), 100);
 }
 
@@ -156,7 +157,7 @@ fn leases_outlive_a_change_of_rules_and_stay_counted() {
     bench.limits = vec![new];
     assert_eq!(bench.left(secs(1), 1), 35, "of 80, 40 are out and 5 were used when the rules changed");
     bench.acquire(secs(1), [take(1, 1)]);
-    bench.lease(secs(2), told(1, lease, 10, 30));
+    bench.lease(secs(2), reported(1, lease, 10, 30));
     assert_eq!(bench.left(secs(2), 1), 64, "what came back is there, what was spent isn't");
 }
 
@@ -167,8 +168,8 @@ fn a_shaper_that_takes_over_keeps_what_is_out_queued() {
     let lease = bench.lease(secs(0), wants(1, 0, 5)).lease.expect("lent");
     bench.limits = vec![new];
     assert_eq!(bench.left(secs(4), 1), 0, "one departs, four wait");
-    let told = bench.lease(secs(4), told(1, lease, 3, 2));
-    assert_eq!((told.remaining, bench.shard.lease_totals().live), (0, 0));
+    let reported = bench.lease(secs(4), reported(1, lease, 3, 2));
+    assert_eq!((reported.remaining, bench.shard.lease_totals().live), (0, 0));
     assert_eq!((bench.left(secs(9), 1), bench.shard.lease_violations()), (4, 0));
 }
 

@@ -4,7 +4,7 @@ mod acquire;
 mod bounds;
 mod golden;
 mod lease;
-mod lent;
+mod lease_listing;
 mod lockout;
 mod model;
 mod refill;
@@ -18,7 +18,7 @@ mod sessions;
 mod traffic;
 mod usage;
 
-use leasehold_limit::{Algorithm, Ask, Limit};
+use leasehold_limit::{Algorithm, Limit, TokenRequest};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{
     Acquire, Acquired, Batch, Bounds, Command, Demand, LeaseCommand, LimitSpec, Refund, RefundItem, Reply,
@@ -55,7 +55,7 @@ fn bucket(n: u64) -> LimitSpec {
 
 /// `cost` units of counter `n` under the batch's first limit.
 fn take(n: u64, cost: u64) -> Demand {
-    Demand { key: key(n), limit: 0, ask: Ask::exactly(cost), shadow: false }
+    Demand { key: key(n), limit: 0, ask: TokenRequest::exactly(cost), shadow: false }
 }
 
 fn shadow(demand: Demand) -> Demand {

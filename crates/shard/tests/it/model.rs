@@ -83,9 +83,9 @@ impl Model {
     }
 
     fn reset(&mut self, key: Key) {
-        let out = self.ledger.out(key, self.last);
+        let out = self.ledger.outstanding(key, self.last);
         match self.counters.get_mut(&key) {
-            Some(held) if out.units() > 0 => held.state = held.spec.limit.fresh_beside(self.last, out),
+            Some(held) if out.units() > 0 => held.state = held.spec.limit.fresh_with_leases(self.last, out),
             Some(_) | None => drop(self.counters.remove(&key)),
         }
     }
@@ -107,7 +107,7 @@ impl Model {
     /// Loads a counter and converts it to `spec`.
     fn find(&mut self, key: Key, spec: &LimitSpec, first: bool) -> &mut Held {
         let at = self.last;
-        let out = self.ledger.out(key, at);
+        let out = self.ledger.outstanding(key, at);
         let fresh = Held { spec: spec.clone(), state: spec.limit.fresh(), carried: None };
         if self.forgets && first && !self.holds(key) {
             self.counters.insert(key, fresh.clone());
@@ -118,7 +118,7 @@ impl Model {
                 // A second demand finds a counter that the first may have charged just now.
                 let newer = first && spec.version > held.spec.version;
                 let takes_hold = if newer { spec.since.min(at) } else { at };
-                spec.limit.carry_over_beside(&held.spec.limit, &mut held.state, takes_hold, out);
+                spec.limit.carry_over_with_leases(&held.spec.limit, &mut held.state, takes_hold, out);
                 held.carried = Some(at.0.div_ceil(1_000_000_000));
             }
             held.spec = spec.clone();
@@ -134,11 +134,11 @@ impl Model {
             let spec = self.limits[usize::try_from(demand.limit).expect("small")].clone();
             let first = !taken_of.contains_key(&demand.key);
             let ledger = self.ledger.clone();
-            let out = ledger.out(demand.key, at);
+            let out = ledger.outstanding(demand.key, at);
             let Held { spec, state, .. } = self.find(demand.key, &spec, first);
-            let decision = spec.limit.decide_beside(state, at, demand.ask, out);
+            let decision = spec.limit.decide_with_leases(state, at, demand.ask, out);
             if decision.granted > 0 {
-                spec.limit.charge_beside(state, at, decision.granted, out.units());
+                spec.limit.charge_with_leases(state, at, decision.granted, out.units());
             }
             *taken_of.entry(demand.key).or_insert(0) += u128::from(decision.granted);
             decisions.push(decision);
@@ -162,8 +162,8 @@ impl Model {
             let spec = self.limits[usize::try_from(demand.limit).expect("small")].clone();
             let ledger = self.ledger.clone();
             let held = self.find(demand.key, &spec, true);
-            let out = ledger.out(demand.key, at);
-            let untouched = held.spec.limit.decide_beside(&held.state, at, Ask::PEEK, out);
+            let out = ledger.outstanding(demand.key, at);
+            let untouched = held.spec.limit.decide_with_leases(&held.state, at, TokenRequest::PEEK, out);
             *decision = Decision { allowed: true, granted: 0, retry_after: None, wait: None, ..untouched };
         }
         self.counters = before;
@@ -182,8 +182,8 @@ impl Model {
         {
             return 0;
         }
-        let out = self.ledger.out(item.key, at);
-        held.spec.limit.refund_beside(&mut held.state, at, item.cost, item.charged_at, out)
+        let out = self.ledger.outstanding(item.key, at);
+        held.spec.limit.refund_with_leases(&mut held.state, at, item.cost, item.charged_at, out)
     }
 }
 

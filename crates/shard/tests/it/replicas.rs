@@ -115,7 +115,7 @@ fn extreme_command() -> impl Strategy<Value = Command> {
         |(n, limit, min, max, shadow)| Demand {
             key: key(n),
             limit,
-            ask: Ask { min: min.min(max), max },
+            ask: TokenRequest { min: min.min(max), max },
             shadow,
         },
     );
@@ -123,7 +123,7 @@ fn extreme_command() -> impl Strategy<Value = Command> {
         |([high, low], limit, min, max)| Demand {
             key: Key { high, low },
             limit,
-            ask: Ask { min, max },
+            ask: TokenRequest { min, max },
             shadow: false,
         },
     );

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use leasehold_limit::{Algorithm, Ask, Consistency, Limit, Operation, RegionCopy, Window};
+use leasehold_limit::{Algorithm, Consistency, Limit, Operation, RegionCopy, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{
     Acquire, Batch, Bounds, Command, Demand, Entry, Frame, LimitSpec, Replication, Reply, Shard, Streams,
@@ -65,7 +65,8 @@ impl Peers {
         let limit = self.limit.clone().with_operation(operation);
         let limits =
             vec![LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }];
-        let demands = vec![Demand { key: self.key, limit: 0, ask: Ask::exactly(cost), shadow: false }];
+        let demands =
+            vec![Demand { key: self.key, limit: 0, ask: TokenRequest::exactly(cost), shadow: false }];
         let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
         let replies = self.commit(region, Batch { limits, commands, ..Batch::default() });
         let [Reply::Acquired(acquired)] = &replies[..] else { panic!("{replies:?}") };
@@ -122,7 +123,9 @@ impl Peers {
     /// Whether one exact counter admits everything that the peers did.
     fn is_within_limit(&self) -> bool {
         let mut state = self.limit.fresh();
-        self.admitted.iter().all(|&(at, cost)| self.limit.acquire(&mut state, at, Ask::exactly(cost)).allowed)
+        self.admitted
+            .iter()
+            .all(|&(at, cost)| self.limit.acquire(&mut state, at, TokenRequest::exactly(cost)).allowed)
     }
 }
 
@@ -247,7 +250,7 @@ fn strict_limits_hold_and_copies_converge_under_any_partition() {
             peers.heal();
         }
         assert!(
-            peers.shards.iter().all(|(shard, _)| !shard.holds_anything()),
+            peers.shards.iter().all(|(shard, _)| !shard.has_time_dependent_state()),
             "seed {seed}: {:?}",
             peers.shards[0].0.replication()
         );

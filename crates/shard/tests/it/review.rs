@@ -1,7 +1,7 @@
 //! Reviews of denials: what is recalled, deferred and announced, and that none of it changes the shard.
 
 use leasehold_lease::recall::{Notice, PROVISIONAL, Recalls};
-use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate, SlotAsk};
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseRequest, MilliRate};
 use leasehold_limit::{Operation, RetryAfter};
 
 use super::*;
@@ -49,7 +49,7 @@ impl Owner {
 }
 
 fn lease(want: u64) -> Command {
-    let ask = LeaseAsk {
+    let ask = LeaseRequest {
         edge: HOLDER,
         key: key(1),
         need: 0,
@@ -57,7 +57,7 @@ fn lease(want: u64) -> Command {
         rate: MilliRate(0),
         lifetime: LIFETIME_DEFAULT,
         usage: Vec::new(),
-        slot: SlotAsk::NONE,
+        slot: FallbackSlotRequest::NONE,
     };
     Command::Lease(LeaseCommand { id: None, limit: 0, ask })
 }
@@ -91,7 +91,7 @@ fn a_request_id_is_deferred_once_and_then_keeps_its_answer() {
     let request = || acquire_as(1, [take(1, 10)]);
     assert!(owner.apply(0, request()).0.is_deferred());
     assert!(!owner.apply(1, request()).0.is_deferred());
-    let recorded = owner.reviewed.recall(id(1)).expect("recorded").reply.clone();
+    let recorded = owner.reviewed.cached_reply(id(1)).expect("recorded").reply.clone();
     assert_eq!(owner.apply(50_000, request()), (recorded, Vec::new()));
 }
 

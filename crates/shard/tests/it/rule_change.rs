@@ -49,8 +49,8 @@ fn check_waits(old: LimitSpec, used: u64, new: LimitSpec, since: Nanos, asks: &[
     for &(after, wait) in asks {
         let before = bench.shard.snapshot();
         let acquired = bench.acquire(after, [under(1, take(1, 1))]);
-        let told = acquired.decisions[0].retry_after;
-        assert_eq!((acquired.admitted, told), (wait.is_none(), wait.map(RetryAfter::In)), "at {after:?}");
+        let reported = acquired.decisions[0].retry_after;
+        assert_eq!((acquired.admitted, reported), (wait.is_none(), wait.map(RetryAfter::In)), "at {after:?}");
         if wait.is_some() {
             let last = bench.shard.last();
             assert_eq!(

@@ -124,14 +124,14 @@ proptest! {
     fn replicas_and_snapshots_agree_on_what_is_settled(
         trace in trace(Rules::Changing, 150),
         lag in 0usize..60,
-        told in prop::collection::vec(prop::bool::weighted(0.3), 1..20),
+        reported in prop::collection::vec(prop::bool::weighted(0.3), 1..20),
         restart in prop::collection::vec(prop::bool::weighted(0.1), 1..40),
     ) {
         let mut plain = Bench::new(limits());
         let mut other = Bench::new(limits());
         for (place, (at, command)) in trace.iter().enumerate() {
             let below = u64::try_from(place.saturating_sub(lag)).expect("small");
-            let settled = if told[place % told.len()] { settled(below) } else { vec![] };
+            let settled = if reported[place % reported.len()] { settled(below) } else { vec![] };
             let commands = vec![as_counted(place, command)];
             let batch = Batch { limits: limits(), commands, settled, bounds: None };
             prop_assert_eq!(plain.shard.apply(&batch, *at), other.shard.apply(&batch, *at));

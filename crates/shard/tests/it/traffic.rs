@@ -1,6 +1,6 @@
 //! Random commands for the property tests: few counters, all algorithms, stamps that also run backwards.
 
-use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, MilliRate, SlotAsk, Usage};
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseId, LeaseRequest, MilliRate, Usage};
 use leasehold_limit::{CalendarUnit, Window, Zone};
 use proptest::prelude::*;
 
@@ -52,11 +52,11 @@ pub(crate) enum Rules {
 
 fn demand(rules: Rules) -> impl Strategy<Value = Demand> {
     let ask = prop_oneof![
-        6 => (1u64..5).prop_map(Ask::exactly),
-        1 => Just(Ask::PEEK),
-        2 => (0u64..4, 0u64..9).prop_map(|(min, more)| Ask { min, max: min + more }),
-        1 => (HUGE / 20..HUGE / 4).prop_map(Ask::exactly),
-        1 => any::<u64>().prop_map(Ask::exactly),
+        6 => (1u64..5).prop_map(TokenRequest::exactly),
+        1 => Just(TokenRequest::PEEK),
+        2 => (0u64..4, 0u64..9).prop_map(|(min, more)| TokenRequest { min, max: min + more }),
+        1 => (HUGE / 20..HUGE / 4).prop_map(TokenRequest::exactly),
+        1 => any::<u64>().prop_map(TokenRequest::exactly),
     ];
     (0..KEYS, 0..12u32, ask, prop::bool::weighted(0.2)).prop_map(move |(n, limit, ask, shadow)| {
         let limit = match rules {
@@ -73,19 +73,23 @@ fn lease(rules: Rules) -> impl Strategy<Value = LeaseCommand> {
     let units = prop_oneof![4 => 0u64..6, 1 => HUGE / 20..HUGE / 4, 1 => any::<u64>()];
     let usage = prop::option::weighted(0.5, (0u64..4, 0u64..3));
     let ask = (0..KEYS, 1..4u128, 0u64..3, units, 0u64..9_000_000_000, usage);
-    let slot = prop_oneof![Just(SlotAsk::ANY), Just(SlotAsk::Release), (0..3u16).prop_map(SlotAsk::Below)];
+    let slot = prop_oneof![
+        Just(FallbackSlotRequest::ANY),
+        Just(FallbackSlotRequest::Release),
+        (0..3u16).prop_map(FallbackSlotRequest::Below)
+    ];
     (ids, 0..12u32, slot, ask).prop_map(move |(id, limit, slot, (n, edge, need, more, lifetime, usage))| {
-        let told = |(spent_total, returned_total)| {
+        let reported = |(spent_total, returned_total)| {
             (0..60).map(move |lease| Usage { lease: LeaseId(lease), spent_total, returned_total }).collect()
         };
-        let ask = LeaseAsk {
+        let ask = LeaseRequest {
             edge: EdgeId(edge),
             key: key(n),
             need,
             want: need.saturating_add(more),
             rate: MilliRate(more % 5_000),
             lifetime: Nanos(lifetime),
-            usage: usage.map(told).unwrap_or_default(),
+            usage: usage.map(reported).unwrap_or_default(),
             slot,
         };
         let limit = match rules {

@@ -1,6 +1,6 @@
 //! Reported usage is always recorded, also as debt; refunds give it back; a rollback revokes its cached reply.
 
-use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate, SlotAsk};
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseRequest, MilliRate};
 use leasehold_limit::{Decision, Operation, RetryAfter, State, Window};
 use leasehold_shard::Refusal;
 
@@ -121,8 +121,10 @@ fn debt_survives_a_change_of_limit() {
 #[test]
 fn leased_tokens_are_not_refunded_and_their_expiry_forgives_no_debt() {
     for mut bench in benches(600) {
-        let (edge, rate, lifetime, slot) = (EdgeId(1), MilliRate(10_000), LIFETIME_DEFAULT, SlotAsk::ANY);
-        let ask = LeaseAsk { edge, key: key(1), need: 0, want: 10, rate, lifetime, usage: Vec::new(), slot };
+        let (edge, rate, lifetime, slot) =
+            (EdgeId(1), MilliRate(10_000), LIFETIME_DEFAULT, FallbackSlotRequest::ANY);
+        let ask =
+            LeaseRequest { edge, key: key(1), need: 0, want: 10, rate, lifetime, usage: Vec::new(), slot };
         bench.one(secs(0), Command::Lease(LeaseCommand { id: None, limit: CHECK, ask }));
         assert_eq!(perform(&mut bench, secs(0), REFUND, 600).remaining, 590);
         perform(&mut bench, secs(0), REPORT, 1_190);

@@ -23,12 +23,12 @@ use super::rules_monotonic::RulesMonotonic;
 use super::stops_first::StopsFirst;
 use super::{Finding, Findings};
 use crate::clocks::Time;
+use crate::coverage::{Coverage, State};
 use crate::ctx::Verdict;
 use crate::holder::CheckResult;
 use crate::log::{Body, Entry};
 use crate::machine::{Machine, Replies};
 use crate::plan::{FaultKind, Plan};
-use crate::reached::{Reached, State};
 
 /// A replica applied an entry.
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +50,7 @@ pub(crate) struct Checker {
     plan: Rc<Plan>,
     findings: Findings,
     /// The coverage states that were reached.
-    pub(crate) reached: Reached,
+    pub(crate) reached: Coverage,
     /// Token conservation (P2).
     pub(crate) conservation: Conservation,
     overshoot: BoundedOvershoot,
@@ -90,7 +90,7 @@ impl Checker {
         let broken = plan.has(FaultKind::BrokenClocks);
         Self {
             findings: Findings::default(),
-            reached: Reached::default(),
+            reached: Coverage::default(),
             conservation: Conservation::default(),
             overshoot: BoundedOvershoot::new(limits, broken),
             once: LeaseOnce::default(),

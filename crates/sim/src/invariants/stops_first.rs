@@ -64,13 +64,13 @@ impl StopsFirst {
         for ((key, lease), state) in &self.leases {
             let Some(spent) = state.last_spend else { continue };
             let Some(timeline) = self.timelines.get(&state.group) else { continue };
-            let over = timeline.partition_point(|(stamp, _)| *stamp < state.expires);
-            let Some(&(_, over)) = timeline.get(over) else { continue };
-            if spent >= over {
+            let expired_at = timeline.partition_point(|(stamp, _)| *stamp < state.expires);
+            let Some(&(_, expired_at)) = timeline.get(expired_at) else { continue };
+            if spent >= expired_at {
                 findings.add("stops_first", spent, || {
                     format!(
                         "{lease:?} of {key} was spent {} ms after its owner counted it as over",
-                        (spent - over) / 1_000_000
+                        (spent - expired_at) / 1_000_000
                     )
                 });
             }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use super::{Entry, Snap};
+use super::{Entry, LogSnapshot};
 use crate::disk::Write;
 
 /// One replica's durable state. Entries follow `base` without a gap.
@@ -16,7 +16,7 @@ pub(crate) struct Durable {
     pub(super) base: (u64, u64),
     pub(super) entries: VecDeque<Rc<Entry>>,
     /// The newest snapshot.
-    pub(crate) snap: Option<Rc<Snap>>,
+    pub(crate) snap: Option<Rc<LogSnapshot>>,
 }
 
 impl Durable {
@@ -61,7 +61,7 @@ impl Durable {
     }
 
     /// Purges the entries up to `purged`, or all of them if the log conflicts with the snapshot.
-    pub(super) fn compact(&mut self, snap: &Snap, purged: u64) {
+    pub(super) fn compact(&mut self, snap: &LogSnapshot, purged: u64) {
         if self.term_at(snap.index) != Some(snap.term) {
             self.entries.clear();
             self.base = (snap.index, snap.term);

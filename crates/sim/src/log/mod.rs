@@ -51,7 +51,7 @@ pub(crate) enum Body {
 
 /// A snapshot of a state machine.
 #[derive(Clone, Debug)]
-pub(crate) struct Snap {
+pub(crate) struct LogSnapshot {
     /// The index of the last entry that it covers.
     pub(crate) index: u64,
     /// Its term.
@@ -64,7 +64,7 @@ pub(crate) struct Snap {
 #[derive(Clone, Debug)]
 pub(crate) enum Content {
     /// A shard and its standing lease.
-    Shard(leasehold_shard::Snapshot, leasehold_shard::Standing),
+    Shard(leasehold_shard::Snapshot, leasehold_shard::LeaderPermissions),
     /// The control state and its refill leases.
     Control(leasehold_control::Snapshot, leasehold_control::refill::Refills),
 }
@@ -119,7 +119,7 @@ pub(crate) enum RaftMessage {
         /// The leader's term.
         term: u64,
         /// The leader's snapshot.
-        snap: Rc<Snap>,
+        snap: Rc<LogSnapshot>,
         /// The send time, on the leader's clock.
         sent: BootTime,
     },

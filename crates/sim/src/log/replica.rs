@@ -6,7 +6,7 @@ use std::rc::Rc;
 use leasehold_model::BootTime;
 use leasehold_model::planted::{self, Bug};
 
-use super::{Durable, Entry, LEASE, RaftMessage, Snap};
+use super::{Durable, Entry, LEASE, LogSnapshot, RaftMessage};
 use crate::disk::{AfterSync, Write};
 use crate::rng::Rng;
 
@@ -18,7 +18,7 @@ pub(crate) struct Effects {
     /// Writes, each with the messages to send once it is durable.
     pub(crate) writes: Vec<(Write, AfterSync)>,
     /// A received snapshot, from which to restore the state machine.
-    pub(crate) restored: Option<Rc<Snap>>,
+    pub(crate) restored: Option<Rc<LogSnapshot>>,
 }
 
 #[derive(Debug)]
@@ -140,7 +140,7 @@ impl Replica {
     }
 
     /// Stores a snapshot, and purges all but `kept` of the entries that it covers.
-    pub(crate) fn compact(&mut self, snap: Rc<Snap>, kept: u64) -> Effects {
+    pub(crate) fn compact(&mut self, snap: Rc<LogSnapshot>, kept: u64) -> Effects {
         let purged = snap.index.saturating_sub(kept);
         self.log.compact(&snap, purged);
         self.log.snap = Some(Rc::clone(&snap));

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use leasehold_model::{BootTime, Stamp};
 
 use super::replica::{Effects, Replica, Role};
-use super::{Body, Entry, HEARTBEAT, RaftMessage, Snap};
+use super::{Body, Entry, HEARTBEAT, LogSnapshot, RaftMessage};
 use crate::clocks::Time;
 use crate::disk::Write;
 use crate::rng::Rng;
@@ -164,7 +164,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn install(&mut self, from: usize, snap: Rc<Snap>, sent: BootTime, out: &mut Effects) {
+    pub(super) fn install(&mut self, from: usize, snap: Rc<LogSnapshot>, sent: BootTime, out: &mut Effects) {
         let (term, matched) = (self.log.term, snap.index);
         if snap.index <= self.commit {
             let matched = matched.min(self.synced);

@@ -1,6 +1,6 @@
 //! Handles clients' checks on a simulated node. A check has one or several limits.
 
-use leasehold_limit::{Ask, CommitMode};
+use leasehold_limit::{CommitMode, TokenRequest};
 use leasehold_model::{Key, RequestId};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 
@@ -27,7 +27,8 @@ impl Node {
             let spec = self.spec(key, &ctx.plan);
             LimitSpec { limit: spec.limit.with_commit_mode(mode), ..spec }
         };
-        let demand = |(limit, &(key, cost))| Demand { key, limit, ask: Ask::exactly(cost), shadow: false };
+        let demand =
+            |(limit, &(key, cost))| Demand { key, limit, ask: TokenRequest::exactly(cost), shadow: false };
         let acquire = Acquire { id, remember_denial: true, demands: (0..).zip(costs).map(demand).collect() };
         let limits = costs.iter().map(spec).collect();
         let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };

@@ -12,13 +12,13 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use leasehold_control::Control;
 use leasehold_model::{Nanos, NodeId, RequestId, ShardId};
-use leasehold_router::{Count, Group, Host, Leaders, Meters, Router, Task, Time, Timer, Unanswered};
+use leasehold_router::{Count, Group, Host, Leaders, Meters, RequestError, Router, Task, Time, Timer};
 use leasehold_shard::{Command, LimitSpec, Reply, Transfer};
 
 use super::route::{Purpose, group_index};
 
 /// The result of a routed request.
-pub(super) type Finished = (Purpose, Result<Vec<Reply>, Unanswered>);
+pub(super) type Finished = (Purpose, Result<Vec<Reply>, RequestError>);
 
 /// What the node and the router's tasks share.
 #[derive(Default)]

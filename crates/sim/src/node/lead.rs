@@ -11,11 +11,11 @@ use leasehold_shard::{Batch, Command, Reply};
 
 use super::{Node, node_id};
 use crate::clocks::SECOND;
+use crate::coverage::State;
 use crate::ctx::{Ctx, Event, Message};
 use crate::log::{Body, Effects, Entry, Replica};
 use crate::machine::{Machine, Replies};
 use crate::net::Endpoint;
-use crate::reached::State;
 
 /// One Raft replica and its state machine.
 #[derive(Debug)]

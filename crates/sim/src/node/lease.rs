@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use leasehold_lease::LeaseAsk;
+use leasehold_lease::LeaseRequest;
 use leasehold_model::RequestId;
 use leasehold_shard::{Batch, Command, LeaseCommand, LimitSpec, Reply, Settled};
 
@@ -22,7 +22,7 @@ impl Node {
         &mut self,
         edge: usize,
         id: RequestId,
-        ask: &Rc<LeaseAsk>,
+        ask: &Rc<LeaseRequest>,
         spec: &Rc<LimitSpec>,
         settled: Settled,
         ctx: &mut Ctx,
@@ -108,7 +108,7 @@ impl Node {
     }
 }
 
-fn batch(id: RequestId, ask: LeaseAsk, spec: &LimitSpec, settled: Settled) -> Batch {
+fn batch(id: RequestId, ask: LeaseRequest, spec: &LimitSpec, settled: Settled) -> Batch {
     let commands = vec![Command::Lease(LeaseCommand { id: Some(id), limit: 0, ask })];
     Batch { limits: vec![spec.clone()], commands, settled: vec![settled], bounds: None }
 }

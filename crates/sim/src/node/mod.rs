@@ -26,6 +26,7 @@ use route::Purpose;
 pub(crate) use route::node_id;
 
 use crate::clocks::{Clocks, MILLI, Time};
+use crate::coverage::State;
 use crate::ctx::{Ctx, Event, Message, Rules};
 use crate::disk::Disk;
 use crate::holder::{Holder, Output};
@@ -34,7 +35,6 @@ use crate::log::{Content, Effects, HEARTBEAT, Replica};
 use crate::machine::Machine;
 use crate::net::Endpoint;
 use crate::plan::{FLOODED, Plan, TENANT};
-use crate::reached::State;
 
 const TICK: Time = 25 * MILLI;
 /// The minimum duration of a sync.

@@ -4,7 +4,7 @@
 use leasehold_control::refill::Planner;
 use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord};
 use leasehold_model::{BootTime, Nanos, NodeId, ShardId, Stamp};
-use leasehold_placement::{Placement, ShardMap, Standing};
+use leasehold_placement::{NodeState, Placement, ShardMap};
 use leasehold_shard::RefillLease;
 
 /// Region `n` has node `n` and shard `n`.
@@ -27,7 +27,7 @@ impl ControlGroup {
             zone: "".into(),
             region: name(region).into(),
             weight: 100,
-            standing: Standing::Active,
+            standing: NodeState::Active,
             levels: crate::shares::LEVELS,
         };
         let (regions, shards) = (u32::from(regions), u32::from(regions).next_power_of_two());

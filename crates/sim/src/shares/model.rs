@@ -3,15 +3,15 @@
 
 use std::collections::VecDeque;
 
-use leasehold_lease::{EdgeId, LeaseAsk, MilliRate, SlotAsk};
-use leasehold_limit::{Algorithm, Ask, Limit, RegionShare, Window};
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseRequest, MilliRate};
+use leasehold_limit::{Algorithm, Limit, RegionShare, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_router::Next;
 use leasehold_shard::{Command, LeaseCommand, Refund, RefundItem, Reply, Transfer};
 
 use super::region::{Region, Ticket, acquire};
 use super::{Admitted, overshoot};
-use crate::standing_model::Explored;
+use crate::standing_model::SearchResults;
 
 const CAPACITY: u64 = 4;
 const PERIOD: Nanos = Nanos::from_secs(4);
@@ -58,8 +58,8 @@ const STEPS: [Step; 10] = [
 
 /// Runs every sequence of up to `depth` steps under a token bucket and a fixed window.
 #[must_use]
-pub fn explore(depth: usize) -> Explored {
-    let mut explored = Explored::default();
+pub fn explore(depth: usize) -> SearchResults {
+    let mut explored = SearchResults::default();
     for algorithm in [Algorithm::TokenBucket { burst: CAPACITY }, Algorithm::FixedWindow(Window::Epoch)] {
         let limit = Limit::new(algorithm, CAPACITY, PERIOD).expect("a valid limit");
         search(&limit, &mut Vec::new(), depth, &mut explored);
@@ -67,7 +67,7 @@ pub fn explore(depth: usize) -> Explored {
     explored
 }
 
-fn search(limit: &Limit, steps: &mut Vec<Step>, depth: usize, explored: &mut Explored) {
+fn search(limit: &Limit, steps: &mut Vec<Step>, depth: usize, explored: &mut SearchResults) {
     let mut world = World::new(limit);
     if explored.counterexample.is_some() || !steps.iter().all(|&step| world.step(step)) {
         return;
@@ -124,8 +124,8 @@ impl World {
     /// Returns whether the step is possible.
     fn step(&mut self, step: Step) -> bool {
         match step {
-            Step::Check => self.submit(0, acquire(KEY, Ask::exactly(1))),
-            Step::Drain(region) => self.submit(region, acquire(KEY, Ask { min: 1, max: CAPACITY })),
+            Step::Check => self.submit(0, acquire(KEY, TokenRequest::exactly(1))),
+            Step::Drain(region) => self.submit(region, acquire(KEY, TokenRequest { min: 1, max: CAPACITY })),
             Step::Lease => self.submit(0, lease()),
             Step::RollBack => {
                 let Some((index, item)) = self.last_check.take() else { return false };
@@ -195,7 +195,15 @@ impl World {
 
 fn lease() -> Command {
     let (edge, rate, lifetime) = (EdgeId(1), MilliRate(1_000), Nanos::from_secs(1));
-    let ask =
-        LeaseAsk { edge, key: KEY, need: 0, want: 1, rate, lifetime, usage: Vec::new(), slot: SlotAsk::NONE };
+    let ask = LeaseRequest {
+        edge,
+        key: KEY,
+        need: 0,
+        want: 1,
+        rate,
+        lifetime,
+        usage: Vec::new(),
+        slot: FallbackSlotRequest::NONE,
+    };
     Command::Lease(LeaseCommand { id: None, limit: 0, ask })
 }

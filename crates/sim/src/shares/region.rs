@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
-use leasehold_limit::{Ask, CommitMode, Limit, RegionShare};
+use leasehold_limit::{CommitMode, Limit, RegionShare, TokenRequest};
 use leasehold_model::{Key, Nanos, RefillRate, RulesVersion, Stamp, TenantId};
 use leasehold_router::{Leader, Next, Replica, Submitted};
 use leasehold_shard::{
@@ -105,7 +105,7 @@ impl Region {
     pub(super) fn commit(&mut self) {
         let Some(entry) = self.in_flight.take() else { return };
         let replies = self.shard.apply_entry(&entry);
-        self.leader.applied(&self.shard, FeatureLevels::THIS.max, replies, Nanos::ZERO);
+        self.leader.applied(&self.shard, FeatureLevels::SUPPORTED.max, replies, Nanos::ZERO);
         for (ticket, replies) in self.leader.take_finished() {
             self.replies.extend(replies.into_iter().flatten().map(|reply| (ticket.clone(), reply)));
         }
@@ -132,7 +132,7 @@ impl Region {
     }
 
     fn lead<R>(&mut self, now_ns: u64, work: impl FnOnce(&mut Leader<Ticket>, Replica<'_>) -> R) -> R {
-        let (at, level) = (self.stamp(now_ns), FeatureLevels::THIS.max);
+        let (at, level) = (self.stamp(now_ns), FeatureLevels::SUPPORTED.max);
         work(
             &mut self.leader,
             Replica { shard: &self.shard, term: self.term, at, level, spans_regions: true },
@@ -140,7 +140,7 @@ impl Region {
     }
 }
 
-pub(super) fn acquire(key: Key, ask: Ask) -> Command {
+pub(super) fn acquire(key: Key, ask: TokenRequest) -> Command {
     Command::Acquire(Acquire {
         demands: vec![Demand { key, limit: 0, ask, shadow: false }],
         ..Acquire::default()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use leasehold_control::refill::RENEW_INTERVAL;
 use leasehold_lease::recall::PROVISIONAL;
-use leasehold_limit::{Ask, RegionShare, RetryAfter};
+use leasehold_limit::{RegionShare, RetryAfter, TokenRequest};
 use leasehold_model::{Key, Nanos};
 use leasehold_router::Next;
 use leasehold_shard::{Reply, Transfer};
@@ -102,7 +102,7 @@ impl<'a> World<'a> {
                 let Arrival { region, user, .. } = self.scenario.arrivals[index];
                 let (spec, check) = (
                     self.regions[usize::from(region)].spec.clone(),
-                    acquire(Key { high: user, low: 0 }, Ask::exactly(1)),
+                    acquire(Key { high: user, low: 0 }, TokenRequest::exactly(1)),
                 );
                 self.regions[usize::from(region)].submit(self.now_ns, spec, check, &Ticket::Caller(index));
                 region.into()

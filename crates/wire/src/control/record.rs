@@ -2,7 +2,7 @@
 
 use leasehold_control::{Cluster, ClusterId, FeatureLevels, NodeRecord};
 use leasehold_model::{Epoch, Key, NodeId, ShardId};
-use leasehold_placement::{Move, Phase, Placement, ShardMap, Standing};
+use leasehold_placement::{Move, NodeState, Phase, Placement, ShardMap};
 
 use crate::part::{PartError, Problem};
 use crate::proto::leasehold::storage::v1 as storage;
@@ -61,21 +61,21 @@ pub(crate) fn node_from_proto(proto: storage::NodeRecord) -> Result<NodeRecord, 
     })
 }
 
-pub(super) fn standing_to_proto(standing: Standing) -> storage::Standing {
+pub(super) fn standing_to_proto(standing: NodeState) -> storage::Standing {
     match standing {
-        Standing::Active => storage::Standing::Active,
-        Standing::Draining => storage::Standing::Draining,
-        Standing::Leaving => storage::Standing::Leaving,
-        Standing::Dead => storage::Standing::Dead,
+        NodeState::Active => storage::Standing::Active,
+        NodeState::Draining => storage::Standing::Draining,
+        NodeState::Leaving => storage::Standing::Leaving,
+        NodeState::Dead => storage::Standing::Dead,
     }
 }
 
-pub(super) fn standing_from_proto(number: i32) -> Result<Standing, PartError> {
+pub(super) fn standing_from_proto(number: i32) -> Result<NodeState, PartError> {
     match storage::Standing::try_from(number) {
-        Ok(storage::Standing::Active) => Ok(Standing::Active),
-        Ok(storage::Standing::Draining) => Ok(Standing::Draining),
-        Ok(storage::Standing::Leaving) => Ok(Standing::Leaving),
-        Ok(storage::Standing::Dead) => Ok(Standing::Dead),
+        Ok(storage::Standing::Active) => Ok(NodeState::Active),
+        Ok(storage::Standing::Draining) => Ok(NodeState::Draining),
+        Ok(storage::Standing::Leaving) => Ok(NodeState::Leaving),
+        Ok(storage::Standing::Dead) => Ok(NodeState::Dead),
         Ok(storage::Standing::Unspecified) | Err(_) => Err(PartError::unknown("standing", number)),
     }
 }

@@ -1,7 +1,7 @@
 //! Converts the commands of a shard's log entry to and from protobuf.
 
-use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, MilliRate, Usage};
-use leasehold_limit::Ask;
+use leasehold_lease::{EdgeId, LeaseId, LeaseRequest, MilliRate, Usage};
+use leasehold_limit::TokenRequest;
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use leasehold_shard::{Acquire, Command, Demand, LeaseCommand, Refund, RefundItem, Reset, Settled};
 
@@ -62,7 +62,7 @@ pub(crate) fn acquire_from_proto(proto: storage::Acquire) -> Acquire {
 }
 
 fn lease_to_proto(lease: &LeaseCommand) -> storage::Lease {
-    let LeaseAsk { edge, key, need, want, rate, lifetime, usage, slot } = &lease.ask;
+    let LeaseRequest { edge, key, need, want, rate, lifetime, usage, slot } = &lease.ask;
     let (slot_below, slot_release) = crate::slot::to_proto(*slot);
     let Key { high: edge_high, low: edge_low } = Key::from_u128(edge.0);
     let usage = usage.iter().map(|&Usage { lease, spent_total, returned_total }| storage::LeaseUsage {
@@ -93,7 +93,7 @@ fn lease_from_proto(proto: storage::Lease) -> LeaseCommand {
         spent_total: usage.spent_total,
         returned_total: usage.returned_total,
     });
-    let ask = LeaseAsk {
+    let ask = LeaseRequest {
         edge: EdgeId(Key { high: proto.edge_high, low: proto.edge_low }.to_u128()),
         key: Key { high: proto.key_high, low: proto.key_low },
         need: proto.need,
@@ -141,7 +141,7 @@ fn demand_from_proto(proto: storage::Demand) -> Demand {
     Demand {
         key: Key { high: proto.key_high, low: proto.key_low },
         limit: proto.limit,
-        ask: Ask { min: proto.min, max: proto.max },
+        ask: TokenRequest { min: proto.min, max: proto.max },
         shadow: proto.shadow,
     }
 }

@@ -1,6 +1,6 @@
 //! Round trips and invalid input for entries and replies.
 
-use leasehold_limit::{Algorithm, Ask};
+use leasehold_limit::{Algorithm, TokenRequest};
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_shard::{Acquire, Command, Demand};
 use proptest::collection::vec;
@@ -74,7 +74,7 @@ fn a_request_for_one_counter_takes_few_bytes() {
         LimitSpec { tenant: TenantId(u64::MAX), version: RulesVersion(9), since: Stamp(1 << 60), limit };
     let command = |seq| {
         let key = Key { high: u64::MAX, low: seq };
-        let demands = vec![Demand { key, limit: 0, ask: Ask::exactly(1), shadow: false }];
+        let demands = vec![Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
         let id = Some(RequestId { session: u128::MAX, seq });
         Command::Acquire(Acquire { id, remember_denial: false, demands })
     };

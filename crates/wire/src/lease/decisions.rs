@@ -7,7 +7,7 @@ use crate::proto::leasehold::v1 as proto;
 pub struct Decisions {
     /// By verdict.
     pub verdicts: Verdicts,
-    /// By domain and rule name, which the node may not know. At most [`super::ASKS_MAX`].
+    /// By domain and rule name, which the node may not know. At most [`super::BATCH_REQUESTS_MAX`].
     pub rules: Vec<((String, String), RuleCounts)>,
 }
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, MilliRate, SlotAsk, Usage};
-use leasehold_limit::Ask as Units;
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseId, LeaseRequest, MilliRate, Usage};
+use leasehold_limit::TokenRequest as Units;
 use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId, TraceContext};
 use leasehold_shard::{Demand, LimitSpec, RefundItem, Settled};
 
-use super::{ASKS_MAX, ITEMS_MAX, LeaseProtoError, USAGE_MAX, bounded, limit_from_proto};
+use super::{BATCH_REQUESTS_MAX, ITEMS_MAX, LeaseProtoError, USAGE_MAX, bounded, limit_from_proto};
 use crate::limit::options;
 use crate::part::{PartError, Problem, each};
 use crate::proto::leasehold::v1 as proto;
@@ -17,18 +17,18 @@ use proto::ask::Ask as Proto;
 
 /// A batch of requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Asks {
+pub struct RequestBatch {
     /// The limits that the requests refer to.
-    pub limits: Vec<AskedLimit>,
+    pub limits: Vec<RequestedLimit>,
     /// The requests. Each limit index in them is valid for `limits`.
-    pub asks: Vec<Ask>,
+    pub asks: Vec<BatchedRequest>,
     /// For each session, the sequence number below which nothing will be retried.
     pub settled: Vec<Settled>,
 }
 
 /// A limit that requests refer to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AskedLimit {
+pub struct RequestedLimit {
     /// The limit.
     pub spec: LimitSpec,
     /// Whether it is global or per region.
@@ -37,7 +37,7 @@ pub struct AskedLimit {
 
 /// One request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ask {
+pub struct BatchedRequest {
     /// Matches the response to the request. Unique among a stream's in-flight requests.
     pub tag: u64,
     /// The idempotency key, which a retry repeats.
@@ -47,14 +47,14 @@ pub struct Ask {
     /// The trace context of the client's request, if that is traced.
     pub trace: Option<TraceContext>,
     /// The operation.
-    pub what: What,
+    pub what: RequestKind,
 }
 
 /// The operation of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum RequestKind {
     /// Lease tokens.
-    Lease(AskedLease),
+    Lease(RequestedLease),
     /// Charge all counters or none.
     Acquire(Vec<Demand>),
     /// Evaluate an acquire without charging it.
@@ -69,30 +69,30 @@ pub enum What {
 
 /// A lease request without the holder's id, which the stream's hello carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AskedLease {
+pub struct RequestedLease {
     /// The counter.
     pub key: Key,
-    /// Position in [`Asks::limits`].
+    /// Position in [`RequestBatch::limits`].
     pub limit: u32,
-    /// See [`LeaseAsk::need`].
+    /// See [`LeaseRequest::need`].
     pub need: u64,
-    /// See [`LeaseAsk::want`].
+    /// See [`LeaseRequest::want`].
     pub want: u64,
-    /// See [`LeaseAsk::rate`].
+    /// See [`LeaseRequest::rate`].
     pub rate: MilliRate,
-    /// See [`LeaseAsk::lifetime`].
+    /// See [`LeaseRequest::lifetime`].
     pub lifetime: Nanos,
-    /// See [`LeaseAsk::usage`].
+    /// See [`LeaseRequest::usage`].
     pub usage: Vec<Usage>,
-    /// See [`LeaseAsk::slot`].
-    pub slot: SlotAsk,
+    /// See [`LeaseRequest::slot`].
+    pub slot: FallbackSlotRequest,
 }
 
-impl AskedLease {
+impl RequestedLease {
     /// `limit` is the limit's index in the batch.
     #[must_use]
-    pub fn new(ask: &LeaseAsk, limit: u32) -> Self {
-        let LeaseAsk { edge: _, key, need, want, rate, lifetime, usage, slot } = ask;
+    pub fn new(ask: &LeaseRequest, limit: u32) -> Self {
+        let LeaseRequest { edge: _, key, need, want, rate, lifetime, usage, slot } = ask;
         Self {
             key: *key,
             limit,
@@ -107,14 +107,14 @@ impl AskedLease {
 
     /// Adds the holder's id.
     #[must_use]
-    pub fn by(self, edge: EdgeId) -> LeaseAsk {
+    pub fn by(self, edge: EdgeId) -> LeaseRequest {
         let Self { key, limit: _, need, want, rate, lifetime, usage, slot } = self;
-        LeaseAsk { edge, key, need, want, rate, lifetime, usage, slot }
+        LeaseRequest { edge, key, need, want, rate, lifetime, usage, slot }
     }
 }
 
-impl From<Asks> for proto::Asks {
-    fn from(asks: Asks) -> Self {
+impl From<RequestBatch> for proto::Asks {
+    fn from(asks: RequestBatch) -> Self {
         let mut sessions = Sessions::default();
         let list = asks.asks.into_iter().map(|ask| ask_to_proto(ask, &asks.limits, &mut sessions)).collect();
         for Settled { session, below } in asks.settled {
@@ -126,13 +126,13 @@ impl From<Asks> for proto::Asks {
     }
 }
 
-impl TryFrom<proto::Asks> for Asks {
+impl TryFrom<proto::Asks> for RequestBatch {
     type Error = LeaseProtoError;
 
     fn try_from(proto: proto::Asks) -> Result<Self, LeaseProtoError> {
-        bounded(&proto.limits, ASKS_MAX, "asks.limits")?;
-        bounded(&proto.sessions, ASKS_MAX, "asks.sessions")?;
-        bounded(&proto.asks, ASKS_MAX, "asks.asks")?;
+        bounded(&proto.limits, BATCH_REQUESTS_MAX, "asks.limits")?;
+        bounded(&proto.sessions, BATCH_REQUESTS_MAX, "asks.sessions")?;
+        bounded(&proto.asks, BATCH_REQUESTS_MAX, "asks.asks")?;
         let limits: Vec<_> = (0..)
             .zip(&proto.limits)
             .map(|(index, limit)| asked_limit(index, limit))
@@ -167,8 +167,8 @@ fn session(proto: &proto::Session) -> u128 {
     Key { high: proto.high, low: proto.low }.to_u128()
 }
 
-impl From<&AskedLimit> for proto::AskedLimit {
-    fn from(AskedLimit { spec, scope }: &AskedLimit) -> Self {
+impl From<&RequestedLimit> for proto::AskedLimit {
+    fn from(RequestedLimit { spec, scope }: &RequestedLimit) -> Self {
         Self {
             tenant: spec.tenant.0,
             rules_version: spec.version.0,
@@ -183,18 +183,18 @@ impl From<&AskedLimit> for proto::AskedLimit {
     }
 }
 
-fn asked_limit(index: usize, proto: &proto::AskedLimit) -> Result<AskedLimit, LeaseProtoError> {
+fn asked_limit(index: usize, proto: &proto::AskedLimit) -> Result<RequestedLimit, LeaseProtoError> {
     let limit = limit_from_proto(index, proto.limit.as_ref())?;
     let limit =
         options::apply(limit, proto.options).map_err(|error| LeaseProtoError::Limit { index, error })?;
     let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.rules_version));
     let scope = if proto.regional { Scope::Region } else { Scope::Global };
-    Ok(AskedLimit { spec: LimitSpec { tenant, version, since: Stamp(proto.since), limit }, scope })
+    Ok(RequestedLimit { spec: LimitSpec { tenant, version, since: Stamp(proto.since), limit }, scope })
 }
 
 fn ask_to_proto(
-    Ask { tag, id, budget, trace, what }: Ask,
-    limits: &[AskedLimit],
+    BatchedRequest { tag, id, budget, trace, what }: BatchedRequest,
+    limits: &[RequestedLimit],
     sessions: &mut Sessions,
 ) -> proto::Ask {
     let exact =
@@ -204,21 +204,21 @@ fn ask_to_proto(
         limit.is_some_and(|limit| limit.spec.limit.needs_options())
     };
     let ask = match what {
-        What::Lease(lease) => Some(Proto::Lease(lease_to_proto(&lease))),
-        What::Acquire(demands) if demands.iter().any(needs_options) => {
+        RequestKind::Lease(lease) => Some(Proto::Lease(lease_to_proto(&lease))),
+        RequestKind::Acquire(demands) if demands.iter().any(needs_options) => {
             Some(Proto::AcquireWithOptions(exact(&demands)))
         }
-        What::Acquire(demands) => Some(Proto::Acquire(exact(&demands))),
-        What::Preview(demands) => Some(Proto::Preview(exact(&demands))),
-        What::Refund(items) => {
+        RequestKind::Acquire(demands) => Some(Proto::Acquire(exact(&demands))),
+        RequestKind::Preview(demands) => Some(Proto::Preview(exact(&demands))),
+        RequestKind::Refund(items) => {
             let items = items.iter().map(item_to_proto).collect();
             Some(Proto::Refund(proto::RefundedCharges { items }))
         }
-        What::Reset(keys) => Some(Proto::Reset(proto::CounterKeys {
+        RequestKind::Reset(keys) => Some(Proto::Reset(proto::CounterKeys {
             key_high: keys.iter().map(|key| key.high).collect(),
             key_low: keys.iter().map(|key| key.low).collect(),
         })),
-        What::Later => None,
+        RequestKind::Later => None,
     };
     proto::Ask {
         tag,
@@ -231,29 +231,33 @@ fn ask_to_proto(
     }
 }
 
-fn ask_from_proto(proto: proto::Ask, sessions: &[u128], limit_count: usize) -> Result<Ask, PartError> {
+fn ask_from_proto(
+    proto: proto::Ask,
+    sessions: &[u128],
+    limit_count: usize,
+) -> Result<BatchedRequest, PartError> {
     let session = at(proto.session, sessions, "session")?;
     let what = match proto.ask {
-        None => What::Later,
-        Some(Proto::Lease(lease)) => What::Lease(lease_from_proto(&lease, limit_count)?),
+        None => RequestKind::Later,
+        Some(Proto::Lease(lease)) => RequestKind::Lease(lease_from_proto(&lease, limit_count)?),
         Some(Proto::Acquire(exact) | Proto::AcquireWithOptions(exact)) => {
-            What::Acquire(demands(&exact.demands, limit_count, "acquire.demands")?)
+            RequestKind::Acquire(demands(&exact.demands, limit_count, "acquire.demands")?)
         }
         Some(Proto::Preview(exact)) => {
-            What::Preview(demands(&exact.demands, limit_count, "preview.demands")?)
+            RequestKind::Preview(demands(&exact.demands, limit_count, "preview.demands")?)
         }
         Some(Proto::Refund(refund)) => {
             check_items(&refund.items, "refund.items")?;
-            What::Refund(refund.items.iter().map(item_from_proto).collect())
+            RequestKind::Refund(refund.items.iter().map(item_from_proto).collect())
         }
-        Some(Proto::Reset(reset)) => What::Reset(keys(&reset)?),
+        Some(Proto::Reset(reset)) => RequestKind::Reset(keys(&reset)?),
     };
     let budget = (proto.budget > 0).then_some(Nanos(proto.budget));
     let trace = proto.trace.as_ref().and_then(trace::from_proto);
-    Ok(Ask { tag: proto.tag, id: RequestId { session, seq: proto.seq }, budget, trace, what })
+    Ok(BatchedRequest { tag: proto.tag, id: RequestId { session, seq: proto.seq }, budget, trace, what })
 }
 
-fn lease_to_proto(lease: &AskedLease) -> proto::LeaseAsk {
+fn lease_to_proto(lease: &RequestedLease) -> proto::LeaseAsk {
     let usage = |usage: &Usage| proto::LeaseUsage {
         lease: usage.lease.0,
         spent: usage.spent_total,
@@ -274,14 +278,14 @@ fn lease_to_proto(lease: &AskedLease) -> proto::LeaseAsk {
     }
 }
 
-fn lease_from_proto(proto: &proto::LeaseAsk, limit_count: usize) -> Result<AskedLease, PartError> {
+fn lease_from_proto(proto: &proto::LeaseAsk, limit_count: usize) -> Result<RequestedLease, PartError> {
     bounded(&proto.usage, USAGE_MAX, "lease.usage")?;
     let usage = |usage: &proto::LeaseUsage| Usage {
         lease: LeaseId(usage.lease),
         spent_total: usage.spent,
         returned_total: usage.returned,
     };
-    Ok(AskedLease {
+    Ok(RequestedLease {
         key: Key { high: proto.key_high, low: proto.key_low },
         limit: position(proto.limit, limit_count, "lease.limit")?,
         need: proto.need,

@@ -1,6 +1,6 @@
 //! A node's responses to a sidecar's requests.
 
-use leasehold_lease::Leased;
+use leasehold_lease::LeaseReply;
 use leasehold_shard::{Acquired, Refusal};
 
 use crate::part::{PartError, Problem};
@@ -23,8 +23,8 @@ pub enum Outcome {
     /// The result of a lease request.
     Leased {
         /// The grant, or the reason that there is none.
-        leased: Leased,
-        /// The holder gets one of this many parts of the fallback share of [`Leased::slot`]. At least 1.
+        leased: LeaseReply,
+        /// The holder gets one of this many parts of the fallback share of [`LeaseReply::slot`]. At least 1.
         slot_parts: u32,
     },
     /// The result of an acquire or a preview.
@@ -36,12 +36,12 @@ pub enum Outcome {
     /// The owner refuses it.
     Refused(Refusal),
     /// No owner decided the request.
-    Unanswered(Unanswered),
+    Unanswered(UndecidedReason),
 }
 
 /// Why no owner decided a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unanswered {
+pub enum UndecidedReason {
     /// No owner was reachable, or the outcome is unknown.
     #[error("no owner was reachable, or the outcome is unknown")]
     Unreachable,
@@ -61,8 +61,8 @@ impl From<Answer> for proto::LeaseAnswer {
             Outcome::Reset(held) => Proto::Reset(held),
             Outcome::Refused(refusal) => Proto::Refused(reply::refusal_to_proto(refusal)),
             Outcome::Unanswered(unanswered) => Proto::Unanswered(match unanswered {
-                Unanswered::Unreachable => proto::Unanswered::Unreachable.into(),
-                Unanswered::Overloaded => proto::Unanswered::Overloaded.into(),
+                UndecidedReason::Unreachable => proto::Unanswered::Unreachable.into(),
+                UndecidedReason::Overloaded => proto::Unanswered::Overloaded.into(),
             }),
         };
         Self { tag, answer: Some(answer) }
@@ -75,19 +75,19 @@ impl TryFrom<proto::LeaseAnswer> for Answer {
     fn try_from(proto: proto::LeaseAnswer) -> Result<Self, PartError> {
         let outcome = match proto.answer {
             // A kind from a later version, so the outcome is unknown here.
-            None => Outcome::Unanswered(Unanswered::Unreachable),
+            None => Outcome::Unanswered(UndecidedReason::Unreachable),
             Some(Proto::Granted(granted)) => granted_from_proto(&granted)?,
             Some(Proto::Decided(decided)) => Outcome::Acquired(reply::acquired_from_proto(&decided)),
             Some(Proto::Refunded(refunded)) => Outcome::Refunded(refunded.units),
             Some(Proto::Reset(held)) => Outcome::Reset(held),
             // A refusal from a later version is also treated as an unknown outcome.
             Some(Proto::Refused(refused)) => reply::refusal_from_proto(&refused)
-                .map_or(Outcome::Unanswered(Unanswered::Unreachable), Outcome::Refused),
+                .map_or(Outcome::Unanswered(UndecidedReason::Unreachable), Outcome::Refused),
             Some(Proto::Unanswered(number)) => Outcome::Unanswered(match number.try_into() {
-                Ok(proto::Unanswered::Overloaded) => Unanswered::Overloaded,
+                Ok(proto::Unanswered::Overloaded) => UndecidedReason::Overloaded,
                 // A later version may add more specific reasons.
                 Ok(proto::Unanswered::Unspecified | proto::Unanswered::Unreachable) | Err(_) => {
-                    Unanswered::Unreachable
+                    UndecidedReason::Unreachable
                 }
             }),
         };

@@ -6,7 +6,7 @@ use crate::proto::leasehold::v1 as proto;
 
 /// One key of the sample. The node may not know its rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AskedKey {
+pub struct KeySample {
     /// The rule's domain.
     pub domain: String,
     /// The rule.
@@ -19,14 +19,14 @@ pub struct AskedKey {
     pub refused: u64,
 }
 
-impl From<AskedKey> for proto::AskedKey {
-    fn from(asked: AskedKey) -> Self {
-        let AskedKey { domain, rule, key: Key { high, low }, drawn, refused } = asked;
+impl From<KeySample> for proto::AskedKey {
+    fn from(asked: KeySample) -> Self {
+        let KeySample { domain, rule, key: Key { high, low }, drawn, refused } = asked;
         Self { domain, rule, key_high: high, key_low: low, drawn, refused }
     }
 }
 
-impl From<proto::AskedKey> for AskedKey {
+impl From<proto::AskedKey> for KeySample {
     fn from(proto: proto::AskedKey) -> Self {
         let proto::AskedKey { domain, rule, key_high: high, key_low: low, drawn, refused } = proto;
         Self { domain, rule, key: Key { high, low }, drawn, refused }

@@ -1,6 +1,6 @@
 //! Round trips, forward compatibility and invalid input for the stream's messages.
 
-use leasehold_lease::{EdgeId, LeaseId, Leased, MilliRate, SlotAsk, Usage};
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, MilliRate, Usage};
 use leasehold_limit::rules::Scope;
 use leasehold_limit::{DomainSecret, RetryAfter};
 use leasehold_model::{Nanos, NodeId, RequestId, RulesVersion, ShardId, Stamp};
@@ -20,14 +20,14 @@ fn hello() -> impl Strategy<Value = Hello> {
     })
 }
 
-fn lease(limits: u32) -> impl Strategy<Value = AskedLease> {
+fn lease(limits: u32) -> impl Strategy<Value = RequestedLease> {
     let usage = any::<(u64, u64, u64)>().prop_map(|(lease, spent_total, returned_total)| Usage {
         lease: LeaseId(lease),
         spent_total,
         returned_total,
     });
     (arbitrary::key(), 0..limits, any::<[u64; 4]>(), vec(usage, 0..4), arbitrary::slot_ask()).prop_map(
-        |(key, limit, [need, want, rate, lifetime], usage, slot)| AskedLease {
+        |(key, limit, [need, want, rate, lifetime], usage, slot)| RequestedLease {
             key,
             limit,
             need,
@@ -40,55 +40,56 @@ fn lease(limits: u32) -> impl Strategy<Value = AskedLease> {
     )
 }
 
-fn what(limits: u32) -> impl Strategy<Value = What> {
+fn what(limits: u32) -> impl Strategy<Value = RequestKind> {
     let demands = vec(arbitrary::demand(0..limits), 1..4);
     let items = vec((arbitrary::key(), any::<(u64, u64)>()), 1..4).prop_map(|items| {
         let item = |(key, (cost, at))| RefundItem { key, cost, charged_at: Stamp(at) };
         items.into_iter().map(item).collect()
     });
     prop_oneof![
-        lease(limits).prop_map(What::Lease),
-        demands.clone().prop_map(What::Acquire),
-        demands.prop_map(What::Preview),
-        items.prop_map(What::Refund),
-        vec(arbitrary::key(), 1..4).prop_map(What::Reset),
-        Just(What::Later),
+        lease(limits).prop_map(RequestKind::Lease),
+        demands.clone().prop_map(RequestKind::Acquire),
+        demands.prop_map(RequestKind::Preview),
+        items.prop_map(RequestKind::Refund),
+        vec(arbitrary::key(), 1..4).prop_map(RequestKind::Reset),
+        Just(RequestKind::Later),
     ]
 }
 
-fn asks() -> impl Strategy<Value = Asks> {
+fn asks() -> impl Strategy<Value = RequestBatch> {
     let limit = (arbitrary::spec(), select(vec![Scope::Global, Scope::Region]))
-        .prop_map(|(spec, scope)| AskedLimit { spec, scope });
+        .prop_map(|(spec, scope)| RequestedLimit { spec, scope });
     // Few sessions, so that requests share them.
     let id = (0..3u128, any::<u64>()).prop_map(|(session, seq)| RequestId { session, seq });
     let parts = (any::<u64>(), id, option::of(1..u64::MAX), option::of(arbitrary::trace()), what(3));
-    let ask = parts.prop_map(|(tag, id, budget, trace, what)| Ask {
+    let ask = parts.prop_map(|(tag, id, budget, trace, what)| BatchedRequest {
         tag,
         id,
         budget: budget.map(Nanos),
         trace,
         what,
     });
-    let settled = option::of((0..5u128, 1..u64::MAX))
-        .prop_map(|told| told.into_iter().map(|(session, below)| Settled { session, below }).collect());
-    (vec(limit, 3..5), vec(ask, 0..6), settled).prop_map(|(limits, asks, settled)| Asks {
+    let settled = option::of((0..5u128, 1..u64::MAX)).prop_map(|reported| {
+        reported.into_iter().map(|(session, below)| Settled { session, below }).collect()
+    });
+    (vec(limit, 3..5), vec(ask, 0..6), settled).prop_map(|(limits, asks, settled)| RequestBatch {
         limits,
         asks,
         settled,
     })
 }
 
-fn request() -> impl Strategy<Value = LeaseRequest> {
+fn request() -> impl Strategy<Value = StreamRequest> {
     prop_oneof![
-        hello().prop_map(LeaseRequest::Hello),
-        hello().prop_map(LeaseRequest::DirectHello),
-        asks().prop_map(LeaseRequest::Asks),
-        Just(LeaseRequest::Bye),
-        Just(LeaseRequest::Later),
+        hello().prop_map(StreamRequest::Hello),
+        hello().prop_map(StreamRequest::DirectHello),
+        asks().prop_map(StreamRequest::Asks),
+        Just(StreamRequest::Bye),
+        Just(StreamRequest::Later),
     ]
 }
 
-fn leased() -> impl Strategy<Value = Leased> {
+fn leased() -> impl Strategy<Value = LeaseReply> {
     let retry = prop_oneof![
         Just(None),
         Just(Some(RetryAfter::Never)),
@@ -96,7 +97,7 @@ fn leased() -> impl Strategy<Value = Leased> {
     ];
     let lease = option::of(any::<(u64, u64)>());
     (lease, any::<[u64; 5]>(), option::of(any::<u64>()), retry, option::of(any::<u16>())).prop_map(
-        |(lease, [sync, lifetime, remaining, reset_after, at], gate, retry_after, slot)| Leased {
+        |(lease, [sync, lifetime, remaining, reset_after, at], gate, retry_after, slot)| LeaseReply {
             lease: lease.map(|(lease, _)| LeaseId(lease)),
             granted: lease.map_or(0, |(_, granted)| granted),
             sync,
@@ -120,7 +121,7 @@ fn outcome() -> impl Strategy<Value = Outcome> {
         vec(any::<u64>(), 0..4).prop_map(Outcome::Refunded),
         any::<u32>().prop_map(Outcome::Reset),
         arbitrary::refusal().prop_map(Outcome::Refused),
-        select(vec![Unanswered::Unreachable, Unanswered::Overloaded]).prop_map(Outcome::Unanswered),
+        select(vec![UndecidedReason::Unreachable, UndecidedReason::Overloaded]).prop_map(Outcome::Unanswered),
     ]
 }
 
@@ -140,7 +141,7 @@ fn rules() -> impl Strategy<Value = RuleSet> {
     )
 }
 
-fn response() -> impl Strategy<Value = LeaseResponse> {
+fn response() -> impl Strategy<Value = StreamResponse> {
     let welcome = (1..9u32, any::<u64>(), "[a-z]{0,9}", "[a-z]{0,9}", 1..u32::MAX).prop_map(
         |(feature_level, node, node_name, region, asks_max)| Welcome {
             feature_level,
@@ -152,21 +153,21 @@ fn response() -> impl Strategy<Value = LeaseResponse> {
     );
     let answer = (any::<u64>(), outcome()).prop_map(|(tag, outcome)| Answer { tag, outcome });
     prop_oneof![
-        welcome.prop_map(LeaseResponse::Welcome),
-        rules().prop_map(LeaseResponse::Rules),
-        vec(answer, 0..6).prop_map(LeaseResponse::Answers),
-        vec(option::of((1..u64::MAX).prop_map(NodeId)), 0..6).prop_map(LeaseResponse::ShardLeaders),
-        Just(LeaseResponse::GoAway),
-        Just(LeaseResponse::Later),
+        welcome.prop_map(StreamResponse::Welcome),
+        rules().prop_map(StreamResponse::Rules),
+        vec(answer, 0..6).prop_map(StreamResponse::Answers),
+        vec(option::of((1..u64::MAX).prop_map(NodeId)), 0..6).prop_map(StreamResponse::ShardLeaders),
+        Just(StreamResponse::GoAway),
+        Just(StreamResponse::Later),
     ]
 }
 
 /// A request as the other side reads it from bytes.
-fn read_request(bytes: &[u8]) -> Result<LeaseRequest, LeaseProtoError> {
+fn read_request(bytes: &[u8]) -> Result<StreamRequest, LeaseProtoError> {
     proto::LeaseRequest::decode(bytes).unwrap().try_into()
 }
 
-fn read_response(bytes: &[u8]) -> Result<LeaseResponse, LeaseProtoError> {
+fn read_response(bytes: &[u8]) -> Result<StreamResponse, LeaseProtoError> {
     proto::LeaseResponse::decode(bytes).unwrap().try_into()
 }
 
@@ -186,10 +187,10 @@ proptest! {
     #[test]
     fn bytes_of_any_kind_never_panic(bytes in vec(any::<u8>(), 0..300)) {
         if let Ok(proto) = proto::LeaseRequest::decode(&*bytes) {
-            let _ = LeaseRequest::try_from(proto);
+            let _ = StreamRequest::try_from(proto);
         }
         if let Ok(proto) = proto::LeaseResponse::decode(&*bytes) {
-            let _ = LeaseResponse::try_from(proto);
+            let _ = StreamResponse::try_from(proto);
         }
     }
 
@@ -203,7 +204,7 @@ proptest! {
             bytes[at] = with;
         }
         if let Ok(proto) = proto::LeaseRequest::decode(&*bytes) {
-            let _ = LeaseRequest::try_from(proto);
+            let _ = StreamRequest::try_from(proto);
         }
         let mut bytes = proto::LeaseResponse::from(response).encode_to_vec();
         if !bytes.is_empty() {
@@ -211,7 +212,7 @@ proptest! {
             bytes[at] = with;
         }
         if let Ok(proto) = proto::LeaseResponse::decode(&*bytes) {
-            let _ = LeaseResponse::try_from(proto);
+            let _ = StreamResponse::try_from(proto);
         }
     }
 }
@@ -228,7 +229,7 @@ fn asking(ask: proto::ask::Ask) -> proto::Asks {
 
 fn check_refused(asks: proto::Asks, expected: &str) {
     let message = Some(proto::lease_request::Message::Asks(asks));
-    let refused = LeaseRequest::try_from(proto::LeaseRequest { message }).unwrap_err();
+    let refused = StreamRequest::try_from(proto::LeaseRequest { message }).unwrap_err();
     assert_eq!(refused.to_string(), expected);
     let (field, problem) = refused.parts();
     assert!(expected.starts_with(&field) && expected.ends_with(&problem), "{field}, {problem}");
@@ -258,12 +259,15 @@ fn a_session_index_out_of_range_is_refused() {
 
 #[test]
 fn more_than_the_bounds_is_refused() {
-    let many = proto::Asks { asks: vec![proto::Ask::default(); ASKS_MAX + 1], ..proto::Asks::default() };
-    check_refused(many, "asks.asks: 1025 are too many, 1024 are the most");
     let many =
-        proto::Asks { sessions: vec![proto::Session::default(); ASKS_MAX + 1], ..proto::Asks::default() };
+        proto::Asks { asks: vec![proto::Ask::default(); BATCH_REQUESTS_MAX + 1], ..proto::Asks::default() };
+    check_refused(many, "asks.asks: 1025 are too many, 1024 are the most");
+    let many = proto::Asks {
+        sessions: vec![proto::Session::default(); BATCH_REQUESTS_MAX + 1],
+        ..proto::Asks::default()
+    };
     check_refused(many, "asks.sessions: 1025 are too many, 1024 are the most");
-    let many = proto::Asks { limits: vec![a_limit(); ASKS_MAX + 1], ..proto::Asks::default() };
+    let many = proto::Asks { limits: vec![a_limit(); BATCH_REQUESTS_MAX + 1], ..proto::Asks::default() };
     check_refused(many, "asks.limits: 1025 are too many, 1024 are the most");
     let usage = vec![proto::LeaseUsage::default(); USAGE_MAX + 1];
     let lease = proto::LeaseAsk { usage, ..proto::LeaseAsk::default() };
@@ -313,7 +317,7 @@ fn tokens_without_a_lease_are_refused() {
     let granted = proto::Granted { granted: 1, ..proto::Granted::default() };
     let answer = proto::LeaseAnswer { tag: 1, answer: Some(proto::lease_answer::Answer::Granted(granted)) };
     let message = Some(proto::lease_response::Message::Answers(proto::Answers { answers: vec![answer] }));
-    let refused = LeaseResponse::try_from(proto::LeaseResponse { message }).unwrap_err();
+    let refused = StreamResponse::try_from(proto::LeaseResponse { message }).unwrap_err();
     assert_eq!(
         refused.to_string(),
         "answers[0].granted.lease: it is absent, or of a kind that a later version added"
@@ -406,21 +410,21 @@ fn fields_of_a_later_version_are_skipped() {
     let request = LaterRequest { hello: Some(hello), ..LaterRequest::default() };
     let (name, version) = (String::new(), String::new());
     let read = Hello { edge: EdgeId(7), feature_level: 3, name, version };
-    assert_eq!(read_request(&request.encode_to_vec()), Ok(LeaseRequest::Hello(read)));
+    assert_eq!(read_request(&request.encode_to_vec()), Ok(StreamRequest::Hello(read)));
 
     let answer = LaterAnswer { tag: 4, reset: Some(2), verdict: Some("fine".into()) };
     let answers = Some(LaterAnswers { answers: vec![answer] });
     let response = LaterResponse { answers, advice: None };
     let read = Answer { tag: 4, outcome: Outcome::Reset(2) };
-    assert_eq!(read_response(&response.encode_to_vec()), Ok(LeaseResponse::Answers(vec![read])));
+    assert_eq!(read_response(&response.encode_to_vec()), Ok(StreamResponse::Answers(vec![read])));
 }
 
 #[test]
 fn messages_of_a_later_version_are_skipped() {
     let request = LaterRequest { telemetry: Some(LaterHello::default()), ..LaterRequest::default() };
-    assert_eq!(read_request(&request.encode_to_vec()), Ok(LeaseRequest::Later));
+    assert_eq!(read_request(&request.encode_to_vec()), Ok(StreamRequest::Later));
     let response = LaterResponse { answers: None, advice: Some("slow down".into()) };
-    assert_eq!(read_response(&response.encode_to_vec()), Ok(LeaseResponse::Later));
+    assert_eq!(read_response(&response.encode_to_vec()), Ok(StreamResponse::Later));
 }
 
 #[test]
@@ -433,19 +437,19 @@ fn unknown_requests_and_responses_do_not_affect_the_others() {
     };
     let request = LaterRequest { asks: Some(asks), ..LaterRequest::default() };
     let id = RequestId { session: 0, seq: 0 };
-    let ask = |tag| Ask { tag, id, budget: None, trace: None, what: What::Later };
-    let read = Asks { asks: vec![ask(8), ask(9)], ..Asks::default() };
-    assert_eq!(read_request(&request.encode_to_vec()), Ok(LeaseRequest::Asks(read)));
+    let ask = |tag| BatchedRequest { tag, id, budget: None, trace: None, what: RequestKind::Later };
+    let read = RequestBatch { asks: vec![ask(8), ask(9)], ..RequestBatch::default() };
+    assert_eq!(read_request(&request.encode_to_vec()), Ok(StreamRequest::Asks(read)));
 
     let later = LaterAnswer { tag: 5, reset: None, verdict: Some("perhaps".into()) };
     let known = LaterAnswer { tag: 6, reset: Some(1), verdict: None };
     let response =
         LaterResponse { answers: Some(LaterAnswers { answers: vec![later, known] }), advice: None };
     let read = vec![
-        Answer { tag: 5, outcome: Outcome::Unanswered(Unanswered::Unreachable) },
+        Answer { tag: 5, outcome: Outcome::Unanswered(UndecidedReason::Unreachable) },
         Answer { tag: 6, outcome: Outcome::Reset(1) },
     ];
-    assert_eq!(read_response(&response.encode_to_vec()), Ok(LeaseResponse::Answers(read)));
+    assert_eq!(read_response(&response.encode_to_vec()), Ok(StreamResponse::Answers(read)));
 }
 
 #[test]
@@ -455,7 +459,7 @@ fn reasons_of_a_later_version_are_no_answer() {
         proto::lease_answer::Answer::Refused(proto::AskRefused { refusal: 23, tenant: 1 }),
     ] {
         let read = Answer::try_from(proto::LeaseAnswer { tag: 1, answer: Some(answer) }).unwrap();
-        assert_eq!(read.outcome, Outcome::Unanswered(Unanswered::Unreachable));
+        assert_eq!(read.outcome, Outcome::Unanswered(UndecidedReason::Unreachable));
     }
 }
 
@@ -463,7 +467,7 @@ fn reasons_of_a_later_version_are_no_answer() {
 fn a_thousand_typical_requests_take_a_tenth_of_the_size_limit() {
     let key = leasehold_model::Key::from_u128(u128::MAX);
     let usage = |lease| Usage { lease: LeaseId(lease), spent_total: 1_000, returned_total: 0 };
-    let lease = AskedLease {
+    let lease = RequestedLease {
         key,
         limit: 0,
         need: 1,
@@ -471,14 +475,14 @@ fn a_thousand_typical_requests_take_a_tenth_of_the_size_limit() {
         rate: MilliRate(1_000_000),
         lifetime: Nanos::from_secs(5),
         usage: vec![usage(1 << 40), usage(1 << 41)],
-        slot: SlotAsk::ANY,
+        slot: FallbackSlotRequest::ANY,
     };
-    let ask = |seq| Ask {
+    let ask = |seq| BatchedRequest {
         tag: seq,
         id: RequestId { session: u128::MAX, seq },
         budget: Some(Nanos::from_secs(1)),
         trace: None,
-        what: What::Lease(lease.clone()),
+        what: RequestKind::Lease(lease.clone()),
     };
     let asks = (0..1 << 10).map(ask);
     let limit = Limit::try_from(a_limit().limit.as_ref().unwrap()).unwrap();
@@ -488,15 +492,15 @@ fn a_thousand_typical_requests_take_a_tenth_of_the_size_limit() {
         since: Stamp::ZERO,
         limit,
     };
-    let limits = vec![AskedLimit { spec, scope: Scope::Global }];
-    let asks = Asks { limits, asks: asks.collect(), settled: Vec::new() };
-    let bytes = proto::LeaseRequest::from(LeaseRequest::Asks(asks)).encoded_len();
+    let limits = vec![RequestedLimit { spec, scope: Scope::Global }];
+    let asks = RequestBatch { limits, asks: asks.collect(), settled: Vec::new() };
+    let bytes = proto::LeaseRequest::from(StreamRequest::Asks(asks)).encoded_len();
     assert!(bytes < REQUEST_BYTES_MAX / 10, "{bytes}");
 }
 
 #[test]
 fn a_lease_request_is_restored_with_its_holder_id() {
-    let ask = AskedLease {
+    let ask = RequestedLease {
         key: leasehold_model::Key::MIN,
         limit: 3,
         need: 1,
@@ -504,8 +508,8 @@ fn a_lease_request_is_restored_with_its_holder_id() {
         rate: MilliRate(4),
         lifetime: Nanos(5),
         usage: Vec::new(),
-        slot: SlotAsk::ANY,
+        slot: FallbackSlotRequest::ANY,
     };
-    assert_eq!(AskedLease::new(&ask.clone().by(EdgeId(9)), 3), ask);
+    assert_eq!(RequestedLease::new(&ask.clone().by(EdgeId(9)), 3), ask);
     assert_eq!(ask.by(EdgeId(9)).edge, EdgeId(9));
 }

@@ -83,18 +83,19 @@ fn a_sidecar_sends_what_an_older_node_would_miscount_as_a_kind_that_it_refuses()
     use leasehold_model::{Key, RequestId, RulesVersion, Stamp, TenantId};
     use leasehold_shard::{Demand, LimitSpec};
 
-    use crate::lease::{Ask, AskedLimit, Asks, What};
+    use crate::lease::{BatchedRequest, RequestBatch, RequestKind, RequestedLimit};
 
     for (operation, older_kind) in
         [(Check, true), (CheckWithin(Nanos(5)), true), (Report, false), (Refund, false)]
     {
         let limit = crate::testing::window(5, Nanos::from_secs(60)).with_operation(operation);
         let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
-        let demand = Demand { key: Key::MIN, limit: 0, ask: leasehold_limit::Ask::exactly(1), shadow: false };
-        let (id, what) = (RequestId { session: 1, seq: 1 }, What::Acquire(vec![demand]));
-        let asks = vec![Ask { tag: 1, id, budget: None, trace: None, what }];
-        let limits = vec![AskedLimit { spec, scope: leasehold_limit::rules::Scope::Global }];
-        let sent = v1::Asks::from(Asks { limits, asks, ..Asks::default() });
+        let demand =
+            Demand { key: Key::MIN, limit: 0, ask: leasehold_limit::TokenRequest::exactly(1), shadow: false };
+        let (id, what) = (RequestId { session: 1, seq: 1 }, RequestKind::Acquire(vec![demand]));
+        let asks = vec![BatchedRequest { tag: 1, id, budget: None, trace: None, what }];
+        let limits = vec![RequestedLimit { spec, scope: leasehold_limit::rules::Scope::Global }];
+        let sent = v1::Asks::from(RequestBatch { limits, asks, ..RequestBatch::default() });
         assert_eq!(matches!(sent.asks[0].ask, Some(v1::ask::Ask::Acquire(_))), older_kind, "{operation:?}");
     }
 }

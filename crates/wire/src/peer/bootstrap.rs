@@ -15,13 +15,13 @@ use crate::proto::leasehold::peer::v1 as proto;
 use crate::proto::leasehold::storage::v1 as storage;
 
 /// The most seeds or bootstrap nodes in one message. More are rejected as malformed.
-pub const FORM_NODES_MAX: usize = 64;
+pub const BOOTSTRAP_NODES_MAX: usize = 64;
 /// Bytes of one name, address, zone or region. A host name has 253 at most; beyond this the message is malformed.
-pub const FORM_TEXT_BYTES_MAX: usize = 300;
+pub const BOOTSTRAP_TEXT_BYTES_MAX: usize = 300;
 
 /// A node without a cluster asks a seed for its bootstrap state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FormRequest {
+pub struct BootstrapStateRequest {
     /// The cluster's name.
     pub cluster: String,
     /// Peer addresses of the bootstrap nodes.
@@ -38,18 +38,18 @@ pub struct FormRequest {
 
 /// A seed's bootstrap state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FormReply {
+pub enum BootstrapStateReply {
     /// It belongs to this cluster: join through it.
     Formed(ClusterId),
     /// It has stored this bootstrap plan, and waits for the other nodes to do so.
-    Founding(Founding),
+    Founding(BootstrapRecord),
     /// It has no cluster or plan either. This is its own request.
-    Forming(FormRequest),
+    Forming(BootstrapStateRequest),
 }
 
 /// The bootstrap plan that the initial nodes agree on. They store it on disk in the same encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founding {
+pub struct BootstrapRecord {
     /// The cluster's constants.
     pub cluster: Cluster,
     /// Its name.
@@ -60,7 +60,7 @@ pub struct Founding {
 
 /// A node's reply to a proposed bootstrap plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FoundReply {
+pub enum BootstrapRecordReply {
     /// It has stored the plan, and accepts no other.
     Stored,
     /// It already has a plan for, or is a member of, the cluster with this id.
@@ -94,7 +94,7 @@ pub enum JoinReply {
     Later(String),
 }
 
-impl FormRequest {
+impl BootstrapStateRequest {
     /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
@@ -136,7 +136,7 @@ impl FormRequest {
     }
 }
 
-impl FormReply {
+impl BootstrapStateReply {
     /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
@@ -158,17 +158,17 @@ impl FormReply {
         let answer = required(proto::FormReply::decode(from)?.answer, "answer")?;
         Ok(match answer {
             Answer::Formed(cluster) => Self::Formed(cluster_id_from_proto(cluster)),
-            Answer::Founding(founding) => {
-                Self::Founding(Founding::from_proto(founding).map_err(|error| error.within("founding"))?)
-            }
-            Answer::Forming(request) => {
-                Self::Forming(FormRequest::from_proto(request).map_err(|error| error.within("forming"))?)
-            }
+            Answer::Founding(founding) => Self::Founding(
+                BootstrapRecord::from_proto(founding).map_err(|error| error.within("founding"))?,
+            ),
+            Answer::Forming(request) => Self::Forming(
+                BootstrapStateRequest::from_proto(request).map_err(|error| error.within("forming"))?,
+            ),
         })
     }
 }
 
-impl Founding {
+impl BootstrapRecord {
     /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
@@ -202,7 +202,7 @@ impl Founding {
     }
 }
 
-impl FoundReply {
+impl BootstrapRecordReply {
     /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
@@ -289,8 +289,8 @@ impl JoinReply {
 }
 
 fn bounded_list(found: usize, path: &str) -> Result<(), PartError> {
-    if found > FORM_NODES_MAX {
-        let problem = Problem::TooMany { found, max: FORM_NODES_MAX };
+    if found > BOOTSTRAP_NODES_MAX {
+        let problem = Problem::TooMany { found, max: BOOTSTRAP_NODES_MAX };
         return Err(PartError { path: path.to_owned(), problem });
     }
     Ok(())
@@ -301,8 +301,8 @@ fn bounded_text(text: String, path: &str) -> Result<String, PartError> {
 }
 
 fn check_text(text: &str, path: &str) -> Result<(), PartError> {
-    if text.len() > FORM_TEXT_BYTES_MAX {
-        let problem = Problem::TooLong { found: text.len(), max: FORM_TEXT_BYTES_MAX };
+    if text.len() > BOOTSTRAP_TEXT_BYTES_MAX {
+        let problem = Problem::TooLong { found: text.len(), max: BOOTSTRAP_TEXT_BYTES_MAX };
         return Err(PartError { path: path.to_owned(), problem });
     }
     Ok(())

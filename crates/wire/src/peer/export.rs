@@ -18,7 +18,7 @@ pub struct ExportRequest {
 
 /// One chunk of the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ExportPiece {
+pub struct ExportChunk {
     /// The export's id.
     pub export: u64,
     /// The exporting node, which must also serve the following chunks.
@@ -48,7 +48,7 @@ impl ExportRequest {
     }
 }
 
-impl Payload for ExportPiece {
+impl Payload for ExportChunk {
     fn encode(&self) -> Bytes {
         let Self { export, node, applied, bytes, ref piece } = *self;
         let piece = piece.clone();

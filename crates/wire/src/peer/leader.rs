@@ -19,7 +19,7 @@ pub struct CommandRequest(pub Command);
 
 /// A batch forwarded to a shard's leader. The frame names the shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AskRequest {
+pub struct ForwardedBatch {
     /// The commands.
     pub batch: Batch,
     /// The trace contexts of its requests. Up to [`TRACES_MAX`](crate::trace::TRACES_MAX) are sent.
@@ -37,7 +37,7 @@ pub struct PreviewRequest {
 
 /// The response to a request for a leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answered<T> {
+pub enum LeaderResponse<T> {
     /// The leader's reply.
     Reply(T),
     /// Nothing was done, because this node is not the leader.
@@ -54,7 +54,7 @@ pub enum Answered<T> {
     },
 }
 
-/// A reply that an [`Answered`] carries.
+/// A reply that a [`LeaderResponse`] carries.
 pub trait Payload: Sized {
     /// Encodes the message.
     fn encode(&self) -> Bytes;
@@ -96,7 +96,7 @@ impl Payload for leasehold_control::Reply {
     }
 }
 
-impl<T: Payload> Answered<T> {
+impl<T: Payload> LeaderResponse<T> {
     /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
@@ -142,7 +142,7 @@ impl CommandRequest {
     }
 }
 
-impl AskRequest {
+impl ForwardedBatch {
     /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {

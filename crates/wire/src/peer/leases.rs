@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes};
 use leasehold_lease::EdgeId;
 use leasehold_model::{Key, Nanos, ShardId, TenantId};
-use leasehold_shard::{LeaseNumbers, LentLease};
+use leasehold_shard::{LeaseStats, ListedLease};
 use prost::Message as _;
 
 use super::PeerError;
@@ -22,9 +22,9 @@ pub struct LeasesRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeasesReply {
     /// The statistics of each shard that it leads.
-    pub shards: Vec<(ShardId, LeaseNumbers)>,
+    pub shards: Vec<(ShardId, LeaseStats)>,
     /// The leases with the most outstanding tokens first, each with its shard.
-    pub leases: Vec<(ShardId, LentLease)>,
+    pub leases: Vec<(ShardId, ListedLease)>,
     /// Whether there are more.
     pub more: bool,
 }
@@ -67,8 +67,8 @@ impl LeasesReply {
     }
 }
 
-fn shard_to_proto((shard, numbers): (ShardId, LeaseNumbers)) -> proto::ShardLeases {
-    let LeaseNumbers {
+fn shard_to_proto((shard, numbers): (ShardId, LeaseStats)) -> proto::ShardLeases {
+    let LeaseStats {
         leases,
         entries,
         out,
@@ -97,12 +97,12 @@ fn shard_to_proto((shard, numbers): (ShardId, LeaseNumbers)) -> proto::ShardLeas
     }
 }
 
-fn shard_from_proto(proto: proto::ShardLeases) -> (ShardId, LeaseNumbers) {
+fn shard_from_proto(proto: proto::ShardLeases) -> (ShardId, LeaseStats) {
     let proto::ShardLeases { shard, leases, entries, out, .. } = proto;
     let proto::ShardLeases {
         grants, granted, spent, returned, lapsed, gates, violations, excess_max, ..
     } = proto;
-    let numbers = LeaseNumbers {
+    let numbers = LeaseStats {
         leases,
         entries,
         out,
@@ -118,8 +118,8 @@ fn shard_from_proto(proto: proto::ShardLeases) -> (ShardId, LeaseNumbers) {
     (ShardId(shard), numbers)
 }
 
-fn lease_to_proto((shard, lease): (ShardId, LentLease)) -> proto::Lease {
-    let LentLease { key, tenant, edge, granted, spent, returned, expires_in } = lease;
+fn lease_to_proto((shard, lease): (ShardId, ListedLease)) -> proto::Lease {
+    let ListedLease { key, tenant, edge, granted, spent, returned, expires_in } = lease;
     let edge = Key::from_u128(edge.0);
     proto::Lease {
         shard: shard.0,
@@ -135,8 +135,8 @@ fn lease_to_proto((shard, lease): (ShardId, LentLease)) -> proto::Lease {
     }
 }
 
-fn lease_from_proto(proto: proto::Lease) -> (ShardId, LentLease) {
-    let lease = LentLease {
+fn lease_from_proto(proto: proto::Lease) -> (ShardId, ListedLease) {
+    let lease = ListedLease {
         key: Key { high: proto.key_high, low: proto.key_low },
         tenant: TenantId(proto.tenant),
         edge: EdgeId(Key { high: proto.edge_high, low: proto.edge_low }.to_u128()),

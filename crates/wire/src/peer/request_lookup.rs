@@ -12,20 +12,20 @@ use crate::proto::leasehold::storage::v1 as storage;
 
 /// The request id to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecallRequest(pub RequestId);
+pub struct LookupRequest(pub RequestId);
 
 /// The cached outcomes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RecallReply {
+pub struct LookupReply {
     /// The shards that were searched. One that is missing from `parts` has no cached reply.
     pub shards: Vec<ShardId>,
     /// The parts of the request that were answered there.
-    pub parts: Vec<(ShardId, RecalledPart)>,
+    pub parts: Vec<(ShardId, CachedPart)>,
 }
 
 /// What one shard answered to its part of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecalledPart {
+pub struct CachedPart {
     /// Whether its counters were charged.
     pub admitted: bool,
     /// The number of the request's counters on that shard.
@@ -34,7 +34,7 @@ pub struct RecalledPart {
     pub ago: Nanos,
 }
 
-impl RecallRequest {
+impl LookupRequest {
     /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
@@ -54,11 +54,11 @@ impl RecallRequest {
     }
 }
 
-impl RecallReply {
+impl LookupReply {
     /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
-        let part = |(shard, part): (ShardId, RecalledPart)| proto::RecalledPart {
+        let part = |(shard, part): (ShardId, CachedPart)| proto::RecalledPart {
             shard: shard.0,
             admitted: part.admitted,
             counters: part.counters,
@@ -78,7 +78,7 @@ impl RecallReply {
         let proto::RecallReply { shards, parts } = proto::RecallReply::decode(from)?;
         let part = |part: proto::RecalledPart| {
             let proto::RecalledPart { shard, admitted, counters, ago_ns } = part;
-            (ShardId(shard), RecalledPart { admitted, counters, ago: Nanos(ago_ns) })
+            (ShardId(shard), CachedPart { admitted, counters, ago: Nanos(ago_ns) })
         };
         let shards = shards.into_iter().map(ShardId).collect();
         Ok(Self { shards, parts: parts.into_iter().map(part).collect() })

@@ -1,5 +1,5 @@
 //! A digest of the rule files that a node watches. It extends the node's statistics
-//! (`FiguresReply`) with a field, which older nodes skip and never send.
+//! (`StatsReply`) with a field, which older nodes skip and never send.
 
 use bytes::Bytes;
 use prost::Message;

@@ -10,14 +10,14 @@ use crate::proto::leasehold::peer::v1 as proto;
 
 /// Requests the receiver's statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FiguresRequest {
+pub struct StatsRequest {
     /// The most rules to return, busiest first.
     pub rules_max: u32,
 }
 
 /// A node's statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FiguresReply {
+pub struct StatsReply {
     /// The version of its active rules.
     pub rules_version: RulesVersion,
     /// Leases that it holds.
@@ -106,7 +106,7 @@ impl RuleTraffic {
     }
 }
 
-impl FiguresRequest {
+impl StatsRequest {
     /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
@@ -123,7 +123,7 @@ impl FiguresRequest {
     }
 }
 
-impl FiguresReply {
+impl StatsReply {
     /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use leasehold_control::NodeRecord;
 use leasehold_lease::EdgeId;
 use leasehold_model::{Nanos, RequestId, RulesVersion, ShardId, TenantId};
-use leasehold_shard::{LeaseNumbers, LentLease, Reply};
+use leasehold_shard::{LeaseStats, ListedLease, Reply};
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
@@ -28,9 +28,9 @@ fn cluster_id() -> impl Strategy<Value = ClusterId> {
     any::<u128>().prop_map(ClusterId)
 }
 
-fn form_request() -> impl Strategy<Value = FormRequest> {
+fn form_request() -> impl Strategy<Value = BootstrapStateRequest> {
     (text(), btree_set(text(), 0..4), any::<(u32, u32, u128)>(), arbitrary_control::record()).prop_map(
-        |(cluster, seeds, (shards, replicas, nonce), record)| FormRequest {
+        |(cluster, seeds, (shards, replicas, nonce), record)| BootstrapStateRequest {
             cluster,
             seeds,
             shards,
@@ -41,17 +41,17 @@ fn form_request() -> impl Strategy<Value = FormRequest> {
     )
 }
 
-fn founding() -> impl Strategy<Value = Founding> {
+fn founding() -> impl Strategy<Value = BootstrapRecord> {
     (arbitrary_control::cluster(), text(), vec(arbitrary_control::record(), 0..4))
-        .prop_map(|(cluster, name, founders)| Founding { cluster, name, founders })
+        .prop_map(|(cluster, name, founders)| BootstrapRecord { cluster, name, founders })
 }
 
-fn answered<T: Clone + Debug>(reply: impl Strategy<Value = T>) -> impl Strategy<Value = Answered<T>> {
+fn answered<T: Clone + Debug>(reply: impl Strategy<Value = T>) -> impl Strategy<Value = LeaderResponse<T>> {
     prop_oneof![
-        reply.prop_map(Answered::Reply),
-        option::of(node()).prop_map(|hint| Answered::NotLeader { hint }),
-        Just(Answered::Overloaded),
-        option::of(node()).prop_map(|hint| Answered::Unknown { hint }),
+        reply.prop_map(LeaderResponse::Reply),
+        option::of(node()).prop_map(|hint| LeaderResponse::NotLeader { hint }),
+        Just(LeaderResponse::Overloaded),
+        option::of(node()).prop_map(|hint| LeaderResponse::Unknown { hint }),
     ]
 }
 
@@ -129,17 +129,17 @@ macro_rules! survives {
 }
 
 survives! {
-    a_form_request_survives: FormRequest = form_request();
-    a_form_reply_survives: FormReply = prop_oneof![
-        cluster_id().prop_map(FormReply::Formed),
-        founding().prop_map(FormReply::Founding),
-        form_request().prop_map(FormReply::Forming),
+    a_form_request_survives: BootstrapStateRequest = form_request();
+    a_form_reply_survives: BootstrapStateReply = prop_oneof![
+        cluster_id().prop_map(BootstrapStateReply::Formed),
+        founding().prop_map(BootstrapStateReply::Founding),
+        form_request().prop_map(BootstrapStateReply::Forming),
     ];
-    a_founding_survives: Founding = founding();
-    a_found_reply_survives: FoundReply = prop_oneof![
-        Just(FoundReply::Stored),
-        cluster_id().prop_map(FoundReply::Other),
-        Just(FoundReply::NotMe),
+    a_bootstrap_record_round_trips: BootstrapRecord = founding();
+    a_found_reply_survives: BootstrapRecordReply = prop_oneof![
+        Just(BootstrapRecordReply::Stored),
+        cluster_id().prop_map(BootstrapRecordReply::Other),
+        Just(BootstrapRecordReply::NotMe),
     ];
     a_join_request_survives: JoinRequest = (text(), arbitrary_control::record())
         .prop_map(|(name, record)| JoinRequest { name, record });
@@ -150,31 +150,31 @@ survives! {
         text().prop_map(JoinReply::Later),
     ];
     a_command_request_survives: CommandRequest = arbitrary_control::command().prop_map(CommandRequest);
-    an_ask_request_survives: AskRequest = (arbitrary::batch(), vec(arbitrary::trace(), 0..3))
-        .prop_map(|(batch, traces)| AskRequest { batch, traces });
+    an_ask_request_survives: ForwardedBatch = (arbitrary::batch(), vec(arbitrary::trace(), 0..3))
+        .prop_map(|(batch, traces)| ForwardedBatch { batch, traces });
     a_preview_request_survives: PreviewRequest = (vec(arbitrary::spec(), 0..3), arbitrary::acquire())
         .prop_map(|(limits, acquire)| PreviewRequest { limits, acquire });
-    an_answered_command_survives: Answered<leasehold_control::Reply> = answered(arbitrary_control::reply());
-    an_answered_ask_survives: Answered<Vec<Reply>> = answered(vec(arbitrary::reply(), 0..4));
-    an_answered_preview_survives: Answered<Reply> = answered(arbitrary::reply());
+    an_answered_command_survives: LeaderResponse<leasehold_control::Reply> = answered(arbitrary_control::reply());
+    an_answered_ask_survives: LeaderResponse<Vec<Reply>> = answered(vec(arbitrary::reply(), 0..4));
+    an_answered_preview_survives: LeaderResponse<Reply> = answered(arbitrary::reply());
     a_status_request_survives: StatusRequest = any::<(Vec<u32>, bool)>()
         .prop_map(|(groups, hash)| StatusRequest { groups, hash });
     a_status_reply_survives: StatusReply = vec(replica(), 0..4)
         .prop_map(|replicas| StatusReply { replicas, warnings: vec!["little room".to_owned()] });
     a_leases_request_survives: LeasesRequest = any::<(u32, Option<u64>)>()
         .prop_map(|(most, tenant)| LeasesRequest { most, tenant: tenant.map(TenantId) });
-    a_leases_reply_survives: LeasesReply = (vec(numbers(), 0..4), vec(lent(), 0..4), any::<bool>())
+    a_leases_reply_survives: LeasesReply = (vec(numbers(), 0..4), vec(listed_lease(), 0..4), any::<bool>())
         .prop_map(|(shards, leases, more)| LeasesReply { shards, leases, more });
     an_edge_names_request_survives: EdgeNamesRequest = vec(any::<u128>().prop_map(EdgeId), 0..4)
         .prop_map(EdgeNamesRequest);
     an_edge_names_reply_survives: EdgeNamesReply = vec((any::<u128>().prop_map(EdgeId), text()), 0..4)
         .prop_map(EdgeNamesReply);
-    a_recall_request_survives: RecallRequest = any::<(u128, u64)>()
-        .prop_map(|(session, seq)| RecallRequest(RequestId { session, seq }));
-    a_recall_reply_survives: RecallReply = (vec(any::<u32>().prop_map(ShardId), 0..4), vec(recalled(), 0..4))
-        .prop_map(|(shards, parts)| RecallReply { shards, parts });
-    a_figures_request_survives: FiguresRequest = any::<u32>().prop_map(|rules_max| FiguresRequest { rules_max });
-    a_figures_reply_survives: FiguresReply = figures();
+    a_recall_request_survives: LookupRequest = any::<(u128, u64)>()
+        .prop_map(|(session, seq)| LookupRequest(RequestId { session, seq }));
+    a_recall_reply_survives: LookupReply = (vec(any::<u32>().prop_map(ShardId), 0..4), vec(recalled(), 0..4))
+        .prop_map(|(shards, parts)| LookupReply { shards, parts });
+    a_stats_request_round_trips: StatsRequest = any::<u32>().prop_map(|rules_max| StatsRequest { rules_max });
+    a_stats_reply_round_trips: StatsReply = figures();
     a_change_request_survives: ChangeRequest = (any::<u32>(), change())
         .prop_map(|(group, change)| ChangeRequest { group, change });
     a_change_reply_survives: ChangeReply = prop_oneof![
@@ -185,13 +185,13 @@ survives! {
     ];
 }
 
-fn recalled() -> impl Strategy<Value = (ShardId, RecalledPart)> {
+fn recalled() -> impl Strategy<Value = (ShardId, CachedPart)> {
     any::<(u32, bool, u32, u64)>().prop_map(|(shard, admitted, counters, ago)| {
-        (ShardId(shard), RecalledPart { admitted, counters, ago: Nanos(ago) })
+        (ShardId(shard), CachedPart { admitted, counters, ago: Nanos(ago) })
     })
 }
 
-fn figures() -> impl Strategy<Value = FiguresReply> {
+fn figures() -> impl Strategy<Value = StatsReply> {
     let flow = any::<[u64; 8]>().prop_map(|numbers| {
         let [decisions, held_keys, granted, returned, lent, stranded, asks, far_messages] = numbers;
         LeaseFlow { decisions, held_keys, granted, returned, lent, stranded, asks, far_messages }
@@ -212,7 +212,7 @@ fn figures() -> impl Strategy<Value = FiguresReply> {
     (any::<(u64, bool)>(), flow, vec(rule, 0..4)).prop_map(|((version, more_rules), flow, rules)| {
         let verdicts =
             crate::lease::Verdicts { allowed: version, over_limit: version / 2, unavailable: version / 3 };
-        FiguresReply {
+        StatsReply {
             rules_version: RulesVersion(version),
             flow,
             rules,
@@ -223,11 +223,11 @@ fn figures() -> impl Strategy<Value = FiguresReply> {
     })
 }
 
-fn numbers() -> impl Strategy<Value = (ShardId, LeaseNumbers)> {
+fn numbers() -> impl Strategy<Value = (ShardId, LeaseStats)> {
     any::<(u32, [u64; 11])>().prop_map(|(shard, numbers)| {
         let [leases, entries, out, grants, granted, spent, returned, lapsed, gates, violations, excess_max] =
             numbers;
-        let numbers = LeaseNumbers {
+        let numbers = LeaseStats {
             leases,
             entries,
             out,
@@ -244,12 +244,12 @@ fn numbers() -> impl Strategy<Value = (ShardId, LeaseNumbers)> {
     })
 }
 
-fn lent() -> impl Strategy<Value = (ShardId, LentLease)> {
+fn listed_lease() -> impl Strategy<Value = (ShardId, ListedLease)> {
     any::<(u32, u128, u64, u128, [u64; 4])>().prop_map(|(shard, key, tenant, edge, units)| {
         let [granted, spent, returned, ends] = units;
         let (key, tenant, edge) = (Key::from_u128(key), TenantId(tenant), EdgeId(edge));
         let expires_in = Nanos(ends);
-        (ShardId(shard), LentLease { key, tenant, edge, granted, spent, returned, expires_in })
+        (ShardId(shard), ListedLease { key, tenant, edge, granted, spent, returned, expires_in })
     })
 }
 
@@ -269,33 +269,33 @@ fn record(change: impl FnOnce(&mut storage::NodeRecord)) -> Option<storage::Node
     Some(record)
 }
 
-fn form(change: impl FnOnce(&mut proto::FormRequest)) -> Result<FormRequest, PeerError> {
+fn form(change: impl FnOnce(&mut proto::FormRequest)) -> Result<BootstrapStateRequest, PeerError> {
     let mut form = proto::FormRequest { record: record(|_| {}), ..proto::FormRequest::default() };
     change(&mut form);
-    FormRequest::decode(bytes(&form))
+    BootstrapStateRequest::decode(bytes(&form))
 }
 
 #[test]
 fn empty_messages_are_no_answers() {
-    check_refused(FormReply::decode(Bytes::new()), "answer: it is absent");
-    check_refused(FoundReply::decode(Bytes::new()), "answer: it is absent");
+    check_refused(BootstrapStateReply::decode(Bytes::new()), "answer: it is absent");
+    check_refused(BootstrapRecordReply::decode(Bytes::new()), "answer: it is absent");
     check_refused(JoinReply::decode(Bytes::new()), "answer: it is absent");
     check_refused(ChangeReply::decode(Bytes::new()), "answer: it is absent");
-    check_refused(Answered::<Reply>::decode(Bytes::new()), "answer: it is absent");
+    check_refused(LeaderResponse::<Reply>::decode(Bytes::new()), "answer: it is absent");
     check_refused(CommandRequest::decode(Bytes::new()), "command: it is absent");
     check_refused(ChangeRequest::decode(Bytes::new()), "change: it is absent");
     check_refused(PreviewRequest::decode(Bytes::new()), "acquire: it is absent");
-    check_refused(RecallRequest::decode(Bytes::new()), "id: it is absent");
-    check_refused(Founding::decode(Bytes::new()), "cluster: it is absent");
+    check_refused(LookupRequest::decode(Bytes::new()), "id: it is absent");
+    check_refused(BootstrapRecord::decode(Bytes::new()), "cluster: it is absent");
     check_refused(JoinRequest::decode(Bytes::new()), "record: it is absent");
 }
 
 #[test]
 fn an_answer_without_the_reply_it_promises_is_refused() {
     let answer = proto::Answer { answer: Some(proto::answer::Answer::Reply(Bytes::new())) };
-    check_refused(Answered::<Reply>::decode(bytes(&answer)), "reply: it is absent");
-    check_refused(Answered::<leasehold_control::Reply>::decode(bytes(&answer)), "reply: it is absent");
-    assert_eq!(Answered::<Vec<Reply>>::decode(bytes(&answer)), Ok(Answered::Reply(Vec::new())));
+    check_refused(LeaderResponse::<Reply>::decode(bytes(&answer)), "reply: it is absent");
+    check_refused(LeaderResponse::<leasehold_control::Reply>::decode(bytes(&answer)), "reply: it is absent");
+    assert_eq!(LeaderResponse::<Vec<Reply>>::decode(bytes(&answer)), Ok(LeaderResponse::Reply(Vec::new())));
 }
 
 #[test]
@@ -315,12 +315,12 @@ fn wrong_enums_are_refused() {
 #[test]
 fn lists_and_texts_from_non_members_are_bounded() {
     let seeds = |count: usize| (0..count).map(|seed| seed.to_string()).collect::<Vec<_>>();
-    assert!(form(|form| form.seeds = seeds(FORM_NODES_MAX)).is_ok());
+    assert!(form(|form| form.seeds = seeds(BOOTSTRAP_NODES_MAX)).is_ok());
     check_refused(
-        form(|form| form.seeds = seeds(FORM_NODES_MAX + 1)),
+        form(|form| form.seeds = seeds(BOOTSTRAP_NODES_MAX + 1)),
         "seeds: 65 are too many, 64 are the most",
     );
-    let long = "x".repeat(FORM_TEXT_BYTES_MAX + 1);
+    let long = "x".repeat(BOOTSTRAP_TEXT_BYTES_MAX + 1);
     assert!(form(|form| form.cluster = long[1..].to_owned()).is_ok());
     check_refused(form(|form| form.cluster.clone_from(&long)), "cluster: it has 301 bytes");
     check_refused(form(|form| form.seeds = vec![long.clone()]), "seeds[0].address: it has 301 bytes");
@@ -328,9 +328,9 @@ fn lists_and_texts_from_non_members_are_bounded() {
         form(|form| form.record = record(|record| record.zone.clone_from(&long))),
         "record.zone: it has 301 bytes, 300 are the most",
     );
-    let founders = vec![storage::NodeRecord::default(); FORM_NODES_MAX + 1];
+    let founders = vec![storage::NodeRecord::default(); BOOTSTRAP_NODES_MAX + 1];
     let founding = proto::Founding { founders, ..proto::Founding::default() };
-    check_refused(Founding::decode(bytes(&founding)), "founders: 65 are too many");
+    check_refused(BootstrapRecord::decode(bytes(&founding)), "founders: 65 are too many");
 }
 
 #[test]
@@ -344,13 +344,13 @@ fn a_bootstrap_plan_is_stored_as_it_was_proposed() {
         zone: "".into(),
         region: "".into(),
         weight: 100,
-        standing: leasehold_placement::Standing::Active,
-        levels: leasehold_control::FeatureLevels::THIS,
+        standing: leasehold_placement::NodeState::Active,
+        levels: leasehold_control::FeatureLevels::SUPPORTED,
     };
     let cluster = leasehold_control::Cluster { id: ClusterId(7), secret: [1; 16], shards: 64, replicas: 3 };
-    let founding = Founding { cluster, name: "c".into(), founders: vec![founder] };
+    let founding = BootstrapRecord { cluster, name: "c".into(), founders: vec![founder] };
     let kept = founding.clone().encode();
-    let offered = FormReply::decode(FormReply::Founding(founding).encode()).unwrap();
-    let FormReply::Founding(offered) = offered else { panic!("{offered:?}") };
+    let offered = BootstrapStateReply::decode(BootstrapStateReply::Founding(founding).encode()).unwrap();
+    let BootstrapStateReply::Founding(offered) = offered else { panic!("{offered:?}") };
     assert_eq!(offered.encode(), kept);
 }

@@ -199,7 +199,7 @@ fn what_remains_of_a_burst_never_exceeds_the_limit_shown() {
 
 #[test]
 fn a_limit_that_was_not_asked_shows_no_numbers() {
-    let unseen = Outcome::Decided(leasehold_limit::Decision::UNSEEN);
+    let unseen = Outcome::Decided(leasehold_limit::Decision::NOT_EVALUATED);
     check_status(vec![rule_answer(rule("a"), unseen)], (Code::Ok, None, 0, None));
 }
 

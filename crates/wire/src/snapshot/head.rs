@@ -3,7 +3,7 @@
 use leasehold_lease::ledger::LedgerRecord;
 use leasehold_limit::Limit;
 use leasehold_model::{Key, RulesVersion, Stamp, TenantId};
-use leasehold_shard::{Head, LimitSpec, Standing, StandingLease, Under};
+use leasehold_shard::{Head, LeaderPermissions, LimitSpec, StandingLease, StoredLimit};
 
 use super::{SnapshotError, ledger};
 use crate::limit::options;
@@ -47,7 +47,7 @@ pub(super) fn from_proto(body: &storage::Snapshot) -> Result<Head, SnapshotError
         cursor: Key { high: body.cursor_high, low: body.cursor_low },
         limits: limits.collect::<Result<_, _>>()?,
         ledger,
-        standing: Standing {
+        standing: LeaderPermissions {
             lease: body
                 .standing_lease
                 .map(|lease| StandingLease { holder: lease.holder, until: Stamp(lease.until) }),
@@ -58,7 +58,7 @@ pub(super) fn from_proto(body: &storage::Snapshot) -> Result<Head, SnapshotError
     })
 }
 
-fn under_to_proto(under: &Under) -> storage::Under {
+fn under_to_proto(under: &StoredLimit) -> storage::Under {
     storage::Under {
         tenant: under.spec.tenant.0,
         version: under.spec.version.0,
@@ -69,12 +69,12 @@ fn under_to_proto(under: &Under) -> storage::Under {
     }
 }
 
-fn under_from_proto(index: usize, proto: &storage::Under) -> Result<Under, SnapshotError> {
+fn under_from_proto(index: usize, proto: &storage::Under) -> Result<StoredLimit, SnapshotError> {
     let absent = SnapshotError::Absent { list: "limits", index, field: "limit" };
     let limit = proto.limit.as_ref().ok_or(absent)?;
     let limit = Limit::try_from(limit).and_then(|limit| options::apply(limit, proto.options));
     let limit = limit.map_err(|error| SnapshotError::Limit { index, error })?;
     let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.version));
     let spec = LimitSpec { tenant, version, since: Stamp(proto.since), limit };
-    Ok(Under { spec, carried: Stamp(proto.carried) })
+    Ok(StoredLimit { spec, carried: Stamp(proto.carried) })
 }

@@ -1,7 +1,7 @@
 //! The reply cache of a snapshot.
 
 use leasehold_model::{Key, RequestId, Stamp, TenantId};
-use leasehold_shard::{Remembered, Reply};
+use leasehold_shard::{CachedReply, Reply};
 
 use super::SnapshotError;
 use crate::proto::leasehold::storage::v1 as storage;
@@ -9,7 +9,7 @@ use crate::proto::leasehold::v1;
 use crate::reply;
 use storage::remembered::Reply as Proto;
 
-pub(crate) fn to_proto(remembered: &Remembered) -> storage::Remembered {
+pub(crate) fn to_proto(remembered: &CachedReply) -> storage::Remembered {
     let Key { high: session_high, low: session_low } = Key::from_u128(remembered.id.session);
     storage::Remembered {
         session_high,
@@ -22,14 +22,14 @@ pub(crate) fn to_proto(remembered: &Remembered) -> storage::Remembered {
     }
 }
 
-pub(crate) fn all_from_proto(protos: Vec<storage::Remembered>) -> Result<Vec<Remembered>, SnapshotError> {
+pub(crate) fn all_from_proto(protos: Vec<storage::Remembered>) -> Result<Vec<CachedReply>, SnapshotError> {
     protos.into_iter().enumerate().map(|(index, proto)| from_proto(index, proto)).collect()
 }
 
-fn from_proto(index: usize, proto: storage::Remembered) -> Result<Remembered, SnapshotError> {
+fn from_proto(index: usize, proto: storage::Remembered) -> Result<CachedReply, SnapshotError> {
     let reply = proto.reply.ok_or(SnapshotError::Absent { list: "replies", index, field: "reply" })?;
     let session = Key { high: proto.session_high, low: proto.session_low }.to_u128();
-    Ok(Remembered {
+    Ok(CachedReply {
         id: RequestId { session, seq: proto.seq },
         at: Stamp(proto.at),
         fingerprint: proto.fingerprint,

@@ -1,13 +1,16 @@
 //! Round trips and invalid input for snapshots.
 
-use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, LeaseId, MilliRate, SlotAsk, Usage};
+use leasehold_lease::{
+    EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseId, LeaseRequest, MilliRate, Usage,
+};
 use leasehold_limit::{
-    Algorithm, Ask, BucketState, CalendarUnit, Decision, Limit, LogState, RetryAfter, State, Window, Zone,
+    Algorithm, BucketState, CalendarUnit, Decision, Limit, LogState, RetryAfter, State, TokenRequest, Window,
+    Zone,
 };
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{
-    Acquire, Acquired, Batch, Bounds, Command, Demand, LeaseCommand, LimitSpec, Refund, RefundItem, Refusal,
-    Remembered, Reply, Shard, checksum,
+    Acquire, Acquired, Batch, Bounds, CachedReply, Command, Demand, LeaseCommand, LimitSpec, Refund,
+    RefundItem, Refusal, Reply, Shard, checksum,
 };
 use proptest::prelude::*;
 
@@ -23,7 +26,7 @@ fn spec(algorithm: Algorithm) -> LimitSpec {
 
 fn command(seq: u64, limit: u32, cost: u64) -> Command {
     let key = Key { high: seq.wrapping_mul(0x9e37_79b9_7f4a_7c15), low: seq };
-    let demands = vec![Demand { key, limit, ask: Ask::exactly(cost), shadow: false }];
+    let demands = vec![Demand { key, limit, ask: TokenRequest::exactly(cost), shadow: false }];
     Command::Acquire(Acquire {
         id: Some(RequestId { session: 1 << 100 | 5, seq }),
         remember_denial: true,
@@ -36,8 +39,16 @@ fn lease(seq: u64, limit: u32) -> Command {
     let usage = vec![Usage { lease: LeaseId(0), spent_total: 1, returned_total: 0 }];
     let key = Key { high: u64::from(limit) << 60, low: 0 };
     let (edge, rate) = (EdgeId(1 << 100 | u128::from(seq % 2)), MilliRate(7));
-    let ask =
-        LeaseAsk { edge, key, need: 1, want: 3, rate, lifetime: LIFETIME_DEFAULT, usage, slot: SlotAsk::ANY };
+    let ask = LeaseRequest {
+        edge,
+        key,
+        need: 1,
+        want: 3,
+        rate,
+        lifetime: LIFETIME_DEFAULT,
+        usage,
+        slot: FallbackSlotRequest::ANY,
+    };
     Command::Lease(LeaseCommand { id: Some(RequestId { session: 3, seq }), limit, ask })
 }
 
@@ -140,7 +151,7 @@ fn what_a_shard_rarely_holds_survives_too() {
         Reply::Refused(Refusal::RequestIdReused),
         Reply::Refused(Refusal::Malformed),
     ];
-    let remembered = |(seq, reply)| Remembered {
+    let remembered = |(seq, reply)| CachedReply {
         id: RequestId { session: u128::MAX - 1, seq },
         at: Stamp(seq),
         fingerprint: u64::MAX,

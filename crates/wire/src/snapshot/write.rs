@@ -6,7 +6,7 @@
 use std::borrow::Borrow;
 use std::io::{self, Write};
 
-use leasehold_shard::{Checksum, Head, Remembered, Snapshot, SnapshotCounter, View};
+use leasehold_shard::{CachedReply, Checksum, Head, Snapshot, SnapshotCounter, View};
 use prost::Message;
 
 use super::{
@@ -74,7 +74,7 @@ pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
 fn encode_body<'a>(
     head: &Head,
     counters: impl Iterator<Item = impl Borrow<SnapshotCounter>>,
-    replies: impl Iterator<Item = &'a Remembered>,
+    replies: impl Iterator<Item = &'a CachedReply>,
     pause: fn(),
     emit: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {

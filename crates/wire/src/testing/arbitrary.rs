@@ -1,7 +1,9 @@
 //! Random values of the pure crates, for round trips.
 
-use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk, Usage};
-use leasehold_limit::{Algorithm, Ask, CalendarUnit, Decision, Limit, Operation, RetryAfter, Window, Zone};
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, LeaseRequest, MilliRate, Usage};
+use leasehold_limit::{
+    Algorithm, CalendarUnit, Decision, Limit, Operation, RetryAfter, TokenRequest, Window, Zone,
+};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId, TraceContext};
 use leasehold_shard::{
     Acquire, Acquired, Batch, Bounds, Command, Demand, LeaseCommand, LimitSpec, Refund, RefundItem, Refusal,
@@ -64,7 +66,7 @@ pub(crate) fn demand(limits: impl Strategy<Value = u32> + Clone) -> impl Strateg
     (key(), limits, any::<(u64, u64, bool)>()).prop_map(|(key, limit, (min, max, shadow))| Demand {
         key,
         limit,
-        ask: Ask { min, max },
+        ask: TokenRequest { min, max },
         shadow,
     })
 }
@@ -74,9 +76,14 @@ pub(crate) fn acquire() -> impl Strategy<Value = Acquire> {
         .prop_map(|(id, remember_denial, demands)| Acquire { id, remember_denial, demands })
 }
 
-pub(crate) fn slot_ask() -> impl Strategy<Value = SlotAsk> {
-    let below = any::<u16>().prop_map(SlotAsk::Below);
-    prop_oneof![Just(SlotAsk::ANY), Just(SlotAsk::NONE), Just(SlotAsk::Release), below]
+pub(crate) fn slot_ask() -> impl Strategy<Value = FallbackSlotRequest> {
+    let below = any::<u16>().prop_map(FallbackSlotRequest::Below);
+    prop_oneof![
+        Just(FallbackSlotRequest::ANY),
+        Just(FallbackSlotRequest::NONE),
+        Just(FallbackSlotRequest::Release),
+        below
+    ]
 }
 
 fn lease() -> impl Strategy<Value = LeaseCommand> {
@@ -89,7 +96,11 @@ fn lease() -> impl Strategy<Value = LeaseCommand> {
     (option::of(id()), key(), numbers, vec(usage, 0..4), slot_ask()).prop_map(
         |(id, key, (edge, need, want, rate, lifetime, limit), usage, slot)| {
             let (edge, rate, lifetime) = (EdgeId(edge), MilliRate(rate), Nanos(lifetime));
-            LeaseCommand { id, limit, ask: LeaseAsk { edge, key, need, want, rate, lifetime, usage, slot } }
+            LeaseCommand {
+                id,
+                limit,
+                ask: LeaseRequest { edge, key, need, want, rate, lifetime, usage, slot },
+            }
         },
     )
 }
@@ -134,21 +145,23 @@ fn retry() -> impl Strategy<Value = Option<RetryAfter>> {
     ]
 }
 
-fn leased() -> impl Strategy<Value = Leased> {
+fn leased() -> impl Strategy<Value = LeaseReply> {
     let optional = any::<(Option<u64>, Option<u64>, Option<u16>)>();
     let numbers = any::<(u64, u64, u64, u64, u64, u64)>();
     (optional, numbers, retry()).prop_map(
-        |((lease, gate, slot), (granted, sync, lifetime, remaining, reset_after, at), retry_after)| Leased {
-            lease: lease.map(LeaseId),
-            granted,
-            sync,
-            lifetime: Nanos(lifetime),
-            gate: gate.map(Nanos),
-            retry_after,
-            remaining,
-            reset_after: Nanos(reset_after),
-            slot,
-            at: Stamp(at),
+        |((lease, gate, slot), (granted, sync, lifetime, remaining, reset_after, at), retry_after)| {
+            LeaseReply {
+                lease: lease.map(LeaseId),
+                granted,
+                sync,
+                lifetime: Nanos(lifetime),
+                gate: gate.map(Nanos),
+                retry_after,
+                remaining,
+                reset_after: Nanos(reset_after),
+                slot,
+                at: Stamp(at),
+            }
         },
     )
 }

@@ -6,7 +6,7 @@ use leasehold_control::{
     Cluster, ClusterId, Command, FeatureLevels, NodeRecord, Refusal, Reply, RulesChange,
 };
 use leasehold_model::{Epoch, NodeId, RulesVersion, ShardId};
-use leasehold_placement::{Move, Phase, Placement, ShardMap, Standing};
+use leasehold_placement::{Move, NodeState, Phase, Placement, ShardMap};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -30,8 +30,8 @@ pub(crate) fn cluster() -> impl Strategy<Value = Cluster> {
     })
 }
 
-fn standing() -> impl Strategy<Value = Standing> {
-    select(vec![Standing::Active, Standing::Draining, Standing::Leaving, Standing::Dead])
+fn standing() -> impl Strategy<Value = NodeState> {
+    select(vec![NodeState::Active, NodeState::Draining, NodeState::Leaving, NodeState::Dead])
 }
 
 pub(crate) fn record() -> impl Strategy<Value = NodeRecord> {

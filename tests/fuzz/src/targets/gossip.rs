@@ -1,6 +1,6 @@
 //! What anybody may send to a gossip port, and what holders of the cluster's key may say there.
 
-use leasehold_gossip::{Boot, Key, KeyRing, NONCE_LEN, Opener, Sealer, inspect};
+use leasehold_gossip::{Incarnation, Key, KeyRing, NONCE_LEN, Opener, Sealer, inspect};
 use leasehold_model::NodeId;
 
 use super::Target;
@@ -27,7 +27,7 @@ fn inspect_any(bytes: &[u8]) {
 }
 
 fn sealed() -> Vec<Vec<u8>> {
-    let mut sealer = Sealer::new(NodeId(3), Boot(1));
+    let mut sealer = Sealer::new(NodeId(3), Incarnation(1));
     let seal = |message: Vec<u8>| {
         sealer.seal(&ring(), [9; NONCE_LEN], &message).expect("a seed is short and one of few")
     };

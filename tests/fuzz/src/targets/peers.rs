@@ -6,11 +6,11 @@ use leasehold_consensus::transport;
 use leasehold_model::Stamp;
 use leasehold_shard::Batch;
 use leasehold_wire::Message as _;
-use leasehold_wire::lease::{LeaseRequest, LeaseResponse};
+use leasehold_wire::lease::{StreamRequest, StreamResponse};
 use leasehold_wire::peer::{
-    Answered, AskRequest, ChangeReply, ChangeRequest, CommandRequest, FormReply, FormRequest, FoundReply,
-    Founding, JoinReply, JoinRequest, LeasesReply, LeasesRequest, PreviewRequest, RecallReply, RecallRequest,
-    StatusReply, StatusRequest,
+    BootstrapRecord, BootstrapRecordReply, BootstrapStateReply, BootstrapStateRequest, ChangeReply,
+    ChangeRequest, CommandRequest, ForwardedBatch, JoinReply, JoinRequest, LeaderResponse, LeasesReply,
+    LeasesRequest, LookupReply, LookupRequest, PreviewRequest, StatusReply, StatusRequest,
 };
 use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::{control, entry, raft};
@@ -56,10 +56,10 @@ fn some_frames() -> Vec<Vec<u8>> {
 /// Whoever sends one says what it is in the frame; here any bytes may be any message.
 fn messages(bytes: &[u8]) {
     let from = || Bytes::copy_from_slice(bytes);
-    let _ = FormRequest::decode(from());
-    let _ = FormReply::decode(from());
-    let _ = Founding::decode(from());
-    let _ = FoundReply::decode(from());
+    let _ = BootstrapStateRequest::decode(from());
+    let _ = BootstrapStateReply::decode(from());
+    let _ = BootstrapRecord::decode(from());
+    let _ = BootstrapRecordReply::decode(from());
     let _ = JoinRequest::decode(from());
     let _ = JoinReply::decode(from());
     let _ = ChangeRequest::decode(from());
@@ -68,13 +68,13 @@ fn messages(bytes: &[u8]) {
     let _ = StatusReply::decode(from());
     let _ = LeasesRequest::decode(from());
     let _ = LeasesReply::decode(from());
-    let _ = RecallRequest::decode(from());
-    let _ = RecallReply::decode(from());
+    let _ = LookupRequest::decode(from());
+    let _ = LookupReply::decode(from());
     let _ = CommandRequest::decode(from());
-    let _ = AskRequest::decode(from());
+    let _ = ForwardedBatch::decode(from());
     let _ = PreviewRequest::decode(from());
-    let _ = Answered::<Vec<leasehold_shard::Reply>>::decode(from());
-    let _ = Answered::<leasehold_control::Reply>::decode(from());
+    let _ = LeaderResponse::<Vec<leasehold_shard::Reply>>::decode(from());
+    let _ = LeaderResponse::<leasehold_control::Reply>::decode(from());
     let _ = entry::decode_replies(from());
     let _ = control::decode_reply(from());
     let _ = codec::decode_payload(from());
@@ -83,7 +83,7 @@ fn messages(bytes: &[u8]) {
 }
 
 fn some_messages() -> Vec<Vec<u8>> {
-    let ask = AskRequest { batch: Batch::default(), traces: Vec::new() }.encode();
+    let ask = ForwardedBatch { batch: Batch::default(), traces: Vec::new() }.encode();
     let vote = raft::Vote { term: 4, node: 2, committed: true };
     let id = raft::LogId { term: 4, node: 2, index: 9 };
     let entries = vec![raft::Entry { id: Some(id), payload: Bytes::from_static(&[0]) }];
@@ -104,17 +104,17 @@ fn some_messages() -> Vec<Vec<u8>> {
 
 fn leases(bytes: &[u8]) {
     if let Ok(message) = v1::LeaseRequest::decode(bytes) {
-        let _ = LeaseRequest::try_from(message);
+        let _ = StreamRequest::try_from(message);
     }
     if let Ok(message) = v1::LeaseResponse::decode(bytes) {
-        let _ = LeaseResponse::try_from(message);
+        let _ = StreamResponse::try_from(message);
     }
 }
 
 fn some_leases() -> Vec<Vec<u8>> {
-    let said = [LeaseRequest::Bye, LeaseRequest::Later]
+    let said = [StreamRequest::Bye, StreamRequest::Later]
         .map(|request| v1::LeaseRequest::from(request).encode_to_vec());
-    let answered = [LeaseResponse::GoAway, LeaseResponse::Answers(Vec::new())]
+    let answered = [StreamResponse::GoAway, StreamResponse::Answers(Vec::new())]
         .map(|response| v1::LeaseResponse::from(response).encode_to_vec());
     said.into_iter().chain(answered).collect()
 }

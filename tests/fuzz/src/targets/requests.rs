@@ -1,4 +1,4 @@
-//! What callers send to the doors, and what operators write into rule files.
+//! Fuzzes API requests and rule files.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl Decider for Anything {
 const PATHS: [&str; 3] = ["/v1/check", "/v1/peek", "/v1/reset"];
 
 thread_local! {
-    static DOOR: OnceCell<(Runtime, Router)> = const { OnceCell::new() };
+    static LISTENER: OnceCell<(Runtime, Router)> = const { OnceCell::new() };
 }
 
 fn body(bytes: &[u8]) {
@@ -88,8 +88,8 @@ fn body(bytes: &[u8]) {
         .header("content-type", "application/json")
         .body(Body::from(body.to_vec()))
         .expect("path and header are sound");
-    DOOR.with(|door| {
-        let (runtime, routes) = door.get_or_init(|| {
+    LISTENER.with(|listener| {
+        let (runtime, routes) = listener.get_or_init(|| {
             let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime starts");
             (runtime, client_routes(Arc::new(Anything), HttpConfig::default()))
         });

@@ -8,7 +8,7 @@ use leasehold_consensus::disk::Disk as _;
 use leasehold_consensus::disk::sim::SimDisk;
 use leasehold_consensus::log::{Change, Engine, Entry, EntryId, GroupId, LogConfig, Request, Vote};
 use leasehold_control::{Command as ControlCommand, Control, RulesChange};
-use leasehold_limit::{Algorithm, Ask, Limit};
+use leasehold_limit::{Algorithm, Limit, TokenRequest};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Acquire, Batch, Bounds, Command, Demand, LimitSpec, Shard, checksum};
 use leasehold_wire::Message as _;
@@ -97,7 +97,7 @@ fn batch() -> Batch {
     let demand = |limit: u32| Demand {
         key: Key::from_u128(u128::from(limit)),
         limit,
-        ask: Ask::exactly(3),
+        ask: TokenRequest::exactly(3),
         shadow: false,
     };
     let id = Some(RequestId { session: 1, seq: 2 });

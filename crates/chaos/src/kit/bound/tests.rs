@@ -134,7 +134,7 @@ fn a_span_ends_before_its_length_is_over() {
 fn usage_is_reported_for_each_response() {
     let bound = Bound::bucket(10, Duration::from_secs(1));
     let operations = [op(0, 0, 7), op(SECOND / 2, SECOND / 2, 5), op(9 * SECOND, 9 * SECOND, 1)];
-    assert_eq!(at_once(&operations, bound), [(0, 7), (SECOND / 2, 7), (9 * SECOND, 1)]);
+    assert_eq!(burst_levels(&operations, bound), [(0, 7), (SECOND / 2, 7), (9 * SECOND, 1)]);
 }
 
 #[test]

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use super::Plan;
 use crate::kit::process::Process;
-use crate::kit::seat::{Seat, listen};
+use crate::kit::process_setup::{ProcessSetup, listen};
 
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) name: String,
-    pub(super) seat: Seat,
+    pub(super) seat: ProcessSetup,
     pub(super) peers_advertised: SocketAddr,
     pub(super) data: PathBuf,
     pub(super) config: PathBuf,
@@ -25,7 +25,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(folder: &Path, index: usize, seat: Seat) -> Self {
+    pub(super) fn new(folder: &Path, index: usize, seat: ProcessSetup) -> Self {
         let name = format!("n{index}");
         Self {
             peers_advertised: seat.peers,

@@ -135,12 +135,12 @@ impl Status {
 
 impl Cluster {
     /// The cluster's status from one node, if it answers.
-    pub async fn status_by(&self, index: usize) -> Option<Status> {
+    pub async fn status_from(&self, index: usize) -> Option<Status> {
         self.fetch_status(index, "/v1/cluster").await
     }
 
     /// The same with the hashes of all states.
-    pub async fn hashes_by(&self, index: usize) -> Option<Status> {
+    pub async fn hashes_from(&self, index: usize) -> Option<Status> {
         self.fetch_status(index, "/v1/cluster?hashes=true").await
     }
 
@@ -157,7 +157,7 @@ impl Cluster {
     pub async fn status(&self) -> Option<Status> {
         // A paused node would hold the caller up until the request times out.
         for index in self.running().into_iter().filter(|&index| !self.nodes[index].is_paused) {
-            if let Some(status) = self.status_by(index).await {
+            if let Some(status) = self.status_from(index).await {
                 return Some(status);
             }
         }
@@ -201,7 +201,7 @@ impl Cluster {
     ///
     /// # Panics
     /// On a timeout.
-    pub async fn wait_for_by<T>(
+    pub async fn wait_for_on_node<T>(
         &self,
         index: usize,
         what: &str,
@@ -221,7 +221,7 @@ impl Cluster {
         let deadline = Deadline::after(within);
         loop {
             let status = match index {
-                Some(index) => self.status_by(index).await,
+                Some(index) => self.status_from(index).await,
                 None => self.status().await,
             };
             if let Some(found) = status.as_ref().and_then(&wanted) {
@@ -237,7 +237,7 @@ impl Cluster {
         let deadline = Deadline::after(within);
         loop {
             let asked = self.running().first().copied().expect("a node runs");
-            let unequal = self.hashes_by(asked).await.map(|status| status.unequal());
+            let unequal = self.hashes_from(asked).await.map(|status| status.unequal());
             if unequal.as_ref().is_some_and(Vec::is_empty) {
                 return;
             }
@@ -247,7 +247,7 @@ impl Cluster {
     }
 
     /// Waits until every shard has a leader that runs.
-    pub async fn wait_until_led(&self, within: Duration) {
+    pub async fn wait_for_leaders(&self, within: Duration) {
         let running = self.running();
         let led = |status: &Status| {
             let leader = |shard: &ShardStatus| shard.group.leader.and_then(|leader| status.place(leader));

@@ -54,13 +54,13 @@ fn look_up(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
 /// The inode of the connection's socket, in the text of `/proc/net/tcp`. Connections to different ends share
 /// a local port, and closed ones stay in the table for a minute: both addresses must match.
 fn inode_of(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
-    let ends = format!("{} {} ", written(local)?, written(remote)?);
+    let ends = format!("{} {} ", proc_net_address(local)?, proc_net_address(remote)?);
     let inodes = table.split(&ends).skip(1).map(|rest| rest.split_whitespace().nth(6)?.parse().ok());
     inodes.flatten().find(|inode| *inode != 0)
 }
 
 /// Formats an address as `/proc/net/tcp` does on a little-endian machine.
-fn written(address: SocketAddr) -> Option<String> {
+fn proc_net_address(address: SocketAddr) -> Option<String> {
     let IpAddr::V4(ip) = address.ip() else { return None };
     Some(format!("{:08X}:{:04X}", u32::from_le_bytes(ip.octets()), address.port()))
 }

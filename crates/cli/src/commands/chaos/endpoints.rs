@@ -57,13 +57,13 @@ impl Args {
                 let error = anyhow!("--endpoint: {full} is not a loopback address");
                 return Err(Failure::usage(error).next("add --allow-remote if you mean to put load on it"));
             }
-            let way = ConnectOptions {
+            let options = ConnectOptions {
                 url,
                 flag: "--endpoint",
                 certificates: &self.certificates,
                 timeout: CONNECT_WITHIN,
             };
-            let remote = Remote::connect(way).await?.with_key(&self.api_key)?;
+            let remote = Remote::connect(options).await?.with_key(&self.api_key)?;
             endpoints.push(Endpoint::new(full, region.map(str::to_owned), Box::new(remote)));
         }
         Ok(endpoints)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use leasehold_chaos::{Report, RuleFigures, Scenario, Verdict};
+use leasehold_chaos::{Report, RuleStats, Scenario, Verdict};
 use serde_json::json;
 
 use crate::failure::{Failure, Outcome};
@@ -56,7 +56,7 @@ pub(super) fn runs(runs: &[Report], verdict: Verdict, report: Option<&Path>, for
     }
 }
 
-fn table(rules: &[RuleFigures]) -> String {
+fn table(rules: &[RuleStats]) -> String {
     let columns = [
         text("rule"),
         number("requests"),

@@ -89,8 +89,8 @@ impl Args {
         let (mut workload, mut first) = (Workload::new(vec![limiter.domain.clone()], timeout), None);
         while let Some(entry) = logs.next_entry()? {
             let since_first = Duration::from_nanos(entry.record.at.0 - first.unwrap_or(entry.record.at.0));
-            let in_turn = self.pace() * u32::try_from(workload.count()).unwrap_or(u32::MAX);
-            let at = self.speed.map_or(in_turn, |speed| since_first / speed);
+            let at_fixed_rate = self.pace() * u32::try_from(workload.count()).unwrap_or(u32::MAX);
+            let at = self.speed.map_or(at_fixed_rate, |speed| since_first / speed);
             if workload.count() >= REQUESTS_MAX {
                 break;
             }

@@ -29,7 +29,7 @@ far/k: requests from those nodes to other regions.
 struct Sample {
     edge: Counts,
     /// Calls from the region's nodes to other regions.
-    far_calls: u64,
+    cross_region_calls: u64,
 }
 
 /// The growth of a region's counts in one second.
@@ -42,7 +42,7 @@ struct Delta {
     /// Checks answered by their failure mode, because the owner did not respond in time.
     undecided: u64,
     hops: u64,
-    far_calls: u64,
+    cross_region_calls: u64,
 }
 
 impl Delta {
@@ -55,7 +55,7 @@ impl Delta {
             fallback: since(|counts| counts.by_fallback),
             undecided: since(|counts| counts.undecided),
             hops: since(|counts| counts.hops),
-            far_calls: after.far_calls.saturating_sub(before.far_calls),
+            cross_region_calls: after.cross_region_calls.saturating_sub(before.cross_region_calls),
         }
     }
 
@@ -81,7 +81,7 @@ impl Delta {
             self.fallback,
             self.undecided,
             self.per_thousand(self.hops),
-            self.per_thousand(self.far_calls),
+            self.per_thousand(self.cross_region_calls),
             p50_us.map_or_else(|| "-".to_owned(), millis),
         )
     }
@@ -107,7 +107,7 @@ pub(super) async fn watch(specs: &[NodeSpec], nodes: &[Node], sidecars: &[Sideca
     output::raw(LEGEND);
     let sample = |sidecar: &Sidecar| Sample {
         edge: sidecar.edge.counts(),
-        far_calls: cross_region_calls(sidecar, specs, nodes),
+        cross_region_calls: cross_region_calls(sidecar, specs, nodes),
     };
     let mut before: Vec<Sample> = sidecars.iter().map(sample).collect();
     let mut tick = interval(Duration::from_secs(1));
@@ -133,7 +133,12 @@ pub(super) async fn watch(specs: &[NodeSpec], nodes: &[Node], sidecars: &[Sideca
 /// The calls that the nodes in a sidecar's region have made to other regions.
 fn cross_region_calls(sidecar: &Sidecar, specs: &[NodeSpec], nodes: &[Node]) -> u64 {
     let of_region = |spec: &NodeSpec| spec.region.as_ref() == Some(&sidecar.region);
-    specs.iter().zip(nodes).filter(|(spec, _)| of_region(spec)).map(|(_, node)| node.far_calls()).sum()
+    specs
+        .iter()
+        .zip(nodes)
+        .filter(|(spec, _)| of_region(spec))
+        .map(|(_, node)| node.cross_region_calls())
+        .sum()
 }
 
 #[cfg(test)]
@@ -143,8 +148,8 @@ mod tests {
     #[test]
     fn a_line_shows_what_decided_in_a_second_and_stands_under_its_heading() {
         let counts = |by_owner, by_lease, hops| Counts { by_owner, by_lease, hops, ..Counts::default() };
-        let before = Sample { edge: counts(10, 100, 20), far_calls: 5 };
-        let after = Sample { edge: counts(12, 298, 30), far_calls: 6 };
+        let before = Sample { edge: counts(10, 100, 20), cross_region_calls: 5 };
+        let after = Sample { edge: counts(12, 298, 30), cross_region_calls: 6 };
         let line = Delta::between(&before, &after).line(3, "eu-west-1-long", Some(1_234));
         let expected = [
             " SEC  REGION     DECIDED  OWNER  LEASE  DENY FALLB  LATE  HOPS/K  FAR/K     P50",

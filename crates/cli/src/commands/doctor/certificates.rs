@@ -24,13 +24,13 @@ struct ExpectedIdentity<'a> {
 }
 
 /// Returns the credentials for connecting to peers, if they load.
-pub(super) async fn examine(read: &ProcessConfig, findings: &mut Findings) -> Option<Credentials> {
-    let (tls, access) = match read {
+pub(super) async fn examine(config: &ProcessConfig, findings: &mut Findings) -> Option<Credentials> {
+    let (tls, access) = match config {
         ProcessConfig::Node(node) => (node.tls.as_ref(), &node.access),
         ProcessConfig::Edge(edge) => (edge.tls.as_ref(), &edge.access),
     };
     let Some(tls) = tls else {
-        check_without_tls(read, findings);
+        check_without_tls(config, findings);
         keys(None, access, findings);
         return None;
     };
@@ -38,13 +38,13 @@ pub(super) async fn examine(read: &ProcessConfig, findings: &mut Findings) -> Op
     let credentials = match Security::load(Some(tls), &AccessConfig::default()) {
         Ok(security) => security.credentials?,
         Err(error) => {
-            let next = "leasehold certs issue makes a certificate with its key, leasehold certs init a CA";
-            findings.fail("certs", error.to_string(), next);
+            let fix = "leasehold certs issue makes a certificate with its key, leasehold certs init a CA";
+            findings.fail("certs", error.to_string(), fix);
             return None;
         }
     };
     files::check_permissions("certs", &tls.key, findings);
-    let expected = match read {
+    let expected = match config {
         ProcessConfig::Node(node) => ExpectedIdentity {
             role: Role::Node,
             cluster: node.cluster.as_ref().map(|cluster| &*cluster.name),
@@ -63,8 +63,8 @@ pub(super) async fn examine(read: &ProcessConfig, findings: &mut Findings) -> Op
     Some(credentials)
 }
 
-fn check_without_tls(read: &ProcessConfig, findings: &mut Findings) {
-    let listens: Vec<SocketAddr> = match read {
+fn check_without_tls(config: &ProcessConfig, findings: &mut Findings) {
+    let listens: Vec<SocketAddr> = match config {
         ProcessConfig::Node(node) => {
             let peers = node.cluster.as_ref().map(|cluster| cluster.peers.listen);
             [node.clients.listen, node.admin.listen].into_iter().chain(peers).collect()
@@ -93,7 +93,8 @@ fn keys(tls: Option<&TlsConfig>, access: &AccessConfig, findings: &mut Findings)
 
 fn check_identity(name: &Name, expected: &ExpectedIdentity<'_>, findings: &mut Findings) {
     if name.role != expected.role {
-        let message = format!("the certificate is for {}, and {} is wanted", name.who(), expected.role);
+        let message =
+            format!("the certificate is for {}, and {} is wanted", name.display_name(), expected.role);
         return findings.fail("certs", message, format!("leasehold certs issue {} NAME", expected.role));
     }
     if let Some(cluster) = expected.cluster.filter(|cluster| **cluster != name.cluster) {
@@ -101,18 +102,21 @@ fn check_identity(name: &Name, expected: &ExpectedIdentity<'_>, findings: &mut F
             format!("the certificate is of the cluster {:?}, and this is {cluster:?}", name.cluster);
         return findings.fail("certs", message, "issue one by this cluster's CA");
     }
-    findings.ok("certs", format!("the certificate is for {}, of the cluster {}", name.who(), name.cluster));
+    findings.ok(
+        "certs",
+        format!("the certificate is for {}, of the cluster {}", name.display_name(), name.cluster),
+    );
 }
 
 /// `expiry` and `now` are in Unix seconds.
 pub(super) fn check_expiry(subject: &str, expiry: u64, now: u64, findings: &mut Findings) {
     let day = at(expiry.saturating_mul(1_000), "%Y-%m-%d");
-    let next = "issue another with leasehold certs: it is reloaded without a restart";
+    let fix = "issue another with leasehold certs: it is reloaded without a restart";
     match expiry.checked_sub(now) {
-        None => findings.fail("certs", format!("{subject} expired on {day}"), next),
+        None => findings.fail("certs", format!("{subject} expired on {day}"), fix),
         Some(left) if left < EXPIRY_WARNING_SECS => {
             let days = left / 86_400;
-            findings.warn("certs", format!("{subject} expires on {day}, in {days} days"), next);
+            findings.warn("certs", format!("{subject} expires on {day}, in {days} days"), fix);
         }
         Some(_) => findings.ok("certs", format!("{subject} is valid until {day}")),
     }
@@ -136,8 +140,8 @@ async fn check_self_handshake(
     match failed {
         None => findings.ok("certs", "a test handshake succeeded: the chain leads to the CA"),
         Some(why) => {
-            let next = "have ca.pem and the certificate from one CA; openssl verify -CAfile CA CERTIFICATE";
-            findings.fail("certs", format!("peers would reject it: {why}"), next);
+            let fix = "have ca.pem and the certificate from one CA; openssl verify -CAfile CA CERTIFICATE";
+            findings.fail("certs", format!("peers would reject it: {why}"), fix);
         }
     }
 }

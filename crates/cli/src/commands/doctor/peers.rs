@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use leasehold_client::stream::Address;
-use leasehold_gossip::{Boot, KeyRing, Probed, probe};
+use leasehold_gossip::{Incarnation, KeyRing, ProbeResult, probe};
 use leasehold_identity::{Callee, Credentials};
 use leasehold_node::{ClusterConfig, clock, gossip_keys_of};
 use tokio::io::AsyncReadExt as _;
@@ -174,16 +174,16 @@ async fn gossip(
         // The seed shares this machine, so it must use another port, which is unknown here.
         return;
     }
-    let boot = Boot(clock::wall().0 / 1_000_000);
+    let boot = Incarnation(clock::wall().0 / 1_000_000);
     report_gossip(address, probe(ring, address, boot, peer_timeout).await, findings);
 }
 
-pub(super) fn report_gossip(address: SocketAddr, probed: io::Result<Probed>, findings: &mut Findings) {
+pub(super) fn report_gossip(address: SocketAddr, probed: io::Result<ProbeResult>, findings: &mut Findings) {
     match probed {
-        Ok(Probed::Answered(time)) => {
+        Ok(ProbeResult::Answered(time)) => {
             findings.ok("gossip", format!("{address}/udp answers with our key in {}", duration_text(time)));
         }
-        Ok(Probed::Silent) => findings.warn(
+        Ok(ProbeResult::Silent) => findings.warn(
             "gossip",
             format!("{address}/udp does not answer"),
             "let UDP through both ways, and see that all nodes have the same key and cluster name; does it use another port?",

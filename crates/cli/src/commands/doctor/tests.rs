@@ -4,7 +4,7 @@ use std::io;
 use std::net::{TcpListener, UdpSocket};
 use std::time::Duration;
 
-use leasehold_gossip::Probed;
+use leasehold_gossip::ProbeResult;
 use leasehold_identity::issue::{self, Issued, Validity};
 use leasehold_identity::{Name, Role};
 
@@ -106,8 +106,8 @@ async fn another_program_on_the_admin_port_is_a_conflict() {
 fn gossip_that_is_silent_or_refused_is_a_warning_with_what_to_look_at() {
     let to = "127.0.0.1:7603".parse().unwrap();
     let judged = |probed| lines(|findings| peers::report_gossip(to, probed, findings));
-    assert_eq!(judged(Ok(Probed::Answered(Duration::from_millis(1)))), ["Ok gossip"]);
-    assert_eq!(judged(Ok(Probed::Silent)), ["Warn gossip"]);
+    assert_eq!(judged(Ok(ProbeResult::Answered(Duration::from_millis(1)))), ["Ok gossip"]);
+    assert_eq!(judged(Ok(ProbeResult::Silent)), ["Warn gossip"]);
     assert_eq!(judged(Err(io::ErrorKind::ConnectionRefused.into())), ["Warn gossip"]);
 }
 

@@ -9,7 +9,7 @@ use leasehold_client::{CallerLimit, CheckError};
 use leasehold_limit::check::Attribute;
 use leasehold_limit::rules::rate::describe;
 use leasehold_limit::rules::{Domain, Escrow, Matched, Mismatch, OnUnavailable, Rule};
-use leasehold_limit::{Ask, Consistency, Decision};
+use leasehold_limit::{Consistency, Decision, TokenRequest};
 use leasehold_model::Stamp;
 use leasehold_wire::proto::leasehold::v1 as pb;
 use serde_json::{Value, json};
@@ -139,7 +139,11 @@ fn evaluate<'a>(
 
 /// The decision of an unused counter. A request needs one concurrency slot, whatever its cost.
 fn decide_fresh(matched: &Matched, cost: u64) -> Option<Decision> {
-    let ask = if cost <= 1 || matched.rule.is_concurrency() { Ask::PEEK } else { Ask::exactly(cost) };
+    let ask = if cost <= 1 || matched.rule.is_concurrency() {
+        TokenRequest::PEEK
+    } else {
+        TokenRequest::exactly(cost)
+    };
     matched.key.map(|_| matched.owner().decide(&matched.owner().fresh(), Stamp::ZERO, ask))
 }
 

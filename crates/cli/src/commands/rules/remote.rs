@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use leasehold_limit::rules::{RuleError, SENT_TEXT, documents, parse};
+use leasehold_limit::rules::{RuleError, UPLOADED_FILE_NAME, documents, parse};
 use leasehold_limit::{Consistency, KeySecret};
 use leasehold_wire::proto::leasehold::v1 as pb;
 use leasehold_wire::status::rule_errors;
@@ -218,7 +218,7 @@ fn not_applied(remote: &Remote, file: &str, text: &str, status: &tonic::Status) 
 
 /// Replaces the server's placeholder name for the submitted text with the local file name.
 fn renamed(mistake: RuleError, file: &str) -> RuleError {
-    match mistake.file == SENT_TEXT {
+    match mistake.file == UPLOADED_FILE_NAME {
         true => RuleError { file: file.to_owned(), ..mistake },
         false => mistake,
     }
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn only_mistakes_of_the_text_that_was_sent_are_those_of_the_file_it_came_from() {
-        check(SENT_TEXT, "mine.yaml");
+        check(UPLOADED_FILE_NAME, "mine.yaml");
         check("/etc/leasehold/other.yaml", "/etc/leasehold/other.yaml");
     }
 }

@@ -51,7 +51,7 @@ fn model() -> Model {
 }
 
 /// The screen as text.
-fn drawn(model: &Model, width: u16, height: u16, colours: bool) -> (String, bool) {
+fn rendered(model: &Model, width: u16, height: u16, colours: bool) -> (String, bool) {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| view::draw(frame, model, view::Colours(colours))).unwrap();
     let buffer = terminal.backend().buffer();
@@ -80,7 +80,7 @@ fn a_restarted_node_counts_from_zero() {
 
 #[test]
 fn a_screen_of_80_by_24_shows_decisions_nodes_keys_and_events() {
-    let (screen, _) = drawn(&model(), 80, 24, true);
+    let (screen, _) = rendered(&model(), 80, 24, true);
     for said in [
         "leasehold top  example as node-1 sees it",
         "up 1m 30s",
@@ -104,10 +104,10 @@ fn problems_are_shown_at_the_top() {
     let mut unhealthy = sample(status(1, 1), 20);
     unhealthy.report.cluster.as_mut().unwrap().members[2].answers = false;
     model.take(Update::Sample(Box::new(unhealthy)));
-    let (screen, _) = drawn(&model, 80, 24, false);
+    let (screen, _) = rendered(&model, 80, 24, false);
     assert!(screen.contains("UNHEALTHY: node-3 does not answer"), "{screen}");
     model.take(Update::Failed("connection refused".to_owned()));
-    let (screen, _) = drawn(&model, 80, 24, false);
+    let (screen, _) = rendered(&model, 80, 24, false);
     assert!(screen.contains("not up to date: connection refused") && screen.contains("node-3"), "{screen}");
     assert!(view::plain(&model).starts_with("not up to date"));
 }
@@ -115,8 +115,8 @@ fn problems_are_shown_at_the_top() {
 #[test]
 fn colours_can_be_turned_off_and_say_nothing_that_words_do_not() {
     let model = model();
-    let (coloured, colours) = drawn(&model, 80, 24, true);
-    let (plain, none) = drawn(&model, 80, 24, false);
+    let (coloured, colours) = rendered(&model, 80, 24, true);
+    let (plain, none) = rendered(&model, 80, 24, false);
     assert_eq!((colours, none), (true, false));
     assert_eq!(coloured, plain);
 }
@@ -124,8 +124,8 @@ fn colours_can_be_turned_off_and_say_nothing_that_words_do_not() {
 #[test]
 fn a_screen_of_any_size_is_drawn_before_and_after_the_first_sample() {
     for (width, height) in [(1, 1), (20, 5), (80, 10), (300, 100)] {
-        drawn(&model(), width, height, true);
-        drawn(&Model::new("x", true), width, height, true);
+        rendered(&model(), width, height, true);
+        rendered(&Model::new("x", true), width, height, true);
     }
 }
 

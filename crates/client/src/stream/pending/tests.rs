@@ -1,11 +1,11 @@
 //! Batching, retries and watermarks of pending requests, without a connection.
 
-use leasehold_lease::{EdgeId, LeaseAsk, MilliRate, SlotAsk};
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseRequest, MilliRate};
 use leasehold_limit::rules::Scope;
-use leasehold_limit::{Algorithm, Ask as Units, Limit};
+use leasehold_limit::{Algorithm, Limit, TokenRequest as Units};
 use leasehold_model::{Key, NodeId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Command, Demand, LimitSpec, Reset};
-use leasehold_wire::lease::{ITEMS_MAX, LeaseRequest, REQUEST_BYTES_MAX, USAGE_MAX, What};
+use leasehold_wire::lease::{ITEMS_MAX, REQUEST_BYTES_MAX, RequestKind, StreamRequest, USAGE_MAX};
 use leasehold_wire::{Message as _, proto::leasehold::v1 as proto};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -33,7 +33,7 @@ fn lease(usage: usize) -> Option<Operation> {
         };
         usage
     ];
-    let ask = LeaseAsk {
+    let ask = LeaseRequest {
         edge: EdgeId(9),
         key: Key::from_u128(u128::MAX),
         need: u64::MAX,
@@ -41,7 +41,7 @@ fn lease(usage: usize) -> Option<Operation> {
         rate: MilliRate(u64::MAX),
         lifetime: Nanos::MAX,
         usage,
-        slot: SlotAsk::ANY,
+        slot: FallbackSlotRequest::ANY,
     };
     Operation::lease(Arc::new(spec(5)), Scope::Global, ask)
 }
@@ -78,7 +78,7 @@ fn later(from: Instant, seconds: u64) -> Instant {
     from + Duration::from_secs(seconds)
 }
 
-fn ids(asks: &Asks) -> Vec<u64> {
+fn ids(asks: &RequestBatch) -> Vec<u64> {
     asks.asks.iter().map(|ask| ask.id.seq).collect()
 }
 
@@ -92,15 +92,18 @@ fn only_unanswered_requests_are_resent_and_keep_their_ids() {
     for seq in 10..13 {
         put_lease(&mut pending, seq, later(now, 5));
     }
-    let first = pending.next_batch(Via::Primary, 8, now).unwrap();
+    let first = pending.next_batch(StreamChoice::Primary, 8, now).unwrap();
     assert_eq!(ids(&first), [10, 11, 12]);
-    assert!(pending.next_batch(Via::Primary, 8, now).is_none(), "each is sent once a connection");
-    assert!(pending.answered(Via::Primary, answer(first.asks[1].tag), now).is_some());
-    pending.lost(Via::Primary);
-    let again = pending.next_batch(Via::Primary, 8, later(now, 1)).unwrap();
+    assert!(pending.next_batch(StreamChoice::Primary, 8, now).is_none(), "each is sent once a connection");
+    assert!(pending.answered(StreamChoice::Primary, answer(first.asks[1].tag), now).is_some());
+    pending.lost(StreamChoice::Primary);
+    let again = pending.next_batch(StreamChoice::Primary, 8, later(now, 1)).unwrap();
     assert_eq!(ids(&again), [10, 12]);
     assert_eq!(again.asks[0].what, first.asks[0].what);
-    assert!(pending.answered(Via::Primary, answer(first.asks[1].tag), now).is_none(), "an answer comes once");
+    assert!(
+        pending.answered(StreamChoice::Primary, answer(first.asks[1].tag), now).is_none(),
+        "an answer comes once"
+    );
 }
 
 #[test]
@@ -109,35 +112,38 @@ fn batches_respect_the_in_flight_limit() {
     for seq in 0..5 {
         put_lease(&mut pending, seq, later(now, 5));
     }
-    let first = pending.next_batch(Via::Primary, 2, now).unwrap();
+    let first = pending.next_batch(StreamChoice::Primary, 2, now).unwrap();
     assert_eq!(ids(&first), [0, 1]);
-    assert!(pending.next_batch(Via::Primary, 2, now).is_none());
-    pending.answered(Via::Primary, answer(first.asks[1].tag), now);
-    assert_eq!(ids(&pending.next_batch(Via::Primary, 2, now).unwrap()), [2]);
+    assert!(pending.next_batch(StreamChoice::Primary, 2, now).is_none());
+    pending.answered(StreamChoice::Primary, answer(first.asks[1].tag), now);
+    assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, 2, now).unwrap()), [2]);
 }
 
 #[test]
 fn an_expired_request_is_never_resent_but_still_counts_as_in_flight() {
     let (mut pending, now) = pending();
     put_lease(&mut pending, 1, later(now, 1));
-    let sent = pending.next_batch(Via::Primary, 1, now).unwrap();
+    let sent = pending.next_batch(StreamChoice::Primary, 1, now).unwrap();
     assert_eq!(pending.next_deadline(), Some(later(now, 1)));
     assert_eq!(pending.expired(later(now, 1)).len(), 1);
     put_lease(&mut pending, 2, later(now, 9));
-    assert!(pending.next_batch(Via::Primary, 1, now).is_none(), "the node may still be at it");
-    assert!(pending.answered(Via::Primary, answer(sent.asks[0].tag), now).is_none(), "nobody waits for it");
-    assert_eq!(ids(&pending.next_batch(Via::Primary, 1, now).unwrap()), [2]);
-    pending.lost(Via::Primary);
-    assert_eq!(ids(&pending.next_batch(Via::Primary, 1, now).unwrap()), [2]);
+    assert!(pending.next_batch(StreamChoice::Primary, 1, now).is_none(), "the node may still be at it");
+    assert!(
+        pending.answered(StreamChoice::Primary, answer(sent.asks[0].tag), now).is_none(),
+        "nobody waits for it"
+    );
+    assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, 1, now).unwrap()), [2]);
+    pending.lost(StreamChoice::Primary);
+    assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, 1, now).unwrap()), [2]);
 }
 
 #[test]
 fn a_duplicate_lease_request_only_extends_the_deadline() {
     let (mut pending, now) = pending();
     put_lease(&mut pending, 1, later(now, 1));
-    assert_eq!(ids(&pending.next_batch(Via::Primary, 8, now).unwrap()), [1]);
+    assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, 8, now).unwrap()), [1]);
     put_lease(&mut pending, 1, later(now, 3));
-    assert!(pending.next_batch(Via::Primary, 8, now).is_none());
+    assert!(pending.next_batch(StreamChoice::Primary, 8, now).is_none());
     assert!(pending.expired(later(now, 2)).is_empty());
     assert_eq!(pending.open(), 1);
 }
@@ -151,7 +157,7 @@ fn two_requests_under_one_callers_id_are_both_asked() {
             .put_exact(Some(id(7)), reset(1).unwrap(), (Instant::now(), later(now, 1)), responder)
             .unwrap();
     }
-    assert_eq!(ids(&pending.next_batch(Via::Primary, 8, now).unwrap()), [7, 7]);
+    assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, 8, now).unwrap()), [7, 7]);
 }
 
 #[test]
@@ -159,38 +165,39 @@ fn a_request_that_may_be_retried_is_not_settled() {
     let (mut pending, now) = pending();
     put_exact(&mut pending, later(now, 5));
     put_exact(&mut pending, later(now, 5));
-    let first = pending.next_batch(Via::Primary, 8, now).unwrap();
+    let first = pending.next_batch(StreamChoice::Primary, 8, now).unwrap();
     assert_eq!(first.settled, [Settled { session: OWN, below: 1 }]);
-    pending.answered(Via::Primary, answer(first.asks[1].tag), now);
+    pending.answered(StreamChoice::Primary, answer(first.asks[1].tag), now);
     put_exact(&mut pending, later(now, 5));
-    assert_eq!(pending.next_batch(Via::Primary, 8, now).unwrap().settled, [], "the first is open");
-    pending.answered(Via::Primary, answer(first.asks[0].tag), now);
+    assert_eq!(pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled, [], "the first is open");
+    pending.answered(StreamChoice::Primary, answer(first.asks[0].tag), now);
     put_exact(&mut pending, later(now, 5));
     assert_eq!(
-        pending.next_batch(Via::Primary, 8, now).unwrap().settled,
+        pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled,
         [Settled { session: OWN, below: 3 }]
     );
     put_exact(&mut pending, later(now, 5));
-    assert_eq!(pending.next_batch(Via::Primary, 8, now).unwrap().settled, [], "told once");
+    assert_eq!(pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled, [], "told once");
 }
 
 #[test]
 fn a_request_sent_to_two_nodes_is_never_settled_but_later_ones_are() {
     let (mut pending, now) = pending();
     put_exact(&mut pending, later(now, 5));
-    let twice = pending.next_batch(Via::Primary, 8, now).unwrap().asks[0].id;
-    pending.lost(Via::Primary);
+    let twice = pending.next_batch(StreamChoice::Primary, 8, now).unwrap().asks[0].id;
+    pending.lost(StreamChoice::Primary);
     let (mut asked, mut settled) = (Vec::new(), Vec::new());
     for _ in 0..3 {
-        let sent = pending.next_batch(Via::Primary, 8, now).unwrap();
-        assert!(pending.answered(Via::Primary, answer(sent.asks[0].tag), now).is_some());
+        let sent = pending.next_batch(StreamChoice::Primary, 8, now).unwrap();
+        assert!(pending.answered(StreamChoice::Primary, answer(sent.asks[0].tag), now).is_some());
         asked.push(sent.asks[0].id);
         settled.extend(sent.settled);
         put_exact(&mut pending, later(now, 5));
     }
     assert_eq!(asked[0], twice);
-    let is_settled =
-        |id: &RequestId| settled.iter().any(|told| told.session == id.session && id.seq < told.below);
+    let is_settled = |id: &RequestId| {
+        settled.iter().any(|reported| reported.session == id.session && id.seq < reported.below)
+    };
     assert_eq!(asked.iter().map(is_settled).collect::<Vec<_>>(), [false, true, false]);
 }
 
@@ -202,7 +209,7 @@ fn wallet_watermarks_are_sent_with_the_next_batch() {
     pending.settle(Settled { session: 8, below: 0 });
     put_lease(&mut pending, 5, later(now, 5));
     assert_eq!(
-        pending.next_batch(Via::Primary, 8, now).unwrap().settled,
+        pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled,
         [Settled { session: WALLET, below: 4 }]
     );
 }
@@ -228,9 +235,9 @@ fn a_message_keeps_within_what_a_node_reads() {
             .unwrap();
     }
     let mut sent = 0;
-    while let Some(asks) = pending.next_batch(Via::Primary, usize::MAX, now) {
+    while let Some(asks) = pending.next_batch(StreamChoice::Primary, usize::MAX, now) {
         sent += asks.asks.len();
-        let bytes = proto::LeaseRequest::from(LeaseRequest::Asks(asks)).encoded_len();
+        let bytes = proto::LeaseRequest::from(StreamRequest::Asks(asks)).encoded_len();
         assert!(bytes < REQUEST_BYTES_MAX, "{bytes}");
     }
     assert_eq!(sent, 2_000);
@@ -246,7 +253,7 @@ fn a_malformed_operation_is_rejected() {
     let demand = leasehold_shard::Demand {
         key: Key::MIN,
         limit: 1,
-        ask: leasehold_limit::Ask::exactly(1),
+        ask: leasehold_limit::TokenRequest::exactly(1),
         shadow: false,
     };
     assert!(Operation::preview(vec![(spec(1), Scope::Global)], vec![demand]).is_none());
@@ -260,17 +267,17 @@ fn each_limit_is_sent_once_a_message() {
         let demands = vec![leasehold_shard::Demand {
             key: Key::MIN,
             limit: 1,
-            ask: leasehold_limit::Ask::exactly(1),
+            ask: leasehold_limit::TokenRequest::exactly(1),
             shadow: false,
         }];
         let responder = Responder::Caller(oneshot::channel().0);
         let operation = Operation::preview(limits, demands).unwrap();
         pending.put_exact(None, operation, (Instant::now(), later(now, 5)), responder).unwrap();
     }
-    let asks = pending.next_batch(Via::Primary, 8, now).unwrap();
+    let asks = pending.next_batch(StreamChoice::Primary, 8, now).unwrap();
     assert_eq!(asks.limits.len(), 3);
     for (ask, burst) in asks.asks.iter().zip([5, 6, 5]) {
-        let What::Preview(demands) = &ask.what else { panic!("{ask:?}") };
+        let RequestKind::Preview(demands) = &ask.what else { panic!("{ask:?}") };
         let place = usize::try_from(demands[0].limit).unwrap();
         assert_eq!(asks.limits[place].spec, spec(burst));
     }
@@ -280,8 +287,8 @@ fn each_limit_is_sent_once_a_message() {
 fn a_response_of_the_wrong_type_is_not_a_grant() {
     let (responder, mut received) = pool(id(3));
     responder.respond(Outcome::Reset(1));
-    let told = received.try_recv().unwrap();
-    assert_eq!(told, UpstreamAnswer { id: id(3), outcome: Err(NoGrant::Unreachable) });
+    let reported = received.try_recv().unwrap();
+    assert_eq!(reported, UpstreamAnswer { id: id(3), outcome: Err(LeaseError::Unreachable) });
 }
 
 #[test]
@@ -297,12 +304,13 @@ fn a_primary_node_that_reaches_no_owner_gets_some_checks_of_healthy_shards() {
                 .put_exact(None, check.clone(), (now, later(now, 5)), Responder::Caller(oneshot::channel().0))
                 .unwrap();
         }
-        pending.next_batch(Via::Primary, 64, now).map_or(0, |sent| sent.asks.len())
+        pending.next_batch(StreamChoice::Primary, 64, now).map_or(0, |sent| sent.asks.len())
     };
     put_exact(&mut pending, later(now, 5));
-    let tag = pending.next_batch(Via::Primary, 8, now).unwrap().asks[0].tag;
+    let tag = pending.next_batch(StreamChoice::Primary, 8, now).unwrap().asks[0].tag;
     assert_eq!(checks_on_primary(&mut pending), 0);
-    pending.should_switch_node(&Answer { tag, outcome: Outcome::Unanswered(Unanswered::Unreachable) }, now);
+    pending
+        .should_switch_node(&Answer { tag, outcome: Outcome::Unanswered(UndecidedReason::Unreachable) }, now);
     assert_eq!(checks_on_primary(&mut pending), 2);
     pending.should_switch_node(&answer(tag), now);
     assert_eq!(checks_on_primary(&mut pending), 0);

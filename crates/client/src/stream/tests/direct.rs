@@ -1,8 +1,8 @@
 //! A direct stream beside the primary one, and each way in which it ends.
 
-use leasehold_limit::Ask as Units;
+use leasehold_limit::TokenRequest as Units;
 use leasehold_shard::Demand;
-use leasehold_wire::lease::{Ask, DIRECT_LEVEL};
+use leasehold_wire::lease::{BatchedRequest, DIRECT_LEVEL};
 use tokio::task::JoinHandle;
 
 use super::*;
@@ -25,9 +25,9 @@ async fn both() -> Both {
         session = first.streams.recv() => (session.unwrap(), &mut second),
         session = second.streams.recv() => (session.unwrap(), &mut first),
     };
-    assert!(matches!(primary.receive().await, LeaseRequest::Hello(_)));
+    assert!(matches!(primary.receive().await, StreamRequest::Hello(_)));
     primary.send(welcome(DIRECT_LEVEL, 1 << 10)).await;
-    primary.send(LeaseResponse::ShardLeaders(vec![Some(LEADER)])).await;
+    primary.send(StreamResponse::ShardLeaders(vec![Some(LEADER)])).await;
     let mut direct = loop {
         let checks: Vec<_> = (0..100).map(|_| check(&stream)).collect();
         let mut answered = 0;
@@ -42,16 +42,16 @@ async fn both() -> Both {
         }
     };
     assert!(
-        matches!(direct.receive().await, LeaseRequest::DirectHello(hello) if hello.edge == stream.edge())
+        matches!(direct.receive().await, StreamRequest::DirectHello(hello) if hello.edge == stream.edge())
     );
-    let LeaseResponse::Welcome(welcome) = welcome(DIRECT_LEVEL, 8) else { unreachable!() };
-    direct.send(LeaseResponse::Welcome(Welcome { node: LEADER, ..welcome })).await;
+    let StreamResponse::Welcome(welcome) = welcome(DIRECT_LEVEL, 8) else { unreachable!() };
+    direct.send(StreamResponse::Welcome(Welcome { node: LEADER, ..welcome })).await;
     eventually(|| stream.direct_streams() == 1 && stream.waiting() == 0).await;
     Both { stream, primary, direct, _nodes: [first, second] }
 }
 
 fn check(stream: &NodeStream) -> JoinHandle<Result<Reply, ProposeError>> {
-    let (stream, UpstreamAsk { spec, terms, .. }) = (stream.clone(), ask(stream, 0));
+    let (stream, UpstreamRequest { spec, terms, .. }) = (stream.clone(), ask(stream, 0));
     let demands = vec![Demand { key: Key::MIN, limit: 0, ask: Units::exactly(1), shadow: false }];
     let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
     let batch = Batch { limits: vec![(*spec).clone()], commands, ..Batch::default() };
@@ -60,11 +60,11 @@ fn check(stream: &NodeStream) -> JoinHandle<Result<Reply, ProposeError>> {
     })
 }
 
-async fn next_ask(session: &mut Session) -> Ask {
+async fn next_ask(session: &mut Session) -> BatchedRequest {
     session.receive_asks().await.asks.remove(0)
 }
 
-async fn answer(session: &Session, ask: &Ask) {
+async fn answer(session: &Session, ask: &BatchedRequest) {
     session.answer(ask.tag, Outcome::Refused(Refusal::Malformed)).await;
 }
 
@@ -77,7 +77,7 @@ async fn checks_go_to_the_leader_and_lease_requests_to_the_primary_node() {
     answer(&direct, &asks.asks[0]).await;
     assert_eq!(checked.await.unwrap(), Ok(REPLY));
     Wallet::of(&stream).ask([1]);
-    assert!(matches!(next_ask(&mut primary).await.what, What::Lease(_)));
+    assert!(matches!(next_ask(&mut primary).await.what, RequestKind::Lease(_)));
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn a_check_moves_to_the_primary_stream_under_its_id_when_the_leader_is_los
 #[tokio::test]
 async fn a_leader_that_stops_is_left_without_a_failed_check() {
     let Both { stream, mut primary, direct, _nodes } = both().await;
-    direct.send(LeaseResponse::GoAway).await;
+    direct.send(StreamResponse::GoAway).await;
     eventually(|| stream.direct_streams() == 0).await;
     let checked = check(&stream);
     let ask = next_ask(&mut primary).await;
@@ -112,7 +112,7 @@ async fn closing_waits_for_the_checks_on_a_direct_stream() {
     let ask = next_ask(&mut direct).await;
     let nodes = async {
         answer(&direct, &ask).await;
-        assert_eq!(primary.receive().await, LeaseRequest::Bye);
+        assert_eq!(primary.receive().await, StreamRequest::Bye);
         drop(primary);
     };
     assert_eq!(tokio::join!(stream.close(TIMEOUT), nodes), (true, ()));

@@ -79,15 +79,15 @@ fn every_flipped_byte_is_refused_and_so_is_every_missing_one() {
 fn an_error_names_the_damaged_part() {
     let good = file_of(&states());
     let at = |text: &[u8]| good.windows(text.len()).position(|window| window == text).unwrap();
-    let told = |at: usize| {
+    let reported = |at: usize| {
         let mut bad = good.clone();
         bad[at] ^= 1;
         read(&bad).unwrap_err().to_string()
     };
-    assert!(told(at(b"shard zero")).starts_with("the part of shard 0 is damaged"));
-    assert!(told(at(b"control")).starts_with("the part of the control group is damaged"));
-    assert!(told(at(b"test")).starts_with("its head is damaged"));
-    assert!(told(good.len() - 1).starts_with("its end is damaged"));
+    assert!(reported(at(b"shard zero")).starts_with("the part of shard 0 is damaged"));
+    assert!(reported(at(b"control")).starts_with("the part of the control group is damaged"));
+    assert!(reported(at(b"test")).starts_with("its head is damaged"));
+    assert!(reported(good.len() - 1).starts_with("its end is damaged"));
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn given(file: &[u8]) -> (TempDir, PathBuf, RestoreInto) {
         zone: String::new(),
         region: String::new(),
         weight: 100,
-        levels: FeatureLevels::THIS,
+        levels: FeatureLevels::SUPPORTED,
     };
     (folder, archive, into)
 }
@@ -49,7 +49,7 @@ fn a_restored_directory_has_a_new_cluster_id() {
     let (_folder, archive, into) = given(&file_of(&states()));
     let restored = restored(&archive, &into).unwrap();
     assert_ne!(restored.cluster, restored.archive.head.cluster);
-    let data = DataDir::open(&into.data, "main", FeatureLevels::THIS, WALL).unwrap();
+    let data = DataDir::open(&into.data, "main", FeatureLevels::SUPPORTED, WALL).unwrap();
     assert_eq!((data.cluster().unwrap(), data.node()), (Some(restored.cluster), restored.node));
     assert_eq!(data.bootstrap_record().unwrap(), None);
     assert!(into.data.join("groups/0").is_dir() && into.data.join("groups/1").is_dir());
@@ -97,6 +97,6 @@ fn an_archive_of_a_level_that_the_program_does_not_support_is_refused() {
 fn a_node_refuses_a_partly_restored_directory() {
     let (_folder, _, into) = given(b"");
     drop(RestoreDir::begin(&into.data).unwrap());
-    let refused = DataDir::open(&into.data, "main", FeatureLevels::THIS, WALL).unwrap_err();
+    let refused = DataDir::open(&into.data, "main", FeatureLevels::SUPPORTED, WALL).unwrap_err();
     assert!(matches!(refused, StartError::Unfinished { .. }), "{refused}");
 }

@@ -5,17 +5,17 @@ use leasehold_model::Key;
 use super::*;
 
 /// A lease with the given outstanding tokens and a distinguishing key.
-fn lease(key: u64, out: u64) -> LentLease {
+fn lease(key: u64, out: u64) -> ListedLease {
     // An empty message: every field of it is 0.
     let nothing = LeasesReply::decode(&[0x12, 0][..]).expect("a lease").leases[0].1;
-    LentLease { key: Key { high: key, low: 0 }, granted: out, ..nothing }
+    ListedLease { key: Key { high: key, low: 0 }, granted: out, ..nothing }
 }
 
-fn numbers(out: u64) -> LeaseNumbers {
-    LeaseNumbers { leases: 1, out, ..LeaseNumbers::default() }
+fn numbers(out: u64) -> LeaseStats {
+    LeaseStats { leases: 1, out, ..LeaseStats::default() }
 }
 
-fn reply(shards: &[(u32, u64)], leases: &[(u32, LentLease)]) -> LeasesReply {
+fn reply(shards: &[(u32, u64)], leases: &[(u32, ListedLease)]) -> LeasesReply {
     LeasesReply {
         shards: shards.iter().map(|&(shard, out)| (ShardId(shard), numbers(out))).collect(),
         leases: leases.iter().map(|&(shard, lease)| (ShardId(shard), lease)).collect(),
@@ -41,6 +41,6 @@ fn a_shard_reported_by_two_nodes_counts_once() {
 fn truncation_keeps_the_largest_leases_and_is_flagged() {
     let leases = [(0, lease(1, 3)), (0, lease(2, 8)), (0, lease(3, 5))];
     let report = merge(BTreeMap::from([(NodeId(1), reply(&[(0, 16)], &leases))]), 1, 2);
-    let out: Vec<_> = report.leases.iter().map(|(_, lease)| lease.out()).collect();
+    let out: Vec<_> = report.leases.iter().map(|(_, lease)| lease.outstanding()).collect();
     assert_eq!((out, report.more), (vec![8, 5], true));
 }

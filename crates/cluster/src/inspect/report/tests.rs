@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use leasehold_control::{ClusterId, Command};
 use leasehold_model::Stamp;
-use leasehold_placement::{Placement, ShardMap, Standing};
+use leasehold_placement::{NodeState, Placement, ShardMap};
 use leasehold_wire::peer::StatusReply;
 
 use super::*;
@@ -21,8 +21,8 @@ fn record(id: u64) -> NodeRecord {
         zone: "z".into(),
         region: "r".into(),
         weight: 100,
-        standing: Standing::Active,
-        levels: leasehold_control::FeatureLevels::THIS,
+        standing: NodeState::Active,
+        levels: leasehold_control::FeatureLevels::SUPPORTED,
     }
 }
 

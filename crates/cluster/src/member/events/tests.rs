@@ -50,8 +50,8 @@ fn leaderless_time_starts_at_an_earlier_disconnect() {
 fn the_control_group_is_no_shard() {
     let mut seen = Tracker::default();
     seen.leader(GroupId::CONTROL, Some(A), at(0));
-    let told = seen.leader(GroupId::CONTROL, Some(B), at(1));
-    assert!(matches!(told, Some(ClusterEvent::Led(LeaderChange { shard: None, before: A, now: B, .. }))));
+    let reported = seen.leader(GroupId::CONTROL, Some(B), at(1));
+    assert!(matches!(reported, Some(ClusterEvent::Led(LeaderChange { shard: None, before: A, now: B, .. }))));
 }
 
 #[test]

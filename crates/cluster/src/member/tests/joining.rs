@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::Control;
 use leasehold_model::{NodeId, ShardId};
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 
 use super::support::{healthy, member, spots, start_all, stop_all, turn, until, waits};
 use crate::{Cluster, Phase};
@@ -16,7 +16,7 @@ async fn formed(nodes: &[Cluster]) {
     }
 }
 
-fn standing(control: &Control, node: NodeId) -> Option<Standing> {
+fn standing(control: &Control, node: NodeId) -> Option<NodeState> {
     control.nodes().get(&node).map(|node| node.standing)
 }
 
@@ -140,8 +140,8 @@ async fn a_wiped_node_joins_under_a_new_id_and_the_old_id_is_dead() {
     let back = spots[1].start().await;
     assert_ne!(back.node(), old);
     let replaced = |control: &Control| {
-        standing(control, old) == Some(Standing::Dead)
-            && standing(control, back.node()) == Some(Standing::Active)
+        standing(control, old) == Some(NodeState::Dead)
+            && standing(control, back.node()) == Some(NodeState::Active)
     };
     for node in [&nodes[0], &nodes[2], &back] {
         member(node, "the old one dead, the new one in", replaced).await;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leasehold_limit::{Algorithm, Ask, Limit, Window};
+use leasehold_limit::{Algorithm, Limit, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, NodeId, RulesVersion, ShardId, Stamp, TenantId};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
@@ -16,7 +16,7 @@ const REGIONS: [&str; 3] = ["ap", "eu", "us"];
 const ONE_WAY: Duration = Duration::from_millis(40);
 
 /// A cluster with the given number of initial members per region.
-fn far_apart(nodes: usize) -> Vec<Spot> {
+fn cross_region(nodes: usize) -> Vec<Spot> {
     let mut spots = spots(REGIONS.len() * nodes, 0);
     for (place, spot) in spots.iter_mut().enumerate() {
         let region = REGIONS[place % REGIONS.len()];
@@ -32,7 +32,7 @@ async fn take(node: &Cluster, shard: ShardId) -> Duration {
     let key = Shards::new(4).unwrap().place(Key::from_u128(77 << 64), shard);
     let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 1_000, Nanos::from_secs(86_400)).unwrap();
     let limit = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
-    let demand = Demand { key, limit: 0, ask: Ask::exactly(1), shadow: false };
+    let demand = Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false };
     let acquire = Acquire { demands: vec![demand], ..Acquire::default() };
     let batch = Batch { limits: vec![limit], commands: vec![Command::Acquire(acquire)], ..Batch::default() };
     let started = Instant::now();
@@ -62,7 +62,7 @@ async fn all_led(nodes: &[Cluster]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_check_in_the_home_region_makes_no_cross_region_call() {
     let _turn = turn().await;
-    let spots = far_apart(3);
+    let spots = cross_region(3);
     let nodes = start_all(&spots).await;
     healthy(&nodes).await;
     all_led(&nodes).await;
@@ -88,12 +88,12 @@ async fn a_check_in_the_home_region_makes_no_cross_region_call() {
         let took = take(node, far[0]).await;
         assert!(took >= 2 * ONE_WAY, "{} from {}: {took:?}", far[0], REGIONS[place]);
     }
-    round_trips_are_told(&nodes).await;
+    round_trips_are_reported(&nodes).await;
     every_region_votes_in_the_control_group(&nodes).await;
     stop_all(&nodes).await;
 }
 
-async fn round_trips_are_told(nodes: &[Cluster]) {
+async fn round_trips_are_reported(nodes: &[Cluster]) {
     let own = nodes[0].node();
     let far = |took: &Duration| (2 * ONE_WAY..6 * ONE_WAY).contains(took);
     until("round trips are known", async || {
@@ -120,7 +120,7 @@ async fn every_region_votes_in_the_control_group(nodes: &[Cluster]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_that_span_regions_have_stable_leaders() {
     let _turn = turn().await;
-    let spots = far_apart(1);
+    let spots = cross_region(1);
     let nodes = start_all(&spots).await;
     healthy(&nodes).await;
     all_led(&nodes).await;

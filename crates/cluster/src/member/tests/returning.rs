@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, Refusal, Reply};
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use tokio::time::Instant;
 
 use super::support::{SOON, healthy, member, spots, start_all, stop_all, turn, until, waits};
@@ -50,7 +50,7 @@ async fn a_node_that_was_replaced_rejoins_but_one_that_was_removed_while_running
     healthy(&nodes).await;
     let id = nodes[3].node();
     nodes[3].0.kill().await;
-    run(&nodes[0], Command::SetStanding { node: id, standing: Standing::Dead, by: "the planner".into() })
+    run(&nodes[0], Command::SetStanding { node: id, standing: NodeState::Dead, by: "the planner".into() })
         .await;
     member(&nodes[0], "its replicas are rebuilt", |control| replicas(control, id) == 0).await;
     nodes[3] = spots[3].start().await;

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Cluster, ClusterConfig, Fatal, GossipKey, Phase, StartError, SystemClock};
+use crate::{Cluster, ClusterConfig, FatalHandler, GossipKey, Phase, StartError, SystemClock};
 
 /// The timeout for every wait.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
@@ -74,7 +74,7 @@ fn spot(place: usize, (peers, gossip): (SocketAddr, SocketAddr), seeds: &[String
         bounds: Bounds::default(),
         snapshot_every: 1_000,
         keep_entries: 500,
-        levels: leasehold_control::FeatureLevels::THIS,
+        levels: leasehold_control::FeatureLevels::SUPPORTED,
         disk_free_min_bytes: 0,
         clock_offset_max: Duration::from_secs(1),
     };
@@ -98,8 +98,8 @@ impl Spot {
     }
 
     pub(crate) async fn try_start(&self) -> Result<Cluster, StartError> {
-        let told = Arc::clone(&self.fatal);
-        let fatal = Fatal(Arc::new(move |reason: &str| *told.lock() = Some(reason.to_owned())));
+        let reported = Arc::clone(&self.fatal);
+        let fatal = FatalHandler(Arc::new(move |reason: &str| *reported.lock() = Some(reason.to_owned())));
         Cluster::start(self.config.clone(), Arc::new(SystemClock), fatal).await
     }
 

@@ -8,20 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use leasehold_control::{ClusterId, NodeRecord};
-use leasehold_wire::peer::{FormReply, FormRequest, Founding};
+use leasehold_wire::peer::{BootstrapRecord, BootstrapStateReply, BootstrapStateRequest};
 
 /// The result of querying one seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SeedResponse {
     /// The call failed or the reply was invalid, for this reason.
     Failed(String),
-    Reply(FormReply),
+    Reply(BootstrapStateReply),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Accept this bootstrap record, which names this node.
-    Accept(Founding),
+    Accept(BootstrapRecord),
     /// Join an existing cluster through this seed.
     Join { seed: String, cluster: ClusterId },
     /// Bootstrap a cluster with these initial members.
@@ -31,7 +31,7 @@ pub(crate) enum Step {
 }
 
 /// The next step for `me`. Seeds without a response have not been queried yet.
-pub(crate) fn next(me: &FormRequest, responses: &BTreeMap<String, SeedResponse>) -> Step {
+pub(crate) fn next(me: &BootstrapStateRequest, responses: &BTreeMap<String, SeedResponse>) -> Step {
     if let Some(bootstrap_record) = record_naming(me, responses) {
         return Step::Accept(bootstrap_record);
     }
@@ -46,44 +46,55 @@ pub(crate) fn next(me: &FormRequest, responses: &BTreeMap<String, SeedResponse>)
 }
 
 /// Finds a bootstrap record that names this node.
-fn record_naming(me: &FormRequest, responses: &BTreeMap<String, SeedResponse>) -> Option<Founding> {
+fn record_naming(
+    me: &BootstrapStateRequest,
+    responses: &BTreeMap<String, SeedResponse>,
+) -> Option<BootstrapRecord> {
     responses.values().find_map(|response| match response {
-        SeedResponse::Reply(FormReply::Founding(bootstrap_record)) if names(bootstrap_record, me) => {
+        SeedResponse::Reply(BootstrapStateReply::Founding(bootstrap_record))
+            if names(bootstrap_record, me) =>
+        {
             Some(bootstrap_record.clone())
         }
-        SeedResponse::Reply(FormReply::Founding(_) | FormReply::Formed(_) | FormReply::Forming(_))
+        SeedResponse::Reply(
+            BootstrapStateReply::Founding(_)
+            | BootstrapStateReply::Formed(_)
+            | BootstrapStateReply::Forming(_),
+        )
         | SeedResponse::Failed(_) => None,
     })
 }
 
 /// Whether the record has the cluster name of `me`, and lists it as an initial member.
-pub(crate) fn names(bootstrap_record: &Founding, me: &FormRequest) -> bool {
+pub(crate) fn names(bootstrap_record: &BootstrapRecord, me: &BootstrapStateRequest) -> bool {
     bootstrap_record.name == me.cluster
-        && bootstrap_record.founders.iter().any(|founder| founder.id == me.record.id)
+        && bootstrap_record.founders.iter().any(|initial_member| initial_member.id == me.record.id)
 }
 
 /// Answers a discovery request. The bootstrap record is sent only to the nodes that it names.
 pub(crate) fn answer(
-    own: &FormRequest,
-    bootstrap_record: Option<&Founding>,
+    own: &BootstrapStateRequest,
+    bootstrap_record: Option<&BootstrapRecord>,
     cluster: Option<ClusterId>,
-    sender: &FormRequest,
-) -> FormReply {
+    sender: &BootstrapStateRequest,
+) -> BootstrapStateReply {
     match (bootstrap_record, cluster) {
         (Some(bootstrap_record), _) if names(bootstrap_record, sender) => {
-            FormReply::Founding(bootstrap_record.clone())
+            BootstrapStateReply::Founding(bootstrap_record.clone())
         }
-        (_, Some(cluster)) => FormReply::Formed(cluster),
-        (Some(bootstrap_record), None) => FormReply::Formed(bootstrap_record.cluster.id),
-        (None, None) => FormReply::Forming(own.clone()),
+        (_, Some(cluster)) => BootstrapStateReply::Formed(cluster),
+        (Some(bootstrap_record), None) => BootstrapStateReply::Formed(bootstrap_record.cluster.id),
+        (None, None) => BootstrapStateReply::Forming(own.clone()),
     }
 }
 
 fn formed(responses: &BTreeMap<String, SeedResponse>) -> Vec<(String, ClusterId)> {
     let cluster = |response: &SeedResponse| match response {
-        SeedResponse::Reply(FormReply::Formed(cluster)) => Some(*cluster),
-        SeedResponse::Reply(FormReply::Founding(bootstrap_record)) => Some(bootstrap_record.cluster.id),
-        SeedResponse::Reply(FormReply::Forming(_)) | SeedResponse::Failed(_) => None,
+        SeedResponse::Reply(BootstrapStateReply::Formed(cluster)) => Some(*cluster),
+        SeedResponse::Reply(BootstrapStateReply::Founding(bootstrap_record)) => {
+            Some(bootstrap_record.cluster.id)
+        }
+        SeedResponse::Reply(BootstrapStateReply::Forming(_)) | SeedResponse::Failed(_) => None,
     };
     responses.iter().filter_map(|(seed, response)| Some((seed.clone(), cluster(response)?))).collect()
 }
@@ -94,21 +105,21 @@ fn conflicting_clusters(formed: &[(String, ClusterId)]) -> String {
 }
 
 /// No seed has a cluster, so either bootstrap one or report what is missing.
-fn forming(me: &FormRequest, responses: &BTreeMap<String, SeedResponse>) -> Step {
-    let mut others: BTreeMap<&str, &FormRequest> = BTreeMap::new();
+fn forming(me: &BootstrapStateRequest, responses: &BTreeMap<String, SeedResponse>) -> Step {
+    let mut others: BTreeMap<&str, &BootstrapStateRequest> = BTreeMap::new();
     let mut missing: Vec<String> = Vec::new();
     for seed in me.seeds.iter().chain(responses.keys()).collect::<BTreeSet<_>>() {
         match responses.get(seed) {
             None => missing.push(format!("{seed} (not contacted yet)")),
             Some(SeedResponse::Failed(why)) => missing.push(format!("{seed} ({why})")),
-            Some(SeedResponse::Reply(FormReply::Forming(other))) => match disagreement(me, other) {
+            Some(SeedResponse::Reply(BootstrapStateReply::Forming(other))) => match disagreement(me, other) {
                 Some(differences) => missing.push(format!("{seed} (says {differences})")),
                 None => {
                     others.insert(seed, other);
                 }
             },
             // Handled by `next`.
-            Some(SeedResponse::Reply(FormReply::Formed(_) | FormReply::Founding(_))) => {}
+            Some(SeedResponse::Reply(BootstrapStateReply::Formed(_) | BootstrapStateReply::Founding(_))) => {}
         }
     }
     if !missing.is_empty() {
@@ -131,7 +142,7 @@ fn forming(me: &FormRequest, responses: &BTreeMap<String, SeedResponse>) -> Step
 }
 
 /// Describes the settings in which `other` differs from `me`.
-fn disagreement(me: &FormRequest, other: &FormRequest) -> Option<String> {
+fn disagreement(me: &BootstrapStateRequest, other: &BootstrapStateRequest) -> Option<String> {
     let mut differences = Vec::new();
     if other.cluster != me.cluster {
         differences.push(format!("cluster name {:?}", other.cluster));
@@ -157,8 +168,8 @@ fn list(seeds: &BTreeSet<String>) -> String {
 }
 
 /// Finds two seeds that are the same node, or that share an id, a name or an address.
-fn conflict(others: &BTreeMap<&str, &FormRequest>) -> Option<String> {
-    let others: Vec<(&&str, &&FormRequest)> = others.iter().collect();
+fn conflict(others: &BTreeMap<&str, &BootstrapStateRequest>) -> Option<String> {
+    let others: Vec<(&&str, &&BootstrapStateRequest)> = others.iter().collect();
     let pairs = others
         .iter()
         .enumerate()

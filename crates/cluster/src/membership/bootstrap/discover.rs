@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use leasehold_wire::peer::{FORM_NODES_MAX, FormReply, FormRequest};
+use leasehold_wire::peer::{BOOTSTRAP_NODES_MAX, BootstrapStateReply, BootstrapStateRequest};
 
 use super::agree::{self, SeedResponse, Step};
 
@@ -37,8 +37,10 @@ impl Discovered {
         let mut first = SeedResponse::Failed("its name has no address".to_owned());
         for (address, response) in responses {
             match response {
-                SeedResponse::Reply(FormReply::Forming(node)) => forming.push((*address, node, response)),
-                SeedResponse::Reply(FormReply::Formed(_) | FormReply::Founding(_)) => {
+                SeedResponse::Reply(BootstrapStateReply::Forming(node)) => {
+                    forming.push((*address, node, response))
+                }
+                SeedResponse::Reply(BootstrapStateReply::Formed(_) | BootstrapStateReply::Founding(_)) => {
                     self.by_seed.insert(address.to_string(), response.clone());
                 }
                 SeedResponse::Failed(_) => {
@@ -66,12 +68,12 @@ impl Discovered {
     }
 
     /// What `me` does next, if a new cluster needs `expected` nodes.
-    pub(super) fn next(&self, me: &FormRequest, expected: usize) -> Step {
+    pub(super) fn next(&self, me: &BootstrapStateRequest, expected: usize) -> Step {
         let step = agree::next(me, &self.by_seed);
         let all_forming = self
             .by_seed
             .values()
-            .all(|response| matches!(response, SeedResponse::Reply(FormReply::Forming(_))));
+            .all(|response| matches!(response, SeedResponse::Reply(BootstrapStateReply::Forming(_))));
         // If discovery is incomplete, the step already has a more specific reason to wait.
         let is_complete = all_forming && self.nodes.len() >= self.by_seed.len();
         self.shortfall(expected).filter(|_| is_complete).map_or(step, Step::Wait)
@@ -85,9 +87,9 @@ impl Discovered {
                 "waiting for seed nodes: found {found} of the {expected} in `cluster.bootstrap_expect`"
             ));
         }
-        if found > FORM_NODES_MAX {
+        if found > BOOTSTRAP_NODES_MAX {
             return Some(format!(
-                "waiting: the seeds name {found} nodes; start at most {FORM_NODES_MAX} at first"
+                "waiting: the seeds name {found} nodes; start at most {BOOTSTRAP_NODES_MAX} at first"
             ));
         }
         // They may be the members of an existing cluster.
@@ -98,7 +100,7 @@ impl Discovered {
 }
 
 /// Whether `seed`, at which `node` answered, evidently stands for no other node.
-pub(super) fn names_only(seed: &str, node: &FormRequest) -> bool {
+pub(super) fn names_only(seed: &str, node: &BootstrapStateRequest) -> bool {
     let host = seed.rsplit_once(':').map_or(seed, |(host, _)| host);
     let labels = [host, host.split('.').next().unwrap_or(host)];
     seed.parse::<SocketAddr>().is_ok()

@@ -5,9 +5,9 @@ use leasehold_model::WallTime;
 use super::agree::tests::request;
 use super::*;
 
-fn bootstrap_record(id: u128) -> Founding {
+fn bootstrap_record(id: u128) -> BootstrapRecord {
     let cluster = leasehold_control::Cluster { id: ClusterId(id), secret: [3; 16], shards: 4, replicas: 3 };
-    Founding { cluster, name: "main".to_owned(), founders: Vec::new() }
+    BootstrapRecord { cluster, name: "main".to_owned(), founders: Vec::new() }
 }
 
 #[tokio::test]
@@ -15,7 +15,8 @@ async fn a_bootstrap_record_applies_only_to_its_own_cluster() {
     for (belongs, counts) in [(1, true), (2, false)] {
         let dir = tempfile::tempdir().unwrap();
         let data = Arc::new(
-            DataDir::open(dir.path(), "main", leasehold_control::FeatureLevels::THIS, WallTime(1)).unwrap(),
+            DataDir::open(dir.path(), "main", leasehold_control::FeatureLevels::SUPPORTED, WallTime(1))
+                .unwrap(),
         );
         let identity = BootstrapState::read(data, request(0, 1, 3)).unwrap();
         identity.agree(bootstrap_record(1)).await.unwrap();

@@ -2,7 +2,7 @@
 
 use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord};
 use leasehold_model::{NodeId, Stamp};
-use leasehold_placement::{ShardMap, Standing};
+use leasehold_placement::{NodeState, ShardMap};
 
 use super::{Admission, consider};
 
@@ -16,8 +16,8 @@ fn record(id: u64, name: &str) -> NodeRecord {
         zone: "".into(),
         region: "".into(),
         weight: 100,
-        standing: Standing::Active,
-        levels: leasehold_control::FeatureLevels::THIS,
+        standing: NodeState::Active,
+        levels: leasehold_control::FeatureLevels::SUPPORTED,
     }
 }
 
@@ -27,7 +27,7 @@ fn control() -> Control {
     let nodes = vec![record(1, "a"), record(2, "b")];
     control.apply(Command::Create { cluster, nodes, map: ShardMap::default() }, Stamp(1));
     control
-        .apply(Command::SetStanding { node: NodeId(2), standing: Standing::Dead, by: "x".into() }, Stamp(1));
+        .apply(Command::SetStanding { node: NodeId(2), standing: NodeState::Dead, by: "x".into() }, Stamp(1));
     control
 }
 

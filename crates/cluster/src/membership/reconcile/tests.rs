@@ -6,8 +6,8 @@ use std::sync::Arc;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord, Reply};
 use leasehold_model::{Epoch, Nanos, NodeId, ShardId, Stamp};
-use leasehold_placement::{Move, Phase, ShardMap, Standing};
-use leasehold_wire::peer::Founding;
+use leasehold_placement::{Move, NodeState, Phase, ShardMap};
+use leasehold_wire::peer::BootstrapRecord;
 
 use super::{Action, addresses, first_map, may_remove, wanted};
 
@@ -21,14 +21,14 @@ fn record(id: u64) -> NodeRecord {
         zone: "".into(),
         region: "".into(),
         weight: 100,
-        standing: Standing::Active,
-        levels: leasehold_control::FeatureLevels::THIS,
+        standing: NodeState::Active,
+        levels: leasehold_control::FeatureLevels::SUPPORTED,
     }
 }
 
-fn bootstrap_record() -> Founding {
+fn bootstrap_record() -> BootstrapRecord {
     let cluster = Cluster { id: ClusterId(1), secret: [0; 16], shards: 2, replicas: 3 };
-    Founding { cluster, name: "main".to_owned(), founders: (1..=3).map(record).collect() }
+    BootstrapRecord { cluster, name: "main".to_owned(), founders: (1..=3).map(record).collect() }
 }
 
 fn first() -> ShardMap {
@@ -43,7 +43,7 @@ fn apply(control: &mut Control, command: Command) {
 /// A cluster of nodes 1 to 3 that all hold both shards, and of node 4 that holds nothing.
 fn control() -> Control {
     let mut control = Control::new();
-    let Founding { cluster, founders, .. } = bootstrap_record();
+    let BootstrapRecord { cluster, founders, .. } = bootstrap_record();
     apply(&mut control, Command::Create { cluster, nodes: founders, map: first() });
     apply(&mut control, Command::Register(record(4)));
     control
@@ -131,7 +131,7 @@ fn without_the_bootstrap_record_a_replica_starts_empty_under_a_newer_map() {
 #[test]
 fn peers_are_all_other_nodes_that_are_not_dead() {
     let mut control = control();
-    let (node, standing) = (NodeId(3), Standing::Dead);
+    let (node, standing) = (NodeId(3), NodeState::Dead);
     apply(&mut control, Command::SetStanding { node, standing, by: "x".into() });
     let known = addresses(&control, NodeId(1));
     let expected = [(NodeId(2), Arc::from("h2:1")), (NodeId(4), Arc::from("h4:1"))];

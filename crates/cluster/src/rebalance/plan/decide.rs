@@ -6,7 +6,7 @@ use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, RulesChange};
 use leasehold_limit::rules::unsupported_at;
 use leasehold_model::RulesVersion;
-use leasehold_wire::peer::{Change, Founding};
+use leasehold_wire::peer::{BootstrapRecord, Change};
 
 use crate::membership::reconcile::first_map;
 
@@ -29,7 +29,7 @@ pub(crate) fn decide(view: &View<'_>) -> Vec<Action> {
     actions
 }
 
-fn create(bootstrap_record: &Founding) -> Option<Command> {
+fn create(bootstrap_record: &BootstrapRecord) -> Option<Command> {
     let map = first_map(bootstrap_record)?;
     Some(Command::Create {
         cluster: bootstrap_record.cluster.clone(),

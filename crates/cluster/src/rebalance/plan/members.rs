@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, NodeRecord};
 use leasehold_model::NodeId;
-use leasehold_placement::{Layout, Placement, ShardMap, Shards, Standing, assign};
+use leasehold_placement::{Layout, NodeState, Placement, ShardMap, Shards, assign};
 use leasehold_wire::peer::Change;
 
 use super::decide::{PLANNER, ask};
@@ -103,7 +103,7 @@ pub(super) fn silent_for_too_long(view: &View<'_>) -> Option<Command> {
     let silent = nodes.keys().copied().filter(|node| view.is_alive(*node) && *node != view.me);
     let silent = silent.filter(|node| view.silent(*node) >= view.replace_after && replaceable(view, *node));
     let node = silent.max_by_key(|node| view.silent(*node))?;
-    Some(Command::SetStanding { node, standing: Standing::Dead, by: PLANNER.into() })
+    Some(Command::SetStanding { node, standing: NodeState::Dead, by: PLANNER.into() })
 }
 
 /// Finishes the decommission of nodes that have no replicas left, by declaring them dead.
@@ -111,11 +111,11 @@ pub(super) fn left(view: &View<'_>) -> Vec<Command> {
     if !view.all_led() {
         return Vec::new();
     }
-    let leaving = view.control.nodes().values().filter(|node| node.standing == Standing::Leaving);
+    let leaving = view.control.nodes().values().filter(|node| node.standing == NodeState::Leaving);
     let empty = leaving.filter(|node| node.id != view.me && !holds(view, node.id));
     let declare_dead = |node: &NodeRecord| Command::SetStanding {
         node: node.id,
-        standing: Standing::Dead,
+        standing: NodeState::Dead,
         by: DECOMMISSIONED.into(),
     };
     empty.map(declare_dead).collect()

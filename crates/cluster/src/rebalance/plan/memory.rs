@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_control::Control;
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 use tokio::time::Instant;
 
 use super::Liveness;
@@ -69,8 +69,9 @@ impl Memory {
             liveness.iter().filter(|(_, liveness)| liveness.connected).map(|(node, _)| *node).collect();
         let moved = std::mem::replace(&mut self.connected, connected) != self.connected;
         let changed = self.control.as_ref().is_none_or(|known| !Arc::ptr_eq(known, control));
-        let is_alive =
-            |node: &NodeId| control.nodes().get(node).is_some_and(|record| record.standing != Standing::Dead);
+        let is_alive = |node: &NodeId| {
+            control.nodes().get(node).is_some_and(|record| record.standing != NodeState::Dead)
+        };
         let silent = liveness
             .iter()
             .any(|(node, liveness)| liveness.silent >= context.replace_after && is_alive(node));

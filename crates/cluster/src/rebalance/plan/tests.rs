@@ -4,7 +4,7 @@ mod single;
 mod world;
 
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
+use leasehold_placement::NodeState;
 
 use world::World;
 
@@ -54,7 +54,7 @@ fn a_decommissioned_node_ends_without_replicas_without_a_vote_and_gone() {
         world.decommission(2);
         world.settle();
         assert!(!world.votes_anywhere(2), "seed {}", world.seed);
-        assert_eq!(world.standing(2), Standing::Dead, "seed {}", world.seed);
+        assert_eq!(world.standing(2), NodeState::Dead, "seed {}", world.seed);
     });
 }
 
@@ -76,9 +76,9 @@ fn a_dead_nodes_replicas_are_replaced_after_the_grace() {
         world.settle();
         world.down(3);
         world.run(10);
-        assert_ne!(world.standing(3), Standing::Dead, "seed {}: within the grace", world.seed);
+        assert_ne!(world.standing(3), NodeState::Dead, "seed {}: within the grace", world.seed);
         world.settle();
-        assert_eq!(world.standing(3), Standing::Dead, "seed {}", world.seed);
+        assert_eq!(world.standing(3), NodeState::Dead, "seed {}", world.seed);
         assert!(!world.votes_anywhere(3) && !world.follows(3), "seed {}", world.seed);
     });
 }
@@ -89,7 +89,7 @@ fn a_node_that_nobody_can_replace_is_waited_for() {
         world.settle();
         world.down(3);
         world.run(200);
-        assert_ne!(world.standing(3), Standing::Dead, "seed {}", world.seed);
+        assert_ne!(world.standing(3), NodeState::Dead, "seed {}", world.seed);
         world.up(3);
         world.settle();
     });

@@ -7,8 +7,8 @@ use std::time::Duration;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control};
 use leasehold_model::{NodeId, ShardId};
-use leasehold_placement::Standing;
-use leasehold_wire::peer::{Change, Founding};
+use leasehold_placement::NodeState;
+use leasehold_wire::peer::{BootstrapRecord, Change};
 
 pub(crate) use crate::inspect::group_view::GroupView;
 
@@ -30,7 +30,7 @@ pub(crate) struct View<'a> {
     /// The liveness of each registered node.
     pub(crate) liveness: &'a BTreeMap<NodeId, Liveness>,
     /// The bootstrap record, used until the cluster has been created.
-    pub(crate) bootstrap_record: Option<&'a Founding>,
+    pub(crate) bootstrap_record: Option<&'a BootstrapRecord>,
     /// Rules that a new cluster starts with: domain and text.
     pub(crate) rules: &'a [(Arc<str>, Arc<str>)],
     /// A node that is unreachable for this long is replaced.
@@ -67,7 +67,7 @@ impl View<'_> {
 
     /// Whether the node is registered and not dead.
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
-        self.control.nodes().get(&node).is_some_and(|record| record.standing != Standing::Dead)
+        self.control.nodes().get(&node).is_some_and(|record| record.standing != NodeState::Dead)
     }
 
     /// Whether the node may host replicas.

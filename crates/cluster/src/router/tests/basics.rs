@@ -6,7 +6,7 @@ use leasehold_control::{Command as ControlCommand, Refusal as ControlRefusal, Re
 use leasehold_limit::Algorithm;
 use leasehold_model::{Nanos, RequestId, RulesVersion};
 use leasehold_shard::{Bounds, Command, Reset};
-use leasehold_wire::peer::{Answered, AskRequest};
+use leasehold_wire::peer::{ForwardedBatch, LeaderResponse};
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 
@@ -102,11 +102,11 @@ async fn a_deposed_leader_answers_who_leads() {
     nodes.nodes[&1].runner.transfer(group, NodeId(3), SOON).await.unwrap();
     assert_eq!(nodes.leader(0).await, 3);
     let batch = one_of_each(None, &quota(1), &[key(0, 1)]);
-    let ask = AskRequest { batch, traces: Vec::new() }.encode();
+    let ask = ForwardedBatch { batch, traces: Vec::new() }.encode();
     let transport = &nodes.nodes[&2].router.host().transport;
     let answer = transport.call(NodeId(1), calls::ASK, group, ask, SOON).await.unwrap();
-    let expected = Answered::<Vec<Reply>>::NotLeader { hint: Some(NodeId(3)) };
-    assert_eq!(Answered::decode(answer), Ok(expected));
+    let expected = LeaderResponse::<Vec<Reply>>::NotLeader { hint: Some(NodeId(3)) };
+    assert_eq!(LeaderResponse::decode(answer), Ok(expected));
     assert_eq!(nodes.held(3, 0).0, 0);
 }
 

@@ -64,7 +64,7 @@ async fn a_silent_leader_is_replaced_and_admits_nothing_more() {
     }
     admitted += first.join_all().await.into_iter().sum::<u64>();
     let silent = acquire_within(&nodes.router(1), one(), Duration::from_millis(600)).await;
-    assert_eq!(silent, Err(Unanswered::Deadline));
+    assert_eq!(silent, Err(RequestError::Deadline));
     nodes.nodes[&1].silence.set(false);
     let mut rest = JoinSet::new();
     for router in nodes.routers().into_iter().cycle().take(150) {
@@ -101,5 +101,5 @@ async fn without_a_majority_nobody_is_admitted_and_everybody_is_told_in_time() {
     let answer = acquire_within(&router, one, Duration::from_millis(700));
     let outcome =
         tokio::time::timeout(Duration::from_millis(900), answer).await.expect("an answer by the deadline");
-    assert!(matches!(outcome, Err(Unanswered::Deadline | Unanswered::Unreached)), "{outcome:?}");
+    assert!(matches!(outcome, Err(RequestError::Deadline | RequestError::Unreached)), "{outcome:?}");
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use leasehold_consensus::transport::{Plain, Secure, SecureStream, Wrapped};
+use leasehold_consensus::transport::{HandshakeFuture, Plain, SecureStream, StreamSecurity};
 use leasehold_model::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -30,12 +30,12 @@ impl Silence {
     }
 }
 
-impl Secure for Silence {
-    fn connect(&self, stream: TcpStream, to: Option<NodeId>) -> Wrapped<'_> {
+impl StreamSecurity for Silence {
+    fn connect(&self, stream: TcpStream, to: Option<NodeId>) -> HandshakeFuture<'_> {
         Box::pin(async move { Ok(self.wrap(Plain.connect(stream, to).await?)) })
     }
 
-    fn accept(&self, stream: TcpStream) -> Wrapped<'_> {
+    fn accept(&self, stream: TcpStream) -> HandshakeFuture<'_> {
         Box::pin(async move { Ok(self.wrap(Plain.accept(stream).await?)) })
     }
 }

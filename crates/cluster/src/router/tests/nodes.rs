@@ -11,7 +11,7 @@ use leasehold_consensus::runner::{OnFatal, RunnerConfig};
 use leasehold_consensus::transport::{ClusterId, Identity, TransportConfig};
 use leasehold_control::FeatureLevels;
 use leasehold_control::{Cluster, Command as ControlCommand, Reply as ControlReply};
-use leasehold_limit::{Algorithm, Ask, Limit};
+use leasehold_limit::{Algorithm, Limit, TokenRequest};
 use leasehold_model::{BootTime, Epoch, Key, Nanos, RequestId, RulesVersion, Stamp, TenantId, WallTime};
 use leasehold_placement::{Placement, ShardMap};
 use leasehold_shard::{Acquire, Acquired, Bounds, Command, Demand, LimitSpec};
@@ -81,7 +81,7 @@ impl Nodes {
 
     pub(super) async fn of_three_within(shards: u32, bounds: Bounds, set_clock: fn(u64, &TestClock)) -> Self {
         let cluster = Self::at_first_level(shards, bounds, set_clock).await;
-        cluster.raise_level(FeatureLevels::THIS.max).await;
+        cluster.raise_level(FeatureLevels::SUPPORTED.max).await;
         cluster
     }
 
@@ -262,9 +262,9 @@ async fn open(id: u64, dir: &Path, bounds: Bounds, clock: Arc<TestClock>) -> Nod
     let log = Log::open(&dir.join("log"), LogConfig::default(), on_disk_fatal).unwrap();
     let on_fatal: OnFatal = Arc::new(|group, reason| panic!("{group}: {reason}"));
     let config = RunnerConfig::new(NodeId(id), dir.join("groups"), id, on_fatal);
-    let (told, control) = watch::channel(Arc::default());
+    let (reported, control) = watch::channel(Arc::default());
     let shard_clock: Arc<dyn Clock> = clock.clone();
-    let machines = machines(bounds, FeatureLevels::THIS, Arc::clone(&shard_clock), told);
+    let machines = machines(bounds, FeatureLevels::SUPPORTED, Arc::clone(&shard_clock), reported);
     let runner = Runner::open(config, log.clone(), transport.clone(), machines).await.unwrap();
     let router = Router::new(RouterParts {
         node: NodeId(id),
@@ -294,7 +294,7 @@ pub(super) fn spec(algorithm: Algorithm, n: u64, period: Nanos) -> LimitSpec {
 }
 
 pub(super) fn demand(key: Key, limit: u32, cost: u64) -> Demand {
-    Demand { key, limit, ask: Ask::exactly(cost), shadow: false }
+    Demand { key, limit, ask: TokenRequest::exactly(cost), shadow: false }
 }
 
 /// One unit of each counter, all under one limit.
@@ -313,7 +313,7 @@ pub(super) async fn acquire_within(
     router: &Router,
     batch: Batch,
     within: Duration,
-) -> Result<Acquired, Unanswered> {
+) -> Result<Acquired, RequestError> {
     let reply = router.propose(batch, Instant::now() + within).await?.pop();
     let Some(Reply::Acquired(acquired)) = reply else { panic!("{reply:?}") };
     Ok(acquired)

@@ -24,7 +24,7 @@ pub(super) fn id(seq: u64) -> Option<RequestId> {
 }
 
 /// Long enough for the shard that has a leader on a busy machine; all of it is waited for the one that has none.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_over_two_shards_takes_from_both_or_from_none() {
@@ -92,7 +92,7 @@ async fn a_caller_beyond_its_own_limit_drains_no_bucket_that_it_shares_with_othe
     for (n, shared, returns) in [(1, bucket(1_000, 1), 0), (2, bucket(1, 86_400), 1)] {
         let of = [(key(0, n), shared), (key(3, n), quota(1))];
         for nth in 0..30 {
-            // As a node's own door asks, and as an edge does.
+            // Both a request from the node's own listener, and one from a sidecar.
             let of_edge = id(n * 100 + nth).filter(|_| nth % 2 == 0);
             let settled = of_edge.iter().map(|id| Settled { session: id.session, below: id.seq }).collect();
             let batch = Batch { settled, ..one_each_of(of_edge, &of) };
@@ -209,8 +209,8 @@ async fn what_a_request_took_comes_back_when_its_deadline_ends_before_a_shard_ha
         within = if outcome.is_ok() { Duration::ZERO } else { within * 9 / 8 + Duration::from_micros(250) };
         match outcome {
             Ok(acquired) => admitted += u64::from(acquired.admitted),
-            Err(Unanswered::Deadline) => unanswered += 1,
-            Err(other) => assert_eq!(other, Unanswered::Unreached),
+            Err(RequestError::Deadline) => unanswered += 1,
+            Err(other) => assert_eq!(other, RequestError::Unreached),
         }
         if unanswered >= 50 && admitted > 0 {
             break;
@@ -234,7 +234,7 @@ async fn what_a_silent_leader_may_have_taken_is_settled_by_the_next_one() {
     assert_eq!(nodes.leader(1).await, 2);
     nodes.nodes[&2].silence.set(true);
     let outcome = acquire_within(&router, one_each_of(None, &of), Duration::from_millis(200)).await;
-    assert_eq!(outcome, Err(Unanswered::Deadline));
+    assert_eq!(outcome, Err(RequestError::Deadline));
     once_all_is_known(&router).await;
     for (key, limit) in &of {
         assert_eq!(once_all_is_back(&router, limit, *key, 9).await, 9);
@@ -251,7 +251,7 @@ async fn what_never_gets_known_is_counted_as_stranded() {
     nodes.nodes[&2].silence.set(true);
     nodes.nodes[&3].silence.set(true);
     let outcome = acquire_within(&router, one_each_of(None, &of), Duration::from_millis(100)).await;
-    assert_eq!(outcome, Err(Unanswered::Deadline));
+    assert_eq!(outcome, Err(RequestError::Deadline));
     assert_eq!(router.counts().of(Count::Stranded), 0);
     router.stop();
     until("it is given up", || router.counts().of(Count::Stranded) == 1).await;
@@ -272,8 +272,8 @@ async fn a_shard_without_a_leader_drains_no_limit_of_the_other_shards() {
     let router = nodes.router(1);
     for _ in 0..4 {
         // A deadline may cut off an attempt on its way.
-        let outcome = acquire_within(&router, one_each_of(None, &of), PATIENCE).await;
-        assert!(matches!(outcome, Err(Unanswered::Unreached | Unanswered::Deadline)), "{outcome:?}");
+        let outcome = acquire_within(&router, one_each_of(None, &of), TIMEOUT).await;
+        assert!(matches!(outcome, Err(RequestError::Unreached | RequestError::Deadline)), "{outcome:?}");
     }
     assert_eq!(once_all_is_back(&router, &of[0].1, of[0].0, 10).await, 10);
     assert_eq!(router.counts().of(Count::Stranded), 0);
@@ -284,8 +284,8 @@ async fn under_a_callers_id_what_was_taken_stays_for_the_retry_and_nothing_is_pr
     let (nodes, of) = with_a_leaderless_shard().await;
     let router = nodes.router(1);
     for _ in 0..3 {
-        let outcome = acquire_within(&router, one_each_of(id(1), &of), PATIENCE).await;
-        assert_eq!(outcome, Err(Unanswered::Deadline));
+        let outcome = acquire_within(&router, one_each_of(id(1), &of), TIMEOUT).await;
+        assert_eq!(outcome, Err(RequestError::Deadline));
     }
     assert_eq!(remaining(&router, &of[0].1, of[0].0).await, 9);
 }
@@ -297,7 +297,7 @@ async fn a_router_that_stops_between_two_shards_does_not_say_that_nothing_was_do
     let ask = tokio::spawn(async move { acquire_within(&asked, batch, SOON).await });
     while remaining(&nodes.router(2), &of[0].1, of[0].0).await == 10 {}
     nodes.router(1).stop();
-    assert_eq!(ask.await.unwrap(), Err(Unanswered::Deadline));
+    assert_eq!(ask.await.unwrap(), Err(RequestError::Deadline));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -306,18 +306,18 @@ async fn a_batch_or_a_reset_that_was_half_done_is_not_called_undone() {
     let router = nodes.router(1);
     let mut batch = one_each_of(None, &of[..1]);
     batch.commands.push(Command::Reset(Reset { keys: vec![of[1].0] }));
-    let soon = || Instant::now() + PATIENCE;
-    assert_eq!(router.propose(batch, soon()).await, Err(Unanswered::Deadline));
+    let soon = || Instant::now() + TIMEOUT;
+    assert_eq!(router.propose(batch, soon()).await, Err(RequestError::Deadline));
     let reset = |keys| Batch { commands: vec![Command::Reset(Reset { keys })], ..Batch::default() };
-    assert_eq!(router.propose(reset(vec![of[0].0, of[1].0]), soon()).await, Err(Unanswered::Deadline));
+    assert_eq!(router.propose(reset(vec![of[0].0, of[1].0]), soon()).await, Err(RequestError::Deadline));
     // A deadline may cut off an attempt on its way, which leaves that one ask open.
-    let mut told = Err(Unanswered::Deadline);
+    let mut reported = Err(RequestError::Deadline);
     for _ in 0..5 {
-        if told == Err(Unanswered::Deadline) {
-            told = router.propose(reset(vec![of[1].0]), soon()).await;
+        if reported == Err(RequestError::Deadline) {
+            reported = router.propose(reset(vec![of[1].0]), soon()).await;
         }
     }
-    assert_eq!(told, Err(Unanswered::Unreached));
+    assert_eq!(reported, Err(RequestError::Unreached));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -336,7 +336,7 @@ async fn looks_over_several_shards_have_the_room_of_requests_over_several_shards
         all.push(Box::pin(look(&of)));
         _ = futures_util::FutureExt::now_or_never(all.last_mut().unwrap());
     }
-    assert_eq!(look(&of).await, Err(Unanswered::Overloaded));
+    assert_eq!(look(&of).await, Err(RequestError::Overloaded));
     assert!(look(&of[..1]).await.is_ok());
     drop(all);
     assert!(look(&of).await.is_ok());

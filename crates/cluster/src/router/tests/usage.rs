@@ -69,7 +69,7 @@ async fn a_report_outlives_its_deadline_and_waits_for_no_other_shard() {
     let (nodes, of) = with_a_leaderless_shard().await;
     let router = nodes.router(2);
     let report = one_of_each(None, &quota_for(Operation::Report, 10), &[of[1].0, of[0].0]);
-    assert_eq!(acquire_within(&router, report, Duration::ZERO).await, Err(Unanswered::Deadline));
+    assert_eq!(acquire_within(&router, report, Duration::ZERO).await, Err(RequestError::Deadline));
     until("it is recorded", || (1..=3).all(|node| nodes.held(node, 0).0 == 1)).await;
     assert_eq!(remaining(&router, &of[0].1, of[0].0).await, 9);
 }

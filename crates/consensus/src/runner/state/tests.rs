@@ -33,12 +33,12 @@ fn open_in(snapshots: PathBuf) -> StateMachine {
 async fn check(entries: &[(u64, u64)], expected: &[u64]) {
     let dir = tempfile::tempdir().unwrap();
     let mut machine = open(&dir);
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for (term, index) in entries {
         machine.apply([entry(*term, *index)]).await.unwrap();
-        told.push(*machine.applied_term().borrow());
+        reported.push(*machine.applied_term().borrow());
     }
-    assert_eq!(told, expected);
+    assert_eq!(reported, expected);
 }
 
 #[tokio::test]

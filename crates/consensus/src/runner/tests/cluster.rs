@@ -191,14 +191,14 @@ async fn open(
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let transport =
         Transport::start(listener, TransportConfig { identity, seed: id, secure: Arc::new(Plain) }).unwrap();
-    let (told, told_too) = (Arc::clone(fatal), Arc::clone(fatal));
+    let (reported, told_too) = (Arc::clone(fatal), Arc::clone(fatal));
     let log_config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
     let on_disk_fatal = Arc::new(move |error: &io::Error| told_too.lock().push(error.to_string()));
     let log = Log::open(&dir.join("log"), log_config, on_disk_fatal).unwrap();
-    let on_fatal: OnFatal = Arc::new(move |group, reason| told.lock().push(format!("{group}: {reason}")));
+    let on_fatal: OnFatal = Arc::new(move |group, reason| reported.lock().push(format!("{group}: {reason}")));
     let mut config = RunnerConfig::new(NodeId(id), dir.join("groups"), 7, on_fatal);
     configure(&mut config);
-    let machines: Machines = Arc::new(|_| Box::new(Recorder::default()));
+    let machines: MachineFactory = Arc::new(|_| Box::new(Recorder::default()));
     let runner = Runner::open(config, log.clone(), transport.clone(), machines).await.unwrap();
     Node { transport, runner, log }
 }

@@ -63,7 +63,7 @@ async fn a_returning_node_is_sent_what_it_missed_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_that_takes_several_leases_to_send_commits_once_in_the_same_term() {
-    let cluster = Cluster::of_three(1, |config| config.control_timing = Timing::far_apart()).await;
+    let cluster = Cluster::of_three(1, |config| config.control_timing = Timing::cross_region()).await;
     for node in 1..=3 {
         throttle(&cluster, node).await;
     }

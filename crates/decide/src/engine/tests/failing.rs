@@ -5,7 +5,7 @@ use leasehold_shard::{Bounds, LimitSpec};
 
 use super::support::*;
 use super::*;
-use crate::{ProposeError, Terms};
+use crate::{LeaseSettings, ProposeError};
 
 /// An authority that answers this, at its deadline.
 struct Failing(ProposeError);
@@ -22,17 +22,17 @@ impl Authority for Failing {
         Some(Duration::from_millis(1))
     }
 
-    async fn propose(&self, _: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
+    async fn propose(&self, _: Proposal, deadline: Option<Instant>) -> Result<ProposalReply, ProposeError> {
         Err(self.fail(deadline).await)
     }
 
     async fn preview(
         &self,
         _: &[LimitSpec],
-        _: &[Terms],
+        _: &[LeaseSettings],
         _: &Acquire,
         deadline: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         Err(self.fail(deadline).await)
     }
 

@@ -8,7 +8,7 @@ use leasehold_shard::{Demand, LimitSpec};
 
 use super::support::*;
 use super::*;
-use crate::{LocalReply, ProposeError, Terms};
+use crate::{LeaseSettings, LocalReply, ProposeError};
 
 /// Admits every acquire from a lease. Its owners are older nodes, which refuse whatever is proposed.
 struct Leased;
@@ -18,24 +18,24 @@ impl Authority for Leased {
         Some(Duration::from_secs(1))
     }
 
-    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], _: &[Terms]) -> Option<LocalReply> {
-        let taken = (Decision { granted: 1, remaining: 7, ..Decision::UNSEEN }, Source::Lease);
+    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], _: &[LeaseSettings]) -> Option<LocalReply> {
+        let taken = (Decision { granted: 1, remaining: 7, ..Decision::NOT_EVALUATED }, Source::Lease);
         let is_check = limits.iter().all(|spec| !spec.limit.needs_options());
         is_check.then(|| LocalReply::new(true, demands.iter().map(|_| taken)))
     }
 
-    async fn propose(&self, _: Proposal, _: Option<Instant>) -> Result<Proposed, ProposeError> {
-        Ok(Proposed::by_owner(Reply::Refused(Refusal::Malformed)))
+    async fn propose(&self, _: Proposal, _: Option<Instant>) -> Result<ProposalReply, ProposeError> {
+        Ok(ProposalReply::by_owner(Reply::Refused(Refusal::Malformed)))
     }
 
     async fn preview(
         &self,
         _: &[LimitSpec],
-        _: &[Terms],
+        _: &[LeaseSettings],
         _: &Acquire,
         _: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
-        Ok(Proposed::by_owner(Reply::Refused(Refusal::Malformed)))
+    ) -> Result<ProposalReply, ProposeError> {
+        Ok(ProposalReply::by_owner(Reply::Refused(Refusal::Malformed)))
     }
 
     fn health(&self) -> Result<(), String> {

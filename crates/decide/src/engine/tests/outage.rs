@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, sleep_until};
 
 use super::*;
-use crate::{ProposeError, Terms};
+use crate::{LeaseSettings, ProposeError};
 
 const ENVOY: Duration = Duration::from_millis(20);
 const LATENCY: Duration = Duration::from_millis(2);
@@ -42,7 +42,11 @@ impl Authority for Cluster {
         Some(Duration::from_secs(2))
     }
 
-    async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
+    async fn propose(
+        &self,
+        proposal: Proposal,
+        deadline: Option<Instant>,
+    ) -> Result<ProposalReply, ProposeError> {
         if let Command::Acquire(acquire) = &proposal.batch.commands[0] {
             self.reach(&proposal.batch.limits, acquire, deadline).await?;
         }
@@ -52,10 +56,10 @@ impl Authority for Cluster {
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         self.reach(limits, acquire, deadline).await?;
         self.counters.preview(limits, terms, acquire, deadline).await
     }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::support::*;
 use super::*;
-use crate::{ProposeError, Terms};
+use crate::{LeaseSettings, ProposeError};
 
 /// An authority that cannot reach the owner, and has a reserve of this many tokens.
 struct CutOff {
@@ -27,33 +27,39 @@ impl Authority for CutOff {
         None
     }
 
-    async fn propose(&self, _: Proposal, _: Option<Instant>) -> Result<Proposed, ProposeError> {
+    async fn propose(&self, _: Proposal, _: Option<Instant>) -> Result<ProposalReply, ProposeError> {
         Err(ProposeError::Unreachable)
     }
 
     async fn preview(
         &self,
         _: &[LimitSpec],
-        _: &[Terms],
+        _: &[LeaseSettings],
         _: &Acquire,
         _: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         Err(ProposeError::Unreachable)
     }
 
-    fn stand_in(&self, acquire: &Acquire, limits: &[LimitSpec], terms: &[Terms]) -> Vec<Option<Decision>> {
+    fn stand_in(
+        &self,
+        acquire: &Acquire,
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Vec<Option<Decision>> {
         assert_eq!(terms.len(), limits.len(), "terms for each limit");
         let mut taken = self.taken.lock();
         let fits = |units: u64| *taken + units <= self.units;
         let terms = |index: u32| terms[usize::try_from(index).expect("small")];
         let pass = acquire.demands.iter().all(|demand| {
             let of = terms(demand.limit);
-            demand.shadow || if of.sets_aside() { fits(demand.ask.min.max(1)) } else { of.lets_pass() }
+            demand.shadow
+                || if of.has_reserve_or_overshoot() { fits(demand.ask.min.max(1)) } else { of.fails_open() }
         });
         let decided = acquire.demands.iter().map(|demand| {
             let allowed = fits(demand.ask.min.max(1));
             let granted = if pass && allowed { demand.ask.max } else { 0 };
-            terms(demand.limit).sets_aside().then_some(Decision {
+            terms(demand.limit).has_reserve_or_overshoot().then_some(Decision {
                 allowed,
                 granted,
                 remaining: self.units - *taken - granted,
@@ -131,7 +137,7 @@ async fn the_reserve_is_not_spent_after_the_deadline() {
 struct Elsewhere {
     counters: Counters,
     source: Source,
-    terms: Mutex<Vec<Terms>>,
+    terms: Mutex<Vec<LeaseSettings>>,
 }
 
 impl Elsewhere {
@@ -139,9 +145,9 @@ impl Elsewhere {
         Self { counters: Counters::new(Bounds::default()), source, terms: Mutex::default() }
     }
 
-    fn say(&self, proposed: Proposed) -> Proposed {
+    fn say(&self, proposed: ProposalReply) -> ProposalReply {
         let Reply::Acquired(acquired) = &proposed.reply else { return proposed };
-        Proposed { sources: vec![self.source; acquired.decisions.len()], ..proposed }
+        ProposalReply { sources: vec![self.source; acquired.decisions.len()], ..proposed }
     }
 }
 
@@ -150,7 +156,11 @@ impl Authority for Elsewhere {
         None
     }
 
-    async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
+    async fn propose(
+        &self,
+        proposal: Proposal,
+        deadline: Option<Instant>,
+    ) -> Result<ProposalReply, ProposeError> {
         self.terms.lock().clone_from(&proposal.terms);
         self.counters.propose(proposal, deadline).await.map(|proposed| self.say(proposed))
     }
@@ -158,10 +168,10 @@ impl Authority for Elsewhere {
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         let proposed = self.counters.preview(limits, terms, acquire, deadline).await;
         proposed.map(|proposed| self.say(proposed))
     }

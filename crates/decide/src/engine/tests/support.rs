@@ -8,7 +8,7 @@ use leasehold_shard::{Bounds, LimitSpec, Shard};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::{Active, ProposeError, Terms};
+use crate::{Active, LeaseSettings, ProposeError};
 
 /// When everything happens.
 const NOW: Stamp = Stamp(1_800_000_000_000_000_000);
@@ -31,21 +31,21 @@ impl Authority for Counters {
         None
     }
 
-    async fn propose(&self, proposal: Proposal, _: Option<Instant>) -> Result<Proposed, ProposeError> {
+    async fn propose(&self, proposal: Proposal, _: Option<Instant>) -> Result<ProposalReply, ProposeError> {
         assert_eq!(proposal.terms.len(), proposal.batch.limits.len(), "terms for each limit");
         let mut replies = self.0.lock().apply(&proposal.batch, NOW);
-        Ok(Proposed::by_owner(replies.pop().expect("one command, one reply")))
+        Ok(ProposalReply::by_owner(replies.pop().expect("one command, one reply")))
     }
 
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        terms: &[Terms],
+        terms: &[LeaseSettings],
         acquire: &Acquire,
         _: Option<Instant>,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
         assert_eq!(terms.len(), limits.len(), "terms for each limit");
-        Ok(Proposed::by_owner(self.0.lock().preview(limits, acquire, NOW)))
+        Ok(ProposalReply::by_owner(self.0.lock().preview(limits, acquire, NOW)))
     }
 
     fn health(&self) -> Result<(), String> {

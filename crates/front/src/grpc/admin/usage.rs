@@ -1,7 +1,7 @@
 //! Converts leases and top keys to and from protobuf.
 
 use leasehold_model::Key;
-use leasehold_shard::LeaseNumbers;
+use leasehold_shard::LeaseStats;
 use leasehold_wire::duration;
 use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::status;
@@ -36,9 +36,9 @@ pub(super) fn leases(status: LeasesStatus) -> v1::LeasesResponse {
     v1::LeasesResponse { leases, more, totals: Some(lease_totals(totals)), shards_unanswered }
 }
 
-fn lease_totals(numbers: LeaseNumbers) -> v1::LeaseTotals {
-    let LeaseNumbers { leases, entries: _, out, grants, granted, .. } = numbers;
-    let LeaseNumbers { spent, returned, lapsed, gates, violations, excess_max, .. } = numbers;
+fn lease_totals(stats: LeaseStats) -> v1::LeaseTotals {
+    let LeaseStats { leases, entries: _, out, grants, granted, .. } = stats;
+    let LeaseStats { spent, returned, lapsed, gates, violations, excess_max, .. } = stats;
     v1::LeaseTotals { leases, out, grants, granted, spent, returned, lapsed, gates, violations, excess_max }
 }
 

@@ -39,7 +39,8 @@ impl Limits {
 
 fn parse(source: String) -> Parsed {
     // No counter key is used, so any secret will do.
-    let domains = rules::parse_all(rules::SENT_TEXT, &source, &KeySecret::new([0; 16])).unwrap_or_default();
+    let domains =
+        rules::parse_all(rules::UPLOADED_FILE_NAME, &source, &KeySecret::new([0; 16])).unwrap_or_default();
     let rules = domains.iter().flat_map(|domain| &domain.rules);
     Parsed {
         by_rule: rules.map(|rule| (Arc::clone(&rule.name), rule.describe(&rule.limit))).collect(),

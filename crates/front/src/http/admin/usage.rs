@@ -138,7 +138,7 @@ fn lease_json(lease: &LeaseStatus) -> Value {
         "granted": lease.granted,
         "spent": lease.spent,
         "returned": lease.returned,
-        "out": lease.out(),
+        "out": lease.outstanding(),
         "expires_in_ms": lease.expires_in.millis_ceil(),
     })
 }

@@ -4,7 +4,7 @@ use leasehold_front::leases::LeaseStatus;
 use leasehold_front::request_status::PartStatus;
 use leasehold_front::top_keys::TopKey;
 use leasehold_model::Key;
-use leasehold_shard::LeaseNumbers;
+use leasehold_shard::LeaseStats;
 
 use super::*;
 
@@ -20,7 +20,7 @@ pub(super) fn leases() -> LeasesStatus {
         returned: 5,
         expires_in: Nanos(4_199_000_001),
     };
-    let totals = LeaseNumbers { leases: 1, out: 75, grants: 2, granted: 300, ..LeaseNumbers::default() };
+    let totals = LeaseStats { leases: 1, out: 75, grants: 2, granted: 300, ..LeaseStats::default() };
     LeasesStatus { leases: vec![lease], more: true, totals, shards_unanswered: 4 }
 }
 

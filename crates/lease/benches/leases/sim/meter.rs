@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use leasehold_limit::{Algorithm, Ask, Limit, State};
+use leasehold_limit::{Algorithm, Limit, State, TokenRequest};
 use leasehold_model::{Nanos, Stamp};
 
 use super::traffic::{Arrival, Workload};
@@ -144,7 +144,7 @@ impl Meter {
     /// A request came: what the exact limiter says at once.
     pub(crate) fn arrived(&mut self, arrival: Arrival) {
         let state = &mut self.exact[arrival.key];
-        let decision = self.limit.acquire(state, Stamp(arrival.at), Ask::exactly(1));
+        let decision = self.limit.acquire(state, Stamp(arrival.at), TokenRequest::exactly(1));
         self.report.exact += decision.granted;
     }
 

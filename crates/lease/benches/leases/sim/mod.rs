@@ -21,7 +21,7 @@ const AFTERWARDS_NANOS: u64 = 3_000_000_000;
 
 /// How requests are decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Which {
+pub(crate) enum PolicyKind {
     /// Each at the owner.
     AskPerRequest,
     /// Each edge has a twelfth of the limit.
@@ -41,19 +41,19 @@ pub(crate) enum Which {
 }
 
 /// Every policy, as the table has them.
-pub(crate) const ALL: [Which; 9] = [
-    Which::AskPerRequest,
-    Which::Static,
-    Which::Optimistic,
-    Which::FixedBatch(10),
-    Which::FixedBatch(100),
-    Which::QuarterOfRemaining,
-    Which::Uncoupled,
-    Which::Leases,
-    Which::Brokers,
+pub(crate) const ALL: [PolicyKind; 9] = [
+    PolicyKind::AskPerRequest,
+    PolicyKind::Static,
+    PolicyKind::Optimistic,
+    PolicyKind::FixedBatch(10),
+    PolicyKind::FixedBatch(100),
+    PolicyKind::QuarterOfRemaining,
+    PolicyKind::Uncoupled,
+    PolicyKind::Leases,
+    PolicyKind::Brokers,
 ];
 
-impl Which {
+impl PolicyKind {
     /// As the table names it.
     pub(crate) fn name(self) -> String {
         match self {
@@ -70,23 +70,27 @@ impl Which {
 }
 
 /// Runs one policy on one workload; with `crashes`, owners crash six times, two seconds apart.
-pub(crate) fn run(which: Which, workload: Workload, crashes: bool) -> Report {
+pub(crate) fn run(which: PolicyKind, workload: Workload, crashes: bool) -> Report {
     let limit = limit_of(workload);
     match which {
-        Which::AskPerRequest => drive(Asking::new(limit, workload.keys), workload, crashes),
-        Which::Static => drive(Static::new(&limit, workload.keys), workload, crashes),
-        Which::Optimistic => drive(Optimistic::new(limit, workload.keys), workload, crashes),
-        Which::FixedBatch(size) => {
+        PolicyKind::AskPerRequest => drive(Asking::new(limit, workload.keys), workload, crashes),
+        PolicyKind::Static => drive(Static::new(&limit, workload.keys), workload, crashes),
+        PolicyKind::Optimistic => drive(Optimistic::new(limit, workload.keys), workload, crashes),
+        PolicyKind::FixedBatch(size) => {
             drive(Batches::new(limit, workload.keys, Size::Fixed(size)), workload, crashes)
         }
-        Which::QuarterOfRemaining => {
+        PolicyKind::QuarterOfRemaining => {
             drive(Batches::new(limit, workload.keys, Size::Quarter), workload, crashes)
         }
-        Which::Uncoupled => {
+        PolicyKind::Uncoupled => {
             drive(Leases::new(Owners::uncoupled(limit, workload.keys), false), workload, crashes)
         }
-        Which::Leases => drive(Leases::new(Owners::coupled(limit, workload.keys), false), workload, crashes),
-        Which::Brokers => drive(Leases::new(Owners::coupled(limit, workload.keys), true), workload, crashes),
+        PolicyKind::Leases => {
+            drive(Leases::new(Owners::coupled(limit, workload.keys), false), workload, crashes)
+        }
+        PolicyKind::Brokers => {
+            drive(Leases::new(Owners::coupled(limit, workload.keys), true), workload, crashes)
+        }
     }
 }
 

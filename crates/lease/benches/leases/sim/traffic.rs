@@ -91,8 +91,8 @@ impl Iterator for Traffic {
             if self.rng.below(NANOS_PER_SECOND / SLOT_NANOS) >= peak {
                 continue;
             }
-            let drawn = self.rng.below(self.sums.last().expect("a key").0);
-            let (_, key, edge) = self.sums[self.sums.partition_point(|&(sum, ..)| sum <= drawn)];
+            let sampled = self.rng.below(self.sums.last().expect("a key").0);
+            let (_, key, edge) = self.sums[self.sums.partition_point(|&(sum, ..)| sum <= sampled)];
             let at = self.slot * SLOT_NANOS;
             if !self.workload.bursts || self.rng.below(most) < self.pace(key, at) {
                 return Some(Arrival { at, edge, key });

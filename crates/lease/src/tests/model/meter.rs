@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::hash::{Hash as _, Hasher};
 
-use leasehold_limit::{Algorithm, Ask, Limit, State};
+use leasehold_limit::{Algorithm, Limit, State, TokenRequest};
 use leasehold_model::Stamp;
 
 /// One limit, metered.
@@ -37,7 +37,7 @@ impl Meter {
         let period = self.limit.period().0;
         let beyond = match self.limit.algorithm() {
             Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
-                let ask = Ask { min: 1, max: units };
+                let ask = TokenRequest { min: 1, max: units };
                 units - self.limit.acquire(&mut self.bucket, now, ask).granted
             }
             Algorithm::FixedWindow(_) => {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::hash::{Hash as _, Hasher};
 
-use crate::{LeaseAsk, Leased, Ledger, Usage};
-use leasehold_limit::{Ask, Limit, State};
+use crate::{LeaseReply, LeaseRequest, Ledger, Usage};
+use leasehold_limit::{Limit, State, TokenRequest};
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
 use super::bugs::Bug;
@@ -17,7 +17,7 @@ const HELD_MAX: usize = 1_000;
 struct Replica {
     ledger: Ledger,
     state: State,
-    replies: BTreeMap<(u128, u64), Leased>,
+    replies: BTreeMap<(u128, u64), LeaseReply>,
 }
 
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ impl Owner {
     }
 
     /// The shard's clock at a true time.
-    pub(super) fn line(&self, now: Stamp) -> Stamp {
+    pub(super) fn shard_time(&self, now: Stamp) -> Stamp {
         let line = now.0.checked_add_signed(-self.behind).expect("far from either end");
         Stamp(line).max(self.last)
     }
@@ -60,10 +60,10 @@ impl Owner {
         &mut self,
         limit: &Limit,
         id: RequestId,
-        ask: &LeaseAsk,
+        ask: &LeaseRequest,
         now: Stamp,
         bug: Option<Bug>,
-    ) -> (Leased, u64) {
+    ) -> (LeaseReply, u64) {
         if bug != Some(Bug::CountersAdded)
             && let Some(&leased) = self.replica.replies.get(&(id.session, id.seq))
         {
@@ -85,10 +85,10 @@ impl Owner {
                 limit.refund(state, at, expired, at);
             }
             Some(Bug::Uncoupled) => {
-                // As a bucket without leases: charged when lent, refilling ever after.
+                // As a bucket without leases: charged at the grant, and refilling from then on.
                 let back = before
                     .leases()
-                    .map(|lease| told(&ask.usage, lease.id).1.saturating_sub(lease.returned))
+                    .map(|lease| reported(&ask.usage, lease.id).1.saturating_sub(lease.returned))
                     .sum();
                 *state = uncoupled;
                 limit.refund(state, at, back, at);
@@ -98,7 +98,7 @@ impl Owner {
                 let credit: u64 = before
                     .leases()
                     .map(|lease| {
-                        let spent = told(&ask.usage, lease.id).0.saturating_sub(lease.spent);
+                        let spent = reported(&ask.usage, lease.id).0.saturating_sub(lease.spent);
                         spent.min(refill(limit, at.since(lease.granted_at)))
                     })
                     .sum();
@@ -124,12 +124,12 @@ impl Owner {
             _ => {}
         }
         let mut seen = state.clone();
-        let out = ledger.beside(key, limit, &mut seen, at);
-        let admitted = limit.decide_beside(&seen, at, Ask::exactly(1), out).allowed;
+        let out = ledger.charge_expired(key, limit, &mut seen, at);
+        let admitted = limit.decide_with_leases(&seen, at, TokenRequest::exactly(1), out).allowed;
         if admitted {
             match bug {
                 Some(Bug::Uncoupled) => limit.charge(state, at, 1),
-                _ => limit.charge_beside(state, at, 1, out.units()),
+                _ => limit.charge_with_leases(state, at, 1, out.units()),
             }
         }
         admitted
@@ -140,9 +140,9 @@ impl Owner {
         if bug.is_some() {
             return true;
         }
-        let (at, mut state) = (self.line(now), self.replica.state.clone());
-        let out = self.replica.ledger.beside(key, limit, &mut state, at);
-        limit.decide_beside(&state, at, Ask::PEEK, out).allowed
+        let (at, mut state) = (self.shard_time(now), self.replica.state.clone());
+        let out = self.replica.ledger.charge_expired(key, limit, &mut state, at);
+        limit.decide_with_leases(&state, at, TokenRequest::PEEK, out).allowed
     }
 
     /// Switches to a leader with the same state, whose clock may lag but never leads.
@@ -180,7 +180,7 @@ impl Owner {
         if bug == Some(Bug::Amnesia) {
             self.before = Some(Box::new(self.replica.clone()));
         }
-        self.last = self.line(now);
+        self.last = self.shard_time(now);
         self.last
     }
 
@@ -191,18 +191,18 @@ impl Owner {
     }
 
     fn add_up(&self, usage: &mut [Usage]) {
-        for told in usage {
-            if let Some(lease) = self.replica.ledger.leases().find(|lease| lease.id == told.lease) {
-                told.spent_total += lease.spent;
-                told.returned_total += lease.returned;
+        for reported in usage {
+            if let Some(lease) = self.replica.ledger.leases().find(|lease| lease.id == reported.lease) {
+                reported.spent_total += lease.spent;
+                reported.returned_total += lease.returned;
             }
         }
     }
 }
 
-fn told(usage: &[Usage], lease: crate::LeaseId) -> (u64, u64) {
-    let told = usage.iter().find(|told| told.lease == lease);
-    told.map_or((0, 0), |told| (told.spent_total, told.returned_total))
+fn reported(usage: &[Usage], lease: crate::LeaseId) -> (u64, u64) {
+    let reported = usage.iter().find(|reported| reported.lease == lease);
+    reported.map_or((0, 0), |reported| (reported.spent_total, reported.returned_total))
 }
 
 fn refill(limit: &Limit, over: Nanos) -> u64 {

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use crate::{
-    Answer, Checked, EdgeId, Event, LeaseAsk, Leased, Lent, Paid, Settings, Spend, Wallet, edge_lifetime,
+    Answer, CheckOutcome, EdgeId, Event, LeaseReply, LeaseRequest, Settings, Spend, SubLeaseOutcome,
+    TokenSource, Wallet, edge_lifetime,
 };
 use leasehold_limit::Limit;
 use leasehold_model::{BootTime, Key, Nanos, RequestId, Stamp};
@@ -77,8 +78,8 @@ struct Node {
 
 #[derive(Clone, Debug, Hash)]
 enum Body {
-    Ask(LeaseAsk),
-    Leased(Leased),
+    Ask(LeaseRequest),
+    Leased(LeaseReply),
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -250,7 +251,7 @@ impl<'a> World<'a> {
     }
 
     fn spent(&mut self, units: u64) {
-        let line = self.owner.line(self.stamp());
+        let line = self.owner.shard_time(self.stamp());
         self.meter.spend(units, Stamp(self.now), line);
     }
 
@@ -261,7 +262,7 @@ impl<'a> World<'a> {
         let spend = wallet.cell(KEY).map(|cell| cell.spend(1, now));
         if let Some(Spend::Taken { low, .. }) = spend {
             if low {
-                wallet.handle_low(KEY, now);
+                wallet.handle_low_water(KEY, now);
             }
             return self.spent(1);
         }
@@ -273,10 +274,10 @@ impl<'a> World<'a> {
             return;
         }
         match wallet.handle_check(KEY, &(), 1, BootTime(u64::MAX), now) {
-            Checked::Answered(Answer::Taken { .. }) => self.spent(1),
-            Checked::Answered(Answer::Denied { .. } | Answer::Undecided)
-            | Checked::Waiting(_)
-            | Checked::NoRoom => {}
+            CheckOutcome::Answered(Answer::Taken { .. }) => self.spent(1),
+            CheckOutcome::Answered(Answer::Denied { .. } | Answer::Undecided)
+            | CheckOutcome::Waiting(_)
+            | CheckOutcome::NoRoom => {}
         }
     }
 
@@ -284,12 +285,12 @@ impl<'a> World<'a> {
     fn pump(&mut self, node: usize) {
         self.answers(node, 0);
         let now = self.boot(node);
-        while let Some(out) = self.nodes[node].wallet.poll_ask(now) {
+        while let Some(out) = self.nodes[node].wallet.poll_request(now) {
             let Node { life, returned, kept, .. } = &mut self.nodes[node];
             if self.setup.bug == Some(Bug::KeepAfterReturn) {
-                let told = out.ask.usage.iter().map(|usage| usage.returned_total).sum::<u64>();
-                kept.push((told.saturating_sub(*returned), BootTime(now.0 + STEP.0)));
-                *returned = told.max(*returned);
+                let reported = out.ask.usage.iter().map(|usage| usage.returned_total).sum::<u64>();
+                kept.push((reported.saturating_sub(*returned), BootTime(now.0 + STEP.0)));
+                *returned = reported.max(*returned);
             }
             let life = *life;
             self.send(Message { node, life, id: out.id, body: Body::Ask(out.ask), copies: 1, sent: now });
@@ -301,8 +302,10 @@ impl<'a> World<'a> {
         let (mut paid, mut from_held) = (0, 0);
         while let Some(event) = self.nodes[node].wallet.poll_event() {
             match event {
-                Event::Answered { answer: Answer::Taken { paid: Paid::Owner, .. }, .. } => paid += 1,
-                Event::Answered { answer: Answer::Taken { paid: Paid::Lease, .. }, .. } => from_held += 1,
+                Event::Answered { answer: Answer::Taken { paid: TokenSource::Owner, .. }, .. } => paid += 1,
+                Event::Answered { answer: Answer::Taken { paid: TokenSource::Lease, .. }, .. } => {
+                    from_held += 1
+                }
                 Event::Lent { id, leased: Some(leased) } => {
                     paid += leased.sync;
                     self.lent.insert((self.nodes[node].life, id.session, id.seq));
@@ -321,7 +324,7 @@ impl<'a> World<'a> {
     }
 
     /// An answer to a child: its session tells whose.
-    fn reply(&mut self, id: RequestId, leased: Leased) {
+    fn reply(&mut self, id: RequestId, leased: LeaseReply) {
         let place = usize::try_from(id.session >> 32 & 0xffff).expect("few");
         let message = Message {
             node: place,
@@ -355,10 +358,10 @@ impl<'a> World<'a> {
         }
     }
 
-    fn deliver_to_broker(&mut self, broker: usize, id: RequestId, ask: &LeaseAsk) {
+    fn deliver_to_broker(&mut self, broker: usize, id: RequestId, ask: &LeaseRequest) {
         let now = self.boot(broker);
-        let lent = self.nodes[broker].wallet.handle_child_ask(id, ask, &(), BootTime(u64::MAX), now);
-        if let Lent::Answered(leased) = lent {
+        let lent = self.nodes[broker].wallet.handle_child_request(id, ask, &(), BootTime(u64::MAX), now);
+        if let SubLeaseOutcome::Answered(leased) = lent {
             // An answer that was remembered moved nothing.
             let fresh = self.lent.insert((self.nodes[broker].life, id.session, id.seq));
             if fresh && leased.sync > 0 {
@@ -369,7 +372,7 @@ impl<'a> World<'a> {
         self.pump(broker);
     }
 
-    fn deliver_lease(&mut self, node: usize, id: RequestId, mut leased: Leased, sent: BootTime) {
+    fn deliver_lease(&mut self, node: usize, id: RequestId, mut leased: LeaseReply, sent: BootTime) {
         let now = self.boot(node);
         if self.setup.bug == Some(Bug::DeadlineFromReceipt) {
             leased.lifetime = Nanos(leased.lifetime.0 + now.since(sent).0 + now.since(sent).0 / 100);

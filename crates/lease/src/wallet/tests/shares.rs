@@ -14,13 +14,13 @@ fn gated_after(requests: usize, gate: u64, trip: u64) -> Edge {
     }
     let asked = edge.ask(0);
     let gate = Some(Nanos::from_millis(gate));
-    let answers = edge.leased(asked.id, &Leased { sync: 5, gate, remaining: 0, ..nothing() }, trip);
+    let answers = edge.leased(asked.id, &LeaseReply { sync: 5, gate, remaining: 0, ..nothing() }, trip);
     assert_eq!(answers.len(), requests);
     edge
 }
 
-fn is_refused(checked: &Checked) -> bool {
-    matches!(checked, Checked::Answered(Answer::Denied { asked: false, .. }))
+fn is_refused(checked: &CheckOutcome) -> bool {
+    matches!(checked, CheckOutcome::Answered(Answer::Denied { asked: false, .. }))
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn checks_are_denied_while_a_share_request_is_in_flight() {
     let asked = edge.ask(200);
     assert!(is_refused(&edge.check(1, 290)));
     edge.leased(asked.id, &plenty(&asked.ask, 1), 300);
-    assert!(matches!(edge.check(1, 301), Checked::Answered(Answer::Taken { .. })));
+    assert!(matches!(edge.check(1, 301), CheckOutcome::Answered(Answer::Taken { .. })));
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn requests_wait_again_when_the_answer_about_a_share_is_late() {
     edge.time(200);
     let _asked = edge.ask(200);
     assert!(is_refused(&edge.check(1, 312)));
-    assert!(matches!(edge.check(1, 313), Checked::Waiting(_)));
+    assert!(matches!(edge.check(1, 313), CheckOutcome::Waiting(_)));
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn under_scarcity_usage_is_reported_early_with_a_request_for_more() {
     let mut edge = edge();
     edge.waits_often(0);
     let asked = edge.ask(0);
-    edge.leased(asked.id, &Leased { remaining: 3, ..plenty(&asked.ask, 1) }, TRIP);
+    edge.leased(asked.id, &LeaseReply { remaining: 3, ..plenty(&asked.ask, 1) }, TRIP);
     edge.spend_all(2, TRIP + 1);
     let due = edge.wallet.next_deadline().expect("word to send");
     assert!(due <= ms(TRIP + 50), "{due:?}");

@@ -55,7 +55,7 @@ struct Networks {
 #[derive(Debug)]
 struct Entry {
     further: Vec<IpNet>,
-    numbers: Arc<OverrideLimit>,
+    override_limit: Arc<OverrideLimit>,
 }
 
 impl Exact {
@@ -73,7 +73,7 @@ impl ByNetwork {
         &mut self,
         keys: &RuleKeys,
         values: &[Option<&[u8]>],
-        numbers: &Arc<OverrideLimit>,
+        override_limit: &Arc<OverrideLimit>,
         goes_first: bool,
     ) {
         let addresses =
@@ -86,7 +86,7 @@ impl ByNetwork {
         let entries = networks.entries.entry(slot).or_default();
         entries.insert(
             if goes_first { 0 } else { entries.len() },
-            Entry { further: further.to_vec(), numbers: Arc::clone(numbers) },
+            Entry { further: further.to_vec(), override_limit: Arc::clone(override_limit) },
         );
         if first.addr().is_ipv6() {
             networks.v6.insert(slot);
@@ -115,8 +115,8 @@ impl OverrideTable {
         key: Key,
         values: &[Option<&[u8]>],
     ) -> Option<&OverrideLimit> {
-        if let Some(numbers) = self.exact.by_key.get(&key) {
-            return Some(numbers);
+        if let Some(override_limit) = self.exact.by_key.get(&key) {
+            return Some(override_limit);
         }
         self.networks
             .as_ref()?
@@ -138,7 +138,7 @@ impl Networks {
             let mut further = entry.further.iter().zip(&positions[1..]);
             further.all(|(listed, at)| address(*at).is_some_and(|sent| listed.contains(&sent)))
         });
-        found.map(|entry| &*entry.numbers)
+        found.map(|entry| &*entry.override_limit)
     }
 }
 

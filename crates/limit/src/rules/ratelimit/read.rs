@@ -10,9 +10,9 @@ use leasehold_model::Nanos;
 
 use super::tree::{Branch, Children, Tree};
 use super::{LARGE_DOMAINS_LEVEL, Metadata, RATELIMIT_DOMAIN_BYTES_MAX, RatelimitRule};
-use crate::rules::error::{Place, Report, quoted};
+use crate::rules::error::{Position, Report, quoted};
 use crate::rules::fields::{BOOL, Fields, choice, count, is_domain_name, list, text};
-use crate::rules::numbers::{is_unlimited, unlimited, window};
+use crate::rules::limit_fields::{is_unlimited, unlimited, window};
 use crate::rules::options::Lookup;
 use crate::rules::rule::{FAILURE_MODES, FailureMode};
 use crate::rules::yaml::{Entry, Node, Value};
@@ -98,7 +98,7 @@ pub(in crate::rules) fn read(
         [(!is_domain_name(&name), "domain", "this name"), (is_long, "descriptors", "a list of this length")]
             .into_iter()
             .find(|(is_new, ..)| *is_new)
-            .map(|(_, field, what)| report.level_error(LARGE_DOMAINS_LEVEL, Place::START, field, what));
+            .map(|(_, field, what)| report.level_error(LARGE_DOMAINS_LEVEL, Position::START, field, what));
     let tree = Arc::new(Tree { root, keys: RuleKeys::new(&secret, KEYS), level_error });
     let FailureMode { declared: on_unavailable, best_effort } = mode.unwrap_or_default();
     let sent = RatelimitRule { declares_failure_mode: mode.is_some(), ..RatelimitRule::default() };
@@ -208,7 +208,7 @@ fn read_branch(descriptor: &Fields<'_>, label: String, report: &mut Report<'_>) 
     let [share_threshold, value_to_metric, detailed_metric] =
         ["share_threshold", "value_to_metric", "detailed_metric"].map(|name| flag(descriptor, name, report));
     if share_threshold && !label.contains('*') {
-        let (at, path) = (descriptor.place("share_threshold"), descriptor.path("share_threshold"));
+        let (at, path) = (descriptor.position("share_threshold"), descriptor.path("share_threshold"));
         report.add(at, &path, "it needs a wildcard", "put a * into the value, or leave it out");
     }
     Branch { label, share_threshold, value_to_metric, detailed_metric, ..Branch::default() }
@@ -252,7 +252,7 @@ fn read_limit(policy: &Fields<'_>, report: &mut Report<'_>) -> Option<Limit> {
         let unit = string(policy, "unit", report);
         if UNITS.iter().any(|(name, _)| name.eq_ignore_ascii_case(unit)) {
             report.add(
-                policy.place("unit"),
+                policy.position("unit"),
                 &policy.path("unit"),
                 "an unlimited limit has no unit",
                 "leave it out",
@@ -262,7 +262,7 @@ fn read_limit(policy: &Fields<'_>, report: &mut Report<'_>) -> Option<Limit> {
     }
     let unit = policy.require("unit", "write a unit such as minute, or unlimited: true", report);
     let seconds = unit.and_then(|node| choice(node, &policy.path("unit"), &UNITS, report));
-    let (at, path) = (policy.place("requests_per_unit"), policy.path("requests_per_unit"));
+    let (at, path) = (policy.position("requests_per_unit"), policy.path("requests_per_unit"));
     let n = given(policy, "requests_per_unit").map_or(Some(0), |node| count(node, &path, report))?;
     if n > u64::from(u32::MAX) {
         report.add(at, &path, format!("{n} is too large"), format!("the largest number is {}", u32::MAX));

@@ -3,7 +3,7 @@
 //! What counts as admitted is what was spent: a charge less the units that its holder gave back, whether or not the
 //! counter could credit them. Refunds are of charges made since the limit last changed, as the contract demands.
 
-use leasehold_limit::{Algorithm, Ask, BucketState, Limit, State, Window};
+use leasehold_limit::{Algorithm, BucketState, Limit, State, TokenRequest, Window};
 use leasehold_model::{Nanos, Stamp};
 use num_rational::BigRational;
 use num_traits::Zero;
@@ -99,7 +99,7 @@ fn run(trace: &Trace) -> Run {
 }
 
 impl Run {
-    fn charge(&mut self, limit: &Limit, state: &mut State, at: Stamp, ask: Ask) {
+    fn charge(&mut self, limit: &Limit, state: &mut State, at: Stamp, ask: TokenRequest) {
         let decision = limit.acquire(state, at, ask);
         if decision.granted > 0 {
             let changes = self.forgiven.len();

@@ -1,6 +1,6 @@
 //! Changed limits, refunds and twins: what must hold between two states rather than of one.
 
-use leasehold_limit::{Algorithm, Ask, Limit, RetryAfter, State};
+use leasehold_limit::{Algorithm, Limit, RetryAfter, State, TokenRequest};
 use leasehold_model::{Nanos, Stamp};
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
@@ -60,7 +60,7 @@ fn run(trace: &Trace) -> (State, Stamp) {
 }
 
 fn remaining(limit: &Limit, state: &State, at: Stamp) -> u64 {
-    limit.decide(state, at, Ask::PEEK).remaining
+    limit.decide(state, at, TokenRequest::PEEK).remaining
 }
 
 fn mirror(limit: &Limit) -> Limit {
@@ -155,11 +155,11 @@ fn usage_is_kept(trace: &Trace, other: &Limit) -> TestCaseResult {
             used
         );
     }
-    let after = other.decide(&state, at, Ask::exactly(left.saturating_add(1)));
+    let after = other.decide(&state, at, TokenRequest::exactly(left.saturating_add(1)));
     if let Some(RetryAfter::In(wait)) = after.retry_after
         && let Some(later) = at.0.checked_add(wait.0).filter(|&later| later < u64::MAX)
     {
-        let ask = Ask::exactly(left + 1);
+        let ask = TokenRequest::exactly(left + 1);
         prop_assert!(other.decide(&state, Stamp(later), ask).allowed, "refused after its retry_after");
         prop_assert!(!other.decide(&state, Stamp(later - 1), ask).allowed, "admitted before its retry_after");
     }
@@ -172,7 +172,7 @@ fn time_runs_back(trace: &Trace, back: u64, cost: u64) -> TestCaseResult {
     let now = remaining(limit, &state, at);
     let earlier = Stamp(back.min(at.0));
     prop_assert!(remaining(limit, &state, earlier) <= now, "an earlier stamp sees more");
-    limit.acquire(&mut state, earlier, Ask::exactly(cost));
+    limit.acquire(&mut state, earlier, TokenRequest::exactly(cost));
     limit.refund(&mut state, earlier, cost, at);
     limit.charge(&mut state, earlier, cost);
     prop_assert!(remaining(limit, &state, at) <= limit.cap());

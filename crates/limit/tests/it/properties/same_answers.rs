@@ -1,6 +1,6 @@
 //! Every field of every answer is the oracle's, and every answer is true of the state it was given about.
 
-use leasehold_limit::{Algorithm, Ask, Decision, Limit, RetryAfter, State, Window};
+use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, TokenRequest, Window};
 use leasehold_model::Stamp;
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
@@ -86,7 +86,7 @@ fn replay(trace: &Trace) -> TestCaseResult {
 }
 
 impl Both {
-    fn ask(&mut self, ask: Ask) -> TestCaseResult {
+    fn ask(&mut self, ask: TokenRequest) -> TestCaseResult {
         let before = self.state.clone();
         let foreseen = self.limit.decide(&self.state, self.at, ask);
         let expected = answer(self.oracle.as_mut(), self.limit.cap(), self.at.0, ask, &foreseen);
@@ -102,8 +102,9 @@ impl Both {
     }
 
     /// Asks the state itself whether what was said of it is true.
-    fn probe(&self, ask: Ask, decision: &Decision) -> TestCaseResult {
-        let allows = |at: Stamp, cost| self.limit.decide(&self.state, at, Ask::exactly(cost)).allowed;
+    fn probe(&self, ask: TokenRequest, decision: &Decision) -> TestCaseResult {
+        let allows =
+            |at: Stamp, cost| self.limit.decide(&self.state, at, TokenRequest::exactly(cost)).allowed;
         if let Some(RetryAfter::In(wait)) = decision.retry_after
             && let Some(later) = self.at.0.checked_add(wait.0).filter(|&later| later < u64::MAX)
         {
@@ -137,13 +138,18 @@ impl Both {
             return Ok(()); // it would be fresh after the last stamp
         }
         let cap = self.limit.cap();
-        for ask in [Ask::PEEK, Ask::exactly(1), Ask::exactly(cap), Ask::exactly(cap.saturating_add(1))] {
+        for ask in [
+            TokenRequest::PEEK,
+            TokenRequest::exactly(1),
+            TokenRequest::exactly(cap),
+            TokenRequest::exactly(cap.saturating_add(1)),
+        ] {
             let at = fresh_at.max(self.at);
             let fresh = self.limit.decide(&self.limit.fresh(), at, ask);
             prop_assert_eq!(self.limit.decide(&self.state, at, ask), fresh, "not as fresh at {}", at);
         }
         if fresh_at > self.at {
-            let before = self.limit.decide(&self.state, Stamp(fresh_at.0 - 1), Ask::PEEK);
+            let before = self.limit.decide(&self.state, Stamp(fresh_at.0 - 1), TokenRequest::PEEK);
             prop_assert_eq!(before.reset_after.0, 1, "fresh before {}", fresh_at);
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Generators of traces, with limits, gaps and costs biased towards boundary values.
 
-use leasehold_limit::{Algorithm, Ask, CalendarUnit, Limit, Window, Zone};
+use leasehold_limit::{Algorithm, CalendarUnit, Limit, TokenRequest, Window, Zone};
 use leasehold_model::Nanos;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -26,7 +26,7 @@ pub(crate) struct Step {
 
 #[derive(Clone, Debug)]
 pub(crate) enum What {
-    Ask(Ask),
+    Ask(TokenRequest),
     /// Some of what the `which`-th last charge took comes back unspent, at most what it still holds.
     Refund {
         which: usize,
@@ -256,10 +256,10 @@ fn gaps(limit: &Limit) -> impl Strategy<Value = u64> + use<> {
     ]
 }
 
-fn asks(cap: u64) -> impl Strategy<Value = Ask> {
+fn asks(cap: u64) -> impl Strategy<Value = TokenRequest> {
     prop_oneof![
-        4 => costs(cap).prop_map(Ask::exactly),
-        1 => (costs(cap), costs(cap)).prop_map(|(min, max)| Ask { min, max }),
+        4 => costs(cap).prop_map(TokenRequest::exactly),
+        1 => (costs(cap), costs(cap)).prop_map(|(min, max)| TokenRequest { min, max }),
     ]
 }
 

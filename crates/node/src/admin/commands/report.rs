@@ -2,7 +2,7 @@
 
 use leasehold_cluster::{GroupReport, MemberReport, ReplicaReport, Report};
 use leasehold_front::cluster::{
-    ClusterStatus, GroupStatus, MemberStatus, MoveStatus, ReplicaStatus, Standing,
+    ClusterStatus, GroupStatus, MemberStatus, MoveStatus, NodeState, ReplicaStatus,
 };
 use leasehold_model::NodeId;
 use leasehold_placement as placement;
@@ -15,7 +15,7 @@ pub(super) fn status(report: Report, node: NodeId) -> ClusterStatus {
         report.members.iter().map(|report| member(report, leads(report.record.id))).collect();
     members.sort_by(|a, b| {
         let rank =
-            |member: &MemberStatus| (member.standing == Standing::Dead, member.name.clone(), member.id);
+            |member: &MemberStatus| (member.standing == NodeState::Dead, member.name.clone(), member.id);
         rank(a).cmp(&rank(b))
     });
     ClusterStatus {
@@ -44,10 +44,10 @@ fn member(report: &MemberReport, leads: u32) -> MemberStatus {
         region: record.region.to_string(),
         weight: record.weight,
         standing: match record.standing {
-            placement::Standing::Active => Standing::Active,
-            placement::Standing::Draining => Standing::Draining,
-            placement::Standing::Leaving => Standing::Leaving,
-            placement::Standing::Dead => Standing::Dead,
+            placement::NodeState::Active => NodeState::Active,
+            placement::NodeState::Draining => NodeState::Draining,
+            placement::NodeState::Leaving => NodeState::Leaving,
+            placement::NodeState::Dead => NodeState::Dead,
         },
         answers: report.answered,
         live: report.live,

@@ -3,7 +3,7 @@
 use leasehold_control::Control;
 use leasehold_front::events::EventKind;
 use leasehold_model::{NodeId, ShardId};
-use leasehold_placement::{Move, Standing};
+use leasehold_placement::{Move, NodeState};
 use leasehold_service::NewEvent;
 
 /// The node's display name.
@@ -40,12 +40,12 @@ fn nodes(before: &Control, after: &Control) -> Vec<NewEvent> {
     events
 }
 
-const fn standing(standing: Standing) -> &'static str {
+const fn standing(standing: NodeState) -> &'static str {
     match standing {
-        Standing::Active => "is active again",
-        Standing::Draining => "is drained: it leads nothing",
-        Standing::Leaving => "is being decommissioned: its replicas move to other nodes",
-        Standing::Dead => "is dead: its replicas were moved or are being replaced",
+        NodeState::Active => "is active again",
+        NodeState::Draining => "is drained: it leads nothing",
+        NodeState::Leaving => "is being decommissioned: its replicas move to other nodes",
+        NodeState::Dead => "is dead: its replicas were moved or are being replaced",
     }
 }
 

@@ -2,7 +2,7 @@
 
 use leasehold_control::{Cluster as Constants, ClusterId, Command};
 use leasehold_model::{Epoch, NodeId, ShardId, Stamp};
-use leasehold_placement::{Move, Phase as MovePhase, Placement, ShardMap, Standing};
+use leasehold_placement::{Move, NodeState, Phase as MovePhase, Placement, ShardMap};
 
 use super::*;
 use crate::testing::record;
@@ -51,9 +51,9 @@ fn membership_events_name_the_node() {
     check(
         vec![
             Command::Register(record(4, "d")),
-            standing(Standing::Draining),
-            standing(Standing::Leaving),
-            standing(Standing::Dead),
+            standing(NodeState::Draining),
+            standing(NodeState::Leaving),
+            standing(NodeState::Dead),
             Command::Forget { node: NodeId(3), by: by() },
         ],
         &[

@@ -18,9 +18,9 @@ fn rule(name: &str, steps: &[(u32, u32)]) -> RuleTraffic {
     }
 }
 
-fn stats(rules: Vec<RuleTraffic>) -> FiguresReply {
+fn stats(rules: Vec<RuleTraffic>) -> StatsReply {
     let flow = LeaseFlow { granted: 5, far_messages: 1, ..LeaseFlow::default() };
-    FiguresReply {
+    StatsReply {
         rules_version: RulesVersion(1),
         flow,
         rules,
@@ -30,7 +30,7 @@ fn stats(rules: Vec<RuleTraffic>) -> FiguresReply {
     }
 }
 
-fn other(node: u64, name: &str, stats: Option<FiguresReply>) -> MemberStats {
+fn other(node: u64, name: &str, stats: Option<StatsReply>) -> MemberStats {
     MemberStats { node: NodeId(node), name: name.to_owned(), stats }
 }
 
@@ -53,7 +53,7 @@ fn the_busiest_rules_of_all_nodes_come_first() {
     assert_eq!((&*response.rules[0].rule, response.rules.len(), response.more), ("b", 1, true));
 }
 
-fn record(id: u64, region: &str, standing: Standing) -> (NodeId, NodeRecord) {
+fn record(id: u64, region: &str, standing: NodeState) -> (NodeId, NodeRecord) {
     let record = testing::record(id, &format!("n{id}"));
     (record.id, NodeRecord { region: region.into(), standing, ..record })
 }
@@ -61,11 +61,11 @@ fn record(id: u64, region: &str, standing: Standing) -> (NodeId, NodeRecord) {
 #[test]
 fn regions_sum_their_live_nodes_and_name_unresponsive_ones() {
     let records = BTreeMap::from([
-        record(1, "eu", Standing::Active),
-        record(2, "eu", Standing::Active),
-        record(3, "us", Standing::Draining),
-        record(4, "us", Standing::Dead),
-        record(5, "us", Standing::Active),
+        record(1, "eu", NodeState::Active),
+        record(2, "eu", NodeState::Active),
+        record(3, "us", NodeState::Draining),
+        record(4, "us", NodeState::Dead),
+        record(5, "us", NodeState::Active),
     ]);
     let all = [1, 2, 5].map(|node| other(node, "", Some(stats(Vec::new()))));
     let round_trips = [(1, 9), (2, 1), (3, 80), (4, 2), (5, 90)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leasehold_decide::{Authority, Proposal, TopKeys};
 use leasehold_front::{Admin, Decider};
-use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate, SlotAsk};
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseRequest, MilliRate};
 use leasehold_limit::KeySecret;
 use leasehold_limit::check::{Attribute, Descriptor, Request};
 use leasehold_model::Stamp;
@@ -40,7 +40,7 @@ async fn lease_tokens(core: &Core<LocalAuthority>) {
         limit: rule.limit.as_ref().clone(),
     };
     let (edge, rate) = (EdgeId(0xff), MilliRate(1_000));
-    let ask = LeaseAsk {
+    let ask = LeaseRequest {
         edge,
         key,
         need: 0,
@@ -48,7 +48,7 @@ async fn lease_tokens(core: &Core<LocalAuthority>) {
         rate,
         lifetime: LIFETIME_DEFAULT,
         usage: Vec::new(),
-        slot: SlotAsk::ANY,
+        slot: FallbackSlotRequest::ANY,
     };
     let commands = vec![Command::Lease(LeaseCommand { id: None, limit: 0, ask })];
     let batch = Batch { limits: vec![limit], commands, ..Batch::default() };
@@ -75,7 +75,7 @@ async fn a_standalone_node_reports_its_leases_by_domain_and_in_metrics() {
     lease_tokens(&core).await;
     let status = core.leases_status(Some("d"), 10).await.expect("it is here");
     let [lease] = &*status.leases else { panic!("{status:?}") };
-    assert_eq!((lease.domain.as_deref(), lease.edge, lease.out()), (Some("d"), 0xff, 40));
+    assert_eq!((lease.domain.as_deref(), lease.edge, lease.outstanding()), (Some("d"), 0xff, 40));
     assert_eq!((status.totals.leases, status.totals.out, status.totals.grants), (1, 40, 1));
     let other = core.leases_status(Some("other"), 10).await.expect("it is here");
     assert_eq!((other.leases.len(), other.totals.out), (0, 40));

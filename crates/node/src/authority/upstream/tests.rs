@@ -1,6 +1,6 @@
 //! Batching of lease requests, and matching of their replies.
 
-use leasehold_lease::{LeaseAsk, Leased, MilliRate, SlotAsk};
+use leasehold_lease::{FallbackSlotRequest, LeaseReply, LeaseRequest, MilliRate};
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
 use leasehold_limit::{Algorithm, Limit};
 use leasehold_model::{RulesVersion, Stamp, TenantId};
@@ -10,10 +10,10 @@ use super::*;
 
 const SETTLED: Settled = Settled { session: 7, below: 3 };
 
-fn ask(seq: u64, burst: u64, need: u64) -> UpstreamAsk {
+fn ask(seq: u64, burst: u64, need: u64) -> UpstreamRequest {
     let limit = Limit::new(Algorithm::TokenBucket { burst }, 1, Nanos::from_secs(1)).unwrap();
     let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
-    let terms = Terms {
+    let terms = LeaseSettings {
         lease: Lease::Auto,
         scope: Scope::Global,
         on_unavailable: OnUnavailable::Deny,
@@ -21,7 +21,7 @@ fn ask(seq: u64, burst: u64, need: u64) -> UpstreamAsk {
         overshoot: None,
         edges: 32,
     };
-    let ask = LeaseAsk {
+    let ask = LeaseRequest {
         edge: EdgeId(9),
         key: Key::from_u128(u128::from(seq)),
         need,
@@ -29,9 +29,9 @@ fn ask(seq: u64, burst: u64, need: u64) -> UpstreamAsk {
         rate: MilliRate(0),
         lifetime: Nanos::from_secs(5),
         usage: Vec::new(),
-        slot: SlotAsk::ANY,
+        slot: FallbackSlotRequest::ANY,
     };
-    UpstreamAsk { id: RequestId { session: 7, seq }, spec: Arc::new(spec), terms, ask }
+    UpstreamRequest { id: RequestId { session: 7, seq }, spec: Arc::new(spec), terms, ask }
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn requests_of_one_shard_form_one_batch_with_each_limit_once() {
 }
 
 /// Asserts the outcomes of two requests.
-fn check(replies: Result<Vec<Reply>, ProposeError>, outcomes: [Result<Grant, NoGrant>; 2]) {
+fn check(replies: Result<Vec<Reply>, ProposeError>, outcomes: [Result<Grant, LeaseError>; 2]) {
     let ids = [3, 4].map(|seq| RequestId { session: 7, seq });
     let answers = to_answers(&ids, replies);
     assert_eq!(answers.iter().map(|answer| answer.id).collect::<Vec<_>>(), ids);
@@ -56,7 +56,7 @@ fn check(replies: Result<Vec<Reply>, ProposeError>, outcomes: [Result<Grant, NoG
 
 #[test]
 fn each_request_gets_its_own_reply() {
-    let leased = Leased {
+    let leased = LeaseReply {
         lease: None,
         granted: 0,
         sync: 1,
@@ -69,12 +69,12 @@ fn each_request_gets_its_own_reply() {
         at: Stamp::ZERO,
     };
     let replies = vec![Reply::Leased(leased), Reply::Refused(Refusal::Malformed)];
-    check(Ok(replies), [Ok(Grant { leased, slot_parts: 1 }), Err(NoGrant::Refused(Refusal::Malformed))]);
+    check(Ok(replies), [Ok(Grant { leased, slot_parts: 1 }), Err(LeaseError::Refused(Refusal::Malformed))]);
 }
 
 #[test]
 fn without_a_reply_no_request_is_refused_or_granted() {
-    check(Err(ProposeError::Unreachable), [Err(NoGrant::Unreachable); 2]);
-    check(Err(ProposeError::Overloaded("")), [Err(NoGrant::Overloaded); 2]);
-    check(Ok(Vec::new()), [Err(NoGrant::Unreachable); 2]);
+    check(Err(ProposeError::Unreachable), [Err(LeaseError::Unreachable); 2]);
+    check(Err(ProposeError::Overloaded("")), [Err(LeaseError::Overloaded); 2]);
+    check(Ok(Vec::new()), [Err(LeaseError::Unreachable); 2]);
 }

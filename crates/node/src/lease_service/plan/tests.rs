@@ -1,7 +1,7 @@
 //! Grouping of sidecar requests into work items.
 
-use leasehold_lease::{LeaseId, MilliRate, SlotAsk, Usage};
-use leasehold_limit::{Algorithm, Ask as Units, Limit};
+use leasehold_lease::{FallbackSlotRequest, LeaseId, MilliRate, Usage};
+use leasehold_limit::{Algorithm, Limit, TokenRequest as Units};
 use leasehold_model::{RulesVersion, Stamp, TenantId};
 
 use super::*;
@@ -13,7 +13,7 @@ fn context(serves: &dyn Fn(Key, Scope) -> bool) -> Context<'_> {
     Context { edge: EDGE, shards: Some(Shards::new(4).unwrap()), reset: true, timeout_max: TIMEOUT, serves }
 }
 
-fn limits() -> Vec<AskedLimit> {
+fn limits() -> Vec<RequestedLimit> {
     let limit = |burst| Limit::new(Algorithm::TokenBucket { burst }, 1, Nanos::from_secs(1)).unwrap();
     let spec = |burst| LimitSpec {
         tenant: TenantId(1),
@@ -22,15 +22,15 @@ fn limits() -> Vec<AskedLimit> {
         limit: limit(burst),
     };
     let scope = Scope::Global;
-    [5, 6, 7].map(|burst| AskedLimit { spec: spec(burst), scope }).into()
+    [5, 6, 7].map(|burst| RequestedLimit { spec: spec(burst), scope }).into()
 }
 
 fn key(low: u64) -> Key {
     Key { high: 9, low }
 }
 
-fn lease(seq: u64, low: u64, limit: u32, want: u64) -> Ask {
-    let lease = AskedLease {
+fn lease(seq: u64, low: u64, limit: u32, want: u64) -> BatchedRequest {
+    let lease = RequestedLease {
         key: key(low),
         limit,
         need: 0,
@@ -38,21 +38,21 @@ fn lease(seq: u64, low: u64, limit: u32, want: u64) -> Ask {
         rate: MilliRate(0),
         lifetime: Nanos::from_secs(5),
         usage: Vec::<Usage>::new(),
-        slot: SlotAsk::ANY,
+        slot: FallbackSlotRequest::ANY,
     };
-    ask(seq, What::Lease(lease))
+    ask(seq, RequestKind::Lease(lease))
 }
 
-fn ask(seq: u64, what: What) -> Ask {
-    Ask { tag: 100 + seq, id: RequestId { session: 1, seq }, budget: None, trace: None, what }
+fn ask(seq: u64, what: RequestKind) -> BatchedRequest {
+    BatchedRequest { tag: 100 + seq, id: RequestId { session: 1, seq }, budget: None, trace: None, what }
 }
 
 fn demand(low: u64, limit: u32) -> Demand {
     Demand { key: key(low), limit, ask: Units::exactly(1), shadow: false }
 }
 
-fn planned(asks: Vec<Ask>, sessions: &Sessions) -> (Vec<Work>, Vec<Answer>) {
-    let asks = Asks { limits: limits(), asks, settled: Vec::new() };
+fn planned(asks: Vec<BatchedRequest>, sessions: &Sessions) -> (Vec<Work>, Vec<Answer>) {
+    let asks = RequestBatch { limits: limits(), asks, settled: Vec::new() };
     plan(asks, sessions, &context(&|_, _| false))
 }
 
@@ -88,7 +88,7 @@ fn a_sessions_settled_sequence_is_sent_once_per_batch() {
     sessions.note(settled);
     sessions.note(Settled { session: 1, below: 6 });
     sessions.note(Settled { session: 2, below: 9 });
-    let asks = vec![lease(8, 0, 0, 5), lease(9, 4, 0, 5), ask(10, What::Acquire(vec![demand(1, 0)]))];
+    let asks = vec![lease(8, 0, 0, 5), lease(9, 4, 0, 5), ask(10, RequestKind::Acquire(vec![demand(1, 0)]))];
     let (work, _) = planned(asks, &sessions);
     for piece in &work {
         let Work::Apply { batch, .. } = piece else { panic!("{piece:?}") };
@@ -99,11 +99,12 @@ fn a_sessions_settled_sequence_is_sent_once_per_batch() {
 
 #[test]
 fn an_exact_check_has_its_own_work_item_limits_and_timeout() {
-    let short = Ask {
+    let short = BatchedRequest {
         budget: Some(Nanos::from_millis(20)),
-        ..ask(1, What::Acquire(vec![demand(0, 2), demand(1, 1), demand(2, 2)]))
+        ..ask(1, RequestKind::Acquire(vec![demand(0, 2), demand(1, 1), demand(2, 2)]))
     };
-    let long = Ask { budget: Some(Nanos::MAX), ..ask(2, What::Preview(vec![demand(0, 1)])) };
+    let long =
+        BatchedRequest { budget: Some(Nanos::MAX), ..ask(2, RequestKind::Preview(vec![demand(0, 1)])) };
     let (work, _) = planned(vec![short, long], &Sessions::default());
     let [Work::Apply { tags, batch, timeout }, Work::Preview { tag, limits: looked, timeout: most, .. }] =
         &*work
@@ -121,8 +122,8 @@ fn an_exact_check_has_its_own_work_item_limits_and_timeout() {
 
 #[test]
 fn a_forbidden_or_unknown_request_is_refused_individually() {
-    let asks = vec![ask(1, What::Reset(vec![key(1)])), ask(2, What::Later), lease(3, 0, 0, 5)];
-    let asks = Asks { limits: limits(), asks, settled: Vec::new() };
+    let asks = vec![ask(1, RequestKind::Reset(vec![key(1)])), ask(2, RequestKind::Later), lease(3, 0, 0, 5)];
+    let asks = RequestBatch { limits: limits(), asks, settled: Vec::new() };
     let no = |_, _| false;
     let (work, answers) = plan(asks, &Sessions::default(), &Context { reset: false, ..context(&no) });
     let refused = |tag| Answer { tag, outcome: Outcome::Refused(Refusal::Malformed) };
@@ -133,7 +134,7 @@ fn a_forbidden_or_unknown_request_is_refused_individually() {
 #[test]
 fn a_sub_lease_request_goes_to_no_owner() {
     let asks = vec![lease(1, 0, 0, 5), lease(2, 1, 0, 5)];
-    let asks = Asks { limits: limits(), asks, settled: Vec::new() };
+    let asks = RequestBatch { limits: limits(), asks, settled: Vec::new() };
     let (work, _) = plan(asks, &Sessions::default(), &context(&|key, _| key.low == 0));
     let [Work::SubLease { tag, ask, .. }, Work::Apply { tags, .. }] = &*work else { panic!("{work:?}") };
     assert_eq!((*tag, ask.id.seq, ask.ask.edge), (101, 1, EDGE));
@@ -144,10 +145,10 @@ fn a_sub_lease_request_goes_to_no_owner() {
 fn a_fallback_slot_request_bypasses_the_broker() {
     let usage = vec![Usage { lease: LeaseId(1), spent_total: 1, returned_total: 0 }];
     let mut tells = lease(2, 0, 0, 0);
-    if let What::Lease(lease) = &mut tells.what {
+    if let RequestKind::Lease(lease) = &mut tells.what {
         lease.usage = usage;
     }
-    let asks = Asks { limits: limits(), asks: vec![lease(1, 0, 0, 0), tells], settled: Vec::new() };
+    let asks = RequestBatch { limits: limits(), asks: vec![lease(1, 0, 0, 0), tells], settled: Vec::new() };
     let (work, _) = plan(asks, &Sessions::default(), &context(&|_, _| true));
     let [Work::SubLease { tag: lent, .. }, Work::Apply { tags, .. }] = &*work else { panic!("{work:?}") };
     assert_eq!((*lent, &**tags), (102, &[101][..]));
@@ -155,7 +156,8 @@ fn a_fallback_slot_request_bypasses_the_broker() {
 
 #[test]
 fn a_standalone_node_has_one_shard() {
-    let asks = Asks { limits: limits(), asks: vec![lease(1, 0, 0, 5), lease(2, 1, 1, 5)], settled: vec![] };
+    let asks =
+        RequestBatch { limits: limits(), asks: vec![lease(1, 0, 0, 5), lease(2, 1, 1, 5)], settled: vec![] };
     let no = |_, _| false;
     let (work, _) = plan(asks, &Sessions::default(), &Context { shards: None, ..context(&no) });
     assert_eq!(work.len(), 1);
@@ -166,7 +168,7 @@ fn the_newest_session_is_known_however_many_came_before() {
     let mut sessions = Sessions::default();
     (1..5_000).rev().for_each(|session| sessions.note(Settled { session, below: 1 }));
     assert!(sessions.0.len() <= SESSIONS_MAX);
-    let check = ask(1, What::Acquire(vec![demand(0, 1)]));
+    let check = ask(1, RequestKind::Acquire(vec![demand(0, 1)]));
     assert_eq!(single_check(&check, &limits(), &sessions), Some((&limits()[1].spec, demand(0, 1))));
     assert_eq!(single_check(&check, &limits(), &Sessions::default()), None, "a caller's own id");
 }

@@ -1,10 +1,10 @@
 //! Which requests are redirected to a share.
 
 use leasehold_limit::rules::parse;
-use leasehold_limit::{Ask as Units, KeySecret};
+use leasehold_limit::{KeySecret, TokenRequest as Units};
 use leasehold_model::{Nanos, RequestId, Stamp};
 use leasehold_shard::Demand;
-use leasehold_wire::lease::Ask;
+use leasehold_wire::lease::BatchedRequest;
 
 use super::*;
 
@@ -25,11 +25,16 @@ fn map() -> ShareMap {
     ShareMap::new(&[0, 1, 0, 1]).unwrap()
 }
 
-fn redirected(limits: impl Fn(&RuleBook) -> Vec<AskedLimit>, what: What, knows_shares: bool) -> Asks {
+fn redirected(
+    limits: impl Fn(&RuleBook) -> Vec<RequestedLimit>,
+    what: RequestKind,
+    knows_shares: bool,
+) -> RequestBatch {
     let domain = parse("rules", RULES, &KeySecret::new([1; 16])).unwrap();
     let book = RuleBook::new(RulesVersion(1), vec![("rules".to_owned(), domain)]).unwrap();
-    let ask = Ask { tag: 1, id: RequestId { session: 1, seq: 1 }, budget: None, trace: None, what };
-    let mut asks = Asks { limits: limits(&book), asks: vec![ask], settled: Vec::new() };
+    let ask =
+        BatchedRequest { tag: 1, id: RequestId { session: 1, seq: 1 }, budget: None, trace: None, what };
+    let mut asks = RequestBatch { limits: limits(&book), asks: vec![ask], settled: Vec::new() };
     Redirector::default().redirect(&mut asks, &book, &map(), knows_shares);
     asks
 }
@@ -46,11 +51,11 @@ fn check(rule: &str, user: &str) -> (Key, Option<RegionShare>) {
         let limit = Limit::clone(matched.owner());
         let spec =
             LimitSpec { tenant: matched.rule.tenant, version: book.version, since: Stamp::ZERO, limit };
-        vec![AskedLimit { spec, scope: matched.rule.scope }]
+        vec![RequestedLimit { spec, scope: matched.rule.scope }]
     };
     let demand = Demand { key: KEY, limit: 0, ask: Units::exactly(1), shadow: false };
-    let asks = redirected(limits, What::Acquire(vec![demand]), false);
-    let What::Acquire(demands) = &asks.asks[0].what else { panic!("{asks:?}") };
+    let asks = redirected(limits, RequestKind::Acquire(vec![demand]), false);
+    let RequestKind::Acquire(demands) = &asks.asks[0].what else { panic!("{asks:?}") };
     (demands[0].key, asks.limits[demands[0].limit as usize].spec.limit.region_share())
 }
 
@@ -80,16 +85,18 @@ fn a_limit_that_came_with_the_request_keeps_its_counter() {
             since: Stamp::ZERO,
             limit,
         };
-        vec![AskedLimit { spec, scope: Scope::Global }]
+        vec![RequestedLimit { spec, scope: Scope::Global }]
     };
-    let what = What::Acquire(vec![Demand { key: KEY, limit: 0, ask: Units::exactly(1), shadow: false }]);
+    let what =
+        RequestKind::Acquire(vec![Demand { key: KEY, limit: 0, ask: Units::exactly(1), shadow: false }]);
     assert_eq!(redirected(limits, what.clone(), false).asks[0].what, what);
 }
 
 #[test]
 fn a_reset_by_an_older_sidecar_reaches_every_share() {
-    let reset =
-        |knows_shares| redirected(|_| Vec::new(), What::Reset(vec![KEY]), knows_shares).asks.remove(0).what;
-    assert_eq!(reset(false), What::Reset(vec![map().key(KEY, 0), map().key(KEY, 1), KEY]));
-    assert_eq!(reset(true), What::Reset(vec![KEY]));
+    let reset = |knows_shares| {
+        redirected(|_| Vec::new(), RequestKind::Reset(vec![KEY]), knows_shares).asks.remove(0).what
+    };
+    assert_eq!(reset(false), RequestKind::Reset(vec![map().key(KEY, 0), map().key(KEY, 1), KEY]));
+    assert_eq!(reset(true), RequestKind::Reset(vec![KEY]));
 }

@@ -32,7 +32,7 @@ fn check(sizes: &[usize], expected: &[usize]) {
     let mut rule_messages = rule_messages(sizes, AllowedDomains::default());
     let mut sets = Vec::new();
     while !rule_messages.is_finished() {
-        let LeaseResponse::Rules(set) = rule_messages.next() else { panic!("no rules") };
+        let StreamResponse::Rules(set) = rule_messages.next() else { panic!("no rules") };
         sets.push(set);
     }
     let files: Vec<_> = sets.iter().map(|set| set.domains.len()).collect();
@@ -54,7 +54,7 @@ fn a_restricted_sidecar_gets_only_its_own_rules_and_secrets() {
     let name = "leasehold://prod/edge/e?domain=d1&domain=d3&domain=other".parse().expect("a name");
     let caller = leasehold_front::Caller::Certified(Arc::new(name));
     let mut rule_messages = rule_messages(&[10; 4], AllowedDomains::of(Some(&caller)));
-    let LeaseResponse::Rules(set) = rule_messages.next() else { panic!("no rules") };
+    let StreamResponse::Rules(set) = rule_messages.next() else { panic!("no rules") };
     assert!(rule_messages.is_finished() && !set.more);
     let named: Vec<_> = set.domains.iter().map(|one| one.text.lines().next().expect("a line")).collect();
     assert_eq!(named, ["domain: d1", "domain: d3"]);

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use leasehold_client::stream::{Address, NodeStream, StreamConfig};
-use leasehold_client::{Client, Config as ClientConfig, Grant, NoGrant, Upstream, UpstreamAsk};
-use leasehold_decide::{Proposal, Terms};
-use leasehold_lease::{EdgeId, LeaseAsk, Leased, MilliRate, SlotAsk, Usage};
-use leasehold_limit::Ask as Units;
+use leasehold_client::{Client, Config as ClientConfig, Grant, LeaseError, Upstream, UpstreamRequest};
+use leasehold_decide::{LeaseSettings, Proposal};
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseReply, LeaseRequest, MilliRate, Usage};
+use leasehold_limit::TokenRequest as Units;
 use leasehold_limit::check::Attribute;
 use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Reset, Settled};
 use leasehold_wire::lease::{
-    Answer, Ask, AskedLease, AskedLimit, Asks, Hello, LeaseRequest, LeaseResponse, Outcome,
-    REQUEST_BYTES_MAX, Welcome, What,
+    Answer, BatchedRequest, Hello, Outcome, REQUEST_BYTES_MAX, RequestBatch, RequestKind, RequestedLease,
+    RequestedLimit, StreamRequest, StreamResponse, Welcome,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::proto::leasehold::v1::lease_service_client::LeaseServiceClient;
@@ -58,7 +58,7 @@ pub(super) fn edge_of(nodes: &[&Node]) -> NodeStream {
 struct Counter {
     key: Key,
     spec: LimitSpec,
-    terms: Terms,
+    terms: LeaseSettings,
 }
 
 /// A user's counter, under the rules that the node sends.
@@ -71,12 +71,12 @@ async fn counter(stream: &NodeStream, user: &str) -> Counter {
     let limit = matched.limit.as_ref().clone();
     let (version, since) = (known.book.version, known.book.since);
     let spec = LimitSpec { tenant: matched.rule.tenant, version, since, limit };
-    Counter { key: matched.key.expect("a user"), spec, terms: Terms::of(&matched) }
+    Counter { key: matched.key.expect("a user"), spec, terms: LeaseSettings::of(&matched) }
 }
 
-fn lease_ask(edge: EdgeId, key: Key, need: u64, want: u64, usage: Vec<Usage>) -> LeaseAsk {
+fn lease_ask(edge: EdgeId, key: Key, need: u64, want: u64, usage: Vec<Usage>) -> LeaseRequest {
     let (rate, lifetime) = (MilliRate(100_000), Nanos::from_secs(5));
-    LeaseAsk { edge, key, need, want, rate, lifetime, usage, slot: SlotAsk::ANY }
+    LeaseRequest { edge, key, need, want, rate, lifetime, usage, slot: FallbackSlotRequest::ANY }
 }
 
 /// Asks for tokens and waits for the answer.
@@ -87,11 +87,11 @@ async fn lease(
     need: u64,
     want: u64,
     usage: Vec<Usage>,
-) -> Leased {
+) -> LeaseReply {
     let (answers, mut received) = mpsc::unbounded_channel();
     let ask = lease_ask(stream.edge(), counter.key, need, want, usage);
     let id = RequestId { session: SESSION, seq };
-    let ask = UpstreamAsk { id, spec: Arc::new(counter.spec.clone()), terms: counter.terms, ask };
+    let ask = UpstreamRequest { id, spec: Arc::new(counter.spec.clone()), terms: counter.terms, ask };
     let settled = Settled { session: SESSION, below: seq };
     let began = Instant::now();
     loop {
@@ -102,7 +102,7 @@ async fn lease(
                 return leased;
             }
             // Retry the same request while the owner is unreachable, as a wallet does.
-            Err(NoGrant::Unreachable) if began.elapsed() < TIMEOUT => {}
+            Err(LeaseError::Unreachable) if began.elapsed() < TIMEOUT => {}
             Err(refused) => panic!("{refused:?}"),
         }
     }
@@ -204,16 +204,18 @@ impl Raw {
     /// Opens a stream and completes the handshake.
     async fn handshaken(node: &Node, edge: EdgeId) -> (Self, Welcome) {
         let mut raw = Self::open(node).await;
-        raw.send(LeaseRequest::Hello(hello(edge, 1))).await;
-        let LeaseResponse::Welcome(welcome) = raw.receive().await.expect("a welcome") else { panic!("none") };
+        raw.send(StreamRequest::Hello(hello(edge, 1))).await;
+        let StreamResponse::Welcome(welcome) = raw.receive().await.expect("a welcome") else {
+            panic!("none")
+        };
         (raw, welcome)
     }
 
-    async fn send(&self, request: LeaseRequest) {
+    async fn send(&self, request: StreamRequest) {
         self.requests.send(request.into()).await.expect("the stream is open");
     }
 
-    async fn receive(&mut self) -> Result<LeaseResponse, Status> {
+    async fn receive(&mut self) -> Result<StreamResponse, Status> {
         let received = within(self.responses.message()).await?;
         Ok(received.expect("the stream is open").try_into().expect("understood"))
     }
@@ -221,7 +223,7 @@ impl Raw {
     /// The next responses, skipping rule messages.
     async fn answers(&mut self) -> Vec<Answer> {
         loop {
-            if let LeaseResponse::Answers(answers) = self.receive().await.expect("it goes on") {
+            if let StreamResponse::Answers(answers) = self.receive().await.expect("it goes on") {
                 return answers;
             }
         }
@@ -244,12 +246,12 @@ fn hello(edge: EdgeId, feature_level: u32) -> Hello {
 }
 
 /// One lease request for a counter.
-fn one_request(edge: EdgeId, counter: &Counter, tag: u64) -> Asks {
-    let lease = AskedLease::new(&lease_ask(edge, counter.key, 1, 11, Vec::new()), 0);
+fn one_request(edge: EdgeId, counter: &Counter, tag: u64) -> RequestBatch {
+    let lease = RequestedLease::new(&lease_ask(edge, counter.key, 1, 11, Vec::new()), 0);
     let id = RequestId { session: SESSION, seq: 1 };
-    Asks {
-        limits: vec![AskedLimit { spec: counter.spec.clone(), scope: Scope::Global }],
-        asks: vec![Ask { tag, id, budget: None, trace: None, what: What::Lease(lease) }],
+    RequestBatch {
+        limits: vec![RequestedLimit { spec: counter.spec.clone(), scope: Scope::Global }],
+        asks: vec![BatchedRequest { tag, id, budget: None, trace: None, what: RequestKind::Lease(lease) }],
         settled: Vec::new(),
     }
 }
@@ -259,11 +261,11 @@ async fn send_twice(first: &Node, second: &Node, observer: &NodeStream) {
     let counter = counter(observer, "twice").await;
     let edge = EdgeId(77);
     let (mut raw, _) = Raw::handshaken(first, edge).await;
-    raw.send(LeaseRequest::Asks(one_request(edge, &counter, 5))).await;
+    raw.send(StreamRequest::Asks(one_request(edge, &counter, 5))).await;
     let answered = raw.answers().await;
     drop(raw);
     let (mut raw, _) = Raw::handshaken(second, edge).await;
-    raw.send(LeaseRequest::Asks(one_request(edge, &counter, 9))).await;
+    raw.send(StreamRequest::Asks(one_request(edge, &counter, 9))).await;
     let again = raw.answers().await;
     assert_eq!((answered[0].tag, again[0].tag), (5, 9));
     assert_eq!(answered[0].outcome, again[0].outcome, "the same lease");
@@ -282,13 +284,13 @@ async fn a_request_retried_after_a_lost_connection_is_charged_once() {
 async fn a_newer_sidecar_negotiates_the_nodes_feature_level() {
     let (node, _folder) = standalone(RULES).await;
     let mut raw = Raw::open(&node).await;
-    raw.send(LeaseRequest::Hello(hello(EdgeId(1), 7))).await;
-    let LeaseResponse::Welcome(welcome) = raw.receive().await.expect("a welcome") else { panic!("none") };
+    raw.send(StreamRequest::Hello(hello(EdgeId(1), 7))).await;
+    let StreamResponse::Welcome(welcome) = raw.receive().await.expect("a welcome") else { panic!("none") };
     assert_eq!(welcome.feature_level, 4);
     assert!(welcome.asks_max > 0);
     // An unknown message is ignored.
-    raw.send(LeaseRequest::Later).await;
-    raw.send(LeaseRequest::Bye).await;
+    raw.send(StreamRequest::Later).await;
+    raw.send(StreamRequest::Bye).await;
     assert!(raw.ends().await.is_none());
 }
 
@@ -306,15 +308,15 @@ async fn a_malformed_message_ends_only_its_own_stream_with_a_reason() {
     let (node, _folder) = standalone(RULES).await;
     let bystander = edge_of(&[&node]);
     let counter = counter(&bystander, "bystander").await;
-    let bye = || LeaseRequest::Bye.into();
+    let bye = || StreamRequest::Bye.into();
     check_ends(&node, false, bye(), Code::InvalidArgument, "hello: must be the first message").await;
-    let levelless = LeaseRequest::Hello(hello(EdgeId(1), 0)).into();
+    let levelless = StreamRequest::Hello(hello(EdgeId(1), 0)).into();
     check_ends(&node, false, levelless, Code::InvalidArgument, "hello.feature_level: it is 0").await;
-    let again = || LeaseRequest::Hello(hello(EdgeId(1), 1)).into();
+    let again = || StreamRequest::Hello(hello(EdgeId(1), 1)).into();
     check_ends(&node, true, again(), Code::InvalidArgument, "hello: already received").await;
     let mut asks = one_request(EdgeId(1), &counter, 1);
     asks.limits.clear();
-    let nowhere = LeaseRequest::Asks(asks).into();
+    let nowhere = StreamRequest::Asks(asks).into();
     check_ends(&node, true, nowhere, Code::InvalidArgument, "asks.asks[0].lease.limit: 0 is not a position")
         .await;
     let huge = vec![proto::Ask::default(); REQUEST_BYTES_MAX];

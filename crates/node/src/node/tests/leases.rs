@@ -151,7 +151,7 @@ async fn a_node_returns_its_leases_at_shutdown() {
 }
 
 /// Node `a` is in one region, and the majority, `b` and `c`, in another.
-async fn far_apart() -> Three {
+async fn cross_region() -> Three {
     Three::start_as(RULES, |place, cluster| {
         let (here, there) = if place == 0 { ("eu", "us") } else { ("us", "eu") };
         here.clone_into(&mut cluster.region);
@@ -197,7 +197,7 @@ async fn far_user(three: &Three, edge: &Client) -> (String, usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokered_sidecars_seldom_wait_for_the_owner_and_never_exceed_the_limit() {
-    let three = far_apart().await;
+    let three = cross_region().await;
     let edges = [edge(&three).await, edge(&three).await];
     let (user, mut admitted) = far_user(&three, &edges[0]).await;
     let (mut checks, mut waited) = (0, 0);
@@ -228,7 +228,7 @@ async fn brokered_sidecars_seldom_wait_for_the_owner_and_never_exceed_the_limit(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_returned_through_a_broker_reach_the_owner() {
-    let mut three = far_apart().await;
+    let mut three = cross_region().await;
     let edge = edge(&three).await;
     let (user, mut admitted) = far_user(&three, &edge).await;
     for _ in 0..200 {
@@ -261,7 +261,7 @@ async fn left_at_rest(three: &Three, place: usize, user: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_held_by_a_crashed_broker_and_its_sidecar_are_charged_once() {
-    let mut three = far_apart().await;
+    let mut three = cross_region().await;
     let edge = edge(&three).await;
     let (user, mut admitted) = far_user(&three, &edge).await;
     for _ in 0..200 {

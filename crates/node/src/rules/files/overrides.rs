@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use leasehold_front::AdminError;
-use leasehold_limit::rules::{RuleBook, RuleError, SENT_TEXT, StoredOverrides, parse_one};
+use leasehold_limit::rules::{RuleBook, RuleError, StoredOverrides, UPLOADED_FILE_NAME, parse_one};
 
 use crate::rules::atomic_file;
 use crate::rules::source::ReadError;
@@ -56,8 +56,11 @@ impl OverrideFile {
     pub(super) fn apply(&self, book: &mut RuleBook) -> Result<(), Vec<RuleError>> {
         for (name, domain) in &mut book.domains {
             if let Some(appended) = self.appended.get(&**name) {
-                *domain =
-                    parse_one(SENT_TEXT, &[domain.written_source(), appended].concat(), &domain.secret)?;
+                *domain = parse_one(
+                    UPLOADED_FILE_NAME,
+                    &[domain.written_source(), appended].concat(),
+                    &domain.secret,
+                )?;
             }
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Requests come apart and answers together.
 
-use leasehold_limit::{Algorithm, Ask, Limit, RetryAfter};
+use leasehold_limit::{Algorithm, Limit, RetryAfter, TokenRequest};
 use leasehold_model::{RequestId, RulesVersion, TenantId};
 use proptest::prelude::*;
 
@@ -19,7 +19,7 @@ fn spec(n: u64) -> LimitSpec {
 
 /// A demand on a counter of that shard.
 fn demand(shard: u64, cost: u64, shadow: bool) -> Demand {
-    Demand { key: Key { high: shard, low: shard }, limit: 0, ask: Ask::exactly(cost), shadow }
+    Demand { key: Key { high: shard, low: shard }, limit: 0, ask: TokenRequest::exactly(cost), shadow }
 }
 
 fn acquire(demands: Vec<Demand>) -> Acquire {
@@ -27,12 +27,12 @@ fn acquire(demands: Vec<Demand>) -> Acquire {
 }
 
 fn granted(remaining: u64) -> Decision {
-    Decision { granted: 1, remaining, ..Decision::UNSEEN }
+    Decision { granted: 1, remaining, ..Decision::NOT_EVALUATED }
 }
 
 fn denied() -> Decision {
     let retry_after = Some(RetryAfter::In(Nanos(9)));
-    Decision { allowed: false, retry_after, next_unit_after: Nanos(9), ..Decision::UNSEEN }
+    Decision { allowed: false, retry_after, next_unit_after: Nanos(9), ..Decision::NOT_EVALUATED }
 }
 
 fn said(at: u64, decisions: Vec<Decision>) -> Acquired {
@@ -88,8 +88,8 @@ fn what_a_refused_request_had_taken_reads_as_given_back() {
         Outcome::Previewed(said(30, vec![granted(7)])),
         Outcome::Unseen,
     ];
-    let free = |remaining| Decision { granted: 0, remaining, ..Decision::UNSEEN };
-    let decisions = vec![free(4), denied(), free(8), Decision::UNSEEN];
+    let free = |remaining| Decision { granted: 0, remaining, ..Decision::NOT_EVALUATED };
+    let decisions = vec![free(4), denied(), free(8), Decision::NOT_EVALUATED];
     let expected = Acquired { admitted: false, at: Stamp(20), decisions };
     assert_eq!(merge_acquired(&parts, &outcomes), expected);
 }

@@ -6,13 +6,17 @@ use std::collections::BTreeMap;
 
 use leasehold_control::{Cluster, ClusterId, NodeRecord};
 use leasehold_model::NodeId;
-use leasehold_placement::Standing;
-use leasehold_wire::peer::{FormReply, FormRequest, Founding};
+use leasehold_placement::NodeState;
+use leasehold_wire::peer::{BootstrapRecord, BootstrapStateReply, BootstrapStateRequest};
 
 use super::{SeedResponse, Step, next};
 
 /// The node behind `place`, with the id `id`.
-pub(in crate::membership::bootstrap) fn request(place: usize, id: u64, founders: usize) -> FormRequest {
+pub(in crate::membership::bootstrap) fn request(
+    place: usize,
+    id: u64,
+    founders: usize,
+) -> BootstrapStateRequest {
     let record = NodeRecord {
         id: NodeId(id),
         name: format!("n{place}").into(),
@@ -22,10 +26,10 @@ pub(in crate::membership::bootstrap) fn request(place: usize, id: u64, founders:
         zone: "".into(),
         region: "".into(),
         weight: 100,
-        standing: Standing::Active,
-        levels: leasehold_control::FeatureLevels::THIS,
+        standing: NodeState::Active,
+        levels: leasehold_control::FeatureLevels::SUPPORTED,
     };
-    FormRequest {
+    BootstrapStateRequest {
         cluster: "main".to_owned(),
         seeds: (0..founders).map(seed).collect(),
         shards: 8,
@@ -39,16 +43,19 @@ pub(super) fn seed(place: usize) -> String {
     format!("h{place}:1")
 }
 
-pub(super) fn bootstrap_record(id: u128, founders: Vec<NodeRecord>) -> Founding {
+pub(super) fn bootstrap_record(id: u128, founders: Vec<NodeRecord>) -> BootstrapRecord {
     let cluster = Cluster { id: ClusterId(id), secret: [1; 16], shards: 8, replicas: 3 };
-    Founding { cluster, name: "main".to_owned(), founders }
+    BootstrapRecord { cluster, name: "main".to_owned(), founders }
 }
 
 /// The responses that seed `place` gets from all three seeds, modified by `change`.
 fn judged(place: usize, change: impl FnOnce(&mut BTreeMap<String, SeedResponse>)) -> Step {
     let mut heard: BTreeMap<String, SeedResponse> = (0..3)
         .map(|other| {
-            (seed(other), SeedResponse::Reply(FormReply::Forming(request(other, other as u64 + 1, 3))))
+            (
+                seed(other),
+                SeedResponse::Reply(BootstrapStateReply::Forming(request(other, other as u64 + 1, 3))),
+            )
         })
         .collect();
     change(&mut heard);
@@ -60,15 +67,17 @@ fn check_waits(place: usize, change: impl FnOnce(&mut BTreeMap<String, SeedRespo
 }
 
 /// The case in which the third seed's response differs.
-fn third(change: impl FnOnce(&mut FormRequest)) -> impl FnOnce(&mut BTreeMap<String, SeedResponse>) {
+fn third(
+    change: impl FnOnce(&mut BootstrapStateRequest),
+) -> impl FnOnce(&mut BTreeMap<String, SeedResponse>) {
     let mut other = request(2, 3, 3);
     change(&mut other);
     move |heard| {
-        heard.insert(seed(2), SeedResponse::Reply(FormReply::Forming(other)));
+        heard.insert(seed(2), SeedResponse::Reply(BootstrapStateReply::Forming(other)));
     }
 }
 
-fn says(place: usize, reply: FormReply) -> impl FnOnce(&mut BTreeMap<String, SeedResponse>) {
+fn says(place: usize, reply: BootstrapStateReply) -> impl FnOnce(&mut BTreeMap<String, SeedResponse>) {
     move |heard| {
         heard.insert(seed(place), SeedResponse::Reply(reply));
     }
@@ -116,7 +125,7 @@ fn another_shape_is_said() {
 
 #[test]
 fn one_node_behind_two_seeds_blocks_bootstrap() {
-    let change = says(2, FormReply::Forming(request(1, 2, 3)));
+    let change = says(2, BootstrapStateReply::Forming(request(1, 2, 3)));
     let expected = "waiting: h1:1 and h2:1 are the same node; name each seed once in `cluster.seeds`";
     check_waits(0, change, expected);
 }
@@ -145,10 +154,13 @@ fn duplicate_addresses_block_bootstrap() {
 
 #[test]
 fn a_non_seed_waits_for_the_seeds() {
-    let me = FormRequest { nonce: 9, ..request(3, 9, 3) };
+    let me = BootstrapStateRequest { nonce: 9, ..request(3, 9, 3) };
     let heard = (0..3)
         .map(|place| {
-            (seed(place), SeedResponse::Reply(FormReply::Forming(request(place, place as u64 + 1, 3))))
+            (
+                seed(place),
+                SeedResponse::Reply(BootstrapStateReply::Forming(request(place, place as u64 + 1, 3))),
+            )
         })
         .collect();
     let expected = "waiting for the seeds to form the cluster; this node isn't one of them and joins it then";
@@ -159,7 +171,7 @@ fn a_non_seed_waits_for_the_seeds() {
 fn an_existing_cluster_is_joined_despite_missing_seeds() {
     let change = |heard: &mut BTreeMap<String, SeedResponse>| {
         heard.clear();
-        heard.insert(seed(1), SeedResponse::Reply(FormReply::Formed(ClusterId(5))));
+        heard.insert(seed(1), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(5))));
     };
     assert_eq!(judged(0, change), Step::Join { seed: seed(1), cluster: ClusterId(5) });
 }
@@ -167,8 +179,8 @@ fn an_existing_cluster_is_joined_despite_missing_seeds() {
 #[test]
 fn seeds_in_two_clusters_are_reported() {
     let change = |heard: &mut BTreeMap<String, SeedResponse>| {
-        heard.insert(seed(1), SeedResponse::Reply(FormReply::Formed(ClusterId(5))));
-        heard.insert(seed(2), SeedResponse::Reply(FormReply::Formed(ClusterId(6))));
+        heard.insert(seed(1), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(5))));
+        heard.insert(seed(2), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(6))));
     };
     let expected = "waiting: the seeds belong to different clusters: \
                     h1:1 (00000000000000000000000000000005), h2:1 (00000000000000000000000000000006); \
@@ -180,14 +192,14 @@ fn seeds_in_two_clusters_are_reported() {
 fn a_bootstrap_record_naming_the_node_takes_precedence() {
     let bootstrap_record = bootstrap_record(5, vec![request(0, 1, 3).record]);
     let change = |heard: &mut BTreeMap<String, SeedResponse>| {
-        heard.insert(seed(1), SeedResponse::Reply(FormReply::Formed(ClusterId(6))));
-        heard.insert(seed(2), SeedResponse::Reply(FormReply::Founding(bootstrap_record.clone())));
+        heard.insert(seed(1), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(6))));
+        heard.insert(seed(2), SeedResponse::Reply(BootstrapStateReply::Founding(bootstrap_record.clone())));
     };
     assert_eq!(judged(0, change), Step::Accept(bootstrap_record.clone()));
 }
 
 #[test]
 fn a_node_missing_from_the_bootstrap_record_joins() {
-    let change = says(2, FormReply::Founding(bootstrap_record(5, vec![request(0, 77, 3).record])));
+    let change = says(2, BootstrapStateReply::Founding(bootstrap_record(5, vec![request(0, 77, 3).record])));
     assert_eq!(judged(0, change), Step::Join { seed: seed(2), cluster: ClusterId(5) });
 }

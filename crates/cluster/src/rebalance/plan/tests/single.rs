@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control};
 use leasehold_model::{NodeId, ShardId, Stamp};
-use leasehold_placement::{Move, Phase, Standing};
+use leasehold_placement::{Move, NodeState, Phase};
 use leasehold_wire::peer::Change;
 
 use super::super::*;
@@ -190,7 +190,7 @@ fn a_node_is_declared_dead_after_the_grace_and_not_before() {
     case.lose(NodeId(3), Duration::from_secs(14));
     case.check(&[]);
     case.lose(NodeId(3), Duration::from_secs(15));
-    let dead = Command::SetStanding { node: NodeId(3), standing: Standing::Dead, by: "the planner".into() };
+    let dead = Command::SetStanding { node: NodeId(3), standing: NodeState::Dead, by: "the planner".into() };
     assert_eq!(case.decide().first(), Some(&Action::Propose(dead)));
 }
 
@@ -207,7 +207,7 @@ fn of_two_silent_nodes_none_is_declared_dead_where_a_shard_would_lose_its_majori
 fn a_node_that_drains_is_preferred_nowhere() {
     let mut case = Case::new();
     let node = case.control.map().shards[0].leader.unwrap();
-    let drain = Command::SetStanding { node, standing: Standing::Draining, by: "a test".into() };
+    let drain = Command::SetStanding { node, standing: NodeState::Draining, by: "a test".into() };
     case.control.apply(drain, Stamp(1));
     let decided = case.decide();
     let map = decided.iter().find_map(|action| match action {
@@ -221,7 +221,7 @@ fn a_node_that_drains_is_preferred_nowhere() {
 #[test]
 fn nothing_moves_while_a_shard_has_no_leader() {
     let mut case = Case::new();
-    let drain = Command::SetStanding { node: NodeId(2), standing: Standing::Leaving, by: "a test".into() };
+    let drain = Command::SetStanding { node: NodeId(2), standing: NodeState::Leaving, by: "a test".into() };
     case.control.apply(drain, Stamp(1));
     let starts = |case: &Case| {
         case.decide().iter().any(|action| matches!(action, Action::Propose(Command::Moving { .. })))

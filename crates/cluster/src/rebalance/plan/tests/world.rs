@@ -6,8 +6,8 @@ use std::time::Duration;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord, Reply};
 use leasehold_model::{NodeId, Stamp};
-use leasehold_placement::{MoveBounds, Standing};
-use leasehold_wire::peer::{Change, Founding};
+use leasehold_placement::{MoveBounds, NodeState};
+use leasehold_wire::peer::{BootstrapRecord, Change};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
@@ -41,9 +41,9 @@ pub(super) struct World {
     nodes: BTreeSet<NodeId>,
     up: BTreeSet<NodeId>,
     silent: BTreeMap<NodeId, u32>,
-    standings: BTreeMap<NodeId, Standing>,
+    standings: BTreeMap<NodeId, NodeState>,
     rng: SmallRng,
-    bootstrap_record: Founding,
+    bootstrap_record: BootstrapRecord,
     zones: u64,
     next: u64,
 }
@@ -58,15 +58,15 @@ fn record(id: NodeId, zones: u64) -> NodeRecord {
         zone: format!("z{}", id.0 % zones).into(),
         region: "r".into(),
         weight: 100,
-        standing: Standing::Active,
-        levels: leasehold_control::FeatureLevels::THIS,
+        standing: NodeState::Active,
+        levels: leasehold_control::FeatureLevels::SUPPORTED,
     }
 }
 
 /// A cluster with the given number of nodes.
-pub(super) fn bootstrap_record(nodes: u64, shards: u32, zones: u64) -> Founding {
+pub(super) fn bootstrap_record(nodes: u64, shards: u32, zones: u64) -> BootstrapRecord {
     let cluster = Cluster { id: ClusterId(7), secret: [1; 16], shards, replicas: 3 };
-    Founding {
+    BootstrapRecord {
         cluster,
         name: "test".into(),
         founders: (1..=nodes).map(|node| record(NodeId(node), zones)).collect(),
@@ -290,7 +290,7 @@ impl World {
                 assert!(placement.leader.is_some(), "seed {seed}: {placement:?}");
             } else {
                 let all: BTreeSet<NodeId> = voters.union(&group.learners).copied().collect();
-                let living = self.control.nodes().values().filter(|node| node.standing != Standing::Dead);
+                let living = self.control.nodes().values().filter(|node| node.standing != NodeState::Dead);
                 assert!(living.map(|node| node.id).eq(all), "seed {seed}: everybody follows");
             }
         }
@@ -318,13 +318,13 @@ impl World {
 
     pub(super) fn drain(&mut self, id: u64) {
         let command =
-            Command::SetStanding { node: NodeId(id), standing: Standing::Draining, by: "a test".into() };
+            Command::SetStanding { node: NodeId(id), standing: NodeState::Draining, by: "a test".into() };
         assert_eq!(self.control.apply(command, Stamp(1)), Reply::Done, "seed {}", self.seed);
     }
 
     pub(super) fn decommission(&mut self, id: u64) {
         let command =
-            Command::SetStanding { node: NodeId(id), standing: Standing::Leaving, by: "a test".into() };
+            Command::SetStanding { node: NodeId(id), standing: NodeState::Leaving, by: "a test".into() };
         assert_eq!(self.control.apply(command, Stamp(1)), Reply::Done, "seed {}", self.seed);
     }
 
@@ -355,11 +355,11 @@ impl World {
         let node = self.nodes.iter().copied().choose(&mut self.rng).unwrap();
         match self.rng.random_range(0..30) {
             0 | 1 if self.up.contains(&node) && bears(self, node) => self.down(node.0),
-            2..8 if self.control.nodes().get(&node).is_some_and(|it| it.standing != Standing::Dead) => {
+            2..8 if self.control.nodes().get(&node).is_some_and(|it| it.standing != NodeState::Dead) => {
                 self.up.insert(node);
             }
             8 if self.nodes.len() < 9 => self.join(self.next),
-            9 if self.active() > 4 && self.standing(node.0) == Standing::Active => self.decommission(node.0),
+            9 if self.active() > 4 && self.standing(node.0) == NodeState::Active => self.decommission(node.0),
             10 | 11 => {
                 let group = self.groups.keys().copied().choose(&mut self.rng).unwrap();
                 self.depose(group);
@@ -370,7 +370,7 @@ impl World {
 
     /// Restarts all nodes that are not dead.
     pub(super) fn recover(&mut self) {
-        let living = self.control.nodes().values().filter(|node| node.standing != Standing::Dead);
+        let living = self.control.nodes().values().filter(|node| node.standing != NodeState::Dead);
         self.up = living.map(|node| node.id).collect();
     }
 
@@ -382,7 +382,7 @@ impl World {
             .count()
     }
 
-    pub(super) fn standing(&self, id: u64) -> Standing {
+    pub(super) fn standing(&self, id: u64) -> NodeState {
         self.control.nodes()[&NodeId(id)].standing
     }
 

@@ -1,6 +1,6 @@
 //! Each request is decided by its key's owner.
 
-use leasehold_limit::{Ask, Limit, State};
+use leasehold_limit::{Limit, State, TokenRequest};
 use leasehold_model::Stamp;
 
 use super::super::net::{Net, Place, Policy, owner};
@@ -33,7 +33,7 @@ impl Policy for Asking {
         match message {
             Message::Ask(arrival) => {
                 let counter = &mut self.counters[arrival.key];
-                let decision = self.limit.acquire(counter, Stamp(net.now()), Ask::exactly(1));
+                let decision = self.limit.acquire(counter, Stamp(net.now()), TokenRequest::exactly(1));
                 net.spend(arrival.key, decision.granted);
                 net.reply_committed(at, from, Message::Answer(arrival, decision.allowed));
             }

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use leasehold_limit::{Ask, Limit, RetryAfter, State};
+use leasehold_limit::{Limit, RetryAfter, State, TokenRequest};
 use leasehold_model::Stamp;
 
 use super::super::net::{EDGES, Net, Place, Policy, owner};
@@ -54,12 +54,12 @@ impl Batches {
 
     fn grant(&mut self, key: usize, need: u64, now: u64) -> Message {
         let (counter, at) = (&mut self.counters[key], Stamp(now));
-        let left = self.limit.decide(counter, at, Ask::PEEK).remaining;
+        let left = self.limit.decide(counter, at, TokenRequest::PEEK).remaining;
         let max = match self.size {
             Size::Fixed(size) => size,
             Size::Quarter => left / 4,
         };
-        let decision = self.limit.acquire(counter, at, Ask { min: 1, max: max.max(need) });
+        let decision = self.limit.acquire(counter, at, TokenRequest { min: 1, max: max.max(need) });
         let retry_after_nanos = match decision.retry_after {
             Some(RetryAfter::In(wait)) => wait.0,
             Some(RetryAfter::Never) | None => 0,

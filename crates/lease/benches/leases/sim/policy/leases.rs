@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use leasehold_lease::recall::Notice;
 use leasehold_lease::{
-    Answer, Checked, EdgeId, Event, LeaseAsk, Leased, Lent, Paid, Settings, Spend, Ticket, Wallet,
+    Answer, CheckOutcome, EdgeId, Event, LeaseReply, LeaseRequest, Settings, Spend, SubLeaseOutcome, Ticket,
+    TokenSource, Wallet,
 };
 use leasehold_model::{BootTime, Key, Nanos, RequestId, Stamp};
 
@@ -35,8 +36,8 @@ pub(crate) struct Leases {
 }
 
 pub(crate) enum Message {
-    Ask(RequestId, LeaseAsk),
-    Leased(RequestId, Leased),
+    Ask(RequestId, LeaseRequest),
+    Leased(RequestId, LeaseReply),
     Notice(Notice),
 }
 
@@ -73,7 +74,7 @@ impl Holder {
     }
 
     fn send(&mut self, here: Place, brokered: bool, net: &mut Net<Message>) {
-        while let Some(outgoing) = self.wallet.poll_ask(boot(net)) {
+        while let Some(outgoing) = self.wallet.poll_request(boot(net)) {
             let to = match here {
                 Place::Edge(edge) if brokered => Place::Node(edge * REGIONS / EDGES),
                 Place::Edge(_) | Place::Node(_) => owner(index(outgoing.ask.key)),
@@ -115,7 +116,7 @@ impl Leases {
         }
     }
 
-    fn asked(&mut self, at: Place, from: Place, id: RequestId, ask: &LeaseAsk, net: &mut Net<Message>) {
+    fn asked(&mut self, at: Place, from: Place, id: RequestId, ask: &LeaseRequest, net: &mut Net<Message>) {
         let key = index(ask.key);
         self.places.insert(ask.edge, from);
         if at == owner(key) {
@@ -128,15 +129,15 @@ impl Leases {
         }
         let now = boot(net);
         let broker = self.holder(at).expect("who isn't the owner is a broker");
-        match broker.wallet.handle_child_ask(id, ask, &(), after(now, BUDGET), now) {
-            Lent::Answered(leased) => {
+        match broker.wallet.handle_child_request(id, ask, &(), after(now, BUDGET), now) {
+            SubLeaseOutcome::Answered(leased) => {
                 net.spend(key, leased.sync);
                 net.reply(at, from, Message::Leased(id, leased));
             }
-            Lent::Waiting => {
+            SubLeaseOutcome::Waiting => {
                 broker.children.insert(id, from);
             }
-            Lent::NoRoom => unreachable!("no bound is reached"),
+            SubLeaseOutcome::NoRoom => unreachable!("no bound is reached"),
         }
     }
 
@@ -149,7 +150,7 @@ impl Leases {
         }
     }
 
-    fn leased(&mut self, at: Place, id: RequestId, leased: &Leased, net: &mut Net<Message>) {
+    fn leased(&mut self, at: Place, id: RequestId, leased: &LeaseReply, net: &mut Net<Message>) {
         let now = boot(net);
         let Some(holder) = self.holder(at) else { return };
         let lost = holder.wallet.totals().sync_lost;
@@ -175,7 +176,7 @@ impl Policy for Leases {
                 net.spend(arrival.key, 1);
                 net.admit(arrival);
                 if low {
-                    edge.wallet.handle_low(key, now);
+                    edge.wallet.handle_low_water(key, now);
                     self.go_on(Place::Edge(arrival.edge), net);
                 }
                 return;
@@ -186,11 +187,11 @@ impl Policy for Leases {
             }
         }
         match edge.wallet.handle_check(key, &(), 1, after(now, BUDGET), now) {
-            Checked::Answered(answer) => settle(arrival, &answer, net),
-            Checked::Waiting(ticket) => {
+            CheckOutcome::Answered(answer) => settle(arrival, &answer, net),
+            CheckOutcome::Waiting(ticket) => {
                 edge.waiting.insert(ticket, arrival);
             }
-            Checked::NoRoom => unreachable!("no bound is reached"),
+            CheckOutcome::NoRoom => unreachable!("no bound is reached"),
         }
         self.go_on(Place::Edge(arrival.edge), net);
     }
@@ -229,7 +230,7 @@ impl Policy for Leases {
 fn settle(arrival: Arrival, answer: &Answer, net: &mut Net<Message>) {
     match answer {
         Answer::Taken { paid, .. } => {
-            net.spend(arrival.key, u64::from(*paid == Paid::Lease));
+            net.spend(arrival.key, u64::from(*paid == TokenSource::Lease));
             net.admit(arrival);
         }
         Answer::Denied { .. } | Answer::Undecided => net.refuse(arrival),

@@ -1,6 +1,6 @@
 //! Each holder has a fixed, equal part of each limit, regardless of demand.
 
-use leasehold_limit::{Algorithm, Ask, Limit, State};
+use leasehold_limit::{Algorithm, Limit, State, TokenRequest};
 use leasehold_model::Stamp;
 
 use super::super::net::{EDGES, Net, Place, Policy};
@@ -31,7 +31,7 @@ impl Policy for Static {
 
     fn arrive(&mut self, arrival: Arrival, net: &mut Net<Message>) {
         let counter = &mut self.counters[arrival.edge][arrival.key];
-        if self.share.acquire(counter, Stamp(net.now()), Ask::exactly(1)).allowed {
+        if self.share.acquire(counter, Stamp(net.now()), TokenRequest::exactly(1)).allowed {
             net.spend(arrival.key, 1);
             net.admit(arrival);
         } else {

@@ -7,7 +7,7 @@
 mod smooth;
 mod windowed;
 
-use leasehold_limit::{Algorithm, Ask, Decision, Limit, RetryAfter};
+use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, TokenRequest};
 use leasehold_model::Nanos;
 use num_bigint::BigInt;
 use num_rational::BigRational;
@@ -55,7 +55,13 @@ pub(crate) fn oracle(limit: &Limit) -> Box<dyn Oracle> {
 ///
 /// `guess` is what the code under test says. A number in it that meets its definition is the one that a search would
 /// find, so the search is only done where it doesn't: to tell what is right.
-pub(crate) fn answer(oracle: &mut dyn Oracle, cap: u64, at: u64, ask: Ask, guess: &Decision) -> Decision {
+pub(crate) fn answer(
+    oracle: &mut dyn Oracle,
+    cap: u64,
+    at: u64,
+    ask: TokenRequest,
+    guess: &Decision,
+) -> Decision {
     let at = Time::from(at);
     let least = if ask.is_peek() { 1 } else { ask.min.max(1) };
     let left = largest_that_fits(oracle, cap, at, guess.remaining.saturating_add(guess.granted));

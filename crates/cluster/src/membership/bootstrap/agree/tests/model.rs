@@ -6,30 +6,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_control::ClusterId;
-use leasehold_wire::peer::{FormReply, FormRequest, Founding};
+use leasehold_wire::peer::{BootstrapRecord, BootstrapStateReply, BootstrapStateRequest};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::super::{SeedResponse, Step, answer, names, next};
 use super::{bootstrap_record, request, seed};
 
-type Judge = fn(&FormRequest, &BTreeMap<String, SeedResponse>) -> Step;
+type Judge = fn(&BootstrapStateRequest, &BTreeMap<String, SeedResponse>) -> Step;
 
 /// An initial member: its disk, and its process while it runs.
 struct Place {
     /// Generated for each new disk.
-    request: FormRequest,
-    stored: Option<Founding>,
-    heard: Option<BTreeMap<String, SeedResponse>>,
+    request: BootstrapStateRequest,
+    stored: Option<BootstrapRecord>,
+    responses: Option<BTreeMap<String, SeedResponse>>,
 }
 
 struct World {
     places: Vec<Place>,
     /// Offers in flight, with their destinations.
-    offers: Vec<(usize, Founding)>,
+    offers: Vec<(usize, BootstrapRecord)>,
     losses_left: usize,
     next_id: u64,
-    foundings: u128,
+    bootstraps: u128,
     won: BTreeSet<ClusterId>,
     judge: Judge,
     rng: SmallRng,
@@ -40,14 +40,14 @@ impl World {
         let place = |place| Place {
             request: request(place, place as u64 + 1, founders),
             stored: None,
-            heard: Some(BTreeMap::new()),
+            responses: Some(BTreeMap::new()),
         };
         Self {
             places: (0..founders).map(place).collect(),
             offers: Vec::new(),
             losses_left: losses,
             next_id: 100,
-            foundings: 0,
+            bootstraps: 0,
             won: BTreeSet::new(),
             judge,
             rng: SmallRng::seed_from_u64(seed),
@@ -69,7 +69,7 @@ impl World {
             }
             50..75 => self.step(one),
             75..85 => self.deliver(),
-            85..89 => self.places[one].heard = None,
+            85..89 => self.places[one].responses = None,
             89..96 => self.start(one),
             _ => self.lose(one),
         }
@@ -79,25 +79,25 @@ impl World {
     fn ask(&mut self, one: usize, other: usize, lost: bool) {
         let asker = self.places[one].request.clone();
         let answerer = &self.places[other];
-        let heard = match &answerer.heard {
+        let responses = match &answerer.responses {
             Some(_) if !lost => {
                 SeedResponse::Reply(answer(&answerer.request, answerer.stored.as_ref(), None, &asker))
             }
             _ => SeedResponse::Failed("unreachable".to_owned()),
         };
-        if let Some(known) = &mut self.places[one].heard {
-            known.insert(seed(other), heard);
+        if let Some(known) = &mut self.places[one].responses {
+            known.insert(seed(other), responses);
         }
     }
 
     fn step(&mut self, one: usize) {
         let place = &self.places[one];
-        let Some(heard) = place.heard.as_ref().filter(|_| place.stored.is_none()) else { return };
-        match (self.judge)(&place.request, heard) {
+        let Some(responses) = place.responses.as_ref().filter(|_| place.stored.is_none()) else { return };
+        match (self.judge)(&place.request, responses) {
             Step::Accept(bootstrap_record) => self.places[one].stored = Some(bootstrap_record),
             Step::Bootstrap(founders) => {
-                self.foundings += 1;
-                let bootstrap_record = bootstrap_record(self.foundings, founders);
+                self.bootstraps += 1;
+                let bootstrap_record = bootstrap_record(self.bootstraps, founders);
                 self.places[one].stored = Some(bootstrap_record.clone());
                 let others = (0..self.places.len()).filter(|other| *other != one);
                 self.offers.extend(others.map(|other| (other, bootstrap_record.clone())));
@@ -118,24 +118,24 @@ impl World {
         let at = self.rng.random_range(0..self.offers.len());
         let (to, bootstrap_record) = self.offers.swap_remove(at);
         let place = &mut self.places[to];
-        if place.heard.is_some() && place.stored.is_none() && names(&bootstrap_record, &place.request) {
+        if place.responses.is_some() && place.stored.is_none() && names(&bootstrap_record, &place.request) {
             place.stored = Some(bootstrap_record);
         }
     }
 
     fn start(&mut self, one: usize) {
-        self.places[one].heard.get_or_insert_with(BTreeMap::new);
+        self.places[one].responses.get_or_insert_with(BTreeMap::new);
     }
 
     fn lose(&mut self, one: usize) {
         // Losing a disk before there is a record tests nothing.
-        if self.losses_left == 0 || self.foundings == 0 {
+        if self.losses_left == 0 || self.bootstraps == 0 {
             return;
         }
         self.losses_left -= 1;
         self.next_id += 1;
         let request = request(one, self.next_id, self.places.len());
-        self.places[one] = Place { request, stored: None, heard: None };
+        self.places[one] = Place { request, stored: None, responses: None };
     }
 
     /// Notes which record is stored by a majority of its members.
@@ -184,7 +184,7 @@ fn two_bootstrap_records_never_both_reach_a_majority() {
                 "founders {founders}, losses {losses}, seed {seed}: {:?}",
                 world.won
             );
-            lost += usize::from(world.foundings > 1);
+            lost += usize::from(world.bootstraps > 1);
         }
     }
     assert!(lost > 100, "only {lost} runs had more than one founding: the model reaches too little");
@@ -206,17 +206,16 @@ fn without_disk_loss_all_nodes_agree_on_one_record() {
 }
 
 /// Like [`next`], with a planted bug: it waits only for a majority of the seeds.
-fn hasty(me: &FormRequest, heard: &BTreeMap<String, SeedResponse>) -> Step {
-    let forming: Vec<&FormRequest> = heard
+fn hasty(me: &BootstrapStateRequest, responses: &BTreeMap<String, SeedResponse>) -> Step {
+    let forming: Vec<&BootstrapStateRequest> = responses
         .values()
-        .filter_map(|heard| match heard {
-            SeedResponse::Reply(FormReply::Forming(other)) => Some(other),
-            SeedResponse::Reply(FormReply::Formed(_) | FormReply::Founding(_)) | SeedResponse::Failed(_) => {
-                None
-            }
+        .filter_map(|responses| match responses {
+            SeedResponse::Reply(BootstrapStateReply::Forming(other)) => Some(other),
+            SeedResponse::Reply(BootstrapStateReply::Formed(_) | BootstrapStateReply::Founding(_))
+            | SeedResponse::Failed(_) => None,
         })
         .collect();
-    match next(me, heard) {
+    match next(me, responses) {
         Step::Wait(_) if forming.len() * 2 > me.seeds.len() && me.seeds.first() == Some(&seed_of(me)) => {
             Step::Bootstrap(forming.into_iter().map(|other| other.record.clone()).collect())
         }
@@ -224,7 +223,7 @@ fn hasty(me: &FormRequest, heard: &BTreeMap<String, SeedResponse>) -> Step {
     }
 }
 
-fn seed_of(me: &FormRequest) -> String {
+fn seed_of(me: &BootstrapStateRequest) -> String {
     me.record.peer_address.to_string()
 }
 

@@ -6,7 +6,7 @@
 
 use leasehold_model::{BootTime, Stamp, WallTime};
 
-use crate::SteeredClock;
+use crate::SlewingClock;
 
 /// The newest applied timestamp, and when this node received its entry.
 ///
@@ -31,19 +31,19 @@ impl Anchor {
 
 /// The state from which a new leader starts its shard clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ground {
+pub struct ClockOrigin {
     /// None when nothing was ever applied.
     pub anchor: Option<Anchor>,
     /// The shard has no time-dependent state, so its clock may jump forward.
     pub empty: bool,
 }
 
-impl Ground {
+impl ClockOrigin {
     /// The clock of a leader that begins to serve at `boot`, when its wall clock shows `wall`.
     #[must_use]
-    pub fn line(self, boot: BootTime, wall: WallTime) -> SteeredClock {
-        let Some(anchor) = self.anchor else { return SteeredClock::new(boot, wall) };
-        let clock = SteeredClock::continued(anchor.boot, anchor.stamp);
-        if self.empty && wall.0 > clock.read(boot).0 { SteeredClock::new(boot, wall) } else { clock }
+    pub fn start_clock(self, boot: BootTime, wall: WallTime) -> SlewingClock {
+        let Some(anchor) = self.anchor else { return SlewingClock::new(boot, wall) };
+        let clock = SlewingClock::continued(anchor.boot, anchor.stamp);
+        if self.empty && wall.0 > clock.read(boot).0 { SlewingClock::new(boot, wall) } else { clock }
     }
 }

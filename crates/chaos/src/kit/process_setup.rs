@@ -1,4 +1,4 @@
-//! A *seat* is the addresses and launch settings of one test process.
+//! The addresses and launch settings of one test process.
 //!
 //! The default is loopback. With network namespaces, each process has an address in its own namespace.
 
@@ -9,9 +9,11 @@ use std::process::Command;
 
 use crate::kit::ports::own_port;
 
+pub use crate::renamed::in_kit_process_setup::*;
+
 /// Where a process listens, and how it is started.
 #[derive(Clone, Debug)]
-pub struct Seat {
+pub struct ProcessSetup {
     /// The client listener.
     pub clients: SocketAddr,
     /// The admin listener.
@@ -28,13 +30,13 @@ pub struct Seat {
     pub environment: Vec<(String, String)>,
 }
 
-impl Seat {
+impl ProcessSetup {
     /// Allocates ports on this test process's own loopback address.
     ///
     /// # Panics
     /// When the test process has used up its ports.
     #[must_use]
-    pub fn own() -> Self {
+    pub fn on_loopback() -> Self {
         Self {
             clients: own_port(),
             admin: own_port(),

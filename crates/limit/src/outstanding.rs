@@ -6,7 +6,7 @@ use leasehold_model::Stamp;
 
 /// One lease's outstanding tokens, which count as spent when it expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Due {
+pub struct OutstandingLease {
     /// The lease's expiry.
     pub at: Stamp,
     /// Its outstanding tokens.
@@ -15,18 +15,18 @@ pub struct Due {
 
 /// The outstanding tokens of one counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Out<'a> {
+pub struct Outstanding<'a> {
     units: u64,
-    due: &'a [Due],
+    due: &'a [OutstandingLease],
 }
 
-impl<'a> Out<'a> {
+impl<'a> Outstanding<'a> {
     /// No leases.
     pub const NONE: Self = Self { units: 0, due: &[] };
 
     /// `due` must be sorted by expiry.
     #[must_use]
-    pub fn new(due: &'a [Due]) -> Self {
+    pub fn new(due: &'a [OutstandingLease]) -> Self {
         debug_assert!(due.is_sorted_by_key(|due| due.at), "soonest first");
         Self { units: due.iter().fold(0, |sum, due| sum.saturating_add(due.units)), due }
     }
@@ -39,7 +39,7 @@ impl<'a> Out<'a> {
 
     /// The leases, in order of expiry.
     #[must_use]
-    pub const fn due(self) -> &'a [Due] {
+    pub const fn due(self) -> &'a [OutstandingLease] {
         self.due
     }
 

@@ -7,7 +7,7 @@ use leasehold_model::Nanos;
 
 use super::error::{Report, quoted};
 use super::fields::{Fields, choice, count, fold, text};
-use super::quota_fields::refuse_beside_concurrency;
+use super::quota_fields::reject_with_concurrency;
 use super::rate::{self, Period, Rate};
 use super::yaml::Node;
 use crate::{Algorithm, Limit, LimitError, Window, Zone};
@@ -148,7 +148,7 @@ impl Spec {
         if let Some(ttl) = self.slot_ttl {
             let field = if set.get("concurrency").is_some() { "concurrency" } else { "limit" };
             let others = ["limit", "burst", "queue", "block_for", "billing_day"];
-            refuse_beside_concurrency(set, others.into_iter().filter(|other| *other != field), report);
+            reject_with_concurrency(set, others.into_iter().filter(|other| *other != field), report);
             return Some(Self { rate: read_slots(set, field, ttl, report)?, ..spec });
         }
         if let Some(node) = set.get("concurrency") {
@@ -178,7 +178,7 @@ impl Spec {
                 {
                     let message = format!("a limit that is {} has no {field}", rate::describe(limit));
                     report.add(
-                        from.place(field),
+                        from.position(field),
                         &from.path(field),
                         message,
                         "leave it out, or write a rate",
@@ -209,7 +209,7 @@ impl Spec {
             Ok(limit) => self.with_timing(limit, from, report),
             Err(error) => {
                 let field = self.field_of(&error, from);
-                report.add(from.place(field), &from.path(field), error.to_string(), "");
+                report.add(from.position(field), &from.path(field), error.to_string(), "");
                 None
             }
         }
@@ -222,7 +222,7 @@ impl Spec {
         if billed.is_none() {
             let fix = "write a day from 1 to 31, with algorithm: fixed_window and a limit such as 1000/month";
             report.add(
-                from.place("billing_day"),
+                from.position("billing_day"),
                 &from.path("billing_day"),
                 format!("this limit cannot renew on day {day}"),
                 fix,
@@ -259,7 +259,7 @@ impl Spec {
     }
 
     fn check_rate(&self, rate: Rate, from: &Fields<'_>, report: &mut Report<'_>) -> bool {
-        let (at, path) = (from.place("limit"), from.path("limit"));
+        let (at, path) = (from.position("limit"), from.path("limit"));
         if rate.n == 0 {
             let fix = "write at least 1; to refuse every request, write limit: blocked";
             report.add(at, &path, "a limit of 0 can never admit", fix);
@@ -277,7 +277,7 @@ impl Spec {
     }
 
     fn check_burst(&self, from: &Fields<'_>, report: &mut Report<'_>) -> bool {
-        let (at, path) = (from.place("burst"), from.path("burst"));
+        let (at, path) = (from.position("burst"), from.path("burst"));
         match self.burst {
             Some(_) if !self.kind.has_burst() => {
                 let message = format!("{} has no burst", self.kind.name());
@@ -299,7 +299,7 @@ impl Spec {
     }
 
     fn check_queue(&self, from: &Fields<'_>, report: &mut Report<'_>) -> bool {
-        let (at, path) = (from.place("queue"), from.path("queue"));
+        let (at, path) = (from.position("queue"), from.path("queue"));
         match (self.kind, self.queue) {
             (Kind::Shaper, None) => {
                 let fix = "write queue: the tokens that may wait their turn, such as queue: 20";
@@ -331,7 +331,7 @@ impl Spec {
         let fix = "leave it out, or use algorithm: fixed_window with minute, hour, day, week, month or year";
         // An override inherits the zone, so a conflict is reported at its rate.
         let field = if from.get("zone").is_some() { "zone" } else { "limit" };
-        report.add(from.place(field), &from.path(field), message, fix);
+        report.add(from.position(field), &from.path(field), message, fix);
         false
     }
 }

@@ -16,7 +16,7 @@ const SCAN_MAX: usize = 65_536;
 
 /// A lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LentLease {
+pub struct ListedLease {
     /// Its counter.
     pub key: Key,
     /// The counter's tenant.
@@ -35,16 +35,16 @@ pub struct LentLease {
 
 /// Some leases of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LentLeases {
+pub struct LeaseListing {
     /// Sorted by outstanding tokens, descending.
-    pub leases: Vec<LentLease>,
+    pub leases: Vec<ListedLease>,
     /// Whether there are more.
     pub more: bool,
 }
 
 /// Current and cumulative lease statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeaseNumbers {
+pub struct LeaseStats {
     /// Leases now.
     pub leases: u64,
     /// Leases plus per-holder demand records, which [`crate::Bounds::leases_max`] bounds.
@@ -70,24 +70,24 @@ pub struct LeaseNumbers {
     pub excess_max: u64,
 }
 
-impl LentLease {
+impl ListedLease {
     /// Outstanding tokens.
     #[must_use]
-    pub const fn out(&self) -> u64 {
+    pub const fn outstanding(&self) -> u64 {
         self.granted.saturating_sub(self.spent).saturating_sub(self.returned)
     }
 }
 
-impl LentLeases {
+impl LeaseListing {
     /// Keeps the `max` leases with the most outstanding tokens.
-    pub fn keep(&mut self, max: usize) {
-        self.leases.sort_by_key(|lease| (Reverse(lease.out()), lease.key, lease.edge));
+    pub fn keep_largest(&mut self, max: usize) {
+        self.leases.sort_by_key(|lease| (Reverse(lease.outstanding()), lease.key, lease.edge));
         self.more |= self.leases.len() > max;
         self.leases.truncate(max);
     }
 }
 
-impl LeaseNumbers {
+impl LeaseStats {
     /// Combines the statistics of two shards.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
@@ -110,25 +110,25 @@ impl LeaseNumbers {
 impl Shard {
     /// The `max` unexpired leases with the most outstanding tokens, optionally of one tenant.
     #[must_use]
-    pub fn lent(&self, tenant: Option<TenantId>, at: Stamp, max: usize) -> LentLeases {
+    pub fn list_leases(&self, tenant: Option<TenantId>, at: Stamp, max: usize) -> LeaseListing {
         let at = self.time.read(at);
         let mut records = self.ledger.leases();
         let scanned = records.by_ref().take(SCAN_MAX).filter(|record| record.expires > at);
         let leases = scanned.filter_map(|record| self.lent_lease(&record, at));
         let wanted = leases.filter(|lease| tenant.is_none_or(|tenant| tenant == lease.tenant));
-        let mut lent = LentLeases { leases: wanted.collect(), more: false };
+        let mut lent = LeaseListing { leases: wanted.collect(), more: false };
         lent.more = records.next().is_some();
-        lent.keep(max);
+        lent.keep_largest(max);
         lent
     }
 
     /// The shard's lease statistics.
     #[must_use]
-    pub fn lease_numbers(&self) -> LeaseNumbers {
+    pub fn lease_stats(&self) -> LeaseStats {
         let Totals { granted, spent, returned, lapsed, live, gates } = self.ledger.totals();
         let units = |units| u64::try_from(units).unwrap_or(u64::MAX);
         let count = |count| u64::try_from(count).unwrap_or(u64::MAX);
-        LeaseNumbers {
+        LeaseStats {
             leases: count(self.ledger.lease_count()),
             entries: count(self.ledger.held()),
             out: units(live),
@@ -144,9 +144,9 @@ impl Shard {
     }
 
     /// `None` if its counter is gone, in which case the lease is about to be removed.
-    fn lent_lease(&self, record: &LeaseRecord, at: Stamp) -> Option<LentLease> {
+    fn lent_lease(&self, record: &LeaseRecord, at: Stamp) -> Option<ListedLease> {
         let &LeaseRecord { key, edge, granted, spent, returned, expires, .. } = record;
         let tenant = self.limits.get(self.table.get(key)?.limit).spec.tenant;
-        Some(LentLease { key, tenant, edge, granted, spent, returned, expires_in: expires.since(at) })
+        Some(ListedLease { key, tenant, edge, granted, spent, returned, expires_in: expires.since(at) })
     }
 }

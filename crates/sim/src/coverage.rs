@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+pub use crate::renamed::in_coverage::*;
+
 /// A rare state that the simulations must cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
@@ -20,7 +22,7 @@ pub enum State {
     UnknownCommitted,
     /// A request with an unknown outcome had not been committed.
     UnknownAbsent,
-    /// A write was torn, and the log cut there.
+    /// A write was torn, and the log was truncated there.
     TornTail,
     /// A replica that lagged started from another's snapshot.
     SnapshotInstalled,
@@ -89,9 +91,9 @@ impl fmt::Display for State {
 
 /// How often each state was reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reached([u64; State::ALL.len()]);
+pub struct Coverage([u64; State::ALL.len()]);
 
-impl Reached {
+impl Coverage {
     /// Counts a visit.
     pub const fn note(&mut self, state: State) {
         self.0[state as usize] += 1;

@@ -1,0 +1,7 @@
+//! Deprecated aliases that keep released names working. Nothing else in the workspace uses them.
+//!
+//! Some are re-exports, because a type alias cannot stand for everything, such as a tuple constructor or `use Enum::*`.
+
+/// The former name of [`crate::NodeState`].
+#[deprecated(since = "0.2.0", note = "use `NodeState`")]
+pub use crate::NodeState as Standing;
