@@ -206,10 +206,13 @@ impl Ledger {
         self.keys.iter().flat_map(|(&key, entry)| entry.leases(key))
     }
 
-    /// When the oldest lease of a key that lasts beyond `at` was granted.
+    /// When the oldest lease that a request reports on was granted, of those that last beyond `at`.
     #[must_use]
-    pub fn leased_since(&self, key: Key, at: Stamp) -> Option<Stamp> {
-        self.live_leases(key, at).map(|lease| lease.granted_at).min()
+    pub fn leased_since(&self, request: &LeaseRequest, at: Stamp) -> Option<Stamp> {
+        self.live_leases(request.key, at)
+            .filter(|lease| request.usage.iter().any(|usage| usage.lease == lease.id))
+            .map(|lease| lease.granted_at)
+            .min()
     }
 
     /// The leases of one key that last beyond `at`.

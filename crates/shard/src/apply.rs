@@ -128,6 +128,7 @@ impl Shard {
         for demand in acquire.demands.iter().filter(|_| open.has_holds) {
             demand.spec(limits).and_then(|spec| self.apply_to_reservation(demand, spec, at));
         }
+        self.start_credit_logs(limits, &acquire.demands, &acquired);
         let reply = Reply::Acquired(acquired);
         if let Some((id, fingerprint, tenant)) = open.remember {
             self.replies.remember(CachedReply { id, at, fingerprint, tenant, reply: reply.clone() });

@@ -32,7 +32,7 @@ impl Shard {
             LimitRef::Stored(id) => &self.limits.get(id).spec.limit,
             LimitRef::InBatch(asked) => &limits[asked].limit,
         };
-        let (spent_before, since) = (self.ledger.totals().spent, self.ledger.leased_since(ask.key, at));
+        let (spent_before, since) = (self.ledger.totals().spent, self.ledger.leased_since(ask, at));
         let restricted = self.restrict_lease(spec, ask, at);
         let asked = self.ledger.ask(limit, state, at, &restricted, self.leases_max());
         if asked.counter {

@@ -60,7 +60,11 @@ impl Counter {
         let sizes: Vec<_> = limits.iter().map(|limit| capacity(limit, cost_max)).collect::<Option<_>>()?;
         let block_for_ns = limits.iter().map(|limit| limit.block_for_ns).max()?;
         // Usage that is carried over to another limit can last longer than under either.
-        let refill_ns = if sizes.iter().all(|size| *size == sizes[0]) { sizes[0].1 } else { u64::MAX };
+        let is_unchanged = limits
+            .iter()
+            .zip(&sizes)
+            .all(|(limit, size)| limit.algorithm == limits[0].algorithm && *size == sizes[0]);
+        let refill_ns = if is_unchanged { sizes[0].1 } else { u64::MAX };
         let charges: Vec<_> = calls.iter().copied().filter(|call| may_charge(history, call)).collect();
         // Owners count expired tokens per shard, not per key. A lone request takes no lease.
         let may_be_leased = calls.windows(2).any(|pair| {

@@ -32,17 +32,16 @@ type CounterCounts = BTreeMap<(ShardId, TenantId), u64>;
 
 impl Rehomer {
     /// Reads all shards and computes the new counters. The first pass excludes leased tokens, which may still be returned.
-    /// It also resets the unused counters that have the new keys.
     /// The second, after the switch, includes them and skips the counters in `copied`.
     pub(super) async fn read(
         &self,
         change: &Arc<Change>,
         copied: Option<&Arc<Targets>>,
     ) -> Result<Targets, RehomeError> {
-        let (mut targets, mut held) = (Targets::new(), CounterCounts::new());
+        let (mut targets, mut held, mut unused) = (Targets::new(), CounterCounts::new(), Vec::new());
         for shard in change.shards.iter() {
             let bytes = self.state(shard).await?;
-            let (planned, change, copied) = (change, Arc::clone(change), copied.cloned());
+            let (change, copied) = (Arc::clone(change), copied.cloned());
             let added = spawn_blocking(move || {
                 let snapshot = decode_snapshot(&bytes).ok()?;
                 let mut leased = BTreeMap::<Key, u64>::new();
@@ -50,41 +49,48 @@ impl Rehomer {
                     *leased.entry(lease.key).or_default() +=
                         lease.granted.saturating_sub(lease.spent).saturating_sub(lease.returned);
                 }
-                let mut stale = Vec::new();
                 let is_copy = |key: &Key| copied.as_ref().is_some_and(|copied| copied.contains_key(key));
                 for counter in snapshot.counters.into_iter().filter(|counter| !is_copy(&counter.key)) {
                     let spec = snapshot.limits.get(usize::try_from(counter.limit).ok()?)?.spec.clone();
                     if copied.is_none() && change.revives(counter.key, &spec) {
-                        stale.push(counter.key);
+                        unused.push((
+                            counter.key,
+                            spec.limit.charged(&counter.state, snapshot.last, 0),
+                            snapshot.last,
+                        ));
                         continue;
                     }
                     *held.entry((shard, spec.tenant)).or_default() += 1;
                     let leased = leased.get(&counter.key).copied().unwrap_or(0);
                     change.add(&mut targets, counter.key, Counter { spec, state: counter.state, leased });
                 }
-                Some((targets, held, stale))
+                Some((targets, held, unused))
             });
-            let stale;
-            (targets, held, stale) = added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
-            self.reset(planned, &stale).await.ok_or(RehomeError::Write(shard))?;
+            (targets, held, unused) = added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
         }
         if copied.is_none() {
             self.check_room(change, &targets, held)?;
+            // The others may be a concurrent migration's copies, which round a bucket's usage up.
+            unused.retain(|&(key, used, at)| {
+                targets.get(&key).is_none_or(|target| target.usage(at) < used.saturating_sub(1))
+            });
+            self.reset(change, unused.into_iter().map(|(key, ..)| key).collect()).await?;
         }
         Ok(targets)
     }
 
-    async fn reset(&self, change: &Change, keys: &[Key]) -> Option<()> {
-        for keys in keys.chunks(CHUNK * CONCURRENCY) {
-            change.is_pending(&self.context.control()).then_some(())?;
-            let commands =
-                keys.chunks(CHUNK).map(|keys| Command::Reset(Reset { keys: keys.to_vec() })).collect();
-            self.router
-                .propose(Batch { commands, ..Batch::default() }, Instant::now() + REQUEST_TIMEOUT)
-                .await
-                .ok()?;
+    /// Resets outdated counters that have new keys, because a copy only raises usage. `keys` are sorted by shard.
+    async fn reset(&self, change: &Change, keys: Vec<Key>) -> Result<(), RehomeError> {
+        for keys in keys.chunks(CHUNK) {
+            if !change.is_pending(&self.context.control()) {
+                break;
+            }
+            let batch =
+                Batch { commands: vec![Command::Reset(Reset { keys: keys.to_vec() })], ..Batch::default() };
+            let replies = self.router.propose(batch, Instant::now() + REQUEST_TIMEOUT).await;
+            replies.map_err(|_| RehomeError::Write(change.shards.of(keys[0])))?;
         }
-        Some(())
+        Ok(())
     }
 
     async fn state(&self, shard: ShardId) -> Result<Vec<u8>, RehomeError> {

@@ -47,6 +47,12 @@ pub(super) struct PendingCredit {
 
 codec!(PendingCredit { units, refunded_at, until, is_local });
 
+impl Charge {
+    pub(super) fn undoes_credit(self) -> bool {
+        self.since == UNDONE
+    }
+}
+
 impl PendingCredit {
     pub(super) fn local(units: u64, at: Stamp) -> Self {
         Self { units, refunded_at: at, until: at.after(LOCAL_WAIT), is_local: true }
@@ -115,7 +121,12 @@ impl Shard {
 
     /// What this region has credited of earlier usage, from `position` of its stream to `peer` on. A reset that the peer
     /// made without those events removes that usage a second time.
-    pub(super) fn credited_since_position(&self, key: Key, peer: usize, position: u64) -> u64 {
+    pub(super) fn credited_since_position(
+        &self,
+        &Event { key, at, .. }: &Event,
+        peer: usize,
+        position: u64,
+    ) -> u64 {
         let link = &self.replication.links[peer];
         let seen = usize::try_from(position.saturating_sub(link.acknowledged)).unwrap_or(usize::MAX);
         let unseen = link
@@ -125,9 +136,9 @@ impl Shard {
             .chain(link.backlog.get(&key).into_iter().flatten())
             .chain(&self.replication.staged);
         let (mut charged, mut credited) = (0_u64, 0_u64);
-        for event in unseen.filter(|event| event.key == key) {
+        for event in unseen.filter(|event| event.key == key && !event.has_expired(at)) {
             match event.change {
-                Change::Charge { charge } if charge.since == UNDONE => {
+                Change::Charge { charge } if charge.undoes_credit() => {
                     credited = credited.saturating_sub(charge.units)
                 }
                 Change::Charge { charge } => charged = charged.saturating_add(charge.units),

@@ -196,7 +196,11 @@ impl Shard {
         let same =
             recent.find(|staged| staged.key == key).filter(|staged| staged.at == at && staged.spec == *spec);
         match (same.map(|staged| &mut staged.change), &event.change) {
-            (Some(Change::Charge { charge: staged }), Change::Charge { charge }) => staged.add(*charge),
+            (Some(Change::Charge { charge: staged }), Change::Charge { charge })
+                if staged.undoes_credit() == charge.undoes_credit() =>
+            {
+                staged.add(*charge)
+            }
             _ => self.replication.staged.push(event),
         }
     }

@@ -57,6 +57,19 @@ impl Link {
         }
     }
 
+    /// What a frame that ends at `position` acknowledges. The peer keeps the events that an unsent reset has not seen.
+    pub(super) fn acknowledgement(&self, peer: usize, position: u64) -> u64 {
+        let sent = usize::try_from(position - self.acknowledged).unwrap_or(usize::MAX);
+        let seen = |event: &Event| {
+            if let Change::Reset { received, .. } = &event.change {
+                received.get(peer).copied()
+            } else {
+                None
+            }
+        };
+        self.window.iter().skip(sent).find_map(seen).unwrap_or(self.received)
+    }
+
     pub(super) fn acknowledge(&mut self, position: u64) {
         while self.acknowledged < position && self.window.pop_front().is_some() {
             self.acknowledged += 1;
@@ -74,7 +87,9 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
     let (limit, at, kind) = (&event.spec.limit, event.at, discriminant(&event.change));
     for earlier in events.iter_mut().rev() {
         match (&mut earlier.change, &mut event.change) {
-            (Change::Charge { charge: old }, Change::Charge { charge }) if limit.merges(earlier.at, at) => {
+            (Change::Charge { charge: old }, Change::Charge { charge })
+                if limit.merges(earlier.at, at) && old.undoes_credit() == charge.undoes_credit() =>
+            {
                 // Both sides of a partition count the same refill, which a strict limit cannot allow.
                 let refill = |until: leasehold_model::Stamp| {
                     limit.refill_in(until.since(old.since)).filter(|_| !limit.is_strict()).unwrap_or(0)

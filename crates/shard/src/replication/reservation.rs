@@ -12,7 +12,7 @@ use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, Regi
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
 use super::event::{Change, Charge};
-use crate::{Demand, LimitSpec, Refund, RefundItem, Shard};
+use crate::{Acquired, Demand, LimitSpec, Refund, RefundItem, Shard};
 
 /// Derives the key of the log of a bucket's recent credits.
 const CREDITS_SALT: u64 = u64::from_be_bytes(*b"credited");
@@ -140,16 +140,53 @@ impl Shard {
         self.export(key, spec, at, Change::Credit { units });
     }
 
-    /// Remembers a settlement's or refund's credit to a bucket, for as long as the bucket takes to refill.
+    /// Starts the log of credits for each bucket in which a new reservation waits for earlier usage to refill.
+    pub(crate) fn start_credit_logs(
+        &mut self,
+        limits: &[LimitSpec],
+        demands: &[Demand],
+        acquired: &Acquired,
+    ) {
+        if !demands.iter().any(|demand| demand.operation(limits) == Operation::Hold) {
+            return;
+        }
+        for (demand, decision) in demands.iter().zip(&acquired.decisions) {
+            if let Some(spec) = demand.spec(limits)
+                && matches!(spec.limit.fresh(), State::Bucket(_))
+                && (1..spec.limit.cap().saturating_sub(decision.remaining)).contains(&decision.granted)
+                && !self.logs_credits(demand.key, acquired.at.after(decision.reset_after))
+            {
+                // An empty log would be evicted. This entry is from before the reservation, which therefore ignores it.
+                self.append_credit(demand.key, spec, 1, acquired.at.before(Nanos(1)));
+            }
+        }
+    }
+
+    /// Remembers a settlement's or refund's credit to a bucket that may have open reservations.
     pub(super) fn log_credit(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) {
         let operation = spec.limit.operation();
-        let is_bucket = matches!(spec.limit.fresh(), State::Bucket(_));
-        if units > 0 && is_bucket && (operation.hold().is_some() || operation == Operation::Refund) {
-            let log = spec.side_log(CREDITS_MAX, spec.limit.charge_expiry(0, at).since(at));
-            self.change_counter(hold_key(key, CREDITS_SALT), &log, at, |limit, state, _| {
-                limit.record_past(state, at, units, at, 0)
-            });
+        if units > 0
+            && (operation.hold().is_some() || operation == Operation::Refund)
+            && self.logs_credits(key, at)
+        {
+            self.append_credit(key, spec, units, at);
         }
+    }
+
+    fn logs_credits(&self, key: Key, at: Stamp) -> bool {
+        self.tenant_of(hold_key(key, CREDITS_SALT), at).is_some()
+    }
+
+    /// An entry lasts twice the time that the bucket takes to refill, so that few reservations have to add one.
+    fn append_credit(&mut self, key: Key, spec: &LimitSpec, units: u64, credited_at: Stamp) {
+        let at = self.last();
+        let log = spec.side_log(
+            CREDITS_MAX,
+            spec.limit.charge_expiry(spec.limit.cap().saturating_mul(2), at).since(at),
+        );
+        self.change_counter(hold_key(key, CREDITS_SALT), &log, at, |limit, state, _| {
+            limit.record_past(state, at, units, credited_at, 0)
+        });
     }
 
     fn credited_since(&self, key: Key, since: Stamp) -> u64 {

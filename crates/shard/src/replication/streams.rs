@@ -293,7 +293,7 @@ impl Streams {
                 sent_at: at,
                 first,
                 events,
-                received: link.received,
+                received: link.acknowledgement(peer, sender.position),
                 versions: (sender.position == link.end() && link.backlog.is_empty())
                     .then(|| versions.clone()),
                 wants_reply: timed_out,
