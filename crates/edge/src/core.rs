@@ -253,6 +253,7 @@ impl Host for EngineHost {
         }
     }
 
+    /// Whether the counter keys of `book` differ from the cluster's, so that no owner may be asked.
     fn is_offline(&self, book: &RuleBook) -> bool {
         self.startup.as_ref().is_some_and(|startup| startup.is_offline && std::ptr::eq(&*startup.book, book))
             || self.unkeyed.load().as_deref().is_some_and(|unkeyed| std::ptr::eq(unkeyed, book))
@@ -262,6 +263,7 @@ impl Host for EngineHost {
         self.metrics.decided(meters, answer, took);
     }
 
+    /// Samples a decided request for the list of hottest keys.
     fn asked(&self, active: &Active, request: &Request<'_>, answer: &Answer) {
         if self.top_keys.should_sample() {
             let region = active.region.as_ref();
@@ -276,6 +278,7 @@ impl Host for EngineHost {
         self.metrics.unmatched(domain_known);
     }
 
+    /// Records that a new key was refused, because the domain is at its limit on counters.
     fn full(&self, domain: &str) {
         self.key_limit_log.note(domain, SystemClock.boot());
     }

@@ -83,7 +83,7 @@ pub struct Edge {
     clients: Option<RunningListener>,
     socket: Option<RunningListener<PathBuf>>,
     admin: RunningListener,
-    follow: JoinHandle<()>,
+    rule_watcher: JoinHandle<()>,
     event_recorder: JoinHandle<()>,
     drain: Duration,
     stop: CancellationToken,
@@ -148,7 +148,7 @@ impl Edge {
         core.gate.set(Readiness::Ready);
         let stop = CancellationToken::new();
         let event_recorder = leasehold_task::spawn(record_events(Arc::clone(&core), stop.clone()));
-        let follow = match options.own_rules {
+        let rule_watcher = match options.own_rules {
             Some(own) => leasehold_task::spawn(Arc::clone(&core).follow_own(own, stop.clone())),
             None => leasehold_task::spawn(Arc::clone(&core).follow(config.rules.cache.clone(), stop.clone())),
         };
@@ -177,7 +177,7 @@ impl Edge {
             admin: RunningListener::open(ports.admin, admin, operators, listeners::admin_limits(), &stop),
             core,
             drain: limits.drain_timeout,
-            follow,
+            rule_watcher,
             event_recorder,
             _stopped: stop.clone().drop_guard(),
             stop,
@@ -194,13 +194,13 @@ impl Edge {
     /// The bound address of the TCP client listener.
     #[must_use]
     pub fn clients_addr(&self) -> Option<SocketAddr> {
-        self.clients.as_ref().map(|served| served.addr)
+        self.clients.as_ref().map(|listener| listener.addr)
     }
 
     /// The path of the Unix socket.
     #[must_use]
     pub fn socket_path(&self) -> Option<&Path> {
-        self.socket.as_ref().map(|served| &*served.addr)
+        self.socket.as_ref().map(|listener| &*listener.addr)
     }
 
     /// The bound address of the admin listener.
@@ -250,7 +250,7 @@ impl Edge {
         self.core.events.close();
         let _ = self.admin.close(ADMIN_DRAIN.saturating_add(CLOSE_GRACE)).await;
         self.stop.cancel();
-        self.follow.abort();
+        self.rule_watcher.abort();
         self.event_recorder.abort();
         if !returned {
             tracing::warn!("not all leased tokens were returned: the rest count as spent");

@@ -27,6 +27,7 @@ impl OwnRules {
 
     /// `book` with the counter keys of the cluster that sent `known`. Takes as long as parsing it.
     pub(crate) fn keyed(&self, book: &RuleBook, known: &KnownRules) -> Option<RuleBook> {
+        // `origin` is a fingerprint of the cluster's key secret.
         let secret = KeySecret::new(KeySecret::new(known.origin()).domain(&self.key_prefix).to_bytes());
         let domains = book.domains.iter().map(|(name, domain)| {
             Some((Arc::clone(name), parse(UPLOADED_FILE_NAME, &domain.source, &secret).ok()?))

@@ -33,7 +33,6 @@ use crate::{
     Admin, AdminError, CheckError, Decider, Readiness, ResetTarget, RulesStatus, SnapshotStream, Status,
 };
 
-/// Any decider.
 pub(crate) struct AnyDecider(Arc<dyn DynDecider>);
 
 /// Any process with an admin API.
@@ -122,16 +121,17 @@ erase! {
         fn rules_get(domain: &str) -> Option<(String, RulesVersion)>;
         fn rules_validate(text: &str) -> Result<String, Vec<RuleError>>;
         fn rules_status() -> RulesStatus;
-        fn events(after: u64, most: u32) -> EventsStatus;
+        fn events(after: u64, count_max: u32) -> EventsStatus;
+        // Subscribes to the newest event's sequence number.
         fn event_news() -> watch::Receiver<u64>;
         fn metrics() -> String;
         fn audit() -> Result<Vec<AuditEntry>, AdminError>;
         fn save_snapshot() -> Result<SnapshotStream, AdminError>;
     }
     {
-        async fn rules_put<'a>(text: &'a str, expected: Option<RulesVersion>, by: &'a str)
+        async fn rules_put<'a>(text: &'a str, expected: Option<RulesVersion>, actor: &'a str)
             -> Result<RulesVersion, AdminError>;
-        async fn rules_remove<'a>(domain: &'a str, expected: Option<RulesVersion>, by: &'a str)
+        async fn rules_remove<'a>(domain: &'a str, expected: Option<RulesVersion>, actor: &'a str)
             -> Result<RulesVersion, AdminError>;
         async fn set_override<'a>(request: SetOverrideRequest, actor: &'a str)
             -> Result<RulesVersion, AdminError>;
@@ -140,20 +140,21 @@ erase! {
         async fn overrides<'a>(domain: &'a str)
             -> Result<Vec<ListedOverride>, AdminError>;
         async fn status() -> Status;
-        async fn leases<'a>(domain: Option<&'a str>, most: u32) -> Result<LeasesStatus, AdminError>;
+        async fn leases<'a>(domain: Option<&'a str>, count_max: u32) -> Result<LeasesStatus, AdminError>;
         async fn top_keys<'a>(query: TopKeysQuery<'a>) -> Result<TopKeysStatus, AdminError>;
         async fn overview() -> Overview;
         async fn decisions() -> BTreeMap<String, Verdicts>;
         async fn far_checks() -> BTreeMap<String, u64>;
-        async fn traffic(most: u32, this_node: bool) -> TrafficStatus;
+        async fn traffic(count_max: u32, this_node: bool) -> TrafficStatus;
         async fn regions() -> Result<RegionsStatus, AdminError>;
         async fn cluster(hashes: bool) -> Result<ClusterStatus, AdminError>;
+        // Looks up a request id in the reply caches.
         async fn recall(id: RequestId) -> Result<RequestStatus, AdminError>;
         async fn move_leader<'a>(shard: ShardId, to: &'a str) -> Result<(), AdminError>;
-        async fn set_standing<'a>(member: &'a str, standing: NodeState, by: &'a str) -> Result<(), AdminError>;
-        async fn force_dead<'a>(member: &'a str, by: &'a str) -> Result<(), AdminError>;
-        async fn forget<'a>(member: &'a str, by: &'a str) -> Result<(), AdminError>;
-        async fn retire_region<'a>(region: &'a str, by: Option<&'a str>) -> Result<Retired, AdminError>;
-        async fn raise_feature_level<'a>(level: Option<u32>, by: &'a str) -> Result<u32, AdminError>;
+        async fn set_standing<'a>(member: &'a str, standing: NodeState, actor: &'a str) -> Result<(), AdminError>;
+        async fn force_dead<'a>(member: &'a str, actor: &'a str) -> Result<(), AdminError>;
+        async fn forget<'a>(member: &'a str, actor: &'a str) -> Result<(), AdminError>;
+        async fn retire_region<'a>(region: &'a str, actor: Option<&'a str>) -> Result<Retired, AdminError>;
+        async fn raise_feature_level<'a>(level: Option<u32>, actor: &'a str) -> Result<u32, AdminError>;
     }
 }

@@ -84,6 +84,7 @@ impl<D: Decider> RlsService<D> {
             return Ok(too_large(&format!("more than {ITEMS_MAX} descriptors or entries")));
         }
         let hits: SmallVec<[_; 16]> = sent.iter().map(hits).collect();
+        // envoyproxy/ratelimit's option to charge no other limit of a request that exceeds one.
         if sent.len() > 1 && crate::emulation::stops_increment(extensions) {
             let started = Instant::now();
             Box::pin(self.spare_other_limits(&mut request, &hits, budget.map(|budget| budget / 2))).await;
@@ -131,6 +132,7 @@ fn checked(call: &Call) -> Result<Request<'_>, CheckError> {
     call.request().map_err(|error| bounds::invalid(error.field(), error.to_string()))
 }
 
+/// Whether a descriptor is a refund, has a cost of its own, or shares the cost of the request.
 const fn hits(descriptor: &RateLimitDescriptor) -> Hits {
     match (descriptor.is_negative_hits, descriptor.hits_addend) {
         (true, _) => Hits::Negative,

@@ -15,7 +15,6 @@ const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 /// Marks a response to which no rule applied.
 const NO_RULE: &[u8] = b"\"matched\":[]";
 
-/// A connection.
 pub(super) struct HttpCaller {
     stream: TcpStream,
     answer: Vec<u8>,

@@ -35,6 +35,7 @@ pub(super) struct Worker {
     pub(super) connections: usize,
     /// Its part of the rate.
     pub(super) rate: Option<f64>,
+    /// The measured requests left for all workers. `None` if the run ends by time.
     pub(super) budget: Option<Arc<AtomicU64>>,
     /// Differs from the other workers' seeds.
     pub(super) seed: u64,

@@ -28,7 +28,7 @@ use crate::core::Core;
 use crate::rules::RuleStore;
 
 impl<A: NodeAuthority> Core<A> {
-    fn joined(&self) -> Result<&Cluster, AdminError> {
+    fn require_cluster(&self) -> Result<&Cluster, AdminError> {
         match &self.rule_store {
             RuleStore::Files(_) => Err(AdminError::Alone),
             RuleStore::Cluster { cluster, .. } => Ok(cluster),
@@ -91,10 +91,10 @@ impl<A: NodeAuthority> Admin for Core<A> {
 
     async fn status(&self) -> Status {
         let authority = Arc::clone(&self.authority);
-        let walk = leasehold_task::spawn_blocking(move || (authority.key_counts(), authority.state_hash()));
+        let scan = leasehold_task::spawn_blocking(move || (authority.key_counts(), authority.state_hash()));
         // The task fails only if it panicked, which is logged, or the runtime is shutting down.
-        let (holdings, state_hash) = walk.await.unwrap_or_default();
-        Status { keys: holdings.keys, state_hash, ..self.own_status() }
+        let (key_counts, state_hash) = scan.await.unwrap_or_default();
+        Status { keys: key_counts.keys, state_hash, ..self.own_status() }
     }
 
     async fn leases<'a>(
@@ -138,25 +138,26 @@ impl<A: NodeAuthority> Admin for Core<A> {
     }
 
     fn metrics(&self) -> String {
-        let holdings = self.authority.key_counts();
+        let key_counts = self.authority.key_counts();
         self.metrics.set_lease_stats(self.authority.lease_stats());
-        self.metrics.page(holdings.keys, holdings.evicted)
+        self.metrics.page(key_counts.keys, key_counts.evicted)
     }
 
     async fn cluster(&self, hashes: bool) -> Result<ClusterStatus, AdminError> {
-        commands::status(self.joined()?, hashes).await
+        commands::status(self.require_cluster()?, hashes).await
     }
 
+    /// Looks up a request id in the reply caches. Unrelated to the recall of leases.
     async fn recall(&self, id: RequestId) -> Result<RequestStatus, AdminError> {
-        commands::recall(self.joined()?, id).await
+        commands::request_status(self.require_cluster()?, id).await
     }
 
     fn audit(&self) -> Result<Vec<AuditEntry>, AdminError> {
-        commands::audit(self.joined()?)
+        commands::audit(self.require_cluster()?)
     }
 
     async fn move_leader<'a>(&'a self, shard: ShardId, to: &'a str) -> Result<(), AdminError> {
-        commands::move_leader(self.joined()?, shard, to).await
+        commands::move_leader(self.require_cluster()?, shard, to).await
     }
 
     async fn set_standing<'a>(
@@ -165,15 +166,15 @@ impl<A: NodeAuthority> Admin for Core<A> {
         standing: NodeState,
         by: &'a str,
     ) -> Result<(), AdminError> {
-        commands::set_standing(self.joined()?, member, standing, by).await
+        commands::set_standing(self.require_cluster()?, member, standing, by).await
     }
 
     async fn force_dead<'a>(&'a self, member: &'a str, by: &'a str) -> Result<(), AdminError> {
-        commands::force_dead(self.joined()?, member, by).await
+        commands::force_dead(self.require_cluster()?, member, by).await
     }
 
     async fn forget<'a>(&'a self, member: &'a str, by: &'a str) -> Result<(), AdminError> {
-        commands::forget(self.joined()?, member, by).await
+        commands::forget(self.require_cluster()?, member, by).await
     }
 
     async fn retire_region<'a>(
@@ -181,14 +182,14 @@ impl<A: NodeAuthority> Admin for Core<A> {
         region: &'a str,
         by: Option<&'a str>,
     ) -> Result<leasehold_front::cluster::Retired, AdminError> {
-        commands::retire_region(self.joined()?, region, by).await
+        commands::retire_region(self.require_cluster()?, region, by).await
     }
 
     async fn raise_feature_level<'a>(&'a self, level: Option<u32>, by: &'a str) -> Result<u32, AdminError> {
-        commands::raise_feature_level(self.joined()?, level, by).await
+        commands::raise_feature_level(self.require_cluster()?, level, by).await
     }
 
     fn save_snapshot(&self) -> Result<SnapshotStream, AdminError> {
-        commands::save_snapshot(self.joined()?)
+        commands::save_snapshot(self.require_cluster()?)
     }
 }

@@ -239,9 +239,9 @@ impl NodeAuthority for LocalAuthority {
             (owner.shard.list_leases(tenant, now, leases_max), owner.shard.lease_stats())
         });
         // The task fails only if it panicked, which is logged, or the runtime is shutting down.
-        let (LeaseListing { leases, more }, numbers) = scan.await.unwrap_or_default();
+        let (LeaseListing { leases, more }, totals) = scan.await.unwrap_or_default();
         let leases = leases.into_iter().map(|lease| (ONLY_SHARD, lease)).collect();
-        Ok(LeaseReport { leases, more, numbers, unanswered: 0 })
+        Ok(LeaseReport { leases, more, numbers: totals, unanswered: 0 })
     }
 
     async fn query_members(&self, _: MemberQuery, _: Bytes) -> Vec<MemberReply> {

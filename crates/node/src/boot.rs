@@ -197,11 +197,11 @@ fn shard_bounds(counters: &CountersConfig) -> Bounds {
 
 /// The HTTP settings of the client listener.
 pub(crate) fn http_config(config: &Config) -> front::HttpConfig {
-    listeners::http_config(&config.http, &config.authorize, &config.addresses, epoch())
+    listeners::http_config(&config.http, &config.authorize, &config.addresses, unix_clock())
 }
 
 /// A function that returns the Unix time in seconds.
-pub(crate) fn epoch() -> Arc<dyn Fn() -> u64 + Send + Sync> {
+pub(crate) fn unix_clock() -> Arc<dyn Fn() -> u64 + Send + Sync> {
     Arc::new(|| clock::wall().0 / 1_000_000_000)
 }
 

@@ -104,10 +104,12 @@ impl Host for EngineHost {
         self.rules.active()
     }
 
+    /// The rules saved before a restart, which answer proxies until any are active.
     fn last_known(&self) -> Option<Arc<Active>> {
         self.rules.cached.get().cloned()
     }
 
+    /// Whether the counter keys of `book` differ from the cluster's, so that no owner may be asked.
     fn is_offline(&self, book: &RuleBook) -> bool {
         self.rules.cached.get().is_some_and(|cached| std::ptr::eq(&*cached.book, book))
     }
@@ -120,6 +122,7 @@ impl Host for EngineHost {
         self.metrics.decided(meters, answer, took);
     }
 
+    /// Samples a decided request for the list of hottest keys.
     fn asked(&self, active: &Active, request: &Request<'_>, answer: &Answer) {
         if self.top_keys.should_sample() {
             self.top_keys.record(clock::boot(), active.region.as_ref(), request, answer);
@@ -130,6 +133,7 @@ impl Host for EngineHost {
         self.metrics.unmatched(domain_known);
     }
 
+    /// Records that a new key was refused, because the domain is at its limit on counters.
     fn full(&self, domain: &str) {
         self.metrics.keys_refused.inc();
         self.key_bound.refused(domain, clock::boot());

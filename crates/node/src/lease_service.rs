@@ -44,7 +44,7 @@ pub(crate) use sub_leaser::{NoSubLeases, SubLeaseRequest, SubLeaser};
 const STREAMS_MAX: usize = 4 << 10;
 /// Concurrent direct streams, counted separately. At the limit, the node of a sidecar's primary stream forwards its checks.
 const DIRECT_STREAMS_MAX: usize = 1 << 10;
-/// In-flight requests per stream. The welcome announces this limit, and a sidecar that exceeds it is disconnected.
+/// In-flight requests per stream. The handshake announces this limit, and a sidecar that exceeds it is disconnected.
 const IN_FLIGHT_PER_STREAM_MAX: usize = 4 << 10;
 /// In-flight requests of all streams, about 100 ms of work. Further requests are answered as overloaded.
 const IN_FLIGHT_TOTAL_MAX: usize = 64 << 10;
@@ -93,7 +93,8 @@ struct Shared<O, L> {
     relay: Relay,
     /// The latest of [`Owners::leaders`].
     leaders: watch::Sender<Vec<Option<NodeId>>>,
-    /// Signalled when the node becomes slow. Its sidecars get one `GoAway`, and return if they have no other node.
+    /// Signalled when the node becomes much slower than its peers. Its sidecars are told once to move to another node
+    /// (`GoAway`), and return if they have no other node.
     became_slow: watch::Sender<()>,
     rules: Arc<RulesInForce>,
     meters: Arc<LeaseMeters>,

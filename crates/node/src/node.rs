@@ -51,6 +51,7 @@ pub struct Node {
     rule_store: RuleStore,
     /// The stored counters of a standalone node with `data:`.
     store: Option<Cluster>,
+    /// See [`Self::ratelimit_backend`].
     backend: Backend,
     gate: Arc<ReadinessGate>,
     events: Arc<EventLog>,
@@ -121,9 +122,10 @@ impl Node {
     }
 
     async fn start_standalone(config: Config, options: StartOptions) -> Result<Self, StartError> {
-        let (config, security) = read(config, boot::security).await?;
+        let (config, security) = read_files(config, boot::security).await?;
         let Some(data) = config.data.clone() else {
-            let (config, (core, rules)) = read(config, move |config| boot::core(config, options)).await?;
+            let (config, (core, rules)) =
+                read_files(config, move |config| boot::core(config, options)).await?;
             let core = Arc::new(core);
             tracing::warn!(
                 target: "leasehold_node::durability",
@@ -140,7 +142,7 @@ impl Node {
             let assemble = move |config: &Config| {
                 boot::durable::core(config, options.source(config), &data, counters, secret)
             };
-            let (config, (core, rules)) = read(config, assemble).await?;
+            let (config, (core, rules)) = read_files(config, assemble).await?;
             Self::serve_standalone(config, options, security, Arc::new(core), rules).await
         };
         match Box::pin(started).await {
@@ -183,8 +185,8 @@ impl Node {
             let section = section.clone();
             move |config: &Config| boot::cluster::prepare(config, &section, options)
         };
-        let (config, security) = read(config, boot::security).await?;
-        let (config, prepared) = read(config, prepared).await?;
+        let (config, security) = read_files(config, boot::security).await?;
+        let (config, prepared) = read_files(config, prepared).await?;
         let ports = Ports::bind(&config).await?;
         let mut member_config = boot::cluster::member_config(&config, &section, &prepared, ports.clients.1);
         member_config.credentials = security.credentials.clone().filter(|_| !section.peers.plaintext);
@@ -201,11 +203,13 @@ impl Node {
         let core = Arc::new(core);
         usage::register_query_handler(&cluster, &core);
         let node_info = boot::cluster::node_info(&config, &section, &prepared, &cluster);
-        let follow = ControlWatcher::new(cluster.clone(), rules, Arc::clone(&core.gate), prepared.first);
+        let control_watcher =
+            ControlWatcher::new(cluster.clone(), rules, Arc::clone(&core.gate), prepared.initial_rules);
         let broker = Broker::new(&core.authority, section.region.clone());
         let mut node = Self::serve(&config, options, ports, &core, &security, (node_info, broker));
-        spawn_tracked(&node.background, follow.follow(node.stop.clone()));
+        spawn_tracked(&node.background, control_watcher.follow(node.stop.clone()));
         spawn_tracked(&node.background, EventRecorder::new(&core).run(node.stop.clone()));
+        // With `--follow-rules`, this task keeps the cluster's rules equal to the rule files.
         if let Some(follower) = prepared.follower {
             let (following, stop) =
                 (follower.run(cluster.clone(), Arc::clone(&core.rules)), node.stop.clone());
@@ -266,7 +270,7 @@ impl Node {
         let expiry = stop.clone().run_until_cancelled_owned(core.rule_store.clone().expire_overrides());
         spawn_tracked(&background, async { expiry.await.unwrap_or_default() });
         let meters = core.metrics.certificates();
-        let watch = leasehold_service::security::Watch::new(security.clone(), meters, boot::epoch());
+        let watch = leasehold_service::security::Watch::new(security.clone(), meters, boot::unix_clock());
         spawn_tracked(&background, watch.run(stop.clone()));
         let rules = Arc::clone(&core.rules);
         Self {
@@ -429,7 +433,7 @@ impl Ports {
 }
 
 /// Reads files off the async threads.
-async fn read<T: Send + 'static>(
+async fn read_files<T: Send + 'static>(
     config: Config,
     files: impl FnOnce(&Config) -> Result<T, StartError> + Send + 'static,
 ) -> Result<(Config, T), StartError> {

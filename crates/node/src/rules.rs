@@ -266,7 +266,7 @@ fn domains<'t>(
 /// Domains that had rules and have none now.
 fn domains_missing_from<'o>(old: &'o RuleBook, new: &RuleBook) -> Vec<&'o str> {
     let limited =
-        |book: &RuleBook, name: &str| book.domains.get(name).is_some_and(|held| !held.rules.is_empty());
+        |book: &RuleBook, name: &str| book.domains.get(name).is_some_and(|domain| !domain.rules.is_empty());
     let names = old.domains.keys().map(|name| &**name);
     names.filter(|name| limited(old, name) && !limited(new, name)).collect()
 }

@@ -41,6 +41,6 @@ pub fn restore(config: &Config, archive: &Path, as_saved: bool) -> Result<Restor
         weight: section.weight,
         levels: section.levels,
     };
-    let counted = if as_saved { ElapsedTime::Nothing } else { ElapsedTime::Passed(clock::wall()) };
-    Ok(archive::restore(archive, &into, counted)?)
+    let elapsed = if as_saved { ElapsedTime::Nothing } else { ElapsedTime::Passed(clock::wall()) };
+    Ok(archive::restore(archive, &into, elapsed)?)
 }

@@ -16,7 +16,7 @@ use leasehold_model::Stamp;
 
 use super::fields::{Fields, Record};
 use super::formats::Parser;
-use super::report::{Input, Unreadable, plain};
+use super::report::{Input, Unreadable, printable};
 use super::time;
 
 /// A longer line is unreadable, and is skipped without being held in memory.
@@ -131,7 +131,7 @@ impl Logs {
         if let Some(field) = self.fields.unknown_mapping() {
             bail!(
                 "--map: no line has a value for {field:?}; the log's fields are {:.400}",
-                plain(&fields.join(", "))
+                printable(&fields.join(", "))
             );
         }
         Ok(Input {

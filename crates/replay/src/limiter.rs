@@ -117,5 +117,6 @@ impl Host for Rules {
 
     fn unmatched(&self, _: bool) {}
 
+    /// Called when a domain is at its limit on counters, which a replay lifts.
     fn full(&self, _: &str) {}
 }

@@ -1,6 +1,6 @@
 //! The result of a replay. Its fields are the JSON output, which docs/replay.md documents.
 //!
-//! Invariant: text from a log is rendered only through [`plain`], so it cannot act on a terminal or forge a line.
+//! Invariant: text from a log is rendered only through [`printable`], so it cannot act on a terminal or forge a line.
 
 mod svg;
 mod text;
@@ -52,6 +52,7 @@ pub(super) struct RuleSetResult {
     pub(super) unmatched: u64,
     pub(super) rules: Vec<RuleResult>,
     pub(super) keys: Vec<KeyResult>,
+    /// `false`: too many keys were limited to track them all, so the counts by key are lower bounds.
     pub(super) keys_exact: bool,
     pub(super) interval_s: u64,
     pub(super) timeline: Vec<Interval>,
@@ -96,16 +97,16 @@ pub(super) struct Difference {
 
 impl fmt::Display for Unreadable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}", self.file, self.line, plain(&self.reason))
+        write!(f, "{}:{}: {}", self.file, self.line, printable(&self.reason))
     }
 }
 
 /// One line without control characters, and without the two noncharacters that XML forbids.
-pub(super) fn plain(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     terminal::visible(text).replace(['\n', '\t', '\u{fffe}', '\u{ffff}'], "\u{fffd}")
 }
 
 /// An RFC 3339 time to the second.
-fn short(time: &str) -> String {
+fn short_time(time: &str) -> String {
     format!("{time:.19}").replace('T', " ")
 }

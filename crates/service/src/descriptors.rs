@@ -4,8 +4,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::listeners::ADMIN_CONNECTIONS_MAX;
 
-/// Admin connections.
-const ADMIN: u64 = ADMIN_CONNECTIONS_MAX as u64;
+const ADMIN_CONNECTIONS: u64 = ADMIN_CONNECTIONS_MAX as u64;
 /// Listeners, log segments, snapshots, watched files, a sidecar's upstream connections and whatever libraries open.
 const INTERNAL: u64 = 256;
 /// The limit on incoming peer connections. It far exceeds any cluster size, so it also covers the outgoing ones.
@@ -15,7 +14,7 @@ const PEERS: u64 = 1_024;
 /// a flood at one listener cannot starve another.
 #[must_use]
 pub fn needed(connections_max: u32, has_peers: bool) -> u64 {
-    u64::from(connections_max) + ADMIN + INTERNAL + if has_peers { PEERS } else { 0 }
+    u64::from(connections_max) + ADMIN_CONNECTIONS + INTERNAL + if has_peers { PEERS } else { 0 }
 }
 
 /// Raises the soft limit on open files to the hard limit, and warns if that is less than [`needed`].

@@ -13,7 +13,7 @@ pub const FALLBACK_OVER_AFTER: Nanos = Nanos::from_secs(5);
 #[derive(Debug, Default)]
 pub struct FallbackWatch {
     last_count: u64,
-    now: Option<Fallback>,
+    current: Option<Fallback>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -35,9 +35,9 @@ impl FallbackWatch {
     pub fn poll(&mut self, count: u64, now: BootTime) -> Option<NewEvent> {
         let has_risen = count > self.last_count;
         let before = std::mem::replace(&mut self.last_count, count);
-        match &mut self.now {
+        match &mut self.current {
             None if has_risen => {
-                self.now = Some(Fallback { since: now, last: now, count_at_start: before });
+                self.current = Some(Fallback { since: now, last: now, count_at_start: before });
                 let text = "counters are unavailable: their rules' failure modes decide";
                 Some(NewEvent::new(EventKind::FallbackBegan, text))
             }
@@ -48,7 +48,7 @@ impl FallbackWatch {
             Some(fallback) if now.since(fallback.last) >= FALLBACK_OVER_AFTER => {
                 let requests = count.saturating_sub(fallback.count_at_start);
                 let took = fallback.last.since(fallback.since);
-                self.now = None;
+                self.current = None;
                 let text =
                     format!("counters are available again: {requests} requests were decided without them");
                 Some(NewEvent::new(EventKind::FallbackEnded, text).took(took))

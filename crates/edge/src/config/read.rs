@@ -15,8 +15,8 @@ pub(super) fn config(file: &str, text: &str) -> Result<Config, ConfigError> {
     let mut config: Config = parse(file, text, "upstreams: [http://127.0.0.1:7600]")?;
     let locations: Locations = locations(text);
     for (address, written) in config.upstreams.iter_mut().zip(&locations.upstreams) {
-        if let Ok(settled) = parse_upstream(written, config.tls.is_some()) {
-            *address = settled;
+        if let Ok(with_scheme) = parse_upstream(written, config.tls.is_some()) {
+            *address = with_scheme;
         }
     }
     let (clients, admin) = (listen(locations.clients), listen(locations.admin));

@@ -30,6 +30,7 @@ use crate::{CheckError, Decider, ResetTarget, bounds, is_unknown_domain};
 #[derive(Debug)]
 pub struct LimiterService<D> {
     decider: Arc<D>,
+    /// Whether callers may reset counters.
     reset: bool,
 }
 

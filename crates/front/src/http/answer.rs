@@ -15,7 +15,8 @@
 //!   `burst`, shapers `queue`; a refused one adds `retry_after_ms` and `retry_after_ns`, or `"retryable": false`.
 //!   `source` says who decided: the counter's `owner`, a sidecar's `lease` or its `deny_cache`, or, when the owner could
 //!   not be reached, the `fallback` reserve. An undecided rule has `outcome` instead: `unavailable`,
-//!   `unidentified`, or `not_asked` because another limit had refused.
+//!   `unidentified` because the request lacks an attribute of its key, or `not_asked` because another limit had
+//!   refused.
 //! - `unknown_domain`: present and true when no rules are loaded for the domain.
 //! - `shadow_denied`: shadow rules that would have refused.
 //! - Milliseconds are rounded up; `_ns` members are exact.

@@ -25,7 +25,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use leasehold_decide::headers;
 use leasehold_limit::address::{client_network, network_text};
-use leasehold_limit::check::{Answer, Attribute, Descriptor, Request as Checked, RuleAnswer, Verdict};
+use leasehold_limit::check::{Answer, Attribute, Descriptor, Request as CheckRequest, RuleAnswer, Verdict};
 
 use super::answer::{self, DecisionBody};
 use super::config::{AuthorizeConfig, ForwardedBy};
@@ -272,7 +272,7 @@ async fn decide<D: Decider>(
     let ip = client(parts, config);
     let attributes = attributes(original, ip.as_deref(), &parts.headers, config);
     let descriptors = vec![Descriptor { attributes, cost: parameters.cost, limit_override: None }];
-    let request = Checked { domain, descriptors, request_id: None };
+    let request = CheckRequest { domain, descriptors, request_id: None };
     // Ignore deadline headers: the proxy may have forwarded the client's, which could then force
     // the failure mode.
     match api.decider.check_with(&request, timeout::for_proxy(parameters.timeout)).await {

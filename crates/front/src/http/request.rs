@@ -28,13 +28,13 @@ use crate::{CheckError, Decider, bounds};
 /// One check, borrowing its strings from the request body.
 pub(super) struct Check<'a> {
     domain: Cow<'a, str>,
-    parts: Vec<Part<'a>>,
+    parts: Vec<ParsedDescriptor<'a>>,
     request_id: Option<Cow<'a, str>>,
     limits: Vec<CallerLimit<'a>>,
 }
 
 /// One descriptor of a check.
-struct Part<'a> {
+struct ParsedDescriptor<'a> {
     attributes: Attributes<'a>,
     cost: u64,
 }
@@ -123,7 +123,7 @@ impl<'a> Check<'a> {
         let [domain, attributes, cost, descriptors, request_id, limits] = fields;
         let domain = domain_of(domain)?;
         let parts = match descriptors {
-            None => vec![Part::parse(&root, attributes, cost, mode)?],
+            None => vec![ParsedDescriptor::parse(&root, attributes, cost, mode)?],
             Some(_) if attributes.is_some() || cost.is_some() => {
                 let message = "it cannot be combined with attributes or cost; put those into each descriptor";
                 return Err(bounds::invalid("descriptors", message));
@@ -193,7 +193,7 @@ fn borrow<'s>(attributes: &'s Attributes<'_>) -> Vec<Attribute<'s>> {
     attributes.iter().map(|(name, value)| Attribute { name, value }).collect()
 }
 
-impl<'a> Part<'a> {
+impl<'a> ParsedDescriptor<'a> {
     fn parse(
         at: &Path<'_>,
         attributes: Option<Json<'a>>,
@@ -267,7 +267,11 @@ pub(super) fn domain_of(json: Option<Json<'_>>) -> Result<Cow<'_, str>, CheckErr
     Ok(domain)
 }
 
-fn descriptors_of<'a>(json: Json<'a>, at: &Path<'_>, mode: Mode) -> Result<Vec<Part<'a>>, CheckError> {
+fn descriptors_of<'a>(
+    json: Json<'a>,
+    at: &Path<'_>,
+    mode: Mode,
+) -> Result<Vec<ParsedDescriptor<'a>>, CheckError> {
     let list = json.list(at, bounds::DESCRIPTORS_MAX, "descriptors")?;
     if list.is_empty() {
         return Err(bounds::invalid(at.to_string(), "it is empty; send at least one descriptor"));
@@ -276,7 +280,7 @@ fn descriptors_of<'a>(json: Json<'a>, at: &Path<'_>, mode: Mode) -> Result<Vec<P
     for (index, item) in list.into_iter().enumerate() {
         let at = at.index(index);
         let [attributes, cost] = item.fields(&at, ["attributes", "cost"])?;
-        parts.push(Part::parse(&at, attributes, cost, mode)?);
+        parts.push(ParsedDescriptor::parse(&at, attributes, cost, mode)?);
     }
     Ok(parts)
 }

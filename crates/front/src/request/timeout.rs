@@ -28,8 +28,8 @@ pub(crate) fn capped(timeout: Duration) -> Duration {
 
 /// The options of a check from a proxy that waits for `timeout`, or for as long as the listener lets it.
 pub(crate) fn for_proxy<'a>(timeout: Option<Duration>) -> leasehold_decide::CheckOptions<'a> {
-    let hold_max = capped(timeout.unwrap_or_else(|| ServerLimits::default().request_timeout));
-    let options = leasehold_decide::CheckOptions::within(timeout.map(capped)).for_proxy(hold_max);
+    let shaper_delay_max = capped(timeout.unwrap_or_else(|| ServerLimits::default().request_timeout));
+    let options = leasehold_decide::CheckOptions::within(timeout.map(capped)).for_proxy(shaper_delay_max);
     // Answers that a shaper delays count as in flight, and must leave room for other checks.
     LISTENER.try_with(|listener| options.holding_at_most(listener.in_flight_max / 2)).unwrap_or(options)
 }

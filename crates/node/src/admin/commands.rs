@@ -39,15 +39,15 @@ pub(crate) async fn status(cluster: &Cluster, hashes: bool) -> Result<ClusterSta
 }
 
 /// Looks up a request id in the shards' reply caches.
-pub(crate) async fn recall(cluster: &Cluster, id: RequestId) -> Result<RequestStatus, AdminError> {
+pub(crate) async fn request_status(cluster: &Cluster, id: RequestId) -> Result<RequestStatus, AdminError> {
     control(cluster)?;
-    let recalled = cluster.request_status(id).await.map_err(unanswered)?;
+    let cached = cluster.request_status(id).await.map_err(unanswered)?;
     let part = |(shard, part): (&ShardId, &CachedPart)| {
         let CachedPart { admitted, counters, ago } = *part;
         PartStatus { shard: *shard, admitted, counters, ago }
     };
-    let parts = recalled.parts.iter().map(part).collect();
-    Ok(RequestStatus { parts, shards_unanswered: recalled.unanswered })
+    let parts = cached.parts.iter().map(part).collect();
+    Ok(RequestStatus { parts, shards_unanswered: cached.unanswered })
 }
 
 /// Who changed what and when, oldest first.
@@ -158,6 +158,7 @@ pub(crate) async fn raise_feature_level(
     match cluster.raise_level(level, by.into()).await {
         Ok(Reply::Done) => Ok(level),
         Ok(reply) => Err(reply_error(reply)),
+        // Raising the level can *rehome* counters: copy their usage to new per-region keys.
         Err(RehomeError::Unanswered(error)) => Err(unanswered(error)),
         Err(error) => Err(AdminError::Unavailable(format!(
             "global limits are not divided among regions yet, because {error}. Try again when that is fixed"

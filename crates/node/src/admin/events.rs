@@ -80,7 +80,7 @@ impl<A: NodeAuthority> EventRecorder<A> {
                 () = stop.cancelled() => return,
                 _ = tick.tick() => self.poll(),
                 changed = self.rules.changed() => if changed.is_ok() { self.rules_changed() } else { return },
-                update = next_update(&mut self.cluster) => self.take(update),
+                update = next_update(&mut self.cluster) => self.handle_update(update),
             }
         }
     }
@@ -99,7 +99,7 @@ impl<A: NodeAuthority> EventRecorder<A> {
         }
     }
 
-    fn take(&mut self, update: Update) {
+    fn handle_update(&mut self, update: Update) {
         let events = match (update, &mut self.cluster) {
             // At startup every peer is newly connected, and its name is not known yet.
             (Update::Event(ClusterEvent::Reached(_)), Some(ClusterWatch { control: None, .. })) => Vec::new(),
@@ -222,10 +222,12 @@ impl ClusterWatch {
             ClusterEvent::Led(LeaderChange { shard, before, now, leaderless }) => {
                 let group = shard
                     .map_or_else(|| "the control group".to_owned(), |shard| format!("shard {}", shard.0));
-                let (before, now, without) = (name(before), name(now), leaderless.millis_ceil());
-                let text = match without {
+                let (before, now, leaderless_ms) = (name(before), name(now), leaderless.millis_ceil());
+                let text = match leaderless_ms {
                     0 => format!("{group} is led by {now} after {before}"),
-                    _ => format!("{group} is led by {now} after {before}; it had no leader for {without} ms"),
+                    _ => format!(
+                        "{group} is led by {now} after {before}; it had no leader for {leaderless_ms} ms"
+                    ),
                 };
                 let event = NewEvent::new(EventKind::LeaderChanged, text).node(now).took(leaderless);
                 event.shard(shard.map(|shard| shard.0))

@@ -50,6 +50,7 @@ impl<A: NodeAuthority> Core<A> {
         let StatsRequest { rules_max } = StatsRequest::decode(request).ok()?;
         let reply = self.own_stats(rules_max).encode();
         let RuleStore::Cluster { rules, .. } = &self.rule_store else { return Some(reply) };
+        // With `--follow-rules`, nodes compare digests of their rule files.
         let digest = rules.follower.get().and_then(|follower| follower.digest());
         Some(digest.map(|digest| digest.append_to(&reply)).unwrap_or(reply))
     }
@@ -104,6 +105,7 @@ impl<A: NodeAuthority> Core<A> {
             return members.clone();
         }
         let request = StatsRequest { rules_max: TRAFFIC_MAX }.encode();
+        // `Figures` is the query for a node's statistics.
         let responses = self.authority.query_members(MemberQuery::Figures, request).await;
         let members: Vec<_> = responses.into_iter().map(member).collect();
         *cache = Some((clock::boot(), members.clone()));

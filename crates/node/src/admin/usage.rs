@@ -30,10 +30,10 @@ impl<A: NodeAuthority> Core<A> {
     pub(crate) async fn leases_status(
         &self,
         domain: Option<&str>,
-        most: u32,
+        leases_max: u32,
     ) -> Result<LeasesStatus, AdminError> {
         let tenant = domain.map(|domain| self.rules.secret().tenant(domain));
-        let listed = self.authority.list_leases(tenant, most).await?;
+        let listed = self.authority.list_leases(tenant, leases_max).await?;
         let names = self.rules.active().map(|active| names(&active)).unwrap_or_default();
         let edges = self.edge_names(listed.leases.iter().map(|(_, lease)| lease.edge).collect()).await;
         Ok(leases(listed, &names, &edges))
@@ -108,6 +108,7 @@ pub(crate) fn register_query_handler<A: NodeAuthority>(cluster: &Cluster, core: 
     cluster.register_query_handler(MemberQuery::TopKeys, move |request| {
         keys.upgrade()?.handle_top_keys_request(request)
     });
+    // `Figures` is the query for a node's statistics.
     cluster.register_query_handler(MemberQuery::Figures, move |request| {
         stats.upgrade()?.handle_stats_request(request)
     });
@@ -123,11 +124,11 @@ fn leases(
     names: &BTreeMap<TenantId, String>,
     edges: &BTreeMap<EdgeId, String>,
 ) -> LeasesStatus {
-    let LeaseReport { leases, more, numbers, unanswered } = listed;
+    let LeaseReport { leases, more, numbers: totals, unanswered } = listed;
     LeasesStatus {
         leases: leases.into_iter().map(|(shard, listed)| lease(shard, listed, names, edges)).collect(),
         more,
-        totals: numbers,
+        totals,
         shards_unanswered: unanswered,
     }
 }

@@ -90,9 +90,9 @@ impl Authority for ClusterAuthority {
         &self,
         demands: &[Demand],
         limits: &[LimitSpec],
-        terms: &[LeaseSettings],
+        settings: &[LeaseSettings],
     ) -> Option<LocalReply> {
-        self.leases.as_ref()?.try_local(demands, limits, terms)
+        self.leases.as_ref()?.try_local(demands, limits, settings)
     }
 
     async fn propose(
@@ -112,32 +112,33 @@ impl Authority for ClusterAuthority {
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        terms: &[LeaseSettings],
+        settings: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
         if let Some(leases) = &self.leases {
-            return leases.preview(limits, terms, acquire, deadline).await;
+            return leases.preview(limits, settings, acquire, deadline).await;
         }
         self.peek(limits, acquire, self.deadline_or_default(deadline)).await.map(ProposalReply::by_owner)
     }
 
+    /// Decides from this node's fallback reserve, while the owner is unreachable.
     fn stand_in(
         &self,
         acquire: &Acquire,
         limits: &[LimitSpec],
-        terms: &[LeaseSettings],
+        settings: &[LeaseSettings],
     ) -> Vec<Option<Decision>> {
         let leases = self.leases.as_ref();
-        leases.map_or_else(Vec::new, |leases| leases.stand_in(acquire, limits, terms))
+        leases.map_or_else(Vec::new, |leases| leases.stand_in(acquire, limits, settings))
     }
 
     fn shard(&self, key: Key) -> ShardId {
         self.cluster.shards().map_or(ShardId(0), |shards| shards.of(key))
     }
 
-    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[LeaseSettings]) -> bool {
-        self.leases.as_ref().is_some_and(|leases| leases.decides_locally(demand, limits, terms))
+    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], settings: &[LeaseSettings]) -> bool {
+        self.leases.as_ref().is_some_and(|leases| leases.decides_locally(demand, limits, settings))
     }
 
     fn health(&self) -> Result<(), String> {
@@ -147,8 +148,8 @@ impl Authority for ClusterAuthority {
 
 impl NodeAuthority for ClusterAuthority {
     fn key_counts(&self) -> KeyCounts {
-        let holdings = self.cluster.counter_stats();
-        KeyCounts { keys: holdings.keys, evicted: holdings.evicted }
+        let stats = self.cluster.counter_stats();
+        KeyCounts { keys: stats.keys, evicted: stats.evicted }
     }
 
     fn lease_stats(&self) -> Vec<(ShardId, LeaseStats)> {

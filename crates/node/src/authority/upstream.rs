@@ -161,6 +161,7 @@ impl Upstream for NodeUpstream {
         self.cluster.leads(self.shard(key))
     }
 
+    /// Whether the counter's shard has its home in this region, or has no home region.
     fn is_near(&self, key: Key) -> bool {
         self.cluster.is_home(key)
     }
@@ -214,6 +215,7 @@ fn to_answers(ids: &[RequestId], replies: Result<Vec<Reply>, ProposeError>) -> V
 
 fn outcome(reply: Reply) -> Result<Grant, LeaseError> {
     match reply {
+        // `slot_parts: 1`: the holder gets the whole share of its fallback slot.
         Reply::Leased(leased) => Ok(Grant { leased, slot_parts: 1 }),
         Reply::Refused(refusal) => Err(LeaseError::Refused(refusal)),
         Reply::Acquired(_) | Reply::Refunded(_) | Reply::Reset(_) => Err(LeaseError::Unreachable),

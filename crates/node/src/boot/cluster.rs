@@ -35,7 +35,8 @@ const KEEP_ENTRIES_DIVISOR: u64 = 4;
 
 /// Everything that is read or generated before a port opens.
 pub(crate) struct Prepared {
-    pub(crate) first: InitialRules,
+    pub(crate) initial_rules: InitialRules,
+    /// With `--follow-rules`, the task that proposes changes of the rule files.
     pub(crate) follower: Option<Arc<Follower>>,
     pub(crate) node: String,
     secret: KeySecret,
@@ -59,7 +60,7 @@ pub(crate) fn prepare(
         let message = "--follow-rules needs it; name a rule file or folder".to_owned();
         return Err(StartError::Setting { field: "rules", message });
     }
-    let first = match config.rules.as_ref().map(|_| InitialRules::read(&source, &secret)) {
+    let initial_rules = match config.rules.as_ref().map(|_| InitialRules::read(&source, &secret)) {
         Some(Err(error)) if options.follow_rules || rule_cache.exists() => {
             let error = StartError::from(error);
             tracing::warn!(%error, "starting with the cluster's rules; run `leasehold rules lint` on the files");
@@ -76,7 +77,7 @@ pub(crate) fn prepare(
     let edge = EdgeId(u128::from_be_bytes(random("generating a sidecar id")?));
     let cached_rules = rule_cache.read(&secret).map(Arc::new);
     Ok(Prepared {
-        first,
+        initial_rules,
         follower,
         node,
         secret,
@@ -114,7 +115,7 @@ pub(crate) fn member_config(
         weight: cluster.weight,
         shards: cluster.shards,
         replicas: cluster.replicas,
-        rules: if prepared.follower.is_some() { Vec::new() } else { prepared.first.texts().to_vec() },
+        rules: if prepared.follower.is_some() { Vec::new() } else { prepared.initial_rules.texts().to_vec() },
         replace_after: Duration::from_secs(cluster.replace_after_seconds),
         bounds: shard_bounds(&config.counters),
         snapshot_every: cluster.snapshot_every,

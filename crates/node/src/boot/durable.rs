@@ -28,7 +28,7 @@ const KEPT_ENTRIES: u64 = 100;
 /// How often the start checks whether the log has been replayed.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// How long raising the feature level may take before it is tried again.
-const COMMAND_MAX: Duration = Duration::from_secs(3);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Opens the data directory and waits until its counters can be used. Returns them with the stored key secret.
 pub(crate) async fn open(
@@ -96,7 +96,7 @@ async fn recovered(store: &Cluster) -> Result<KeySecret, String> {
     let level = FeatureLevels::SUPPORTED.max;
     if control.feature_level() < level {
         let raise = Command::RaiseLevel { level, by: "the node: it was upgraded".into() };
-        store.command(raise, Instant::now() + COMMAND_MAX).await.map_err(|error| error.to_string())?;
+        store.command(raise, Instant::now() + COMMAND_TIMEOUT).await.map_err(|error| error.to_string())?;
         return Err("raising the feature level".to_owned());
     }
     control.cluster().map(|cluster| KeySecret::new(cluster.secret)).ok_or_else(|| "creating it".to_owned())

@@ -25,7 +25,7 @@ use crate::authority::{ClusterAuthority, NodeLeases};
 
 /// A placeholder: the wallet passes a rule's lease settings along with each request, but the
 /// cluster does not read them.
-const TERMS: LeaseSettings = LeaseSettings {
+const UNUSED_SETTINGS: LeaseSettings = LeaseSettings {
     lease: Lease::Auto,
     scope: Scope::Global,
     on_unavailable: OnUnavailable::Deny,
@@ -72,8 +72,9 @@ impl SubLeaser for Broker {
     async fn sub_lease(&self, ask: SubLeaseRequest, deadline: Instant) -> Outcome {
         let SubLeaseRequest { id, spec, ask } = ask;
         let Some(leases) = &self.leases else { return Outcome::Unanswered(UndecidedReason::Unreachable) };
-        let ask = UpstreamRequest { id, spec: Arc::new(spec), terms: TERMS, ask };
+        let ask = UpstreamRequest { id, spec: Arc::new(spec), terms: UNUSED_SETTINGS, ask };
         match leases.sub_lease(ask, deadline).await {
+            // `slot_parts: 1`: the holder gets the whole share of its fallback slot.
             Ok(leased) => Outcome::Leased { leased, slot_parts: 1 },
             Err(LeaseError::Unreachable) => Outcome::Unanswered(UndecidedReason::Unreachable),
             Err(LeaseError::Overloaded) => Outcome::Unanswered(UndecidedReason::Overloaded),

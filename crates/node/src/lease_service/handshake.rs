@@ -70,6 +70,7 @@ impl<O: Owners, L: SubLeaser> Handshake<O, L> {
                 let _permit = shared.direct_streams.try_acquire().map_err(full)?;
                 self.welcome_and_run(&hello, Role::Direct).await
             }
+            // `Asked` carries samples of hot keys, and `Later` is a message from a newer version.
             StreamRequest::Asks(_)
             | StreamRequest::Bye
             | StreamRequest::Asked(_)

@@ -107,7 +107,7 @@ pub(super) fn plan(
     }
     let timeout = context.timeout_max;
     let leases = planner.leases.into_values();
-    work.extend(leases.map(|Group { tags, batch, .. }| Work::Apply { tags, batch, timeout }));
+    work.extend(leases.map(|ShardBatch { tags, batch, .. }| Work::Apply { tags, batch, timeout }));
     (work, answers)
 }
 
@@ -118,12 +118,12 @@ struct Planner<'a> {
     limits: &'a [RequestedLimit],
     sessions: &'a Sessions,
     context: &'a Context<'a>,
-    leases: BTreeMap<ShardId, Group>,
+    leases: BTreeMap<ShardId, ShardBatch>,
 }
 
 /// The lease requests of one shard.
 #[derive(Default)]
-struct Group {
+struct ShardBatch {
     tags: Vec<u64>,
     batch: Batch,
     limit_indices: BTreeMap<u32, u32>,
@@ -153,6 +153,7 @@ impl Planner<'_> {
             RequestKind::Reset(keys) if self.context.reset => {
                 self.unbatched(tag, id, Vec::new(), Command::Reset(Reset { keys }), timeout)
             }
+            // `Later` is a kind of request from a newer version.
             RequestKind::Reset(_) | RequestKind::Later => Err(Refusal::Malformed),
         }
     }

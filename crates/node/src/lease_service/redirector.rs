@@ -39,6 +39,7 @@ impl Redirector {
         let mut redirect = |key: &mut Key, position: &mut u32| {
             let index = usize::try_from(*position).ok().filter(|&index| index < sent)?;
             let RequestedLimit { spec, scope: Scope::Global } = &limits[index] else { return None };
+            // In a replicated map each region has a copy of the counter, and otherwise a share.
             let (region, limit) = if map.is_replicated() {
                 self.copy(*key, spec, book, map)?
             } else {
@@ -67,6 +68,7 @@ impl Redirector {
                 RequestKind::Reset(keys) if !knows_map => {
                     *keys = keys.iter().flat_map(|&key| map.keys(key).chain([key])).collect();
                 }
+                // `Later` is a kind of request from a newer version.
                 RequestKind::Reset(_) | RequestKind::Refund(_) | RequestKind::Later => {}
             }
         }
@@ -76,6 +78,7 @@ impl Redirector {
     fn copy(&mut self, key: Key, spec: &LimitSpec, book: &RuleBook, map: &ShareMap) -> Option<(u8, Limit)> {
         let limit = &spec.limit;
         let consistency = match limit.region_copy() {
+            // `holds`: the key was derived from this map.
             Some(_) if map.holds(key) => return None,
             Some(copy) => copy.consistency(),
             // Strict is safe for any rule. Unknown parameters belong to earlier rules, or came with the request.
@@ -113,6 +116,7 @@ impl Redirector {
         if self.version != book.version || self.rules.len() >= CACHE_MAX {
             *self = Self { version: book.version, rules: BTreeMap::new() };
         }
+        // `stored` drops the options that vary by request.
         self.rules.entry((*tenant, limit.stored())).or_insert_with(|| {
             let rules = book.domains.values().flat_map(|domain| &domain.rules);
             rules
@@ -132,6 +136,7 @@ fn has_parameters(rule: &Rule, limit: &Limit) -> bool {
         Some(share) => own.clone().with_region_share(share).is_some_and(|own| own.has_same_parameters(limit)),
         None => own.has_same_parameters(limit),
     };
+    // `escrow.owner` is the limit that the owner enforces beside the reserve.
     all.any(|(whole, escrow)| is_like(escrow.as_ref().map_or(whole, |escrow| &escrow.owner)))
 }
 

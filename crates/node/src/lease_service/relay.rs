@@ -1,5 +1,5 @@
 //! Relays the owners' notices to this node's wallet and its connected sidecars. A recall asks a holder to return tokens, and
-//! a credit invalidates cached denials.
+//! a credit, sent after a reset or refund, invalidates cached denials.
 //!
 //! Invariant: a recall goes to its holder only. A sidecar that does not read loses its own notices and delays nobody.
 

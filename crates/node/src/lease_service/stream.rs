@@ -75,7 +75,9 @@ pub(super) struct SidecarStream<O, L> {
     allowed_domains: AllowedDomains,
     edge: EdgeId,
     sessions: Sessions,
+    /// Rewrites requests for a global counter to a region's copy or share of it.
     redirector: Redirector,
+    /// The sidecar's protocol version. Each `*_LEVEL` is the first version with that feature.
     level: u32,
     role: Role,
     in_flight: FuturesUnordered<WorkFuture>,
@@ -91,7 +93,7 @@ pub(super) struct SidecarStream<O, L> {
     rules: Option<RuleMessages>,
     /// There are newer rules than those written, or being written.
     rules_due: bool,
-    /// A `GoAway` is waiting to be written.
+    /// A `GoAway`, which tells the sidecar to move to another node, is waiting to be written.
     go_away: bool,
     /// The sidecar will send no more requests.
     requests_ended: bool,
@@ -132,6 +134,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
     pub(super) async fn run(&mut self, requests: &mut Requests, responses: &Responses) -> Result<(), Status> {
         let (draining, is_primary) = (self.shared.draining.clone(), self.role == Role::Primary);
         let (mut rules, mut leaders) = (self.shared.rules.changes(), self.shared.leaders.subscribe());
+        // Fires when this node becomes much slower than its peers.
         let mut became_slow = self.shared.became_slow.subscribe();
         rules.mark_changed();
         if !leaders.borrow().is_empty() {
@@ -197,8 +200,8 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
             StreamRequest::Hello(_) | StreamRequest::DirectHello(_) => {
                 Err(status::invalid("hello", "already received on this stream"))
             }
-            StreamRequest::Asked(keys) => {
-                self.record_hot_keys(keys);
+            StreamRequest::Asked(key_samples) => {
+                self.record_hot_keys(key_samples);
                 Ok(())
             }
             StreamRequest::Decisions(mut report) => {
@@ -206,6 +209,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
                 self.shared.meters.decisions.lock().add(report);
                 Ok(())
             }
+            // A kind of message from a newer version is skipped.
             StreamRequest::Later => Ok(()),
         }
     }
@@ -281,8 +285,10 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         let context = Context {
             edge: self.edge,
             shards: shared.owners.shards(),
+            // Whether sidecars may reset counters.
             reset: shared.node_info.reset,
             timeout_max: TIMEOUT_MAX,
+            // Whether this node sub-leases the counter.
             serves: &|key, scope| shared.sub_leaser.serves(key, scope),
         };
         let traces = Traces::of(&asks);
@@ -313,6 +319,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
                 Outcome::Leased { leased, .. } => {
                     meters.grants.inc_by(leased.lease.is_some().into());
                     meters.granted_units.inc_by(leased.granted);
+                    // `sync`: tokens charged at once for waiting requests, outside the lease.
                     meters.sync_units.inc_by(leased.sync);
                 }
                 Outcome::Unanswered(_) => drop(meters.unanswered.inc()),
@@ -367,10 +374,10 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
 
     /// Removes as many responses as fit into one message.
     fn next_answers(&mut self) -> Vec<Answer> {
-        let (mut parts, mut count) = (0, 0);
+        let (mut total_weight, mut count) = (0, 0);
         for answer in &self.answers {
-            parts += weight(&answer.outcome);
-            if count > 0 && parts > MESSAGE_WEIGHT_MAX {
+            total_weight += weight(&answer.outcome);
+            if count > 0 && total_weight > MESSAGE_WEIGHT_MAX {
                 break;
             }
             count += 1;
@@ -422,10 +429,11 @@ fn answers(tags: &[u64], replies: Result<Vec<Reply>, ProposeError>) -> Vec<Answe
 
 fn outcome(reply: Reply) -> Outcome {
     match reply {
+        // `slot_parts: 1`: the holder gets the whole share of its fallback slot.
         Reply::Leased(leased) => Outcome::Leased { leased, slot_parts: 1 },
         Reply::Acquired(acquired) => Outcome::Acquired(acquired),
         Reply::Refunded(units) => Outcome::Refunded(units),
-        Reply::Reset(held) => Outcome::Reset(held),
+        Reply::Reset(counters_cleared) => Outcome::Reset(counters_cleared),
         Reply::Refused(refusal) => Outcome::Refused(refusal),
     }
 }

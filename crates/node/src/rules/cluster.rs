@@ -25,7 +25,7 @@ pub(crate) struct ClusterRules {
     /// The last version processed, whether accepted or rejected. `None`: the control group's rules are not known yet.
     followed: watch::Sender<Option<RulesVersion>>,
     cache: Option<RuleCache>,
-    /// Set if the files are the source of truth.
+    /// With `--follow-rules`, the task that proposes changes of the rule files.
     pub(crate) follower: OnceLock<Arc<Follower>>,
     /// Keeps this node's changes from conflicting with each other.
     pub(super) rewriting: tokio::sync::Mutex<()>,
@@ -167,9 +167,10 @@ impl InitialRules {
     }
 
     fn contains_rules_of(&self, control: &Control) -> bool {
-        let held = |domain: &Arc<str>| self.0.iter().find(|(name, _)| name == domain).map(|(_, text)| text);
+        let initial_text =
+            |domain: &Arc<str>| self.0.iter().find(|(name, _)| name == domain).map(|(_, text)| text);
         control.rules().iter().all(|(domain, rules)| {
-            held(domain).is_some_and(|text| **text == *StoredOverrides::split(&rules.text).0)
+            initial_text(domain).is_some_and(|text| **text == *StoredOverrides::split(&rules.text).0)
         })
     }
 

@@ -57,6 +57,7 @@ impl ControlWatcher {
                 () = stop.cancelled() => break,
                 changed = phase.changed() => if changed.is_err() { break },
                 () = sleep(INITIAL_RULES_DELAY), if self.awaiting == Some(true) => self.propose_initial_rules().await,
+                // With `--follow-rules`, the `follower` task proposes changes of the rule files.
                 () = next_hangup(&mut self.hangups), if self.rules.follower.get().is_none() => {
                     tracing::info!("the cluster keeps the rules: change them by `leasehold rules apply`");
                 }

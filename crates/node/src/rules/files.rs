@@ -90,7 +90,9 @@ impl FileRules {
         let (mut first, domain_files) =
             build(&in_force, &overrides, &files, versions.first()).map_err(LoadError::Mistakes)?;
         versions.reserve(versions.first()).map_err(LoadError::Mistakes)?;
+        // `since` is when a rule set takes effect.
         first.since = versions.now();
+        // Pushed rules have no files, and arrive later through `replace`.
         if source != Source::Pushed {
             in_force.activate_initial(in_force.with_meters(first, None));
         }
@@ -152,6 +154,7 @@ impl FileRules {
         let path = self.source.path_for(&domain.name, &state.domain_files)?;
         let active = self.in_force.active();
         let existing = active.as_ref().and_then(|active| active.book.domains.get(&domain.name));
+        // `written_source` is a domain's text without the overrides that were set through the API.
         if existing.is_some_and(|existing| *existing.written_source() == *text) {
             return Ok(current);
         }

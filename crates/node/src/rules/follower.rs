@@ -61,7 +61,7 @@ impl Follower {
     }
 
     pub(crate) async fn run(self: Arc<Self>, cluster: Cluster, in_force: Arc<RulesInForce>) {
-        let (mut last, mut polls_apart) = (None, 0_u32);
+        let (mut last, mut polls_out_of_sync) = (None, 0_u32);
         loop {
             sleep(POLL_EVERY).await;
             let Phase::Member(control) = cluster.phase().borrow().clone() else { continue };
@@ -71,12 +71,12 @@ impl Follower {
             let Some(Reading { rules: Ok(rules), .. }) = &last else { continue };
             if changes(&control, rules).is_empty() {
                 self.has_synced.store(true, Ordering::Relaxed);
-                polls_apart = 0;
+                polls_out_of_sync = 0;
             } else if let Err(reason) = self.propose(&cluster, &control, rules).await {
-                polls_apart = polls_apart.wrapping_add(1);
-                if polls_apart.is_multiple_of(POLLS_PER_WARNING) {
+                polls_out_of_sync = polls_out_of_sync.wrapping_add(1);
+                if polls_out_of_sync.is_multiple_of(POLLS_PER_WARNING) {
                     tracing::warn!(reason, "this node's rule files are still not in force");
-                } else if polls_apart == 1 {
+                } else if polls_out_of_sync == 1 {
                     tracing::info!(reason, "this node's rule files are not in force");
                 }
             }
@@ -113,6 +113,7 @@ impl Follower {
         control: &Control,
         rules: &InitialRules,
     ) -> Result<(), String> {
+        // `Figures` is the query for a node's statistics. Its reply includes the digest.
         let others =
             cluster.query_members(MemberQuery::Figures, StatsRequest { rules_max: 0 }.encode()).await;
         let others = others.map_err(|error| error.to_string())?;
@@ -124,7 +125,8 @@ impl Follower {
         }
         let mut expected = control.rules_version();
         for (domain, text) in changes(control, rules) {
-            let stored = StoredOverrides::of(control.rules().get(&domain).map_or("", |held| &held.text));
+            let stored =
+                StoredOverrides::of(control.rules().get(&domain).map_or("", |current| &current.text));
             let text = text.map(|text| stored.append_to(&text)).transpose()?.map(Arc::from);
             let change = RulesChange { domain, text, expected: Some(expected), by: "the rule files".into() };
             let reply = cluster.command(Command::Rules(change), Instant::now() + COMMIT_TIMEOUT).await;
@@ -146,17 +148,17 @@ fn digest(rules: &InitialRules) -> RuleFilesDigest {
 
 /// Each domain that differs, with its new text. Removals come first, to make room at the bound on domains.
 fn changes(control: &Control, rules: &InitialRules) -> Vec<(Arc<str>, Option<Arc<str>>)> {
-    let (held, wanted) = (control.rules(), rules.texts());
-    let without_file = held.iter().filter(|(domain, _)| wanted.iter().all(|(name, _)| name != *domain));
+    let (current, wanted) = (control.rules(), rules.texts());
+    let without_file = current.iter().filter(|(domain, _)| wanted.iter().all(|(name, _)| name != *domain));
     // A domain with stored overrides is emptied, not removed, so that they survive until its file
     // returns.
-    let removed = without_file.map(|(name, held)| {
-        let has_overrides = !StoredOverrides::split(&held.text).1.is_empty();
+    let removed = without_file.map(|(name, current)| {
+        let has_overrides = !StoredOverrides::split(&current.text).1.is_empty();
         (Arc::clone(name), has_overrides.then(|| Arc::<str>::from(format!("domain: '{name}'\nlimits: []\n"))))
     });
     let all = removed.chain(wanted.iter().cloned().map(|(name, text)| (name, Some(text))));
     all.filter(|(name, text)| {
-        held.get(name).map(|held| StoredOverrides::split(&held.text).0) != text.as_deref()
+        current.get(name).map(|current| StoredOverrides::split(&current.text).0) != text.as_deref()
     })
     .collect()
 }

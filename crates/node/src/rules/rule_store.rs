@@ -146,9 +146,9 @@ pub(super) async fn rewrite(
     edit: Arc<Rewrite>,
 ) -> Result<RulesVersion, AdminError> {
     let deadline = Instant::now() + REWRITE_TIMEOUT;
-    let _turn = timeout(REWRITE_TIMEOUT, rules.rewriting.lock()).await;
+    let _rewrite_lock = timeout(REWRITE_TIMEOUT, rules.rewriting.lock()).await;
     if let Some(expected) = expected {
-        follow(rules, expected).await;
+        await_version(rules, expected).await;
     }
     while Instant::now() < deadline {
         let control = control_of(cluster)?;
@@ -164,7 +164,9 @@ pub(super) async fn rewrite(
         let change =
             RulesChange { domain: domain.into(), text, expected: expected.or(Some(current)), by: by.into() };
         match change_cluster(rules, cluster, change).await {
-            Err(AdminError::Conflict { current, .. }) if expected.is_none() => follow(rules, current).await,
+            Err(AdminError::Conflict { current, .. }) if expected.is_none() => {
+                await_version(rules, current).await
+            }
             result => return edited.and(result),
         }
     }
@@ -180,7 +182,7 @@ async fn change_cluster(
     let accepted = cluster.command(Command::Rules(change), Instant::now() + COMMIT_TIMEOUT).await;
     match accepted.map_err(commands::unanswered)? {
         Reply::Rules(version) => {
-            follow(rules, version).await;
+            await_version(rules, version).await;
             Ok(version)
         }
         Reply::Refused(Refusal::RulesConflict(current)) => {
@@ -191,7 +193,7 @@ async fn change_cluster(
 }
 
 /// Waits until this node has processed `version` or a later one.
-async fn follow(rules: &ClusterRules, version: RulesVersion) {
+async fn await_version(rules: &ClusterRules, version: RulesVersion) {
     let mut followed = rules.followed();
     let arrived = followed.wait_for(|followed| followed.is_some_and(|followed| followed >= version));
     if timeout(ACTIVATION_TIMEOUT, arrived).await.is_err() {

@@ -2,7 +2,7 @@
 
 use leasehold_plot::{begin, escape, finish, put};
 
-use super::{Report, RuleSetResult, plain, short};
+use super::{Report, RuleSetResult, printable, short_time};
 use leasehold_terminal::count;
 
 const WIDTH: u64 = 960;
@@ -25,7 +25,7 @@ impl Report {
             page.line("name", &result.headline());
             page.plot(result);
             for key in &result.keys {
-                let (first, last) = (short(&key.first), short(&key.last));
+                let (first, last) = (short_time(&key.first), short_time(&key.last));
                 page.line(
                     "",
                     &format!(
@@ -49,7 +49,7 @@ impl Page {
     }
 
     fn text(&mut self, class: &str, x: u64, text: &str) {
-        let (y, text) = (self.y, escape(&plain(text)));
+        let (y, text) = (self.y, escape(&printable(text)));
         put(&mut self.body, format_args!(r#"<text class="{class}" x="{x}" y="{y}">{text}</text>"#));
     }
 
@@ -62,6 +62,7 @@ impl Page {
         );
     }
 
+    /// The CSS classes: `yes` is allowed, `no` limited, `lane` the background, `soft` grey text, `end` right-aligned.
     fn plot(&mut self, result: &RuleSetResult) {
         let (Some(first), Some(last)) = (result.timeline.first(), result.timeline.last()) else { return };
         let peak =
@@ -78,8 +79,8 @@ impl Page {
             self.bar("yes", x, size(interval.allowed + interval.limited));
             self.bar("no", x, size(interval.limited));
         }
-        self.line("soft", &short(&first.from));
-        self.text("soft end", WIDTH - LEFT, &short(&last.from));
+        self.line("soft", &short_time(&first.from));
+        self.text("soft end", WIDTH - LEFT, &short_time(&last.from));
         self.y += LINE / 2;
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Input, Report, RuleSetResult, plain, short};
+use super::{Input, Report, RuleSetResult, printable, short_time};
 use leasehold_terminal::{self as terminal, count, number, table, text};
 
 const BARS: [char; 9] = ['.', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
@@ -49,7 +49,12 @@ impl Report {
     pub(super) fn headline(&self) -> String {
         let input = &self.input;
         let noun = if input.requests == 1 { "request" } else { "requests" };
-        format!("{} {noun} from {} to {} UTC", count(input.requests), short(&input.from), short(&input.to))
+        format!(
+            "{} {noun} from {} to {} UTC",
+            count(input.requests),
+            short_time(&input.from),
+            short_time(&input.to)
+        )
     }
 
     /// Everything that makes the result incomplete or inexact.
@@ -60,7 +65,7 @@ impl Report {
         warnings.extend(missing.iter().map(|name| {
             format!(
                 "the rules use `{name}`, which no request has; give --set {name}=VALUE, or --map {name}=FIELD with one of: {:.400}",
-                plain(&input.fields.join(", "))
+                printable(&input.fields.join(", "))
             )
         }));
         if self.results.iter().any(|result| !result.keys_exact) {
@@ -105,7 +110,13 @@ impl RuleSetResult {
     fn keys_table(&self) -> String {
         let columns = [text("key"), text("rule"), number("limited"), text("first"), text("last")];
         let rows = self.keys.iter().map(|key| {
-            vec![plain(&key.key), key.rule.clone(), count(key.limited), short(&key.first), short(&key.last)]
+            vec![
+                printable(&key.key),
+                key.rule.clone(),
+                count(key.limited),
+                short_time(&key.first),
+                short_time(&key.last),
+            ]
         });
         table(&columns, rows)
     }
@@ -124,7 +135,7 @@ impl RuleSetResult {
             "limited per {}, peak {} at {}\n{bars}\n",
             self.interval(),
             count(peak.limited),
-            short(&peak.from)
+            short_time(&peak.from)
         ))
     }
 }

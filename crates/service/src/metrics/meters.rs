@@ -56,6 +56,7 @@ struct RuleMeter {
     admitted: [Counter; SOURCES.len()],
     refused: [Counter; SOURCES.len()],
     unidentified: Counter,
+    /// Requests that `on_unavailable` answered without a counter.
     declared: Counter,
     degraded: Counter,
 }

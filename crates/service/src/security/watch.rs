@@ -24,13 +24,13 @@ const WARN_BEFORE_SECONDS: u64 = 14 * DAY_SECONDS;
 const DAY_SECONDS: u64 = 86_400;
 
 /// Returns the Unix time in seconds.
-type Epoch = Arc<dyn Fn() -> u64 + Send + Sync>;
+type UnixClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The task that reloads certificates and API keys.
 pub struct Watch {
     security: Security,
     meters: CertificateMeters,
-    epoch: Epoch,
+    unix_clock: UnixClock,
     certificates: Debounced<Pem>,
     keys: Debounced<String>,
     /// Whether the last new certificate was rejected. It is retried at each poll, because it may not be valid yet.
@@ -71,17 +71,18 @@ impl std::fmt::Debug for Watch {
 impl Watch {
     /// Watches what was just loaded, and starts to count and log its failed handshakes.
     #[must_use]
-    pub fn new(security: Security, meters: CertificateMeters, epoch: Epoch) -> Self {
+    pub fn new(security: Security, meters: CertificateMeters, unix_clock: UnixClock) -> Self {
         if let Some(credentials) = &security.credentials {
-            let (log, epoch) = (FailureLog::new(meters.clone()), Arc::clone(&epoch));
-            credentials.on_failed_handshake(move |failure| log.record(failure, epoch()));
+            let (log, unix_clock) = (FailureLog::new(meters.clone()), Arc::clone(&unix_clock));
+            credentials.on_failed_handshake(move |failure| log.record(failure, unix_clock()));
         }
         let watch = Self {
+            // `first` has the files' contents at startup.
             certificates: Debounced::in_use(security.first.pem.clone()),
             keys: Debounced::in_use(security.first.keys.clone()),
             security,
             meters,
-            epoch,
+            unix_clock,
             refused: false,
             warned_at: None,
         };
@@ -125,7 +126,7 @@ impl Watch {
             return;
         }
         let replaced = content.and_then(|pem| {
-            credentials.replace(&pem, (self.epoch)()).map_err(|error| {
+            credentials.replace(&pem, (self.unix_clock)()).map_err(|error| {
                 let files = self.security.files.tls.as_ref().map(|tls| tls.part(error.part));
                 let (field, path) =
                     files.map_or(("tls", String::new()), |(field, path)| (field, path.display().to_string()));
@@ -175,7 +176,7 @@ impl Watch {
     /// Warns once a day until the certificate is replaced.
     fn warn_of_expiry(&mut self) {
         let Some(credentials) = &self.security.credentials else { return };
-        let now = (self.epoch)();
+        let now = (self.unix_clock)();
         let (own, ca) = (credentials.not_after().unwrap_or(u64::MAX), credentials.ca_not_after());
         let left = own.min(ca).saturating_sub(now);
         let warned = self.warned_at.is_some_and(|at| now.saturating_sub(at) < DAY_SECONDS);

@@ -52,8 +52,8 @@
 //!
 //! `granted` and `returned` count the tokens that its nodes leased and gave back. `lent` counts those subleased to
 //! sidecars, and `stranded` the subleased ones that were never reported. `asks` counts lease requests, and `far_messages`
-//! the messages sent to leaders in other regions. `round_trip_us` is to the region's nearest node. Unknown values are
-//! `null`.
+//! the messages sent to leaders in other regions. `held_keys` counts the counters with a lease. `round_trip_us` is to the
+//! region's nearest node. Unknown values are `null`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

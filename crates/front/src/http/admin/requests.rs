@@ -45,6 +45,7 @@ async fn lookup<D: Decider + Admin>(
         query.map_err(|_| Problem::field("domain", "name the request's domain: ?domain=DOMAIN"))?;
     bounds::request_id(&id)?;
     bounds::domain(&domain)?;
+    // `recall` reads the reply caches. It is unrelated to the recall of leases.
     let status = admin.recall(admin.request_id(&domain, &id)).await?;
     let parts: Vec<Value> = status.parts.iter().map(part_json).collect();
     Ok(json(&json!({ "parts": parts, "shards_unanswered": status.shards_unanswered })))

@@ -29,6 +29,9 @@
 //! }
 //! ```
 //!
+//! `violations` counts failures of token conservation, and `excess_max` is the most by which a counter exceeded its
+//! capacity. `error` is the margin of `requests`, and `unlisted_max` bounds the requests of any untracked key.
+//!
 //! Top keys cover all nodes, or only the responding one with `&this_node=true`. With `&show_values=true`, on a node that
 //! records them, `values` is an object such as `{ "user": "ann" }`. Unknown values are `null`.
 

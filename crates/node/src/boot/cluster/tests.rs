@@ -89,7 +89,7 @@ fn invalid_initial_rules_fail_before_anything_is_opened() {
     let with = |rules: Option<PathBuf>| {
         prepare(&Config { rules, ..Config::default() }, &cluster, StartOptions::default())
     };
-    assert!(with(None).expect("none are fine").first.texts().is_empty());
+    assert!(with(None).expect("none are fine").initial_rules.texts().is_empty());
     assert!(matches!(with(Some("no/such.yaml".into())), Err(StartError::ReadRules { .. })));
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("d.yaml");
