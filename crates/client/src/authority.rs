@@ -49,6 +49,7 @@ impl Default for AuthoritySettings {
 #[derive(Debug)]
 pub struct LeaseAuthority<U: Upstream> {
     holder: Holder<U>,
+    /// Detects the keys that are busy enough for a lease.
     heat: Heat,
     meters: Meters,
     timeout: Duration,
@@ -316,6 +317,7 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         decides
     }
 
+    /// Decides from the fallback reserves.
     fn stand_in(
         &self,
         acquire: &Acquire,
@@ -341,7 +343,7 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
     }
 }
 
-/// A demand's limit and terms. A proposal has both for each; a broken one is refused by its owner.
+/// A demand's limit and lease settings. A proposal has both for each; a broken one is refused by its owner.
 fn limit_of<'a>(
     demand: &Demand,
     limits: &'a [LimitSpec],

@@ -406,17 +406,20 @@ impl Host for ActiveRules {
         Readiness::NotReady("no node has sent its rules yet".to_owned())
     }
 
+    /// A client records no metrics here or in `unmatched`.
     fn decided(&self, (): &(), _: &Answer, _: Nanos) {}
 
+    /// Samples the request's keys, for the node's list of top keys.
     fn asked(&self, active: &Active<()>, request: &Request<'_>, answer: &Answer) {
         if let Some(keys) = self.sampler() {
-            let asked = top_keys::key_samples(active.region.as_ref(), request, answer);
-            asked.into_iter().for_each(|key| keys.note(key));
+            let samples = top_keys::key_samples(active.region.as_ref(), request, answer);
+            samples.into_iter().for_each(|key| keys.note(key));
         }
     }
 
     fn unmatched(&self, _: bool) {}
 
+    /// Called when the domain has no room for another counter.
     fn full(&self, domain: &str) {
         tracing::debug!(domain, "the domain has reached its counter limit");
     }

@@ -88,7 +88,7 @@ impl<U: Upstream> Handle<U> {
                     if cost > 0
                         && let Some(keys) = self.client.active_rules().sampler()
                     {
-                        note(keys, &resolved, known);
+                        record_sample(keys, &resolved, known);
                     }
                     return known;
                 }
@@ -147,7 +147,7 @@ impl<U: Upstream> Handle<U> {
 
 /// Records a sampled request for the top-keys list.
 #[cold]
-fn note(keys: &KeySamples, resolved: &Resolved, decision: LocalDecision) {
+fn record_sample(keys: &KeySamples, resolved: &Resolved, decision: LocalDecision) {
     let (Some(rule), Some(key)) = (&resolved.rule, resolved.reported.or(resolved.counter)) else { return };
     let (domain, rule) = (Arc::clone(&rule.domain), Arc::clone(&rule.name));
     keys.note(KeySample {
@@ -175,6 +175,7 @@ fn resolve<U: Upstream>(client: &Client<U>, domain: &str, attributes: &[(String,
     let counter = client.active_rules().active().and_then(|active| {
         let matched = active.book.matching(domain, &borrowed(attributes))?;
         let [only] = &matched[..] else { return None };
+        // `owner()` is the limit that the owner enforces: the rule's, less any fallback reserve.
         let leasable = |key: &Key| {
             !only.rule.shadow && client.authority().is_leasable(*key, only.owner(), &LeaseSettings::of(only))
         };

@@ -119,6 +119,7 @@ impl<U: Upstream> Holder<U> {
             ..settings
         };
         let edge = upstream.edge();
+        // Leases shrink as a slowly refilling counter runs low.
         let wallet = |number: u128| {
             Wallet::new(edge, session | number, each)
                 .shrinking(|policy: &LeasePolicy| RefillSpeed::of(&policy.spec.limit))
@@ -246,19 +247,19 @@ impl<U: Upstream> Holder<U> {
         }
     }
 
-    /// See [`leasehold_lease::Wallet::pin`].
+    /// Keeps tokens just taken from a cell out of usage reports, so that they can still be put back.
     pub(crate) fn pin(&self, key: Key, units: u64, from: Generation) -> Option<leasehold_lease::LeaseId> {
         let now = self.now();
         self.shared.with_key(key, now, |state| state.wallet.pin(key, units, from, now))
     }
 
-    /// See [`leasehold_lease::Wallet::unpin`].
+    /// Spends pinned tokens, or puts them back.
     pub(crate) fn unpin(&self, key: Key, units: u64, lease: leasehold_lease::LeaseId, is_spent: bool) {
         let now = self.now();
         self.shared.with_key(key, now, |state| state.wallet.unpin(key, units, lease, is_spent, now));
     }
 
-    /// See [`Wallet::handle_notice`].
+    /// Acts on an owner's notice, and returns the recalls to pass on to children.
     pub(crate) fn notify(&self, notice: Notice) -> Vec<Notice> {
         self.shared.notify(notice)
     }
@@ -321,7 +322,9 @@ impl<U: Upstream> Holder<U> {
 pub(crate) enum Spent {
     Taken {
         left: u64,
+        /// The cell is below its low-water mark.
         low: bool,
+        /// Identifies this filling of the cell, for putting the tokens back.
         generation: Generation,
         known: CounterEstimate,
     },
@@ -335,6 +338,7 @@ impl Spent {
     pub(crate) fn from(cell: KeyCell<'_>, cost: u64, now: BootTime) -> Self {
         match cell.spend(cost, now) {
             Spend::Taken { left, low, generation, known } => Self::Taken { left, low, generation, known },
+            // The cell has too few tokens, or its lease has expired.
             Spend::Short | Spend::Over => cell.refuse(cost, now).map_or(Self::Miss, Self::Denied),
         }
     }
@@ -411,6 +415,7 @@ fn add(sum: &mut Totals, one: Totals) {
     sum.granted += granted;
     sum.returned += returned;
     sum.put_back_lost += put_back_lost;
+    // Tokens that an owner charged for requests that no longer waited.
     sum.sync_lost += sync_lost;
     sum.waited += waited;
     sum.sub_leases += sub_leases;

@@ -85,7 +85,7 @@ struct Shared {
     round_trip_ns: AtomicU64,
     samples: Arc<KeySamples>,
     notices: broadcast::Sender<Notice>,
-    /// The report that waits to be sent.
+    /// The report of decision counts that waits to be sent.
     decisions: Mutex<Option<Decisions>>,
     rules: watch::Sender<Option<Arc<KnownRules>>>,
     /// Graceful shutdown: reject new requests and finish the pending ones.
@@ -207,7 +207,7 @@ impl NodeStream {
         match outcome {
             Outcome::Acquired(acquired) => Ok(Reply::Acquired(acquired)),
             Outcome::Refunded(units) => Ok(Reply::Refunded(units)),
-            Outcome::Reset(held) => Ok(Reply::Reset(held)),
+            Outcome::Reset(had_usage) => Ok(Reply::Reset(had_usage)),
             Outcome::Refused(refusal) => Ok(Reply::Refused(refusal)),
             Outcome::Unanswered(UndecidedReason::Overloaded) if self.shared.is_closed() => {
                 Err(ProposeError::Overloaded(CLOSED))
@@ -305,6 +305,7 @@ impl Upstream for NodeStream {
                 let _ = answers.send(UpstreamAnswer { id, outcome });
                 continue;
             };
+            // The responses to lease requests share one channel.
             let responder = Responder::Pool { id, answers: answers.clone() };
             let traced = operation.with_trace(trace);
             self.shared.put(deadline, responder, |pending, responder| {
@@ -346,6 +347,7 @@ impl Upstream for NodeStream {
         shards.map_or(ShardId(0), |shards| shards.of(key))
     }
 
+    /// Whether the counter's owner is in the node's region.
     fn is_near(&self, key: Key) -> bool {
         self.shared.rules.borrow().as_ref().is_some_and(|known| known.is_home(key))
     }
@@ -354,6 +356,7 @@ impl Upstream for NodeStream {
         self.shared.status.away(Instant::now())
     }
 
+    /// The buffer for key samples, which feed the node's list of top keys.
     fn asked_keys(&self) -> Option<Arc<KeySamples>> {
         Some(Arc::clone(&self.shared.samples))
     }

@@ -24,7 +24,7 @@ use crate::breaker::Breaker;
 use crate::deadline::{CallResult, Deadline};
 use crate::plan::{Plan, Planner, SourcedDecisions};
 use crate::region::{self, counter};
-use crate::shaping::Holds;
+use crate::shaping::DelayedAnswers;
 use crate::{
     Active, Authority, CheckError, CheckOptions, Decider, Host, Proposal, ProposalReply, Readiness, Region,
     Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Usage, bounds,
@@ -34,7 +34,7 @@ use crate::{
 /// second retry is rare. Beyond this, the request fails as overloaded.
 const ROUNDS_MAX: u32 = 3;
 
-const NO_USAGE: &str = "the counter's owner takes no reports or refunds; they need feature level 4, so upgrade all nodes \
+const USAGE_UNSUPPORTED: &str = "the counter's owner takes no reports or refunds; they need feature level 4, so upgrade all nodes \
                         and run `leasehold feature-level raise`";
 
 /// Decides requests with the rules of a [`Host`] and the counters of an [`Authority`].
@@ -44,7 +44,9 @@ pub struct Engine<A, H> {
     authority: Arc<A>,
     demands_max: usize,
     breaker: Breaker,
-    holds: Holds,
+    /// The answers that wait for a shaper's turn.
+    delayed: DelayedAnswers,
+    /// The counters of `best_effort` rules.
     local: OnceLock<Local>,
 }
 
@@ -56,7 +58,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             authority,
             demands_max,
             breaker: Breaker::new(),
-            holds: Holds::new(),
+            delayed: DelayedAnswers::new(),
             local: OnceLock::new(),
         }
     }
@@ -135,13 +137,13 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
             counters.iter().for_each(|&(key, _)| local.counters.forget(key));
         }
         let deadline = Deadline::within(Instant::now(), self.authority.patience());
-        let mut held = 0_u32;
+        let mut had_usage = 0_u32;
         // With their shares, the counters can be more than one command may name.
         for keys in keys.chunks(self.demands_max.max(1)) {
             let commands = vec![Command::Reset(Reset { keys: keys.to_vec() })];
             let proposal = Proposal { batch: Batch { commands, ..Batch::default() }, terms: Vec::new() };
             match self.authority.propose(proposal, deadline.0).await.map_err(overloaded)?.reply {
-                Reply::Reset(part) => held = held.saturating_add(part),
+                Reply::Reset(part) => had_usage = had_usage.saturating_add(part),
                 Reply::Acquired(_) | Reply::Refunded(_) | Reply::Refused(_) | Reply::Leased(_) => {
                     return Err(bounds::invalid(
                         "attributes",
@@ -150,7 +152,7 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
                 }
             }
         }
-        Ok(held.min(u32::try_from(counters.len()).unwrap_or(held)))
+        Ok(had_usage.min(u32::try_from(counters.len()).unwrap_or(had_usage)))
     }
 
     fn request_id(&self, domain: &str, text: &str) -> RequestId {
@@ -214,6 +216,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             if status != PlanStatus::KeysFull {
                 return Ok(status);
             }
+            // Tells the host, for its metrics, that the domain is at its key limit.
             self.host.full(planner.request.domain);
             if plan.has_holds() {
                 plan.refuse_at_key_bound();
@@ -308,7 +311,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             CallResult::Answered(ProposalReply { reply: Reply::Refused(Refusal::Malformed), .. })
                 if records_usage =>
             {
-                Err(bounds::invalid("cost", NO_USAGE))
+                Err(bounds::invalid("cost", USAGE_UNSUPPORTED))
             }
             CallResult::Answered(proposed) => record_reply(plan, proposed),
             CallResult::Unreachable => Ok(PlanStatus::Unreachable),
@@ -410,10 +413,10 @@ fn record_reply(
     match reply {
         Reply::Acquired(mut acquired) => {
             // A hold refuses only while an earlier reservation under the same request id is open.
-            if acquired.decisions.iter().skip(plan.shown()).any(|hold| !hold.allowed) {
+            if acquired.decisions.iter().skip(plan.demands_without_holds()).any(|hold| !hold.allowed) {
                 return Err(CheckError::RequestIdReused);
             }
-            acquired.decisions.truncate(plan.shown());
+            acquired.decisions.truncate(plan.demands_without_holds());
             plan.taken(&SourcedDecisions { acquired, sources });
         }
         Reply::Refused(Refusal::RequestIdReused) => return Err(CheckError::RequestIdReused),

@@ -73,15 +73,15 @@ impl SourcedDecisions {
 
     /// Replaces each allowing decision with a peek's, because its charge will not happen. Denials, which come from shadow
     /// rules here, are kept.
-    pub(crate) fn replace_with_peeks(&mut self, seen: &Self) {
-        if self.sources.len() < seen.sources.len() {
-            self.sources.resize(seen.sources.len(), Source::Owner);
+    pub(crate) fn replace_with_peeks(&mut self, peeks: &Self) {
+        if self.sources.len() < peeks.sources.len() {
+            self.sources.resize(peeks.sources.len(), Source::Owner);
         }
-        let admitted = self.acquired.decisions.iter_mut().zip(&seen.acquired.decisions).enumerate();
-        for (index, (asked, seen_one)) in admitted.filter(|(_, (asked, _))| asked.allowed) {
-            *asked = *seen_one;
+        let admitted = self.acquired.decisions.iter_mut().zip(&peeks.acquired.decisions).enumerate();
+        for (index, (previewed, peek_decision)) in admitted.filter(|(_, (previewed, _))| previewed.allowed) {
+            *previewed = *peek_decision;
             if let Some(source) = self.sources.get_mut(index) {
-                *source = seen.sources.get(index).copied().unwrap_or_default();
+                *source = peeks.sources.get(index).copied().unwrap_or_default();
             }
         }
     }
@@ -92,7 +92,7 @@ impl SourcedDecisions {
 struct Slot {
     descriptor: usize,
     /// The index among the descriptor's matched rules.
-    place: usize,
+    match_index: usize,
     peek: bool,
     /// Present if the demand is reserved.
     hold: Option<NonZeroU64>,
@@ -100,7 +100,7 @@ struct Slot {
 
 impl Slot {
     const fn position(self) -> (usize, usize) {
-        (self.descriptor, self.place)
+        (self.descriptor, self.match_index)
     }
 }
 
@@ -159,7 +159,11 @@ impl Plan {
     /// Every match with its position, repeats aside.
     fn answers(&self) -> impl Iterator<Item = ((usize, usize), &RuleAnswer)> {
         let all = self.descriptors.iter().enumerate().flat_map(|(descriptor, answer)| {
-            answer.matched.iter().enumerate().map(move |(place, answer)| ((descriptor, place), answer))
+            answer
+                .matched
+                .iter()
+                .enumerate()
+                .map(move |(match_index, answer)| ((descriptor, match_index), answer))
         });
         all.filter(|(position, _)| {
             self.repeats.binary_search_by_key(position, |(slot, _)| slot.position()).is_err()
@@ -203,9 +207,9 @@ impl Plan {
     }
 
     /// Marks the demands with these indices as unavailable, because they would hit the key limit.
-    pub(crate) fn no_room_for(&mut self, places: &[usize]) {
-        for &place in places {
-            self.answer_mut(place).set_at_key_bound();
+    pub(crate) fn no_room_for(&mut self, indices: &[usize]) {
+        for &index in indices {
+            self.answer_mut(index).set_at_key_bound();
         }
     }
 
@@ -223,14 +227,14 @@ impl Plan {
 
     /// Drops the demands that need a new counter and fail closed. Their outcome stays `Unavailable`.
     pub(crate) fn drop_new_counters(&mut self, peeks: &[Decision]) {
-        let given_up: Vec<_> =
+        let dropped: Vec<_> =
             peeks.iter().enumerate().map(|(index, peek)| self.needs_room(index, peek)).collect();
-        for index in (0..given_up.len()).filter(|&index| given_up[index]) {
+        for index in (0..dropped.len()).filter(|&index| dropped[index]) {
             self.answer_mut(index).set_at_key_bound();
         }
-        let mut each = given_up.iter();
+        let mut each = dropped.iter();
         self.demands.retain(|_| each.next() != Some(&true));
-        let mut each = given_up.iter();
+        let mut each = dropped.iter();
         self.slots.retain(|_| each.next() != Some(&true));
     }
 
@@ -321,11 +325,11 @@ impl Plan {
     }
 
     fn at(&self, slot: Slot) -> &RuleAnswer {
-        &self.descriptors[slot.descriptor].matched[slot.place]
+        &self.descriptors[slot.descriptor].matched[slot.match_index]
     }
 
     fn at_mut(&mut self, slot: Slot) -> &mut RuleAnswer {
-        &mut self.descriptors[slot.descriptor].matched[slot.place]
+        &mut self.descriptors[slot.descriptor].matched[slot.match_index]
     }
 
     pub(crate) fn into_answer(mut self) -> Answer {

@@ -46,7 +46,7 @@ pub(crate) struct Part {
     pub(crate) rule: Arc<str>,
     pub(crate) kind: Kind,
     pub(crate) key: Key,
-    /// See [`leasehold_shard::hold_key`].
+    /// Derives the hold's key from the counter's: see [`leasehold_shard::hold_key`].
     pub(crate) hold: u64,
     pub(crate) reserved: u64,
     /// The counter's usage just afterwards.
@@ -68,6 +68,7 @@ impl Reservation {
     /// A domain without rules has no secret, and its reservations have no parts.
     pub(crate) fn new(domain: &str, parts: Vec<Part>, secret: Option<&DomainSecret>) -> Self {
         let unsigned = Self { domain: domain.to_owned(), parts, mac: 0 };
+        // `session` is the domain's keyed hash.
         Self { mac: secret.map_or(0, |secret| secret.session(&unsigned.payload())), ..unsigned }
     }
 

@@ -16,9 +16,9 @@ const HELD_MAX: usize = 512;
 
 /// The answers that wait for their turn.
 #[derive(Debug)]
-pub(crate) struct Holds(Semaphore);
+pub(crate) struct DelayedAnswers(Semaphore);
 
-impl Holds {
+impl DelayedAnswers {
     pub(crate) const fn new() -> Self {
         Self(Semaphore::const_new(HELD_MAX))
     }

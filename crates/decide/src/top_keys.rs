@@ -135,10 +135,10 @@ impl TopKeys {
     }
 
     /// Adds samples that another process reports only to this one. They carry no attribute values.
-    pub fn record_remote(&self, now: BootTime, asked: &KeySample) {
+    pub fn record_remote(&self, now: BootTime, sample: &KeySample) {
         let mut recent = self.lock();
         recent.rotate(now);
-        recent.record(asked, Values::default);
+        recent.record(sample, Values::default);
     }
 
     /// Returns up to `most` top keys, optionally of one domain, and the length of time that they cover.
@@ -203,7 +203,7 @@ fn for_each_key<'a>(
 ) {
     for (descriptor, answered) in request.descriptors.iter().zip(&answer.descriptors) {
         for answered in answered.matched.iter().filter(|_| descriptor.cost > 0) {
-            if let Some(key) = asked(region, descriptor, answered) {
+            if let Some(key) = counter_key(region, descriptor, answered) {
                 record(descriptor, answered, key);
             }
         }
@@ -216,7 +216,7 @@ fn single_sample(answered: &RuleAnswer, key: Key) -> KeySample {
 }
 
 /// The counter that a matched rule uses for a descriptor.
-fn asked(region: Option<&Region>, descriptor: &Descriptor<'_>, answered: &RuleAnswer) -> Option<Key> {
+fn counter_key(region: Option<&Region>, descriptor: &Descriptor<'_>, answered: &RuleAnswer) -> Option<Key> {
     let rule = &answered.rule;
     if rule.name.is_empty() {
         return None;
@@ -254,13 +254,13 @@ impl Recent {
         self.began = Some(now);
     }
 
-    fn record(&mut self, asked: &KeySample, values: impl FnOnce() -> Values) {
-        let name = (Arc::clone(&asked.domain), Arc::clone(&asked.rule));
+    fn record(&mut self, sample: &KeySample, values: impl FnOnce() -> Values) {
+        let name = (Arc::clone(&sample.domain), Arc::clone(&sample.rule));
         if self.rules.len() >= RULES_MAX && !self.rules.contains_key(&name) {
             return;
         }
         let windows = self.rules.entry(name).or_default();
-        windows.now.record_many(asked.key, asked.drawn, asked.refused, values);
+        windows.now.record_many(sample.key, sample.drawn, sample.refused, values);
     }
 
     fn window(&self, now: BootTime) -> Nanos {

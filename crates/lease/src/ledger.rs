@@ -36,6 +36,7 @@ pub struct Ledger {
     /// The next expiry of each key.
     expiries: BTreeSet<(Stamp, Key)>,
     slots: Slots,
+    /// The next lease id.
     next: u64,
     totals: Totals,
     /// Leases plus holder entries, over all keys.
@@ -248,11 +249,11 @@ impl Ledger {
         let out = entry.map_or(0, |entry| entry.outstanding().units());
         let excess = excess(limit, leased.remaining, out);
         self.excess_max = self.excess_max.max(excess);
-        let coupled = excess == 0;
+        let is_within_capacity = excess == 0;
         let conserved = self.totals.conserved() && entry.is_none_or(KeyEntry::conserves);
         debug_assert!(conserved, "granted = spent + returned + lapsed + live: {:?}", self.totals);
-        debug_assert!(coupled, "{} left and {out} out of {}", leased.remaining, limit.cap());
-        self.violations += u64::from(!(coupled && conserved));
+        debug_assert!(is_within_capacity, "{} left and {out} out of {}", leased.remaining, limit.cap());
+        self.violations += u64::from(!(is_within_capacity && conserved));
     }
 }
 

@@ -116,7 +116,8 @@ impl Recalls {
 
     /// Reviews the response to a lease request that needed `need` tokens immediately.
     pub fn review_lease(&mut self, counter: Counter<'_>, need: u64, leased: &mut LeaseReply) {
-        // `need` sums many requests, so even one returned token can admit one of them.
+        // `sync` is the part of `need` that was granted. `need` sums many requests, so even one returned token can
+        // admit one of them.
         let cause = (leased.sync < need).then(|| self.cause(counter, 1));
         if let Some(cause) = cause {
             leased.retry_after = leased.retry_after.map(|retry| cause.retry_after(retry));
@@ -249,7 +250,7 @@ impl Cause {
 }
 
 impl RefillSpeed {
-    /// The pace of a limit.
+    /// The refill speed of a limit.
     #[must_use]
     pub fn of(limit: &Limit) -> Self {
         match u128::from(limit.n()) * u128::from(Nanos::from_secs(1).0) / u128::from(limit.period().0) {

@@ -60,6 +60,7 @@ use crate::{EdgeId, LeaseId, LeaseReply, LeaseRequest};
 #[derive(Debug)]
 pub struct Wallet<L> {
     shared: Shared,
+    /// Allocates the cells.
     slab: Slab,
     session: u128,
     next_seq: u64,
@@ -73,7 +74,7 @@ pub struct Wallet<L> {
     in_flight_keys: BTreeMap<u64, Key>,
     replies: Replies,
     /// See [`Wallet::shrinking`].
-    pace: fn(&L) -> RefillSpeed,
+    refill_speed: fn(&L) -> RefillSpeed,
 }
 
 impl<L: Clone> Wallet<L> {
@@ -87,7 +88,7 @@ impl<L: Clone> Wallet<L> {
             events: VecDeque::new(),
             round_trip: None,
             draining: false,
-            charges_in_part: true,
+            allows_partial_charges: true,
             answered: Vec::new(),
             sub_leases: 0,
             sub_lease_base: Key::from_u128(session).low,
@@ -103,22 +104,22 @@ impl<L: Clone> Wallet<L> {
             ready: VecDeque::new(),
             in_flight_keys: BTreeMap::new(),
             replies: Replies::default(),
-            pace: |_| RefillSpeed::Fast,
+            refill_speed: |_| RefillSpeed::Fast,
         }
     }
 
     /// Sizes leases by what their counter has left, also before any recall: always for [`RefillSpeed::Slow`], and for
     /// [`RefillSpeed::Medium`] while a key is so new that its demand may be a single burst.
     #[must_use]
-    pub fn shrinking(self, pace: fn(&L) -> RefillSpeed) -> Self {
-        Self { pace, ..self }
+    pub fn shrinking(self, refill_speed: fn(&L) -> RefillSpeed) -> Self {
+        Self { refill_speed, ..self }
     }
 
     /// Denies a multi-token request that no lease covers, for a caller that then makes an exact check. By default the
     /// owner is asked to charge the tokens, which wastes them if only some are available.
     #[must_use]
     pub const fn without_partial_charges(mut self) -> Self {
-        self.shared.charges_in_part = false;
+        self.shared.allows_partial_charges = false;
         self
     }
 
@@ -142,7 +143,7 @@ impl<L: Clone> Wallet<L> {
         entry.refresh(shared, now);
         entry.demand.add(cost, now);
         entry.used_at = now;
-        let checked = if entry.spend(cost, now) {
+        let check_outcome = if entry.spend(cost, now) {
             CheckOutcome::Answered(entry.taken(TokenSource::Lease, now))
         } else if entry.is_denied(now) && entry.leases.held(now) == 0 {
             CheckOutcome::Answered(entry.cached_denial(now))
@@ -155,15 +156,17 @@ impl<L: Clone> Wallet<L> {
                 requester: Requester::Request(ticket),
                 need: cost,
                 extra: 0,
+                // Whether the owner is to charge the tokens directly, instead of leasing them.
                 exact: cost <= 1,
                 deadline,
+                // No lease request includes this waiter yet.
                 asked: false,
                 recall: None,
             });
             CheckOutcome::Waiting(ticket)
         };
         self.review(key, now);
-        checked
+        check_outcome
     }
 
     /// Handles a cell that has fallen below its low-water mark.
@@ -221,7 +224,7 @@ impl<L: Clone> Wallet<L> {
         let waiters_max = self.shared.settings.waiters_max;
         let Some(entry) = self.keys.get_mut(&key) else { return CheckOutcome::NoRoom };
         entry.refresh(&mut self.shared, now);
-        let checked = if entry.leases.held(now) > 0 {
+        let check_outcome = if entry.leases.held(now) > 0 {
             CheckOutcome::Answered(entry.taken(TokenSource::Lease, now))
         } else if entry.awaits_lease() && entry.waiters.len() < waiters_max {
             let ticket = Ticket(self.next_ticket);
@@ -242,7 +245,7 @@ impl<L: Clone> Wallet<L> {
             CheckOutcome::NoRoom
         };
         self.review(key, now);
-        checked
+        check_outcome
     }
 
     /// Handles the owner's response. Returns `false`, and ignores it, if the request is no longer in flight.
@@ -346,12 +349,12 @@ impl<L: Clone> Wallet<L> {
         if !self.open(ask.key, limit, now) {
             return SubLeaseOutcome::NoRoom;
         }
-        let lent = self.sub_lease(id, ask, deadline, now);
-        if let SubLeaseOutcome::Answered(leased) = lent {
+        let outcome = self.sub_lease(id, ask, deadline, now);
+        if let SubLeaseOutcome::Answered(leased) = outcome {
             self.replies.remember(id, leased, self.shared.settings.child_replies_max, now);
         }
         self.review(ask.key, now);
-        lent
+        outcome
     }
 
     fn sub_lease(
@@ -496,8 +499,8 @@ impl<L: Clone> Wallet<L> {
 
     /// Creates the key's entry, or updates its limit. Returns `false` if the wallet is full.
     fn open(&mut self, key: Key, limit: &L, now: BootTime) -> bool {
-        let pace = (self.pace)(limit);
-        let slow = pace == RefillSpeed::Slow;
+        let refill_speed = (self.refill_speed)(limit);
+        let slow = refill_speed == RefillSpeed::Slow;
         if let Some(entry) = self.keys.get_mut(&key) {
             entry.limit = limit.clone();
             entry.is_outdated = false;
@@ -510,7 +513,7 @@ impl<L: Clone> Wallet<L> {
         let Some(held) = self.slab.open(key) else { return false };
         let mut entry = Entry::new(limit.clone(), held, now);
         entry.slow = slow;
-        if pace == RefillSpeed::Medium {
+        if refill_speed == RefillSpeed::Medium {
             entry.expect_scarcity(now);
         }
         self.keys.insert(key, entry);
@@ -540,7 +543,7 @@ impl<L: Clone> Wallet<L> {
             self.timers.remove(&(timer, key));
         }
         if remove {
-            self.slab.close(entry.leases.held_cell());
+            self.slab.close(entry.leases.cell_handle());
             self.keys.remove(&key);
             return;
         }

@@ -59,6 +59,7 @@ impl Limit {
     }
 
     /// Whether a check of `cost` units under this limit may be answered before it is committed.
+    /// `Overdraw` is a post-paid check, and `Count` one that is charged even if refused.
     #[must_use]
     pub fn fits_allowance(&self, cost: u64) -> bool {
         self.commit_mode() == CommitMode::WriteBehind

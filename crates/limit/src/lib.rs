@@ -24,7 +24,7 @@ pub use algorithm::{Surplus, TransferableUsage};
 pub use commit::{CommitMode, UNCOMMITTED_LOSS_MAX};
 pub use decision::{Decision, RetryAfter, TokenRequest};
 pub use key::{DomainSecret, KeyBuilder, KeySecret, RuleKeys, region_bits, rule_key};
-/// Moved to a crate of its own.
+/// The connection limits of listeners, under their released path.
 #[doc(hidden)]
 pub use leasehold_connections as slots;
 pub use operation::Operation;

@@ -1,4 +1,6 @@
 //! Applies one command: checks the reply cache, evaluates, stores the result, caches the reply and sweeps.
+//!
+//! The `export_*` calls queue a change for the other regions.
 
 use leasehold_limit::{Limit, Operation, State};
 use leasehold_model::{Key, Nanos, RequestId, Stamp, TenantId};
@@ -8,7 +10,7 @@ use crate::hash::{fingerprint_acquire, fingerprint_refund};
 use crate::intern::StoredLimit;
 use crate::replication::is_pending;
 use crate::replies::{CachedReply, weight};
-use crate::table::Held;
+use crate::table::StateRef;
 use crate::{
     Acquire, Acquired, Command, LimitSpec, Refund, RefundItem, Refusal, Reply, Reset, Shard, Uncommitted,
 };
@@ -21,7 +23,8 @@ const EXPIRE_PER_COMMAND: usize = 16;
 /// than one in this many of its reply slots. It merely gives a retry the same decisions, and a
 /// flood of refusals must not fill a shared limit's shard.
 const REFUSED_ELSEWHERE_DIVISOR: u32 = 8;
-/// The same for an acquire that only claims its id. Claims go to every shard, so one caller could otherwise fill them all.
+/// The same for an acquire that only claims its id (`Operation::Bind`). Claims go to every shard, so one caller could
+/// otherwise fill them all.
 const CLAIM_DIVISOR: u32 = 2;
 
 /// An acquire that has been evaluated but not applied.
@@ -60,6 +63,7 @@ impl Shard {
             return refused(Refusal::Malformed);
         }
         let fingerprint = acquire.id.map_or(0, |_| fingerprint_acquire(limits, acquire));
+        // A retry gets its first reply, from this region or another. The refund of a refused check is void.
         if let Some(id) = acquire.id
             && let Some(reply) = self
                 .replies
@@ -106,10 +110,10 @@ impl Shard {
     }
 
     fn keeps_denial(&self, limits: &[LimitSpec], acquire: &Acquire, tenant: TenantId) -> bool {
-        let elsewhere =
+        let is_refused_by_other_shard =
             acquire.demands.last().is_some_and(|last| last.operation(limits) == Operation::BindRefused);
         let spare = self.bounds.replies_per_tenant_max / REFUSED_ELSEWHERE_DIVISOR;
-        acquire.remember_denial && (!elsewhere || self.replies.of(tenant) < spare)
+        acquire.remember_denial && (!is_refused_by_other_shard || self.replies.of(tenant) < spare)
     }
 
     fn acquire(&mut self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {
@@ -122,8 +126,8 @@ impl Shard {
         for touched in touched {
             self.commit(limits, touched, at);
         }
-        for (key, asked) in lockouts {
-            self.record_refusal(key, &limits[asked], at);
+        for (key, limit_index) in lockouts {
+            self.record_refusal(key, &limits[limit_index], at);
         }
         for demand in acquire.demands.iter().filter(|_| open.has_holds) {
             demand.spec(limits).and_then(|spec| self.apply_to_reservation(demand, spec, at));
@@ -139,6 +143,7 @@ impl Shard {
     pub(crate) fn commit(&mut self, limits: &[LimitSpec], touched: Touched, at: Stamp) {
         let Touched { key, limit_ref, state, taken, carried, .. } = touched;
         self.drop_expired_leases(key, at);
+        // A *wide* state is too large to copy, and is charged in place.
         let Some(state) = state else {
             let LimitRef::Stored(id) = limit_ref else { return };
             let limit = &self.limits.get(id).spec.limit;
@@ -149,8 +154,8 @@ impl Shard {
             LimitRef::Stored(id) => {
                 self.table.put(key, id, state);
             }
-            LimitRef::InBatch(asked) => {
-                let spec = LimitSpec { limit: limits[asked].limit.stored(), ..limits[asked] };
+            LimitRef::InBatch(limit_index) => {
+                let spec = LimitSpec { limit: limits[limit_index].limit.stored(), ..limits[limit_index] };
                 let id = self.limits.take(&StoredLimit { spec, carried });
                 if let Some(before) = self.table.put(key, id, state) {
                     self.limits.release(before);
@@ -198,14 +203,16 @@ impl Shard {
         }
         // A charge under a previous limit would be credited at the wrong refill rate. Older replicas also refuse the
         // charge that introduced the new limit, and must reach the same state.
-        let is_current = self.replication.is_enabled();
-        if *carried > Stamp::ZERO && item.charged_at <= *carried && !(is_current && item.charged_at >= *since)
+        let has_level_10 = self.replication.is_enabled();
+        if *carried > Stamp::ZERO
+            && item.charged_at <= *carried
+            && !(has_level_10 && item.charged_at >= *since)
         {
             return 0;
         }
         let mut state = counter.state.into_owned();
         let out = self.ledger.charge_expired(item.key, limit, &mut state, at);
-        let refund = if is_current { Limit::roll_back } else { Limit::refund_with_leases };
+        let refund = if has_level_10 { Limit::roll_back } else { Limit::refund_with_leases };
         let returned = refund(limit, &mut state, at, item.cost, item.charged_at, out);
         self.export_rollback(item, at);
         self.store_counter(item.key, id, state, at);
@@ -216,10 +223,10 @@ impl Shard {
         if self.too_many(reset.keys.len()) {
             return Reply::Refused(Refusal::Malformed);
         }
-        let mut held: u32 = 0;
+        let mut had_usage: u32 = 0;
         for &key in &reset.keys {
             let locked = self.locked_for(key, Nanos::MAX, at).is_some();
-            held = held.saturating_add(u32::from(locked || self.tenant_of(key, at).is_some()));
+            had_usage = had_usage.saturating_add(u32::from(locked || self.tenant_of(key, at).is_some()));
             self.export_reset(key, at);
             self.unlock(key);
             let Some(id) = self.table.get(key).map(|counter| counter.limit) else { continue };
@@ -234,7 +241,7 @@ impl Shard {
                 self.limits.release(id);
             }
         }
-        Reply::Reset(held)
+        Reply::Reset(had_usage)
     }
 
     /// Stores a counter, or drops it if it is fresh. `state` must already count leases that expired by `at` as spent.
@@ -257,15 +264,15 @@ impl Shard {
         &self,
         key: Key,
         limit: &Limit,
-        state: Held<'a>,
+        state: StateRef<'a>,
         at: Stamp,
-    ) -> Held<'a> {
+    ) -> StateRef<'a> {
         if !self.ledger.holds(key) {
             return state;
         }
         let mut state = state.into_owned();
         self.ledger.charge_expired(key, limit, &mut state, at);
-        Held::Narrow(state)
+        StateRef::Narrow(state)
     }
 
     /// The counter's tenant, unless the counter is absent or fresh.

@@ -10,7 +10,7 @@ use leasehold_model::{BootTime, Nanos, Stamp, WallTime};
 const SLEW_PER: u64 = 1_000;
 
 /// How often to read wall time. Clocks drift by only parts per million, so more often would gain nothing.
-const STEER_EVERY: Nanos = Nanos::from_secs(1);
+const ADJUST_EVERY: Nanos = Nanos::from_secs(1);
 
 /// A clock that follows the boot clock and slews toward wall time.
 #[derive(Clone, Copy, Debug)]
@@ -38,8 +38,8 @@ impl SlewingClock {
 
     /// The timestamp at `boot`. Calls `wall` only if an adjustment is due.
     pub fn stamp(&mut self, boot: BootTime, wall: impl FnOnce() -> WallTime) -> Stamp {
-        if self.wants_steering(boot) {
-            self.steer(boot, wall());
+        if self.is_adjustment_due(boot) {
+            self.adjust(boot, wall());
         }
         self.read(boot)
     }
@@ -54,12 +54,12 @@ impl SlewingClock {
         if self.offset < 0 { straight.before(slew) } else { straight.after(slew) }
     }
 
-    fn wants_steering(&self, boot: BootTime) -> bool {
-        boot.since(self.boot) >= STEER_EVERY || planted::is(Bug::LeaderUsesWallClock)
+    fn is_adjustment_due(&self, boot: BootTime) -> bool {
+        boot.since(self.boot) >= ADJUST_EVERY || planted::is(Bug::LeaderUsesWallClock)
     }
 
     /// Starts slewing toward `wall`, without a jump.
-    fn steer(&mut self, boot: BootTime, wall: WallTime) {
+    fn adjust(&mut self, boot: BootTime, wall: WallTime) {
         let stamp = if planted::is(Bug::LeaderUsesWallClock) { Stamp(wall.0) } else { self.read(boot) };
         let offset = i128::from(wall.0) - i128::from(stamp.0);
         *self = Self { boot: self.boot.max(boot), stamp, offset };

@@ -46,7 +46,7 @@ pub struct LimitSpec {
 
 impl LimitSpec {
     /// Whether both have the same tenant, version and counting parameters, regardless of `since`.
-    pub(crate) fn same_numbers(&self, other: &Self) -> bool {
+    pub(crate) fn same_version_and_parameters(&self, other: &Self) -> bool {
         self.version == other.version
             && self.tenant == other.tenant
             && self.limit.has_same_parameters(&other.limit)

@@ -25,7 +25,9 @@ use bucket::Bucket;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
     pub(crate) key: Key,
+    /// The counter's packed state, which `high` extends.
     pub(crate) words: [u64; 2],
+    /// The id of its interned limit.
     pub(crate) limit: u32,
     pub(crate) high: [u8; 3],
     /// `None` if the state is too large to pack and is stored separately.

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use crate::intern::StoredLimit;
 use crate::lockout::locked;
 use crate::replication::{is_pending, pending, tested_units};
-use crate::table::Held;
+use crate::table::StateRef;
 use crate::{Acquired, Demand, LimitSpec, Refusal, Shard, Uncommitted};
 
 /// Most acquires name one counter of a shard, and every replica evaluates each.
@@ -37,7 +37,7 @@ pub(crate) struct Touched {
     pub(crate) state: Option<State>,
     /// Units taken by demands whose charge isn't in `state` yet.
     pub(crate) taken: u64,
-    /// See [`StoredLimit::carried`].
+    /// When the counter was last carried over, that is converted, from a different limit.
     pub(crate) carried: Stamp,
     pub(crate) stored: bool,
     changed: bool,
@@ -86,7 +86,8 @@ struct Evaluator<'a> {
 }
 
 impl Shard {
-    /// Decides every demand in order, each after the ones before it; all are taken or none, except for unconditional ones.
+    /// Decides every demand in order, each after the ones before it; all are taken or none, except for *unconditional*
+    /// ones such as reports and refunds, which always apply.
     pub(crate) fn evaluate(
         &self,
         limits: &[LimitSpec],
@@ -96,7 +97,9 @@ impl Shard {
     ) -> Result<Evaluation, Refusal> {
         let touched = PerCounter::with_capacity(demands.len());
         let mut evaluator = Evaluator { shard: self, uncommitted, limits, at, touched, lockouts: Vec::new() };
-        let (demands, is_open) = match demands.split_last() {
+        // A final `Bind` only ties the request id to a multi-shard request. `BindRefused` adds that another shard has
+        // refused it.
+        let (demands, may_admit) = match demands.split_last() {
             Some((last, rest)) if last.operation(limits) == Operation::Bind => (rest, true),
             Some((last, rest)) if last.operation(limits) == Operation::BindRefused => (rest, false),
             Some(_) | None => (demands, true),
@@ -109,7 +112,7 @@ impl Shard {
         }
         // Even if another shard has left the request waiting for other regions, this shard must
         // claim its tokens for the retry.
-        let admitted = fits && self.fits_guards(limits, demands, &mut decisions, at) && is_open;
+        let admitted = fits && self.fits_guards(limits, demands, &mut decisions, at) && may_admit;
         if admitted {
             evaluator.charge_all();
             evaluator.fit_bounds(demands, &mut decisions)?;
@@ -148,32 +151,32 @@ impl Shard {
     pub(crate) fn load(&self, key: Key, limit_index: usize, spec: &LimitSpec, at: Stamp) -> Touched {
         let fresh = |stored| Touched::new(key, limit_index, self.absent(spec, at), stored);
         let Some(counter) = self.table.get(key) else { return fresh(false) };
-        let StoredLimit { spec: under, carried } = self.limits.get(counter.limit);
-        let held = self.after_lease_expiry(key, &under.limit, counter.state, at);
+        let StoredLimit { spec: stored_limit, carried } = self.limits.get(counter.limit);
+        let held = self.after_lease_expiry(key, &stored_limit.limit, counter.state, at);
         let out = self.ledger.outstanding(key, at);
-        if out.units() == 0 && under.limit.fresh_at(held.get()) <= at {
+        if out.units() == 0 && stored_limit.limit.fresh_at(held.get()) <= at {
             return fresh(true);
         }
         let stored =
             Touched { carried: *carried, ..Touched::new(key, limit_index, spec.limit.fresh(), true) };
-        if under.same_numbers(spec) || is_older(spec, under) {
+        if stored_limit.same_version_and_parameters(spec) || is_older(spec, stored_limit) {
             let state = match held {
-                Held::Narrow(state) => Some(state),
-                Held::Wide(_) => None,
+                StateRef::Narrow(state) => Some(state),
+                StateRef::Wide(_) => None,
             };
             return Touched { state, limit_ref: LimitRef::Stored(counter.limit), ..stored };
         }
         let mut state = held.into_owned();
-        if under.limit.has_same_parameters(&spec.limit) {
+        if stored_limit.limit.has_same_parameters(&spec.limit) {
             return Touched { state: Some(state), ..stored };
         }
         // A caller's rate applies from the counter's last change. Refused requests would otherwise keep the old refill.
-        let is_callers_rate = spec.version == under.version
+        let is_callers_rate = spec.version == stored_limit.version
             && self.replication.is_enabled()
             && matches!(state, State::Bucket(_) | State::Queue(_))
             && out.units() == 0;
-        let since = if is_callers_rate { Stamp::ZERO } else { effective_at(under, spec, at) };
-        spec.limit.carry_over_with_leases(&under.limit, &mut state, since, out);
+        let since = if is_callers_rate { Stamp::ZERO } else { effective_at(stored_limit, spec, at) };
+        spec.limit.carry_over_with_leases(&stored_limit.limit, &mut state, since, out);
         Touched { state: Some(state), carried: carried_at(at), ..stored }
     }
 
@@ -202,8 +205,8 @@ impl Shard {
 }
 
 /// Whether `spec` is older than the counter's stored limit, which then stays in force.
-fn is_older(spec: &LimitSpec, under: &LimitSpec) -> bool {
-    spec.version < under.version && !planted::is(Bug::RulesOutOfOrder)
+fn is_older(spec: &LimitSpec, stored_limit: &LimitSpec) -> bool {
+    spec.version < stored_limit.version && !planted::is(Bug::RulesOutOfOrder)
 }
 
 impl<'a> Evaluator<'a> {
@@ -250,6 +253,7 @@ impl<'a> Evaluator<'a> {
             return Ok(decision);
         }
         self.lockouts.push((demand.key, limit_index));
+        // A refusal that a takeover's charge may have caused is excused: it starts no lockout.
         Ok(if decision.allowed || self.shard.excuses(demand.key, spec, self.at) {
             decision
         } else {
@@ -286,11 +290,11 @@ impl<'a> Evaluator<'a> {
     /// Prepares a counter for a second demand, which sees the first one's charge and may carry a newer limit.
     fn revisit(&mut self, i: usize, limit_index: usize, spec: &LimitSpec) {
         self.charge(i);
-        let under = self.spec(self.touched[i].limit_ref);
-        if under.same_numbers(spec) || is_older(spec, under) {
+        let stored_limit = self.spec(self.touched[i].limit_ref);
+        if stored_limit.same_version_and_parameters(spec) || is_older(spec, stored_limit) {
             return;
         }
-        let (old, at) = (under.limit.clone(), self.at);
+        let (old, at) = (stored_limit.limit.clone(), self.at);
         let out = self.shard.ledger.outstanding(self.touched[i].key, at);
         let state = self.owned(i);
         if !old.has_same_parameters(&spec.limit) {
@@ -395,7 +399,7 @@ impl<'a> Evaluator<'a> {
         self.touched[i].state.get_or_insert_with(|| stored.expect("it was read when there was none"))
     }
 
-    fn stored(&self, key: Key) -> Held<'a> {
+    fn stored(&self, key: Key) -> StateRef<'a> {
         self.shard.table.get(key).expect("a touched counter without a state of its own is stored").state
     }
 
@@ -407,10 +411,10 @@ impl<'a> Evaluator<'a> {
     }
 }
 
-/// When `spec` replaces `under`. A newer version applies from when it took effect, so that a denial, which stores
+/// When `spec` replaces `stored_limit`. A newer version applies from when it took effect, so that a denial, which stores
 /// nothing, does not affect later answers. Within one version the change happens at `at`.
-fn effective_at(under: &LimitSpec, spec: &LimitSpec, at: Stamp) -> Stamp {
-    if spec.version > under.version { spec.since.min(at) } else { at }
+fn effective_at(stored_limit: &LimitSpec, spec: &LimitSpec, at: Stamp) -> Stamp {
+    if spec.version > stored_limit.version { spec.since.min(at) } else { at }
 }
 
 /// Up to the next whole second, so that counters carried over by one change of rules share a few interned limits.

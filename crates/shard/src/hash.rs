@@ -129,9 +129,10 @@ pub(crate) fn state_hash(shard: &View) -> u128 {
     feed.u64(shard.head.last.0);
     feed.key(shard.head.cursor);
     feed.len(shard.head.limits.len());
-    for under in &shard.head.limits {
-        feed.u64(under.carried.0);
-        feed_spec(&mut feed, &under.spec);
+    for stored_limit in &shard.head.limits {
+        // When its counters were converted from a different limit.
+        feed.u64(stored_limit.carried.0);
+        feed_spec(&mut feed, &stored_limit.spec);
     }
     feed.len(shard.table.len());
     for counter in shard.table.iter() {
@@ -279,7 +280,7 @@ fn feed_reply(feed: &mut Feed, reply: &Reply) {
             feed.len(units.len());
             units.iter().for_each(|&n| feed.u64(n));
         }
-        Reply::Reset(held) => [2, u64::from(*held)].into_iter().for_each(|n| feed.u64(n)),
+        Reply::Reset(had_usage) => [2, u64::from(*had_usage)].into_iter().for_each(|n| feed.u64(n)),
         Reply::Refused(refusal) => {
             let (number, tenant) = match refusal {
                 Refusal::KeysFull(tenant) => (3, tenant.0),
@@ -294,15 +295,16 @@ fn feed_reply(feed: &mut Feed, reply: &Reply) {
 }
 
 fn feed_leased(feed: &mut Feed, leased: &LeaseReply) {
-    let [lends, lease] = optional(leased.lease.map(|lease| lease.0));
+    let [has_lease, lease] = optional(leased.lease.map(|lease| lease.0));
     let [gates, gate] = optional(leased.gate.map(|gate| gate.0));
     let [retry, retry_in] = retry(leased.retry_after);
-    let [numbered, slot] = optional(leased.slot.map(u64::from));
+    let [has_slot, slot] = optional(leased.slot.map(u64::from));
     [
         7,
-        lends,
+        has_lease,
         lease,
         leased.granted,
+        // The tokens that were charged immediately instead of leased.
         leased.sync,
         leased.lifetime.0,
         gates,
@@ -311,7 +313,7 @@ fn feed_leased(feed: &mut Feed, leased: &LeaseReply) {
         retry_in,
         leased.remaining,
         leased.reset_after.0,
-        numbered,
+        has_slot,
         slot,
         leased.at.0,
     ]

@@ -31,7 +31,7 @@ pub(crate) struct Interned {
 
 #[derive(Debug)]
 struct Slot {
-    under: Arc<StoredLimit>,
+    stored_limit: Arc<StoredLimit>,
     counters: u32,
 }
 
@@ -39,8 +39,8 @@ impl Interned {
     /// Distinct limits, each with the number of counters that refer to it. A limit's id is its position.
     pub(crate) fn with_counts(limits: impl Iterator<Item = (StoredLimit, u32)>) -> Self {
         let mut interned = Self::default();
-        for (under, counters) in limits {
-            let id = interned.add(&under);
+        for (stored_limit, counters) in limits {
+            let id = interned.add(&stored_limit);
             interned.count(id, counters);
         }
         interned
@@ -49,7 +49,7 @@ impl Interned {
     /// The limit of a counter that is stored.
     pub(crate) fn get(&self, id: u32) -> &StoredLimit {
         let slot = self.slot(id).expect("a stored counter refers to an interned limit");
-        &slot.under
+        &slot.stored_limit
     }
 
     /// How many counters the tenant holds.
@@ -57,11 +57,11 @@ impl Interned {
         self.keys.get(&tenant).copied().unwrap_or(0)
     }
 
-    /// One more counter refers to `under`; returns its id.
-    pub(crate) fn take(&mut self, under: &StoredLimit) -> u32 {
-        let id = match self.ids.get(under) {
+    /// One more counter refers to `stored_limit`; returns its id.
+    pub(crate) fn take(&mut self, stored_limit: &StoredLimit) -> u32 {
+        let id = match self.ids.get(stored_limit) {
             Some(&id) => id,
-            None => self.add(under),
+            None => self.add(stored_limit),
         };
         self.count(id, 1);
         id
@@ -70,7 +70,7 @@ impl Interned {
     fn count(&mut self, id: u32, counters: u32) {
         let slot = self.slots.get_mut(at(id)).and_then(Option::as_mut).expect("an id in `ids` has its slot");
         slot.counters = slot.counters.saturating_add(counters);
-        let keys = self.keys.entry(slot.under.spec.tenant).or_default();
+        let keys = self.keys.entry(slot.stored_limit.spec.tenant).or_default();
         *keys = keys.saturating_add(counters);
     }
 
@@ -78,12 +78,12 @@ impl Interned {
     pub(crate) fn release(&mut self, id: u32) {
         let place = self.slots.get_mut(at(id)).expect("a stored counter refers to an interned limit");
         let slot = place.as_mut().expect("a stored counter refers to an interned limit");
-        let tenant = slot.under.spec.tenant;
+        let tenant = slot.stored_limit.spec.tenant;
         slot.counters = slot.counters.saturating_sub(1);
         if slot.counters == 0 {
-            let under = Arc::clone(&slot.under);
+            let stored_limit = Arc::clone(&slot.stored_limit);
             *place = None;
-            self.ids.remove(&under);
+            self.ids.remove(&stored_limit);
             self.free.push(id);
         }
         if let Some(keys) = self.keys.get_mut(&tenant) {
@@ -99,9 +99,11 @@ impl Interned {
         self.ids.clear();
         for (id, slot) in (0..).zip(&mut self.slots) {
             if let Some(slot) = slot {
-                slot.under =
-                    Arc::new(StoredLimit { spec: change(&slot.under.spec), carried: slot.under.carried });
-                self.ids.insert(Arc::clone(&slot.under), id);
+                slot.stored_limit = Arc::new(StoredLimit {
+                    spec: change(&slot.stored_limit.spec),
+                    carried: slot.stored_limit.carried,
+                });
+                self.ids.insert(Arc::clone(&slot.stored_limit), id);
             }
         }
     }
@@ -110,13 +112,13 @@ impl Interned {
     pub(crate) fn select(&self, is_selected: impl Fn(&LimitSpec) -> bool) -> Selection {
         self.slots
             .iter()
-            .map(|slot| slot.as_ref().is_some_and(|slot| is_selected(&slot.under.spec)))
+            .map(|slot| slot.as_ref().is_some_and(|slot| is_selected(&slot.stored_limit.spec)))
             .collect()
     }
 
     /// Every live limit, ascending.
     pub(crate) fn sorted(&self) -> impl Iterator<Item = &StoredLimit> {
-        self.ids.keys().map(|under| &**under)
+        self.ids.keys().map(|stored_limit| &**stored_limit)
     }
 
     /// The position of each live limit in that order, which is the same on every replica; ids needn't be.
@@ -132,15 +134,15 @@ impl Interned {
         self.slots.get(at(id))?.as_ref()
     }
 
-    fn add(&mut self, under: &StoredLimit) -> u32 {
+    fn add(&mut self, stored_limit: &StoredLimit) -> u32 {
         let id = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1)
                 .expect("no more limits than counters, which are fewer than 2^32")
         });
-        let under = Arc::new(under.clone());
-        self.slots[at(id)] = Some(Slot { under: Arc::clone(&under), counters: 0 });
-        self.ids.insert(under, id);
+        let stored_limit = Arc::new(stored_limit.clone());
+        self.slots[at(id)] = Some(Slot { stored_limit: Arc::clone(&stored_limit), counters: 0 });
+        self.ids.insert(stored_limit, id);
         id
     }
 }
@@ -186,7 +188,7 @@ mod tests {
 
     use super::*;
 
-    fn under(tenant: u64, n: u64) -> StoredLimit {
+    fn stored_limit(tenant: u64, n: u64) -> StoredLimit {
         let limit = Limit::new(Algorithm::SlidingLog, n, Nanos(1)).expect("valid");
         let spec =
             LimitSpec { tenant: TenantId(tenant), version: RulesVersion(1), since: Stamp::ZERO, limit };
@@ -196,7 +198,7 @@ mod tests {
     #[test]
     fn a_limit_lives_as_long_as_a_counter_refers_to_it() {
         let mut interned = Interned::default();
-        let (a, b) = (under(1, 1), under(2, 2));
+        let (a, b) = (stored_limit(1, 1), stored_limit(2, 2));
         assert_eq!((interned.take(&a), interned.take(&b), interned.take(&a)), (0, 1, 0));
         assert_eq!((interned.keys_of(TenantId(1)), interned.keys_of(TenantId(2))), (2, 1));
         interned.release(0);
@@ -210,23 +212,23 @@ mod tests {
     fn ids_of_limits_that_are_gone_are_used_again() {
         let mut interned = Interned::default();
         for n in 0..4 {
-            interned.take(&under(1, n));
+            interned.take(&stored_limit(1, n));
         }
         interned.release(2);
         interned.release(1);
         for n in 9..11 {
-            interned.take(&under(1, n));
+            interned.take(&stored_limit(1, n));
         }
         assert_eq!(interned.slots.len(), 4);
-        assert_eq!(interned.take(&under(1, 11)), 4);
+        assert_eq!(interned.take(&stored_limit(1, 11)), 4);
     }
 
     #[test]
     fn ranks_do_not_depend_on_the_order_of_arrival() {
         let (mut up, mut down) = (Interned::default(), Interned::default());
         for n in 0..5 {
-            up.take(&under(1, n));
-            down.take(&under(1, 4 - n));
+            up.take(&stored_limit(1, n));
+            down.take(&stored_limit(1, 4 - n));
         }
         assert!(up.sorted().eq(down.sorted()));
         assert!((0..5).all(|id| up.ranks().of(id) == down.ranks().of(4 - id)));

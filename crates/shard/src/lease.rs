@@ -10,40 +10,43 @@ use leasehold_model::{Key, Stamp};
 use crate::evaluate::{LimitRef, Touched};
 use crate::hash::fingerprint_lease;
 use crate::replies::CachedReply;
-use crate::table::Held;
+use crate::table::StateRef;
 use crate::{LeaseCommand, LimitSpec, Refusal, Reply, Shard};
 
 impl Shard {
     pub(crate) fn lease(&mut self, limits: &[LimitSpec], command: &LeaseCommand, at: Stamp) -> Reply {
         let LeaseCommand { id, ask, .. } = command;
-        if let Some(reply) = self.recall_lease(command, at) {
+        if let Some(reply) = self.cached_lease_reply(command, at) {
             return reply;
         }
         self.end_leases_of(ask.key, at);
-        let Some((mut touched, asked)) = self.load_lease(limits, command, at) else {
+        let Some((mut touched, limit_index)) = self.load_lease(limits, command, at) else {
             return Reply::Refused(Refusal::Malformed);
         };
-        let spec = &limits[asked];
+        let spec = &limits[limit_index];
         if !touched.stored && ask.want.max(ask.need) > 0 && !self.has_room(spec.tenant, &[]) {
             return Reply::Refused(Refusal::KeysFull(spec.tenant));
         }
         let Some(state) = &mut touched.state else { return Reply::Refused(Refusal::Malformed) };
         let limit = match touched.limit_ref {
             LimitRef::Stored(id) => &self.limits.get(id).spec.limit,
-            LimitRef::InBatch(asked) => &limits[asked].limit,
+            LimitRef::InBatch(limit_index) => &limits[limit_index].limit,
         };
         let (spent_before, since) = (self.ledger.totals().spent, self.ledger.leased_since(ask.key, at));
+        // A strict limit may give less than was requested. `note_lease` and `complete_lease` also serve such limits.
         let restricted = self.restrict_lease(spec, ask, at);
-        let asked = self.ledger.ask(limit, state, at, &restricted, self.leases_max());
-        if asked.counter {
+        let outcome = self.ledger.ask(limit, state, at, &restricted, self.leases_max());
+        // `counter` says whether the counter's state changed.
+        if outcome.counter {
             self.commit(limits, touched, at);
         }
         let spent = u64::try_from(self.ledger.totals().spent - spent_before).unwrap_or(u64::MAX);
+        // Other regions learn of the reported usage, and of the tokens that were charged immediately (`sync`).
         self.export_spent(ask.key, spec, spent, since.unwrap_or(at), at);
-        self.export_admitted(ask.key, spec, asked.leased.sync, at);
-        self.note_lease(spec, ask, &asked.leased);
-        let reply = Reply::Leased(self.complete_lease(spec, ask, asked.leased));
-        if let Some(id) = id.filter(|_| took(&asked.leased)) {
+        self.export_admitted(ask.key, spec, outcome.leased.sync, at);
+        self.note_lease(spec, ask, &outcome.leased);
+        let reply = Reply::Leased(self.complete_lease(spec, ask, outcome.leased));
+        if let Some(id) = id.filter(|_| has_tokens(&outcome.leased)) {
             let (fingerprint, tenant) = (fingerprint_lease(command), spec.tenant);
             self.replies.remember(CachedReply { id, at, fingerprint, tenant, reply: reply.clone() });
         }
@@ -55,14 +58,14 @@ impl Shard {
     #[must_use]
     pub fn settled_lease(&self, limits: &[LimitSpec], command: &LeaseCommand, at: Stamp) -> Option<Reply> {
         let at = self.time.read(at);
-        if let Some(reply) = self.recall_lease(command, at) {
+        if let Some(reply) = self.cached_lease_reply(command, at) {
             return Some(reply);
         }
-        let Some((touched, asked)) = self.load_lease(limits, command, at) else {
+        let Some((touched, limit_index)) = self.load_lease(limits, command, at) else {
             return Some(Reply::Refused(Refusal::Malformed));
         };
         let limit = self.limit_of(touched.limit_ref, limits);
-        let (spec, ask) = (&limits[asked], &command.ask);
+        let (spec, ask) = (&limits[limit_index], &command.ask);
         let restricted = self.restrict_lease(spec, ask, at);
         let leased =
             self.ledger.settled(limit, touched.state.as_ref()?, at, &restricted, self.leases_max())?;
@@ -113,7 +116,7 @@ impl Shard {
         }
     }
 
-    fn recall_lease(&self, command: &LeaseCommand, at: Stamp) -> Option<Reply> {
+    fn cached_lease_reply(&self, command: &LeaseCommand, at: Stamp) -> Option<Reply> {
         self.replies.cached_reply(command.id?, fingerprint_lease(command), at, self.bounds.retry_window)
     }
 
@@ -124,13 +127,13 @@ impl Shard {
         command: &LeaseCommand,
         at: Stamp,
     ) -> Option<(Touched, usize)> {
-        let asked = usize::try_from(command.limit).ok()?;
+        let limit_index = usize::try_from(command.limit).ok()?;
         let key = command.ask.key;
-        let mut touched = self.load(key, asked, limits.get(asked)?, at);
+        let mut touched = self.load(key, limit_index, limits.get(limit_index)?, at);
         if touched.state.is_none() {
-            touched.state = self.table.get(key).map(|counter| Held::into_owned(counter.state));
+            touched.state = self.table.get(key).map(|counter| StateRef::into_owned(counter.state));
         }
-        Some((touched, asked))
+        Some((touched, limit_index))
     }
 
     fn leases_max(&self) -> usize {
@@ -138,6 +141,6 @@ impl Shard {
     }
 }
 
-const fn took(leased: &LeaseReply) -> bool {
+const fn has_tokens(leased: &LeaseReply) -> bool {
     leased.granted > 0 || leased.sync > 0
 }

@@ -59,7 +59,7 @@ pub struct LeaseStats {
     pub spent: u64,
     /// Leased tokens returned.
     pub returned: u64,
-    /// Of those, tokens that expired unreported. They were either spent or wasted.
+    /// Leased tokens that expired unreported. They were either spent or wasted.
     pub lapsed: u64,
     /// How often an edge was told to cache a denial.
     pub gates: u64,
@@ -114,12 +114,12 @@ impl Shard {
         let at = self.time.read(at);
         let mut records = self.ledger.leases();
         let scanned = records.by_ref().take(SCAN_MAX).filter(|record| record.expires > at);
-        let leases = scanned.filter_map(|record| self.lent_lease(&record, at));
+        let leases = scanned.filter_map(|record| self.listed_lease(&record, at));
         let wanted = leases.filter(|lease| tenant.is_none_or(|tenant| tenant == lease.tenant));
-        let mut lent = LeaseListing { leases: wanted.collect(), more: false };
-        lent.more = records.next().is_some();
-        lent.keep_largest(max);
-        lent
+        let mut listing = LeaseListing { leases: wanted.collect(), more: false };
+        listing.more = records.next().is_some();
+        listing.keep_largest(max);
+        listing
     }
 
     /// The shard's lease statistics.
@@ -144,7 +144,7 @@ impl Shard {
     }
 
     /// `None` if its counter is gone, in which case the lease is about to be removed.
-    fn lent_lease(&self, record: &LeaseRecord, at: Stamp) -> Option<ListedLease> {
+    fn listed_lease(&self, record: &LeaseRecord, at: Stamp) -> Option<ListedLease> {
         let &LeaseRecord { key, edge, granted, spent, returned, expires, .. } = record;
         let tenant = self.limits.get(self.table.get(key)?.limit).spec.tenant;
         Some(ListedLease { key, tenant, edge, granted, spent, returned, expires_in: expires.since(at) })

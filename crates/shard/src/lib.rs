@@ -79,7 +79,7 @@ pub struct Shard {
     cursor: Key,
     /// A statistic, which affects no decision.
     evicted: u64,
-    /// Also only a statistic.
+    /// Tokens that other regions admitted beyond a limit. Also only a statistic.
     overshoot: u64,
 }
 

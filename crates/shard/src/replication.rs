@@ -59,17 +59,21 @@ pub struct Replication {
     topology: Option<Topology>,
     /// By region. This shard's own has only its version vector.
     links: Vec<Link>,
+    /// For each strict counter, its claims and the events that some region may lack.
     guards: BTreeMap<Key, Guard>,
     /// The guards that wait for an acknowledgement or a timeout.
     active: BTreeSet<Key>,
+    /// Refunds that wait for the usage that they credit.
     credits: BTreeMap<Key, Vec<PendingCredit>>,
+    /// What resets have removed from each counter.
     resets: BTreeMap<Key, Cleared>,
     /// Where the sweep continues.
     cursor: u64,
     /// The events of the entry that is being applied. Empty between entries, as is `changed`.
     staged: Vec<Event>,
     changed: BTreeSet<Key>,
-    /// Unrelated to peers, but stored with them because it came with the same feature level.
+    /// The slowly recovering limits that the standing lease covers. Unrelated to peers, but stored with them because it
+    /// came with the same feature level.
     pub(crate) long_limits: LongLimits,
 }
 
@@ -121,7 +125,7 @@ impl Replication {
         self.links.iter().map(Link::len).max().unwrap_or(0)
     }
 
-    /// Whether every replica has the feature level.
+    /// Whether every replica has feature level 10, which replicates usage.
     pub(crate) const fn is_enabled(&self) -> bool {
         self.topology.is_some()
     }

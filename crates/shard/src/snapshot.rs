@@ -27,7 +27,7 @@ pub struct Head {
     pub cursor: Key,
     /// The limits that counters were written under, ascending.
     pub limits: Vec<StoredLimit>,
-    /// Outstanding leases, and sidecars' slots.
+    /// Outstanding leases, and sidecars' fallback slots.
     pub ledger: LedgerRecord,
     /// The standing lease, recent takeovers and the refill lease.
     pub standing: LeaderPermissions,
@@ -39,6 +39,7 @@ pub struct Head {
 pub struct View {
     pub(crate) head: Head,
     pub(crate) table: Table,
+    /// Each limit's position in `head.limits`, by its local id.
     pub(crate) ranks: Ranks,
     pub(crate) replies: PagedMap<CachedReply>,
     pub(crate) replication: Replication,
@@ -288,21 +289,21 @@ impl Loader {
     }
 }
 
-/// The table's counters refer to limits by their position in `unders`.
-fn restore_limits(unders: Vec<StoredLimit>, table: &Table) -> Result<Interned, RestoreError> {
-    if let Some(index) = unders.windows(2).position(|pair| pair[0] >= pair[1]) {
+/// The table's counters refer to limits by their position in `stored_limits`.
+fn restore_limits(stored_limits: Vec<StoredLimit>, table: &Table) -> Result<Interned, RestoreError> {
+    if let Some(index) = stored_limits.windows(2).position(|pair| pair[0] >= pair[1]) {
         return Err(RestoreError::LimitOrder { index: index + 1 });
     }
-    let mut counts = vec![0_u32; unders.len()];
+    let mut counts = vec![0_u32; stored_limits.len()];
     for (index, counter) in table.iter().enumerate() {
-        let at = usize::try_from(counter.limit).ok().filter(|&at| at < unders.len());
+        let at = usize::try_from(counter.limit).ok().filter(|&at| at < stored_limits.len());
         let at = at.ok_or(RestoreError::CounterLimit { index, limit: counter.limit })?;
-        check_state(counter.state.get(), unders[at].spec.limit.algorithm(), index)?;
+        check_state(counter.state.get(), stored_limits[at].spec.limit.algorithm(), index)?;
         counts[at] = counts[at].saturating_add(1);
     }
     match counts.iter().position(|&count| count == 0) {
         Some(index) => Err(RestoreError::LimitUnused { index }),
-        None => Ok(Interned::with_counts(unders.into_iter().zip(counts))),
+        None => Ok(Interned::with_counts(stored_limits.into_iter().zip(counts))),
     }
 }
 

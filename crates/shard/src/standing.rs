@@ -84,6 +84,7 @@ impl Shard {
     pub(crate) fn absent(&self, spec: &LimitSpec, at: Stamp) -> State {
         let (limit, mut state) = (&spec.limit, spec.limit.fresh());
         let takeovers = match limit.uncommitted_max() {
+            // A *long limit*, a slow bucket or a window above a minute, has its own list.
             0 => self.replication.long_limits.takeovers(spec),
             _ => &self.standing.takeovers,
         };
@@ -145,7 +146,7 @@ impl Shard {
         &self.standing
     }
 
-    /// A [restored](Self::restore) shard with the [`LeaderPermissions`] that was stored beside its snapshot.
+    /// A [restored](Self::restore) shard with the [`LeaderPermissions`] that were stored beside its snapshot.
     #[must_use]
     pub fn with_standing(self, standing: LeaderPermissions) -> Self {
         let mut shard = Self { standing, ..self };
@@ -192,6 +193,7 @@ impl Shard {
         let at = self.time.advance(charge.at);
         let mut touched = self.load(charge.key, index, &limits[index], at);
         let limit = self.limit_of(touched.limit_ref, limits);
+        // `Count` charges refused requests too, as envoyproxy/ratelimit does.
         let was_refused = limits[index].limit.operation() == Operation::Count
             && touched
                 .state

@@ -49,19 +49,19 @@ pub(crate) struct Counter<'a> {
     pub(crate) key: Key,
     /// The interned limit it was written under.
     pub(crate) limit: u32,
-    pub(crate) state: Held<'a>,
+    pub(crate) state: StateRef<'a>,
 }
 
 /// A state by value where that is cheap.
 #[derive(Clone, Debug)]
-pub(crate) enum Held<'a> {
+pub(crate) enum StateRef<'a> {
     /// A copy: unpacked, or changed since.
     Narrow(State),
     /// Borrowed from the table.
     Wide(&'a State),
 }
 
-impl Held<'_> {
+impl StateRef<'_> {
     pub(crate) fn get(&self) -> &State {
         match self {
             Self::Narrow(state) => state,
@@ -145,8 +145,8 @@ impl Table {
 
     fn read(&self, entry: &Entry) -> Counter<'_> {
         let state = match entry.shape {
-            Some(shape) => Held::Narrow(unpack(Packed { words: entry.words, high: entry.high, shape })),
-            None => Held::Wide(self.wide.get(entry)),
+            Some(shape) => StateRef::Narrow(unpack(Packed { words: entry.words, high: entry.high, shape })),
+            None => StateRef::Wide(self.wide.get(entry)),
         };
         Counter { key: entry.key, limit: entry.limit, state }
     }

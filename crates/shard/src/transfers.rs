@@ -102,7 +102,7 @@ impl Transfers {
     /// Another region's share of the counter has gained tokens, so it may no longer be empty.
     pub fn credited_elsewhere(&mut self, key_high: u64, at: Stamp) {
         let keys = Key { high: key_high, low: 0 }..=Key { high: key_high, low: u64::MAX };
-        self.keys.range_mut(keys).for_each(|(_, tracked)| tracked.doubt(at, at));
+        self.keys.range_mut(keys).for_each(|(_, tracked)| tracked.note_possible_gain(at, at));
     }
 
     /// Whether a credit waits for an entry.
@@ -120,6 +120,7 @@ impl Transfers {
         for key in std::iter::from_fn(|| self.due.pop_first()).take(CREDITS_MAX) {
             let Some(tracked) = self.keys.get_mut(&key) else { continue };
             if !keeps_rate {
+                // The surplus, refill that a small share had no room for, assumes one rate.
                 tracked.clear_surplus(at);
             }
             let Some((spec, units)) = tracked.take_credit(at) else { continue };

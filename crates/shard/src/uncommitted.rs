@@ -108,6 +108,7 @@ impl Uncommitted {
         if let Some(Handled::Answered(reply)) = handled {
             return Some(reply.clone());
         }
+        // `Open` is an acquire that is evaluated but not applied.
         let open = match shard.consider(limits, acquire, at, Some(self)) {
             Err(reply) => return unless_full(reply),
             Ok(open) if open.changes_nothing() => return Some(open.into_reply()),
@@ -195,10 +196,10 @@ impl Uncommitted {
     }
 
     /// The counter, if it is ahead of the log under this limit.
-    pub(crate) fn load(&self, key: Key, asked: usize, spec: &LimitSpec) -> Option<Touched> {
+    pub(crate) fn load(&self, key: Key, limit_index: usize, spec: &LimitSpec) -> Option<Touched> {
         let counter =
             self.counters.get(&key).filter(|counter| counter.limit.has_same_parameters(&spec.limit))?;
-        Some(Touched::new(key, asked, counter.state.clone(), true))
+        Some(Touched::new(key, limit_index, counter.state.clone(), true))
     }
 
     /// Whether a takeover would charge the counter at least what it is then ahead by.
@@ -285,6 +286,7 @@ fn replays_exactly(limit: &Limit, demand: &Demand, decision: &Decision) -> bool 
     if limit.operation() == Operation::Count && !decision.allowed {
         return counts_refusals(limit);
     }
+    // `Overdraw` is a post-paid check, which is charged in full even beyond the limit.
     let may_be_debt =
         limit.operation() == Operation::Overdraw && decision.granted > 1 && decision.remaining == 0;
     limit.fits_allowance(demand.ask.max) && !may_be_debt

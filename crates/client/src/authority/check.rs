@@ -173,9 +173,9 @@ impl<U: Upstream> LeaseAuthority<U> {
             }
             return Ok((partial.answer(demands), Vec::new()));
         }
-        let open: SmallVec<[usize; 4]> =
+        let for_owners: SmallVec<[usize; 4]> =
             (0..demands.len()).filter(|&index| partial.needs_owner(index)).collect();
-        let rest = open.iter().map(|&index| demands[index]).collect();
+        let rest = for_owners.iter().map(|&index| demands[index]).collect();
         let commands = vec![Command::Acquire(Acquire { demands: rest, ..*acquire })];
         let rest = Batch {
             limits: batch.limits.clone(),
@@ -191,7 +191,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             return Ok((answered, Vec::new()));
         };
         let mut refused = Vec::new();
-        for (&index, decision) in open.iter().zip(&acquired.decisions) {
+        for (&index, decision) in for_owners.iter().zip(&acquired.decisions) {
             partial.found[index] = Some((*decision, Source::Owner));
             let demand = &demands[index];
             let is_leasable = self.leased_cost(demand, &batch.limits, terms).is_some_and(|cost| cost > 0);
@@ -206,7 +206,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                 refused.push(demand.key);
             }
         }
-        for _ in 0..demands.len() - open.len() {
+        for _ in 0..demands.len() - for_owners.len() {
             self.meters.decided(Source::Lease);
         }
         Ok((partial.answer(demands), refused))
@@ -230,7 +230,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                     left,
                     low,
                     generation,
-                    known: CounterEstimate { beside, reset_after },
+                    known: CounterEstimate { beside: outside_cell, reset_after },
                 }) => {
                     // Pinning takes a lock, which is not worth it where a lost token is back within moments.
                     let is_lasting = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow
@@ -239,7 +239,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                         .then(|| self.holder.pin(demand.key, cost, generation))
                         .flatten();
                     partial.taken.push(Taken { key: demand.key, units: cost, from: generation, pinned });
-                    let decision = taken(&spec.limit, cost, left.saturating_add(beside), reset_after);
+                    let decision = taken(&spec.limit, cost, left.saturating_add(outside_cell), reset_after);
                     *found = Some((decision, Source::Lease));
                     if low {
                         self.holder.low(demand.key, now);
@@ -285,13 +285,13 @@ impl<U: Upstream> LeaseAuthority<U> {
             found: demands.iter().map(|demand| self.peek(demand, limits, terms)).collect(),
             taken: SmallVec::new(),
         };
-        let open: SmallVec<[usize; 4]> =
+        let for_owners: SmallVec<[usize; 4]> =
             (0..demands.len()).filter(|&index| partial.found[index].is_none()).collect();
-        if !open.is_empty() {
+        if !for_owners.is_empty() {
             if self.upstream().away().is_some() {
                 return partial.without_owners(demands, ProposeError::Unreachable);
             }
-            let rest = open.iter().map(|&index| demands[index]).collect();
+            let rest = for_owners.iter().map(|&index| demands[index]).collect();
             let rest = Acquire { id: *id, remember_denial: *remember_denial, demands: rest };
             self.meters.exact();
             let reply = match self.upstream().preview(limits, terms, &rest, deadline).await {
@@ -299,7 +299,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                 Err(error) => return partial.without_owners(demands, error),
             };
             let Reply::Acquired(acquired) = reply else { return Ok(ProposalReply::by_owner(reply)) };
-            for (&index, decision) in open.iter().zip(&acquired.decisions) {
+            for (&index, decision) in for_owners.iter().zip(&acquired.decisions) {
                 partial.found[index] = Some((*decision, Source::Owner));
             }
         }
@@ -316,10 +316,10 @@ impl<U: Upstream> LeaseAuthority<U> {
         let cost = self.holder.has_cell(demand.key).then(|| self.leased_cost(demand, limits, terms))??;
         let (spec, _) = limit_of(demand, limits, terms)?;
         match self.holder.spend(demand.key, 0, self.holder.now())? {
-            Spent::Taken { left, known: CounterEstimate { beside, reset_after }, .. }
+            Spent::Taken { left, known: CounterEstimate { beside: outside_cell, reset_after }, .. }
                 if left >= cost.max(1) =>
             {
-                let left = (left - cost).saturating_add(beside);
+                let left = (left - cost).saturating_add(outside_cell);
                 Some((taken(&spec.limit, cost, left, reset_after), Source::Lease))
             }
             Spent::Denied(denial) => Some((denied(&spec.limit, cost, denial), Source::DenyCache)),

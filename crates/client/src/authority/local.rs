@@ -130,7 +130,7 @@ fn leased(
     limit: &Limit,
     cost: u64,
     left: u64,
-    CounterEstimate { beside, reset_after }: CounterEstimate,
+    CounterEstimate { beside: outside_cell, reset_after }: CounterEstimate,
 ) -> (Decision, Source) {
-    (taken(limit, cost, left.saturating_add(beside), reset_after), Source::Lease)
+    (taken(limit, cost, left.saturating_add(outside_cell), reset_after), Source::Lease)
 }

@@ -41,7 +41,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) -> Result<ProposalReply, ProposeError> {
         let cost = demand.ask.max;
         if let Some((decision, source)) = self.spend_one(demand.key, &policy.spec.limit, cost) {
-            return Ok(proposed(&demand, decision, source));
+            return Ok(single_reply(&demand, decision, source));
         }
         let wait_limit =
             if self.upstream().away().is_some() { WaitLimit::None } else { WaitLimit::Until(deadline) };
@@ -57,7 +57,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                 {
                     wait.detach();
                     self.meters.decided(Source::Fallback);
-                    return Ok(proposed(&demand, decision, Source::Fallback));
+                    return Ok(single_reply(&demand, decision, Source::Fallback));
                 }
                 let result = wait.until(deadline).await;
                 self.meters.waited(self.holder.now().since(started));
@@ -72,9 +72,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         if cost > 1
             && matches!(result, Some(WaitResult::Answer(Answer::Denied { asked: true, .. })))
             && !matches!(self.holder.spend(demand.key, 0, self.holder.now()), Some(Spent::Denied(_)))
-            && let Ok(proposed) = self.check(&proposal, deadline).await
+            && let Ok(reply) = self.check(&proposal, deadline).await
         {
-            return Ok(proposed);
+            return Ok(reply);
         }
         self.reply_from(&demand, &policy.spec.limit, cost, result)
     }
@@ -96,9 +96,11 @@ impl<U: Upstream> LeaseAuthority<U> {
                 (taken(limit, cost, remaining, reset_after), source)
             }
             Some(WaitResult::Answer(Answer::Denied { retry_after, reset_after, asked })) => {
-                let CounterEstimate { beside, .. } = self.holder.estimate(demand.key, self.holder.now());
+                let CounterEstimate { beside: outside_cell, .. } =
+                    self.holder.estimate(demand.key, self.holder.now());
+                // `asked`: the owner denied this very request.
                 let source = if asked { Source::Owner } else { Source::DenyCache };
-                (denied_by(limit, cost, beside, retry_after, reset_after), source)
+                (denied_by(limit, cost, outside_cell, retry_after, reset_after), source)
             }
             Some(WaitResult::Refused(refusal)) => {
                 return Ok(ProposalReply::by_owner(Reply::Refused(refusal)));
@@ -112,12 +114,12 @@ impl<U: Upstream> LeaseAuthority<U> {
             }
         };
         self.meters.decided(source);
-        Ok(proposed(demand, decision, source))
+        Ok(single_reply(demand, decision, source))
     }
 }
 
 /// The answer to a single demand.
-fn proposed(demand: &Demand, decision: Decision, source: Source) -> ProposalReply {
+fn single_reply(demand: &Demand, decision: Decision, source: Source) -> ProposalReply {
     let acquired =
         Acquired { admitted: decision.allowed || demand.shadow, at: NO_TIMESTAMP, decisions: vec![decision] };
     ProposalReply { reply: Reply::Acquired(acquired), sources: vec![source] }

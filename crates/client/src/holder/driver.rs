@@ -92,6 +92,7 @@ impl<U: Upstream> Shared<U> {
     /// Call this after unlocking the stripe.
     pub(super) fn run_effects(&self, effects: Effects) {
         let Effects { replies, sub_lease_replies, mut asks, settled, slots, drained, due } = effects;
+        // Newly granted fallback slots. This holder gets `1 / parts` of each one's share.
         for Slot { key, number, parts, sent } in slots {
             self.reserves.slot(self.upstream.shard(key), number, parts, sent, self.clock.boot());
         }

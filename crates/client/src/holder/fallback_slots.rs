@@ -130,7 +130,7 @@ impl<U: Upstream> Shared<U> {
         while has_in_flight() && timeout_at(latest, self.fallback_slots.answered.notified()).await.is_ok() {}
         let (all, settled) = self.fallback_slots.end_all();
         let (answers, mut answered) = mpsc::unbounded_channel();
-        let asked = all.len();
+        let releases = all.len();
         for (id, key, policy) in all {
             self.upstream.lease(
                 vec![self.slot_request(id, key, policy, FallbackSlotRequest::Release)],
@@ -139,7 +139,7 @@ impl<U: Upstream> Shared<U> {
                 &answers,
             );
         }
-        for _ in 0..asked {
+        for _ in 0..releases {
             let _ = timeout_at(deadline, answered.recv()).await;
         }
     }
@@ -183,6 +183,7 @@ impl<U: Upstream> Shared<U> {
         let Ok(Grant { leased: LeaseReply { slot, .. }, slot_parts }) = answer.outcome else { return true };
         let now = self.clock.boot();
         if let Some(slot) = slot {
+            // This holder gets `1 / slot_parts` of the slot's share.
             self.reserves.slot(shard, slot, slot_parts, sent, now);
         }
         self.fallback_slots.delay_retry(shard, BootTime(now.0.saturating_add(RETRY_DELAY.0)));

@@ -57,6 +57,7 @@ pub(super) struct Effects {
 pub(super) struct Slot {
     pub(super) key: Key,
     pub(super) number: u16,
+    /// This holder gets `1 / parts` of the slot's share.
     pub(super) parts: u32,
     pub(super) sent: BootTime,
 }

@@ -183,13 +183,16 @@ pub(super) struct Connection<'a> {
     welcome: Welcome,
     /// The duration of the handshake.
     took: Duration,
+    /// The most requests in flight.
     asks_max: usize,
     /// When sampled keys were last reported.
     samples_sent_at: Instant,
     sent_at: Instant,
     requests: mpsc::Sender<proto::LeaseRequest>,
     responses: Streaming<proto::LeaseResponse>,
+    /// A rule set that is still arriving.
     parts: Parts,
+    /// The home region of every shard.
     share_map: Option<ShareMap>,
     /// Set once no more requests are sent: the deadline for closing, and the reason.
     draining: Option<(Instant, Ended)>,
@@ -345,6 +348,7 @@ impl Connection<'_> {
             if self.has_samples_due() {
                 self.samples_sent_at = Instant::now();
                 let sampled = self.shared.samples.take().into_iter().map(to_wire);
+                // `Asked` carries key samples, for the node's list of top keys.
                 return Some(StreamRequest::Asked(sampled.collect()).into());
             }
         }
@@ -416,7 +420,7 @@ impl Connection<'_> {
             StreamResponse::GoAway => {
                 self.draining.get_or_insert((Instant::now() + DRAIN_TIMEOUT, Ended::GoAway));
             }
-            // A second welcome changes nothing.
+            // A second welcome changes nothing. `Later` is a message that only a later version knows.
             StreamResponse::Welcome(_) | StreamResponse::Later => {}
         }
         Ok(())
@@ -429,15 +433,15 @@ impl Connection<'_> {
             if via == StreamChoice::Primary && pending.should_switch_node(&answer, now) {
                 return Err(Ended::NoOwner);
             }
-            let due = pending.answered(via, answer, now);
+            let completed = pending.answered(via, answer, now);
             drop(pending);
-            if let Some((due, took)) = due {
+            if let Some((completed, took)) = completed {
                 // The round-trip time sizes leases, which use only the primary stream.
                 if via == StreamChoice::Primary {
                     self.shared.note_round_trip(took);
                 }
                 count(&self.shared.status.meters.answers, 1);
-                due.responder.respond(due.outcome);
+                completed.responder.respond(completed.outcome);
             }
         }
         Ok(())

@@ -20,7 +20,7 @@ const LIMIT_BYTES: usize = 160;
 /// Upper bound on an encoded request, excluding its list items.
 const ASK_BYTES: usize = 128;
 /// Upper bound on each lease, demand, refund item or key in a request.
-const LISTED_BYTES: usize = 64;
+const ITEM_BYTES: usize = 64;
 /// Half of what a node accepts, so the estimates need not be exact.
 const MESSAGE_BYTES: usize = REQUEST_BYTES_MAX / 2;
 
@@ -80,31 +80,32 @@ impl Operation {
     }
 
     fn checked(limits: Vec<(LimitSpec, Scope)>, what: RequestKind) -> Option<Self> {
-        let listed = listed(&what);
+        let item_count = item_count(&what);
         let has_limit = |demand: &Demand| usize::try_from(demand.limit).is_ok_and(|at| at < limits.len());
-        let is_valid = (1..=ITEMS_MAX).contains(&listed)
+        let is_valid = (1..=ITEMS_MAX).contains(&item_count)
             && limits.len() <= ITEMS_MAX
             && demands(&what).iter().all(has_limit);
         is_valid.then_some(Self::Exact { limits, what })
     }
 
     fn bytes(&self) -> usize {
-        let (limits, listed) = match self {
+        let (limits, item_count) = match self {
             Self::Lease { ask, .. } => (1, ask.usage.len()),
-            Self::Exact { limits, what } => (limits.len(), listed(what)),
+            Self::Exact { limits, what } => (limits.len(), item_count(what)),
         };
-        ASK_BYTES + limits * LIMIT_BYTES + listed * LISTED_BYTES
+        ASK_BYTES + limits * LIMIT_BYTES + item_count * ITEM_BYTES
     }
 }
 
 fn demands(what: &RequestKind) -> &[Demand] {
     match what {
         RequestKind::Acquire(demands) | RequestKind::Preview(demands) => demands,
+        // `Later` is a kind that only a later version knows.
         RequestKind::Lease(_) | RequestKind::Refund(_) | RequestKind::Reset(_) | RequestKind::Later => &[],
     }
 }
 
-fn listed(what: &RequestKind) -> usize {
+fn item_count(what: &RequestKind) -> usize {
     match what {
         RequestKind::Acquire(demands) | RequestKind::Preview(demands) => demands.len(),
         RequestKind::Refund(items) => items.len(),

@@ -82,6 +82,7 @@ impl Responder {
 fn grant(outcome: Outcome) -> Result<Grant, LeaseError> {
     use UndecidedReason::{Overloaded, Unreachable};
     match outcome {
+        // This holder gets `1 / slot_parts` of its fallback slot's share.
         Outcome::Leased { leased, slot_parts } => Ok(Grant { leased, slot_parts }),
         Outcome::Refused(refusal) => Err(LeaseError::Refused(refusal)),
         Outcome::Unanswered(Overloaded) => Err(LeaseError::Overloaded),

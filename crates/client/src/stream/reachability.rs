@@ -29,9 +29,9 @@ impl Reachability {
     /// Records that a request sent at `sent` reached no owner. Returns whether to switch nodes.
     pub(super) fn missed(&mut self, sent: Instant, now: Instant) -> bool {
         let since = *self.failing_since.get_or_insert(self.reached.map_or(sent, |reached| reached.max(sent)));
-        let leaves = now - since >= TIMEOUT * (1 << self.doublings);
-        self.doublings = (self.doublings + u32::from(leaves)).min(DOUBLINGS_MAX);
-        leaves
+        let should_switch = now - since >= TIMEOUT * (1 << self.doublings);
+        self.doublings = (self.doublings + u32::from(should_switch)).min(DOUBLINGS_MAX);
+        should_switch
     }
 
     /// Whether its last answer was that it reached no owner.
@@ -54,15 +54,15 @@ mod tests {
     #[test]
     fn nodes_that_reach_nobody_are_left_ever_later() {
         let (mut reachability, begun) = (Reachability::default(), Instant::now());
-        let leaves = |second: &u32| {
+        let should_switch = |second: &u32| {
             let now = begun + SECOND * *second;
-            let leaves = reachability.missed(now - SECOND, now);
-            if leaves {
+            let should_switch = reachability.missed(now - SECOND, now);
+            if should_switch {
                 reachability.lost();
             }
-            leaves
+            should_switch
         };
-        assert_eq!((1..80).filter(leaves).collect::<Vec<_>>(), [2, 5, 11, 23, 47, 71]);
+        assert_eq!((1..80).filter(should_switch).collect::<Vec<_>>(), [2, 5, 11, 23, 47, 71]);
     }
 
     #[test]

@@ -82,7 +82,7 @@ impl KnownRules {
     }
 
     /// Whether this set supersedes `known`.
-    fn replace(&self, known: &Self) -> bool {
+    fn supersedes(&self, known: &Self) -> bool {
         self.origin != known.origin
             || self.book.version > known.book.version
             || self.book.version == known.book.version
@@ -109,7 +109,7 @@ fn read(
 /// Activates `next` if it supersedes the current rules, and returns whether it did.
 pub(super) fn publish(rules: &watch::Sender<Option<Arc<KnownRules>>>, next: KnownRules) -> bool {
     rules.send_if_modified(|known| {
-        if known.as_ref().is_some_and(|known| !next.replace(known)) {
+        if known.as_ref().is_some_and(|known| !next.supersedes(known)) {
             return false;
         }
         *known = Some(Arc::new(next));

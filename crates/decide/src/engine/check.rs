@@ -91,7 +91,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             patience => options.budget.map(decision_budget).or(patience),
         };
         let hold_timeout = options.proxy_timeout.map(decision_budget);
-        let wait_max = hold_timeout.map(|timeout| nanos(self.holds.wait_max(timeout, options.held_max)));
+        let wait_max = hold_timeout.map(|timeout| nanos(self.delayed.wait_max(timeout, options.held_max)));
         Timing { started, deadline: Deadline::within(started, timeout), hold_timeout, wait_max }
     }
 
@@ -137,9 +137,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
     ) -> Result<PlanStatus, CheckError> {
         let soon =
             Deadline::within(Instant::now(), Some(deadline.left(Instant::now()).min(LOCAL_COPY_TIMEOUT)));
-        let look = self.preview(&copies, copies.as_preview(), soon);
-        let (status, seen) = tokio::join!(self.decide_by_owners(planner, plan, down, deadline), look);
-        match (status?, seen.ok().and_then(decisions_of)) {
+        let preview = self.preview(&copies, copies.as_preview(), soon);
+        let (status, previewed) = tokio::join!(self.decide_by_owners(planner, plan, down, deadline), preview);
+        match (status?, previewed.ok().and_then(decisions_of)) {
             (PlanStatus::Unreachable, Some(denied)) if !denied.acquired.admitted => {
                 copies.decided(&denied);
                 *plan = copies;
@@ -180,6 +180,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             Ok(PlanStatus::Done | PlanStatus::KeysFull) => {}
             Ok(PlanStatus::Unreachable) => {
                 plan = self.without_owners(planner)?;
+                // Starts the circuit breaker's probes.
                 self.suspect(&plan, started, deadline);
             }
             // A proxy may fail open on the error, whatever the rules declare.
@@ -212,6 +213,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         // Peeks, reports and refunds do not count as decisions.
         if options.usage.is_none() && request.descriptors.iter().any(|descriptor| descriptor.cost > 0) {
             self.host.decided(&active.meters, answer, nanos(timing.started.elapsed()));
+            // Samples the request for the list of top keys.
             self.host.asked(active, request, answer);
         }
         tracing::trace!(
@@ -224,9 +226,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
         );
     }
 
+    /// Delays a proxy's answer until the request's turn under a shaper.
     async fn hold(&self, answer: Answer, timing: Timing) -> Result<Answer, CheckError> {
         if let Some(timeout) = timing.hold_timeout {
-            self.holds.hold(&answer, timing.started, timeout).await;
+            self.delayed.hold(&answer, timing.started, timeout).await;
         }
         Ok(answer)
     }

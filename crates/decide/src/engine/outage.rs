@@ -42,6 +42,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
 
     /// The counters of the plan that are not worth waiting for.
     pub(super) fn known_down(&self, planner: &Planner<'_>, plan: &Plan, deadline: Deadline) -> Vec<Key> {
+        // Offline rules derive other counter keys than the owners do, so no owner may be asked.
         if self.host.is_offline(planner.book) {
             return plan.demands().iter().map(|demand| demand.key).collect();
         }
@@ -123,6 +124,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     fn spend_reserve(&self, plan: &mut Plan, charge: bool) {
         if plan.has_reserve() {
             let acquire = if charge { plan.as_reserve_demands() } else { plan.as_peeks() };
+            // `stand_in` decides from this process's fallback reserve.
             let decisions = self.authority.stand_in(&acquire, plan.limits(), plan.terms());
             plan.decided_by_reserve(&decisions);
         }

@@ -117,6 +117,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             let cost = match part.kind {
                 Kind::Tokens => named(part).or(cost).unwrap_or(part.reserved),
                 Kind::Slot => 0,
+                // A shadow rule refused, so there is only a hold to remove.
                 Kind::Uncharged => part.reserved,
             };
             Some(Operation::Settle { hold: part.hold, cost })
@@ -187,6 +188,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
             let (rule, key) = (&matched.rule, counter(region, &matched.rule, matched.key?));
             let (key, limit) = locate(region, matched, key, Route::ByRule)
                 .unwrap_or_else(|| (key, Limit::clone(matched.owner())));
+            // The counter may be stored under another limit: this one is `fixed` (blocked or unlimited), or callers
+            // send their own.
             let is_charged_otherwise =
                 matched.fixed(0).is_some() || (rule.caller_limit() && sent.get(&rule.name).is_none());
             let version = if is_charged_otherwise { KEEP_STORED_LIMIT } else { book.version };

@@ -1,4 +1,7 @@
 //! From a request to its plan: which rules match, and what each does to its counter.
+//!
+//! A [`Slot`] is the position of a demand's outcome in the answer. *Hits* is Envoy's word for a cost, and only a
+//! reservation has a `nonce`.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -86,11 +89,12 @@ impl Planner<'_> {
                 // Only a reservation can release a concurrency slot, so nothing else takes one.
                 let slot = Slot {
                     descriptor,
-                    place: answers.len(),
+                    match_index: answers.len(),
                     peek: sent.cost == 0 || (is_concurrency && hold.is_none()),
                     hold,
                 };
                 let route = if is_concurrency && slot.peek && !home { Route::Local } else { route };
+                // `fixed` decides a blocked or unlimited limit. There is no key if a required attribute is absent.
                 let outcome = match (matched.fixed(sent.cost), matched.key) {
                     (Some(decision), _) => Outcome::Decided(decision),
                     (None, None) => Outcome::Unidentified,
@@ -183,9 +187,11 @@ impl Planner<'_> {
                 )));
             }
             Some(Usage::Report) => Operation::Report,
+            // Charged even if refused.
             None if is_ratelimit => Operation::Count,
             None if cost == 0 => Operation::Check,
             None if rule.post_paid() && is_envoy_usage => Operation::Report,
+            // Allowed while one token is left, and charged in full.
             None if rule.post_paid() => Operation::Overdraw,
             None => self.wait_max.filter(|_| is_shaper).map_or(Operation::Check, Operation::CheckWithin),
         })

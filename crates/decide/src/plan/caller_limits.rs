@@ -48,12 +48,13 @@ impl<'a> CallerLimits<'a> {
         self.0.iter().find(|(name, _)| *name == rule).map(|(_, limit)| limit)
     }
 
-    /// Applies the caller's limits to matches whose numbers no override sets, and drops those that
+    /// Applies the caller's limits to matches whose rate and burst no override sets, and drops those that
     /// become unlimited.
     pub(crate) fn apply(&self, matches: &mut Vec<Matched>) {
         matches.retain_mut(|matched| {
             let Some(sent) = matched.key.and(self.get(&matched.rule.name)) else { return true };
             if matched.has_default_numbers() {
+                // The `billing_day` and `block_for` stay.
                 matched.limit = Arc::new(sent.clone().with_timing_of(&matched.limit));
             }
             !is_unlimited(&matched.limit)

@@ -1,5 +1,7 @@
 //! Decides the demands of a plan whose owners are unreachable, from fallback reserves and local
 //! `best_effort` counters.
+//!
+//! A plan's `slots` are the positions of its demands' outcomes in the answer.
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
 use leasehold_limit::{Decision, TokenRequest};

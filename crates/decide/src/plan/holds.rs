@@ -1,5 +1,7 @@
 //! Turns a plan into a reservation. Each reserved counter gets a *hold*, a one-token counter that
 //! marks the reservation as open.
+//!
+//! A plan's `slots` are the positions of its demands' outcomes in the answer.
 
 use std::sync::Arc;
 
@@ -43,7 +45,7 @@ impl Plan {
     }
 
     /// The number of demands that the answer shows.
-    pub(crate) fn shown(&self) -> usize {
+    pub(crate) fn demands_without_holds(&self) -> usize {
         self.slots.len()
     }
 
@@ -61,7 +63,7 @@ impl Plan {
     pub(crate) fn reserved(&self, answer: &Answer, region: Option<&Region>) -> Vec<Part> {
         let parts = self.demands.iter().zip(&self.slots).filter_map(|(demand, slot)| {
             let (hold, limit) = (slot.hold?.get(), demand.spec(&self.limits)?.limit.stored());
-            let matched = &answer.descriptors[slot.descriptor].matched[slot.place];
+            let matched = &answer.descriptors[slot.descriptor].matched[slot.match_index];
             // Without the owner's reply, the hold tells whether an enforced rule was charged.
             let decision = matched.decision().filter(|_| matched.source == Source::Owner);
             let kind = if decision.map_or(matched.rule.shadow, |decision| decision.granted == 0) {

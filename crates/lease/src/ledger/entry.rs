@@ -2,6 +2,9 @@
 //!
 //! Invariant: `due` and `leases` are parallel vectors sorted by expiry, and every lease has outstanding tokens. The
 //! counter's state is always advanced before the outstanding amount changes.
+//!
+//! A request's `need` is the tokens to charge immediately, and its `want` adds those to lease. A [`Share`] is what it
+//! gets: `sync` of the former and `granted` of the latter, `cut` if scarcity reduced them.
 
 use leasehold_limit::{Decision, Limit, Outstanding, OutstandingLease, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
@@ -248,6 +251,7 @@ impl KeyEntry {
         sizing::share(counter.limit, supply, demand, may_lease)
     }
 
+    /// The holder's max-min fair share of the limit's rate.
     fn fair(&self, limit: &Limit, ask: &LeaseRequest) -> MilliRate {
         let others = self.holders.iter().filter(|holder| holder.edge != ask.edge).map(|holder| holder.rate);
         sizing::fair(limit, ask.rate, others)
@@ -289,9 +293,9 @@ impl KeyEntry {
             return true;
         };
         let (old, new) = (noted.rate.0, holder.rate.0);
-        let right = new / 2 <= old && old / 2 <= new;
+        let is_similar = new / 2 <= old && old / 2 <= new;
         let lasts = noted.until.since(at).0 >= holder.until.since(at).0 / 2;
-        if taken || !right || !lasts {
+        if taken || !is_similar || !lasts {
             *noted = holder;
             return true;
         }

@@ -48,6 +48,7 @@ pub(super) struct Demand {
     pub(super) total: u128,
 }
 
+/// What one lease request gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Share {
     /// Tokens charged immediately, for waiting requests.

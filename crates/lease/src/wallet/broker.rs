@@ -3,6 +3,9 @@
 //! Invariant: a child's tokens are moved out of a lease here, or were charged at the owner for that request. A retry
 //! gets the cached response. If that was evicted, the retry gets new tokens and the first ones count as spent when they
 //! expire.
+//!
+//! A request's `need` is the tokens to charge immediately, and its `want` adds the `extra` ones to lease. A reply's
+//! `sync` is the part of `need` that was granted. A waiter is `asked` if the request to the owner included it.
 
 use leasehold_limit::RetryAfter;
 use leasehold_model::{BootTime, Nanos};
@@ -37,6 +40,7 @@ impl<L> Entry<L> {
         }
         let held = self.leases.held(now);
         if held == 0 && self.is_denied(now) {
+            // A limit that refills slowly gets no gate.
             let gate = (!self.slow).then(|| self.denied_until.since(now));
             let retry_after = Some(RetryAfter::In(self.admits_at().since(now)));
             return Some(LeaseReply { gate, retry_after, ..self.empty_response(now) });
@@ -93,6 +97,7 @@ impl<L> Entry<L> {
             return nothing;
         };
         let asked = child.lifetime.min(LIFETIME_MAX);
+        // It must expire `guard` before its parent.
         let Some(lifetime) = sub_lifetime(asked, ends.since(now), shared.settings.guard) else {
             self.leases.sub_lease_returned(parent, units);
             return nothing;

@@ -147,9 +147,9 @@ impl Children {
     /// The next expiry of a sub-lease or a demand entry.
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
         let expiries = self.all.values().map(|sub| sub.expires_at);
-        let silences =
+        let demand_expiries =
             self.rates.values().map(|(_, reported_at)| BootTime(reported_at.0.saturating_add(RATE_TTL.0)));
-        expiries.chain(silences).min()
+        expiries.chain(demand_expiries).min()
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) struct Shared {
     pub(super) round_trip: Option<Nanos>,
     pub(super) draining: bool,
     /// See [`Wallet::without_partial_charges`](super::Wallet::without_partial_charges).
-    pub(super) charges_in_part: bool,
+    pub(super) allows_partial_charges: bool,
     /// Responses to queued children, to be added to the reply cache.
     pub(super) answered: Vec<(RequestId, LeaseReply)>,
     pub(super) sub_leases: u64,
@@ -65,6 +65,7 @@ pub(super) struct OwnerState {
 /// What a key needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Next {
+    /// Whether to send a lease request.
     pub(super) ask: bool,
     pub(super) due: Option<BootTime>,
     pub(super) remove: bool,
@@ -278,19 +279,20 @@ impl<L> Entry<L> {
         shared.totals.returned += self.leases.give_back(held.saturating_sub(keep), now);
     }
 
-    /// The `(need, want)` of the lease request to send now, if any.
+    /// The `(need, want)` of the lease request to send now, if any: the tokens that waiters need immediately, and those
+    /// plus the tokens to lease.
     fn plan_request(&self, shared: &Shared, now: BootTime) -> Option<(u64, u64)> {
         if self.in_flight.is_some() || self.waiters.paused_until(now).is_some() {
             return None;
         }
-        let hold = self.shortfall(shared, now);
+        let shortfall = self.shortfall(shared, now);
         if !self.waiters.is_empty() {
-            let (need, lent) = self.waiters.wanted(self.leases.held(now));
+            let (need, to_lease) = self.waiters.wanted(self.leases.held(now));
             let room = !shared.draining && !self.is_outdated && self.leases.len() < LEASES_MAX;
-            return Some((need, need.saturating_add(if room { hold.max(lent) } else { 0 })));
+            return Some((need, need.saturating_add(if room { shortfall.max(to_lease) } else { 0 })));
         }
-        if hold > 0 && self.may_prefetch(shared, now) {
-            return Some((0, hold));
+        if shortfall > 0 && self.may_prefetch(shared, now) {
+            return Some((0, shortfall));
         }
         // Spent tokens refill only once they are reported, so the end of a burst does not wait for the next interval.
         let ended = self.used_at > self.reported_at && now.since(self.used_at) >= shared.settings.idle;
@@ -301,13 +303,14 @@ impl<L> Entry<L> {
             self.leases.has_urgent_report() || (report && self.leases.has_unacknowledged_usage());
         // Only one request can be in flight, so a report also requests the tokens that are wanted.
         let may_piggyback = self.may_lease(shared, now) && self.in_use(shared, now);
-        must_report.then_some((0, if may_piggyback { hold } else { 0 }))
+        must_report.then_some((0, if may_piggyback { shortfall } else { 0 }))
     }
 
     fn report_every(&self, shared: &Shared) -> Nanos {
         shared.settings.report_every(self.is_supply_short, self.round_trip(shared))
     }
 
+    /// How many tokens to hold at this demand.
     fn target(&self, rate: MilliRate, shared: &Shared, now: BootTime) -> u64 {
         if now < self.yields_until {
             return 0;
@@ -326,10 +329,11 @@ impl<L> Entry<L> {
         });
         let rate = MilliRate(self.rate(now).0.saturating_sub(first.0));
         let target = self.target(rate, shared, now);
-        target.saturating_sub(self.useful(shared, now))
+        target.saturating_sub(self.lasting_tokens(shared, now))
     }
 
-    fn useful(&self, shared: &Shared, now: BootTime) -> u64 {
+    /// The tokens that will not expire within two round trips.
+    fn lasting_tokens(&self, shared: &Shared, now: BootTime) -> u64 {
         let answer_comes = now.0.saturating_add(self.round_trip(shared).0.saturating_mul(2));
         self.leases.held_at(now, BootTime(answer_comes))
     }
@@ -340,7 +344,7 @@ impl<L> Entry<L> {
             return false;
         }
         let low = shared.settings.low_water(self.rate(now), self.round_trip(shared));
-        let runs_low = self.in_use(shared, now) && self.useful(shared, now) <= low;
+        let runs_low = self.in_use(shared, now) && self.lasting_tokens(shared, now) <= low;
         self.share_at.is_some() || self.wants_prefetch || runs_low
     }
 
@@ -362,10 +366,10 @@ impl<L> Entry<L> {
         let low_water = shared.settings.low_water(self.rate(now), self.round_trip(shared));
         let notifies =
             self.in_flight.is_none() && !shared.draining && self.is_leasable && now >= self.prefetch_after;
-        let low = |beside: u64, inside: u64| match notifies {
-            true => low_water.saturating_sub(beside).max(inside / 2).saturating_add(1),
+        let low = |outside_cell: u64, inside: u64| match notifies {
+            true => low_water.saturating_sub(outside_cell).max(inside / 2).saturating_add(1),
             // An emptied cell must still notify the wallet, to be filled from the next lease.
-            false => u64::from(beside > 0),
+            false => u64::from(outside_cell > 0),
         };
         if self.leases.cell().tokens() == 0 {
             self.withdraw(now);
@@ -374,8 +378,8 @@ impl<L> Entry<L> {
         let inside = self.leases.cell().tokens();
         let held = self.leases.held(now);
         self.leases.cell().set_low(low(held.saturating_sub(inside), inside));
-        let beside = self.owner_state.remaining.saturating_add(held.saturating_sub(inside));
-        self.leases.cell().set_estimate(beside, self.owner_state.reset_at);
+        let outside_cell = self.owner_state.remaining.saturating_add(held.saturating_sub(inside));
+        self.leases.cell().set_estimate(outside_cell, self.owner_state.reset_at);
         // The cell stores only one time. It gets the retry time to report, and a timer clears it at
         // `denied_until`.
         self.leases.cell().deny(if held == 0 && self.is_denied(now) {

@@ -23,7 +23,7 @@ impl<L: Clone> Clone for Wallet<L> {
             in_flight_keys,
             replies,
             slab,
-            pace,
+            refill_speed,
         } = self;
         let slab = slab.clone();
         let copied = |(&key, entry): (&Key, &Entry<L>)| {
@@ -42,7 +42,7 @@ impl<L: Clone> Clone for Wallet<L> {
             in_flight_keys: in_flight_keys.clone(),
             replies: replies.clone(),
             slab,
-            pace: *pace,
+            refill_speed: *refill_speed,
         }
     }
 }

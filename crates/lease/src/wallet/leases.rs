@@ -11,7 +11,7 @@ use crate::cell::{Generation, KeyCell, TOKENS_MAX};
 use crate::cells::CellHandle;
 use crate::{LeaseId, Usage};
 
-/// Cell generations remembered per lease since its last report. Tokens from older ones cannot be put back.
+/// Generations, or fillings of the cell, remembered per lease since its last report. Tokens from older ones cannot be put back.
 const GENERATIONS_MAX: usize = 8;
 
 #[cfg_attr(test, derive(Hash))]
@@ -55,7 +55,7 @@ impl Lease {
 #[cfg_attr(test, derive(Clone))]
 #[derive(Debug)]
 pub(super) struct Leases {
-    held: CellHandle,
+    handle: CellHandle,
     /// A short list, sorted by deadline.
     all: Vec<Lease>,
     /// The lease in the cell, and how many of its tokens were loaded.
@@ -66,16 +66,16 @@ pub(super) struct Leases {
 
 impl Leases {
     /// The new value must be the only one that fills or withdraws from the cell.
-    pub(super) const fn new(held: CellHandle) -> Self {
-        Self { held, all: Vec::new(), in_cell: None, counted: 0 }
+    pub(super) const fn new(handle: CellHandle) -> Self {
+        Self { handle, all: Vec::new(), in_cell: None, counted: 0 }
     }
 
     pub(super) fn cell(&self) -> KeyCell<'_> {
-        self.held.cell()
+        self.handle.cell()
     }
 
-    pub(super) const fn held_cell(&self) -> &CellHandle {
-        &self.held
+    pub(super) const fn cell_handle(&self) -> &CellHandle {
+        &self.handle
     }
 
     pub(super) fn len(&self) -> usize {
@@ -140,7 +140,7 @@ impl Leases {
         if lease.generations.len() == GENERATIONS_MAX {
             lease.generations.remove(0);
         }
-        lease.generations.push(self.held.cell().fill(units, lease.deadline, low(held - units, units)));
+        lease.generations.push(self.handle.cell().fill(units, lease.deadline, low(held - units, units)));
         self.in_cell = Some((lease.id, units));
     }
 
@@ -354,7 +354,7 @@ impl Leases {
 
     /// Points a cloned value at its cloned cell.
     #[cfg(test)]
-    pub(super) fn rebind(&mut self, held: CellHandle) {
-        self.held = held;
+    pub(super) fn rebind(&mut self, handle: CellHandle) {
+        self.handle = handle;
     }
 }

@@ -28,12 +28,14 @@ impl<L: Clone> Wallet<L> {
             in_flight.is_recalled = true;
         }
         entry.expect_scarcity(now);
+        // No new lease until then, so that the recalled tokens go to the request that waits for them.
         entry.yields_until = after(now, sizing::yield_for(entry.round_trip(&self.shared)));
         let children: BTreeSet<_> = entry.children.holders().collect();
         self.review(key, now);
         children.into_iter().map(|holder| Notice::Recall { key, holder }).collect()
     }
 
+    /// Drops the cached denials of a counter that was reset or refunded. `high` is the high half of its key.
     fn credit(&mut self, high: u64, now: BootTime) {
         let mut credited = Vec::new();
         for (&key, entry) in self.keys.range_mut(Key { high, low: 0 }..=Key { high, low: u64::MAX }) {

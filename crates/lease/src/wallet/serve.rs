@@ -2,6 +2,8 @@
 //!
 //! Invariant: tokens that the owner charged immediately (`sync`) go only to waiters that the lease request included.
 //! Leased tokens may serve any waiter.
+//!
+//! Such a waiter is `asked`. It is `exact` if its tokens are to be charged immediately instead of leased.
 
 use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::planted::{self, Bug};
@@ -110,6 +112,7 @@ impl<L> Entry<L> {
         self.retry_at = empty_for.map_or(BootTime(0), |wait| after(when, wait));
         let wait = leased.gate.or(empty_for).filter(|_| refused).map(|wait| wait.min(DENIED_MAX));
         self.denied_until = wait.map_or(BootTime(0), |wait| after(when, wait));
+        // When the gate ends, and this holder's fair share is ready.
         self.share_at = leased.gate.and(wait).map(|wait| after(when, wait));
         if self.share_at.is_some() && self.earliest_prefetch(shared) <= now {
             // The round trip is so long that the next request must be sent now.
@@ -144,7 +147,7 @@ impl<L> Entry<L> {
             let served = match waiter.requester {
                 Requester::Request(ticket) => {
                     let answer = self.answer(&waiter, leased, &mut sync, blocked, now);
-                    let gives_up = waiter.asked && !waiter.exact && !shared.charges_in_part;
+                    let gives_up = waiter.asked && !waiter.exact && !shared.allows_partial_charges;
                     let answer = answer.or_else(|| gives_up.then(|| self.denied(leased, now)));
                     // Only single-token requests retry, because each attempt of a larger one could waste a
                     // partial charge.

@@ -97,8 +97,8 @@ impl Waiters {
         let single = sum(&|waiter| if waiter.need <= 1 || waiter.is_child() { waiter.need } else { 0 });
         let several = sum(&|waiter| if waiter.exact { waiter.need } else { 0 }).saturating_sub(single);
         let need = single.saturating_add(several.saturating_sub(held));
-        let lent = sum(&|waiter| if waiter.exact { waiter.extra } else { waiter.need });
-        (need, lent.saturating_sub(held))
+        let to_lease = sum(&|waiter| if waiter.exact { waiter.extra } else { waiter.need });
+        (need, to_lease.saturating_sub(held))
     }
 
     /// When the owner is to be asked next, if every waiter is backing off at `now`.

@@ -133,7 +133,7 @@ impl AlgorithmOps for Bucket {
         (self.rate.units_ceil(used), at)
     }
 
-    fn holding(&self, units: u64, at: Stamp, out: u64) -> BucketState {
+    fn state_with_usage(&self, units: u64, at: Stamp, out: u64) -> BucketState {
         BucketState { used: self.clipped(self.rate.parts(units), out), at }
     }
 

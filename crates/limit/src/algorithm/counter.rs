@@ -90,7 +90,7 @@ impl Counter {
     }
 
     /// The time until leases that outlast this window no longer affect the estimate. Zero if there are none.
-    fn until_over(self, view: View, at: Stamp, out: Outstanding<'_>) -> Nanos {
+    fn until_leases_stop_counting(self, view: View, at: Stamp, out: Outstanding<'_>) -> Nanos {
         let next = at.after(Nanos(self.period - view.elapsed));
         let Some(last) = out.last().filter(|&last| last >= next) else { return Nanos::ZERO };
         let over = (last.0 / self.period).saturating_add(2).saturating_mul(self.period);
@@ -131,16 +131,16 @@ impl AlgorithmOps for Counter {
         let remaining = left - grant.units;
         let next_unit_after = match (remaining, self.n) {
             (0, 0) => Nanos::MAX,
-            (0, _) => self.until_fits(after, 1).max(self.until_over(view, at, out)),
+            (0, _) => self.until_fits(after, 1).max(self.until_leases_stop_counting(view, at, out)),
             (_, _) => Nanos::ZERO,
         };
-        let wait = || self.until_fits(view, want.least).max(self.until_over(view, at, out));
+        let wait = || self.until_fits(view, want.least).max(self.until_leases_stop_counting(view, at, out));
         Decision {
             allowed: grant.allowed,
             granted: grant.units,
             remaining,
             retry_after: grant.retry(self.n, || RetryAfter::In(wait())),
-            reset_after: self.until_fresh(after).max(self.until_over(view, at, out)),
+            reset_after: self.until_fresh(after).max(self.until_leases_stop_counting(view, at, out)),
             next_unit_after,
             wait: None,
         }
@@ -171,10 +171,12 @@ impl AlgorithmOps for Counter {
         state.previous = state.previous.saturating_sub(units - of_current);
     }
 
+    /// The longest lifetime of a lease granted at `at`: the rest of the window.
     fn lease_max(&self, at: Stamp) -> Option<Nanos> {
         Some(Nanos(self.period - 1 - at.0 % self.period))
     }
 
+    /// Advances the state to `at`.
     fn settle(&self, state: &mut CounterState, at: Stamp, out: u64) {
         *state = self.view_with_leases(state, at, out).state;
     }
@@ -185,7 +187,7 @@ impl AlgorithmOps for Counter {
         (units, at.max(Stamp(state.window.saturating_mul(self.period))))
     }
 
-    fn holding(&self, units: u64, at: Stamp, _out: u64) -> CounterState {
+    fn state_with_usage(&self, units: u64, at: Stamp, _out: u64) -> CounterState {
         CounterState { window: at.0 / self.period, previous: 0, current: units }
     }
 

@@ -11,13 +11,15 @@ use crate::{Limit, Outstanding, State};
 const LOG_SLOTS: u64 = 16;
 
 impl Limit {
-    /// Records a past charge at `at`, into debt if necessary, beside `out` leased units. A bucket that has changed since
+    /// Records a past charge at `at`, into debt if necessary, in addition to `out` leased units. A bucket that has
+    /// changed since
     /// `charged_at` counts it from that change.
     pub fn record_past(&self, state: &mut State, at: Stamp, units: u64, charged_at: Stamp, out: u64) {
         let charged_at = charged_at.min(at);
         if units == 0 || self.charge_expiry(units, charged_at) <= at {
             return;
         }
+        // `settle` advances the state to `at`.
         self.settle(state, at, out);
         match (self.kind(), state) {
             (Kind::Log(log), State::Log(own)) => {

@@ -1,5 +1,5 @@
 //! Counter operations that account for tokens outstanding on leases. Every `out` parameter is those tokens, and a method
-//! named `_beside` is the lease-aware form of the one without that suffix.
+//! named `_with_leases` is the lease-aware form of the one without that suffix.
 //!
 //! Invariant: a counter's remaining and outstanding tokens together never exceed its capacity. Outstanding tokens count as
 //! used, and refill only after they are reported as spent or expire. So no interval admits more than it would without
@@ -110,7 +110,7 @@ impl Limit {
     pub fn fresh_with_leases(&self, at: Stamp, out: Outstanding<'_>) -> State {
         match out.units() {
             0 => self.fresh(),
-            units => self.holding(units, at, units),
+            units => self.state_with_usage(units, at, units),
         }
     }
 
@@ -127,7 +127,7 @@ impl Limit {
             (Kind::Counter(new), Kind::Counter(old), State::Counter(_)) if new.period == old.period => {}
             (_, _, state) => {
                 let (units, at) = with!(old, &*state, |algorithm, own| algorithm.in_use(own, at, out));
-                *state = self.holding(units, at, out);
+                *state = self.state_with_usage(units, at, out);
             }
         }
         self.settle(state, at, out);

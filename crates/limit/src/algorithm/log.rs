@@ -154,11 +154,12 @@ impl AlgorithmOps for Log {
         (u64::try_from(self.used(state, at) + u128::from(out)).unwrap_or(u64::MAX), at)
     }
 
-    fn holding(&self, units: u64, at: Stamp, out: u64) -> LogState {
+    fn state_with_usage(&self, units: u64, at: Stamp, out: u64) -> LogState {
         let entered = units.saturating_sub(out);
         (entered > 0).then_some((at, entered)).into_iter().collect()
     }
 
+    /// A log need not be advanced in time, because its entries have timestamps.
     fn settle(&self, _state: &mut LogState, _at: Stamp, _out: u64) {}
 
     fn lease(&self, _state: &mut LogState, _at: Stamp, _units: u64) {}

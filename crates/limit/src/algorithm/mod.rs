@@ -60,7 +60,7 @@ trait AlgorithmOps {
     /// The usage including outstanding tokens, rounded up, and its effective timestamp. Used to switch algorithms.
     fn in_use(&self, state: &Self::State, at: Stamp, out: u64) -> (u64, Stamp);
     /// A state with this usage, including outstanding tokens. It is clipped if the algorithm cannot exceed its limit.
-    fn holding(&self, units: u64, at: Stamp, out: u64) -> Self::State;
+    fn state_with_usage(&self, units: u64, at: Stamp, out: u64) -> Self::State;
 
     fn lease_max(&self, _at: Stamp) -> Option<Nanos> {
         None
@@ -168,7 +168,7 @@ impl Limit {
     /// The state of an unused counter.
     #[must_use]
     pub fn fresh(&self) -> State {
-        self.holding(0, Stamp::ZERO, 0)
+        self.state_with_usage(0, Stamp::ZERO, 0)
     }
 
     /// The largest cost that could ever be admitted.
@@ -227,13 +227,13 @@ impl Limit {
         with!(self, state, |algorithm, own| algorithm.fresh_at(own))
     }
 
-    fn holding(&self, units: u64, at: Stamp, out: u64) -> State {
+    fn state_with_usage(&self, units: u64, at: Stamp, out: u64) -> State {
         match self.kind() {
-            Kind::Bucket(bucket) => State::Bucket(bucket.holding(units, at, out)),
-            Kind::Queue(queue) => State::Queue(queue.holding(units, at, out)),
-            Kind::Window(windows) => State::Window(windows.holding(units, at, out)),
-            Kind::Log(log) => State::Log(log.holding(units, at, out)),
-            Kind::Counter(counter) => State::Counter(counter.holding(units, at, out)),
+            Kind::Bucket(bucket) => State::Bucket(bucket.state_with_usage(units, at, out)),
+            Kind::Queue(queue) => State::Queue(queue.state_with_usage(units, at, out)),
+            Kind::Window(windows) => State::Window(windows.state_with_usage(units, at, out)),
+            Kind::Log(log) => State::Log(log.state_with_usage(units, at, out)),
+            Kind::Counter(counter) => State::Counter(counter.state_with_usage(units, at, out)),
         }
     }
 }

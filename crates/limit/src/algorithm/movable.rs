@@ -2,6 +2,8 @@
 //!
 //! During a transfer both shares count the usage, and both refill it. If the first were credited in full, the limit could
 //! gain that second refill. Invariant: a credit is at most the usage that the counter has had during the whole transfer.
+//!
+//! That usage is *movable*, or transferable. A bucket counts it in *parts*, exact fractions of a token.
 
 use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{Nanos, Stamp};

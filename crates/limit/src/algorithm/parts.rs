@@ -59,6 +59,7 @@ impl Rate {
         out: Outstanding<'_>,
     ) -> Nanos {
         let (mut now, mut units) = (at, out.units());
+        // `due` lists the leases in order of expiry.
         for due in out.due() {
             if self.parts(units) <= target {
                 break;

@@ -1,6 +1,9 @@
 //! Applies an [`Operation`] to one counter, for every algorithm.
 //!
 //! Invariant: a counter in debt admits nothing until refill, the end of its window or a refund has cleared the debt.
+//!
+//! The operations are documented on [`Operation`]. `with!` runs a closure with the limit's algorithm and its `own`
+//! variant of the state.
 
 use leasehold_model::{Nanos, Stamp};
 
@@ -22,6 +25,7 @@ impl Limit {
     ) -> Decision {
         let cost = ask.max;
         let needed = match operation {
+            // A usage query, which returns the usage in `remaining`.
             Operation::Inspect => {
                 let peek = allowed(0, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
                 let (used, _) = with!(self, &*state, |algorithm, own| algorithm.in_use(own, at, out.units()));
@@ -33,6 +37,8 @@ impl Limit {
             }
             // These depend on the reservation's hold, which only a shard has.
             Operation::Settle { .. } | Operation::Renew { .. } => return Decision::NOT_EVALUATED,
+            // `Bind` and `BindRefused` tie a request id to a multi-shard request. A shard removes them before it gets
+            // here.
             Operation::Check | Operation::Hold | Operation::Bind | Operation::BindRefused => {
                 return self.check_within(Nanos::MAX, state, at, ask, out);
             }
@@ -41,6 +47,8 @@ impl Limit {
                 with!(self, &mut *state, |algorithm, own| algorithm.credit(own, at, cost, out.units()));
                 return allowed(cost, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
             }
+            // Takes over usage from another region's share, but leaves `keep` tokens here. `TransferOut` credits that
+            // share.
             Operation::TransferIn { keep } => return self.transfer_in(keep, state, at, ask, out),
             Operation::TransferOut(refilled) => {
                 let charged_at = at.before(refilled);
@@ -53,18 +61,22 @@ impl Limit {
                 ));
                 return allowed(cost, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
             }
+            // Usage that is copied from another counter.
             Operation::Import(charged_at) => {
                 self.record_past(state, at, cost, charged_at, out.units());
                 return allowed(cost, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
             }
+            // `Count` charges refused requests too, as envoyproxy/ratelimit does.
             Operation::Count if cost == 0 && !self.is_in_debt(state, at, out) => {
                 return allowed(0, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
             }
             Operation::Count => TokenRequest::exactly(cost),
+            // A post-paid check (`Overdraw`) and a usage report pass while one token is left, whatever their cost.
             Operation::Overdraw | Operation::Report => TokenRequest::PEEK,
         };
         let before = self.decide_with_leases(state, at, needed, out);
         if cost > 0 && (before.allowed || operation.is_unconditional()) {
+            // `settle` advances the state to `at`.
             self.settle(state, at, out.units());
             with!(self, &mut *state, |algorithm, own| algorithm.record(own, at, cost));
         }

@@ -11,7 +11,7 @@ use super::parts::{Rate, rescale_ceil};
 use super::{AlgorithmOps, Want};
 use crate::{Decision, Outstanding, QueueState, RetryAfter};
 
-/// The parameters of a shaper. A slot is `period` parts, like a token in a bucket.
+/// The parameters of a shaper. A slot is `period` *parts*, the exact fractions in which [`Rate`] counts.
 #[derive(Clone, Copy)]
 pub(super) struct Queue {
     pub(super) rate: Rate,
@@ -102,10 +102,11 @@ impl AlgorithmOps for Queue {
         (self.rate.units_ceil(ahead), at)
     }
 
-    fn holding(&self, units: u64, at: Stamp, out: u64) -> QueueState {
+    fn state_with_usage(&self, units: u64, at: Stamp, out: u64) -> QueueState {
         QueueState { ahead: self.clipped(self.rate.parts(units), out), at }
     }
 
+    /// Advances the state to `at`.
     fn settle(&self, state: &mut QueueState, at: Stamp, out: u64) {
         let (ahead, at) = self.ahead(state, at, out);
         *state = QueueState { ahead, at };

@@ -24,7 +24,7 @@ const UNITS_MAX: u64 = 3;
 /// Less than one part in this many of a unit is not worth a log entry.
 const CREDIT_MIN_DIVISOR: u128 = 64;
 
-/// The credit that a small share has saved for later usage. Amounts are in fractions of a token.
+/// The credit that a small share has saved for later usage. Amounts are in *parts*, exact fractions of a token.
 #[derive(Clone, Copy, Debug)]
 pub struct Surplus {
     rate: Rate,

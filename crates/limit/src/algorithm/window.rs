@@ -150,16 +150,18 @@ impl AlgorithmOps for Windows<'_> {
         (self.used(state, at, out).0, at.max(state.start))
     }
 
+    /// The longest lifetime of a lease granted at `at`: the rest of the window.
     fn lease_max(&self, at: Stamp) -> Option<Nanos> {
         Some(Nanos(self.bounds(at).left.0 - 1))
     }
 
+    /// Advances the state to `at`.
     fn settle(&self, state: &mut WindowState, at: Stamp, out: u64) {
         let (count, bounds) = self.used(state, at, out);
         *state = WindowState { start: bounds.start, count };
     }
 
-    fn holding(&self, units: u64, at: Stamp, _out: u64) -> WindowState {
+    fn state_with_usage(&self, units: u64, at: Stamp, _out: u64) -> WindowState {
         match units {
             0 => WindowState::default(),
             _ => WindowState { start: self.bounds(at).start, count: units },

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
-use super::file::domain_place;
+use super::file::domain_position;
 use super::limit_fields::{is_blocked, is_unlimited};
 use super::options::Lookup;
 use super::{Domain, Escrow, Rule, RuleError};
@@ -50,7 +50,7 @@ impl RuleBook {
         let mut errors = Vec::new();
         for (file, domain) in domains {
             if let Some(first) = files.get(&domain.name) {
-                let place = domain_place(&domain.source);
+                let place = domain_position(&domain.source);
                 errors.push(RuleError {
                     file,
                     line: place.line,

@@ -76,7 +76,7 @@ fn parse_by(
 }
 
 /// Where a text names its domain; the beginning if it doesn't.
-pub(super) fn domain_place(text: &str) -> Position {
+pub(super) fn domain_position(text: &str) -> Position {
     let documents = yaml::parse(text, &mut Report::new("")).unwrap_or_default();
     documents.first().and_then(|first| first.root.field("domain")).map_or(Position::START, |node| node.at)
 }
@@ -129,21 +129,22 @@ fn read_native(
         .filter_map(|(index, node)| Draft::read(node, &format!("limits[{index}]"), &context, report))
         .collect();
     let keys = shard_with::keys(&drafts, &names, &secret, report);
+    // A `Draft` is a validated rule, and a `Target` is one that is collecting its overrides.
     let mut targets: Vec<Target> =
         keys.into_iter().zip(drafts).map(|(keys, draft)| Target::new(keys, draft)).collect();
     let normalizers = context.normalizers;
-    let exact =
+    let exact_overrides =
         Arc::new(overrides::read(root.get("overrides"), source, &mut targets, &names, &normalizers, report));
     let (name, tenant): (Arc<str>, _) = (domain.into(), secret.tenant());
     let rules: Vec<_> = targets
         .into_iter()
-        .map(|target| Arc::new(finish(target, &name, tenant, &normalizers, &exact)))
+        .map(|target| Arc::new(finish(target, &name, tenant, &normalizers, &exact_overrides)))
         .collect();
     let lookup = lookup(&rules, root.position("limits"), report);
     let FailureMode { declared: on_unavailable, best_effort } = context.failure_mode;
-    let overridden = RuleOptions { best_effort, ..RuleOptions::default() };
+    let sent_limit_options = RuleOptions { best_effort, ..RuleOptions::default() };
     let options =
-        DomainOptions { lookup, normalizers, overridden, on_unavailable, ..DomainOptions::default() };
+        DomainOptions { lookup, normalizers, sent_limit_options, on_unavailable, ..DomainOptions::default() };
     Some(Domain { name, secret, rules, source: source.into(), options })
 }
 
@@ -185,7 +186,7 @@ fn finish(
     domain: &Arc<str>,
     tenant: TenantId,
     normalizers: &Normalizers,
-    exact: &Arc<Exact>,
+    exact_overrides: &Arc<Exact>,
 ) -> Rule {
     let Target { draft, keys, overrides, networks } = target;
     let options = RuleOptions {
@@ -198,7 +199,7 @@ fn finish(
         predicates: draft.when.predicates,
         exemptions: draft.when.exemptions,
         normalizers: normalizers.clone(),
-        overrides: (!overrides.is_empty()).then(|| OverrideTable::new(exact, networks)),
+        overrides: (!overrides.is_empty()).then(|| OverrideTable::new(exact_overrides, networks)),
         ratelimit: None,
     };
     let FallbackSettings { local_share_ppm, edges, max_overshoot_ppm } = draft.fallback;

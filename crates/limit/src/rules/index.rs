@@ -15,7 +15,7 @@ use ipnet::IpNet;
 use siphasher::sip::SipHasher13;
 
 use super::normalize::{Values, named};
-use super::packed::{Packed, narrow, widen};
+use super::packed::{Packed, to_u32, to_usize_range};
 use super::pattern::{Matcher, network, supernet};
 use super::route::segments;
 use super::table::{Table, mix};
@@ -49,6 +49,7 @@ type Terms<'r> = (&'r str, Vec<Term>);
 #[derive(Debug)]
 pub(super) struct Index {
     groups: Vec<Group>,
+    /// Compact copies of the rules, against which candidates are tested.
     packed: Packed,
     /// The most candidates for a descriptor that repeats no attribute.
     pub(super) candidates_max: usize,
@@ -115,16 +116,18 @@ impl Group {
         let parts = parts.iter().map(|&(attribute, shape)| (attribute.into(), shape)).collect();
         let mut group = Self { parts, buckets: Table::default(), positions: Vec::new() };
         for (hash, bucket) in buckets {
-            let start = narrow(group.positions.len());
+            let start = to_u32(group.positions.len());
             group.positions.extend(bucket);
-            group.buckets.insert(hash, start..narrow(group.positions.len()));
+            group.buckets.insert(hash, start..to_u32(group.positions.len()));
         }
         group
     }
 
     fn collect(&self, depth: usize, hash: u64, attributes: &[Attribute<'_>], found: &mut Vec<u32>) {
         let Some((name, shape)) = self.parts.get(depth) else {
-            found.extend(self.buckets.get(&hash).map_or(&[][..], |range| &self.positions[widen(range)]));
+            found.extend(
+                self.buckets.get(&hash).map_or(&[][..], |range| &self.positions[to_usize_range(range)]),
+            );
             return;
         };
         let mut followed = (None, Vec::new());

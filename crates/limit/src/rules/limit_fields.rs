@@ -69,6 +69,7 @@ pub(super) fn is_blocked(limit: &Limit) -> bool {
 
 /// The limit that `node` stands for if it says `unlimited` or `blocked`.
 pub(super) fn read_keyword(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Limit> {
+    // `fold` ignores case and separators.
     let word = fold(node.text()?);
     let limit = match word.as_str() {
         "unlimited" => unlimited(),
@@ -101,7 +102,7 @@ pub(super) struct Spec {
 }
 
 impl Spec {
-    /// Reads the algorithm and the numbers of a rule.
+    /// Reads a rule's algorithm, rate and related fields.
     pub(super) fn read(rule: &Fields<'_>, report: &mut Report<'_>) -> Option<Self> {
         let rate = rule.require("limit", "write limit: tokens per period, such as limit: 5/min", report);
         let rate = rate.map(|_| read_rate(rule, report));
@@ -119,7 +120,7 @@ impl Spec {
         Some(Self { kind: kind?, rate: rate??, burst, queue, zone, block_for, billing_day, slot_ttl: None })
     }
 
-    /// Reads the number of a rule with `concurrency`.
+    /// Reads the slot count of a rule with `concurrency`.
     pub(super) fn read_concurrency(rule: &Fields<'_>, ttl: Nanos, report: &mut Report<'_>) -> Option<Self> {
         let (kind, rate) = (Kind::SlidingLog, read_slots(rule, "concurrency", ttl, report)?);
         Some(Self {
@@ -215,6 +216,7 @@ impl Spec {
         }
     }
 
+    /// Adds `block_for` and `billing_day`.
     fn with_timing(&self, limit: Limit, from: &Fields<'_>, report: &mut Report<'_>) -> Option<Limit> {
         let limit = limit.with_block_for(self.block_for.unwrap_or(Nanos::ZERO));
         let Some(day) = self.billing_day else { return Some(limit) };
@@ -350,6 +352,7 @@ fn read_count(node: &Node, from: &Fields<'_>, field: &str, report: &mut Report<'
 }
 
 /// Reads `block_for` and `billing_day`.
+/// `level_4` gets a field, and notes that it needs feature level 4.
 fn read_timing(from: &Fields<'_>, report: &mut Report<'_>) -> Option<(Option<Nanos>, Option<u64>)> {
     let block_for =
         from.level_4("block_for", report).map(|node| read_duration(node, &from.path("block_for"), report));

@@ -1,4 +1,7 @@
 //! Whether one rule applies to a descriptor, and with which counter and limit.
+//!
+//! A request's [`Values`] are its attributes in `normal` form, the other `readings` that servers may give an ambiguous
+//! path, and `all` spellings together.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,7 +98,7 @@ impl Matched {
     }
 }
 
-/// What matching reads of a rule, borrowed from the rule or from its packed form.
+/// What matching reads of a rule, borrowed from the rule or from its compact copy in the index.
 pub(super) struct View<'r, C> {
     pub(super) conditions: C,
     pub(super) keys: &'r RuleKeys,

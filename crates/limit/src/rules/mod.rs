@@ -1,10 +1,11 @@
 //! Rules: which requests a limit applies to, and which attributes select its counter.
 //!
 //! A domain's rules are one YAML file, validated as a whole; a book holds all domains and is swapped as a whole.
-//! Reading goes text → `yaml` (a tree with positions) → `file`, `rule`, `numbers`, `conditions`, `overrides` or `ratelimit`
-//! (validation that reports every error) → [`Domain`] → [`RuleBook`]. A request goes `normalize` → `index` → `packed` → `matching`.
+//! Reading goes text → `yaml` (a tree with positions) → `file`, `rule`, `limit_fields`, `conditions`, `overrides` or
+//! `ratelimit`
+//! (validation that reports every error) → [`Domain`] → [`RuleBook`]. A request goes `normalize` → `index` (finds
+//! candidate rules) → `packed` (their compact copies) → `matching`.
 
-mod bare;
 mod book;
 mod comparison;
 mod conditions;
@@ -29,6 +30,7 @@ mod route;
 mod rule;
 mod shard_with;
 mod table;
+mod unnamed_rule;
 mod warnings;
 mod yaml;
 

@@ -22,6 +22,7 @@ pub(super) const SYNTAX_LEVEL: u32 = 4;
 pub struct RuleOptions {
     pub(super) best_effort: bool,
     pub(super) post_paid: bool,
+    /// The key's home region decides every request.
     pub(super) single_owner: bool,
     /// The limit as written. Absent unless the rule is from a native file.
     pub(super) spec: Option<Spec>,
@@ -39,9 +40,11 @@ pub struct RuleOptions {
 pub struct DomainOptions {
     pub(super) lookup: Lookup,
     pub(super) normalizers: Normalizers,
-    pub(super) overridden: RuleOptions,
+    /// For a limit that is sent with the request.
+    pub(super) sent_limit_options: RuleOptions,
     pub(super) on_unavailable: OnUnavailable,
     pub(super) warnings: Vec<RuleError>,
+    /// The first syntax in the file that needs feature level 4, as the error for a cluster below it.
     pub(super) level_4_syntax: Option<RuleError>,
     pub(super) level_10_syntax: Option<RuleError>,
 }
@@ -143,7 +146,7 @@ impl Domain {
     /// The options of the rule that represents a limit sent with the request.
     #[must_use]
     pub fn override_options(&self) -> RuleOptions {
-        self.options.overridden.clone()
+        self.options.sent_limit_options.clone()
     }
 
     /// The domain's default failure mode, which a limit sent with the request has too.

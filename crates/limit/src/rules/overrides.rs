@@ -45,6 +45,7 @@ enum Setting {
 /// The overrides of all rules, collected during parsing.
 #[derive(Default)]
 struct Collected {
+    /// The overrides that name exact values, not networks.
     exact: Exact,
     /// Overrides with equal limits share them, which keeps a large table in the CPU's cache.
     interned: BTreeMap<(Setting, u32, u16), Arc<OverrideLimit>>,
@@ -103,6 +104,7 @@ pub(super) fn read(
         {
             let in_file =
                 collected.exact.by_key.get(&target.keys.key(values.iter().map(|value| Some(&**value))));
+            // An override from the API keeps the `billing_day` and `block_for` of one in the file.
             let limit = in_file.into_iter().fold(limit, |limit, shared| limit.with_timing_of(&shared.limit));
             target.add(&values, Setting::Numbers(limit), &mut collected, normalizers);
         }

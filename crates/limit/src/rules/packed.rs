@@ -57,7 +57,7 @@ impl Packed {
     pub(super) fn new(rules: &[Arc<Rule>]) -> Self {
         let (mut packed, mut attributes, mut common) = (Self::default(), BTreeMap::new(), BTreeMap::new());
         for rule in rules {
-            let start = narrow(packed.conditions.len());
+            let start = to_u32(packed.conditions.len());
             for (name, comparison) in rule.conditions() {
                 let attribute =
                     *attributes.entry(name).or_insert_with(|| push(&mut packed.attributes, name.into()));
@@ -66,7 +66,7 @@ impl Packed {
             }
             let common =
                 *common.entry(identity(rule)).or_insert_with(|| push(&mut packed.common, Arc::clone(rule)));
-            let conditions = start..narrow(packed.conditions.len());
+            let conditions = start..to_u32(packed.conditions.len());
             packed.rules.push(Entry { rule: Arc::clone(rule), keys: rule.keys, conditions, common });
         }
         packed
@@ -75,7 +75,7 @@ impl Packed {
     fn operand(&mut self, comparison: Comparison<'_>) -> Operand {
         let mut store = |text: &[u8]| {
             self.text.extend_from_slice(text);
-            narrow(self.text.len() - text.len())..narrow(self.text.len())
+            to_u32(self.text.len() - text.len())..to_u32(self.text.len())
         };
         let mut keep = |matcher| Operand::Matcher(push(&mut self.matchers, matcher));
         match comparison {
@@ -101,13 +101,13 @@ impl Packed {
             return Rule::test(rule, values).ok();
         }
         let conditions =
-            self.conditions[widen(&entry.conditions)].iter().map(|condition| self.unpack(condition));
+            self.conditions[to_usize_range(&entry.conditions)].iter().map(|condition| self.unpack(condition));
         let common = Common::of(&self.common[entry.common as usize]);
         View { conditions, keys: &entry.keys, common }.test(rule, values).ok()
     }
 
     fn unpack(&self, condition: &Condition) -> (&str, Comparison<'_>) {
-        let text = |range| &self.text[widen(range)];
+        let text = |range| &self.text[to_usize_range(range)];
         let comparison = match &condition.operand {
             Operand::Exact(range) => Comparison::Exact(text(range)),
             Operand::Prefix(range) => Comparison::Prefix(text(range)),
@@ -131,13 +131,13 @@ fn identity(rule: &Rule) -> impl Ord {
 /// Appends an item and returns its position.
 fn push<T>(items: &mut Vec<T>, item: T) -> u32 {
     items.push(item);
-    narrow(items.len() - 1)
+    to_u32(items.len() - 1)
 }
 
-pub(super) fn narrow(position: usize) -> u32 {
+pub(super) fn to_u32(position: usize) -> u32 {
     u32::try_from(position).expect("a rule file is far smaller than 4 GiB, also with its aliases expanded")
 }
 
-pub(super) const fn widen(range: &Range<u32>) -> Range<usize> {
+pub(super) const fn to_usize_range(range: &Range<u32>) -> Range<usize> {
     range.start as usize..range.end as usize
 }

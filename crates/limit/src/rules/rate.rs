@@ -207,7 +207,7 @@ pub fn parse_duration(text: &str) -> Result<Nanos, RateError> {
     }
 }
 
-/// A limit's numbers for a table: `5/min`, `6000/hour burst 200`, `10/s queue 20`, `1000/month in Europe/Berlin`.
+/// A limit as text for a table: `5/min`, `6000/hour burst 200`, `10/s queue 20`, `1000/month in Europe/Berlin`.
 ///
 /// A burst that equals the rate isn't named, nor is the zone UTC.
 #[must_use]

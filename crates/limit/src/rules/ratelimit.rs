@@ -23,9 +23,10 @@ pub(super) const LARGE_DOMAINS_LEVEL: u32 = 10;
 #[derive(Debug, Default)]
 pub struct RatelimitRule {
     /// The tree, and this rule's position in its domain. `None` for a limit that was sent with the request.
-    place: Option<(Arc<Tree>, usize)>,
+    tree_position: Option<(Arc<Tree>, usize)>,
     name: Box<str>,
     replaces: Vec<Box<str>>,
+    /// It refuses a request only if all of the request's quota-mode limits do.
     quota_mode: bool,
     declares_failure_mode: bool,
     metadata: Vec<(String, Metadata)>,
@@ -76,7 +77,7 @@ impl RatelimitRule {
     /// The name that each level of a matching descriptor has in metrics: `key` or `key_value`.
     #[must_use]
     pub fn metric_path(&self, entries: &[Attribute<'_>]) -> Vec<String> {
-        match &self.place {
+        match &self.tree_position {
             Some((tree, _)) => tree.metric_path(entries),
             None => entries.iter().map(tree::metric_name).collect(),
         }
@@ -87,7 +88,7 @@ impl RatelimitRule {
     }
 
     pub(super) fn matched(&self, rule: &Arc<Rule>, entries: &[Attribute<'_>]) -> Option<Matched> {
-        let (tree, own) = self.place.as_ref()?;
+        let (tree, own) = self.tree_position.as_ref()?;
         tree.matched(entries, |position| (position == *own).then_some(rule))
     }
 }

@@ -62,6 +62,7 @@ pub(super) const FAILURE_MODES: [(&str, FailureMode); 4] = [
 /// The value of `on_unavailable`.
 #[derive(Clone, Copy, Default)]
 pub(super) struct FailureMode {
+    /// `Allow` for `best_effort`.
     pub(super) declared: OnUnavailable,
     pub(super) best_effort: bool,
 }
@@ -79,6 +80,7 @@ pub(super) struct Context<'n> {
 /// A validated rule, before its domain and overrides are attached.
 pub(super) struct Draft {
     pub(super) name: Arc<str>,
+    /// The limit's fields as written.
     pub(super) spec: Spec,
     pub(super) limit: Limit,
     pub(super) when: Conditions,

@@ -13,7 +13,7 @@ fn run(readings: &[(u64, i64)]) -> u64 {
     let mut last = Stamp(WALL);
     for &(boot, wall) in readings {
         let boot = BootTime(boot * SECOND);
-        clock.steer(boot, WallTime(WALL.saturating_add_signed(wall * 1_000_000_000)));
+        clock.adjust(boot, WallTime(WALL.saturating_add_signed(wall * 1_000_000_000)));
         let now = clock.read(boot);
         assert!(now >= last, "ran backwards");
         last = now;
@@ -43,7 +43,7 @@ fn a_continued_clock_ignores_the_new_wall_clock() {
     for skew in [-3_600, -30, 30, 3_600_i64] {
         let mut clock = SlewingClock::continued(BootTime(5 * SECOND), Stamp(WALL));
         let wall = WALL.saturating_add_signed(skew * 1_000_000_000);
-        clock.steer(BootTime(6 * SECOND), WallTime(wall));
+        clock.adjust(BootTime(6 * SECOND), WallTime(wall));
         assert_eq!(clock.read(BootTime(6 * SECOND)), Stamp(WALL + SECOND));
         let later = clock.read(BootTime(16 * SECOND)).since(Stamp(WALL)).0;
         assert!(later.abs_diff(11 * SECOND) <= 10 * SECOND / SLEW_PER, "{later}");
@@ -59,7 +59,7 @@ fn suspend_counts_as_time() {
 fn a_small_error_is_met_and_not_overshot() {
     // An error of 2 ms takes two seconds to correct, however rarely the clock is read.
     let mut clock = SlewingClock::new(BootTime(0), WallTime(WALL));
-    clock.steer(BootTime(0), WallTime(WALL + 2_000_000));
+    clock.adjust(BootTime(0), WallTime(WALL + 2_000_000));
     assert_eq!(clock.read(BootTime(SECOND)).0, WALL + SECOND + 1_000_000);
     assert_eq!(clock.read(BootTime(500 * SECOND)).0, WALL + 500 * SECOND + 2_000_000);
 }
@@ -67,8 +67,8 @@ fn a_small_error_is_met_and_not_overshot() {
 #[test]
 fn a_second_passes_between_two_steerings() {
     let clock = SlewingClock::new(BootTime(7), WallTime(WALL));
-    assert!(!clock.wants_steering(BootTime(7 + SECOND - 1)));
-    assert!(clock.wants_steering(BootTime(7 + SECOND)));
+    assert!(!clock.is_adjustment_due(BootTime(7 + SECOND - 1)));
+    assert!(clock.is_adjustment_due(BootTime(7 + SECOND)));
 }
 
 proptest! {
@@ -85,7 +85,7 @@ proptest! {
             prop_assert!(now >= last);
             prop_assert!(moved.abs_diff(step) <= step / SLEW_PER + 1, "{moved} in {step}");
             last = now;
-            clock.steer(BootTime(boot), WallTime(wall));
+            clock.adjust(BootTime(boot), WallTime(wall));
             prop_assert_eq!(clock.read(BootTime(boot)), last, "steering moved the stamp");
         }
     }

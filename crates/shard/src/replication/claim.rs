@@ -5,6 +5,9 @@
 //!
 //! Invariant: a region spends only the part of its claim that is *stable*: known to be applied in
 //! every region. The size of claims decides which region waits, and cannot cause overshoot.
+//!
+//! A [`Guard`] is a region's record of one strict counter. Its `members` are the regions on this side of any partition,
+//! and events are `in_doubt` until they are stable.
 
 use leasehold_model::{Nanos, Stamp};
 
@@ -47,12 +50,13 @@ pub(super) struct Claim {
 
 /// This region's own demand and claim.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Reservation {
+pub(super) struct OwnClaim {
     /// Claimed and not leased, stable or not.
     units: u64,
     /// The latest expiry among announcements that are no longer listed as unstable.
     confirmed_until: Stamp,
     need: u64,
+    /// Recent demand, halved every [`HALF_LIFE`].
     recent: u64,
     requested_at: Stamp,
     /// When a request last began to wait.
@@ -62,7 +66,7 @@ pub(super) struct Reservation {
 }
 
 codec!(Claim { units, need, rank, lasts, excluded });
-codec!(Reservation {
+codec!(OwnClaim {
     units,
     confirmed_until,
     need,
@@ -79,7 +83,7 @@ impl Claim {
     }
 }
 
-impl Reservation {
+impl OwnClaim {
     pub(super) fn confirm(&mut self, until: Stamp) {
         self.confirmed_until = self.confirmed_until.max(until);
     }
@@ -137,22 +141,19 @@ impl Guard {
         if self.usable_for(context) == Nanos::ZERO {
             return 0;
         }
-        self.in_doubt(context)
-            .fold(self.reservation.units, |units, events| units.saturating_sub(events.raised))
+        self.in_doubt(context).fold(self.own_claim.units, |units, events| units.saturating_sub(events.raised))
     }
 
     /// How long the other regions are known to respect this region's claim.
     pub(super) fn usable_for(&self, context: Context<'_>) -> Nanos {
         let stable = self.unstable.iter().filter(|events| self.is_stable(events, context));
-        stable
-            .fold(self.reservation.confirmed_until, |until, events| until.max(events.until))
-            .since(context.at)
+        stable.fold(self.own_claim.confirmed_until, |until, events| until.max(events.until)).since(context.at)
     }
 
     /// Takes admitted units out of the claim, and returns how many it did not cover. `context` is after the charge.
     pub(super) fn spend(&mut self, units: u64, context: Context<'_>) -> u64 {
         let (claimed, members) = (self.usable(context).min(units), self.members());
-        let (available, own) = (self.available(context), &mut self.reservation);
+        let (available, own) = (self.available(context), &mut self.own_claim);
         own.note(units, context.at);
         own.units -= claimed;
         if units >= own.need || !own.is_waiting {
@@ -169,23 +170,23 @@ impl Guard {
     /// Whether several regions have competed for the counter for so long that waiting is unlikely to help.
     pub(super) fn is_contended(&self, context: Context<'_>) -> bool {
         self.rivals(context.own).next().is_some()
-            && self.reservation.claiming_since.is_some_and(|since| context.at.since(since) > KEPT_FOR)
+            && self.own_claim.claiming_since.is_some_and(|since| context.at.since(since) > KEPT_FOR)
     }
 
     /// Resizes this region's claim, and returns its announcement if the others need one.
     pub(super) fn resize(&mut self, context: Context<'_>, reset_after: Nanos) -> Option<Change> {
         let (at, announced) = (context.at, self.claims[context.own]);
         let is_alone = self.rivals(context.own).next().is_none();
-        let holds_last_units = is_alone && self.reservation.need == 1 && context.left < self.members();
-        let is_active = self.reservation.is_active(at);
+        let holds_last_units = is_alone && self.own_claim.need == 1 && context.left < self.members();
+        let is_active = self.own_claim.is_active(at);
         if !is_active && (!holds_last_units || announced.until <= at) {
-            self.reservation.claiming_since = None;
+            self.own_claim.claiming_since = None;
         }
         // A cost that no longer fits must not keep smaller ones from their claim.
-        let fits = self.reservation.need <= context.left.saturating_add(context.leased).max(1);
-        self.reservation.is_waiting &= is_active && fits;
+        let fits = self.own_claim.need <= context.left.saturating_add(context.leased).max(1);
+        self.own_claim.is_waiting &= is_active && fits;
 
-        let (target, own) = (self.target(context, is_alone), &mut self.reservation);
+        let (target, own) = (self.target(context, is_alone), &mut self.own_claim);
         let may_grow = is_active && (own.requested_at == at || own.units < own.need);
         let raised = if may_grow { target.saturating_sub(own.units) } else { 0 };
         let mut lowered = own.units.saturating_sub(target);
@@ -221,7 +222,7 @@ impl Guard {
     /// Each claimant gets one request's cost by rank, and an equal part of three quarters of the rest. The last quarter is for
     /// regions without a claim.
     fn target(&self, context: Context<'_>, is_alone: bool) -> u64 {
-        let own = &self.reservation;
+        let own = &self.own_claim;
         if own.claiming_since.is_none() {
             return 0;
         }
@@ -247,6 +248,7 @@ impl Guard {
         if base > 0 && own.is_active(context.at) { (base + extra).max(last_units) } else { last_units }
     }
 
+    /// The other reachable regions that want tokens.
     fn rivals(&self, own: usize) -> impl Iterator<Item = (usize, &Claim)> {
         self.other_claims(own).filter(|(region, claim)| claim.need > 0 && self.excluded() >> region & 1 == 0)
     }

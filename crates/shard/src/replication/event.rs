@@ -33,6 +33,7 @@ pub(super) enum Change {
     },
     /// The same for a reset.
     Reset {
+        /// What all resets of the counter have removed.
         cleared: Cleared,
         /// How many events of each region's stream the sender had applied.
         received: Vec<u64>,
@@ -48,6 +49,7 @@ pub(super) enum Change {
     },
     Claim {
         claim: Claim,
+        /// The units that this announcement adds to the claim.
         raised: u64,
         /// Whether the receiver has an earlier claim to withdraw.
         replaces: bool,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use leasehold_limit::{Limit, Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Nanos, Stamp};
 
-use super::claim::{Claim, Reservation, usable_until};
+use super::claim::{Claim, OwnClaim, usable_until};
 use super::codec::codec;
 use super::event::{Change, Charge, Event};
 use super::import::record;
@@ -35,15 +35,15 @@ pub(super) type Regions = u64;
 pub(super) struct Guard {
     pub(super) spec: Arc<LimitSpec>,
     /// The latest announcement of each region, this one included.
-    pub(super) claims: Vec<HeldClaim>,
-    pub(super) reservation: Reservation,
+    pub(super) claims: Vec<AnnouncedClaim>,
+    pub(super) own_claim: OwnClaim,
     /// Oldest first.
     pub(super) unstable: Vec<Unstable>,
     side: Option<Side>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct HeldClaim {
+pub(super) struct AnnouncedClaim {
     pub(super) claim: Claim,
     pub(super) until: Stamp,
     /// It expired in an unreachable region, and the side's counter was charged for it.
@@ -78,8 +78,8 @@ struct Side {
     versions: Vec<u64>,
 }
 
-codec!(Guard { spec, claims, reservation, unstable, side });
-codec!(HeldClaim { claim, until, is_written_off });
+codec!(Guard { spec, claims, own_claim, unstable, side });
+codec!(AnnouncedClaim { claim, until, is_written_off });
 codec!(Unstable { origin, version, applied_at, unclaimed, units, raised, until, excluded });
 codec!(Side { excluded, since, counter, remainder, versions });
 
@@ -113,8 +113,8 @@ impl Context<'_> {
 
 impl Guard {
     pub(super) fn new(spec: Arc<LimitSpec>, regions: usize) -> Self {
-        let claims = vec![HeldClaim::default(); regions];
-        Self { spec, claims, reservation: Reservation::default(), unstable: Vec::new(), side: None }
+        let claims = vec![AnnouncedClaim::default(); regions];
+        Self { spec, claims, own_claim: OwnClaim::default(), unstable: Vec::new(), side: None }
     }
 
     pub(super) fn room(&self, context: Context<'_>) -> Room {
@@ -167,7 +167,7 @@ impl Guard {
             (&Change::Claim { claim, raised, .. }, _) => {
                 let held = &mut self.claims[origin];
                 let until = if claim.units == 0 { at } else { held.until.max(at.after(claim.lasts)) };
-                *held = HeldClaim { claim, until, is_written_off: false };
+                *held = AnnouncedClaim { claim, until, is_written_off: false };
                 noted.units = raised;
                 if claim.lasts == Nanos::ZERO {
                     return;
@@ -241,7 +241,7 @@ impl Guard {
                     side.versions[events.origin] = events.version.max(side.versions[events.origin]);
                 }
             }
-            self.reservation.confirm(events.until);
+            self.own_claim.confirm(events.until);
         }
         self.write_off_claims(context.at);
         if self.may_rejoin(context) {
@@ -251,7 +251,7 @@ impl Guard {
             self.claims
                 .iter_mut()
                 .filter(|held| held.is_written_off)
-                .for_each(|held| *held = HeldClaim::default());
+                .for_each(|held| *held = AnnouncedClaim::default());
         }
     }
 
@@ -271,6 +271,7 @@ impl Guard {
         self.side.as_ref().map_or(0, |side| side.excluded)
     }
 
+    /// The number of regions on this side.
     pub(super) fn members(&self) -> u64 {
         self.regions() - u64::from(self.excluded().count_ones())
     }

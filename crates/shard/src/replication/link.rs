@@ -44,7 +44,7 @@ impl Link {
     }
 
     pub(super) fn push(&mut self, event: Event) {
-        // A revocation must follow its reply, of which the window has at most one for each place.
+        // A revocation must follow its reply, of which the window has at most one for each position.
         let has_room = if matches!(event.change, Change::Revoke { .. }) {
             self.window.len() < 2 * WINDOW_MAX
         } else {

@@ -51,6 +51,7 @@ pub struct Streams {
     senders: Vec<Sender>,
     /// Each with the time by which it is to be committed.
     inbox: Vec<(Stamp, Frame)>,
+    /// The tokens to claim for requests that a strict limit left *pending*: waiting for other regions.
     wants: BTreeMap<Key, Want>,
     outbox: Vec<(u8, Frame)>,
     has_new_input: bool,
@@ -83,6 +84,7 @@ impl Streams {
         if replication.is_from_peer(&frame) {
             let (sender, link) = (&mut self.senders[frame.from], &replication.links[frame.from]);
             (sender.owes_reply, sender.is_probing) = (sender.owes_reply || frame.wants_reply, false);
+            // `active` lists the strict counters that wait for an acknowledgement or a timeout.
             let may_wait = replication.active.is_empty() && link.backlog.is_empty();
             if frame.first.saturating_add(frame.events.len() as u64) <= link.received {
                 if frame.received <= link.acknowledged
@@ -225,9 +227,11 @@ impl Streams {
         }
     }
 
+    /// Queues a claim for a pending request, and returns its retry time. A *guard* is this region's record of a strict
+    /// counter.
     fn want(&mut self, shard: &Shard, key: Key, spec: &LimitSpec, units: u64, at: Stamp) -> RetryAfter {
         let (guard, (context, _)) = (shard.replication.guards.get(&key), shard.context(key, spec, at));
-        if !guard.is_some_and(|guard| guard.reservation.is_waiting_for(units, at))
+        if !guard.is_some_and(|guard| guard.own_claim.is_waiting_for(units, at))
             && self.wants.len() < WANTS_MAX
         {
             let want = self.wants.entry(key).or_insert_with(|| Want { spec: Arc::new(spec.clone()), units });
@@ -248,6 +252,7 @@ impl Streams {
         }
     }
 
+    /// Restarts the senders if the topology has changed.
     fn follow(&mut self, replication: &Replication) {
         if self.topology != replication.topology {
             let regions = replication.links.len();

@@ -28,6 +28,7 @@ pub fn pending_retry(retry: RetryAfter) -> RetryAfter {
 
 /// How many of the `units` of an operation have to fit the limit.
 pub(crate) fn tested_units(operation: Operation, units: u64) -> u64 {
+    // `Count` is a check under a ratelimit file. `Overdraw` is a post-paid one, which needs only one token.
     if matches!(operation, Operation::Check | Operation::Count) {
         units
     } else {
@@ -82,19 +83,20 @@ impl Shard {
         ask: &LeaseRequest,
         mut leased: LeaseReply,
     ) -> LeaseReply {
+        // `sync` is the part of `need` that was granted.
         if leased.sync < ask.need && leased.retry_after.is_none() {
             leased.retry_after = self.context(ask.key, spec, leased.at).1.retry_after.or(Some(PENDING_RETRY));
         }
         leased
     }
 
-    /// Moves leased units out of the reserve, and claims more for the next lease.
+    /// Moves leased units out of this region's claim, and claims more for the next lease.
     pub(crate) fn note_lease(&mut self, spec: &LimitSpec, ask: &LeaseRequest, leased: &LeaseReply) {
         if spec.limit.is_strict() {
             self.with_guard(ask.key, &Arc::new(spec.clone()), leased.at, |guard, _| {
-                guard.reservation.divide_need();
+                guard.own_claim.divide_need();
                 if ask.want > ask.need {
-                    guard.reservation.lease(ask.want, leased.granted, leased.at);
+                    guard.own_claim.lease(ask.want, leased.granted, leased.at);
                 }
             });
         }
@@ -104,11 +106,12 @@ impl Shard {
     pub(crate) fn starts_claim(&self, spec: &LimitSpec, ask: &LeaseRequest, at: Stamp) -> bool {
         spec.limit.is_strict()
             && ask.want > ask.need
-            && !self.replication.guards.get(&ask.key).is_some_and(|guard| guard.reservation.is_active(at))
+            && !self.replication.guards.get(&ask.key).is_some_and(|guard| guard.own_claim.is_active(at))
     }
 
+    /// Records that a pending request waits for a claim.
     pub(super) fn note_want(&mut self, key: Key, want: &Want, at: Stamp) {
-        self.with_guard(key, &want.spec, at, |guard, _| guard.reservation.wait_for(want.units, at));
+        self.with_guard(key, &want.spec, at, |guard, _| guard.own_claim.wait_for(want.units, at));
     }
 
     /// How many of the units that were just admitted no claim covers.
@@ -146,7 +149,7 @@ impl Shard {
             guard.observe((context.own, context.own), &event, at);
             self.replication.staged.push(event);
         }
-        if !guard.unstable.is_empty() || guard.reservation.is_active(at) {
+        if !guard.unstable.is_empty() || guard.own_claim.is_active(at) {
             self.replication.active.insert(key);
         }
         if !guard.is_empty() {

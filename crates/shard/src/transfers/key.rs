@@ -40,7 +40,7 @@ pub(super) struct Tracked {
     assumed_left: u64,
     movable: Option<TransferableUsage>,
     charged: Option<Charged>,
-    /// Tracked only for a small share.
+    /// Tokens that a small share has earned or received and had no room for. `None` for a larger share.
     pub(super) surplus: Option<Surplus>,
     credits: u64,
     used_at: Stamp,
@@ -83,9 +83,9 @@ impl Tracked {
             Some(Peer {
                 region: other.region(),
                 limit: limit.clone().with_region_share(other)?,
-                seen: None,
-                is_doubted: false,
-                flight: None,
+                last_reply: None,
+                may_have_gained: false,
+                pending: None,
             })
         };
         Self {
@@ -122,7 +122,7 @@ impl Tracked {
     ) {
         for peer in &mut self.peers {
             // Its end was never reported.
-            peer.flight.take_if(|flight| level.at.since(flight.sent) > Transfer::TIMEOUT);
+            peer.pending.take_if(|pending| level.at.since(pending.sent) > Transfer::TIMEOUT);
         }
         if level.need.is_none() && level.left > self.spec.limit.cap() / 2 {
             return;
@@ -148,7 +148,7 @@ impl Tracked {
             Some(_) => self.is_used_here && self.is_recent(self.used_at, at),
             None => self.spec.limit.is_shared_bucket() && self.was_short(at),
         };
-        is_in_demand && self.peers.iter().any(|peer| peer.flight.is_none() && peer.left(at) > Some(0))
+        is_in_demand && self.peers.iter().any(|peer| peer.pending.is_none() && peer.left(at) > Some(0))
     }
 
     /// Whether to fetch a unit for the surplus although the share is full.
@@ -172,7 +172,7 @@ impl Tracked {
             .peers
             .iter()
             .enumerate()
-            .filter(|(_, peer)| peer.flight.is_none() && outbox.link(peer).is_up(at));
+            .filter(|(_, peer)| peer.pending.is_none() && outbox.link(peer).is_up(at));
         let spare = ready.map(|(index, peer)| (index, peer.most(at).saturating_sub(keep)));
         let limit = &self.spec.limit;
         let least = keep.max(1).max(limit.earned_in(GATHER_FOR).min(limit.cap() / TRANSFER_MIN_DIVISOR));
@@ -202,7 +202,7 @@ impl Tracked {
             limit.movable_units(&movable, done_at).max(for_retry)
         });
         if !self.has_room_for_more(usage, at) {
-            self.peers.iter_mut().filter(|peer| peer.is_overdue(at)).for_each(|peer| peer.flight = None);
+            self.peers.iter_mut().filter(|peer| peer.is_overdue(at)).for_each(|peer| peer.pending = None);
         }
         let mut units = usage.saturating_sub(self.in_transit());
         let is_small = need.is_none() && units < self.spec.limit.cap() / TRANSFER_MIN_DIVISOR;
@@ -253,7 +253,7 @@ impl Tracked {
             } else {
                 link.is_probe_due(at)
             };
-            if is_due && peer.flight.is_none() {
+            if is_due && peer.pending.is_none() {
                 self.send(key, index, (0, 0), at, outbox);
             }
         }
@@ -262,9 +262,11 @@ impl Tracked {
     fn send(&mut self, key: Key, index: usize, (keep, units): (u64, u64), at: Stamp, outbox: &mut Outbox) {
         let peer = &mut self.peers[index];
         outbox.last_id += 1;
-        let is_promising =
-            units > 0 && peer.seen.is_none_or(|(seen, _)| seen.remaining > 0 || seen.next_unit_after > SOON);
-        peer.flight = Some(PendingTransfer { id: outbox.last_id, sent: at, units, is_promising });
+        let is_promising = units > 0
+            && peer
+                .last_reply
+                .is_none_or(|(last_reply, _)| last_reply.remaining > 0 || last_reply.next_unit_after > SOON);
+        peer.pending = Some(PendingTransfer { id: outbox.last_id, sent: at, units, is_promising });
         outbox.links.entry(peer.region).or_default().sent(at);
         let limit = peer.limit.clone().with_operation(Operation::TransferIn { keep });
         let (spec, ask) = (LimitSpec { limit, ..self.spec }, TokenRequest { min: units.min(1), max: units });
@@ -274,11 +276,11 @@ impl Tracked {
     /// Notes a reply. Returns whether it shows tokens that holders were told not to expect yet.
     pub(super) fn answered(&mut self, transfer: &Transfer, reply: Option<&Reply>, at: Stamp) -> bool {
         let Some(peer) =
-            self.peers.iter_mut().find(|peer| peer.flight.is_some_and(|flight| flight.id == transfer.id))
+            self.peers.iter_mut().find(|peer| peer.pending.is_some_and(|pending| pending.id == transfer.id))
         else {
             return false;
         };
-        (peer.flight, peer.is_doubted) = (None, false);
+        (peer.pending, peer.may_have_gained) = (None, false);
         let decided = match reply {
             Some(Reply::Acquired(acquired)) => {
                 acquired.decisions.first().map(|decision| (*decision, acquired.at))
@@ -288,17 +290,17 @@ impl Tracked {
         let Some((decision, charged_at)) = decided else {
             let empty =
                 Decision { next_unit_after: LONG_WAIT, reset_after: LONG_WAIT, ..Decision::NOT_EVALUATED };
-            peer.seen = reply.map(|_| (empty, at)).or(peer.seen);
+            peer.last_reply = reply.map(|_| (empty, at)).or(peer.last_reply);
             if planted::is(Bug::CreditUnanswered) {
                 self.note_charge(transfer.ask.max, transfer.sent);
             }
             return false;
         };
         let expected = peer.left(transfer.sent);
-        peer.seen = Some((decision, at));
+        peer.last_reply = Some((decision, at));
         // What is missing there may have moved to a third region.
         if expected.is_some_and(|expected| decision.granted.saturating_add(decision.remaining) < expected) {
-            self.doubt(transfer.sent, at);
+            self.note_possible_gain(transfer.sent, at);
         }
         if self.spec.limit.is_same_window(transfer.sent, charged_at) || planted::is(Bug::CreditAcrossWindows)
         {
@@ -323,8 +325,8 @@ impl Tracked {
     }
 
     /// Notes that tokens may have reached other shares at `since` or later.
-    pub(super) fn doubt(&mut self, since: Stamp, at: Stamp) {
-        self.peers.iter_mut().for_each(|peer| peer.doubt(since, at));
+    pub(super) fn note_possible_gain(&mut self, since: Stamp, at: Stamp) {
+        self.peers.iter_mut().for_each(|peer| peer.note_possible_gain(since, at));
     }
 
     pub(super) fn has_credit(&self) -> bool {
@@ -337,7 +339,7 @@ impl Tracked {
             || self
                 .peers
                 .iter()
-                .any(|peer| !peer.is_overdue(at) && peer.flight.is_some_and(|flight| flight.is_promising))
+                .any(|peer| !peer.is_overdue(at) && peer.pending.is_some_and(|pending| pending.is_promising))
     }
 
     /// The limit and cost of the demand that credits, at `at`, what other regions were charged.
@@ -392,7 +394,7 @@ impl Tracked {
         let reachable = || self.reachable(outbox, at);
         let is_moving = is_crediting
             || self.has_credit()
-            || reachable().any(|peer| peer.flight.is_some_and(|flight| flight.units > 0));
+            || reachable().any(|peer| peer.pending.is_some_and(|pending| pending.units > 0));
         let most = reachable().map(|peer| peer.most(at)).fold(self.charged(), u64::saturating_add);
         let is_low = |peer: &Peer| {
             peer.recently_left(OVERDUE, at).is_some_and(|left| left <= peer.limit.cap() / LOW_DIVISOR)
@@ -418,7 +420,7 @@ impl Tracked {
 
     pub(super) fn is_idle(&self, at: Stamp) -> bool {
         let is_awaited =
-            |peer: &Peer| peer.flight.is_some_and(|flight| at.since(flight.sent) < Transfer::TIMEOUT);
+            |peer: &Peer| peer.pending.is_some_and(|pending| at.since(pending.sent) < Transfer::TIMEOUT);
         at.since(self.used_at) >= PRUNE_INTERVAL && !self.has_credit() && !self.peers.iter().any(is_awaited)
     }
 
@@ -430,8 +432,8 @@ impl Tracked {
     fn in_transit(&self) -> u64 {
         self.peers
             .iter()
-            .filter_map(|peer| peer.flight)
-            .map(|flight| flight.units)
+            .filter_map(|peer| peer.pending)
+            .map(|pending| pending.units)
             .fold(self.charged(), u64::saturating_add)
     }
 

@@ -30,10 +30,10 @@ pub(super) struct Peer {
     pub(super) region: u8,
     pub(super) limit: Limit,
     /// Its state in the last reply, and when that arrived.
-    pub(super) seen: Option<(Decision, Stamp)>,
+    pub(super) last_reply: Option<(Decision, Stamp)>,
     /// Whether tokens may have reached it since.
-    pub(super) is_doubted: bool,
-    pub(super) flight: Option<PendingTransfer>,
+    pub(super) may_have_gained: bool,
+    pub(super) pending: Option<PendingTransfer>,
 }
 
 /// A transfer without a reply yet.
@@ -81,39 +81,42 @@ impl Link {
 impl Peer {
     /// What the share has left if nobody has used it since the last reply. `None`: there was no reply yet.
     pub(super) fn left(&self, at: Stamp) -> Option<u64> {
-        let (seen, since) = self.seen?;
+        let (last_reply, since) = self.last_reply?;
         let (age, cap) = (at.since(since), self.limit.cap());
-        Some(match age.0.checked_sub(seen.next_unit_after.0) {
-            _ if age >= seen.reset_after => cap,
+        Some(match age.0.checked_sub(last_reply.next_unit_after.0) {
+            _ if age >= last_reply.reset_after => cap,
             None => 0,
             Some(earning) => {
-                seen.remaining.max(1).saturating_add(self.limit.earned_in(Nanos(earning))).min(cap)
+                last_reply.remaining.max(1).saturating_add(self.limit.earned_in(Nanos(earning))).min(cap)
             }
         })
     }
 
     /// The most that the share may have.
     pub(super) fn most(&self, at: Stamp) -> u64 {
-        self.left(at).filter(|_| !self.is_doubted).unwrap_or(self.limit.cap())
+        self.left(at).filter(|_| !self.may_have_gained).unwrap_or(self.limit.cap())
     }
 
     /// Notes that tokens may have reached the share at `since` or later. That matters only if it was empty for long.
-    pub(super) fn doubt(&mut self, since: Stamp, at: Stamp) {
-        self.is_doubted |=
-            self.seen.is_some_and(|(_, seen_at)| seen_at <= since) && self.next_unit_after(at) > SHORT_WAIT;
+    pub(super) fn note_possible_gain(&mut self, since: Stamp, at: Stamp) {
+        self.may_have_gained |= self.last_reply.is_some_and(|(_, replied_at)| replied_at <= since)
+            && self.next_unit_after(at) > SHORT_WAIT;
     }
 
     /// When the share has a unit again.
     pub(super) fn next_unit_after(&self, at: Stamp) -> Nanos {
-        self.seen.map_or(Nanos::ZERO, |(seen, since)| since.after(seen.next_unit_after).since(at))
+        self.last_reply
+            .map_or(Nanos::ZERO, |(last_reply, since)| since.after(last_reply.next_unit_after).since(at))
     }
 
     /// What it had left, if its last reply came less than `within` ago.
     pub(super) fn recently_left(&self, within: Nanos, at: Stamp) -> Option<u64> {
-        self.seen.filter(|(_, since)| at.since(*since) < within).map(|(seen, _)| seen.remaining)
+        self.last_reply
+            .filter(|(_, since)| at.since(*since) < within)
+            .map(|(last_reply, _)| last_reply.remaining)
     }
 
     pub(super) fn is_overdue(&self, at: Stamp) -> bool {
-        self.flight.is_some_and(|flight| at.since(flight.sent) >= OVERDUE)
+        self.pending.is_some_and(|pending| at.since(pending.sent) >= OVERDUE)
     }
 }

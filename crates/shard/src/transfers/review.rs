@@ -2,6 +2,9 @@
 //! show that the share is low.
 //!
 //! Invariant: a review changes only `remaining` and the waits in a reply, never a grant.
+//!
+//! A small share's *surplus* is tokens that it had no room for. A key is in `lowering` while a proposed entry lowers
+//! its usage.
 
 use leasehold_lease::LeaseReply;
 use leasehold_lease::recall::{PROVISIONAL, Recalls};
@@ -223,7 +226,7 @@ impl Transfers {
 }
 
 impl Shard {
-    /// `None` if the counter's limit differs from `spec`.
+    /// The usage that can move to other regions. `None` if the counter's limit differs from `spec`.
     fn movable(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<TransferableUsage> {
         let at = self.time.read(at);
         let loaded = self.load(key, 0, spec, at);

@@ -91,5 +91,5 @@ fn a_report_that_the_owner_does_not_understand_is_not_called_overload() {
     let (engine, request) = (engine_on(Leased, TEN_BY_USER), request(&[("user", "ann")], 1));
     let refused =
         at_once(engine.check_with(&request, CheckOptions::within(None).recording(Usage::Report, None)));
-    assert_eq!(refused.unwrap_err(), bounds::invalid("cost", NO_USAGE));
+    assert_eq!(refused.unwrap_err(), bounds::invalid("cost", USAGE_UNSUPPORTED));
 }

@@ -54,12 +54,13 @@ struct Networks {
 
 #[derive(Debug)]
 struct Entry {
-    further: Vec<IpNet>,
+    other_addresses: Vec<IpNet>,
     override_limit: Arc<OverrideLimit>,
 }
 
 impl Exact {
-    /// Allocates the limit of an override that sets numbers, so that [`OverrideTable::sets_numbers`] recognizes it.
+    /// Allocates the limit of an override that sets a rate, burst or queue, so that [`OverrideTable::sets_numbers`]
+    /// recognizes it.
     pub(super) fn intern(&mut self, limit: &Limit) -> Arc<Limit> {
         let interned = self.with_numbers.get(limit).cloned().unwrap_or_else(|| Arc::new(limit.clone()));
         self.with_numbers.insert(Arc::clone(&interned));
@@ -79,14 +80,14 @@ impl ByNetwork {
         let addresses =
             values.iter().enumerate().filter_map(|(at, value)| Some((at, network((*value)?)?.trunc())));
         let (positions, addresses): (Vec<_>, Vec<_>) = addresses.unzip();
-        let Some((first, further)) = addresses.split_first() else { return };
+        let Some((first, other_addresses)) = addresses.split_first() else { return };
         let slot = (other_values(keys, values, &positions), *first);
         let networks = self.0.entry(positions).or_default();
         networks.lengths.insert(Reverse(first.prefix_len()));
         let entries = networks.entries.entry(slot).or_default();
         entries.insert(
             if goes_first { 0 } else { entries.len() },
-            Entry { further: further.to_vec(), override_limit: Arc::clone(override_limit) },
+            Entry { other_addresses: other_addresses.to_vec(), override_limit: Arc::clone(override_limit) },
         );
         if first.addr().is_ipv6() {
             networks.v6.insert(slot);
@@ -104,7 +105,8 @@ impl OverrideTable {
         (Arc::as_ptr(&self.exact), self.networks.as_ref().map(Arc::as_ptr))
     }
 
-    /// Whether `limit` belongs to an override that sets numbers. It compares pointers, since a rule's limit may be equal.
+    /// Whether `limit` belongs to an override that sets a rate, burst or queue. It compares pointers, since a rule's
+    /// limit may be equal.
     pub(in crate::rules) fn sets_numbers(&self, limit: &Arc<Limit>) -> bool {
         self.exact.with_numbers.get(limit).is_some_and(|interned| Arc::ptr_eq(interned, limit))
     }
@@ -135,8 +137,8 @@ impl Networks {
         let around = self.lengths.iter().filter_map(|length| Some((others, supernet(client, length.0)?)));
         let mut entries = inside.chain(around).filter_map(|slot| self.entries.get(&slot)).flatten();
         let found = entries.find(|entry| {
-            let mut further = entry.further.iter().zip(&positions[1..]);
-            further.all(|(listed, at)| address(*at).is_some_and(|sent| listed.contains(&sent)))
+            let mut other_addresses = entry.other_addresses.iter().zip(&positions[1..]);
+            other_addresses.all(|(listed, at)| address(*at).is_some_and(|sent| listed.contains(&sent)))
         });
         found.map(|entry| &*entry.override_limit)
     }

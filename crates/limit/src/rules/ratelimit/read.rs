@@ -105,13 +105,17 @@ pub(in crate::rules) fn read(
     let options = DomainOptions {
         on_unavailable,
         lookup: Lookup::Tree(Arc::clone(&tree)),
-        overridden: RuleOptions { best_effort, ratelimit: Some(Arc::new(sent)), ..RuleOptions::default() },
+        sent_limit_options: RuleOptions {
+            best_effort,
+            ratelimit: Some(Arc::new(sent)),
+            ..RuleOptions::default()
+        },
         ..DomainOptions::default()
     };
     let mut domain = Domain { name, secret, rules: Vec::new(), source: source.into(), options };
     let mut taken = BTreeMap::new();
     for mut leaf in leaves {
-        leaf.settings.place = Some((Arc::clone(&tree), domain.rules.len()));
+        leaf.settings.tree_position = Some((Arc::clone(&tree), domain.rules.len()));
         leaf.settings.declares_failure_mode = mode.is_some();
         let name = rule_name(&leaf, &mut taken);
         domain.rules.push(Arc::new(rule(leaf, &name, &domain, mode.unwrap_or_default())));
@@ -322,6 +326,7 @@ fn rule(leaf: Leaf<'_>, name: &str, domain: &Domain, mode: FailureMode) -> Rule 
             ratelimit: Some(Arc::new(leaf.settings)),
             ..RuleOptions::default()
         },
+        // The defaults of a rule without a name or conditions.
         ..domain.bare_rule(RuleKeys::new(&domain.secret, KEYS), Arc::new(leaf.limit))
     }
 }

@@ -29,8 +29,11 @@ pub(super) struct Branch {
     pub(super) label: String,
     /// The position of its limit among the domain's rules.
     pub(super) rule: Option<usize>,
+    /// All values that match the wildcard share one counter.
     pub(super) share_threshold: bool,
+    /// Metric names include this level's value.
     pub(super) value_to_metric: bool,
+    /// Metric names include the values of all levels.
     pub(super) detailed_metric: bool,
     pub(super) children: Children,
 }
