@@ -53,6 +53,7 @@ impl Coordinator {
             .transport
             .register(calls::LEASES, Access::Members, move |call| leases::answer(Arc::clone(&context), call));
         let context = Arc::clone(&self.context);
+        // `RECALL` is a reply cache lookup, unrelated to recalling leases.
         self.context.transport.register(calls::RECALL, Access::Members, move |call| {
             std::future::ready(request_status::answer(&context, call))
         });
@@ -106,6 +107,7 @@ impl Coordinator {
             backups: Arc::clone(&self.backups),
             router,
             bounds,
+            // Held while the feature level is being raised.
             raising: Arc::default(),
         }
     }

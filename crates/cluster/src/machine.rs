@@ -47,6 +47,7 @@ pub(crate) struct ControlMachine {
 #[derive(Debug)]
 struct ArrivalTracker {
     clock: Arc<dyn Clock>,
+    /// The newest timestamp, with the boot time of its arrival.
     anchor: Option<Anchor>,
     live: bool,
 }

@@ -98,6 +98,7 @@ struct Inner {
     clock: Arc<dyn Clock>,
     fatal: FatalReporter,
     data: Arc<DataDir>,
+    /// This node's cluster id, bootstrap record and discovery request.
     identity: Arc<BootstrapState>,
     log: Log,
     transport: Transport,
@@ -435,9 +436,10 @@ impl Inner {
 
 impl Services {
     fn counter_stats(&self) -> CounterStats {
-        let held = |machine: &ShardMachine| (machine.shard.keys(), machine.shard.evicted());
-        let held = self.runner.groups().into_iter().filter_map(|group| self.runner.with_machine(group, held));
-        held.fold(CounterStats::default(), |sum, (keys, evicted)| CounterStats {
+        let counts = |machine: &ShardMachine| (machine.shard.keys(), machine.shard.evicted());
+        let counts =
+            self.runner.groups().into_iter().filter_map(|group| self.runner.with_machine(group, counts));
+        counts.fold(CounterStats::default(), |sum, (keys, evicted)| CounterStats {
             keys: sum.keys.saturating_add(u64::try_from(keys).unwrap_or(u64::MAX)),
             evicted: sum.evicted.saturating_add(evicted),
         })

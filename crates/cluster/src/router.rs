@@ -85,6 +85,7 @@ impl Router {
     #[must_use]
     pub fn new(parts: RouterParts) -> Self {
         let RouterParts { node, runner, transport, clock, control, hint } = parts;
+        // Advances group clocks to the majority's wall time after an outage.
         let catch_up = CatchUp::new(node, clock, transport.clone());
         let local = LocalGroups { node, runner, clocks: GroupClocks::new(catch_up.clock.clone()), catch_up };
         let (meters, stop) = (Arc::<Meters>::default(), CancellationToken::new());
@@ -119,7 +120,7 @@ impl Router {
         self.core.propose(batch, self.host().timer.time(deadline)).await
     }
 
-    /// See [`leasehold_router::Router::check_locally`].
+    /// Decides a check of one counter at once, if this node leads its shard and needs no commit first.
     pub(crate) fn check_locally(
         &self,
         spec: &LimitSpec,

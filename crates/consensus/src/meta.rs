@@ -62,7 +62,7 @@ pub enum MetaError {
         /// The requested identity.
         asked: Identity,
     },
-    /// A value isn't what this version writes under its key.
+    /// A stored value has an unexpected format.
     #[error("metadata {key}: not what this version writes there")]
     Malformed {
         /// The key.

@@ -26,6 +26,7 @@ pub struct Control {
     /// 0 before the cluster is created.
     pub(crate) level: u32,
     pub(crate) audit: VecDeque<AuditEntry>,
+    /// The state of the regions' refill leases.
     pub(crate) refills: Refills,
 }
 
@@ -94,6 +95,7 @@ impl Control {
 
     fn register(&mut self, record: NodeRecord, at: Stamp) -> Result<Reply, Refusal> {
         if self.nodes.get(&record.id).is_some_and(|known| known.standing == NodeState::Dead) {
+            // `Replaced` is the refusal for any node that was declared dead.
             return Err(Refusal::Replaced(record.id));
         }
         self.store_record(record, at)
@@ -114,10 +116,10 @@ impl Control {
         if !record.levels.contains(self.feature_level()) {
             return Err(Refusal::OtherLevel(self.feature_level()));
         }
-        let namesake = self.nodes.values().find(|known| {
+        let same_name = self.nodes.values().find(|known| {
             known.name == record.name && known.id != record.id && known.standing != NodeState::Dead
         });
-        if let Some(known) = namesake {
+        if let Some(known) = same_name {
             return Err(Refusal::NameTaken(known.id));
         }
         let full = self.nodes.len() >= Self::NODES_MAX;
@@ -147,7 +149,7 @@ impl Control {
             return Err(Refusal::Replaced(node));
         }
         known.standing = standing;
-        self.record(at, by, standing_text(node, standing));
+        self.record(at, by, node_state_text(node, standing));
         Ok(Reply::Done)
     }
 
@@ -246,6 +248,7 @@ impl Control {
         }
     }
 
+    /// Appends to the audit log.
     pub(crate) fn record(&mut self, at: Stamp, by: &str, what: String) {
         if self.audit.len() >= Self::AUDIT_MAX {
             self.audit.pop_front();
@@ -368,7 +371,7 @@ impl Control {
     /// Who last declared the node dead, as long as the audit log has that entry.
     #[must_use]
     pub fn declared_dead_by(&self, node: NodeId) -> Option<&str> {
-        let what = standing_text(node, NodeState::Dead);
+        let what = node_state_text(node, NodeState::Dead);
         self.audit.iter().rfind(|entry| *entry.what == what).map(|entry| &*entry.by)
     }
 
@@ -379,7 +382,7 @@ impl Control {
     }
 }
 
-fn standing_text(node: NodeId, standing: NodeState) -> String {
+fn node_state_text(node: NodeId, standing: NodeState) -> String {
     let word = match standing {
         NodeState::Active => "active",
         NodeState::Draining => "draining",

@@ -9,7 +9,7 @@ use leasehold_placement::{Move, ShardMap, Shards};
 use crate::refill::Refills;
 use crate::{AuditEntry, Cluster, ClusterId, Control, NodeRecord, RulesText};
 
-/// Everything a [`Control`] holds, except for its [refills](Control::refills).
+/// Everything a [`Control`] holds, except for the state of its [refill leases](Control::refills).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     /// The latest timestamp applied.

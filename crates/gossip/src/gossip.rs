@@ -45,6 +45,7 @@ pub struct Gossip {
 /// What the supervisor and the handle both touch.
 #[derive(Debug)]
 struct Shared {
+    /// The state that this node advertises.
     profile: Mutex<Profile>,
     profile_changed: Notify,
     table: Mutex<MemberTable>,
@@ -76,6 +77,7 @@ impl Gossip {
         let address = socket.local_addr().map_err(listen)?;
         let keys = config.keys.clone();
         let endpoint = Arc::new(Endpoint::new(config.id, config.boot, socket, keys, Arc::clone(&counters)));
+        // Sealed: datagrams are encrypted and authenticated.
         let transport = Box::new(SealedTransport(Arc::clone(&endpoint)));
         Ok(Self::run(config, address, endpoint, transport, counters))
     }

@@ -149,11 +149,11 @@ impl Checker {
     }
 
     fn inflate_block(&mut self, block: &[u8]) -> Result<(), Malformed> {
-        let held = self.operations.len();
+        let start = self.operations.len();
         self.operations.resize(DELTA_INFLATED_MAX + 1, 0);
-        let inflated = zstd::bulk::decompress_to_buffer(block, &mut self.operations[held..])
+        let inflated = zstd::bulk::decompress_to_buffer(block, &mut self.operations[start..])
             .map_err(|_| Malformed("a block does not inflate within the bound"))?;
-        self.operations.truncate(held + inflated);
+        self.operations.truncate(start + inflated);
         Ok(())
     }
 

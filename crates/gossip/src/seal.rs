@@ -144,7 +144,7 @@ impl Sealer {
         Self { sender, boot, sent: 0 }
     }
 
-    /// The datagram that carries `message`. The nonce must be drawn at random each time.
+    /// The datagram that carries `message`. The nonce must be random each time.
     ///
     /// # Errors
     /// [`SealError`]: too long, or out of counters.

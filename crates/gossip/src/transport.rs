@@ -49,6 +49,7 @@ pub(crate) struct Endpoint {
 
 #[derive(Debug)]
 struct Inbound {
+    /// The rate limit per source address.
     budget: Budget,
     opener: Opener,
     checker: Checker,

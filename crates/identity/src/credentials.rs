@@ -63,6 +63,7 @@ pub struct PemError {
 #[derive(Clone)]
 pub struct Credentials {
     loaded: Arc<ArcSwap<Loaded>>,
+    /// The callback for failed handshakes.
     pub(crate) observer: Arc<OnceLock<Observer>>,
     pub(crate) roles: Arc<RoleMap>,
 }
@@ -73,6 +74,7 @@ pub(crate) struct Loaded {
     roots: Arc<RootCertStore>,
     ca_not_after: u64,
     acceptors: Option<[TlsAcceptor; 3]>,
+    /// By [`Callee`], the kind of server that is expected.
     connectors: [TlsConnector; 3],
 }
 

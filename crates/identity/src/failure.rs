@@ -101,6 +101,7 @@ impl FailureCause {
         use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext, UnknownIssuer};
         let error = match error {
             HandshakeError::Io(error) => error,
+            // The listener does not accept the peer's identity.
             HandshakeError::NotMeant(_) => return Self::BadCertificate,
             HandshakeError::NoCertificate => return Self::Other,
         };

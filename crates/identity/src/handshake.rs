@@ -153,6 +153,7 @@ impl Credentials {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
+        // Reports to the observer if the handshake fails or is dropped.
         let attempt = Attempt { observer: self.observer.get(), listener, peer };
         let result = self.handshake(listener, stream).await;
         attempt.finish(&result);
@@ -166,15 +167,15 @@ impl Credentials {
         let (acceptor, own) = self.acceptor(listener).ok_or(HandshakeError::NoCertificate)?;
         let stream = acceptor.accept(stream).await?;
         let (_, session) = stream.get_ref();
-        let shown = session
+        let certificate = session
             .peer_certificates()
             .and_then(<[_]>::first)
             .and_then(|first| parse_with_roles(first, &self.roles));
         let is_http2 = session.alpn_protocol() == Some(HTTP2);
-        let valid_for = shown.as_ref().map(|info| valid_for(info.not_after));
+        let valid_for = certificate.as_ref().map(|info| valid_for(info.not_after));
         let expected =
             ExpectedPeer { roles: NODES.0, description: NODES.1, cluster: Some(own.cluster.clone()) };
-        let shown = match (listener, shown) {
+        let shown = match (listener, certificate) {
             (ListenerKind::Peers, Some(CertificateInfo { name, .. })) => {
                 let name = name.map_err(|error| HandshakeError::NotMeant(error.to_string()))?;
                 expected.check(&name).map_err(|error| HandshakeError::NotMeant(error.to_string()))?;
@@ -219,8 +220,8 @@ impl Credentials {
 /// The time until the server's certificate expires, if it presented one.
 pub fn server_valid_for<S>(stream: &ClientStream<S>) -> Option<Duration> {
     let (_, session) = stream.get_ref();
-    let shown = session.peer_certificates().and_then(<[_]>::first).and_then(parse_certificate);
-    shown.map(|info| valid_for(info.not_after))
+    let certificate = session.peer_certificates().and_then(<[_]>::first).and_then(parse_certificate);
+    certificate.map(|info| valid_for(info.not_after))
 }
 
 /// Rewrites certificate errors to explain why the server was rejected.

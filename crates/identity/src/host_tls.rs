@@ -75,11 +75,13 @@ impl HostAcceptor {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
+        // Reports to the observer if the handshake fails or is dropped.
         let attempt =
             Attempt { observer: Some(&self.observer), listener: ListenerKind::Clients, peer: Some(peer) };
         let accepted = TlsAcceptor::from(self.config.load_full()).accept(stream).await;
         let result = accepted.map_err(HandshakeError::Io).and_then(|stream| match &self.client_name {
             Some(name) if verify_client_name(&stream, name).is_none() => {
+                // `NotMeant`: this listener does not accept the peer's identity.
                 Err(HandshakeError::NotMeant(format!("its certificate is not valid for {name}")))
             }
             Some(_) | None => Ok(stream),

@@ -105,9 +105,9 @@ impl Role {
 impl FromStr for Role {
     type Err = NameError;
 
-    fn from_str(word: &str) -> Result<Self, NameError> {
+    fn from_str(text: &str) -> Result<Self, NameError> {
         let all = [Self::Node, Self::Edge, Self::Admin, Self::Observer];
-        all.into_iter().find(|role| role.as_str() == word).ok_or_else(|| NameError::Role(word.to_owned()))
+        all.into_iter().find(|role| role.as_str() == text).ok_or_else(|| NameError::Role(text.to_owned()))
     }
 }
 

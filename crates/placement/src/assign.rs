@@ -144,6 +144,7 @@ fn quotas(
     held: &[BTreeSet<usize>],
 ) -> Vec<usize> {
     let load = |node: usize| held.iter().filter(|assigned| assigned.contains(&node)).count();
+    // A claim describes a zone or node to `apportion`: its weight, maximum, current replicas and tie-breaker.
     let claim = |nodes: &[usize], max: usize| Claim {
         weight: nodes.iter().map(|&node| u64::from(pool[node].weight)).sum(),
         max,

@@ -52,6 +52,7 @@ pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], pinned: Option<us
         })
         .collect();
     let holds = |node: usize| order.iter().filter(|order| order.contains(&node)).count();
+    // A claim describes a node to `apportion`: its weight, maximum, current leaderships and tie-breaker.
     let claims: Vec<Claim> = (0..eligible.len())
         .map(|node| Claim {
             weight: u64::from(eligible[node].weight),
@@ -61,6 +62,7 @@ pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], pinned: Option<us
         })
         .collect();
     let caps = apportion(order.iter().filter(|order| !order.is_empty()).count(), &claims);
+    // A bipartite matching of shards to nodes, with one leader per shard. `take` removes a pair.
     let mut matching = Matching::new(held, caps, vec![0; eligible.len()], 1);
     matching.pinned = pinned
         .iter()

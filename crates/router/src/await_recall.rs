@@ -32,11 +32,12 @@ where
         let ([Command::Acquire(acquire)], [reply]) = (&batch.commands[..], &replies[..]) else {
             return Ok(replies);
         };
-        let recorded = acquire.id.is_some()
+        // A denial that is cached under its request id is final. A *deferred* one has not been cached yet.
+        let is_cached = acquire.id.is_some()
             && acquire.remember_denial
             && !reply.is_deferred()
             && !reply.may_pass_on_retry(&batch.limits, acquire);
-        if recorded || !reply.is_provisional(&batch.limits, acquire) {
+        if is_cached || !reply.is_provisional(&batch.limits, acquire) {
             return Ok(replies);
         }
         let wait = wait.get_or_insert_with(|| Wait::new(timer.now(), deadline));
@@ -72,7 +73,8 @@ pub async fn preview<E, P: Future<Output = Result<Reply, E>>>(
     Ok(Box::pin(Wait::new(timer.now(), deadline).poll(timer, preview, is_final)).await.unwrap_or(first))
 }
 
-/// Whether a refused request may still change its shard: by unconditional demands, or by starting a lockout.
+/// Whether a refused request may still change its shard: by demands that always apply, such as usage reports,
+/// or by starting a lockout.
 pub(crate) fn changes_when_refused(limits: &[LimitSpec]) -> bool {
     limits.iter().any(|spec| spec.limit.operation().is_unconditional() || spec.limit.block_for().is_some())
 }

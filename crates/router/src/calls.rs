@@ -83,6 +83,7 @@ struct Call {
     trace: Option<TraceContext>,
     state: State,
     attempts: u32,
+    /// Whether an attempt had an unknown outcome.
     unknown: bool,
     done: oneshot::Sender<Result<Finished, RequestError>>,
 }
@@ -103,6 +104,7 @@ enum Kind {
 
 #[derive(Debug)]
 struct GroupState {
+    /// Chooses the node to try, and the timeout.
     route: Route,
     session: Arc<Session>,
     /// By [`Kind`].
@@ -150,10 +152,10 @@ impl Call {
     }
 
     fn fail(self, why: RequestError) {
-        let is_open =
+        let may_be_applied =
             self.unknown || (self.state == State::Sent && !matches!(self.request, Request::Preview(_)));
         // The caller may be gone.
-        let _ = self.done.send(Err(if is_open { RequestError::Deadline } else { why }));
+        let _ = self.done.send(Err(if may_be_applied { RequestError::Deadline } else { why }));
     }
 }
 
@@ -399,6 +401,7 @@ impl Calls {
         let route = &mut self.group(group).route;
         let picked = match leaders {
             Leaders::Here => Some((node, Duration::MAX)),
+            // `followed` is the leader that this node's replica follows.
             Leaders::Elsewhere { followed, others } => {
                 let others = others.iter().copied().filter(|&other| other != node);
                 route.pick(*followed, others, now).map(|to| (to, route.timeout(to) + transfer_time(&request)))
@@ -428,6 +431,7 @@ impl Calls {
             (queue.messages, queue.held_until) = (queue.messages + 1, now + hold);
         }
         if is_batch && to != node {
+            // `Forwards` counts messages, and `Forwarded` the commands in them.
             self.meters.count(Count::Forwards);
             self.meters.count_all(Count::Forwarded, commands);
         }
@@ -467,7 +471,7 @@ impl Calls {
                 self.meters.count(Count::Unknown);
                 call.unknown = true;
                 if planted::is(Bug::RetryUnderNewId) {
-                    self.rename(&mut call);
+                    self.assign_new_ids(&mut call);
                 }
             }
             AttemptError::Unknown | AttemptError::NotLeader => {}
@@ -495,7 +499,7 @@ impl Calls {
     }
 
     /// The planted bug of retrying under new ids.
-    fn rename(&mut self, call: &mut Call) {
+    fn assign_new_ids(&mut self, call: &mut Call) {
         let Request::Commands(batch) = &mut call.request else { return };
         let mut ids = self.group(call.group).session.open();
         for command in &mut Arc::make_mut(batch).commands {
@@ -525,8 +529,8 @@ impl Calls {
 impl Kind {
     fn of(request: &Request) -> Self {
         let Request::Commands(batch) = request else { return Self::FromMemory };
-        let is_quick = |command: &Command| matches!(command, Command::Acquire(acquire) if acquire.id.is_none() || acquire.fits_allowances(&batch.limits));
-        if batch.commands.iter().all(is_quick) { Self::FromMemory } else { Self::AfterCommit }
+        let needs_no_commit = |command: &Command| matches!(command, Command::Acquire(acquire) if acquire.id.is_none() || acquire.fits_allowances(&batch.limits));
+        if batch.commands.iter().all(needs_no_commit) { Self::FromMemory } else { Self::AfterCommit }
     }
 
     /// How long commands wait behind a message that is sent while `earlier` ones are in flight.

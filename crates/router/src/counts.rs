@@ -90,6 +90,7 @@ impl Meters {
     pub fn count_cross_region_checks(&self, batch: &Batch) {
         let is_awaited = |command: &&Command| match command {
             Command::Acquire(acquire) => {
+                // Both operations take over usage from another counter.
                 let is_transfer = |demand: &Demand| {
                     matches!(
                         demand.operation(&batch.limits),
@@ -98,6 +99,7 @@ impl Meters {
                 };
                 !acquire.demands.iter().any(is_transfer)
             }
+            // `need` is the tokens that requests are waiting for.
             Command::Lease(lease) => lease.ask.need > 0,
             Command::Refund(_) | Command::Reset(_) => false,
         };

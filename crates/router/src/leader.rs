@@ -5,6 +5,9 @@
 //! holder id, so its next entry is a takeover.
 //!
 //! The acquires of a batch are independent, and may be decided out of order. A batch with a refund or a reset is not.
+//!
+//! A *credit* lowers a counter's usage, as after a transfer. To *defer* a request is to return a provisional
+//! denial without caching it under the request id.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -78,14 +81,16 @@ pub struct Leader<T> {
     bounds: Bounds,
     meters: Arc<Meters>,
     term: u64,
+    /// This leader's id as the holder of a standing lease.
     holder: u64,
     /// Whether the newest proposed entry renews the standing lease.
     renewed: bool,
     closed_until: Stamp,
     /// When the last two checks arrived that can use a standing lease.
-    demand: [Option<Stamp>; 2],
+    recent_checks: [Option<Stamp>; 2],
     uncommitted: Uncommitted,
     recalls: Recalls,
+    /// The usage streams to and from the shard's peers.
     streams: Streams,
     /// For the next entry.
     topology: Option<Topology>,
@@ -115,7 +120,8 @@ struct Waiter<T> {
 }
 
 impl<T> Leader<T> {
-    /// A leader that puts `bounds` into its entries. `seed` is random, and differs after every restart.
+    /// A leader that puts the shard's resource limits, `bounds`, into its entries. `seed` is random, and
+    /// differs after every restart.
     #[must_use]
     pub fn new(bounds: Bounds, seed: u64, meters: Arc<Meters>) -> Self {
         Self {
@@ -125,7 +131,7 @@ impl<T> Leader<T> {
             holder: seed,
             renewed: false,
             closed_until: Stamp::ZERO,
-            demand: [None; 2],
+            recent_checks: [None; 2],
             uncommitted: Uncommitted::default(),
             recalls: Recalls::default(),
             streams: Streams::default(),
@@ -146,16 +152,16 @@ impl<T> Leader<T> {
 
     /// The reply to a command that needs no commit first. `None`: nothing was done, and it has to be [submitted](Self::submit).
     pub fn answer(&mut self, replica: Replica<'_>, limits: &[LimitSpec], command: &Command) -> Option<Reply> {
-        self.enter(replica);
+        self.follow_replica(replica);
         let Replica { shard, at, .. } = replica;
         let limits = &*shard.with_refill_rate(limits);
         let queued = self.uncommitted.queued().len();
         let reply = self.uncommitted.answer(shard, self.renewed.then_some(self.holder), limits, command, at);
         if self.uncommitted.queued().len() > queued {
-            self.note_demand(at);
+            self.note_check(at);
         }
         let reply = match (reply, command) {
-            (reply, _) if !reviews(replica) => reply,
+            (reply, _) if !supports_recalls(replica) => reply,
             (None, Command::Acquire(acquire)) if may_wait_for_regions(limits, acquire) => {
                 self.defer(replica, limits, acquire)
             }
@@ -171,6 +177,7 @@ impl<T> Leader<T> {
                 Some(reply)
             }
         };
+        // `Unlogged` counts the commands that are answered without waiting for an entry.
         reply.inspect(|_| self.meters.count(Count::Unlogged))
     }
 
@@ -185,7 +192,7 @@ impl<T> Leader<T> {
         if self.commands_waiting + batch.commands.len() > COMMANDS_WAITING_MAX {
             return Submitted::Done(Err(AttemptError::Overloaded));
         }
-        self.enter(replica);
+        self.follow_replica(replica);
         let is_ordered =
             batch.commands.iter().any(|command| matches!(command, Command::Refund(_) | Command::Reset(_)));
         let mut replies = Vec::with_capacity(batch.commands.len());
@@ -193,11 +200,11 @@ impl<T> Leader<T> {
             let mut reply = if is_ordered { None } else { self.answer(replica, &batch.limits, command) };
             if let (None, Command::Acquire(acquire)) = (&reply, command) {
                 reply = self.uncommitted.enqueue(&batch.limits, acquire, replica.at);
-                let is_current = replica.level >= FeatureLevels::LONG_WRITE_BEHIND;
+                let has_long_write_behind = replica.level >= FeatureLevels::LONG_WRITE_BEHIND;
                 if acquire.writes_behind(&batch.limits)
-                    || (is_current && acquire.may_use_standing_lease(&batch.limits))
+                    || (has_long_write_behind && acquire.may_use_standing_lease(&batch.limits))
                 {
-                    self.note_demand(replica.at);
+                    self.note_check(replica.at);
                 }
             }
             replies.push(reply);
@@ -218,10 +225,10 @@ impl<T> Leader<T> {
 
     /// What an acquire would be answered now.
     pub fn preview(&mut self, replica: Replica<'_>, limits: &[LimitSpec], acquire: &Acquire) -> Reply {
-        self.enter(replica);
+        self.follow_replica(replica);
         let limits = &*replica.shard.with_refill_rate(limits);
         let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
-        if reviews(replica) {
+        if supports_recalls(replica) {
             self.review_acquire(replica, limits, acquire, &mut reply);
         }
         reply
@@ -238,8 +245,8 @@ impl<T> Leader<T> {
         self.next_refill = lease;
     }
 
-    /// Sets the shard's [place among its peers](crate::peers::topology). A host that does so must log the
-    /// [exchange](Self::exchange) with each entry, and deliver [frames](Self::take_frames).
+    /// Sets the shard's [region and the keys that it replicates](crate::peers::topology). A host that does so
+    /// must log the [exchange](Self::exchange) with each entry, and deliver [frames](Self::take_frames).
     pub const fn set_topology(&mut self, topology: Option<Topology>) {
         self.topology = topology;
     }
@@ -257,14 +264,14 @@ impl<T> Leader<T> {
 
     /// A peer's frame has arrived.
     pub fn receive(&mut self, replica: Replica<'_>, frame: Frame) {
-        self.enter(replica);
+        self.follow_replica(replica);
         self.streams.receive(replica.shard, frame, replica.at);
     }
 
     /// Stops answering from memory and commits what is left, so that a successor has nothing to charge. Returns whether
     /// that is complete; until then, poll and call it again.
     pub fn close(&mut self, replica: Replica<'_>) -> bool {
-        self.enter(replica);
+        self.follow_replica(replica);
         self.closed_until = replica.at.after(CLOSED_FOR);
         !self.renewed
             && !self.holds_lease(replica.shard)
@@ -299,7 +306,7 @@ impl<T> Leader<T> {
 
     /// The next entry, if one is due. It also builds the [frames](Self::take_frames) that are due.
     pub fn poll(&mut self, replica: Replica<'_>) -> Next {
-        self.enter(replica);
+        self.follow_replica(replica);
         match (self.streams.send(replica.shard, replica.at), self.poll_entry(replica)) {
             (Some(sending), Next::At(due)) => Next::At(due.min(sending)),
             (Some(sending), Next::Idle) => Next::At(sending),
@@ -320,6 +327,7 @@ impl<T> Leader<T> {
             },
         };
         // A takeover must be dated after everything that the former holder can have admitted.
+        // `standing()` is the shard's replicated standing lease and refill lease.
         let foreign = shard.standing().lease.filter(|lease| lease.holder != self.holder);
         let due = foreign.map_or(due, |lease| due.max(lease.until));
         if at < due { Next::At(due) } else { self.build_entry(replica) }
@@ -362,7 +370,7 @@ impl<T> Leader<T> {
     pub fn failed(&mut self, error: AttemptError) {
         let Some((entry, waiters)) = self.in_flight.take() else { return };
         if entry.holder.is_some() {
-            self.abandon();
+            self.abandon_standing_lease();
         }
         self.uncommitted.applied();
         self.transfers.failed(entry.at);
@@ -394,11 +402,12 @@ impl<T> Leader<T> {
 
     /// A transfer has ended, with the other region's reply or without one.
     pub fn transferred(&mut self, replica: Replica<'_>, transfer: &Transfer, reply: Option<&Reply>) {
-        self.enter(replica);
+        self.follow_replica(replica);
         self.transfers.answered(&mut self.recalls, transfer, reply, replica.at);
     }
 
     /// A [`Notice::Credit`] has arrived, which may concern another region's share of a counter here.
+    /// `key_high` is the upper half of the key that was reset or refunded.
     pub fn credited(&mut self, replica: Replica<'_>, key_high: u64) {
         self.transfers.credited_elsewhere(key_high, replica.at);
     }
@@ -431,14 +440,14 @@ impl<T> Leader<T> {
         (reply.is_provisional(limits, acquire) && self.recalls.defer(attempt, replica.at)).then_some(reply)
     }
 
-    fn enter(&mut self, replica: Replica<'_>) {
+    fn follow_replica(&mut self, replica: Replica<'_>) {
         self.recalls.set_spans_regions(replica.spans_regions);
         if self.term != replica.term {
-            (self.term, self.demand) = (replica.term, [None; 2]);
+            (self.term, self.recent_checks) = (replica.term, [None; 2]);
             (self.closed_until, self.rests_until) = (Stamp::ZERO, Stamp::ZERO);
             self.transfers.clear();
             self.streams = Streams::default();
-            self.abandon();
+            self.abandon_standing_lease();
         }
         self.follow_refill(replica.shard);
     }
@@ -452,13 +461,13 @@ impl<T> Leader<T> {
         }
     }
 
-    fn abandon(&mut self) {
+    fn abandon_standing_lease(&mut self) {
         (self.holder, self.renewed) = (self.holder.wrapping_add(1), false);
         self.uncommitted = Uncommitted::default();
     }
 
-    const fn note_demand(&mut self, at: Stamp) {
-        self.demand = [self.demand[1], Some(at)];
+    const fn note_check(&mut self, at: Stamp) {
+        self.recent_checks = [self.recent_checks[1], Some(at)];
     }
 
     fn holds_lease(&self, shard: &Shard) -> bool {
@@ -493,7 +502,7 @@ impl<T> Leader<T> {
         let renew = replica.level >= FeatureLevels::WRITE_BEHIND
             && keeps_rate
             && at >= self.closed_until
-            && self.demand[0].is_some_and(|demand| at.since(demand) < DEMAND_WINDOW);
+            && self.recent_checks[0].is_some_and(|check| at.since(check) < DEMAND_WINDOW);
         let holder = (renew || self.renewed).then_some(self.holder);
         let usage = if holder.is_some() { self.uncommitted.start_entry(&batch) } else { Default::default() };
         self.uncommitted.also_in_flight(exchange.keys());
@@ -530,7 +539,7 @@ fn may_wait_for_regions(limits: &[LimitSpec], acquire: &Acquire) -> bool {
 }
 
 /// Below this level the cluster may have nodes that do not know recalls.
-const fn reviews(replica: Replica<'_>) -> bool {
+const fn supports_recalls(replica: Replica<'_>) -> bool {
     replica.level >= FeatureLevels::USAGE_REPORTS
 }
 

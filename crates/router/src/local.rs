@@ -20,6 +20,7 @@ impl<H: Host> Router<H> {
         let (limit, cost) = (&spec.limit, demand.ask.max);
         // Other requests may have to be rewritten for older nodes, or divided among regions.
         let is_plain = level >= FeatureLevels::SHARE_FORMATS && limit.is_leasable();
+        // `Overdraw` is a check that may go into debt, and `Count` one that is charged even if it is refused.
         let is_check = level >= FeatureLevels::LONG_WRITE_BEHIND
             && matches!(limit.operation(), Operation::Check | Operation::Overdraw | Operation::Count);
         if !(is_plain || is_check) || cost > limit.cap() {

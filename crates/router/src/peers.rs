@@ -9,9 +9,10 @@ use leasehold_shard::{Frame, Topology};
 /// level that replicates usage.
 #[must_use]
 pub fn topology(control: &Control, shard: ShardId) -> Option<Topology> {
-    // At this level the version changes exactly when the shards' homes do.
+    // At this level the version of the refill leases changes exactly when the shards' home regions do.
     let epoch =
         (control.feature_level() >= FeatureLevels::REPLICATED_USAGE).then(|| control.refills().version)?;
+    // The map's `mark` is the bit pattern that identifies the keys of its copies.
     let with_peers = control
         .share_map()
         .filter(ShareMap::is_replicated)

@@ -22,8 +22,9 @@ pub(crate) struct Shared<H> {
     pub(crate) host: H,
     pub(crate) meters: Arc<Meters>,
     pub(crate) calls: Mutex<Calls>,
+    /// The counters that refused lately. A request over several shards tries them first.
     pub(crate) refusers: Mutex<Refusers>,
-    /// For requests over several shards. Further ones are refused as overloaded.
+    /// For requests that are *spread* over several shards. Further ones are refused as overloaded.
     pub(crate) spreading: Permits,
     /// For rollbacks. A rollback that gets no permit is dropped, which wastes its tokens.
     pub(crate) rolling_back: Permits,
@@ -186,6 +187,7 @@ impl<H: Host> Router<H> {
     }
 
     /// How keys map to shards, and the cluster's feature level.
+    /// Fails with `Forming` until the node belongs to a cluster.
     pub(crate) fn layout(&self) -> Result<(Shards, u32), RequestError> {
         let control = self.host().control();
         Ok((control.layout().ok_or(RequestError::Forming)?.shards, control.feature_level()))

@@ -38,7 +38,7 @@ impl<H: Host> Router<H> {
                 ids.get_or_insert_with(|| self.0.calls.lock().session(Group::Shard(shard)).open()).next_id()
             });
         }
-        keep_to_level(&mut batch, || self.host().control().feature_level());
+        restrict_to_level(&mut batch, || self.host().control().feature_level());
         ShardCall { router: self.clone(), shard, batch: Arc::new(batch), _ids: ids }
     }
 
@@ -74,6 +74,7 @@ impl<H: Host> ShardCall<H> {
     /// [`RequestError`] says whether anything may have been done this time. It says nothing about earlier times.
     pub(crate) async fn replies(&self, deadline: Time) -> Result<Vec<Reply>, RequestError> {
         let Self { router, shard, batch, .. } = self;
+        // The batch is too large for one message.
         if !fits(batch) {
             return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
         }
@@ -106,7 +107,7 @@ impl<H: Host> ShardCall<H> {
 }
 
 /// Removes fields that older replicas would ignore, because their state would then diverge.
-fn keep_to_level(batch: &mut Batch, level: impl Fn() -> u32) {
+fn restrict_to_level(batch: &mut Batch, level: impl Fn() -> u32) {
     for command in &mut batch.commands {
         if let Command::Lease(lease) = command
             && level() < FeatureLevels::SLOT_REQUESTS
@@ -132,10 +133,10 @@ mod tests {
     }
 
     #[test]
-    fn no_number_is_released_in_a_log_that_older_programs_may_apply() {
+    fn no_fallback_slot_is_released_in_a_log_that_older_programs_may_apply() {
         for (level, logged) in [(2, FallbackSlotRequest::ANY), (3, FallbackSlotRequest::Release)] {
             let mut batch = asking(FallbackSlotRequest::Release);
-            keep_to_level(&mut batch, || level);
+            restrict_to_level(&mut batch, || level);
             assert_eq!(batch, asking(logged));
         }
     }

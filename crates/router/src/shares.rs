@@ -14,6 +14,7 @@ impl<H: Host> Router<H> {
     pub async fn transfer(&self, transfer: &Transfer) -> Option<Reply> {
         let _permit = self.0.transferring.try_acquire()?;
         let (shards, _) = self.layout().ok()?;
+        // `holds`: the key was derived from the current share map.
         let map = self
             .host()
             .control()
@@ -86,6 +87,7 @@ impl Divided {
 
 /// Whether the request needs more of the demand's counter than its share holds. A check above the whole limit is
 /// refused by any share.
+/// `cap` is the share's capacity, and `whole_cap` that of all shares together.
 fn is_large(limits: &[LimitSpec], acquire: &Acquire, demand: &Demand) -> bool {
     demand.spec(limits).is_some_and(|LimitSpec { limit, .. }| {
         let is_divisible = limit.region_share().is_some()
@@ -114,7 +116,7 @@ fn merge(parts: &[(Decision, u64)]) -> Option<Decision> {
         .map(|decision| decision.remaining.saturating_add(decision.granted).saturating_sub(granted))
         .max()
     else {
-        return parts.first().map(|(unseen, _)| *unseen);
+        return parts.first().map(|(not_evaluated, _)| *not_evaluated);
     };
     let remaining = if allowed { remaining } else { remaining.min(cost - 1) };
     let next_unit_after =

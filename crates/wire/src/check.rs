@@ -70,6 +70,7 @@ impl From<&RuleAnswer> for v1::MatchedRule {
             Outcome::Decided(_) if matched.decision().is_none() => v1::Outcome::Unspecified,
             Outcome::Decided(_) => v1::Outcome::Decided,
             Outcome::Unavailable => v1::Outcome::Unavailable,
+            // The request lacks an attribute that the rule counts by.
             Outcome::Unidentified => v1::Outcome::Unidentified,
         };
         let mut limit = v1::Limit::from(&*matched.limit);

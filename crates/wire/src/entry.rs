@@ -196,6 +196,7 @@ fn batch_from_proto(proto: storage::Batch) -> Result<Batch, EntryError> {
     })
 }
 
+/// A shard's resource limits.
 fn bounds_to_proto(bounds: &Bounds) -> storage::Bounds {
     storage::Bounds {
         keys_per_tenant_max: bounds.keys_per_tenant_max,
@@ -222,6 +223,7 @@ pub(crate) fn limits_to_proto(limits: &[LimitSpec]) -> Vec<storage::LimitSpec> {
     let spec = |spec: &LimitSpec| storage::LimitSpec {
         tenant: spec.tenant.0,
         version: spec.version.0,
+        // When that version of the rules took effect.
         since: spec.since.0,
         limit: Some(v1::Limit::from(&spec.limit)),
         options: options::to_proto(&spec.limit),
@@ -246,6 +248,7 @@ fn reply_to_proto(reply: &Reply) -> storage::Reply {
     let reply = match reply {
         Reply::Acquired(acquired) => Proto::Acquired(reply::acquired_to_proto(acquired)),
         Reply::Refunded(units) => Proto::Refunded(v1::RefundedUnits { units: units.clone() }),
+        // `held` is how many of the reset counters had usage.
         Reply::Reset(held) => Proto::Reset(storage::Reset { held: *held }),
         Reply::Refused(refusal) => Proto::Refused(reply::refusal_to_proto(*refusal)),
         Reply::Leased(leased) => Proto::Leased(reply::leased_to_proto(leased)),

@@ -1,5 +1,5 @@
-//! The validated messages of the stream between a sidecar and a node. The types are named after the protobuf messages, in
-//! which an *ask* is one request and an *edge* is a lease holder.
+//! The validated messages of the stream between a sidecar and a node. In the protobuf messages,
+//! an *ask* is one request and an *edge* is a lease holder.
 //!
 //! Invariant: every message is bounded here, before any work is done for it. Decoding never panics, and allocates in
 //! proportion to the input. Unknown fields are skipped, and unknown kinds of message or request become the variant `Later`.
@@ -163,9 +163,9 @@ impl TryFrom<proto::LeaseRequest> for StreamRequest {
                 bounded(&decisions.rules, BATCH_REQUESTS_MAX, "decisions.rules")?;
                 Self::Decisions(decisions.into())
             }
-            Some(Message::Asked(asked)) => {
-                bounded(&asked.keys, BATCH_REQUESTS_MAX, "asked.keys")?;
-                Self::Asked(asked.keys.into_iter().map(KeySample::from).collect())
+            Some(Message::Asked(samples)) => {
+                bounded(&samples.keys, BATCH_REQUESTS_MAX, "asked.keys")?;
+                Self::Asked(samples.keys.into_iter().map(KeySample::from).collect())
             }
             None => Self::Later,
         })

@@ -49,6 +49,8 @@ pub(crate) fn decode_state(body: &[u8]) -> Result<Replication, Malformed> {
     decode(body, Replication::decode).map(Option::unwrap_or_default)
 }
 
+/// `Encoded` is a value flattened into integers (`words`), with the limits and cached replies that they refer
+/// to.
 pub(crate) fn encode(encoded: Option<Encoded>) -> Vec<u8> {
     let replication = encoded.map(|encoded| storage::Replication {
         limits: limits_to_proto(&encoded.limits),

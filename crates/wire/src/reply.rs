@@ -23,12 +23,14 @@ pub(crate) fn acquired_from_proto(proto: &proto::ExactDecisions) -> Acquired {
     }
 }
 
-/// Leaves `slot_parts` at 0, because a shard does not know it.
+/// `slot_parts` is the number of parts that the share of the fallback `slot` is divided into. It stays 0,
+/// because a shard does not know it.
 pub(crate) fn leased_to_proto(leased: &LeaseReply) -> proto::Granted {
     use proto::granted::Retry;
     proto::Granted {
         lease: leased.lease.map(|lease| lease.0),
         granted: leased.granted,
+        // Tokens that were charged at once for waiting requests, instead of being leased.
         sync: leased.sync,
         lifetime: leased.lifetime.0,
         gate: leased.gate.map(|gate| gate.0),
@@ -65,6 +67,7 @@ pub(crate) fn leased_from_proto(proto: &proto::Granted) -> Option<LeaseReply> {
 }
 
 pub(crate) fn refusal_to_proto(refusal: Refusal) -> proto::AskRefused {
+    // `KeysFull` and `RepliesFull`: the tenant is at its limit of counters, or of cached replies.
     let (refusal, tenant) = match refusal {
         Refusal::KeysFull(tenant) => (proto::AskRefusal::KeysFull, tenant.0),
         Refusal::RepliesFull(tenant) => (proto::AskRefusal::RepliesFull, tenant.0),

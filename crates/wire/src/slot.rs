@@ -4,7 +4,7 @@
 
 use leasehold_lease::FallbackSlotRequest;
 
-/// `slot_below` and `slot_release`.
+/// `slot_below`, which requests a slot with a lower index, and `slot_release`, which gives the slot up.
 pub(crate) fn to_proto(ask: FallbackSlotRequest) -> (Option<u32>, bool) {
     match ask {
         FallbackSlotRequest::ANY => (None, false),

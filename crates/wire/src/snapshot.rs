@@ -100,6 +100,7 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
 }
 
 fn decode_body(body: storage::Snapshot) -> Result<Snapshot, SnapshotError> {
+    // The latest timestamp, the sweep's position, and in `standing` the standing lease and the refill lease.
     let Head { last, cursor, limits, ledger, standing } = head::from_proto(&body)?;
     let counters = body.counters.into_iter().enumerate();
     let counters =
@@ -111,9 +112,9 @@ fn decode_body(body: storage::Snapshot) -> Result<Snapshot, SnapshotError> {
 
 /// A [`Snapshot`] has no refill lease, so its shares must read correctly without one. `None`: they do, or the snapshot is
 /// inconsistent, which restoring it will report.
-fn at_normal_refill(snapshot: &Snapshot, standing: LeaderPermissions) -> Option<Snapshot> {
-    standing.refill.filter(|lease| lease.rate != RefillRate::NORMAL)?;
-    let mut shard = Shard::restore(snapshot.clone(), Bounds::default()).ok()?.with_standing(standing);
+fn at_normal_refill(snapshot: &Snapshot, permissions: LeaderPermissions) -> Option<Snapshot> {
+    permissions.refill.filter(|lease| lease.rate != RefillRate::NORMAL)?;
+    let mut shard = Shard::restore(snapshot.clone(), Bounds::default()).ok()?.with_standing(permissions);
     shard.end_refill_lease();
     Some(shard.snapshot())
 }

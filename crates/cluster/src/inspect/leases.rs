@@ -69,11 +69,11 @@ fn read_leases(runner: &Runner, request: LeasesRequest) -> LeasesReply {
     for group in runner.groups() {
         let Some(shard) = group.shard().filter(|_| runner.is_leader(group)) else { continue };
         let found = runner.with_machine(group, |machine: &ShardMachine| {
-            let held = &machine.shard;
-            (held.list_leases(request.tenant, held.last(), most), held.lease_stats())
+            let state = &machine.shard;
+            (state.list_leases(request.tenant, state.last(), most), state.lease_stats())
         });
-        let Some((LeaseListing { leases, more }, numbers)) = found else { continue };
-        reply.shards.push((shard, numbers));
+        let Some((LeaseListing { leases, more }, stats)) = found else { continue };
+        reply.shards.push((shard, stats));
         reply.leases.extend(leases.into_iter().map(|lease| (shard, lease)));
         reply.more |= more;
     }
@@ -94,15 +94,15 @@ fn merge(replies: BTreeMap<NodeId, LeasesReply>, shards: usize, most: usize) -> 
     let mut reported: BTreeMap<ShardId, (NodeId, LeaseStats)> = BTreeMap::new();
     let mut report = LeaseReport::default();
     for (node, reply) in replies {
-        for (shard, numbers) in reply.shards {
-            reported.entry(shard).or_insert((node, numbers));
+        for (shard, stats) in reply.shards {
+            reported.entry(shard).or_insert((node, stats));
         }
         let is_source = |shard| reported.get(&shard).is_some_and(|(reporter, _)| *reporter == node);
         report.leases.extend(reply.leases.into_iter().filter(|(shard, _)| is_source(*shard)));
         report.more |= reply.more;
     }
     report.more |= keep_largest(&mut report.leases, most);
-    report.numbers = reported.values().fold(LeaseStats::default(), |sum, (_, numbers)| sum.plus(*numbers));
+    report.numbers = reported.values().fold(LeaseStats::default(), |sum, (_, stats)| sum.plus(*stats));
     report.unanswered = u64::try_from(shards.saturating_sub(reported.len())).unwrap_or(u64::MAX);
     report
 }

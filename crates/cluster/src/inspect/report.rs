@@ -186,16 +186,16 @@ fn group(
     let shard = id.shard();
     let placement =
         shard.and_then(|shard| control.map().shards.get(usize::try_from(shard.0).unwrap_or(usize::MAX)));
-    let mut held: BTreeMap<NodeId, Option<&ReplicaStatus>> =
+    let mut by_node: BTreeMap<NodeId, Option<&ReplicaStatus>> =
         placement.iter().flat_map(|placement| &placement.replicas).map(|node| (*node, None)).collect();
     for (node, reply) in statuses {
         if let Some(replica) = reply.replicas.iter().find(|replica| replica.group == id.0) {
-            held.insert(*node, Some(replica));
+            by_node.insert(*node, Some(replica));
         }
     }
     let leader = leaders.get(&id);
-    let term = held.values().flatten().map(|replica| replica.term).max();
-    let leading = leader.and_then(|leader| held.get(&leader.leader).copied().flatten());
+    let term = by_node.values().flatten().map(|replica| replica.term).max();
+    let leading = leader.and_then(|leader| by_node.get(&leader.leader).copied().flatten());
     GroupReport {
         shard,
         leader: leader.map(|leader| leader.leader),
@@ -204,18 +204,18 @@ fn group(
         preferred: placement.and_then(|placement| placement.leader),
         keys: leading.and_then(|replica| replica.keys),
         moving: shard.and_then(|shard| control.moves().get(&shard).copied()),
-        replicas: held.iter().map(|(node, status)| replica(*node, *status, leader)).collect(),
+        replicas: by_node.iter().map(|(node, status)| replica(*node, *status, leader)).collect(),
     }
 }
 
 fn replica(node: NodeId, status: Option<&ReplicaStatus>, leader: Option<&GroupView>) -> ReplicaReport {
     let behind = leader.map(|leader| {
-        let has = if node == leader.leader {
+        let matched_index = if node == leader.leader {
             leader.committed
         } else {
             leader.matched.get(&node).copied().unwrap_or_default()
         };
-        leader.committed.saturating_sub(has)
+        leader.committed.saturating_sub(matched_index)
     });
     ReplicaReport {
         node,

@@ -53,7 +53,7 @@ fn local_reply(runner: &Runner, LookupRequest(id): LookupRequest) -> LookupReply
         let Some(shard) = group.shard().filter(|_| runner.is_leader(group)) else { continue };
         let lookup = |machine: &ShardMachine| {
             let shard = &machine.shard;
-            shard.cached_reply(id).and_then(|remembered| part(remembered, shard.last()))
+            shard.cached_reply(id).and_then(|cached| part(cached, shard.last()))
         };
         let Some(part) = runner.with_machine(group, lookup) else { continue };
         reply.shards.push(shard);
@@ -63,22 +63,22 @@ fn local_reply(runner: &Runner, LookupRequest(id): LookupRequest) -> LookupReply
 }
 
 /// Only acquires are reported.
-fn part(remembered: &CachedReply, now: Stamp) -> Option<CachedPart> {
-    let Reply::Acquired(acquired) = &remembered.reply else { return None };
+fn part(cached: &CachedReply, now: Stamp) -> Option<CachedPart> {
+    let Reply::Acquired(acquired) = &cached.reply else { return None };
     let counters = u32::try_from(acquired.decisions.len()).unwrap_or(u32::MAX);
-    Some(CachedPart { admitted: acquired.admitted, counters, ago: now.since(remembered.at) })
+    Some(CachedPart { admitted: acquired.admitted, counters, ago: now.since(cached.at) })
 }
 
 /// Two nodes can report the same shard during a leader change. Both report committed state.
 fn merge(replies: BTreeMap<NodeId, LookupReply>, shards: usize) -> RequestOutcome {
     let mut answered: BTreeSet<ShardId> = BTreeSet::new();
-    let mut recalled = RequestOutcome::default();
+    let mut outcome = RequestOutcome::default();
     for reply in replies.into_values() {
         answered.extend(reply.shards);
-        recalled.parts.extend(reply.parts);
+        outcome.parts.extend(reply.parts);
     }
-    recalled.unanswered = u64::try_from(shards.saturating_sub(answered.len())).unwrap_or(u64::MAX);
-    recalled
+    outcome.unanswered = u64::try_from(shards.saturating_sub(answered.len())).unwrap_or(u64::MAX);
+    outcome
 }
 
 #[cfg(test)]

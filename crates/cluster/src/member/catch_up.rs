@@ -33,7 +33,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
     loop {
         tick.tick().await;
         // A region serves without the control group, so its nodes must know the rules and the shard map after
-        // a restart.
+        // a restart. A checkpoint stores them in a snapshot.
         if inner.control.borrow().share_map().is_some_and(|map| map.regions() > 1) {
             services.runner.checkpoint(GroupId::CONTROL).await;
         }
@@ -43,6 +43,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
         while !inner.readiness.is_caught_up() && !inner.readiness.is_dead() {
             let statuses = services.coordinator.statuses(STATUS_TIMEOUT).await;
             let control = Arc::clone(&inner.control.borrow());
+            // `reaches_region`: this node is connected to a quorum of every shard of its region.
             let may_serve_alone = began.elapsed() >= QUORUM_WAIT_MAX && contact::reaches_region(&inner);
             let state = progress.check(&control, &statuses, may_serve_alone, Instant::now());
             if let Some(why) = state.as_ref().err().filter(|_| began.elapsed() >= STUCK_AFTER) {

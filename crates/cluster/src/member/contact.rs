@@ -56,13 +56,14 @@ pub(super) async fn run(inner: Arc<Inner>) {
         let control = Arc::clone(&inner.control.borrow());
         if contact == LeaderContact::NotMember && was_leaving(&inner) {
             // A leaving node is removed from the group only when its decommission is done. Its record may be gone by now,
-            // so registering would add it again.
+            // so registering would add it again. Setting `left` makes the process exit.
             inner.left.send_replace(true);
         } else if let Some(leader) = leader
             && (contact == LeaderContact::NotMember || stalled || is_stale(&inner, &control))
         {
             register(&inner, services, leader.node).await;
         }
+        // `silent` is the time since the leader last confirmed this node's membership.
         if inner.readiness.silent(inner.clock.boot()) > REDISCOVER_AFTER {
             let foreign_seeds = rediscover_peers(&inner).await;
             report_waiting(&inner, &foreign_seeds);
@@ -116,6 +117,7 @@ fn is_stale(inner: &Inner, control: &Control) -> bool {
     if control.cluster().is_none() || inner.readiness.is_dead() || is_dead(control, inner.data.node()) {
         return true;
     }
+    // This node's discovery request carries its registration.
     let own = &inner.identity.request().record;
     let known = control.nodes().get(&own.id);
     known.is_some_and(|known| NodeRecord { standing: own.standing, ..known.clone() } != *own)
@@ -124,11 +126,13 @@ fn is_stale(inner: &Inner, control: &Control) -> bool {
 async fn register(inner: &Inner, services: &Services, leader: NodeId) {
     let command = Command::Register(inner.identity.request().record.clone());
     match services.router.command(command, Instant::now() + REGISTER_TIMEOUT).await {
+        // `Replaced`: this node was declared dead.
         Ok(Reply::Refused(Refusal::Replaced(_))) if was_leaving(inner) => {
             // The node had already left the control group when it was declared dead.
             inner.left.send_replace(true);
         }
         Ok(Reply::Refused(Refusal::Replaced(_))) => rejoin(inner, services, leader).await,
+        // This binary does not support the cluster's feature level.
         Ok(Reply::Refused(Refusal::OtherLevel(level))) => {
             let supported = inner.config.levels;
             inner.fatal.report(&crate::error::StartError::Level { level, supported }.to_string());
@@ -192,8 +196,8 @@ async fn rediscover_peers(inner: &Inner) -> Vec<String> {
         targets.extend(resolve::targets(seed).await);
     }
     for seed in &targets {
-        let question = inner.identity.request().clone().encode();
-        let answer = inner.transport.call_address(seed, DISCOVER, question, PROBE_TIMEOUT).await;
+        let request = inner.identity.request().clone().encode();
+        let answer = inner.transport.call_address(seed, DISCOVER, request, PROBE_TIMEOUT).await;
         match answer {
             Ok((Some(peer), _)) if peer.cluster != me.cluster => foreign_seeds.push(seed.clone()),
             Ok((Some(peer), _)) if disconnected(peer.node) => inner.transport.set_peer(peer.node, seed),
@@ -213,13 +217,13 @@ async fn rediscover_peers(inner: &Inner) -> Vec<String> {
 
 /// Publishes what the node is waiting for, while it has a cluster but no control state.
 fn report_waiting(inner: &Inner, foreign_seeds: &[String]) {
-    let founders = inner
+    let initial_members = inner
         .identity
         .bootstrap_record()
         .map(|bootstrap_record| bootstrap_record.founders)
         .unwrap_or_default();
     let name = |node: NodeId| {
-        let record = founders.iter().find(|initial_member| initial_member.id == node);
+        let record = initial_members.iter().find(|initial_member| initial_member.id == node);
         record.map_or_else(|| format!("node {node}"), |record| record.peer_address.to_string())
     };
     let disconnected: Vec<String> =

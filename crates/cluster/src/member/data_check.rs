@@ -43,6 +43,7 @@ pub(super) async fn start_when_valid(inner: &Arc<Inner>) -> Result<(), StartErro
             waiting.fatal.report(&error.to_string());
         }
     });
+    // Shutdown waits for this startup task.
     *inner.forming.lock() = Some(forming);
     Ok(())
 }
@@ -76,17 +77,18 @@ pub(super) async fn watch(inner: Arc<Inner>) {
 /// Returns an error message if the directory is misplaced.
 async fn misplaced(inner: &Inner) -> Result<Option<String>, StartError> {
     let Some(cluster) = inner.identity.cluster() else { return Ok(None) };
-    let founders = inner
+    let initial_members = inner
         .identity
         .own_bootstrap_record()
         .map(|bootstrap_record| bootstrap_record.founders)
         .unwrap_or_default();
-    let founders = founders.iter().map(|initial_member| initial_member.peer_address.to_string());
+    let initial_members =
+        initial_members.iter().map(|initial_member| initial_member.peer_address.to_string());
     let peers = inner.data.peers()?.into_iter().map(|(_, address)| address.to_string());
     let probe = ClusterProbe {
         me: Identity { cluster: ClusterId(cluster.0), node: inner.data.node() },
         request: inner.identity.request().clone(),
-        known: founders.chain(peers).collect(),
+        known: initial_members.chain(peers).collect(),
     };
     let foreign_seeds = probe.ask(&inner.transport).await;
     Ok(foreign_seeds.map(|foreign_seeds| describe(&inner.config.data, &inner.config.name, &foreign_seeds)))

@@ -47,6 +47,7 @@ impl Usage {
         Self {
             at: inner.clock.boot(),
             cpu: Nanos(nanos(time.tv_sec).saturating_mul(1_000_000_000).saturating_add(nanos(time.tv_nsec))),
+            // Committed commands, plus those answered without a log entry.
             commands: counts.of(Count::Commands).saturating_add(counts.of(Count::Unlogged)),
             keys: inner.services.get().map(|services| services.counter_stats().keys).unwrap_or_default(),
         }

@@ -63,6 +63,7 @@ async fn measure_offsets(inner: &Inner) -> Clocks {
     let (wall, began) = (inner.clock.wall(), Instant::now());
     let survey = Survey { kind: CLOCK, payload: Bytes::new(), within: CLOCK_READ_TIMEOUT };
     let replies = survey.ask(&inner.transport, names.keys().copied()).await;
+    // The clock that tracks the wall time which a majority of nodes have reached.
     let majority = inner.services.get().map(|services| &services.router.catch_up().clock);
     // After a restart the members are unknown until the control group has been replayed.
     if let Some(majority) = majority.filter(|_| !names.is_empty()) {

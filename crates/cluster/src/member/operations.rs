@@ -1,6 +1,8 @@
 //! The requests that a node can make of its cluster.
 //!
 //! The futures are boxed, because an `async fn` is compiled again in every crate that awaits it, and these reach all of Raft.
+//!
+//! The `rehomer` adds and retires regions. The `coordinator` runs rebalancing, status reports and backups.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -124,6 +124,7 @@ impl Readiness {
         current.committed = current.committed.or(committed);
     }
 
+    /// The time since the control leader last confirmed this node's membership.
     pub(super) fn silent(&self, now: BootTime) -> Nanos {
         self.0.lock().leader_at.map_or(Nanos::MAX, |at| now.since(at))
     }

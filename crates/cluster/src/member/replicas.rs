@@ -36,11 +36,11 @@ pub(super) async fn compare(inner: Arc<Inner>) {
             let of = group
                 .shard()
                 .map_or_else(|| "the control group".to_owned(), |shard| format!("shard {shard}"));
-            if let Comparison::Outvoted(odd) = &comparison {
-                let odd: Vec<String> = odd.iter().map(|node| name(&inner, *node)).collect();
+            if let Comparison::Outvoted(divergent) = &comparison {
+                let divergent: Vec<String> = divergent.iter().map(|node| name(&inner, *node)).collect();
                 let text = format!(
                     "the state of {of} on {} differed from the majority's and is rebuilt; check that machine's memory and disk",
-                    odd.join(", ")
+                    divergent.join(", ")
                 );
                 inner.alarms.raise(Alarm::Corrupt, text, CORRUPT_LASTS);
             } else if comparison == Comparison::NoMajority {

@@ -35,7 +35,9 @@ pub(super) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Services {
     pub(super) runner: Runner,
     pub(super) router: Router,
+    /// Runs rebalancing, status reports and backups.
     pub(super) coordinator: Coordinator,
+    /// Adds and retires regions.
     pub(super) rehomer: Rehomer,
     /// Join requests are served only while this reference is alive.
     pub(super) joins: Arc<JoinHandler>,
@@ -58,6 +60,7 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
         hint: Arc::new(move |group| weak.upgrade()?.gossip.hint(group)),
     });
     if inner.data.is_first_start() {
+        // Shard clocks must not jump to wall time, because a restore may have set them on purpose.
         router.catch_up().disable();
     }
     router.serve();
@@ -88,6 +91,7 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
         full: inner.log.full(),
         levels: inner.config.levels,
         level: 0,
+        // Set when this node's decommission has finished.
         left: inner.left.clone(),
         leaving: false,
         known_addresses: BTreeMap::new(),
@@ -165,6 +169,7 @@ async fn open_runner(inner: &Arc<Inner>) -> Result<Runner, StartError> {
         ..RunnerConfig::new(
             inner.data.node(),
             inner.data.groups(),
+            // The boot counter seeds the election timeouts.
             inner.data.boot(),
             Arc::new(move |group: GroupId, reason: &str| {
                 reporter.report(&format!("the replica of group {group} failed: {reason}"));
@@ -182,9 +187,9 @@ async fn join_control(
     bootstrap_record: Option<&BootstrapRecord>,
     me: NodeId,
 ) -> Result<(), CreateError> {
-    let founders = bootstrap_record.map(voters).filter(|founders| founders.contains(&me));
-    let started = match founders {
-        Some(founders) => runner.create_group(GroupId::CONTROL, &founders).await,
+    let initial_voters = bootstrap_record.map(voters).filter(|initial_voters| initial_voters.contains(&me));
+    let started = match initial_voters {
+        Some(initial_voters) => runner.create_group(GroupId::CONTROL, &initial_voters).await,
         None => runner.join_group(GroupId::CONTROL).await,
     };
     match started {
@@ -208,13 +213,17 @@ fn run(inner: &Arc<Inner>, reconciler: Reconciler) {
     inner.spawn_until_stopped(publish_control(Arc::clone(inner)));
     inner.spawn_until_stopped(watch_disk_full(Arc::clone(inner)));
     inner.spawn_until_stopped(load::run(Arc::clone(inner)));
+    // Polls the control leader, and keeps this node registered.
     inner.spawn_until_stopped(contact::run(Arc::clone(inner)));
+    // Delays readiness until the replicas have caught up.
     inner.spawn_until_stopped(catch_up::watch(Arc::clone(inner)));
+    // Detects a data directory of another cluster.
     inner.spawn_until_stopped(data_check::watch(Arc::clone(inner)));
     inner.spawn_until_stopped(drain::watch(Arc::clone(inner)));
     inner.spawn_until_stopped(monitor::clocks(Arc::clone(inner)));
     inner.spawn_until_stopped(replicas::compare(Arc::clone(inner)));
     inner.spawn_until_stopped(replicas::watch(Arc::clone(inner)));
+    // Gives up leadership while this node is much slower than its peers.
     inner.spawn_until_stopped(slow::watch(Arc::clone(inner)));
     if let Some(leaders) = inner.services.get().map(|services| services.runner.events()) {
         let (watching, peers) = (Arc::clone(inner), inner.transport.events());

@@ -76,9 +76,11 @@ async fn boot(
         readiness: Readiness::default(),
         events: Events::default(),
         drained: AtomicBool::new(false),
+        // Set when this node's decommission has finished.
         left: watch::Sender::new(false),
         warnings: Arc::default(),
         alarms: Arc::default(),
+        // The task that bootstraps or joins a cluster.
         forming: Mutex::default(),
         tasks: TaskTracker::new(),
         stop,
@@ -117,6 +119,7 @@ async fn begin(inner: &Arc<Inner>) -> Result<(), StartError> {
         Arc::new(move |error| reporter.report(&error.to_string())),
     );
     if inner.identity.cluster().is_some() {
+        // Valid: the data directory does not belong to a different cluster than the seeds.
         return data_check::start_when_valid(inner).await;
     }
     let joining = Arc::clone(inner);

@@ -137,6 +137,7 @@ impl BootstrapState {
         Ok(())
     }
 
+    /// Stores the record unless there already is one, and returns the stored record.
     async fn agree(&self, bootstrap_record: BootstrapRecord) -> Result<BootstrapRecord, MetaError> {
         let stored = blocking(&self.data, move |data| data.agree(bootstrap_record)).await?;
         self.state.write().bootstrap_record = Some(stored.clone());
@@ -162,11 +163,15 @@ impl BootstrapState {
         is_free
     }
 
-    async fn offered(&self, bootstrap_record: BootstrapRecord) -> Result<BootstrapRecordReply, MetaError> {
+    async fn handle_offer(
+        &self,
+        bootstrap_record: BootstrapRecord,
+    ) -> Result<BootstrapRecordReply, MetaError> {
         let offered = bootstrap_record.cluster.id;
         if let Some(cluster) = self.cluster().filter(|cluster| *cluster != offered) {
             return Ok(BootstrapRecordReply::Other(cluster));
         }
+        // The record does not list this node.
         if !agree::names(&bootstrap_record, &self.request) {
             return Ok(BootstrapRecordReply::NotMe);
         }
@@ -175,37 +180,34 @@ impl BootstrapState {
     }
 }
 
-/// Registers the bootstrap handlers. They serve until `identity` is dropped.
+/// Registers the bootstrap handlers. They serve until `local` is dropped.
 pub(crate) fn serve(
     transport: &Transport,
-    identity: &Arc<BootstrapState>,
+    local: &Arc<BootstrapState>,
     fatal: Arc<dyn Fn(&MetaError) + Send + Sync>,
 ) {
-    let weak: Weak<BootstrapState> = Arc::downgrade(identity);
+    let weak: Weak<BootstrapState> = Arc::downgrade(local);
     transport.register(RESERVE, Access::Anyone, move |call: Incoming| {
-        let identity = weak.upgrade();
+        let local = weak.upgrade();
         async move {
             let by = BootstrapStateRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?.record.id;
-            identity
-                .is_some_and(|identity| identity.reserve(by, Instant::now()))
-                .then(Bytes::new)
-                .ok_or(Refusal::Busy)
+            local.is_some_and(|local| local.reserve(by, Instant::now())).then(Bytes::new).ok_or(Refusal::Busy)
         }
     });
-    let weak: Weak<BootstrapState> = Arc::downgrade(identity);
+    let weak: Weak<BootstrapState> = Arc::downgrade(local);
     transport.register(DISCOVER, Access::Anyone, move |call: Incoming| {
-        let identity = weak.upgrade();
+        let local = weak.upgrade();
         async move {
             let sender = BootstrapStateRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
-            Ok(identity.ok_or(Refusal::NotServed)?.answer(&sender).encode())
+            Ok(local.ok_or(Refusal::NotServed)?.answer(&sender).encode())
         }
     });
-    let weak: Weak<BootstrapState> = Arc::downgrade(identity);
+    let weak: Weak<BootstrapState> = Arc::downgrade(local);
     transport.register(BOOTSTRAP, Access::Anyone, move |call: Incoming| {
-        let (identity, fatal) = (weak.upgrade(), Arc::clone(&fatal));
+        let (local, fatal) = (weak.upgrade(), Arc::clone(&fatal));
         async move {
             let bootstrap_record = BootstrapRecord::decode(call.payload).map_err(|_| Refusal::Malformed)?;
-            match identity.ok_or(Refusal::NotServed)?.offered(bootstrap_record).await {
+            match local.ok_or(Refusal::NotServed)?.handle_offer(bootstrap_record).await {
                 Ok(reply) => Ok(reply.encode()),
                 Err(error) => {
                     fatal(&error);
@@ -222,7 +224,7 @@ pub(crate) fn serve(
 /// # Errors
 /// The metadata cannot be written, which is fatal.
 pub(crate) async fn run(
-    identity: &Arc<BootstrapState>,
+    local: &Arc<BootstrapState>,
     transport: &Transport,
     expected: usize,
     waiting: impl Fn(&str),
@@ -231,31 +233,29 @@ pub(crate) async fn run(
     let mut last_message = String::new();
     let (mut nodes, mut stable_since) = (Vec::new(), Instant::now());
     loop {
-        let accepted = identity.accepted.notified();
-        if let Some(bootstrap_record) = identity.bootstrap_record() {
+        let accepted = local.accepted.notified();
+        if let Some(bootstrap_record) = local.bootstrap_record() {
             return Ok(JoinOutcome::InitialMember(bootstrap_record));
         }
-        let discovered = ask_all(identity, transport).await;
+        let discovered = ask_all(local, transport).await;
         if !discovered.nodes.keys().eq(&nodes) {
             (nodes, stable_since) = (discovered.nodes.keys().copied().collect(), Instant::now());
         }
-        let text = match discovered.next(&identity.request, expected) {
+        let text = match discovered.next(&local.request, expected) {
             Step::Accept(bootstrap_record) => {
-                return Ok(JoinOutcome::InitialMember(identity.agree(bootstrap_record).await?));
+                return Ok(JoinOutcome::InitialMember(local.agree(bootstrap_record).await?));
             }
             Step::Bootstrap(founders) => {
-                match prepare(&identity.request, transport, &discovered, expected, stable_since.elapsed())
+                match reserve_nodes(&local.request, transport, &discovered, expected, stable_since.elapsed())
                     .await
                 {
                     Ok(()) => {
-                        return bootstrap(identity, transport, founders)
-                            .await
-                            .map(JoinOutcome::InitialMember);
+                        return bootstrap(local, transport, founders).await.map(JoinOutcome::InitialMember);
                     }
                     Err(text) => text,
                 }
             }
-            Step::Join { seed, cluster } => match join(identity, transport, &seed, cluster).await {
+            Step::Join { seed, cluster } => match join(local, transport, &seed, cluster).await {
                 Ok(peers) => return Ok(JoinOutcome::Joined { cluster, peers }),
                 Err(text) => text,
             },
@@ -272,10 +272,10 @@ pub(crate) async fn run(
     }
 }
 
-async fn ask_all(identity: &Arc<BootstrapState>, transport: &Transport) -> Discovered {
-    let payload = identity.request.clone().encode();
+async fn ask_all(local: &Arc<BootstrapState>, transport: &Transport) -> Discovered {
+    let payload = local.request.clone().encode();
     let mut calls = JoinSet::new();
-    for seed in identity.request.seeds.iter().cloned() {
+    for seed in local.request.seeds.iter().cloned() {
         let (transport, payload) = (transport.clone(), payload.clone());
         calls.spawn(async move {
             let mut calls = JoinSet::new();
@@ -290,7 +290,7 @@ async fn ask_all(identity: &Arc<BootstrapState>, transport: &Transport) -> Disco
 }
 
 /// Reserves the nodes that this one would bootstrap a cluster with. The error says what it waits for.
-async fn prepare(
+async fn reserve_nodes(
     me: &BootstrapStateRequest,
     transport: &Transport,
     found: &Discovered,
@@ -301,6 +301,7 @@ async fn prepare(
         // Every node finds the same nodes, so only one gets here.
         return Ok(());
     }
+    // `names_only`: the seed evidently stands for this node alone.
     let size_is_unknown = expected == 1 && !me.seeds.iter().all(|seed| discover::names_only(seed, me));
     if size_is_unknown && found.nodes.len() < USUAL_NODES_MIN && stable_for < MORE_NODES_WAIT {
         return Err(format!(
@@ -347,11 +348,11 @@ fn describe(error: CallError) -> &'static str {
 
 /// Creates the bootstrap record, and stores it before offering it to the others.
 async fn bootstrap(
-    identity: &Arc<BootstrapState>,
+    local: &Arc<BootstrapState>,
     transport: &Transport,
     founders: Vec<NodeRecord>,
 ) -> Result<BootstrapRecord, MetaError> {
-    let request = &identity.request;
+    let request = &local.request;
     let failed = |error| MetaError::Io(std::io::Error::other(error));
     let (mut id, mut secret) = ([0; 16], [0; 16]);
     getrandom::fill(&mut id).map_err(failed)?;
@@ -363,7 +364,7 @@ async fn bootstrap(
         replicas: request.replicas,
     };
     let bootstrap_record =
-        identity.agree(BootstrapRecord { cluster, name: request.cluster.clone(), founders }).await?;
+        local.agree(BootstrapRecord { cluster, name: request.cluster.clone(), founders }).await?;
     tracing::info!(cluster = %bootstrap_record.cluster.id, founders = bootstrap_record.founders.len(), "cluster bootstrapped");
     for initial_member in
         bootstrap_record.founders.iter().filter(|initial_member| initial_member.id != request.record.id)
@@ -380,13 +381,12 @@ async fn bootstrap(
 
 /// Sends a join request. Returns the peers, or the reason for waiting.
 async fn join(
-    identity: &BootstrapState,
+    local: &BootstrapState,
     transport: &Transport,
     seed: &str,
     cluster: ClusterId,
 ) -> Result<Vec<(NodeId, String)>, String> {
-    let request =
-        JoinRequest { name: identity.request.cluster.clone(), record: identity.request.record.clone() };
+    let request = JoinRequest { name: local.request.cluster.clone(), record: local.request.record.clone() };
     let answer = transport.call_address(seed, JOIN, request.encode(), JOIN_TIMEOUT).await;
     let waits = |why: &str| format!("waiting to join through {seed}: {why}");
     let (_, answer) = answer.map_err(|error| waits(describe(error)))?;

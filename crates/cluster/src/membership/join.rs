@@ -146,6 +146,7 @@ impl JoinHandler {
             Admission::Refuse(why) => JoinReply::Refused(why),
             Admission::Register => self.register(cluster, record.id, Command::Register(record)).await,
             Admission::Reinstate => {
+                // It was removed on purpose, and every group has a quorum without it.
                 if was_deliberate(&control, record.id)
                     && report::gather(&self.context, false).await.check_removal(record.id).is_ok()
                 {
@@ -178,7 +179,8 @@ impl JoinHandler {
         }
     }
 
-    /// Refuses or defers a join under the name of `known`. Returns `None` if `known` is gone and can be replaced.
+    /// Refuses or defers (`JoinReply::Later`) a join under the name of `known`. Returns `None` if `known` is
+    /// gone and can be replaced.
     async fn check_name_holder(&self, known: &NodeRecord, successor: NodeId) -> Option<JoinReply> {
         let taken = || {
             self.claims.lock().remove(&known.id);

@@ -89,8 +89,8 @@ pub(crate) fn wanted(
             (true, _, _) | (false, false, false) => None,
             (false, _, true) => Some(Action::Join(group)),
             (false, true, false) => {
-                Some(initial_voters(control, first, shard).map_or(Action::Join(group), |founders| {
-                    if founders.contains(&me) { Action::Create(group, founders) } else { Action::Join(group) }
+                Some(initial_voters(control, first, shard).map_or(Action::Join(group), |voters| {
+                    if voters.contains(&me) { Action::Create(group, voters) } else { Action::Join(group) }
                 }))
             }
         }

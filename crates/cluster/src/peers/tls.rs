@@ -51,6 +51,7 @@ impl StreamSecurity for Tls {
 fn halves(stream: impl AsyncRead + AsyncWrite + Send + 'static, valid_for: Option<Duration>) -> SecureStream {
     let (reader, writer) = split(stream);
     let reader = Expiring { reader, end: Box::pin(sleep(valid_for.unwrap_or_default())) };
+    // `proven` would be the node id in the certificate.
     SecureStream { reader: Box::new(reader), writer: Box::new(writer), proven: None }
 }
 

@@ -48,23 +48,23 @@ struct TransferTimers {
 
 /// Returns shards to their preferred leaders, one at a time. Never returns.
 pub(crate) async fn run(context: Arc<Context>) {
-    let mut memory = TransferTimers::default();
+    let mut timers = TransferTimers::default();
     loop {
         sleep(POLL_INTERVAL).await;
         let now = Instant::now();
         let peers = context.transport.peers().into_iter().filter(|(_, up)| *up).map(|(node, _)| node);
-        keep(&mut memory.connected, peers.collect(), now);
+        track_since(&mut timers.connected, peers.collect(), now);
         let led = context.runner.groups().into_iter().filter(|group| context.runner.is_leader(*group));
-        keep(&mut memory.led, led.collect(), now);
-        if let Some((group, to)) = memory.due(&context.control(), now) {
-            memory.tried.insert(group, now);
+        track_since(&mut timers.led, led.collect(), now);
+        if let Some((group, to)) = timers.due(&context.control(), now) {
+            timers.tried.insert(group, now);
             transfer_to_preferred(&context, group, to).await;
         }
     }
 }
 
 /// Drops the keys that are no longer present, and records `now` for new ones.
-fn keep<K: Ord>(since: &mut BTreeMap<K, Instant>, present: BTreeSet<K>, now: Instant) {
+fn track_since<K: Ord>(since: &mut BTreeMap<K, Instant>, present: BTreeSet<K>, now: Instant) {
     since.retain(|key, _| present.contains(key));
     for key in present {
         since.entry(key).or_insert(now);
@@ -74,16 +74,16 @@ fn keep<K: Ord>(since: &mut BTreeMap<K, Instant>, present: BTreeSet<K>, now: Ins
 impl TransferTimers {
     /// The shard that should be given to its preferred leader now.
     fn due(&self, control: &Control, now: Instant) -> Option<(GroupId, NodeId)> {
-        let long = |since: Option<&Instant>, least: Duration| {
+        let has_lasted = |since: Option<&Instant>, least: Duration| {
             since.is_some_and(|since| now.saturating_duration_since(*since) >= least)
         };
         let shards = (0..).map(ShardId).zip(&control.map().shards);
         let due = shards.filter_map(|(shard, placement)| {
             let group = GroupId::of_shard(shard);
             let to = placement.leader?;
-            let may_retry = self.tried.get(&group).is_none_or(|at| long(Some(at), RETRY_AFTER));
-            let due = long(self.led.get(&group), LED_MIN)
-                && long(self.connected.get(&to), CONNECTED_MIN)
+            let may_retry = self.tried.get(&group).is_none_or(|at| has_lasted(Some(at), RETRY_AFTER));
+            let due = has_lasted(self.led.get(&group), LED_MIN)
+                && has_lasted(self.connected.get(&to), CONNECTED_MIN)
                 && !control.moves().contains_key(&shard)
                 && may_retry;
             due.then_some((group, to))
@@ -106,11 +106,11 @@ async fn transfer_to_preferred(context: &Context, group: GroupId, to: NodeId) {
 /// Other voters that could lead at once, while the voters aren't changing.
 fn ready(context: &Context, status: &ReplicaStatus) -> Vec<NodeId> {
     let [voters] = status.voters.as_slice() else { return Vec::new() };
-    let near = |node: &&NodeId| {
+    let is_ready = |node: &&NodeId| {
         let matched = status.matched.get(node).copied().flatten();
         **node != context.node && context.connected(**node) && is_nearly_caught_up(matched, status.committed)
     };
-    voters.iter().filter(near).copied().collect()
+    voters.iter().filter(is_ready).copied().collect()
 }
 
 /// The group is paused while the new leader catches up, so its lag must be small.

@@ -38,6 +38,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Plans while this node leads the control group. Runs for ever.
 pub(crate) async fn run(context: Arc<Context>) {
     let mut control = context.control.clone();
+    // Liveness timers and polling state, which are safe to lose.
     let mut memory = Memory::default();
     loop {
         tokio::select! {

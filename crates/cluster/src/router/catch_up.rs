@@ -66,6 +66,7 @@ impl CatchUp {
         clock_origin: ClockOrigin,
     ) -> Option<ClockOrigin> {
         let (reached, now) = (self.clock.reached_by(voters), self.clock.boot());
+        // Conclusive: the missing readings could not raise the majority's time by much.
         if !reached.is_some_and(|reached| reached.conclusive) {
             if now.since(*self.waiting_since.lock().entry(group).or_insert(now)) < WAIT_MAX {
                 self.poll(voters, now);
@@ -73,8 +74,9 @@ impl CatchUp {
             }
             tracing::warn!(group = group.0, "no majority of wall clocks agrees: the shard clock may lag");
         }
+        // The anchor is the newest applied timestamp, with the boot time at which it arrived.
         let Some((anchor, reached)) = clock_origin.anchor.zip(reached) else { return Some(clock_origin) };
-        // The former leader's clock may be the slowest of those that agree. Slewing closes the rest.
+        // The former leader's clock may be the slowest of those that agree, `spread` behind. Slewing closes the rest.
         let stamp = Stamp(reached.wall.0).before(reached.spread);
         let lag = stamp.since(anchor.stamp.after(now.since(anchor.boot)));
         if lag == Nanos::ZERO || !self.enabled.load(Relaxed) {

@@ -101,6 +101,7 @@ async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, ..
     };
     let response = host.transport.call(to, kind, group_id(group), payload, timeout).await;
     if is_cross_region && !response.as_ref().is_err_and(|error| error.unsent()) {
+        // `Far` counts cross-region messages.
         host.leaders.meters.count(Count::Far);
     }
     response.map_or_else(failed, read)

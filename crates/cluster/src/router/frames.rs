@@ -47,6 +47,7 @@ pub(super) async fn run(router: Router<NodeHost>, mut outgoing: mpsc::Receiver<O
 
 /// Tries each node that may lead `shard`, and returns the one that does.
 async fn deliver(host: &NodeHost, shard: ShardId, last: Option<NodeId>, frame: Frame) -> Option<NodeId> {
+    // `followed` is the leader that this node's replica follows.
     let Leaders::Elsewhere { followed, others } = host.leaders(Group::Shard(shard)) else {
         host.leaders.receive(shard, frame);
         return None;

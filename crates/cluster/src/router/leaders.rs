@@ -43,6 +43,7 @@ pub(crate) struct Leaders {
     pub(super) local: LocalGroups,
     pub(super) control: watch::Receiver<Arc<Control>>,
     pub(super) notifier: Notifier,
+    /// This node's state for refill leases.
     pub(super) refill: Refill,
     transfers: mpsc::UnboundedSender<Started>,
     frames: mpsc::Sender<Outgoing>,
@@ -88,7 +89,7 @@ impl Leaders {
         })
     }
 
-    /// See [`Leader::answer`].
+    /// The reply to a command that needs no commit first.
     pub(super) fn answer(
         self: &Arc<Self>,
         shard: ShardId,
@@ -160,7 +161,8 @@ impl Leaders {
         }
     }
 
-    /// See [`Leader::transferred`]. Waits out a lapse of the Raft lease, because the tokens are wasted otherwise.
+    /// Reports the end of a transfer of usage. Waits out a lapse of the Raft lease, because the tokens are
+    /// wasted otherwise.
     pub(super) async fn transferred(
         self: &Arc<Self>,
         shard: ShardId,
@@ -176,7 +178,7 @@ impl Leaders {
         }
     }
 
-    /// See [`Leader::receive`]. `None` if this node does not serve the shard.
+    /// Passes a peer's frame to the shard's leader. `None` if this node does not serve the shard.
     pub(super) fn receive(self: &Arc<Self>, shard: ShardId, frame: Frame) -> Option<()> {
         self.serve(&*self.led(shard)?, |leader, replica| leader.receive(replica, frame))
     }
@@ -197,7 +199,7 @@ impl Leaders {
         )
     }
 
-    /// See [`Leader::credited`].
+    /// Tells every leader that a counter was reset or refunded. `key_high` is the upper half of its key.
     pub(super) fn credited(&self, key_high: u64) {
         let shards: Vec<_> = self.shards.read().values().cloned().collect();
         for led in shards {
@@ -358,6 +360,8 @@ impl Leaders {
                 topology =
                     led.group.shard().and_then(|shard| peers::topology(&control.borrow_and_update(), shard));
             }
+            // The control state with the control leader's last confirmation of it, from which refill leases
+            // derive.
             let confirmed = self.confirmed();
             let poll = move |leader: &mut Leader<Ticket>, replica: Replica<'_>| {
                 leader.set_refill(led.group.shard().and_then(|shard| confirmed.lease(shard, replica.at)));

@@ -31,6 +31,7 @@ pub(crate) struct LocalGroups {
     pub(crate) node: NodeId,
     pub(crate) runner: Runner,
     pub(crate) clocks: GroupClocks,
+    /// Advances a group's clock to the majority's wall time after an outage.
     pub(crate) catch_up: CatchUp,
 }
 
@@ -65,8 +66,9 @@ impl LocalGroups {
         self.serves(group).then_some((term, stamp?))
     }
 
+    /// The point from which a new leader's clock starts.
     fn clock_origin(&self, group: GroupId) -> Option<ClockOrigin> {
-        let (clock_origin, live) = match group.shard() {
+        let (clock_origin, has_entry_since_start) = match group.shard() {
             Some(_) => self
                 .runner
                 .with_machine(group, |machine: &ShardMachine| (machine.clock_origin(), machine.is_live())),
@@ -75,7 +77,7 @@ impl LocalGroups {
                 .with_machine(group, |machine: &ControlMachine| (machine.clock_origin(), machine.is_live())),
         }?;
         // An ordinary failover continues by the boot clock, even if every wall clock has stepped.
-        if live {
+        if has_entry_since_start {
             Some(clock_origin)
         } else {
             self.catch_up.resume(group, &self.runner.voters(group), clock_origin)

@@ -63,6 +63,7 @@ impl Notifier {
     /// An owner does not know which node a holder is connected to, so all of them get every notice.
     fn send_to_peers(&self, notices: &[Notice]) {
         let Ok(permit) = Arc::clone(&self.sending).try_acquire_owned() else { return };
+        // A survey is one call to many nodes.
         let survey =
             Survey { kind: calls::NOTICES, payload: encode_notices(notices), within: RETRY_INTERVAL };
         let mut nodes: Vec<_> = others(&self.control.borrow(), self.node).into_keys().collect();

@@ -28,6 +28,7 @@ pub(super) fn answer_as_follower(
     }
     let batch = Batch { limits: limits.to_vec(), commands: vec![command.clone()], ..Batch::default() };
     let decide = |machine: &ShardMachine| {
+        // The newest applied timestamp, with the boot time at which it arrived.
         let anchor = machine.clock_origin().anchor?;
         let mut shard = Shard::restore(machine.shard.snapshot(), machine.bounds()).ok()?;
         let at = Stamp(anchor.stamp.0 + SystemClock.boot().0.saturating_sub(anchor.boot.0));

@@ -151,6 +151,7 @@ impl Leaders {
         Some(work(planner, &control, at))
     }
 
+    /// Waits until the cluster uses refill leases.
     async fn await_leasing(&self) {
         if self.control.clone().wait_for(|control| control.leased_shares().is_some()).await.is_err() {
             // The node is stopping.

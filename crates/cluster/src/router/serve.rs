@@ -39,6 +39,7 @@ where
 async fn commands(leaders: Arc<Leaders>, call: Incoming) -> Served {
     let ForwardedBatch { batch, traces } =
         ForwardedBatch::decode(call.payload).map_err(|_| Refusal::Malformed)?;
+    // `fits` checks the size limit of a message.
     let shard = call.group.shard().filter(|_| fits(&batch)).ok_or(Refusal::Malformed)?;
     let span = |trace| {
         leasehold_observe::follow!(

@@ -3,6 +3,10 @@
 //!
 //! Invariant: a change is checked before a byte of it is written, written and synced before it is seen by readers, and
 //! seen by readers before it is acknowledged. After a failed write or sync nothing is acknowledged any more.
+//!
+//! Changes are *staged* in memory until the next flush. A `Run` is consecutive entries in one record, and an
+//! entry is *live* until it is purged or truncated. Each write starts with a sync *marker*, which proves that
+//! everything before it was synced. A group's *tail* is its cached newest entries.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -441,8 +445,8 @@ impl Engine {
         if self.stopped {
             return;
         }
-        let kept = self.prune().and_then(|()| self.move_oldest()).and_then(|()| self.prune());
-        if let Err(error) = kept {
+        let compacted = self.prune().and_then(|()| self.move_oldest()).and_then(|()| self.prune());
+        if let Err(error) = compacted {
             self.fail(&error);
         }
     }

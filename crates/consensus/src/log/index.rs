@@ -32,10 +32,17 @@ pub(super) struct SegmentFile {
 /// What a durable record does to the index.
 #[derive(Debug)]
 pub(super) enum Effect {
-    Append { run: Run, entries: Vec<Entry> },
+    Append {
+        run: Run,
+        entries: Vec<Entry>,
+    },
+    /// Compaction copied the run out of an old segment.
     Moved(Run),
     Vote(Vote),
-    Truncate { from: u64, last: Option<EntryId> },
+    Truncate {
+        from: u64,
+        last: Option<EntryId>,
+    },
     Purge(EntryId),
     Clear,
 }
@@ -148,6 +155,7 @@ pub(super) struct GroupLog {
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<EntryId>,
     pub(super) runs: VecDeque<Run>,
+    /// The cache of the newest entries.
     pub(super) tail: Tail,
 }
 

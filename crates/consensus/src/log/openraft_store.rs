@@ -33,6 +33,7 @@ type Failure = StorageError<u64>;
 pub struct GroupStore {
     log: Log,
     group: GroupId,
+    /// When this replica received each unapplied entry.
     arrivals: ArrivalTimes,
     demoted: bool,
 }

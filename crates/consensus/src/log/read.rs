@@ -2,6 +2,9 @@
 //!
 //! Invariant: entries come from the cache or pass their checksum. Files are read outside the index lock, so the writer
 //! never waits for a read.
+//!
+//! A `Run` is consecutive entries in one record. A group's `tail` is the cache. An entry is *live* until it
+//! is purged or truncated, and `Moved` if compaction has copied it.
 
 use std::io;
 use std::ops::Range;

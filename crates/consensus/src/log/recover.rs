@@ -2,6 +2,9 @@
 //!
 //! Invariant: the result is a prefix of the writes that includes every acknowledged one, unless the last write itself
 //! was corrupted. Anything else is an error, because a node that may have lost data must not vote.
+//!
+//! A segment's *head* is its header. The next segment *seals* it, by recording where it ends. A `Run` is
+//! consecutive entries in one record, and `Moved` entries are those that compaction copied.
 
 use std::io;
 use std::sync::Arc;

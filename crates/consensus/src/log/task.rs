@@ -49,6 +49,7 @@ async fn run(mut engine: Engine, mut requests: UnboundedReceiver<Vec<Request>>) 
                 engine.process(batch);
             }
             Ok(None) => return engine.close(),
+            // The disk was full: check for free space.
             Err(_) => engine.probe(),
         }
     }

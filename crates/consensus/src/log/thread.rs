@@ -42,6 +42,7 @@ fn run(mut engine: Engine, requests: &Receiver<Vec<Request>>) {
     loop {
         match next(&engine, requests) {
             Ok(batch) => engine.process(batch),
+            // The disk was full: check for free space.
             Err(RecvTimeoutError::Timeout) => engine.probe(),
             Err(RecvTimeoutError::Disconnected) => return engine.close(),
         }

@@ -32,6 +32,7 @@ pub struct Log(Arc<Shared>);
 struct Shared {
     reader: Reader,
     batcher: Batcher,
+    /// Detects that the disk has lost synced writes.
     rollback: Arc<Rollback>,
     capacity: Arc<Semaphore>,
     full: watch::Receiver<bool>,

@@ -21,15 +21,18 @@ use crate::types::GroupId;
 
 /// How long to wait for a voter's reply, in addition to its round-trip time.
 const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(150);
-/// Caps the delay in a reply, so that a peer cannot postpone elections indefinitely.
+/// Caps a reply's `leader_for`, the time for which the voter refuses all candidates, so that a peer cannot
+/// postpone elections indefinitely.
 const LEADER_FOR_MS_MAX: u64 = 10_000;
 
 /// Runs one pre-vote, acts on the verdict and restarts the election timer.
 pub(super) async fn campaign(group: &Arc<Group>) {
+    // The generation changes on contact with a leader, and when this replica yields to another candidate.
     let known = || (group.contact.generation(), group.vote());
     let before = known();
     let verdict = pre_vote(group).await;
     tracing::debug!(group = group.id.0, ?verdict, "pre-vote finished");
+    // The lock keeps appends from renewing a leader's lease before the election starts.
     let appends = group.append_term.lock().await;
     if verdict == Verdict::Elect && !group.leads() && known() == before {
         group.contact.vote(clock::now());

@@ -65,6 +65,7 @@ async fn send_heartbeats(groups: &[Arc<Group>]) {
 fn tick_election(group: &Arc<Group>, now: Stamp) -> Option<Stamp> {
     let mut election = group.election.lock();
     if group.leads() {
+        // A follower has lost entries that it acknowledged, which openraft cannot handle within a term.
         if let Some(term) = group.followers.take_reverted() {
             let group = Arc::clone(group);
             leasehold_task::spawn(async move { step_down(&group, term).await });

@@ -54,14 +54,17 @@ pub(super) struct Group {
     pub(super) progress: watch::Receiver<RaftDataMetrics<u64>>,
     pub(super) transport: Transport,
     pub(super) machine: StateMachine,
+    /// The leader lease, and the last contact with a leader.
     pub(super) contact: Arc<Contact>,
     pub(super) followers: Arc<Followers>,
+    /// Keeps the replica from voting while it asks its peers (`Surveying`) whether its disk has lost writes.
     pub(super) recovery: Recovery,
     /// The term in which this replica led before its start.
     former_term: Option<u64>,
     pub(super) stopped: CancellationToken,
     pub(super) election: Mutex<Election>,
     pub(super) proposals: Semaphore,
+    /// A partly received snapshot.
     pub(super) receiving: tokio::sync::Mutex<Option<Receiving>>,
     pub(super) leadership: watch::Sender<Leadership>,
     /// The target of the handover in progress, or [`NO_NODE`].
@@ -87,6 +90,7 @@ impl Group {
         let mut store = GroupStore::new(log.clone(), id);
         let me = config.node.0;
         let snapshots = SnapshotDir::new(dir);
+        // When each unapplied entry was received.
         let arrivals = store.arrivals();
         let (machine, permits) = ((runner.machines)(id), Arc::clone(&runner.snapshot_permits));
         let opened = blocking(move || StateMachine::open(machine, snapshots, arrivals, permits));
@@ -103,12 +107,13 @@ impl Group {
             bootstrap(&mut store, initial_voters).await?;
         }
         if led.is_some() && !was_leaving(me, &mut store, &mut machine).await? {
+            // Keeps openraft from resuming as the leader of that term.
             store.demote();
         }
         let now = clock::now();
-        let rolled_back = log.rollback().is_detected();
-        let stage = if runner.began_empty && !rolled_back { Stage::Done } else { Stage::Surveying };
-        let no_votes_until = if has_voted || rolled_back { now.after(timing.lease) } else { Stamp::ZERO };
+        let lost_writes = log.rollback().is_detected();
+        let stage = if runner.began_empty && !lost_writes { Stage::Done } else { Stage::Surveying };
+        let no_votes_until = if has_voted || lost_writes { now.after(timing.lease) } else { Stamp::ZERO };
         let contact = Arc::new(Contact::new(timing.lease, no_votes_until));
         let followers = Arc::new(Followers::default());
         let network = Network {
@@ -173,7 +178,7 @@ impl Group {
         self.server.borrow().membership_config.membership().get_joint_config().clone()
     }
 
-    /// See [`CANDIDATE_GRACE`].
+    /// How long this replica refuses pre-votes after it has voted.
     pub(super) fn candidate_grace(&self) -> Nanos {
         let voters = self.voter_sets().into_iter().flatten().filter(|voter| *voter != self.me);
         let round_trips = voters.filter_map(|voter| self.transport.round_trip(NodeId(voter)));
@@ -299,8 +304,8 @@ async fn bootstrap(store: &mut GroupStore, initial_voters: &BTreeSet<u64>) -> Re
 fn raft_config(config: &RunnerConfig, group: GroupId) -> Config {
     let lease_ms = config.timing_of(group).lease.millis_ceil();
     Config {
-        // The driver triggers elections and heartbeats, so these fields only set the append timeout and the lease that
-        // voters honour.
+        // The runner's timer task triggers elections and heartbeats, so these fields only set the append
+        // timeout and the lease that voters honour.
         heartbeat_interval: APPEND_TIMEOUT_MS,
         election_timeout_min: lease_ms.saturating_sub(1),
         election_timeout_max: lease_ms,
@@ -308,6 +313,7 @@ fn raft_config(config: &RunnerConfig, group: GroupId) -> Config {
         enable_heartbeat: false,
         install_snapshot_timeout: 60_000,
         max_payload_entries: ENTRIES_MAX,
+        // `spread` varies the threshold by group, so that snapshots do not coincide.
         snapshot_policy: SnapshotPolicy::LogsSinceLast(spread(config.snapshot_every, group)),
         max_in_snapshot_log_to_keep: config.keep_entries,
         replication_lag_threshold: config.snapshot_every.saturating_mul(2).max(config.keep_entries),

@@ -2,6 +2,8 @@
 //!
 //! Invariant: the old leader stops serving before another can be elected. Voters either wait out its lease, or are released
 //! from it by a resignation, which the old leader sends only after it has durably left its term.
+//!
+//! `group.contact` holds the state of the leader lease.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

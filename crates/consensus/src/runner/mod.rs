@@ -50,6 +50,7 @@ use crate::types::{GroupId, Proposal};
 use group::Group;
 use snapshots::sync_dir;
 
+// `store_founded` is a former name.
 pub use bootstrap::{store_initial_replica, store_initial_replica as store_founded};
 pub use corruption::Comparison;
 pub use error::{CreateError, MemberError, ProposeError, TransferError};
@@ -164,7 +165,7 @@ struct Inner {
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
     /// Held while a group is added or removed.
     changing: tokio::sync::Mutex<()>,
-    /// Wakes the driver: a group or its leadership has changed.
+    /// Wakes the `driver`, the task that times heartbeats and elections: a group or its leadership has changed.
     changed: Notify,
     events: broadcast::Sender<LeadershipEvent>,
     snapshot_permits: Arc<Semaphore>,
@@ -226,6 +227,7 @@ impl Runner {
     /// See [`CreateError`].
     pub async fn create_group(&self, group: GroupId, voters: &BTreeSet<NodeId>) -> Result<(), CreateError> {
         if !voters.contains(&self.0.config.node) {
+            // A founder is an initial voter.
             return Err(CreateError::NotFounder);
         }
         let voters = voters.iter().map(|node| node.0).collect();

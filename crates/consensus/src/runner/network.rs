@@ -55,6 +55,7 @@ type RpcError<E = RaftError<u64>> = RPCError<u64, EmptyNode, E>;
 pub(super) struct Network {
     pub(super) transport: Transport,
     pub(super) group: GroupId,
+    /// The state of the leader lease.
     pub(super) contact: Arc<Contact>,
     pub(super) followers: Arc<Followers>,
 }
@@ -89,6 +90,7 @@ pub(super) struct Replica {
     peer: Peer,
     followers: Arc<Followers>,
     acknowledged: Option<Acknowledged>,
+    /// A large append that is being sent in pieces.
     transfer: Option<Transfer>,
 }
 
@@ -229,6 +231,7 @@ impl Peer {
         vote: Vote<u64>,
         snapshot: Snapshot<RaftTypes>,
     ) -> Result<Vote<u64>, SendError> {
+        // openraft's snapshot data is only a reference: the path of the stored file.
         let opened = blocking(move || Stored::open(referenced(*snapshot.snapshot)));
         let mut stored = opened.await.map_err(io::Error::other)??;
         let mut offset = 0;

@@ -21,6 +21,7 @@ pub(super) struct Receiving {
     meta: SnapshotMeta<u64, EmptyNode>,
     checksum: u32,
     total: u64,
+    /// The temporary file.
     draft: Draft,
 }
 
@@ -36,7 +37,7 @@ pub(super) enum ReceiveError {
 impl Receiving {
     /// Writes a chunk. After the last one, returns the snapshot, still under its temporary name. Blocks.
     pub(super) fn take(
-        slot: &mut Option<Self>,
+        partial: &mut Option<Self>,
         chunk: SnapshotChunk,
         dir: &SnapshotDir,
     ) -> Result<Option<Snapshot<RaftTypes>>, ReceiveError> {
@@ -47,22 +48,24 @@ impl Receiving {
             return Err(RaftMessageError::Malformed.into());
         }
         if offset == 0 {
-            *slot = Some(Self { draft: dir.draft(&meta)?, meta: meta.clone(), checksum, total });
+            *partial = Some(Self { draft: dir.draft(&meta)?, meta: meta.clone(), checksum, total });
         }
         let continues = |receiving: &mut Self| {
             (&receiving.meta, receiving.checksum, receiving.total) == (&meta, checksum, total)
                 && receiving.draft.len() == offset
                 && offset + data.len() as u64 <= total
         };
-        let mut receiving = slot.take_if(continues).ok_or(RaftMessageError::Missing("the previous chunk"))?;
+        let mut receiving =
+            partial.take_if(continues).ok_or(RaftMessageError::Missing("the previous chunk"))?;
         receiving.draft.write_all(&data)?;
         if receiving.draft.len() < total {
-            *slot = Some(receiving);
+            *partial = Some(receiving);
             return Ok(None);
         }
         if receiving.draft.checksum() != checksum {
             return Err(RaftMessageError::Malformed.into());
         }
+        // openraft gets only the file's path.
         Ok(Some(reference(meta, receiving.draft.finish()?)))
     }
 }

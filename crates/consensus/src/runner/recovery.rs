@@ -40,7 +40,7 @@ const GRACE_ELECTIONS: u64 = 2;
 const SURVEYS_MAX: u32 = 8;
 /// A rollback is over when no replica has been recovering for this long. The control group may still add replicas that the
 /// disk has lost altogether.
-const SETTLE: Duration = Duration::from_secs(3);
+const ROLLBACK_OVER_AFTER: Duration = Duration::from_secs(3);
 
 /// The progress of a replica's recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,6 +161,7 @@ async fn survey(runner: &Inner, group: &Group, grace: Nanos) -> io::Result<BTree
             });
         }
         loop {
+            // Conclusive: the reports overlap every majority that this replica can have been part of.
             if is_conclusive(group.me, &voter_sets, &reports) {
                 return Ok(reports);
             }
@@ -233,7 +234,7 @@ async fn catch_up(group: &Group, target: Option<LogId<u64>>, grace: Nanos) -> bo
 pub(super) async fn supervise(runner: Arc<Inner>) {
     let mut was_rebuilt = false;
     loop {
-        sleep(SETTLE).await;
+        sleep(ROLLBACK_OVER_AFTER).await;
         let _changing = runner.changing.lock().await;
         let is_rebuilt = runner.log.rollback().is_detected() && recovering(&runner) == 0;
         if std::mem::replace(&mut was_rebuilt, is_rebuilt) && is_rebuilt {

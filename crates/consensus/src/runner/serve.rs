@@ -2,6 +2,9 @@
 //!
 //! Invariant: a call for a group without a local replica is refused. A call that is malformed, or carries another
 //! node's vote, changes nothing.
+//!
+//! `group.contact` holds the state of the leader lease. `group.recovery` holds a starting replica back while
+//! it checks whether its disk has lost writes.
 
 use std::sync::{Arc, Weak};
 
@@ -143,6 +146,7 @@ fn pre_vote(group: &Group, from: NodeId, payload: Bytes) -> Served {
     let request: raft::PreVoteRequest = raft::decode(payload)?;
     let now = clock::now();
     let (theirs, ours) = (request.last.map(messages::to_log_id), group.last_log());
+    // How much longer this replica refuses all candidates. After a vote, that is `candidate_grace`.
     let mut leader_for = if !group.leads() {
         group.contact.refuses_votes_for(now, group.candidate_grace())
     } else if group.serves(now) {
@@ -184,11 +188,12 @@ async fn snapshot(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
         return Ok(snapshot_reply(Some(&mine)));
     }
     let mut receiving = group.receiving.lock().await;
-    let (mut slot, dir) = (receiving.take(), group.machine.snapshots().clone());
-    let taken = blocking(move || (Receiving::take(&mut slot, chunk, &dir), slot));
-    let (taken, slot) = taken.await.map_err(|_| Refusal::Failed)?;
-    *receiving = slot;
+    let (mut partial, dir) = (receiving.take(), group.machine.snapshots().clone());
+    let taken = blocking(move || (Receiving::take(&mut partial, chunk, &dir), partial));
+    let (taken, partial) = taken.await.map_err(|_| Refusal::Failed)?;
+    *receiving = partial;
     let Some(snapshot) = taken? else { return Ok(snapshot_reply(None)) };
+    // openraft's snapshot data is only the path of the file.
     let received = referenced((*snapshot.snapshot).clone());
     let installed = group.raft.install_full_snapshot(vote, snapshot).await.map_err(|_| Refusal::Failed)?;
     // The file is still there if openraft had no use for it. What can't be removed now goes at the next start.

@@ -3,6 +3,8 @@
 //! Invariant: the machine, the last entry applied to it and the membership change together, under one lock. The machine is
 //! in memory; what survives a restart is the newest snapshot and the log after it. Snapshots are encoded and decoded
 //! outside the lock, on blocking threads.
+//!
+//! openraft gets a `reference` to a snapshot, which is the path of its file. A *draft* is an unfinished file.
 
 use std::io::{self, Cursor, Write};
 use std::path::PathBuf;
@@ -53,7 +55,9 @@ pub(super) struct StateMachine {
     snapshots: SnapshotDir,
     /// The term of the last entry that was applied: a leader serves when this is its own.
     applied_term: Arc<watch::Sender<u64>>,
+    /// When this replica received each unapplied entry.
     arrivals: ArrivalTimes,
+    /// The sizes of the log and the last snapshot, which trigger compaction.
     sizes: Arc<Sizes>,
     /// Shared by the groups of a node.
     snapshot_permits: Arc<Semaphore>,

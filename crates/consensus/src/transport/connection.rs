@@ -44,6 +44,7 @@ const QUEUE_KIB_MAX: u32 = 64 << 10;
 pub(super) struct Queue {
     sender: mpsc::Sender<Queued>,
     capacity: Arc<Semaphore>,
+    /// Latency that is injected for testing.
     delay: PeerDelay,
 }
 

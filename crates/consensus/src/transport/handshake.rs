@@ -68,6 +68,7 @@ pub(super) async fn connect(
 ) -> Result<(), HandshakeError> {
     send_hello(Some(me), to.0, &mut stream.writer).await?;
     let answer = read_reply(&mut stream.reader).await?;
+    // `proven` is the node id in the peer's certificate.
     if stream.proven.is_some_and(|proven| proven != to) {
         return Err(HandshakeError::OtherNode);
     }

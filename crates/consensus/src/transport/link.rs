@@ -46,6 +46,7 @@ pub(super) struct Link {
 
 /// One connection's calls.
 pub(super) struct Session {
+    /// Sends large payloads in pieces.
     pub(super) bulk: bulk::Sender,
     queue: Queue,
     next_id: AtomicU64,
@@ -129,6 +130,7 @@ impl Link {
         disconnects: watch::Receiver<u64>,
     ) -> ConnectionError {
         let SecureStream { reader, writer, .. } = stream;
+        // Latency that is injected for testing.
         let delay = inner.delay(Some(node));
         let (queue, frames) = Queue::new(delay.clone());
         let session = Arc::new(Session::new(queue));
@@ -176,7 +178,7 @@ impl Session {
     ) -> Result<Bytes, CallError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, answer) = oneshot::channel();
-        self.expect(id, sender)?;
+        self.register(id, sender)?;
         let _guard = CallGuard { session: self, id };
         let deadline_ms = u32::try_from(within.as_millis()).unwrap_or(u32::MAX);
         self.queue.try_send(Frame::Call { id, kind, group, deadline_ms, payload })?;
@@ -186,7 +188,7 @@ impl Session {
         }
     }
 
-    fn expect(&self, id: u64, sender: oneshot::Sender<Result<Bytes, CallError>>) -> Result<(), CallError> {
+    fn register(&self, id: u64, sender: oneshot::Sender<Result<Bytes, CallError>>) -> Result<(), CallError> {
         let mut waiting = self.waiting.lock();
         let waiting = waiting.as_mut().ok_or(CallError::Unreachable)?;
         if waiting.len() >= CALLS_MAX {
@@ -249,10 +251,10 @@ pub(super) async fn call_address(
 ) -> Result<(Option<Identity>, Bytes), CallError> {
     let connected = timeout(within.min(CONNECT_TIMEOUT), async {
         let mut stream = open(inner, None, address).await?;
-        let answered = handshake::connect_anonymously(&mut stream).await?;
-        Ok::<_, HandshakeError>((answered, stream))
+        let responder = handshake::connect_anonymously(&mut stream).await?;
+        Ok::<_, HandshakeError>((responder, stream))
     });
-    let (answered, SecureStream { reader, writer, .. }) =
+    let (responder, SecureStream { reader, writer, .. }) =
         connected.await.map_err(|_| CallError::Unreachable)?.map_err(|_| CallError::Unreachable)?;
     let (queue, frames) = Queue::new(PeerDelay::default());
     let session = Session::new(queue);
@@ -262,7 +264,7 @@ pub(super) async fn call_address(
         _ = session.receive(reader) => Err(CallError::Lost),
         _ = write_frames(frames, writer, keepalive, &inner.written) => Err(CallError::Lost),
     };
-    Ok((answered, outcome?))
+    Ok((responder, outcome?))
 }
 
 async fn connect(

@@ -129,7 +129,7 @@ pub struct Incoming {
     pub payload: Bytes,
 }
 
-/// What a handler returns.
+/// The future of a handler's reply.
 pub type Answer = Pin<Box<dyn Future<Output = Result<Bytes, Refusal>> + Send>>;
 
 /// Answers the calls of one kind, many at a time.

@@ -123,6 +123,7 @@ async fn receive(
 ) -> ConnectionError {
     let mut reader = FrameReader::new(reader);
     let permits = Arc::new(Semaphore::new(CALLS_MAX));
+    // Reassembles large calls, which arrive in pieces.
     let mut pieces = bulk::Receiver::default();
     loop {
         let mut frame = reader.next().await;

@@ -66,6 +66,8 @@ impl Planner {
         let has_waited = |bug| now.since(since) >= LEASES_EXPIRED || planted::is(bug);
         let is_up = self.is_up(control, map, region);
         let is_down = !is_up && now.since(self.serving.0) >= SILENCE;
+        // The refill is `Held` by its region or `Reassigned` to the others. Between the two, nobody has it
+        // until the earlier leases have expired.
         match phase {
             Phase::Held => is_down.then_some(Phase::Expiring),
             Phase::Expiring if is_up => Some(Phase::Held),

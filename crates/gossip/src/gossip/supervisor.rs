@@ -1,5 +1,7 @@
 //! Keeps the task of chitchat, the gossip library, running, and copies node states between it and the member
 //! table.
+//!
+//! An *incarnation*, or `boot`, is one start of a node. Its *profile* is the state that it advertises.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -77,7 +79,7 @@ enum Ended {
 /// The supervisor's state for one run of chitchat's task.
 struct Progress {
     heartbeat: u64,
-    moved_at: Instant,
+    heartbeat_at: Instant,
     seeded_at: Option<Instant>,
     refused: Counts,
     refused_at: Instant,
@@ -173,7 +175,7 @@ impl Supervisor {
         let refused = self.shared.counters.read();
         let mut progress = Progress {
             heartbeat: 0,
-            moved_at: now,
+            heartbeat_at: now,
             seeded_at: None,
             refused,
             refused_at: now,
@@ -208,9 +210,9 @@ impl Supervisor {
         let report = handle.with_chitchat(|chitchat| Report::take(chitchat, &values, confirmed)).await;
         let now = Instant::now();
         if report.heartbeat != progress.heartbeat {
-            (progress.heartbeat, progress.moved_at) = (report.heartbeat, now);
+            (progress.heartbeat, progress.heartbeat_at) = (report.heartbeat, now);
         }
-        if now.duration_since(progress.moved_at) > STUCK_AFTER {
+        if now.duration_since(progress.heartbeat_at) > STUCK_AFTER {
             return Err("it is stuck");
         }
         if report.ids > IDS_MAX || report.values > VALUES_MAX {
@@ -218,7 +220,7 @@ impl Supervisor {
         }
         self.contact_seeds(
             handle,
-            report.node_reports.iter().filter(|seen| seen.live).count() > 1,
+            report.node_reports.iter().filter(|node| node.live).count() > 1,
             now,
             progress,
         );

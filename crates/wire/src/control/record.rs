@@ -98,6 +98,7 @@ pub(super) fn map_from_proto(proto: storage::ShardMap) -> ShardMap {
     ShardMap { epoch: Epoch(proto.epoch), shards: proto.shards.into_iter().map(placement).collect() }
 }
 
+/// The phases of a replica's move: the learner catches up, the voters change, and the old replica is deleted.
 pub(super) fn move_to_proto(shard: ShardId, moving: &Move) -> storage::ShardMove {
     let phase = match moving.phase {
         Phase::Learning => storage::Phase::Learning,

@@ -1,5 +1,7 @@
 //! Converts the control group's record of which region may use each region's part of a global
 //! refill rate.
+//!
+//! A part is `Held` by its region or `Reassigned` to the others. In the two phases between, nobody has it.
 
 use leasehold_control::refill::Phase;
 

@@ -5,7 +5,7 @@ use leasehold_model::{Epoch, NodeId, RulesVersion};
 
 use crate::part::{PartError, required};
 use crate::proto::leasehold::storage::v1 as storage;
-use storage::ControlRefusal as Number;
+use storage::ControlRefusal as Code;
 use storage::control_reply::Reply as Proto;
 
 pub(super) fn to_proto(reply: Reply) -> storage::ControlReply {
@@ -29,19 +29,23 @@ pub(super) fn from_proto(proto: &storage::ControlReply) -> Result<Reply, PartErr
 
 fn refusal_to_proto(refusal: Refusal) -> storage::ControlRefused {
     let (refusal, number) = match refusal {
-        Refusal::Exists => (Number::Exists, 0),
-        Refusal::NotCreated => (Number::NotCreated, 0),
-        Refusal::NoSuchNode(node) => (Number::NoSuchNode, node.0),
-        Refusal::Replaced(node) => (Number::Replaced, node.0),
-        Refusal::NameTaken(node) => (Number::NameTaken, node.0),
-        Refusal::StillHolds(node) => (Number::StillHolds, node.0),
-        Refusal::RulesConflict(version) => (Number::RulesConflict, version.0),
-        Refusal::MapConflict(epoch) => (Number::MapConflict, epoch.0),
-        Refusal::MemberBehind(node) => (Number::MemberBehind, node.0),
-        Refusal::LevelHigher(level) => (Number::LevelHigher, u64::from(level)),
-        Refusal::OtherLevel(level) => (Number::OtherLevel, u64::from(level)),
-        Refusal::NeedsLevel(level) => (Number::NeedsLevel, u64::from(level)),
-        Refusal::TooMany(max) => (Number::TooMany, u64::try_from(max).unwrap_or(u64::MAX)),
+        Refusal::Exists => (Code::Exists, 0),
+        Refusal::NotCreated => (Code::NotCreated, 0),
+        Refusal::NoSuchNode(node) => (Code::NoSuchNode, node.0),
+        // The node was declared dead.
+        Refusal::Replaced(node) => (Code::Replaced, node.0),
+        Refusal::NameTaken(node) => (Code::NameTaken, node.0),
+        // The node still holds replicas.
+        Refusal::StillHolds(node) => (Code::StillHolds, node.0),
+        Refusal::RulesConflict(version) => (Code::RulesConflict, version.0),
+        Refusal::MapConflict(epoch) => (Code::MapConflict, epoch.0),
+        // Feature levels, in order: a member lacks the requested one, the cluster's is already higher, a
+        // registering node lacks the cluster's, and the command needs a higher one.
+        Refusal::MemberBehind(node) => (Code::MemberBehind, node.0),
+        Refusal::LevelHigher(level) => (Code::LevelHigher, u64::from(level)),
+        Refusal::OtherLevel(level) => (Code::OtherLevel, u64::from(level)),
+        Refusal::NeedsLevel(level) => (Code::NeedsLevel, u64::from(level)),
+        Refusal::TooMany(max) => (Code::TooMany, u64::try_from(max).unwrap_or(u64::MAX)),
     };
     storage::ControlRefused { refusal: refusal.into(), number }
 }
@@ -49,20 +53,20 @@ fn refusal_to_proto(refusal: Refusal) -> storage::ControlRefused {
 fn refusal_from_proto(proto: storage::ControlRefused) -> Result<Refusal, PartError> {
     let number = proto.number;
     Ok(match proto.refusal() {
-        Number::Unspecified => return Err(PartError::unknown("refused.refusal", proto.refusal)),
-        Number::Exists => Refusal::Exists,
-        Number::NotCreated => Refusal::NotCreated,
-        Number::NoSuchNode => Refusal::NoSuchNode(NodeId(number)),
-        Number::Replaced => Refusal::Replaced(NodeId(number)),
-        Number::NameTaken => Refusal::NameTaken(NodeId(number)),
-        Number::StillHolds => Refusal::StillHolds(NodeId(number)),
-        Number::RulesConflict => Refusal::RulesConflict(RulesVersion(number)),
-        Number::MapConflict => Refusal::MapConflict(Epoch(number)),
-        Number::MemberBehind => Refusal::MemberBehind(NodeId(number)),
-        Number::LevelHigher => Refusal::LevelHigher(level(number)),
-        Number::OtherLevel => Refusal::OtherLevel(level(number)),
-        Number::NeedsLevel => Refusal::NeedsLevel(level(number)),
-        Number::TooMany => Refusal::TooMany(usize::try_from(number).unwrap_or(usize::MAX)),
+        Code::Unspecified => return Err(PartError::unknown("refused.refusal", proto.refusal)),
+        Code::Exists => Refusal::Exists,
+        Code::NotCreated => Refusal::NotCreated,
+        Code::NoSuchNode => Refusal::NoSuchNode(NodeId(number)),
+        Code::Replaced => Refusal::Replaced(NodeId(number)),
+        Code::NameTaken => Refusal::NameTaken(NodeId(number)),
+        Code::StillHolds => Refusal::StillHolds(NodeId(number)),
+        Code::RulesConflict => Refusal::RulesConflict(RulesVersion(number)),
+        Code::MapConflict => Refusal::MapConflict(Epoch(number)),
+        Code::MemberBehind => Refusal::MemberBehind(NodeId(number)),
+        Code::LevelHigher => Refusal::LevelHigher(level(number)),
+        Code::OtherLevel => Refusal::OtherLevel(level(number)),
+        Code::NeedsLevel => Refusal::NeedsLevel(level(number)),
+        Code::TooMany => Refusal::TooMany(usize::try_from(number).unwrap_or(usize::MAX)),
     })
 }
 

@@ -35,7 +35,7 @@ pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
     encode_state(snapshot, &Refills::default())
 }
 
-/// Encodes a snapshot and its refills.
+/// Encodes a snapshot and its `refills`, the state of the regions' refill leases.
 #[must_use]
 pub fn encode_state(snapshot: &Snapshot, refills: &Refills) -> Vec<u8> {
     let rules = snapshot.rules.iter().map(|(domain, rules)| storage::DomainRules {

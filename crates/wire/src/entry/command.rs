@@ -48,6 +48,7 @@ pub(super) fn from_proto(index: usize, proto: storage::Command) -> Result<Comman
 pub(crate) fn acquire_to_proto(acquire: &Acquire) -> storage::Acquire {
     storage::Acquire {
         id: acquire.id.map(id_to_proto),
+        // Whether a denial goes into the reply cache too.
         remember_denial: acquire.remember_denial,
         demands: acquire.demands.iter().map(demand_to_proto).collect(),
     }
@@ -61,6 +62,8 @@ pub(crate) fn acquire_from_proto(proto: storage::Acquire) -> Acquire {
     }
 }
 
+/// `need` is the tokens that requests wait for, `want` adds those to lease, and `rate` is the holder's
+/// demand. `slot` requests a fallback slot below a bound, or releases it.
 fn lease_to_proto(lease: &LeaseCommand) -> storage::Lease {
     let LeaseRequest { edge, key, need, want, rate, lifetime, usage, slot } = &lease.ask;
     let (slot_below, slot_release) = crate::slot::to_proto(*slot);

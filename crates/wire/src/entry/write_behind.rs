@@ -6,7 +6,8 @@ use leasehold_shard::{Charge, Entry, Usage};
 use super::{EntryError, limits_from_proto, limits_to_proto};
 use crate::proto::leasehold::storage::v1 as storage;
 
-/// Absent without a holder, so that such an entry has the same bytes as below feature level 5.
+/// Absent if no leader holds or wants the standing lease, so that such an entry has the same bytes as below
+/// feature level 5.
 pub(super) fn to_proto(entry: &Entry) -> Option<storage::WriteBehind> {
     let charge = |charge: &Charge| storage::Charge {
         key_high: charge.key.high,

@@ -71,9 +71,9 @@ pub struct DomainRules {
 
 impl fmt::Debug for RuleSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("RuleSet");
-        shown.field("version", &self.version).field("domains", &self.domains.len());
-        shown.field("more", &self.more).finish_non_exhaustive()
+        let mut debug = f.debug_struct("RuleSet");
+        debug.field("version", &self.version).field("domains", &self.domains.len());
+        debug.field("more", &self.more).finish_non_exhaustive()
     }
 }
 

@@ -36,6 +36,7 @@ pub(super) fn to_proto(notices: &[Notice]) -> proto::Notices {
                     edge_low,
                 });
             }
+            // A counter was reset or refunded, so holders drop their cached denials.
             Notice::Credit { key_high } => message.credited_key_high.push(key_high),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseId, LeaseRequest, MilliRate, Usage};
-use leasehold_limit::TokenRequest as Units;
+use leasehold_limit::TokenRequest;
 use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId, TraceContext};
 use leasehold_shard::{Demand, LimitSpec, RefundItem, Settled};
@@ -74,17 +74,17 @@ pub struct RequestedLease {
     pub key: Key,
     /// Position in [`RequestBatch::limits`].
     pub limit: u32,
-    /// See [`LeaseRequest::need`].
+    /// Tokens that requests are waiting for.
     pub need: u64,
-    /// See [`LeaseRequest::want`].
+    /// `need` plus the tokens to lease.
     pub want: u64,
-    /// See [`LeaseRequest::rate`].
+    /// The holder's demand, for fair shares when tokens are scarce.
     pub rate: MilliRate,
-    /// See [`LeaseRequest::lifetime`].
+    /// How long the lease should last.
     pub lifetime: Nanos,
-    /// See [`LeaseRequest::usage`].
+    /// Usage reports on the holder's existing leases.
     pub usage: Vec<Usage>,
-    /// See [`LeaseRequest::slot`].
+    /// The fallback slot to request or release.
     pub slot: FallbackSlotRequest,
 }
 
@@ -135,7 +135,7 @@ impl TryFrom<proto::Asks> for RequestBatch {
         bounded(&proto.asks, BATCH_REQUESTS_MAX, "asks.asks")?;
         let limits: Vec<_> = (0..)
             .zip(&proto.limits)
-            .map(|(index, limit)| asked_limit(index, limit))
+            .map(|(index, limit)| requested_limit(index, limit))
             .collect::<Result<_, _>>()?;
         let limit_count = limits.len();
         let sessions: Vec<u128> = proto.sessions.iter().map(session).collect();
@@ -172,6 +172,7 @@ impl From<&RequestedLimit> for proto::AskedLimit {
         Self {
             tenant: spec.tenant.0,
             rules_version: spec.version.0,
+            // When that version of the rules took effect.
             since: spec.since.0,
             limit: Some((&spec.limit).into()),
             options: options::to_proto(&spec.limit),
@@ -183,7 +184,7 @@ impl From<&RequestedLimit> for proto::AskedLimit {
     }
 }
 
-fn asked_limit(index: usize, proto: &proto::AskedLimit) -> Result<RequestedLimit, LeaseProtoError> {
+fn requested_limit(index: usize, proto: &proto::AskedLimit) -> Result<RequestedLimit, LeaseProtoError> {
     let limit = limit_from_proto(index, proto.limit.as_ref())?;
     let limit =
         options::apply(limit, proto.options).map_err(|error| LeaseProtoError::Limit { index, error })?;
@@ -199,6 +200,7 @@ fn ask_to_proto(
 ) -> proto::Ask {
     let exact =
         |demands: &[Demand]| proto::ExactDemands { demands: demands.iter().map(demand_to_proto).collect() };
+    // A node that ignored such a limit's options, such as its operation or lockout, would count wrongly.
     let needs_options = |demand: &Demand| {
         let limit = usize::try_from(demand.limit).ok().and_then(|index| limits.get(index));
         limit.is_some_and(|limit| limit.spec.limit.needs_options())
@@ -263,6 +265,7 @@ fn lease_to_proto(lease: &RequestedLease) -> proto::LeaseAsk {
         spent: usage.spent_total,
         returned: usage.returned_total,
     };
+    // Requests a fallback slot below a bound, or releases it.
     let (slot_below, slot_release) = crate::slot::to_proto(lease.slot);
     proto::LeaseAsk {
         key_high: lease.key.high,
@@ -303,7 +306,7 @@ fn demands(list: &[proto::ExactDemand], limit_count: usize, path: &str) -> Resul
         Ok(Demand {
             key: Key { high: demand.key_high, low: demand.key_low },
             limit: position(demand.limit, limit_count, "limit")?,
-            ask: Units { min: demand.min, max: demand.max },
+            ask: TokenRequest { min: demand.min, max: demand.max },
             shadow: demand.shadow,
         })
     })
@@ -311,7 +314,7 @@ fn demands(list: &[proto::ExactDemand], limit_count: usize, path: &str) -> Resul
 
 fn demand_to_proto(demand: &Demand) -> proto::ExactDemand {
     let Demand { key, limit, ask, shadow } = *demand;
-    let Units { min, max } = ask;
+    let TokenRequest { min, max } = ask;
     proto::ExactDemand { key_high: key.high, key_low: key.low, limit, min, max, shadow }
 }
 

@@ -58,9 +58,9 @@ impl From<Answer> for proto::LeaseAnswer {
             }
             Outcome::Acquired(acquired) => Proto::Decided(reply::acquired_to_proto(&acquired)),
             Outcome::Refunded(units) => Proto::Refunded(proto::RefundedUnits { units }),
-            Outcome::Reset(held) => Proto::Reset(held),
+            Outcome::Reset(cleared) => Proto::Reset(cleared),
             Outcome::Refused(refusal) => Proto::Refused(reply::refusal_to_proto(refusal)),
-            Outcome::Unanswered(unanswered) => Proto::Unanswered(match unanswered {
+            Outcome::Unanswered(reason) => Proto::Unanswered(match reason {
                 UndecidedReason::Unreachable => proto::Unanswered::Unreachable.into(),
                 UndecidedReason::Overloaded => proto::Unanswered::Overloaded.into(),
             }),
@@ -79,7 +79,7 @@ impl TryFrom<proto::LeaseAnswer> for Answer {
             Some(Proto::Granted(granted)) => granted_from_proto(&granted)?,
             Some(Proto::Decided(decided)) => Outcome::Acquired(reply::acquired_from_proto(&decided)),
             Some(Proto::Refunded(refunded)) => Outcome::Refunded(refunded.units),
-            Some(Proto::Reset(held)) => Outcome::Reset(held),
+            Some(Proto::Reset(cleared)) => Outcome::Reset(cleared),
             // A refusal from a later version is also treated as an unknown outcome.
             Some(Proto::Refused(refused)) => reply::refusal_from_proto(&refused)
                 .map_or(Outcome::Unanswered(UndecidedReason::Unreachable), Outcome::Refused),

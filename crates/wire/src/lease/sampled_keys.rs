@@ -4,7 +4,7 @@ use leasehold_model::Key;
 
 use crate::proto::leasehold::v1 as proto;
 
-/// One key of the sample. The node may not know its rule.
+/// One key of the sample (`AskedKey` in protobuf). The node may not know its rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySample {
     /// The rule's domain.
@@ -20,8 +20,8 @@ pub struct KeySample {
 }
 
 impl From<KeySample> for proto::AskedKey {
-    fn from(asked: KeySample) -> Self {
-        let KeySample { domain, rule, key: Key { high, low }, drawn, refused } = asked;
+    fn from(sample: KeySample) -> Self {
+        let KeySample { domain, rule, key: Key { high, low }, drawn, refused } = sample;
         Self { domain, rule, key_high: high, key_low: low, drawn, refused }
     }
 }

@@ -2,6 +2,10 @@
 //! `leasehold.v1.LimitOptions` and [`Limit`].
 //!
 //! Invariant: a limit without options encodes to the same bytes as before feature level 4.
+//!
+//! [`Operation`] says how a cost is applied to a counter, and documents each variant. Their arguments share
+//! two protobuf fields, named after their first use: `wait_max` carries a duration, a timestamp or a hold,
+//! and `keep` a number of tokens.
 
 use leasehold_limit::{CommitMode, Consistency, Limit, Operation, RegionCopy, RegionShare};
 use leasehold_model::{Nanos, Stamp};
@@ -17,17 +21,22 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
     let (operation, wait_max) = match limit.operation() {
         Operation::Check => (CounterOperation::Unspecified.into(), 0),
         Operation::CheckWithin(wait_max) => (CounterOperation::CheckWithin.into(), wait_max.0),
+        // A check that may go into debt.
         Operation::Overdraw => (CounterOperation::Overdraw.into(), 0),
         Operation::Report => (CounterOperation::Report.into(), 0),
+        // A check that is charged even if it is refused.
         Operation::Count => (CounterOperation::Count.into(), 0),
         Operation::Refund => (CounterOperation::Refund.into(), 0),
+        // Binds a request id to all parts of a request. With `BindRefused`, another shard has refused it.
         Operation::Bind => (CounterOperation::Bind.into(), 0),
         Operation::BindRefused => (CounterOperation::BindRefused.into(), 0),
         Operation::TransferIn { .. } => (CounterOperation::TransferIn.into(), 0),
         Operation::TransferOut(refilled) => (CounterOperation::TransferOut.into(), refilled.0),
+        // Copies usage from another counter.
         Operation::Import(charged_at) => (CounterOperation::TransferIn.into(), charged_at.0.max(1)),
         Operation::Hold => (QuotaOperation::Hold.into(), 0),
         Operation::Settle { hold, .. } => (QuotaOperation::Settle.into(), hold),
+        // Restarts the expiry of a concurrency slot.
         Operation::Renew { hold } => (QuotaOperation::Renew.into(), hold),
         Operation::Inspect => (QuotaOperation::Inspect.into(), 0),
         other => unreachable!("{other:?} was added without a wire format"),

@@ -1,5 +1,8 @@
 //! The messages for bootstrapping (*founding* in the protocol) and joining a cluster. Non-members send them, so every list
 //! and text is bounded.
+//!
+//! In protobuf, `FormRequest` and `FormReply` carry the bootstrap state, and `FoundReply` answers an offered
+//! record.
 
 use std::collections::BTreeSet;
 
@@ -41,13 +44,13 @@ pub struct BootstrapStateRequest {
 pub enum BootstrapStateReply {
     /// It belongs to this cluster: join through it.
     Formed(ClusterId),
-    /// It has stored this bootstrap plan, and waits for the other nodes to do so.
+    /// It has stored this bootstrap record, and waits for the other nodes to do so.
     Founding(BootstrapRecord),
-    /// It has no cluster or plan either. This is its own request.
+    /// It has no cluster or bootstrap record either. This is its own request.
     Forming(BootstrapStateRequest),
 }
 
-/// The bootstrap plan that the initial nodes agree on. They store it on disk in the same encoding.
+/// The bootstrap record that the initial nodes agree on. They store it on disk in the same encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapRecord {
     /// The cluster's constants.
@@ -58,14 +61,14 @@ pub struct BootstrapRecord {
     pub founders: Vec<NodeRecord>,
 }
 
-/// A node's reply to a proposed bootstrap plan.
+/// A node's reply to a proposed bootstrap record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootstrapRecordReply {
-    /// It has stored the plan, and accepts no other.
+    /// It has stored the record, and accepts no other.
     Stored,
-    /// It already has a plan for, or is a member of, the cluster with this id.
+    /// It already has a bootstrap record for, or is a member of, the cluster with this id.
     Other(ClusterId),
-    /// The plan does not list it.
+    /// The record does not list it.
     NotMe,
 }
 
@@ -143,7 +146,7 @@ impl BootstrapStateReply {
         use proto::form_reply::Answer;
         let answer = match self {
             Self::Formed(cluster) => Answer::Formed(cluster_id_to_proto(cluster)),
-            Self::Founding(founding) => Answer::Founding(founding.into_proto()),
+            Self::Founding(record) => Answer::Founding(record.into_proto()),
             Self::Forming(request) => Answer::Forming(request.into_proto()),
         };
         proto::FormReply { answer: Some(answer) }.encode_to_vec().into()
@@ -158,9 +161,9 @@ impl BootstrapStateReply {
         let answer = required(proto::FormReply::decode(from)?.answer, "answer")?;
         Ok(match answer {
             Answer::Formed(cluster) => Self::Formed(cluster_id_from_proto(cluster)),
-            Answer::Founding(founding) => Self::Founding(
-                BootstrapRecord::from_proto(founding).map_err(|error| error.within("founding"))?,
-            ),
+            Answer::Founding(record) => {
+                Self::Founding(BootstrapRecord::from_proto(record).map_err(|error| error.within("founding"))?)
+            }
             Answer::Forming(request) => Self::Forming(
                 BootstrapStateRequest::from_proto(request).map_err(|error| error.within("forming"))?,
             ),
@@ -175,7 +178,7 @@ impl BootstrapRecord {
         self.into_proto().encode_to_vec().into()
     }
 
-    /// Decodes the plan.
+    /// Decodes the record.
     ///
     /// # Errors
     /// [`PeerError`] if the bytes are malformed or a field is invalid.

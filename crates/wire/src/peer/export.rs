@@ -7,12 +7,12 @@ use prost::Message as _;
 use super::{Payload, PeerError};
 use crate::proto::leasehold::peer::v1 as proto;
 
-/// Requests one chunk. The frame names the group.
+/// Requests one chunk. The call's header names the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExportRequest {
     /// The export to continue, or `None` to start one.
     pub export: Option<u64>,
-    /// Where the piece begins.
+    /// Where the chunk begins.
     pub offset: u64,
 }
 
@@ -27,7 +27,7 @@ pub struct ExportChunk {
     pub applied: Option<u64>,
     /// Bytes of the whole state.
     pub bytes: u64,
-    /// The piece.
+    /// The chunk's bytes.
     pub piece: Bytes,
 }
 

@@ -17,7 +17,7 @@ use crate::proto::leasehold::storage::v1 as storage;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandRequest(pub Command);
 
-/// A batch forwarded to a shard's leader. The frame names the shard.
+/// A batch forwarded to a shard's leader. The call's header names the shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedBatch {
     /// The commands.

@@ -67,7 +67,9 @@ impl LeasesReply {
     }
 }
 
-fn shard_to_proto((shard, numbers): (ShardId, LeaseStats)) -> proto::ShardLeases {
+/// `entries` counts leases plus holders' demand records. `violations` counts accounting errors, and
+/// `excess_max` is the most by which a counter's tokens exceeded its capacity.
+fn shard_to_proto((shard, stats): (ShardId, LeaseStats)) -> proto::ShardLeases {
     let LeaseStats {
         leases,
         entries,
@@ -80,7 +82,7 @@ fn shard_to_proto((shard, numbers): (ShardId, LeaseStats)) -> proto::ShardLeases
         gates,
         violations,
         excess_max,
-    } = numbers;
+    } = stats;
     proto::ShardLeases {
         shard: shard.0,
         leases,
@@ -102,7 +104,7 @@ fn shard_from_proto(proto: proto::ShardLeases) -> (ShardId, LeaseStats) {
     let proto::ShardLeases {
         grants, granted, spent, returned, lapsed, gates, violations, excess_max, ..
     } = proto;
-    let numbers = LeaseStats {
+    let stats = LeaseStats {
         leases,
         entries,
         out,
@@ -115,7 +117,7 @@ fn shard_from_proto(proto: proto::ShardLeases) -> (ShardId, LeaseStats) {
         violations,
         excess_max,
     };
-    (ShardId(shard), numbers)
+    (ShardId(shard), stats)
 }
 
 fn lease_to_proto((shard, lease): (ShardId, ListedLease)) -> proto::Lease {

@@ -1,5 +1,5 @@
-//! Looks up a request id in the reply caches of the shards that a node leads, for the admin API. This is unrelated to lease
-//! recalls.
+//! Looks up a request id in the reply caches of the shards that a node leads, for the admin API. Protobuf
+//! calls this a *recall*, which is unrelated to lease recalls.
 
 use bytes::{Buf, Bytes};
 use leasehold_model::{Key, Nanos, RequestId, ShardId};

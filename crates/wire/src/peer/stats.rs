@@ -178,9 +178,9 @@ fn rule_to_proto(rule: RuleTraffic) -> proto::RuleFigures {
     proto::RuleFigures { domain, rule, shadow, allowed, denied, degraded, allowed_steps, denied_steps }
 }
 
-fn rule_from_proto(figures: proto::RuleFigures) -> RuleTraffic {
+fn rule_from_proto(rule_stats: proto::RuleFigures) -> RuleTraffic {
     let proto::RuleFigures { domain, rule, shadow, allowed, denied, degraded, allowed_steps, denied_steps } =
-        figures;
+        rule_stats;
     let steps = allowed_steps.into_iter().zip(denied_steps);
     let steps = steps.map(|(allowed, denied)| Step { allowed, denied }).collect();
     RuleTraffic { domain, rule, shadow, allowed, denied, degraded, steps }

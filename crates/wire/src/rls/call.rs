@@ -48,7 +48,8 @@ impl Call {
     ///
     /// A descriptor may have no entries: Envoy sends one when the end user omits a header with `skip_if_absent`.
     ///
-    /// # Errors There is no descriptor, or an override is invalid.
+    /// # Errors
+    /// There is no descriptor, or an override is invalid.
     pub fn request(&self) -> Result<Request<'_>, RlsRequestError> {
         let mut request = super::borrow(&self.message)?;
         for (descriptor, entry, value) in &self.binary {

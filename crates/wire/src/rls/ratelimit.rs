@@ -19,7 +19,7 @@ use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::{Descripto
 pub struct ResponseOptions {
     /// The overall code is always OK.
     pub shadow_mode: bool,
-    /// Every limit is in quota mode.
+    /// Every limit is in quota mode, in which a request is refused only if all such limits refuse it.
     pub quota_mode: bool,
     /// Describe the request in `dynamic_metadata`.
     pub dynamic_metadata: bool,
@@ -65,11 +65,11 @@ impl ResponseOptions {
             return None;
         }
         let counted = limited.filter(|(_, status)| status.current_limit.is_some());
-        let binding = refusing.or_else(|| counted.min_by_key(|(_, status)| status.limit_remaining));
+        let strictest = refusing.or_else(|| counted.min_by_key(|(_, status)| status.limit_remaining));
         Some(RateLimitResponse {
             overall_code: code(is_over),
-            response_headers_to_add: binding
-                .and_then(|binding| self.header_values(binding))
+            response_headers_to_add: strictest
+                .and_then(|strictest| self.header_values(strictest))
                 .unwrap_or_default(),
             dynamic_metadata: self.dynamic_metadata.then(|| dynamic_metadata(request, answer)),
             statuses,
@@ -77,9 +77,9 @@ impl ResponseOptions {
         })
     }
 
-    fn header_values(&self, (binding, status): Limited<'_>) -> Option<Vec<HeaderValue>> {
+    fn header_values(&self, (strictest, status): Limited<'_>) -> Option<Vec<HeaderValue>> {
         let (names, reset) = (self.headers.clone()?, status.duration_until_reset?.seconds);
-        let values = [binding.limit.n().to_string(), status.limit_remaining.to_string(), reset.to_string()];
+        let values = [strictest.limit.n().to_string(), status.limit_remaining.to_string(), reset.to_string()];
         Some(
             names
                 .into_iter()
@@ -161,9 +161,9 @@ fn object<const N: usize>(fields: [(&str, Option<Value>); N]) -> Struct {
 /// The first value of a name stays, and maps are merged at every depth.
 fn merge(into: &mut Struct, fields: &[(String, Metadata)]) {
     for (name, new) in fields {
-        let held = into.fields.entry(name.clone()).or_insert_with(|| value(new));
-        if let (Some(Kind::StructValue(held)), Metadata::Map(new)) = (&mut held.kind, new) {
-            merge(held, new);
+        let existing = into.fields.entry(name.clone()).or_insert_with(|| value(new));
+        if let (Some(Kind::StructValue(existing)), Metadata::Map(new)) = (&mut existing.kind, new) {
+            merge(existing, new);
         }
     }
 }

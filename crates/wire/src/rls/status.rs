@@ -13,6 +13,7 @@ use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::{Code, Des
 /// A descriptor is OK without a limit if no enforced rule matches it, or if its counters are unavailable and fail open. A
 /// denial without a counter has no limit either, or Envoy would show 0 as remaining.
 pub(super) fn of(answer: &DescriptorAnswer) -> DescriptorStatus {
+    // The binding limit is the most restrictive one.
     let Some(binding) = answer.binding() else {
         return DescriptorStatus { code: Code::Ok.into(), ..DescriptorStatus::default() };
     };
@@ -40,6 +41,7 @@ fn until_reset(matched: &RuleAnswer) -> Option<Nanos> {
 /// A burst above the rate is shown with the time that refills it, so that what remains never exceeds the limit.
 fn rate_limit(matched: &RuleAnswer) -> RateLimit {
     let limit = &matched.limit;
+    // `n` is the tokens per period, and `cap` the capacity.
     let (quota, period) = if limit.cap() > limit.n() {
         let refill =
             (u128::from(limit.cap()) * u128::from(limit.period().0)).div_ceil(limit.n().max(1).into());

@@ -32,6 +32,7 @@ fn state_to_proto(state: &State) -> Proto {
             let (used_high, used_low) = halves(bucket.used);
             Proto::Bucket(storage::Bucket { used_low, used_high, at: bucket.at.0 })
         }
+        // A shaper. `ahead` measures the time until its next free turn.
         State::Queue(queue) => {
             let (ahead_high, ahead_low) = halves(queue.ahead);
             Proto::Queue(storage::Queue { ahead_low, ahead_high, at: queue.at.0 })

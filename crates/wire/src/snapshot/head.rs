@@ -1,4 +1,7 @@
 //! The head of a snapshot: everything but its counters and replies. New small fields of the snapshot belong here.
+//!
+//! `last` is the latest timestamp applied, `cursor` the sweep's position, and `slots` the fallback slots.
+//! `standing` holds the standing lease and the refill lease, whose rate last rose at `refill_raised`.
 
 use leasehold_lease::ledger::LedgerRecord;
 use leasehold_limit::Limit;
@@ -17,7 +20,7 @@ pub(super) fn to_proto(head: &Head) -> storage::Snapshot {
         last: head.last.0,
         cursor_high: head.cursor.high,
         cursor_low: head.cursor.low,
-        limits: head.limits.iter().map(under_to_proto).collect(),
+        limits: head.limits.iter().map(stored_limit_to_proto).collect(),
         slots: head.ledger.slots.iter().map(ledger::slot_to_proto).collect(),
         lease_totals: Some(ledger::totals_to_proto(&head.ledger.totals)),
         next_lease: head.ledger.next,
@@ -33,7 +36,7 @@ pub(super) fn to_proto(head: &Head) -> storage::Snapshot {
 }
 
 pub(super) fn from_proto(body: &storage::Snapshot) -> Result<Head, SnapshotError> {
-    let limits = body.limits.iter().enumerate().map(|(index, under)| under_from_proto(index, under));
+    let limits = body.limits.iter().enumerate().map(|(index, stored)| stored_limit_from_proto(index, stored));
     let slots = body.slots.iter().enumerate().map(|(index, slot)| ledger::slot_from_proto(index, slot));
     let ledger = LedgerRecord {
         next: body.next_lease,
@@ -58,18 +61,20 @@ pub(super) fn from_proto(body: &storage::Snapshot) -> Result<Head, SnapshotError
     })
 }
 
-fn under_to_proto(under: &StoredLimit) -> storage::Under {
+/// `Under` is the limit that counters were last written under. `since` is when its rules took effect, and
+/// `carried` when the counters were converted from a different limit.
+fn stored_limit_to_proto(stored: &StoredLimit) -> storage::Under {
     storage::Under {
-        tenant: under.spec.tenant.0,
-        version: under.spec.version.0,
-        limit: Some(v1::Limit::from(&under.spec.limit)),
-        options: options::to_proto(&under.spec.limit),
-        carried: under.carried.0,
-        since: under.spec.since.0,
+        tenant: stored.spec.tenant.0,
+        version: stored.spec.version.0,
+        limit: Some(v1::Limit::from(&stored.spec.limit)),
+        options: options::to_proto(&stored.spec.limit),
+        carried: stored.carried.0,
+        since: stored.spec.since.0,
     }
 }
 
-fn under_from_proto(index: usize, proto: &storage::Under) -> Result<StoredLimit, SnapshotError> {
+fn stored_limit_from_proto(index: usize, proto: &storage::Under) -> Result<StoredLimit, SnapshotError> {
     let absent = SnapshotError::Absent { list: "limits", index, field: "limit" };
     let limit = proto.limit.as_ref().ok_or(absent)?;
     let limit = Limit::try_from(limit).and_then(|limit| options::apply(limit, proto.options));

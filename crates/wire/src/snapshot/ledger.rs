@@ -1,4 +1,4 @@
-//! The lease ledger of a snapshot.
+//! The lease ledger of a snapshot: leases, each holder's demand (`rate`), fallback slots and totals.
 
 use leasehold_lease::ledger::{HolderRecord, LeaseRecord, SlotRecord, Totals};
 use leasehold_lease::{EdgeId, LeaseId, MilliRate};

@@ -2,6 +2,9 @@
 //!
 //! Invariant: counters are never held twice. No shard is returned before the checksum has been verified, and a wrong
 //! checksum is reported in place of whatever else the damage caused.
+//!
+//! The *envelope* has the format number and checksum. The *head* is everything in its body but counters and
+//! replies.
 
 use std::io::{self, BufReader, Read};
 
@@ -38,10 +41,10 @@ pub enum ReadError {
 pub fn read_shard(from: &mut dyn Read, len: u64, bounds: Bounds) -> Result<Shard, ReadError> {
     let mut from = from.take(len);
     let mut loader = Loader::new(usize::try_from(len / COUNTER_BYTES).unwrap_or(0));
-    let (mut opening, mut checksum, mut rest) = (Vec::new(), Checksum::default(), Ok(Vec::new()));
+    let (mut envelope_fields, mut checksum, mut rest) = (Vec::new(), Checksum::default(), Ok(Vec::new()));
     while let Some(key) = read_key(&mut from)? {
         if key != u64::from(BODY_KEY) {
-            copy_field(key, &mut from, &mut opening)?;
+            copy_field(key, &mut from, &mut envelope_fields)?;
             continue;
         }
         let body_len = read_varint(&mut from)?;
@@ -53,9 +56,9 @@ pub fn read_shard(from: &mut dyn Read, len: u64, bounds: Bounds) -> Result<Shard
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
     }
-    storage::SnapshotEnvelope::decode(&*opening)
+    storage::SnapshotEnvelope::decode(&*envelope_fields)
         .map_err(EnvelopeError::from)
-        .and_then(|opening| envelope::verify(&opening, checksum.finish()))
+        .and_then(|envelope_fields| envelope::verify(&envelope_fields, checksum.finish()))
         .map_err(SnapshotError::from)?;
     let bytes = rest?;
     let rest = storage::Snapshot::decode(&*bytes).map_err(SnapshotError::Body)?;

@@ -1,4 +1,4 @@
-//! The reply cache of a snapshot.
+//! The reply cache of a snapshot. In protobuf, a cached reply is `Remembered`.
 
 use leasehold_model::{Key, RequestId, Stamp, TenantId};
 use leasehold_shard::{CachedReply, Reply};
@@ -9,16 +9,17 @@ use crate::proto::leasehold::v1;
 use crate::reply;
 use storage::remembered::Reply as Proto;
 
-pub(crate) fn to_proto(remembered: &CachedReply) -> storage::Remembered {
-    let Key { high: session_high, low: session_low } = Key::from_u128(remembered.id.session);
+pub(crate) fn to_proto(cached: &CachedReply) -> storage::Remembered {
+    let Key { high: session_high, low: session_low } = Key::from_u128(cached.id.session);
     storage::Remembered {
         session_high,
         session_low,
-        seq: remembered.id.seq,
-        at: remembered.at.0,
-        fingerprint: remembered.fingerprint,
-        tenant: remembered.tenant.0,
-        reply: Some(reply_to_proto(&remembered.reply)),
+        seq: cached.id.seq,
+        at: cached.at.0,
+        // A hash of the command, which detects reuse of its id.
+        fingerprint: cached.fingerprint,
+        tenant: cached.tenant.0,
+        reply: Some(reply_to_proto(&cached.reply)),
     }
 }
 
@@ -42,6 +43,7 @@ fn reply_to_proto(reply: &Reply) -> Proto {
     match reply {
         Reply::Acquired(acquired) => Proto::Acquired(reply::acquired_to_proto(acquired)),
         Reply::Refunded(units) => Proto::Refunded(v1::RefundedUnits { units: units.clone() }),
+        // `held` is how many of the reset counters had usage.
         Reply::Reset(held) => Proto::Reset(storage::Reset { held: *held }),
         Reply::Refused(refusal) => Proto::Refused(reply::refusal_to_proto(*refusal)),
         Reply::Leased(leased) => Proto::Leased(reply::leased_to_proto(leased)),

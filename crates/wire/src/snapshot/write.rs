@@ -2,6 +2,10 @@
 //!
 //! Invariant: the bytes depend on the state alone. Concatenated protobuf fields form a valid
 //! message, so the body is never held in memory whole.
+//!
+//! The *head* is everything but counters and replies: the latest timestamp (`last`), the sweep's `cursor`,
+//! the limits, the ledger, and the standing and refill leases (`standing`). A `*_KEY` is a protobuf field
+//! key.
 
 use std::borrow::Borrow;
 use std::io::{self, Write};
@@ -46,10 +50,10 @@ pub fn write_shard_paced(view: &View, out: &mut dyn Write, pause: fn()) -> io::R
         checksum: checksum.finish(),
         ..Default::default()
     };
-    let mut opening = envelope.encode_to_vec();
-    opening.push(BODY_KEY);
-    prost::encode_length_delimiter(len, &mut opening)?;
-    out.write_all(&opening)?;
+    let mut envelope_bytes = envelope.encode_to_vec();
+    envelope_bytes.push(BODY_KEY);
+    prost::encode_length_delimiter(len, &mut envelope_bytes)?;
+    out.write_all(&envelope_bytes)?;
     encode_body(view.head(), view.counters(), view.replies(), pause, &mut |piece| out.write_all(piece))?;
     out.write_all(&replication)
 }

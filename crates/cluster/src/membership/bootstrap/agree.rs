@@ -3,6 +3,10 @@
 //! Invariant: a node bootstraps only if every seed has replied since the node started, all have the same settings, none has
 //! a bootstrap record, and its own seed is the smallest. At most one record therefore reaches a majority of the initial
 //! members while a majority keep their disks (see [`super`]).
+//!
+//! A seed replies `Forming` if it has no cluster, `Founding` with a bootstrap record that names the sender,
+//! and otherwise `Formed`. A request's `nonce` identifies its process, and its `record` is that node's
+//! registration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -1,6 +1,9 @@
 //! Identifies the distinct nodes behind the seeds, from the responses at all their addresses. Pure.
 //!
 //! Invariant: a node counts once, however many addresses and names it has, and any sign of an existing cluster comes first.
+//!
+//! A node replies `Forming` if it has no cluster, `Founding` with a bootstrap record, and `Formed` with its
+//! cluster's id. Its `nonce` identifies its process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

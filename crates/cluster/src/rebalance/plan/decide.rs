@@ -22,6 +22,7 @@ pub(crate) fn decide(view: &View<'_>) -> Vec<Action> {
         return view.bootstrap_record.and_then(create).map(Action::Propose).into_iter().collect();
     }
     let mut actions: Vec<Action> = initial_rules(view).into_iter().map(Action::Propose).collect();
+    // Declares nodes dead that stay unreachable, or whose decommission has moved all their replicas.
     actions.extend(members::silent_for_too_long(view).map(Action::Propose));
     actions.extend(members::left(view).into_iter().map(Action::Propose));
     actions.extend(members::control_group(view));

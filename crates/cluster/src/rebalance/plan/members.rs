@@ -19,6 +19,8 @@ use crate::inspect::removal::DECOMMISSIONED;
 /// The next changes of the control group.
 pub(super) fn control_group(view: &View<'_>) -> Vec<Action> {
     let Some(group) = view.groups.get(&GroupId::CONTROL) else { return Vec::new() };
+    // A joint consensus must finish first; until then the voters are not `settled`. Other voter changes need
+    // a connected majority of nodes (`quorate`).
     let change = match view.finish(group) {
         Some(finish) => Some(finish),
         None if view.quorate() => voters(view, group),
@@ -97,6 +99,7 @@ fn wanted_voters(view: &View<'_>, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<
 pub(super) fn silent_for_too_long(view: &View<'_>) -> Option<Command> {
     let nodes = view.control.nodes();
     let rebuilding = nodes.keys().any(|node| !view.is_alive(*node) && holds(view, *node));
+    // `all_led`: a leader answered for every shard.
     if rebuilding || !view.quorate() || !view.all_led() {
         return None;
     }

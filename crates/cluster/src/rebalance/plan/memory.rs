@@ -67,7 +67,7 @@ impl Memory {
     ) -> bool {
         let connected =
             liveness.iter().filter(|(_, liveness)| liveness.connected).map(|(node, _)| *node).collect();
-        let moved = std::mem::replace(&mut self.connected, connected) != self.connected;
+        let connections_changed = std::mem::replace(&mut self.connected, connected) != self.connected;
         let changed = self.control.as_ref().is_none_or(|known| !Arc::ptr_eq(known, control));
         let is_alive = |node: &NodeId| {
             control.nodes().get(node).is_some_and(|record| record.standing != NodeState::Dead)
@@ -76,6 +76,6 @@ impl Memory {
             .iter()
             .any(|(node, liveness)| liveness.silent >= context.replace_after && is_alive(node));
         let waited = self.polled_at.is_none_or(|at| now.saturating_duration_since(at) >= POLL_INTERVAL);
-        self.busy || moved || changed || silent || waited || !control.moves().is_empty()
+        self.busy || connections_changed || changed || silent || waited || !control.moves().is_empty()
     }
 }

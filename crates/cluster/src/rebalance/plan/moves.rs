@@ -34,6 +34,7 @@ enum Need {
 /// The next actions for all shards.
 pub(super) fn shards(view: &View<'_>) -> Vec<Action> {
     let Some(layout) = view.control.layout() else { return Vec::new() };
+    // Without a connected majority of nodes, nothing moves.
     if !view.quorate() {
         return Vec::new();
     }
@@ -59,6 +60,7 @@ pub(super) fn shards(view: &View<'_>) -> Vec<Action> {
 }
 
 fn need(view: &View<'_>, shard: ShardId, group: &GroupView) -> Need {
+    // The voters are not settled during joint consensus, which must finish first.
     let Some(voters) = group.settled() else {
         return view.finish(group).map_or(Need::Nothing, Need::Change);
     };
@@ -68,12 +70,14 @@ fn need(view: &View<'_>, shard: ShardId, group: &GroupView) -> Need {
         return advance_move(view, shard, moving, group, mapped);
     }
     match group.learners.first() {
-        Some(left) => Need::Change(Change::RemoveLearner(*left)),
+        Some(leftover) => Need::Change(Change::RemoveLearner(*leftover)),
         None if mapped => Need::Nothing,
         None => Need::Map(voters.clone()),
     }
 }
 
+/// `mapped`: the map lists the group's actual voters. `view.swap` gives the change that adds one voter and
+/// removes another.
 fn advance_move(view: &View<'_>, shard: ShardId, moving: &Move, group: &GroupView, mapped: bool) -> Need {
     let votes = |node: NodeId| group.voters.iter().any(|voters| voters.contains(&node));
     let coming = moving.to.filter(|to| !votes(*to));
@@ -86,16 +90,17 @@ fn advance_move(view: &View<'_>, shard: ShardId, moving: &Move, group: &GroupVie
             None => Need::Map(group.voters.iter().flatten().copied().collect()),
         };
     };
-    let learns = group.learners.contains(&to);
+    let is_learner = group.learners.contains(&to);
     if !view.eligible(to) || view.silent(to) >= TARGET_SILENT_MAX {
-        return if learns {
+        return if is_learner {
             Need::Change(Change::RemoveLearner(to))
         } else {
             Need::Propose(Command::Moved { shard })
         };
     }
+    // The phases: the learner catches up, the voters change, and the old replica is deleted.
     match moving.phase {
-        _ if !learns => Need::Change(Change::AddLearner(to)),
+        _ if !is_learner => Need::Change(Change::AddLearner(to)),
         _ if !view.connected(to) || !group.is_caught_up(to) => Need::Nothing,
         Phase::Learning => {
             Need::Propose(Command::Moving { shard, moving: Move { phase: Phase::Changing, ..*moving } })

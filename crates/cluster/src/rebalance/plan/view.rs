@@ -107,6 +107,7 @@ impl View<'_> {
     /// The voter change that adds `to` and removes `from`, or the leadership transfer that must precede it. `None` if
     /// nothing changes, or if the new voters would have no caught-up quorum.
     pub(crate) fn swap(&self, group: &GroupView, to: Option<NodeId>, from: Option<NodeId>) -> Option<Change> {
+        // `None` during joint consensus.
         let voters = group.settled()?;
         let mut next = voters.clone();
         next.extend(to);
