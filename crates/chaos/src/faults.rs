@@ -34,7 +34,7 @@ use crate::world::{World, name};
 pub(crate) use rules::version as rules_version;
 
 /// How long to wait for a leader to target.
-const LED_WITHIN: Duration = Duration::from_secs(6);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A fault in progress.
 #[derive(Debug, Default)]
@@ -228,9 +228,9 @@ impl<'a> Driver<'a> {
             self.record.write(&fault("all".to_owned(), false, false));
         }
         for host in targets {
-            let alone = nodes <= 1 && spec.kind == FaultKind::Cut && spec.one_way.is_none();
+            let is_isolated = nodes <= 1 && spec.kind == FaultKind::Cut && spec.one_way.is_none();
             let owner = matches!(host, Host::Node(node) if Some(*node) == leader);
-            self.record.write(&fault(name(*host), alone, owner));
+            self.record.write(&fault(name(*host), is_isolated, owner));
         }
     }
 
@@ -240,6 +240,7 @@ impl<'a> Driver<'a> {
         if status.shards.iter().all(|shard| self.hit.contains(&shard.shard)) {
             self.hit.clear();
         }
+        // `place` converts a node's id to its index.
         let led_by = |node: usize| {
             let leads =
                 |shard: &&ShardStatus| shard.group.leader.and_then(|id| status.place(id)) == Some(node);
@@ -255,8 +256,9 @@ impl<'a> Driver<'a> {
     /// The node that the target `leader` means now, if the fault has a target.
     async fn leader(&mut self, spec: &FaultSpec) -> Option<usize> {
         let target = spec.target.as_ref()?;
+        // `hot` is the shard of the first load's first counter. A user's rules have none.
         let Some(hot) = self.world.hot else { return self.busiest(*target == Target::Leader).await };
-        let deadline = Deadline::after(LED_WITHIN);
+        let deadline = Deadline::after(LEADER_TIMEOUT);
         // Without a majority there is no leader, and waiting would only delay the restarts.
         let can_lead = self.world.cluster.running().len() * 2 > self.world.scenario.topology.nodes;
         while can_lead && !deadline.passed() {

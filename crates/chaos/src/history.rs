@@ -35,12 +35,14 @@ pub(crate) struct History {
     pub(crate) rules: Vec<Rules>,
     /// In the order of the file.
     pub(crate) calls: Vec<Call>,
-    /// By request id.
+    /// The outcomes of unanswered requests that were looked up afterwards, by request id.
     pub(crate) resolved: BTreeMap<Name, Found>,
     pub(crate) faults: Vec<Fault>,
     pub(crate) states: Vec<State>,
     pub(crate) phases: Vec<Phase>,
+    /// The coverage states that the harness observed.
     pub(crate) reached: Vec<Reached>,
+    /// When the machine kept the run waiting for a CPU or for the disk.
     pub(crate) busy: BusyPeriods,
     /// The highest cost of a request for each key.
     costs_max: BTreeMap<Name, u64>,
@@ -70,6 +72,7 @@ pub(crate) struct Call {
     pub(crate) source: Option<Source>,
     pub(crate) remaining: Option<u64>,
     pub(crate) retry_after_ns: Option<u64>,
+    /// Whether the caller gave up early on purpose.
     pub(crate) abandoned: bool,
     /// Admitted from `max_overshoot`, as rarely used keys are in a healthy cluster too. It says nothing
     /// about the owner.

@@ -58,9 +58,9 @@ fn can_isolate() -> bool {
     can_run(UNSHARE, &["sh", "-c", try_it])
 }
 
-/// Whether `program` succeeds under the wrapper command `through`.
-fn can_run(through: &[&str], program: &[&str]) -> bool {
-    let words: Vec<&str> = through.iter().chain(program).copied().collect();
+/// Whether `program` succeeds under the command `wrapper`.
+fn can_run(wrapper: &[&str], program: &[&str]) -> bool {
+    let words: Vec<&str> = wrapper.iter().chain(program).copied().collect();
     let tried = Command::new(words[0])
         .args(&words[1..])
         .stdin(Stdio::null())
@@ -81,10 +81,11 @@ pub fn enter(on_loopback: bool) -> io::Result<Option<ExitCode>> {
     }
     let isolates = !on_loopback && can_isolate();
     let temporary = tempfile::Builder::new().prefix("leasehold-chaos-").tempdir()?;
-    let through = if isolates { UNSHARE } else { &[] };
+    let wrapper = if isolates { UNSHARE } else { &[] };
     // Without the privilege, `nice` only warns, so test its effect.
-    let first = if can_run(HIGH_PRIORITY, &["sh", "-c", "[ $(nice) -lt 0 ]"]) { HIGH_PRIORITY } else { &[] };
-    let mut words: Vec<OsString> = through.iter().chain(first).map(OsString::from).collect();
+    let priority =
+        if can_run(HIGH_PRIORITY, &["sh", "-c", "[ $(nice) -lt 0 ]"]) { HIGH_PRIORITY } else { &[] };
+    let mut words: Vec<OsString> = wrapper.iter().chain(priority).map(OsString::from).collect();
     words.push(env::current_exe()?.into_os_string());
     words.extend(env::args_os().skip(1));
     let mut command = Command::new(&words[0]);

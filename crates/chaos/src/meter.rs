@@ -78,7 +78,8 @@ pub(crate) fn by_rule(history: &History) -> Vec<RuleStats> {
     by_rule_without(history, &BusyPeriods::NONE)
 }
 
-/// The same without the waits, denials and fail-open admissions that the `excused` periods can have caused.
+/// The same without the waits, denials and fail-open admissions that an overloaded machine can have caused in the
+/// `excused` periods.
 pub(crate) fn by_rule_without(history: &History, excused: &BusyPeriods) -> Vec<RuleStats> {
     let (mut charged, faults) = (charges(history), outages::faults(history));
     let is_excused =
@@ -87,11 +88,11 @@ pub(crate) fn by_rule_without(history: &History, excused: &BusyPeriods) -> Vec<R
         let calls: Vec<&Call> = counters.iter().flat_map(|(.., calls)| calls).copied().collect();
         let count = |wanted: &dyn Fn(&Call) -> bool| calls.iter().filter(|call| wanted(call)).count() as u64;
         let failovers_ms = outages::failovers_ms(history, &calls, &faults, excused);
-        let own_numbers = counters.iter().map(|(_, limit, _)| limit).min_by_key(|limit| &limit.name);
+        let base_limit = counters.iter().map(|(_, limit, _)| limit).min_by_key(|limit| &limit.name);
         let mut rule_stats = RuleStats {
             domain: domain.to_owned(),
             rule: rule.to_owned(),
-            limit: own_numbers.map(|limit| limit.text.clone()).unwrap_or_default(),
+            limit: base_limit.map(|limit| limit.text.clone()).unwrap_or_default(),
             requests: calls.len() as u64,
             admitted: count(&|call| call.outcome == Outcome::Allowed),
             denied: count(&|call| call.outcome == Outcome::OverLimit),

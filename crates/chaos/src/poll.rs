@@ -75,6 +75,7 @@ impl Poller {
             let Some(status) = status(*admin, "/v1/cluster?hashes=true").await else { continue };
             for shard in &status.shards {
                 for replica in &shard.group.replicas {
+                    // `place` converts a node's id to its index.
                     let Some(index) = status.place(replica.node) else { continue };
                     // The hash is of the state after an entry that may be newer than the other fields.
                     let hash =
@@ -122,6 +123,7 @@ fn state(record: &Record, name: &str, page: &str) -> State {
         node: name.to_owned(),
         // 0: it has none yet.
         rules_version: metric(page, "leasehold_rules_version", "").filter(|version| *version > 0),
+        // Calls to owners.
         hops: metric(page, "leasehold_wallet_hops_total", ""),
         memory: metric(page, "process_resident_memory_bytes", ""),
         descriptors: metric(page, "process_open_fds", ""),

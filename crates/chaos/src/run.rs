@@ -203,6 +203,7 @@ impl Runner {
         let record = Record::create(&folder.join(HISTORY), self.progress.clone())?;
         let (run, version) =
             (self.scenario_header(scenario, &record), rules_version(&world).await.unwrap_or(1));
+        // Records when the machine is short of CPU or its disk is slow.
         let monitor = Monitor::start(record.clone(), world.cluster.folder())?;
         let mut watching = JoinSet::new();
         let ran = if let Some(workload) = workload {
@@ -313,11 +314,13 @@ async fn with_loads(scenario: &Scenario, seed: u64, world: &mut World, record: &
     let admins = world.poller().nodes.into_iter().map(|(_, admin)| admin).collect();
     let (nodes, edges) = (world.node_listeners(), world.edge_listeners());
     let mut traffic = Traffic::new(record.clone(), nodes, edges, admins, &scenario.limits, seed);
+    // Charges one counter, whose shard is then the *hot* one that faults target.
     traffic.begin(&scenario.loads[0]).await;
     world.find_hot_shard().await;
     for (number, load) in scenario.loads.iter().enumerate() {
         traffic.start(number, load);
     }
+    // Retries a sample of answered checks, to test idempotency.
     traffic.repeat();
     phases(scenario, seed, world, record).await?;
     traffic.stop().await;

@@ -23,10 +23,10 @@ pub(crate) use send::Client;
 use send::{Reply, Request};
 
 /// After this, the check is retried at the next endpoint.
-const TRY_WITHIN: Duration = Duration::from_millis(700);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Long enough for a suspended sidecar to resume and answer.
-const EDGE_WITHIN: Duration = Duration::from_secs(8);
+const SINGLE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// No retry starts after this.
 const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
@@ -52,8 +52,8 @@ impl RetryPolicy {
 
     const fn within(self) -> Duration {
         match self {
-            Self::UntilAnswered => TRY_WITHIN,
-            Self::Once => EDGE_WITHIN,
+            Self::UntilAnswered => ATTEMPT_TIMEOUT,
+            Self::Once => SINGLE_ATTEMPT_TIMEOUT,
             Self::AbandonAfter(within) => within,
         }
     }
@@ -166,7 +166,7 @@ impl Traffic {
             let number = self.shared.begun.fetch_add(1, Ordering::Relaxed);
             let (request, check) = worker.decide(&mut client, number, 0).await;
             let charged = check.outcome == Outcome::Allowed && !check.degraded;
-            self.shared.note(request, check);
+            self.shared.record_check(request, check);
             if charged {
                 return;
             }
@@ -189,11 +189,11 @@ impl Traffic {
         if !unknown.is_empty() {
             tokio::time::sleep(APPLIED_WITHIN).await;
         }
-        for (turn, (request, check)) in unknown.iter().enumerate() {
-            self.resolve(&mut client, request, check, turn).await;
+        for (rotation, (request, check)) in unknown.iter().enumerate() {
+            self.resolve(&mut client, request, check, rotation).await;
         }
-        for (turn, (request, check)) in answered.iter().enumerate() {
-            let again = self.shared.send_to_nodes(&mut client, request, check, turn).await;
+        for (rotation, (request, check)) in answered.iter().enumerate() {
+            let again = self.shared.send_to_nodes(&mut client, request, check, rotation).await;
             self.shared.record.write(&Event::Check(again));
         }
         (unknown.len(), answered.len())
@@ -201,13 +201,13 @@ impl Traffic {
 
     /// Looks up an unanswered check, which charges nothing. Only a check that reached some but not all of its shards is
     /// retried, as a client should, so that it ends up charged to all or none.
-    async fn resolve(&self, client: &mut Client, request: &Request, check: &Check, turn: usize) {
+    async fn resolve(&self, client: &mut Client, request: &Request, check: &Check, rotation: usize) {
         let id = request.id.clone().unwrap_or_default();
         let (charged, refused) = match self.look_up(&id, check.keys.len()).await {
             Some(Lookup::Charged) => (check.keys.clone(), false),
             Some(Lookup::Refused) => (Vec::new(), true),
             Some(Lookup::Absent) => (Vec::new(), false),
-            Some(Lookup::InPart) => return self.complete(client, request, check, turn).await,
+            Some(Lookup::InPart) => return self.complete(client, request, check, rotation).await,
             None => return,
         };
         self.shared.record.write(&Event::Log(Resolved {
@@ -230,8 +230,9 @@ impl Traffic {
         None
     }
 
-    async fn complete(&self, client: &mut Client, request: &Request, check: &Check, turn: usize) {
-        let again = self.shared.send_to_nodes(client, request, check, turn).await;
+    /// Retries a check that reached only some of its shards, and records its outcome.
+    async fn complete(&self, client: &mut Client, request: &Request, check: &Check, rotation: usize) {
+        let again = self.shared.send_to_nodes(client, request, check, rotation).await;
         let charged = match again.outcome {
             Outcome::Allowed if !again.degraded => check.keys.clone(),
             Outcome::OverLimit | Outcome::DeniedByOther => Vec::new(),
@@ -276,7 +277,7 @@ impl Shared {
     }
 
     /// Records a check, and keeps it if it is to be looked up or retried.
-    fn note(&self, request: Request, check: Check) {
+    fn record_check(&self, request: Request, check: Check) {
         self.record.write(&Event::Check(check.clone()));
         if request.id.is_none() {
             return;
@@ -296,11 +297,12 @@ impl Shared {
         &self,
         client: &mut Client,
         request: &Request,
-        like: &Check,
-        turn: usize,
+        template: &Check,
+        rotation: usize,
     ) -> Check {
-        let like = Check { client: format!("{}-again", like.client), tries: 0, ..like.clone() };
-        self.send_to_endpoints(client, &self.nodes, request, like, turn, RetryPolicy::UntilAnswered).await
+        let template = Check { client: format!("{}-again", template.client), tries: 0, ..template.clone() };
+        self.send_to_endpoints(client, &self.nodes, request, template, rotation, RetryPolicy::UntilAnswered)
+            .await
     }
 
     /// Sends a request to one endpoint, or to each in turn if it may be retried.
@@ -310,7 +312,7 @@ impl Shared {
         endpoints: &[Listener],
         request: &Request,
         mut check: Check,
-        turn: usize,
+        rotation: usize,
         policy: RetryPolicy,
     ) -> Check {
         let again = matches!(policy, RetryPolicy::UntilAnswered);
@@ -320,7 +322,8 @@ impl Shared {
         check.invoked = self.record.now_ns();
         let give_up_at = check.invoked.saturating_add(nanos(GIVE_UP_WITHIN));
         loop {
-            let endpoint = &endpoints[(turn + usize::try_from(check.tries).unwrap_or(0)) % endpoints.len()];
+            let endpoint =
+                &endpoints[(rotation + usize::try_from(check.tries).unwrap_or(0)) % endpoints.len()];
             check.tries += 1;
             check.endpoint.clone_from(&endpoint.name);
             let reply = client.send(endpoint.address, request, policy.within()).await;
@@ -405,9 +408,10 @@ impl Worker {
         tokio::time::sleep(between * self.worker / self.load.workers).await;
         let mut ticks = tokio::time::interval(between);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut turn = usize::try_from(self.worker).unwrap_or(0);
+        let mut rotation = usize::try_from(self.worker).unwrap_or(0);
         while !self.shared.stopped.load(Ordering::Relaxed) {
             ticks.tick().await;
+            // A load with surges sends only for part of each period.
             if self.load.surges.is_some_and(|surges| !surges.is_on(began.elapsed())) {
                 continue;
             }
@@ -415,16 +419,16 @@ impl Worker {
             if number >= CHECKS_MAX {
                 return;
             }
-            let (request, check) = self.decide(&mut client, number, turn).await;
-            self.shared.note(request, check);
-            turn += 1;
+            let (request, check) = self.decide(&mut client, number, rotation).await;
+            self.shared.record_check(request, check);
+            rotation += 1;
         }
     }
 
-    async fn decide(&self, client: &mut Client, number: u64, turn: usize) -> (Request, Check) {
+    async fn decide(&self, client: &mut Client, number: u64, rotation: usize) -> (Request, Check) {
         // Keys rotate more slowly than endpoints, so that every endpoint sees every key.
         let endpoints = self.shared.endpoints(self.load.endpoints);
-        let value = format!("v{}", turn / endpoints.len() % self.load.values);
+        let value = format!("v{}", rotation / endpoints.len() % self.load.values);
         let limits = self.load.limits.iter();
         let specs =
             limits.clone().filter_map(|name| self.shared.limits.iter().find(|limit| limit.name == *name));
@@ -440,7 +444,7 @@ impl Worker {
         };
         let check = self
             .shared
-            .send_to_endpoints(client, endpoints, &request, check, turn, RetryPolicy::of(&self.load))
+            .send_to_endpoints(client, endpoints, &request, check, rotation, RetryPolicy::of(&self.load))
             .await;
         (request, check)
     }

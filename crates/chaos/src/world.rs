@@ -46,6 +46,7 @@ pub(crate) struct World {
     pub(crate) net: Net,
     pub(crate) clocks: Option<Clocks>,
     pub(crate) disks: BTreeMap<usize, SmallDisk>,
+    /// The preloaded library that injects disk faults.
     pub(crate) shim: Option<Shim>,
     pub(crate) scenario: Scenario,
     /// The `leasehold` binary.
@@ -59,11 +60,11 @@ pub(crate) struct World {
 /// A sidecar, with what is needed to restart it.
 #[derive(Debug)]
 pub(crate) struct Edge {
-    seat: ProcessSetup,
+    setup: ProcessSetup,
     config: PathBuf,
     running: Option<Process>,
     /// The output of its earlier processes.
-    earlier: String,
+    earlier_output: String,
 }
 
 impl World {
@@ -79,13 +80,14 @@ impl World {
         planted: Option<Bug>,
     ) -> io::Result<Self> {
         let topology = &scenario.topology;
+        // Isolated means in network namespaces, which a user-space switch connects.
         let (mut net, is_isolated) = (None, isolate::is_isolated());
         if is_isolated {
             net = Some(Switch::new(seed)?);
         }
-        let seats = (0..topology.nodes)
+        let setups = (0..topology.nodes)
             .map(|node| process_setup(net.as_mut(), Host::Node(node), scenario.region(node)));
-        let seats = seats.collect::<io::Result<Vec<ProcessSetup>>>()?;
+        let setups = setups.collect::<io::Result<Vec<ProcessSetup>>>()?;
         let plan = Plan {
             founders: topology.nodes,
             shards: Some(topology.shards),
@@ -94,7 +96,7 @@ impl World {
             config: format!("{}\n{}", node_config(&topology.node_config), topology.node_config),
             cluster_config: topology.cluster_config.clone(),
             links: !is_isolated,
-            seats,
+            seats: setups,
         };
         let cluster = Cluster::prepare(&program, plan).await;
         let net = match net {
@@ -203,7 +205,7 @@ impl World {
 
     async fn start_edges(&mut self, count: usize) -> io::Result<()> {
         for edge in 0..count {
-            let seat = process_setup(self.switch_mut(), Host::Edge(edge), None)?;
+            let setup = process_setup(self.switch_mut(), Host::Edge(edge), None)?;
             let nodes = 0..self.scenario.topology.nodes;
             let upstreams: Vec<_> = match &mut self.net {
                 Net::Namespaces(_) => nodes.map(|node| self.cluster.clients(node)).collect(),
@@ -214,8 +216,8 @@ impl World {
                 }
             };
             let config = self.cluster.folder().join(format!("edge-{edge}.yaml"));
-            std::fs::write(&config, self.edge_config(edge, &seat, &upstreams))?;
-            self.edges.push(Edge { seat, config, running: None, earlier: String::new() });
+            std::fs::write(&config, self.edge_config(edge, &setup, &upstreams))?;
+            self.edges.push(Edge { setup, config, running: None, earlier_output: String::new() });
             self.start_edge(edge);
         }
         Ok(())
@@ -228,9 +230,9 @@ impl World {
         }
     }
 
-    fn edge_config(&self, index: usize, seat: &ProcessSetup, upstreams: &[SocketAddr]) -> String {
+    fn edge_config(&self, index: usize, setup: &ProcessSetup, upstreams: &[SocketAddr]) -> String {
         let upstreams: Vec<String> = upstreams.iter().map(|node| format!("'http://{node}'")).collect();
-        let (upstreams, clients, admin) = (upstreams.join(", "), listen(seat.clients), listen(seat.admin));
+        let (upstreams, clients, admin) = (upstreams.join(", "), listen(setup.clients), listen(setup.admin));
         let region =
             self.scenario.region(index).map_or_else(String::new, |name| format!("region: '{name}'\n"));
         let more = &self.scenario.topology.edge_config;
@@ -242,7 +244,7 @@ impl World {
     /// Starts a sidecar that is not running.
     pub(crate) fn start_edge(&mut self, index: usize) {
         let (nodes, edge) = (self.scenario.topology.nodes, &mut self.edges[index]);
-        let mut command = edge.seat.command(&self.program);
+        let mut command = edge.setup.command(&self.program);
         command.envs(self.environment.iter().cloned()).args(["edge", "--config"]).arg(&edge.config);
         let mut launch = || Process::spawn(&name(Host::Edge(index)), &mut command);
         edge.running = Some(match &self.net {
@@ -256,7 +258,7 @@ impl World {
         let edge = &mut self.edges[index];
         if let Some(mut running) = edge.running.take() {
             running.kill();
-            edge.earlier.push_str(&running.printed());
+            edge.earlier_output.push_str(&running.printed());
         }
     }
 
@@ -318,11 +320,11 @@ impl World {
                 found.push(format!("edge-{index} {EXITED}"));
                 continue;
             }
-            if crate::poll::get(edge.seat.admin, "/readyz").await.is_none() {
+            if crate::poll::get(edge.setup.admin, "/readyz").await.is_none() {
                 found.push(format!("edge-{index} is not ready"));
                 continue;
             }
-            let status = crate::poll::get(edge.seat.admin, "/v1/status").await;
+            let status = crate::poll::get(edge.setup.admin, "/v1/status").await;
             let status: Option<serde_json::Value> = status.and_then(|text| serde_json::from_str(&text).ok());
             match status.map(|status| status["degraded"].clone()) {
                 None => found.push(format!("edge-{index} does not respond")),
@@ -355,7 +357,7 @@ impl World {
     pub(crate) fn edge_listeners(&self) -> Vec<Listener> {
         let listener = |(index, edge): (usize, &Edge)| Listener {
             name: name(Host::Edge(index)),
-            address: edge.seat.clients,
+            address: edge.setup.clients,
         };
         self.edges.iter().enumerate().map(listener).collect()
     }
@@ -375,7 +377,7 @@ impl World {
         let edges = self.edges.iter().enumerate();
         Poller {
             nodes: nodes.map(|node| (name(Host::Node(node)), self.cluster.admin(node))).collect(),
-            edges: edges.map(|(index, edge)| (name(Host::Edge(index)), edge.seat.admin)).collect(),
+            edges: edges.map(|(index, edge)| (name(Host::Edge(index)), edge.setup.admin)).collect(),
         }
     }
 
@@ -403,7 +405,10 @@ impl World {
         }
         for (index, edge) in self.edges.iter().enumerate() {
             let now = edge.running.as_ref().map(|edge| edge.printed()).unwrap_or_default();
-            std::fs::write(folder.join(format!("edge-{index}.log")), format!("{}{now}", edge.earlier))?;
+            std::fs::write(
+                folder.join(format!("edge-{index}.log")),
+                format!("{}{now}", edge.earlier_output),
+            )?;
         }
         Ok(())
     }
@@ -431,12 +436,12 @@ fn hosts(nodes: usize, edges: usize) -> Vec<Host> {
 
 /// A process's addresses: in its own namespace if there is a switch, else on loopback.
 fn process_setup(net: Option<&mut Switch>, host: Host, region: Option<&str>) -> io::Result<ProcessSetup> {
-    let mut seat =
+    let mut setup =
         net.map_or_else(|| Ok(ProcessSetup::on_loopback()), |switch| switch.process_setup(host))?;
     if let Some(region) = region {
-        seat.cluster_config = format!("  region: '{region}'\n");
+        setup.cluster_config = format!("  region: '{region}'\n");
     }
-    Ok(seat)
+    Ok(setup)
 }
 
 /// The default configuration, unless the scenario has its own `counters` section.

@@ -8,7 +8,7 @@ use crate::ctx::{Ctx, Event, Message};
 use crate::net::Endpoint;
 use crate::plan::WRITE_BEHIND_KEYS;
 
-/// Sends one check, and schedules the next.
+/// Sends one check, and schedules the next, until all traffic stops at `quiet_at`.
 pub(crate) fn send(key: usize, ctx: &mut Ctx) {
     if ctx.now >= ctx.plan.quiet_at {
         return;

@@ -15,7 +15,7 @@ use crate::plan::FaultKind;
 /// Timeouts of one attempt, of which one is picked at random.
 const ATTEMPT_TIMEOUTS: [Time; 4] = [900 * MILLI, 900 * MILLI, 900 * MILLI, 4 * SECOND];
 /// The deadline of a request once the cluster has recovered from its faults.
-const RECOVERED_BUDGET: Time = 4 * SECOND;
+const RECOVERED_TIMEOUT: Time = 4 * SECOND;
 
 #[derive(Debug)]
 struct Pending {
@@ -55,6 +55,7 @@ impl Client {
             }
             return;
         }
+        // The counters from this index on have dedicated callers.
         let keys = ctx.plan.legal_index();
         let wanted: BTreeSet<usize> = (0..ctx.rng.within(1, 3)).map(|_| ctx.rng.index(keys)).collect();
         let costs =
@@ -71,9 +72,9 @@ impl Client {
     fn start_request(&mut self, costs: Vec<(Key, u64)>, probe: bool, ctx: &mut Ctx) {
         let id = RequestId { session: self.session, seq: self.next };
         self.next += 1;
-        let budget =
-            if ctx.is_recovered() { RECOVERED_BUDGET } else { ctx.rng.within(1_000, 14_000) * MILLI };
-        let deadline = ctx.now + budget;
+        let request_timeout =
+            if ctx.is_recovered() { RECOVERED_TIMEOUT } else { ctx.rng.within(1_000, 14_000) * MILLI };
+        let deadline = ctx.now + request_timeout;
         let pending =
             Pending { costs: costs.into(), deadline, attempt: 0, probe, begun: ctx.now, is_repeat: false };
         self.pending.insert(id, pending);
@@ -102,7 +103,7 @@ impl Client {
         if !pending.is_repeat {
             ctx.checker.gave_up(id, groups(&pending.costs, ctx));
             ctx.trace(|| format!("client {} gives {} up", self.id, id.seq));
-            self.note(&pending, false, ctx);
+            self.count_after_recovery(&pending, false, ctx);
         }
     }
 
@@ -112,6 +113,7 @@ impl Client {
             Verdict::Allowed | Verdict::OverLimit => {}
             // The attempt's timeout triggers the retry.
             Verdict::Unknown => return,
+            // A shard is at its limit on stored keys or replies.
             Verdict::Full => {
                 self.pending.remove(&id);
                 return;
@@ -126,7 +128,7 @@ impl Client {
         if pending.probe && ctx.is_recovered() {
             ctx.checker.heals.probed(verdict == Verdict::Allowed, pending.begun);
         }
-        self.note(&pending, true, ctx);
+        self.count_after_recovery(&pending, true, ctx);
         if ctx.rng.per_mille(100) && ctx.now < ctx.plan.quiet_at {
             let deadline = ctx.now + 4 * SECOND;
             let repeat = Pending { deadline, attempt: pending.attempt + 1, is_repeat: true, ..pending };
@@ -137,7 +139,7 @@ impl Client {
         }
     }
 
-    fn note(&self, pending: &Pending, decided: bool, ctx: &mut Ctx) {
+    fn count_after_recovery(&self, pending: &Pending, decided: bool, ctx: &mut Ctx) {
         if pending.begun >= ctx.plan.recovered_at {
             ctx.checker.heals.answered(decided);
         }

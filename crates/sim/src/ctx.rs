@@ -185,14 +185,14 @@ pub(crate) enum Recovery {
 #[derive(Debug)]
 struct Queued {
     at: Time,
-    nth: u64,
+    sequence: u64,
     /// Boxed, because the binary heap moves its elements on every push and pop.
     event: Box<Event>,
 }
 
 impl PartialEq for Queued {
     fn eq(&self, other: &Self) -> bool {
-        (self.at, self.nth) == (other.at, other.nth)
+        (self.at, self.sequence) == (other.at, other.sequence)
     }
 }
 
@@ -206,14 +206,14 @@ impl PartialOrd for Queued {
 
 impl Ord for Queued {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.nth).cmp(&(other.at, other.nth))
+        (self.at, self.sequence).cmp(&(other.at, other.sequence))
     }
 }
 
 /// The state that every event handler receives.
 #[derive(Debug)]
 pub(crate) struct Ctx {
-    /// True time.
+    /// The simulator's own time, which no clock fault affects.
     pub(crate) now: Time,
     /// The parameters derived from the seed.
     pub(crate) plan: Rc<Plan>,
@@ -223,7 +223,7 @@ pub(crate) struct Ctx {
     /// Counts of messages and decisions.
     pub(crate) traffic: Traffic,
     queue: BinaryHeap<Reverse<Queued>>,
-    nth: u64,
+    sequence: u64,
     hash: u64,
     trace_lines: Option<Vec<(Time, String)>>,
 }
@@ -240,7 +240,7 @@ impl Ctx {
             traffic: Traffic::default(),
             plan,
             queue: BinaryHeap::new(),
-            nth: 0,
+            sequence: 0,
             hash: 0xcbf2_9ce4_8422_2325,
             trace_lines: trace_lines.then(Vec::new),
         }
@@ -248,8 +248,12 @@ impl Ctx {
 
     /// Schedules an event.
     pub(crate) fn at(&mut self, at: Time, event: Event) {
-        self.nth += 1;
-        self.queue.push(Reverse(Queued { at: at.max(self.now), nth: self.nth, event: Box::new(event) }));
+        self.sequence += 1;
+        self.queue.push(Reverse(Queued {
+            at: at.max(self.now),
+            sequence: self.sequence,
+            event: Box::new(event),
+        }));
     }
 
     pub(crate) fn send(&mut self, from: Endpoint, to: Endpoint, message: Message) {
@@ -266,9 +270,9 @@ impl Ctx {
         if first.at >= end {
             return None;
         }
-        let Reverse(Queued { at, nth, event }) = self.queue.pop()?;
+        let Reverse(Queued { at, sequence, event }) = self.queue.pop()?;
         self.now = at;
-        self.mark(at ^ nth.rotate_left(32));
+        self.mark(at ^ sequence.rotate_left(32));
         Some(*event)
     }
 
@@ -286,7 +290,7 @@ impl Ctx {
     /// How many events there were.
     #[must_use]
     pub(crate) const fn events(&self) -> u64 {
-        self.nth
+        self.sequence
     }
 
     /// Adds a line to the trace, if one is recorded.

@@ -37,7 +37,7 @@ pub(crate) type AfterSync = Vec<(usize, RaftMessage)>;
 struct Pending {
     group: usize,
     write: Write,
-    then: AfterSync,
+    after_sync: AfterSync,
 }
 
 /// One node's disk, shared by its replicas.
@@ -61,8 +61,8 @@ impl Disk {
     }
 
     /// Queues a write.
-    pub(crate) fn write(&mut self, group: usize, write: Write, then: AfterSync) {
-        self.pending.push_back(Pending { group, write, then });
+    pub(crate) fn write(&mut self, group: usize, write: Write, after_sync: AfterSync) {
+        self.pending.push_back(Pending { group, write, after_sync });
     }
 
     /// Begins a sync if there is something to sync and none is under way.
@@ -79,9 +79,9 @@ impl Disk {
         let count = self.syncing.take().unwrap_or(0);
         let done: Vec<Pending> = self.pending.drain(..count).collect();
         done.into_iter()
-            .map(|Pending { group, write, then }| {
+            .map(|Pending { group, write, after_sync }| {
                 self.groups.entry(group).or_default().take(write);
-                (group, then)
+                (group, after_sync)
             })
             .collect()
     }

@@ -99,7 +99,7 @@ impl Edge {
             (ctx.plan.counter(key, Some(ctx.net.region(Endpoint::Edge(self.id)))), self.boot(ctx.now));
         let spec = Rc::new(spec(key, &self.rules, &ctx.plan));
         let result = self.holder.request(&spec, key, cost, now, ctx);
-        note(key, result, ctx);
+        record_result(key, result, ctx);
         self.drive(Output::default(), ctx);
     }
 
@@ -141,6 +141,7 @@ impl Edge {
             (self.waiting_since, self.is_waiting, self.is_searching) = (ctx.now, false, true);
             ctx.trace(|| format!("edge {} turns to node {}", self.id, self.node));
             let now = self.boot(ctx.now);
+            // Requests in flight must be sent again.
             self.holder.all_lost(now);
             self.drive(Output::default(), ctx);
         }
@@ -162,7 +163,7 @@ impl Edge {
     fn drive(&mut self, mut output: Output, ctx: &mut Ctx) {
         let now = self.boot(ctx.now);
         self.holder.poll(now, &mut output, ctx);
-        output.results.iter().for_each(|&(key, result)| note(key, result, ctx));
+        output.results.iter().for_each(|&(key, result)| record_result(key, result, ctx));
         for outgoing in output.asks {
             if !self.is_waiting {
                 (self.waiting_since, self.is_waiting) = (ctx.now, true);
@@ -181,6 +182,7 @@ impl Edge {
     fn set_timer(&mut self, ctx: &mut Ctx) {
         let Some(due) = self.holder.next_deadline() else { return };
         let wait = due.0.saturating_sub(self.boot(ctx.now).0) + 1;
+        // Allow for a slow clock.
         let at = ctx.now + wait + wait / 900;
         if self.holder.wake_at.is_some_and(|known| known <= at) {
             return;
@@ -190,12 +192,13 @@ impl Edge {
     }
 }
 
-fn note(key: Key, result: CheckResult, ctx: &mut Ctx) {
+fn record_result(key: Key, result: CheckResult, ctx: &mut Ctx) {
     ctx.checker.decided(key, result, ctx.now);
     ctx.traffic.decisions += u64::from(result != CheckResult::Waits);
     ctx.traffic.refused += u64::from(!matches!(result, CheckResult::Waits | CheckResult::Passed));
     match result {
         CheckResult::Passed | CheckResult::Refused(_) | CheckResult::Undecided if ctx.is_recovered() => {
+            // `heals` is the recovery invariant.
             ctx.checker.heals.answered(result != CheckResult::Undecided);
             if result == CheckResult::Undecided {
                 ctx.trace(|| "an edge has no answer for a request although it is calm".to_owned());

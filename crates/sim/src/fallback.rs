@@ -19,6 +19,7 @@ const HOUR_NS: u64 = 3_600 * SECOND;
 const KEY: Key = Key { high: 1, low: 0 };
 /// More sidecars than slots with a share, so that a free slot is taken at once.
 const SIDECARS: usize = 6;
+/// The rule's `edges`: only slots below this have a share.
 const EDGES: u16 = 4;
 /// A fifth of a limit of 400 is reserved, which makes shares of 20.
 const LIMIT: u64 = 400;
@@ -38,6 +39,7 @@ pub struct Measured {
 
 struct Sidecar {
     id: EdgeId,
+    /// Its fallback slot, and its share of each key.
     allowances: Allowances,
     started_ns: u64,
     /// How much slower than true time the sidecar's clock runs. A slow clock keeps a slot for longer.
@@ -143,6 +145,7 @@ impl World {
 
     fn request(&mut self, edge: EdgeId, slot: FallbackSlotRequest) -> Option<u16> {
         let (rate, lifetime, limit) = (MilliRate(0), Nanos::from_secs(1), self.limit.clone());
+        // With `need` and `want` at 0, it asks for no tokens.
         let ask = LeaseRequest { edge, key: KEY, need: 0, want: 0, rate, lifetime, usage: Vec::new(), slot };
         let batch = Batch {
             limits: vec![LimitSpec {

@@ -52,6 +52,7 @@ impl World {
                 self.lose_region(node, fault_kind == FaultKind::Outages, self.ctx.now + lasts);
             }
             FaultKind::Cuts => self.cut(node, edge, until),
+            // A clog delays messages and drops none.
             FaultKind::Clogs => {
                 let endpoint =
                     if self.ctx.rng.per_mille(600) { Endpoint::Node(node) } else { Endpoint::Edge(edge) };
@@ -138,6 +139,7 @@ impl World {
         if !self.nodes[node].up {
             return;
         }
+        // A torn write reaches the disk only in part.
         let torn = self.ctx.plan.has(FaultKind::TornWrites);
         self.cancel_suspend(Endpoint::Node(node));
         self.nodes[node].crash(torn, &mut self.ctx);
@@ -213,6 +215,7 @@ impl World {
         }
     }
 
+    /// Steps a node's wall clock by up to two hours.
     fn step(&mut self, node: usize) {
         let by = i64::try_from(self.ctx.rng.within(1, 7_200) * SECOND).unwrap_or(0);
         let by = if self.ctx.rng.per_mille(500) { -by } else { by };

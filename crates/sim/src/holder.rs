@@ -20,9 +20,9 @@ use crate::ctx::Ctx;
 
 /// How long a request waits for its owner. With replicas 120 ms apart and scarce tokens, it can take three attempts of 300
 /// ms.
-const BUDGET: Nanos = Nanos::from_secs(4);
+const CHECK_TIMEOUT: Nanos = Nanos::from_secs(4);
 /// How long a child's lease request waits. The child then retries.
-const CHILD_BUDGET: Nanos = Nanos::from_secs(1);
+const CHILD_TIMEOUT: Nanos = Nanos::from_secs(1);
 
 /// A wallet, and the bookkeeping for the invariant checker.
 #[derive(Debug)]
@@ -30,9 +30,9 @@ pub(crate) struct Holder {
     wallet: Wallet<Rc<LimitSpec>>,
     waiting: BTreeMap<Ticket, (Key, u64)>,
     children: BTreeMap<RequestId, (Key, usize)>,
-    given: BTreeMap<RequestId, LeaseReply>,
+    child_responses: BTreeMap<RequestId, LeaseReply>,
     /// The key of each recent request, for late responses.
-    asked: BTreeMap<RequestId, Key>,
+    requested_keys: BTreeMap<RequestId, Key>,
     /// Tokens granted to requests that waited.
     passed: u64,
     /// The node, if this is a broker's wallet.
@@ -71,12 +71,13 @@ impl Holder {
     #[must_use]
     pub(crate) fn new(session: u128, settings: Settings, broker_of: Option<usize>) -> Self {
         Self {
+            // `shrinking` sizes the leases of slowly refilling limits by what their counter has left.
             wallet: Wallet::new(EdgeId(session), session, settings)
                 .shrinking(|spec: &Rc<LimitSpec>| RefillSpeed::of(&spec.limit)),
             waiting: BTreeMap::new(),
             children: BTreeMap::new(),
-            given: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            child_responses: BTreeMap::new(),
+            requested_keys: BTreeMap::new(),
             passed: 0,
             broker_of,
             wake_at: None,
@@ -93,9 +94,10 @@ impl Holder {
     /// Whether a lease with unspent tokens expires between `now` and `then`.
     #[must_use]
     pub(crate) fn ending(&self, keys: &[Key], now: BootTime, then: BootTime) -> bool {
-        let ends = |holding: LeaseBalance| holding.deadline > now && holding.deadline <= then;
-        let rest = |holding: &LeaseBalance| holding.granted > holding.spent + holding.returned + holding.lent;
-        keys.iter().any(|&key| self.wallet.balances(key).filter(rest).any(ends))
+        let ends = |balance: LeaseBalance| balance.deadline > now && balance.deadline <= then;
+        let has_unspent =
+            |balance: &LeaseBalance| balance.granted > balance.spent + balance.returned + balance.lent;
+        keys.iter().any(|&key| self.wallet.balances(key).filter(has_unspent).any(ends))
     }
 
     /// Handles a check of one key.
@@ -125,9 +127,9 @@ impl Holder {
                 return CheckResult::Refused(RetryAfter::In(denial.retry_after));
             }
         }
-        let deadline = BootTime(now.0 + BUDGET.0);
+        let deadline = BootTime(now.0 + CHECK_TIMEOUT.0);
         match self.wallet.handle_check(key, spec, cost, deadline, now) {
-            CheckOutcome::Answered(answer) => self.settle(cost, &answer),
+            CheckOutcome::Answered(answer) => self.record_answer(cost, &answer),
             CheckOutcome::Waiting(ticket) => {
                 self.waiting.insert(ticket, (key, cost));
                 CheckResult::Waits
@@ -136,7 +138,7 @@ impl Holder {
         }
     }
 
-    fn settle(&mut self, cost: u64, answer: &Answer) -> CheckResult {
+    fn record_answer(&mut self, cost: u64, answer: &Answer) -> CheckResult {
         match answer {
             Answer::Taken { .. } => {
                 self.passed += cost;
@@ -156,15 +158,17 @@ impl Holder {
         output: &mut Output,
         ctx: &mut Ctx,
     ) {
-        let Some(key) = self.asked.get(&id).copied() else { return };
+        let Some(key) = self.requested_keys.get(&id).copied() else { return };
         let Some(leased) = leased else { return self.wallet.handle_refused(id, now) };
         let before = self.balances(key);
+        // `sync` is the tokens that the owner charged at once for waiting requests, and `sync_lost` counts those whose
+        // requests no longer waited.
         let lost = self.wallet.totals().sync_lost;
         let passed = self.passed;
-        let heeded = self.wallet.handle_leased(id, leased, now);
-        let consumed = self.act(output, ctx);
+        let was_in_flight = self.wallet.handle_leased(id, leased, now);
+        let consumed = self.drain_events(output, ctx);
         let lost = self.wallet.totals().sync_lost - lost;
-        let from_owner = if heeded { leased.sync - lost.min(leased.sync) } else { 0 };
+        let from_owner = if was_in_flight { leased.sync - lost.min(leased.sync) } else { 0 };
         if self.broker_of.is_some() {
             // The checker reads the owner's charges for children from the log. The rest came from this
             // broker's leases.
@@ -185,7 +189,7 @@ impl Holder {
         output: &mut Output,
         ctx: &mut Ctx,
     ) {
-        let deadline = BootTime(now.0 + CHILD_BUDGET.0);
+        let deadline = BootTime(now.0 + CHILD_TIMEOUT.0);
         match self.wallet.handle_child_request(id, ask, spec, deadline, now) {
             SubLeaseOutcome::Answered(leased) => {
                 let consumed = self.record_child_response(ask.key, id, leased, ctx);
@@ -203,15 +207,16 @@ impl Holder {
     pub(crate) fn child_settled(&mut self, settled: Settled) {
         self.wallet.handle_child_settled(settled.session, settled.below);
         let of = |seq| RequestId { session: settled.session, seq };
-        let done: Vec<RequestId> = self.given.range(of(0)..of(settled.below)).map(|(id, _)| *id).collect();
+        let done: Vec<RequestId> =
+            self.child_responses.range(of(0)..of(settled.below)).map(|(id, _)| *id).collect();
         for id in done {
-            self.given.remove(&id);
+            self.child_responses.remove(&id);
         }
     }
 
     /// Records a response to a child, and returns the tokens charged for its waiting requests. A duplicate counts 0.
     fn record_child_response(&mut self, key: Key, id: RequestId, leased: LeaseReply, ctx: &mut Ctx) -> u64 {
-        if self.given.insert(id, leased) == Some(leased) {
+        if self.child_responses.insert(id, leased) == Some(leased) {
             return 0;
         }
         if let Some(sub_lease) = leased.lease {
@@ -242,14 +247,14 @@ impl Holder {
 
     /// Collects the wallet's output. Call it after every other method.
     pub(crate) fn poll(&mut self, now: BootTime, output: &mut Output, ctx: &mut Ctx) {
-        let consumed = self.act(output, ctx);
+        let consumed = self.drain_events(output, ctx);
         debug_assert_eq!(consumed, 0, "children are answered by answers");
         while let Some(outgoing) = self.wallet.poll_request(now) {
-            self.asked.insert(outgoing.id, outgoing.ask.key);
+            self.requested_keys.insert(outgoing.id, outgoing.ask.key);
             output.asks.push(outgoing);
         }
-        while self.asked.len() > 4_096 {
-            self.asked.pop_first();
+        while self.requested_keys.len() > 4_096 {
+            self.requested_keys.pop_first();
         }
     }
 
@@ -265,13 +270,14 @@ impl Holder {
         (self.wallet.keys(), Settings::default().keys_max)
     }
 
-    fn act(&mut self, output: &mut Output, ctx: &mut Ctx) -> u64 {
+    /// Handles the wallet's events, and returns the tokens charged for children's waiting requests.
+    fn drain_events(&mut self, output: &mut Output, ctx: &mut Ctx) -> u64 {
         let mut consumed = 0;
         while let Some(event) = self.wallet.poll_event() {
             match event {
                 Event::Answered { ticket, answer } => {
                     if let Some((key, cost)) = self.waiting.remove(&ticket) {
-                        let result = self.settle(cost, &answer);
+                        let result = self.record_answer(cost, &answer);
                         output.results.push((key, result));
                     }
                 }

@@ -36,8 +36,11 @@ pub(crate) enum Replies {
 pub(crate) struct Machine {
     pub(crate) state: State,
     bounds: Bounds,
+    /// The newest timestamp applied and its arrival time, from which a new leader extrapolates the shard clock.
     anchor: Option<Anchor>,
-    receipts: BTreeMap<u64, (u64, BootTime)>,
+    /// The term and arrival time of entries, by index, until they are applied.
+    received_at: BTreeMap<u64, (u64, BootTime)>,
+    /// A leader's term and its clock, which slews towards wall time.
     shard_clock: Option<(u64, SlewingClock)>,
     /// The index of the snapshot that it was restored from, or 0.
     pub(crate) restored_at: u64,
@@ -51,20 +54,20 @@ impl Machine {
             0 => State::Control(Box::new(Control::new())),
             _ => State::Shard(Box::new(Shard::new(bounds))),
         };
-        Self { state, bounds, anchor: None, receipts: BTreeMap::new(), shard_clock: None, restored_at: 0 }
+        Self { state, bounds, anchor: None, received_at: BTreeMap::new(), shard_clock: None, restored_at: 0 }
     }
 
     /// Records that an entry arrived at the boot time `boot`.
     pub(crate) fn received(&mut self, entry: &Entry, boot: BootTime) {
-        let known = self.receipts.get(&entry.index).is_some_and(|(term, _)| *term == entry.term);
+        let known = self.received_at.get(&entry.index).is_some_and(|(term, _)| *term == entry.term);
         if !known {
-            self.receipts.insert(entry.index, (entry.term, boot));
+            self.received_at.insert(entry.index, (entry.term, boot));
         }
     }
 
     /// Applies a committed entry.
     pub(crate) fn apply(&mut self, entry: &Entry, boot: BootTime) -> Replies {
-        let receipt = self.receipts.remove(&entry.index).filter(|(term, _)| *term == entry.term);
+        let receipt = self.received_at.remove(&entry.index).filter(|(term, _)| *term == entry.term);
         let replies = match (&mut self.state, &entry.body) {
             (State::Shard(shard), Body::Shard(entry)) => Replies::Shard(shard.apply_entry(entry)),
             (State::Control(control), Body::Control(command)) => {
@@ -77,11 +80,11 @@ impl Machine {
             (State::Shard(_), Body::Begin | Body::Control(_) | Body::Refill(_))
             | (State::Control(_), Body::Begin | Body::Shard(_)) => Replies::None,
         };
-        self.note(receipt.map_or(boot, |(_, boot)| boot));
+        self.update_anchor(receipt.map_or(boot, |(_, boot)| boot));
         replies
     }
 
-    fn note(&mut self, received: BootTime) {
+    fn update_anchor(&mut self, received: BootTime) {
         let last = self.last();
         Anchor::note(&mut self.anchor, last, received);
     }
@@ -121,6 +124,7 @@ impl Machine {
     #[must_use]
     pub(crate) fn snapshot(&self, index: u64, term: u64) -> LogSnapshot {
         let content = match &self.state {
+            // `standing()` is what leaders are permitted: the standing lease and the refill lease.
             State::Shard(shard) => Content::Shard(shard.snapshot(), shard.standing().clone()),
             State::Control(control) => Content::Control(control.snapshot(), control.refills().clone()),
         };
@@ -133,10 +137,10 @@ impl Machine {
     /// If the snapshot contradicts itself.
     pub(crate) fn restore(&mut self, snap: &LogSnapshot, boot: BootTime) {
         self.state = match snap.content.clone() {
-            Content::Shard(values, standing) => {
+            Content::Shard(values, permissions) => {
                 let shard = Shard::restore(values, self.bounds);
                 State::Shard(Box::new(
-                    shard.expect("a shard starts from what a shard wrote").with_standing(standing),
+                    shard.expect("a shard starts from what a shard wrote").with_standing(permissions),
                 ))
             }
             Content::Control(values, refills) => {
@@ -144,9 +148,9 @@ impl Machine {
                 State::Control(Box::new(control.expect("the control state starts from what it wrote")))
             }
         };
-        self.receipts.retain(|index, _| *index > snap.index);
+        self.received_at.retain(|index, _| *index > snap.index);
         (self.anchor, self.shard_clock, self.restored_at) = (None, None, snap.index);
-        self.note(boot);
+        self.update_anchor(boot);
     }
 
     /// `None` for the control group.

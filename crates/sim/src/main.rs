@@ -131,8 +131,8 @@ fn main() -> anyhow::Result<ExitCode> {
             let threads = threads.unwrap_or_else(cores);
             #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
             let begun = Instant::now();
-            let swept = sweep(from, seeds, length.seconds, threads, false);
-            Ok(report(&swept, length.seconds, begun.elapsed().as_secs_f64()))
+            let results = sweep(from, seeds, length.seconds, threads, false);
+            Ok(report(&results, length.seconds, begun.elapsed().as_secs_f64()))
         }
         Mode::Replay { seed, length } => {
             let outcome = replay(seed, length.seconds);
@@ -177,10 +177,10 @@ fn scale(seconds: u64) -> ExitCode {
     let mut passed = true;
     for (regions, nodes, sidecars) in [(3, 9, 180), (5, 15, 300), (5, 25, 500), (5, 50, 1_000)] {
         let (Outcome { findings, .. }, traffic) = run_fleet(regions, nodes, sidecars, seconds);
-        let (decisions, refused, [asked, within, between]) =
+        let (decisions, refused, [from_sidecars, within, between]) =
             (traffic.decisions, traffic.refused, traffic.per_thousand());
         println!(
-            "| {regions} | {nodes} | {sidecars} | {decisions} | {refused} | {asked} | {within} | {between} |"
+            "| {regions} | {nodes} | {sidecars} | {decisions} | {refused} | {from_sidecars} | {within} | {between} |"
         );
         findings.iter().for_each(|finding| println!("{}: {}", finding.invariant, finding.what));
         passed &= findings.is_empty();
@@ -214,34 +214,34 @@ fn summary(outcome: &Outcome) -> String {
 
 fn print_findings(outcome: &Outcome) {
     for finding in &outcome.findings {
-        let promise =
-            ALL.iter().find(|(name, _)| *name == finding.invariant).map_or("", |(_, promise)| promise);
+        let guarantee =
+            ALL.iter().find(|(name, _)| *name == finding.invariant).map_or("", |(_, guarantee)| guarantee);
         let (second, milli) = (finding.at / 1_000_000_000, finding.at / 1_000_000 % 1_000);
-        println!("  {} {promise} at {second}.{milli:03}: {}", finding.invariant, finding.what);
+        println!("  {} {guarantee} at {second}.{milli:03}: {}", finding.invariant, finding.what);
     }
 }
 
-fn report(swept: &SweepResults, seconds: u64, took: f64) -> ExitCode {
-    let worlds = swept.worlds;
+fn report(results: &SweepResults, seconds: u64, took: f64) -> ExitCode {
+    let worlds = results.worlds;
     println!(
         "{worlds} worlds of {seconds} s, {} events, {} units admitted, hash {:016x}",
-        swept.events, swept.units, swept.hash
+        results.events, results.units, results.hash
     );
-    for failed in swept.failed.iter().take(PRINTED_MAX) {
+    for failed in results.failed.iter().take(PRINTED_MAX) {
         println!("{}", summary(failed));
         print_findings(failed);
         println!("  again: leasehold-sim replay --seed {} --seconds {seconds}", failed.seed);
     }
-    println!("failed: {} of {worlds}", swept.failed.len());
+    println!("failed: {} of {worlds}", results.failed.len());
     for state in State::ALL {
-        println!("reached in {:>5} worlds: {state}", swept.reached.times(state));
+        println!("reached in {:>5} worlds: {state}", results.reached.times(state));
     }
     eprintln!("took {took:.1} s: {:.1} worlds a second", count(worlds) / took.max(0.001));
-    let missed = swept.missed();
+    let missed = results.missed();
     if !missed.is_empty() {
         println!("no result: {} states were visited by no world", missed.len());
     }
-    code(swept.failed.is_empty() && missed.is_empty())
+    code(results.failed.is_empty() && missed.is_empty())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a figure to be read")]
@@ -280,11 +280,11 @@ fn planted(seeds: u64, from: u64, only: &[String], first: bool, seconds: u64) ->
     /// Enough for the shortest counterexample to each wrong version of the standing lease and of transfers.
     const MODEL_DEPTH: usize = 5;
 
-    let behind: Vec<&str> = write_behind::Bug::ALL.iter().map(|bug| bug.name()).collect();
+    let write_behind_bugs: Vec<&str> = write_behind::Bug::ALL.iter().map(|bug| bug.name()).collect();
     let all = Bug::ALL
         .into_iter()
         .map(Bug::name)
-        .chain(behind.iter().copied())
+        .chain(write_behind_bugs.iter().copied())
         .chain(ShareBug::ALL.iter().map(|bug| bug.name()));
     let bugs: Vec<&str> =
         if only.is_empty() { all.collect() } else { only.iter().map(String::as_str).collect() };
@@ -316,19 +316,19 @@ fn planted(seeds: u64, from: u64, only: &[String], first: bool, seconds: u64) ->
             );
             continue;
         }
-        let swept = sweep(from, seeds, seconds, cores(), first);
-        let by_model = behind.contains(&bug) && explore(MODEL_DEPTH).counterexample.is_some();
-        caught_all &= !swept.failed.is_empty() && (by_model || !behind.contains(&bug));
+        let results = sweep(from, seeds, seconds, cores(), first);
+        let by_model = write_behind_bugs.contains(&bug) && explore(MODEL_DEPTH).counterexample.is_some();
+        caught_all &= !results.failed.is_empty() && (by_model || !write_behind_bugs.contains(&bug));
         let mut by = std::collections::BTreeMap::<&str, u64>::new();
-        for failed in &swept.failed {
+        for failed in &results.failed {
             let names: std::collections::BTreeSet<&str> =
                 failed.findings.iter().map(|f| f.invariant).collect();
             names.into_iter().for_each(|name| *by.entry(name).or_default() += 1);
         }
         let by = by.into_iter().map(|(name, times)| format!("{name} ({times})"));
         let by: Vec<String> = by.chain(by_model.then(|| "the exhaustive model".to_owned())).collect();
-        let seed = swept.failed.first().map_or("-".to_owned(), |failed| failed.seed.to_string());
-        println!("| {bug} | {} of {} | {seed} | {} |", swept.failed.len(), swept.worlds, by.join(", "));
+        let seed = results.failed.first().map_or("-".to_owned(), |failed| failed.seed.to_string());
+        println!("| {bug} | {} of {} | {seed} | {} |", results.failed.len(), results.worlds, by.join(", "));
     }
     Ok(code(caught_all))
 }

@@ -10,11 +10,9 @@ use crate::rng::Rng;
 /// A network endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Endpoint {
-    /// A node.
     Node(usize),
     /// A sidecar.
     Edge(usize),
-    /// A client.
     Client(usize),
 }
 

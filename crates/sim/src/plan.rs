@@ -120,7 +120,6 @@ pub(crate) struct Plan {
     pub(crate) shares: Option<ShareMap>,
     /// The number of rule sets.
     pub(crate) rule_sets: usize,
-    /// Kinds of faults.
     pub(crate) fault_kinds: BTreeSet<FaultKind>,
     /// A snapshot is taken every so many entries.
     pub(crate) snapshot_every: u64,
@@ -164,7 +163,7 @@ impl Plan {
         keys.splice(..0, (0..WRITE_BEHIND_KEYS).map(|_| write_behind_key_plan(rule_sets, &mut rng)));
         keys.insert(keys.len() - 1, legal_key_plan(rule_sets, &mut Rng::new(!seed)));
         let end_at = seconds * SECOND;
-        let calm = (seconds / 6).max(8) * SECOND;
+        let steady_phase = (seconds / 6).max(8) * SECOND;
         Self {
             seed,
             nodes: if rng.per_mille(200) { 5 } else { 3 },
@@ -187,8 +186,8 @@ impl Plan {
                 items_max: 16,
                 leases_max: *rng.pick(&[40, 1_000]),
             },
-            heal_at: end_at.saturating_sub(calm + 12 * SECOND),
-            recovered_at: end_at.saturating_sub(calm + 3 * SECOND),
+            heal_at: end_at.saturating_sub(steady_phase + 12 * SECOND),
+            recovered_at: end_at.saturating_sub(steady_phase + 3 * SECOND),
             quiet_at: end_at.saturating_sub(3 * SECOND),
             end_at,
         }
@@ -224,12 +223,12 @@ fn indices(keys: &[KeyPlan]) -> BTreeMap<u64, usize> {
 }
 
 fn fault_kinds(rng: &mut Rng) -> BTreeSet<FaultKind> {
-    let often = match rng.below(16) {
+    let enabled_per_mille = match rng.below(16) {
         0 => 0,
         1 => 1_000,
         _ => rng.within(200, 700),
     };
-    FaultKind::ALL.into_iter().filter(|_| rng.per_mille(often)).collect()
+    FaultKind::ALL.into_iter().filter(|_| rng.per_mille(enabled_per_mille)).collect()
 }
 
 fn key_plan(index: u64, probe: bool, rule_sets: usize, rng: &mut Rng) -> KeyPlan {

@@ -18,9 +18,9 @@ use leasehold_shard::{
 
 pub use crate::renamed::in_standing_model::*;
 
-/// The limit is this many tokens per second, of which [`AHEAD`] may be uncommitted.
+/// The limit is this many tokens per second, of which [`ALLOWANCE`] may be uncommitted.
 const CAPACITY: u64 = 20;
-const AHEAD: u64 = 2;
+const ALLOWANCE: u64 = 2;
 const SECOND: u64 = 1_000_000_000;
 /// Two steps outlast a standing lease, and one crosses the end of the first window.
 const WAIT: Nanos = Nanos::from_millis(170);
@@ -78,30 +78,30 @@ pub fn explore(depth: usize) -> SearchResults {
         Algorithm::SlidingLog,
         Algorithm::SlidingCounter,
     ];
-    let mut explored = SearchResults::default();
+    let mut results = SearchResults::default();
     for algorithm in algorithms {
         let limit = Limit::new(algorithm, CAPACITY, Nanos(SECOND)).expect("a valid limit");
         let limit = limit.with_commit_mode(CommitMode::WriteBehind);
         let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
-        search(&spec, &mut Vec::new(), depth, &mut explored);
+        search(&spec, &mut Vec::new(), depth, &mut results);
     }
-    explored
+    results
 }
 
-fn search(spec: &LimitSpec, steps: &mut Vec<Step>, depth: usize, explored: &mut SearchResults) {
+fn search(spec: &LimitSpec, steps: &mut Vec<Step>, depth: usize, results: &mut SearchResults) {
     let mut world = World::new(spec);
-    if explored.counterexample.is_some() || !steps.iter().all(|&step| world.step(step)) {
+    if results.counterexample.is_some() || !steps.iter().all(|&step| world.step(step)) {
         return;
     }
-    explored.sequences += 1;
-    world.drain_and_settle();
+    results.sequences += 1;
+    world.drain_and_commit();
     if exceeds(spec.limit.algorithm(), &mut world.admitted) {
-        explored.counterexample =
+        results.counterexample =
             Some(format!("{}: {steps:?} admits {:?}", spec.limit.algorithm().name(), world.admitted));
     }
     for step in STEPS.into_iter().filter(|_| depth > 0) {
         steps.push(step);
-        search(spec, steps, depth - 1, explored);
+        search(spec, steps, depth - 1, results);
         steps.pop();
     }
 }
@@ -150,19 +150,19 @@ impl<'a> World<'a> {
     /// Returns whether the step is possible.
     fn step(&mut self, step: Step) -> bool {
         match step {
-            Step::Check => self.submit(KEY, acquire(KEY, TokenRequest::exactly(AHEAD))),
+            Step::Check => self.submit(KEY, acquire(KEY, TokenRequest::exactly(ALLOWANCE))),
             Step::Drain => self.submit(KEY, acquire(KEY, TokenRequest { min: 1, max: CAPACITY })),
             Step::Lease => self.submit(KEY, lease()),
             Step::CheckDeposed => {
                 let Some(deposed) = &mut self.deposed else { return false };
                 let (limits, command) =
-                    (std::slice::from_ref(self.spec), acquire(KEY, TokenRequest::exactly(AHEAD)));
+                    (std::slice::from_ref(self.spec), acquire(KEY, TokenRequest::exactly(ALLOWANCE)));
                 let Some(reply) =
                     deposed.lead(self.now, |leader, replica| leader.answer(replica, limits, &command))
                 else {
                     return false;
                 };
-                self.note(KEY, &[reply]);
+                self.record_admissions(KEY, &[reply]);
             }
             Step::Propose if self.in_flight.is_some() => return false,
             Step::Propose => self.propose(),
@@ -172,7 +172,7 @@ impl<'a> World<'a> {
                 let replies = shard.apply_entry(&entry);
                 leader.applied(shard, FeatureLevels::SUPPORTED.max, replies, Nanos::ZERO);
                 for (key, replies) in leader.take_finished() {
-                    self.note(key, &replies.unwrap_or_default());
+                    self.record_admissions(key, &replies.unwrap_or_default());
                 }
             }
             Step::Wait => self.now = self.now.after(WAIT),
@@ -207,7 +207,7 @@ impl<'a> World<'a> {
         }
     }
 
-    fn drain_and_settle(&mut self) {
+    fn drain_and_commit(&mut self) {
         for step in [Step::Commit, Step::Drain, Step::Propose, Step::Commit, Step::CheckDeposed] {
             self.step(step);
         }
@@ -220,15 +220,16 @@ impl<'a> World<'a> {
             .current
             .lead(self.now, |leader, replica| leader.submit(replica, batch, Duration::MAX, || key));
         if let Submitted::Done(Ok(replies)) = submitted {
-            self.note(key, &replies);
+            self.record_admissions(key, &replies);
         }
     }
 
-    fn note(&mut self, key: Key, replies: &[Reply]) {
+    fn record_admissions(&mut self, key: Key, replies: &[Reply]) {
         match replies {
             [Reply::Acquired(acquired)] if key == KEY => {
                 self.admitted.push((acquired.at.0, acquired.decisions[0].granted))
             }
+            // `sync` is the tokens that were charged at once instead of being leased.
             [Reply::Leased(leased)] => self.admitted.push((leased.at.0, leased.granted + leased.sync)),
             _ => {}
         }
@@ -242,6 +243,7 @@ fn acquire(key: Key, ask: TokenRequest) -> Command {
     })
 }
 
+/// Asks to lease `want` tokens. `need` is 0, because no request is waiting.
 fn lease() -> Command {
     let (edge, rate, lifetime) = (EdgeId(1), MilliRate(1_000), Nanos::from_millis(250));
     let ask = LeaseRequest {

@@ -61,16 +61,16 @@ pub fn sweep(first: u64, count: u64, seconds: u64, threads: usize, stop_at_first
     });
     let mut outcomes = outcomes.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
     outcomes.sort_by_key(|outcome| outcome.seed);
-    let mut swept = SweepResults::default();
+    let mut results = SweepResults::default();
     for outcome in outcomes {
-        swept.worlds += 1;
-        swept.reached.add_world(&outcome.reached);
-        swept.events += outcome.events;
-        swept.units += outcome.units;
-        swept.hash = swept.hash.rotate_left(5) ^ outcome.hash;
+        results.worlds += 1;
+        results.reached.add_world(&outcome.reached);
+        results.events += outcome.events;
+        results.units += outcome.units;
+        results.hash = results.hash.rotate_left(5) ^ outcome.hash;
         if !outcome.findings.is_empty() {
-            swept.failed.push(outcome);
+            results.failed.push(outcome);
         }
     }
-    swept
+    results
 }

@@ -25,6 +25,7 @@ impl Traffic {
         let is_between_nodes = match message {
             Message::Ask { .. } => return self.from_sidecars += 1,
             Message::Route { request, .. } => !matches!(request, Request::Control(_)),
+            // Group 0 is the control group.
             Message::Log { group, raft_message: RaftMessage::Append { entries, .. } } => {
                 *group > 0 && !entries.is_empty()
             }

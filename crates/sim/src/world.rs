@@ -1,6 +1,8 @@
 //! One simulation: its nodes, sidecars and clients, and the loop that dispatches events to them.
 //!
 //! Invariant: the run is a function of the seed. Events for a suspended machine wait until it resumes.
+//!
+//! A `usize` named `group` is 0 for the control group, and n + 1 for shard n.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -141,6 +143,7 @@ impl World {
         }
         self.ctx.at(SECOND, Event::CreateCluster);
         if has_callers {
+            // The caller without request ids.
             self.ctx.at(2 * SECOND, Event::Anonymous { key: 0 });
         }
         self.ctx.at(5 * SECOND, Event::Fault);
@@ -227,6 +230,7 @@ impl World {
                         node.asked(edge, id, &ask, &spec, settled, ctx);
                     }
                     (Endpoint::Node(_), Message::Notice(notice)) => node.relay(notice, ctx),
+                    // The renewal of a refill lease.
                     (Endpoint::Node(from), Message::Confirm { version, sent }) => {
                         node.confirm(from, version, sent, ctx)
                     }
@@ -264,6 +268,7 @@ impl World {
         }
     }
 
+    /// Delivers an application's check to a sidecar, and schedules the next.
     fn arrive(&mut self, edge: usize, key: usize) {
         let ctx = &mut self.ctx;
         let rate = ctx.plan.keys[key].milli_rate;
@@ -281,7 +286,8 @@ impl World {
         }
     }
 
-    /// The caller changes sidecars now and then, which leaves leased tokens behind.
+    /// Sends a request of the *legal* caller, which stays within its limit. It changes sidecars now and then, which
+    /// leaves leased tokens behind.
     fn legal_request(&mut self, edge: usize, left: u64) {
         let ctx = &mut self.ctx;
         self.edges[edge].arrive(ctx.plan.legal_index(), 1, ctx);
@@ -292,6 +298,7 @@ impl World {
         }
     }
 
+    /// Requests the last counter at twice its rate until traffic stops (`quiet_at`), to measure throughput after recovery.
     fn probe(&mut self) {
         let ctx = &mut self.ctx;
         if ctx.now >= ctx.plan.quiet_at {
@@ -378,6 +385,7 @@ impl World {
         let keys: Vec<_> = self.ctx.plan.keys.iter().map(|key| key.key).collect();
         if let Endpoint::Edge(edge) = endpoint {
             let edge = &self.edges[edge];
+            // Whether a lease with unspent tokens expires during the suspend.
             if edge.holds_past(&keys, edge.boot(now), edge.boot(until)) {
                 self.ctx.checker.reached.note(State::ResumedPastExpiry);
             }
@@ -458,12 +466,12 @@ fn machine_of(event: &Event) -> Option<Endpoint> {
 
 fn clocks(ctx: &mut Ctx) -> Clocks {
     let boot = ctx.rng.within(1, 1_000_000) * SECOND;
-    let (rate, off) = if ctx.plan.has(FaultKind::Drift) {
+    let (rate, wall_offset) = if ctx.plan.has(FaultKind::Drift) {
         (i64::try_from(ctx.rng.below(2_001)).unwrap_or(0) - 1_000, ctx.rng.below(200 * MILLI))
     } else {
         (0, 0)
     };
-    Clocks::new(boot, rate, i64::try_from(off).unwrap_or(0))
+    Clocks::new(boot, rate, i64::try_from(wall_offset).unwrap_or(0))
 }
 
 fn member(node: usize, plan: &Plan) -> Member {

@@ -50,6 +50,7 @@ fn lost_entries(history: &History) -> Vec<Finding> {
         }
         applied
     };
+    // Retiring a region empties its shards' logs, which starts a new generation.
     let last = generation(history, u64::MAX);
     let ever = highest(&mut history.states.iter().filter(|state| generation(history, state.at) == last));
     let at_end = highest(&mut last_states(history).into_iter());

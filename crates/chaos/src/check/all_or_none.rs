@@ -7,7 +7,8 @@ use super::quota::{Quota, quotas};
 use crate::history::{History, KeySet, Name};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
-    let mut found = by_log(history);
+    let mut found = partly_charged(history);
+    // A quota is a counter that does not refill during the run. It is `shared` if its requests charge others too.
     let quotas = quotas(history);
     let together = quotas.iter().filter(|quota| !quota.leased && quota.shared);
     found.extend(together.clone().filter(|quota| quota.used > quota.charged_max).map(|quota| {
@@ -21,7 +22,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 }
 
 /// Finds requests that the owners recorded as charged to only some of their counters.
-fn by_log(history: &History) -> Vec<Finding> {
+fn partly_charged(history: &History) -> Vec<Finding> {
     let resolved = |call: &crate::history::Call| {
         let found = history.resolved.get(&call.id?)?;
         let keys = history.keys(call.keys);
@@ -50,11 +51,11 @@ fn unequal(history: &History, quotas: &[Quota]) -> Vec<Finding> {
     let last =
         history.calls.iter().filter(|call| call.cost > 0).map(|call| call.returned.unwrap_or(call.invoked));
     let quiet_from = last.max().unwrap_or(0);
-    let settled = quotas.iter().filter(|quota| quota.at >= quiet_from).collect::<Vec<_>>();
-    let pairs = settled
+    let peeked_last = quotas.iter().filter(|quota| quota.at >= quiet_from).collect::<Vec<_>>();
+    let pairs = peeked_last
         .iter()
         .enumerate()
-        .flat_map(|(index, one)| settled[index + 1..].iter().map(move |other| (one, other)));
+        .flat_map(|(index, one)| peeked_last[index + 1..].iter().map(move |other| (one, other)));
     pairs
         .filter(|(one, other)| requests.get(&one.key) == requests.get(&other.key) && one.used != other.used)
         .map(|(one, other)| {

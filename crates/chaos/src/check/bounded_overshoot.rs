@@ -2,6 +2,8 @@
 //!
 //! A bucket admits at most (1 + `max_overshoot`) × (burst + rate × length), a window its limit, and a cut-off sidecar its
 //! share of the fallback reserve. [`crate::kit::bound`] searches the intervals.
+//!
+//! A *span* is a period in which a counter's bound is constant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,10 +41,10 @@ pub(crate) fn peak_usage(history: &History) -> Vec<PeakUsage> {
             key,
             admitted: operations.iter().map(|operation| operation.cost).sum(),
             most_at_once: worst(&|span, operations| {
-                let nothing = Bound { burst: 0, ..span.bound };
-                worst_excess(operations, nothing).map_or(0, |excess| excess.beyond)
+                let refill_only = Bound { burst: 0, ..span.bound };
+                worst_excess(operations, refill_only).map_or(0, |excess| excess.beyond)
             }),
-            at_once_max: spans.iter().map(|span| burst_levels(span.bound)).max().unwrap_or(0),
+            at_once_max: spans.iter().map(|span| burst_with_overshoot(span.bound)).max().unwrap_or(0),
             overshoot: overshoot(history, key, &operations),
         }
     };
@@ -57,7 +59,7 @@ pub(crate) fn overshoot(history: &History, key: Name, operations: &[Operation]) 
     intervals.map(|excess| excess.beyond).chain(windows.map(|one| one.admitted - one.most)).max().unwrap_or(0)
 }
 
-fn burst_levels(bound: Bound) -> u64 {
+fn burst_with_overshoot(bound: Bound) -> u64 {
     let units = u128::from(bound.burst) * u128::from(1_000_000 + bound.over_ppm) / 1_000_000;
     u64::try_from(units).unwrap_or(u64::MAX)
 }
@@ -65,6 +67,7 @@ fn burst_levels(bound: Bound) -> u64 {
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
     for (key, operations) in charges(history) {
+        // Admissions outside and during a change of regions. In one, the old and the new counter both decide.
         let Groups { exact, changing } = groups(history, &operations);
         for span in spans(history, key) {
             let bound = Bound { burst: span.bound.burst.saturating_mul(2), ..span.bound };
@@ -91,6 +94,7 @@ fn finding(whose: &str, excess: Excess) -> Finding {
 }
 
 fn excess(operations: &[Operation], span: &Span) -> Option<Excess> {
+    // A sliding log has a tighter bound for intervals shorter than its period.
     let short = span.short.and_then(|(units, length)| worst_span(operations, units, length));
     short.or_else(|| worst_excess(operations, span.bound))
 }
@@ -104,7 +108,7 @@ fn within(operations: &[Operation], span: &Span) -> Vec<Operation> {
 /// Finds sidecars that admitted more than their share of the fallback reserve. Restarted ones are skipped, because they get
 /// a new share under the same name.
 fn shares(history: &History) -> Vec<Finding> {
-    let renewed: BTreeSet<&str> = history
+    let restarted: BTreeSet<&str> = history
         .faults
         .iter()
         .filter(|fault| ["kill", "replace", "restart"].iter().any(|word| fault.name.contains(word)))
@@ -113,9 +117,9 @@ fn shares(history: &History) -> Vec<Finding> {
     let mut by_edge: BTreeMap<(Name, Name), Vec<Operation>> = BTreeMap::new();
     for call in &history.calls {
         let (Some(Source::Fallback), Some(returned)) = (call.source, call.returned) else { continue };
-        let by_itself = super::charges::is_charged(call) && call.cost > 0;
+        let is_charge = super::charges::is_charged(call) && call.cost > 0;
         let [key] = history.keys(call.keys) else { continue };
-        if by_itself && !renewed.contains(history.text(call.endpoint)) {
+        if is_charge && !restarted.contains(history.text(call.endpoint)) {
             let operation = Operation { invoked: call.invoked, returned, cost: call.cost };
             by_edge.entry((*key, call.endpoint)).or_default().push(operation);
         }
@@ -142,7 +146,7 @@ fn share(limit: &Limit, clock_ppm: u64) -> Option<Bound> {
     let local = if limit.on_unavailable == OnUnavailable::Local { millionths(limit.local_share) } else { 0 };
     let ppm = local + millionths(limit.max_overshoot);
     let edges = limit.edges.filter(|edges| *edges > 0)?;
-    let at_once = spans_burst(limit);
+    let at_once = largest_burst(limit);
     let part = u128::from(at_once) * u128::from(ppm) / (u128::from(edges) * 1_000_000);
     Some(Bound {
         burst: u64::try_from(part).ok()?,
@@ -153,7 +157,7 @@ fn share(limit: &Limit, clock_ppm: u64) -> Option<Bound> {
     })
 }
 
-fn spans_burst(limit: &Limit) -> u64 {
+fn largest_burst(limit: &Limit) -> u64 {
     use crate::history::Algorithm::{
         FixedWindow, LeakyBucket, Shaper, SlidingCounter, SlidingLog, TokenBucket,
     };
@@ -293,8 +297,8 @@ mod tests {
             1,
             "shop/a=x from the fallback reserve of edge-1: 3 tokens",
         );
-        let renewed = shared().with(fault(3, "kill", "edge-1", FaultPhase::Once));
-        expect(&findings(&renewed.with_checks([alone(3)])), 0, "");
+        let restarted = shared().with(fault(3, "kill", "edge-1", FaultPhase::Once));
+        expect(&findings(&restarted.with_checks([alone(3)])), 0, "");
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
                 format!("{}: owners counted {} violations", state.node, lease_totals.violations),
             )
         });
+    // Quotas are the counters that do not refill during the run.
     let undercounted =
         quotas(history).into_iter().filter(|quota| quota.used < quota.admitted_before).map(|quota| {
             let (key, used, admitted) = (history.text(quota.key), quota.used, quota.admitted_before);

@@ -10,6 +10,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut first: BTreeMap<(usize, u32, u64), (&str, &str)> = BTreeMap::new();
     let mut found = Vec::new();
     for state in &history.states {
+        // Retiring a region empties its shards' logs, which starts a new generation.
         let Some(generation) = generation(history, state.at) else { continue };
         for shard in &state.shards {
             let Some(hash) = shard.hash.as_deref() else { continue };

@@ -6,7 +6,7 @@ use super::undershoot::undershoot;
 use crate::history::{BusyPeriods, History, Outcome, Thresholds};
 use crate::meter::RuleStats;
 
-/// The expectations that were not met, outside the `excused` periods.
+/// The expectations that were not met, outside the `excused` periods, in which the machine was overloaded.
 pub(super) fn unmet(history: &History, rules: &[RuleStats], excused: &BusyPeriods) -> Vec<String> {
     let expectations = &history.run.expectations;
     let stall = expectations.stall_max.as_ref().and_then(|(limit, most_ns)| {

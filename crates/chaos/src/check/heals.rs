@@ -36,6 +36,7 @@ pub(crate) struct Failover {
 /// The failover of every key that was requested just after a kill. The history does not say which keys the killed node
 /// owned, so the others appear with a time near zero.
 pub(crate) fn failovers(history: &History) -> Vec<Failover> {
+    // `owner`: the fault's target owned keys under load.
     let kills = history.faults.iter().filter(|fault| fault.owner && fault.phase != FaultPhase::End);
     let kills: Vec<u64> = kills.map(|kill| kill.at).collect();
     // This needs a steady load on each key. For other traffic, see `meter::outages`.
@@ -63,25 +64,25 @@ struct Tracker {
     /// The time until an owner decided a check again.
     after: Option<u64>,
     /// Whether a correct refusal can last long, as until the end of a window.
-    refusals_last: bool,
+    has_long_refusals: bool,
     /// Tokens that leases from before the kill may still hold.
     leased_before: u64,
     /// The latest response that spent from a lease.
-    spent_by: u64,
+    last_lease_spend: u64,
 }
 
 impl Tracker {
     fn new(history: &History, key: Name, kill: u64) -> Self {
-        // Outstanding tokens never exceed the capacity.
+        // Outstanding tokens never exceed the capacity. A span is a period in which the key's limit is constant.
         let so_far = spans(history, key).into_iter().filter(|span| span.from <= kill);
         let leased_before = so_far.map(|span| span.bound.burst).max().unwrap_or(u64::MAX);
         let refills_soon = |limit: &Limit| {
             matches!(limit.algorithm, Algorithm::TokenBucket | Algorithm::LeakyBucket)
                 && limit.period_ns <= limit.amount.saturating_mul(REQUEST_GAP_NS_MAX)
         };
-        let refusals_last =
+        let has_long_refusals =
             !history.rules.iter().filter_map(|rules| history.limit(key, rules)).all(refills_soon);
-        Self { until: kill, leased_before, refusals_last, ..Self::default() }
+        Self { until: kill, leased_before, has_long_refusals, ..Self::default() }
     }
 
     fn add(&mut self, call: &Call, kill: u64) {
@@ -90,7 +91,7 @@ impl Tracker {
         if !self.unserved || pause > REQUEST_GAP_NS_MAX {
             self.idle += pause;
         }
-        let justified = self.refusals_last && call.outcome == Outcome::OverLimit;
+        let justified = self.has_long_refusals && call.outcome == Outcome::OverLimit;
         self.unserved = call.degraded || !(call.outcome == Outcome::Allowed || justified);
         self.until = self.until.max(call.returned.unwrap_or(call.invoked));
         if let Some(shown) = self.shows_an_owner(call) {
@@ -105,8 +106,9 @@ impl Tracker {
         let returned = call.returned.filter(|_| !call.degraded)?;
         if (call.source, call.outcome) == (Some(Source::Lease), Outcome::Allowed) {
             let left = self.leased_before.checked_sub(call.cost);
-            (self.leased_before, self.spent_by) = (left.unwrap_or(0), self.spent_by.max(returned));
-            return left.is_none().then_some(self.spent_by);
+            (self.leased_before, self.last_lease_spend) =
+                (left.unwrap_or(0), self.last_lease_spend.max(returned));
+            return left.is_none().then_some(self.last_lease_spend);
         }
         let decided = matches!(call.outcome, Outcome::Allowed | Outcome::OverLimit);
         (decided && call.source == Some(Source::Owner)).then_some(returned)
@@ -162,7 +164,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     findings_without(history, &BusyPeriods::NONE)
 }
 
-/// The findings that remain if the `excused` periods do not count.
+/// The findings that remain if the `excused` periods, in which the machine was overloaded, do not count.
 pub(super) fn findings_without(history: &History, excused: &BusyPeriods) -> Vec<Finding> {
     let mut failovers = failovers(history);
     for Failover { at, after, waited, .. } in &mut failovers {
@@ -279,6 +281,7 @@ fn steady<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, 
     let end = history.began(PhaseName::End).unwrap_or_else(|| history.end());
     let mut calls: Vec<&Call> =
         history.waited_for().filter(|call| (steady..end).contains(&call.invoked)).collect();
+    // An admission from the rule's `max_overshoot` says nothing about the owner.
     calls.retain(|call| !(call.from_overshoot || (call.is_undecided() && excused.affects(call))));
     calls.sort_by_key(|call| call.returned.unwrap_or(call.invoked));
     let mut keys: BTreeMap<&str, Availability> = BTreeMap::new();
@@ -384,8 +387,8 @@ mod tests {
     #[test]
     fn a_refusal_by_the_new_owner_is_a_decision_and_a_lease_is_none() {
         let refused = Check { returned: Some(2 * SECOND), ..over_limit(SECOND, 1) };
-        let lease_totals = Check { source: Some(Source::Lease), ..granted_after(MS) };
-        let history = history().with(killed(SECOND)).with_checks([lease_totals, refused]);
+        let from_lease = Check { source: Some(Source::Lease), ..granted_after(MS) };
+        let history = history().with(killed(SECOND)).with_checks([from_lease, refused]);
         let after: Vec<_> = failovers(&history).iter().map(|failover| failover.after).collect();
         assert_eq!(after, [Some(SECOND)]);
     }

@@ -9,7 +9,7 @@ use crate::history::{Call, History, Name, Outcome};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = differing(history);
-    // `all_or_none` checks the counters that share a request with others.
+    // Quotas are the counters that do not refill during the run. `all_or_none` checks those that share a request with others.
     let alone = quotas(history).into_iter().filter(|quota| !quota.leased && !quota.shared);
     found.extend(alone.filter(|quota| quota.used > quota.charged_max).map(|quota| {
         let (key, used, most) = (history.text(quota.key), quota.used, quota.charged_max);

@@ -50,8 +50,8 @@ mod tests {
         let still = allowed(11 * SECOND, 1);
         let elsewhere = Check { endpoint: "node-2".to_owned(), ..allowed(15 * SECOND, 1) };
         let across = Check { returned: Some(20 * SECOND), ..allowed(19 * SECOND, 1) };
-        let lease_totals = Check { source: Some(Source::Lease), ..allowed(13 * SECOND, 1) };
-        expect(&findings(&cut_off().with_checks([still, elsewhere, across, lease_totals])), 0, "");
+        let from_lease = Check { source: Some(Source::Lease), ..allowed(13 * SECOND, 1) };
+        expect(&findings(&cut_off().with_checks([still, elsewhere, across, from_lease])), 0, "");
         expect(&findings(&cut_off().with_checks([allowed(13 * SECOND, 1)])), 1, "node-1 granted as owner");
     }
 }

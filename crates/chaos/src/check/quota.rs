@@ -40,13 +40,14 @@ pub(super) fn quotas(history: &History) -> Vec<Quota> {
             operations.iter().filter(|operation| wanted(operation)).map(|operation| operation.cost).sum()
         };
         let on_key = || history.calls.iter().filter(|call| history.keys(call.keys).contains(key));
-        let open: u64 = on_key().filter(|call| is_charge_unknown(history, call)).map(|call| call.cost).sum();
+        let maybe_charged: u64 =
+            on_key().filter(|call| is_charge_unknown(history, call)).map(|call| call.cost).sum();
         Some(Quota {
             key: *key,
             at: peek.invoked,
             used: units_max.saturating_sub(peek.remaining),
             admitted_before: units(&|operation| operation.returned <= peek.invoked),
-            charged_max: units(&|operation| operation.invoked <= peek.returned).saturating_add(open),
+            charged_max: units(&|operation| operation.invoked <= peek.returned).saturating_add(maybe_charged),
             leased: limit.leased,
             shared: on_key().any(|call| history.keys(call.keys).len() > 1),
         })
@@ -81,7 +82,7 @@ fn peeks(history: &History) -> BTreeMap<Name, Peek> {
 /// A counter's limit and capacity, if it does not refill during the run.
 fn unrefilled(history: &History, key: Name) -> Option<(&Limit, u64)> {
     let limit = history.limit(key, history.rules.first()?)?;
-    let whole = limit.on_unavailable != OnUnavailable::Local && limit.max_overshoot <= 0.0;
+    let has_no_reserve = limit.on_unavailable != OnUnavailable::Local && limit.max_overshoot <= 0.0;
     let (refill, units) = match limit.algorithm {
         Algorithm::TokenBucket | Algorithm::LeakyBucket => {
             (u128::from(limit.amount) * u128::from(history.end()), limit.burst)
@@ -91,8 +92,9 @@ fn unrefilled(history: &History, key: Name) -> Option<(&Limit, u64)> {
         // A window may end at any time, and a shaper reports queue positions instead of usage.
         Algorithm::FixedWindow | Algorithm::SlidingCounter | Algorithm::Shaper => return None,
     };
-    let still = refill < u128::from(limit.period_ns);
-    (whole && still && retirements(history, u64::MAX) == 0 && spans(history, key).len() == 1)
+    let never_refills = refill < u128::from(limit.period_ns);
+    // Retiring a region loses usage, and a second span means that the rule changed.
+    (has_no_reserve && never_refills && retirements(history, u64::MAX) == 0 && spans(history, key).len() == 1)
         .then_some((limit, units))
 }
 

@@ -72,14 +72,18 @@ pub(crate) fn missed(history: &History) -> Vec<String> {
     let reached = reached(history);
     let missed = history.run.must_reach.iter().filter(|name| !reached.contains(*name)).cloned();
     let is_done = |name: &&String| history.faults.iter().any(|fault| fault.name == **name);
-    let undone = history.run.faults.iter().filter(|name| !is_done(name));
+    let not_injected = history.run.faults.iter().filter(|name| !is_done(name));
     let undecided = history.run.mode != Mode::Scenario
         && history.calls.iter().all(|call| call.is_undecided() || call.from_overshoot);
     let undecided = undecided.then(|| "a decision by a counter's owner".to_owned());
     let overloaded = super::heals::overloaded(history).map(|percent| {
         format!("a healthy start; {percent} % of the requests timed out before any fault, so lower --rate or raise --timeout")
     });
-    missed.chain(undone.map(|name| format!("fault {name}"))).chain(undecided).chain(overloaded).collect()
+    missed
+        .chain(not_injected.map(|name| format!("fault {name}")))
+        .chain(undecided)
+        .chain(overloaded)
+        .collect()
 }
 
 fn has_repeated_answer(history: &History) -> bool {
@@ -89,12 +93,12 @@ fn has_repeated_answer(history: &History) -> bool {
         .filter(|fault| fault.owner && fault.phase != FaultPhase::End)
         .map(|death| death.at)
         .collect();
-    let healing = history.began(PhaseName::Recovery).unwrap_or(u64::MAX);
+    let recovery_start = history.began(PhaseName::Recovery).unwrap_or(u64::MAX);
     let mut first: BTreeMap<Name, u64> = BTreeMap::new();
     history.calls.iter().filter(|call| is_charged(call)).any(|call| {
         let (Some(id), Some(returned)) = (call.id, call.returned) else { return false };
         let answered = *first.entry(id).or_insert(returned);
-        call.invoked < healing && deaths.iter().any(|death| (answered..call.invoked).contains(death))
+        call.invoked < recovery_start && deaths.iter().any(|death| (answered..call.invoked).contains(death))
     })
 }
 

@@ -33,9 +33,9 @@ pub(crate) fn undershoot(history: &History) -> (u64, u64) {
             continue;
         }
         let exact = exactly(limit, &calls);
-        let passed = calls.iter().filter(|call| call.outcome == Outcome::Allowed && !is_charged(call));
+        let failed_open = calls.iter().filter(|call| call.outcome == Outcome::Allowed && !is_charged(call));
         let charged = charged.get(&key).into_iter().flatten().map(|operation| operation.cost).sum::<u64>();
-        let admitted = charged + passed.map(|call| call.cost).sum::<u64>();
+        let admitted = charged + failed_open.map(|call| call.cost).sum::<u64>();
         exact_sum += exact;
         missing += exact.saturating_sub(admitted);
     }

@@ -19,6 +19,7 @@ pub(crate) const CLOCKS_APART_NS: u64 = 100_000_000;
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
     for (key, operations) in charges(history) {
+        // The admissions outside changes of regions.
         let exact = groups(history, &operations).exact;
         for Overfull { at, admitted, most } in exact.iter().flat_map(|group| overfull(history, key, group)) {
             let what = format!("{}: {admitted} tokens admitted in one window of {most}", history.text(key));

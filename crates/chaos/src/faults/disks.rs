@@ -147,6 +147,7 @@ pub(super) fn rejoin(world: &mut World, targets: &[Host]) -> io::Result<String> 
     Ok("its data is moved away, and it joins as a new node".to_owned())
 }
 
+/// The library that is preloaded into nodes to intercept their writes and syncs.
 fn shim(world: &World) -> io::Result<&Shim> {
     world.shim.as_ref().ok_or_else(|| io::Error::other("the run has no disk shim"))
 }

@@ -32,26 +32,26 @@ pub(super) async fn begin(
     let admin = world.cluster.admin_http(world.cluster.running().first().copied().unwrap_or(0));
     let put = admin.try_send(Method::PUT, "/v1/rules/flood", &[], Bytes::from(RULES));
     let put = tokio::time::timeout(Duration::from_secs(2), put).await;
-    let taken = matches!(put, Ok(Ok(reply)) if reply.status == 200);
-    if taken {
+    let has_rules = matches!(put, Ok(Ok(reply)) if reply.status == 200);
+    if has_rules {
         record.reached(FLOOD_HAS_RULES, String::new());
     }
     let rate = spec.rate.map_or(1, |rate| rate.sample_integer(rng)).max(1);
     let between = Duration::from_secs(1) * SENDERS / u32::try_from(rate).unwrap_or(u32::MAX);
-    let (endpoints, session): (_, u32) = (world.cluster.all_clients(), rng.random());
+    let (endpoints, key_prefix): (_, u32) = (world.cluster.all_clients(), rng.random());
     let flood = tokio::spawn(async move {
         let mut senders = JoinSet::new();
         for sender in 0..SENDERS {
-            let https: Vec<Http> = endpoints.iter().map(|endpoint| Http::new(*endpoint)).collect();
+            let clients: Vec<Http> = endpoints.iter().map(|endpoint| Http::new(*endpoint)).collect();
             senders.spawn(async move {
                 let mut ticks = tokio::time::interval(between);
                 ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
                 for number in 0_usize.. {
                     ticks.tick().await;
-                    let key = format!("{session:x}-{sender}-{number}");
+                    let key = format!("{key_prefix:x}-{sender}-{number}");
                     let body = json!({ "domain": "flood", "attributes": { "each": key } });
                     let header = [("content-type", "application/json")];
-                    let http = &https[number % https.len()];
+                    let http = &clients[number % clients.len()];
                     let request =
                         http.try_send(Method::POST, "/v1/check", &header, Bytes::from(body.to_string()));
                     let _ = tokio::time::timeout(Duration::from_secs(2), request).await;
@@ -60,7 +60,10 @@ pub(super) async fn begin(
         }
         tokio::time::sleep(length).await;
     });
-    (format!("{rate} new keys per second in a separate domain; rules applied: {taken}"), flood.abort_handle())
+    (
+        format!("{rate} new keys per second in a separate domain; rules applied: {has_rules}"),
+        flood.abort_handle(),
+    )
 }
 
 pub(super) const fn end() -> String {

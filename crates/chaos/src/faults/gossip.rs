@@ -49,8 +49,8 @@ pub(super) fn begin(
 /// Returns false if there is no node to send to.
 async fn send_one(socket: &UdpSocket, forger: &Forger, endpoints: &[SocketAddr], rng: &mut SmallRng) -> bool {
     let Some(endpoint) = endpoints.choose(rng) else { return false };
-    let kept = forger.kept();
-    match (rng.random_range(0..3), kept.choose(rng)) {
+    let captured = forger.kept();
+    match (rng.random_range(0..3), captured.choose(rng)) {
         (0, Some(packet)) => forger.inject(packet).await,
         (1, Some(packet)) => forger.inject(&forge(packet, rng)).await,
         _ => {

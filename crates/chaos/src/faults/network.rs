@@ -32,6 +32,7 @@ pub(super) fn cut(world: &World, targets: &[Host], one_way: Option<OneWay>) -> S
     .to_owned()
 }
 
+/// Ends all partitions.
 pub(super) fn join(world: &World) -> String {
     let note = lost(world);
     world.net.join_all(world.peers());

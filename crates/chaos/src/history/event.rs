@@ -12,6 +12,7 @@ pub(crate) enum Event {
     Run(Run),
     Rules(Rules),
     Check(Check),
+    /// An outcome that was looked up afterwards.
     Log(Resolved),
     Fault(Fault),
     State(State),

@@ -2,6 +2,8 @@
 //!
 //! Configurations and data are in a temporary folder that is removed with the cluster. A failed test prints each node's
 //! output, including that from before restarts.
+//!
+//! A node's *seat* is its [`ProcessSetup`]: its addresses and launch settings.
 
 mod node;
 mod status;

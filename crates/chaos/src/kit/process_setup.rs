@@ -67,6 +67,6 @@ impl ProcessSetup {
 /// The YAML fields of a listener without TLS. A non-loopback address needs `plaintext: true`.
 #[must_use]
 pub fn listen(address: SocketAddr) -> String {
-    let word = if address.ip().is_loopback() { "" } else { ", plaintext: true" };
-    format!("listen: '{address}'{word}")
+    let plaintext = if address.ip().is_loopback() { "" } else { ", plaintext: true" };
+    format!("listen: '{address}'{plaintext}")
 }

@@ -34,8 +34,9 @@ pub(super) fn false_denials(
         calls.iter().copied().filter(|call| call.id.is_none_or(|id| ids.insert(id))).collect();
     let is_charge = |call: &&Call| matches!(call.outcome, Outcome::Allowed | Outcome::Unknown);
     let mut charges: Vec<&Call> = calls.iter().copied().filter(is_charge).collect();
-    charges.sort_by_key(|call| charged_by(call));
-    let (sent, settled) = (Costs::by(&charges, |call| call.invoked), Costs::by(&charges, charged_by));
+    charges.sort_by_key(|call| latest_charge_time(call));
+    // Running totals of the costs over time.
+    let (sent, charged) = (Costs::by(&charges, |call| call.invoked), Costs::by(&charges, latest_charge_time));
     let mut charges = charges.into_iter().peekable();
     let mut usage = Usage::new(limit, history.run.began_unix_ns);
     let (mut found, mut locked_until) = (FalseDenials::default(), 0);
@@ -43,10 +44,10 @@ pub(super) fn false_denials(
         calls.iter().filter(|call| matches!(call.outcome, Outcome::OverLimit | Outcome::Unavailable))
     {
         let (from, to) = (denial.invoked, denial.returned.unwrap_or(denial.invoked));
-        while let Some(charge) = charges.next_if(|charge| charged_by(charge) < from) {
-            usage.charge(charged_by(charge), charge.cost);
+        while let Some(charge) = charges.next_if(|charge| latest_charge_time(charge) < from) {
+            usage.charge(latest_charge_time(charge), charge.cost);
         }
-        let in_flight = sent.before(to.saturating_add(1)) - settled.before(from);
+        let in_flight = sent.before(to.saturating_add(1)) - charged.before(from);
         let needed = if limit.post_paid { 1 } else { denial.cost };
         let fits = usage.at(from).saturating_add(in_flight).saturating_add(needed) <= usage.capacity;
         // If a request has several limits, any of them may have refused it.
@@ -65,7 +66,7 @@ pub(super) fn false_denials(
     found
 }
 
-fn charged_by(call: &Call) -> u64 {
+fn latest_charge_time(call: &Call) -> u64 {
     let late = if call.is_undecided() { LATE_CHARGE_NS } else { 0 };
     call.returned.unwrap_or(call.invoked).saturating_add(late)
 }
@@ -89,11 +90,11 @@ impl<'a> Usage<'a> {
     fn new(limit: &'a Limit, began_unix_ns: Option<u64>) -> Self {
         let reserve =
             if limit.on_unavailable == OnUnavailable::Local { millionths(limit.local_share) } else { 0 };
-        let owned = |tokens: u64| {
+        let less_reserve = |tokens: u64| {
             let tokens = u128::from(tokens) * u128::from(1_000_000_u64.saturating_sub(reserve)) / 1_000_000;
             u64::try_from(tokens).unwrap_or(u64::MAX)
         };
-        let (capacity, amount) = (owned(limit.capacity()), owned(limit.amount));
+        let (capacity, amount) = (less_reserve(limit.capacity()), less_reserve(limit.amount));
         Self { limit, began_unix_ns, capacity, amount, since: 0, level: (0, 0), entries: VecDeque::new() }
     }
 
@@ -122,7 +123,7 @@ impl<'a> Usage<'a> {
             self.drain(now);
             return u64::try_from(self.level.0.div_ceil(u128::from(period))).unwrap_or(u64::MAX);
         }
-        // How long ago the owner's current window can have begun at most.
+        // How long ago the owner's current window can have begun at most. `CLOCKS_APART_NS` bounds its clock's skew.
         let aligned = !self.limit.calendar || self.limit.window_grid_ns() == period;
         let began = self.began_unix_ns.filter(|_| aligned);
         let into_window =

@@ -33,7 +33,7 @@ const ENTERS_WITHIN: Duration = Duration::from_secs(10);
 const KEPT_MAX: usize = 512;
 
 /// Packets delayed at once. Further ones are dropped, as by a full queue.
-const HELD_MAX: usize = 20_000;
+const DELAYED_MAX: usize = 20_000;
 
 /// All processes use the same ports, because each has its own address.
 const CLIENTS: u16 = 7_600;
@@ -49,7 +49,7 @@ pub(crate) struct Switch {
     shared: Arc<Shared>,
     readers: JoinSet<()>,
     /// Each of these processes keeps a namespace alive.
-    holders: Vec<Process>,
+    namespace_keepers: Vec<Process>,
     seed: u64,
 }
 
@@ -57,7 +57,7 @@ struct Shared {
     ports: RwLock<BTreeMap<Ipv4Addr, Port>>,
     links: RwLock<BTreeMap<(Host, Host), LinkFaults>>,
     kept: Mutex<VecDeque<Vec<u8>>>,
-    held: tokio::sync::Semaphore,
+    delay_permits: tokio::sync::Semaphore,
     lost: AtomicU64,
 }
 
@@ -83,10 +83,10 @@ impl Switch {
             ports: RwLock::default(),
             links: RwLock::default(),
             kept: Mutex::default(),
-            held: tokio::sync::Semaphore::new(HELD_MAX),
+            delay_permits: tokio::sync::Semaphore::new(DELAYED_MAX),
             lost: AtomicU64::new(0),
         });
-        let mut switch = Self { shared, readers: JoinSet::new(), holders: Vec::new(), seed };
+        let mut switch = Self { shared, readers: JoinSet::new(), namespace_keepers: Vec::new(), seed };
         let device = device::create("lh0")?;
         run(Command::new("sh").args(["-c", &bring_up("lh0", TESTER)]))?;
         switch.plug(Host::Tester, TESTER, device);
@@ -99,21 +99,21 @@ impl Switch {
     /// When it can't be made.
     pub(crate) fn process_setup(&mut self, host: Host) -> io::Result<ProcessSetup> {
         let address = address(host);
-        let holder =
+        let keeper =
             Process::spawn("namespace", Command::new("unshare").args(["--net", "sleep", "infinity"]));
-        let namespace = format!("/proc/{}/ns/net", holder.id());
+        let namespace = format!("/proc/{}/ns/net", keeper.id());
         let own = fs::read_link("/proc/self/ns/net")?;
         let entered = || fs::read_link(&namespace).ok().filter(|theirs| *theirs != own);
         if Deadline::after(ENTERS_WITHIN).poll(entered).is_none() {
-            return Err(io::Error::other(format!("no namespace for {host:?}: {}", holder.printed())));
+            return Err(io::Error::other(format!("no namespace for {host:?}: {}", keeper.printed())));
         }
-        let name = format!("lh{}", self.holders.len() + 1);
+        let name = format!("lh{}", self.namespace_keepers.len() + 1);
         let device = device::create(&name)?;
-        run(Command::new("ip").args(["link", "set", &name, "netns", &holder.id().to_string()]))?;
+        run(Command::new("ip").args(["link", "set", &name, "netns", &keeper.id().to_string()]))?;
         let enter = format!("--net={namespace}");
         run(Command::new("nsenter").args([&enter, "sh", "-c", &bring_up(&name, address)]))?;
         self.plug(host, address, device);
-        self.holders.push(holder);
+        self.namespace_keepers.push(keeper);
         let at = |port| SocketAddr::from((address, port));
         Ok(ProcessSetup {
             clients: at(CLIENTS),
@@ -221,7 +221,7 @@ async fn read(shared: Arc<Shared>, from: Host, device: Arc<Tun>, mut rng: SmallR
             if wait.is_zero() {
                 let _ = to.device.send(packet).await;
             } else {
-                hold(Arc::clone(&shared), to.clone(), packet.to_owned(), wait);
+                deliver_later(Arc::clone(&shared), to.clone(), packet.to_owned(), wait);
             }
         }
     }
@@ -245,9 +245,9 @@ fn delays(link: LinkFaults, rng: &mut SmallRng) -> Vec<Duration> {
 }
 
 /// Delivers a packet after `wait`.
-fn hold(shared: Arc<Shared>, to: Port, packet: Vec<u8>, wait: Duration) {
+fn deliver_later(shared: Arc<Shared>, to: Port, packet: Vec<u8>, wait: Duration) {
     tokio::spawn(async move {
-        let Ok(_held) = shared.held.try_acquire() else { return };
+        let Ok(_permit) = shared.delay_permits.try_acquire() else { return };
         tokio::time::sleep(wait).await;
         let _ = to.device.send(&packet).await;
     });

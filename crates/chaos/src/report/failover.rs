@@ -8,11 +8,12 @@ use crate::history::History;
 
 const SIZE: (f64, f64) = (640.0, 300.0);
 /// The width of the longest label.
-const ROOM: f64 = 180.0;
+const LABEL_WIDTH: f64 = 180.0;
 const MS: u64 = 1_000_000;
 
 /// Draws the distribution; `None` when no owner was killed.
 pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
+    // `never` counts the kills after which some key got no owner.
     let kills = measures.failovers.len() + measures.never;
     let slowest = *measures.failovers.last()?;
     let length = slowest.max(history.run.failover_max_ns).saturating_mul(11) / 10;
@@ -39,7 +40,7 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
         let (x, y) = (time.x(at), panel.y(share));
         put(&mut svg, format_args!("<circle class=\"s1\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\"/>"));
         // The area left of the curve is empty, so the label goes there if it fits.
-        let (side, x) = if x > ROOM { (" end", x - 10.0) } else { ("", x + 10.0) };
+        let (side, x) = if x > LABEL_WIDTH { (" end", x - 10.0) } else { ("", x + 10.0) };
         let (y, after) = (y + 14.0, duration(at));
         put(
             &mut svg,

@@ -16,6 +16,7 @@ const TOP: f64 = 74.0;
 const HEIGHT: f64 = 84.0;
 const GAP: f64 = 36.0;
 
+/// The CSS class and label of each series.
 const SERIES: [(&str, &str); 5] = [
     ("s2", "admitted"),
     ("s3", "denied"),

@@ -1,4 +1,6 @@
 //! Plots a run over time: faults, usage against the bound, decision sources and latency.
+//!
+//! `s1` to `s5` and `l1` to `l4` are the CSS classes of series and their lines. `as_length` converts to `f64`.
 
 use crate::kit::bound::burst_levels;
 use leasehold_plot::{begin, escape, finish, put};
@@ -161,6 +163,7 @@ fn fullness(history: &History, time: Time, top: f64) -> Plot {
     let bins = Bins::of(time, POINT);
     let mut fullest = vec![0.0_f64; bins.count];
     for (key, operations) in charges(history) {
+        // A span is a period with a constant bound. A burst level is the tokens admitted beyond the refill.
         for span in spans(history, key) {
             let inside = operations.iter().filter(|op| span.from <= op.invoked && op.returned <= span.to);
             let most = as_length(span.bound.burst) * (1.0 + as_length(span.bound.over_ppm) / 1e6);
@@ -214,15 +217,15 @@ pub(super) fn stacked(
     for (call, index) in calls {
         counts[bins.bin(call.returned.unwrap_or(call.invoked))][*index] += 1;
     }
-    let a_second = |count: u64| as_length(count) * 1e9 / as_length(bins.length);
-    let max = counts.iter().map(|bar| a_second(bar.iter().sum())).fold(1.0, f64::max);
+    let per_second = |count: u64| as_length(count) * 1e9 / as_length(bins.length);
+    let max = counts.iter().map(|bar| per_second(bar.iter().sum())).fold(1.0, f64::max);
     let panel = Panel { time, top, height, scale: Scale::Linear(max * 1.05) };
     let mut svg = String::new();
     for (bin, bar) in counts.iter().enumerate() {
         let (x, mut below) = (time.x(bins.begin(bin)), 0);
         let width = (time.x(bins.begin(bin + 1)) - x - 1.0).max(1.0);
         for ((class, _), count) in series.iter().zip(bar).filter(|(_, count)| **count > 0) {
-            let (y, foot) = (panel.y(a_second(below + count)), panel.y(a_second(below)));
+            let (y, foot) = (panel.y(per_second(below + count)), panel.y(per_second(below)));
             let size = format!("x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{:.1}\"", foot - y);
             put(&mut svg, format_args!("<rect class=\"{class}\" {size}/>"));
             below += count;

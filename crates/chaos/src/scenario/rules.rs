@@ -25,6 +25,7 @@ pub(crate) struct LimitSpec {
     #[serde(default)]
     pub(crate) max_overshoot: f64,
     pub(crate) local_share: Option<f64>,
+    /// The number of shares into which the fallback reserve is divided.
     pub(crate) edges: Option<u64>,
     /// False: `lease: never`.
     #[serde(default = "yes")]

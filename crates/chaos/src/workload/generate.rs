@@ -76,12 +76,12 @@ impl Workload {
             if at >= length || self.count() >= REQUESTS_MAX {
                 break;
             }
-            let (turn, index) = ((number / count) as usize, (number % count) as usize);
+            let (round, index) = ((number / count) as usize, (number % count) as usize);
             let stream = &mut streams[index];
             let (attributes, cost) = match &stream.overridden {
-                _ if turn % 2 == 0 => (stream.hot.clone(), costs[index]),
-                Some(overridden) if turn % OVERRIDE_ONE_IN == 1 => (overridden.clone(), 1),
-                Some(_) | None => (self.next_caller(stream, turn / 2 % CALLERS, &mut random), 1),
+                _ if round % 2 == 0 => (stream.hot.clone(), costs[index]),
+                Some(overridden) if round % OVERRIDE_ONE_IN == 1 => (overridden.clone(), 1),
+                Some(_) | None => (self.next_caller(stream, round / 2 % CALLERS, &mut random), 1),
             };
             self.add(at, &stream.rule.domain, &[attributes], cost);
         }

@@ -25,7 +25,7 @@ pub(super) fn attributes(rule: &Rule, values: &[Box<[u8]>], random: &mut SmallRn
         for dimension in &rule.per {
             let condition = rule.when.iter().find(|condition| condition.attribute == dimension.attribute);
             let value = condition.map_or_else(|| "*".to_owned(), |one| of_pattern(&one.pattern, random));
-            attributes.push((dimension.attribute.to_string(), value.replace('*', &token(random))));
+            attributes.push((dimension.attribute.to_string(), value.replace('*', &random_word(random))));
         }
         return attributes;
     }
@@ -49,12 +49,12 @@ pub(super) fn attributes(rule: &Rule, values: &[Box<[u8]>], random: &mut SmallRn
 pub(super) fn fill(attributes: &mut Attributes, name: &str, random: &mut SmallRng) {
     if attributes.iter().all(|(given, _)| given != name) {
         let is_address = ["ip", "addr", "address"].iter().any(|ending| name.to_lowercase().ends_with(ending));
-        let value = if is_address { address(BENCHMARK_NETWORK, random) } else { token(random) };
+        let value = if is_address { address(BENCHMARK_NETWORK, random) } else { random_word(random) };
         attributes.push((name.to_owned(), value));
     }
 }
 
-fn token(random: &mut SmallRng) -> String {
+fn random_word(random: &mut SmallRng) -> String {
     format!("chaos{:08x}", random.random::<u32>())
 }
 
@@ -78,7 +78,7 @@ fn address((network, prefix): (IpAddr, u8), random: &mut SmallRng) -> String {
 fn of_pattern(pattern: &Pattern, random: &mut SmallRng) -> String {
     match pattern {
         Pattern::Exact(value) => Some(text(value)),
-        Pattern::Prefix(prefix) => Some(text(prefix) + &token(random)),
+        Pattern::Prefix(prefix) => Some(text(prefix) + &random_word(random)),
         Pattern::OneOf(patterns) => patterns.choose(random).map(|one| of_pattern(one, random)),
         Pattern::Cidr(networks) => {
             networks.choose(random).map(|one| address((one.network(), one.prefix_len()), random))
@@ -99,7 +99,7 @@ fn of_predicate(predicate: &Predicate, random: &mut SmallRng) -> String {
     let mut value = predicate.example().unwrap_or_default();
     for at in (0..value.len()).rev() {
         if matches!(value[at], b'1' | b'x') {
-            let varied = [&value[..at], token(random).as_bytes(), &value[at + 1..]].concat();
+            let varied = [&value[..at], random_word(random).as_bytes(), &value[at + 1..]].concat();
             if predicate.matches(&varied) {
                 value = varied;
             }

@@ -140,6 +140,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         return finish(args, &runs, format);
     }
     let on_loopback = args.cluster.loopback || args.endpoints.are_given();
+    // Runs this program again as an isolated child. Only that child gets `None`, and continues.
     if let Some(code) = leasehold_chaos::enter(on_loopback).context("cannot start the harness")? {
         return Ok(Outcome::Exit(code));
     }

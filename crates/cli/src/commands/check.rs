@@ -236,6 +236,7 @@ fn row(matched: &pb::MatchedRule) -> Vec<String> {
             [matched.remaining.to_string(), retry(matched), duration_text(matched.reset_after.as_ref())]
         }
         pb::Outcome::Unavailable => ["unavailable".to_owned(), "-".to_owned(), "-".to_owned()],
+        // The request lacks an attribute of the rule's key.
         pb::Outcome::Unidentified => ["no attribute".to_owned(), "-".to_owned(), "-".to_owned()],
         pb::Outcome::Unspecified => ["-".to_owned(), "-".to_owned(), "-".to_owned()],
     });

@@ -99,6 +99,7 @@ pub(super) fn from_text(
 
 /// Detects the kind of a configuration from its fields.
 fn kind_of(text: &str) -> Kind {
+    // Only the top-level field names are needed.
     let fields: serde_json::Map<String, Value> = leasehold_service::config::read::locations(text);
     // A file with a syntax error has no fields, so its lines decide.
     let begins_line = |field: &str| text.lines().any(|line| line.split(':').next() == Some(field));

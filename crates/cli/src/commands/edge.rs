@@ -104,6 +104,7 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     let name = config.name.clone();
     let origin = Origin { service: "leasehold-edge", instance: &name };
     let traces = logging::init_traced(&config.log, &config.traces, origin).map_err(Failure::usage)?;
+    // Raises the limit on open files.
     descriptors::raise(descriptors::needed(config.intake.connections_max, false));
     let mut options = StartOptions::default();
     options.connection_age_max = args.max_connection_age;

@@ -109,11 +109,11 @@ fn as_text(response: &pb::TopKeysResponse, show_values: bool) -> String {
             share(key),
         ]
     });
-    let unlisted = response.keys.iter().map(|key| key.unlisted_max).max().unwrap_or_default();
+    let untracked_max = response.keys.iter().map(|key| key.unlisted_max).max().unwrap_or_default();
     format!(
         "{}{sampling}\nrequests are estimates, ± error (95 %); an untracked key had {} at most\n{missing}",
         table(&columns, rows),
-        count(unlisted)
+        count(untracked_max)
     )
 }
 

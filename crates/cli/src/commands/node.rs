@@ -57,10 +57,12 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     let mut options = StartOptions::default();
     options.connection_age_max = args.max_connection_age;
     if args.follow_rules {
+        // `Tree` reads a folder with its subfolders.
         (options.follow_rules, options.rule_source) = (true, RuleSource::Tree);
     }
     with_telemetry(config, |config| {
         let start = async { Node::start_with(config, options).await.map_err(start_failure) };
+        // `left` completes when the node has been decommissioned.
         until_stopped_or(start, Node::left, Node::drain)
     })
 }
@@ -73,6 +75,7 @@ pub(super) fn with_telemetry(
     let instance = config.cluster.as_ref().and_then(|cluster| cluster.node.clone()).unwrap_or_default();
     let origin = Origin { service: "leasehold-node", instance: &instance };
     let traces = logging::init_traced(&config.log, &config.traces, origin).map_err(Failure::usage)?;
+    // Raises the limit on open files.
     descriptors::raise(descriptors::needed(config.intake.connections_max, config.cluster.is_some()));
     let outcome = serve(config);
     if let Some(traces) = traces {
@@ -109,11 +112,11 @@ pub(super) fn serve(config: Config, started: impl FnMut(&Node)) -> Result<Outcom
         nodes.iter().for_each(started);
         Ok(nodes)
     };
-    let left = async |nodes: &Vec<Node>| match nodes.as_slice() {
+    let decommissioned = async |nodes: &Vec<Node>| match nodes.as_slice() {
         [node] => node.left().await,
         _ => std::future::pending().await,
     };
-    until_stopped_or(start, left, drain)
+    until_stopped_or(start, decommissioned, drain)
 }
 
 pub(super) async fn start(planned: Vec<Planned>) -> Result<Vec<Node>, Failure> {

@@ -48,6 +48,7 @@ pub(crate) struct Args {
 /// What decides the requests.
 enum Server {
     Node(Box<Node>),
+    /// A stateless process that counts in a cluster through a sidecar, not a Raft replica.
     Replica(Box<Replica>),
 }
 
@@ -65,11 +66,11 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     let settings = Settings::read(variables).map_err(Failure::usage)?;
     node::with_telemetry(config(args, &settings)?, |config| {
         settings.warn_of_ignored();
-        let left = async |running: &Running| match &*running.server {
+        let decommissioned = async |running: &Running| match &*running.server {
             Server::Node(node) => node.left().await,
             Server::Replica(_) => std::future::pending().await,
         };
-        until_stopped_or(Box::pin(start(args, config, &settings)), left, drain)
+        until_stopped_or(Box::pin(start(args, config, &settings)), decommissioned, drain)
     })
 }
 
@@ -129,6 +130,7 @@ async fn start_node(args: &Args, config: Config, settings: &Settings) -> Result<
     }
     let mut options = StartOptions::default();
     options.follow_rules = args.follow_rules;
+    // `Tree` reads a folder with its subfolders.
     options.rule_source = if settings.xds.is_some() { RuleSource::Pushed } else { RuleSource::Tree };
     let node = Node::start_with(config, options).await.map_err(node::start_failure)?;
     if is_standalone && settings.xds.is_none() && node.rules().domains.is_empty() {

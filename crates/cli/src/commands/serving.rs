@@ -53,6 +53,7 @@ pub(super) fn until_stopped_or<T>(
                 return Ok(Outcome::Done);
             }
         };
+        // The service manager's notification socket, as under systemd.
         let supervisor = Supervisor::find().map(Arc::new);
         if let Some(supervisor) = &supervisor {
             supervisor.ready();

@@ -1,4 +1,6 @@
 //! `leasehold simulate`: replays logs against rules, or events against one counter under one or all six algorithms.
+//!
+//! A *policy* is one limit's algorithm and parameters, and a [`Lane`] is its answers to all events.
 
 pub(super) mod logs;
 

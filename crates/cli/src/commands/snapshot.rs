@@ -109,6 +109,7 @@ fn not_restored(file: &Path, error: NotRestored) -> Failure {
         NotRestored::Restore(RestoreError::Archive(error)) => {
             Failure::error(anyhow!("{}: {error}", file.display())).next("nothing was written")
         }
+        // `Alone`: the configuration is for a standalone node.
         NotRestored::Alone | NotRestored::Node(_) => Failure::usage(error),
         NotRestored::Restore(error) => Failure::error(error),
     }
@@ -143,12 +144,13 @@ fn headline(summary: &ArchiveSummary) -> String {
     )
 }
 
+/// A part is one group's state. For a shard, `entries` counts its counters and `others` its leases.
 fn part_row(part: &PartSummary) -> Vec<String> {
-    let (name, entries, others) = match part.shard {
+    let (name, counters, leases) = match part.shard {
         Some(shard) => (format!("shard {shard}"), count(part.entries), count(part.others)),
         None => ("control".to_owned(), "-".to_owned(), "-".to_owned()),
     };
-    vec![name, part.node.to_string(), count(part.bytes), entries, others]
+    vec![name, part.node.to_string(), count(part.bytes), counters, leases]
 }
 
 fn summary_json(summary: &ArchiveSummary) -> Value {

@@ -11,6 +11,7 @@ use serde::Deserialize;
 #[serde(deny_unknown_fields)]
 pub(crate) struct PolicyFile {
     algorithm: AlgorithmName,
+    /// Tokens per period.
     n: u64,
     /// Period in nanoseconds; left out for calendar windows.
     p: Option<u64>,
@@ -52,12 +53,7 @@ enum Unit {
 pub(crate) enum PolicyError {
     /// A field that this algorithm has no use for.
     #[error("{field}: {algorithm} has none; leave it out")]
-    NotForAlgorithm {
-        /// The field.
-        field: &'static str,
-        /// The algorithm.
-        algorithm: &'static str,
-    },
+    NotForAlgorithm { field: &'static str, algorithm: &'static str },
     /// A field that this policy needs.
     #[error(
         "p: give the period in nanoseconds, for example 60000000000 for a minute (or, for fixed_window, a unit)"

@@ -135,12 +135,12 @@ fn draw_bar(svg: &mut String, bar: &Bar, width: f64, floor: f64, scale: f64) {
     {
         if units > 0 && width >= NUMBER_FITS.0 && height >= NUMBER_FITS.1 && units < 1_000 {
             if units == bar.denied && middle < floor - allowed {
-                let plate = (width - 2.0).min(18.0);
+                let backdrop_width = (width - 2.0).min(18.0);
                 put(
                     svg,
                     format_args!(
-                        "<rect class=\"no\" x=\"{:.1}\" y=\"{:.1}\" width=\"{plate:.1}\" height=\"13\" rx=\"3\"/>",
-                        bar.x - plate / 2.0,
+                        "<rect class=\"no\" x=\"{:.1}\" y=\"{:.1}\" width=\"{backdrop_width:.1}\" height=\"13\" rx=\"3\"/>",
+                        bar.x - backdrop_width / 2.0,
                         middle - 6.5
                     ),
                 );

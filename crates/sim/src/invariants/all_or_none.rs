@@ -29,13 +29,14 @@ impl AllOrNone {
         id: RequestId,
         verdict: Verdict,
         groups: BTreeSet<usize>,
-        (now, window): (Time, Time),
+        (now, retry_window): (Time, Time),
     ) {
         // An earlier attempt can be most of a retry window old.
-        let is_lost = |group| self.lost_until.get(group).is_some_and(|&until| until > now + window / 4);
+        let is_lost = |group| self.lost_until.get(group).is_some_and(|&until| until > now + retry_window / 4);
         if groups.iter().any(is_lost) {
             self.excused.insert(id);
         }
+        // `Full` is a refusal at a shard's limit on stored keys or replies.
         if !matches!(verdict, Verdict::Unknown | Verdict::Full) {
             self.replied.insert(id, (verdict, groups));
         }
@@ -51,7 +52,7 @@ impl AllOrNone {
         self.excused.insert(id);
     }
 
-    /// Runs the final check.
+    /// Runs the final check. `records` has each group's committed reply to each request id.
     pub(crate) fn finish(&self, records: &LeaseOnce, now: Time, findings: &mut Findings) {
         for (id, (verdict, groups)) in &self.replied {
             let charged = |group: &usize| {
@@ -60,12 +61,12 @@ impl AllOrNone {
                     |record| matches!(&record.reply, Reply::Acquired(acquired) if acquired.admitted),
                 )
             };
-            let back = Refund::rollback_id(*id);
-            let returned = |group: &usize| records.record(*group, back).is_some();
+            let rollback_id = Refund::rollback_id(*id);
+            let rolled_back = |group: &usize| records.record(*group, rollback_id).is_some();
             let broken = match verdict {
-                Verdict::Allowed => groups.iter().find(|group| !charged(group) || returned(group)),
+                Verdict::Allowed => groups.iter().find(|group| !charged(group) || rolled_back(group)),
                 Verdict::OverLimit if !self.excused.contains(id) => {
-                    groups.iter().find(|group| charged(group) && !returned(group))
+                    groups.iter().find(|group| charged(group) && !rolled_back(group))
                 }
                 Verdict::OverLimit | Verdict::Unknown | Verdict::Full => None,
             };

@@ -58,13 +58,15 @@ enum RecordKind {
     Used(u64),
 }
 
+/// A limit that a command brought along, and that differs from the counter's.
 #[derive(Debug)]
 struct CarriedLimit {
     seq: u64,
     limit: Limit,
-    own: u64,
+    entry_charges: u64,
 }
 
+/// One counter's records, with the times of its last update and its last change of limit.
 #[derive(Debug)]
 struct Metered {
     limit: Limit,
@@ -72,9 +74,9 @@ struct Metered {
     switched: Time,
     records: Vec<Record>,
     /// The first record of the current entry, if that charged the counter.
-    begun: Option<u64>,
+    entry_start: Option<u64>,
     /// Tokens that the current entry has charged so far.
-    own: u64,
+    entry_charges: u64,
     /// The other limits that its commands carried, each with its position and the entry's charges before it.
     carried: Vec<CarriedLimit>,
 }
@@ -100,8 +102,8 @@ impl BoundedOvershoot {
             touched: 0,
             switched: 0,
             records: Vec::new(),
-            begun: None,
-            own: 0,
+            entry_start: None,
+            entry_charges: 0,
             carried: Vec::new(),
         };
         let keys = limits.into_iter().map(metered).collect();
@@ -128,11 +130,15 @@ impl BoundedOvershoot {
     pub(crate) fn charged(&mut self, key: usize, consumed: Consumed, limit: Option<&Limit>) {
         let seq = self.next();
         let metered = &mut self.keys[key];
-        metered.begun.get_or_insert(seq);
+        metered.entry_start.get_or_insert(seq);
         if let Some(limit) = limit.filter(|limit| **limit != metered.limit) {
-            metered.carried.push(CarriedLimit { seq, limit: limit.clone(), own: metered.own });
+            metered.carried.push(CarriedLimit {
+                seq,
+                limit: limit.clone(),
+                entry_charges: metered.entry_charges,
+            });
         }
-        metered.own += consumed.units;
+        metered.entry_charges += consumed.units;
         if consumed.units > 0 {
             self.spent(key, consumed);
         }
@@ -144,7 +150,11 @@ impl BoundedOvershoot {
         let seq = self.next();
         let metered = &mut self.keys[key];
         if limit.cap() > metered.limit.cap() {
-            metered.carried.push(CarriedLimit { seq, limit: limit.clone(), own: metered.own });
+            metered.carried.push(CarriedLimit {
+                seq,
+                limit: limit.clone(),
+                entry_charges: metered.entry_charges,
+            });
         }
     }
 
@@ -160,19 +170,20 @@ impl BoundedOvershoot {
     ) -> bool {
         let (next, last) = (self.next(), self.next());
         let metered = &mut self.keys[key];
-        let (own, carried) = (std::mem::take(&mut metered.own), std::mem::take(&mut metered.carried));
+        let (entry_charges, carried) =
+            (std::mem::take(&mut metered.entry_charges), std::mem::take(&mut metered.carried));
         // The usage before the entry, or when the limit changed.
-        let mut held = (metered.begun.take().unwrap_or(last), used.saturating_sub(own));
+        let mut held = (metered.entry_start.take().unwrap_or(last), used.saturating_sub(entry_charges));
         let mut lowered = false;
         if metered.limit != *limit {
             lowered = limit.cap() < metered.limit.cap() && held.1 + outstanding >= limit.cap();
             let touched = metered.touched;
             // The new limit applies from the first command that carried it.
             let first = carried.iter().find(|carried| carried.limit == *limit);
-            let (seq, before) = first.map_or((next, own), |first| (first.seq, first.own));
+            let (seq, before) = first.map_or((next, entry_charges), |first| (first.seq, first.entry_charges));
             let switch = Switch { shard_time: at.1, limit: limit.clone(), outstanding, touched };
             metered.record(at.0, seq, RecordKind::Switched(switch));
-            held = (seq, used.saturating_sub(own - before));
+            held = (seq, used.saturating_sub(entry_charges - before));
             metered.limit = limit.clone();
             metered.switched = at.0;
         }
@@ -196,7 +207,7 @@ impl BoundedOvershoot {
         findings: &mut Findings,
     ) {
         for (key, metered) in self.keys.iter_mut().enumerate() {
-            metered.settle(&was_rolled_back);
+            metered.sort_and_drop_rollbacks(&was_rolled_back);
             let worst = match first[key].algorithm() {
                 Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
                     metered.bucket(&first[key])
@@ -230,7 +241,7 @@ impl Metered {
     }
 
     /// Sorts the records, and drops those that were rolled back.
-    fn settle(&mut self, was_rolled_back: impl Fn(usize, RequestId) -> bool) {
+    fn sort_and_drop_rollbacks(&mut self, was_rolled_back: impl Fn(usize, RequestId) -> bool) {
         self.records.retain(|record| match &record.kind {
             RecordKind::Consumed(consumed) => {
                 !consumed.of.is_some_and(|(group, id)| was_rolled_back(group, id))
@@ -257,7 +268,7 @@ impl Metered {
     fn bucket(&self, first: &Limit) -> Worst {
         let unit = i128::from(first.period().0) * 10_000;
         let (mut limit, mut used, mut now) = (first, 0_i128, 0);
-        let (mut cap_until, mut cap_then) = (0, 0);
+        let (mut grace_until, mut outstanding_at_change) = (0, 0);
         let mut worst = None;
         for Record { at, kind, .. } in &self.records {
             let drained = i128::from(at.saturating_sub(now)) * i128::from(limit.n()) * FASTEST;
@@ -265,7 +276,8 @@ impl Metered {
             match kind {
                 RecordKind::Consumed(consumed) => {
                     used += i128::from(consumed.units) * unit;
-                    let cap = if *at < cap_until { limit.cap().max(cap_then) } else { limit.cap() };
+                    let cap =
+                        if *at < grace_until { limit.cap().max(outstanding_at_change) } else { limit.cap() };
                     let excess = used - i128::from(cap) * unit;
                     if excess > 0 {
                         let units = u64::try_from((excess + unit - 1) / unit).unwrap_or(u64::MAX);
@@ -277,9 +289,10 @@ impl Metered {
                     let faster = i128::from(switch.limit.n()) - i128::from(limit.n());
                     let more = i128::from(at.saturating_sub(switch.touched)) * faster.max(0) * FASTEST;
                     limit = &switch.limit;
-                    (cap_until, cap_then) = (at + GRACE, switch.outstanding);
+                    (grace_until, outstanding_at_change) = (at + GRACE, switch.outstanding);
                     // Usage above the new capacity was clipped.
-                    used = (used - more).max(0).min(i128::from(limit.cap().max(cap_then)) * unit);
+                    used =
+                        (used - more).max(0).min(i128::from(limit.cap().max(outstanding_at_change)) * unit);
                 }
                 RecordKind::Used(held) => used = used.min(i128::from(*held) * unit),
             }
@@ -382,7 +395,7 @@ mod tests {
 
     fn judged(mut meter: BoundedOvershoot, first: u64) -> Option<u64> {
         let metered = &mut meter.keys[0];
-        metered.settle(|_, _| false);
+        metered.sort_and_drop_rollbacks(|_, _| false);
         metered.bucket(&bucket(first)).map(|(_, excess, _)| excess)
     }
 

@@ -38,9 +38,9 @@ impl BoundedResources {
         }
     }
 
-    /// Checks a refusal. The few counters of `TENANT` must always fit.
-    pub(crate) fn refused(&self, refusal: Refusal, asker: TenantId, now: Time, findings: &mut Findings) {
-        if asker == TENANT && matches!(refusal, Refusal::KeysFull(_)) {
+    /// Checks a refusal. The few counters of `TENANT`, which is not the flooded one, must always fit.
+    pub(crate) fn refused(&self, refusal: Refusal, tenant: TenantId, now: Time, findings: &mut Findings) {
+        if tenant == TENANT && matches!(refusal, Refusal::KeysFull(_)) {
             findings.add("bounded_resources", now, || {
                 "a flood of another tenant's keys took up all room".to_owned()
             });

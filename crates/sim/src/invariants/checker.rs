@@ -34,7 +34,6 @@ use crate::plan::{FaultKind, Plan};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Applied<'a> {
     pub(crate) group: usize,
-    /// The entry.
     pub(crate) entry: &'a Entry,
     /// The replies to the entry.
     pub(crate) replies: &'a Replies,
@@ -54,11 +53,11 @@ pub(crate) struct Checker {
     /// Token conservation (P2).
     pub(crate) conservation: Conservation,
     overshoot: BoundedOvershoot,
-    once: LeaseOnce,
-    stops: StopsFirst,
+    idempotency: LeaseOnce,
+    lease_expiry: StopsFirst,
     epochs: EpochMonotonic,
     granters: OneGranter,
-    equal: EqualPrefixEqualHash,
+    determinism: EqualPrefixEqualHash,
     acked: AckedSurvives,
     all: AllOrNone,
     rules: RulesMonotonic,
@@ -93,11 +92,11 @@ impl Checker {
             reached: Coverage::default(),
             conservation: Conservation::default(),
             overshoot: BoundedOvershoot::new(limits, broken),
-            once: LeaseOnce::default(),
-            stops: StopsFirst::default(),
+            idempotency: LeaseOnce::default(),
+            lease_expiry: StopsFirst::default(),
             epochs: EpochMonotonic::default(),
             granters: OneGranter::default(),
-            equal: EqualPrefixEqualHash::default(),
+            determinism: EqualPrefixEqualHash::default(),
             acked: AckedSurvives::default(),
             all: AllOrNone::default(),
             rules: RulesMonotonic::default(),
@@ -163,17 +162,18 @@ impl Checker {
         restored_at: u64,
         now: Time,
     ) {
-        let record = self.once.record(group, id);
+        let record = self.idempotency.record(group, id);
         let grants = match reply {
             // Reserving a request id grants no tokens, and neither does a peek at another region's share.
             Reply::Acquired(acquired) => {
                 acquired.admitted && acquired.decisions.iter().any(|decision| decision.granted > 0)
             }
+            // `sync` is the tokens that were charged at once for waiting requests, instead of being leased.
             Reply::Leased(leased) => leased.granted > 0 || leased.sync > 0,
             Reply::Refunded(_) | Reply::Reset(_) | Reply::Refused(_) => false,
         };
         if grants {
-            let in_log = self.once.is_in_log(group, id, reply);
+            let in_log = self.idempotency.is_in_log(group, id, reply);
             self.granters.replied(in_log, group, node, now, &mut self.findings);
         }
         if self.replied.insert((group, id))
@@ -201,7 +201,7 @@ impl Checker {
     pub(crate) fn applied(&mut self, applied: &Applied<'_>, now: Time) {
         let Applied { group, entry, replies, machine, node, incarnation } = *applied;
         self.acked.applied(group, entry.index, entry.term, now, &mut self.findings);
-        self.equal.applied((group, entry.index, node), replies, machine, now, &mut self.findings);
+        self.determinism.applied((group, entry.index, node), replies, machine, now, &mut self.findings);
         if let Some(control) = machine.control() {
             self.epochs.seen((node, incarnation), control, now, &mut self.findings);
         }
@@ -213,7 +213,7 @@ impl Checker {
         if let (Body::Shard(logged), Replies::Shard(replies), Some(shard)) =
             (&entry.body, replies, machine.shard())
         {
-            self.stops.advanced(group, shard.last(), entry.proposed.0);
+            self.lease_expiry.advanced(group, shard.last(), entry.proposed.0);
             self.uncommitted -= u64::try_from(logged.usage.charges.len()).unwrap_or(0);
             self.committed(group, entry, &logged.batch, replies, shard, now);
         }
@@ -230,12 +230,13 @@ impl Checker {
         now: Time,
     ) {
         for settled in &batch.settled {
-            self.once.settled(group, settled);
+            self.idempotency.settled(group, settled);
         }
         let mut touched = BTreeSet::new();
         for (command, reply) in batch.commands.iter().zip(replies) {
             self.check_command(group, entry, command, reply, shard, now, &mut touched);
         }
+        // `standing()` is what the shard's leaders are permitted, including its refill lease.
         if shard.standing().refill.is_some_and(|lease| lease.rate > RefillRate::NORMAL) {
             self.reached.note(State::RefillReassigned);
         }
@@ -257,21 +258,28 @@ impl Checker {
         now: Time,
         touched: &mut BTreeSet<usize>,
     ) {
+        // `proposed` is the simulator's time, the leader's node and its incarnation.
         let (index, by) = (entry.index, (entry.proposed.1, entry.proposed.2));
         let record = |at| Record { index, at, reply: reply.clone(), by };
         let window = self.plan.bounds.retry_window;
         match (command, reply) {
             (Command::Acquire(acquire), Reply::Acquired(acquired)) => {
                 // The reply cache need not keep the reservation of a request id, or a denial repeated from
-                // another shard.
-                let marker =
+                // another shard (`BindRefused`).
+                let last_operation =
                     acquire.demands.last().and_then(|last| limit_of(entry, last.limit)).map(Limit::operation);
-                let is_kept = acquire.remember_denial && marker != Some(Operation::BindRefused);
+                let is_kept = acquire.remember_denial && last_operation != Some(Operation::BindRefused);
                 if acquired.decisions.is_empty() || (!acquired.admitted && !is_kept) {
                     return;
                 }
                 if let Some(id) = acquire.id
-                    && !self.once.answered((group, id), record(acquired.at), window, now, &mut self.findings)
+                    && !self.idempotency.answered(
+                        (group, id),
+                        record(acquired.at),
+                        window,
+                        now,
+                        &mut self.findings,
+                    )
                 {
                     return;
                 }
@@ -279,12 +287,12 @@ impl Checker {
                 for (demand, decision) in acquire.demands.iter().zip(&acquired.decisions) {
                     let Some(key) = self.plan.index_of(demand.key) else { continue };
                     let operation = limit_of(entry, demand.limit).map(Limit::operation);
-                    let moves =
+                    let is_transfer =
                         matches!(operation, Some(Operation::TransferIn { .. } | Operation::TransferOut(_)));
-                    if moves {
+                    if is_transfer {
                         self.reached.note(State::UsageMoved);
                     }
-                    let units = if acquired.admitted && !moves { decision.granted } else { 0 };
+                    let units = if acquired.admitted && !is_transfer { decision.granted } else { 0 };
                     if units > 0 {
                         self.consume(key, (units, demand.limit), entry, of);
                     }
@@ -292,12 +300,18 @@ impl Checker {
                 }
             }
             (Command::Refund(refund), Reply::Refunded(_)) => {
-                let first = self.once.record(group, refund.id).is_none();
-                self.once.answered((group, refund.id), record(shard.last()), window, now, &mut self.findings);
+                let first = self.idempotency.record(group, refund.id).is_none();
+                self.idempotency.answered(
+                    (group, refund.id),
+                    record(shard.last()),
+                    window,
+                    now,
+                    &mut self.findings,
+                );
                 for item in &refund.items {
                     if let Some(key) = self.plan.index_of(item.key) {
                         touched.insert(key);
-                        if first && self.once.record(group, Refund::rollback_id(refund.id)).is_none() {
+                        if first && self.idempotency.record(group, Refund::rollback_id(refund.id)).is_none() {
                             self.overshoot.returned(key, item.charged_at, item.cost);
                         }
                     }
@@ -315,14 +329,15 @@ impl Checker {
                     }
                     return;
                 };
-                if !self.once.answered((group, id), record(leased.at), window, now, &mut self.findings) {
+                if !self.idempotency.answered((group, id), record(leased.at), window, now, &mut self.findings)
+                {
                     return;
                 }
                 self.consume(key, (leased.sync, lease.limit), entry, None);
                 self.conservation.consumed(lease.ask.key, leased.sync);
                 if let Some(id) = leased.lease {
                     let expires = leased.at.after(owner_lifetime(leased.lifetime));
-                    self.stops.granted(group, lease.ask.key, id, expires);
+                    self.lease_expiry.granted(group, lease.ask.key, id, expires);
                     self.conservation.granted_lease(lease.ask.key, id, leased.granted);
                     self.granted_at.insert((lease.ask.key, id), leased.at);
                 }
@@ -331,14 +346,14 @@ impl Checker {
                 if matches!(refusal, leasehold_shard::Refusal::KeysFull(_)) {
                     self.reached.note(State::TenantFull);
                 }
-                let of_tenant = match command {
+                let is_planned_tenant = match command {
                     Command::Acquire(acquire) => {
                         acquire.demands.iter().any(|d| self.plan.index_of(d.key).is_some())
                     }
                     Command::Lease(_) => true,
                     Command::Refund(_) | Command::Reset(_) => false,
                 };
-                if of_tenant {
+                if is_planned_tenant {
                     self.resources.refused(*refusal, crate::plan::TENANT, now, &mut self.findings);
                 }
             }
@@ -347,6 +362,7 @@ impl Checker {
     }
 
     /// Records the tokens that a command used at once. `limit` is an index into its batch's limits.
+    /// `of` is the group and request whose rollback would undo that use.
     fn consume(
         &mut self,
         key: usize,
@@ -362,14 +378,14 @@ impl Checker {
     /// Records a counter's state after an entry.
     fn touched(&mut self, index: usize, entry: &Entry, shard: &Shard, now: Time) {
         let key = self.plan.keys[index].key;
-        let Some((under, state)) = shard.counter(key) else {
+        let Some((stored_limit, state)) = shard.counter(key) else {
             return self.rules.counter(key, shard.last(), None, now, &mut self.findings);
         };
-        let held = Some((under.spec.version, fresh_at(&under.spec.limit, &state)));
+        let held = Some((stored_limit.spec.version, fresh_at(&stored_limit.spec.limit, &state)));
         self.rules.counter(key, shard.last(), held, now, &mut self.findings);
         let out = shard.leases().filter(|lease| lease.key == key);
         let out = out.fold(0, |sum, lease| sum + lease.granted - lease.spent - lease.returned);
-        let limit = &under.spec.limit;
+        let limit = &stored_limit.spec.limit;
         let used = match &state {
             Counter::Bucket(bucket) => {
                 let drained = u128::from(shard.last().since(bucket.at).0) * u128::from(limit.n());
@@ -379,7 +395,7 @@ impl Checker {
         };
         let used = u64::try_from(used).unwrap_or(u64::MAX).saturating_sub(out);
         let at = (entry.proposed.0, shard.last());
-        if self.overshoot.touched(index, at, &under.spec.limit, out, used) {
+        if self.overshoot.touched(index, at, &stored_limit.spec.limit, out, used) {
             self.reached.note(State::LoweredBelowUsage);
         }
     }
@@ -387,7 +403,7 @@ impl Checker {
     /// Records tokens that a sidecar spent from a lease.
     pub(crate) fn spent(&mut self, key: Key, lease: LeaseId, units: u64, now: Time) {
         self.conservation.spent(key, lease, units, now, &mut self.findings);
-        let root = self.stops.spent(key, lease, now).unwrap_or(lease);
+        let owner_lease = self.lease_expiry.spent(key, lease, now).unwrap_or(lease);
         if self
             .brokers
             .get(&(key, lease))
@@ -395,7 +411,7 @@ impl Checker {
         {
             self.reached.note(State::OutlivedBroker);
         }
-        let shard_time = self.granted_at.get(&(key, root)).copied().unwrap_or_default();
+        let shard_time = self.granted_at.get(&(key, owner_lease)).copied().unwrap_or_default();
         let Some(index) = self.plan.index_of(key) else { return };
         self.units += units;
         self.overshoot.spent(index, Consumed { at: now, units, shard_time, of: None });
@@ -436,7 +452,7 @@ impl Checker {
         let (sub_lease, parent) = lease;
         self.conservation.granted_lease(key, sub_lease, units);
         if let Some(parent) = parent {
-            self.stops.sub_leased(key, sub_lease, parent);
+            self.lease_expiry.sub_leased(key, sub_lease, parent);
         }
         let incarnation = self.incarnations.get(&node).copied().unwrap_or(0);
         self.brokers.insert((key, sub_lease), (node, incarnation));
@@ -455,7 +471,7 @@ impl Checker {
 
     /// Records the verdict that a client received.
     pub(crate) fn answered(&mut self, id: RequestId, verdict: Verdict, groups: BTreeSet<usize>, now: Time) {
-        self.once.replied(id, verdict, now, &mut self.findings);
+        self.idempotency.replied(id, verdict, now, &mut self.findings);
         self.all.replied(id, verdict, groups, (now, self.plan.bounds.retry_window.0));
     }
 
@@ -466,6 +482,7 @@ impl Checker {
 
     /// Records the outcome of a check at a sidecar.
     pub(crate) fn decided(&mut self, key: Key, result: CheckResult, now: Time) {
+        // The *legal* counter's caller stays within its limit.
         if key == self.plan.legal().key {
             self.denials.observe(result, &self.plan, now, &mut self.findings);
         }
@@ -509,7 +526,7 @@ impl Checker {
     ) {
         let mut reached = Vec::new();
         for (group, node, applied, serves, machine) in replicas {
-            self.equal.state((group, applied, node), machine, now, &mut self.findings);
+            self.determinism.state((group, applied, node), machine, now, &mut self.findings);
             reached.push((group, node, applied, serves));
         }
         for group in 0..=reached.iter().map(|(group, ..)| *group).max().unwrap_or(0) {
@@ -521,19 +538,20 @@ impl Checker {
             self.reached.note(State::UsageLost);
         }
         let first = first_limits(&self.plan);
-        let once = &self.once;
-        let was_rolled_back = |group, id: RequestId| once.record(group, Refund::rollback_id(id)).is_some();
+        let idempotency = &self.idempotency;
+        let was_rolled_back =
+            |group, id: RequestId| idempotency.record(group, Refund::rollback_id(id)).is_some();
         self.overshoot.finish(&first, was_rolled_back, &mut self.findings);
         if !self.plan.has(FaultKind::BrokenClocks) {
-            self.stops.finish(&mut self.findings);
+            self.lease_expiry.finish(&mut self.findings);
         }
         self.denials.finish(&self.plan, now, &mut self.findings);
         self.conservation.finish(now, &mut self.findings);
-        self.all.finish(&self.once, now, &mut self.findings);
+        self.all.finish(&self.idempotency, now, &mut self.findings);
         let n = self.plan.keys.last().map_or(0, |key| key.limits[rule_set].n());
         self.heals.finish(n, self.plan.quiet_at, &reached, now, &mut self.findings);
         for (id, groups) in &self.unknown {
-            let committed = groups.iter().any(|group| self.once.record(*group, *id).is_some());
+            let committed = groups.iter().any(|group| self.idempotency.record(*group, *id).is_some());
             self.reached.note(if committed { State::UnknownCommitted } else { State::UnknownAbsent });
         }
     }

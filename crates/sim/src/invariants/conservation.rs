@@ -17,6 +17,7 @@ use crate::clocks::Time;
 pub(crate) struct Conservation {
     /// Per key, the tokens charged for waiting requests, and those delivered to them.
     consumed: BTreeMap<Key, (u64, u64)>,
+    /// Per lease, the tokens granted and spent.
     leases: BTreeMap<(Key, LeaseId), (u64, u64)>,
 }
 

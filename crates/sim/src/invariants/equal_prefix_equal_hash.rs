@@ -76,7 +76,7 @@ fn digest(replies: &Replies) -> u64 {
                     }
                     Reply::Refunded(units) => units.hash(&mut hasher),
                     Reply::Leased(leased) => leased.hash(&mut hasher),
-                    Reply::Reset(held) => held.hash(&mut hasher),
+                    Reply::Reset(counters_cleared) => counters_cleared.hash(&mut hasher),
                     Reply::Refused(refusal) => format!("{refusal:?}").hash(&mut hasher),
                 }
             }

@@ -56,10 +56,10 @@ impl Heals {
         }
         let span = probed_until.saturating_sub(self.first.unwrap_or(probed_until));
         let refills = u64::try_from(u128::from(n) * u128::from(span) / 1_000_000_000).unwrap_or(u64::MAX);
-        let lets = refills.saturating_add(n);
-        if self.admitted * 1_000 < lets * ADMITTED_LEAST {
+        let admissible = refills.saturating_add(n);
+        if self.admitted * 1_000 < admissible * ADMITTED_LEAST {
             findings.add("heals", now, || {
-                format!("a counter let {} pass while its limit lets {lets}", self.admitted)
+                format!("a counter let {} pass while its limit lets {admissible}", self.admitted)
             });
         }
         for group in 0..=replicas.iter().map(|(group, ..)| *group).max().unwrap_or(0) {

@@ -114,6 +114,7 @@ impl LeaseOnce {
 fn grants_alike(logged: &Reply, replied: &Reply) -> bool {
     match (logged, replied) {
         (Reply::Leased(logged), Reply::Leased(replied)) => {
+            // `sync` is the tokens that were charged at once instead of being leased.
             (logged.at, logged.lease, logged.granted, logged.sync)
                 == (replied.at, replied.lease, replied.granted, replied.sync)
         }

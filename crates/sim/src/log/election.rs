@@ -77,12 +77,12 @@ impl Replica {
         rng: &mut Rng,
         out: &mut Effects,
     ) {
-        let promised = self.last_contact.is_some_and(|last_contact| now.since(last_contact) < LEASE)
+        let is_within_lease = self.last_contact.is_some_and(|last_contact| now.since(last_contact) < LEASE)
             || now.since(self.started) < LEASE
             || self.holds_lease(now);
         let (own_index, own_term) = self.log.last();
         let is_behind = (last.1, last.0) < (own_term, own_index);
-        if (promised && !is_transfer) || term < self.log.term || (pre && term == self.log.term) {
+        if (is_within_lease && !is_transfer) || term < self.log.term || (pre && term == self.log.term) {
             return;
         }
         if pre {
@@ -115,8 +115,8 @@ impl Replica {
         out: &mut Effects,
     ) {
         let (majority, own) = (self.majority(), self.log.term);
-        let Role::Candidate { pre: asking, votes } = &mut self.role else { return };
-        if *asking != pre || term != own + u64::from(pre) {
+        let Role::Candidate { pre: is_pre_candidate, votes } = &mut self.role else { return };
+        if *is_pre_candidate != pre || term != own + u64::from(pre) {
             return;
         }
         votes.insert(from);

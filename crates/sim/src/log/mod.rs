@@ -56,14 +56,13 @@ pub(crate) struct LogSnapshot {
     pub(crate) index: u64,
     /// Its term.
     pub(crate) term: u64,
-    /// The state.
     pub(crate) content: Content,
 }
 
 /// The state in a snapshot.
 #[derive(Clone, Debug)]
 pub(crate) enum Content {
-    /// A shard and its standing lease.
+    /// A shard, with its standing lease and refill lease.
     Shard(leasehold_shard::Snapshot, leasehold_shard::LeaderPermissions),
     /// The control state and its refill leases.
     Control(leasehold_control::Snapshot, leasehold_control::refill::Refills),
@@ -130,7 +129,6 @@ pub(crate) enum RaftMessage {
     },
     /// From a replica's own disk: the log is durable up to `index`, if that entry still has `term`.
     Synced {
-        /// The index.
         index: u64,
         /// Its term.
         term: u64,

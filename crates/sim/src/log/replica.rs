@@ -21,6 +21,7 @@ pub(crate) struct Effects {
     pub(crate) restored: Option<Rc<LogSnapshot>>,
 }
 
+/// A candidate with `pre` is collecting pre-votes.
 #[derive(Debug)]
 pub(super) enum Role {
     Follower { leader: Option<usize> },
@@ -37,6 +38,7 @@ pub(super) struct Leading {
     pub(super) matched: BTreeMap<usize, u64>,
     /// When the last acknowledged append was sent.
     pub(super) last_contact: BTreeMap<usize, BootTime>,
+    /// When a snapshot was last sent.
     pub(super) installing: BTreeMap<usize, BootTime>,
     pub(super) heartbeat_at: BootTime,
 }
@@ -128,8 +130,8 @@ impl Replica {
         let mut last_contact: Vec<BootTime> = leading.last_contact.values().copied().chain([now]).collect();
         last_contact.sort_unstable();
         let Some(&since) = last_contact.iter().rev().nth(self.majority() - 1) else { return false };
-        let shorter = LEASE.0 - LEASE.0 / 1_000 * 4;
-        self.serves() && now.since(since).0 < shorter
+        let lease_less_drift = LEASE.0 - LEASE.0 / 1_000 * 4;
+        self.serves() && now.since(since).0 < lease_less_drift
     }
 
     /// The next entry to apply.
@@ -214,16 +216,16 @@ impl Replica {
     }
 
     /// Queues a write, with the messages to send once it is durable.
-    pub(super) fn write(write: Write, then: AfterSync, out: &mut Effects) {
+    pub(super) fn write(write: Write, after_sync: AfterSync, out: &mut Effects) {
         let bug = match write {
             Write::Vote { .. } => Bug::VoteNotSynced,
             Write::Append(_) | Write::Snapshot { .. } => Bug::AckBeforeSync,
         };
         if planted::is(bug) {
-            out.messages.extend(then);
+            out.messages.extend(after_sync);
             out.writes.push((write, Vec::new()));
         } else {
-            out.writes.push((write, then));
+            out.writes.push((write, after_sync));
         }
     }
 

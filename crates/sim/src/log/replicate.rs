@@ -15,6 +15,7 @@ const ENTRIES_MAX: usize = 64;
 
 impl Replica {
     /// Proposes an entry, and returns its index if this replica leads and its disk has room.
+    /// `proposed` is the simulator's time, the node and its incarnation.
     pub(crate) fn propose(
         &mut self,
         body: Body,
@@ -101,6 +102,7 @@ impl Replica {
         out: &mut Effects,
     ) {
         let term = self.log.term;
+        // The index of the last purged entry.
         let (base, _) = self.log.base;
         let known = before.0 < base || self.log.term_at(before.0) == Some(before.1);
         if !known {
@@ -117,11 +119,11 @@ impl Replica {
             self.synced = self.synced.min(first.index - 1);
             self.log.append(&entries);
             let last = (end, self.log.term_at(end).unwrap_or(term));
-            let then = vec![
+            let after_sync = vec![
                 (self.me, RaftMessage::Synced { index: last.0, term: last.1 }),
                 (from, RaftMessage::Appended { term, success: true, matched: end, sent }),
             ];
-            Self::write(Write::Append(entries), then, out);
+            Self::write(Write::Append(entries), after_sync, out);
         }
         self.commit = self.commit.max(commit.min(end));
         let matched = end.min(self.synced);
@@ -177,11 +179,11 @@ impl Replica {
         if self.log.entries.is_empty() {
             self.synced = 0;
         }
-        let then = vec![
+        let after_sync = vec![
             (self.me, RaftMessage::Synced { index: snap.index, term: snap.term }),
             (from, RaftMessage::Appended { term, success: true, matched, sent }),
         ];
-        Self::write(Write::Snapshot { snap: Rc::clone(&snap), purged: matched }, then, out);
+        Self::write(Write::Snapshot { snap: Rc::clone(&snap), purged: matched }, after_sync, out);
         out.restored = Some(snap);
     }
 }

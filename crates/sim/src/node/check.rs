@@ -11,7 +11,7 @@ use crate::ctx::{Ctx, Message, Verdict};
 use crate::net::Endpoint;
 
 /// How long the node retries a check.
-const CHECK_BUDGET: Time = 1_500 * MILLI;
+const CHECK_TIMEOUT: Time = 1_500 * MILLI;
 
 impl Node {
     /// Routes a client's check. Without an id, leaders may answer from memory.
@@ -32,7 +32,7 @@ impl Node {
         let acquire = Acquire { id, remember_denial: true, demands: (0..).zip(costs).map(demand).collect() };
         let limits = costs.iter().map(spec).collect();
         let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };
-        self.route(batch, CHECK_BUDGET, id.map_or(Purpose::Anonymous, |id| Purpose::Check(client, id)), ctx);
+        self.route(batch, CHECK_TIMEOUT, id.map_or(Purpose::Anonymous, |id| Purpose::Check(client, id)), ctx);
     }
 
     pub(super) fn check_done(&self, client: usize, id: RequestId, reply: Option<Reply>, ctx: &mut Ctx) {
@@ -41,6 +41,7 @@ impl Node {
             // Nothing is recorded under the id yet, and the client asks again.
             Some(reply) if reply.is_deferred() => Verdict::Unknown,
             Some(Reply::Acquired(_)) => Verdict::OverLimit,
+            // The shard is at a limit on stored keys or replies.
             Some(Reply::Refused(_)) => Verdict::Full,
             Some(_) | None => Verdict::Unknown,
         };

@@ -114,7 +114,7 @@ impl Runtime {
         loop {
             let spawned = std::mem::take(&mut self.shared().spawned);
             for (request, task) in spawned {
-                self.tasks.push(self.tagged(request, task));
+                self.tasks.push(self.track_request(request, task));
             }
             while let Poll::Ready(Some(())) = self.tasks.poll_next_unpin(&mut Context::from_waker(&waker)) {}
             let shared = self.shared();
@@ -124,11 +124,12 @@ impl Runtime {
         }
     }
 
-    fn tagged(&self, request: Option<RequestId>, mut task: Task) -> Task {
+    fn track_request(&self, request: Option<RequestId>, mut task: Task) -> Task {
         let Some(id) = request else { return task };
         *self.shared().running.entry(id).or_default() += 1;
         let (router, meters) = (self.router.clone(), Arc::clone(&self.meters));
         Box::pin(poll_fn(move |cx| {
+            // `Stranded` counts abandoned rollbacks.
             let lost_rollbacks = meters.read().of(Count::Stranded);
             router.host().shared().current = request;
             let polled = task.as_mut().poll(cx);

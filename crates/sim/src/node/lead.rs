@@ -23,6 +23,7 @@ pub(crate) struct HostedGroup {
     pub(crate) replica: Replica,
     /// The state machine that committed entries are applied to.
     pub(crate) machine: Machine,
+    /// Its type parameter is the *ticket* that it returns with a batch's replies.
     leader: Leader<(Caller, Arc<Batch>)>,
     /// Commands for the control group, one for each entry.
     commands: VecDeque<(Caller, Arc<leasehold_control::Command>)>,
@@ -57,7 +58,7 @@ impl Node {
         caller: Caller,
         ctx: &mut Ctx,
     ) {
-        let (now, hinted) = (self.boot(ctx), self.hints.get(&group) == Some(&self.id));
+        let (now, believes_it_leads) = (self.boot(ctx), self.hints.get(&group) == Some(&self.id));
         let Some(hosted) = self.hosted_groups.get_mut(&group) else {
             return self.reply(caller, Response::Failed(AttemptError::NotLeader, None), ctx);
         };
@@ -67,7 +68,7 @@ impl Node {
         }
         if !hosted.replica.holds_lease(now) {
             let is_planted =
-                planted::is(Bug::FollowerGrants) || (planted::is(Bug::GossipPicksOwner) && hinted);
+                planted::is(Bug::FollowerGrants) || (planted::is(Bug::GossipPicksOwner) && believes_it_leads);
             return match (&request, is_planted.then(|| answer_as_follower(hosted, &request)).flatten()) {
                 (Request::Commands(batch), Some(replies)) => {
                     self.finish(group, (caller, Arc::clone(batch)), Ok(replies), ctx)
@@ -134,6 +135,7 @@ impl Node {
             if let Some((caller, command)) = hosted.commands.pop_front() {
                 return self.propose(group, Body::Control((*command).clone()), Some(caller), ctx);
             }
+            // Group 0 is the control group, whose leader also proposes changes of refill leases.
             if let Some(change) = self.refill.due.take_if(|_| group == 0) {
                 return self.propose(group, Body::Refill(change), None, ctx);
             }

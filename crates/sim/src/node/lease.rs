@@ -18,6 +18,7 @@ use crate::net::Endpoint;
 const LEASE_TIMEOUT: Time = SECOND;
 
 impl Node {
+    /// Handles a sidecar's lease request.
     pub(crate) fn asked(
         &mut self,
         edge: usize,
@@ -30,10 +31,10 @@ impl Node {
         let group = group_of(ask.key, &ctx.plan);
         let here = ctx.net.region(Endpoint::Node(self.id));
         let leader = self.leader(group);
-        let far = leader.is_some_and(|leader| ctx.net.region(Endpoint::Node(leader)) != here);
+        let is_cross_region = leader.is_some_and(|leader| ctx.net.region(Endpoint::Node(leader)) != here);
         self.edges.insert(ask.edge, edge);
         self.broker.child_settled(settled);
-        if far {
+        if is_cross_region {
             let now = self.boot(ctx);
             let mut output = Output::default();
             self.broker.child_ask((edge, id), ask, spec, now, &mut output, ctx);
@@ -58,6 +59,7 @@ impl Node {
         ctx.send(Endpoint::Node(self.id), Endpoint::Edge(edge), Message::Leased { id, leased });
     }
 
+    /// Handles the response to this node's own lease request as a broker.
     pub(super) fn own_done(&mut self, id: RequestId, answer: Option<Reply>, ctx: &mut Ctx) {
         let leased = match answer {
             Some(Reply::Leased(leased)) => Some(leased),

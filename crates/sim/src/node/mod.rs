@@ -207,8 +207,8 @@ impl Node {
 
     /// Handles a completed disk sync.
     pub(crate) fn synced(&mut self, ctx: &mut Ctx) {
-        for (group, then) in self.disk.synced() {
-            self.send_raft(group, then, ctx);
+        for (group, after_sync) in self.disk.synced() {
+            self.send_raft(group, after_sync, ctx);
         }
         self.sync(ctx);
     }
@@ -231,6 +231,7 @@ impl Node {
     }
 
     /// Carries out a replica's effects, and applies its committed entries.
+    /// `pump` then lets a leader propose its next entry.
     pub(super) fn apply_effects(&mut self, group: usize, out: Effects, ctx: &mut Ctx) {
         let now = self.boot(ctx);
         if let (Some(snap), Some(hosted)) = (&out.restored, self.hosted_groups.get_mut(&group)) {
@@ -243,8 +244,8 @@ impl Node {
                 self.adopt(ctx);
             }
         }
-        for (write, then) in out.writes {
-            self.disk.write(group, write, then);
+        for (write, after_sync) in out.writes {
+            self.disk.write(group, write, after_sync);
         }
         self.sync(ctx);
         self.send_raft(group, out.messages, ctx);
@@ -267,6 +268,7 @@ impl Node {
                 incarnation: self.incarnation,
             };
             ctx.checker.applied(&applied, ctx.now);
+            // Mixes the entry into the hash of the run.
             ctx.mark(entry.index ^ entry.term.rotate_left(20) ^ entry.stamp.0.rotate_left(7));
             self.applied(group, &entry, replies, ctx);
             if group == 0 {
@@ -286,8 +288,8 @@ impl Node {
         hosted.since_snapshot = 0;
         let snap = hosted.machine.snapshot(hosted.replica.applied(), hosted.replica.applied_term());
         let out = hosted.replica.compact(Rc::new(snap), KEPT_ENTRIES);
-        for (write, then) in out.writes {
-            self.disk.write(group, write, then);
+        for (write, after_sync) in out.writes {
+            self.disk.write(group, write, after_sync);
         }
         self.sync(ctx);
     }
@@ -341,7 +343,7 @@ pub(crate) fn spec(key: Key, rules: &Rules, plan: &Plan) -> LimitSpec {
     LimitSpec { tenant, version: rules.version, since: rules.since, limit }
 }
 
-/// The group that owns a key.
+/// The group that owns a key. Group 0 is the control group.
 #[must_use]
 pub(crate) fn group_of(key: Key, plan: &Plan) -> usize {
     usize::try_from(plan.shards.of(key).0).unwrap_or(0) + 1

@@ -10,6 +10,7 @@ use crate::net::Endpoint;
 impl Node {
     /// A notice arrives from a leader.
     pub(crate) fn relay(&mut self, notice: Notice, ctx: &mut Ctx) {
+        // A counter was reset or refunded. `key_high` is the half of its key that all its regional shares have in common.
         if let Notice::Credit { key_high } = notice
             && ctx.plan.shares.is_some()
         {

@@ -24,14 +24,17 @@ impl Node {
     /// Requests a confirmation. On the control leader, also plans the next change.
     pub(super) fn renew_refill(&mut self, ctx: &mut Ctx) {
         let control = self.runtime.shared().control.clone();
+        // This cluster uses no refill leases.
         if control.leased_shares().is_none() {
             return;
         }
         let (version, sent) = (control.refills().version, (self.incarnation, self.boot(ctx)));
+        // Group 0 is the control group.
         if let Some(leader) = self.leader(0) {
             self.post(leader, Message::Confirm { version, sent }, ctx);
         }
         self.refill.due = self.with_planner(ctx, Planner::next).flatten();
+        // Proposes that change if no entry is in flight.
         self.pump(0, ctx);
     }
 

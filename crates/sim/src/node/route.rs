@@ -12,7 +12,7 @@ use crate::ctx::{Ctx, Event, Message};
 use crate::net::Endpoint;
 
 /// How long an operator's command is tried.
-const OPERATOR_BUDGET: Time = 3 * SECOND;
+const OPERATOR_TIMEOUT: Time = 3 * SECOND;
 
 /// What a routed batch is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,12 +41,12 @@ pub(crate) fn node_id(node: usize) -> NodeId {
 
 impl Node {
     /// Routes a batch. A lease request that is already in progress is not routed again.
-    pub(super) fn route(&mut self, batch: Batch, budget: Time, purpose: Purpose, ctx: &mut Ctx) {
+    pub(super) fn route(&mut self, batch: Batch, timeout_ns: Time, purpose: Purpose, ctx: &mut Ctx) {
         let is_lease = matches!(batch.commands[..], [Command::Lease(_)]);
         if is_lease && !self.leasing.insert(purpose) {
             return;
         }
-        let (router, deadline) = (self.runtime.router.clone(), self.deadline(budget, ctx));
+        let (router, deadline) = (self.runtime.router.clone(), self.deadline(timeout_ns, ctx));
         let request = if let Purpose::Check(_, id) = purpose { Some(id) } else { None };
         let task = async move {
             let replies = router.propose(batch, deadline).await;
@@ -69,7 +69,7 @@ impl Node {
 
     /// Submits an operator's command to the control group.
     pub(crate) fn operate(&mut self, command: leasehold_control::Command, ctx: &mut Ctx) {
-        let (router, deadline) = (self.runtime.router.clone(), self.deadline(OPERATOR_BUDGET, ctx));
+        let (router, deadline) = (self.runtime.router.clone(), self.deadline(OPERATOR_TIMEOUT, ctx));
         self.runtime.spawn(None, Box::pin(async move { _ = router.command(command, deadline).await }));
         self.drive(ctx);
     }
@@ -90,8 +90,8 @@ impl Node {
         }
     }
 
-    fn deadline(&self, budget: Time, ctx: &Ctx) -> router::Time {
-        router::Time(self.clocks.monotonic(ctx.now) + budget)
+    fn deadline(&self, timeout_ns: Time, ctx: &Ctx) -> router::Time {
+        router::Time(self.clocks.monotonic(ctx.now) + timeout_ns)
     }
 
     /// Runs the router until it waits, and acts on what it has produced.
@@ -123,6 +123,7 @@ impl Node {
         let transferred = std::mem::take(&mut self.runtime.shared().transferred);
         for (group, transfer, reply) in transferred {
             self.lead(group, ctx, |leader, replica| leader.transferred(replica, &transfer, reply.as_ref()));
+            // Lets the leader propose its next entry.
             self.pump(group, ctx);
         }
         for (purpose, replies) in finished {

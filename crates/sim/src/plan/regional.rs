@@ -25,7 +25,7 @@ impl Plan {
         let regions = Rng::new(self.seed).pick(&[2, 3, 3]).to_owned();
         for (index, planned) in self.keys[..WRITE_BEHIND_KEYS].iter_mut().enumerate() {
             if index % 8 == 1 {
-                // Shares of one or two tokens, which exercise `limit::Surplus`.
+                // Shares of one or two tokens, which save up credit for later usage (`limit::Surplus`).
                 let limit = Limit::new(Algorithm::TokenBucket { burst: 4 }, 4, Nanos::from_secs(8));
                 planned.limits.fill(limit.expect("a valid limit"));
                 planned.milli_rate = 200;
@@ -54,14 +54,15 @@ impl Plan {
             keys.extend(USER_MILLI_RATES.map(|milli_rate| shared(100, 60, milli_rate, Some(edge))));
         }
         plan.keys.iter_mut().for_each(|planned| planned.milli_rate = 0);
+        // Replaces the counters that get random traffic from sidecars.
         plan.keys.splice(WRITE_BEHIND_KEYS..plan.legal_index(), keys);
-        let (fault_kinds, bounds, far) = (BTreeSet::new(), Bounds::default(), 50 * MILLI);
+        let (fault_kinds, bounds, region_latency) = (BTreeSet::new(), Bounds::default(), 50 * MILLI);
         Self {
             edges,
             clients: 1,
             fault_kinds,
             bounds,
-            far,
+            far: region_latency,
             snapshot_every: 300,
             ..plan.spread(regions, nodes)
         }

@@ -59,20 +59,20 @@ const STEPS: [Step; 10] = [
 /// Runs every sequence of up to `depth` steps under a token bucket and a fixed window.
 #[must_use]
 pub fn explore(depth: usize) -> SearchResults {
-    let mut explored = SearchResults::default();
+    let mut results = SearchResults::default();
     for algorithm in [Algorithm::TokenBucket { burst: CAPACITY }, Algorithm::FixedWindow(Window::Epoch)] {
         let limit = Limit::new(algorithm, CAPACITY, PERIOD).expect("a valid limit");
-        search(&limit, &mut Vec::new(), depth, &mut explored);
+        search(&limit, &mut Vec::new(), depth, &mut results);
     }
-    explored
+    results
 }
 
-fn search(limit: &Limit, steps: &mut Vec<Step>, depth: usize, explored: &mut SearchResults) {
+fn search(limit: &Limit, steps: &mut Vec<Step>, depth: usize, results: &mut SearchResults) {
     let mut world = World::new(limit);
-    if explored.counterexample.is_some() || !steps.iter().all(|&step| world.step(step)) {
+    if results.counterexample.is_some() || !steps.iter().all(|&step| world.step(step)) {
         return;
     }
-    explored.sequences += 1;
+    results.sequences += 1;
     for step in [
         Step::Drain(0),
         Step::Drain(1),
@@ -86,12 +86,12 @@ fn search(limit: &Limit, steps: &mut Vec<Step>, depth: usize, explored: &mut Sea
         world.step(step);
     }
     if overshoot(limit, &mut world.admitted) > 0 {
-        explored.counterexample =
+        results.counterexample =
             Some(format!("{}: {steps:?} admits {:?}", limit.algorithm().name(), world.admitted));
     }
     for step in STEPS.into_iter().filter(|_| depth > 0) {
         steps.push(step);
-        search(limit, steps, depth - 1, explored);
+        search(limit, steps, depth - 1, results);
         steps.pop();
     }
 }
@@ -153,7 +153,7 @@ impl World {
             Step::Wait => self.now_ns += WAIT_NS,
             Step::NewTerm => self.regions[0].new_term(false),
         }
-        (0..2).for_each(|region| self.settle(region));
+        (0..2).for_each(|region| self.drive(region));
         true
     }
 
@@ -163,7 +163,7 @@ impl World {
     }
 
     /// Commits a region's pending entries, and collects its outgoing messages.
-    fn settle(&mut self, index: usize) {
+    fn drive(&mut self, index: usize) {
         let region = &mut self.regions[index];
         while let Next::Propose(_) = region.poll(self.now_ns) {
             region.commit();
@@ -185,6 +185,7 @@ impl World {
                     }
                     (acquired.at, cost)
                 }
+                // `sync` is the tokens that were charged at once instead of being leased.
                 (Ticket::Caller(_), Reply::Leased(leased)) => (leased.at, leased.granted + leased.sync),
                 (Ticket::Caller(_), _) => continue,
             };
@@ -193,6 +194,7 @@ impl World {
     }
 }
 
+/// Asks to lease `want` tokens. `need` is 0, because no request is waiting.
 fn lease() -> Command {
     let (edge, rate, lifetime) = (EdgeId(1), MilliRate(1_000), Nanos::from_secs(1));
     let ask = LeaseRequest {

@@ -64,6 +64,7 @@ impl Region {
         let rate = |lease: RefillLease| {
             if lease.has_expired(self.stamp(now_ns)) { RefillRate::FLOOR } else { lease.rate }
         };
+        // `standing()` holds the refill lease. `FLOOR` is the rate that a region may use without one.
         self.shard.standing().refill.map_or(RefillRate::FLOOR, rate).percent().into()
     }
 

@@ -22,7 +22,9 @@ enum Event {
     Arrive(usize),
     Poll(usize),
     Commit(usize),
+    /// A transfer from this region reaches its destination.
     Charge(usize, Box<Transfer>),
+    /// The reply to this region's transfer arrives. `None`: it timed out.
     Answer(usize, Box<Transfer>, Option<Reply>),
     Election(usize),
     /// A region renews its refill lease, and the control leader plans.
@@ -84,7 +86,7 @@ impl<'a> World<'a> {
             self.now_ns = at_ns;
             let region = self.handle(event);
             if !self.is_stopped(region) {
-                self.settle(region);
+                self.drive(region);
             }
         }
         let limit = &self.scenario.limit;
@@ -168,7 +170,7 @@ impl<'a> World<'a> {
     }
 
     /// Schedules a region's next poll and its outgoing messages.
-    fn settle(&mut self, index: usize) {
+    fn drive(&mut self, index: usize) {
         let lease = self.control.lease(index, self.now_ns, self.regions[index].stamp(self.now_ns));
         self.regions[index].set_refill(lease);
         match self.regions[index].poll(self.now_ns) {
@@ -194,7 +196,7 @@ impl<'a> World<'a> {
         }
         for (ticket, reply) in self.regions[index].take_replies() {
             match ticket {
-                Ticket::Caller(arrival) => self.note(index, arrival, &reply),
+                Ticket::Caller(arrival) => self.record_reply(index, arrival, &reply),
                 Ticket::Region(from, transfer) => match self.delay(index, from) {
                     Some(delay_ns) => self.schedule(delay_ns, Event::Answer(from, transfer, Some(reply))),
                     None => self.schedule(Transfer::TIMEOUT.0, Event::Answer(from, transfer, None)),
@@ -203,7 +205,7 @@ impl<'a> World<'a> {
         }
     }
 
-    fn note(&mut self, region: usize, arrival: usize, reply: &Reply) {
+    fn record_reply(&mut self, region: usize, arrival: usize, reply: &Reply) {
         let Reply::Acquired(acquired) = reply else { return };
         self.measured.provisional += u64::from(acquired.decisions[0].retry_after == Some(PROVISIONAL));
         let long = Some(RetryAfter::In(Nanos::from_secs(1)));

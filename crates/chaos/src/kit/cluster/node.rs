@@ -12,6 +12,7 @@ use crate::kit::process_setup::{ProcessSetup, listen};
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) name: String,
+    /// Its addresses and launch settings.
     pub(super) seat: ProcessSetup,
     pub(super) peers_advertised: SocketAddr,
     pub(super) data: PathBuf,
@@ -21,7 +22,7 @@ pub(super) struct Node {
     pub(super) process: Option<Process>,
     pub(super) is_paused: bool,
     /// The output of its earlier processes.
-    earlier: String,
+    earlier_output: String,
 }
 
 impl Node {
@@ -35,7 +36,7 @@ impl Node {
             program: None,
             process: None,
             is_paused: false,
-            earlier: String::new(),
+            earlier_output: String::new(),
             name,
         }
     }
@@ -86,26 +87,26 @@ cluster:
     /// Drops an exited process and keeps its output.
     pub(super) fn end(&mut self) {
         if let Some(process) = self.process.take() {
-            self.earlier.push_str(&process.printed());
-            self.earlier.push_str("--- ended\n");
+            self.earlier_output.push_str(&process.printed());
+            self.earlier_output.push_str("--- ended\n");
         }
     }
 
     pub(super) fn printed(&self) -> String {
         let now = self.process.as_ref().map(Process::printed).unwrap_or_default();
-        format!("{}{now}", self.earlier)
+        format!("{}{now}", self.earlier_output)
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
         // The current process prints its own output when it is dropped.
-        if std::thread::panicking() && !self.earlier.is_empty() {
+        if std::thread::panicking() && !self.earlier_output.is_empty() {
             let _ = writeln!(
                 std::io::stderr(),
                 "--- {} printed before its last start:\n{}",
                 self.name,
-                self.earlier
+                self.earlier_output
             );
         }
     }

@@ -64,12 +64,12 @@ pub(super) fn added(file: &str, before: &str, entry: &str) -> Result<String, Fai
     let records =
         |text: &str| key_records(file, text).map_err(|message| Failure::usage(anyhow!("{file}: {message}")));
     let known = records(before)?.len();
-    let begun = if before.trim().is_empty() || known == 0 && before.contains("keys: []") {
+    let prefix = if before.trim().is_empty() || known == 0 && before.contains("keys: []") {
         before.replace("keys: []", "") + "keys:\n"
     } else {
         before.trim_end().to_owned() + "\n"
     };
-    let after = begun + entry;
+    let after = prefix + entry;
     let all = records(&after)?;
     let usable = ApiKeys::new(&all).map_err(|error| Failure::usage(anyhow!("{file}: {error}")))?;
     if usable.len() != known + 1 {

@@ -97,9 +97,9 @@ pub(in crate::commands) fn stalled_leave(
         .iter()
         .filter(|member| member.standing() == pb::Standing::Leaving && member.replicas > 0);
     let leaving: Vec<_> = leaving.map(|member| names.or_dash(member.id)).collect();
-    let holds =
+    let can_hold_replicas =
         |member: &&pb::Member| matches!(member.standing(), pb::Standing::Active | pb::Standing::Draining);
-    let active = cluster.members.iter().filter(holds).count();
+    let active = cluster.members.iter().filter(can_hold_replicas).count();
     let needed = usize::try_from(cluster.replicas).unwrap_or(usize::MAX);
     if leaving.is_empty() || active >= needed {
         return None;
@@ -228,11 +228,11 @@ fn shard_row(shard: &pb::ShardStatus, names: &Names) -> Vec<String> {
     let mut replicas: Vec<_> = shard.replicas.iter().map(|replica| replica_text(replica, names)).collect();
     replicas.sort();
     let behind = shard.replicas.iter().filter_map(|replica| replica.behind).max();
-    let wanted = if shard.preferred == shard.leader { 0 } else { shard.preferred };
+    let other_preferred = if shard.preferred == shard.leader { 0 } else { shard.preferred };
     vec![
         shard.shard.to_string(),
         names.get(shard.leader).unwrap_or_else(|| "nobody".to_owned()),
-        names.or_dash(wanted),
+        names.or_dash(other_preferred),
         shard.keys.map_or_else(|| UNKNOWN.to_owned(), count),
         replicas.join(" "),
         behind.map_or_else(|| UNKNOWN.to_owned(), count),

@@ -136,7 +136,7 @@ async fn rules_of(
     Ok(())
 }
 
-/// The parsed rules, without attribute values and comments.
+/// The parsed rules, without attribute values and comments. A *fact* is a field's name and value.
 pub(super) fn without_values(domain: &Domain) -> Value {
     let rules = domain.rules.iter().map(|rule| {
         let facts =

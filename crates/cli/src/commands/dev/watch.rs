@@ -41,6 +41,7 @@ struct Delta {
     fallback: u64,
     /// Checks answered by their failure mode, because the owner did not respond in time.
     undecided: u64,
+    /// Lease requests and exact checks that the sidecar sent.
     hops: u64,
     cross_region_calls: u64,
 }

@@ -44,8 +44,8 @@ pub(super) fn check_clock(source: Option<&str>, unix_secs: u64, findings: &mut F
 }
 
 /// Whether there are descriptors for all connections that the configuration lets in.
-pub(super) fn descriptors(read: &ProcessConfig, findings: &mut Findings) {
-    let (connections, has_peers) = match read {
+pub(super) fn descriptors(process_config: &ProcessConfig, findings: &mut Findings) {
+    let (connections, has_peers) = match process_config {
         ProcessConfig::Node(node) => (node.intake.connections_max, node.cluster.is_some()),
         ProcessConfig::Edge(edge) => (edge.intake.connections_max, false),
     };

@@ -23,13 +23,13 @@ use crate::remote::{ConnectOptions, Remote};
 use leasehold_loadgen::clock::now;
 
 pub(super) async fn examine(
-    read: &ProcessConfig,
+    process_config: &ProcessConfig,
     running: Option<RunningProcess>,
     credentials: Option<&Credentials>,
     peer_timeout: Duration,
     findings: &mut Findings,
 ) {
-    match read {
+    match process_config {
         ProcessConfig::Node(node) => {
             if let Some(cluster) = &node.cluster {
                 seeds(cluster, credentials, peer_timeout, findings).await;
@@ -80,7 +80,7 @@ async fn seeds(
 ) {
     let ring = gossip_keys_of(cluster)
         .ok()
-        .map(|(sealing, other)| KeyRing::new(&cluster.name, &sealing, other.as_ref()));
+        .map(|(encryption_key, other)| KeyRing::new(&cluster.name, &encryption_key, other.as_ref()));
     for seed in &cluster.seeds {
         if is_this_node(cluster, seed).await {
             findings.ok("peers", format!("{seed} is this node itself"));
@@ -174,12 +174,12 @@ async fn gossip(
         // The seed shares this machine, so it must use another port, which is unknown here.
         return;
     }
-    let boot = Incarnation(clock::wall().0 / 1_000_000);
-    report_gossip(address, probe(ring, address, boot, peer_timeout).await, findings);
+    let incarnation = Incarnation(clock::wall().0 / 1_000_000);
+    report_gossip(address, probe(ring, address, incarnation, peer_timeout).await, findings);
 }
 
-pub(super) fn report_gossip(address: SocketAddr, probed: io::Result<ProbeResult>, findings: &mut Findings) {
-    match probed {
+pub(super) fn report_gossip(address: SocketAddr, result: io::Result<ProbeResult>, findings: &mut Findings) {
+    match result {
         Ok(ProbeResult::Answered(time)) => {
             findings.ok("gossip", format!("{address}/udp answers with our key in {}", duration_text(time)));
         }

@@ -41,16 +41,16 @@ struct ListenAddress {
 
 /// Checks all addresses, and returns the process if it is already running.
 pub(super) async fn examine(
-    read: &ProcessConfig,
+    process_config: &ProcessConfig,
     timeout: Duration,
     findings: &mut Findings,
 ) -> Option<RunningProcess> {
-    let (tls, plaintext) = match read {
+    let (tls, plaintext) = match process_config {
         ProcessConfig::Node(node) => (node.tls.as_ref(), node.admin.plaintext),
         ProcessConfig::Edge(edge) => (edge.tls.as_ref(), edge.admin.plaintext),
     };
     let certificates = Certificates::of(tls);
-    let (admin, listeners, socket) = match read {
+    let (admin, listeners, socket) = match process_config {
         ProcessConfig::Node(node) => {
             let mut listeners = vec![tcp("clients.listen", node.clients.listen)];
             if let Some(cluster) = &node.cluster {

@@ -144,6 +144,7 @@ fn decide_fresh(matched: &Matched, cost: u64) -> Option<Decision> {
     } else {
         TokenRequest::exactly(cost)
     };
+    // `owner()` is the limit that the owner enforces: the declared one, less the fallback reserve.
     matched.key.map(|_| matched.owner().decide(&matched.owner().fresh(), Stamp::ZERO, ask))
 }
 

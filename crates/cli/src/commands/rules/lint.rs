@@ -117,14 +117,15 @@ fn report(files: usize, domains: &[Named], mistakes: &[RuleError]) -> String {
         };
         return domains.iter().map(line).collect();
     }
-    let mut text = describe(mistakes, local);
+    let mut text = describe(mistakes, local_text);
     text.push_str(&format!("{} in {}\n", plural(mistakes.len(), "mistake"), plural(files, "file")));
     text
 }
 
 /// Notes on rules that are valid but surprising: a fallback share that rounds down to zero.
 fn notes(domain: &Domain) -> impl Iterator<Item = String> {
-    let without = |rule: &&Arc<Rule>| rule.on_unavailable == OnUnavailable::Local && rule.escrow.is_none();
+    let lacks_reserve =
+        |rule: &&Arc<Rule>| rule.on_unavailable == OnUnavailable::Local && rule.escrow.is_none();
     let slots = domain.rules.iter().filter(|rule| rule.is_concurrency()).map(|rule| {
         let outage = if rule.on_unavailable == OnUnavailable::Allow {
             "; it does not limit during an outage"
@@ -136,7 +137,7 @@ fn notes(domain: &Domain) -> impl Iterator<Item = String> {
             rule.name
         )
     });
-    domain.rules.iter().filter(without).map(|rule| {
+    domain.rules.iter().filter(lacks_reserve).map(|rule| {
         format!(
             "{}: on_unavailable: local acts as deny here, because the share of each of {} sidecars is less than one token; \
              lower edges, or raise local_share",
@@ -147,7 +148,7 @@ fn notes(domain: &Domain) -> impl Iterator<Item = String> {
 
 /// A domain's warnings, each with its line.
 pub(super) fn warnings(domain: &Domain) -> String {
-    let source = domain.warnings().first().map(|first| local(&first.file)).unwrap_or_default();
+    let source = domain.warnings().first().map(|first| local_text(&first.file)).unwrap_or_default();
     domain.warnings().iter().map(|warning| render_as("warning", warning, &source) + "\n").collect()
 }
 
@@ -181,7 +182,7 @@ pub(super) fn mistake_json(mistake: &RuleError) -> Value {
 
 /// Prints errors in local files to stderr, with their source lines if the files are readable.
 pub(in crate::commands) fn show_mistakes(mistakes: &[RuleError]) {
-    note(&describe(mistakes, local));
+    note(&describe(mistakes, local_text));
 }
 
 /// Prints the result of [`describe`] to stderr.
@@ -191,7 +192,7 @@ pub(super) fn note(described: &str) {
 }
 
 /// The text of a local file, or an empty string if it is unreadable.
-fn local(file: &str) -> String {
+fn local_text(file: &str) -> String {
     read_file(Path::new(file)).unwrap_or_default()
 }
 

@@ -139,7 +139,7 @@ fn decisions(model: &Model) -> Vec<String> {
             first.push_str(&by_node);
         }
     }
-    vec![first, model.last.as_ref().map_or_else(String::new, held)]
+    vec![first, model.last.as_ref().map_or_else(String::new, counters_and_leases)]
 }
 
 /// `1 lease`, `1,234 leases`.
@@ -157,7 +157,7 @@ fn row<const N: usize>(cells: [String; N], first_number: usize) -> Row<'static> 
 }
 
 /// The number of counters and the lease totals.
-fn held(sample: &Sample) -> String {
+fn counters_and_leases(sample: &Sample) -> String {
     let leases = sample.leases.map_or_else(
         || "leases unknown".to_owned(),
         |totals| {

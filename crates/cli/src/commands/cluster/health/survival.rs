@@ -42,12 +42,12 @@ impl Survival {
             survived.push(format!("any {}", plural(self.nodes, "node")));
         }
         fatal.push(plural(self.nodes + 1, "node"));
-        for (kind, domains) in [("zone", &self.zones), ("region", &self.regions)] {
-            if !domains.is_empty() && domains.values().all(|survives| *survives) {
+        for (kind, failure_domains) in [("zone", &self.zones), ("region", &self.regions)] {
+            if !failure_domains.is_empty() && failure_domains.values().all(|survives| *survives) {
                 survived.push(format!("any 1 {kind}"));
                 continue;
             }
-            for (name, survives) in domains {
+            for (name, survives) in failure_domains {
                 let list = if *survives { &mut survived } else { &mut fatal };
                 list.push(format!("{kind} {}", output::visible(name)));
             }
