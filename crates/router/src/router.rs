@@ -194,7 +194,7 @@ impl<H: Host> Router<H> {
     }
 
     /// Whether every replica applies operations other than a check, and revokes the replies that it rolls back.
-    pub(crate) fn has_operations(&self) -> bool {
+    pub(crate) fn is_at_level_4(&self) -> bool {
         self.host().control().feature_level() >= control::FeatureLevels::USAGE_REPORTS
     }
 }

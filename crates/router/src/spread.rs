@@ -179,7 +179,7 @@ impl<H: Host> Router<H> {
                 Command::Reset(reset) => Box::pin(self.reset(reset, shards, deadline)).await,
                 Command::Lease(lease) => Box::pin(self.lease(&batch.limits, lease, shards, deadline)).await,
             };
-            replies.push(answered.map_err(|error| error.of_whole(!replies.is_empty()))?);
+            replies.push(answered.map_err(|error| error.unknown_if(!replies.is_empty()))?);
         }
         Ok(replies)
     }
@@ -188,7 +188,7 @@ impl<H: Host> Router<H> {
         let mut units = vec![0; refund.items.len()];
         for (nth, (shard, (part, places))) in split_refund(refund, shards).into_iter().enumerate() {
             let answered = self.call_one(shard, Vec::new(), Command::Refund(part), deadline).await;
-            match answered.map_err(|error| error.of_whole(nth > 0))? {
+            match answered.map_err(|error| error.unknown_if(nth > 0))? {
                 Reply::Refunded(returned) => {
                     places.iter().zip(returned).for_each(|(&place, returned)| units[place] = returned);
                 }
@@ -204,7 +204,7 @@ impl<H: Host> Router<H> {
         let mut held: u32 = 0;
         for (nth, (shard, part)) in split_reset(reset, shards).into_iter().enumerate() {
             let answered = self.call_one(shard, Vec::new(), Command::Reset(part), deadline).await;
-            match answered.map_err(|error| error.of_whole(nth > 0))? {
+            match answered.map_err(|error| error.unknown_if(nth > 0))? {
                 Reply::Reset(part) => held = held.saturating_add(part),
                 other @ (Reply::Refused(_) | Reply::Acquired(_) | Reply::Refunded(_) | Reply::Leased(_)) => {
                     return Ok(other);

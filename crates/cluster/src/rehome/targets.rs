@@ -79,14 +79,14 @@ impl Change {
         self.shares.regions()
     }
 
-    /// Whether the counter is an unused copy that the switch would bring back, because the same homes give the same keys.
+    /// Whether the counter is an unused copy that the new homes would bring back, because the same homes give the same keys.
     pub(super) fn revives(&self, key: Key, spec: &LimitSpec) -> bool {
         is_share_or_copy(spec)
             && self.shares.holds(key)
             && self.old_shares.as_ref().is_some_and(|old| old.is_replicated() && !old.holds(key))
     }
 
-    /// Whether no other node has switched since.
+    /// Whether no other node has changed the homes since.
     pub(super) fn is_pending(&self, control: &Control) -> bool {
         control.share_map() == self.old_shares
     }

@@ -56,7 +56,7 @@ impl<'a, H: Host> Spread<'a, H> {
     ) -> Self {
         let mut parts = split_acquire(&batch.limits, acquire, shards);
         let origin = IdOrigin::of(acquire.id, &batch.settled);
-        let bound = origin != IdOrigin::Node && parts.len() > 1 && router.has_operations();
+        let bound = origin != IdOrigin::Node && parts.len() > 1 && router.is_at_level_4();
         if bound || origin != IdOrigin::Caller {
             router.0.refusers.lock().sort(&mut parts, router.host().now());
         }
@@ -71,8 +71,7 @@ impl<'a, H: Host> Spread<'a, H> {
         if self.acquire.demands.iter().all(|demand| demand.operation(&self.batch.limits).is_unconditional()) {
             self.all_at_once().await
         } else {
-            if self.parts.iter().filter(|part| part.has_shaper()).count() > 1 && self.router.has_operations()
-            {
+            if self.parts.iter().filter(|part| part.has_shaper()).count() > 1 && self.router.is_at_level_4() {
                 Box::pin(self.put_full_shaper_first()).await;
             }
             self.in_rounds().await
@@ -125,7 +124,7 @@ impl<'a, H: Host> Spread<'a, H> {
             match reply {
                 Ok(Reply::Acquired(acquired)) => outcomes.push(Outcome::Decided(acquired)),
                 Ok(other) => return Ok(other),
-                Err(error) => return Err(error.of_whole(asks.len() > 1)),
+                Err(error) => return Err(error.unknown_if(asks.len() > 1)),
             }
         }
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
@@ -133,7 +132,7 @@ impl<'a, H: Host> Spread<'a, H> {
 
     async fn in_rounds(&mut self) -> Result<Reply, RequestError> {
         let now = self.router.host().now();
-        let rounds = if self.router.has_operations() {
+        let rounds = if self.router.is_at_level_4() {
             self.router.0.refusers.lock().rounds(&self.parts, now)
         } else {
             vec![1; self.parts.len()]
@@ -183,7 +182,7 @@ impl<'a, H: Host> Spread<'a, H> {
                 ))
                 .await;
             }
-            return failure.map_err(|error| error.of_whole(!undone && !passed.is_empty()));
+            return failure.map_err(|error| error.unknown_if(!undone && !passed.is_empty()));
         }
         if passed.iter().any(|acquired| !acquired.admitted) {
             // The denial has expired a moment before the replies that it revoked. The caller must retry: any other error
@@ -201,7 +200,7 @@ impl<'a, H: Host> Spread<'a, H> {
         started: Time,
     ) -> Vec<(ShardCall<H>, Result<Reply, RequestError>)> {
         let (timeout, mut later) = (self.deadline.since(started), parts.end..parts.end);
-        if timeout < SHORT_TIMEOUT && self.router.has_operations() {
+        if timeout < SHORT_TIMEOUT && self.router.is_at_level_4() {
             later.end = parts.end.max(
                 parts.start + self.router.0.refusers.lock().parallel_max(&self.parts[parts.start..], started),
             );
@@ -281,7 +280,8 @@ impl<'a, H: Host> Spread<'a, H> {
         }
     }
 
-    /// `after_charges`: a denial of this part would roll back others.
+    /// `marker` is the operation of the extra demand that carries the digest. `BindRefused` also says that another shard has
+    /// refused. `after_charges`: a denial of this part would roll back others.
     fn ask(&self, part: &Part, marker: Operation, after_charges: bool) -> ShardCall<H> {
         let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
         acquire.remember_denial |= after_charges && self.origin == IdOrigin::Session;

@@ -86,7 +86,7 @@ impl<H: Host> Router<H> {
     /// The claim of the caller's id of a batch's only command.
     pub(super) fn claim(&self, batch: &Batch) -> Option<(ShardId, Batch)> {
         let [Command::Acquire(acquire)] = &batch.commands[..] else { return None };
-        if IdOrigin::of(acquire.id, &batch.settled) != IdOrigin::Caller || !self.has_operations() {
+        if IdOrigin::of(acquire.id, &batch.settled) != IdOrigin::Caller || !self.is_at_level_4() {
             return None;
         }
         let spec = acquire.demands.iter().find(|demand| !demand.ask.is_peek())?.spec(&batch.limits)?;

@@ -104,7 +104,7 @@ impl<H: Host> Router<H> {
             // A new session, which is never acknowledged: a duplicate of the rollback must find its
             // cached reply.
             None => RequestId { session: self.host().random(), seq: 0 },
-            Some(id) if self.has_operations() => Refund::rollback_id(id),
+            Some(id) if self.is_at_level_4() => Refund::rollback_id(id),
             Some(id) => RequestId { session: id.session ^ ROLLBACK_SALT, ..id },
         };
         let call = self.shard_call(shard, super::alone(Vec::new(), Command::Refund(Refund { id, items })));

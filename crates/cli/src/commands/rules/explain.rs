@@ -159,10 +159,10 @@ fn why_not(mismatch: Mismatch<'_>, attributes: &[Attribute<'_>]) -> String {
     };
     match mismatch {
         Mismatch::Condition(condition) => {
-            differs(&condition.attribute, &pattern(&condition.pattern, Values::Shown))
+            differs(&condition.attribute, &pattern(&condition.pattern, Values::Unredacted))
         }
         Mismatch::Predicate(predicate) => differs(predicate.attribute(), predicate.written()),
-        Mismatch::Exempt(all) => format!("the request is exempt by {}", exemption(all, Values::Shown)),
+        Mismatch::Exempt(all) => format!("the request is exempt by {}", exemption(all, Values::Unredacted)),
         Mismatch::Absent(dimension) => {
             format!("{} is absent, and is part of its key", dimension.attribute)
         }

@@ -8,7 +8,7 @@ pub(in crate::commands) type Fact = (&'static str, String);
 /// Whether to show attribute values. Unlike attribute names, they can identify a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::commands) enum Values {
-    Shown,
+    Unredacted,
     Hidden,
 }
 
@@ -117,7 +117,7 @@ pub(super) fn pattern(pattern: &Pattern, values: Values) -> String {
 
 fn shown(value: &[u8], values: Values) -> String {
     match values {
-        Values::Shown => bytes(value),
+        Values::Unredacted => bytes(value),
         Values::Hidden => HIDDEN.to_owned(),
     }
 }

@@ -78,9 +78,9 @@ fn changed(old: &BTreeMap<&str, &Arc<Rule>>, rule: &Rule) -> Option<(String, Cha
     let Some(before) = old.get(&*rule.name) else {
         return Some((rule.name.to_string(), Change::Added(summary(rule))));
     };
-    let fields: Vec<_> = facts(before, Values::Shown)
+    let fields: Vec<_> = facts(before, Values::Unredacted)
         .into_iter()
-        .zip(facts(rule, Values::Shown))
+        .zip(facts(rule, Values::Unredacted))
         .filter(|(from, to)| from != to)
         .map(|((name, from), (_, to))| Field { name, from, to })
         .collect();
@@ -89,6 +89,6 @@ fn changed(old: &BTreeMap<&str, &Arc<Rule>>, rule: &Rule) -> Option<(String, Cha
 
 /// A rule's limit, key and algorithm.
 fn summary(rule: &Rule) -> String {
-    let facts: BTreeMap<_, _> = facts(rule, Values::Shown).into_iter().collect();
+    let facts: BTreeMap<_, _> = facts(rule, Values::Unredacted).into_iter().collect();
     format!("{} by {}, {}", facts["limit"], facts["per"], facts["algorithm"])
 }
