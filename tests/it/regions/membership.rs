@@ -68,6 +68,9 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
             true
         );
     }
+    let usage =
+        first.post("/v1/usage", &json!({ "domain": "shop", "attributes": { "regional": "0" } })).await;
+    assert_eq!(usage.json()["usage"][0]["used"], 30);
     let (second, cross_region_calls) = (regions.sidecars[1].http(), regions.cross_region_calls().await);
     for user in users() {
         assert_eq!(spend(&second, "bucket", &format!("new {user}"), 1).await, 1);

@@ -161,7 +161,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 since: Stamp::ZERO,
                 limit: limit.with_operation(operation(part)?),
             };
-            Some((key, spec, TokenRequest { min: part.reserved, max: part.usage }))
+            Some((
+                key,
+                spec,
+                TokenRequest { min: part.reserved, max: part.usage },
+                if part.region.is_some() { Scope::Region } else { Scope::Global },
+            ))
         });
         let demands: Vec<_> = demands.collect();
         Ok(self.call_owners(&demands, budget).await?.iter().map(|decision| decision.granted > 0).collect())
@@ -202,6 +207,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                     limit: limit.with_operation(Operation::Inspect),
                 },
                 TokenRequest::PEEK,
+                rule.scope,
             ))
         });
         let demands: Vec<_> = demands.collect();
@@ -216,16 +222,20 @@ impl<A: Authority, H: Host> Engine<A, H> {
     /// The owners' decisions. No failure mode applies, so an unreachable owner is an error.
     async fn call_owners(
         &self,
-        demands: &[(Key, LimitSpec, TokenRequest)],
+        demands: &[(Key, LimitSpec, TokenRequest, Scope)],
         budget: Option<Duration>,
     ) -> Result<Vec<Decision>, CheckError> {
-        let Some((.., first)) = demands.first() else { return Ok(Vec::new()) };
+        let Some((.., first, _)) = demands.first() else { return Ok(Vec::new()) };
+        // A node redirects a sidecar's global counters to their regional copies, so the scope must be right.
+        let terms: Vec<_> =
+            demands.iter().map(|&(.., scope)| LeaseSettings { scope, ..OWNER_ONLY }).collect();
         let (demands, limits): (Vec<_>, Vec<_>) = (0..)
             .zip(demands)
-            .map(|(limit, &(key, ref spec, ask))| (Demand { key, limit, ask, shadow: false }, spec.clone()))
+            .map(|(limit, &(key, ref spec, ask, _))| {
+                (Demand { key, limit, ask, shadow: false }, spec.clone())
+            })
             .unzip();
-        let (acquire, terms) =
-            (Acquire { id: None, remember_denial: true, demands }, vec![OWNER_ONLY; limits.len()]);
+        let acquire = Acquire { id: None, remember_denial: true, demands };
         let deadline = self.timing(&CheckOptions::within(budget)).deadline;
         let result = if first.is_peek() {
             deadline.call(|| self.authority.preview(&limits, &terms, &acquire, deadline.0)).await?
