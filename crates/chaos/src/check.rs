@@ -23,7 +23,7 @@ mod quota;
 pub(crate) mod reached;
 pub(crate) mod region_changes;
 mod rules_monotonic;
-pub(crate) mod spans;
+pub(crate) mod spans; // Periods with one version of a rule.
 mod stops_first;
 pub(crate) mod undershoot;
 mod windows;
@@ -36,7 +36,7 @@ use crate::meter::{RuleStats, by_rule_without};
 
 pub(crate) use bounded_overshoot::{PeakUsage, overshoot, peak_usage};
 pub(crate) use heals::{EXITED, NOT_HEALED, failovers, undecided_when_steady};
-pub(crate) use no_false_denials::Costs;
+pub(crate) use no_false_denials::CumulativeCosts;
 pub(crate) use windows::CLOCKS_APART_NS;
 
 /// A violation of an invariant.

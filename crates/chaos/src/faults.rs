@@ -122,6 +122,7 @@ impl<'a> Driver<'a> {
             FaultKind::Kill | FaultKind::Replace => processes::kill(self.world, targets),
             FaultKind::Stop => processes::stop(self.world, targets),
             FaultKind::RollingRestart => processes::rolling_restart(self.world, &self.record).await,
+            // Removing decommissions running nodes. Retiring gives up killed ones, with their data.
             FaultKind::RemoveRegion => regions::remove(self.world, &self.record, targets).await?,
             FaultKind::RetireRegion => regions::retire(self.world, &self.record, targets).await?,
             FaultKind::Cut => network::cut(self.world, targets, spec.one_way),
@@ -256,7 +257,7 @@ impl<'a> Driver<'a> {
     /// The node that the target `leader` means now, if the fault has a target.
     async fn leader(&mut self, spec: &FaultSpec) -> Option<usize> {
         let target = spec.target.as_ref()?;
-        // `hot` is the shard of the first load's first counter. A user's rules have none.
+        // `hot` is the shard of the first workload's first counter. A user's rules have none.
         let Some(hot) = self.world.hot else { return self.busiest(*target == Target::Leader).await };
         let deadline = Deadline::after(LEADER_TIMEOUT);
         // Without a majority there is no leader, and waiting would only delay the restarts.

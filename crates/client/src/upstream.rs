@@ -59,7 +59,7 @@ pub trait Upstream: Send + Sync + 'static {
         ShardId(0)
     }
 
-    /// Whether the counter's owner is so near that holding its tokens is pointless.
+    /// Whether the counter's owner is in this process.
     fn is_here(&self, key: Key) -> bool {
         let _ = key;
         false

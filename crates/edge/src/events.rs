@@ -32,6 +32,7 @@ pub(crate) async fn record_events(core: Arc<Core>, stop: CancellationToken) {
     let text = format!("leasehold {} started as a sidecar", env!("CARGO_PKG_VERSION"));
     core.events.record(clock::wall(), NewEvent::new(EventKind::Started, text));
     let mut last = LastState::default();
+    // The decision counts that the node has been sent.
     let mut reported = Reported::default();
     let mut tick = interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -20,8 +20,8 @@ struct Counter {
     memory_ns: u64,
     /// The most expensive request can lock a key out for all others.
     locking_cost: u64,
-    begun: Costs,
-    ended: Costs,
+    begun: CumulativeCosts,
+    ended: CumulativeCosts,
     /// The expired tokens that can have been this counter's.
     expired: u64,
 }
@@ -75,8 +75,8 @@ impl Counter {
             // A charge may be reported a lease's lifetime late, and a lease request may be as late again.
             memory_ns: refill_ns.saturating_add(block_for_ns).saturating_add(2 * history.run.lease_ns),
             locking_cost: if block_for_ns > 0 { cost_max } else { 0 },
-            begun: Costs::by(&charges, |call| call.invoked),
-            ended: Costs::by(&charges, |call| call.returned.unwrap_or(u64::MAX)),
+            begun: CumulativeCosts::by(&charges, |call| call.invoked),
+            ended: CumulativeCosts::by(&charges, |call| call.returned.unwrap_or(u64::MAX)),
             expired: if may_be_leased { expired } else { 0 },
         })
     }
@@ -121,9 +121,9 @@ fn expired(history: &History) -> u64 {
 }
 
 /// Running sums of costs, by time.
-pub(crate) struct Costs(Vec<(u64, u64)>);
+pub(crate) struct CumulativeCosts(Vec<(u64, u64)>);
 
-impl Costs {
+impl CumulativeCosts {
     pub(crate) fn by(calls: &[&Call], time: impl Fn(&Call) -> u64) -> Self {
         let mut sums: Vec<_> = calls.iter().map(|call| (time(call), call.cost)).collect();
         sums.sort_unstable();

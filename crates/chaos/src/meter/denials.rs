@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::outages::{Period, overlap};
 use crate::check::spans::millionths;
-use crate::check::{CLOCKS_APART_NS, Costs};
+use crate::check::{CLOCKS_APART_NS, CumulativeCosts};
 use crate::history::{Algorithm, BusyPeriods, Call, History, Limit, OnUnavailable, Outcome};
 
 /// A request that timed out can still be charged for this long.
@@ -36,7 +36,10 @@ pub(super) fn false_denials(
     let mut charges: Vec<&Call> = calls.iter().copied().filter(is_charge).collect();
     charges.sort_by_key(|call| latest_charge_time(call));
     // Running totals of the costs over time.
-    let (sent, charged) = (Costs::by(&charges, |call| call.invoked), Costs::by(&charges, latest_charge_time));
+    let (sent, charged) = (
+        CumulativeCosts::by(&charges, |call| call.invoked),
+        CumulativeCosts::by(&charges, latest_charge_time),
+    );
     let mut charges = charges.into_iter().peekable();
     let mut usage = Usage::new(limit, history.run.began_unix_ns);
     let (mut found, mut locked_until) = (FalseDenials::default(), 0);
