@@ -56,7 +56,7 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
     let mut reservations = Vec::new();
     for user in users() {
         reservations.push(
-            first.post("/v1/reserve", &request("regional", &user, 25)).await.json()["reservation"].clone(),
+            first.post("/v1/reserve", &request("regional", &user, 5)).await.json()["reservation"].clone(),
         );
     }
 
