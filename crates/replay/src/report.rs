@@ -1,6 +1,6 @@
 //! The result of a replay. Its fields are the JSON output, which docs/replay.md documents.
 //!
-//! Invariant: text from a log is rendered only through [`printable`], so it cannot act on a terminal or forge a line.
+//! Invariant: text from a log is rendered only through `printable`, so it cannot act on a terminal or forge a line.
 
 mod svg;
 mod text;
