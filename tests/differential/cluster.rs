@@ -205,6 +205,7 @@ impl Cluster {
         loop {
             let polled = self.serve(id, |leader, replica| {
                 leader.set_topology(topology);
+                leader.set_round(START.after(Nanos::from_millis(30 * self.node_of(id) as u64)));
                 (leader.poll(replica), replica.term)
             });
             match polled {

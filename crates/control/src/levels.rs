@@ -48,6 +48,8 @@ impl FeatureLevels {
     /// The first level at which limits with long periods, lockout rules and post-paid checks are answered
     /// from memory.
     pub const LONG_WRITE_BEHIND: u32 = 10;
+    /// A leader sends an entry while it writes it, which is safe only if it cannot restart as an older release.
+    pub const EARLY_APPENDS: u32 = 10;
     /// The first level with reservations, usage queries and overrides that are set through the API.
     pub const QUOTAS: u32 = 10;
 

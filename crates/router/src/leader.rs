@@ -27,6 +27,8 @@ use crate::{AttemptError, Count, Meters};
 
 /// Usage is committed, and the standing lease renewed, this often.
 const FLUSH_INTERVAL: Nanos = Nanos::from_millis(100);
+/// A flush round that comes sooner than this after an entry is skipped.
+const FLUSH_GAP_MIN: Nanos = Nanos::from_millis(25);
 /// This many charges are committed without waiting for the interval.
 const FLUSH_CHARGES: usize = 2 << 10;
 /// A standing lease is kept while two checks that can use it arrive within this time. Fewer are cheaper to commit one by one.
@@ -106,6 +108,8 @@ pub struct Leader<T> {
     wants_tick: bool,
     in_flight: Option<(Arc<Entry>, Vec<Waiter<T>>)>,
     proposed_at: Stamp,
+    /// The time of one of the node's flush rounds.
+    round: Option<Stamp>,
     rests_until: Stamp,
     finished: Vec<(T, Result<Vec<Reply>, AttemptError>)>,
 }
@@ -145,6 +149,7 @@ impl<T> Leader<T> {
             wants_tick: false,
             in_flight: None,
             proposed_at: Stamp::ZERO,
+            round: None,
             rests_until: Stamp::ZERO,
             finished: Vec::new(),
         }
@@ -251,6 +256,11 @@ impl<T> Leader<T> {
         self.topology = topology;
     }
 
+    /// Aligns the flushes of usage with `round`. Shards that flush together share their messages and disk syncs.
+    pub const fn set_round(&mut self, round: Stamp) {
+        self.round = Some(round);
+    }
+
     /// What the entry in flight carries about other regions.
     #[must_use]
     pub const fn exchange(&self) -> &Exchange {
@@ -316,7 +326,8 @@ impl<T> Leader<T> {
 
     fn poll_entry(&mut self, replica: Replica<'_>) -> Next {
         let Replica { shard, at, .. } = replica;
-        let flush = self.renewed.then(|| self.proposed_at.after(FLUSH_INTERVAL));
+        let flush =
+            self.renewed.then(|| next_flush(self.proposed_at, self.round.unwrap_or(self.proposed_at)));
         let due = match () {
             () if self.in_flight.is_some() => return Next::Idle,
             () if self.commands_waiting >= COMMANDS_MAX || (self.renewed && at < self.closed_until) => at,
@@ -528,6 +539,12 @@ impl<T> Leader<T> {
         }
         waiters
     }
+}
+
+/// The first flush after an entry, a whole number of intervals before or after `round`.
+fn next_flush(proposed_at: Stamp, round: Stamp) -> Stamp {
+    let (earliest, interval) = (proposed_at.after(FLUSH_GAP_MIN), FLUSH_INTERVAL.0);
+    earliest.after(Nanos((interval + round.0 % interval - earliest.0 % interval) % interval))
 }
 
 fn may_wait_for_regions(limits: &[LimitSpec], acquire: &Acquire) -> bool {

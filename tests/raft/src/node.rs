@@ -199,6 +199,7 @@ async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<(R
     let machines = Arc::new(|_| -> Box<dyn Machine> { Box::new(ShardMachine::default()) });
     let runner =
         Runner::open(config, log.clone(), transport, machines).await.map_err(|error| error.to_string())?;
+    runner.enable_early_appends();
     let voters: BTreeSet<NodeId> = NODES.map(NodeId).into();
     for group in ALL_GROUPS {
         match runner.create_group(group, &voters).await {

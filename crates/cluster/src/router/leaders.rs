@@ -35,6 +35,9 @@ const SUSPENDED_POLL: Duration = Duration::from_millis(20);
 const CLOSE_MAX: Duration = Duration::from_millis(500);
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
+/// Usage is flushed this long before the node's heartbeats, which those entries then replace.
+const ROUND_LEAD: Nanos = Nanos::from_millis(20);
+
 type Ticket = oneshot::Sender<Result<Vec<Reply>, AttemptError>>;
 
 /// Runs the requests that reach this node as a group's leader.
@@ -357,8 +360,11 @@ impl Leaders {
         control.mark_changed();
         loop {
             if control.has_changed().unwrap_or(false) {
-                topology =
-                    led.group.shard().and_then(|shard| peers::topology(&control.borrow_and_update(), shard));
+                let control = control.borrow_and_update();
+                topology = led.group.shard().and_then(|shard| peers::topology(&control, shard));
+                if control.feature_level() >= FeatureLevels::EARLY_APPENDS {
+                    self.local.runner.enable_early_appends();
+                }
             }
             // The control state with the control leader's last confirmation of it, from which refill leases
             // derive.
@@ -366,6 +372,7 @@ impl Leaders {
             let poll = move |leader: &mut Leader<Ticket>, replica: Replica<'_>| {
                 leader.set_refill(led.group.shard().and_then(|shard| confirmed.lease(shard, replica.at)));
                 leader.set_topology(topology);
+                leader.set_round(replica.at.after(self.local.runner.until_heartbeat()).before(ROUND_LEAD));
                 (leader.poll(replica), replica.at)
             };
             let pause = match self.serve(led, poll) {

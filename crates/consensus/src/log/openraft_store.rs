@@ -7,6 +7,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
@@ -28,6 +29,11 @@ const READ_BYTES: u64 = 1 << 20;
 
 type Failure = StorageError<u64>;
 
+/// Sees each append before it is written.
+pub(crate) trait AppendObserver: Debug + Send + Sync {
+    fn before_write(&self, entries: &[openraft::Entry<RaftTypes>]);
+}
+
 /// The log storage of one group. Clones share state.
 #[derive(Clone, Debug)]
 pub struct GroupStore {
@@ -36,18 +42,23 @@ pub struct GroupStore {
     /// When this replica received each unapplied entry.
     arrivals: ArrivalTimes,
     demoted: bool,
+    observer: Option<Arc<dyn AppendObserver>>,
 }
 
 impl GroupStore {
     /// The storage of `group` in `log`.
     #[must_use]
     pub fn new(log: Log, group: GroupId) -> Self {
-        Self { log, group, arrivals: ArrivalTimes::default(), demoted: false }
+        Self { log, group, arrivals: ArrivalTimes::default(), demoted: false, observer: None }
     }
 
     /// Reports the stored vote as uncommitted, so that openraft does not resume leading in its term.
     pub(crate) const fn demote(&mut self) {
         self.demoted = true;
+    }
+
+    pub(crate) fn observe_appends(&mut self, observer: Arc<dyn AppendObserver>) {
+        self.observer = Some(observer);
     }
 
     pub(crate) fn arrivals(&self) -> ArrivalTimes {
@@ -159,7 +170,11 @@ impl RaftLogStorage<RaftTypes> for GroupStore {
         I: IntoIterator<Item = openraft::Entry<RaftTypes>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().map(|entry| codec::encode(&entry)).collect();
+        let entries: Vec<_> = entries.into_iter().collect();
+        if let Some(observer) = &self.observer {
+            observer.before_write(&entries);
+        }
+        let entries: Vec<Entry> = entries.iter().map(codec::encode).collect();
         self.arrivals.record(&entries, clock::now());
         let written = self.write(Change::Append(entries)).await;
         callback.log_io_completed(written.map_err(io::Error::other));

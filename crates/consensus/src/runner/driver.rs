@@ -4,6 +4,7 @@
 //! group sends none during a handover.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leasehold_model::{Nanos, Stamp};
@@ -30,6 +31,7 @@ pub(super) async fn drive(runner: Arc<Inner>) {
         let now = clock::now();
         if now >= next_heartbeat {
             next_heartbeat = next_heartbeat.after(interval).max(now);
+            runner.next_heartbeat.store(next_heartbeat.0, Ordering::Relaxed);
             send_heartbeats(&groups).await;
             for group in &groups {
                 compact(group, &runner.log).await;

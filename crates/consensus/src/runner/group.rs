@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::compaction::spread;
 use super::contact::{CANDIDATE_GRACE, Contact, ROUND_TRIP_MAX};
-use super::network::{Followers, Network};
+use super::network::{EarlyAppends, Followers, Network};
 use super::receive::Receiving;
 use super::recovery::{Recovery, Stage};
 use super::snapshots::SnapshotDir;
@@ -40,7 +40,7 @@ use crate::types::{GroupId, RaftTypes};
 /// of work, after which callers have timed out anyway.
 pub(super) const PROPOSALS_MAX: u32 = 512;
 /// An append that wasn't answered is sent again after this, unless it is a bulk transfer.
-const APPEND_TIMEOUT_MS: u64 = 500;
+pub(super) const APPEND_TIMEOUT_MS: u64 = 500;
 /// The maximum number of entries per append. The log limits their size.
 const ENTRIES_MAX: u64 = 512;
 /// An id that no node has, for "no successor" and "no candidate".
@@ -116,7 +116,10 @@ impl Group {
         let no_votes_until = if has_voted || lost_writes { now.after(timing.lease) } else { Stamp::ZERO };
         let contact = Arc::new(Contact::new(timing.lease, no_votes_until));
         let followers = Arc::new(Followers::default());
+        let early = Arc::new(EarlyAppends::new(Arc::clone(&runner.has_early_appends)));
+        store.observe_appends(Arc::<EarlyAppends>::clone(&early));
         let network = Network {
+            early,
             transport: transport.clone(),
             group: id,
             contact: Arc::clone(&contact),

@@ -33,9 +33,10 @@ use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use leasehold_model::NodeId;
+use leasehold_model::{Nanos, NodeId, Stamp};
 use parking_lot::RwLock;
 use tokio::sync::{Notify, Semaphore, broadcast, watch};
 use tokio::time::{Instant, timeout_at};
@@ -167,6 +168,9 @@ struct Inner {
     changing: tokio::sync::Mutex<()>,
     /// Wakes the `driver`, the task that times heartbeats and elections: a group or its leadership has changed.
     changed: Notify,
+    /// When the driver sends the next heartbeats.
+    next_heartbeat: AtomicU64,
+    has_early_appends: Arc<AtomicBool>,
     events: broadcast::Sender<LeadershipEvent>,
     snapshot_permits: Arc<Semaphore>,
     stop: CancellationToken,
@@ -201,6 +205,8 @@ impl Runner {
             groups: RwLock::default(),
             changing: tokio::sync::Mutex::default(),
             changed: Notify::new(),
+            next_heartbeat: AtomicU64::new(0),
+            has_early_appends: Arc::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             stop: CancellationToken::new(),
@@ -333,6 +339,19 @@ impl Runner {
             group.election.lock().prefer(preferred, clock::now());
             self.0.changed.notify_one();
         }
+    }
+
+    /// Lets shards send an entry to their followers while the leader writes it, so that a commit takes one disk sync
+    /// instead of two. Call it only once no older release can start on this log: that would resume its term after a
+    /// crash, and reuse the entry's id.
+    pub fn enable_early_appends(&self) {
+        self.0.has_early_appends.store(true, Ordering::Relaxed);
+    }
+
+    /// The time until the heartbeats of all groups. A shard that has just sent an entry skips its own.
+    #[must_use]
+    pub fn until_heartbeat(&self) -> Nanos {
+        Stamp(self.0.next_heartbeat.load(Ordering::Relaxed)).since(clock::now())
     }
 
     /// The groups that have a replica here.

@@ -3,6 +3,7 @@
 //! Invariant: every call has a deadline and reaches only the intended node. An accepted append renews the leader lease
 //! from its send time.
 
+mod early;
 mod transfer;
 
 use std::future::Future;
@@ -25,6 +26,7 @@ use openraft::raft::{
     SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, EmptyNode, LogId, LogIdOptionExt, Snapshot, StorageError, StorageIOError, Vote};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::contact::Contact;
@@ -34,6 +36,8 @@ use crate::blocking::blocking;
 use crate::clock;
 use crate::transport::{BULK_BYTES, CallError, Kind, PAYLOAD_BYTES_MAX, Refusal, Transport};
 use crate::types::{GroupId, RaftTypes};
+pub(super) use early::EarlyAppends;
+use early::Progress;
 use transfer::Transfer;
 
 /// Snapshots are sent in chunks of this size, one at a time.
@@ -58,6 +62,7 @@ pub(super) struct Network {
     /// The state of the leader lease.
     pub(super) contact: Arc<Contact>,
     pub(super) followers: Arc<Followers>,
+    pub(super) early: Arc<EarlyAppends>,
 }
 
 /// What a leader's followers have acknowledged.
@@ -89,8 +94,8 @@ impl Followers {
 pub(super) struct Replica {
     peer: Peer,
     followers: Arc<Followers>,
-    acknowledged: Option<Acknowledged>,
-    /// A large append that is being sent in pieces.
+    progress: Arc<Mutex<Progress>>,
+    /// The append that openraft waits for, if it has a task of its own.
     transfer: Option<Transfer>,
 }
 
@@ -140,7 +145,12 @@ impl RaftNetworkFactory<RaftTypes> for Network {
             contact: Arc::clone(&self.contact),
             node: target,
         };
-        Replica { peer, followers: Arc::clone(&self.followers), acknowledged: None, transfer: None }
+        Replica {
+            progress: self.early.register(&peer),
+            peer,
+            followers: Arc::clone(&self.followers),
+            transfer: None,
+        }
     }
 }
 
@@ -162,8 +172,11 @@ impl Replica {
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         let (vote, sent) = (request.vote, clock::now());
         let last = request.entries.last().map(|entry| entry.log_id);
+        if let Some(early) = self.progress.lock().early.take_if(|early| early.is_for(&request)) {
+            self.transfer = Some(early);
+        }
         if self.transfer.as_ref().is_some_and(|transfer| transfer.is_for(&request)) {
-            return self.finish_transfer(last).await;
+            return self.finish_transfer(vote, last).await;
         }
         let payload = raft::encode(&messages::append_request(&request));
         if payload.len() > PAYLOAD_BYTES_MAX && request.entries.len() > 1 {
@@ -171,29 +184,37 @@ impl Replica {
             return Err(PayloadTooLarge::new_entries_hint(hint).into());
         }
         if payload.len() > if last <= request.leader_commit { CATCH_UP_BYTES } else { BULK_BYTES } {
-            self.acknowledged = None;
-            self.transfer = Some(Transfer::start(self.peer.clone(), &request, payload));
-            return self.finish_transfer(last).await;
+            self.progress.lock().acknowledged = None;
+            self.transfer = Some(Transfer::bulk(self.peer.clone(), &request, payload));
+            return self.finish_transfer(vote, last).await;
         }
         self.transfer.take_if(|_| last.is_some());
         let reply =
             self.peer.append(vote, self.peer.call(Kind::APPEND, payload, within)).await.map_err(rpc_error)?;
-        self.acknowledged = match (&reply, last) {
-            (AppendEntriesResponse::Success, Some(last)) => Some(Acknowledged { vote, last, sent }),
-            (AppendEntriesResponse::Success, None) => self.acknowledged.take(),
-            _ => None,
-        };
+        self.note_reply(&reply, last.map(|last| Acknowledged { vote, last, sent }));
         Ok(reply)
     }
 
     /// The transfer stays in place if openraft stops waiting.
     async fn finish_transfer(
         &mut self,
+        vote: Vote<u64>,
         last: Option<LogId<u64>>,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let reply = self.transfer.as_mut().expect("a transfer was started").reply(last).await;
+        let transfer = self.transfer.as_mut().expect("a transfer was started");
+        let (sent, reply) = (transfer.started, transfer.reply(last).await);
         self.transfer = None;
-        reply.map_err(rpc_error)
+        reply
+            .map_err(rpc_error)
+            .inspect(|reply| self.note_reply(reply, last.map(|last| Acknowledged { vote, last, sent })))
+    }
+
+    /// `appended` is `None` for a heartbeat.
+    fn note_reply(&self, reply: &AppendEntriesResponse<u64>, appended: Option<Acknowledged>) {
+        let acknowledged = &mut self.progress.lock().acknowledged;
+        // Nodes act on their applied control state, so that group gets every message as openraft makes it.
+        *acknowledged =
+            appended.or(*acknowledged).filter(|_| reply.is_success() && self.peer.group != GroupId::CONTROL);
     }
 }
 
@@ -274,8 +295,11 @@ impl RaftNetwork<RaftTypes> for Replica {
         request: AppendEntriesRequest<RaftTypes>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        // Nodes act on their applied control state, so its commits are never delayed.
-        let acknowledged = self.acknowledged.as_ref().filter(|_| self.peer.group != GroupId::CONTROL);
+        let acknowledged = {
+            let mut progress = self.progress.lock();
+            progress.committed = request.leader_commit;
+            progress.acknowledged
+        };
         if acknowledged.is_some_and(|last| last.can_skip(&request, clock::now())) {
             return Ok(AppendEntriesResponse::Success);
         }

@@ -1,12 +1,14 @@
-//! A bulk *transfer*: a large append to one follower, which may take longer than openraft's append timeout.
+//! A *transfer*: an append to one follower in a task of its own. It is either [early](super::early), or so large that it
+//! may take longer than openraft's append timeout.
 //!
-//! Invariant: its entries cross the link once. The transfer outlives openraft's timeout, and the retry waits for the same
+//! Invariant: its entries cross the link once. A large transfer outlives openraft's timeout, and the retry waits for the same
 //! transfer. openraft sends that follower nothing else meanwhile, so the transfer sends the heartbeats.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leasehold_model::Stamp;
 use leasehold_wire::raft;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{LogId, Vote};
@@ -14,6 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{Failure, Peer};
+use crate::clock;
+use crate::runner::group::APPEND_TIMEOUT_MS;
 use crate::runner::messages;
 use crate::transport::{CallError, Kind};
 use crate::types::RaftTypes;
@@ -30,16 +34,16 @@ pub(super) struct Transfer {
     vote: Vote<u64>,
     previous: Option<LogId<u64>>,
     last: Option<LogId<u64>>,
+    pub(super) started: Stamp,
     task: JoinSet<Reply>,
 }
 
 impl Transfer {
     /// `payload` is the encoded request.
-    pub(super) fn start(peer: Peer, request: &AppendEntriesRequest<RaftTypes>, payload: Bytes) -> Self {
+    pub(super) fn bulk(peer: Peer, request: &AppendEntriesRequest<RaftTypes>, payload: Bytes) -> Self {
         let (vote, previous) = (request.vote, request.prev_log_id);
         let last = request.entries.last().map(|entry| entry.log_id);
-        let mut task = JoinSet::new();
-        task.spawn(async move {
+        Self::spawn(request, async move {
             // openraft bisects to find the end of a follower's log, so the entries may not fit, or be there already.
             let (fits, has_all) = tokio::try_join!(probe(&peer, vote, previous), probe(&peer, vote, last))?;
             if !fits.is_success() || has_all.is_success() {
@@ -49,11 +53,28 @@ impl Transfer {
                 reply = peer.append(vote, peer.call_bulk(Kind::APPEND, payload, REPLY_TIMEOUT)) => reply,
                 never = send_heartbeats(&peer, vote) => match never {},
             }
-        });
-        Self { vote, previous, last, task }
+        })
     }
 
-    /// Whether `request` is a retry. It may have more entries or fewer.
+    /// An append of ordinary size.
+    pub(super) fn early(peer: Peer, request: &AppendEntriesRequest<RaftTypes>, payload: Bytes) -> Self {
+        let (vote, timeout) = (request.vote, Duration::from_millis(APPEND_TIMEOUT_MS));
+        Self::spawn(
+            request,
+            async move { peer.append(vote, peer.call(Kind::APPEND, payload, timeout)).await },
+        )
+    }
+
+    fn spawn(
+        request: &AppendEntriesRequest<RaftTypes>,
+        append: impl Future<Output = Reply> + Send + 'static,
+    ) -> Self {
+        let (last, mut task) = (request.entries.last().map(|entry| entry.log_id), JoinSet::new());
+        task.spawn(append);
+        Self { vote: request.vote, previous: request.prev_log_id, last, started: clock::now(), task }
+    }
+
+    /// Whether `request` is this append. It may have more entries or fewer.
     pub(super) fn is_for(&self, request: &AppendEntriesRequest<RaftTypes>) -> bool {
         !request.entries.is_empty() && (request.vote, request.prev_log_id) == (self.vote, self.previous)
     }

@@ -59,7 +59,9 @@ impl Report {
         let forgot_candidacy = self.vote.leader_id.node_id == me && self.vote > own.vote;
         // A later leader may have truncated the log, and a removed replica has none.
         let must_have = |leader| own.last.is_some() && own.vote.leader_id <= leader;
-        let forgot_proposal = self.last > own.last
+        // A leader sends its newest entry before it has synced it.
+        let unsynced = own.last.map(|last| LogId::new(last.leader_id, last.index + 1));
+        let forgot_proposal = self.last > unsynced
             && self.last.is_some_and(|last| last.leader_id.node_id == me && must_have(last.leader_id));
         let forgot_append = self.acknowledged > own.last.next_index() && must_have(self.vote.leader_id);
         forgot_candidacy || forgot_proposal || forgot_append
@@ -91,12 +93,13 @@ mod tests {
 
     #[test]
     fn only_what_a_node_must_have_synced_proves_a_loss() {
-        assert!(following(3, 1, 9).proves_loss(1, &following(3, 1, 8)));
+        assert!(following(3, 1, 10).proves_loss(1, &following(3, 1, 8)));
+        assert!(!following(3, 1, 9).proves_loss(1, &following(3, 1, 8)));
         assert!(following(4, 1, 9).proves_loss(1, &following(3, 2, 8)));
         assert!(Report { acknowledged: 10, ..following(3, 2, 20) }.proves_loss(1, &following(3, 2, 8)));
         assert!(!Report { acknowledged: 9, ..following(3, 2, 20) }.proves_loss(1, &following(3, 2, 8)));
         let truncated = Report { vote: Vote::new(4, 3), ..following(3, 1, 8) };
-        assert!(!following(3, 1, 9).proves_loss(1, &truncated));
+        assert!(!following(3, 1, 10).proves_loss(1, &truncated));
         assert!(!following(3, 1, 9).proves_loss(1, &Report { last: None, ..following(3, 1, 0) }));
     }
 

@@ -200,5 +200,6 @@ async fn open(
     configure(&mut config);
     let machines: MachineFactory = Arc::new(|_| Box::new(Recorder::default()));
     let runner = Runner::open(config, log.clone(), transport.clone(), machines).await.unwrap();
+    runner.enable_early_appends();
     Node { transport, runner, log }
 }

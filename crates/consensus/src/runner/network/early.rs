@@ -1,0 +1,82 @@
+//! Sends a new entry to the followers while the leader is still writing it. openraft replicates an entry only after the
+//! leader's sync, and then finds its append under way or answered.
+//!
+//! Invariant: openraft sees the reply only after that sync, so a committed entry is durable on the leader too. A follower
+//! is at most one entry ahead of the leader's disk.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use leasehold_wire::raft;
+use openraft::raft::AppendEntriesRequest;
+use openraft::{Entry, EntryPayload, LogId};
+use parking_lot::Mutex;
+
+use super::transfer::Transfer;
+use super::{Acknowledged, Peer};
+use crate::log::openraft_store::AppendObserver;
+use crate::runner::messages;
+use crate::transport::BULK_BYTES;
+use crate::types::RaftTypes;
+
+/// The followers to which one group's leader replicates.
+pub(in crate::runner) struct EarlyAppends {
+    is_enabled: Arc<AtomicBool>,
+    followers: Mutex<Vec<(Peer, Weak<Mutex<Progress>>)>>,
+}
+
+/// The state that openraft's replication to one follower shares with early appends.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) acknowledged: Option<Acknowledged>,
+    /// The leader's commit index in openraft's last request.
+    pub(super) committed: Option<LogId<u64>>,
+    /// An append that openraft has yet to ask for.
+    pub(super) early: Option<Transfer>,
+}
+
+impl EarlyAppends {
+    pub(in crate::runner) fn new(is_enabled: Arc<AtomicBool>) -> Self {
+        Self { is_enabled, followers: Mutex::default() }
+    }
+
+    /// Adds a follower, until the result is dropped.
+    pub(super) fn register(&self, peer: &Peer) -> Arc<Mutex<Progress>> {
+        let (progress, mut followers) = (Arc::default(), self.followers.lock());
+        followers.retain(|(_, progress)| progress.strong_count() > 0);
+        followers.push((peer.clone(), Arc::downgrade(&progress)));
+        progress
+    }
+}
+
+impl AppendObserver for EarlyAppends {
+    fn before_write(&self, entries: &[Entry<RaftTypes>]) {
+        let [Entry { log_id, payload: EntryPayload::Normal(proposal) }] = entries else { return };
+        if proposal.0.len() > BULK_BYTES || !self.is_enabled.load(Ordering::Relaxed) {
+            return;
+        }
+        for (peer, progress) in self.followers.lock().iter() {
+            let Some(progress) = progress.upgrade() else { continue };
+            let mut progress = progress.lock();
+            if let Some(Acknowledged { vote, last, .. }) = progress.acknowledged
+                && (vote.leader_id, last.index + 1) == (log_id.leader_id, log_id.index)
+            {
+                let request = AppendEntriesRequest {
+                    vote,
+                    prev_log_id: Some(last),
+                    entries: entries.to_vec(),
+                    leader_commit: progress.committed,
+                };
+                let payload = raft::encode(&messages::append_request(&request));
+                progress.early = Some(Transfer::early(peer.clone(), &request, payload));
+            }
+        }
+    }
+}
+
+impl fmt::Debug for EarlyAppends {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EarlyAppends").finish_non_exhaustive()
+    }
+}
