@@ -5,6 +5,7 @@ mod busy;
 mod cases;
 mod cluster;
 mod concurrent;
+mod cost;
 mod generate;
 mod legal;
 mod process;

@@ -145,7 +145,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &LeaseSettings) -> bool {
         // A leader's lease from itself would waste tokens in a crash, so limits that commit first
         // do not take one.
-        let may_lease_own = || limit.writes_behind(1) && self.is_leased_only_when_hot(key, terms);
+        let may_lease_own = || limit.fits_allowance(1) && self.is_leased_only_when_hot(key, terms);
         terms.lease == Lease::Auto
             && limit.is_leasable()
             && (may_lease_own() || !self.upstream().is_here(key))
@@ -186,8 +186,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         // Such a check may be submitted twice, which would record its usage twice.
         let is_exact =
             acquire.id.is_some() || batch.limits.iter().any(|spec| spec.limit.operation().is_unconditional());
-        let is_leasable =
-            |demand| self.leased_cost(demand, &batch.limits, terms).is_some_and(|cost| cost > 0);
+        let is_leasable = |demand| self.local_cost(demand, &batch.limits, terms).is_some();
         (!is_exact && acquire.demands.iter().any(is_leasable)).then_some(acquire)
     }
 

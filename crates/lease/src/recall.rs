@@ -54,7 +54,7 @@ pub enum Notice {
 /// How quickly a limit refills. The slower it is, the more latency an exact decision is worth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefillSpeed {
-    /// Below 20 tokens a second. Once the counter runs low, its owner can decide every admission itself.
+    /// Below 50 tokens a second. Once the counter runs low, its owner can decide every admission itself.
     Slow,
     /// Below 200 a second. Under overload, holders need fair shares to keep their calls to the owner few.
     Medium,
@@ -254,8 +254,8 @@ impl RefillSpeed {
     #[must_use]
     pub fn of(limit: &Limit) -> Self {
         match u128::from(limit.n()) * u128::from(Nanos::from_secs(1).0) / u128::from(limit.period().0) {
-            ..20 => Self::Slow,
-            20..200 => Self::Medium,
+            ..50 => Self::Slow,
+            50..200 => Self::Medium,
             200.. => Self::Fast,
         }
     }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use futures_channel::oneshot;
 use leasehold_control as control;
+use leasehold_limit::Operation;
 use leasehold_model::{NodeId, ShardId, TraceContext};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Reply};
 use parking_lot::Mutex;
 
+use crate::await_recall::changes_when_refused;
 use crate::calls::{Calls, Finished};
 use crate::permits::Permits;
 use crate::spread::Refusers;
@@ -138,9 +140,16 @@ impl<H: Host> Router<H> {
         acquire: &Acquire,
         deadline: Time,
     ) -> Result<Reply, RequestError> {
-        // A peek changes nothing, so it can be batched with checks.
-        let is_peek = acquire.id.is_none() && matches!(acquire.demands[..], [demand] if demand.ask.is_peek());
-        let request = if is_peek && self.layout()?.1 >= control::FeatureLevels::LONG_WRITE_BEHIND {
+        // A peek changes nothing, nor does a check that another shard has refused, so they can be batched with checks.
+        let only_reads = acquire.id.is_none()
+            && match &acquire.demands[..] {
+                [demand] => demand.ask.is_peek(),
+                [.., last] => {
+                    last.operation(limits) == Operation::BindRefused && !changes_when_refused(limits)
+                }
+                [] => false,
+            };
+        let request = if only_reads && self.layout()?.1 >= control::FeatureLevels::LONG_WRITE_BEHIND {
             let command = Command::Acquire(acquire.clone());
             if let Some(reply) = self.host().answer_locally(shard, limits, &command) {
                 return Ok(reply);

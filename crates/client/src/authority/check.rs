@@ -194,7 +194,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         for (&index, decision) in for_owners.iter().zip(&acquired.decisions) {
             partial.found[index] = Some((*decision, Source::Owner));
             let demand = &demands[index];
-            let is_leasable = self.leased_cost(demand, &batch.limits, terms).is_some_and(|cost| cost > 0);
+            let is_leasable = self.local_cost(demand, &batch.limits, terms).is_some();
             let Some(limit) = limit_of(demand, &batch.limits, terms).filter(|_| is_leasable) else {
                 continue;
             };
@@ -263,7 +263,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) {
         let is_quiet = decision.allowed
             && self.is_leased_only_when_hot(demand.key, terms)
-            && !self.heat.note(demand.key, &spec.limit, self.holder.now());
+            && !self.heat.note(demand.key, &spec.limit, demand.ask.max, self.holder.now());
         if !is_quiet {
             let policy = LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms };
             self.holder.decided_elsewhere(demand.key, &policy, demand.ask.max, decision);

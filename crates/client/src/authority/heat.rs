@@ -11,7 +11,7 @@ use leasehold_model::{BootTime, Key};
 /// Keys that share a slot displace each other. They are keyed hashes, so an attacker cannot force a collision.
 const SLOTS: usize = 1 << 14;
 /// The low bits of a slot count requests. The others identify the key and the window.
-const COUNT_MASK: u32 = 0b111;
+const COUNT_MASK: u32 = 0b1111;
 
 /// A key is hot from this many requests in one window on.
 #[derive(Clone, Copy, Debug)]
@@ -22,14 +22,22 @@ struct Threshold {
 }
 
 impl Threshold {
-    /// Four requests in a quarter of a second. At a lower rate, a lease would be returned before it
+    /// Twelve requests in a quarter of a second. The owner answers fewer from memory, which costs less than a lease's commits.
+    const WRITE_BEHIND: Self = Self { requests: 12, window_bits: 28 };
+    /// Four in that time, if two close requests exceed the allowance. At a lower rate, a lease would be returned before it
     /// served two.
-    const WRITE_BEHIND: Self = Self { requests: 4, window_bits: 28 };
+    const SMALL_ALLOWANCE: Self = Self { requests: 4, window_bits: 28 };
     /// Two in half a second. Each request without a lease costs a commit, so even a short lease saves work.
     const WRITE_THROUGH: Self = Self { requests: 2, window_bits: 29 };
 
-    fn of(limit: &Limit) -> Self {
-        if limit.fits_allowance(1) { Self::WRITE_BEHIND } else { Self::WRITE_THROUGH }
+    fn of(limit: &Limit, cost: u64) -> Self {
+        if limit.fits_allowance(cost.saturating_mul(2)) {
+            Self::WRITE_BEHIND
+        } else if limit.fits_allowance(1) {
+            Self::SMALL_ALLOWANCE
+        } else {
+            Self::WRITE_THROUGH
+        }
     }
 }
 
@@ -44,15 +52,16 @@ impl Default for Heat {
 
 impl Heat {
     /// Counts a request, and returns whether its key is hot. Of two concurrent requests one may be missed.
-    pub(super) fn note(&self, key: Key, limit: &Limit, now: BootTime) -> bool {
-        self.count(key, Threshold::of(limit), now)
+    pub(super) fn note(&self, key: Key, limit: &Limit, cost: u64, now: BootTime) -> bool {
+        self.count(key, Threshold::of(limit, cost), now)
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "takes some bits of a hash")]
     fn count(&self, key: Key, threshold: Threshold, now: BootTime) -> bool {
         let Threshold { requests, window_bits } = threshold;
         let slot = &self.0[key.high as usize % SLOTS];
-        let tag = ((key.high >> 32) as u32 ^ (((now.0 >> window_bits) as u32) << 3)) & !COUNT_MASK;
+        let tag = ((key.high >> 32) as u32 ^ (((now.0 >> window_bits) as u32) << COUNT_MASK.count_ones()))
+            & !COUNT_MASK;
         let before = Some(slot.load(Relaxed)).filter(|held| held & !COUNT_MASK == tag);
         let count = (before.map_or(0, |held| held & COUNT_MASK) + 1).min(requests);
         slot.store(tag | count, Relaxed);
@@ -72,7 +81,7 @@ mod tests {
     fn a_key_is_hot_from_its_fourth_request_in_a_window_until_the_window_ends() {
         let heat = Heat::default();
         let verdicts = [0, 0, 0, 0, 0, 1]
-            .map(|window| heat.count(key(1), Threshold::WRITE_BEHIND, BootTime(window << 28)));
+            .map(|window| heat.count(key(1), Threshold::SMALL_ALLOWANCE, BootTime(window << 28)));
         assert_eq!(verdicts, [false, false, false, true, true, false]);
     }
 
@@ -88,8 +97,8 @@ mod tests {
         let (heat, now) = (Heat::default(), BootTime(0));
         let mut hot = 0;
         for n in 0..100_000 {
-            assert!(!heat.count(key(2 + n), Threshold::WRITE_BEHIND, now));
-            hot += u32::from(n % 100 == 0 && heat.count(key(1), Threshold::WRITE_BEHIND, now));
+            assert!(!heat.count(key(2 + n), Threshold::SMALL_ALLOWANCE, now));
+            hot += u32::from(n % 100 == 0 && heat.count(key(1), Threshold::SMALL_ALLOWANCE, now));
         }
         assert!(hot > 950, "{hot} of 1000");
     }

@@ -115,7 +115,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// The units of a demand that a lease may pay, and its limit.
-    fn local_cost<'a>(
+    pub(super) fn local_cost<'a>(
         &self,
         demand: &Demand,
         limits: &'a [LimitSpec],

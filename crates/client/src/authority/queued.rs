@@ -24,10 +24,17 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) -> Option<(Demand, LeasePolicy)> {
         let [demand] = acquire.demands[..] else { return None };
         let (spec, terms) = limit_of(&demand, &proposal.batch.limits, &proposal.terms)?;
-        let is_quiet = !self.holder.has_cell(demand.key) && self.is_leased_only_when_hot(demand.key, terms);
+        let is_slow = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow;
+        // A lease request always commits. A key that has run out gets its few new tokens from the owner's memory instead.
+        let has_run_out = || {
+            is_slow
+                && spec.limit.writes_behind(1)
+                && self.holder.estimate(demand.key, self.holder.now()).beside <= spec.limit.allowance()
+        };
+        let is_quiet = (!self.holder.has_cell(demand.key) || has_run_out())
+            && self.is_leased_only_when_hot(demand.key, terms);
         // A lease request may be granted in part, so a larger cost can take two round trips. Its retry time is for one token.
-        let is_large = demand.ask.max > 1
-            && (RefillSpeed::of(&spec.limit) == RefillSpeed::Slow || self.upstream().is_near(demand.key));
+        let is_large = demand.ask.max > 1 && (is_slow || self.upstream().is_near(demand.key));
         (!is_quiet && !is_large)
             .then(|| (demand, LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms }))
     }

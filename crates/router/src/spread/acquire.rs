@@ -141,7 +141,10 @@ impl<'a, H: Host> Spread<'a, H> {
         for length in rounds {
             end += length;
             let first = passed.len();
-            let replies = self.round(first..end.max(first), now).await;
+            if end <= first {
+                continue;
+            }
+            let replies = self.round(first..end, now).await;
             let (mut denied, mut failures) = (None, Vec::new());
             // The parts that passed move to the front, followed by the first that was denied.
             for (index, (call, reply)) in (first..).zip(replies) {
@@ -271,7 +274,11 @@ impl<'a, H: Host> Spread<'a, H> {
             }
             reply
         } else {
-            self.router.preview_once(part.shard, &part.limits, &part.acquire, self.deadline).await
+            let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
+            if acquire.id.is_none() && self.router.is_at_level_4() {
+                bind(&mut limits, &mut acquire, Operation::BindRefused, 0);
+            }
+            self.router.preview_once(part.shard, &limits, &acquire, self.deadline).await
         };
         match reply {
             Ok(Reply::Acquired(acquired)) if writes => Outcome::Returned(acquired),

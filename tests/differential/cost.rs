@@ -1,0 +1,53 @@
+//! What ordinary traffic costs: log entries, and checks that wait for a commit.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::future::join_all;
+use oorandom::Rand64;
+use tokio::time::Instant;
+
+use crate::world::{Call, World, pause, rules};
+use crate::{Rng, simulate};
+
+const COMMIT_MS: u64 = 5;
+const CHECKS: u64 = 6_000;
+
+/// Sends 3,000 checks a second, for users whose frequency is about inverse to their rank. Returns the log entries of the
+/// second half, and how many of its checks waited for one.
+fn skewed(fields: &[&str], processes: &[usize]) -> (u64, usize) {
+    simulate(async {
+        let (world, mut rng) = (World::new(1, 1, &rules(fields)), Rng(Rand64::new(1)));
+        world.cluster.commit_ms.store(COMMIT_MS, Relaxed);
+        let waits = async |(nth, user, process): (u64, u64, usize)| {
+            pause(nth / 3).await;
+            if nth == CHECKS / 2 {
+                world.cluster.entries.store(0, Relaxed);
+            }
+            let sent = Instant::now();
+            world.send(process, &Call::check(&user.to_string(), 1)).await;
+            nth >= CHECKS / 2 && sent.elapsed().as_millis() >= COMMIT_MS.into()
+        };
+        let checks = (0..CHECKS).map(|nth| {
+            let rank = 1 << rng.below(17);
+            (nth, rank + rng.below(rank), rng.pick(processes))
+        });
+        let waited = join_all(checks.map(waits)).await.into_iter().filter(|&waited| waited).count();
+        (world.cluster.entries.load(Relaxed), waited)
+    })
+}
+
+/// Write-behind alone takes 160 entries in that second.
+#[test]
+fn keys_that_fit_the_allowance_take_few_leases_and_commits() {
+    for (limit, waited_max) in
+        [("limit: 100/min", 45), ("limit: 100000/month, algorithm: fixed_window", 45), ("limit: 20/s", 90)]
+    {
+        for processes in [&[0][..], &[3, 4, 5]] {
+            let (entries, waited) = skewed(&[limit], processes);
+            assert!(
+                entries <= 260 && waited <= waited_max,
+                "{limit} at {processes:?}: {entries} entries, {waited} waited"
+            );
+        }
+    }
+}
