@@ -53,8 +53,7 @@ impl Coordinator {
             .transport
             .register(calls::LEASES, Access::Members, move |call| leases::answer(Arc::clone(&context), call));
         let context = Arc::clone(&self.context);
-        // `RECALL` is a reply cache lookup, unrelated to recalling leases.
-        self.context.transport.register(calls::RECALL, Access::Members, move |call| {
+        self.context.transport.register(calls::REPLY_LOOKUP, Access::Members, move |call| {
             std::future::ready(request_status::answer(&context, call))
         });
         let backups = Arc::clone(&self.backups);

@@ -99,7 +99,7 @@ struct Inner {
     fatal: FatalReporter,
     data: Arc<DataDir>,
     /// This node's cluster id, bootstrap record and discovery request.
-    identity: Arc<BootstrapState>,
+    bootstrap_state: Arc<BootstrapState>,
     log: Log,
     transport: Transport,
     gossip: GossipService,

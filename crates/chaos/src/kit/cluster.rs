@@ -2,8 +2,6 @@
 //!
 //! Configurations and data are in a temporary folder that is removed with the cluster. A failed test prints each node's
 //! output, including that from before restarts.
-//!
-//! A node's *seat* is its [`ProcessSetup`]: its addresses and launch settings.
 
 mod node;
 mod status;
@@ -120,10 +118,10 @@ impl Cluster {
 
     async fn prepare_node(&mut self) -> usize {
         let index = self.nodes.len();
-        let seat = self.plan.seats.get(index).cloned().unwrap_or_else(ProcessSetup::on_loopback);
-        let mut node = Node::new(self.folder.path(), index, seat);
+        let setup = self.plan.seats.get(index).cloned().unwrap_or_else(ProcessSetup::on_loopback);
+        let mut node = Node::new(self.folder.path(), index, setup);
         if let Some(links) = &mut self.links {
-            node.peers_advertised = links.add(node.seat.peers).await;
+            node.peers_advertised = links.add(node.setup.peers).await;
         }
         self.nodes.push(node);
         index
@@ -151,7 +149,7 @@ impl Cluster {
     /// Sets a node's environment for its next start.
     pub fn set_environment(&mut self, index: usize, variables: &[(&str, &str)]) {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        self.nodes[index].seat.environment = variables.iter().map(owned).collect();
+        self.nodes[index].setup.environment = variables.iter().map(owned).collect();
     }
 
     /// Sets a node's binary for its next start. `None` restores the cluster's.
@@ -307,7 +305,7 @@ impl Cluster {
     /// Where a node serves clients.
     #[must_use]
     pub fn clients(&self, index: usize) -> SocketAddr {
-        self.nodes[index].seat.clients
+        self.nodes[index].setup.clients
     }
 
     /// Where all running nodes serve clients.
@@ -319,19 +317,19 @@ impl Cluster {
     /// An HTTP client for a node's client listener.
     #[must_use]
     pub fn http(&self, index: usize) -> Http {
-        Http::new(self.nodes[index].seat.clients)
+        Http::new(self.nodes[index].setup.clients)
     }
 
     /// An HTTP client for a node's admin listener.
     #[must_use]
     pub fn admin_http(&self, index: usize) -> Http {
-        Http::new(self.nodes[index].seat.admin)
+        Http::new(self.nodes[index].setup.admin)
     }
 
     /// A node's admin address.
     #[must_use]
     pub fn admin(&self, index: usize) -> SocketAddr {
-        self.nodes[index].seat.admin
+        self.nodes[index].setup.admin
     }
 
     /// A node's advertised peer address, as in the seed list.
@@ -343,7 +341,7 @@ impl Cluster {
     /// A node's UDP gossip address.
     #[must_use]
     pub fn gossip(&self, index: usize) -> SocketAddr {
-        self.nodes[index].seat.gossip
+        self.nodes[index].setup.gossip
     }
 
     /// The temporary folder with all nodes' files.

@@ -21,7 +21,7 @@ pub(crate) struct GroupView {
 
 impl GroupView {
     /// The voters, unless they are changing.
-    pub(crate) fn settled(&self) -> Option<&BTreeSet<NodeId>> {
+    pub(crate) fn stable_voters(&self) -> Option<&BTreeSet<NodeId>> {
         match self.voters.as_slice() {
             [voters] => Some(voters),
             _ => None,

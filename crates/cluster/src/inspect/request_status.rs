@@ -32,7 +32,7 @@ pub struct RequestOutcome {
 /// Queries all reachable nodes.
 pub(crate) async fn gather(context: &Context, id: RequestId) -> RequestOutcome {
     let request = LookupRequest(id);
-    let survey = Survey { kind: calls::RECALL, payload: request.encode(), within: TIMEOUT };
+    let survey = Survey { kind: calls::REPLY_LOOKUP, payload: request.encode(), within: TIMEOUT };
     let own = std::future::ready(local_reply(&context.runner, request));
     let replies = survey
         .ask_with_own((context.node, &context.transport), context.reachable_nodes(), own, LookupReply::decode)
@@ -40,7 +40,7 @@ pub(crate) async fn gather(context: &Context, id: RequestId) -> RequestOutcome {
     merge(replies, context.control().map().shards.len())
 }
 
-/// Handles a `RECALL` call, which is a reply cache lookup and unrelated to recalling leases.
+/// Looks up a request id in the reply caches of the shards that this node leads.
 pub(crate) fn answer(context: &Context, call: Incoming) -> Result<Bytes, Refusal> {
     let request = LookupRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     Ok(local_reply(&context.runner, request).encode())

@@ -118,13 +118,13 @@ fn is_stale(inner: &Inner, control: &Control) -> bool {
         return true;
     }
     // This node's discovery request carries its registration.
-    let own = &inner.identity.request().record;
+    let own = &inner.bootstrap_state.request().record;
     let known = control.nodes().get(&own.id);
     known.is_some_and(|known| NodeRecord { standing: own.standing, ..known.clone() } != *own)
 }
 
 async fn register(inner: &Inner, services: &Services, leader: NodeId) {
-    let command = Command::Register(inner.identity.request().record.clone());
+    let command = Command::Register(inner.bootstrap_state.request().record.clone());
     match services.router.command(command, Instant::now() + REGISTER_TIMEOUT).await {
         // `Replaced`: this node was declared dead.
         Ok(Reply::Refused(Refusal::Replaced(_))) if was_leaving(inner) => {
@@ -151,8 +151,10 @@ async fn register(inner: &Inner, services: &Services, leader: NodeId) {
 
 /// Requests that this node, which was declared dead, be reinstated. The next registration confirms it.
 async fn rejoin(inner: &Inner, services: &Services, leader: NodeId) {
-    let request =
-        JoinRequest { name: inner.config.name.clone(), record: inner.identity.request().record.clone() };
+    let request = JoinRequest {
+        name: inner.config.name.clone(),
+        record: inner.bootstrap_state.request().record.clone(),
+    };
     let reply = if leader == inner.data.node() {
         Some(services.joins.admit(request).await)
     } else {
@@ -192,11 +194,11 @@ async fn rediscover_peers(inner: &Inner) -> Vec<String> {
     let Some(me) = inner.transport.identity() else { return foreign_seeds };
     let disconnected = |node: NodeId| node != me.node && !inner.transport.peers().contains(&(node, true));
     let mut targets = Vec::new();
-    for seed in &inner.identity.request().seeds {
+    for seed in &inner.bootstrap_state.request().seeds {
         targets.extend(resolve::targets(seed).await);
     }
     for seed in &targets {
-        let request = inner.identity.request().clone().encode();
+        let request = inner.bootstrap_state.request().clone().encode();
         let answer = inner.transport.call_address(seed, DISCOVER, request, PROBE_TIMEOUT).await;
         match answer {
             Ok((Some(peer), _)) if peer.cluster != me.cluster => foreign_seeds.push(seed.clone()),
@@ -218,7 +220,7 @@ async fn rediscover_peers(inner: &Inner) -> Vec<String> {
 /// Publishes what the node is waiting for, while it has a cluster but no control state.
 fn report_waiting(inner: &Inner, foreign_seeds: &[String]) {
     let initial_members = inner
-        .identity
+        .bootstrap_state
         .bootstrap_record()
         .map(|bootstrap_record| bootstrap_record.founders)
         .unwrap_or_default();

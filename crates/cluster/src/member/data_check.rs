@@ -76,9 +76,9 @@ pub(super) async fn watch(inner: Arc<Inner>) {
 
 /// Returns an error message if the directory is misplaced.
 async fn misplaced(inner: &Inner) -> Result<Option<String>, StartError> {
-    let Some(cluster) = inner.identity.cluster() else { return Ok(None) };
+    let Some(cluster) = inner.bootstrap_state.cluster() else { return Ok(None) };
     let initial_members = inner
-        .identity
+        .bootstrap_state
         .own_bootstrap_record()
         .map(|bootstrap_record| bootstrap_record.founders)
         .unwrap_or_default();
@@ -87,7 +87,7 @@ async fn misplaced(inner: &Inner) -> Result<Option<String>, StartError> {
     let peers = inner.data.peers()?.into_iter().map(|(_, address)| address.to_string());
     let probe = ClusterProbe {
         me: Identity { cluster: ClusterId(cluster.0), node: inner.data.node() },
-        request: inner.identity.request().clone(),
+        request: inner.bootstrap_state.request().clone(),
         known: initial_members.chain(peers).collect(),
     };
     let foreign_seeds = probe.ask(&inner.transport).await;

@@ -46,7 +46,7 @@ pub(super) struct Services {
 /// Starts all services. `peers` are the addresses from the join reply, if there was one.
 pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Result<(), StartError> {
     inner.phase.send_replace(Phase::Waiting(contact::LEADERLESS.to_owned()));
-    let bootstrap_record = inner.identity.own_bootstrap_record();
+    let bootstrap_record = inner.bootstrap_state.own_bootstrap_record();
     set_initial_peers(inner, bootstrap_record.as_ref(), &peers)?;
     let runner = open_runner(inner).await?;
     join_control(&runner, bootstrap_record.as_ref(), inner.data.node()).await?;
@@ -68,7 +68,7 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
     let coordinator = Coordinator::new(Arc::clone(&context));
     let joins = Arc::new(JoinHandler {
         name: inner.config.name.clone(),
-        request: inner.identity.request().clone(),
+        request: inner.bootstrap_state.request().clone(),
         runner: runner.clone(),
         transport: inner.transport.clone(),
         router: router.clone(),

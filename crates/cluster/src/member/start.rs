@@ -61,7 +61,7 @@ async fn boot(
         }
     };
     let inner = Arc::new(Inner {
-        identity: Arc::new(BootstrapState::read(Arc::clone(&data), request)?),
+        bootstrap_state: Arc::new(BootstrapState::read(Arc::clone(&data), request)?),
         config,
         clock,
         fatal: reporter,
@@ -115,10 +115,10 @@ async fn begin(inner: &Arc<Inner>) -> Result<(), StartError> {
     let reporter = inner.fatal.clone();
     bootstrap::serve(
         &inner.transport,
-        &inner.identity,
+        &inner.bootstrap_state,
         Arc::new(move |error| reporter.report(&error.to_string())),
     );
-    if inner.identity.cluster().is_some() {
+    if inner.bootstrap_state.cluster().is_some() {
         // Valid: the data directory does not belong to a different cluster than the seeds.
         return data_check::start_when_valid(inner).await;
     }
@@ -140,7 +140,7 @@ async fn join(inner: &Arc<Inner>) -> Result<(), StartError> {
     let outcome = inner
         .stop
         .run_until_cancelled(bootstrap::run(
-            &inner.identity,
+            &inner.bootstrap_state,
             &inner.transport,
             inner.config.seeds.len(),
             waiting,
@@ -151,7 +151,7 @@ async fn join(inner: &Arc<Inner>) -> Result<(), StartError> {
         bootstrap::JoinOutcome::InitialMember(bootstrap_record) => (bootstrap_record.cluster.id, Vec::new()),
         bootstrap::JoinOutcome::Joined { cluster, peers } => (cluster, peers),
     };
-    inner.identity.set_cluster(cluster).await?;
+    inner.bootstrap_state.set_cluster(cluster).await?;
     inner.transport.identify(Identity { cluster: ClusterId(cluster.0), node: inner.data.node() });
     tracing::info!(%cluster, node = inner.data.node().0, "belongs to the cluster");
     services::start(inner, peers).await

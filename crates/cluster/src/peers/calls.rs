@@ -42,7 +42,7 @@ pub(crate) const EXPORT: Kind = Kind::app(12);
 /// The receiver's wall time.
 pub(crate) const CLOCK: Kind = Kind::app(13);
 /// Looks up a request id in the reply caches of the shards that the receiver leads.
-pub(crate) const RECALL: Kind = Kind::app(17);
+pub(crate) const REPLY_LOOKUP: Kind = Kind::app(17);
 /// The receiver's most frequently checked keys.
 pub(crate) const TOP_KEYS: Kind = Kind::app(11);
 

@@ -13,7 +13,7 @@ use crate::kit::process_setup::{ProcessSetup, listen};
 pub(super) struct Node {
     pub(super) name: String,
     /// Its addresses and launch settings.
-    pub(super) seat: ProcessSetup,
+    pub(super) setup: ProcessSetup,
     pub(super) peers_advertised: SocketAddr,
     pub(super) data: PathBuf,
     pub(super) config: PathBuf,
@@ -26,11 +26,11 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(folder: &Path, index: usize, seat: ProcessSetup) -> Self {
+    pub(super) fn new(folder: &Path, index: usize, setup: ProcessSetup) -> Self {
         let name = format!("n{index}");
         Self {
-            peers_advertised: seat.peers,
-            seat,
+            peers_advertised: setup.peers,
+            setup,
             data: folder.join(&name).join("data"),
             config: folder.join(format!("{name}.yaml")),
             program: None,
@@ -42,9 +42,9 @@ impl Node {
     }
 
     pub(super) fn configure(&self, plan: &Plan, folder: &Path, seeds: &str) {
-        let Self { name, seat, peers_advertised, .. } = self;
-        let (clients, admin, peers) = (listen(seat.clients), listen(seat.admin), listen(seat.peers));
-        let (gossip, own_config) = (seat.gossip, &seat.cluster_config);
+        let Self { name, setup, peers_advertised, .. } = self;
+        let (clients, admin, peers) = (listen(setup.clients), listen(setup.admin), listen(setup.peers));
+        let (gossip, own_config) = (setup.gossip, &setup.cluster_config);
         let Plan { shards, replicas, config, cluster_config, .. } = plan;
         let (data, folder) = (self.data.display(), folder.display());
         let shards = shards.map(|shards| format!("  shards: {shards}\n")).unwrap_or_default();
@@ -72,7 +72,7 @@ cluster:
     /// When it runs already.
     pub(super) fn start(&mut self, leasehold: &Path) {
         assert!(self.process.is_none(), "{} runs already", self.name);
-        let mut command = self.seat.command(self.program.as_deref().unwrap_or(leasehold));
+        let mut command = self.setup.command(self.program.as_deref().unwrap_or(leasehold));
         command.args(["node", "--config"]).arg(&self.config);
         self.process = Some(Process::spawn(&self.name, &mut command));
         self.is_paused = false;

@@ -66,7 +66,7 @@ async fn every_configuration_has_the_initial_nodes_as_seeds() {
     assert_eq!(seeds(&texts[0]), seeds(&texts[2]));
     for (index, text) in texts.iter().enumerate() {
         let advertised = cluster.nodes[index].peers_advertised;
-        assert_ne!(advertised, cluster.nodes[index].seat.peers, "others come through the proxy");
+        assert_ne!(advertised, cluster.nodes[index].setup.peers, "others come through the proxy");
         assert!(seeds(text).is_some_and(|line| line.contains(&format!("'{advertised}'"))), "{text}");
         assert!(text.contains(&format!("node: n{index}\n")), "{text}");
         assert!(text.contains("\n  zone: z\n") && text.contains("\ndrain_seconds: 3\n"), "{text}");

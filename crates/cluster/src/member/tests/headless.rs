@@ -65,7 +65,7 @@ async fn a_node_is_reserved_for_one_bootstrap_at_a_time() {
         [(1, Ok(Bytes::new())), (2, Err(CallError::Refused(Refusal::Busy))), (1, Ok(Bytes::new()))]
     {
         let (rival, within) = (&nodes[rival].0, Duration::from_secs(10));
-        let request = rival.identity.request().clone().encode();
+        let request = rival.bootstrap_state.request().clone().encode();
         let reply = rival.transport.call_address(&spots[0].peers(), RESERVE, request, within).await;
         assert_eq!(reply.map(|(_, reply)| reply), expected);
     }

@@ -108,7 +108,7 @@ async fn a_command_above_the_feature_level_never_reaches_the_log_of_an_older_nod
     spots[0].config.levels.max = 3;
     let nodes = start_all(&spots).await;
     healthy(&nodes).await;
-    let reinstate = Command::Reinstate(nodes[0].0.identity.request().record.clone());
+    let reinstate = Command::Reinstate(nodes[0].0.bootstrap_state.request().record.clone());
     let reply = nodes[0].command(reinstate, Instant::now() + SOON).await;
     assert_eq!((reply, spots[0].fatal()), (Ok(Reply::Refused(Refusal::NeedsLevel(4))), None));
     stop_all(&nodes).await;

@@ -19,14 +19,14 @@ use crate::inspect::removal::DECOMMISSIONED;
 /// The next changes of the control group.
 pub(super) fn control_group(view: &View<'_>) -> Vec<Action> {
     let Some(group) = view.groups.get(&GroupId::CONTROL) else { return Vec::new() };
-    // A joint consensus must finish first; until then the voters are not `settled`. Other voter changes need
+    // A joint consensus must finish first; until then there are no stable voters. Other voter changes need
     // a connected majority of nodes (`quorate`).
     let change = match view.finish(group) {
         Some(finish) => Some(finish),
         None if view.quorate() => voters(view, group),
         None => None,
     };
-    if group.settled().is_none() {
+    if group.stable_voters().is_none() {
         return change.and_then(|change| ask(view, GroupId::CONTROL, change)).into_iter().collect();
     }
     let changes = learners(view, group).into_iter().chain(change);
@@ -44,7 +44,7 @@ fn learners(view: &View<'_>, group: &GroupView) -> Vec<Change> {
 
 /// The next step towards the desired voters. It adds at most one and removes at most one.
 fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
-    let voters = group.settled()?;
+    let voters = group.stable_voters()?;
     let wanted = wanted_voters(view, voters)?;
     let ready = |node: &&NodeId| {
         !voters.contains(node)

@@ -60,8 +60,8 @@ pub(super) fn shards(view: &View<'_>) -> Vec<Action> {
 }
 
 fn need(view: &View<'_>, shard: ShardId, group: &GroupView) -> Need {
-    // The voters are not settled during joint consensus, which must finish first.
-    let Some(voters) = group.settled() else {
+    // There are no stable voters during joint consensus, which must finish first.
+    let Some(voters) = group.stable_voters() else {
         return view.finish(group).map_or(Need::Nothing, Need::Change);
     };
     let mapped = view.control.map().shards.get(index(shard));

@@ -108,7 +108,7 @@ impl View<'_> {
     /// nothing changes, or if the new voters would have no caught-up quorum.
     pub(crate) fn swap(&self, group: &GroupView, to: Option<NodeId>, from: Option<NodeId>) -> Option<Change> {
         // `None` during joint consensus.
-        let voters = group.settled()?;
+        let voters = group.stable_voters()?;
         let mut next = voters.clone();
         next.extend(to);
         next.retain(|node| Some(*node) != from);
