@@ -1,4 +1,4 @@
-//! The floor that a node is measured against: the same protocols with nothing behind them.
+//! Empty servers that give a baseline for the cost of each protocol.
 //!
 //! `floor grpc ADDR` is a tonic server whose RLS and `Limiter` services always allow; `floor http ADDR` is an axum
 //! server that reads the JSON of a check and answers a constant. Neither counts anything or bounds what comes in.
@@ -69,7 +69,7 @@ struct Check {
 #[derive(Serialize)]
 struct Checked {
     allowed: bool,
-    // What the load knows an admission by.
+    // The load generator counts a response as decided only if it names the rule.
     limit: &'static str,
 }
 

@@ -1,7 +1,7 @@
-//! Which crate may use which: the architecture as two tables, compared with what the manifests declare.
+//! Checks the workspace's manifests against tables of allowed internal and third-party dependencies.
 //!
-//! Declared dependencies are what counts, so an unused arrow fails as well. A new crate fails until it has a row.
-//! This is not a licence or version check.
+//! A declared dependency counts even if it is unused. A new crate fails until it has a row. Licences and versions are
+//! not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +16,15 @@ struct Row {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Layer {
-    /// Time, chance and order come in as arguments.
+    /// Takes time, randomness and ordering as arguments.
     Pure,
-    /// Knows one outside technology each.
+    /// Wraps one external technology.
     Adapter,
     /// Linked into processes.
     Library,
-    /// Runs.
+    /// A server or binary.
     Process,
-    /// Looks at everything from outside.
+    /// A test harness.
     Test,
 }
 
@@ -57,9 +57,9 @@ const BELOW_CLI: &[&str] = &with::<{ BELOW_PROCESSES.len() + 7 }>(
     &["node", "edge", "plot", "chaos", "terminal", "replay", "loadgen"],
 );
 
-/// `below`, and `more`: `N` together.
+/// Concatenates two lists at compile time. `N` is their total length.
 const fn with<const N: usize>(below: &[&'static str], more: &[&'static str]) -> [&'static str; N] {
-    assert!(N == below.len() + more.len(), "none is left out");
+    assert!(N == below.len() + more.len(), "N must be the total length");
     let (mut all, mut at) = ([""; N], 0);
     while at < N {
         all[at] = if at < below.len() { below[at] } else { more[at - below.len()] };
@@ -68,7 +68,7 @@ const fn with<const N: usize>(below: &[&'static str], more: &[&'static str]) -> 
     all
 }
 
-const ARROWS: &[Row] = &[
+const WORKSPACE_CRATES: &[Row] = &[
     Row { name: "model", layer: Layer::Pure, may_use: &[] },
     Row { name: "platform", layer: Layer::Adapter, may_use: &["model"] },
     Row { name: "task", layer: Layer::Library, may_use: &[] },
@@ -185,24 +185,28 @@ const ARROWS: &[Row] = &[
     },
 ];
 
-/// An outside technology and the crates that may know it. What isn't named here is free to use in any crate that
-/// isn't pure; pure crates may use only what [`PURE_MAY_USE`] names.
+/// Third-party crates that only some workspace crates may use. Unlisted ones are unrestricted, except that pure crates
+/// are limited to [`PURE_MAY_USE`].
 struct Technology {
     crates: &'static [&'static str],
-    known_by: &'static [&'static str],
+    allowed_in: &'static [&'static str],
     why: &'static str,
 }
 
 const TECHNOLOGIES: &[Technology] = &[
     Technology {
         crates: &["jiff"],
-        known_by: &["limit", "replay", "cli"],
+        allowed_in: &["limit", "replay", "cli"],
         why: "calendar windows are part of the rules; dates of events",
     },
-    Technology { crates: &["saphyr-parser"], known_by: &["limit"], why: "rule errors need line and column" },
+    Technology {
+        crates: &["saphyr-parser"],
+        allowed_in: &["limit"],
+        why: "rule errors need line and column",
+    },
     Technology {
         crates: &["siphasher"],
-        known_by: &["limit", "shard", "placement", "wire"],
+        allowed_in: &["limit", "shard", "placement", "wire"],
         why: "counter keys, rendezvous scores, the hash that compares replicas' states, a snapshot's checksum",
     },
     Technology {
@@ -215,102 +219,102 @@ const TECHNOLOGIES: &[Technology] = &[
             "tonic-types",
             "protox",
         ],
-        known_by: &["wire"],
+        allowed_in: &["wire"],
         why: "protobuf messages become checked types in one place",
     },
     Technology {
         crates: &["tonic"],
-        known_by: &["wire", "front", "client", "node", "cli", "tests"],
+        allowed_in: &["wire", "front", "client", "node", "cli", "tests"],
         why: "front serves with it, node assembles the server, client, cli and tests call through its channel; \
               messages stay in wire",
     },
     Technology {
         crates: &["tonic-health", "tonic-reflection"],
-        known_by: &["front", "tests"],
+        allowed_in: &["front", "tests"],
         why: "two ready-made services beside the APIs; tests call them",
     },
     Technology {
         crates: &["redis"],
-        known_by: &["tests"],
+        allowed_in: &["tests"],
         why: "the peer that exact checks are measured against",
     },
     Technology {
         crates: &["axum", "socket2"],
-        known_by: &["front", "tests", "fuzz"],
+        allowed_in: &["front", "tests", "fuzz"],
         why: "APIs and listener; the floor bench",
     },
     Technology {
         crates: &["hyper", "hyper-util"],
-        known_by: &["front", "identity", "chaos", "cli", "tests"],
-        why: "the server's door; what a gRPC client connects by; the load generator's and the tests' client",
+        allowed_in: &["front", "identity", "chaos", "cli", "tests"],
+        why: "the server's listener; the gRPC connector; the load generator's and the tests' client",
     },
     Technology {
         crates: &["serde-saphyr"],
-        known_by: &["service", "cli", "tests"],
+        allowed_in: &["service", "cli", "tests"],
         why: "configuration files, read and printed; manifests of examples",
     },
-    Technology { crates: &["procfs"], known_by: &["platform"], why: "it builds only on Linux" },
-    Technology { crates: &["notify"], known_by: &["node"], why: "watches rule files" },
+    Technology { crates: &["procfs"], allowed_in: &["platform"], why: "it builds only on Linux" },
+    Technology { crates: &["notify"], allowed_in: &["node"], why: "watches rule files" },
     Technology {
         crates: &["rustix"],
-        known_by: &["platform", "consensus", "cluster", "front", "service", "chaos", "cli", "tests"],
-        why: "the clock; disk space reserved ahead; a look at a socket's first bytes; what doctor finds; tests send signals",
+        allowed_in: &["platform", "consensus", "cluster", "front", "service", "chaos", "cli", "tests"],
+        why: "the clock; disk space reserved ahead; peeking at sockets; doctor's checks; tests send signals",
     },
     Technology {
         crates: &["prometheus-client"],
-        known_by: &["service", "node", "edge"],
+        allowed_in: &["service", "node", "edge"],
         why: "the metrics page",
     },
     Technology {
         crates: &["tracing-subscriber"],
-        known_by: &["service", "cli"],
+        allowed_in: &["service", "cli"],
         why: "a process chooses where its log goes; libraries only write to it",
     },
     Technology {
         crates: &["opentelemetry", "opentelemetry_sdk", "opentelemetry-otlp", "tracing-opentelemetry"],
-        known_by: &["service"],
+        allowed_in: &["service"],
         why: "spans leave a process in one place; libraries make them with tracing",
     },
     Technology {
         crates: &["opentelemetry-proto"],
-        known_by: &["tests"],
+        allowed_in: &["tests"],
         why: "the collector that tests receive spans with",
     },
-    Technology { crates: &["getrandom"], known_by: &["node", "cluster"], why: "secrets and session ids" },
-    Technology { crates: &["clap"], known_by: &["cli", "loadgen", "sim", "tests"], why: "a command line" },
+    Technology { crates: &["getrandom"], allowed_in: &["node", "cluster"], why: "secrets and session ids" },
+    Technology { crates: &["clap"], allowed_in: &["cli", "loadgen", "sim", "tests"], why: "a command line" },
     Technology {
         crates: &["oorandom"],
-        known_by: &["sim"],
-        why: "all chance of a simulated world comes from its seed",
+        allowed_in: &["sim"],
+        why: "a simulation's randomness comes from its seed",
     },
     Technology {
         crates: &["clap_complete", "comfy-table", "indicatif", "hdrhistogram"],
-        known_by: &["cli", "terminal", "replay", "loadgen"],
+        allowed_in: &["cli", "terminal", "replay", "loadgen"],
         why: "a command line and its tables",
     },
     Technology {
         crates: &["toml", "tokio-tun"],
-        known_by: &["chaos"],
+        allowed_in: &["chaos"],
         why: "scenarios of the chaos harness, and the network that it makes of namespaces",
     },
     Technology {
         crates: &["openraft", "sled", "crc32c"],
-        known_by: &["consensus"],
+        allowed_in: &["consensus"],
         why: "the replicated log",
     },
     Technology {
         crates: &["rustls", "tokio-rustls", "rcgen", "ring", "subtle", "x509-parser"],
-        known_by: &["identity"],
+        allowed_in: &["identity"],
         why: "certificates, keys and handshakes in one place",
     },
     Technology {
         crates: &["chitchat", "chacha20poly1305", "zstd"],
-        known_by: &["gossip"],
+        allowed_in: &["gossip"],
         why: "membership, and datagrams sealed before they are decoded",
     },
 ];
 
-/// All that pure crates may use of the outside: none of it reads a clock, draws a random number or does I/O.
+/// The third-party crates allowed in pure crates. None reads a clock, generates random numbers or does I/O.
 const PURE_MAY_USE: &[&str] = &[
     "thiserror",
     "siphasher",
@@ -329,18 +333,18 @@ const PURE_MAY_USE: &[&str] = &[
     "parking_lot",
 ];
 
-/// The short name of one of our crates.
-fn ours(package: &str) -> Option<&str> {
+/// The name without its prefix, or `None` for a third-party crate.
+fn short_name(package: &str) -> Option<&str> {
     package.strip_prefix("leasehold-")
 }
 
 /// The names of the crates of the pure layer, for tests that look into their sources.
 pub(crate) fn pure_crates() -> impl Iterator<Item = &'static str> {
-    ARROWS.iter().filter(|row| row.layer == Layer::Pure).map(|row| row.name)
+    WORKSPACE_CRATES.iter().filter(|row| row.layer == Layer::Pure).map(|row| row.name)
 }
 
 fn row(name: &str) -> Option<&'static Row> {
-    ARROWS.iter().find(|row| row.name == name)
+    WORKSPACE_CRATES.iter().find(|row| row.name == name)
 }
 
 fn workspace_packages() -> Vec<Package> {
@@ -353,35 +357,34 @@ fn workspace_packages() -> Vec<Package> {
         .packages
 }
 
-/// Every complaint about one package's declared dependencies.
-fn complaints(package: &Package) -> Vec<String> {
-    let name = ours(package.name.as_str()).unwrap_or(package.name.as_str());
+fn violations(package: &Package) -> Vec<String> {
+    let name = short_name(package.name.as_str()).unwrap_or(package.name.as_str());
     let Some(row) = row(name) else {
-        return vec![format!("{name}: not in the table of arrows; give it a row in tests/it/arrows.rs")];
+        return vec![format!("{name}: not in the dependency table; give it a row in tests/it/arrows.rs")];
     };
     let mut found = Vec::new();
     for dependency in &package.dependencies {
-        if let Some(target) = ours(&dependency.name) {
+        if let Some(target) = short_name(&dependency.name) {
             if !row.may_use.contains(&target) {
-                found.push(format!("{name} -> {target}: this arrow is not in the table"));
+                found.push(format!("{name} -> {target}: this dependency is not allowed"));
             }
             continue;
         }
-        // What only tests and benches of a crate use isn't in the program.
+        // Dev-dependencies are not linked into the product.
         if dependency.kind == DependencyKind::Development {
             continue;
         }
         if let Some(technology) = TECHNOLOGIES.iter().find(|t| t.crates.contains(&dependency.name.as_str()))
-            && !technology.known_by.contains(&name)
+            && !technology.allowed_in.contains(&name)
         {
             found.push(format!(
-                "{name} uses {}, which only {:?} may know: {}",
-                dependency.name, technology.known_by, technology.why
+                "{name} uses {}, which only {:?} may use: {}",
+                dependency.name, technology.allowed_in, technology.why
             ));
         }
         if row.layer == Layer::Pure && !PURE_MAY_USE.contains(&dependency.name.as_str()) {
             found.push(format!(
-                "{name} is pure and uses {}: is that free of clock, chance and I/O?",
+                "{name} is pure and uses {}: is that free of clocks, randomness and I/O?",
                 dependency.name
             ));
         }
@@ -390,22 +393,22 @@ fn complaints(package: &Package) -> Vec<String> {
 }
 
 #[test]
-fn every_arrow_between_crates_is_in_the_table() {
+fn every_dependency_is_allowed() {
     let packages = workspace_packages();
     assert!(packages.len() >= 8, "cargo metadata listed only {} packages", packages.len());
-    let found: Vec<String> = packages.iter().flat_map(complaints).collect();
-    assert!(found.is_empty(), "arrows that the architecture doesn't have:\n  {}", found.join("\n  "));
+    let found: Vec<String> = packages.iter().flat_map(violations).collect();
+    assert!(found.is_empty(), "forbidden dependencies:\n  {}", found.join("\n  "));
 }
 
 #[test]
 fn the_table_has_no_cycle_and_points_down_only() {
-    let mut above: BTreeSet<&str> = BTreeSet::new();
-    for row in ARROWS {
+    let mut earlier: BTreeSet<&str> = BTreeSet::new();
+    for row in WORKSPACE_CRATES {
         for target in row.may_use {
-            // The rows are in order from the bottom, so a target has been seen before whoever uses it.
-            assert!(above.contains(target), "{} -> {target} points up", row.name);
+            // Rows are ordered bottom-up, so a dependency precedes its users.
+            assert!(earlier.contains(target), "{} -> {target} points up", row.name);
         }
-        above.insert(row.name);
+        earlier.insert(row.name);
     }
 }
 

@@ -1,4 +1,4 @@
-//! What one caller may send: at each bound a clean answer, and the next request is served.
+//! Oversized and malformed requests are rejected, and the node keeps serving.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -17,18 +17,18 @@ use crate::clients::{channel, check};
 
 const RULES: &str = "domain: api\nlimits:\n  - { name: per-user, per: [user], limit: 1000/hour }\n";
 
-/// Sends bytes on a connection of their own and returns all that comes back.
+/// Sends raw bytes on a new connection and returns the response.
 fn exchange(node: &TestNode, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(node.clients).expect("the node accepts connections");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout can be set");
-    // The node may answer and close before all is sent: what it said is what counts.
+    // The write may fail, because the node can respond and close before it has read everything.
     let _ = stream.write_all(bytes);
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer);
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-async fn still_serves(node: &TestNode) {
+async fn assert_still_serves(node: &TestNode) {
     let reply = node.http().post("/v1/check", &check("api", &[("user", "next")])).await;
     assert_eq!(reply.status, 200, "{}", node.process.printed());
 }
@@ -42,11 +42,11 @@ async fn headers_beyond_the_bound_get_431() {
     let many = format!("GET /livez HTTP/1.1\r\nhost: node\r\n{}\r\n", "x-many: x\r\n".repeat(200));
     let answer = exchange(&node, many.as_bytes());
     assert!(answer.starts_with("HTTP/1.1 431"), "{answer:?}");
-    still_serves(&node).await;
+    assert_still_serves(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_http_is_refused_and_harms_nobody() {
+async fn non_http_bytes_do_not_stop_the_node() {
     let node = TestNode::start(RULES);
     for bytes in
         [&b"\x16\x03\x01\x02\x00\x01\x00"[..], b"GET\r\n\r\n", b"*1\r\n$4\r\nPING\r\n", &[0_u8; 4096]]
@@ -55,7 +55,7 @@ async fn what_is_not_http_is_refused_and_harms_nobody() {
         stream.write_all(bytes).expect("the node reads");
         drop(stream);
     }
-    still_serves(&node).await;
+    assert_still_serves(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -67,11 +67,11 @@ async fn a_grpc_message_beyond_the_bound_is_refused_with_a_status() {
         v1::CheckRequest { domain: "api".into(), attributes: vec![attribute], ..Default::default() };
     let status = client.check(request).await.expect_err("2 MiB are too many");
     assert!([Code::OutOfRange, Code::ResourceExhausted].contains(&status.code()), "{status}");
-    still_serves(&node).await;
+    assert_still_serves(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_override_in_no_unit_is_invalid_and_harms_nobody() {
+async fn an_rls_override_with_an_invalid_unit_is_rejected() {
     let node = TestNode::start(RULES);
     let mut client = rls::rate_limit_service_client::RateLimitServiceClient::new(channel(node.clients).await);
     for unit in [0, 99, -1] {
@@ -88,5 +88,5 @@ async fn an_override_in_no_unit_is_invalid_and_harms_nobody() {
         let status = client.should_rate_limit(request).await.expect_err("a limit needs a unit");
         assert_eq!(status.code(), Code::InvalidArgument, "{unit}: {status}");
     }
-    still_serves(&node).await;
+    assert_still_serves(&node).await;
 }

@@ -1,4 +1,4 @@
-//! One check over each protocol, for tests that promise the same over all of them.
+//! A common client interface over HTTP, gRPC and Envoy RLS.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,6 @@ use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
-/// A way to ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Http,
@@ -22,7 +21,6 @@ pub(crate) enum Protocol {
 
 pub(crate) const PROTOCOLS: [Protocol; 3] = [Protocol::Http, Protocol::Grpc, Protocol::Rls];
 
-/// A client that asks over one protocol.
 #[derive(Clone, Debug)]
 pub(crate) enum Client {
     Http(Http),
@@ -31,7 +29,7 @@ pub(crate) enum Client {
 }
 
 pub(crate) async fn channel(server: SocketAddr) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{server}")).expect("an address makes a URL");
+    let endpoint = Endpoint::from_shared(format!("http://{server}")).expect("a valid URL");
     endpoint.connect().await.expect("the server accepts connections")
 }
 
@@ -46,7 +44,7 @@ impl Client {
         }
     }
 
-    /// One check of one unit; whether it was admitted. Anything but an answer fails the test.
+    /// Sends a check of cost 1 and returns whether it was admitted. Panics on an error.
     pub(crate) async fn admits(&mut self, domain: &str, attributes: &[(&str, &str)]) -> bool {
         match self {
             Self::Http(client) => {
@@ -64,7 +62,8 @@ impl Client {
                     .collect();
                 let request =
                     v1::CheckRequest { domain: domain.to_owned(), attributes, ..Default::default() };
-                let answer = client.check(request).await.expect("over the limit is an answer").into_inner();
+                let answer =
+                    client.check(request).await.expect("the call succeeds, even over the limit").into_inner();
                 match answer.verdict() {
                     v1::Verdict::Allowed => true,
                     v1::Verdict::OverLimit => false,
@@ -76,7 +75,7 @@ impl Client {
                 let answer = client
                     .should_rate_limit(request)
                     .await
-                    .expect("over the limit is an answer")
+                    .expect("the call succeeds, even over the limit")
                     .into_inner();
                 match answer.overall_code() {
                     rls::rate_limit_response::Code::Ok => true,
@@ -88,24 +87,24 @@ impl Client {
     }
 }
 
-/// Asks `asking` times at once on as many connections as `clients`; how many were admitted.
+/// Sends `requests` concurrent checks, spread over `clients`, and returns how many were admitted.
 pub(crate) async fn admitted(
     clients: &[Client],
     domain: &'static str,
     attributes: &'static [&'static str],
     value: &str,
-    asking: usize,
+    requests: usize,
 ) -> usize {
-    let mut asks = JoinSet::new();
-    for client in clients.iter().cycle().take(asking) {
+    let mut tasks = JoinSet::new();
+    for client in clients.iter().cycle().take(requests) {
         let (mut client, value) = (client.clone(), value.to_owned());
-        asks.spawn(async move {
+        tasks.spawn(async move {
             let attributes: Vec<(&str, &str)> =
                 attributes.iter().map(|name| (*name, value.as_str())).collect();
             client.admits(domain, &attributes).await
         });
     }
-    asks.join_all().await.into_iter().filter(|admitted| *admitted).count()
+    tasks.join_all().await.into_iter().filter(|admitted| *admitted).count()
 }
 
 /// The JSON of a check.

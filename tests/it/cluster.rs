@@ -1,16 +1,16 @@
-//! Clusters of real processes: what is promised when nodes are killed, stopped, added, cut off and told other times.
+//! Clusters of real processes under crashes, pauses, membership changes, partitions and clock faults.
 
+mod bootstrap;
 mod clocks;
 mod faults;
-mod forming;
 mod gossip;
-mod growing;
-mod half_failures;
 mod kills;
+mod partial_failures;
 mod partition;
 mod requests;
 mod restart;
 mod rules;
+mod scaling;
 mod snapshots;
 
 use std::collections::BTreeMap;
@@ -21,9 +21,8 @@ use leasehold_tests::cluster::{Plan, Replica, Status, TestCluster};
 use leasehold_tests::load::{Load, Recording};
 use serde_json::json;
 
-/// `hot` refills quickly, so that over-admission would show within the test; `quota` and `ten` don't refill at all
-/// while a test runs, so that what was charged can be counted: to the unit and at any moment, so that nodes hold no leases on
-/// them.
+/// `hot` refills quickly, so over-admission shows within a test. `quota` and `ten` are never leased and do not refill
+/// during a test, so their charges can be counted exactly.
 const RULES: &str = "
 domain: shop
 limits:
@@ -32,39 +31,39 @@ limits:
   - { name: ten, per: [ten], limit: 10/8760h, algorithm: fixed_window, on_unavailable: deny, lease: never }
 ";
 
-/// What `quota` admits.
+/// The limit of the rule `quota`.
 const QUOTA: u64 = 10_000;
 
-/// What `hot` may admit. The servers' line leans toward wall time by 0.1 % at most.
+/// The bound of the rule `hot`. A shard clock slews toward wall time by at most 0.1 %.
 const HOT: Bound =
     Bound { burst: 40, units: 40, period: Duration::from_secs(1), fast_ppm: 1_000, over_ppm: 0 };
 
-/// P5: whoever led is replaced by then, and its counters are granted again.
-const REPLACED_WITHIN: Duration = Duration::from_secs(2);
+/// The longest allowed time from a leader's failure to the next admission (P5).
+const FAILOVER_MAX: Duration = Duration::from_secs(2);
 
-/// Every load is stopped by its test before that.
+/// Long enough that a load runs until its test stops it.
 const LOAD_MAX: Duration = Duration::from_secs(600);
 
-/// Nothing on this machine takes longer to settle.
+/// The timeout for the cluster to converge.
 const SETTLES_WITHIN: Duration = Duration::from_secs(60);
 
-async fn three() -> TestCluster {
+async fn start_three_nodes() -> TestCluster {
     TestCluster::start(Plan::of_three(RULES)).await
 }
 
-/// More than `hot` lets pass: its counter is at its limit all the time.
+/// A load above the limit of `hot`, which keeps the counter exhausted.
 fn hot_load(value: &str) -> Load {
     Load { workers: 8, within: LOAD_MAX, ..Load::of("shop", "hot", value) }
 }
 
-/// What refills was granted, too: `hot` never was without a grant for longer than a leader is replaced in and a period.
+/// Asserts that no gap between admissions exceeds a failover plus one period of `hot`.
 fn assert_not_locked_out(recording: &Recording) {
     let longest = recording.longest_without_grant();
     eprintln!("longest without a grant: {longest:?}");
-    assert!(longest < REPLACED_WITHIN + HOT.period, "{longest:?} without a grant; {recording}");
+    assert!(longest < FAILOVER_MAX + HOT.period, "{longest:?} without a grant; {recording}");
 }
 
-/// Less than `quota` lets pass in a test's time: each check must be charged.
+/// A load that stays within `quota`, so every check must be charged.
 fn quota_load(value: &str) -> Load {
     Load {
         workers: 2,
@@ -75,7 +74,7 @@ fn quota_load(value: &str) -> Load {
     }
 }
 
-/// Units left to one counter, by a look through one node.
+/// Peeks at a counter through `node`.
 pub(crate) async fn remaining(cluster: &TestCluster, node: usize, attribute: &str, value: &str) -> u64 {
     let body = json!({ "domain": "shop", "attributes": { attribute: value }, "cost": 0 });
     let reply = cluster.http(node).post("/v1/check", &body).await;
@@ -84,7 +83,7 @@ pub(crate) async fn remaining(cluster: &TestCluster, node: usize, attribute: &st
     rule["remaining"].as_u64().unwrap_or_else(|| panic!("no `remaining` in {}", reply.text()))
 }
 
-/// Takes one unit through one node; whether it was admitted.
+/// Sends a check of cost 1 through `node`, and returns whether it was admitted.
 pub(crate) async fn take(cluster: &TestCluster, node: usize, attribute: &str, value: &str) -> bool {
     let body = json!({ "domain": "shop", "attributes": { attribute: value } });
     let reply = cluster.http(node).post("/v1/check", &body).await;
@@ -100,19 +99,20 @@ pub(crate) fn busy_shard(status: &Status) -> Option<u32> {
     status.shards.iter().find(|shard| shard.group.keys.is_some_and(|keys| keys > 0)).map(|shard| shard.shard)
 }
 
-fn settled(status: &Status) -> Option<BTreeMap<u64, usize>> {
+fn stable_placement(status: &Status) -> Option<BTreeMap<u64, usize>> {
     replicas_by_node(status, 3)
 }
 
-/// Replicas of each node that holds any; `None` until every shard has `replicas` voters and nothing moves.
+/// The replica count of each node that has any. Returns `None` until every shard has `replicas` voters and no move in
+/// progress.
 pub(crate) fn replicas_by_node(status: &Status, replicas: usize) -> Option<BTreeMap<u64, usize>> {
     let mut held = BTreeMap::new();
     for shard in &status.shards {
         let group = &shard.group;
         let votes = |role: &Option<String>| role.as_deref().is_some_and(|role| role != "learner");
-        let whole =
+        let fully_replicated =
             group.replicas.len() == replicas && group.replicas.iter().all(|replica| votes(&replica.role));
-        if !whole || group.moving.is_some() {
+        if !fully_replicated || group.moving.is_some() {
             return None;
         }
         for replica in &group.replicas {
@@ -124,15 +124,15 @@ pub(crate) fn replicas_by_node(status: &Status, replicas: usize) -> Option<BTree
 
 /// Waits until every shard has three replicas that answer.
 async fn assert_replicas_exist(cluster: &TestCluster) {
-    let whole = |status: &Status| {
-        let there =
+    let fully_replicated = |status: &Status| {
+        let all_respond =
             |replicas: &[Replica]| replicas.len() == 3 && replicas.iter().all(|r| r.applied.is_some());
-        status.shards.iter().all(|shard| there(&shard.group.replicas)).then_some(())
+        status.shards.iter().all(|shard| all_respond(&shard.group.replicas)).then_some(())
     };
-    cluster.wait_for("three replicas of each shard", SETTLES_WITHIN, whole).await;
+    cluster.wait_for("three replicas of each shard", SETTLES_WITHIN, fully_replicated).await;
 }
 
-/// Waits until every shard has three replicas that have applied the same and hold the same.
+/// Waits until every shard has three replicas with equal applied indexes and state hashes.
 async fn assert_replicas_become_equal(cluster: &TestCluster) {
     assert_replicas_exist(cluster).await;
     cluster.wait_until_equal(SETTLES_WITHIN).await;

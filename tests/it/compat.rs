@@ -1,5 +1,5 @@
-//! What each release stored, accepted and answered still holds. `tests/compat/record.py` wrote the fixtures with that
-//! release's binary; they are never regenerated with a later one.
+//! Backward compatibility with each release's stored data, interfaces and responses. `tests/compat/record.py` wrote the
+//! fixtures with that release's binary; they are never regenerated with a later one.
 
 mod chaos;
 mod interface;

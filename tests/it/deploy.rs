@@ -1,5 +1,4 @@
-//! What operators put around the program: manifests, alerts, a dashboard, the list of metrics. Each is read, and what it names
-//! is looked for in the program itself.
+//! Checks the manifests, alerts, dashboard and metrics reference in `deploy/` against the real binary.
 
 mod alerts;
 mod compose;

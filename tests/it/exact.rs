@@ -1,4 +1,4 @@
-//! A limit admits exactly as many as it says, however many ask at once and over whatever protocol.
+//! Limits are exact under concurrent checks, on every protocol.
 
 use leasehold_tests::TestNode;
 

@@ -1,11 +1,12 @@
-//! Callers within their limits are admitted and told the truth, through the nodes and sidecars of a real cluster.
+//! Callers within their limits are admitted, and denied ones get a correct retry time, through a cluster's nodes and
+//! sidecars.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_tests::cluster::Plan;
-use leasehold_tests::load::Fate;
+use leasehold_tests::load::Outcome;
 use leasehold_tests::machine::{Permit, speed_goal};
 use leasehold_tests::{Deadline, Http, Load, Reply, TestCluster, TestEdge, Timeline};
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::Code;
@@ -59,7 +60,7 @@ async fn a_caller_gets_its_whole_limit_over_any_nodes_and_sidecars() {
         tokio::time::sleep(Duration::from_millis(3)).await;
     }
     for server in [nodes[0], sidecars[0]] {
-        envoys_descriptors_count_as_meant(server).await;
+        check_overlapping_descriptors(server).await;
     }
 }
 
@@ -86,7 +87,7 @@ async fn logins_move_between_sidecars_and_are_reset(node: SocketAddr, a: SocketA
     speed_goal(took < Duration::from_secs(1), &format!("admitted everywhere {took:?} after a reset"));
 }
 
-async fn envoys_descriptors_count_as_meant(server: SocketAddr) {
+async fn check_overlapping_descriptors(server: SocketAddr) {
     let client = server.to_string();
     let mut request = rls_request("shop", &[("client", &client), ("service", "s")]);
     request.descriptors.extend(rls_request("shop", &[("client", &client)]).descriptors);
@@ -115,8 +116,8 @@ async fn requests_with_ids_beyond_their_own_limit_cost_the_others_at_most_one_pe
         ..Load::of("shop", "user", "")
     };
     let admitted =
-        async |values| paced(values).start(nodes.clone(), clock).finish().await.count(Fate::Admitted);
-    // So many that some are on a shard before the bucket's, and some after.
+        async |values| paced(values).start(nodes.clone(), clock).finish().await.count(Outcome::Admitted);
+    // Enough users that their shards sort both before and after the shared bucket's.
     assert_eq!(admitted(users("greedy", 16)).await, 16);
     let flood = Load {
         values: users("greedy", 16),
@@ -129,6 +130,6 @@ async fn requests_with_ids_beyond_their_own_limit_cost_the_others_at_most_one_pe
     let flood = flood.stop().await;
     eprintln!("{others} of 200 admitted beside {flood}");
     assert!(flood.checks.len() > 400, "the flood was too small to drain the bucket: {flood}");
-    assert_eq!(flood.count(Fate::Admitted), 0, "{flood}");
+    assert_eq!(flood.count(Outcome::Admitted), 0, "{flood}");
     assert!(others >= 198, "{others} of 200");
 }

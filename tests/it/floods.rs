@@ -1,5 +1,4 @@
-//! Floods: of connections that say nothing, of those that can't be accepted, of one source's, and of keys. Others are
-//! answered as before, and what the process holds stays bounded.
+//! Under floods of connections or keys, a node keeps serving other clients and its memory stays bounded.
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -31,27 +30,26 @@ fn connect(server: SocketAddr) -> TcpStream {
     TcpStream::connect(server).expect("the kernel accepts connections")
 }
 
-/// Checks of somebody who does no harm, each on a connection of its own: what each took.
-async fn good_client(server: SocketAddr, domain: &str, checks: usize) -> Vec<Duration> {
-    let mut took = Vec::with_capacity(checks);
+/// Sends ordinary checks, each on a new connection, and returns their latencies.
+async fn measure_checks(server: SocketAddr, domain: &str, checks: usize) -> Vec<Duration> {
+    let mut latencies = Vec::with_capacity(checks);
     for number in 0..checks {
-        let asked = Timeline::start();
+        let timer = Timeline::start();
         let reply =
             Http::new(server).post("/v1/check", &check(domain, &[("user", &number.to_string())])).await;
         assert_eq!(reply.status, 200, "{}", reply.text());
         assert!(!reply.text().contains("\"degraded\":true"), "{}", reply.text());
-        took.push(asked.elapsed());
+        latencies.push(timer.elapsed());
     }
-    took
+    latencies
 }
 
-/// A number that the node tells of itself.
 async fn metric(node: &TestNode, name: &str) -> u64 {
     node.admin_http().get("/metrics").await.metric(name)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_thousand_connections_that_say_nothing_or_never_end_keep_nobody_out() {
+async fn idle_and_slow_connections_do_not_block_other_clients() {
     raise_descriptors();
     let node = TestNode::start(RULES);
     let before = metric(&node, "process_resident_memory_bytes").await;
@@ -59,13 +57,14 @@ async fn two_thousand_connections_that_say_nothing_or_never_end_keep_nobody_out(
     let slow: Vec<TcpStream> = (0..1_000)
         .map(|number| {
             let mut stream = connect(node.clients);
-            let begun = format!("POST /v1/check HTTP/1.1\r\nhost: node\r\nx-number: {number}\r\nx-slow: ");
-            stream.write_all(begun.as_bytes()).expect("the node reads");
+            let partial_request =
+                format!("POST /v1/check HTTP/1.1\r\nhost: node\r\nx-number: {number}\r\nx-slow: ");
+            stream.write_all(partial_request.as_bytes()).expect("the node reads");
             stream
         })
         .collect();
-    let took = good_client(node.clients, "api", 20).await;
-    speed_goal(took.iter().all(|took| *took < ANSWERS_WITHIN), &format!("{took:?}"));
+    let latencies = measure_checks(node.clients, "api", 20).await;
+    speed_goal(latencies.iter().all(|latency| *latency < ANSWERS_WITHIN), &format!("{latencies:?}"));
     let grown = metric(&node, "process_resident_memory_bytes").await.saturating_sub(before);
     assert!(grown < 2_000 * (64 << 10), "{grown} bytes for 2,000 connections");
     drop((idle, slow));
@@ -79,10 +78,10 @@ async fn one_source_cannot_take_all_connections() {
     assert_another_source_is_served(node.admin, 300).await;
 }
 
-/// While one source has opened so many connections.
+/// Holds `connections` open from one source address, and sends a request from another.
 async fn assert_another_source_is_served(listener: SocketAddr, connections: usize) {
     let held: Vec<TcpStream> = (0..connections).map(|_| connect(listener)).collect();
-    // Loopback has many addresses: this one is another source.
+    // Another loopback address counts as another source.
     let other = tokio::net::TcpSocket::new_v4().expect("a socket");
     other.bind("127.0.0.77:0".parse().expect("an address")).expect("all of 127/8 is this machine's");
     let mut stream = other.connect(listener).await.expect("the node accepts").into_std().expect("a socket");
@@ -99,7 +98,7 @@ async fn assert_another_source_is_served(listener: SocketAddr, connections: usiz
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_out_of_descriptors_pauses_and_serves_again() {
-    // The node may open few files more than it has: `exec` keeps the limit that the shell sets.
+    // The node inherits the shell's low file descriptor limit through `exec`.
     let node = TestNode::start_by(RULES, |node| {
         let mut shell = Command::new("sh");
         shell.arg0("sh").args(["-c", "ulimit -n 64 && exec \"$0\" \"$@\""]).arg(node.get_program());
@@ -109,8 +108,11 @@ async fn a_node_out_of_descriptors_pauses_and_serves_again() {
     let held: Vec<TcpStream> = (0..100).map(|_| connect(node.clients)).collect();
     let (used, waited) = (node.process.cpu_time(), Duration::from_secs(2));
     tokio::time::sleep(waited).await;
-    let spun = node.process.cpu_time() - used;
-    assert!(spun < waited / 4, "{spun:?} of processor in {waited:?} without a descriptor left");
+    let cpu_time_used = node.process.cpu_time() - used;
+    assert!(
+        cpu_time_used < waited / 4,
+        "{cpu_time_used:?} of CPU time in {waited:?} without a descriptor left"
+    );
     assert!(node.process.printed().contains("cannot accept connections"), "{}", node.process.printed());
     drop(held);
     let served = Deadline::after(Duration::from_secs(10));
@@ -124,15 +126,15 @@ async fn a_node_out_of_descriptors_pauses_and_serves_again() {
     }
 }
 
-/// Keys of the flood, and of a nightly one: a million take an unoptimised node five minutes.
+/// Distinct keys in the flood. The nightly million would take a debug build five minutes.
 const FLOOD: u64 = 80_000;
 const NIGHTLY_FLOOD: u64 = 1_000_000;
-/// How many of them a domain may have here.
+/// The configured `keys_per_domain_max`.
 const KEYS_MAX: u64 = 50_000;
-/// Checks in a message, and who sends them at a time.
+/// Checks per batch.
 const BATCH: u64 = 256;
 const SENDERS: u64 = 2;
-/// What a busy machine may add to any check.
+/// The latency allowance for a busy machine.
 const NOISE: Duration = Duration::from_millis(50);
 
 fn flood_of(from: u64, checks: u64) -> v1::CheckBatchRequest {
@@ -147,11 +149,11 @@ fn flood_of(from: u64, checks: u64) -> v1::CheckBatchRequest {
     v1::CheckBatchRequest { checks: (from..from + checks).map(check).collect() }
 }
 
-/// Sends so many checks, each of another key, in batches that begin anew with the first key after the last.
+/// Sends `checks` checks in batches, cycling through `keys`.
 async fn flood(mut client: LimiterClient<Channel>, checks: u64, keys: std::ops::Range<u64>) {
     let mut next = keys.start;
     for _ in 0..checks.div_ceil(BATCH) {
-        client.check_batch(flood_of(next, BATCH)).await.expect("an answer, whatever it is");
+        client.check_batch(flood_of(next, BATCH)).await.expect("the batch gets a response");
         next += BATCH;
         if next >= keys.end {
             next = keys.start;
@@ -159,38 +161,37 @@ async fn flood(mut client: LimiterClient<Channel>, checks: u64, keys: std::ops::
     }
 }
 
-/// What checks of another domain take while so many are sent over so many keys: half of them at most, nine in ten at most,
-/// and all.
-async fn beside(server: SocketAddr, checks: u64, keys: u64) -> [Duration; 3] {
+/// The p50, p90 and maximum latency in another domain, during a flood of `checks` checks over `keys` keys.
+async fn latency_during_flood(server: SocketAddr, checks: u64, keys: u64) -> [Duration; 3] {
     let client = LimiterClient::new(channel(server).await);
     let (checks, keys) = (checks / SENDERS, keys / SENDERS);
     let floods: Vec<_> = (0..SENDERS)
         .map(|part| tokio::spawn(flood(client.clone(), checks, keys * part..keys * (part + 1))))
         .collect();
-    let mut took = Vec::new();
+    let mut latencies = Vec::new();
     while !floods.iter().all(tokio::task::JoinHandle::is_finished) {
-        took.extend(good_client(server, "calm", 10).await);
+        latencies.extend(measure_checks(server, "calm", 10).await);
     }
     for flood in floods {
         flood.await.expect("every batch was answered");
     }
-    took.sort_unstable();
-    [took.len() / 2, took.len() * 9 / 10, took.len() - 1].map(|place| took[place])
+    latencies.sort_unstable();
+    [latencies.len() / 2, latencies.len() * 9 / 10, latencies.len() - 1].map(|index| latencies[index])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_keys_in_one_domain_costs_the_others_nothing() {
     let _permit = Permit::busy();
     let other = RULES.replace("domain: api", "domain: calm");
-    // So slow that none of its counters is full again, and gone, before the end.
+    // Refill slowly, so that no counter is evicted during the test.
     let flooded = RULES.replace("domain: api", "domain: flooded").replace("100000/hour", "10/hour");
     let config = format!("counters: {{ keys_per_domain_max: {KEYS_MAX} }}\n");
     let node = TestNode::start_with_domains(&[&other, &flooded], &config);
     let flooded_keys = if is_nightly() { NIGHTLY_FLOOD } else { FLOOD };
-    // As many checks a second keep the machine as busy, over keys that are there.
-    let few = beside(node.clients, flooded_keys / 4, BATCH * SENDERS).await;
+    // The baseline is the same request rate over a few keys.
+    let few = latency_during_flood(node.clients, flooded_keys / 4, BATCH * SENDERS).await;
     let before = metric(&node, "process_resident_memory_bytes").await;
-    let many = beside(node.clients, flooded_keys, flooded_keys).await;
+    let many = latency_during_flood(node.clients, flooded_keys, flooded_keys).await;
     println!(
         "checks of another domain, p50, p90 and slowest: {few:?} beside few keys, {many:?} beside {flooded_keys}"
     );
@@ -209,7 +210,7 @@ async fn a_flood_of_keys_in_one_domain_costs_the_others_nothing() {
     let grown = metric(&node, "process_resident_memory_bytes").await.saturating_sub(before);
     println!("{grown} bytes more for {keys} keys");
     assert!(grown < KEYS_MAX * 64 + (64 << 20), "{grown} bytes for {keys} keys");
-    // Its own keys that exist are decided as before; new ones have what their rule declares.
+    // In the full domain, new keys get the failure mode and existing keys are decided normally.
     let reply = node.http().post("/v1/check", &check("flooded", &[("user", "new")])).await;
     assert!(reply.text().contains("\"degraded\":true"), "{}", reply.text());
     let reply = node.http().post("/v1/check", &check("flooded", &[("user", "7")])).await;

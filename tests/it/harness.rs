@@ -1,4 +1,4 @@
-//! The chaos harness, ended in the middle of a run: nothing of it is left, however it ends.
+//! The chaos harness cleans up when it is interrupted or killed during a run.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ use leasehold_tests::require::missing;
 use leasehold_tests::{Deadline, Process};
 use rustix::process::Signal;
 
-/// A busy machine takes its time.
+/// Long enough for a busy machine.
 const WITHIN: Duration = Duration::from_secs(120);
 
 const SCENARIO: &str = r#"
@@ -31,7 +31,7 @@ doors = "nodes"
 rate = 10
 "#;
 
-/// It never comes, but its node gets a small file system that is mounted for it.
+/// The test ends before this fault starts, but scheduling it makes the harness mount a small file system.
 const DISK_FULL: &str = r#"
 [[fault]]
 kind = "disk-full"
@@ -40,17 +40,17 @@ at_s = 290
 for_s = 1
 "#;
 
-/// Runs the harness until it is in the middle of a scenario, ends it, and looks for what is left. Returns how it ended; `None`:
-/// this machine lacks what the scenario needs.
+/// Signals the harness during a scenario, and asserts that nothing leaks. Returns its exit code, or `None` if this
+/// machine cannot run the scenario.
 fn end_midway(signal: Signal, scenario: &str, more: &[&str]) -> Option<Option<i32>> {
     let folder = tempfile::tempdir().expect("a folder");
     let (file, out, temporary) =
         (folder.path().join("long.toml"), folder.path().join("out"), folder.path().join("temporary"));
-    fs::write(&file, scenario).expect("there is room");
+    fs::write(&file, scenario).expect("the folder is writable");
     fs::create_dir(&temporary).expect("a new folder");
     let mut command = Command::new(leasehold());
     command.arg("chaos").arg(&file).arg("--out").arg(&out).args(more);
-    // Whatever it starts has the folder's name in its environment.
+    // Child processes inherit `TMPDIR`, which identifies them later.
     command.env("TMPDIR", &temporary).process_group(0);
     let mut harness = Process::spawn("chaos", &mut command);
 
@@ -61,54 +61,58 @@ fn end_midway(signal: Signal, scenario: &str, more: &[&str]) -> Option<Option<i3
             missing("namespaces");
             return None;
         }
-        assert!(harness.is_running() && !deadline.passed(), "no run:\n{}", harness.printed());
+        assert!(
+            harness.is_running() && !deadline.passed(),
+            "the fault phase did not start:\n{}",
+            harness.printed()
+        );
         std::thread::sleep(Duration::from_millis(50));
     }
     let started = processes(&temporary);
-    assert!(started.iter().any(|process| is_node(process)), "{started:?} are no nodes");
+    assert!(started.iter().any(|process| is_node(process)), "{started:?} includes no node");
     let own = namespaces(Path::new("/proc/self"));
     let theirs: BTreeSet<PathBuf> = started.iter().flat_map(|process| namespaces(process)).collect();
-    let made: BTreeSet<&PathBuf> = theirs.difference(&own).collect();
-    assert_eq!(made.is_empty(), more.contains(&"--loopback"), "{made:?}");
+    let created: BTreeSet<&PathBuf> = theirs.difference(&own).collect();
+    assert_eq!(created.is_empty(), more.contains(&"--loopback"), "{created:?}");
 
     harness.signal(signal);
     let ended = harness.wait(WITHIN);
-    let left = || {
+    let leftovers = || {
         let running = processes(&temporary).len();
-        let files = fs::read_dir(&temporary).expect("it is ours").count();
+        let files = fs::read_dir(&temporary).expect("the temporary folder is readable").count();
         let held =
-            all_processes().iter().flat_map(|process| namespaces(process)).any(|one| made.contains(&one));
+            all_processes().iter().flat_map(|process| namespaces(process)).any(|one| created.contains(&one));
         (running, files, held)
     };
-    let nothing = Deadline::after(WITHIN).poll(|| (left() == (0, 0, false)).then_some(()));
-    assert!(nothing.is_some(), "processes, files, and whether a namespace is left: {:?}", left());
-    let mounts = fs::read_to_string("/proc/self/mountinfo").expect("the system's own");
+    let cleaned_up = Deadline::after(WITHIN).poll(|| (leftovers() == (0, 0, false)).then_some(()));
+    assert!(cleaned_up.is_some(), "processes, files, and whether a namespace is left: {:?}", leftovers());
+    let mounts = fs::read_to_string("/proc/self/mountinfo").expect("/proc is readable");
     assert!(!mounts.contains(&*temporary.to_string_lossy()), "{mounts}");
     Some(ended.code())
 }
 
 fn all_processes() -> Vec<PathBuf> {
-    let listed = fs::read_dir("/proc").expect("the system's own").filter_map(Result::ok);
+    let listed = fs::read_dir("/proc").expect("/proc is readable").filter_map(Result::ok);
     let is_number =
         |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().parse::<u32>().is_ok());
     listed.map(|entry| entry.path()).filter(is_number).collect()
 }
 
-/// Those that were started with a word in their environment.
-fn processes(word: &Path) -> Vec<PathBuf> {
-    let word = word.as_os_str().as_encoded_bytes();
-    let has_it = |process: &PathBuf| {
+/// The processes whose environment contains `marker`.
+fn processes(marker: &Path) -> Vec<PathBuf> {
+    let marker = marker.as_os_str().as_encoded_bytes();
+    let has_marker = |process: &PathBuf| {
         let environment = fs::read(process.join("environ")).unwrap_or_default();
-        environment.windows(word.len()).any(|part| part == word)
+        environment.windows(marker.len()).any(|part| part == marker)
     };
-    all_processes().into_iter().filter(has_it).collect()
+    all_processes().into_iter().filter(has_marker).collect()
 }
 
 fn is_node(process: &Path) -> bool {
     fs::read_to_string(process.join("cmdline")).is_ok_and(|line| line.contains("\0node\0--config\0"))
 }
 
-/// Its network, mounts and processes, as the system names them.
+/// The ids of a process's network, mount and PID namespaces.
 fn namespaces(process: &Path) -> BTreeSet<PathBuf> {
     ["net", "mnt", "pid"]
         .iter()
@@ -129,12 +133,12 @@ fn a_harness_that_is_killed_leaves_no_process_namespace_mount_or_file() {
 }
 
 #[test]
-fn a_harness_on_the_loopback_leaves_nothing_either_when_it_is_killed() {
+fn a_killed_harness_cleans_up_in_loopback_mode() {
     assert_eq!(end_midway(Signal::KILL, SCENARIO, &["--loopback"]), Some(None));
 }
 
 #[test]
-fn an_invariant_defends_the_same_guarantee_here_and_in_the_simulator() {
+fn invariants_map_to_the_same_guarantees_as_in_the_simulator() {
     let simulator = include_str!("../../crates/sim/src/invariants/mod.rs");
     for (name, guarantee) in leasehold_chaos::invariants() {
         let row = format!("(\"{name}\", \"{guarantee}\")");

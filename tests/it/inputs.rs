@@ -1,4 +1,4 @@
-//! Bad input: each gets the status that says what it is, and an answer that names the field.
+//! Invalid input gets the appropriate status and an error that names the field.
 
 mod apis;
 mod end_users;
@@ -20,28 +20,29 @@ limits:
   - { name: strict, when: { path: /strict }, per: [ip], limit: 5/min, algorithm: sliding_log }
 ";
 
-/// A request, and how it must be answered.
+/// A request and its expected response.
 struct Case {
     method: &'static str,
     path: &'static str,
     body: String,
     status: u16,
-    /// A word of the answer.
-    names: &'static str,
+    /// Text that the response must contain.
+    expected_text: &'static str,
 }
 
-fn case(body: impl Into<String>, status: u16, names: &'static str) -> Case {
-    Case { method: "POST", path: "/v1/check", body: body.into(), status, names }
+fn case(body: impl Into<String>, status: u16, expected_text: &'static str) -> Case {
+    Case { method: "POST", path: "/v1/check", body: body.into(), status, expected_text }
 }
 
 fn at(method: &'static str, path: &'static str, status: u16) -> Case {
-    Case { method, path, body: String::new(), status, names: "" }
+    Case { method, path, body: String::new(), status, expected_text: "" }
 }
 
 fn many_attributes(count: usize) -> String {
     let mut attributes = String::new();
     for index in 0..count {
-        write!(attributes, "{}\"a{index}\":\"x\"", if index == 0 { "" } else { "," }).expect("text grows");
+        write!(attributes, "{}\"a{index}\":\"x\"", if index == 0 { "" } else { "," })
+            .expect("writing to a String cannot fail");
     }
     format!("{{\"domain\":\"api\",\"attributes\":{{{attributes}}}}}")
 }
@@ -82,22 +83,26 @@ fn cases() -> Vec<Case> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_gets_a_status_that_says_so_and_an_answer_that_names_the_field() {
+async fn invalid_input_gets_an_error_status_that_names_the_field() {
     let node = TestNode::start(RULES);
     let http = node.http();
-    for Case { method, path, body, status, names } in cases() {
-        let shown: String = body.chars().take(100).collect();
+    for Case { method, path, body, status, expected_text } in cases() {
+        let excerpt: String = body.chars().take(100).collect();
         let method = method.parse().expect("a method's name");
         let json = [("content-type", "application/json")];
         let reply = http.send(method, path, &json, Bytes::from(body)).await;
-        assert_eq!(reply.status.as_u16(), status, "{path} {shown}: {}", reply.text());
-        assert!(reply.text().contains(names), "{path} {shown}: {names:?} isn't named in {}", reply.text());
-        assert_eq!(reply.header("content-type"), Some("application/problem+json"), "{path} {shown}");
+        assert_eq!(reply.status.as_u16(), status, "{path} {excerpt}: {}", reply.text());
+        assert!(
+            reply.text().contains(expected_text),
+            "{path} {excerpt}: {expected_text:?} isn't named in {}",
+            reply.text()
+        );
+        assert_eq!(reply.header("content-type"), Some("application/problem+json"), "{path} {excerpt}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn over_the_limit_says_when_to_come_back_and_never_says_never_to_those_who_may() {
+async fn a_denial_has_retry_after_unless_the_cost_exceeds_the_limit() {
     let node = TestNode::start(RULES);
     let http = node.http();
     let request = body("api", &[("path", "/strict"), ("ip", "203.0.113.7")]);
@@ -152,10 +157,10 @@ async fn grpc_refuses_bad_input_with_invalid_argument() {
         v1::CheckRequest { domain: "api".into(), attributes: vec![attribute("a"); 65], ..Default::default() },
     ];
     for case in cases {
-        let shown = format!("{case:?}").chars().take(100).collect::<String>();
-        let status = client.check(case).await.expect_err(&shown);
-        assert_eq!(status.code(), Code::InvalidArgument, "{shown}: {status}");
-        assert!(!status.message().is_empty(), "{shown}");
+        let excerpt = format!("{case:?}").chars().take(100).collect::<String>();
+        let status = client.check(case).await.expect_err(&excerpt);
+        assert_eq!(status.code(), Code::InvalidArgument, "{excerpt}: {status}");
+        assert!(!status.message().is_empty(), "{excerpt}");
     }
     let status = client.check_batch(v1::CheckBatchRequest::default()).await.expect_err("an empty batch");
     assert_eq!(status.code(), Code::InvalidArgument);

@@ -1,18 +1,17 @@
-//! Limits whose tokens are leased to sidecars, over real processes: never exceeded, whoever dies, stops or is cut off, and
-//! reached again when it is calm.
+//! Limits leased to real sidecars are never exceeded under crashes, pauses and partitions, and are fully usable after
+//! recovery.
 //!
-//! What was admitted is judged from outside, on this process's clock. `LEASEHOLD_LEASES_MINUTES` has the trouble go on for
-//! so long.
+//! Admissions are checked on the test's own clock. `LEASEHOLD_LEASES_MINUTES` sets the length of the fault phase.
 
-mod away;
+mod failover;
+mod fallback;
+mod faults;
 mod fleet;
-mod moving;
+mod paused;
 mod sharing;
-mod stopped;
 mod traffic;
-mod trouble;
 
 use std::time::Duration;
 
-/// How long an owner takes to be sure that a lease is over: the five seconds that edges ask for, and what clocks may differ.
-const LEASE_IS_OVER: Duration = Duration::from_millis(5_500);
+/// When an owner expires a lease: the sidecars' five-second lifetime, plus a margin for clock drift.
+const LEASE_EXPIRY: Duration = Duration::from_millis(5_500);

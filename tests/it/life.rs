@@ -1,7 +1,7 @@
-//! The life of a cluster of real processes: saved and restored, drained, made smaller, restarted and upgraded while it serves,
-//! and what it warns of.
+//! Cluster operations on real processes: backup and restore, draining, decommissioning, rolling restarts, upgrades and
+//! warnings.
 
-mod leaving;
+mod decommission;
 mod rolling;
 mod snapshots;
 mod upgrade;
@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::cluster::{remaining, replicas_by_node, take};
 
-/// Nothing refills while a test runs, so that what was charged can be counted; `quota` and `ten` to the unit, at any moment.
+/// Nothing refills during a test. `quota` and `ten` are never leased, so their charges can be counted exactly.
 const RULES: &str = "
 domain: shop
 limits:
@@ -25,13 +25,13 @@ limits:
   - { name: held, per: [held], limit: 10000/8760h, algorithm: fixed_window, on_unavailable: deny }
 ";
 
-/// What `quota` admits.
+/// The limit of the rule `quota`.
 const QUOTA: u64 = 10_000;
 
-/// Moving replicas, unoptimised and under load.
+/// Enough for a debug build to move replicas under load.
 const MOVED_WITHIN: Duration = Duration::from_secs(120);
 
-/// Some fifty checks a second, each charged; stopped by its test.
+/// About 50 checks a second, all within the quota, until the test stops it.
 fn quota_load(value: &str) -> Load {
     Load {
         workers: 2,
@@ -42,30 +42,30 @@ fn quota_load(value: &str) -> Load {
     }
 }
 
-/// What a command printed, which must have done its work.
-pub(crate) fn done(output: &Output) -> String {
+/// Asserts that a command succeeded, and returns its stdout.
+pub(crate) fn expect_success(output: &Output) -> String {
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}: {out}{err}", output.status);
     out.into_owned()
 }
 
-/// What a command complained of, which must not have done its work.
-fn refused(output: &Output) -> String {
+/// Asserts that a command failed, and returns its stderr.
+fn expect_failure(output: &Output) -> String {
     assert!(!output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// What a node says at one of its paths for operators.
-async fn reported(cluster: &TestCluster, node: usize, path: &str) -> Value {
+async fn admin_json(cluster: &TestCluster, node: usize, path: &str) -> Value {
     cluster.admin_http(node).get(path).await.json()
 }
 
-/// Waits until so many nodes hold all replicas there should be and nothing moves.
-async fn wait_until_held_by(cluster: &TestCluster, nodes: usize, replicas: usize) {
-    let settled = |status: &Status| replicas_by_node(status, replicas).filter(|held| held.len() == nodes);
-    cluster.wait_for("replicas are where they should be", MOVED_WITHIN, settled).await;
+/// Waits until every shard has `replicas` voters, spread over `nodes` nodes, and no move is in progress.
+async fn wait_for_placement(cluster: &TestCluster, nodes: usize, replicas: usize) {
+    let stable_placement =
+        |status: &Status| replicas_by_node(status, replicas).filter(|held| held.len() == nodes);
+    cluster.wait_for("replicas are where they should be", MOVED_WITHIN, stable_placement).await;
 }
 
-async fn three() -> TestCluster {
+async fn start_three_nodes() -> TestCluster {
     TestCluster::start(Plan::of_three(RULES)).await
 }

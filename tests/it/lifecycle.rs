@@ -1,4 +1,4 @@
-//! Starting and stopping: ready in under a second, what is in flight is finished, nobody new is taken.
+//! Startup time and graceful shutdown.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ use crate::clients::check;
 
 const RULES: &str = "domain: api\nlimits:\n  - { name: per-user, per: [user], limit: 1000/hour }\n";
 
-/// Sends what was left of a request and returns the answer.
+/// Sends the rest of a request and returns the response.
 fn finish(mut stream: TcpStream, rest: &[u8]) -> String {
     stream.write_all(rest).expect("the node still reads what is in flight");
     let mut answer = String::new();
@@ -24,7 +24,7 @@ fn finish(mut stream: TcpStream, rest: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_finishes_what_is_in_flight_takes_nobody_new_and_exits_0() {
+async fn sigterm_finishes_requests_in_flight_refuses_new_ones_and_exits_0() {
     let mut node = TestNode::start(RULES);
     assert_eq!(node.http().get("/readyz").await.status, 200);
     let body = check("api", &[("user", "in-flight")]).to_string();
@@ -63,7 +63,7 @@ async fn is_ready(node: &TestNode) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_never_finishes_does_not_hold_up_the_end() {
+async fn a_stalled_client_does_not_block_shutdown() {
     let mut node = TestNode::start_with(own_port(), RULES, "drain_seconds: 1\n");
     let mut stream = TcpStream::connect(node.clients).expect("the node accepts connections");
     let head = "POST /v1/check HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\n";
@@ -72,7 +72,7 @@ async fn a_client_that_never_finishes_does_not_hold_up_the_end() {
     node.process.signal(Signal::TERM);
     let terminated = Deadline::after(Duration::from_secs(8));
     let status = node.process.wait(Duration::from_secs(8));
-    // It was given its second, and the exit code says that it didn't finish.
+    // The node waits for `drain_seconds`, then exits with 1 because a request was unfinished.
     assert!(terminated.elapsed() >= Duration::from_secs(1), "{}", node.process.printed());
     assert_eq!(status.code(), Some(1), "{}", node.process.printed());
 }

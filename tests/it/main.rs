@@ -1,4 +1,4 @@
-//! Whole-product tests: one module a subject, real servers on free ports of the loopback.
+//! End-to-end tests against real servers on free loopback ports, with one module per subject.
 
 mod arrows;
 mod bounds;

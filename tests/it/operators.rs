@@ -1,4 +1,4 @@
-//! What an operator relies on: health, reflection, metrics without secrets, a configuration that is checked first.
+//! Health checks, gRPC reflection, metrics, logs and configuration validation.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -29,19 +29,19 @@ limits:
 const SECRET: &str = "sk-very-secret-value";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn grpc_reflection_lists_what_clients_may_call() {
+async fn grpc_reflection_lists_only_client_services() {
     let node = TestNode::start(RULES);
-    let ask = ServerReflectionRequest {
+    let list_request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
     let mut client = ServerReflectionClient::new(channel(node.clients).await);
     let mut answers = client
-        .server_reflection_info(tokio_stream::iter([ask]))
+        .server_reflection_info(tokio_stream::iter([list_request]))
         .await
         .expect("reflection is served")
         .into_inner();
-    let answer = answers.message().await.expect("the stream goes on").expect("one answer");
+    let answer = answers.message().await.expect("the stream is open").expect("one answer");
     let Some(MessageResponse::ListServicesResponse(list)) = answer.message_response else {
         panic!("no list of services: {answer:?}")
     };
@@ -51,7 +51,7 @@ async fn grpc_reflection_lists_what_clients_may_call() {
     {
         assert!(services.contains(expected), "{expected} is not among {services:?}");
     }
-    assert!(!services.contains("leasehold.v1.Admin"), "whoever may check must not see how to change rules");
+    assert!(!services.contains("leasehold.v1.Admin"), "the client port exposes the admin service");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -83,7 +83,7 @@ struct Sample {
     value: f64,
 }
 
-/// Reads a page strictly: a line that isn't one of the format's fails.
+/// Parses an OpenMetrics page, and panics on a malformed line.
 fn samples(page: &str) -> Vec<Sample> {
     assert!(page.ends_with("# EOF\n"), "an OpenMetrics page ends with # EOF");
     page.lines().filter(|line| !line.starts_with("# ")).map(sample).collect()
@@ -144,7 +144,7 @@ async fn the_metrics_page_counts_every_decision_and_names_no_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_is_in_no_log_line_either() {
+async fn keys_are_not_logged() {
     let mut node = TestNode::start(RULES);
     for _ in 0..5 {
         node.http().post("/v1/check", &check("api", &[("user", SECRET)])).await;
@@ -168,7 +168,7 @@ async fn one_setting_switches_resets_off_over_http_and_grpc() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_level_that_shows_all_has_a_line_for_every_request() {
+async fn trace_level_logs_every_request() {
     let mut node = TestNode::start_with(own_port(), RULES, "log: { level: 'off,leasehold_front=trace' }\n");
     node.http().post("/v1/check", &check("api", &[("user", SECRET)])).await;
     Client::connect(Protocol::Rls, node.clients).await.admits("api", &[("user", SECRET)]).await;
@@ -177,7 +177,7 @@ async fn the_level_that_shows_all_has_a_line_for_every_request() {
     }
 }
 
-/// Runs `leasehold node` on a configuration that must be refused; what it printed.
+/// Asserts that `leasehold node` rejects `config`, and returns its output.
 fn refused(config: &str) -> String {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let path = folder.path().join("node.yaml");

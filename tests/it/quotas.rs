@@ -76,7 +76,7 @@ async fn after_restart(clients: &Http, admin: &Http, id: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn overrides_and_reservations_outlive_every_node() {
+async fn overrides_and_reservations_survive_a_crash_of_all_nodes() {
     let mut cluster = TestCluster::start(Plan::of_three(RULES)).await;
     let sidecar = TestEdge::start(cluster.clients(0));
     let id = before_restart(&sidecar.http(), [0, 1, 2].map(|node| cluster.admin_http(node))).await;
@@ -87,7 +87,7 @@ async fn overrides_and_reservations_outlive_every_node() {
 }
 
 #[tokio::test]
-async fn a_standalone_node_keeps_them_in_its_data_directory() {
+async fn a_standalone_node_persists_overrides_and_reservations() {
     let data = tempfile::tempdir().unwrap();
     let start =
         || TestNode::start_with(own_port(), RULES, &format!("data: '{}/node'\n", data.path().display()));
@@ -144,7 +144,7 @@ async fn over_grpc_only_the_exact_id_settles() {
 }
 
 #[tokio::test]
-async fn numbers_that_a_rule_cannot_take_are_refused_by_field() {
+async fn invalid_limits_are_rejected_with_the_field_name() {
     let node = TestNode::start(RULES);
     for (rule, limit) in [("slots", "5"), ("tokens", "5"), ("tokens", "0/day"), ("token", "5/day")] {
         let body = json!({ "domain": "api", "attributes": { "user": "a" }, "limits": { rule: limit } });

@@ -1,7 +1,6 @@
-//! Random requests over HTTP, good and bad: every status is one that its kind of request may get, and no limit admits
-//! more than it says, whatever comes between.
+//! Random valid and invalid HTTP requests. Each must get an expected status, and no limit may be exceeded.
 //!
-//! `LEASEHOLD_REQUESTS` sets how many, `LEASEHOLD_SEED` which; a failure prints both.
+//! `LEASEHOLD_REQUESTS` sets the count and `LEASEHOLD_SEED` the seed. A failure prints both.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -19,7 +18,7 @@ use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-/// Enough to meet every kind of request thousands of times, few enough for every test run.
+/// Covers every kind of request many times, and is fast enough for every test run.
 const REQUESTS: u64 = 20_000;
 /// Requests in flight at a time.
 const CALLERS: u64 = 16;
@@ -37,10 +36,9 @@ limits:
   - { name: tried, when: { plan: [free, 'trial*'] }, per: [user], limit: 10/min, algorithm: sliding_counter, shadow: true }
 ";
 
-/// A request, what kind it is, and the statuses that this kind may get.
-struct Random {
+struct RandomRequest {
     kind: &'static str,
-    may: &'static [u16],
+    expected_statuses: &'static [u16],
     method: Method,
     path: String,
     headers: Vec<(&'static str, String)>,
@@ -51,10 +49,15 @@ struct Random {
 
 const JSON: &str = "application/json";
 
-fn post(kind: &'static str, may: &'static [u16], path: &str, body: impl Into<Vec<u8>>) -> Random {
-    Random {
+fn post(
+    kind: &'static str,
+    expected_statuses: &'static [u16],
+    path: &str,
+    body: impl Into<Vec<u8>>,
+) -> RandomRequest {
+    RandomRequest {
         kind,
-        may,
+        expected_statuses,
         method: Method::POST,
         path: path.to_owned(),
         headers: vec![("content-type", JSON.to_owned())],
@@ -71,7 +74,7 @@ fn any_text(random: &mut StdRng, chars_max: usize) -> String {
     (0..random.random_range(0..=chars_max)).map(|_| random.random::<char>()).collect()
 }
 
-/// A check that is right in every part; what it charges to a user.
+/// Returns a valid check, with the user and cost that it charges.
 fn valid_check(random: &mut StdRng) -> (Value, Option<(usize, u64)>) {
     let cost = random.random_range(0..=4_u64);
     let user = random.random_range(0..USERS);
@@ -88,23 +91,23 @@ fn valid_check(random: &mut StdRng) -> (Value, Option<(usize, u64)>) {
     (check, charged.then(|| (usize::try_from(user).expect("few users"), cost)))
 }
 
-fn check(random: &mut StdRng) -> Random {
+fn check(random: &mut StdRng) -> RandomRequest {
     let (body, charges) = valid_check(random);
-    Random { charges, ..post("check", &[200, 429], "/v1/check", body.to_string()) }
+    RandomRequest { charges, ..post("check", &[200, 429], "/v1/check", body.to_string()) }
 }
 
-fn peek(random: &mut StdRng) -> Random {
+fn peek(random: &mut StdRng) -> RandomRequest {
     let (mut body, _) = valid_check(random);
     body.as_object_mut().expect("a check is an object").remove("cost");
     post("peek", &[200, 429], "/v1/peek", body.to_string())
 }
 
-fn reset(random: &mut StdRng) -> Random {
+fn reset(random: &mut StdRng) -> RandomRequest {
     let user = format!("reset-{}", random.random_range(0..USERS));
     post("reset", &[200], "/v1/reset", json!({ "domain": "api", "attributes": { "user": user } }).to_string())
 }
 
-fn batch(random: &mut StdRng) -> Random {
+fn batch(random: &mut StdRng) -> RandomRequest {
     let item = |random: &mut StdRng| match random.random_bool(0.2) {
         true => json!({ "domain": "api", "attributes": 7 }),
         false => json!({ "domain": "api", "attributes": { "ip": "203.0.113.1" } }),
@@ -113,16 +116,16 @@ fn batch(random: &mut StdRng) -> Random {
     post("batch", &[200], "/v1/check", json!({ "checks": checks }).to_string())
 }
 
-/// A few ids for many requests: now a retry, now an id that belongs to another request.
-fn with_request_id(random: &mut StdRng) -> Random {
+/// Uses a small pool of ids, which produces both retries and conflicting reuse.
+fn with_request_id(random: &mut StdRng) -> RandomRequest {
     let user = format!("retrying-{}", random.random_range(0..3));
     let mut body = json!({ "domain": "api", "attributes": { "user": user } });
     body["request_id"] = json!(format!("id-{}", random.random_range(0..200)));
     post("request id", &[200, 429, 422], "/v1/check", body.to_string())
 }
 
-/// A right check in which a few bytes were changed: most are still JSON, some are still right.
-fn mutated(random: &mut StdRng) -> Random {
+/// A valid check with a few bytes overwritten. It may still be valid.
+fn mutated(random: &mut StdRng) -> RandomRequest {
     let body = json!({ "domain": "api", "attributes": { "ip": "203.0.113.9", "path": "/log" }, "cost": 2 });
     let mut body = body.to_string().into_bytes();
     for _ in 0..random.random_range(1..=4) {
@@ -132,12 +135,12 @@ fn mutated(random: &mut StdRng) -> Random {
     post("mutated", &[200, 400, 429], "/v1/check", body)
 }
 
-fn noise(random: &mut StdRng) -> Random {
+fn noise(random: &mut StdRng) -> RandomRequest {
     let body: Vec<u8> = (0..random.random_range(0..200)).map(|_| random.random()).collect();
     post("noise", &[400], pick(random, &["/v1/check", "/v1/peek", "/v1/reset"]), body)
 }
 
-fn wrong_types(random: &mut StdRng) -> Random {
+fn wrong_types(random: &mut StdRng) -> RandomRequest {
     let field = pick(random, &["domain", "attributes", "cost", "request_id", "surprise"]);
     let wrong = match random.random_range(0..5) {
         0 => json!(-1),
@@ -151,7 +154,7 @@ fn wrong_types(random: &mut StdRng) -> Random {
     post("wrong types", &[400], "/v1/check", body.to_string())
 }
 
-fn any_attributes(random: &mut StdRng) -> Random {
+fn any_attributes(random: &mut StdRng) -> RandomRequest {
     let mut attributes = serde_json::Map::new();
     for index in 0..random.random_range(0..70) {
         attributes.insert(format!("{index}{}", any_text(random, 25)), json!(any_text(random, 300)));
@@ -164,40 +167,40 @@ fn any_attributes(random: &mut StdRng) -> Random {
     )
 }
 
-fn unknown_domain(random: &mut StdRng) -> Random {
+fn unknown_domain(random: &mut StdRng) -> RandomRequest {
     let body = json!({ "domain": format!("{}x", any_text(random, 40)), "attributes": {} });
     post("unknown domain", &[400], "/v1/check", body.to_string())
 }
 
-fn wrong_method(random: &mut StdRng) -> Random {
+fn wrong_method(random: &mut StdRng) -> RandomRequest {
     let method = pick(random, &["GET", "PUT", "DELETE", "PATCH", "OPTIONS", "BREW"]);
     let path = pick(random, &["/v1/check", "/v1/peek", "/v1/reset"]);
-    Random { method: method.parse().expect("a method"), ..post("wrong method", &[405], path, "") }
+    RandomRequest { method: method.parse().expect("a method"), ..post("wrong method", &[405], path, "") }
 }
 
-fn wrong_path(random: &mut StdRng) -> Random {
+fn wrong_path(random: &mut StdRng) -> RandomRequest {
     let path: String =
         (0..random.random_range(1..40)).map(|_| pick(random, &['a', '/', '.', '-', '7', '~'])).collect();
-    // A dot before the second slash is how gRPC services look, and those are spoken to in another way.
-    let in_a_service = path.split_once('/').is_some_and(|(first, _)| first.contains('.'));
-    post("wrong path", if in_a_service { &[415] } else { &[404] }, &format!("/x{path}"), "{}")
+    // A path with a dot in its first segment is routed to gRPC, which rejects the JSON content type.
+    let is_grpc_path = path.split_once('/').is_some_and(|(first, _)| first.contains('.'));
+    post("wrong path", if is_grpc_path { &[415] } else { &[404] }, &format!("/x{path}"), "{}")
 }
 
-fn wrong_type_header(random: &mut StdRng) -> Random {
+fn wrong_type_header(random: &mut StdRng) -> RandomRequest {
     let mut request = post("wrong content type", &[415], "/v1/check", "{}");
     request.headers =
         vec![("content-type", pick(random, &["text/plain", "application/xml", "json"]).to_owned())];
     request
 }
 
-fn too_large(random: &mut StdRng) -> Random {
+fn too_large(random: &mut StdRng) -> RandomRequest {
     let value = "v".repeat(random.random_range(70_000..80_000));
     let body = json!({ "domain": "api", "attributes": { "user": value } });
     post("too large", &[413], "/v1/check", body.to_string())
 }
 
-/// As proxies ask; a status for refusals that auth_request takes.
-fn authorize(random: &mut StdRng) -> Random {
+/// A request as from nginx's `auth_request`, which needs 403 for denials.
+fn authorize(random: &mut StdRng) -> RandomRequest {
     let mut request = post("authorize", &[200, 403], "/v1/authorize?domain=api&deny_status=403", "");
     request.method = Method::GET;
     request.headers = vec![
@@ -208,15 +211,18 @@ fn authorize(random: &mut StdRng) -> Random {
     request
 }
 
-fn bad_authorize(random: &mut StdRng) -> Random {
+fn bad_authorize(random: &mut StdRng) -> RandomRequest {
     let query = pick(
         random,
         &["", "?domain=", "?domain=api&deny_status=999", "?domain=api&deny_status=x", "?nonsense=1"],
     );
-    Random { method: Method::GET, ..post("bad authorize", &[400], &format!("/v1/authorize{query}"), "") }
+    RandomRequest {
+        method: Method::GET,
+        ..post("bad authorize", &[400], &format!("/v1/authorize{query}"), "")
+    }
 }
 
-fn any(random: &mut StdRng) -> Random {
+fn any(random: &mut StdRng) -> RandomRequest {
     match random.random_range(0..1000) {
         0..300 => check(random),
         300..360 => peek(random),
@@ -237,28 +243,28 @@ fn any(random: &mut StdRng) -> Random {
     }
 }
 
-/// What came of it: how often each kind got each status, and what each user was charged.
+/// Response counts by request kind and status, and the tokens charged to each user.
 #[derive(Default)]
 struct Tally {
     statuses: BTreeMap<(&'static str, u16), u64>,
     charged: BTreeMap<usize, u64>,
 }
 
-async fn caller(http: Http, seed: u64, asked: Arc<AtomicU64>, requests: u64) -> Tally {
+async fn caller(http: Http, seed: u64, sent: Arc<AtomicU64>, requests: u64) -> Tally {
     let mut random = StdRng::seed_from_u64(seed);
     let mut tally = Tally::default();
-    while asked.fetch_add(1, Ordering::Relaxed) < requests {
+    while sent.fetch_add(1, Ordering::Relaxed) < requests {
         let request = any(&mut random);
         let headers: Vec<(&str, &str)> =
             request.headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let shown = String::from_utf8_lossy(&request.body[..request.body.len().min(300)]).into_owned();
+        let excerpt = String::from_utf8_lossy(&request.body[..request.body.len().min(300)]).into_owned();
         let reply = http.send(request.method, &request.path, &headers, Bytes::from(request.body)).await;
         let status = reply.status.as_u16();
         assert!(
-            request.may.contains(&status),
-            "{}: {status} instead of {:?} for {} {shown}: {}",
+            request.expected_statuses.contains(&status),
+            "{}: {status} instead of {:?} for {} {excerpt}: {}",
             request.kind,
-            request.may,
+            request.expected_statuses,
             request.path,
             reply.text()
         );
@@ -280,11 +286,11 @@ async fn random_requests_get_only_statuses_that_explain_themselves_and_no_limit_
     let _permit = Permit::busy();
     let (requests, seed) = (from_env("LEASEHOLD_REQUESTS", REQUESTS), from_env("LEASEHOLD_SEED", 1));
     let mut node = TestNode::start(RULES);
-    let (asked, began) = (Arc::new(AtomicU64::new(0)), Deadline::after(Duration::MAX));
+    let (sent, began) = (Arc::new(AtomicU64::new(0)), Deadline::after(Duration::MAX));
     let mut callers = JoinSet::new();
     for caller_index in 0..CALLERS {
         let seed = seed.wrapping_mul(CALLERS).wrapping_add(caller_index);
-        callers.spawn(caller(node.http(), seed, Arc::clone(&asked), requests));
+        callers.spawn(caller(node.http(), seed, Arc::clone(&sent), requests));
     }
     let mut total = Tally::default();
     while let Some(ended) = callers.join_next().await {
@@ -307,7 +313,7 @@ async fn random_requests_get_only_statuses_that_explain_themselves_and_no_limit_
     assert_eq!(node.http().get("/readyz").await.status, 200);
 }
 
-/// The tally as a table, past the harness for those who asked for many.
+/// Prints the tally if `LEASEHOLD_REQUESTS` is set, bypassing the harness's output capture.
 fn report(total: &Tally, requests: u64, took: Duration) {
     if env::var_os("LEASEHOLD_REQUESTS").is_none() {
         return;

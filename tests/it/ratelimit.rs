@@ -92,7 +92,7 @@ async fn codes(server: SocketAddr, hits: u32, entries: &[(&str, &str)]) -> Strin
     format!("{}{statuses}", reply.status.as_u16())
 }
 
-/// A file that gives each user so many requests.
+/// A rule file that allows each user `requests` a year.
 fn per_user(requests: u32) -> String {
     format!(
         "domain: edge\ndescriptors: [{{ key: user, rate_limit: {{ unit: year, requests_per_unit: {requests} }} }}]\n"

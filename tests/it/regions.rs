@@ -20,15 +20,15 @@ limits:
   - { name: regional, per: [regional], limit: 90/year, scope: region }
 ";
 const LIMIT: u64 = 90;
-const DIVIDED: [&str; 2] = ["bucket", "window"];
+const GLOBAL_RULES: [&str; 2] = ["bucket", "window"];
 const WITHIN: Duration = Duration::from_secs(60);
 
 fn request(rule: &str, user: &str, cost: u64) -> Value {
     json!({ "domain": "shop", "attributes": { rule: user }, "cost": cost })
 }
 
-/// Repeats a request, as a client does, while it is told to come back within a second.
-async fn settled(http: &Http, request: &Value) -> Reply {
+/// Retries a check until it is admitted, or denied with a `Retry-After` other than one second.
+async fn check_with_retries(http: &Http, request: &Value) -> Reply {
     let deadline = Deadline::after(WITHIN);
     loop {
         let reply = http.post("/v1/check", request).await;
@@ -43,7 +43,7 @@ async fn settled(http: &Http, request: &Value) -> Reply {
 /// How many of `most` requests pass before the first refusal.
 async fn spend(http: &Http, rule: &str, user: &str, most: u64) -> u64 {
     for passed in 0..most {
-        if settled(http, &request(rule, user, 1)).await.status != 200 {
+        if check_with_retries(http, &request(rule, user, 1)).await.status != 200 {
             return passed;
         }
     }

@@ -1,4 +1,4 @@
-//! Rules change under traffic: no request fails, used stays used, and a bad file changes nothing.
+//! Reloading rules under traffic fails no request and preserves usage. An invalid file changes nothing.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::clients::check;
 
-/// The node looks at once and must have looked by then, even on a busy machine.
+/// Long enough for a busy machine.
 const RELOADED_WITHIN: Duration = Duration::from_secs(15);
 
 fn rules(n: u64) -> String {
@@ -20,7 +20,7 @@ fn rules(n: u64) -> String {
     )
 }
 
-/// As editors and deployments do it: a new file beside the old one, renamed over it.
+/// Replaces a file atomically, as editors and deployment tools do.
 fn rename_over(path: &Path, text: &str) {
     let fresh = path.with_extension("new");
     fs::write(&fresh, text).expect("the temporary folder can be written to");
@@ -33,7 +33,7 @@ async fn matched(http: &Http, user: &str, cost: u64) -> Value {
     http.post("/v1/check", &request).await.json()["matched"][0].clone()
 }
 
-/// Waits until the limit in force is `n` a day.
+/// Waits until the active limit is `n`. Returns false on timeout.
 async fn wait_for(http: &Http, n: u64) -> bool {
     let deadline = Deadline::after(RELOADED_WITHIN);
     while matched(http, "watcher", 0).await["n"] != json!(n) {
@@ -45,7 +45,7 @@ async fn wait_for(http: &Http, n: u64) -> bool {
     true
 }
 
-/// Checks without a pause until told to stop; how many were answered. An answer that isn't one fails the test.
+/// Sends checks until `stop` is set, and counts the responses. Panics on an error response.
 async fn traffic(http: Http, stop: Arc<AtomicBool>, answered: Arc<AtomicU64>) {
     while !stop.load(Ordering::Relaxed) {
         let reply = http.post("/v1/check", &check("api", &[("user", "busy")])).await;
@@ -56,7 +56,7 @@ async fn traffic(http: Http, stop: Arc<AtomicBool>, answered: Arc<AtomicU64>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_renamed_over_under_traffic_take_force_and_fail_no_request() {
+async fn replacing_the_rule_file_under_traffic_fails_no_request() {
     let node = TestNode::start(&rules(100));
     let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let busy: Vec<_> = (0..4)
@@ -67,7 +67,11 @@ async fn rules_renamed_over_under_traffic_take_force_and_fail_no_request() {
     for n in [200, 50, 300] {
         rename_over(&node.rules_path(), &rules(n));
         assert!(wait_for(&http, n).await, "{n} never came into force:\n{}", node.process.printed());
-        assert_eq!(matched(&http, "used", 0).await["remaining"], json!(n - 40), "used stays used at {n}");
+        assert_eq!(
+            matched(&http, "used", 0).await["remaining"],
+            json!(n - 40),
+            "usage changed with the limit {n}"
+        );
     }
     stop.store(true, Ordering::Relaxed);
     for task in busy {
@@ -97,7 +101,7 @@ async fn a_bad_rule_file_leaves_the_old_rules_in_force_and_is_counted() {
     );
 
     rename_over(&node.rules_path(), &rules(70));
-    assert!(wait_for(&http, 70).await, "a mended file must come into force:\n{}", node.process.printed());
+    assert!(wait_for(&http, 70).await, "the corrected file was not loaded:\n{}", node.process.printed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

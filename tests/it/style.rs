@@ -1,16 +1,16 @@
-//! What a test can check of the house style: headers, file lengths, and words that pure crates don't use.
+//! Style checks that clippy cannot do: file headers, file lengths, and APIs that pure crates must not use.
 //!
-//! Lines are looked at as text; a comment is never a finding. Everything clippy can check is left to clippy.
+//! The searches are textual and skip comment lines.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::arrows::pure_crates;
 
-/// Past this a file has two subjects.
+/// A longer file should be split.
 const FILE_LINES_MAX: usize = 600;
 
-/// What a pure crate doesn't mention: each reads a clock, touches the system, or speaks to somebody.
+/// APIs that read a clock, use randomness, do I/O or log.
 const NOT_IN_PURE: &[&str] = &[
     "std::time::Instant",
     "Instant::now",
@@ -59,14 +59,14 @@ pub(crate) fn is_test(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str() == "tests") || path.ends_with("tests.rs")
 }
 
-/// Fails with one line for every file (and line in it) that `complaint` finds something in.
-fn check(files: &[PathBuf], complaint: impl Fn(&str) -> Vec<String>) {
+/// Runs `lint` on every file, and fails with all findings.
+fn check(files: &[PathBuf], lint: impl Fn(&str) -> Vec<String>) {
     assert!(!files.is_empty(), "no files to look at");
     let found: Vec<String> = files
         .iter()
         .flat_map(|path| {
             let text = fs::read_to_string(path).expect("a source file is UTF-8");
-            complaint(&text).into_iter().map(|what| format!("{}: {what}", path.display())).collect::<Vec<_>>()
+            lint(&text).into_iter().map(|what| format!("{}: {what}", path.display())).collect::<Vec<_>>()
         })
         .collect();
     assert!(found.is_empty(), "{} findings:\n  {}", found.len(), found.join("\n  "));
@@ -93,17 +93,17 @@ fn every_source_file_says_what_it_is() {
 }
 
 #[test]
-fn no_file_has_two_subjects() {
+fn no_file_exceeds_the_line_limit() {
     let mut files = sources(&root().join("crates"));
     files.extend(sources(&root().join("tests")));
     check(&files, |text| match text.lines().count() {
-        lines if lines > FILE_LINES_MAX => vec![format!("{lines} lines, {FILE_LINES_MAX} are the most")],
+        lines if lines > FILE_LINES_MAX => vec![format!("{lines} lines, the maximum is {FILE_LINES_MAX}")],
         _ => vec![],
     });
 }
 
 #[test]
-fn nothing_is_left_to_do_in_code() {
+fn code_has_no_placeholders_or_ignored_tests() {
     let words = [
         concat!("todo", "!("),
         concat!("unimplemented", "!("),

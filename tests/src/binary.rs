@@ -26,11 +26,11 @@ pub fn is_release() -> bool {
 
 /// `target/debug` or `target/release`. Harnesses run from there, and test binaries from its `deps`.
 fn profile_folder() -> PathBuf {
-    let here = env::current_exe().expect("a test knows where it is");
-    let folder = here.parent().expect("a program lies in a folder");
+    let executable = env::current_exe().expect("the executable has a path");
+    let folder = executable.parent().expect("the executable has a parent folder");
     let inside = folder.file_name().is_some_and(|name| name == "deps" || name == "examples");
     let folder = if inside { folder.parent() } else { Some(folder) };
-    folder.expect("deps and examples lie in target/PROFILE").to_owned()
+    folder.expect("deps and examples are in target/PROFILE").to_owned()
 }
 
 /// Returns `None` if the build fails, so that the compiler's errors are printed only once.
@@ -41,11 +41,12 @@ fn build() -> Option<PathBuf> {
     command
         .args(["build", "--quiet", "--workspace", "--bin", "leasehold"])
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-        .env("CARGO_TARGET_DIR", folder.parent().expect("a profile's folder lies in the target folder"))
+        .env("CARGO_TARGET_DIR", folder.parent().expect("a profile's folder is in the target folder"))
         .stdin(Stdio::null());
     // Build scripts watch cargo's package variables, so inheriting them would cause a rebuild.
-    let of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-    for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(of_package)) {
+    let is_package_variable =
+        |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_package_variable)) {
         command.env_remove(name);
     }
     if is_release() {

@@ -41,16 +41,16 @@ pub struct Browser {
     socket: WebSocketStream<MaybeTlsStream<TcpStream>>,
     session: Option<String>,
     calls: u64,
-    complaints: Vec<String>,
+    console_errors: Vec<String>,
     process: Process,
     _profile: TempDir,
 }
 
 impl Browser {
-    /// Starts it; `None` after reporting that the test is skipped.
+    /// Starts the browser. If it is not installed, reports the test as skipped and returns `None`.
     ///
     /// # Panics
-    /// When it is there and doesn't start.
+    /// If the browser fails to start.
     pub async fn start() -> Option<Self> {
         let program = require("chromium")?;
         let profile = tempfile::tempdir().expect("a temporary folder can be made");
@@ -72,7 +72,7 @@ impl Browser {
         let address = address(&mut process);
         let (socket, _) = connect_async(&address).await.expect("the browser takes connections");
         let mut browser =
-            Self { socket, session: None, calls: 0, complaints: Vec::new(), process, _profile: profile };
+            Self { socket, session: None, calls: 0, console_errors: Vec::new(), process, _profile: profile };
         browser.attach().await;
         Some(browser)
     }
@@ -89,14 +89,14 @@ impl Browser {
 
     /// Navigates to `url` and clears the collected console errors.
     pub async fn open(&mut self, url: &str, view: View) {
-        self.look(view).await;
-        self.complaints.clear();
+        self.set_viewport(view).await;
+        self.console_errors.clear();
         self.call("Page.navigate", json!({ "url": url })).await;
-        self.wait_for("all of the page is there", "document.readyState === 'complete'", CALL_TIMEOUT).await;
+        self.wait_for("the page has loaded", "document.readyState === 'complete'", CALL_TIMEOUT).await;
     }
 
     /// Changes the viewport.
-    pub async fn look(&mut self, View { width, dark }: View) {
+    pub async fn set_viewport(&mut self, View { width, dark }: View) {
         let window = json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false });
         self.call("Emulation.setDeviceMetricsOverride", window).await;
         let scheme = if dark { "dark" } else { "light" };
@@ -104,7 +104,7 @@ impl Browser {
         self.call("Emulation.setEmulatedMedia", media).await;
     }
 
-    /// The value of a script's expression in the page.
+    /// Evaluates a JavaScript expression in the page.
     ///
     /// # Panics
     /// When it throws.
@@ -124,7 +124,10 @@ impl Browser {
         while self.evaluate(script).await != Value::Bool(true) {
             if deadline.passed() {
                 let text = self.evaluate("document.body.innerText").await;
-                panic!("{what}: not within {within:?} ({script}). {:?}\nThe page:\n{text}", self.complaints);
+                panic!(
+                    "{what}: not within {within:?} ({script}). {:?}\nThe page:\n{text}",
+                    self.console_errors
+                );
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -138,21 +141,21 @@ impl Browser {
         }
     }
 
-    /// Draws the whole page into a PNG file.
+    /// Saves a full-page screenshot as a PNG file.
     ///
     /// # Panics
     /// When the file can't be written.
     pub async fn screenshot(&mut self, path: &Path) {
         let params = json!({ "format": "png", "captureBeyondViewport": true });
         let captured = self.call("Page.captureScreenshot", params).await;
-        let png = STANDARD.decode(captured["data"].as_str().expect("a drawing")).expect("base64");
+        let png = STANDARD.decode(captured["data"].as_str().expect("screenshot data")).expect("base64");
         std::fs::write(path, png).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     }
 
     /// Errors and warnings of the page's console since it was opened.
     #[must_use]
-    pub fn complaints(&self) -> &[String] {
-        &self.complaints
+    pub fn console_errors(&self) -> &[String] {
+        &self.console_errors
     }
 
     async fn call(&mut self, method: &str, params: Value) -> Value {
@@ -171,22 +174,23 @@ impl Browser {
 
     async fn answer(&mut self, id: u64) -> Value {
         loop {
-            let message = self.socket.next().await.expect("the browser goes on").expect("a whole message");
+            let message =
+                self.socket.next().await.expect("the DevTools connection is open").expect("a whole message");
             let Message::Text(text) = message else { continue };
             let message: Value = serde_json::from_str(&text).expect("the protocol is JSON");
             if message["id"] == id {
                 return message;
             }
-            self.complaints.extend(console_error(&message));
+            self.console_errors.extend(console_error(&message));
         }
     }
 }
 
-/// Where the browser says that it listens.
+/// Reads the DevTools address from the browser's output.
 fn address(process: &mut Process) -> String {
     let listening = |printed: &str| {
         let rest = printed.split(LISTENING_PREFIX).nth(1)?;
-        // To the end of the line, which may not be there yet.
+        // Wait for the newline, because the address may be only partly written.
         rest.split_once('\n').map(|(address, _)| address.trim().to_owned())
     };
     let found = Deadline::after(START_TIMEOUT).poll(|| listening(&process.printed()));
@@ -210,9 +214,9 @@ fn console_error(message: &Value) -> Option<String> {
 
 /// The path for a screenshot under `target/page`, where it outlives the test.
 #[must_use]
-pub fn drawing(name: &str) -> PathBuf {
-    let here = std::env::current_exe().expect("a test knows where it is");
-    let profile = here.parent().and_then(Path::parent).expect("tests lie in target/PROFILE/deps");
+pub fn screenshot_path(name: &str) -> PathBuf {
+    let here = std::env::current_exe().expect("the executable has a path");
+    let profile = here.parent().and_then(Path::parent).expect("tests are in target/PROFILE/deps");
     let folder = profile.with_file_name("page");
     std::fs::create_dir_all(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     folder.join(name)

@@ -12,7 +12,7 @@ use tonic::transport::{Channel, Endpoint, Error};
 
 const DAY_SECONDS: u64 = 86_400;
 
-/// A CA, and a folder for files of what it issues.
+/// A test CA, with a temporary folder for its certificates and keys.
 #[derive(Debug)]
 pub struct Certs {
     folder: TempDir,
@@ -21,15 +21,15 @@ pub struct Certs {
 
 /// The certificate that a test client presents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shows {
+pub enum ClientCert {
     /// No certificate.
-    Nothing,
+    Absent,
     /// One with this URI from an untrusted CA.
     OtherCa(&'static str),
     /// One with this URI that expired yesterday.
     Expired(&'static str),
-    /// One with this URI.
-    Good(&'static str),
+    /// A valid certificate with this URI.
+    Valid(&'static str),
 }
 
 impl Certs {
@@ -81,16 +81,16 @@ impl Certs {
     /// # Panics
     /// If the URI is invalid.
     #[must_use]
-    pub fn credentials(&self, shows: Shows) -> Credentials {
-        let own = match shows {
-            Shows::Nothing => None,
-            Shows::OtherCa(uri) => Some(issued(&new_ca(), uri, now())),
-            Shows::Expired(uri) => Some(issued(&self.ca, uri, now() - 2 * DAY_SECONDS)),
-            Shows::Good(uri) => Some(issued(&self.ca, uri, now())),
+    pub fn credentials(&self, client_cert: ClientCert) -> Credentials {
+        let own = match client_cert {
+            ClientCert::Absent => None,
+            ClientCert::OtherCa(uri) => Some(issued(&new_ca(), uri, now())),
+            ClientCert::Expired(uri) => Some(issued(&self.ca, uri, now() - 2 * DAY_SECONDS)),
+            ClientCert::Valid(uri) => Some(issued(&self.ca, uri, now())),
         };
         let (certificate, key) = own.map(|own| (own.certificate, own.key)).unwrap_or_default();
         let pem = Pem { ca: self.ca.certificate.clone(), certificate, key };
-        Credentials::new(&pem).expect("what was made can be used")
+        Credentials::new(&pem).expect("the generated PEM is valid")
     }
 
     /// A gRPC connection to a server.
@@ -100,9 +100,9 @@ impl Certs {
     ///
     /// # Panics
     /// When the address is not valid in a URL.
-    pub async fn channel(&self, server: SocketAddr, shows: Shows) -> Result<Channel, Error> {
-        let endpoint = Endpoint::from_shared(format!("https://{server}")).expect("an address makes a URL");
-        endpoint.connect_with_connector(Connector::new(self.credentials(shows), Callee::Server)).await
+    pub async fn channel(&self, server: SocketAddr, client_cert: ClientCert) -> Result<Channel, Error> {
+        let endpoint = Endpoint::from_shared(format!("https://{server}")).expect("a valid URL");
+        endpoint.connect_with_connector(Connector::new(self.credentials(client_cert), Callee::Server)).await
     }
 }
 

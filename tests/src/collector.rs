@@ -51,7 +51,7 @@ impl Span {
     }
 }
 
-/// A collector that keeps what it gets. Clones are handles to the same one.
+/// Stores every span that it receives. Clones share the storage.
 #[derive(Clone, Debug)]
 pub struct Collector {
     addr: SocketAddr,
@@ -104,7 +104,11 @@ impl Collector {
             if wanted(&spans) {
                 return spans;
             }
-            assert!(!deadline.passed(), "the trace {trace} stayed so: {spans:#?}\namong {:#?}", self.spans());
+            assert!(
+                !deadline.passed(),
+                "the trace {trace} is still incomplete: {spans:#?}\namong {:#?}",
+                self.spans()
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -116,14 +120,15 @@ impl TraceService for Collector {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        for of_process in request.into_inner().resource_spans {
-            let resource = of_process.resource.map(|resource| texts(resource.attributes)).unwrap_or_default();
+        for process_spans in request.into_inner().resource_spans {
+            let resource =
+                process_spans.resource.map(|resource| string_pairs(resource.attributes)).unwrap_or_default();
             let named = |name: &str| {
                 let found = resource.iter().find(|(key, _)| key == name);
                 found.map(|(_, value)| value.clone()).unwrap_or_default()
             };
             let of = (named("service.name"), named("service.instance.id"));
-            let spans = of_process.scope_spans.into_iter().flat_map(|scope| scope.spans);
+            let spans = process_spans.scope_spans.into_iter().flat_map(|scope| scope.spans);
             self.spans.lock().extend(spans.map(|span| Span {
                 of: of.clone(),
                 trace: hex(&span.trace_id),
@@ -131,14 +136,14 @@ impl TraceService for Collector {
                 parent: hex(&span.parent_span_id),
                 name: span.name,
                 took_ns: span.end_time_unix_nano.saturating_sub(span.start_time_unix_nano),
-                attributes: texts(span.attributes),
+                attributes: string_pairs(span.attributes),
             }));
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }
 
-fn texts(attributes: Vec<KeyValue>) -> Vec<(String, String)> {
+fn string_pairs(attributes: Vec<KeyValue>) -> Vec<(String, String)> {
     let text = |value: Option<Value>| match value {
         Some(Value::StringValue(text)) => text,
         other => other.map(|value| format!("{value:?}")).unwrap_or_default(),

@@ -16,22 +16,22 @@ use crate::process_setup::{ProcessSetup, listen};
 /// Long enough for a debug build on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(30);
 
-/// An edge that serves, over a port and a socket file.
+/// A sidecar that listens on a TCP port and a Unix socket.
 #[derive(Debug)]
 pub struct TestEdge {
     /// The process.
     pub process: Process,
-    /// Where clients are served.
+    /// The client listener.
     pub clients: SocketAddr,
-    /// Where operators are served.
+    /// The admin listener.
     pub admin: SocketAddr,
-    /// The socket file that clients are served on.
+    /// The client listener's Unix socket.
     pub socket: PathBuf,
     folder: TempDir,
 }
 
 impl TestEdge {
-    /// Starts an edge of this node and waits until it is ready.
+    /// Starts a sidecar with `node` as its upstream, and waits until it is ready.
     #[must_use]
     pub fn start(node: SocketAddr) -> Self {
         let mut edge = Self::begin(node);
@@ -39,7 +39,7 @@ impl TestEdge {
         edge
     }
 
-    /// Starts an edge that may have to wait for its node.
+    /// Starts a sidecar and waits only for its admin port, so `node` need not be running.
     ///
     /// # Panics
     /// When it doesn't listen in time.
@@ -50,7 +50,7 @@ impl TestEdge {
         edge
     }
 
-    /// Starts an edge of these nodes with more lines for its configuration, and waits for nothing.
+    /// Starts a sidecar without waiting for it. `config` is appended to its configuration file.
     ///
     /// # Panics
     /// When its files can't be written.
@@ -73,19 +73,19 @@ impl TestEdge {
     /// # Panics
     /// When its files can't be written.
     #[must_use]
-    pub fn launch_at(seat: &ProcessSetup, nodes: &[SocketAddr], config: &str) -> Self {
-        Self::write_and_start(seat, "http", nodes, ("", config))
+    pub fn launch_at(setup: &ProcessSetup, nodes: &[SocketAddr], config: &str) -> Self {
+        Self::write_and_start(setup, "http", nodes, ("", config))
     }
 
     /// `listener_options` is appended to both listeners, and `config` to the file.
     fn write_and_start(
-        seat: &ProcessSetup,
+        setup: &ProcessSetup,
         scheme: &str,
         nodes: &[SocketAddr],
         (listener_options, config): (&str, &str),
     ) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        let (clients, admin, socket) = (seat.clients, seat.admin, folder.path().join("edge.sock"));
+        let (clients, admin, socket) = (setup.clients, setup.admin, folder.path().join("edge.sock"));
         let upstreams: Vec<String> = nodes.iter().map(|node| format!("'{scheme}://{node}'")).collect();
         let text = format!(
             "upstreams: [{}]\nclients: {{ {}{listener_options}, unix: '{}' }}\nadmin: {{ {}{listener_options} }}\n{config}\n",
@@ -96,7 +96,7 @@ impl TestEdge {
         );
         let path = folder.path().join("edge.yaml");
         fs::write(&path, text).expect("the temporary folder can be written to");
-        let mut command = seat.command(leasehold());
+        let mut command = setup.command(leasehold());
         let process = Process::spawn("edge", command.args(["edge", "--config"]).arg(path));
         Self { process, clients, admin, socket, folder }
     }

@@ -24,19 +24,19 @@ pub fn replaced(text: &str, from: &str, to: &str) -> String {
     text.replace(from, to)
 }
 
-/// Puts each address in place of the documented one, such as `127.0.0.1:7600`. `between` is what the file has between
-/// host and port.
+/// Replaces each documented address, such as `127.0.0.1:7600`. `separator` is the text between host and port in the
+/// file.
 ///
 /// # Panics
-/// When the example doesn't hold a documented address.
+/// If the text lacks one of the documented addresses.
 #[must_use]
-pub fn with_addresses(text: &str, between: &str, addresses: &[(&str, SocketAddr)]) -> String {
+pub fn with_addresses(text: &str, separator: &str, addresses: &[(&str, SocketAddr)]) -> String {
     addresses.iter().fold(text.to_owned(), |text, (documented, address)| {
         let (host, port) = documented.rsplit_once(':').expect("a documented address has a port");
         replaced(
             &text,
-            &format!("{host}{between}{port}"),
-            &format!("{}{between}{}", address.ip(), address.port()),
+            &format!("{host}{separator}{port}"),
+            &format!("{}{separator}{}", address.ip(), address.port()),
         )
     })
 }

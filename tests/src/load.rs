@@ -17,18 +17,18 @@ use crate::clock::{Deadline, Timeline};
 use caller::{Caller, Check};
 
 pub use caller::{Answer, Protocol, Source};
-pub use recording::{Fate, Recorded, Recording};
+pub use recording::{Outcome, Recorded, Recording};
 
 /// The retry delay, which keeps a worker from spinning on refused connections.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// After a check that was sent once and got no decision, for the same reason.
+/// The delay after a failed check that is not retried, also to avoid spinning.
 const FAILURE_DELAY: Duration = Duration::from_millis(50);
 
 /// How each check is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// Under a request id, to one server after the other until the counter's owner has decided it.
+    /// With a request id, and retried on the next server until the counter's owner decides it.
     Retried,
     /// Once and without an id, so that leases and fallbacks may decide it. Each worker stays with one server.
     Once,
@@ -57,7 +57,7 @@ impl Servers {
     #[must_use]
     pub fn get(&self, turn: usize) -> SocketAddr {
         let servers = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        servers[turn.checked_rem(servers.len()).expect("a load asks at least one server")]
+        servers[turn.checked_rem(servers.len()).expect("a load needs at least one server")]
     }
 }
 
@@ -70,9 +70,9 @@ pub struct Load {
     pub delivery: Delivery,
     /// The domain.
     pub domain: String,
-    /// The attribute that tells counters apart.
+    /// The attribute that the rule is keyed by.
     pub attribute: String,
-    /// Its values, in turn: one counter each.
+    /// The attribute's values, used round-robin. Each has its own counter.
     pub values: Vec<String>,
     /// Whether values are chosen at random with a skew instead. Of 10,000 values, the first gets a sixth of the checks.
     pub skewed: bool,
@@ -93,7 +93,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Checks of one unit of one counter, over gRPC, by four workers that pause for 5 ms: some 700 a second at most.
+    /// Four workers that check one counter over gRPC at cost 1, up to about 700 times a second in total.
     #[must_use]
     pub fn of(domain: &str, attribute: &str, value: &str) -> Self {
         Self {
@@ -124,13 +124,13 @@ impl Load {
         }
     }
 
-    /// Runs until one of its bounds or [`Running::stop`]. Each check begins at the next of the nodes.
+    /// Starts the workers. They run until `checks_max`, `within` or [`Running::stop`].
     ///
     /// # Panics
     /// When there are no values or no nodes.
     #[must_use]
     pub fn start(self, nodes: impl Into<Servers>, clock: Timeline) -> Running {
-        assert!(!self.values.is_empty(), "a load asks for at least one value");
+        assert!(!self.values.is_empty(), "a load needs at least one value");
         let shared = Arc::new(Shared {
             nodes: nodes.into(),
             denied: AtomicBool::new(false),
@@ -193,7 +193,7 @@ impl Running {
         self.shared.checks.load(Ordering::Relaxed)
     }
 
-    /// Lets no further check begin, waits for those under way, and returns what was recorded.
+    /// Stops sending, waits for the checks in flight, and returns the recording.
     pub async fn stop(self) -> Recording {
         self.shared.stopped.store(true, Ordering::Relaxed);
         self.finish().await
@@ -206,7 +206,7 @@ impl Running {
     pub async fn finish(mut self) -> Recording {
         let mut checks = Vec::new();
         while let Some(worker) = self.workers.join_next().await {
-            checks.extend(worker.expect("a worker ends by itself"));
+            checks.extend(worker.expect("a worker does not panic"));
         }
         checks.sort_unstable_by_key(|check: &Recorded| check.invoked_ns);
         Recording { checks }
@@ -231,8 +231,8 @@ async fn work(shared: Arc<Shared>, worker: usize) -> Vec<Recorded> {
     let (mut turn, is_retried) = (worker, load.delivery == Delivery::Retried);
     while let Some(number) = shared.next() {
         let index = if load.skewed {
-            let even = rand::rng().random_range(0..load.values.len());
-            (1..5).fold(even, |power, _| power * even / load.values.len())
+            let uniform = rand::rng().random_range(0..load.values.len());
+            (1..5).fold(uniform, |power, _| power * uniform / load.values.len())
         } else {
             usize::try_from(number).unwrap_or(usize::MAX) % load.values.len()
         };
@@ -245,9 +245,9 @@ async fn work(shared: Arc<Shared>, worker: usize) -> Vec<Recorded> {
         };
         let one = decide(&shared, &mut caller, &check, index, &mut turn).await;
         recorded.push(one);
-        shared.denied.fetch_or(one.fate == Fate::Denied, Ordering::Relaxed);
+        shared.denied.fetch_or(one.outcome == Outcome::Denied, Ordering::Relaxed);
         turn += usize::from(is_retried);
-        let failed = !is_retried && one.fate == Fate::Unknown;
+        let failed = !is_retried && one.outcome == Outcome::Unknown;
         tokio::time::sleep(if failed { FAILURE_DELAY } else { load.pause }).await;
     }
     recorded

@@ -18,16 +18,16 @@ pub struct Family {
     pub help: String,
     /// Its unit, if one is declared.
     pub unit: Option<String>,
-    /// Its lines.
+    /// The samples, in page order.
     pub samples: Vec<Sample>,
 }
 
-/// One line.
+/// One sample line.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample {
-    /// With its suffix.
+    /// The name, including a suffix such as `_total`.
     pub name: String,
-    /// In order.
+    /// Label names and values, in page order.
     pub labels: Vec<(String, String)>,
     /// The number.
     pub value: f64,
@@ -42,7 +42,7 @@ impl Sample {
 }
 
 impl Family {
-    /// The labels that its lines have, `le` aside.
+    /// The label names of all samples, except `le`.
     #[must_use]
     pub fn labels(&self) -> BTreeSet<&str> {
         let labels = self.samples.iter().flat_map(|sample| &sample.labels);
@@ -79,7 +79,7 @@ impl Page {
             } else {
                 let sample = sample(line).unwrap_or_else(|| panic!("malformed line: {line}"));
                 let family = page.families.get_mut(&current).expect("a metric is declared before its lines");
-                assert!(sample.name.starts_with(&current), "{line} is not of {current}");
+                assert!(sample.name.starts_with(&current), "{line} does not belong to {current}");
                 family.samples.push(sample);
             }
         }
@@ -94,7 +94,7 @@ impl Page {
         }
     }
 
-    /// The lines of that name, suffix included.
+    /// The samples with this name, including its suffix.
     pub fn samples<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Sample> {
         self.families.values().flat_map(|family| &family.samples).filter(move |sample| sample.name == name)
     }
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_read_by_metric_with_labels_and_numbers() {
+    fn a_page_is_parsed_into_families_labels_and_values() {
         let page = Page::read(
             "# HELP a_seconds How long.\n# TYPE a_seconds histogram\n# UNIT a_seconds seconds\n\
              a_seconds_bucket{le=\"+Inf\",x=\"say \\\"so\\\"\"} 3\n# HELP b B.\n# TYPE b counter\nb_total 1e3\n# EOF\n",

@@ -16,14 +16,14 @@ use crate::process::Process;
 /// Long enough for a debug build on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(20);
 
-/// A node that serves.
+/// A running standalone node.
 #[derive(Debug)]
 pub struct TestNode {
     /// The process.
     pub process: Process,
-    /// Where clients are served.
+    /// The client listener.
     pub clients: SocketAddr,
-    /// Where operators are served.
+    /// The admin listener.
     pub admin: SocketAddr,
     folder: TempDir,
 }
@@ -35,7 +35,7 @@ impl TestNode {
         Self::start_with(own_port(), rules, "")
     }
 
-    /// The same on a given port, with more lines for its configuration.
+    /// Like [`Self::start`], with a given client address and with `config` appended to the configuration file.
     ///
     /// # Panics
     /// When it doesn't serve in time.
@@ -44,7 +44,7 @@ impl TestNode {
         Self::launch(clients, &[rules], config, |node| node)
     }
 
-    /// One with a rule file for each of these domains.
+    /// Starts a node with one rule file per element of `rules`.
     #[must_use]
     pub fn start_with_domains(rules: &[&str], config: &str) -> Self {
         Self::launch(own_port(), rules, config, |node| node)

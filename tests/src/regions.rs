@@ -10,7 +10,7 @@ use crate::{Deadline, ProcessSetup, TestCluster, TestEdge};
 pub const NAMES: [&str; 3] = ["ap", "eu", "us"];
 /// The round trips between them, in milliseconds.
 const ROUND_TRIPS: [(usize, usize, u64); 3] = [(0, 1, 150), (0, 2, 100), (1, 2, 60)];
-const LED_WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A multi-region test cluster. Nodes are numbered region by region.
 #[derive(Debug)]
@@ -27,11 +27,11 @@ impl Regions {
     /// Writes the files of `regions` regions of `nodes_each` nodes, and starts none. A shard has a replica on each node of
     /// its region.
     pub async fn prepare(regions: usize, nodes_each: u32, shards: Option<u32>, rules: &str) -> Self {
-        let seat = |name: &&str| ProcessSetup {
+        let setup = |name: &&str| ProcessSetup {
             cluster_config: format!("  region: {name}\n"),
             ..ProcessSetup::on_loopback()
         };
-        let seats: Vec<_> = NAMES.iter().flat_map(|name| (0..nodes_each).map(move |_| seat(name))).collect();
+        let seats: Vec<_> = NAMES.iter().flat_map(|name| (0..nodes_each).map(move |_| setup(name))).collect();
         let (replicas, nodes_each) = (nodes_each, seats.len() / NAMES.len());
         let plan = Plan {
             founders: regions * nodes_each,
@@ -48,7 +48,7 @@ impl Regions {
     pub async fn start(&mut self) {
         (0..self.regions * self.nodes_each).for_each(|node| self.cluster.restart(node));
         self.cluster.wait_until_all_ready().await;
-        self.cluster.wait_for_leaders(LED_WITHIN).await;
+        self.cluster.wait_for_leaders(TIMEOUT).await;
         self.connect();
     }
 
@@ -82,7 +82,7 @@ impl Regions {
     /// # Panics
     /// If that takes over a minute.
     pub async fn wait_until_refill_is_leased(&self) {
-        let deadline = Deadline::after(LED_WITHIN);
+        let deadline = Deadline::after(TIMEOUT);
         let leases = |name: &&str| format!("refill of region {name} leased");
         loop {
             let audit = self.cluster.admin_http(0).get("/v1/audit").await;
@@ -115,7 +115,7 @@ impl Regions {
     /// # Panics
     /// If that takes over a minute.
     pub async fn wait_until_replicated(&self) {
-        let deadline = Deadline::after(LED_WITHIN);
+        let deadline = Deadline::after(TIMEOUT);
         while self.sum("leasehold_replication_backlog").await > 0 {
             assert!(!deadline.passed(), "usage is not replicated");
             tokio::time::sleep(Duration::from_millis(200)).await;

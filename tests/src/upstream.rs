@@ -82,7 +82,7 @@ async fn accept(listener: TcpListener, meter: Arc<Meter>) {
         // More headers than any test sends: the meter must see all that a proxy lets through.
         let connection =
             http1::Builder::new().max_headers(2048).serve_connection(TokioIo::new(stream), service);
-        // A proxy that goes away is no concern of the application's.
+        // Connection errors are expected when a proxy exits.
         tokio::spawn(async move { drop(connection.with_upgrades().await) });
     }
 }

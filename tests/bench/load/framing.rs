@@ -24,7 +24,7 @@ const END_HEADERS: u8 = 4;
 const INITIAL_WINDOW_BYTES: usize = 65_535;
 /// No request is larger: it fits one frame, and any stream's window.
 const REQUEST_BYTES_MAX: usize = 16_384;
-/// What the server may send ahead.
+/// The flow control window advertised to the server.
 const RECEIVE_WINDOW_BYTES: u32 = 1 << 28;
 /// A gRPC message starts with a flag and its length.
 const MESSAGE_HEAD_BYTES: usize = 5;

@@ -23,14 +23,14 @@ use crate::rules::Kind;
 
 /// An open loop wakes a connection at most this often; faster requests leave together.
 const TICK_MIN: Duration = Duration::from_millis(1);
-/// Responses may take this long after the end of a run. Beyond, the run fails.
+/// The run fails if responses are still missing this long after its end.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 const READ_BYTES: usize = 64 << 10;
 
 /// The connections of one load.
 pub(crate) struct Generator(Vec<Connection>);
 
-/// What one run saw.
+/// The results of one run.
 #[derive(Debug, Default)]
 pub(crate) struct Run {
     pub(crate) tally: Tally,

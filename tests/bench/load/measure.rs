@@ -21,9 +21,9 @@ const FILL_WITHIN: Duration = Duration::from_secs(900);
 const HANDOVERS_WITHIN: Duration = Duration::from_secs(60);
 /// Envoy's default.
 const PROXY_TIMEOUT: Duration = Duration::from_millis(20);
-/// Log entries between snapshots while stalls are looked for. At the default, one would take minutes to come.
+/// Log entries between snapshots during the stall measurement. With the default, snapshots are minutes apart.
 const SNAPSHOT_EVERY: u32 = 300;
-/// Stalls are looked for until this many snapshots were written, but for at most `SNAPSHOTS_WITHIN`.
+/// The stall measurement covers this many snapshots, and fails after `SNAPSHOTS_WITHIN`.
 const SNAPSHOTS_MIN: usize = 16;
 const SNAPSHOTS_WITHIN: Duration = Duration::from_secs(120);
 

@@ -62,13 +62,13 @@ pub(crate) struct Template {
     bytes: Vec<u8>,
     /// Where each key ends.
     key_ends: Vec<usize>,
-    /// Whether each of those is another key.
+    /// Whether each position gets a different key.
     is_batch: bool,
     /// Nobody waits for a report, so its latency does not count.
     pub(crate) is_report: bool,
 }
 
-/// What tells the requests of one load apart, besides their keys.
+/// The kinds of request within one load.
 #[derive(Clone, Copy, Debug)]
 enum Call {
     Check,
@@ -78,7 +78,7 @@ enum Call {
 }
 
 impl Template {
-    /// The requests of a load, which take turns.
+    /// The load's requests, which are sent round-robin.
     pub(crate) fn all(load: &Load) -> Vec<Self> {
         let path = |nth| {
             if nth == 1 {

@@ -1,4 +1,4 @@
-//! The figures of all rounds, their medians, and the table of them.
+//! Collects the measurements of all rounds, and formats their medians as a table.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +75,7 @@ impl Figure {
 }
 
 impl RowResult {
-    /// The median of the rounds; of undecided checks, their sum.
+    /// The median over the rounds, except that undecided checks are summed.
     fn figure(&self, figure: Figure) -> Option<f64> {
         let Self::Measured(samples) = self else { return None };
         let mut values: Vec<f64> = samples.iter().filter_map(|sample| sample.get(&figure).copied()).collect();

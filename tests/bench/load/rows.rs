@@ -12,7 +12,7 @@ pub(crate) const FLOOD_RATE: u32 = 50_000;
 pub(crate) enum Server {
     /// Three nodes, which share the connections.
     Nodes,
-    /// The same of the older binary.
+    /// Three nodes that run the `--old` binary.
     OldNodes,
     /// A sidecar in front of three nodes.
     Sidecar,

@@ -1,4 +1,5 @@
-//! Starts the servers of one row on loopback, and reads what they use. Dropping them ends them and removes their data.
+//! Starts the servers of one row on loopback, and measures their resource usage. Dropping them stops them and removes
+//! their data.
 
 mod conditions;
 mod peers;
@@ -21,7 +22,7 @@ use crate::rules::Kind;
 /// Long enough to load the snapshots of ten million keys.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const NODES: u16 = 3;
-/// A process has the ports from `10 * its number` on: clients, peers, admin, gossip. The sidecar follows the nodes.
+/// Each process gets a block of ports: clients, peers, admin, gossip. The sidecar's block follows those of the nodes.
 const PORTS_EACH: u16 = 10;
 const ADMIN: u16 = 2;
 
@@ -53,7 +54,7 @@ impl Drop for Servers {
     }
 }
 
-/// What has to be installed or named before this server can be measured.
+/// The program or option that this row needs, if it is missing.
 pub(crate) fn missing(row: &Row, options: &Options) -> Option<&'static str> {
     let absent = |program| peer(program, options).is_none().then_some(program);
     match row.server {
@@ -244,7 +245,7 @@ impl Servers {
         self.processes.iter().map(Process::cpu_time).sum()
     }
 
-    /// Of the process that has the most.
+    /// The largest resident set size among the processes.
     pub(crate) fn resident_bytes(&self) -> Result<u64> {
         self.processes.iter().try_fold(0, |most: u64, process| {
             let status = fs::read_to_string(format!("/proc/{}/status", process.id()))?;

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 
 /// The corpus file of a target.
 #[must_use]
-pub fn kept_in(target: &str) -> PathBuf {
+pub fn corpus_path(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("corpus/{target}.base64"))
 }
 
@@ -17,8 +17,8 @@ pub fn kept_in(target: &str) -> PathBuf {
 ///
 /// # Errors
 /// The file can't be read, or a line is not base64.
-pub fn kept(target: &str) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
-    let file = kept_in(target);
+pub fn read_corpus(target: &str) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
+    let file = corpus_path(target);
     let text = match fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         text => text?,

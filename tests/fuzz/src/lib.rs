@@ -1,13 +1,13 @@
-//! Every decoder of what comes from outside, as a function of bytes that must return.
+//! Fuzz targets for every decoder of external input.
 //!
-//! What a target does with sound bytes goes on as in a node: entries are applied, snapshots restored. Nothing here judges
-//! answers; a panic, an abort or a hang is the finding. `tests/` tries what is kept and what is near it at every test run;
-//! `libfuzzer/` looks for more, led by coverage.
+//! A target processes valid input as a node does: it applies entries and restores snapshots. Only a panic, an abort or
+//! a hang is a failure. `tests/` replays the corpus and mutations of it in every test run, and `libfuzzer/` runs
+//! coverage-guided fuzzing.
 
 mod corpus;
 mod mutate;
 mod targets;
 
-pub use corpus::{kept, kept_in};
+pub use corpus::{corpus_path, read_corpus};
 pub use mutate::Mutator;
 pub use targets::{TARGETS, Target};

@@ -1,4 +1,4 @@
-//! The targets, by where their bytes come from.
+//! The fuzz targets, grouped by the source of their input.
 
 mod archive;
 mod gossip;
@@ -6,18 +6,18 @@ mod peers;
 mod requests;
 mod storage;
 
-/// A decoder.
+/// A decoder to fuzz.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
     /// Also the name of its corpus file.
     pub name: &'static str,
-    /// Decodes, and goes on with what is sound.
+    /// Decodes an input, and processes it if it is valid.
     pub run: fn(&[u8]),
-    /// Inputs that are right, to begin with.
+    /// Returns valid inputs for the fuzzer to start from.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// All of them.
+/// Every fuzz target.
 pub const TARGETS: [Target; 13] = [
     gossip::DATAGRAM,
     gossip::MESSAGE,

@@ -1,40 +1,41 @@
-//! Every decoder on what is kept of it and on what is nearly right. A failure names the seed, or the file.
+//! Runs every fuzz target on its corpus and on mutated inputs. A failure names the seed or the corpus line.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use leasehold_fuzz::{Mutator, TARGETS, Target, kept};
+use leasehold_fuzz::{Mutator, TARGETS, Target, read_corpus};
 
-/// Tries of each target at every test run; `LEASEHOLD_FUZZ_TRIES` has it try more.
+/// Mutations per target, unless `LEASEHOLD_FUZZ_TRIES` is set.
 const TRIES: u64 = 3_000;
 
-/// Decodes, and says which input it was that a panic came of.
+/// Runs the target, and prints the input if it panics.
 #[track_caller]
-fn run(target: Target, bytes: &[u8], which: &str) {
-    let ended = catch_unwind(AssertUnwindSafe(|| (target.run)(bytes)));
-    assert!(ended.is_ok(), "{}: {which}: {bytes:02x?}", target.name);
+fn run(target: Target, bytes: &[u8], label: &str) {
+    let result = catch_unwind(AssertUnwindSafe(|| (target.run)(bytes)));
+    assert!(result.is_ok(), "{}: {label}: {bytes:02x?}", target.name);
 }
 
 #[test]
-fn nothing_that_is_kept_makes_a_decoder_panic() {
+fn no_corpus_input_panics() {
     for target in TARGETS {
-        for (file, bytes) in kept(target.name).expect("what is kept can be read") {
+        for (file, bytes) in read_corpus(target.name).expect("the corpus is readable") {
             run(target, &bytes, &file.display().to_string());
         }
     }
 }
 
 #[test]
-fn nothing_that_is_nearly_right_makes_a_decoder_panic() {
+fn no_mutated_input_panics() {
     let tries = std::env::var("LEASEHOLD_FUZZ_TRIES")
         .map_or(TRIES, |tries| tries.parse().expect("a number of tries"));
     for target in TARGETS {
         let mut inputs = (target.seeds)();
-        assert!(!inputs.is_empty(), "{} has nothing to begin with", target.name);
-        for (place, bytes) in inputs.iter().enumerate() {
-            run(target, bytes, &format!("what it begins with, {place}"));
+        assert!(!inputs.is_empty(), "{} has no seed inputs", target.name);
+        for (index, bytes) in inputs.iter().enumerate() {
+            run(target, bytes, &format!("seed input {index}"));
         }
-        inputs
-            .extend(kept(target.name).expect("what is kept can be read").into_iter().map(|(_, bytes)| bytes));
+        inputs.extend(
+            read_corpus(target.name).expect("the corpus is readable").into_iter().map(|(_, bytes)| bytes),
+        );
         for seed in 0..tries {
             run(target, &Mutator::new(seed).next(&inputs), &format!("seed {seed}"));
         }

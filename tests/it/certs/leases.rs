@@ -1,48 +1,48 @@
-//! What a certified edge can spend by a program of its own, which asks what no edge should.
+//! The node enforces a sidecar certificate's domains, even if the client does not.
 
 use leasehold_limit::{Algorithm, DomainSecret, Limit};
 use leasehold_model::Nanos;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use v1::lease_request::Message as Said;
-use v1::lease_response::Message as Heard;
+use v1::lease_request::Message as RequestMessage;
+use v1::lease_response::Message as ResponseMessage;
 
 use super::*;
 
-/// Of the other domain.
+/// A domain that `EDGE` may not use.
 const WEB: &str = "domain: web\nlimits:\n  - { name: per-user, per: [user], limit: 1000/day }\n";
 
-/// An edge's stream, spoken by hand.
-pub(super) struct Raw {
+/// A lease stream that the test drives without the client library.
+pub(super) struct LeaseStream {
     requests: mpsc::Sender<v1::LeaseRequest>,
     responses: Streaming<v1::LeaseResponse>,
 }
 
-impl Raw {
-    /// One that was greeted, and the rules that it was handed.
-    pub(super) async fn greeted(node: &Guarded, shows: Shows) -> (Self, v1::RuleSet) {
-        let channel = node.clients(shows).await.expect("an edge is let in");
+impl LeaseStream {
+    /// Sends `Hello`, and returns the stream and the rules that the node responds with.
+    pub(super) async fn open(node: &TlsNode, client_cert: ClientCert) -> (Self, v1::RuleSet) {
+        let channel = node.clients(client_cert).await.expect("a sidecar can connect");
         let (requests, sent) = mpsc::channel(4);
         let hello = v1::Hello { edge_high: 1, edge_low: 2, feature_level: 1, ..v1::Hello::default() };
-        let said = v1::LeaseRequest { message: Some(Said::Hello(hello)) };
-        requests.send(said).await.expect("there is room");
-        let asked = LeaseServiceClient::new(channel).lease(ReceiverStream::new(sent)).await;
-        let mut raw = Self { requests, responses: asked.expect("a stream").into_inner() };
+        let request = v1::LeaseRequest { message: Some(RequestMessage::Hello(hello)) };
+        requests.send(request).await.expect("there is room");
+        let result = LeaseServiceClient::new(channel).lease(ReceiverStream::new(sent)).await;
+        let mut raw = Self { requests, responses: result.expect("a stream").into_inner() };
         loop {
-            if let Heard::Rules(rules) = raw.hear().await.expect("the stream goes on") {
+            if let ResponseMessage::Rules(rules) = raw.receive().await.expect("the stream is open") {
                 return (raw, rules);
             }
         }
     }
 
-    async fn hear(&mut self) -> Result<Heard, Status> {
-        let heard = self.responses.message().await?.expect("the stream has a status when it ends");
-        Ok(heard.message.expect("a message that is known"))
+    async fn receive(&mut self) -> Result<ResponseMessage, Status> {
+        let response = self.responses.message().await?.expect("the stream has a status when it ends");
+        Ok(response.message.expect("a message that is known"))
     }
 
-    /// Asks for a unit of some counter that is said to be the tenant's.
-    async fn ask(&mut self, tenant: u64) -> Result<Heard, Status> {
+    /// Requests one token of an arbitrary key of `tenant`.
+    async fn request_token(&mut self, tenant: u64) -> Result<ResponseMessage, Status> {
         let limit = Limit::new(Algorithm::TokenBucket { burst: 10 }, 10, Nanos::from_secs(1));
         let limit = Some((&limit.expect("a limit")).into());
         let limit = v1::AskedLimit { tenant, limit, ..v1::AskedLimit::default() };
@@ -51,13 +51,13 @@ impl Raw {
         let ask = v1::Ask { tag: 1, seq: 1, ask: Some(v1::ask::Ask::Lease(ask)), ..v1::Ask::default() };
         let session = v1::Session { high: 1, low: 1, settled_below: 0 };
         let asks = v1::Asks { limits: vec![limit], sessions: vec![session], asks: vec![ask] };
-        let said = v1::LeaseRequest { message: Some(Said::Asks(asks)) };
-        self.requests.send(said).await.expect("the stream is open");
-        self.hear().await
+        let request = v1::LeaseRequest { message: Some(RequestMessage::Asks(asks)) };
+        self.requests.send(request).await.expect("the stream is open");
+        self.receive().await
     }
 }
 
-/// Whose the counters of the one domain are that is handed out.
+/// Asserts that `rules` contains only `domain`, and returns its tenant id.
 fn tenant(rules: &v1::RuleSet, domain: &str) -> u64 {
     let [only] = &*rules.domains else { panic!("{} domains", rules.domains.len()) };
     assert!(only.text.contains(&format!("domain: {domain}\n")), "{}", only.text);
@@ -65,20 +65,24 @@ fn tenant(rules: &v1::RuleSet, domain: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_edge_is_handed_its_own_domain_alone_and_refused_when_it_asks_for_another() {
-    let node = Guarded::start("").await;
-    let operators = node.certs.channel(node.cluster.admin(0), Shows::Good(ADMIN)).await.expect("let in");
+async fn a_sidecar_gets_rules_and_leases_only_for_its_own_domain() {
+    let node = TlsNode::start("").await;
+    let operators = node
+        .certs
+        .channel(node.cluster.admin(0), ClientCert::Valid(ADMIN))
+        .await
+        .expect("an admin can connect");
     let put = v1::PutRulesRequest { text: WEB.to_owned(), expected_version: None };
     AdminClient::new(operators).put_rules(put).await.expect("good rules");
 
-    let (mut edge, rules) = Raw::greeted(&node, Shows::Good(EDGE)).await;
+    let (mut edge, rules) = LeaseStream::open(&node, ClientCert::Valid(EDGE)).await;
     let shop = tenant(&rules, "shop");
-    let (_other, rules) = Raw::greeted(&node, Shows::Good(OTHER_EDGE)).await;
+    let (_other, rules) = LeaseStream::open(&node, ClientCert::Valid(OTHER_EDGE)).await;
     let web = tenant(&rules, "web");
 
-    let own = edge.ask(shop).await.expect("its own domain's");
-    assert!(matches!(own, Heard::Answers(_)), "{own:?}");
-    let refused = edge.ask(web).await.expect_err("another's");
+    let own = edge.request_token(shop).await.expect("its own domain is allowed");
+    assert!(matches!(own, ResponseMessage::Answers(_)), "{own:?}");
+    let refused = edge.request_token(web).await.expect_err("another domain is forbidden");
     assert_eq!(refused.code(), Code::PermissionDenied);
     assert_eq!(refused.message(), "limits[0]: edge gateway may spend domain shop, not domain \"web\"");
 }

@@ -1,6 +1,6 @@
-//! P1 under clocks that step, are set differently and run too fast: real processes under libfaketime.
+//! No overshoot (P1) under clock steps, skew and drift, injected with libfaketime.
 //!
-//! The bound holds on the tester's own clock, and nobody is locked out: what refills is granted.
+//! The bound is checked on the test's own clock. Refilled tokens must also keep being admitted.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,65 +19,65 @@ use super::{
     take,
 };
 
-/// Has each node tell its calendar, too: by when a limit is at its full again.
-const TELLING: &str = "http: { x_rate_limit: epoch_seconds }";
+/// Exposes a node's wall clock through `x-ratelimit-reset`.
+const EPOCH_RESET_CONFIG: &str = "http: { x_rate_limit: epoch_seconds }";
 
-/// What a node says of its calendar is rounded, and some time on its way.
-const REPORTED_WITHIN_S: u64 = 5;
+/// Allows for rounding and latency in a reported wall time.
+const OFFSET_TOLERANCE_S: u64 = 5;
 
-/// Between two steps of a clock: a few refills.
+/// Long enough for a few refills.
 const BETWEEN_STEPS: Duration = Duration::from_secs(2);
 
-/// Starts three nodes under the library, each with its own idea of the time.
+/// Starts three nodes under libfaketime, each with its own clock offset.
 async fn start(library: &Path, clocks: &Clocks, first: [&str; 3]) -> TestCluster {
-    let mut cluster = TestCluster::prepare(telling(3)).await;
+    let mut cluster = TestCluster::prepare(plan(3)).await;
     for (node, offset) in (0..).zip(first) {
         clocks.set(node, offset);
-        set_library(&mut cluster, library, clocks, node);
+        preload_faketime(&mut cluster, library, clocks, node);
         cluster.restart(node);
     }
     cluster.wait_until_all_ready().await;
     for (node, offset) in (0..).zip(first) {
-        wait_until_reported(&cluster, node, offset).await;
+        wait_for_offset(&cluster, node, offset).await;
     }
     cluster
 }
 
 /// A cluster of this many nodes, which report their wall clocks.
-fn telling(founders: usize) -> Plan {
-    Plan { founders, config: TELLING.to_owned(), ..Plan::of_three(RULES) }
+fn plan(founders: usize) -> Plan {
+    Plan { founders, config: EPOCH_RESET_CONFIG.to_owned(), ..Plan::of_three(RULES) }
 }
 
-/// From its next start on a node gets its time from the library.
-fn set_library(cluster: &mut TestCluster, library: &Path, clocks: &Clocks, node: usize) {
+/// Preloads libfaketime from the node's next start.
+fn preload_faketime(cluster: &mut TestCluster, library: &Path, clocks: &Clocks, node: usize) {
     let own = clocks.variables(node);
-    let mut variables = vec![("LD_PRELOAD", library.to_str().expect("a library's path is text"))];
+    let mut variables = vec![("LD_PRELOAD", library.to_str().expect("the path is UTF-8"))];
     variables.extend(own.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     cluster.set_environment(node, &variables);
 }
 
-/// When a limit is at its full again: in ms from now, on the shard's time; and in s since 1970, by the node's calendar.
-async fn reset(cluster: &TestCluster, node: usize) -> Option<(u64, u64)> {
+/// A counter's reset time, as milliseconds from now on the shard clock and as Unix seconds on the node's wall clock.
+async fn reset_time(cluster: &TestCluster, node: usize) -> Option<(u64, u64)> {
     let body = json!({ "domain": "shop", "attributes": { "ten": "told" } });
     let reply = cluster.http(node).post("/v1/peek", &body).await;
     let after_ms = reply.json()["matched"][0]["reset_after_ms"].as_u64()?;
     Some((after_ms, reply.header("x-ratelimit-reset")?.parse().ok()?))
 }
 
-/// By how many s a node's calendar is ahead of the machine's.
+/// How far a node's wall clock is ahead of the real one.
 async fn ahead_s(cluster: &TestCluster, node: usize) -> Option<i64> {
-    let (after_ms, at_s) = reset(cluster, node).await?;
+    let (after_ms, at_s) = reset_time(cluster, node).await?;
     i64::try_from(at_s).ok()?.checked_sub_unsigned((unix_ms() + after_ms) / 1_000)
 }
 
-/// Waits until a node's calendar is as far ahead as was set for it: if the library had no effect, it never is.
-async fn wait_until_reported(cluster: &TestCluster, node: usize, offset: &str) {
+/// Waits until a node reports the configured offset, which proves that libfaketime took effect.
+async fn wait_for_offset(cluster: &TestCluster, node: usize, offset: &str) {
     let offset = offset.split(' ').next().and_then(|offset| offset.parse::<i64>().ok());
     let offset = offset.expect("an offset begins with whole seconds");
     let deadline = Deadline::after(SETTLES_WITHIN);
     loop {
         let reported = ahead_s(cluster, node).await;
-        if reported.is_some_and(|reported| reported.abs_diff(offset) <= REPORTED_WITHIN_S) {
+        if reported.is_some_and(|reported| reported.abs_diff(offset) <= OFFSET_TOLERANCE_S) {
             return;
         }
         assert!(!deadline.passed(), "n{node} is {reported:?} s ahead, not {offset} s");
@@ -85,10 +85,10 @@ async fn wait_until_reported(cluster: &TestCluster, node: usize, offset: &str) {
     }
 }
 
-/// Has the leader of the only busy shard killed, so that another node with another clock takes over.
+/// Kills and restarts the busy shard's leader, so that a node with a different clock takes over.
 async fn change_leader(cluster: &mut TestCluster) {
     cluster.wait_for_leaders(SETTLES_WITHIN).await;
-    let shard = cluster.wait_for("the counter is somewhere", SETTLES_WITHIN, busy_shard).await;
+    let shard = cluster.wait_for("a shard has the counter", SETTLES_WITHIN, busy_shard).await;
     let leader = cluster.wait_for_leader_of(shard, SETTLES_WITHIN).await;
     cluster.kill(leader);
     cluster.wait_for_leaders(SETTLES_WITHIN).await;
@@ -97,30 +97,30 @@ async fn change_leader(cluster: &mut TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_library_moves_a_nodes_calendar_and_the_rate_of_its_time() {
+async fn libfaketime_changes_a_nodes_wall_clock_and_clock_rate() {
     let Some(library) = require("libfaketime") else { return };
     let clocks = Clocks::new(true).expect("a temporary folder can be made");
-    let mut cluster = TestCluster::prepare(telling(1)).await;
+    let mut cluster = TestCluster::prepare(plan(1)).await;
     clocks.set(0, "+3600 x1.5");
-    set_library(&mut cluster, &library, &clocks, 0);
+    preload_faketime(&mut cluster, &library, &clocks, 0);
     cluster.restart(0);
     cluster.wait_until_all_ready().await;
     let audit = cluster.admin_http(0).get("/v1/audit").await.json();
-    let first_ms = audit["entries"][0]["at_unix_ms"].as_u64().expect("an entry says when it was made");
+    let first_ms = audit["entries"][0]["at_unix_ms"].as_u64().expect("an audit entry has a timestamp");
     let ahead_s = (first_ms / 1_000).abs_diff(unix_ms() / 1_000 + 3_600);
     assert!(ahead_s < 60, "{audit}");
 
     assert!(take(&cluster, 0, "ten", "told").await);
-    let (before_ms, _) = reset(&cluster, 0).await.expect("a counter in use is at its full some day");
+    let (before_ms, _) = reset_time(&cluster, 0).await.expect("a used counter has a reset time");
     let passed = Timeline::start();
     tokio::time::sleep(Duration::from_secs(4)).await;
-    let (after_ms, _) = reset(&cluster, 0).await.expect("a counter in use is at its full some day");
+    let (after_ms, _) = reset_time(&cluster, 0).await.expect("a used counter has a reset time");
     let (shard_ms, real_ms) = (u128::from(before_ms - after_ms), passed.elapsed().as_millis());
     assert!(shard_ms * 100 > real_ms * 140 && shard_ms * 100 < real_ms * 160, "{shard_ms} in {real_ms} ms");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wall_clocks_that_step_by_an_hour_and_differ_by_30_seconds_mint_nothing_and_lock_nobody_out() {
+async fn wall_clock_steps_and_skew_cause_no_overshoot_or_starvation() {
     let _permit = Permit::busy();
     let Some(library) = require("libfaketime") else { return };
     let clocks = Clocks::new(false).expect("a temporary folder can be made");
@@ -131,7 +131,7 @@ async fn wall_clocks_that_step_by_an_hour_and_differ_by_30_seconds_mint_nothing_
         tokio::time::sleep(BETWEEN_STEPS).await;
         for (node, offset) in (0..).zip(offsets) {
             clocks.set(node, offset);
-            wait_until_reported(&cluster, node, offset).await;
+            wait_for_offset(&cluster, node, offset).await;
         }
         tokio::time::sleep(BETWEEN_STEPS).await;
         change_leader(&mut cluster).await;
@@ -144,7 +144,7 @@ async fn wall_clocks_that_step_by_an_hour_and_differ_by_30_seconds_mint_nothing_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clocks_that_run_two_percent_fast_or_slow_mint_no_more_than_that() {
+async fn two_percent_clock_drift_causes_at_most_two_percent_overshoot() {
     let _permit = Permit::busy();
     let Some(library) = require("libfaketime") else { return };
     let clocks = Clocks::new(true).expect("a temporary folder can be made");

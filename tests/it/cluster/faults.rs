@@ -1,4 +1,4 @@
-//! P4 and P10: disks that fail, are full, or give back something else than was written.
+//! Failing, full and corrupted disks (P4, P10).
 
 use std::fs;
 use std::process::Command;
@@ -9,33 +9,34 @@ use http::Method;
 use leasehold_tests::clock::{Deadline, Timeline};
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::disk::{damage, newest_segment};
-use leasehold_tests::load::{Fate, Load, Recording};
+use leasehold_tests::load::{Load, Outcome, Recording};
 use leasehold_tests::machine::Permit;
 use leasehold_tests::{Process, SmallDisk, require};
 
 use super::{
-    LOAD_MAX, QUOTA, RULES, SETTLES_WITHIN, assert_replicas_become_equal, quota_load, remaining, take, three,
+    LOAD_MAX, QUOTA, RULES, SETTLES_WITHIN, assert_replicas_become_equal, quota_load, remaining,
+    start_three_nodes, take,
 };
 
-/// Room for two segments of the log and a little.
+/// Slightly more than two log segments.
 const SMALL_DISK_MEBIBYTES: u32 = 64;
 
-/// Bytes of one set of rules that fill a log: each change is an entry of this size.
+/// The size of each rule change that is used to fill the log.
 const RULES_BYTES: usize = 60_000;
 
-/// Changes of rules until a disk must be full: more than the room that a segment of the log reserves.
+/// Enough rule changes to exceed a log segment's preallocated space.
 const CHANGES_MAX: usize = 1_500;
 
-/// After all that a load got: every acknowledged unit is charged, and none twice.
+/// Asserts that every admitted token was charged exactly once.
 fn assert_nothing_lost(recording: &Recording, left: u64) {
-    let (charged, admitted) = (QUOTA - left, recording.admitted_units());
-    let unknown = recording.count(Fate::Unknown) as u64;
+    let (charged, admitted) = (QUOTA - left, recording.admitted_tokens());
+    let unknown = recording.count(Outcome::Unknown) as u64;
     assert!(charged >= admitted, "{} acknowledged charges are lost", admitted - charged);
-    assert!(charged <= admitted + unknown, "{} units were charged twice", charged - admitted - unknown);
+    assert!(charged <= admitted + unknown, "{} tokens were charged twice", charged - admitted - unknown);
 }
 
-/// Waits until so many more checks of a load have begun.
-async fn go_on(load: &leasehold_tests::load::Running, checks: u64) {
+/// Waits until the load has started `checks` more checks.
+async fn wait_for_checks(load: &leasehold_tests::load::Running, checks: u64) {
     let (begun, deadline) = (load.begun(), Deadline::after(SETTLES_WITHIN));
     while load.begun() < begun + checks {
         assert!(!deadline.passed(), "{} of {checks} more checks in {SETTLES_WITHIN:?}", load.begun() - begun);
@@ -44,11 +45,11 @@ async fn go_on(load: &leasehold_tests::load::Running, checks: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_sync_fails_ends_with_a_message_and_the_others_go_on() {
+async fn a_failed_sync_stops_the_node_with_an_error_and_the_cluster_keeps_serving() {
     let Some(strace) = require("strace") else { return };
-    let mut cluster = three().await;
+    let mut cluster = start_three_nodes().await;
     let load = quota_load("a").start(cluster.all_clients(), Timeline::start());
-    go_on(&load, 20).await;
+    wait_for_checks(&load, 20).await;
     let failing = 2;
     let id = cluster.process_id(failing).expect("it runs").to_string();
     let mut tracer = Command::new(strace);
@@ -65,8 +66,8 @@ async fn a_node_whose_sync_fails_ends_with_a_message_and_the_others_go_on() {
 
     load.set_nodes(cluster.all_clients());
     cluster.wait_for_leaders(SETTLES_WITHIN).await;
-    go_on(&load, 100).await;
-    // The disk works again: so does the node.
+    wait_for_checks(&load, 100).await;
+    // Without strace, syncs succeed again.
     cluster.restart(failing);
     cluster.wait_until_ready(failing).await;
     let recording = load.stop().await;
@@ -75,23 +76,22 @@ async fn a_node_whose_sync_fails_ends_with_a_message_and_the_others_go_on() {
     assert_replicas_become_equal(&cluster).await;
 }
 
-/// Changes some rules through a node: an entry in every node's log, as long as rules can be.
+/// Appends a large entry to every node's log.
 async fn change_rules(cluster: &TestCluster, round: usize) {
     let text = format!("domain: extra # {round} {}\nlimits: []\n", "x".repeat(RULES_BYTES));
     let reply = cluster.admin_http(0).send(Method::PUT, "/v1/rules/extra", &[], Bytes::from(text)).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
 }
 
-/// Whether a node says that its disk is full.
-async fn says_full(cluster: &TestCluster, node: usize) -> bool {
-    let said = cluster.readiness(node).await;
-    said.is_some_and(|reply| reply.status == 503 && reply.text().contains("the disk is full"))
+async fn reports_full_disk(cluster: &TestCluster, node: usize) -> bool {
+    let response = cluster.readiness(node).await;
+    response.is_some_and(|reply| reply.status == 503 && reply.text().contains("the disk is full"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_disk_is_full_leaves_service_loses_nothing_and_comes_back_by_itself() {
+async fn a_node_with_a_full_disk_becomes_unready_and_recovers_without_data_loss() {
     let _permit = Permit::busy();
-    // It wants to write snapshots too, and keeps little log behind them.
+    // Frequent snapshots make snapshot writes hit the full disk too.
     let plan = Plan { cluster_config: "  snapshot_every: 100".to_owned(), ..Plan::of_three(RULES) };
     let mut cluster = TestCluster::prepare(plan).await;
     let full = 2;
@@ -105,26 +105,26 @@ async fn a_node_whose_disk_is_full_leaves_service_loses_nothing_and_comes_back_b
     let load = quota_load("a").start(cluster.all_clients(), Timeline::start());
     disk.fill();
     let mut round = 0;
-    while !says_full(&cluster, full).await {
+    while !reports_full_disk(&cluster, full).await {
         assert!(round < CHANGES_MAX, "the disk never was full:\n{}", cluster.printed(full));
         change_rules(&cluster, round).await;
         round += 1;
     }
-    // As behind a load balancer: the other two get all checks, and answer each.
+    // Route around the unready node, as a load balancer would.
     let others = vec![cluster.clients(0), cluster.clients(1)];
     load.set_nodes(others.clone());
-    go_on(&load, 20).await;
+    wait_for_checks(&load, 20).await;
     let served = Load { within: LOAD_MAX, checks_max: 100, ..quota_load("b") };
     let served = served.start(others, Timeline::start()).finish().await;
     println!("while it is full: {served}");
-    assert_eq!(served.count(Fate::Admitted), 100, "{served}");
-    assert!(says_full(&cluster, full).await && !cluster.has_ended(full), "{}", cluster.printed(full));
+    assert_eq!(served.count(Outcome::Admitted), 100, "{served}");
+    assert!(reports_full_disk(&cluster, full).await && !cluster.has_ended(full), "{}", cluster.printed(full));
     assert!(cluster.is_ready(0).await && cluster.is_ready(1).await);
 
     disk.empty();
     cluster.wait_until_ready(full).await;
     load.set_nodes(cluster.all_clients());
-    go_on(&load, 20).await;
+    wait_for_checks(&load, 20).await;
     let recording = load.stop().await;
     println!("{recording}");
     assert_nothing_lost(&recording, remaining(&cluster, full, "quota", "a").await);
@@ -133,8 +133,8 @@ async fn a_node_whose_disk_is_full_leaves_service_loses_nothing_and_comes_back_b
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_damaged_log_refuses_to_start_and_joins_as_a_new_one_when_its_data_is_moved_away() {
-    let mut cluster = three().await;
+async fn a_node_with_a_corrupt_log_refuses_to_start_and_rejoins_with_an_empty_directory() {
+    let mut cluster = start_three_nodes().await;
     for turn in 0..7 {
         assert!(take(&cluster, turn % 3, "ten", "a").await);
     }

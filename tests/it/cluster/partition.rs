@@ -1,40 +1,47 @@
-//! P1, P5, P8: a node is cut off from the others, and leaders are paused.
+//! Network partitions and paused leaders (P1, P5).
 
 use std::time::Duration;
 
 use leasehold_tests::clock::Timeline;
 use leasehold_tests::cluster::{Plan, Status, TestCluster};
-use leasehold_tests::load::{Fate, Load};
+use leasehold_tests::load::{Load, Outcome};
 use leasehold_tests::machine::speed_goal;
 
 use super::{
-    HOT, REPLACED_WITHIN, RULES, SETTLES_WITHIN, assert_not_locked_out, assert_replicas_become_equal,
-    busy_shard, hot_load, three,
+    FAILOVER_MAX, HOT, RULES, SETTLES_WITHIN, assert_not_locked_out, assert_replicas_become_equal,
+    busy_shard, hot_load, start_three_nodes,
 };
 
-/// What was on its way when the link was cut may still be answered.
+/// Time for requests that were in flight at the cut to finish.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 
-/// Connections are cut and datagrams aren't: the others can't ask the node, and hear that it lives. So whatever they grant
-/// meanwhile, they grant although gossip sees nothing wrong.
-async fn assert_gossip_hears_it(cluster: &TestCluster, cut_off: usize) {
+/// The partition blocks TCP but not UDP, so gossip still reports the node as live. This shows that failover does not
+/// depend on gossip.
+async fn assert_live_in_gossip(cluster: &TestCluster, cut_off: usize) {
     let name = format!("n{cut_off}");
-    let heard = |status: &Status| {
+    let live_but_unreachable = |status: &Status| {
         let member = status.members.iter().find(|member| member.name == name)?;
         (member.live && !member.answers).then_some(())
     };
     let other = (cut_off + 1) % 3;
-    cluster.wait_for_on_node(other, "a node that is cut off is heard", SETTLES_WITHIN, heard).await;
+    cluster
+        .wait_for_on_node(
+            other,
+            "the partitioned node is live in gossip",
+            SETTLES_WITHIN,
+            live_but_unreachable,
+        )
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_minority_grants_nothing_and_the_majority_notices_no_longer_than_an_election() {
+async fn a_minority_admits_nothing_and_the_majority_recovers_after_an_election() {
     let mut cluster = TestCluster::start(Plan { links: true, ..Plan::of_three(RULES) }).await;
     let clock = Timeline::start();
-    let alone = |value| Load { give_up_within: Duration::from_secs(1), ..hot_load(value) };
+    let minority_load = |value| Load { give_up_within: Duration::from_secs(1), ..hot_load(value) };
     let all = hot_load("a").start(cluster.all_clients(), clock);
     tokio::time::sleep(IN_FLIGHT).await;
-    let shard = cluster.wait_for("the counter is somewhere", SETTLES_WITHIN, busy_shard).await;
+    let shard = cluster.wait_for("a shard has the counter", SETTLES_WITHIN, busy_shard).await;
     let minority = cluster.wait_for_leader_of(shard, SETTLES_WITHIN).await;
     let majority: Vec<_> =
         (0..3).filter(|node| *node != minority).map(|node| cluster.clients(node)).collect();
@@ -42,34 +49,34 @@ async fn a_minority_grants_nothing_and_the_majority_notices_no_longer_than_an_el
     cluster.links().isolate(&[minority]);
     all.set_nodes(majority);
     tokio::time::sleep(IN_FLIGHT).await;
-    // The same counter, asked of the side that must not grant.
-    let cut_off = alone("a").start(vec![cluster.clients(minority)], clock);
+    // Check the same counter on the minority side.
+    let cut_off = minority_load("a").start(vec![cluster.clients(minority)], clock);
     tokio::time::sleep(Duration::from_secs(5)).await;
     let cut_off = cut_off.stop().await;
     assert!(!cluster.is_ready(minority).await, "a node without a majority says that it is ready");
-    assert_gossip_hears_it(&cluster, minority).await;
+    assert_live_in_gossip(&cluster, minority).await;
     let reconnected_at = clock.now_ns();
     cluster.links().heal();
     cluster.wait_until_all_ready().await;
     cluster.wait_for_leaders(SETTLES_WITHIN).await;
     let all = all.stop().await;
     println!("majority: {all}\nminority: {cut_off}");
-    assert_eq!(cut_off.count(Fate::Admitted), 0, "the minority granted");
+    assert_eq!(cut_off.count(Outcome::Admitted), 0, "the minority granted");
     all.assert_within(HOT);
     let healed = all.granted_after(cut_at).expect("the majority grants");
     assert!(healed < Duration::from_nanos(reconnected_at - cut_at), "no grant during the partition");
-    speed_goal(healed < REPLACED_WITHIN, &format!("granted again {healed:?} after the cut"));
+    speed_goal(healed < FAILOVER_MAX, &format!("granted again {healed:?} after the cut"));
     assert_not_locked_out(&all);
     assert_replicas_become_equal(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_was_stopped_and_resumes_grants_nothing_beyond_the_limit() {
-    let mut cluster = three().await;
+async fn a_paused_leader_does_not_over_admit_after_resuming() {
+    let mut cluster = start_three_nodes().await;
     let clock = Timeline::start();
     let load = hot_load("a").start(cluster.all_clients(), clock);
     tokio::time::sleep(IN_FLIGHT).await;
-    let shard = cluster.wait_for("the counter is somewhere", SETTLES_WITHIN, busy_shard).await;
+    let shard = cluster.wait_for("a shard has the counter", SETTLES_WITHIN, busy_shard).await;
     for _ in 0..3 {
         cluster.wait_for_leaders(SETTLES_WITHIN).await;
         let leader = cluster.wait_for_leader_of(shard, SETTLES_WITHIN).await;

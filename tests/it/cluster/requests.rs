@@ -1,4 +1,4 @@
-//! P1, P2, P3, P8: what one request is promised, through whatever node and over whatever protocol it comes.
+//! Exact limits, multi-shard requests, idempotent retries and deadlines, through any node and protocol.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use super::{SETTLES_WITHIN, busy_shard, remaining};
 use crate::clients::{Client, PROTOCOLS, admitted};
 
-/// `wide` and `narrow` are of two attributes, so that one request meets both on shards of their own. What is admitted of them
-/// is counted to the unit, so that nodes hold no leases on them; what nodes hold of `leased` comes back.
+/// `wide` and `narrow` let one request match counters on two shards. Only `leased` allows leases, so the other rules
+/// can be counted exactly.
 const RULES: &str = "
 domain: shop
 limits:
@@ -28,11 +28,11 @@ limits:
   - { name: leased, per: [leased], limit: 500/8760h, algorithm: fixed_window, on_unavailable: deny }
 ";
 
-/// Pairs of counters: of so many, some lie on two shards.
+/// Enough counter pairs that some span two shards.
 const PAIRS: usize = 8;
 
-/// A return of what a refused request took elsewhere.
-const RETURNED_WITHIN: Duration = Duration::from_secs(10);
+/// The timeout for rolling back a denied multi-shard request.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn start(shards: u32) -> TestCluster {
     TestCluster::start(Plan { shards: Some(shards), ..Plan::of_three(RULES) }).await
@@ -68,7 +68,7 @@ async fn concurrent_checks_through_three_nodes_that_hold_leases_admit_all_of_a_l
         while all < 500 {
             all += admitted(&clients, "shop", &["leased"], value, 200).await;
             assert!(all <= 500, "{all} of 500 were admitted");
-            // What one node held while another was refused is handed back when it isn't used.
+            // Give the nodes time to return idle leases.
             tokio::time::sleep(Duration::from_millis(200)).await;
             assert!(!deadline.passed(), "{all} of 500 were admitted");
         }
@@ -76,21 +76,21 @@ async fn concurrent_checks_through_three_nodes_that_hold_leases_admit_all_of_a_l
     }
 }
 
-/// Counters that each shard's leader holds.
+/// The key count of each shard.
 fn keys(status: &Status) -> Option<Vec<u64>> {
     status.shards.iter().map(|shard| shard.group.keys).collect()
 }
 
-/// Waits until so many units are left to a counter, whichever node is asked.
-async fn wait_until_left(cluster: &TestCluster, attribute: &str, value: &str, units: u64) {
-    let deadline = Deadline::after(RETURNED_WITHIN);
+/// Waits until every node reports `tokens` remaining.
+async fn wait_until_left(cluster: &TestCluster, attribute: &str, value: &str, tokens: u64) {
+    let deadline = Deadline::after(ROLLBACK_TIMEOUT);
     for node in cluster.running() {
         loop {
             let left = remaining(cluster, node, attribute, value).await;
-            if left == units {
+            if left == tokens {
                 break;
             }
-            assert!(!deadline.passed(), "{left} units are left to {attribute} {value}, not {units}");
+            assert!(!deadline.passed(), "{left} tokens remain for {attribute} {value}, not {tokens}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -100,23 +100,23 @@ async fn wait_until_left(cluster: &TestCluster, attribute: &str, value: &str, un
 async fn a_request_under_two_limits_on_two_shards_is_charged_to_both_or_to_none() {
     let cluster = start(8).await;
     let clients = connect(&cluster).await;
-    let mut apart = 0;
+    let mut cross_shard_pairs = 0;
     for pair in 0..PAIRS {
         let value = format!("pair-{pair}");
-        let before = cluster.wait_for("every shard is held", SETTLES_WITHIN, keys).await;
+        let before = cluster.wait_for("every shard reports its key count", SETTLES_WITHIN, keys).await;
         assert_eq!(admitted(&clients, "shop", &["wide", "narrow"], &value, 30).await, 3, "{value}");
-        // 27 refusals gave back what they had taken of the other limit.
+        // The 27 denied requests must leave no charge on `wide`.
         wait_until_left(&cluster, "wide", &value, 997).await;
         wait_until_left(&cluster, "narrow", &value, 0).await;
-        let after = cluster.wait_for("every shard is held", SETTLES_WITHIN, keys).await;
+        let after = cluster.wait_for("every shard reports its key count", SETTLES_WITHIN, keys).await;
         let grown = before.iter().zip(&after).filter(|(before, after)| before != after).count();
         assert!((1..=2).contains(&grown), "{before:?} {after:?}");
-        apart += usize::from(grown == 2);
+        cross_shard_pairs += usize::from(grown == 2);
     }
-    assert!(apart > 0, "no pair was on two shards: nothing was tested");
+    assert!(cross_shard_pairs > 0, "no pair was on two shards: nothing was tested");
 }
 
-/// One check of `ten` under a request id, within so many ms.
+/// Sends one check of `ten` with a request id and a timeout.
 async fn try_take(cluster: &TestCluster, node: usize, value: &str, id: &str, within_ms: u32) -> Reply {
     let body = json!({ "domain": "shop", "attributes": { "ten": value }, "request_id": id });
     let within = within_ms.to_string();
@@ -124,7 +124,7 @@ async fn try_take(cluster: &TestCluster, node: usize, value: &str, id: &str, wit
     cluster.http(node).send(Method::POST, "/v1/check", &headers, Bytes::from(body.to_string())).await
 }
 
-/// The same until the counter has answered: whether it was admitted, and what was left then.
+/// Retries until the owner decides. Returns the response's `allowed` and `remaining`.
 async fn take(cluster: &TestCluster, node: usize, value: &str, id: &str) -> (Value, Value) {
     let deadline = Deadline::after(SETTLES_WITHIN);
     loop {
@@ -147,19 +147,19 @@ async fn a_retry_through_another_node_after_the_leader_was_killed_gets_the_same_
     }
     assert_eq!(first[9], (json!(true), json!(0)));
     assert_eq!(first[10], (json!(false), json!(0)));
-    let shard = cluster.wait_for("the counter is somewhere", SETTLES_WITHIN, busy_shard).await;
+    let shard = cluster.wait_for("a shard has the counter", SETTLES_WITHIN, busy_shard).await;
     let leader = cluster.wait_for_leader_of(shard, SETTLES_WITHIN).await;
     cluster.kill(leader);
     let others = cluster.running();
     for (number, answer) in first.iter().enumerate() {
-        // Never the one that was asked before.
+        // Retry through a different node than the first attempt.
         let node = if number % 3 == others[0] { others[1] } else { others[0] };
         assert_eq!(take(&cluster, node, "a", &format!("id-{number}")).await, *answer, "id-{number}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_its_leader_took_with_it_is_charged_once_by_its_retry_through_another_node() {
+async fn a_request_lost_with_its_leader_is_charged_once_when_retried() {
     let mut cluster = start(1).await;
     for round in 0..3 {
         cluster.wait_for_leaders(SETTLES_WITHIN).await;
@@ -181,7 +181,7 @@ async fn a_request_that_its_leader_took_with_it_is_charged_once_by_its_retry_thr
 async fn check_within_20_ms(cluster: &TestCluster, node: usize, attribute: &str) -> v1::CheckResponse {
     let client =
         HyperClient::builder(TokioExecutor::new()).http2_only(true).build_http::<tonic::body::Body>();
-    let origin = format!("http://{}", cluster.clients(node)).parse().expect("an address makes a URL");
+    let origin = format!("http://{}", cluster.clients(node)).parse().expect("a valid URL");
     let attribute = v1::Attribute { name: attribute.to_owned(), value: Bytes::from_static(b"a") };
     let mut request = tonic::Request::new(v1::CheckRequest {
         domain: "shop".to_owned(),
@@ -190,22 +190,22 @@ async fn check_within_20_ms(cluster: &TestCluster, node: usize, attribute: &str)
     });
     request.set_timeout(Duration::from_millis(20));
     let answer = LimiterClient::with_origin(client, origin).check(request).await;
-    answer.expect("what a rule declares is an answer").into_inner()
+    answer.expect("the failure mode returns a response, not an error").into_inner()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deadline_that_ends_while_the_leader_is_paused_ends_in_what_the_rule_declares_and_is_counted() {
+async fn a_timeout_on_a_paused_leader_applies_the_failure_mode_and_is_counted() {
     let mut cluster = start(1).await;
     cluster.wait_for_leaders(SETTLES_WITHIN).await;
     let leader = cluster.wait_for_leader_of(0, SETTLES_WITHIN).await;
-    let asked = (leader + 1) % 3;
+    let follower = (leader + 1) % 3;
     cluster.pause(leader);
-    let open = check_within_20_ms(&cluster, asked, "open").await;
-    let shut = check_within_20_ms(&cluster, asked, "ten").await;
+    let open = check_within_20_ms(&cluster, follower, "open").await;
+    let closed = check_within_20_ms(&cluster, follower, "ten").await;
     cluster.resume(leader);
     assert_eq!((open.verdict(), open.degraded), (v1::Verdict::Allowed, true));
-    assert_eq!((shut.verdict(), shut.degraded), (v1::Verdict::Unavailable, true));
-    let metrics = cluster.admin_http(asked).get("/metrics").await.text();
+    assert_eq!((closed.verdict(), closed.degraded), (v1::Verdict::Unavailable, true));
+    let metrics = cluster.admin_http(follower).get("/metrics").await.text();
     for (rule, mode) in [("open", "allow"), ("ten", "deny")] {
         let series = format!("leasehold_degraded_total{{domain=\"shop\",rule=\"{rule}\",mode=\"{mode}\"}} 1");
         assert!(metrics.contains(&series), "no {series} in {metrics}");

@@ -1,17 +1,19 @@
-//! P4 and P5: every node is rolled, and all are killed at once.
+//! Rolling restarts, and a crash of all nodes at once (P4, P5).
 
 use std::time::Duration;
 
 use leasehold_tests::binary::is_release;
 use leasehold_tests::clock::Timeline;
-use leasehold_tests::load::{Fate, Load};
+use leasehold_tests::load::{Load, Outcome};
 
-use super::{QUOTA, SETTLES_WITHIN, assert_replicas_become_equal, quota_load, remaining, take, three};
+use super::{
+    QUOTA, SETTLES_WITHIN, assert_replicas_become_equal, quota_load, remaining, start_three_nodes, take,
+};
 use crate::clients::{Client, Protocol};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_10_four_are_spent_every_node_is_rolled_and_exactly_six_more_can_be_spent() {
-    let mut cluster = three().await;
+async fn usage_survives_a_rolling_restart() {
+    let mut cluster = start_three_nodes().await;
     for turn in 0..4 {
         assert!(take(&cluster, turn % 3, "ten", "a").await);
     }
@@ -29,10 +31,10 @@ async fn of_10_four_are_spent_every_node_is_rolled_and_exactly_six_more_can_be_s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolling_every_node_under_load_fails_no_check() {
-    let mut cluster = three().await;
+async fn a_rolling_restart_under_load_fails_no_check() {
+    let mut cluster = start_three_nodes().await;
     let clock = Timeline::start();
-    // Three unoptimised nodes and their tester share two cores with the other tests.
+    // Debug builds are slow, and share the machine with other tests.
     let try_within = Duration::from_millis(if is_release() { 500 } else { 2_000 });
     let load = Load { try_within, ..quota_load("a") }.start(cluster.all_clients(), clock);
     for node in 0..3 {
@@ -47,14 +49,14 @@ async fn rolling_every_node_under_load_fails_no_check() {
     }
     let recording = load.stop().await;
     println!("{recording}");
-    assert_eq!(recording.count(Fate::Unknown), 0);
+    assert_eq!(recording.count(Outcome::Unknown), 0);
     assert_eq!(recording.retried(), 0, "a check failed and had to be retried by its caller");
-    assert_eq!(QUOTA - remaining(&cluster, 1, "quota", "a").await, recording.admitted_units());
+    assert_eq!(QUOTA - remaining(&cluster, 1, "quota", "a").await, recording.admitted_tokens());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_all_nodes_are_killed_at_once_nothing_acknowledged_is_lost() {
-    let mut cluster = three().await;
+    let mut cluster = start_three_nodes().await;
     let load = quota_load("a").start(cluster.all_clients(), Timeline::start());
     while load.begun() < 200 {
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -75,8 +77,8 @@ async fn after_all_nodes_are_killed_at_once_nothing_acknowledged_is_lost() {
     let recording = load.stop().await;
     println!("{recording}");
     let charged = QUOTA - remaining(&cluster, 2, "quota", "a").await;
-    let (admitted, unknown) = (recording.admitted_units(), recording.count(Fate::Unknown) as u64);
+    let (admitted, unknown) = (recording.admitted_tokens(), recording.count(Outcome::Unknown) as u64);
     assert!(charged >= admitted, "{} acknowledged charges are lost", admitted - charged);
-    assert!(charged <= admitted + unknown, "{} units were charged twice", charged - admitted - unknown);
+    assert!(charged <= admitted + unknown, "{} tokens were charged twice", charged - admitted - unknown);
     assert_replicas_become_equal(&cluster).await;
 }

@@ -1,10 +1,10 @@
-//! Rules in a cluster: put in force through any node, on every node, in order and as a whole.
+//! Rule changes made through any node reach all nodes atomically and in order.
 
 use bytes::Bytes;
 use http::Method;
 use leasehold_tests::cluster::{Status, TestCluster};
 
-use super::{SETTLES_WITHIN, take, three};
+use super::{SETTLES_WITHIN, start_three_nodes, take};
 
 async fn put(cluster: &TestCluster, node: usize, limit: u32, expected: Option<u64>) -> (u16, String) {
     let text = format!(
@@ -26,28 +26,28 @@ async fn wait_for_version(cluster: &TestCluster, version: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_put_through_any_node_hold_on_every_node_and_keep_what_was_used() {
-    let mut cluster = three().await;
+async fn rule_changes_reach_every_node_and_preserve_usage() {
+    let mut cluster = start_three_nodes().await;
     for turn in 0..8 {
         assert!(take(&cluster, turn % 3, "ten", "a").await);
     }
-    let version = cluster.status().await.expect("a cluster says how it is").rules_version;
+    let version = cluster.status().await.expect("the cluster reports its status").rules_version;
     for (step, limit) in (1..).zip([12, 9, 15]) {
         let (status, text) = put(&cluster, usize::try_from(step % 3).expect("small"), limit, None).await;
         assert_eq!(status, 200, "{text}");
         wait_for_version(&cluster, version + step).await;
     }
-    // Of 15, eight are used.
+    // The limit is now 15, and eight tokens are still used.
     let mut admitted = 0;
     for turn in 0..12 {
         admitted += u32::from(take(&cluster, turn % 3, "ten", "a").await);
     }
     assert_eq!(admitted, 7);
     let (status, text) = put(&cluster, 0, 20, Some(version)).await;
-    assert_eq!(status, 412, "an old version was expected: {text}");
+    assert_eq!(status, 412, "a stale If-Match must fail: {text}");
     let (status, text) = put(&cluster, 1, 20, Some(version + 3)).await;
     assert_eq!(status, 200, "{text}");
-    // They outlive every node.
+    // The rules survive a crash of all nodes.
     for node in 0..3 {
         cluster.kill(node);
     }

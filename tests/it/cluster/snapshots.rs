@@ -1,4 +1,4 @@
-//! P4: what a snapshot holds is what its log held, on a replica that never saw the log.
+//! A replica restored from a snapshot equals those that applied the log (P4).
 
 use std::fs;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use leasehold_tests::machine::Permit;
 
 use super::{QUOTA, RULES, assert_replicas_become_equal, assert_replicas_exist, quota_load, remaining};
 
-/// As in the plan; their groups are numbered from 1.
+/// The shard count of `Plan::of_three`. Shard groups are numbered from 1.
 const SHARDS: u32 = 8;
 const PURGED_WITHIN: Duration = Duration::from_secs(180);
 
@@ -19,7 +19,7 @@ async fn a_fresh_replica_catches_up_from_a_snapshot_when_the_log_is_purged_on_bu
     let _permit = Permit::busy();
     let plan = Plan { cluster_config: "  snapshot_every: 100".to_owned(), ..Plan::of_three(RULES) };
     let mut cluster = TestCluster::start(plan).await;
-    // Every shard gets some counters and more entries than are kept; then all but one are idle.
+    // Write to every shard until its log is purged. Afterwards only one shard stays busy.
     let values = (0..64).map(|value| format!("v{value}")).collect();
     let spread = Load { values, pause: Duration::ZERO, ..quota_load("") };
     let spread = spread.start(cluster.all_clients(), Timeline::start());
@@ -34,14 +34,17 @@ async fn a_fresh_replica_catches_up_from_a_snapshot_when_the_log_is_purged_on_bu
     cluster.wait_until_ready(2).await;
     assert_replicas_exist(&cluster).await;
     let busy = busy.stop().await;
-    assert_eq!(QUOTA - remaining(&cluster, 2, "quota", "busy").await, busy.admitted_units());
+    assert_eq!(QUOTA - remaining(&cluster, 2, "quota", "busy").await, busy.admitted_tokens());
     assert_replicas_become_equal(&cluster).await;
     for group in 1..=SHARDS {
-        assert!(newest_snapshot(&cluster, 2, group) >= Some(100), "group {group} came by its log");
+        assert!(
+            newest_snapshot(&cluster, 2, group) >= Some(100),
+            "group {group} caught up without a snapshot"
+        );
     }
 }
 
-/// The last entry in a node's newest snapshot of a group: what its file is named after.
+/// The log index of a node's newest snapshot of a group, read from the file name.
 fn newest_snapshot(cluster: &TestCluster, node: usize, group: u32) -> Option<u64> {
     let folder = cluster.data(node).join("groups").join(group.to_string());
     let files = fs::read_dir(folder).ok()?.flatten();

@@ -9,14 +9,14 @@ use leasehold_wire::proto::DESCRIPTORS;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
 use super::{RELEASES, items, strings};
-use crate::life::done;
+use crate::life::expect_success;
 
 #[test]
 fn every_released_command_keeps_its_flags() {
     for release in RELEASES {
         for command in items(&release.recorded()["commands"]) {
             let words = strings(&command["words"]);
-            let help = done(&Command::new(leasehold()).args(&words).arg("-h").output().unwrap());
+            let help = expect_success(&Command::new(leasehold()).args(&words).arg("-h").output().unwrap());
             for flag in strings(&command["flags"]) {
                 assert!(help.split([' ', '\n', '[', '.']).any(|word| word == flag), "{words:?} lost {flag}");
             }
@@ -32,7 +32,7 @@ fn released_configurations_are_accepted() {
         for file in names.filter(|name| name.ends_with(".yaml") && name != "rules.yaml") {
             let command = if file.contains("edge") { "edge" } else { "node" };
             let arguments = [command, "--check-config", "--config", &file];
-            done(
+            expect_success(
                 &Command::new(leasehold()).args(arguments).current_dir(release.fixture("")).output().unwrap(),
             );
         }

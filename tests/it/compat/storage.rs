@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::quota::{Stage, assert_requests_left};
 use super::{FIRST, RELEASES, Release, SECOND, items, strings};
-use crate::life::done;
+use crate::life::expect_success;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -32,7 +32,7 @@ fn plan() -> Plan {
 }
 
 /// Peer addresses are part of the stored data.
-fn recorded_seat(host: u8) -> ProcessSetup {
+fn recorded_setup(host: u8) -> ProcessSetup {
     let address = |port| SocketAddr::from(([127, 63, 0, host], port));
     ProcessSetup { peers: address(9601), gossip: address(9603), ..ProcessSetup::on_loopback() }
 }
@@ -84,7 +84,9 @@ fn lock_addresses(name: &str) -> File {
 }
 
 fn unpack(archive: &Path, folder: &Path) {
-    done(&Command::new("tar").arg("-xzf").arg(archive).current_dir(folder).output().expect("tar runs"));
+    expect_success(
+        &Command::new("tar").arg("-xzf").arg(archive).current_dir(folder).output().expect("tar runs"),
+    );
 }
 
 /// Takes a cluster of three nodes to `stage` from the stage before it, and returns a client of each node.
@@ -99,7 +101,7 @@ async fn advance(release: Release, cluster: &mut TestCluster, stage: Stage) -> V
         Stage::Raised => {
             let upgraded = |status: &Status| (status.feature_level_max == latest).then_some(());
             cluster.wait_for("all nodes support the latest level", TIMEOUT, upgraded).await;
-            done(&cluster.run_cli(0, &["feature-level", "raise", "--to", &latest.to_string()]));
+            expect_success(&cluster.run_cli(0, &["feature-level", "raise", "--to", &latest.to_string()]));
         }
     }
     let level = if stage == Stage::Started { release.feature_level } else { latest };
@@ -116,7 +118,7 @@ async fn released_data_directories_keep_used_quota_through_a_level_raise_and_a_r
     let _lock = lock_addresses("compat");
     for release in RELEASES {
         let mut cluster =
-            TestCluster::prepare(Plan { seats: (1..=3).map(recorded_seat).collect(), ..plan() }).await;
+            TestCluster::prepare(Plan { seats: (1..=3).map(recorded_setup).collect(), ..plan() }).await;
         unpack(&release.fixture("data.tar.gz"), cluster.folder());
         for stage in Stage::ALL {
             let nodes = advance(release, &mut cluster, stage).await;
@@ -143,9 +145,9 @@ async fn released_data_directories_keep_used_quota_through_a_level_raise_and_a_r
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_regions_keep_used_quota_through_a_level_raise_and_a_restart() {
     let _lock = lock_addresses("compat-regions");
-    let seat =
-        |(name, host)| ProcessSetup { cluster_config: format!("  region: {name}\n"), ..recorded_seat(host) };
-    let seats = NAMES.into_iter().zip(6..).map(seat).collect();
+    let setup =
+        |(name, host)| ProcessSetup { cluster_config: format!("  region: {name}\n"), ..recorded_setup(host) };
+    let seats = NAMES.into_iter().zip(6..).map(setup).collect();
     let mut cluster = TestCluster::prepare(Plan { seats, shards: Some(4), replicas: 1, ..plan() }).await;
     unpack(&SECOND.fixture("regions.tar.gz"), cluster.folder());
     for stage in Stage::ALL {
@@ -172,7 +174,7 @@ async fn a_released_archive_is_restored_with_its_used_quota() {
         let mut cluster = TestCluster::prepare(Plan { founders: 1, ..plan() }).await;
         let mut restore = Command::new(leasehold());
         restore.args(["snapshot", "restore"]).arg(release.fixture("archive"));
-        done(&restore.arg("--config").arg(cluster.config(0)).output().unwrap());
+        expect_success(&restore.arg("--config").arg(cluster.config(0)).output().unwrap());
         cluster.restart(0);
         cluster.wait_until_ready(0).await;
         assert_quota_is_still_used(release, &cluster).await;

@@ -1,4 +1,4 @@
-//! The image, and the cluster of `compose.yaml`: what the files name is in each other and in the program.
+//! The Dockerfile and `compose.yaml` are consistent with each other and with the binary.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,7 +14,7 @@ fn compose() -> Value {
     documents("compose.yaml").remove(0)
 }
 
-/// A service, with what it takes from another part of the file.
+/// A service, with its YAML merge key (`<<`) resolved.
 fn service(compose: &Value, name: &str) -> Value {
     let mut service = compose["services"][name].clone();
     let merged = service.as_object_mut().expect("a service").remove("<<");
@@ -24,7 +24,7 @@ fn service(compose: &Value, name: &str) -> Value {
     service
 }
 
-/// The file under `deploy/` that a service sees at a path.
+/// The file under `deploy/` that is mounted at `target`.
 fn mounted(compose: &Value, service: &Value, target: &str) -> String {
     let config = list(service, "/configs").iter().find(|config| config["target"] == *target);
     let source = config.unwrap_or_else(|| panic!("nothing is at {target} in {service}"))["source"].as_str();
@@ -32,23 +32,23 @@ fn mounted(compose: &Value, service: &Value, target: &str) -> String {
     file.trim_start_matches("./").to_owned()
 }
 
-/// What a container runs.
+/// Validates a service's command, and returns the configuration path in it.
 fn config_of(service: &Value) -> String {
     let script = instruction("CMD").remove(0);
-    let of_image = || script.rsplit("exec ").next().expect("a command").split(' ').collect();
-    let words = service.get("command").map_or_else(of_image, |command| texts(command, ""));
+    let image_command = || script.rsplit("exec ").next().expect("a command").split(' ').collect();
+    let words = service.get("command").map_or_else(image_command, |command| texts(command, ""));
     check_command(&words);
     (*words.last().expect("a path")).to_owned()
 }
 
 #[test]
-fn nodes_have_the_configuration_that_their_command_names_and_find_each_other() {
+fn nodes_mount_their_configuration_and_list_each_other_as_seeds() {
     let compose = compose();
     let mut found = BTreeSet::new();
     for name in NODES {
         let node = service(&compose, name);
         let config = check_node_config(&example(&mounted(&compose, &node, &config_of(&node))));
-        assert_eq!(node["hostname"], *name, "a node is called as its host is");
+        assert_eq!(node["hostname"], *name, "a node takes its name from its hostname");
         let data = config["cluster"]["data"].as_str().expect("a path");
         let volume = texts(&node, "/volumes").into_iter().find_map(|volume| volume.split_once(':'));
         let (volume, mounted_at) = volume.expect("a volume");
@@ -68,7 +68,7 @@ fn nodes_have_the_configuration_that_their_command_names_and_find_each_other() {
 }
 
 #[test]
-fn the_sidecar_asks_the_nodes_and_envoy_asks_the_sidecar() {
+fn envoy_connects_to_the_sidecar_and_the_sidecar_to_the_nodes() {
     let compose = compose();
     let edge = service(&compose, "edge");
     let config = edge_config(&example(&mounted(&compose, &edge, &config_of(&edge))));
@@ -87,12 +87,12 @@ fn the_sidecar_asks_the_nodes_and_envoy_asks_the_sidecar() {
     let test = texts(&edge, "/healthcheck/test");
     assert_eq!(test[0], "CMD");
     check_command(&test[1..]);
-    assert!(test.contains(&"--this-node"), "it is restarted for what lies with others: {test:?}");
+    assert!(test.contains(&"--this-node"), "the health check must not depend on other nodes: {test:?}");
     assert!(test.last().is_some_and(|url| url.ends_with(&format!(":{}", port(&config, "/admin/listen")))));
 }
 
 #[test]
-fn prometheus_scrapes_every_process_where_operators_are_served() {
+fn prometheus_scrapes_every_admin_port() {
     let compose = compose();
     let prometheus = service(&compose, "prometheus");
     let scrapes: Value =
@@ -103,21 +103,21 @@ fn prometheus_scrapes_every_process_where_operators_are_served() {
     }
     let node = check_node_config(&example("compose/node.yaml"));
     let edge = edge_config(&example("edge/edge.yaml"));
-    let (of_nodes, of_edge) = (port(&node, "/admin/listen"), port(&edge, "/admin/listen"));
-    let expected: Vec<_> = NODES.iter().map(|name| format!("{name}:{of_nodes}")).collect();
+    let (node_port, edge_port) = (port(&node, "/admin/listen"), port(&edge, "/admin/listen"));
+    let expected: Vec<_> = NODES.iter().map(|name| format!("{name}:{node_port}")).collect();
     assert_eq!(texts(&scrapes, "/scrape_configs/0/static_configs/0/targets"), expected);
-    // The sidecar is in the service's network.
+    // The sidecar shares the network namespace of `service`.
     let target = texts(&scrapes, "/scrape_configs/1/static_configs/0/targets");
-    assert_eq!(target, [format!("service:{of_edge}")]);
+    assert_eq!(target, [format!("service:{edge_port}")]);
     for job in list(&scrapes, "/scrape_configs") {
         assert!(
             job["job_name"].as_str().is_some_and(|name| name.starts_with("leasehold")),
-            "alerts select by it"
+            "alerts select jobs by this prefix"
         );
     }
 }
 
-/// Lines of the Dockerfile, with those that go on joined, by what they begin with: the rest of each.
+/// The arguments of every Dockerfile instruction called `name`, with continuation lines joined.
 fn instruction(name: &str) -> Vec<String> {
     let text = example("Dockerfile").replace("\\\n", " ");
     let lines = text.lines().filter(|line| !line.starts_with('#'));
@@ -126,14 +126,14 @@ fn instruction(name: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_image_is_built_in_two_stages_and_runs_as_nobody_special() {
+fn the_image_has_two_stages_and_runs_as_non_root() {
     assert_eq!(instruction("FROM"), ["${BUILD_IMAGE} AS build", "${RUNTIME_IMAGE}"]);
     let stages = instruction("ARG");
     assert!(stages[1].contains("slim"), "{stages:?}");
     assert!(instruction("COPY").iter().any(|copy| copy.starts_with("--from=build ")));
     let user = instruction("USER").remove(0);
     let id: u32 = user.split(':').next().and_then(|id| id.parse().ok()).expect("a number");
-    assert!(id > 0, "root");
+    assert!(id > 0, "the image runs as root");
     assert!(instruction("RUN").iter().any(|run| run.contains(&format!("--uid {id} "))), "{user}");
     let toolchain = include_str!("../../../rust-toolchain.toml");
     let version =
@@ -145,7 +145,7 @@ fn the_image_is_built_in_two_stages_and_runs_as_nobody_special() {
 }
 
 #[test]
-fn the_image_runs_and_looks_after_what_the_program_has() {
+fn the_images_commands_ports_and_volume_match_the_binary() {
     let script = instruction("CMD").remove(0);
     let commands: Vec<_> = script.split(';').filter_map(|part| Some(part.split_once("exec ")?.1)).collect();
     assert_eq!(commands.len(), 2, "{script}");
@@ -156,7 +156,7 @@ fn the_image_runs_and_looks_after_what_the_program_has() {
     check_command(&texts(&health, ""));
     assert!(
         texts(&health, "").contains(&"--this-node"),
-        "it is restarted for what lies with others: {health}"
+        "the health check must not depend on other nodes: {health}"
     );
     let (node, edge) = (check_node_config(&example("cluster/node.yaml")), edge_config(""));
     let ports = BTreeSet::from([

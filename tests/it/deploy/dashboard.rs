@@ -1,4 +1,4 @@
-//! The dashboard: Grafana's JSON, whose every query names metrics that processes show.
+//! The Grafana dashboard's queries and layout.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::queries::{selectors, unknown};
 use super::scrape::Scrape;
 
-/// Panels of a row, side by side.
+/// The width of Grafana's grid.
 const COLUMNS: u64 = 24;
 
 fn dashboard() -> Value {
@@ -20,7 +20,7 @@ fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_query_names_metrics_and_labels_that_processes_show() {
+async fn every_query_uses_exported_metrics_and_labels() {
     let page = Scrape::take().await.all();
     let dashboard = dashboard();
     let mut found = Vec::new();
@@ -33,16 +33,20 @@ async fn every_query_names_metrics_and_labels_that_processes_show() {
     for variable in list(&dashboard["templating"], "list") {
         let query = variable["query"].as_str().expect("a query");
         for selector in selectors(query) {
-            assert!(page.samples(&selector.metric).next().is_some(), "no process shows {}", selector.metric);
+            assert!(
+                page.samples(&selector.metric).next().is_some(),
+                "no process exports {}",
+                selector.metric
+            );
         }
     }
     assert!(found.is_empty(), "{} findings:\n  {}", found.len(), found.join("\n  "));
 }
 
 #[test]
-fn panels_have_titles_units_and_a_place_of_their_own() {
+fn panels_have_titles_and_units_and_do_not_overlap() {
     let dashboard = dashboard();
-    let (mut ids, mut titles, mut places) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut ids, mut titles, mut cells) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for panel in list(&dashboard, "panels") {
         let at = |side: &str| panel["gridPos"][side].as_u64().expect("a number");
         assert!(ids.insert(panel["id"].as_u64()), "{panel}");
@@ -51,11 +55,11 @@ fn panels_have_titles_units_and_a_place_of_their_own() {
         assert!(at("x") + at("w") <= COLUMNS, "{panel}");
         for x in at("x")..at("x") + at("w") {
             for y in at("y")..at("y") + at("h") {
-                assert!(places.insert((x, y)), "two panels at {x}, {y}: {}", panel["title"]);
+                assert!(cells.insert((x, y)), "two panels at {x}, {y}: {}", panel["title"]);
             }
         }
     }
-    // Another Grafana has another name for its Prometheus.
+    // Data source ids differ between installations, so every `uid` except the dashboard's must be the variable.
     let text = example("grafana/leasehold.json");
     assert_eq!(text.matches("\"uid\": \"${datasource}\"").count(), text.matches("\"uid\": \"").count() - 1);
 }

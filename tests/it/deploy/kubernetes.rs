@@ -1,4 +1,4 @@
-//! The manifests for Kubernetes: what they name is in each other and in the program, and a real node answers their probes.
+//! The Kubernetes manifests are consistent with each other and with the binary, and a real node answers their probes.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,15 +9,15 @@ use serde_json::Value;
 
 use super::program::{check_command, check_node_config, documents, list, port, seconds, texts};
 
-/// What a node needs to hand over what it leads.
-const HANDS_OVER: u64 = 4;
+/// The time that a stopping node needs to transfer leadership.
+const HANDOVER_SECONDS: u64 = 4;
 
 /// The first document of that kind, and name if one is given.
 fn document(file: &str, kind: &str, name: Option<&str>) -> Value {
-    let is_it = |document: &Value| {
+    let is_match = |document: &Value| {
         document["kind"] == *kind && name.is_none_or(|name| document["metadata"]["name"] == *name)
     };
-    let found = documents(&format!("kubernetes/{file}")).into_iter().find(is_it);
+    let found = documents(&format!("kubernetes/{file}")).into_iter().find(is_match);
     found.unwrap_or_else(|| panic!("no {kind} in {file}"))
 }
 
@@ -47,12 +47,12 @@ fn the_pod_runs_a_node_with_the_ports_and_files_of_its_configuration() {
     let (container, config) = (container(), config());
     let command = texts(&container, "/command");
     check_command(&command);
-    let is = |name: &str, pointer: &str| (name.to_owned(), port(&config, pointer));
+    let named_port = |name: &str, pointer: &str| (name.to_owned(), port(&config, pointer));
     let expected = [
-        is("clients", "/clients/listen"),
-        is("peers", "/cluster/peers/listen"),
-        is("admin", "/admin/listen"),
-        is("gossip", "/cluster/gossip/listen"),
+        named_port("clients", "/clients/listen"),
+        named_port("peers", "/cluster/peers/listen"),
+        named_port("admin", "/admin/listen"),
+        named_port("gossip", "/cluster/gossip/listen"),
     ];
     assert_eq!(ports(), expected);
     let mounts: Vec<_> = list(&container, "/volumeMounts")
@@ -78,7 +78,7 @@ fn the_pod_runs_a_node_with_the_ports_and_files_of_its_configuration() {
 }
 
 #[test]
-fn founders_find_each_other_by_the_headless_services_names() {
+fn seeds_are_the_pod_names_under_the_headless_service() {
     let set = document("statefulset.yaml", "StatefulSet", None);
     let peers = document("services.yaml", "Service", set["spec"]["serviceName"].as_str());
     assert_eq!(
@@ -92,11 +92,11 @@ fn founders_find_each_other_by_the_headless_services_names() {
         .map(|number| format!("{name}-{number}.{service}:{}", port(&config, "/cluster/peers/listen")))
         .collect();
     assert_eq!(texts(&config, "/cluster/seeds"), expected);
-    assert_eq!(set["spec"]["podManagementPolicy"], "Parallel", "founders wait for each other");
+    assert_eq!(set["spec"]["podManagementPolicy"], "Parallel", "bootstrap needs all initial members at once");
 }
 
 #[test]
-fn services_policies_and_budgets_are_of_the_pods_that_there_are() {
+fn selectors_and_port_names_match_the_pods() {
     let labels = pod()["metadata"]["labels"].clone();
     let is_subset = |selector: &Value| {
         selector.as_object().is_some_and(|wanted| wanted.iter().all(|(name, value)| labels[name] == *value))
@@ -126,15 +126,15 @@ fn services_policies_and_budgets_are_of_the_pods_that_there_are() {
 }
 
 #[test]
-fn what_ends_a_pod_leaves_it_the_time_it_takes() {
+fn the_termination_grace_period_covers_a_graceful_shutdown() {
     let (pod, container, config) = (pod(), container(), config());
-    let waits = container["lifecycle"]["preStop"]["sleep"]["seconds"].as_u64().expect("seconds");
+    let pre_stop = container["lifecycle"]["preStop"]["sleep"]["seconds"].as_u64().expect("seconds");
     let grace = pod["spec"]["terminationGracePeriodSeconds"].as_u64().expect("seconds");
-    assert!(grace > waits + HANDS_OVER + seconds(&config, "drain_seconds"), "{grace}");
+    assert!(grace > pre_stop + HANDOVER_SECONDS + seconds(&config, "drain_seconds"), "{grace}");
 }
 
 #[test]
-fn a_pod_needs_nothing_that_the_strictest_standard_forbids() {
+fn the_pod_meets_the_restricted_security_standard() {
     let (pod, container) = (pod(), container());
     assert_eq!(pod["spec"]["securityContext"]["runAsNonRoot"], true);
     assert_eq!(pod["spec"]["securityContext"]["seccompProfile"]["type"], "RuntimeDefault");
@@ -153,27 +153,27 @@ async fn a_node_answers_the_probes() {
     let node = TestNode::start("domain: d\nlimits:\n  - { name: a, limit: 1/s }\n");
     let container = container();
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
-        let asked = &container[probe]["httpGet"];
-        let listener = match asked["port"].as_str() {
+        let http_get = &container[probe]["httpGet"];
+        let listener = match http_get["port"].as_str() {
             Some("clients") => node.http(),
             Some("admin") => node.admin_http(),
-            other => panic!("{probe} asks {other:?}"),
+            other => panic!("{probe} uses the unknown port {other:?}"),
         };
-        // Where the nodes have certificates, the probes' answers are encrypted, and the same.
-        assert_eq!(asked["scheme"] == "HTTPS", config()["tls"].is_object(), "{probe}");
-        let reply = listener.get(asked["path"].as_str().expect("a path")).await;
+        // The test node has no TLS, so the scheme is checked against the configuration instead.
+        assert_eq!(http_get["scheme"] == "HTTPS", config()["tls"].is_object(), "{probe}");
+        let reply = listener.get(http_get["path"].as_str().expect("a path")).await;
         assert_eq!(reply.status, 200, "{probe}");
     }
 }
 
 #[test]
 fn the_rules_are_those_of_the_envoy_example() {
-    // A kustomization reads no files above it.
+    // The file is a copy, because kustomize cannot read outside its folder.
     assert_eq!(example("kubernetes/rules.yaml"), example("envoy/rules.yaml"));
 }
 
 #[test]
-fn kubernetes_own_tool_builds_the_whole() {
+fn kubectl_kustomize_builds_the_manifests() {
     let Some(kubectl) = require("kubectl") else { return };
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kubernetes");
     let built = Command::new(kubectl).args(["kustomize", folder]).output().expect("it can be started");
@@ -195,10 +195,12 @@ fn kubernetes_own_tool_builds_the_whole() {
     for document in built.iter().filter(|document| document["kind"] != "Namespace") {
         assert_eq!(document["metadata"]["namespace"], "leasehold", "{}", document["kind"]);
     }
-    let set = built.iter().find(|document| document["kind"] == "StatefulSet").expect("it is there");
-    let map = built.iter().find(|document| document["kind"] == "ConfigMap").expect("it is there");
+    let set =
+        built.iter().find(|document| document["kind"] == "StatefulSet").expect("the resource was generated");
+    let map =
+        built.iter().find(|document| document["kind"] == "ConfigMap").expect("the resource was generated");
     assert!(
         set.to_string().contains(map["metadata"]["name"].as_str().expect("a name")),
-        "nodes mount another map"
+        "the StatefulSet does not mount the generated ConfigMap"
     );
 }

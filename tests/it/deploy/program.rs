@@ -1,4 +1,4 @@
-//! What the program itself says of the commands and configurations that manifests hold.
+//! Validates the commands and configurations in manifests by running the binary.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,17 +8,17 @@ use leasehold_tests::binary::leasehold;
 use leasehold_tests::example::example;
 use serde_json::Value;
 
-/// Checks that a command of a manifest is one of the program's, with flags that it has.
+/// Asserts that a command's subcommands and flags exist.
 pub(crate) fn check_command(words: &[&str]) {
-    let ["leasehold", rest @ ..] = words else { panic!("no command of the program: {words:?}") };
+    let ["leasehold", rest @ ..] = words else { panic!("not a leasehold command: {words:?}") };
     let is_flag = |word: &&&str| word.starts_with("--");
-    // Places for values of one's own, paths and values aside: what is left are commands.
+    // Any word that is not a placeholder, path or value is a subcommand.
     let is_value =
         |word: &&&str| word.contains(['/', '=']) || !word.contains(|c: char| c.is_ascii_lowercase());
     let commands = rest.iter().take_while(|word| !is_flag(word)).filter(|word| !is_value(word));
-    let said = run(&commands.copied().chain(["--help"]).collect::<Vec<_>>());
-    let help = String::from_utf8_lossy(&said.stdout);
-    assert!(said.status.success(), "{words:?}: {}", String::from_utf8_lossy(&said.stderr));
+    let result = run(&commands.copied().chain(["--help"]).collect::<Vec<_>>());
+    let help = String::from_utf8_lossy(&result.stdout);
+    assert!(result.status.success(), "{words:?}: {}", String::from_utf8_lossy(&result.stderr));
     let known: BTreeSet<&str> = help.split(|c: char| !(c.is_ascii_alphanumeric() || c == '-')).collect();
     for flag in rest.iter().filter(is_flag) {
         let name = flag.split('=').next().unwrap_or_default();
@@ -26,12 +26,12 @@ pub(crate) fn check_command(words: &[&str]) {
     }
 }
 
-/// Every command of the program that stands in a text of shell lines: from `leasehold` to what ends a command.
+/// Extracts the `leasehold` commands from shell text, each up to the first operator or comment.
 pub(crate) fn commands(text: &str) -> Vec<Vec<&str>> {
     let lines = text.lines().map(|line| line.trim_start_matches("sudo ").trim());
-    let begun = lines.filter_map(|line| line.strip_prefix("leasehold "));
+    let invocations = lines.filter_map(|line| line.strip_prefix("leasehold "));
     let ends = |word: &&str| ["#", "|", ";", "&&", ">", "<", "\\"].contains(word);
-    begun
+    invocations
         .map(|rest| {
             let words = rest.split_whitespace().take_while(|word| !ends(word));
             ["leasehold"].into_iter().chain(words).collect()
@@ -43,13 +43,13 @@ fn run(arguments: &[&str]) -> Output {
     Command::new(leasehold()).args(arguments).output().expect("leasehold can be started")
 }
 
-fn checked(kind: &str, text: &str) -> Value {
+fn validate_config(kind: &str, text: &str) -> Value {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let config = folder.path().join("config.yaml");
     fs::write(&config, text).expect("the temporary folder can be written to");
-    let said = run(&[kind, "--check-config", "--config", &config.display().to_string()]);
-    assert!(said.status.success(), "{}\n{text}", String::from_utf8_lossy(&said.stderr));
-    let read: Option<Value> = serde_saphyr::from_str(text).expect("it was read before");
+    let result = run(&[kind, "--check-config", "--config", &config.display().to_string()]);
+    assert!(result.status.success(), "{}\n{text}", String::from_utf8_lossy(&result.stderr));
+    let read: Option<Value> = serde_saphyr::from_str(text).expect("the configuration is YAML");
     let mut value = read.filter(Value::is_object).unwrap_or_else(|| serde_json::json!({}));
     let defaults = String::from_utf8(run(&[kind, "--print-default-config"]).stdout).expect("it is text");
     let defaults: Value = serde_saphyr::from_str(&defaults).expect("the default is YAML");
@@ -60,17 +60,16 @@ fn checked(kind: &str, text: &str) -> Value {
     value
 }
 
-/// A node's configuration, which the program takes, with the defaults of what it leaves out.
+/// Validates a node configuration, and fills in defaults for missing top-level fields.
 pub(crate) fn check_node_config(text: &str) -> Value {
-    checked("node", text)
+    validate_config("node", text)
 }
 
-/// An edge's.
+/// Like [`check_node_config`], for a sidecar.
 pub(crate) fn edge_config(text: &str) -> Value {
-    checked("edge", text)
+    validate_config("edge", text)
 }
 
-/// A number of seconds in a configuration.
 pub(crate) fn seconds(config: &Value, field: &str) -> u64 {
     config[field].as_u64().unwrap_or_else(|| panic!("no {field} in {config}"))
 }
@@ -87,13 +86,11 @@ pub(crate) fn documents(file: &str) -> Vec<Value> {
     serde_saphyr::from_multiple(&example(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
 }
 
-/// A list in a document.
 pub(crate) fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     let found = value.pointer(pointer).and_then(Value::as_array);
     found.map(Vec::as_slice).unwrap_or_else(|| panic!("no list at {pointer} in {value}"))
 }
 
-/// The texts of a list.
 pub(crate) fn texts<'a>(value: &'a Value, pointer: &str) -> Vec<&'a str> {
     list(value, pointer).iter().map(|text| text.as_str().expect("a text")).collect()
 }

@@ -1,8 +1,8 @@
-//! Which metrics, labels and values a PromQL expression names. It knows no more of the language than that.
+//! Extracts metric selectors from PromQL expressions. This is not a full parser.
 
 use leasehold_tests::metrics::Page;
 
-/// A metric in an expression, with what its braces select by.
+/// A metric name and its label matchers.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Selector {
     pub(crate) metric: String,
@@ -10,10 +10,9 @@ pub(crate) struct Selector {
     pub(crate) matchers: Vec<(String, String, String)>,
 }
 
-/// What Prometheus itself makes of every scrape.
-const OF_EVERY_SCRAPE: [&str; 2] = ["instance", "job"];
+/// Labels that Prometheus adds to every scraped sample.
+const TARGET_LABELS: [&str; 2] = ["instance", "job"];
 
-/// The metrics of an expression.
 pub(crate) fn selectors(expression: &str) -> Vec<Selector> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
     let mut found = Vec::new();
@@ -48,7 +47,7 @@ fn matchers(inside: &str) -> Vec<(String, String, String)> {
     inside.split(',').filter(|text| !text.trim().is_empty()).map(one).collect()
 }
 
-/// What an expression names that no process shows.
+/// One error message for each metric or label in `expression` that `page` lacks.
 pub(crate) fn unknown(expression: &str, page: &Page) -> Vec<String> {
     let found = selectors(expression);
     if found.is_empty() {
@@ -57,11 +56,11 @@ pub(crate) fn unknown(expression: &str, page: &Page) -> Vec<String> {
     let mut unknown = Vec::new();
     for Selector { metric, matchers } in found.into_iter().filter(|found| found.metric != "up") {
         if page.samples(&metric).next().is_none() {
-            unknown.push(format!("no process shows {metric}"));
+            unknown.push(format!("no process exports {metric}"));
             continue;
         }
         for (label, operator, value) in matchers {
-            if OF_EVERY_SCRAPE.contains(&&*label) {
+            if TARGET_LABELS.contains(&&*label) {
                 continue;
             }
             let has = |value: Option<&str>| {
@@ -70,10 +69,10 @@ pub(crate) fn unknown(expression: &str, page: &Page) -> Vec<String> {
                     None => sample.label(&label).is_some(),
                 })
             };
-            // A variable of a dashboard stands for any of them.
+            // A dashboard variable matches any value.
             let wanted = (operator == "=" && !value.starts_with('$')).then_some(&*value);
             if !has(wanted) {
-                unknown.push(format!("no line of {metric} has {label}{operator}\"{value}\""));
+                unknown.push(format!("no sample of {metric} has {label}{operator}\"{value}\""));
             }
         }
     }
@@ -81,7 +80,7 @@ pub(crate) fn unknown(expression: &str, page: &Page) -> Vec<String> {
 }
 
 #[test]
-fn metrics_and_what_they_are_selected_by_are_found_in_an_expression() {
+fn selectors_are_extracted_with_their_matchers() {
     let found = selectors(
         "sum by (domain) (rate(leasehold_a_total{decision=\"over_limit\", job=~\"x.*\"}[5m])) / process_b > 0.1 and up == 0",
     );

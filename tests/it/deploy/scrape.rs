@@ -1,4 +1,4 @@
-//! Everything that a real node, a real cluster's nodes and a real edge show on their metrics pages.
+//! Scrapes the metrics of a real cluster, a sidecar and a node with TLS.
 
 use std::fs;
 use std::process::Command;
@@ -12,7 +12,7 @@ use leasehold_tests::{Deadline, Http, Process, TestEdge, own_port};
 
 use crate::clients::check;
 
-/// In every value that is asked about.
+/// Part of every user name, so that tests can detect keys in metrics.
 pub(crate) const SECRET: &str = "alice-and-her-key";
 
 const RULES: &str = "
@@ -22,7 +22,7 @@ limits:
   - { name: fair-use, per: [user], limit: 1000/min }
 ";
 
-/// Pages of processes that have been asked something.
+/// The metrics after some checks were served.
 pub(crate) struct Scrape {
     pub(crate) node: Page,
     pub(crate) edge: Page,
@@ -42,16 +42,16 @@ impl Scrape {
             }
             listener.post("/v1/check", &check("unknown", &[("user", SECRET)])).await;
         }
-        // Nodes compare their clocks now and then.
-        let mut node = shows(&cluster.admin_http(0), "leasehold_clock_offset_seconds").await;
-        for place in 1..3 {
-            node.merge(page(&cluster.admin_http(place)).await);
+        // This metric appears after the first periodic clock comparison.
+        let mut node = wait_for_metric(&cluster.admin_http(0), "leasehold_clock_offset_seconds").await;
+        for index in 1..3 {
+            node.merge(page(&cluster.admin_http(index)).await);
         }
-        node.merge(certified().await);
+        node.merge(tls_node_page().await);
         Self { node, edge: page(&edge.admin_http()).await }
     }
 
-    /// Both.
+    /// The node and sidecar metrics, merged.
     pub(crate) fn all(self) -> Page {
         let Self { node: mut all, edge } = self;
         all.merge(edge);
@@ -59,14 +59,14 @@ impl Scrape {
     }
 }
 
-/// The page of a node that has certificates, and shows none to whoever looks at its page.
-async fn certified() -> Page {
+/// The metrics of a node with certificates, scraped over a plaintext listener.
+async fn tls_node_page() -> Page {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let certs = folder.path().join("certs").display().to_string();
-    for made in [&["init", "--cluster", "test"][..], &["issue", "node", "n"]] {
+    for arguments in [&["init", "--cluster", "test"][..], &["issue", "node", "n"]] {
         let mut command = Command::new(leasehold());
-        let said = command.arg("certs").args(made).args(["--dir", &certs]).output();
-        assert!(said.expect("leasehold can be started").status.success(), "{made:?}");
+        let result = command.arg("certs").args(arguments).args(["--dir", &certs]).output();
+        assert!(result.expect("leasehold can be started").status.success(), "{arguments:?}");
     }
     let (clients, admin, config) = (own_port(), own_port(), folder.path().join("node.yaml"));
     let text = format!(
@@ -77,18 +77,18 @@ async fn certified() -> Page {
     let mut node = Process::spawn("node", Command::new(leasehold()).args(["node", "--config"]).arg(config));
     node.wait_for_port(admin, Duration::from_secs(30));
     // Its listeners open before its certificates' expiry is known.
-    shows(&Http::new(admin), "leasehold_certificate_expiry_timestamp_seconds").await
+    wait_for_metric(&Http::new(admin), "leasehold_certificate_expiry_timestamp_seconds").await
 }
 
-/// A page, as soon as it has a number of that name.
-async fn shows(admin: &Http, name: &str) -> Page {
+/// Scrapes until the page has a sample called `name`.
+async fn wait_for_metric(admin: &Http, name: &str) -> Page {
     let deadline = Deadline::after(Duration::from_secs(30));
     loop {
         let page = page(admin).await;
         if page.samples(name).next().is_some() {
             return page;
         }
-        assert!(!deadline.passed(), "{name} stays without a number");
+        assert!(!deadline.passed(), "{name} has no sample");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

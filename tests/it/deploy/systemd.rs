@@ -1,4 +1,4 @@
-//! Units of systemd: what they run exists, and the program speaks as `Type=notify` and a watchdog want it.
+//! The systemd units are valid, and the binary supports `Type=notify` and the watchdog.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +15,7 @@ use super::program::{check_command, check_node_config, edge_config, seconds};
 
 const UNITS: [&str; 2] = ["leasehold.service", "leasehold-edge.service"];
 
-/// The settings of a unit, by section and name; of those that stand there twice, both.
+/// A unit's settings by section and name. A repeated setting keeps all its values.
 fn settings(unit: &str) -> BTreeMap<(String, String), Vec<String>> {
     let mut section = String::new();
     let mut settings: BTreeMap<_, Vec<String>> = BTreeMap::new();
@@ -29,37 +29,37 @@ fn settings(unit: &str) -> BTreeMap<(String, String), Vec<String>> {
     settings
 }
 
-fn of_service(unit: &str, name: &str) -> String {
+fn service_setting(unit: &str, name: &str) -> String {
     let found = settings(unit).remove(&("Service".to_owned(), name.to_owned()));
-    found.unwrap_or_else(|| panic!("{unit} says nothing of {name}")).join(" ")
+    found.unwrap_or_else(|| panic!("{unit} does not set {name}")).join(" ")
 }
 
 #[test]
-fn units_run_what_there_is_with_configurations_that_are_good() {
+fn units_have_valid_commands_directories_and_stop_timeouts() {
     for unit in UNITS {
-        let run = of_service(unit, "ExecStart");
+        let run = service_setting(unit, "ExecStart");
         let words: Vec<&str> = run.split(' ').collect();
         assert_eq!(words[0], "/usr/local/bin/leasehold");
         check_command(&["leasehold"].iter().chain(&words[1..]).copied().collect::<Vec<_>>());
-        assert_eq!(of_service(unit, "Type"), "notify");
-        assert_ne!(of_service(unit, "User"), "root");
+        assert_eq!(service_setting(unit, "Type"), "notify");
+        assert_ne!(service_setting(unit, "User"), "root");
         let config = words.last().expect("a path").trim_start_matches("/etc/leasehold/").to_owned();
         assert!(["node.yaml", "edge.yaml"].contains(&&*config), "{config}");
     }
     let node = check_node_config(&example("cluster/node.yaml"));
-    let keeps = format!("/var/lib/{}", of_service(UNITS[0], "StateDirectory"));
-    assert_eq!(node["cluster"]["data"], *keeps);
-    let drains = seconds(&node, "drain_seconds");
-    assert!(of_service(UNITS[0], "TimeoutStopSec").parse::<u64>().expect("seconds") > drains + 4);
+    let state_directory = format!("/var/lib/{}", service_setting(UNITS[0], "StateDirectory"));
+    assert_eq!(node["cluster"]["data"], *state_directory);
+    let drain_seconds = seconds(&node, "drain_seconds");
+    assert!(service_setting(UNITS[0], "TimeoutStopSec").parse::<u64>().expect("seconds") > drain_seconds + 4);
     let edge = edge_config(&example("edge/edge.yaml"));
-    let runs = format!("/run/{}/", of_service(UNITS[1], "RuntimeDirectory"));
-    assert!(edge["clients"]["unix"].as_str().expect("a socket").starts_with(&runs));
-    let drains = seconds(&edge, "drain_seconds");
-    assert!(of_service(UNITS[1], "TimeoutStopSec").parse::<u64>().expect("seconds") > drains + 2);
+    let runtime_directory = format!("/run/{}/", service_setting(UNITS[1], "RuntimeDirectory"));
+    assert!(edge["clients"]["unix"].as_str().expect("a socket").starts_with(&runtime_directory));
+    let drain_seconds = seconds(&edge, "drain_seconds");
+    assert!(service_setting(UNITS[1], "TimeoutStopSec").parse::<u64>().expect("seconds") > drain_seconds + 2);
 }
 
 #[test]
-fn systemds_own_tool_takes_the_units_and_finds_little_to_worry_about() {
+fn units_pass_systemd_analyze_verify_and_security() {
     let Some(tool) = require("systemd-analyze") else { return };
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     for unit in UNITS {
@@ -67,24 +67,23 @@ fn systemds_own_tool_takes_the_units_and_finds_little_to_worry_about() {
         let program = leasehold().display().to_string();
         let text = replaced(&example(&format!("systemd/{unit}")), "/usr/local/bin/leasehold", &program);
         fs::write(&path, text).expect("the temporary folder can be written to");
-        let said = Command::new(&tool).arg("verify").arg(&path).output().expect("it can be started");
-        let errors = String::from_utf8_lossy(&said.stderr);
-        assert!(said.status.success() && errors.trim().is_empty(), "{unit}: {errors}");
+        let result = Command::new(&tool).arg("verify").arg(&path).output().expect("it can be started");
+        let errors = String::from_utf8_lossy(&result.stderr);
+        assert!(result.status.success() && errors.trim().is_empty(), "{unit}: {errors}");
         let exposure = ["security", "--offline=true", "--threshold=20"];
-        let said = Command::new(&tool).args(exposure).arg(&path).output().expect("it can be started");
-        assert!(said.status.success(), "{unit}: {}", String::from_utf8_lossy(&said.stdout));
+        let result = Command::new(&tool).args(exposure).arg(&path).output().expect("it can be started");
+        assert!(result.status.success(), "{unit}: {}", String::from_utf8_lossy(&result.stdout));
     }
 }
 
-/// What a manager hears next.
-fn heard(socket: &UnixDatagram) -> String {
+fn next_notification(socket: &UnixDatagram) -> String {
     let mut bytes = [0; 512];
-    let length = socket.recv(&mut bytes).expect("the manager is told something in time");
+    let length = socket.recv(&mut bytes).expect("a notification arrives in time");
     String::from_utf8_lossy(&bytes[..length]).into_owned()
 }
 
 #[test]
-fn the_program_tells_its_manager_when_it_serves_that_it_lives_and_when_it_stops() {
+fn the_binary_sends_ready_watchdog_and_stopping_notifications() {
     for kind in ["node", "edge"] {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let (path, config) = (folder.path().join("notify"), folder.path().join("config.yaml"));
@@ -97,14 +96,15 @@ fn the_program_tells_its_manager_when_it_serves_that_it_lives_and_when_it_stops(
         command.args([kind, "--config"]).arg(&config);
         command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "600000");
         let mut process = Process::spawn(kind, &mut command);
-        assert!(heard(&manager).starts_with("READY=1"), "{kind}");
+        assert!(next_notification(&manager).starts_with("READY=1"), "{kind}");
         process.wait_for_port(clients, Duration::from_secs(5));
         for _ in 0..3 {
-            assert_eq!(heard(&manager), "WATCHDOG=1", "{kind}");
+            assert_eq!(next_notification(&manager), "WATCHDOG=1", "{kind}");
         }
         process.signal(Signal::TERM);
-        let stopping = std::iter::repeat_with(|| heard(&manager)).find(|said| said != "WATCHDOG=1");
-        assert!(stopping.is_some_and(|said| said.starts_with("STOPPING=1")), "{kind}");
+        let stopping =
+            std::iter::repeat_with(|| next_notification(&manager)).find(|message| message != "WATCHDOG=1");
+        assert!(stopping.is_some_and(|message| message.starts_with("STOPPING=1")), "{kind}");
         assert!(process.wait(Duration::from_secs(20)).success(), "{kind}: {}", process.printed());
     }
 }

@@ -1,4 +1,4 @@
-//! The files of `deploy/edge` that no test runs: they can be read, and the configurations in them are good.
+//! Static checks of the files in `deploy/edge` that no test runs.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -7,8 +7,7 @@ use leasehold_tests::binary::leasehold;
 use leasehold_tests::example::example;
 use serde_json::Value;
 
-/// What the program says of a configuration.
-fn checked(text: &str) -> Output {
+fn check_config(text: &str) -> Output {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let config = folder.path().join("edge.yaml");
     fs::write(&config, text).expect("the temporary folder can be written to");
@@ -24,27 +23,27 @@ fn documents(file: &str) -> Vec<Value> {
 }
 
 #[test]
-fn the_sidecars_configurations_are_good() {
-    let of_pod = documents("edge/kubernetes.yaml")
+fn the_sidecar_configurations_are_valid() {
+    let pod_config = documents("edge/kubernetes.yaml")
         .iter()
         .find_map(|document| document["data"]["edge.yaml"].as_str().map(str::to_owned))
         .expect("the manifest holds a configuration");
-    for text in [example("edge/edge.yaml"), of_pod] {
-        let said = checked(&text);
-        assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
+    for text in [example("edge/edge.yaml"), pod_config] {
+        let result = check_config(&text);
+        assert!(result.status.success(), "{}", String::from_utf8_lossy(&result.stderr));
     }
-    assert_eq!(checked("upstreams: []\n").status.code(), Some(2));
+    assert_eq!(check_config("upstreams: []\n").status.code(), Some(2));
 }
 
 #[test]
-fn the_manifests_mount_what_the_configurations_name() {
+fn the_manifests_mount_the_socket_directory() {
     let pod = documents("edge/kubernetes.yaml")
         .into_iter()
         .find(|document| document["kind"] == "Deployment")
         .expect("the manifest holds a deployment");
     let pod = &pod["spec"]["template"]["spec"];
     let edge = &pod["initContainers"][0];
-    assert_eq!(edge["restartPolicy"], "Always", "a sidecar ends after what it serves");
+    assert_eq!(edge["restartPolicy"], "Always", "the sidecar must outlive the main container");
     let mounts = |container: &Value| container["volumeMounts"].to_string().contains("/run/leasehold");
     assert!(mounts(edge) && mounts(&pod["containers"][0]), "{pod}");
 
@@ -59,9 +58,9 @@ fn the_manifests_mount_what_the_configurations_name() {
 #[test]
 fn every_shipped_sidecar_caches_its_rules_where_a_restart_keeps_them() {
     let pod = documents("edge/kubernetes.yaml");
-    let of_pod =
+    let pod_config =
         serde_saphyr::from_str(pod[0]["data"]["edge.yaml"].as_str().expect("a configuration")).unwrap();
-    for config in [documents("edge/edge.yaml").remove(0), of_pod] {
+    for config in [documents("edge/edge.yaml").remove(0), pod_config] {
         assert_eq!(config["rules"]["cache"], "/var/lib/leasehold/rules.cache");
     }
     let mounts = &pod[1]["spec"]["template"]["spec"]["initContainers"][0]["volumeMounts"];
@@ -86,10 +85,10 @@ fn probes_check_the_sidecar_and_not_the_cluster() {
 }
 
 #[test]
-fn what_pods_mount_as_a_secret_can_be_read_by_the_images_user() {
+fn mounted_secrets_are_readable_by_the_image_user() {
     let dockerfile = example("Dockerfile");
     let user = dockerfile.lines().find_map(|line| line.strip_prefix("USER ")).expect("the image has a user");
-    let (_, group) = user.split_once(':').expect("and a group");
+    let (_, group) = user.split_once(':').expect("USER names a group");
     for file in ["edge/kubernetes.yaml", "kubernetes/statefulset.yaml"] {
         let pods: Vec<Value> = documents(file)
             .iter()
@@ -103,10 +102,10 @@ fn what_pods_mount_as_a_secret_can_be_read_by_the_images_user() {
                 assert_eq!(
                     pod["securityContext"]["fsGroup"].to_string(),
                     group,
-                    "{file}: {volume} is root's"
+                    "{file}: {volume} is readable only by root"
                 );
             }
         }
-        assert!(secrets > 0, "{file} mounts none");
+        assert!(secrets > 0, "{file} mounts no secret");
     }
 }

@@ -12,11 +12,11 @@ use leasehold_wire::proto::leasehold::v1::{self, limiter_client::LimiterClient};
 use rustix::process::Signal;
 use tonic::transport::Endpoint;
 
-use super::{STOPPED_WITHIN, THREE};
+use super::{STOPPED_WITHIN, THREE_PER_YEAR};
 
-/// The status that `GET path` over the socket is answered with.
+/// Returns the status line of `GET path`.
 fn get(socket: &Path, path: &str) -> String {
-    let mut stream = UnixStream::connect(socket).expect("somebody listens");
+    let mut stream = UnixStream::connect(socket).expect("the sidecar listens");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout can be set");
     write!(stream, "GET {path} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").expect("written");
     let mut answer = String::new();
@@ -25,8 +25,8 @@ fn get(socket: &Path, path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_socket_file_serves_http_and_grpc_and_goes_with_the_edge() {
-    let node = TestNode::start(THREE);
+async fn a_unix_socket_serves_http_and_grpc_and_is_removed_on_shutdown() {
+    let node = TestNode::start(THREE_PER_YEAR);
     let mut edge = TestEdge::start(node.clients);
     let mode = fs::metadata(&edge.socket).expect("the socket is there").permissions().mode() & 0o777;
     assert_eq!(mode, 0o660);
@@ -43,11 +43,11 @@ async fn a_socket_file_serves_http_and_grpc_and_goes_with_the_edge() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_socket_is_taken_over_from_the_dead_only() {
-    let node = TestNode::start(THREE);
+async fn only_a_stale_socket_file_is_replaced() {
+    let node = TestNode::start(THREE_PER_YEAR);
     let mut edge = TestEdge::start(node.clients);
     let config = edge.config();
-    // The ports are taken as well, and other processes' sockets are looked at after them: give the second its own.
+    // Ports are bound before the socket, so the second sidecar needs its own to reach the socket conflict.
     let text = fs::read_to_string(&config).expect("the configuration is there");
     let other = config.with_file_name("other.yaml");
     let ports = text
@@ -60,7 +60,7 @@ async fn a_socket_is_taken_over_from_the_dead_only() {
     assert!(second.printed().contains("another process listens on it"), "{}", second.printed());
 
     edge.process.kill();
-    assert!(edge.socket.exists(), "who is killed can't remove its socket");
+    assert!(edge.socket.exists(), "SIGKILL leaves the socket file behind");
     let mut third = TestEdge::spawn(&other);
     third.wait_for_text("serving", Duration::from_secs(20));
     assert_eq!(get(&edge.socket, "/livez"), "HTTP/1.1 200 OK");

@@ -1,4 +1,4 @@
-//! Some sidecars in front of some nodes, which can be killed, stopped and cut off from all nodes.
+//! A set of sidecars that a test can kill, pause and partition from the nodes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,81 +7,78 @@ use leasehold_tests::load::Servers;
 use leasehold_tests::{Deadline, Http, Links, TestEdge, own_port};
 use rustix::process::Signal;
 
-/// An edge that has all its nodes knows so within this.
+/// The timeout for a sidecar to reconnect after a partition heals.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(20);
 
-/// What isn't used goes back after two seconds: late enough that a busy machine can cut a sidecar off that holds some.
+/// Keeps idle leases for two seconds, so that even on a busy machine a partition can start before they are returned.
 const CONFIG: &str = "wallet: { idle_ms: 2000 }";
 
-/// See the module. A sidecar is known by its place, which another takes when it was killed.
+/// Sidecars are addressed by index. A replacement takes the index of the killed sidecar.
 #[derive(Debug)]
 pub(super) struct Fleet {
     edges: Vec<TestEdge>,
     servers: Servers,
     links: Links,
-    /// Where edges reach the nodes: through links.
+    /// The nodes' proxied addresses.
     nodes: Vec<SocketAddr>,
-    /// Of those that were killed.
+    /// The owner calls of sidecars that have been killed.
     hops_before: u64,
 }
 
 impl Fleet {
-    /// Starts sidecars that know all these nodes.
     pub(super) async fn start(nodes: &[SocketAddr], count: usize) -> Self {
         let mut links = Links::new();
-        let mut through = Vec::new();
+        let mut proxied = Vec::new();
         for node in nodes {
-            through.push(links.add(*node).await);
+            proxied.push(links.add(*node).await);
         }
         let mut edges = Vec::new();
         for _ in 0..count {
-            // Nobody calls an edge through a link.
+            // This link only gives the sidecar an index for partitions. Its address is unused.
             links.add(own_port()).await;
-            edges.push(launch(&links, through.len() + edges.len(), &through));
+            edges.push(launch(&links, proxied.len() + edges.len(), &proxied));
         }
         for edge in &mut edges {
             tokio::task::block_in_place(|| edge.wait_until_ready());
         }
         let servers = Servers::from(addresses(&edges));
-        Self { edges, servers, links, nodes: through, hops_before: 0 }
+        Self { edges, servers, links, nodes: proxied, hops_before: 0 }
     }
 
     pub(super) fn servers(&self) -> Servers {
         self.servers.clone()
     }
 
-    /// Kills a sidecar with all that it holds, and starts another.
-    pub(super) async fn replace(&mut self, place: usize) {
-        self.hops_before += hops(&self.edges[place]).await;
-        self.edges[place].process.kill();
-        self.edges[place] = launch(&self.links, self.nodes.len() + place, &self.nodes);
-        tokio::task::block_in_place(|| self.edges[place].wait_until_ready());
+    /// Kills a sidecar, which loses its leases, and starts a replacement.
+    pub(super) async fn replace(&mut self, index: usize) {
+        self.hops_before += hops(&self.edges[index]).await;
+        self.edges[index].process.kill();
+        self.edges[index] = launch(&self.links, self.nodes.len() + index, &self.nodes);
+        tokio::task::block_in_place(|| self.edges[index].wait_until_ready());
         self.servers.set(addresses(&self.edges));
     }
 
-    /// Stops a sidecar in the middle of whatever it does.
-    pub(super) fn pause(&self, place: usize) {
-        self.edges[place].process.pause();
+    pub(super) fn pause(&self, index: usize) {
+        self.edges[index].process.pause();
     }
 
-    /// Lets it go on.
-    pub(super) fn resume(&self, place: usize) {
-        self.edges[place].process.signal(Signal::CONT);
+    pub(super) fn resume(&self, index: usize) {
+        self.edges[index].process.signal(Signal::CONT);
     }
 
-    /// Cuts a sidecar off from all nodes. What was under way is lost.
-    pub(super) fn cut_off(&self, place: usize) {
-        self.links.isolate(&[self.nodes.len() + place]);
+    /// Partitions a sidecar from all nodes, and drops the data in flight.
+    pub(super) fn cut_off(&self, index: usize) {
+        self.links.isolate(&[self.nodes.len() + index]);
         self.links.drop_cut();
     }
 
-    /// Lets everybody reach everybody, after what waited in the cut was lost.
+    /// Ends all partitions, and drops the data that they held back.
     pub(super) fn heal(&self) {
         self.links.drop_cut();
         self.links.heal();
     }
 
-    /// Asks of owners by all sidecars that there were.
+    /// The total calls to owners, including those of killed sidecars.
     pub(super) async fn hops(&self) -> u64 {
         let mut sum = self.hops_before;
         for edge in &self.edges {
@@ -90,31 +87,30 @@ impl Fleet {
         sum
     }
 
-    /// A client of a sidecar.
-    pub(super) fn http(&self, place: usize) -> Http {
-        self.edges[place].http()
+    pub(super) fn http(&self, index: usize) -> Http {
+        self.edges[index].http()
     }
 
-    /// Units that a sidecar handed back so far, whether its owners heard of it or not.
-    pub(super) async fn handed_back(&self, place: usize) -> u64 {
-        self.edges[place].admin_http().get("/metrics").await.metric("leasehold_wallet_returned_units_total")
+    /// The tokens that a sidecar has returned, whether or not the owner received them.
+    pub(super) async fn returned_tokens(&self, index: usize) -> u64 {
+        self.edges[index].admin_http().get("/metrics").await.metric("leasehold_wallet_returned_units_total")
     }
 
-    /// Why a sidecar doesn't ask owners, if it doesn't.
-    pub(super) async fn degraded(&self, place: usize) -> Option<String> {
-        let status = self.edges[place].admin_http().get("/v1/status").await.json();
+    /// The reason why a sidecar is degraded, if it is.
+    pub(super) async fn degraded(&self, index: usize) -> Option<String> {
+        let status = self.edges[index].admin_http().get("/v1/status").await.json();
         status["degraded"].as_str().map(str::to_owned)
     }
 
-    /// Waits until every sidecar asks owners. Returns how long that took.
+    /// Returns how long the recovery took.
     ///
     /// # Panics
-    /// When one doesn't in time.
+    /// On timeout.
     pub(super) async fn wait_until_none_is_degraded(&self) -> Duration {
         let deadline = Deadline::after(RECOVERED_WITHIN);
-        for place in 0..self.edges.len() {
-            while let Some(why) = self.degraded(place).await {
-                assert!(!deadline.passed(), "sidecar {place} is still degraded: {why}");
+        for index in 0..self.edges.len() {
+            while let Some(why) = self.degraded(index).await {
+                assert!(!deadline.passed(), "sidecar {index} is still degraded: {why}");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }

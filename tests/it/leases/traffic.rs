@@ -1,22 +1,22 @@
-//! Checks through sidecars, each sent once and under no id, so that leases may decide it: as a load, singly and in batches.
+//! Loads, single checks and batches for sidecars. They carry no request ids, so that leases can decide them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use leasehold_tests::load::{Answer, Fate, Recorded, Servers};
+use leasehold_tests::load::{Answer, Outcome, Recorded, Servers};
 use leasehold_tests::{Deadline, Http, Load, Reply, Timeline};
 use serde_json::{Value, json};
 
-/// A sidecar that is stopped answers when it goes on; who waits longer has given it up.
+/// Long enough for a paused sidecar to resume and respond.
 const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 
-/// Counters of one message of a walk, and the time between two messages: ten thousand take some ten seconds.
-const WALKED_AT_ONCE: usize = 100;
-const BETWEEN_WALKS: Duration = Duration::from_millis(100);
+/// With `BATCH_INTERVAL`, this covers 10,000 keys in about ten seconds.
+const BATCH_SIZE: usize = 100;
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A load on so many counters that runs until its test stops it, with `pause_ms` between two checks of a worker.
+/// A skewed load over `values` keys that runs until it is stopped. Each worker waits `pause_ms` between checks.
 pub(super) fn load(attribute: &str, values: usize, workers: usize, pause_ms: u64) -> Load {
     Load {
         values: (0..values).map(name).collect(),
@@ -29,52 +29,50 @@ pub(super) fn load(attribute: &str, values: usize, workers: usize, pause_ms: u64
     }
 }
 
-/// Asks for one unit of each of so many counters, many in a message, through one sidecar after the other. One that nobody
-/// decided about is asked for again.
+/// Checks each of `values` keys once, in batches that rotate through the sidecars. Undecided checks are sent again.
 ///
 /// # Panics
-/// When none is decided about for as long as `within`.
-pub(super) async fn walk(
+/// If no check is decided for `within`.
+pub(super) async fn check_every_key(
     sidecars: Servers,
     clock: Timeline,
     (attribute, values): (&'static str, usize),
     within: Duration,
 ) -> Vec<Recorded> {
-    let (mut sent, mut left) = (Vec::new(), (0..values).collect::<VecDeque<_>>());
-    let (mut turn, mut next) = (0, Deadline::after(within));
-    while !left.is_empty() {
-        assert!(!next.passed(), "{} of {values} counters weren't decided about", left.len());
-        let message: Vec<usize> = left.drain(..left.len().min(WALKED_AT_ONCE)).collect();
+    let (mut sent, mut pending) = (Vec::new(), (0..values).collect::<VecDeque<_>>());
+    let (mut turn, mut deadline) = (0, Deadline::after(within));
+    while !pending.is_empty() {
+        assert!(!deadline.passed(), "{} of {values} counters are still undecided", pending.len());
+        let batch: Vec<usize> = pending.drain(..pending.len().min(BATCH_SIZE)).collect();
         let invoked_ns = clock.now_ns();
-        let answers = ask_all(&Http::new(sidecars.get(turn)), attribute, &message).await;
-        for (value, answer) in message.into_iter().zip(answers) {
+        let answers = send_batch(&Http::new(sidecars.get(turn)), attribute, &batch).await;
+        for (value, answer) in batch.into_iter().zip(answers) {
             let one = Recorded::of(value, invoked_ns..clock.now_ns(), answer);
             sent.push(one);
-            if one.fate == Fate::Unknown {
-                left.push_back(value);
+            if one.outcome == Outcome::Unknown {
+                pending.push_back(value);
             } else {
-                next = Deadline::after(within);
+                deadline = Deadline::after(within);
             }
         }
         turn += 1;
-        tokio::time::sleep(BETWEEN_WALKS).await;
+        tokio::time::sleep(BATCH_INTERVAL).await;
     }
     sent
 }
 
-/// One check of one unit.
+/// Sends one check of cost 1.
 ///
 /// # Panics
 /// When it fails open.
-pub(super) async fn ask(http: &Http, attribute: &str, value: usize) -> Answer {
+pub(super) async fn send_check(http: &Http, attribute: &str, value: usize) -> Answer {
     let Some(reply) = post(http, &check(attribute, value)).await else { return Answer::Failed };
     let answer = Answer::of_http(reply.status.as_u16(), || reply.json());
     assert_ne!(answer, Answer::FailedOpen, "{}", reply.text());
     answer
 }
 
-/// Checks of one unit each, in one message.
-async fn ask_all(http: &Http, attribute: &str, values: &[usize]) -> Vec<Answer> {
+async fn send_batch(http: &Http, attribute: &str, values: &[usize]) -> Vec<Answer> {
     let checks: Vec<Value> = values.iter().map(|&value| check(attribute, value)).collect();
     match post(http, &json!({ "checks": checks })).await {
         Some(reply) if reply.status == 200 => {
@@ -100,7 +98,7 @@ fn check(attribute: &str, value: usize) -> Value {
     crate::clients::check("shop", &[(attribute, &name(value))])
 }
 
-/// The answer; `None` when none came in time.
+/// Returns `None` on a timeout or a connection error.
 async fn post(http: &Http, body: &Value) -> Option<Reply> {
     let json = [("content-type", "application/json")];
     let answer = http.try_send(Method::POST, "/v1/check", &json, Bytes::from(body.to_string()));

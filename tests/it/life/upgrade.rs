@@ -9,7 +9,7 @@ use leasehold_tests::{Deadline, TestCluster, TestEdge, Timeline};
 use serde_json::json;
 
 use super::rolling::{assert_none_failed, roll};
-use super::{MOVED_WITHIN, QUOTA, RULES, done, quota_load, remaining};
+use super::{MOVED_WITHIN, QUOTA, RULES, expect_success, quota_load, remaining};
 
 /// Checks in a row on one key: enough for a sidecar to take a lease.
 const BURST: u64 = 200;
@@ -64,7 +64,7 @@ async fn a_cluster_of_an_older_build_is_upgraded_under_load_and_no_check_fails()
     }
     let raisable = |status: &Status| Some(status.feature_level_max > status.feature_level);
     if cluster.wait_for("the feature level is known", MOVED_WITHIN, raisable).await {
-        println!("{}", done(&cluster.run_cli(0, &["feature-level", "raise"])));
+        println!("{}", expect_success(&cluster.run_cli(0, &["feature-level", "raise"])));
     }
     spent += spend(&old_edge).await + spend(&new_edge).await;
     let charged = QUOTA - remaining(&cluster, 0, "held", "a").await;

@@ -1,4 +1,4 @@
-//! What a cluster warns of before it hurts.
+//! Warnings about low disk space, clock skew, lost quorum and plaintext peer traffic.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use leasehold_tests::faketime::Clocks;
 use leasehold_tests::{Deadline, require};
 
-use super::{RULES, done, reported, three};
+use super::{RULES, admin_json, expect_success, start_three_nodes};
 
-/// Nodes look every ten seconds.
+/// Nodes evaluate warnings every ten seconds.
 const WARNED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Waits until some node warns of something in such words; in whose.
+/// Waits for a warning that contains `words`, and returns it.
 async fn wait_for_warning(cluster: &TestCluster, words: &str) -> String {
     let warned = |status: &Status| {
         let mut warnings = status.members.iter().flat_map(|member| &member.warnings);
@@ -21,7 +21,7 @@ async fn wait_for_warning(cluster: &TestCluster, words: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn little_room_on_the_disk_is_told_before_it_is_full() {
+async fn low_disk_space_raises_a_warning() {
     let cluster_config = "  disk_free_min_mib: 16777216".to_owned();
     let plan = Plan { founders: 1, replicas: 1, cluster_config, ..Plan::of_three(RULES) };
     let cluster = TestCluster::start(plan).await;
@@ -31,15 +31,15 @@ async fn little_room_on_the_disk_is_told_before_it_is_full() {
     for line in ["leasehold_disk_low 1\n", "leasehold_data_free_bytes ", "leasehold_clocks_apart 0\n"] {
         assert!(metrics.contains(line), "{line:?} in\n{metrics}");
     }
-    let events = reported(&cluster, 0, "/v1/events").await.to_string();
+    let events = admin_json(&cluster, 0, "/v1/events").await.to_string();
     assert!(events.contains("disk_low"), "{events}");
-    // Right after the start it may say besides that shards have no leader yet.
-    let said = String::from_utf8_lossy(&cluster.run_cli(0, &["status"]).stdout).into_owned();
-    assert!(said.contains("warning"), "{said}");
+    // Ignore the exit code, because shards may have no leader yet.
+    let output = String::from_utf8_lossy(&cluster.run_cli(0, &["status"]).stdout).into_owned();
+    assert!(output.contains("warning"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clocks_that_are_apart_are_told_by_both() {
+async fn clock_skew_is_reported_by_both_nodes() {
     let Some(library) = require("libfaketime") else { return };
     let clocks = Clocks::new(false).expect("a temporary folder can be made");
     clocks.set(0, "+0");
@@ -47,7 +47,7 @@ async fn clocks_that_are_apart_are_told_by_both() {
     let mut cluster = TestCluster::prepare(Plan { founders: 2, ..Plan::of_three(RULES) }).await;
     for node in 0..2 {
         let own = clocks.variables(node);
-        let mut variables = vec![("LD_PRELOAD", library.to_str().expect("a library's path is text"))];
+        let mut variables = vec![("LD_PRELOAD", library.to_str().expect("the path is UTF-8"))];
         variables.extend(own.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         cluster.set_environment(node, &variables);
         cluster.restart(node);
@@ -61,32 +61,36 @@ async fn clocks_that_are_apart_are_told_by_both() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_cluster_is_away_is_healthy_by_itself_until_it_is_restarted() {
-    let mut cluster = three().await;
+async fn a_node_without_a_quorum_passes_its_own_health_check_until_it_restarts() {
+    let mut cluster = start_three_nodes().await;
     cluster.kill(1);
     cluster.kill(2);
     cluster.wait_until_unready(0, "leader", WARNED_WITHIN).await;
-    let said = done(&cluster.run_cli(0, &["health", "--this-node"]));
-    assert!(said.starts_with("healthy, 1 warning"), "{said}");
+    let output = expect_success(&cluster.run_cli(0, &["health", "--this-node"]));
+    assert!(output.starts_with("healthy, 1 warning"), "{output}");
     assert_eq!(cluster.run_cli(0, &["health"]).status.code(), Some(10));
     cluster.kill(0);
     cluster.restart(0);
     cluster.wait_until_unready(0, "leader", WARNED_WITHIN).await;
-    let said = cluster.run_cli(0, &["health", "--this-node"]);
-    assert_eq!(said.status.code(), Some(10), "who upgrades node by node waits for it: {said:?}");
+    let output = cluster.run_cli(0, &["health", "--this-node"]);
+    assert_eq!(output.status.code(), Some(10), "a rolling upgrade must wait for this node: {output:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_other_machines_reach_unencrypted_say_so_at_start() {
-    const SAID: &str = "peer traffic is unencrypted and unauthenticated";
+async fn a_plaintext_non_loopback_peer_listener_logs_a_warning() {
+    const WARNING: &str = "peer traffic is unencrypted and unauthenticated";
     let mut cluster = TestCluster::start(Plan { founders: 1, replicas: 1, ..Plan::of_three(RULES) }).await;
-    assert!(!cluster.printed(0).contains(SAID), "nobody else is on the loopback: {}", cluster.printed(0));
+    assert!(
+        !cluster.printed(0).contains(WARNING),
+        "a loopback listener needs no warning: {}",
+        cluster.printed(0)
+    );
     cluster.stop(0).await;
     let here = format!("peers: {{ listen: '{}'", cluster.peers(0));
     cluster.reconfigure(0, &here, "peers: { plaintext: true, listen: '0.0.0.0:0'");
     cluster.restart(0);
     let deadline = Deadline::after(WARNED_WITHIN);
-    while !cluster.printed(0).contains(SAID) {
+    while !cluster.printed(0).contains(WARNING) {
         assert!(!deadline.passed() && !cluster.has_ended(0), "{}", cluster.printed(0));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -11,7 +11,7 @@ use tokio::net::TcpSocket;
 
 use super::proxy::Proxy;
 
-/// Whatever takes longer has hung.
+/// A timeout that only a hang exceeds.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
@@ -23,7 +23,7 @@ pub(super) struct Client<'a> {
     half_closes: bool,
 }
 
-/// What became of one request. Times are on the application's clock.
+/// The result of one request. Times are on the application's clock.
 #[derive(Debug)]
 pub(super) struct Outcome {
     /// 0 if the proxy closed the connection without a response.

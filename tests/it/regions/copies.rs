@@ -7,7 +7,7 @@ use leasehold_tests::regions::Regions;
 use leasehold_tests::{Deadline, Http, Reply, TestNode};
 use serde_json::{Value, json};
 
-use super::{DIVIDED, LIMIT, RULES, WITHIN, request, settled, spend};
+use super::{GLOBAL_RULES, LIMIT, RULES, WITHIN, check_with_retries, request, spend};
 
 const MORE_RULES: &str = "  - { name: open, per: [open], limit: 90/year, algorithm: sliding_counter }
   - { name: lockout, per: [lockout], limit: 90/year, algorithm: sliding_log, block_for: 1h, on_unavailable: deny }
@@ -62,8 +62,11 @@ async fn three_regions_answer_as_a_standalone_node_does() {
                 (body["cost"], body["request_id"]) = (cost.into(), format!("{rule} {id}").into());
             }
             let node = regions.cluster.http(step % 3);
-            let got =
-                if call == "check" { settled(&node, &body).await } else { node.post(&path, &body).await };
+            let got = if call == "check" {
+                check_with_retries(&node, &body).await
+            } else {
+                node.post(&path, &body).await
+            };
             assert!([200, 429].contains(&got.status.as_u16()), "{}", got.text());
             assert_eq!(outcome(&got), outcome(&oracle.post(&path, &body).await), "{rule}, step {step}");
             regions.wait_until_replicated().await;
@@ -72,7 +75,7 @@ async fn three_regions_answer_as_a_standalone_node_does() {
     });
     join_all(each_rule).await;
 
-    for rule in DIVIDED {
+    for rule in GLOBAL_RULES {
         let everywhere = join_all(
             regions.sidecars.iter().map(async |sidecar| spend(&sidecar.http(), rule, "b", 2 * LIMIT).await),
         )
@@ -92,15 +95,15 @@ async fn three_regions_answer_as_a_standalone_node_does() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_side_of_a_cut_goes_on_through_a_restart_and_no_usage_is_lost() {
+async fn both_sides_of_a_partition_keep_serving_and_lose_no_usage_in_a_restart() {
     let mut regions = start().await;
     let (alone, majority) = (regions.cluster.http(0), regions.cluster.http(1));
-    assert_eq!(settled(&alone, &request("regional", "a", 40)).await.status, 200);
+    assert_eq!(check_with_retries(&alone, &request("regional", "a", 40)).await.status, 200);
     regions.cut_off(0);
     for (side, rule, cost) in
         [(&alone, "window", 30), (&majority, "window", 55), (&alone, "open", 10), (&majority, "open", 75)]
     {
-        let reply = settled(side, &request(rule, "a", cost)).await;
+        let reply = check_with_retries(side, &request(rule, "a", cost)).await;
         assert_eq!((reply.status.as_u16(), reply.header("x-leasehold-degraded")), (200, None), "{rule}");
     }
     assert_eq!(majority.post("/v1/check", &request("window", "a", 6)).await.status, 429);
@@ -109,7 +112,7 @@ async fn each_side_of_a_cut_goes_on_through_a_restart_and_no_usage_is_lost() {
     regions.cluster.restart(0);
     regions.cluster.wait_until_ready(0).await;
     let alone = regions.cluster.http(0);
-    assert_eq!(outcome(&settled(&alone, &request("regional", "a", 1)).await), (200, 49.into()));
+    assert_eq!(outcome(&check_with_retries(&alone, &request("regional", "a", 1)).await), (200, 49.into()));
     assert_eq!(alone.post("/v1/check", &request("window", "a", 1)).await.status, 429);
 
     regions.cluster.links().drop_cut();

@@ -1,4 +1,4 @@
-//! Regions in one process, as somebody tries them out: an edge in each, and what it shows of them.
+//! `leasehold dev --regions`: a sidecar per region, and the statistics that it prints.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -8,12 +8,12 @@ use leasehold_tests::binary::leasehold;
 use leasehold_tests::{Deadline, Process};
 use rustix::process::Signal;
 
-/// Nodes of an unoptimised build find each other on a busy machine.
+/// Enough for a debug build to bootstrap on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(90);
-/// From cold to a demand that is known, which takes a few seconds.
-const FALLS_WITHIN: Duration = Duration::from_secs(60);
+/// Sidecars need a few seconds to estimate demand and size their leases.
+const WARM_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A line of what is shown: decisions, those by leases, and hops for each thousand.
+/// One row of the statistics. `hops` is the number of owner calls per 1,000 decisions.
 #[derive(Clone, Copy, Debug)]
 struct Second {
     decisions: u64,
@@ -21,7 +21,7 @@ struct Second {
     hops: f64,
 }
 
-/// The lines of each region so far; those of seconds without a decision are left out.
+/// Parses the rows by region, skipping seconds without a decision.
 fn seconds(printed: &str) -> BTreeMap<String, Vec<Second>> {
     let mut regions: BTreeMap<String, Vec<Second>> = BTreeMap::new();
     for line in printed.lines() {
@@ -38,15 +38,15 @@ fn seconds(printed: &str) -> BTreeMap<String, Vec<Second>> {
     regions
 }
 
-/// Whether a region began by asking and goes on by leases.
-fn fell(seconds: &[Second]) -> bool {
+/// Whether leases now decide over 90 % of checks, and owner calls have more than halved.
+fn leases_took_over(seconds: &[Second]) -> bool {
     let first = seconds.first().map_or(0.0, |second| second.hops);
     let last = seconds.last().filter(|second| second.by_lease * 10 > second.decisions * 9);
     last.is_some_and(|last| last.hops * 2.0 < first)
 }
 
 #[test]
-fn dev_with_regions_has_an_edge_in_each_and_shows_how_hops_fall() {
+fn dev_starts_a_sidecar_per_region_and_shows_owner_calls_decreasing() {
     let mut dev = Process::spawn(
         "dev",
         Command::new(leasehold())
@@ -57,9 +57,12 @@ fn dev_with_regions_has_an_edge_in_each_and_shows_how_hops_fall() {
     dev.wait_for_text("hops/k", READY_WITHIN);
     let banner = dev.printed();
     assert!(banner.contains("eu-edge") && banner.contains("us-edge"), "{banner}");
-    let deadline = Deadline::after(FALLS_WITHIN);
-    while !["eu", "us"].iter().all(|region| seconds(&dev.printed()).get(*region).is_some_and(|it| fell(it))) {
-        assert!(!deadline.passed(), "hops don't fall:\n{}", dev.printed());
+    let deadline = Deadline::after(WARM_UP_TIMEOUT);
+    while !["eu", "us"]
+        .iter()
+        .all(|region| seconds(&dev.printed()).get(*region).is_some_and(|it| leases_took_over(it)))
+    {
+        assert!(!deadline.passed(), "owner calls did not decrease:\n{}", dev.printed());
         std::thread::sleep(Duration::from_millis(100));
     }
     let printed = dev.printed();

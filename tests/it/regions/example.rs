@@ -11,23 +11,23 @@ use leasehold_tests::machine::Permit;
 use leasehold_tests::{Deadline, Http, Process, ProcessSetup};
 use serde_json::json;
 
-use super::{WITHIN, settled};
+use super::{WITHIN, check_with_retries};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_example_grows_to_a_second_region_that_decides_locally() {
     let (_permit, folder) = (Permit::acquire(), tempfile::tempdir().unwrap());
     fs::write(folder.path().join("rules.yaml"), example("regions/rules.yaml")).unwrap();
     fs::write(folder.path().join("gossip.key"), "5a".repeat(32)).unwrap();
-    let seats: Vec<_> = (0..6).map(|_| ProcessSetup::on_loopback()).collect();
-    let start = |(node, seat): (usize, &ProcessSetup)| {
+    let setups: Vec<_> = (0..6).map(|_| ProcessSetup::on_loopback()).collect();
+    let start = |(node, setup): (usize, &ProcessSetup)| {
         let addresses = [
-            ("0.0.0.0:7600", seat.clients),
-            ("0.0.0.0:7601", seat.peers),
-            ("0.0.0.0:7602", seat.admin),
-            ("0.0.0.0:7603", seat.gossip),
-            ("eu-1.internal:7601", seats[0].peers),
-            ("eu-2.internal:7601", seats[1].peers),
-            ("eu-3.internal:7601", seats[2].peers),
+            ("0.0.0.0:7600", setup.clients),
+            ("0.0.0.0:7601", setup.peers),
+            ("0.0.0.0:7602", setup.admin),
+            ("0.0.0.0:7603", setup.gossip),
+            ("eu-1.internal:7601", setups[0].peers),
+            ("eu-2.internal:7601", setups[1].peers),
+            ("eu-3.internal:7601", setups[2].peers),
         ];
         let text =
             replaced(&with_addresses(&example("regions/node.yaml"), ":", &addresses), "\ntls:", "\n# tls:");
@@ -42,9 +42,9 @@ async fn the_example_grows_to_a_second_region_that_decides_locally() {
             .env("ZONE", format!("zone-{node}"));
         Process::spawn(&format!("n{node}"), &mut command)
     };
-    let _nodes: Vec<_> = seats.iter().enumerate().map(start).collect();
+    let _nodes: Vec<_> = setups.iter().enumerate().map(start).collect();
 
-    let (admin, deadline) = (Http::new(seats[3].admin), Deadline::after(2 * WITHIN));
+    let (admin, deadline) = (Http::new(setups[3].admin), Deadline::after(2 * WITHIN));
     let is_settled = |status: Status| {
         let in_us = status
             .shards
@@ -66,7 +66,7 @@ async fn the_example_grows_to_a_second_region_that_decides_locally() {
     let before = cross_region_calls().await;
     for user in 0..20 {
         let check = json!({ "domain": "api", "attributes": { "api_key": user, "tenant": user, "ip": format!("192.0.2.{user}") } });
-        let reply = settled(&Http::new(seats[3].clients), &check).await;
+        let reply = check_with_retries(&Http::new(setups[3].clients), &check).await;
         assert_eq!(
             (reply.status.as_u16(), reply.json()["matched"].as_array().map(Vec::len)),
             (200, Some(3)),

@@ -5,7 +5,7 @@ use leasehold_tests::machine::is_nightly;
 use leasehold_tests::regions::{NAMES, Regions};
 use serde_json::{Value, json};
 
-use super::{DIVIDED, LIMIT, RULES, WITHIN, request, settled, spend, spend_until};
+use super::{GLOBAL_RULES, LIMIT, RULES, WITHIN, check_with_retries, request, spend, spend_until};
 
 fn nodes_each() -> u32 {
     if is_nightly() { 3 } else { 1 }
@@ -18,7 +18,8 @@ fn run_cli(regions: &Regions, node: usize, arguments: &[&str]) -> (bool, String)
     (output.status.success(), text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// Waits until exactly these regions hold shards, each shard is whole and in its home, and used quota is carried over.
+/// Waits until exactly these regions hold shards, each shard is fully replicated in its home region, and usage is
+/// carried over.
 async fn wait_until_homes_are(regions: &Regions, homes: &[usize], changes: usize) {
     let node = regions.nodes(homes[0]).start;
     let is_settled = |status: &Status| {
@@ -27,9 +28,9 @@ async fn wait_until_homes_are(regions: &Regions, homes: &[usize], changes: usize
         for shard in &status.shards {
             let replicas = status.replicas_of(shard.shard);
             let home = NAMES.iter().position(|name| Some(*name) == shard.home.as_deref())?;
-            let is_whole = replicas.len() == regions.nodes(home).len()
+            let is_replicated = replicas.len() == regions.nodes(home).len()
                 && replicas.iter().all(|&node| region_of(node) == Some(home));
-            (is_whole && shard.group.leader.is_some() && shard.group.moving.is_none()).then_some(())?;
+            (is_replicated && shard.group.leader.is_some() && shard.group.moving.is_none()).then_some(())?;
             used.push(home);
         }
         used.sort_unstable();
@@ -50,7 +51,7 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
     for (rule, user) in
         ["bucket", "window", "regional"].into_iter().flat_map(|rule| users().map(move |user| (rule, user)))
     {
-        assert_eq!(settled(&first, &request(rule, &user, 30)).await.status, 200);
+        assert_eq!(check_with_retries(&first, &request(rule, &user, 30)).await.status, 200);
     }
 
     let mut reservations = Vec::new();
@@ -78,17 +79,17 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
         assert_eq!(spend(&first, "regional", &user, 10).await, 10);
     }
     assert_eq!(regions.cross_region_calls().await, cross_region_calls, "both regions decide locally");
-    for rule in DIVIDED {
+    for rule in GLOBAL_RULES {
         assert_eq!(spend(&second, rule, "0", LIMIT).await, LIMIT - 30, "{rule}");
         assert_eq!(spend(&second, rule, "1", 20).await, 20, "{rule}");
     }
 
     for node in regions.nodes(1) {
-        let (done, said) = run_cli(&regions, 0, &["decommission", &format!("n{node}")]);
-        assert!(done, "{said}");
+        let (succeeded, message) = run_cli(&regions, 0, &["decommission", &format!("n{node}")]);
+        assert!(succeeded, "{message}");
     }
     wait_until_homes_are(&regions, &[0], 2).await;
-    for rule in DIVIDED {
+    for rule in GLOBAL_RULES {
         assert_eq!(
             [spend(&first, rule, "0", LIMIT).await, spend(&first, rule, "1", LIMIT).await],
             [0, LIMIT - 50],
@@ -105,7 +106,7 @@ async fn a_reset_outlasts_a_return_to_the_former_regions() {
     let mut regions = Regions::prepare(2, 1, Some(4), RULES).await;
     regions.start().await;
     let node = regions.cluster.http(0);
-    assert_eq!(settled(&node, &request("window", "a", 30)).await.status, 200);
+    assert_eq!(check_with_retries(&node, &request("window", "a", 30)).await.status, 200);
     let changes: usize = (0..2).map(|node| regions.cluster.carry_overs(node)).sum();
     regions.add_region().await;
     wait_until_homes_are(&regions, &[0, 1, 2], changes + 1).await;
@@ -114,10 +115,10 @@ async fn a_reset_outlasts_a_return_to_the_former_regions() {
         200
     );
     regions.wait_until_replicated().await;
-    let (done, said) = run_cli(&regions, 0, &["decommission", "n2"]);
-    assert!(done, "{said}");
+    let (succeeded, message) = run_cli(&regions, 0, &["decommission", "n2"]);
+    assert!(succeeded, "{message}");
     wait_until_homes_are(&regions, &[0, 1], 0).await;
-    assert_eq!(settled(&node, &request("window", "a", LIMIT)).await.status, 200);
+    assert_eq!(check_with_retries(&node, &request("window", "a", LIMIT)).await.status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -139,11 +140,11 @@ async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
     let (lost, sidecar) = ((own + 1) % 3, regions.sidecars[own].http());
     let lost_node = regions.nodes(lost).start;
     for rule in ["window", "regional"] {
-        assert_eq!(settled(&sidecar, &request(rule, "a", 10)).await.status, 200);
+        assert_eq!(check_with_retries(&sidecar, &request(rule, "a", 10)).await.status, 200);
     }
     let retire = ["members", "retire-region", NAMES[lost], "--yes"];
-    let (done, said) = run_cli(&regions, here, &retire);
-    assert!(!done && said.contains("is running"), "{said}");
+    let (succeeded, message) = run_cli(&regions, here, &retire);
+    assert!(!succeeded && message.contains("is running"), "{message}");
 
     regions.nodes(lost).for_each(|node| regions.cluster.kill(node));
     regions
@@ -152,17 +153,20 @@ async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
             status.place(status.control.leader?).filter(|node| !regions.nodes(lost).contains(node))
         })
         .await;
-    let (done, said) = run_cli(&regions, here, &retire[..3]);
+    let (succeeded, message) = run_cli(&regions, here, &retire[..3]);
     assert!(
-        done && said.contains("of 4 shards start again empty") && said.contains("Nothing was changed"),
-        "{said}"
+        succeeded
+            && message.contains("of 4 shards start again empty")
+            && message.contains("Nothing was changed"),
+        "{message}"
     );
-    let (done, said) = run_cli(&regions, here, &[&retire[..], &["--output", "json"]].concat());
-    let retired: Value = serde_json::from_str(&said).unwrap_or_else(|_| panic!("{said}"));
+    let (succeeded, message) = run_cli(&regions, here, &[&retire[..], &["--output", "json"]].concat());
+    let retired: Value = serde_json::from_str(&message).unwrap_or_else(|_| panic!("{message}"));
     assert!(
-        done && retired["done"] == true
+        succeeded
+            && retired["done"] == true
             && retired["nodes"].as_array().unwrap().len() == regions.nodes(lost).len(),
-        "{said}"
+        "{message}"
     );
 
     wait_until_homes_are(&regions, &(0..3).filter(|&region| region != lost).collect::<Vec<_>>(), 1).await;
@@ -170,16 +174,18 @@ async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
     assert_eq!(spend(&sidecar, "regional", "a", LIMIT).await, LIMIT - 10);
     for user in 0..12 {
         assert_eq!(
-            settled(&sidecar, &request("exact", &user.to_string(), 1)).await.header("x-leasehold-degraded"),
+            check_with_retries(&sidecar, &request("exact", &user.to_string(), 1))
+                .await
+                .header("x-leasehold-degraded"),
             None
         );
     }
     let archive = regions.cluster.folder().join("saved");
-    let (done, said) = run_cli(&regions, here, &["snapshot", "save", &archive.display().to_string()]);
-    assert!(done, "{said}");
+    let (succeeded, message) = run_cli(&regions, here, &["snapshot", "save", &archive.display().to_string()]);
+    assert!(succeeded, "{message}");
 
-    let (done, said) = run_cli(&regions, here, &["members", "forget", &format!("n{lost_node}")]);
-    assert!(!done && said.contains("retired region"), "{said}");
+    let (succeeded, message) = run_cli(&regions, here, &["members", "forget", &format!("n{lost_node}")]);
+    assert!(!succeeded && message.contains("retired region"), "{message}");
     regions.cluster.restart(lost_node);
     assert!(!regions.cluster.wait_until_ended(lost_node).await.success());
     assert!(

@@ -9,7 +9,7 @@ use leasehold_tests::require::older_build;
 use leasehold_tests::{Deadline, Reply};
 use serde_json::{Value, json};
 
-use super::{DIVIDED, LIMIT, RULES, WITHIN, request, settled, spend, spend_until};
+use super::{GLOBAL_RULES, LIMIT, RULES, WITHIN, check_with_retries, request, spend, spend_until};
 
 async fn start() -> Regions {
     let mut regions = Regions::prepare(3, 1, Some(4), RULES).await;
@@ -21,12 +21,12 @@ async fn start() -> Regions {
 }
 
 /// The decisions that the status page shows as not local.
-async fn far_decisions(regions: &Regions) -> u64 {
+async fn cross_region_decisions(regions: &Regions) -> u64 {
     let status = regions.cluster.admin_http(0).get("/v1/regions").await.json();
-    let far = |region: &Value| {
+    let non_local = |region: &Value| {
         region["decisions"].as_u64().expect("a count") - region["local_decisions"].as_u64().expect("a count")
     };
-    status["regions"].as_array().expect("a list").iter().map(far).sum()
+    status["regions"].as_array().expect("a list").iter().map(non_local).sum()
 }
 
 fn remaining(reply: &Reply) -> u64 {
@@ -39,17 +39,17 @@ async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
     let sidecars: Vec<_> = regions.sidecars.iter().map(|sidecar| sidecar.http()).collect();
     let cross_region_calls = regions.cross_region_calls().await;
     for (user, sidecar) in sidecars.iter().cycle().take(30).enumerate() {
-        for rule in DIVIDED {
+        for rule in GLOBAL_RULES {
             assert_eq!(
-                remaining(&settled(sidecar, &request(rule, &format!("new {user}"), 1)).await),
+                remaining(&check_with_retries(sidecar, &request(rule, &format!("new {user}"), 1)).await),
                 LIMIT - 1
             );
         }
     }
     assert_eq!(regions.cross_region_calls().await, cross_region_calls, "first requests stay in their region");
-    assert_eq!(far_decisions(&regions).await, 0);
+    assert_eq!(cross_region_decisions(&regions).await, 0);
 
-    let each_rule = DIVIDED.map(async |rule| {
+    let each_rule = GLOBAL_RULES.map(async |rule| {
         assert_eq!(spend(&sidecars[0], rule, "stays", 2 * LIMIT).await, LIMIT, "{rule}");
         assert_eq!(spend(&sidecars[1], rule, "stays", 1).await, 0, "{rule}");
 
@@ -71,9 +71,9 @@ async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
             .await;
         assert_eq!(reset.status, 200, "{}", reset.text());
         let node = regions.cluster.http(1);
-        let large = settled(&node, &request(rule, "stays", 70)).await;
+        let large = check_with_retries(&node, &request(rule, "stays", 70)).await;
         assert_eq!((large.status.as_u16(), remaining(&large)), (200, 20), "{rule}: a cost above one share");
-        assert_eq!(settled(&node, &request(rule, "stays", 40)).await.status, 429, "{rule}");
+        assert_eq!(check_with_retries(&node, &request(rule, "stays", 40)).await.status, 429, "{rule}");
         // The parts of the refused cost are rolled back in the background.
         assert_eq!(spend_until(&node, rule, "stays", 20).await, 20, "{rule}");
 
@@ -87,13 +87,13 @@ async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
         let mut retried = request(rule, "retries", 10);
         retried["request_id"] = rule.into();
         for sidecar in &sidecars {
-            assert_eq!(remaining(&settled(sidecar, &retried).await), LIMIT - 10, "{rule}");
+            assert_eq!(remaining(&check_with_retries(sidecar, &retried).await), LIMIT - 10, "{rule}");
         }
         assert_eq!(spend(&sidecars[2], rule, "retries", LIMIT).await, LIMIT - 10, "{rule}: charged once");
     });
     join_all(each_rule).await;
     let deadline = Deadline::after(WITHIN);
-    while far_decisions(&regions).await == 0 {
+    while cross_region_decisions(&regions).await == 0 {
         assert!(!deadline.passed(), "retries and large costs go to other regions");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -108,11 +108,11 @@ async fn each_side_of_a_cut_decides_every_key_and_the_majority_takes_over_the_re
     regions.cut_off(0);
     for user in 0..20 {
         for side in [&majority, &alone] {
-            let reply = settled(side, &request("bucket", &format!("new {user}"), 1)).await;
+            let reply = check_with_retries(side, &request("bucket", &format!("new {user}"), 1)).await;
             assert_eq!((reply.status.as_u16(), reply.header("x-leasehold-degraded")), (200, None));
         }
     }
-    let both = DIVIDED
+    let both = GLOBAL_RULES
         .map(async |rule| tokio::join!(spend(&majority, rule, "a", LIMIT), spend(&alone, rule, "a", LIMIT)));
     assert_eq!(join_all(both).await, [(60, 30); 2]);
     assert_eq!(spend(&alone, "window", "b", LIMIT).await, 30);
@@ -156,7 +156,7 @@ async fn upgrade(older: &Path, old_sidecar: bool) {
         regions.sidecars[0].wait_until_ready();
     }
     for rule in ["bucket", "window", "exact", "regional"] {
-        assert_eq!(settled(&regions.cluster.http(0), &request(rule, "a", 50)).await.status, 200);
+        assert_eq!(check_with_retries(&regions.cluster.http(0), &request(rule, "a", 50)).await.status, 200);
     }
     for node in 0..2 {
         regions.cluster.stop(node).await;
@@ -179,7 +179,7 @@ async fn upgrade(older: &Path, old_sidecar: bool) {
         assert_eq!(spend(&second, "bucket", &format!("new {user}"), 1).await, 1);
     }
     assert_eq!(regions.cross_region_calls().await, cross_region_calls, "each region has a copy");
-    for rule in DIVIDED {
+    for rule in GLOBAL_RULES {
         assert_eq!(
             spend(&first, rule, "a", 10).await + spend(&second, rule, "a", LIMIT).await,
             LIMIT - 50,

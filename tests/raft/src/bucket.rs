@@ -28,7 +28,7 @@ impl Bucket {
     /// The equivalent limit for a shard.
     pub fn limit(self) -> Limit {
         Limit::new(Algorithm::TokenBucket { burst: self.burst }, self.rate, Nanos(SECOND))
-            .expect("a sound limit")
+            .expect("a valid limit")
     }
 
     /// Finds an interval with more than burst + rate × length admissions. A token counts only if both its

@@ -19,7 +19,7 @@ use crate::observed::Violation;
 /// The limit of the counters that refill.
 const BUCKET: Bucket = Bucket { burst: 20, rate: 5 };
 /// The quota of the tally counters, which only count admissions: no run exhausts it, and the window outlasts the run.
-const COUNTED: u64 = 1_000_000;
+const TALLY_QUOTA: u64 = 1_000_000;
 /// A request without a response is retried after this long.
 const RETRY_AFTER_NS: u64 = COMMIT_TIMEOUT.as_nanos() as u64 + SECOND / 2;
 
@@ -53,8 +53,9 @@ struct Counter {
 }
 
 /// The limit of the tally counters.
-fn counting() -> Limit {
-    Limit::new(Algorithm::FixedWindow(Window::Epoch), COUNTED, Nanos(86_400 * SECOND)).expect("a sound limit")
+fn tally_limit() -> Limit {
+    Limit::new(Algorithm::FixedWindow(Window::Epoch), TALLY_QUOTA, Nanos(86_400 * SECOND))
+        .expect("a valid limit")
 }
 
 impl Op {
@@ -67,7 +68,7 @@ impl Op {
     /// The rules version increases every second without changing the limits, so a late retry carries an old version.
     fn batch(&self, counter: &Counter) -> Batch {
         let version = RulesVersion(1 + self.invoked / SECOND);
-        let limits = [counting(), BUCKET.limit()].map(|limit| LimitSpec { version, ..spec(limit) });
+        let limits = [tally_limit(), BUCKET.limit()].map(|limit| LimitSpec { version, ..spec(limit) });
         let keys = [counter.key].into_iter().chain(counter.bucket);
         let demands = keys.zip(0..).map(|(key, limit)| Demand {
             key,
@@ -131,7 +132,7 @@ impl Clients {
     /// Sends the attempts that are due.
     pub fn step(&mut self, at: u64, shared: &Shared, rng: &mut SmallRng) {
         for number in std::mem::take(&mut self.open) {
-            self.ask(number, at, shared, rng);
+            self.send_if_due(number, at, shared, rng);
             if self.ops[number].done.is_none() || self.replayed.contains_key(&number) {
                 self.open.push(number);
             }
@@ -173,7 +174,7 @@ impl Clients {
     pub fn request_remaining(&self, shared: &mut Shared) {
         shared.left.clear();
         for counter in &self.counters {
-            shared.wanted.insert(counter.key, (counter.group, spec(counting())));
+            shared.wanted.insert(counter.key, (counter.group, spec(tally_limit())));
         }
     }
 
@@ -190,9 +191,9 @@ impl Clients {
                 violation("bounded_overshoot", what);
             }
             // Each admitted request is charged exactly once, and one that its bucket denied not at all.
-            if left != Some(&(COUNTED - count)) {
+            if left != Some(&(TALLY_QUOTA - count)) {
                 let invariant = if counter.bucket.is_some() { "all_or_none" } else { "conservation" };
-                violation(invariant, format!("{count} admitted of {COUNTED}, left {left:?}"));
+                violation(invariant, format!("{count} admitted of {TALLY_QUOTA}, left {left:?}"));
             }
         }
         self.violations
@@ -218,7 +219,7 @@ impl Clients {
                 if let Some(before) =
                     before.filter(|before| (before.admitted, before.at) != (admitted, stamp))
                 {
-                    let what = format!("ask {number}: first {before:?}, again {admitted} at {}", stamp.0);
+                    let what = format!("request {number}: first {before:?}, again {admitted} at {}", stamp.0);
                     self.violations.push(Violation { invariant: "acked_survives", at, what });
                 }
                 if op.done.is_none() {
@@ -245,7 +246,7 @@ impl Clients {
         }
     }
 
-    fn ask(&mut self, number: usize, at: u64, shared: &Shared, rng: &mut SmallRng) {
+    fn send_if_due(&mut self, number: usize, at: u64, shared: &Shared, rng: &mut SmallRng) {
         let op = &mut self.ops[number];
         if op.attempt.is_some_and(|(_, since)| since + RETRY_AFTER_NS < at) {
             (op.attempt, op.retry_at, op.unknown) = (None, at, true);

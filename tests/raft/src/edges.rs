@@ -1,7 +1,7 @@
 //! Simulated lease holders (*edges*) with the production wallet. They lease from the replicated shards while
 //! leaders change.
 //!
-//! Invariant: an edge learns only from the answers that reach it. The invariants see every answer, also one that is lost.
+//! Invariant: an edge acts only on the responses that reach it. The invariant checks also see the lost ones.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +25,11 @@ const EDGES: u128 = 2;
 const LEASED_BUCKET: Bucket = Bucket { burst: 20, rate: 40 };
 /// The mean number of steps between an edge's requests for one counter.
 const REQUEST_EVERY: u32 = 80;
-/// One of this many requests comes with a whole burst of others.
+/// One request in this many is replaced by a full burst.
 const SURGE_EVERY: u32 = 40;
 /// One of this many answers is lost on its way to the edge.
 const LOST_EVERY: u32 = 10;
-/// No lease lasts longer.
+/// The maximum lease lifetime.
 pub const LIFETIME_MAX_NS: u64 = 1_500 * MS;
 /// How long a request waits for the owner's response.
 const CHECK_TIMEOUT_NS: u64 = 1_000 * MS;
@@ -168,20 +168,20 @@ impl Edges {
         }
     }
 
-    /// Finds an edge that was admitted nothing on some counter after `from` (`heals`).
+    /// Finds an edge with no admission on some counter after `from` (`heals`).
     pub fn unserved(&self, from: u64) -> Option<String> {
         let last = |edge, group| self.admitted.get(&(group, edge))?.last().filter(|unit| unit.invoked > from);
         let (edge, group) = pairs().find(|&(edge, group)| last(edge, group).is_none())?;
-        Some(format!("edge {edge} gets nothing of group {group}"))
+        Some(format!("edge {edge} has no admissions in group {group}"))
     }
 
     /// Checks the combined admissions of all edges at the end of a run (`bounded_overshoot`).
     pub fn final_check(self, at: u64, observed: &mut Observed) {
         for group in GROUPS {
-            let of_all = self.admitted.range((group, 0)..=(group, usize::MAX));
-            let admitted = of_all.flat_map(|(_, admitted)| admitted).copied().collect();
+            let all_edges = self.admitted.range((group, 0)..=(group, usize::MAX));
+            let admitted = all_edges.flat_map(|(_, admitted)| admitted).copied().collect();
             if let Some(what) = LEASED_BUCKET.overshoot(admitted) {
-                observed.violation("bounded_overshoot", at, format!("lent by group {group}: {what}"));
+                observed.violation("bounded_overshoot", at, format!("leases of group {group}: {what}"));
             }
         }
     }

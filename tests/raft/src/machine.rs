@@ -25,7 +25,7 @@ pub fn now() -> BootTime {
     BootTime(u64::try_from(elapsed.as_nanos()).expect("simulations are short"))
 }
 
-/// What all wall clocks show.
+/// The wall time, which is the same on every host.
 pub fn wall() -> WallTime {
     WallTime(now().0)
 }
@@ -73,7 +73,7 @@ impl Machine for ShardMachine {
 
     fn snapshot(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        snapshot::write_shard(&self.shard.view(), &mut bytes).expect("a vector has room for everything");
+        snapshot::write_shard(&self.shard.view(), &mut bytes).expect("writing to a Vec cannot fail");
         bytes
     }
 

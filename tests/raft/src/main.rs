@@ -96,13 +96,13 @@ fn run_in_subprocess(seed: u64, bug: Option<&str>) -> String {
 }
 
 fn main() -> ExitCode {
-    // A failed assertion is a finding. It can't be caught: the runtime of a simulated node aborts while it unwinds.
+    // Report panics from a hook. They cannot be caught, because a simulated node's runtime aborts while unwinding.
     std::panic::set_hook(Box::new(|panic| {
         println!("seed {0} broke assertion {panic}\nagain: cargo run -- run --seed {0}", SEED.get());
         process::exit(1);
     }));
     match Arguments::parse().command {
-        Mode::Run { seed, bug } => one(seed, bug),
+        Mode::Run { seed, bug } => run_one(seed, bug),
         Mode::Sweep { seeds, from } => sweep(from, seeds),
         Mode::Twice { seed } => twice(seed),
         Mode::Planted { seeds, bugs } => {
@@ -111,7 +111,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn one(seed: u64, bug: Option<String>) -> ExitCode {
+fn run_one(seed: u64, bug: Option<String>) -> ExitCode {
     if let Some(Err(unknown)) = bug.as_deref().map(planted::plant_named) {
         eprintln!("--bug: {unknown}");
         return ExitCode::FAILURE;
@@ -138,7 +138,7 @@ fn print_violations(seed: u64, outcome: &Outcome) -> ExitCode {
 
 fn sweep(from: u64, seeds: u64) -> ExitCode {
     let (began, next) = (Instant::now(), AtomicU64::new(from));
-    let sum = Mutex::new((Reached::default(), 0_usize, 0_u64));
+    let totals = Mutex::new((Reached::default(), 0_usize, 0_u64));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -150,15 +150,15 @@ fn sweep(from: u64, seeds: u64) -> ExitCode {
                     }
                     let outcome = run(seed);
                     print_violations(seed, &outcome);
-                    let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
-                    sum.0.add(&outcome.reached);
-                    sum.1 += outcome.asks;
-                    sum.2 += u64::from(!outcome.violations.is_empty());
+                    let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
+                    totals.0.add(&outcome.reached);
+                    totals.1 += outcome.asks;
+                    totals.2 += u64::from(!outcome.violations.is_empty());
                 }
             });
         }
     });
-    let (reached, asks, failed) = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let (reached, asks, failed) = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
     for (state, count) in reached.rows() {
         println!("{count:>8}  {state}");
     }
@@ -183,7 +183,7 @@ fn planted(seeds: u64, bugs: &[String]) -> ExitCode {
             let printed = run_in_subprocess(seed, Some(bug));
             let (_, finding) = printed.split_once(&format!("seed {seed} broke "))?;
             let invariant = finding.split(' ').next()?.to_owned();
-            // A panic may be the harness's own.
+            // Count a panic only if the seed passes without the planted bug.
             (invariant != "assertion" || !run_in_subprocess(seed, None).contains(" broke "))
                 .then_some((seed, invariant))
         });

@@ -119,7 +119,7 @@ pub struct Shared {
     pub write_behind: Traffic,
     /// Whether leaders resign now and then.
     pub hands_over: bool,
-    /// Which node is slow when.
+    /// The schedule of slowdowns.
     pub slow: Schedule,
     starts: u64,
 }
@@ -144,7 +144,7 @@ pub type World = Arc<Mutex<Shared>>;
 
 /// Locks the shared state.
 pub fn lock_world(world: &World) -> MutexGuard<'_, Shared> {
-    world.lock().expect("nothing panics while it holds the world")
+    world.lock().expect("the world's lock is not poisoned")
 }
 
 /// A limit in the form that log entries carry.
@@ -169,9 +169,9 @@ pub async fn run(me: u64, disk: SimDisk, dir: PathBuf, world: World) -> turmoil:
             return std::future::pending().await;
         }
     };
-    let (inbox, asks) = unbounded_channel();
+    let (inbox, requests) = unbounded_channel();
     lock_world(&world).inboxes.insert(me, inbox);
-    serve(me, runner, log, asks, world).await
+    serve(me, runner, log, requests, world).await
 }
 
 async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<(Runner, Log), String> {
@@ -217,13 +217,13 @@ async fn serve(
     me: u64,
     runner: Runner,
     log: Log,
-    mut asks: UnboundedReceiver<Request>,
+    mut requests: UnboundedReceiver<Request>,
     world: World,
 ) -> turmoil::Result {
     let clocks = Arc::new(Mutex::new(BTreeMap::new()));
     tokio::spawn(write_behind::run(runner.clone(), Arc::clone(&clocks), Arc::clone(&world)));
     loop {
-        while let Ok(request) = asks.try_recv() {
+        while let Ok(request) = requests.try_recv() {
             let (runner, world, clocks) = (runner.clone(), Arc::clone(&world), Arc::clone(&clocks));
             tokio::spawn(async move {
                 let by = request.by;
@@ -259,14 +259,14 @@ async fn answer(runner: &Runner, request: Request, clocks: &GroupClocks) -> Resp
     let Some(stamp) = stamp(runner, request.group, clocks) else { return Response::Elsewhere };
     let entry = encode_entry(stamp, &request.batch);
     match runner.propose(request.group, entry, Instant::now() + COMMIT_TIMEOUT).await {
-        Ok(answer) => match answer.downcast::<Vec<Reply>>().expect("a shard answers so").first() {
+        Ok(answer) => match answer.downcast::<Vec<Reply>>().expect("a shard returns Vec<Reply>").first() {
             Some(Reply::Acquired(acquired)) => Response::Decided {
                 admitted: acquired.admitted,
                 at: acquired.at,
                 is_new: acquired.at >= stamp,
             },
             Some(Reply::Leased(leased)) => Response::Leased(*leased),
-            other => panic!("an ask was answered by {other:?}"),
+            other => panic!("unexpected reply: {other:?}"),
         },
         Err(ProposeError::Unknown { .. }) => Response::Unknown,
         Err(_) => Response::Elsewhere,
@@ -279,11 +279,11 @@ pub fn stamp(runner: &Runner, group: GroupId, clocks: &GroupClocks) -> Option<St
     if !runner.is_leader(group) {
         return None;
     }
-    let begun = runner.with_machine(group, ShardMachine::start_clock)?;
-    let mut clocks = clocks.lock().expect("nothing panics while it holds the lines");
-    let clock = clocks.entry(group).or_insert((term, begun));
+    let new_clock = runner.with_machine(group, ShardMachine::start_clock)?;
+    let mut clocks = clocks.lock().expect("the clocks' lock is not poisoned");
+    let clock = clocks.entry(group).or_insert((term, new_clock));
     if clock.0 != term {
-        *clock = (term, begun);
+        *clock = (term, new_clock);
     }
     Some(clock.1.stamp(now(), wall))
 }

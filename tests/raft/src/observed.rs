@@ -38,7 +38,7 @@ pub struct Reached {
     pub full_disks: u64,
     /// An edge spent from a lease while its owner was dead.
     pub spent_without_leader: u64,
-    /// An edge asked again under an id, and got the grant that it had missed.
+    /// An edge retried a request id and received the grant that had been lost.
     pub granted_again: u64,
     /// A leader answered a check before committing it.
     pub answered_from_memory: u64,

@@ -16,7 +16,7 @@ pub fn is_segment(name: &str) -> bool {
 /// The files with a `wanted` name, as the running node sees them.
 ///
 /// # Errors
-/// Those of the disk.
+/// If a disk operation fails.
 pub fn copy(disk: &SimDisk, wanted: impl Fn(&str) -> bool) -> io::Result<Files> {
     let read = |name: String| {
         let file = disk.open(&name)?;
@@ -30,7 +30,7 @@ pub fn copy(disk: &SimDisk, wanted: impl Fn(&str) -> bool) -> io::Result<Files> 
 /// Leaves only `files` on the disk.
 ///
 /// # Errors
-/// Those of the disk.
+/// If a disk operation fails.
 pub fn restore(disk: &SimDisk, files: &Files) -> io::Result<()> {
     disk.set_capacity(None);
     disk.list()?.iter().try_for_each(|name| disk.remove(name))?;

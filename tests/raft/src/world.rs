@@ -28,7 +28,7 @@ const OLD_LEASES_EXPIRED_NS: u64 = FAULT_PHASE_NS + LIFETIME_MAX_NS;
 /// How much of a log a rollback loses, at least.
 const ROLLED_BACK_BY: u64 = 1_500 * MS;
 /// Two new requests in this many steps, on average.
-const ASKS_EVERY: u32 = 20;
+const REQUESTS_EVERY: u32 = 20;
 
 /// The result of a run.
 #[derive(Debug)]
@@ -76,8 +76,8 @@ const CLASSES: [Class; 9] = [
 #[derive(Clone, Copy, Debug)]
 enum FaultEnd {
     Start(u64),
-    Mend(u64, u64),
-    Room(u64),
+    RepairLink(u64, u64),
+    FreeDisk(u64),
 }
 
 struct Run<'a> {
@@ -89,7 +89,7 @@ struct Run<'a> {
     edges: Edges,
     ends: Vec<(u64, FaultEnd)>,
     /// Nodes with an injected disk failure, whose fatal errors are expected.
-    excused: Vec<u64>,
+    expected_to_fail: Vec<u64>,
     down: Vec<u64>,
     /// Until this time, nodes can be killed when their term increases.
     kill_voters_until: u64,
@@ -134,7 +134,7 @@ pub fn run(seed: u64) -> Outcome {
         rng,
         clients: Clients::default(),
         ends: Vec::new(),
-        excused: Vec::new(),
+        expected_to_fail: Vec::new(),
         down: Vec::new(),
         kill_voters_until: 0,
         rollback_at: seed.is_multiple_of(2).then_some((3_000 + seed * 997 % 6_000) * MS),
@@ -165,7 +165,7 @@ impl Run<'_> {
             if !quiet && self.rollback_at.is_some_and(|at| self.now >= at) {
                 self.roll_back(&older);
             }
-            if self.rng.random_ratio(2, ASKS_EVERY) {
+            if self.rng.random_ratio(2, REQUESTS_EVERY) {
                 self.clients.begin(self.now, &mut self.rng);
             }
             if self.now >= next && !classes.is_empty() {
@@ -176,10 +176,10 @@ impl Run<'_> {
             self.step();
         }
         self.heal();
-        self.until_idle("asks");
+        self.until_idle("requests");
         self.until_none("heals", |run| run.edges.unserved(OLD_LEASES_EXPIRED_NS));
         self.clients.replay(self.now);
-        self.until_idle("repeated asks");
+        self.until_idle("replayed requests");
         self.clients.request_remaining(&mut lock_world(&self.world));
         // Nodes report every 64 steps, so discard reports from before the last response.
         lock_world(&self.world).states.clear();
@@ -202,7 +202,7 @@ impl Run<'_> {
     /// Finds a log that is no longer being purged.
     fn unpurged(&self) -> Option<String> {
         let shared = lock_world(&self.world);
-        // Only these groups go on committing, which is when Raft looks whether a snapshot is due.
+        // Raft checks for a due snapshot only on commit, and only these groups are still committing.
         let mut logs = shared.entries.iter().filter(|((group, _), _)| GROUPS.contains(group));
         let ((group, node), entries) = logs.find(|(_, entries)| **entries > ENTRIES_MAX)?;
         Some(format!("group {group}: node {node} keeps {entries} entries, at most {ENTRIES_MAX}"))
@@ -258,7 +258,7 @@ impl Run<'_> {
             self.end_fault(ends);
         }
         // Raft checks for a due snapshot only on commit, so keep sending until the logs are purged.
-        let edges_ask = self.edges.unserved(OLD_LEASES_EXPIRED_NS).is_some() || self.unpurged().is_some();
+        let edges_active = self.edges.unserved(OLD_LEASES_EXPIRED_NS).is_some() || self.unpurged().is_some();
         let mut shared = lock_world(&self.world);
         let (now, rng) = (self.now, &mut self.rng);
         for (requester, node, response) in std::mem::take(&mut shared.responses) {
@@ -272,7 +272,7 @@ impl Run<'_> {
             }
         }
         self.clients.step(now, &shared, rng);
-        if edges_ask {
+        if edges_active {
             self.edges.begin(now, &mut shared, rng);
         }
         self.edges.step(now, &mut shared, rng);
@@ -283,7 +283,7 @@ impl Run<'_> {
         let fatal = std::mem::take(&mut lock_world(&self.world).fatal);
         for (node, reason) in fatal {
             self.record(format!("node {node} ends: {reason}"));
-            if !self.excused.contains(&node) {
+            if !self.expected_to_fail.contains(&node) {
                 lock_world(&self.world).observed.violation(
                     "heals",
                     self.now,
@@ -299,42 +299,42 @@ impl Run<'_> {
         let random_node = NODES[self.rng.random_range(0..NODES.len())];
         let node = served.filter(|_| self.rng.random_bool(0.6)).unwrap_or(random_node);
         let peer = NODES[(node as usize + self.rng.random_range(0..2)) % NODES.len()];
-        let lasts = self.rng.random_range(20..2_500);
-        let of_disk = matches!(class, Class::FullDisk | Class::FailingSync | Class::PowerCut);
-        if of_disk && self.down.contains(&node) {
+        let duration_ms = self.rng.random_range(20..2_500);
+        let is_disk_fault = matches!(class, Class::FullDisk | Class::FailingSync | Class::PowerCut);
+        if is_disk_fault && self.down.contains(&node) {
             return;
         }
-        self.record(format!("{class:?}: node {node}, peer {peer}, {lasts} ms"));
+        self.record(format!("{class:?}: node {node}, peer {peer}, {duration_ms} ms"));
         let disk = &self.disks[node as usize - 1];
         match class {
-            Class::Kill => return self.kill(node, lasts),
+            Class::Kill => return self.kill(node, duration_ms),
             Class::KillVoter => {
                 // Kill a node to trigger an election.
-                self.kill_voters_until = self.now + lasts * MS;
-                return self.kill(node, lasts);
+                self.kill_voters_until = self.now + duration_ms * MS;
+                return self.kill(node, duration_ms);
             }
-            Class::KillAll => return NODES.into_iter().for_each(|node| self.kill(node, lasts)),
+            Class::KillAll => return NODES.into_iter().for_each(|node| self.kill(node, duration_ms)),
             Class::Cut => self.sim.partition(name(node), name(peer)),
             Class::CutOneWay => self.sim.partition_oneway(name(node), name(peer)),
             Class::Clog => self.sim.hold(name(node), name(peer)),
             Class::FullDisk => {
                 disk.set_capacity(Some(disk.used_bytes()));
                 lock_world(&self.world).observed.reached.full_disks += 1;
-                return self.ends.push((self.now + lasts * MS, FaultEnd::Room(node)));
+                return self.ends.push((self.now + duration_ms * MS, FaultEnd::FreeDisk(node)));
             }
             Class::FailingSync => {
                 disk.fail_sync_after(self.rng.random_range(0..20));
-                return self.excused.push(node);
+                return self.expected_to_fail.push(node);
             }
             Class::PowerCut => {
                 disk.cut_power_after(self.rng.random_range(0..40));
-                return self.excused.push(node);
+                return self.expected_to_fail.push(node);
             }
         }
-        self.ends.push((self.now + lasts * MS, FaultEnd::Mend(node, peer)));
+        self.ends.push((self.now + duration_ms * MS, FaultEnd::RepairLink(node, peer)));
     }
 
-    /// Kills a node that serves, if there is one, and gives it its `older` segments back.
+    /// Kills a serving node, if there is one, and restores its `older` log segments.
     fn roll_back(&mut self, older: &[Files]) {
         let Some(node) = lock_world(&self.world).serving.values().next().copied() else { return };
         self.record(format!("the log of node {node} goes back in time"));
@@ -362,7 +362,7 @@ impl Run<'_> {
         self.sim.crash(name(node));
         self.disks[node as usize - 1].crash(self.rng.random());
         // The crash clears its disk faults.
-        self.excused.retain(|excused| *excused != node);
+        self.expected_to_fail.retain(|expected_to_fail| *expected_to_fail != node);
         // Responses that it sent before the crash are still delivered.
         self.clients.died(node, self.now);
         self.down.push(node);
@@ -376,11 +376,11 @@ impl Run<'_> {
                 self.down.retain(|down| *down != node);
                 self.sim.bounce(name(node));
             }
-            FaultEnd::Mend(node, peer) => {
+            FaultEnd::RepairLink(node, peer) => {
                 self.sim.repair(name(node), name(peer));
                 self.sim.release(name(node), name(peer));
             }
-            FaultEnd::Room(node) => self.disks[node as usize - 1].set_capacity(None),
+            FaultEnd::FreeDisk(node) => self.disks[node as usize - 1].set_capacity(None),
         }
     }
 
@@ -388,7 +388,7 @@ impl Run<'_> {
     fn heal(&mut self) {
         self.record("heal".to_owned());
         lock_world(&self.world).hands_over = false;
-        for node in self.excused.clone() {
+        for node in self.expected_to_fail.clone() {
             self.kill(node, 50);
         }
         for (at, _) in &mut self.ends {

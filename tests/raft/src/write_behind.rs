@@ -29,7 +29,7 @@ pub const GROUP: GroupId = GroupId(3);
 
 /// Five tokens may be uncommitted, and take longer to refill than a failover does.
 const BUCKET: Bucket = Bucket { burst: 50, rate: 2 };
-const CHECK_UNITS: u64 = 5;
+const CHECK_COST: u64 = 5;
 /// A new counter is used every so many milliseconds.
 const KEY_EVERY_MS: u64 = 80;
 /// A counter is drained once so many newer ones have been used.
@@ -49,7 +49,7 @@ impl Traffic {
         let mut checks = Vec::new();
         // Every other counter gets more than may be uncommitted.
         if at < FAULT_PHASE_NS && (phase == 0 || (key % 2 == 1 && phase < 4)) {
-            checks.push((key, TokenRequest::exactly(CHECK_UNITS)));
+            checks.push((key, TokenRequest::exactly(CHECK_COST)));
         }
         if self.next_drain + DRAIN_AFTER_KEYS <= key && self.next_drain * KEY_EVERY_MS * MS < FAULT_PHASE_NS {
             checks.push((self.next_drain, TokenRequest { min: 1, max: BUCKET.burst }));
@@ -58,7 +58,7 @@ impl Traffic {
         checks
     }
 
-    fn note(&mut self, (key, invoked): (u64, u64), replies: &Result<Vec<Reply>, AttemptError>) {
+    fn record(&mut self, (key, invoked): (u64, u64), replies: &Result<Vec<Reply>, AttemptError>) {
         if let Ok([Reply::Acquired(acquired)]) = replies.as_deref() {
             let units = (0..acquired.decisions[0].granted).map(|_| Admitted { returned: now().0, invoked });
             self.admitted.entry(key).or_default().extend(units);
@@ -103,8 +103,8 @@ pub async fn run(runner: Runner, clocks: Arc<GroupClocks>, world: World) {
                     if let Submitted::Done(replies) =
                         leader.submit(replica, check(key, ask), COMMIT_TIMEOUT, || ticket)
                     {
-                        world.observed.reached.answered_from_memory += u64::from(ask.max == CHECK_UNITS);
-                        world.write_behind.note(ticket, &replies);
+                        world.observed.reached.answered_from_memory += u64::from(ask.max == CHECK_COST);
+                        world.write_behind.record(ticket, &replies);
                     }
                 }
                 leader.poll(replica)
@@ -118,14 +118,14 @@ pub async fn run(runner: Runner, clocks: Arc<GroupClocks>, world: World) {
                         .propose(GROUP, encode_log_entry(&entry), Instant::now() + COMMIT_TIMEOUT)
                         .await
                         .ok()?;
-                    Some(*answer.downcast().expect("a shard answers so"))
+                    Some(*answer.downcast().expect("a shard returns Vec<Reply>"))
                 }));
             }
             Some(Next::At(_) | Next::Idle) => {}
             None => leader.step_down(),
         }
         for (ticket, replies) in leader.take_finished() {
-            lock_world(&world).write_behind.note(ticket, &replies);
+            lock_world(&world).write_behind.record(ticket, &replies);
         }
         sleep(Duration::from_millis(1)).await;
     }

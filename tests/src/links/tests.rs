@@ -1,4 +1,4 @@
-//! The proxy between this process and itself, and between processes.
+//! Cuts and delays on proxied links, within one process and between processes.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -12,7 +12,6 @@ use crate::clock::Deadline;
 use crate::process::Process;
 use crate::{own_port, require};
 
-/// A server that answers every byte with the same one.
 async fn echo() -> SocketAddr {
     let listener = TcpListener::bind(own_port()).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -37,14 +36,12 @@ async fn pair() -> (Links, TcpStream) {
     (links, stream)
 }
 
-/// Fails when a byte doesn't come back.
 async fn check_answered(stream: &mut TcpStream) {
     assert!(answered(stream, Duration::from_secs(10)).await, "no answer");
 }
 
-/// Fails when a byte comes back soon.
 async fn check_unanswered(stream: &mut TcpStream) {
-    assert!(!answered(stream, Duration::from_millis(200)).await, "an answer");
+    assert!(!answered(stream, Duration::from_millis(200)).await, "data crossed a cut link");
 }
 
 async fn answered(stream: &mut TcpStream, within: Duration) -> bool {
@@ -55,7 +52,7 @@ async fn answered(stream: &mut TcpStream, within: Duration) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_cut_waits_until_it_is_healed() {
+async fn a_cut_link_buffers_data_until_it_is_healed() {
     let cuts: [fn(&Links); 4] = [
         |links| links.cut(0, 1),
         |links| links.cut_one_way(0, 1),
@@ -70,7 +67,7 @@ async fn what_is_cut_waits_until_it_is_healed() {
         links.heal();
         let mut late = [0];
         let read = tokio::time::timeout(Duration::from_secs(5), stream.read_exact(&mut late)).await;
-        assert_eq!((read.unwrap().unwrap(), late), (1, [7]), "what waited arrives");
+        assert_eq!((read.unwrap().unwrap(), late), (1, [7]), "the buffered byte was not delivered");
         check_answered(&mut stream).await;
     }
 }
@@ -91,7 +88,7 @@ async fn a_drop_ends_the_connections_that_are_cut_at_that_moment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_between_others_concerns_nobody_else() {
+async fn a_cut_does_not_affect_other_links() {
     let (mut links, mut stream) = pair().await;
     links.add(own_port()).await;
     links.cut(0, 2);
@@ -101,7 +98,7 @@ async fn a_cut_between_others_concerns_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_caller_of_another_process_is_told_from_this_one() {
+async fn a_cut_applies_only_to_the_registered_process() {
     let Some(bash) = require("bash") else { return };
     let mut links = Links::new();
     links.add(own_port()).await;
@@ -116,16 +113,16 @@ async fn a_caller_of_another_process_is_told_from_this_one() {
     other.wait_for_text("x\n", Duration::from_secs(10));
     let mut stream = TcpStream::connect(address).await.unwrap();
     links.cut(0, 1);
-    // This process is no node.
+    // The test process is not registered as a node, so the cut does not affect it.
     check_answered(&mut stream).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     let printed = other.printed().len();
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert_eq!(other.printed().len(), printed, "the other one waits");
+    assert_eq!(other.printed().len(), printed, "the cut did not block the child process");
     links.heal();
     let deadline = Deadline::after(Duration::from_secs(10));
     while other.printed().len() == printed {
-        assert!(!deadline.passed(), "and goes on");
+        assert!(!deadline.passed(), "the child process did not resume");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

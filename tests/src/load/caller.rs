@@ -37,9 +37,9 @@ pub(super) struct Check {
 pub enum Source {
     /// The counter's owner.
     Owner,
-    /// A lease of the process that was asked.
+    /// A lease held by the server that received the check.
     Lease,
-    /// Its reserved share or local counter, without the owner.
+    /// That server's fallback reserve or local counter.
     Fallback,
 }
 
@@ -123,7 +123,7 @@ impl Caller {
 
 /// Connects when it is first used, and again whenever the connection was lost.
 fn connect(node: SocketAddr) -> LimiterClient<Channel> {
-    let endpoint = Endpoint::from_shared(format!("http://{node}")).expect("an address makes a URL");
+    let endpoint = Endpoint::from_shared(format!("http://{node}")).expect("a valid URL");
     LimiterClient::new(endpoint.tcp_nodelay(true).connect_lazy())
 }
 

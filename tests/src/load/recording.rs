@@ -10,7 +10,7 @@ use crate::bound::{Bound, Operation, worst_excess};
 
 /// How a check ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum Outcome {
     /// Charged.
     Admitted,
     /// Over the limit.
@@ -22,9 +22,9 @@ pub enum Fate {
 /// One check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recorded {
-    /// Which of the load's values.
+    /// The index into the load's values.
     pub value: usize,
-    /// Units.
+    /// The cost in tokens.
     pub cost: u64,
     /// When it was first sent, in ns on the load's clock.
     pub invoked_ns: u64,
@@ -35,27 +35,27 @@ pub struct Recorded {
     /// How many attempts got a failure-mode response instead of the owner's decision.
     pub unavailable: u32,
     /// How it ended.
-    pub fate: Fate,
+    pub outcome: Outcome,
     /// Who admitted it.
     pub source: Option<Source>,
 }
 
 impl Recorded {
-    /// A check of one unit that was sent once, at the start of `during_ns`, and answered at its end.
+    /// Records a single attempt of cost 1. `during_ns` runs from the request to the response.
     ///
     /// # Panics
-    /// When it failed open, which no bound would notice.
+    /// If the check failed open, because the overshoot check would not count it.
     #[must_use]
     pub fn of(value: usize, during_ns: Range<u64>, answer: Answer) -> Self {
-        let (fate, source) = match answer {
-            Answer::Admitted(source) => (Fate::Admitted, Some(source)),
-            Answer::Denied => (Fate::Denied, None),
-            Answer::Unavailable | Answer::Failed => (Fate::Unknown, None),
+        let (outcome, source) = match answer {
+            Answer::Admitted(source) => (Outcome::Admitted, Some(source)),
+            Answer::Denied => (Outcome::Denied, None),
+            Answer::Unavailable | Answer::Failed => (Outcome::Unknown, None),
             Answer::FailedOpen => panic!("a check of counter {value} passed without a decision"),
         };
         let (invoked_ns, returned_ns) = (during_ns.start, during_ns.end);
         let unavailable = u32::from(answer == Answer::Unavailable);
-        Self { value, cost: 1, invoked_ns, returned_ns, tries: 1, unavailable, fate, source }
+        Self { value, cost: 1, invoked_ns, returned_ns, tries: 1, unavailable, outcome, source }
     }
 
     const fn operation(&self) -> Operation {
@@ -73,8 +73,8 @@ pub struct Recording {
 impl Recording {
     /// The number of checks with this outcome.
     #[must_use]
-    pub fn count(&self, fate: Fate) -> usize {
-        self.checks.iter().filter(|check| check.fate == fate).count()
+    pub fn count(&self, outcome: Outcome) -> usize {
+        self.checks.iter().filter(|check| check.outcome == outcome).count()
     }
 
     /// How many of the checks that were first sent in `during_ns` this source admitted.
@@ -84,10 +84,10 @@ impl Recording {
         sent.filter(|check| check.source == Some(source)).count()
     }
 
-    /// Units that were admitted for sure.
+    /// The total cost of the checks that are known to be admitted.
     #[must_use]
-    pub fn admitted_units(&self) -> u64 {
-        self.of(Fate::Admitted).map(|check| check.cost).sum()
+    pub fn admitted_tokens(&self) -> u64 {
+        self.of(Outcome::Admitted).map(|check| check.cost).sum()
     }
 
     /// Checks that were sent more than once.
@@ -105,7 +105,7 @@ impl Recording {
     /// The admitted checks of one of the load's values, for [`crate::bound`].
     #[must_use]
     pub fn operations(&self, value: usize) -> Vec<Operation> {
-        self.of(Fate::Admitted).filter(|check| check.value == value).map(Recorded::operation).collect()
+        self.of(Outcome::Admitted).filter(|check| check.value == value).map(Recorded::operation).collect()
     }
 
     /// Fails when any of the load's counters was granted more than the bound in any interval.
@@ -114,7 +114,7 @@ impl Recording {
     /// If so, naming the counter and the interval.
     pub fn assert_within(&self, bound: Bound) {
         let mut counters: BTreeMap<usize, Vec<Operation>> = BTreeMap::new();
-        for check in self.of(Fate::Admitted) {
+        for check in self.of(Outcome::Admitted) {
             counters.entry(check.value).or_default().push(check.operation());
         }
         for (value, operations) in counters {
@@ -124,10 +124,10 @@ impl Recording {
         }
     }
 
-    /// From a moment on: how long until a check that was first sent then or later was admitted.
+    /// The time from `moment_ns` to the first admission of a check sent at or after it.
     #[must_use]
     pub fn granted_after(&self, moment_ns: u64) -> Option<Duration> {
-        let later = self.of(Fate::Admitted).filter(|check| check.invoked_ns >= moment_ns);
+        let later = self.of(Outcome::Admitted).filter(|check| check.invoked_ns >= moment_ns);
         let first = later.map(|check| check.returned_ns).min()?;
         Some(Duration::from_nanos(first - moment_ns))
     }
@@ -135,7 +135,7 @@ impl Recording {
     /// The longest time without a decision, admitted or denied, between the first and the last one.
     #[must_use]
     pub fn longest_silence(&self) -> Duration {
-        let decided = self.checks.iter().filter(|check| check.fate != Fate::Unknown);
+        let decided = self.checks.iter().filter(|check| check.outcome != Outcome::Unknown);
         longest_gap(decided.map(|check| check.returned_ns))
     }
 
@@ -144,7 +144,7 @@ impl Recording {
     pub fn longest_without_grant(&self) -> Duration {
         let first = self.checks.iter().map(|check| check.invoked_ns).min();
         let last = self.checks.iter().map(|check| check.returned_ns).max();
-        let grants = self.of(Fate::Admitted).map(|check| check.returned_ns);
+        let grants = self.of(Outcome::Admitted).map(|check| check.returned_ns);
         longest_gap(grants.chain(first).chain(last))
     }
 
@@ -155,8 +155,8 @@ impl Recording {
         Duration::from_nanos(longest)
     }
 
-    fn of(&self, fate: Fate) -> impl Iterator<Item = &Recorded> {
-        self.checks.iter().filter(move |check| check.fate == fate)
+    fn of(&self, outcome: Outcome) -> impl Iterator<Item = &Recorded> {
+        self.checks.iter().filter(move |check| check.outcome == outcome)
     }
 }
 
@@ -173,9 +173,9 @@ impl fmt::Display for Recording {
             f,
             "{} checks: {} admitted, {} denied, {} unknown, {} unavailable, {} retried; slowest {:?}, longest silence {:?}",
             self.checks.len(),
-            self.count(Fate::Admitted),
-            self.count(Fate::Denied),
-            self.count(Fate::Unknown),
+            self.count(Outcome::Admitted),
+            self.count(Outcome::Denied),
+            self.count(Outcome::Unknown),
             self.unavailable(),
             self.retried(),
             self.slowest(),

@@ -1,5 +1,5 @@
-//! One decoder under libFuzzer: which, `LEASEHOLD_FUZZ_TARGET` says. `LEASEHOLD_FUZZ_SEEDS` names a folder that its first inputs
-//! are written to instead.
+//! Runs the target named by `LEASEHOLD_FUZZ_TARGET` under libFuzzer. If `LEASEHOLD_FUZZ_SEEDS` names a folder, the
+//! target's seed inputs and corpus are written there at startup.
 
 #![no_main]
 
@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use leasehold_fuzz::{TARGETS, Target, kept};
+use leasehold_fuzz::{TARGETS, Target, read_corpus};
 use libfuzzer_sys::fuzz_target;
 
 fn target() -> Target {
@@ -25,9 +25,9 @@ fuzz_target!(
     init: {
         let target = *TARGET.get_or_init(target);
         if let Some(folder) = std::env::var_os("LEASEHOLD_FUZZ_SEEDS").map(PathBuf::from) {
-            let corpus = kept(target.name).expect("the corpus can be read").into_iter().map(|(_, bytes)| bytes);
-            for (place, bytes) in (target.seeds)().into_iter().chain(corpus).enumerate() {
-                fs::write(folder.join(format!("seed-{place}")), bytes).expect("the folder is there and can be written");
+            let corpus = read_corpus(target.name).expect("the corpus can be read").into_iter().map(|(_, bytes)| bytes);
+            for (index, bytes) in (target.seeds)().into_iter().chain(corpus).enumerate() {
+                fs::write(folder.join(format!("seed-{index}")), bytes).expect("the folder is there and can be written");
             }
         }
     },

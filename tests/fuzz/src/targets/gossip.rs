@@ -1,14 +1,14 @@
-//! What anybody may send to a gossip port, and what holders of the cluster's key may say there.
+//! Fuzzes gossip input, before and after decryption.
 
 use leasehold_gossip::{Incarnation, Key, KeyRing, NONCE_LEN, Opener, Sealer, inspect};
 use leasehold_model::NodeId;
 
 use super::Target;
 
-/// A datagram as it arrives: most are not sealed with the key.
+/// A raw datagram. Most mutations fail authentication.
 pub(super) const DATAGRAM: Target = Target { name: "gossip-datagram", run: open, seeds: sealed };
 
-/// A message that was sealed with the key.
+/// A decrypted message, which only a holder of the cluster's key can send.
 pub(super) const MESSAGE: Target = Target { name: "gossip-message", run: inspect_any, seeds: messages };
 
 fn ring() -> KeyRing {
@@ -22,19 +22,18 @@ fn open(bytes: &[u8]) {
 }
 
 fn inspect_any(bytes: &[u8]) {
-    // Whether it is one doesn't matter here.
     let _ = inspect(bytes);
 }
 
 fn sealed() -> Vec<Vec<u8>> {
     let mut sealer = Sealer::new(NodeId(3), Incarnation(1));
-    let seal = |message: Vec<u8>| {
-        sealer.seal(&ring(), [9; NONCE_LEN], &message).expect("a seed is short and one of few")
-    };
+    let seal =
+        |message: Vec<u8>| sealer.seal(&ring(), [9; NONCE_LEN], &message).expect("a seed can be encrypted");
     messages().into_iter().map(seal).collect()
 }
 
-/// By hand: `magic 2 | version 1 | type 1`, an empty digest, a name or an empty delta.
+/// Encodes `magic (2 bytes) | version (1) | type (1)`, followed by an empty digest, a cluster name or a delta, as the
+/// type requires.
 fn messages() -> Vec<Vec<u8>> {
     let head = |kind| [&45_139_u16.to_le_bytes()[..], &[0, kind]].concat();
     let empty_digest = [0, 0];

@@ -1,4 +1,4 @@
-//! What nodes and edges send each other: frames, the messages in them, and the stream of leases.
+//! Fuzzes peer frames, peer messages and the lease stream.
 
 use bytes::{Bytes, BytesMut};
 use leasehold_consensus::log::codec;
@@ -17,26 +17,26 @@ use leasehold_wire::{control, entry, raft};
 
 use super::Target;
 
-/// What arrives on a connection between nodes after their hello.
-pub(super) const FRAMES: Target = Target { name: "peer-frames", run: frames, seeds: some_frames };
+/// The bytes of a peer connection after the handshake.
+pub(super) const FRAMES: Target = Target { name: "peer-frames", run: frames, seeds: frame_seeds };
 
-/// What frames carry.
-pub(super) const MESSAGES: Target = Target { name: "peer-messages", run: messages, seeds: some_messages };
+/// The payloads of peer frames.
+pub(super) const MESSAGES: Target = Target { name: "peer-messages", run: messages, seeds: message_seeds };
 
 /// The stream between an edge and a node, both ways.
-pub(super) const LEASES: Target = Target { name: "lease-messages", run: leases, seeds: some_leases };
+pub(super) const LEASES: Target = Target { name: "lease-messages", run: leases, seeds: lease_seeds };
 
 fn frames(bytes: &[u8]) {
-    // As if it had come in two pieces.
+    // Split the input to exercise partial reads.
     let (first, rest) = bytes.split_at(bytes.len() / 2);
-    let mut arrived = BytesMut::from(first);
-    if transport::skip_frames(&mut arrived).is_ok() {
-        arrived.extend_from_slice(rest);
-        let _ = transport::skip_frames(&mut arrived);
+    let mut buffer = BytesMut::from(first);
+    if transport::skip_frames(&mut buffer).is_ok() {
+        buffer.extend_from_slice(rest);
+        let _ = transport::skip_frames(&mut buffer);
     }
 }
 
-fn some_frames() -> Vec<Vec<u8>> {
+fn frame_seeds() -> Vec<Vec<u8>> {
     let frame = |body: &[u8]| {
         let length = u32::try_from(body.len()).expect("a seed is short");
         [&length.to_le_bytes()[..], body].concat()
@@ -53,7 +53,7 @@ fn some_frames() -> Vec<Vec<u8>> {
     vec![frame(&call.concat()), frame(&reply), [frame(&[3]), frame(&[4])].concat()]
 }
 
-/// Whoever sends one says what it is in the frame; here any bytes may be any message.
+/// Tries every decoder, because the sender chooses a frame's message type.
 fn messages(bytes: &[u8]) {
     let from = || Bytes::copy_from_slice(bytes);
     let _ = BootstrapStateRequest::decode(from());
@@ -82,8 +82,8 @@ fn messages(bytes: &[u8]) {
     let _ = raft::decode::<raft::AppendRequest>(from());
 }
 
-fn some_messages() -> Vec<Vec<u8>> {
-    let ask = ForwardedBatch { batch: Batch::default(), traces: Vec::new() }.encode();
+fn message_seeds() -> Vec<Vec<u8>> {
+    let forwarded = ForwardedBatch { batch: Batch::default(), traces: Vec::new() }.encode();
     let vote = raft::Vote { term: 4, node: 2, committed: true };
     let id = raft::LogId { term: 4, node: 2, index: 9 };
     let entries = vec![raft::Entry { id: Some(id), payload: Bytes::from_static(&[0]) }];
@@ -95,7 +95,7 @@ fn some_messages() -> Vec<Vec<u8>> {
         &7_u64.to_le_bytes(),
     ];
     vec![
-        ask.to_vec(),
+        forwarded.to_vec(),
         append.encode_to_vec(),
         membership.concat(),
         entry::encode_entry(Stamp(5), &Batch::default()).to_vec(),
@@ -111,10 +111,10 @@ fn leases(bytes: &[u8]) {
     }
 }
 
-fn some_leases() -> Vec<Vec<u8>> {
-    let said = [StreamRequest::Bye, StreamRequest::Later]
+fn lease_seeds() -> Vec<Vec<u8>> {
+    let requests = [StreamRequest::Bye, StreamRequest::Later]
         .map(|request| v1::LeaseRequest::from(request).encode_to_vec());
-    let answered = [StreamResponse::GoAway, StreamResponse::Answers(Vec::new())]
+    let responses = [StreamResponse::GoAway, StreamResponse::Answers(Vec::new())]
         .map(|response| v1::LeaseResponse::from(response).encode_to_vec());
-    said.into_iter().chain(answered).collect()
+    requests.into_iter().chain(responses).collect()
 }

@@ -23,13 +23,13 @@ use tower::ServiceExt as _;
 use super::Target;
 
 /// Envoy's rate limit request.
-pub(super) const RLS: Target = Target { name: "rls", run: rate_limit, seeds: some_rate_limits };
+pub(super) const RLS: Target = Target { name: "rls", run: rate_limit, seeds: rls_seeds };
 
-/// Bodies of `/v1/check`, `/v1/peek` and `/v1/reset`: the first byte says of which.
-pub(super) const HTTP: Target = Target { name: "http-json", run: body, seeds: some_bodies };
+/// Bodies of `/v1/check`, `/v1/peek` and `/v1/reset`. The first byte selects the path.
+pub(super) const HTTP: Target = Target { name: "http-json", run: body, seeds: body_seeds };
 
 /// Rule files.
-pub(super) const RULES: Target = Target { name: "rules-yaml", run: rule_file, seeds: some_rule_files };
+pub(super) const RULES: Target = Target { name: "rules-yaml", run: rule_file, seeds: rule_file_seeds };
 
 fn rate_limit(bytes: &[u8]) {
     if let Ok(call) = rls::Call::decode(bytes) {
@@ -37,7 +37,7 @@ fn rate_limit(bytes: &[u8]) {
     }
 }
 
-fn some_rate_limits() -> Vec<Vec<u8>> {
+fn rls_seeds() -> Vec<Vec<u8>> {
     let entry = |key: &str, value: &str| Entry { key: key.to_owned(), value: value.to_owned() };
     let entries = vec![entry("path", "/login"), entry("ip", "10.0.0.1")];
     let descriptor = RateLimitDescriptor { entries, ..RateLimitDescriptor::default() };
@@ -46,11 +46,11 @@ fn some_rate_limits() -> Vec<Vec<u8>> {
     vec![request.encode_to_vec()]
 }
 
-/// Lets everything pass: what matters is how a request is read.
+/// A stub, because only request parsing is under test.
 #[derive(Debug)]
-struct Anything;
+struct AllowAll;
 
-impl Decider for Anything {
+impl Decider for AllowAll {
     async fn check<'a>(
         &'a self,
         request: &'a Request<'a>,
@@ -87,18 +87,18 @@ fn body(bytes: &[u8]) {
     let request = HttpRequest::post(path)
         .header("content-type", "application/json")
         .body(Body::from(body.to_vec()))
-        .expect("path and header are sound");
+        .expect("path and header are valid");
     LISTENER.with(|listener| {
         let (runtime, routes) = listener.get_or_init(|| {
             let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime starts");
-            (runtime, client_routes(Arc::new(Anything), HttpConfig::default()))
+            (runtime, client_routes(Arc::new(AllowAll), HttpConfig::default()))
         });
         let answer = runtime.block_on(routes.clone().oneshot(request));
         answer.expect("a router always answers");
     });
 }
 
-fn some_bodies() -> Vec<Vec<u8>> {
+fn body_seeds() -> Vec<Vec<u8>> {
     let check = br#"0{"domain":"api","attributes":{"ip":"10.0.0.1","path":"/x"},"cost":2,"request_id":"r"}"#;
     let peek = br#"1{"domain":"api","attributes":{"ip":{"base64":"AAEC"}}}"#;
     let reset = br#"2{"domain":"api","attributes":{"ip":"10.0.0.1"},"rule":"login"}"#;
@@ -112,7 +112,7 @@ fn rule_file(bytes: &[u8]) {
     let _ = rules::rate::parse_duration(text);
 }
 
-fn some_rule_files() -> Vec<Vec<u8>> {
+fn rule_file_seeds() -> Vec<Vec<u8>> {
     let text = "domain: api\nlimits:\n  - name: login\n    when: { path: /login*, ip: { cidr: 10.0.0.0/8 } }\n    per: [ip]\n    \
                 limit: 5/min\n    algorithm: sliding_log\n    lease: never\n    on_unavailable: deny\n  - { name: all, limit: \
                 6000/hour, burst: 200, max_overshoot: 0.1, on_unavailable: local, local_share: 0.2, edges: 4 }\noverrides:\n  \

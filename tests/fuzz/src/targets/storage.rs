@@ -1,4 +1,4 @@
-//! What nodes read from their disks and from each other's logs. It was checked when it was written; here it wasn't.
+//! Fuzzes log segments, log entries and snapshots, without the validation that normally precedes writing them.
 
 use std::io;
 use std::sync::Arc;
@@ -18,21 +18,21 @@ use parking_lot::Mutex;
 
 use super::Target;
 
-/// A segment of the log as it lies on a disk.
-pub(super) const LOG: Target = Target { name: "log-segment", run: segment, seeds: some_segments };
+/// A log segment file.
+pub(super) const LOG: Target = Target { name: "log-segment", run: segment, seeds: segment_seeds };
 
 /// An entry of a shard's log, applied to a shard twice.
-pub(super) const ENTRY: Target = Target { name: "shard-entry", run: apply, seeds: some_entries };
+pub(super) const ENTRY: Target = Target { name: "shard-entry", run: apply, seeds: entry_seeds };
 
 /// An entry of the control group's log, applied to a machine twice.
-pub(super) const CONTROL: Target = Target { name: "control-command", run: command, seeds: some_commands };
+pub(super) const CONTROL: Target = Target { name: "control-command", run: command, seeds: command_seeds };
 
-/// A snapshot of a shard or of the control group in an envelope that says it is sound, restored.
-pub(super) const SNAPSHOT: Target = Target { name: "snapshot", run: restore, seeds: some_snapshots };
+/// A shard or control snapshot, wrapped in an envelope with a correct checksum and then restored.
+pub(super) const SNAPSHOT: Target = Target { name: "snapshot", run: restore, seeds: snapshot_seeds };
 
 const SEGMENT: &str = "0000000000000001.seg";
 
-/// As small as a segment may be, so that a try is quick.
+/// The minimum segment size, to keep each iteration fast.
 const CONFIG: LogConfig =
     LogConfig { segment_bytes: 16 << 10, reserve_bytes: 1 << 10, tail_bytes_max: 64 << 10 };
 
@@ -50,9 +50,9 @@ fn segment(bytes: &[u8]) {
     }
 }
 
-fn some_segments() -> Vec<Vec<u8>> {
+fn segment_seeds() -> Vec<Vec<u8>> {
     let disk = SimDisk::new();
-    let mut log = open(&disk).expect("an empty disk is a log");
+    let mut log = open(&disk).expect("a log opens on an empty disk");
     let entry = |index| {
         let id = EntryId { term: 1, node: 1, index };
         Entry { id, data: Bytes::from_static(b"\x01an entry") }
@@ -69,9 +69,9 @@ fn some_segments() -> Vec<Vec<u8>> {
     }));
     assert_eq!(*refused.lock(), None, "a change of the seed was refused");
     let name = disk.list().expect("this disk can be read").into_iter().max().expect("a segment was made");
-    let file = disk.open(&name).expect("it is there");
+    let file = disk.open(&name).expect("the segment exists");
     let mut bytes = vec![0; usize::try_from(file.len().expect("it has a length").min(4 << 10)).unwrap_or(0)];
-    file.read_at(&mut bytes, 0).expect("it is so long");
+    file.read_at(&mut bytes, 0).expect("the read is within the file");
     vec![bytes]
 }
 
@@ -87,7 +87,7 @@ fn apply(bytes: &[u8]) {
 }
 
 fn batch() -> Batch {
-    let limit = |algorithm| Limit::new(algorithm, 10, Nanos::from_secs(1)).expect("a sound limit");
+    let limit = |algorithm| Limit::new(algorithm, 10, Nanos::from_secs(1)).expect("a valid limit");
     let spec = |algorithm| LimitSpec {
         tenant: TenantId(1),
         version: RulesVersion(1),
@@ -113,7 +113,7 @@ fn batch() -> Batch {
     }
 }
 
-fn some_entries() -> Vec<Vec<u8>> {
+fn entry_seeds() -> Vec<Vec<u8>> {
     let tick = entry::encode_entry(Stamp(5), &Batch::default());
     vec![tick.to_vec(), entry::encode_entry(Stamp(1_000_000_000), &batch()).to_vec()]
 }
@@ -131,7 +131,7 @@ fn command(bytes: &[u8]) {
     );
 }
 
-fn some_commands() -> Vec<Vec<u8>> {
+fn command_seeds() -> Vec<Vec<u8>> {
     let rules = RulesChange {
         domain: "api".into(),
         text: Some("domain: api\nlimits: []\n".into()),
@@ -158,14 +158,14 @@ fn restore(bytes: &[u8]) {
     }
 }
 
-fn some_snapshots() -> Vec<Vec<u8>> {
+fn snapshot_seeds() -> Vec<Vec<u8>> {
     let mut shard = Shard::new(Bounds::default());
     shard.apply(&batch(), Stamp(1_000_000_000));
-    let of_shard = snapshot::encode_snapshot(&shard.snapshot());
-    let of_control = control::encode_snapshot(&Control::new().snapshot());
+    let shard_snapshot = snapshot::encode_snapshot(&shard.snapshot());
+    let control_snapshot = control::encode_snapshot(&Control::new().snapshot());
     let body = |sealed: Vec<u8>| {
-        let envelope = SnapshotEnvelope::decode(sealed.as_slice()).expect("it was just sealed");
+        let envelope = SnapshotEnvelope::decode(sealed.as_slice()).expect("a valid envelope");
         [&[2][..], &envelope.body].concat()
     };
-    vec![body(of_shard), body(of_control)]
+    vec![body(shard_snapshot), body(control_snapshot)]
 }

@@ -11,7 +11,7 @@ fn names(observed: &Observed) -> Vec<&'static str> {
 }
 
 #[test]
-fn two_that_serve_in_one_step_are_noticed_and_one_after_the_other_is_fine() {
+fn only_simultaneous_serving_leaders_are_a_violation() {
     let mut observed = Observed::default();
     observed.serves(1, GROUP, true, 10, 0);
     observed.serves(1, GROUP, false, 11, 0);
@@ -22,7 +22,7 @@ fn two_that_serve_in_one_step_are_noticed_and_one_after_the_other_is_fine() {
 }
 
 #[test]
-fn a_term_that_goes_back_and_a_term_with_two_leaders_are_noticed() {
+fn a_decreasing_term_and_two_leaders_in_one_term_are_violations() {
     let mut observed = Observed::default();
     let leads = |term, leader| Leadership { term, leader: Some(NodeId(leader)), serving: false };
     observed.leads(1, GROUP, leads(3, 1), 0);
@@ -33,7 +33,7 @@ fn a_term_that_goes_back_and_a_term_with_two_leaders_are_noticed() {
 }
 
 #[test]
-fn replicas_that_differ_after_the_same_entry_are_noticed() {
+fn different_hashes_at_the_same_index_are_a_violation() {
     let mut observed = Observed::default();
     observed.applied(1, GROUP, 7, 1, 0);
     observed.applied(2, GROUP, 8, 2, 0);

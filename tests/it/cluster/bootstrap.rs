@@ -1,4 +1,4 @@
-//! P7: how a cluster comes to be, and what keeps one from coming to be wrongly.
+//! Cluster bootstrap, and its guards against mismatched configurations and data directories.
 
 use std::fs;
 use std::time::Duration;
@@ -6,28 +6,30 @@ use std::time::Duration;
 use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use serde_json::json;
 
-use super::{RULES, SETTLES_WITHIN, assert_replicas_become_equal, remaining, settled, take, three};
+use super::{
+    RULES, SETTLES_WITHIN, assert_replicas_become_equal, remaining, stable_placement, start_three_nodes, take,
+};
 
 /// Far longer than three nodes take to bootstrap.
-const WOULD_HAVE_FORMED: Duration = Duration::from_secs(5);
+const BOOTSTRAP_WAIT: Duration = Duration::from_secs(5);
 
-/// Three founders of which the last says something else than the others: each says for whom it waits and what of that it
-/// doesn't agree to, and none ever stops waiting.
-async fn check_that_none_forms(old: &str, new: &str, complaint: &str) {
+/// Replaces `old` with `new` in the third node's configuration. No node may bootstrap, and each must name the seeds
+/// that disagree with it.
+async fn assert_no_bootstrap(old: &str, new: &str, expected_reason: &str) {
     let mut cluster = TestCluster::prepare(Plan::of_three(RULES)).await;
     cluster.reconfigure(2, old, new);
     for node in 0..3 {
         cluster.restart(node);
     }
     let peers: Vec<String> = (0..3).map(|node| cluster.peers(node).to_string()).collect();
-    // The agreeing two miss the third; the third misses both.
-    for (node, missed) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
-        let said =
-            cluster.wait_until_unready(node, &format!("{} (says", peers[missed]), SETTLES_WITHIN).await;
-        assert!(said.contains("waiting for seed nodes"), "n{node}: {said}");
+    // The first two nodes wait for the third, which waits for both.
+    for (node, awaited) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
+        let reason =
+            cluster.wait_until_unready(node, &format!("{} (says", peers[awaited]), SETTLES_WITHIN).await;
+        assert!(reason.contains("waiting for seed nodes"), "n{node}: {reason}");
     }
-    cluster.wait_until_unready(0, complaint, SETTLES_WITHIN).await;
-    tokio::time::sleep(WOULD_HAVE_FORMED).await;
+    cluster.wait_until_unready(0, expected_reason, SETTLES_WITHIN).await;
+    tokio::time::sleep(BOOTSTRAP_WAIT).await;
     for node in 0..3 {
         cluster.wait_until_unready(node, "waiting for seed nodes", Duration::from_secs(2)).await;
         assert!(!cluster.printed(node).contains("cluster bootstrapped"), "{}", cluster.printed(node));
@@ -35,14 +37,14 @@ async fn check_that_none_forms(old: &str, new: &str, complaint: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founders_that_name_different_clusters_form_none_and_say_for_whom_they_wait() {
-    check_that_none_forms("name: test\n", "name: another\n", "says cluster name \"another\"").await;
+async fn mismatched_cluster_names_block_bootstrap_and_are_reported() {
+    assert_no_bootstrap("name: test\n", "name: another\n", "says cluster name \"another\"").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founders_that_name_different_seeds_form_none_and_say_for_whom_they_wait() {
-    // One more, where nobody listens.
-    check_that_none_forms("seeds: [", "seeds: ['127.0.0.1:9', ", "says seeds 127.0.0.1:").await;
+async fn mismatched_seed_lists_block_bootstrap_and_are_reported() {
+    // An extra seed without a listener.
+    assert_no_bootstrap("seeds: [", "seeds: ['127.0.0.1:9', ", "says seeds 127.0.0.1:").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,19 +60,19 @@ async fn a_data_directory_of_another_cluster_is_refused() {
     for part in [data.as_str(), "belongs to the cluster \"test\", not to \"another\""] {
         assert!(printed.contains(part), "no {part:?} in {printed}");
     }
-    // Nothing was done to it.
+    // The refused start left the data intact.
     cluster.reconfigure(0, "name: another\n", "name: test\n");
     cluster.restart(0);
     cluster.wait_until_ready(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_the_data_of_another_cluster_of_the_same_name_grants_nothing_and_harms_nobody() {
+async fn a_node_with_data_from_another_cluster_of_the_same_name_does_not_serve() {
     let mut other = TestCluster::start(Plan::of_three(RULES)).await;
     for node in 0..3 {
         other.kill(node);
     }
-    let mut cluster = three().await;
+    let mut cluster = start_three_nodes().await;
     for turn in 0..4 {
         assert!(take(&cluster, turn % 3, "ten", "a").await);
     }
@@ -78,7 +80,7 @@ async fn a_node_with_the_data_of_another_cluster_of_the_same_name_grants_nothing
     fs::rename(cluster.data(2), cluster.data(2).with_extension("right")).expect("a folder can be moved");
     fs::rename(other.data(2), cluster.data(2)).expect("a folder can be moved");
     cluster.restart(2);
-    tokio::time::sleep(WOULD_HAVE_FORMED).await;
+    tokio::time::sleep(BOOTSTRAP_WAIT).await;
     cluster.wait_until_unready(2, "", SETTLES_WITHIN).await;
     let body = json!({ "domain": "shop", "attributes": { "ten": "a" } });
     let reply = cluster.http(2).post("/v1/check", &body).await;
@@ -95,10 +97,10 @@ async fn a_node_with_the_data_of_another_cluster_of_the_same_name_grants_nothing
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_of_a_one_node_cluster_of_the_same_name_is_not_used_and_the_remedy_is_told() {
+async fn data_from_a_one_node_cluster_of_the_same_name_is_refused_with_a_remedy() {
     let mut other = TestCluster::start(Plan { founders: 1, ..Plan::of_three(RULES) }).await;
     other.kill(0);
-    let mut cluster = three().await;
+    let mut cluster = start_three_nodes().await;
     for turn in 0..4 {
         assert!(take(&cluster, turn % 3, "ten", "a").await);
     }
@@ -106,9 +108,9 @@ async fn the_data_of_a_one_node_cluster_of_the_same_name_is_not_used_and_the_rem
     fs::rename(cluster.data(2), cluster.data(2).with_extension("right")).expect("a folder can be moved");
     fs::rename(other.data(0), cluster.data(2)).expect("a folder can be moved");
     cluster.restart(2);
-    let said = cluster.wait_until_unready(2, "belongs to another cluster", SETTLES_WITHIN).await;
+    let reason = cluster.wait_until_unready(2, "belongs to another cluster", SETTLES_WITHIN).await;
     let data = cluster.data(2).display().to_string();
-    assert!(said.contains(&data) && said.contains("an empty one"), "{said}");
+    assert!(reason.contains(&data) && reason.contains("an empty one"), "{reason}");
     let body = json!({ "domain": "shop", "attributes": { "ten": "a" } });
     let reply = cluster.http(2).post("/v1/check", &body).await;
     assert!(reply.status.is_server_error(), "{}: {}", reply.status, reply.text());
@@ -122,7 +124,7 @@ async fn the_data_of_a_one_node_cluster_of_the_same_name_is_not_used_and_the_rem
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_alone_forms_a_cluster_of_one_and_two_that_join_make_it_three_replicas_of_every_shard() {
+async fn a_one_node_cluster_grows_to_three_replicas_when_two_nodes_join() {
     let mut cluster = TestCluster::start(Plan { founders: 1, ..Plan::of_three(RULES) }).await;
     for _ in 0..4 {
         assert!(take(&cluster, 0, "ten", "a").await);
@@ -132,14 +134,14 @@ async fn a_node_alone_forms_a_cluster_of_one_and_two_that_join_make_it_three_rep
     for _ in 0..2 {
         cluster.add_node().await;
     }
-    // Not before all vote, in the control group too, can any of them be missed.
-    let whole = |status: &Status| {
+    // A node failure is tolerated only once all three are voters in every group, including the control group.
+    let fully_replicated = |status: &Status| {
         let vote = status.members.len() == 3 && status.members.iter().all(|member| member.votes);
-        settled(status).filter(|held| vote && held.len() == 3).map(drop)
+        stable_placement(status).filter(|held| vote && held.len() == 3).map(drop)
     };
-    cluster.wait_for("three nodes hold and decide everything", SETTLES_WITHIN, whole).await;
+    cluster.wait_for("all three nodes vote in every group", SETTLES_WITHIN, fully_replicated).await;
     assert_replicas_become_equal(&cluster).await;
-    // What the first one knew, all know: of three, any two go on.
+    // The new nodes must have the first node's counters.
     cluster.kill(0);
     cluster.wait_for_leaders(SETTLES_WITHIN).await;
     let mut admitted = 0;

@@ -7,7 +7,7 @@ use leasehold_tests::cluster::{Plan, TestCluster};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{RULES, SETTLES_WITHIN, assert_replicas_become_equal, remaining, take, three};
+use super::{RULES, SETTLES_WITHIN, assert_replicas_become_equal, remaining, start_three_nodes, take};
 
 /// What `leasehold health` prints at a node, on one line.
 fn health(cluster: &TestCluster, node: usize) -> String {
@@ -19,7 +19,7 @@ fn health(cluster: &TestCluster, node: usize) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_half_of_its_log_waits_for_the_intact_copy_and_no_charge_is_lost() {
-    let mut cluster = three().await;
+    let mut cluster = start_three_nodes().await;
     cluster.kill(2);
     cluster.wait_for_leaders(SETTLES_WITHIN).await;
     for turn in 0..200 {
@@ -42,8 +42,8 @@ async fn a_node_with_half_of_its_log_waits_for_the_intact_copy_and_no_charge_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_stopped_most_of_the_time_gives_up_its_shards_and_is_named() {
-    let mut cluster = three().await;
+async fn a_throttled_node_gives_up_leadership_and_is_reported_as_slow() {
+    let mut cluster = start_three_nodes().await;
     let (slow, began) = (cluster.wait_for_leader_of(0, SETTLES_WITHIN).await, Instant::now());
     loop {
         for _ in 0..10 {

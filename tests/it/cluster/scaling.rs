@@ -1,26 +1,26 @@
-//! Nodes join and leave under load, die for good, and come back with nothing.
+//! Adding and removing nodes under load, and replacing nodes that died or lost their disk.
 
 use std::time::Duration;
 
 use leasehold_tests::clock::Timeline;
 use leasehold_tests::cluster::{Plan, Status, TestCluster};
-use leasehold_tests::load::{Fate, Load};
+use leasehold_tests::load::{Load, Outcome};
 use leasehold_tests::machine::Permit;
 
 use http::Method;
 
 use super::{
     HOT, QUOTA, RULES, SETTLES_WITHIN, assert_replicas_become_equal, hot_load, quota_load, remaining,
-    settled, three,
+    stable_placement, start_three_nodes,
 };
 
-/// Moving half of all replicas, unoptimised and under load.
+/// Enough for a debug build to move half of all replicas under load.
 const MOVED_WITHIN: Duration = Duration::from_secs(120);
 
-/// Waits until exactly so many nodes hold replicas, none more than a quarter above the mean.
+/// Waits until exactly `nodes` nodes hold replicas, none more than 25 % above the mean.
 async fn wait_until_spread(cluster: &TestCluster, nodes: usize) {
     let spread = |status: &Status| {
-        let held = settled(status)?;
+        let held = stable_placement(status)?;
         let (most, all) = (held.values().max()?, held.values().sum::<usize>());
         (held.len() == nodes && most * nodes * 4 <= all * 5).then_some(())
     };
@@ -33,9 +33,9 @@ async fn three_nodes_become_five_and_three_again_under_load_without_a_failed_che
     let plan = Plan { shards: None, ..Plan::of_three(RULES) };
     let mut cluster = TestCluster::start(plan).await;
     let clock = Timeline::start();
-    let patient = |load| Load { try_within: Duration::from_secs(2), ..load };
-    let hot = patient(hot_load("a")).start(cluster.all_clients(), clock);
-    let quota = patient(quota_load("b")).start(cluster.all_clients(), clock);
+    let with_long_timeout = |load| Load { try_within: Duration::from_secs(2), ..load };
+    let hot = with_long_timeout(hot_load("a")).start(cluster.all_clients(), clock);
+    let quota = with_long_timeout(quota_load("b")).start(cluster.all_clients(), clock);
     let added = [cluster.add_node().await, cluster.add_node().await];
     wait_until_spread(&cluster, 5).await;
     for node in added {
@@ -58,17 +58,17 @@ async fn three_nodes_become_five_and_three_again_under_load_without_a_failed_che
     let (hot, quota) = (hot.stop().await, quota.stop().await);
     println!("hot: {hot}\nquota: {quota}");
     hot.assert_within(HOT);
-    // A caller with two seconds was never left waiting.
-    assert_eq!(hot.count(Fate::Unknown) + quota.count(Fate::Unknown), 0);
+    // No attempt exceeded its two-second timeout.
+    assert_eq!(hot.count(Outcome::Unknown) + quota.count(Outcome::Unknown), 0);
     assert_eq!(hot.retried() + quota.retried(), 0, "a check failed and had to be retried by its caller");
-    assert_eq!(QUOTA - remaining(&cluster, 0, "quota", "b").await, quota.admitted_units());
+    assert_eq!(QUOTA - remaining(&cluster, 0, "quota", "b").await, quota.admitted_tokens());
     assert_replicas_become_equal(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_all_nodes_during_and_after_growth_loses_no_charge() {
     let _permit = Permit::busy();
-    let mut cluster = three().await;
+    let mut cluster = start_three_nodes().await;
     let keys = || (0..40).map(|key| key.to_string());
     for key in keys() {
         assert!(super::take(&cluster, 0, "ten", &key).await);
@@ -89,22 +89,22 @@ async fn killing_all_nodes_during_and_after_growth_loses_no_charge() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stays_dead_is_replaced_after_the_grace() {
+async fn a_dead_node_is_replaced_after_the_grace_period() {
     let plan = Plan { cluster_config: "  replace_after_seconds: 10".to_owned(), ..Plan::of_three(RULES) };
     let mut cluster = TestCluster::start(plan).await;
     let fourth = cluster.add_node().await;
     wait_until_spread(&cluster, 4).await;
     cluster.kill(fourth);
     wait_until_spread(&cluster, 3).await;
-    let status = cluster.status().await.expect("a cluster says how it is");
+    let status = cluster.status().await.expect("the cluster reports its status");
     let dead = status.members.iter().find(|member| member.name == format!("n{fourth}"));
     assert_eq!(dead.map(|member| member.standing.as_str()), Some("dead"));
     assert_replicas_become_equal(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_lost_its_disk_comes_back_as_a_new_one_and_holds_everything_again() {
-    let mut cluster = three().await;
+async fn a_node_that_lost_its_disk_rejoins_with_a_new_id_and_catches_up() {
+    let mut cluster = start_three_nodes().await;
     for turn in 0..7 {
         assert!(super::take(&cluster, turn % 3, "ten", "a").await);
     }

@@ -1,0 +1,56 @@
+//! A sidecar fails over to another node while the cluster has a quorum (P5).
+
+use std::time::Duration;
+
+use leasehold_tests::cluster::{Plan, TestCluster};
+use leasehold_tests::load::Answer;
+use leasehold_tests::{Deadline, TestEdge};
+
+use super::traffic::send_check;
+
+const RULES: &str = "
+domain: shop
+limits:
+  - { name: lent, per: [lent], limit: 100/second, on_unavailable: deny }
+  - { name: exact, per: [exact], limit: 100/second, on_unavailable: deny, lease: never }
+";
+
+/// Failover takes two seconds; the rest is a margin for a busy machine.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Injects a permanent fault into the sidecar's node, and returns the time until a check of an unleased key is
+/// admitted.
+async fn measure_failover(attribute: &str, inject_fault: impl FnOnce(&mut TestCluster, usize)) -> Duration {
+    let mut cluster = TestCluster::start(Plan { links: true, ..Plan::of_three(RULES) }).await;
+    let mut edge = TestEdge::launch(&cluster.all_clients(), "");
+    tokio::task::block_in_place(|| {
+        edge.wait_until_ready();
+        edge.process.wait_for_text("connected to a node", FAILOVER_TIMEOUT);
+    });
+    let log = edge.process.printed();
+    let connected =
+        |node: &usize| log.rfind(&format!("connected to a node address=http://{} ", cluster.clients(*node)));
+    let node = (0..3).filter(|node| connected(node).is_some()).max_by_key(connected);
+    inject_fault(&mut cluster, node.unwrap_or_else(|| panic!("no node in:\n{log}")));
+
+    let (deadline, http) = (Deadline::after(FAILOVER_TIMEOUT), edge.http());
+    while !matches!(send_check(&http, attribute, 0).await, Answer::Admitted(_)) {
+        assert!(!deadline.passed(), "the sidecar did not fail over:\n{}", edge.process.printed());
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    deadline.elapsed()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_fails_over_from_a_node_without_a_quorum() {
+    for attribute in ["lent", "exact"] {
+        let took = measure_failover(attribute, |cluster, node| cluster.links().isolate(&[node])).await;
+        println!("{attribute}: granted again after {took:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_fails_over_from_a_paused_node() {
+    let took = measure_failover("lent", |cluster, node| cluster.pause(node)).await;
+    println!("granted again after {took:?}");
+}
