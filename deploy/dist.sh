@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Builds target/leasehold-VERSION-TARGET.tar.gz: the binary, shell completions, systemd units and default configurations.
 # With an argument, packs that binary instead of building one.
+#
+# The dist profile, which the image uses too, adds full LTO and strips symbols; --config profile.dist.strip=false keeps them.
 set -euo pipefail
 binary=${1:+$(realpath "$1")}
 cd "$(dirname "$0")/.."

@@ -13,6 +13,11 @@ paths:
     post:
       operationId: check
       summary: Charge a request to every matching limit, or to none
+      description: >-
+        `descriptors` charges several sets of attributes together, while `checks` is a batch of independent checks. A body above
+        64 KiB gets 413. Long values and bytes that are not UTF-8 are counted as they are, under the same key on every API.
+        `traceparent` and `x-request-id` link a request to traces and logs, and `x-leasehold-degraded` marks an answer from a
+        failure mode.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }
         - { $ref: "#/components/parameters/IdempotencyKey" }
@@ -48,6 +53,12 @@ paths:
     post:
       operationId: report
       summary: Record usage, as debt if it does not fit
+      description: >-
+        Applies to every matching rule, or only to `rule`, even if another limit refuses. `remaining` is 0 during debt. A shaper
+        fills its queue and drops the rest. Sidecars can still spend the tokens that they hold. At the bound on keys, only
+        existing counters record usage. Without a leader the answer is 503, and the node keeps trying for 30 s, for up to 4,096
+        reports. A sidecar that reaches no node answers 503, except that a `best_effort` rule records locally and answers 200,
+        degraded. A sidecar's report without an id may be recorded twice if the leader fails.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }
         - { $ref: "#/components/parameters/IdempotencyKey" }
@@ -65,6 +76,11 @@ paths:
     post:
       operationId: refund
       summary: Return tokens
+      description: >-
+        Applies to every matching rule, or only to `rule`. Any caller may refund a post-paid rule; other rules require the right
+        to reset. A refund repays debt first, stops at zero usage, and is not applied twice if a leader fails. It credits a
+        log's newest entries, the current window (then a sliding counter's previous one), and nothing in a shaper. Under the id
+        of a refused check, within the retry window, it credits nothing unless usage was reported under that id.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }
         - { $ref: "#/components/parameters/IdempotencyKey" }
@@ -82,6 +98,11 @@ paths:
     post:
       operationId: reserve
       summary: Charge an estimate, and take concurrency slots
+      description: >-
+        The estimate is at least 1. Use a new `request_id` for each reservation. The returned id contains no attribute values. A
+        reservation counts as one key per rule toward the bound on keys. A call that times out can hold a slot until it expires.
+        `slots_only` is cheaper, and returns an id only with a slot. If none is free, the server tries again after 25 ms,
+        because the caller's last release may be on its way.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }
       requestBody:
@@ -99,6 +120,12 @@ paths:
     post:
       operationId: settle
       summary: Replace the estimate by the true cost, and release the slots
+      description: >-
+        A cost of 0 cancels. After several descriptors, use `costs`, which applies to each that matched the rule. Nothing is
+        credited by a shaper, after a reset, or once the rule has another algorithm or window. A bucket refills its oldest usage
+        first. After a higher cost under `block_for`, the next refusal starts the lockout. `settled` can be false if a failure
+        mode allowed the reservation. Settling in another region takes a round trip to the one that reserved, and gets 503 while
+        that is unreachable.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }
       requestBody:
@@ -131,6 +158,9 @@ paths:
     post:
       operationId: usage
       summary: Read what a customer has used
+      description: >-
+        Ignores conditions on other attributes, such as a path. `used` includes debt and open reservations, but not tokens that
+        sidecars have yet to report. Nothing is counted under `unlimited`.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }
       requestBody:
@@ -160,6 +190,11 @@ paths:
     get:
       operationId: authorize
       summary: Check the request that a proxy describes in headers; accepts any method
+      description: >-
+        `x-leasehold-verdict` is `allowed`, `over_limit` or `unavailable`. Of a repeated header, the first counts. Conflicting
+        X-Original and X-Forwarded headers get `deny_status`, or else 400. `Authorization` is ignored, unless an API key is
+        required and `x-leasehold-key` is absent. On every route, a control character in a header gets 400, and more than 200
+        headers or 64 KiB of them get 431.
       parameters:
         - { name: domain, in: query, schema: { type: string }, example: api }
         - { name: cost, in: query, schema: { type: integer, minimum: 0, default: 1 }, example: 1 }
@@ -189,6 +224,8 @@ paths:
     get:
       operationId: authorizePath
       summary: Check the rest of the URL in the configured domain; accepts any method
+      description: >-
+        For Envoy's `ext_authz`. The query is the client's own, so it overrides no setting.
       parameters:
         - { name: rest, in: path, required: true, schema: { type: string } }
       responses:

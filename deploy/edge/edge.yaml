@@ -4,6 +4,9 @@
 #   tls: { ca: /etc/leasehold/ca.pem, certificate: /etc/leasehold/edge.pem, key: /etc/leasehold/edge.key }
 # Whoever can open the socket may send requests, with or without that. Clients on a port of loopback need no certificate with
 #   access: { anonymous: true }      # and plaintext: true beside its listen
+#
+# A busy sidecar opens up to 8 more connections, straight to owners. At its start it ignores a damaged rule cache, but fails on
+# an invalid rule file.
 upstreams: [http://leasehold-0:7600, http://leasehold-1:7600, http://leasehold-2:7600]
 name: shop
 rules:

@@ -5,6 +5,9 @@
 #                  +-> 127.0.0.1:7600 (Leasehold: ShouldRateLimit over gRPC)
 #
 # Written for Envoy 1.40; everything used here exists since 1.33.
+#
+# The application gets the normalized path, with %2F decoded. An internal redirect is checked as a new request, but a rewrite
+# only once.
 admin:
   address:
     socket_address: { address: 127.0.0.1, port_value: 9901 }

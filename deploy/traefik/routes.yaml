@@ -1,4 +1,6 @@
 # Traefik's dynamic configuration.
+#
+# Traefik enforces no timeout on a check, and shows RateLimit headers on refusals only.
 http:
   middlewares:
     leasehold:

@@ -3,6 +3,9 @@
 #   client -> 127.0.0.1:10000 (Envoy) -> 127.0.0.1:8080 (the model)
 #                  |
 #                  +-> 127.0.0.1:7600 (Leasehold: a check before the request, a report after the response)
+#
+# Envoy logs "Invalid hits_addend" for each response without usage, and warns that sse_to_metadata is unfinished. Remove that
+# filter if you do not stream. Of several API keys, the first counts.
 static_resources:
   listeners:
   - name: ingress

@@ -2,7 +2,7 @@
 //!
 //! Each proxy runs twice, with a sidecar each, and a client's requests alternate between the two. By default the traffic
 //! is generated and the result is asserted. `LEASEHOLD_TRACE=/path/to/trace.csv` selects the measuring mode: that trace,
-//! real timeouts, a minute per scenario, and a table instead of assertions. See `docs/proxies.md`.
+//! real timeouts, a minute per scenario, and a table instead of assertions. See `docs/internals/testing.md`.
 
 #![expect(clippy::print_stdout, reason = "the table is the result")]
 
