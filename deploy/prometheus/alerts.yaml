@@ -1,4 +1,4 @@
-# Alerts for nodes and sidecars. What to do for each: deploy/README.md, by the alert's name. Every metric: deploy/prometheus/metrics.md.
+# Alerts for nodes and sidecars. What to do for each: deploy/README.md, by the alert's name. Every metric: deploy/metrics.md.
 groups:
 - name: leasehold-availability
   rules:

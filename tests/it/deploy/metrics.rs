@@ -11,7 +11,7 @@ use leasehold_tests::metrics::{Family, Page};
 use super::scrape::{SECRET, Scrape};
 
 /// The list.
-const FILE: &str = "prometheus/metrics.md";
+const FILE: &str = "metrics.md";
 
 /// Set to anything, it has the list written anew instead of compared.
 const WRITE: &str = "LEASEHOLD_WRITE";
