@@ -3,6 +3,7 @@
 mod basics;
 mod cluster;
 mod corruption;
+mod early;
 mod failover;
 mod handover;
 mod members;

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
+use crate::disk::sim::SimDisk;
 use crate::log::LogConfig;
 use crate::machine::{Answer, Arrival, MachineError};
 use crate::transport::{ClusterId, Identity, Plain, TransportConfig};
@@ -68,6 +69,8 @@ pub(super) struct Node {
 pub(super) struct Cluster {
     pub(super) dirs: BTreeMap<u64, TempDir>,
     pub(super) nodes: BTreeMap<u64, Node>,
+    /// The nodes whose log is on a simulated disk.
+    pub(super) disks: BTreeMap<u64, SimDisk>,
     configure: fn(&mut RunnerConfig),
     pub(super) fatal: Arc<Mutex<Vec<String>>>,
 }
@@ -75,7 +78,13 @@ pub(super) struct Cluster {
 impl Cluster {
     /// No node yet.
     pub(super) fn empty(configure: fn(&mut RunnerConfig)) -> Self {
-        Self { dirs: BTreeMap::new(), nodes: BTreeMap::new(), configure, fatal: Arc::default() }
+        Self {
+            dirs: BTreeMap::new(),
+            disks: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            configure,
+            fatal: Arc::default(),
+        }
     }
 
     /// Where a node that doesn't run yet will keep its groups.
@@ -105,7 +114,7 @@ impl Cluster {
     /// Starts or restarts a node.
     pub(super) async fn start(&mut self, id: u64) {
         let dir = self.dirs.entry(id).or_insert_with(|| tempfile::tempdir().unwrap()).path().to_owned();
-        let node = open(id, &dir, self.configure, &self.fatal).await;
+        let node = open(id, &dir, self.disks.get(&id), self.configure, &self.fatal).await;
         for (other, known) in &self.nodes {
             known.transport.set_peer(NodeId(id), &node.transport.address().to_string());
             node.transport.set_peer(NodeId(*other), &known.transport.address().to_string());
@@ -184,6 +193,7 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 async fn open(
     id: u64,
     dir: &Path,
+    disk: Option<&SimDisk>,
     configure: fn(&mut RunnerConfig),
     fatal: &Arc<Mutex<Vec<String>>>,
 ) -> Node {
@@ -194,7 +204,10 @@ async fn open(
     let (reported, told_too) = (Arc::clone(fatal), Arc::clone(fatal));
     let log_config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
     let on_disk_fatal = Arc::new(move |error: &io::Error| told_too.lock().push(error.to_string()));
-    let log = Log::open(&dir.join("log"), log_config, on_disk_fatal).unwrap();
+    let log = match disk {
+        Some(disk) => Log::open_on(Arc::new(disk.clone()), log_config, on_disk_fatal).unwrap(),
+        None => Log::open(&dir.join("log"), log_config, on_disk_fatal).unwrap(),
+    };
     let on_fatal: OnFatal = Arc::new(move |group, reason| reported.lock().push(format!("{group}: {reason}")));
     let mut config = RunnerConfig::new(NodeId(id), dir.join("groups"), 7, on_fatal);
     configure(&mut config);
