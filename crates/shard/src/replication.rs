@@ -15,6 +15,7 @@ mod guard;
 mod import;
 mod link;
 mod reservation;
+mod reset;
 mod streams;
 mod strict;
 
@@ -25,13 +26,14 @@ use leasehold_model::{Key, Stamp};
 
 pub use self::codec::Encoded;
 use self::codec::codec;
-use self::credit::{Cleared, PendingCredit};
+use self::credit::PendingCredit;
 use self::event::Event;
 pub use self::event::{Exchange, Frame};
 use self::guard::Guard;
 pub(crate) use self::import::imported;
 use self::link::Link;
 pub use self::reservation::hold_key;
+use self::reset::Cleared;
 pub use self::streams::Streams;
 use self::strict::PENDING_RETRY;
 pub use self::strict::{is_pending, pending_retry};

@@ -24,18 +24,6 @@ const COUNTERS_MAX: usize = 64 << 10;
 /// Pending credits of one counter. Beyond, they are merged into the latest.
 const CREDITS_MAX: usize = 64;
 
-/// The units that all resets of a counter have removed. Concurrent resets remove the same ones, so totals merge by maximum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Cleared {
-    pub(super) units: u128,
-    /// When those units would have stopped counting anyway.
-    pub(super) until: Stamp,
-    /// The latest reset. Reservations from before it have nothing left to credit.
-    pub(super) at: Stamp,
-}
-
-codec!(Cleared { units, until, at });
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PendingCredit {
     units: u64,
@@ -119,71 +107,12 @@ impl Shard {
         self.defer_credit(event.key, PendingCredit::remote(rest, event.at, &event.spec), credited, at);
     }
 
-    /// What this region has credited of earlier usage, from `position` of its stream to `peer` on. A reset that the peer
-    /// made without those events removes that usage a second time.
-    pub(super) fn credited_since_position(
-        &self,
-        &Event { key, at, .. }: &Event,
-        peer: usize,
-        position: u64,
-    ) -> u64 {
-        let link = &self.replication.links[peer];
-        let seen = usize::try_from(position.saturating_sub(link.acknowledged)).unwrap_or(usize::MAX);
-        let unseen = link
-            .window
-            .iter()
-            .skip(seen)
-            .chain(link.backlog.get(&key).into_iter().flatten())
-            .chain(&self.replication.staged);
-        let (mut charged, mut credited) = (0_u64, 0_u64);
-        for event in unseen.filter(|event| event.key == key && !event.has_expired(at)) {
-            match event.change {
-                Change::Charge { charge } if charge.undoes_credit() => {
-                    credited = credited.saturating_sub(charge.units)
-                }
-                Change::Charge { charge } => charged = charged.saturating_add(charge.units),
-                Change::Credit { units } | Change::Rollback { units, .. } => {
-                    credited = credited.saturating_add(units.saturating_sub(charged));
-                    charged = charged.saturating_sub(units);
-                }
-                Change::Reset { .. }
-                | Change::Lockout { .. }
-                | Change::Claim { .. }
-                | Change::Reply { .. }
-                | Change::Revoke { .. } => {}
-            }
-        }
-        credited
-    }
-
     /// Charges units again that two regions have both credited.
     pub(super) fn undo_credit(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) {
         if units > 0 {
-            self.change_counter(key, spec, at, |limit, state, out| {
-                limit.record_past(state, at, units, at, out.units())
-            });
-            self.export(key, spec, at, Change::Charge { charge: Charge::new(units, 0, UNDONE) });
+            self.record(key, spec, units, UNDONE, at);
             self.apply_pending_credits(key, spec, units, UNDONE, at);
         }
-    }
-
-    /// What the resets of a counter had cleared at `at`.
-    pub(super) fn cleared(&self, key: Key, at: Stamp) -> u128 {
-        self.replication
-            .resets
-            .get(&key)
-            .filter(|cleared| at < cleared.until)
-            .map_or(0, |cleared| cleared.units)
-    }
-
-    /// Notes a reset at `at`, and returns the units that it clears beyond those known here.
-    pub(super) fn note_reset(&mut self, key: Key, mut cleared: Cleared, at: Stamp) -> u64 {
-        let known = self.cleared(key, at);
-        cleared.units = cleared.units.max(known);
-        let old = self.replication.resets.get(&key).copied().unwrap_or(Cleared { at, ..cleared });
-        (cleared.until, cleared.at) = (old.until.max(cleared.until), old.at.max(at));
-        self.replication.resets.insert(key, cleared);
-        u64::try_from(cleared.units - known).unwrap_or(u64::MAX)
     }
 
     /// Keeps the part of a rollback for which a refund has left no usage. Call it before the rollback.

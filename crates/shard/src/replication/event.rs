@@ -8,7 +8,7 @@ use leasehold_model::{Key, RequestId, Stamp};
 use super::Topology;
 use super::claim::Claim;
 use super::codec::codec;
-use super::credit::Cleared;
+use super::reset::Cleared;
 use crate::{CachedReply, LimitSpec};
 
 /// One committed change to a counter.
@@ -31,7 +31,7 @@ pub(super) enum Change {
     Credit {
         units: u64,
     },
-    /// The same for a reset.
+    /// The same for a reset. If `cleared.at` is zero, it only corrects the total of concurrent resets.
     Reset {
         /// What all resets of the counter have removed.
         cleared: Cleared,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leasehold_limit::Operation;
 use leasehold_model::{Key, RequestId, Stamp};
 
-use super::credit::{Cleared, PendingCredit};
+use super::credit::PendingCredit;
 use super::event::{Change, Charge, Effect, Event};
 use super::{is_pending, tested_units};
 use crate::evaluate::Evaluation;
@@ -135,41 +135,13 @@ impl Shard {
         self.export(key, &Arc::new(spec.clone()), at, Change::Lockout { is_locked: true });
     }
 
-    /// Call it before the counter is reset.
-    pub(crate) fn export_reset(&mut self, key: Key, at: Stamp) {
-        if !self.replication.is_enabled() {
-            return;
-        }
-        self.end_leases_of(key, at);
-        if let Some(spec) = self.spec_of(key) {
-            let units = self.charged(key, &spec, at);
-            let cleared = Cleared {
-                units: self.cleared(key, at).saturating_add(units.into()),
-                until: spec.limit.charge_expiry(units, at),
-                at,
-            };
-            self.note_reset(key, cleared, at);
-            // Holders have spent an unknown part of their leases, and report it when they are recalled.
-            self.defer_credit(key, PendingCredit::local(self.ledger.outstanding(key, at).units(), at), 0, at);
-            self.observe(
-                self.replication.own(),
-                &Event { key, spec: Arc::clone(&spec), version: 0, at, change: Change::Credit { units } },
-            );
-            let received = self.replication.links.iter().map(|link| link.received).collect();
-            self.export(key, &spec, at, Change::Reset { cleared, received });
-        }
-        if let Some(spec) = self.stored_spec(crate::lockout::lockout_key(key)) {
-            self.export(key, &spec, at, Change::Lockout { is_locked: false });
-        }
-    }
-
     fn export_stored(&mut self, key: Key, at: Stamp, change: Change) {
         if let Some(spec) = self.stored_spec(key) {
             self.export(key, &spec, at, change);
         }
     }
 
-    fn stored_spec(&self, key: Key) -> Option<Arc<LimitSpec>> {
+    pub(super) fn stored_spec(&self, key: Key) -> Option<Arc<LimitSpec>> {
         self.replication.replicates(key).then(|| self.spec_of(key))?
     }
 

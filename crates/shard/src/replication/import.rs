@@ -83,9 +83,7 @@ impl Shard {
                 });
             }
             Change::Reset { cleared, received } => {
-                let units = self.note_reset(key, *cleared, event.at);
-                let seen = received.get(self.replication.own()).copied().unwrap_or(u64::MAX);
-                self.undo_credit(key, spec, units.min(self.credited_since_position(event, from, seen)), at);
+                let units = self.import_reset(from, event, (*cleared, received), at);
                 self.apply_event(from, &Event { change: Change::Credit { units }, ..event.clone() }, at);
             }
             &Change::Rollback { units, charged_at } => {

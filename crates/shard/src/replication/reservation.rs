@@ -83,14 +83,14 @@ impl Shard {
                 self.drop_counter(hold);
             }
             if cost > demand.ask.min {
-                self.record(key, &spec, cost - demand.ask.min, at);
+                self.record(key, &spec, cost - demand.ask.min, at, at);
             } else if cost < demand.ask.min && self.still_counts(key, &spec, charged_at, at) {
                 self.release(demand, &spec, demand.ask.min - cost, charged_at, at);
             }
         } else {
             self.release(demand, &spec, 1, charged_at, at);
-            self.record(key, &spec, 1, at);
-            self.record(hold, &hold_spec, 1, at);
+            self.record(key, &spec, 1, at, at);
+            self.record(hold, &hold_spec, 1, at, at);
         }
         Some(())
     }
@@ -107,11 +107,12 @@ impl Shard {
             && self.replication.resets.get(&key).is_none_or(|reset| reset.at < charged_at)
     }
 
-    fn record(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) {
+    /// Charges units even into debt, and exports them as spent at `since` or later.
+    pub(super) fn record(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, since: Stamp, at: Stamp) {
         self.change_counter(key, spec, at, |limit, state, out| {
             limit.record_past(state, at, units, at, out.units())
         });
-        self.export(key, spec, at, Change::Charge { charge: Charge::new(units, 0, at) });
+        self.export(key, spec, at, Change::Charge { charge: Charge::new(units, 0, since) });
     }
 
     fn release(

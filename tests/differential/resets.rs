@@ -1,0 +1,84 @@
+//! Resets that race with what other regions do to the same key.
+
+use futures_util::future::join_all;
+use leasehold_decide::Usage;
+use leasehold_model::Nanos;
+
+use crate::world::{Call, World, pause, rules};
+use crate::{Rng, sweep};
+
+/// A world in which the user has used 20 of 100, and no region reaches another.
+async fn partitioned(option: &str, rng: &mut Rng) -> World {
+    let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+    let rule = format!(
+        "limit: 100/year, algorithm: {algorithm}, on_unavailable: {}{option}",
+        rng.pick(&["allow", "deny"])
+    );
+    let regions = rng.pick(&[2, 3, 5]);
+    let world = World::new(regions, rng.below(u64::MAX), &rules(&[&rule]));
+    record(&world, 0, Usage::Report, 20).await;
+    pause(2_000).await;
+    let links = (0..regions * regions).map(|link| (link / regions, link % regions));
+    world.cluster.cut.lock().extend(links.filter(|(from, to)| from != to));
+    world
+}
+
+/// Heals the links in a random order, and returns what the regions then have left.
+async fn heal(world: &World, rng: &mut Rng) -> Vec<u64> {
+    for _ in 0..rng.below(4) {
+        world.cluster.cut.lock().retain(|_| !rng.one_in(3));
+        pause(rng.below(2_000)).await;
+    }
+    world.cluster.cut.lock().clear();
+    pause(3_000).await;
+    // Enough for a bucket to refill a part of a token.
+    world.cluster.clock.skip(Nanos::from_secs(60));
+    world.remaining("a").await
+}
+
+async fn record(world: &World, region: usize, usage: Usage, cost: u64) {
+    if cost > 0 {
+        world.send(region, &Call::check("a", cost).recording(usage)).await;
+    }
+}
+
+#[test]
+fn concurrent_resets_leave_what_each_region_used_after_its_own() {
+    sweep(100, async |mut rng| {
+        let world = partitioned("", &mut rng).await;
+        let (refunder, refund) = (rng.index(2 * world.cluster.regions), 1 + rng.below(20));
+        let plans: Vec<_> = (0..world.cluster.regions)
+            .map(|region| (region, rng.below(500), rng.below(8), region == 0 || !rng.one_in(3), rng.below(8)))
+            .collect();
+        let run = async |&(region, delay_ms, before, resets, after): &(usize, u64, u64, bool, u64)| {
+            pause(delay_ms).await;
+            record(&world, region, Usage::Refund, if region == refunder { refund } else { 0 }).await;
+            record(&world, region, Usage::Report, before).await;
+            if resets {
+                Call::check("a", 0).reset(&world.processes[region]).await;
+            }
+            record(&world, region, Usage::Report, after).await;
+            if resets { after } else { before + after }
+        };
+        let used: u64 = join_all(plans.iter().map(run)).await.iter().sum();
+        let left = heal(&world, &mut rng).await;
+        (left == [100 - used]).then_some(()).ok_or_else(|| {
+            format!(
+                "{left:?}, not {}: {refunder} refunds {refund}, {plans:?}\n{}",
+                100 - used,
+                world.domain().source
+            )
+        })
+    });
+}
+
+#[test]
+fn a_reset_ends_a_lockout_that_it_had_not_heard_of() {
+    sweep(20, async |mut rng| {
+        let world = partitioned(", block_for: 1h", &mut rng).await;
+        assert!(!world.send(0, &Call::check("a", 90)).await.is_allowed());
+        Call::check("a", 0).reset(&world.processes[1]).await;
+        let left = heal(&world, &mut rng).await;
+        (left == [100]).then_some(()).ok_or_else(|| format!("{left:?}\n{}", world.domain().source))
+    });
+}
