@@ -6,7 +6,7 @@
 //! Invariant: after a takeover no counter has more left than it would have with the lost usage. See
 //! [`Limit::allowance`] for the amount, and [`crate::Uncommitted`] for the leader's side.
 
-use leasehold_limit::{Limit, Operation, State, TokenRequest, UNCOMMITTED_LOSS_MAX};
+use leasehold_limit::{Limit, Operation, Outstanding, State, TokenRequest, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::planted::write_behind::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, RefillRate, Stamp};
 
@@ -96,10 +96,10 @@ impl Shard {
         let (before, after) = takeovers.split_at(takeovers.partition_point(|&at| at < raised));
         if !before.is_empty() {
             let slow = limit.clone().with_refill_rate(RefillRate::FLOOR);
-            before.iter().for_each(|&takeover| charge_lost(&slow, &mut state, takeover));
+            before.iter().for_each(|&takeover| charge_lost(&slow, &mut state, takeover, Outstanding::NONE));
             limit.carry_over(&slow, &mut state, raised);
         }
-        after.iter().for_each(|&takeover| charge_lost(limit, &mut state, takeover));
+        after.iter().for_each(|&takeover| charge_lost(limit, &mut state, takeover, Outstanding::NONE));
         if limit.fresh_at(&state) <= at { limit.fresh() } else { state }
     }
 
@@ -173,14 +173,20 @@ impl Shard {
         if planted::is(Bug::NoTakeoverCharge) {
             return;
         }
+        // Older leaders never decide a leased counter from memory, and their replicas must reach the same state.
+        let charges_leased = self.replication.is_enabled();
+        if charges_leased {
+            self.end_leases(at, usize::MAX);
+        }
         self.standing.takeovers.push(at);
         let with_allowance = self.limits.select(|spec| self.covers(spec, last_entry));
         self.replication.long_limits.take_over(last_entry, at, now);
         self.table.update(&with_allowance, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;
-            // A leased counter is never decided from memory, and a fresh one counts as absent.
-            if !self.ledger.holds(key) && limit.fresh_at(state) > at {
-                charge_lost(limit, state, at);
+            // A fresh counter counts as absent.
+            let is_charged = if self.ledger.holds(key) { charges_leased } else { limit.fresh_at(state) > at };
+            if is_charged {
+                charge_lost(limit, state, at, self.ledger.outstanding(key, at));
             }
         });
     }
@@ -200,7 +206,12 @@ impl Shard {
                 .as_ref()
                 .is_some_and(|state| !limit.decide(state, at, TokenRequest::exactly(charge.units)).allowed);
         match &mut touched.state {
-            Some(state) => limit.charge(state, at, charge.units),
+            Some(state) => limit.charge_with_leases(
+                state,
+                at,
+                charge.units,
+                self.ledger.outstanding(charge.key, at).units(),
+            ),
             None => touched.taken = charge.units,
         }
         self.commit(limits, touched, at);
@@ -211,9 +222,11 @@ impl Shard {
 }
 
 /// The lost usage cannot have been more than the counter has left.
-fn charge_lost(limit: &Limit, state: &mut State, at: Stamp) {
-    let units = limit.allowance();
-    if units > 0 {
-        limit.acquire(state, at, TokenRequest { min: 1, max: units });
+fn charge_lost(limit: &Limit, state: &mut State, at: Stamp, out: Outstanding<'_>) {
+    let max = limit.allowance();
+    if max > 0
+        && let units @ 1.. = limit.decide_with_leases(state, at, TokenRequest { min: 1, max }, out).granted
+    {
+        limit.charge_with_leases(state, at, units, out.units());
     }
 }

@@ -43,6 +43,8 @@ struct Counter {
     queued: u64,
     /// Units in the entry in flight.
     in_flight: u64,
+    /// When its next lease expires, which `state` does not account for.
+    lease_ends: Option<Stamp>,
 }
 
 impl Acquire {
@@ -111,6 +113,8 @@ impl Uncommitted {
         // `Open` is an acquire that is evaluated but not applied.
         let open = match shard.consider(limits, acquire, at, Some(self)) {
             Err(reply) => return unless_full(reply),
+            // Whether leased tokens could overturn a denial is judged by the applied counter.
+            Ok(open) if self.denies_leased(shard, acquire, &open) => return None,
             Ok(open) if open.changes_nothing() => return Some(open.into_reply()),
             Ok(open) => open,
         };
@@ -157,7 +161,7 @@ impl Uncommitted {
             .map_or_else(|reply| reply, Open::into_reply)
     }
 
-    /// [`Shard::review_reply`] for a reply of [`Self::answer`] or [`Self::preview`]. Counters here have no leases to recall.
+    /// [`Shard::review_reply`] for a reply of [`Self::answer`] or [`Self::preview`].
     pub fn review(
         &self,
         shard: &Shard,
@@ -167,7 +171,9 @@ impl Uncommitted {
         reply: &mut Reply,
         at: Stamp,
     ) {
-        shard.review_acquire(recalls, limits, acquire, reply, at, |key| !self.counters.contains_key(&key));
+        shard.review_acquire(recalls, limits, acquire, reply, at, |key| {
+            !self.counters.contains_key(&key) || shard.ledger.holds(key)
+        });
     }
 
     /// The usage for the entry that carries `batch`. Call [`Self::applied`] before the next, or drop `self` if the entry's
@@ -202,6 +208,14 @@ impl Uncommitted {
         Some(Touched::new(key, limit_index, counter.state.clone(), true))
     }
 
+    /// Whether a counter that has both leases and uncommitted usage refuses its demand.
+    fn denies_leased(&self, shard: &Shard, acquire: &Acquire, open: &Open) -> bool {
+        let mut decided = acquire.demands.iter().zip(&open.evaluation.acquired.decisions);
+        decided.any(|(demand, decision)| {
+            !decision.allowed && shard.ledger.holds(demand.key) && self.counters.contains_key(&demand.key)
+        })
+    }
+
     /// Whether a takeover would charge the counter at least what it is then ahead by.
     fn may_charge(
         &self,
@@ -213,15 +227,16 @@ impl Uncommitted {
     ) -> bool {
         // Losing the count of a refused request over-admits nothing.
         let is_covered = |spec| !decision.allowed || shard.covers(spec, at);
+        let is_leased = shard.ledger.holds(key);
         if acquire.demands.iter().filter(|demand| demand.key == key).count() > 1
             || !is_covered(spec)
-            || shard.ledger.holds(key)
+            || (is_leased && !(shard.replication.is_enabled() && spec.limit.operation() == Operation::Check))
             || (self.in_flight.contains(&key) && !planted::is(Bug::InFlightIgnored))
         {
             return false;
         }
         let stored = shard.table.get(key).map(|stored| (&shard.limits.get(stored.limit).spec, stored.state));
-        let stored = stored.filter(|(stored, state)| stored.limit.fresh_at(state.get()) > at);
+        let stored = stored.filter(|(stored, state)| is_leased || stored.limit.fresh_at(state.get()) > at);
         if stored
             .as_ref()
             .is_some_and(|&(stored, _)| !stored.limit.has_same_parameters(&spec.limit) || !is_covered(stored))
@@ -233,7 +248,9 @@ impl Uncommitted {
             let fits = !decision.allowed
                 || ahead <= spec.limit.allowance()
                 || planted::is(Bug::UncommittedUnbounded);
-            return fits && counter.limit.has_same_parameters(&spec.limit);
+            return fits
+                && counter.lease_ends.is_none_or(|end| at < end)
+                && counter.limit.has_same_parameters(&spec.limit);
         }
         // Replicas may have swept a fresh counter by the time they replay this, so it needs room like a new one.
         let unlogged = self.counters.len() + self.in_flight.len() + acquire.demands.len();
@@ -263,7 +280,8 @@ impl Uncommitted {
             let units =
                 if spec.limit.operation().is_unconditional() { demand.ask.max } else { decision.granted };
             let (limit, queued) = (spec.limit.clone(), queued.saturating_add(units));
-            self.counters.insert(demand.key, Counter { limit, state, queued, in_flight });
+            let lease_ends = shard.ledger.outstanding(demand.key, at).due().first().map(|due| due.at);
+            self.counters.insert(demand.key, Counter { limit, state, queued, in_flight, lease_ends });
             let limit = self.limit_index(spec);
             self.usage.charges.push(Charge { key: demand.key, limit, units, at });
         }

@@ -139,7 +139,7 @@ impl Node {
 impl<'a> World<'a> {
     /// The leader has a standing lease, and the counter has no state.
     fn new(spec: &'a LimitSpec) -> Self {
-        let current = Node::new(Shard::new(Bounds::default()), 1);
+        let current = Node::new(Shard::standalone(Bounds::default()), 1);
         let mut world =
             Self { spec, now: START, current, deposed: None, in_flight: None, admitted: Vec::new() };
         world.step(Step::Propose);
@@ -181,8 +181,10 @@ impl<'a> World<'a> {
                 let old = &self.current.shard;
                 let shard = Shard::restore(old.snapshot(), Bounds::default())
                     .expect("a shard restores what it wrote");
-                let mut successor =
-                    Node::new(shard.with_standing(old.standing().clone()), self.current.term + 1);
+                let mut successor = Node::new(
+                    shard.with_standing(old.standing().clone()).with_replication(old.replication().clone()),
+                    self.current.term + 1,
+                );
                 if let Some(entry) = self.in_flight.take().filter(|_| step == Step::CrashCommitted) {
                     successor.shard.apply_entry(&entry);
                 }
