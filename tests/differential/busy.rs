@@ -15,7 +15,7 @@ const NOTICE_MS: u64 = 50;
 fn operations_on_a_busy_key_get_the_verdicts_of_a_standalone_node() {
     sweep(100, async |mut rng| {
         let (shape, regions) = (Shape::slow(&mut rng), rng.pick(&[1, 1, 3]));
-        let mut story = vec![format!("{regions} regions"), enforced(&shape, &mut rng)];
+        let mut story = vec![format!("{regions} regions"), shape.file(&mut rng)];
         let world = World::new(regions, rng.below(u64::MAX), &story[1]);
         let result = history(&world, shape, &mut rng, &mut story).await;
         result.map_err(|error| format!("{}\n{error}", story.join("\n")))
@@ -62,7 +62,7 @@ async fn history(
                 if rng.one_in(3) {
                     shape.change_algorithm(rng);
                 }
-                story.push(enforced(&shape, rng));
+                story.push(shape.file(rng));
                 world.set_rules(&story[story.len() - 1]);
                 // A changed rule may be decided in another region.
                 pause(if regions > 1 { 1_000 } else { 0 }).await;
@@ -111,9 +111,4 @@ async fn compare(world: &World, place: usize, call: &Call) -> Result<(), String>
 async fn reserve_and_settle(at: &impl Decider, call: &Call) -> bool {
     let Some(id) = call.reserve(at).await.expect("an answer").reservation else { return false };
     at.settle(&id, Settlement::new(Some(10), &[]), None).await.expect("an answer")
-}
-
-/// No request waits for the recall of a shadow rule's last tokens, so those are not counted exactly.
-fn enforced(shape: &Shape, rng: &mut Rng) -> String {
-    shape.file(rng).replace("shadow: true", "shadow: false")
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::{Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError};
-use leasehold_lease::recall::Notice;
+use leasehold_lease::recall::{Notice, RefillSpeed};
 use leasehold_lease::{CellHandle, KeyCell, LeaseReply, Settings as WalletSettings};
 use leasehold_limit::check::Source;
 use leasehold_limit::rules::Lease;
@@ -154,6 +154,12 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// Whether the owner is so near that a key with few requests is better served without the wallet.
     fn is_leased_only_when_hot(&self, key: Key, terms: &LeaseSettings) -> bool {
         !terms.has_reserve_or_overshoot() && self.upstream().is_near(key)
+    }
+
+    /// Whether the owner decides all of a demand's admissions, and only denials are cached. No request waits for the
+    /// recall of a shadow rule's tokens, so leases would make a quota count refusals early.
+    fn is_shadow_quota(&self, demand: &Demand, limit: &Limit) -> bool {
+        demand.shadow && RefillSpeed::of(limit) == RefillSpeed::Slow && self.upstream().is_near(demand.key)
     }
 
     /// The demand's cost, if a lease may pay it.

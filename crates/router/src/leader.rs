@@ -37,7 +37,7 @@ const DEMAND_WINDOW: Nanos = Nanos::from_millis(200);
 const CLOSED_FOR: Nanos = Nanos::from_secs(2);
 /// After an entry of several batches that took [`BUSY`], the next one waits this long, so that the
 /// callers just answered can join it. Otherwise the callers would split into two groups that commit
-/// alternately.
+/// alternately. It does not wait if a deadline is near.
 const REST: Nanos = Nanos::from_millis(1);
 const BUSY: Nanos = Nanos::from_millis(2);
 
@@ -366,8 +366,10 @@ impl<T> Leader<T> {
             Streams::review_exchange(shard, &mut self.recalls, &exchange, entry.at);
             self.meters.count_overshoot(shard.overshoot().saturating_sub(overshoot));
         }
-        if waiters.len() > 1 && took >= BUSY {
-            self.rests_until = entry.at.after(took).after(REST);
+        let rested = entry.at.after(took).after(REST);
+        let has_time = |waiter: &Waiter<T>| waiter.deadline >= rested.after(took).after(took);
+        if waiters.len() > 1 && took >= BUSY && self.waiting.iter().all(has_time) {
+            self.rests_until = rested;
         }
         let mut logged = replies.into_iter();
         for Waiter { ticket, replies, .. } in waiters {

@@ -261,6 +261,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         (spec, terms): (&LimitSpec, &LeaseSettings),
         decision: &Decision,
     ) {
+        if decision.allowed && self.is_shadow_quota(demand, &spec.limit) {
+            return;
+        }
         let is_quiet = decision.allowed
             && self.is_leased_only_when_hot(demand.key, terms)
             && !self.heat.note(demand.key, &spec.limit, demand.ask.max, self.holder.now());

@@ -35,7 +35,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             && self.is_leased_only_when_hot(demand.key, terms);
         // A lease request may be granted in part, so a larger cost can take two round trips. Its retry time is for one token.
         let is_large = demand.ask.max > 1 && (is_slow || self.upstream().is_near(demand.key));
-        (!is_quiet && !is_large)
+        (!is_quiet && !is_large && !self.is_shadow_quota(&demand, &spec.limit))
             .then(|| (demand, LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms }))
     }
 
