@@ -13,6 +13,9 @@ use crate::history::{Algorithm, Call, History, Limit, Name, OnUnavailable, Outco
 /// The longest retry time of a denial that only leased tokens cause.
 const RETRY_AT_ONCE_NS: u64 = 500_000_000;
 
+/// A request makes its holder lease at most this many times its cost.
+const LEASED_PER_COST: u64 = 5;
+
 /// What may have been charged to one counter.
 struct Counter {
     capacity: u64,
@@ -22,25 +25,36 @@ struct Counter {
     locking_cost: u64,
     begun: CumulativeCosts,
     ended: CumulativeCosts,
-    /// The expired tokens that can have been this counter's.
-    expired: u64,
+    /// Its leases end with their window, where they can expire unreported without a fault, and count in the next.
+    is_sliding_counter: bool,
 }
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let expired = expired(history);
+    let is_stalled = |call: &&Call| {
+        call.is_undecided() || call.returned.is_none_or(|at| at - call.invoked > history.run.lease_ns / 4)
+    };
+    let stalled = CumulativeCosts::by(&history.calls.iter().filter(is_stalled).collect::<Vec<_>>(), |call| {
+        call.invoked
+    });
     let counters: BTreeMap<_, _> = by_key(history)
         .into_iter()
-        .filter_map(|(key, calls)| Some((key, Counter::new(history, key, &calls, expired)?)))
+        .filter_map(|(key, calls)| Some((key, Counter::new(history, key, &calls)?)))
         .collect();
     let faults_from = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
     let steady_from = history.began(PhaseName::Steady).unwrap_or(u64::MAX);
     let finding = |denial: &Call| {
         let (keys, to) = (history.keys(denial.keys), denial.returned.unwrap_or(u64::MAX));
         let with_room = keys.iter().map(|key| {
-            let Counter { capacity, memory_ns, locking_cost, begun, ended, expired } = counters.get(key)?;
+            let Counter { capacity, memory_ns, locking_cost, begun, ended, is_sliding_counter } =
+                counters.get(key)?;
             let from = denial.invoked.saturating_sub(*memory_ns);
             let own = if may_charge(history, denial) { denial.cost } else { 0 };
-            let used_max = begun.before(to.saturating_add(1)) - ended.before(from) - own + expired;
+            let charged = begun.before(to.saturating_add(1)) - ended.before(from) - own;
+            // Owners count expired tokens per shard. They are this key's only with a cause, and as far as it leased.
+            let may_have_expired = *is_sliding_counter || stalled.before(to) > stalled.before(from);
+            let used_max = charged
+                + if may_have_expired { expired.min(charged.saturating_mul(LEASED_PER_COST)) } else { 0 };
             let fits = used_max + denial.cost.max(*locking_cost) <= *capacity;
             (fits && (to < faults_from || from >= steady_from))
                 .then(|| format!("{} with at most {used_max} of {capacity} used", history.text(*key)))
@@ -54,7 +68,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 impl Counter {
     /// Any version of the rules may have decided, so it has the smallest of their capacities.
-    fn new(history: &History, key: Name, calls: &[&Call], expired: u64) -> Option<Self> {
+    fn new(history: &History, key: Name, calls: &[&Call]) -> Option<Self> {
         let cost_max = history.cost_max(key);
         let limits: Vec<_> = history.rules.iter().filter_map(|rules| history.limit(key, rules)).collect();
         let sizes: Vec<_> = limits.iter().map(|limit| capacity(limit, cost_max)).collect::<Option<_>>()?;
@@ -66,10 +80,6 @@ impl Counter {
             .all(|(limit, size)| limit.algorithm == limits[0].algorithm && *size == sizes[0]);
         let refill_ns = if is_unchanged { sizes[0].1 } else { u64::MAX };
         let charges: Vec<_> = calls.iter().copied().filter(|call| may_charge(history, call)).collect();
-        // Owners count expired tokens per shard, not per key. A lone request takes no lease.
-        let may_be_leased = calls.windows(2).any(|pair| {
-            pair[1].invoked < pair[0].returned.unwrap_or(u64::MAX).saturating_add(history.run.lease_ns)
-        });
         Some(Self {
             capacity: sizes.iter().map(|&(capacity, _)| capacity).min()?,
             // A charge may be reported a lease's lifetime late, and a lease request may be as late again.
@@ -77,7 +87,7 @@ impl Counter {
             locking_cost: if block_for_ns > 0 { cost_max } else { 0 },
             begun: CumulativeCosts::by(&charges, |call| call.invoked),
             ended: CumulativeCosts::by(&charges, |call| call.returned.unwrap_or(u64::MAX)),
-            expired: if may_be_leased { expired } else { 0 },
+            is_sliding_counter: limits.iter().any(|limit| limit.algorithm == Algorithm::SlidingCounter),
         })
     }
 }
@@ -182,11 +192,15 @@ mod tests {
     }
 
     #[test]
-    fn expired_tokens_do_not_excuse_a_key_that_had_no_lease() {
+    fn expired_tokens_of_other_keys_or_times_excuse_nothing() {
         let lease_totals = Some(LeaseTotals { wasted: 100, ..LeaseTotals::default() });
         let expired = || history().with(Event::State(State { lease_totals, ..State::default() }));
         expect(&findings(&expired().with_checks([denied(5, SECOND)])), 1, "at most 0 of 10 used");
-        expect(&findings(&expired().with_checks([allowed(1, 1), denied(5, SECOND)])), 0, "");
+        expect(
+            &findings(&expired().with_checks([allowed(1, 1), denied(5, SECOND)])),
+            1,
+            "at most 1 of 10 used",
+        );
     }
 
     #[test]
