@@ -47,12 +47,13 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// An empty state machine.
+    /// An empty state machine. Its shard is at the newest feature level, unless the world has regional shares.
     #[must_use]
-    pub(crate) fn new(group: usize, bounds: Bounds) -> Self {
+    pub(crate) fn new(group: usize, bounds: Bounds, has_shares: bool) -> Self {
         let state = match group {
             0 => State::Control(Box::new(Control::new())),
-            _ => State::Shard(Box::new(Shard::new(bounds))),
+            _ if has_shares => State::Shard(Box::new(Shard::new(bounds))),
+            _ => State::Shard(Box::new(Shard::standalone(bounds))),
         };
         Self { state, bounds, anchor: None, received_at: BTreeMap::new(), shard_clock: None, restored_at: 0 }
     }
@@ -125,7 +126,11 @@ impl Machine {
     pub(crate) fn snapshot(&self, index: u64, term: u64) -> LogSnapshot {
         let content = match &self.state {
             // `standing()` is what leaders are permitted: the standing lease and the refill lease.
-            State::Shard(shard) => Content::Shard(shard.snapshot(), shard.standing().clone()),
+            State::Shard(shard) => Content::Shard(
+                shard.snapshot(),
+                shard.standing().clone(),
+                Box::new(shard.replication().clone()),
+            ),
             State::Control(control) => Content::Control(control.snapshot(), control.refills().clone()),
         };
         LogSnapshot { index, term, content }
@@ -137,10 +142,13 @@ impl Machine {
     /// If the snapshot contradicts itself.
     pub(crate) fn restore(&mut self, snap: &LogSnapshot, boot: BootTime) {
         self.state = match snap.content.clone() {
-            Content::Shard(values, permissions) => {
+            Content::Shard(values, permissions, replication) => {
                 let shard = Shard::restore(values, self.bounds);
                 State::Shard(Box::new(
-                    shard.expect("a shard starts from what a shard wrote").with_standing(permissions),
+                    shard
+                        .expect("a shard starts from what a shard wrote")
+                        .with_standing(permissions)
+                        .with_replication(*replication),
                 ))
             }
             Content::Control(values, refills) => {

@@ -32,7 +32,7 @@ pub fn wall() -> WallTime {
 
 impl Default for ShardMachine {
     fn default() -> Self {
-        Self { shard: Shard::new(Bounds::default()), anchor: None, restored: 0 }
+        Self { shard: Shard::standalone(Bounds::default()), anchor: None, restored: 0 }
     }
 }
 

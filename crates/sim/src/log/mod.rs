@@ -63,7 +63,7 @@ pub(crate) struct LogSnapshot {
 #[derive(Clone, Debug)]
 pub(crate) enum Content {
     /// A shard, with its standing lease and refill lease.
-    Shard(leasehold_shard::Snapshot, leasehold_shard::LeaderPermissions),
+    Shard(leasehold_shard::Snapshot, leasehold_shard::LeaderPermissions, Box<leasehold_shard::Replication>),
     /// The control state and its refill leases.
     Control(leasehold_control::Snapshot, leasehold_control::refill::Refills),
 }

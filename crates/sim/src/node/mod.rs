@@ -114,7 +114,7 @@ impl Node {
                 continue;
             }
             let log = self.disk.read(group);
-            let mut machine = Machine::new(group, ctx.plan.bounds);
+            let mut machine = Machine::new(group, ctx.plan.bounds, ctx.plan.shares.is_some());
             if let Some(snap) = &log.snap {
                 machine.restore(snap, now);
             }
