@@ -92,8 +92,7 @@ fn once_quiet_usage_is_what_was_admitted_less_what_was_refunded() {
 #[test]
 fn a_flood_under_several_limits_gets_exactly_the_smallest() {
     sweep(60, async |mut rng| {
-        // They differ: if two run out together, concurrent requests can each hold the last token of one.
-        let mut unused = vec![5, 20, 50, 5_000];
+        let mut unused = vec![5, 5, 20, 20, 50, 50, 5_000];
         let sizes: Vec<u64> =
             (0..=rng.below(3)).map(|_| unused.swap_remove(rng.index(unused.len()))).collect();
         let fields: Vec<_> = sizes

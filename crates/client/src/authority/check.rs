@@ -20,6 +20,10 @@ use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
 use crate::Upstream;
 use crate::holder::{CheckState, LeasePolicy, Spent, WaitResult};
 
+/// Beside other limits, a slow one is leased only while it has room for this many requests. A smaller lease saves little,
+/// and a request that waits for its recall holds the tokens of the other limits meanwhile.
+const LEASED_REQUESTS_MIN: u64 = 64;
+
 /// One request's decisions so far, indexed like its demands. Dropping it rolls back a request that was not admitted.
 #[derive(Debug)]
 struct PartialCheck<'a, U: Upstream> {
@@ -199,7 +203,15 @@ impl<U: Upstream> LeaseAuthority<U> {
                 continue;
             };
             // The denial of a counter's second demand does not say that the counter is empty.
-            if decision.allowed || demands[..index].iter().all(|earlier| earlier.key != demand.key) {
+            let is_first = || demands[..index].iter().all(|earlier| earlier.key != demand.key);
+            let is_nearly_empty = || {
+                demands.len() > 1
+                    && RefillSpeed::of(&limit.0.limit) == RefillSpeed::Slow
+                    && decision.remaining / demand.ask.max < LEASED_REQUESTS_MIN
+                    && self.upstream().is_near(demand.key)
+            };
+            let is_tracked = if decision.allowed { !is_nearly_empty() } else { is_first() };
+            if is_tracked {
                 self.track(demand, limit, decision);
             }
             if !decision.allowed && !demand.shadow {

@@ -9,6 +9,7 @@
 
 use std::cmp::Reverse;
 
+use leasehold_lease::recall::PROVISIONAL;
 use leasehold_limit::{Limit, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquired, Demand, LimitSpec};
@@ -30,6 +31,9 @@ const AMPLE_DIVISOR: u64 = 1_000;
 /// little.
 const ROLLBACK_TIME: Nanos = Nanos::from_millis(100);
 
+/// Limits that take at least this long for a token lose nothing in a rollback, so the one that a burst empties goes first.
+const SLOW_UNIT_TIME: Nanos = Nanos::from_secs(1);
+
 /// Counters that refused lately, and until when they are expected to.
 #[derive(Debug)]
 pub(crate) struct Refusers(Box<[(Key, Time)]>);
@@ -45,9 +49,10 @@ impl Refusers {
     pub(super) fn note(&mut self, demands: &[Demand], answer: &Acquired, now: Time) {
         for (demand, decision) in demands.iter().zip(&answer.decisions) {
             let wait = match decision.retry_after {
+                // The counter still has tokens. In different orders, requests could each take the last token of one limit.
+                None | Some(PROVISIONAL) => continue,
                 Some(RetryAfter::In(wait)) => wait,
                 Some(RetryAfter::Never) => Nanos::ZERO,
-                None => continue,
             };
             let until = now.0.saturating_add(wait.0).saturating_add(LINGERS.0);
             self.0[place(demand.key)] = (demand.key, Time(until));
@@ -84,6 +89,10 @@ impl Refusers {
                         self.refuses(demand.key, now),
                         Reverse(lockout_cap),
                         demand.operation(&part.limits) != Operation::Overdraw,
+                        unit_time(part, demand).min(Some(SLOW_UNIT_TIME)),
+                        Reverse(
+                            demand.spec(&part.limits).map(|spec| spec.limit.cap() / demand.ask.max.max(1)),
+                        ),
                         unit_time(part, demand),
                     )
                 })
