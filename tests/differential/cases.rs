@@ -437,3 +437,21 @@ fn a_lowered_limit_applies_to_a_key_that_is_served_from_leases() {
         });
     }
 }
+
+#[test]
+fn a_request_with_an_id_gets_leased_tokens_after_the_rest_went_from_memory() {
+    for seed in 0..4 {
+        simulate(async {
+            let world = World::new(1, seed, &rules(&["limit: 10000/month, algorithm: fixed_window"]));
+            assert_eq!(passed(&world, 2, costs([1; 40])).await, 40);
+            // The first two start the standing lease.
+            let mut unleased = 0;
+            for _ in 0..4 {
+                unleased = world.send(1, &Call::check("a", 1)).await.matched().next().unwrap().remaining();
+            }
+            assert!(unleased < 10_000 - 44, "nothing is leased");
+            let call = Call { id: Some(1), ..Call::check("a", unleased + 1) };
+            assert!(world.send(2, &call).await.is_allowed());
+        });
+    }
+}

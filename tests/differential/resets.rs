@@ -5,7 +5,7 @@ use leasehold_decide::Usage;
 use leasehold_model::Nanos;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, sweep};
+use crate::{Rng, simulate, sweep};
 
 /// A world in which the user has used 20 of 100, and no region reaches another.
 async fn partitioned(option: &str, rng: &mut Rng) -> World {
@@ -42,9 +42,9 @@ async fn record(world: &World, region: usize, usage: Usage, cost: u64) {
     }
 }
 
-/// A fourth can leave the usage that only its region knew of.
+/// A third can leave the usage that only its region knew of.
 #[test]
-fn up_to_three_concurrent_resets_leave_what_each_region_used_after_its_own() {
+fn two_concurrent_resets_leave_what_each_region_used_after_its_own() {
     sweep(100, async |mut rng| {
         let world = partitioned("", &mut rng).await;
         let (refunder, refund) = (rng.index(2 * world.cluster.regions), 1 + rng.below(20));
@@ -54,7 +54,7 @@ fn up_to_three_concurrent_resets_leave_what_each_region_used_after_its_own() {
                     region,
                     rng.below(500),
                     rng.below(8),
-                    region == 0 || (region < 3 && !rng.one_in(4)),
+                    region == 0 || (region == 1 && !rng.one_in(4)),
                     rng.below(8),
                 )
             })
@@ -89,5 +89,29 @@ fn a_reset_ends_a_lockout_that_it_had_not_heard_of() {
         Call::check("a", 0).reset(&world.processes[1]).await;
         let left = heal(&world, &mut rng).await;
         (left == [100]).then_some(()).ok_or_else(|| format!("{left:?}\n{}", world.domain().source))
+    });
+}
+
+#[test]
+fn a_charge_that_three_resets_know_of_is_cleared_once() {
+    simulate(async {
+        let world = World::new(3, 1, &rules(&["limit: 100/year, algorithm: fixed_window"]));
+        let reset = async |region: usize| {
+            pause(1_000).await;
+            Call::check("a", 0).reset(&world.processes[region]).await;
+            pause(1_000).await;
+        };
+        world.cluster.cut.lock().extend([(0, 2), (1, 0), (2, 0)]);
+        record(&world, 0, Usage::Report, 5).await;
+        reset(1).await;
+        record(&world, 2, Usage::Report, 1).await;
+        reset(2).await;
+        reset(0).await;
+        record(&world, 0, Usage::Report, 7).await;
+        world.cluster.cut.lock().remove(&(2, 0));
+        pause(3_000).await;
+        world.cluster.cut.lock().clear();
+        pause(3_000).await;
+        assert_eq!(world.remaining("a").await, [93]);
     });
 }

@@ -167,10 +167,12 @@ impl<T> Leader<T> {
         }
         let reply = match (reply, command) {
             (reply, _) if !supports_recalls(replica) => reply,
-            (None, Command::Acquire(acquire)) if may_wait_for_regions(limits, acquire) => {
+            (None, Command::Acquire(acquire))
+                if may_wait_for_regions(limits, acquire) || shard.has_leases_of(acquire) =>
+            {
                 self.defer(replica, limits, acquire)
             }
-            (None, _) => shard.defer(&mut self.recalls, limits, command, at),
+            (None, _) => None,
             (Some(mut reply), Command::Acquire(acquire)) => {
                 self.review_acquire(replica, limits, acquire, &mut reply);
                 Some(reply)
@@ -440,7 +442,7 @@ impl<T> Leader<T> {
         }
     }
 
-    /// As [`Shard::defer`], for a request that may wait for other regions. It is deferred once for each credit that others used up.
+    /// As [`Shard::defer`], with uncommitted usage and other regions. A request is deferred once for each credit that others used up.
     fn defer(&mut self, replica: Replica<'_>, limits: &[LimitSpec], acquire: &Acquire) -> Option<Reply> {
         let id = acquire.id.filter(|_| acquire.remember_denial)?;
         let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);

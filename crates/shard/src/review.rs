@@ -10,7 +10,7 @@ use leasehold_limit::{CommitMode, Decision, Operation, TokenRequest};
 use leasehold_model::{Key, Stamp};
 
 use crate::evaluate::LimitRef;
-use crate::{Acquire, Batch, Command, LimitSpec, Reply, Shard};
+use crate::{Acquire, Batch, Command, LimitSpec, Reply, Shard, Uncommitted};
 
 /// The timestamp of a deferred denial, which decides nothing.
 const DEFERRED: Stamp = Stamp::ZERO;
@@ -76,7 +76,7 @@ impl Shard {
     ) {
         match (command, reply) {
             (Command::Acquire(acquire), reply) => {
-                self.review_acquire(recalls, limits, acquire, reply, at, |_| true)
+                self.review_acquire(recalls, limits, acquire, reply, at, None)
             }
             (Command::Lease(lease), Reply::Leased(leased))
                 if leased.sync < lease.ask.need || leased.gate.is_some() =>
@@ -96,6 +96,12 @@ impl Shard {
         }
     }
 
+    /// Whether any of an acquire's counters has leases that could be recalled.
+    #[must_use]
+    pub fn has_leases_of(&self, acquire: &Acquire) -> bool {
+        acquire.demands.iter().any(|demand| self.ledger.holds(demand.key))
+    }
+
     /// [`Shard::preview`], reviewed.
     pub fn reviewed_preview(
         &self,
@@ -105,7 +111,7 @@ impl Shard {
         at: Stamp,
     ) -> Reply {
         let mut reply = self.preview(limits, acquire, at);
-        self.review_acquire(recalls, limits, acquire, &mut reply, at, |_| true);
+        self.review_acquire(recalls, limits, acquire, &mut reply, at, None);
         reply
     }
 
@@ -120,7 +126,7 @@ impl Shard {
     ) -> Option<Reply> {
         let Command::Acquire(acquire) = command else { return None };
         let id = acquire.id.filter(|_| acquire.remember_denial)?;
-        if !acquire.demands.iter().any(|demand| self.ledger.holds(demand.key)) {
+        if !self.has_leases_of(acquire) {
             return None;
         }
         let mut reply = self.reviewed_preview(recalls, limits, acquire, at);
@@ -128,7 +134,7 @@ impl Shard {
         (reply.is_provisional(limits, acquire) && recalls.defer(id, at)).then_some(reply)
     }
 
-    /// Reviews the denials of the counters that `is_current` here.
+    /// Reviews an acquire's denials, against the counters with their `uncommitted` usage.
     pub(crate) fn review_acquire(
         &self,
         recalls: &mut Recalls,
@@ -136,7 +142,7 @@ impl Shard {
         acquire: &Acquire,
         reply: &mut Reply,
         at: Stamp,
-        is_current: impl Fn(Key) -> bool,
+        uncommitted: Option<&Uncommitted>,
     ) {
         let Reply::Acquired(acquired) = reply else { return };
         // A retry gets the recorded reply, whatever has become of the counter since.
@@ -144,11 +150,11 @@ impl Shard {
             return;
         }
         let decided = acquire.demands.iter().zip(&mut acquired.decisions);
-        for (demand, decision) in
-            decided.filter(|(demand, decision)| !decision.allowed && is_current(demand.key))
-        {
+        for (demand, decision) in decided.filter(|(_, decision)| !decision.allowed) {
             let spec = demand.spec(limits).filter(|spec| spec.limit.is_leasable());
-            if let Some((counter, _)) = spec.and_then(|spec| self.counter_at(demand.key, spec, at)) {
+            if let Some((counter, _)) =
+                spec.and_then(|spec| self.counter_with(uncommitted, demand.key, spec, at))
+            {
                 let same = acquire.demands.iter().filter(|other| other.key == demand.key);
                 let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
                 recalls.review_denial(counter, need, decision);
@@ -163,8 +169,19 @@ impl Shard {
         spec: &'a LimitSpec,
         at: Stamp,
     ) -> Option<(Counter<'a>, Decision)> {
+        self.counter_with(None, key, spec, at)
+    }
+
+    fn counter_with<'a>(
+        &'a self,
+        uncommitted: Option<&Uncommitted>,
+        key: Key,
+        spec: &'a LimitSpec,
+        at: Stamp,
+    ) -> Option<(Counter<'a>, Decision)> {
         let at = self.time.read(at);
-        let loaded = self.load(key, 0, spec, at);
+        let ahead = uncommitted.and_then(|uncommitted| uncommitted.load(key, 0, spec));
+        let loaded = ahead.unwrap_or_else(|| self.load(key, 0, spec, at));
         let limit = match loaded.limit_ref {
             LimitRef::Stored(id) => &self.limits.get(id).spec.limit,
             LimitRef::InBatch(_) => &spec.limit,

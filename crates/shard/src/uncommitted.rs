@@ -113,8 +113,6 @@ impl Uncommitted {
         // `Open` is an acquire that is evaluated but not applied.
         let open = match shard.consider(limits, acquire, at, Some(self)) {
             Err(reply) => return unless_full(reply),
-            // Whether leased tokens could overturn a denial is judged by the applied counter.
-            Ok(open) if self.denies_leased(shard, acquire, &open) => return None,
             Ok(open) if open.changes_nothing() => return Some(open.into_reply()),
             Ok(open) => open,
         };
@@ -171,9 +169,7 @@ impl Uncommitted {
         reply: &mut Reply,
         at: Stamp,
     ) {
-        shard.review_acquire(recalls, limits, acquire, reply, at, |key| {
-            !self.counters.contains_key(&key) || shard.ledger.holds(key)
-        });
+        shard.review_acquire(recalls, limits, acquire, reply, at, Some(self));
     }
 
     /// The usage for the entry that carries `batch`. Call [`Self::applied`] before the next, or drop `self` if the entry's
@@ -206,14 +202,6 @@ impl Uncommitted {
         let counter =
             self.counters.get(&key).filter(|counter| counter.limit.has_same_parameters(&spec.limit))?;
         Some(Touched::new(key, limit_index, counter.state.clone(), true))
-    }
-
-    /// Whether a counter that has both leases and uncommitted usage refuses its demand.
-    fn denies_leased(&self, shard: &Shard, acquire: &Acquire, open: &Open) -> bool {
-        let mut decided = acquire.demands.iter().zip(&open.evaluation.acquired.decisions);
-        decided.any(|(demand, decision)| {
-            !decision.allowed && shard.ledger.holds(demand.key) && self.counters.contains_key(&demand.key)
-        })
     }
 
     /// Whether a takeover would charge the counter at least what it is then ahead by.

@@ -190,7 +190,7 @@ async fn check_for_loss(runner: &Inner, group: &Group, peer: u64, report: &Repor
     let own = Report::of(runner.log.state(group.id));
     if group.recovery.may_follow()
         || runner.log.rollback().is_detected()
-        || !report.proves_loss(group.me, &own)
+        || !report.proves_loss(group.me, group.id, &own)
     {
         return Ok(());
     }

@@ -31,12 +31,14 @@ pub(super) enum Change {
     Credit {
         units: u64,
     },
-    /// The same for a reset. If `cleared.at` is zero, it only corrects the total of concurrent resets.
+    /// The same for a reset.
     Reset {
         /// What all resets of the counter have removed.
         cleared: Cleared,
         /// How many events of each region's stream the sender had applied.
         received: Vec<u64>,
+        /// Whether the total is of this one reset alone.
+        is_first: bool,
     },
     /// The charge of a request that another shard refused.
     Rollback {
@@ -131,7 +133,7 @@ codec!(enum Change {
     4 => Claim { claim, raised, replaces },
     5 => Reply { reply, effects },
     6 => Revoke { id, charged_at },
-    7 => Reset { cleared, received },
+    7 => Reset { cleared, received, is_first },
 });
 codec!(Charge { units, tested, unclaimed, since });
 codec!(Effect { key, spec, units, tested, uncredited });

@@ -82,8 +82,8 @@ impl Shard {
                     *state = limit.fresh_with_leases(at, out)
                 });
             }
-            Change::Reset { cleared, received } => {
-                let units = self.import_reset(from, event, (*cleared, received), at);
+            Change::Reset { .. } => {
+                let units = self.import_reset(from, event, at);
                 self.apply_event(from, &Event { change: Change::Credit { units }, ..event.clone() }, at);
             }
             &Change::Rollback { units, charged_at } => {

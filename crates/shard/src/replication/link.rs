@@ -67,7 +67,7 @@ impl Link {
                 None
             }
         };
-        self.window.iter().skip(sent).find_map(seen).unwrap_or(self.received)
+        self.window.iter().skip(sent).find_map(seen).map_or(self.received, |seen| seen.min(self.received))
     }
 
     pub(super) fn acknowledge(&mut self, position: u64) {

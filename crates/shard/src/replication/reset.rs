@@ -12,9 +12,6 @@ use super::event::{Change, Event};
 use crate::Shard;
 use crate::lockout::lockout_key;
 
-/// The [`Cleared::at`] of an event that corrects the total, and is no reset itself.
-const CORRECTION: Stamp = Stamp::ZERO;
-
 /// The units that all resets of a counter have removed. Concurrent resets remove the same ones, so totals merge by maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cleared {
@@ -60,7 +57,12 @@ impl Shard {
                 &Event { key, spec: Arc::clone(&spec), version: 0, at, change: Change::Credit { units } },
             );
             let received = self.replication.links.iter().map(|link| link.received).collect();
-            self.export(key, &spec, at, Change::Reset { cleared, received });
+            self.export(
+                key,
+                &spec,
+                at,
+                Change::Reset { cleared, received, is_first: cleared.units == u128::from(units) },
+            );
         }
         self.export_unlock(key, at);
     }
@@ -71,33 +73,26 @@ impl Shard {
         }
     }
 
-    /// Merges a peer's reset with those known here, and returns the units to credit. `received` is how much of each stream
-    /// the peer had applied.
-    pub(super) fn import_reset(
-        &mut self,
-        from: usize,
-        event: &Event,
-        (mut cleared, received): (Cleared, &[u64]),
-        at: Stamp,
-    ) -> u64 {
-        let (key, spec) = (event.key, &event.spec);
+    /// Merges a peer's reset with those known here, and returns the units to credit.
+    pub(super) fn import_reset(&mut self, from: usize, event: &Event, at: Stamp) -> u64 {
+        let &Event { key, ref spec, change: Change::Reset { mut cleared, ref received, is_first }, .. } =
+            event
+        else {
+            return 0;
+        };
         let unseen =
             self.unseen(event, from, received.get(self.replication.own()).copied().unwrap_or(u64::MAX));
-        cleared.units = cleared.units.saturating_add(unseen.cleared.into());
+        // A total of several resets may have this region's charges from a third.
+        let added = if is_first { unseen.cleared } else { 0 };
+        cleared.units = cleared.units.saturating_add(added.into());
         let units = self.note_reset(key, cleared, event.at);
         self.undo_credit(key, spec, units.min(unseen.credited), at);
-        if units > 0 && unseen.cleared > 0 {
-            let mut received = received.to_vec();
+        if units > 0 && added > 0 {
+            let (cleared, mut received) = (self.replication.resets[&key], received.clone());
             if let Some(position) = received.get_mut(from) {
                 *position = self.replication.links[from].received;
             }
-            let merged = self.replication.resets[&key];
-            self.export(
-                key,
-                spec,
-                merged.at,
-                Change::Reset { cleared: Cleared { at: CORRECTION, ..merged }, received },
-            );
+            self.export(key, spec, cleared.at, Change::Reset { cleared, received, is_first: false });
         }
         // The usage that started it is gone.
         if units > 0 && unseen.has_lockout && !unseen.has_reset {
@@ -128,17 +123,15 @@ impl Shard {
                     unseen.credited = unseen.credited.saturating_add(units.saturating_sub(charged));
                     charged = charged.saturating_sub(units);
                 }
-                Change::Reset { cleared, .. } if cleared.at != CORRECTION => {
+                Change::Reset { cleared, is_first: true, .. } => {
                     // A bucket may have refilled some of those charges.
                     let sum = unseen.cleared.saturating_add(std::mem::take(&mut charged));
                     (unseen.cleared, unseen.has_reset) =
                         (sum.min(cleared.units.try_into().unwrap_or(u64::MAX)), true);
                 }
                 Change::Lockout { is_locked } => unseen.has_lockout = is_locked,
-                Change::Reset { .. }
-                | Change::Claim { .. }
-                | Change::Reply { .. }
-                | Change::Revoke { .. } => {}
+                Change::Reset { .. } => unseen.has_reset = true,
+                Change::Claim { .. } | Change::Reply { .. } | Change::Revoke { .. } => {}
             }
         }
         unseen

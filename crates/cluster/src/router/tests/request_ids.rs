@@ -47,10 +47,12 @@ async fn a_rolled_back_charge_admits_nothing_even_without_a_claim() {
     let nodes = Nodes::of_three(2).await;
     let router = nodes.router(1);
     // The slower limit is charged first, before the faster one refuses.
-    let faster = spec(Algorithm::SlidingLog, 1, Nanos::from_secs(600));
+    let faster = spec(Algorithm::SlidingLog, 5, Nanos::from_secs(600));
     for (seq, sent) in [(1, std::convert::identity as fn(Batch) -> Batch), (2, of_session)] {
         let of = [(key(0, seq), quota(5)), (key(1, seq), faster.clone())];
-        assert!(acquire(&router, one_each_of(None, &of[1..])).await.admitted);
+        for _ in 0..5 {
+            assert!(acquire(&router, one_each_of(None, &of[1..])).await.admitted);
+        }
         let refused = acquire(&router, sent(one_each_of(id(seq), &of))).await;
         assert!(!refused.admitted);
         assert_eq!(once_all_is_back(&router, &of[0].1, of[0].0, 5).await, 5);

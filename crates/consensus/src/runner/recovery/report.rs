@@ -12,6 +12,7 @@ use openraft::{LogId, LogIdOptionExt, Vote};
 
 use crate::log::{GroupState, codec};
 use crate::runner::messages;
+use crate::types::GroupId;
 
 const SERVING: u8 = 1;
 const ROLLED_BACK: u8 = 2;
@@ -55,12 +56,14 @@ impl Report {
     }
 
     /// Whether this report shows that `me` once synced more than it has in `own`.
-    pub(super) fn proves_loss(&self, me: u64, own: &Self) -> bool {
+    pub(super) fn proves_loss(&self, me: u64, group: GroupId, own: &Self) -> bool {
         let forgot_candidacy = self.vote.leader_id.node_id == me && self.vote > own.vote;
         // A later leader may have truncated the log, and a removed replica has none.
         let must_have = |leader| own.last.is_some() && own.vote.leader_id <= leader;
-        // A leader sends its newest entry before it has synced it.
-        let unsynced = own.last.map(|last| LogId::new(last.leader_id, last.index + 1));
+        // A shard's leader sends its newest entry before it has synced it.
+        let unsynced = own
+            .last
+            .map(|last| LogId::new(last.leader_id, last.index + u64::from(group != GroupId::CONTROL)));
         let forgot_proposal = self.last > unsynced
             && self.last.is_some_and(|last| last.leader_id.node_id == me && must_have(last.leader_id));
         let forgot_append = self.acknowledged > own.last.next_index() && must_have(self.vote.leader_id);
@@ -86,6 +89,8 @@ mod tests {
 
     use super::*;
 
+    const SHARD: GroupId = GroupId(1);
+
     fn following(term: u64, leader: u64, index: u64) -> Report {
         let last = Some(LogId::new(CommittedLeaderId::new(term, leader), index));
         Report { vote: Vote::new(term, leader), last, ..Report::default() }
@@ -93,14 +98,23 @@ mod tests {
 
     #[test]
     fn only_what_a_node_must_have_synced_proves_a_loss() {
-        assert!(following(3, 1, 10).proves_loss(1, &following(3, 1, 8)));
-        assert!(!following(3, 1, 9).proves_loss(1, &following(3, 1, 8)));
-        assert!(following(4, 1, 9).proves_loss(1, &following(3, 2, 8)));
-        assert!(Report { acknowledged: 10, ..following(3, 2, 20) }.proves_loss(1, &following(3, 2, 8)));
-        assert!(!Report { acknowledged: 9, ..following(3, 2, 20) }.proves_loss(1, &following(3, 2, 8)));
+        assert!(following(3, 1, 10).proves_loss(1, SHARD, &following(3, 1, 8)));
+        assert!(!following(3, 1, 9).proves_loss(1, SHARD, &following(3, 1, 8)));
+        assert!(following(4, 1, 9).proves_loss(1, SHARD, &following(3, 2, 8)));
+        assert!(Report { acknowledged: 10, ..following(3, 2, 20) }.proves_loss(
+            1,
+            SHARD,
+            &following(3, 2, 8)
+        ));
+        assert!(!Report { acknowledged: 9, ..following(3, 2, 20) }.proves_loss(
+            1,
+            SHARD,
+            &following(3, 2, 8)
+        ));
+        assert!(following(3, 1, 9).proves_loss(1, GroupId::CONTROL, &following(3, 1, 8)));
         let truncated = Report { vote: Vote::new(4, 3), ..following(3, 1, 8) };
-        assert!(!following(3, 1, 10).proves_loss(1, &truncated));
-        assert!(!following(3, 1, 9).proves_loss(1, &Report { last: None, ..following(3, 1, 0) }));
+        assert!(!following(3, 1, 10).proves_loss(1, SHARD, &truncated));
+        assert!(!following(3, 1, 9).proves_loss(1, SHARD, &Report { last: None, ..following(3, 1, 0) }));
     }
 
     #[test]
