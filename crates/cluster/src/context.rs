@@ -23,7 +23,7 @@ use crate::warnings::Warnings;
 use crate::warnings::alarms::{Alarm, Alarms};
 
 /// Submits a command to the control group, with a deadline.
-pub(crate) type Commands = Arc<
+pub(crate) type SubmitCommand = Arc<
     dyn Fn(Command, Instant) -> Pin<Box<dyn Future<Output = Result<Reply, RequestError>> + Send>>
         + Send
         + Sync,
@@ -37,9 +37,8 @@ pub(crate) struct Context {
     pub(crate) leaders: Arc<Leaders>,
     pub(crate) transport: Transport,
     pub(crate) control: watch::Receiver<Arc<Control>>,
-    /// Returns the members known through gossip.
-    pub(crate) members: Arc<dyn Fn() -> Arc<Members> + Send + Sync>,
-    pub(crate) commands: Commands,
+    pub(crate) gossip_members: Arc<dyn Fn() -> Arc<Members> + Send + Sync>,
+    pub(crate) submit_command: SubmitCommand,
     /// The bootstrap record, if this node is an initial member.
     pub(crate) bootstrap_record: Option<BootstrapRecord>,
     /// Rules that a new cluster starts with: domain and text.
@@ -47,9 +46,9 @@ pub(crate) struct Context {
     /// A node that is unreachable for this long is replaced.
     pub(crate) replace_after: Duration,
     /// Whether the log's disk is full.
-    pub(crate) full: watch::Receiver<bool>,
+    pub(crate) disk_full: watch::Receiver<bool>,
     /// Whether the node is transferring its leaderships before it stops.
-    pub(crate) leaving: AtomicBool,
+    pub(crate) stopping: AtomicBool,
     pub(crate) warnings: Arc<Warnings>,
     pub(crate) alarms: Arc<Alarms>,
 }
@@ -73,7 +72,7 @@ impl Context {
 
     /// Why this node must not take on leadership, if there is a reason.
     pub(crate) fn cannot_lead(&self) -> Option<&'static str> {
-        if self.leaving.load(Ordering::SeqCst) {
+        if self.stopping.load(Ordering::SeqCst) {
             return Some("the node is stopping");
         }
         if self.standing(self.node) == Some(NodeState::Draining) {
@@ -82,7 +81,7 @@ impl Context {
         if self.alarms.is_raised(Alarm::Slow) {
             return Some("the node is slow");
         }
-        self.full.borrow().then_some("the node's disk is full")
+        self.disk_full.borrow().then_some("the node's disk is full")
     }
 
     /// The registered nodes that are connected, including this one.

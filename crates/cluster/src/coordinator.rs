@@ -106,8 +106,7 @@ impl Coordinator {
             backups: Arc::clone(&self.backups),
             router,
             bounds,
-            // Held while the feature level is being raised.
-            raising: Arc::default(),
+            level_raise_lock: Arc::default(),
         }
     }
 
@@ -127,7 +126,7 @@ impl Coordinator {
     /// Transfers all leaderships before shutdown, and refuses new ones. Groups that are not transferred in time hold an
     /// election.
     pub(crate) async fn hand_over(&self, within: Duration) {
-        self.context.leaving.store(true, Ordering::SeqCst);
+        self.context.stopping.store(true, Ordering::SeqCst);
         for group in self.context.runner.groups() {
             self.context.runner.prefer(group, false);
         }

@@ -26,24 +26,23 @@ const NODE_BITS: u32 = 48;
 const PEERS_BYTES_MAX: usize = 48 << 10;
 
 /// The subdirectory that holds the replicas.
-pub(crate) const GROUPS: &str = "groups";
-/// The marker file of a restore in progress.
-pub(crate) const UNFINISHED: &str = "restore.unfinished";
+pub(crate) const GROUPS_DIR: &str = "groups";
+pub(crate) const RESTORE_MARKER_FILE: &str = "restore.unfinished";
 
-const NODE_ID: &str = "node/candidate";
-const BOOT: &str = "node/boot";
-const LOG: &str = "node/log";
-pub(crate) const NAME: &str = "cluster/name";
-const BOOTSTRAP_RECORD: &str = "cluster/founding";
-const PEERS: &str = "cluster/peers";
-const LEVEL: &str = "cluster/level";
+const NODE_ID_KEY: &str = "node/candidate";
+const BOOT_COUNTER_KEY: &str = "node/boot";
+const LOG_CREATED_KEY: &str = "node/log";
+pub(crate) const CLUSTER_NAME_KEY: &str = "cluster/name";
+const BOOTSTRAP_RECORD_KEY: &str = "cluster/founding";
+const PEERS_KEY: &str = "cluster/peers";
+const FEATURE_LEVEL_KEY: &str = "cluster/level";
 
 /// A node's data directory, locked.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
     node: NodeId,
-    boot: u64,
+    boot_counter: u64,
     first_start: bool,
     /// `None` after closing. The mutex makes read-modify-write sequences atomic.
     open: Mutex<Option<Open>>,
@@ -70,17 +69,17 @@ impl DataDir {
     ) -> Result<Self, StartError> {
         let lock =
             DirLock::acquire(path).map_err(|source| StartError::Data { path: path.to_owned(), source })?;
-        if path.join(UNFINISHED).exists() {
+        if path.join(RESTORE_MARKER_FILE).exists() {
             return Err(StartError::Unfinished { path: path.to_owned() });
         }
         let meta = Meta::open(&path.join("meta"))?;
         check_level(&meta, levels)?;
         let node = load_or_create_node_id(&meta)?;
-        let first_start = read_number(&meta, BOOT)?.is_none();
-        let boot = next_boot(&meta, wall)?;
+        let first_start = read_number(&meta, BOOT_COUNTER_KEY)?.is_none();
+        let boot_counter = next_boot(&meta, wall)?;
         check_name(&meta, path, name)?;
         let open = Mutex::new(Some(Open { meta, _lock: lock }));
-        Ok(Self { path: path.to_owned(), node, boot, first_start, open })
+        Ok(Self { path: path.to_owned(), node, boot_counter, first_start, open })
     }
 
     pub(crate) const fn node(&self) -> NodeId {
@@ -88,8 +87,8 @@ impl DataDir {
     }
 
     /// A counter that increases with every start of the node.
-    pub(crate) const fn boot(&self) -> u64 {
-        self.boot
+    pub(crate) const fn boot_counter(&self) -> u64 {
+        self.boot_counter
     }
 
     /// Whether no node has run on this directory before: it is new, or freshly restored.
@@ -99,7 +98,7 @@ impl DataDir {
 
     /// The directory that holds the replicas.
     pub(crate) fn groups(&self) -> PathBuf {
-        self.path.join(GROUPS)
+        self.path.join(GROUPS_DIR)
     }
 
     /// Opens the log and, once it has a segment, records that it exists. This precedes joining a cluster, so a node that
@@ -109,14 +108,14 @@ impl DataDir {
     /// The log is unreadable, or it was recorded and is now missing.
     pub(crate) fn open_log(&self, on_fatal: OnFatal) -> Result<Log, StartError> {
         let path = self.path.join("log");
-        let had_log = self.with(|meta| meta.get(LOG))?.is_some();
+        let had_log = self.with_meta(|meta| meta.get(LOG_CREATED_KEY))?.is_some();
         if had_log && !has_segment(&path)? {
             return Err(StartError::LogGone { path: self.path.clone() });
         }
         let log = Log::open(&path, LogConfig::default(), on_fatal)?;
         // On a full disk the first segment cannot be created, but then the node cannot vote either.
         if !had_log && has_segment(&path)? {
-            self.with(|meta| meta.put(LOG, &[]))?;
+            self.with_meta(|meta| meta.put(LOG_CREATED_KEY, &[]))?;
         }
         Ok(log)
     }
@@ -126,7 +125,7 @@ impl DataDir {
     /// # Errors
     /// When the metadata can't be read.
     pub(crate) fn cluster(&self) -> Result<Option<ClusterId>, MetaError> {
-        self.with(cluster)
+        self.with_meta(cluster)
     }
 
     /// Binds the directory to a cluster permanently.
@@ -134,8 +133,8 @@ impl DataDir {
     /// # Errors
     /// When it belongs to another already, or the disk fails.
     pub(crate) fn set_cluster(&self, cluster: ClusterId, name: &str) -> Result<(), MetaError> {
-        self.with(|meta| {
-            meta.put(NAME, name.as_bytes())?;
+        self.with_meta(|meta| {
+            meta.put(CLUSTER_NAME_KEY, name.as_bytes())?;
             meta.set_identity(Identity { cluster: cluster.0, node: self.node.0 })
         })
     }
@@ -145,19 +144,22 @@ impl DataDir {
     /// # Errors
     /// When it can't be read.
     pub(crate) fn bootstrap_record(&self) -> Result<Option<BootstrapRecord>, MetaError> {
-        self.with(bootstrap_record)
+        self.with_meta(bootstrap_record)
     }
 
     /// Stores a bootstrap record unless there already is one. Returns the stored record.
     ///
     /// # Errors
     /// When the disk fails.
-    pub(crate) fn agree(&self, offered: BootstrapRecord) -> Result<BootstrapRecord, MetaError> {
-        self.with(|meta| {
+    pub(crate) fn store_record_if_absent(
+        &self,
+        offered: BootstrapRecord,
+    ) -> Result<BootstrapRecord, MetaError> {
+        self.with_meta(|meta| {
             if let Some(stored) = bootstrap_record(meta)? {
                 return Ok(stored);
             }
-            meta.put(BOOTSTRAP_RECORD, &offered.clone().encode())?;
+            meta.put(BOOTSTRAP_RECORD_KEY, &offered.clone().encode())?;
             Ok(offered)
         })
     }
@@ -167,8 +169,8 @@ impl DataDir {
     /// # Errors
     /// When the metadata can't be read.
     pub(crate) fn peers(&self) -> Result<Vec<(NodeId, Arc<str>)>, MetaError> {
-        let text = self.with(|meta| meta.get(PEERS))?.unwrap_or_default();
-        let text = String::from_utf8(text).map_err(|_| MetaError::Malformed { key: PEERS.to_owned() })?;
+        let text = self.with_meta(|meta| meta.get(PEERS_KEY))?.unwrap_or_default();
+        let text = String::from_utf8(text).map_err(|_| MetaError::Malformed { key: PEERS_KEY.to_owned() })?;
         Ok(text.lines().filter_map(read_peer).collect())
     }
 
@@ -185,7 +187,7 @@ impl DataDir {
             }
             text.push_str(&line);
         }
-        self.with(|meta| meta.put(PEERS, text.as_bytes()))
+        self.with_meta(|meta| meta.put(PEERS_KEY, text.as_bytes()))
     }
 
     /// Stores the cluster's feature level, so that a binary that is too old exits before it opens the log or votes.
@@ -193,12 +195,12 @@ impl DataDir {
     /// # Errors
     /// When the disk fails.
     pub(crate) fn set_level(&self, level: u32) -> Result<(), MetaError> {
-        self.with(|meta| {
+        self.with_meta(|meta| {
             // Replaying the log passes through older levels.
-            if read_number(meta, LEVEL)? >= Some(u64::from(level)) {
+            if read_number(meta, FEATURE_LEVEL_KEY)? >= Some(u64::from(level)) {
                 return Ok(());
             }
-            meta.put(LEVEL, &u64::from(level).to_be_bytes())
+            meta.put(FEATURE_LEVEL_KEY, &u64::from(level).to_be_bytes())
         })
     }
 
@@ -228,7 +230,7 @@ impl DataDir {
         self.open.lock().take();
     }
 
-    fn with<T>(&self, work: impl FnOnce(&Meta) -> Result<T, MetaError>) -> Result<T, MetaError> {
+    fn with_meta<T>(&self, work: impl FnOnce(&Meta) -> Result<T, MetaError>) -> Result<T, MetaError> {
         let open = self.open.lock();
         let closed = || MetaError::Io(io::Error::other("the data directory was closed"));
         work(&open.as_ref().ok_or_else(closed)?.meta)
@@ -264,9 +266,9 @@ fn cluster(meta: &Meta) -> Result<Option<ClusterId>, MetaError> {
 }
 
 fn bootstrap_record(meta: &Meta) -> Result<Option<BootstrapRecord>, MetaError> {
-    let Some(bytes) = meta.get(BOOTSTRAP_RECORD)? else { return Ok(None) };
+    let Some(bytes) = meta.get(BOOTSTRAP_RECORD_KEY)? else { return Ok(None) };
     let bootstrap_record = BootstrapRecord::decode(Bytes::from(bytes));
-    Ok(Some(bootstrap_record.map_err(|_| MetaError::Malformed { key: BOOTSTRAP_RECORD.to_owned() })?))
+    Ok(Some(bootstrap_record.map_err(|_| MetaError::Malformed { key: BOOTSTRAP_RECORD_KEY.to_owned() })?))
 }
 
 /// The stored name is binding only once the directory has a bootstrap record or a cluster id.
@@ -274,7 +276,7 @@ fn check_name(meta: &Meta, path: &Path, configured: &str) -> Result<(), StartErr
     let stored = match bootstrap_record(meta)? {
         Some(bootstrap_record) => Some(bootstrap_record.name),
         None if cluster(meta)?.is_some() => {
-            meta.get(NAME)?.map(|name| String::from_utf8_lossy(&name).into_owned())
+            meta.get(CLUSTER_NAME_KEY)?.map(|name| String::from_utf8_lossy(&name).into_owned())
         }
         None => None,
     };
@@ -292,13 +294,13 @@ fn check_name(meta: &Meta, path: &Path, configured: &str) -> Result<(), StartErr
 }
 
 fn check_level(meta: &Meta, supported: FeatureLevels) -> Result<(), StartError> {
-    let Some(level) = read_number(meta, LEVEL)? else { return Ok(()) };
+    let Some(level) = read_number(meta, FEATURE_LEVEL_KEY)? else { return Ok(()) };
     let level = u32::try_from(level).unwrap_or(u32::MAX);
     if supported.contains(level) { Ok(()) } else { Err(StartError::Level { level, supported }) }
 }
 
 pub(crate) fn load_or_create_node_id(meta: &Meta) -> Result<NodeId, StartError> {
-    if let Some(node) = read_number(meta, NODE_ID)? {
+    if let Some(node) = read_number(meta, NODE_ID_KEY)? {
         return Ok(NodeId(node));
     }
     let id = loop {
@@ -311,15 +313,15 @@ pub(crate) fn load_or_create_node_id(meta: &Meta) -> Result<NodeId, StartError> 
             break node;
         }
     };
-    meta.put(NODE_ID, &id.to_be_bytes())?;
+    meta.put(NODE_ID_KEY, &id.to_be_bytes())?;
     Ok(NodeId(id))
 }
 
 fn next_boot(meta: &Meta, wall: WallTime) -> Result<u64, MetaError> {
-    let last = read_number(meta, BOOT)?;
-    let boot = last.map_or(0, |last| last.saturating_add(1)).max(wall.0 / 1_000_000);
-    meta.put(BOOT, &boot.to_be_bytes())?;
-    Ok(boot)
+    let last = read_number(meta, BOOT_COUNTER_KEY)?;
+    let boot_counter = last.map_or(0, |last| last.saturating_add(1)).max(wall.0 / 1_000_000);
+    meta.put(BOOT_COUNTER_KEY, &boot_counter.to_be_bytes())?;
+    Ok(boot_counter)
 }
 
 fn read_number(meta: &Meta, key: &str) -> Result<Option<u64>, MetaError> {

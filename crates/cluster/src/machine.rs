@@ -49,18 +49,18 @@ struct ArrivalTracker {
     clock: Arc<dyn Clock>,
     /// The newest timestamp, with the boot time of its arrival.
     anchor: Option<Anchor>,
-    live: bool,
+    has_entry_since_start: bool,
 }
 
 impl ArrivalTracker {
     fn new(clock: &Arc<dyn Clock>) -> Self {
-        Self { clock: Arc::clone(clock), anchor: None, live: false }
+        Self { clock: Arc::clone(clock), anchor: None, has_entry_since_start: false }
     }
 
     /// Records the timestamp of an entry that arrived `age` ago.
     fn note(&mut self, stamp: Stamp, age: Nanos) {
         let received = BootTime(self.clock.boot().0.saturating_sub(age.0));
-        self.live |= age > Nanos::ZERO;
+        self.has_entry_since_start |= age > Nanos::ZERO;
         Anchor::note(&mut self.anchor, stamp, received);
     }
 
@@ -82,8 +82,8 @@ impl ShardMachine {
     }
 
     /// Whether an entry has arrived since this process started. Entries read back from disk have no known age.
-    pub(crate) const fn is_live(&self) -> bool {
-        self.arrivals.live
+    pub(crate) const fn has_entry_since_start(&self) -> bool {
+        self.arrivals.has_entry_since_start
     }
 
     /// The starting point for a new leader's shard clock.
@@ -166,9 +166,9 @@ impl ControlMachine {
         ClockOrigin { anchor: self.arrivals.anchor, empty: false }
     }
 
-    /// See [`ShardMachine::is_live`].
-    pub(crate) const fn is_live(&self) -> bool {
-        self.arrivals.live
+    /// See [`ShardMachine::has_entry_since_start`].
+    pub(crate) const fn has_entry_since_start(&self) -> bool {
+        self.arrivals.has_entry_since_start
     }
 
     fn publish(&self) {

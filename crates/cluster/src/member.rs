@@ -113,11 +113,11 @@ struct Inner {
     /// A drained node leads no group and is not ready.
     drained: AtomicBool,
     /// Set when the node's decommission has finished.
-    left: watch::Sender<bool>,
+    decommissioned: watch::Sender<bool>,
     warnings: Arc<Warnings>,
     alarms: Arc<Alarms>,
     /// The task that bootstraps or joins a cluster.
-    forming: Mutex<Option<JoinHandle<()>>>,
+    join_task: Mutex<Option<JoinHandle<()>>>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
@@ -276,13 +276,13 @@ impl Cluster {
     /// Becomes true when the node's decommission has finished. The process must then exit.
     #[must_use]
     pub fn left(&self) -> watch::Receiver<bool> {
-        self.0.left.subscribe()
+        self.0.decommissioned.subscribe()
     }
 
     /// This node's active warnings.
     #[must_use]
     pub fn warnings(&self) -> Vec<Warning> {
-        self.0.warnings.now()
+        self.0.warnings.active()
     }
 
     /// Whether this node has raised an alarm of this kind.
@@ -364,7 +364,9 @@ impl Inner {
         if self.fatal.reported.load(Ordering::SeqCst) {
             return Err("the node hit a fatal error".to_owned());
         }
-        if let Some(why) = self.services.get().and_then(|services| replicas::rebuilding(&services.runner)) {
+        if let Some(why) =
+            self.services.get().and_then(|services| replicas::data_loss_message(&services.runner))
+        {
             return Err(why);
         }
         if let Phase::Waiting(why) = &*self.phase.borrow() {
@@ -380,19 +382,19 @@ impl Inner {
                     .to_owned(),
             );
         }
-        self.readiness.check(self.clock.boot(), || contact::reaches_region(self))
+        self.readiness.check(self.clock.boot(), || contact::has_regional_quorums(self))
     }
 
     async fn shutdown(&self) {
         self.stop.cancel();
         self.phase.send_replace(Phase::Waiting("the node is stopping".to_owned()));
-        let forming = self.forming.lock().take();
-        if let Some(forming) = forming {
+        let join_task = self.join_task.lock().take();
+        if let Some(join_task) = join_task {
             // The task stops between two steps, so it leaves nothing half done.
-            let _ = timeout(SHUTDOWN_TIMEOUT, forming).await;
+            let _ = timeout(SHUTDOWN_TIMEOUT, join_task).await;
         }
         if let Some(services) = self.services.get() {
-            services.router.leaders().close_all().await;
+            services.router.leaders().close_standing_leases().await;
             services.router.stop();
             if *self.log.full().borrow() {
                 // Otherwise the replicas would wait for disk space forever.
@@ -415,9 +417,9 @@ impl Inner {
     /// Simulates a crash: peers are not notified, and pending work is dropped.
     #[cfg(test)]
     async fn kill(&self) {
-        let forming = self.forming.lock().take();
-        if let Some(forming) = forming {
-            forming.abort();
+        let join_task = self.join_task.lock().take();
+        if let Some(join_task) = join_task {
+            join_task.abort();
         }
         self.transport.shutdown();
         if let Some(services) = self.services.get() {

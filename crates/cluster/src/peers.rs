@@ -2,7 +2,7 @@
 
 pub(crate) mod advertise;
 pub(crate) mod calls;
+pub(crate) mod fan_out;
 pub(crate) mod gossip;
 pub(crate) mod resolve;
-pub(crate) mod survey;
 pub(crate) mod tls;

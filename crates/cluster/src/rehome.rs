@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 pub use self::retire::{RetireError, Retirement};
-use self::targets::Change;
+use self::targets::Migration;
 use crate::archive::export::Backups;
 use crate::context::Context;
 use crate::router::Router;
@@ -67,13 +67,13 @@ pub(crate) struct Rehomer {
     pub(crate) bounds: Bounds,
     /// Held while the feature level is raised. Concurrent migrations would each add the same usage after the
     /// switch.
-    pub(crate) raising: Arc<Mutex<()>>,
+    pub(crate) level_raise_lock: Arc<Mutex<()>>,
 }
 
 impl Rehomer {
     /// Raises the feature level. If that gives global counters new keys, their used quota is carried over.
     pub(crate) async fn raise_level(&self, level: u32, by: Arc<str>) -> Result<Reply, RehomeError> {
-        let _raising = self.raising.lock().await;
+        let _raising = self.level_raise_lock.lock().await;
         let control = self.context.control();
         let raise = |level| self.command(Command::RaiseLevel { level, by: Arc::clone(&by) });
         if level <= control.feature_level()
@@ -125,9 +125,9 @@ impl Rehomer {
         let next = rehome(control.map(), &control.members(), control.layout()?.replicas)?;
         let living =
             || control.nodes().values().filter(|node| node.standing != NodeState::Dead).map(|node| node.id);
-        let is_held =
+        let all_shards_have_live_replica =
             control.map().shards.iter().all(|shard| living().any(|node| shard.replicas.contains(&node)));
-        (is_held && living().all(|node| self.context.connected(node))).then_some(next)
+        (all_shards_have_live_replica && living().all(|node| self.context.connected(node))).then_some(next)
     }
 
     /// Proposes the homes of `next` on the newest map, as long as that has the homes of `old`.
@@ -170,20 +170,22 @@ impl Rehomer {
         next: &ShardMap,
         switch: impl Future<Output = Result<Reply, RequestError>>,
     ) -> Result<Reply, RehomeError> {
-        let change = Arc::new(Change::new(control, next, level).ok_or(RequestError::Forming)?);
-        tracing::info!(regions = change.regions(), "copying used quota to the regions' new counters");
-        let copied = Arc::new(self.read(&change, None).await?);
-        self.write(&change, &copied, None).await?;
+        let migration = Arc::new(Migration::new(control, next, level).ok_or(RequestError::Forming)?);
+        tracing::info!(regions = migration.regions(), "copying used quota to the regions' new counters");
+        let copied = Arc::new(self.read(&migration, None).await?);
+        self.write(&migration, &copied, None).await?;
         let reply = switch.await;
         // Without a reply the switch may have happened. If not, the second copy is harmless.
         if matches!(reply, Ok(Reply::Refused(_))) {
             return Ok(reply?);
         }
         sleep(SWITCH_TIME).await;
-        match async { self.write(&change, &self.read(&change, Some(&copied)).await?, Some(&copied)).await }
-            .await
+        match async {
+            self.write(&migration, &self.read(&migration, Some(&copied)).await?, Some(&copied)).await
+        }
+        .await
         {
-            Ok(()) => tracing::info!(regions = change.regions(), "used quota is carried over"),
+            Ok(()) => tracing::info!(regions = migration.regions(), "used quota is carried over"),
             Err(error) => tracing::warn!(%error, "usage during the last few seconds was not carried over"),
         }
         Ok(reply?)

@@ -38,7 +38,7 @@ use crate::router::group_clocks::GroupClocks;
 use crate::router::local_groups::LocalGroups;
 use crate::router::timer::TokioTimer;
 pub(crate) use catch_up::CLOCK_READ_TIMEOUT;
-use catch_up::CatchUp;
+use catch_up::ClockCatchUp;
 use host::NodeHost;
 pub(crate) use leaders::Leaders;
 use notices::Notifier;
@@ -86,7 +86,7 @@ impl Router {
     pub fn new(parts: RouterParts) -> Self {
         let RouterParts { node, runner, transport, clock, control, hint } = parts;
         // Advances group clocks to the majority's wall time after an outage.
-        let catch_up = CatchUp::new(node, clock, transport.clone());
+        let catch_up = ClockCatchUp::new(node, clock, transport.clone());
         let local = LocalGroups { node, runner, clocks: GroupClocks::new(catch_up.clock.clone()), catch_up };
         let (meters, stop) = (Arc::<Meters>::default(), CancellationToken::new());
         let notifier = Notifier::new(node, transport.clone(), control.clone());
@@ -203,7 +203,7 @@ impl Router {
 
     /// Whether this node is the shard's serving leader.
     pub(crate) fn leads(&self, shard: ShardId) -> bool {
-        self.leaders().local.serves(GroupId::of_shard(shard))
+        self.leaders().local_groups.serves(GroupId::of_shard(shard))
     }
 
     /// Whether the counter's shard has this node's region as its home region, or has none.
@@ -212,13 +212,13 @@ impl Router {
         let shard = control.layout().and_then(|layout| usize::try_from(layout.shards.of(key).0).ok());
         let home = shard.and_then(|shard| control.map().shards.get(shard)?.home.as_ref());
         home.is_none_or(|home| {
-            control.nodes().get(&self.leaders().local.node).is_some_and(|node| node.region == *home)
+            control.nodes().get(&self.leaders().local_groups.node).is_some_and(|node| node.region == *home)
         })
     }
 
     /// The node that most probably leads the shard. Only a hint.
     pub(crate) fn leader(&self, shard: ShardId) -> Option<NodeId> {
-        let (local, group) = (&self.leaders().local, GroupId::of_shard(shard));
+        let (local, group) = (&self.leaders().local_groups, GroupId::of_shard(shard));
         if local.serves(group) {
             return Some(local.node);
         }
@@ -233,8 +233,8 @@ impl Router {
         self.leaders().notifier.subscribe()
     }
 
-    pub(crate) fn catch_up(&self) -> &CatchUp {
-        &self.leaders().local.catch_up
+    pub(crate) fn clock_catch_up(&self) -> &ClockCatchUp {
+        &self.leaders().local_groups.catch_up
     }
 
     fn host(&self) -> &NodeHost {

@@ -92,7 +92,7 @@ impl ClockOffset {
 
 impl Warnings {
     /// The active warnings, disk first.
-    pub(crate) fn now(&self) -> Vec<Warning> {
+    pub(crate) fn active(&self) -> Vec<Warning> {
         let state = self.0.lock();
         state.disk_low.iter().chain(state.clocks_apart.values()).cloned().collect()
     }
@@ -196,17 +196,17 @@ mod tests {
         let warnings = Warnings::default();
         let disk = |free_bytes| Disk { free_bytes, size_bytes: 1 << 40 };
         warnings.record_disk(disk(1 << 30), 1 << 30);
-        assert!(warnings.now().is_empty());
+        assert!(warnings.active().is_empty());
         warnings.record_disk(disk((1 << 30) - 1), 1 << 30);
-        assert_eq!(warnings.now().len(), 1);
+        assert_eq!(warnings.active().len(), 1);
         let clock = |millis| BTreeMap::from([(NodeId(2), ("n2".into(), offset(millis, 0)))]);
         warnings.record_clocks(clock(-9_000), MAX);
-        let messages: Vec<String> = warnings.now().iter().map(ToString::to_string).collect();
+        let messages: Vec<String> = warnings.active().iter().map(ToString::to_string).collect();
         assert!(messages[0].starts_with("the disk has 1023 MiB left"), "{messages:?}");
         assert!(messages[1].starts_with("the clock of n2 is 9000 ms behind"), "{messages:?}");
         warnings.record_disk(disk(1 << 31), 1 << 30);
         warnings.record_clocks(clock(3), MAX);
-        assert!(warnings.now().is_empty());
+        assert!(warnings.active().is_empty());
     }
 
     #[test]
@@ -214,6 +214,6 @@ mod tests {
         let warnings = Warnings::default();
         warnings.record_clocks(BTreeMap::from([(NodeId(2), ("n2".into(), offset(9_000, 0)))]), MAX);
         warnings.record_clocks(BTreeMap::new(), MAX);
-        assert!(warnings.now().is_empty() && warnings.clocks().is_empty());
+        assert!(warnings.active().is_empty() && warnings.clocks().is_empty());
     }
 }

@@ -86,7 +86,11 @@ impl Control {
         }
         let highest = nodes.iter().map(|record| record.levels.max).min();
         self.level = highest.unwrap_or(FeatureLevels::FIRST.max).max(FeatureLevels::FIRST.max);
-        self.record(at, "founding nodes", format!("cluster {} of {} nodes created", cluster.id, nodes.len()));
+        self.append_audit(
+            at,
+            "founding nodes",
+            format!("cluster {} of {} nodes created", cluster.id, nodes.len()),
+        );
         self.cluster = Some(cluster);
         self.nodes = nodes.into_iter().map(|record| (record.id, record)).collect();
         self.map = map;
@@ -106,7 +110,7 @@ impl Control {
         self.store_record(record, at)?;
         if let Some(known) = self.nodes.get_mut(&node).filter(|known| known.standing == NodeState::Dead) {
             known.standing = NodeState::Active;
-            self.record(at, &name, format!("node {node} rejoined"));
+            self.append_audit(at, &name, format!("node {node} rejoined"));
         }
         Ok(Reply::Done)
     }
@@ -127,7 +131,7 @@ impl Control {
             Some(known) => *known = NodeRecord { standing: known.standing, ..record },
             None if full => return Err(Refusal::TooMany(Self::NODES_MAX)),
             None => {
-                self.record(at, &record.name, format!("node {} joined", record.id));
+                self.append_audit(at, &record.name, format!("node {} joined", record.id));
                 self.nodes.insert(record.id, record);
             }
         }
@@ -149,7 +153,7 @@ impl Control {
             return Err(Refusal::Replaced(node));
         }
         known.standing = standing;
-        self.record(at, by, node_state_text(node, standing));
+        self.append_audit(at, by, node_state_text(node, standing));
         Ok(Reply::Done)
     }
 
@@ -162,7 +166,7 @@ impl Control {
         }
         self.check_not_retired(node)?;
         self.nodes.remove(&node);
-        self.record(at, by, format!("node {node} forgotten"));
+        self.append_audit(at, by, format!("node {node} forgotten"));
         Ok(Reply::Done)
     }
 
@@ -170,7 +174,7 @@ impl Control {
         for node in self.nodes.values_mut().filter(|node| *node.region == *region) {
             (node.standing, node.peer_address) = (NodeState::Dead, NodeRecord::RETIRED.into());
         }
-        self.record(at, by, format!("region {region} retired"));
+        self.append_audit(at, by, format!("region {region} retired"));
         Reply::Done
     }
 
@@ -197,7 +201,7 @@ impl Control {
         self.rules_version = RulesVersion(self.rules_version.0 + 1);
         self.rules_since = at;
         let version = self.rules_version;
-        self.record(
+        self.append_audit(
             at,
             &by,
             format!(
@@ -221,7 +225,7 @@ impl Control {
             return Err(Refusal::MemberBehind(node));
         }
         self.keeping_rules_current(|control| control.level = level);
-        self.record(at, by, format!("feature level {level}"));
+        self.append_audit(at, by, format!("feature level {level}"));
         Ok(Reply::Done)
     }
 
@@ -248,8 +252,7 @@ impl Control {
         }
     }
 
-    /// Appends to the audit log.
-    pub(crate) fn record(&mut self, at: Stamp, by: &str, what: String) {
+    pub(crate) fn append_audit(&mut self, at: Stamp, by: &str, what: String) {
         if self.audit.len() >= Self::AUDIT_MAX {
             self.audit.pop_front();
         }

@@ -128,7 +128,7 @@ impl Control {
             (Some(Phase::Returning), Phase::Held) => "restored",
             _ => return true,
         };
-        self.record(at, "control leader", format!("refill of region {name} {what}"));
+        self.append_audit(at, "control leader", format!("refill of region {name} {what}"));
         true
     }
 

@@ -16,7 +16,7 @@ const SEEDS_MAX: usize = 64;
 pub struct GossipConfig {
     /// This node.
     pub id: NodeId,
-    /// Its incarnation number.
+    /// Its incarnation number, which rises with every start of the node.
     pub boot: Incarnation,
     /// Where to listen; port 0 takes any.
     pub listen: SocketAddr,

@@ -122,7 +122,7 @@ impl Counters {
         self.dropped[reason.index()].fetch_add(count, Ordering::Relaxed);
     }
 
-    pub(crate) fn heard(&self) {
+    pub(crate) fn count_accepted(&self) {
         self.heard.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -130,7 +130,7 @@ impl Counters {
         self.sent.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn trimmed(&self) {
+    pub(crate) fn count_truncated(&self) {
         self.trimmed.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -1,7 +1,7 @@
 //! The handle to a node's gossip service.
 //!
 //! Invariant: one supervisor task owns the task of chitchat, the gossip library. If that exits or stalls, the
-//! supervisor restarts it with a higher generation, and [`Gossip::healthy`] is false meanwhile.
+//! supervisor restarts it under a higher incarnation number, and [`Gossip::healthy`] is false meanwhile.
 
 mod supervisor;
 
@@ -76,7 +76,9 @@ impl Gossip {
         let listen = |source| StartError::Listen { address: config.listen, source };
         let address = socket.local_addr().map_err(listen)?;
         let keys = config.keys.clone();
-        let endpoint = Arc::new(Endpoint::new(config.id, config.boot, socket, keys, Arc::clone(&counters)));
+        // It rises with every start of the node, so peers do not take the new datagrams for replays.
+        let incarnation = config.boot;
+        let endpoint = Arc::new(Endpoint::new(config.id, incarnation, socket, keys, Arc::clone(&counters)));
         // Sealed: datagrams are encrypted and authenticated.
         let transport = Box::new(SealedTransport(Arc::clone(&endpoint)));
         Ok(Self::run(config, address, endpoint, transport, counters))

@@ -26,7 +26,7 @@ const UNREPORTED_MAX: Duration = Duration::from_secs(3);
 pub struct Member {
     /// Its id.
     pub id: NodeId,
-    /// Its incarnation number.
+    /// Its incarnation number, which rises with every start of the node.
     pub boot: Incarnation,
     /// Where gossip reaches it.
     pub gossip_address: SocketAddr,

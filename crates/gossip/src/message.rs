@@ -48,6 +48,14 @@ const BLOCK_LEN: usize = 16_384;
 const MAGIC: u16 = 45_139;
 const VERSION: u8 = 0;
 
+const SYN: u8 = 0;
+const SYN_ACK: u8 = 1;
+const ACK: u8 = 2;
+/// The reply to a SYN from another cluster.
+const BAD_CLUSTER: u8 = 3;
+const OP_NODE: u8 = 0;
+const OP_VALUE: u8 = 1;
+const OP_BARE_VERSION: u8 = 2;
 const BLOCK_END: u8 = 0;
 const BLOCK_COMPRESSED: u8 = 1;
 const BLOCK_PLAIN: u8 = 2;
@@ -63,7 +71,7 @@ pub(crate) struct Checker {
     /// The decompressed operations of the last delta.
     operations: Vec<u8>,
     /// Where in `operations` a prefix may end.
-    ends: Vec<usize>,
+    truncation_points: Vec<usize>,
 }
 
 /// An outgoing message.
@@ -93,8 +101,9 @@ impl Checker {
             return Ok(Fitted::Whole(message));
         }
         let room = target - delta_at;
-        let fitting = self.ends.partition_point(|end| blocks(&self.operations[..*end]).len() <= room);
-        let end = fitting.checked_sub(1).map_or(0, |last| self.ends[last]);
+        let fitting =
+            self.truncation_points.partition_point(|end| blocks(&self.operations[..*end]).len() <= room);
+        let end = fitting.checked_sub(1).map_or(0, |last| self.truncation_points[last]);
         let mut cut = message;
         cut.truncate(delta_at);
         cut.extend(blocks(&self.operations[..end]));
@@ -109,15 +118,15 @@ impl Checker {
         }
         let kind = rest.u8()?;
         match kind {
-            0 => {
+            SYN => {
                 check_digest(&mut rest)?;
                 rest.text(NAME_MAX)?;
             }
-            1 => check_digest(&mut rest)?,
-            2 | 3 => {}
+            SYN_ACK => check_digest(&mut rest)?,
+            ACK | BAD_CLUSTER => {}
             _ => return Err(Malformed("unknown type of message")),
         }
-        if kind == 0 || kind == 3 {
+        if kind == SYN || kind == BAD_CLUSTER {
             return rest.end().map(|()| None);
         }
         let delta_at = message.len() - rest.len();
@@ -158,26 +167,26 @@ impl Checker {
     }
 
     fn check_operations(&mut self) -> Result<(), Malformed> {
-        self.ends.clear();
+        self.truncation_points.clear();
         let mut rest = Bytes::new(&self.operations);
         let mut ids = 0;
         let mut values = Values::NoNode;
         while rest.len() > 0 {
             match rest.u8()? {
-                0 => {
+                OP_NODE => {
                     ids += 1;
                     check_id(&mut rest)?;
                     check_version(rest.u64()?)?;
                     check_version(rest.u64()?)?;
                     values = Values::UpTo(0);
                 }
-                1 => {
-                    values = values.then(check_value(&mut rest)?)?;
-                    self.ends.push(self.operations.len() - rest.len());
+                OP_VALUE => {
+                    values = values.after_value(check_value(&mut rest)?)?;
+                    self.truncation_points.push(self.operations.len() - rest.len());
                 }
-                2 => {
-                    values = values.none_up_to(rest.u64()?)?;
-                    self.ends.push(self.operations.len() - rest.len());
+                OP_BARE_VERSION => {
+                    values = values.after_bare_version(rest.u64()?)?;
+                    self.truncation_points.push(self.operations.len() - rest.len());
                 }
                 _ => return Err(Malformed("unknown operation")),
             }
@@ -197,14 +206,14 @@ enum Values {
 }
 
 impl Values {
-    fn then(self, version: u64) -> Result<Self, Malformed> {
+    fn after_value(self, version: u64) -> Result<Self, Malformed> {
         match self {
             Self::UpTo(last) if version > last => Ok(Self::UpTo(version)),
             Self::NoNode | Self::UpTo(_) | Self::Closed => Err(Malformed("a value out of order")),
         }
     }
 
-    fn none_up_to(self, version: u64) -> Result<Self, Malformed> {
+    fn after_bare_version(self, version: u64) -> Result<Self, Malformed> {
         check_version(version)?;
         match self {
             Self::UpTo(0) => Ok(Self::Closed),

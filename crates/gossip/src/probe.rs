@@ -27,14 +27,14 @@ pub enum ProbeResult {
     Silent,
 }
 
-/// Probes `to`. Pass the wall clock in milliseconds as `boot`.
+/// Probes `to`. Pass the wall clock in milliseconds as `incarnation`.
 ///
 /// # Errors
 /// On an I/O error. `ConnectionRefused` means that nothing listens there.
 pub async fn probe(
     keys: &KeyRing,
     to: SocketAddr,
-    boot: Incarnation,
+    incarnation: Incarnation,
     within: Duration,
 ) -> io::Result<ProbeResult> {
     let any: SocketAddr =
@@ -42,16 +42,16 @@ pub async fn probe(
     let socket = UdpSocket::bind(any).await?;
     socket.connect(to).await?;
     // A random id suffices, because the reply is identified by its socket.
-    let mut sealer = Sealer::new(NodeId(rand::rng().next_u64()), boot);
+    let mut sealer = Sealer::new(NodeId(rand::rng().next_u64()), incarnation);
     let request = ChitchatMessage::Syn { cluster_id: keys.cluster().to_owned(), digest: Default::default() };
     let request = request.serialize_to_vec();
     let began = Instant::now();
-    for turn in 1..=TRIES {
+    for attempt in 1..=TRIES {
         let mut nonce = [0; NONCE_LEN];
         rand::rng().fill_bytes(&mut nonce);
         let datagram = sealer.seal(keys, nonce, &request).map_err(io::Error::other)?;
         socket.send(&datagram).await?;
-        if answered(&socket, keys, began + within * turn / TRIES).await? {
+        if answered(&socket, keys, began + within * attempt / TRIES).await? {
             return Ok(ProbeResult::Answered(began.elapsed()));
         }
     }

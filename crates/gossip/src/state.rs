@@ -99,8 +99,7 @@ pub(crate) struct Decoded {
     pub(crate) profile: Option<Profile>,
     /// Whether it said that it is leaving.
     pub(crate) left: bool,
-    /// The number of invalid values.
-    pub(crate) bad: u64,
+    pub(crate) invalid_values: u64,
 }
 
 impl Profile {
@@ -175,11 +174,11 @@ pub(crate) fn decode<'a>(node: NodeId, values: impl Iterator<Item = (&'a str, &'
             }
             _ => hints::decode(key, text, node, &mut profile.hints),
         };
-        decoded.bad += u64::from(!valid);
+        decoded.invalid_values += u64::from(!valid);
     }
     while profile.hints.len() > HINTS_MAX {
         profile.hints.pop_last();
-        decoded.bad += 1;
+        decoded.invalid_values += 1;
     }
     decoded.profile = Some(profile).filter(|profile| profile.check().is_ok());
     decoded

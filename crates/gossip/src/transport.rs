@@ -58,7 +58,7 @@ struct Inbound {
 impl Endpoint {
     pub(crate) fn new(
         own: NodeId,
-        boot: Incarnation,
+        incarnation: Incarnation,
         socket: UdpSocket,
         keys: KeyRing,
         counters: Arc<Counters>,
@@ -69,7 +69,7 @@ impl Endpoint {
             own,
             socket,
             keys: RwLock::new(Arc::new(keys)),
-            sealer: Mutex::new(Sealer::new(own, boot)),
+            sealer: Mutex::new(Sealer::new(own, incarnation)),
             inbound: Mutex::new(inbound),
             counters,
             opened_at: Instant::now(),
@@ -103,7 +103,7 @@ impl Endpoint {
         let message = match checker.fit(message.serialize_to_vec()) {
             Ok(Fitted::Whole(message)) => message,
             Ok(Fitted::Truncated(message)) => {
-                self.counters.trimmed();
+                self.counters.count_truncated();
                 message
             }
             Err(error) => {
@@ -175,7 +175,7 @@ impl Socket for SealedSocket {
             let reason = match self.endpoint.socket.recv_from(&mut self.buffer).await {
                 Ok((len, from)) => match self.endpoint.admit(&self.buffer[..len], from) {
                     Ok(message) => {
-                        self.endpoint.counters.heard();
+                        self.endpoint.counters.count_accepted();
                         return Ok((from, message));
                     }
                     Err(reason) => {

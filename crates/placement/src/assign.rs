@@ -10,8 +10,8 @@ use std::sync::Arc;
 use leasehold_model::{Epoch, NodeId, ShardId};
 
 use crate::flow::Matching;
-use crate::quota::{Claim, apportion};
-use crate::score::score;
+use crate::quota::{Recipient, apportion};
+use crate::score::rendezvous_score;
 use crate::{Member, Placement, ShardMap, Shards, leaders};
 
 /// The shape of a cluster's map.
@@ -63,12 +63,12 @@ pub fn assign(layout: &Layout, members: &[Member], before: &ShardMap) -> Result<
     after.shards.resize(count, Placement::default());
     for (home, shards) in pools(&after) {
         let home = home.or_else(|| only_region(&after, &shards, members));
-        let near: Vec<&Member> = eligible
+        let in_home_region: Vec<&Member> = eligible
             .iter()
             .copied()
             .filter(|member| home.as_ref().is_none_or(|home| *home == member.region))
             .collect();
-        let pool = if near.len() >= layout.replicas { &near } else { &eligible };
+        let pool = if in_home_region.len() >= layout.replicas { &in_home_region } else { &eligible };
         place(&mut after, &shards, pool, layout.replicas);
     }
     let candidates: Vec<&Member> = eligible.into_iter().filter(|member| member.may_lead()).collect();
@@ -130,7 +130,7 @@ fn held(map: &ShardMap, shard: ShardId, pool: &[&Member]) -> BTreeSet<usize> {
 /// The pool in the shard's rendezvous order, best first.
 fn preference(shard: ShardId, pool: &[&Member]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..pool.len()).collect();
-    order.sort_by_key(|&node| std::cmp::Reverse(score(shard, pool[node].id)));
+    order.sort_by_key(|&node| std::cmp::Reverse(rendezvous_score(shard, pool[node].id)));
     order
 }
 
@@ -144,22 +144,24 @@ fn quotas(
     held: &[BTreeSet<usize>],
 ) -> Vec<usize> {
     let load = |node: usize| held.iter().filter(|assigned| assigned.contains(&node)).count();
-    // A claim describes a zone or node to `apportion`: its weight, maximum, current replicas and tie-breaker.
-    let claim = |nodes: &[usize], max: usize| Claim {
+    let recipient = |nodes: &[usize], max: usize| Recipient {
         weight: nodes.iter().map(|&node| u64::from(pool[node].weight)).sum(),
         max,
-        held: nodes.iter().map(|&node| load(node)).sum(),
-        score: nodes.iter().map(|&node| score(ShardId(u32::MAX), pool[node].id)).fold(0, u64::wrapping_add),
+        current_count: nodes.iter().map(|&node| load(node)).sum(),
+        tie_breaker: nodes
+            .iter()
+            .map(|&node| rendezvous_score(ShardId(u32::MAX), pool[node].id))
+            .fold(0, u64::wrapping_add),
     };
     let within = |z: usize| (0..pool.len()).filter(|&node| zone[node] == z).collect::<Vec<_>>();
     let by_zone: Vec<Vec<usize>> = (0..zones).map(within).collect();
     let per_shard_max = |nodes: &[usize]| replicas.div_ceil(zones).min(nodes.len());
-    let claims: Vec<Claim> =
-        by_zone.iter().map(|nodes| claim(nodes, shards * per_shard_max(nodes))).collect();
+    let recipients: Vec<Recipient> =
+        by_zone.iter().map(|nodes| recipient(nodes, shards * per_shard_max(nodes))).collect();
     let mut caps = vec![0; pool.len()];
-    for (nodes, quota) in by_zone.iter().zip(apportion(shards * replicas, &claims)) {
-        let claims: Vec<Claim> = nodes.iter().map(|&node| claim(&[node], shards)).collect();
-        for (&node, cap) in nodes.iter().zip(apportion(quota, &claims)) {
+    for (nodes, quota) in by_zone.iter().zip(apportion(shards * replicas, &recipients)) {
+        let recipients: Vec<Recipient> = nodes.iter().map(|&node| recipient(&[node], shards)).collect();
+        for (&node, cap) in nodes.iter().zip(apportion(quota, &recipients)) {
             caps[node] = cap;
         }
     }
@@ -174,7 +176,7 @@ fn shed(matching: &mut Matching, order: &[Vec<usize>]) {
             let in_zone =
                 matching.assigned[shard].iter().filter(|&&holder| matching.zone[holder] == zone).count();
             if in_zone > matching.zone_cap {
-                matching.take(shard, node);
+                matching.remove_pair(shard, node);
             }
         }
     }
@@ -188,7 +190,7 @@ fn shed(matching: &mut Matching, order: &[Vec<usize>]) {
             if matching.load(node) <= matching.cap[node] {
                 break;
             }
-            matching.take(shard, node);
+            matching.remove_pair(shard, node);
         }
     }
 }

@@ -46,20 +46,20 @@ impl Matching {
             .filter(|&node| !tried[node] && self.admits(shard, node))
             .collect();
         if let Some(&node) = fits.iter().find(|&&node| self.load[node] < self.cap[node]) {
-            self.put(shard, node);
+            self.add_pair(shard, node);
             return true;
         }
         for node in fits {
             tried[node] = true;
             for other in self.movable(node) {
                 // Assign before recursing, so that the zone counts as occupied if the path returns to this shard.
-                self.take(other, node);
-                self.put(shard, node);
+                self.remove_pair(other, node);
+                self.add_pair(shard, node);
                 if self.augment(other, candidates, tried) {
                     return true;
                 }
-                self.take(shard, node);
-                self.put(other, node);
+                self.remove_pair(shard, node);
+                self.add_pair(other, node);
             }
         }
         false
@@ -82,13 +82,13 @@ impl Matching {
         self.load[node]
     }
 
-    pub(crate) fn put(&mut self, shard: usize, node: usize) {
+    pub(crate) fn add_pair(&mut self, shard: usize, node: usize) {
         if self.assigned[shard].insert(node) {
             self.load[node] += 1;
         }
     }
 
-    pub(crate) fn take(&mut self, shard: usize, node: usize) {
+    pub(crate) fn remove_pair(&mut self, shard: usize, node: usize) {
         if self.assigned[shard].remove(&node) {
             self.load[node] -= 1;
         }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use leasehold_model::{NodeId, ShardId};
 
 use crate::flow::Matching;
-use crate::quota::{Claim, apportion};
-use crate::score::score;
+use crate::quota::{Recipient, apportion};
+use crate::score::rendezvous_score;
 use crate::{Member, ShardMap};
 
 /// Sets every shard's preferred leader among the replicas whose nodes may lead, as `members` says.
@@ -39,11 +39,11 @@ pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], pinned: Option<us
         .map(|(shard, placement)| {
             let mut order: Vec<usize> =
                 (0..eligible.len()).filter(|&node| placement.replicas.contains(&eligible[node].id)).collect();
-            order.sort_by_key(|&node| std::cmp::Reverse(score(shard, eligible[node].id)));
+            order.sort_by_key(|&node| std::cmp::Reverse(rendezvous_score(shard, eligible[node].id)));
             order
         })
         .collect();
-    let held: Vec<BTreeSet<usize>> = map
+    let current_leaders: Vec<BTreeSet<usize>> = map
         .shards
         .iter()
         .zip(&order)
@@ -51,19 +51,18 @@ pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], pinned: Option<us
             order.iter().copied().filter(|&node| Some(eligible[node].id) == placement.leader).collect()
         })
         .collect();
-    let holds = |node: usize| order.iter().filter(|order| order.contains(&node)).count();
-    // A claim describes a node to `apportion`: its weight, maximum, current leaderships and tie-breaker.
-    let claims: Vec<Claim> = (0..eligible.len())
-        .map(|node| Claim {
+    let replica_count = |node: usize| order.iter().filter(|order| order.contains(&node)).count();
+    let recipients: Vec<Recipient> = (0..eligible.len())
+        .map(|node| Recipient {
             weight: u64::from(eligible[node].weight),
-            max: holds(node),
-            held: held.iter().filter(|assigned| assigned.contains(&node)).count(),
-            score: score(ShardId(u32::MAX), eligible[node].id),
+            max: replica_count(node),
+            current_count: current_leaders.iter().filter(|assigned| assigned.contains(&node)).count(),
+            tie_breaker: rendezvous_score(ShardId(u32::MAX), eligible[node].id),
         })
         .collect();
-    let caps = apportion(order.iter().filter(|order| !order.is_empty()).count(), &claims);
-    // A bipartite matching of shards to nodes, with one leader per shard. `take` removes a pair.
-    let mut matching = Matching::new(held, caps, vec![0; eligible.len()], 1);
+    let caps = apportion(order.iter().filter(|order| !order.is_empty()).count(), &recipients);
+    // A bipartite matching of shards to nodes, with one leader per shard.
+    let mut matching = Matching::new(current_leaders, caps, vec![0; eligible.len()], 1);
     matching.pinned = pinned
         .iter()
         .flat_map(|&shard| matching.assigned[shard].iter().map(move |&node| (shard, node)))
@@ -72,7 +71,7 @@ pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], pinned: Option<us
         // Start from the last shard, because operators who move leaders start from the first.
         for shard in (0..order.len()).rev().filter(|shard| Some(*shard) != pinned) {
             if matching.load(node) > matching.cap[node] {
-                matching.take(shard, node);
+                matching.remove_pair(shard, node);
             }
         }
     }

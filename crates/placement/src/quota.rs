@@ -2,61 +2,60 @@
 
 /// A zone or node that receives a quota.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Claim {
+pub(crate) struct Recipient {
     /// Relative share.
     pub weight: u64,
     /// Its maximum quota.
     pub max: usize,
-    /// Its current count. Rounding favours claims that already hold the extra unit.
-    pub held: usize,
-    /// Breaks the last ties.
-    pub score: u64,
+    /// Rounding favours recipients that already hold the extra unit.
+    pub current_count: usize,
+    pub tie_breaker: u64,
 }
 
-/// Divides `count` by weight, rounding each share up or down. Anything above a claim's `max` goes to the others. The
+/// Divides `count` by weight, rounding each share up or down. Anything above a recipient's `max` goes to the others. The
 /// result sums to `min(count, Σ max)`.
-pub(crate) fn apportion(count: usize, claims: &[Claim]) -> Vec<usize> {
-    let mut quota = vec![0; claims.len()];
-    let mut open: Vec<usize> =
-        (0..claims.len()).filter(|&i| claims[i].weight > 0 && claims[i].max > 0).collect();
+pub(crate) fn apportion(count: usize, recipients: &[Recipient]) -> Vec<usize> {
+    let mut quota = vec![0; recipients.len()];
+    let mut uncapped: Vec<usize> =
+        (0..recipients.len()).filter(|&i| recipients[i].weight > 0 && recipients[i].max > 0).collect();
     let mut left = count;
-    // Cap the claims whose share reaches their maximum, and divide the rest again.
+    // Cap the recipients whose share reaches their maximum, and divide the rest again.
     loop {
-        let total: u128 = open.iter().map(|&i| u128::from(claims[i].weight)).sum();
-        let (full, rest): (Vec<usize>, Vec<usize>) = open
-            .iter()
-            .partition(|&&i| left as u128 * u128::from(claims[i].weight) >= claims[i].max as u128 * total);
+        let total: u128 = uncapped.iter().map(|&i| u128::from(recipients[i].weight)).sum();
+        let (full, rest): (Vec<usize>, Vec<usize>) = uncapped.iter().partition(|&&i| {
+            left as u128 * u128::from(recipients[i].weight) >= recipients[i].max as u128 * total
+        });
         if full.is_empty() {
             break;
         }
         for &i in &full {
-            quota[i] = claims[i].max;
-            left -= claims[i].max;
+            quota[i] = recipients[i].max;
+            left -= recipients[i].max;
         }
-        open = rest;
-        if open.is_empty() {
+        uncapped = rest;
+        if uncapped.is_empty() {
             return quota;
         }
     }
-    let total: u128 = open.iter().map(|&i| u128::from(claims[i].weight)).sum();
+    let total: u128 = uncapped.iter().map(|&i| u128::from(recipients[i].weight)).sum();
     if total == 0 {
         return quota;
     }
-    let exact = |i: usize| left as u128 * u128::from(claims[i].weight);
-    for &i in &open {
-        quota[i] = usize::try_from(exact(i) / total).unwrap_or(claims[i].max).min(claims[i].max);
+    let exact = |i: usize| left as u128 * u128::from(recipients[i].weight);
+    for &i in &uncapped {
+        quota[i] = usize::try_from(exact(i) / total).unwrap_or(recipients[i].max).min(recipients[i].max);
     }
-    let mut remainder = left - open.iter().map(|&i| quota[i]).sum::<usize>();
-    open.retain(|&i| quota[i] < claims[i].max);
-    open.sort_by_key(|&i| {
-        let keeps = claims[i].held > quota[i];
-        std::cmp::Reverse((keeps && exact(i) % total > 0, exact(i) % total, claims[i].score))
+    let mut remainder = left - uncapped.iter().map(|&i| quota[i]).sum::<usize>();
+    uncapped.retain(|&i| quota[i] < recipients[i].max);
+    uncapped.sort_by_key(|&i| {
+        let keeps = recipients[i].current_count > quota[i];
+        std::cmp::Reverse((keeps && exact(i) % total > 0, exact(i) % total, recipients[i].tie_breaker))
     });
-    for &i in open.iter().cycle().take(open.len() * 2) {
+    for &i in uncapped.iter().cycle().take(uncapped.len() * 2) {
         if remainder == 0 {
             break;
         }
-        if quota[i] < claims[i].max {
+        if quota[i] < recipients[i].max {
             quota[i] += 1;
             remainder -= 1;
         }
@@ -68,10 +67,12 @@ pub(crate) fn apportion(count: usize, claims: &[Claim]) -> Vec<usize> {
 mod tests {
     use super::*;
 
-    fn check(count: usize, claims: &[(u64, usize, usize)], expected: &[usize]) {
-        let claims: Vec<Claim> =
-            claims.iter().map(|&(weight, max, held)| Claim { weight, max, held, score: 0 }).collect();
-        assert_eq!(apportion(count, &claims), expected);
+    fn check(count: usize, recipients: &[(u64, usize, usize)], expected: &[usize]) {
+        let recipients: Vec<Recipient> = recipients
+            .iter()
+            .map(|&(weight, max, current_count)| Recipient { weight, max, current_count, tie_breaker: 0 })
+            .collect();
+        assert_eq!(apportion(count, &recipients), expected);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use siphasher::sip::SipHasher13;
 ///
 /// Weights act through quotas, not through scores: a score only breaks ties among placements that are equally
 /// fair.
-pub(crate) fn score(shard: ShardId, node: NodeId) -> u64 {
+pub(crate) fn rendezvous_score(shard: ShardId, node: NodeId) -> u64 {
     let mut hasher = SipHasher13::new();
     (shard.0, node.0).hash(&mut hasher);
     hasher.finish()

@@ -9,7 +9,7 @@ use leasehold_control::ClusterId;
 use leasehold_model::NodeId;
 
 use super::RestoreError;
-use crate::data::{GROUPS, NAME, UNFINISHED, load_or_create_node_id};
+use crate::data::{CLUSTER_NAME_KEY, GROUPS_DIR, RESTORE_MARKER_FILE, load_or_create_node_id};
 use crate::error::StartError;
 
 /// A data directory during a restore. It contains a marker file until [`Self::finish`].
@@ -35,8 +35,8 @@ impl RestoreDir {
         let lock =
             DirLock::acquire(path).map_err(|source| RestoreError::Data { path: path.to_owned(), source })?;
         let mark = || {
-            fs::File::create(path.join(UNFINISHED))?.sync_all()?;
-            fs::create_dir(path.join(GROUPS))?;
+            fs::File::create(path.join(RESTORE_MARKER_FILE))?.sync_all()?;
+            fs::create_dir(path.join(GROUPS_DIR))?;
             fs::File::open(path)?.sync_all()
         };
         mark().map_err(|source| RestoreError::System { what: "marking the data directory", source })?;
@@ -51,7 +51,7 @@ impl RestoreDir {
 
     /// The directory that holds the replicas.
     pub(crate) fn groups(&self) -> PathBuf {
-        self.path.join(GROUPS)
+        self.path.join(GROUPS_DIR)
     }
 
     /// Stores the cluster's id and name, and removes the marker file.
@@ -59,9 +59,9 @@ impl RestoreDir {
     /// # Errors
     /// When the disk fails.
     pub(crate) fn finish(self, cluster: ClusterId, name: &str) -> Result<(), MetaError> {
-        self.meta.put(NAME, name.as_bytes())?;
+        self.meta.put(CLUSTER_NAME_KEY, name.as_bytes())?;
         self.meta.set_identity(Identity { cluster: cluster.0, node: self.node.0 })?;
-        fs::remove_file(self.path.join(UNFINISHED))?;
+        fs::remove_file(self.path.join(RESTORE_MARKER_FILE))?;
         Ok(fs::File::open(&self.path)?.sync_all()?)
     }
 }

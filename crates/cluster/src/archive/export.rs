@@ -32,12 +32,12 @@ pub(crate) struct Backups {
     pub(super) context: Arc<Context>,
     exports: Exports,
     /// Limits this node to one archive at a time, because each holds an encoded state in a leader's memory.
-    pub(super) saving: Arc<Semaphore>,
+    pub(super) save_permit: Arc<Semaphore>,
 }
 
 impl Backups {
     pub(crate) fn new(context: Arc<Context>) -> Self {
-        Self { context, exports: Exports::default(), saving: Arc::new(Semaphore::new(1)) }
+        Self { context, exports: Exports::default(), save_permit: Arc::new(Semaphore::new(1)) }
     }
 }
 
@@ -47,7 +47,7 @@ struct Exports(Mutex<ExportTable>);
 
 #[derive(Debug, Default)]
 struct ExportTable {
-    next: u64,
+    last_id: u64,
     exports: BTreeMap<u64, Export>,
 }
 
@@ -63,7 +63,7 @@ pub(crate) async fn answer(backups: Arc<Backups>, call: Incoming) -> Result<Byte
     let request = ExportRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     let outcome = piece(&backups, call.group, request).await;
     let hint = backups.context.runner.leader(call.group).filter(|leader| *leader != backups.context.node);
-    Ok(calls::answered(outcome, hint).encode())
+    Ok(calls::leader_response(outcome, hint).encode())
 }
 
 /// Returns the requested piece. A request without an export id starts a new export.
@@ -95,7 +95,7 @@ async fn begin(backups: &Backups, group: GroupId) -> Result<u64, AttemptError> {
         return Err(AttemptError::Overloaded);
     }
     // An archive holds no standing lease, so usage that was admitted from memory must be committed first.
-    backups.context.leaders.close(group).await;
+    backups.context.leaders.close_standing_lease(group).await;
     let runner = backups.context.runner.clone();
     let taken = spawn_blocking(move || runner.snapshot(group)).await;
     let (applied, state) = taken.ok().flatten().ok_or(AttemptError::NotLeader)?;
@@ -119,8 +119,8 @@ impl Exports {
         if table.exports.len() >= EXPORTS_MAX {
             return None;
         }
-        table.next += 1;
-        let number = table.next;
+        table.last_id += 1;
+        let number = table.last_id;
         table.exports.insert(number, Export { state, applied, last_read: Instant::now() });
         Some(number)
     }

@@ -103,13 +103,13 @@ pub(super) fn groups(shards: u32) -> impl Iterator<Item = GroupId> {
 /// Encodes an archive as chunks, which the caller concatenates.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
-    whole: Sha256,
+    file_hasher: Sha256,
     part: Sha256,
 }
 
 impl Encoder {
     pub(super) fn head(&mut self, head: &ArchiveHead) -> Bytes {
-        self.whole.update(MAGIC);
+        self.file_hasher.update(MAGIC);
         let mut out = BytesMut::from(&MAGIC[..]);
         out.extend_from_slice(&self.record(Tag::Head, &head.encode()));
         out.extend_from_slice(&self.hash());
@@ -132,7 +132,7 @@ impl Encoder {
     }
 
     pub(super) fn end(mut self) -> Bytes {
-        let hash = self.whole.finalize_reset();
+        let hash = self.file_hasher.finalize_reset();
         self.record(Tag::End, &hash)
     }
 
@@ -144,7 +144,7 @@ impl Encoder {
         if tag != Tag::Hash {
             self.part.update(payload);
         }
-        self.whole.update(&out);
+        self.file_hasher.update(&out);
         out.freeze()
     }
 }
@@ -154,7 +154,7 @@ impl Encoder {
 pub(super) struct Reader<R> {
     from: R,
     head: ArchiveHead,
-    whole: Sha256,
+    file_hasher: Sha256,
     part: Sha256,
     /// Bytes read.
     bytes: u64,
@@ -190,8 +190,8 @@ impl<R: Read> Reader<R> {
             feature_level: 0,
             program: String::new(),
         };
-        let whole = Sha256::new_with_prefix(MAGIC);
-        let mut reader = Self { from, head, whole, part: Sha256::new(), bytes, parts_read: 0 };
+        let file_hasher = Sha256::new_with_prefix(MAGIC);
+        let mut reader = Self { from, head, file_hasher, part: Sha256::new(), bytes, parts_read: 0 };
         let payload = reader.record(Section::Head, Tag::Head)?;
         reader.check_hash(Section::Head)?;
         reader.head = ArchiveHead::decode(&*payload).map_err(|error| damaged(Section::Head, error))?;
@@ -225,14 +225,14 @@ impl<R: Read> Reader<R> {
 
     /// Verifies the file's hash and rejects trailing bytes. Call it after the last part.
     pub(super) fn end(mut self) -> Result<VerifiedFile, ArchiveError> {
-        let expected: Hash = self.whole.clone().finalize().into();
+        let expected: Hash = self.file_hasher.clone().finalize().into();
         let payload = self.record(Section::End, Tag::End)?;
         if payload != expected {
             return Err(damaged(Section::End, "the file's hash does not match"));
         }
         let mut more = [0; 1];
         match self.from.read(&mut more) {
-            Ok(0) => Ok(VerifiedFile { hash: self.whole.finalize().into(), bytes: self.bytes }),
+            Ok(0) => Ok(VerifiedFile { hash: self.file_hasher.finalize().into(), bytes: self.bytes }),
             Ok(_) => Err(damaged(Section::End, "trailing bytes")),
             Err(source) => Err(ArchiveError::Read { section: Section::End, source }),
         }
@@ -273,7 +273,7 @@ impl<R: Read> Reader<R> {
                 ArchiveError::Read { section, source }
             }
         })?;
-        self.whole.update(&*into);
+        self.file_hasher.update(&*into);
         self.bytes = self.bytes.saturating_add(u64::try_from(into.len()).unwrap_or(u64::MAX));
         Ok(())
     }

@@ -52,7 +52,7 @@ pub enum SaveError {
 /// Starts streaming an archive, at the reader's pace.
 pub(crate) fn start(backups: &Arc<Backups>, wall: WallTime) -> Result<ArchiveStream, SaveError> {
     let head = head(&backups.context, wall).ok_or(SaveError::Forming)?;
-    let permit = Arc::clone(&backups.saving).try_acquire_owned().map_err(|_| SaveError::Busy)?;
+    let permit = Arc::clone(&backups.save_permit).try_acquire_owned().map_err(|_| SaveError::Busy)?;
     let (output, stream) = mpsc::channel(BUFFERED_MAX);
     let backups = Arc::clone(backups);
     leasehold_task::spawn(async move {
@@ -172,14 +172,15 @@ async fn first_piece(backups: &Backups, group: GroupId) -> Result<ExportChunk, S
 /// The possible leaders, most likely first.
 fn candidates(context: &Context, group: GroupId) -> Vec<NodeId> {
     let control = context.control();
-    let mapped = group.shard().and_then(|shard| control.map().shards.get(usize::try_from(shard.0).ok()?));
-    let named = context.runner.leader(group).into_iter().chain(mapped.and_then(|mapped| mapped.leader));
-    let others = match (group.shard(), mapped) {
-        (Some(_), mapped) => mapped.map(|mapped| mapped.replicas.clone()).unwrap_or_default(),
+    let placement = group.shard().and_then(|shard| control.map().shards.get(usize::try_from(shard.0).ok()?));
+    let likely_leaders =
+        context.runner.leader(group).into_iter().chain(placement.and_then(|placement| placement.leader));
+    let others = match (group.shard(), placement) {
+        (Some(_), placement) => placement.map(|placement| placement.replicas.clone()).unwrap_or_default(),
         (None, _) => control.nodes().keys().copied().collect(),
     };
     let mut candidates: Vec<NodeId> = Vec::new();
-    for node in named.chain(others) {
+    for node in likely_leaders.chain(others) {
         if context.connected(node) && !candidates.contains(&node) {
             candidates.push(node);
         }

@@ -137,7 +137,12 @@ pub fn restore(archive: &Path, into: &RestoreInto, time: ElapsedTime) -> Result<
         move |error: MetaError| RestoreError::Write { what, path, source: io::Error::other(error) }
     };
     let node = data.node();
-    write_groups(archive, into, &NewCluster { cluster, node, at, from: summary.head.cluster }, &data)?;
+    write_groups(
+        archive,
+        into,
+        &NewCluster { cluster, node, at, restored_from: summary.head.cluster },
+        &data,
+    )?;
     data.finish(cluster, &into.name).map_err(failed("the node's identity"))?;
     Ok(Restored { archive: summary, cluster, node })
 }
@@ -147,7 +152,7 @@ struct NewCluster {
     cluster: ClusterId,
     node: NodeId,
     at: Stamp,
-    from: ClusterId,
+    restored_from: ClusterId,
 }
 
 fn write_groups(
@@ -183,7 +188,7 @@ fn initial_state(
         return Ok(snapshot::encode_snapshot(&values));
     }
     let mut values = control::decode_snapshot(state).map_err(|error| damaged(section, error))?;
-    let what = format!("restored from a snapshot of cluster {}", new.from);
+    let what = format!("restored from a snapshot of cluster {}", new.restored_from);
     values.prepare_for_new_cluster(new.cluster, record(into, new.node), new.at, &what);
     Ok(control::encode_snapshot(&values))
 }

@@ -27,17 +27,17 @@ fn bootstrap_record(id: u128) -> BootstrapRecord {
 #[test]
 fn the_node_id_is_stable_and_the_boot_counter_increases() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, boot) = {
+    let (node, boot_counter) = {
         let data = open(dir.path());
-        (data.node(), data.boot())
+        (data.node(), data.boot_counter())
     };
     assert!(node.0 > 0 && node.0 < 1 << 48);
-    assert_eq!(boot, 5_000);
+    assert_eq!(boot_counter, 5_000);
     let again = open(dir.path());
-    assert_eq!((again.node(), again.boot()), (node, 5_001));
+    assert_eq!((again.node(), again.boot_counter()), (node, 5_001));
     drop(again);
     let later = DataDir::open(dir.path(), "main", LEVELS, WallTime(9_000_000_000)).unwrap();
-    assert_eq!(later.boot(), 9_000);
+    assert_eq!(later.boot_counter(), 9_000);
 }
 
 #[test]
@@ -51,8 +51,8 @@ fn the_first_bootstrap_record_is_never_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let data = open(dir.path());
     assert_eq!(data.bootstrap_record().unwrap(), None);
-    assert_eq!(data.agree(bootstrap_record(1)).unwrap(), bootstrap_record(1));
-    assert_eq!(data.agree(bootstrap_record(2)).unwrap(), bootstrap_record(1));
+    assert_eq!(data.store_record_if_absent(bootstrap_record(1)).unwrap(), bootstrap_record(1));
+    assert_eq!(data.store_record_if_absent(bootstrap_record(2)).unwrap(), bootstrap_record(1));
     drop(data);
     assert_eq!(open(dir.path()).bootstrap_record().unwrap(), Some(bootstrap_record(1)));
 }
@@ -75,7 +75,7 @@ fn a_directory_of_another_cluster_is_refused() {
 #[test]
 fn a_bootstrap_record_alone_fixes_the_cluster_name() {
     let dir = tempfile::tempdir().unwrap();
-    open(dir.path()).agree(bootstrap_record(1)).unwrap();
+    open(dir.path()).store_record_if_absent(bootstrap_record(1)).unwrap();
     assert!(DataDir::open(dir.path(), "other", LEVELS, WALL).is_err());
 }
 
@@ -142,7 +142,7 @@ fn check_log(path: &Path, opens: bool) {
 fn a_directory_with_a_missing_log_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     check_log(dir.path(), true);
-    open(dir.path()).agree(bootstrap_record(1)).unwrap();
+    open(dir.path()).store_record_if_absent(bootstrap_record(1)).unwrap();
     check_log(dir.path(), true);
     let log = dir.path().join("log");
     for segment in std::fs::read_dir(&log).unwrap() {
@@ -159,7 +159,7 @@ fn a_crash_before_the_log_is_created_is_recoverable() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()));
     std::fs::create_dir(dir.path().join("log")).unwrap();
-    open(dir.path()).agree(bootstrap_record(1)).unwrap();
+    open(dir.path()).store_record_if_absent(bootstrap_record(1)).unwrap();
     check_log(dir.path(), true);
     check_log(dir.path(), true);
 }

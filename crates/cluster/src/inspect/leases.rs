@@ -19,7 +19,7 @@ use leasehold_wire::peer::{LeasesReply, LeasesRequest};
 use crate::context::Context;
 use crate::machine::ShardMachine;
 use crate::peers::calls;
-use crate::peers::survey::Survey;
+use crate::peers::fan_out::FanOut;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Caps the leases in one node's reply, so that it fits in one message.
@@ -41,9 +41,9 @@ pub struct LeaseReport {
 /// Returns the `most` leases with the most outstanding tokens, optionally of one tenant only.
 pub(crate) async fn gather(context: &Context, tenant: Option<TenantId>, most: u32) -> LeaseReport {
     let request = LeasesRequest { most: most.min(LEASES_MAX), tenant };
-    let survey = Survey { kind: calls::LEASES, payload: request.encode(), within: TIMEOUT };
+    let fan_out = FanOut { kind: calls::LEASES, payload: request.encode(), within: TIMEOUT };
     let own = local_reply(&context.runner, request);
-    let replies = survey
+    let replies = fan_out
         .ask_with_own((context.node, &context.transport), context.reachable_nodes(), own, LeasesReply::decode)
         .await;
     let shards = context.control().map().shards.len();

@@ -11,7 +11,7 @@ use leasehold_model::NodeId;
 
 use crate::context::Context;
 use crate::peers::calls;
-use crate::peers::survey::{PeerReply, Survey, others};
+use crate::peers::fan_out::{FanOut, PeerReply, other_member_names};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -62,9 +62,9 @@ pub(crate) fn answer(
 
 /// Queries all other members that are not dead.
 pub(crate) async fn ask_all(context: &Context, query: MemberQuery, payload: Bytes) -> Vec<MemberReply> {
-    let names = others(&context.control(), context.node);
-    let survey = Survey { kind: query.kind(), payload, within: TIMEOUT };
-    let responses = survey.ask(&context.transport, names.keys().copied()).await;
+    let names = other_member_names(&context.control(), context.node);
+    let fan_out = FanOut { kind: query.kind(), payload, within: TIMEOUT };
+    let responses = fan_out.ask(&context.transport, names.keys().copied()).await;
     let to_reply = |PeerReply { node, answer, .. }| {
         Some(MemberReply { node, name: Arc::clone(names.get(&node)?), answer })
     };

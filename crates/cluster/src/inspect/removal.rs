@@ -11,7 +11,7 @@ use leasehold_wire::peer::Role;
 use crate::inspect::report::{GroupReport, MemberReport, Report};
 
 /// The author, in the audit log, of the last step of a decommission.
-pub(crate) const DECOMMISSIONED: &str = "the planner: it was decommissioned";
+pub(crate) const DECOMMISSION_AUTHOR: &str = "the planner: it was decommissioned";
 /// Follows the author, in the audit log, when an operator declares a running node dead.
 const WHILE_RUNNING: &str = ": it was still running";
 
@@ -74,5 +74,5 @@ fn voters(shard: &GroupReport) -> Vec<NodeId> {
 
 /// Whether a dead node was removed on purpose, rather than because it was unreachable.
 pub(crate) fn was_deliberate(control: &Control, node: NodeId) -> bool {
-    control.declared_dead_by(node).is_some_and(|by| by == DECOMMISSIONED || by.ends_with(WHILE_RUNNING))
+    control.declared_dead_by(node).is_some_and(|by| by == DECOMMISSION_AUTHOR || by.ends_with(WHILE_RUNNING))
 }

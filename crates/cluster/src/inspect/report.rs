@@ -124,7 +124,8 @@ pub(crate) async fn gather(context: &Context, hashes: bool) -> Report {
     let request = StatusRequest { groups: Vec::new(), hash: hashes };
     let within = if hashes { HASH_TIMEOUT } else { TIMEOUT };
     let statuses = status::ask_all(context, context.reachable_nodes(), &request, within).await;
-    let mut report = assemble(context.name.clone(), &context.control(), &statuses, &(context.members)());
+    let mut report =
+        assemble(context.name.clone(), &context.control(), &statuses, &(context.gossip_members)());
     for member in &mut report.members {
         member.round_trip = context.transport.round_trip(member.record.id);
     }

@@ -16,7 +16,7 @@ use leasehold_wire::peer::{CachedPart, LookupReply, LookupRequest};
 use crate::context::Context;
 use crate::machine::ShardMachine;
 use crate::peers::calls;
-use crate::peers::survey::Survey;
+use crate::peers::fan_out::FanOut;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -32,9 +32,9 @@ pub struct RequestOutcome {
 /// Queries all reachable nodes.
 pub(crate) async fn gather(context: &Context, id: RequestId) -> RequestOutcome {
     let request = LookupRequest(id);
-    let survey = Survey { kind: calls::REPLY_LOOKUP, payload: request.encode(), within: TIMEOUT };
+    let fan_out = FanOut { kind: calls::REPLY_LOOKUP, payload: request.encode(), within: TIMEOUT };
     let own = std::future::ready(local_reply(&context.runner, request));
-    let replies = survey
+    let replies = fan_out
         .ask_with_own((context.node, &context.transport), context.reachable_nodes(), own, LookupReply::decode)
         .await;
     merge(replies, context.control().map().shards.len())

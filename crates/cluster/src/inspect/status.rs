@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::inspect::group_view::GroupView;
 use crate::machine::ShardMachine;
 use crate::peers::calls;
-use crate::peers::survey::Survey;
+use crate::peers::fan_out::FanOut;
 
 /// The replica status of each node that replied.
 pub(crate) type Statuses = BTreeMap<NodeId, StatusReply>;
@@ -34,8 +34,8 @@ pub(crate) async fn ask_all(
     request: &StatusRequest,
     within: Duration,
 ) -> Statuses {
-    let survey = Survey { kind: calls::STATUS, payload: request.clone().encode(), within };
-    survey
+    let fan_out = FanOut { kind: calls::STATUS, payload: request.clone().encode(), within };
+    fan_out
         .ask_with_own(
             (context.node, &context.transport),
             nodes,
@@ -82,7 +82,7 @@ async fn local_reply(context: &Context, request: &StatusRequest) -> StatusReply 
         replicas.push(ReplicaStatus { hash, keys: keys(runner, group), ..status });
     }
     let warnings =
-        context.warnings.now().iter().map(ToString::to_string).chain(context.alarms.texts()).collect();
+        context.warnings.active().iter().map(ToString::to_string).chain(context.alarms.texts()).collect();
     StatusReply { replicas, warnings }
 }
 

@@ -11,9 +11,9 @@ use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 use super::*;
 
 #[derive(Debug, Default)]
-struct Hands(AtomicU64);
+struct FixedClock(AtomicU64);
 
-impl Clock for Hands {
+impl Clock for FixedClock {
     fn boot(&self) -> BootTime {
         BootTime(self.0.load(Ordering::Relaxed))
     }
@@ -24,7 +24,7 @@ impl Clock for Hands {
 }
 
 fn clock(boot: u64) -> Arc<dyn Clock> {
-    Arc::new(Hands(AtomicU64::new(boot)))
+    Arc::new(FixedClock(AtomicU64::new(boot)))
 }
 
 fn entry_at(at: u64) -> Bytes {
@@ -38,20 +38,25 @@ fn entry_at(at: u64) -> Bytes {
 }
 
 /// The error for an unreadable entry.
-fn check_unread<M: Machine>(mut machine: M) {
+fn check_unreadable_entry<M: Machine>(mut machine: M) {
     let before = machine.state_hash();
-    let MachineError(said) = machine.apply(b"\xff no entry", Arrival::default()).unwrap_err();
-    assert!(said.contains("run the version that the other nodes run"), "{said}");
+    let MachineError(message) = machine.apply(b"\xff no entry", Arrival::default()).unwrap_err();
+    assert!(message.contains("run the version that the other nodes run"), "{message}");
     assert_eq!(machine.state_hash(), before);
 }
 
 #[test]
 fn an_entry_that_cannot_be_read_is_an_error_that_asks_for_another_version_and_changes_nothing() {
-    check_unread(ShardMachine::new(Bounds::default(), &clock(5)));
-    check_unread(ControlMachine::new(FeatureLevels::SUPPORTED, &clock(5), watch::channel(Arc::default()).0));
+    check_unreadable_entry(ShardMachine::new(Bounds::default(), &clock(5)));
+    check_unreadable_entry(ControlMachine::new(
+        FeatureLevels::SUPPORTED,
+        &clock(5),
+        watch::channel(Arc::default()).0,
+    ));
 }
 
-/// The clock anchor after applying entries with these timestamps and ages at boot time 50.
+/// Applies `(timestamp, age)` entries at boot time 50, and checks the anchor: the newest timestamp, with the
+/// boot time of its arrival.
 fn check_anchor(entries: &[(u64, u64)], boot: u64, stamp: u64) {
     let mut machine = ShardMachine::new(Bounds::default(), &clock(50));
     for (at, age) in entries {
@@ -106,8 +111,8 @@ fn a_restored_machine_that_was_never_applied_to_has_no_anchor() {
 
 #[test]
 fn the_control_state_is_published_on_every_change() {
-    let (reported, state) = watch::channel(Arc::default());
-    let mut machine = ControlMachine::new(FeatureLevels::SUPPORTED, &clock(5), reported);
+    let (updates, state) = watch::channel(Arc::default());
+    let mut machine = ControlMachine::new(FeatureLevels::SUPPORTED, &clock(5), updates);
     let cluster = leasehold_control::Cluster {
         id: leasehold_control::ClusterId(1),
         secret: [0; 16],
@@ -119,8 +124,8 @@ fn the_control_state_is_published_on_every_change() {
     let answer = machine.apply(&control::encode_command(Stamp(9), &create), Arrival::default()).unwrap();
     assert_eq!(*answer.downcast::<ControlReply>().unwrap(), ControlReply::Done);
     assert_eq!(**state.borrow(), machine.control);
-    let (reported, state) = watch::channel(Arc::default());
-    let mut restored = ControlMachine::new(FeatureLevels::SUPPORTED, &clock(6), reported);
+    let (updates, state) = watch::channel(Arc::default());
+    let mut restored = ControlMachine::new(FeatureLevels::SUPPORTED, &clock(6), updates);
     restored.restore(&machine.snapshot()).unwrap();
     assert_eq!(**state.borrow(), machine.control);
     assert_eq!(restored.state_hash(), machine.state_hash());
@@ -134,8 +139,8 @@ fn a_command_above_the_supported_level_is_unreadable() {
     let (node, standing) = (leasehold_model::NodeId(1), leasehold_placement::NodeState::Leaving);
     let leaving = ControlCommand::SetStanding { node, standing, by: "x".into() };
     let entry = control::encode_command(Stamp(9), &leaving);
-    let MachineError(said) = machine.apply(&entry, Arrival::default()).unwrap_err();
-    assert!(said.contains("feature level 2"), "{said}");
+    let MachineError(message) = machine.apply(&entry, Arrival::default()).unwrap_err();
+    assert!(message.contains("feature level 2"), "{message}");
 }
 
 #[test]

@@ -37,14 +37,17 @@ pub(super) async fn watch(inner: Arc<Inner>) {
         if inner.control.borrow().share_map().is_some_and(|map| map.regions() > 1) {
             services.runner.checkpoint(GroupId::CONTROL).await;
         }
-        let mut progress =
-            Progress { me: inner.data.node(), targets: BTreeMap::new(), control_at: None, was_empty: false };
+        let mut progress = Progress {
+            me: inner.data.node(),
+            targets: BTreeMap::new(),
+            control_caught_up_at: None,
+            was_empty: false,
+        };
         let began = Instant::now();
         while !inner.readiness.is_caught_up() && !inner.readiness.is_dead() {
             let statuses = services.coordinator.statuses(STATUS_TIMEOUT).await;
             let control = Arc::clone(&inner.control.borrow());
-            // `reaches_region`: this node is connected to a quorum of every shard of its region.
-            let may_serve_alone = began.elapsed() >= QUORUM_WAIT_MAX && contact::reaches_region(&inner);
+            let may_serve_alone = began.elapsed() >= QUORUM_WAIT_MAX && contact::has_regional_quorums(&inner);
             let state = progress.check(&control, &statuses, may_serve_alone, Instant::now());
             if let Some(why) = state.as_ref().err().filter(|_| began.elapsed() >= STUCK_AFTER) {
                 inner.alarms.raise(
@@ -64,7 +67,7 @@ struct Progress {
     /// Each group's commit index when it was first checked. A fixed target is reached under any load.
     targets: BTreeMap<GroupId, u64>,
     /// When the control group's replica had caught up.
-    control_at: Option<Instant>,
+    control_caught_up_at: Option<Instant>,
     /// Whether the node has been without shards since then, as a new node is at first.
     was_empty: bool,
 }
@@ -85,7 +88,7 @@ impl Progress {
         if !current || !control.nodes().contains_key(&self.me) || is_dead(control, self.me) {
             return Err("this node is catching up with the control group".to_owned());
         }
-        let waited = now.saturating_duration_since(*self.control_at.get_or_insert(now));
+        let waited = now.saturating_duration_since(*self.control_caught_up_at.get_or_insert(now));
         let may_elect = |replicas: &[NodeId]| has_quorum(replicas, statuses) || waited < QUORUM_WAIT_MAX;
         self.was_empty |= control.map().shards.iter().all(|shard| !shard.replicas.contains(&self.me));
         let mut behind = 0;
@@ -132,15 +135,17 @@ impl Progress {
         statuses: &Statuses,
         waited: Duration,
     ) -> impl Iterator<Item = NodeId> + use<'a> {
-        let eligible = || control.nodes().values().filter(|node| node.member().eligible());
-        let has_room = control.layout().is_some_and(|layout| eligible().count() >= layout.replicas);
-        let no_outage = eligible().all(|node| statuses.contains_key(&node.id))
+        let replica_hosts = || control.nodes().values().filter(|node| node.member().eligible());
+        let has_enough_nodes =
+            control.layout().is_some_and(|layout| replica_hosts().count() >= layout.replicas);
+        let no_outage = replica_hosts().all(|node| statuses.contains_key(&node.id))
             && control.map().shards.iter().all(|shard| has_quorum(&shard.replicas, statuses));
         // Without a bound, restarting all nodes during a rebuild would leave none of them ready.
         let awaits_all = no_outage && (self.was_empty || waited < QUORUM_WAIT_MAX);
         let name = control.nodes().get(&self.me).map(|node| &node.name);
         let dead = control.nodes().values().filter(|node| node.standing == NodeState::Dead);
-        dead.filter(move |node| has_room && (awaits_all || Some(&node.name) == name)).map(|node| node.id)
+        dead.filter(move |node| has_enough_nodes && (awaits_all || Some(&node.name) == name))
+            .map(|node| node.id)
     }
 }
 

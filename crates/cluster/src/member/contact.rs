@@ -28,7 +28,7 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 const REDISCOVER_AFTER: Nanos = Nanos::from_secs(2);
 
 /// The status message until the node knows the cluster's state.
-pub(super) const LEADERLESS: &str = "waiting for a leader of the control group";
+pub(super) const NO_CONTROL_LEADER_MESSAGE: &str = "waiting for a leader of the control group";
 
 /// The control group's leader and its response.
 #[derive(Clone, Copy)]
@@ -56,15 +56,14 @@ pub(super) async fn run(inner: Arc<Inner>) {
         let control = Arc::clone(&inner.control.borrow());
         if contact == LeaderContact::NotMember && was_leaving(&inner) {
             // A leaving node is removed from the group only when its decommission is done. Its record may be gone by now,
-            // so registering would add it again. Setting `left` makes the process exit.
-            inner.left.send_replace(true);
+            // so registering would add it again. The flag makes the process exit.
+            inner.decommissioned.send_replace(true);
         } else if let Some(leader) = leader
             && (contact == LeaderContact::NotMember || stalled || is_stale(&inner, &control))
         {
             register(&inner, services, leader.node).await;
         }
-        // `silent` is the time since the leader last confirmed this node's membership.
-        if inner.readiness.silent(inner.clock.boot()) > REDISCOVER_AFTER {
+        if inner.readiness.membership_unconfirmed_for(inner.clock.boot()) > REDISCOVER_AFTER {
             let foreign_seeds = rediscover_peers(&inner).await;
             report_waiting(&inner, &foreign_seeds);
         }
@@ -129,7 +128,7 @@ async fn register(inner: &Inner, services: &Services, leader: NodeId) {
         // `Replaced`: this node was declared dead.
         Ok(Reply::Refused(Refusal::Replaced(_))) if was_leaving(inner) => {
             // The node had already left the control group when it was declared dead.
-            inner.left.send_replace(true);
+            inner.decommissioned.send_replace(true);
         }
         Ok(Reply::Refused(Refusal::Replaced(_))) => rejoin(inner, services, leader).await,
         // This binary does not support the cluster's feature level.
@@ -166,9 +165,12 @@ async fn rejoin(inner: &Inner, services: &Services, leader: NodeId) {
     match reply {
         Some(JoinReply::Refused(why)) => {
             // The leader can refuse before this node has noticed that its own decommission is finished.
-            if tokio::time::timeout(REGISTER_TIMEOUT, inner.left.subscribe().wait_for(|left| *left))
-                .await
-                .is_err()
+            if tokio::time::timeout(
+                REGISTER_TIMEOUT,
+                inner.decommissioned.subscribe().wait_for(|decommissioned| *decommissioned),
+            )
+            .await
+            .is_err()
             {
                 inner.fatal.report(&why);
             }
@@ -184,7 +186,7 @@ async fn rejoin(inner: &Inner, services: &Services, leader: NodeId) {
 
 /// Whether the local control state shows that this node's decommission has moved all its replicas.
 fn was_leaving(inner: &Inner) -> bool {
-    *inner.left.borrow() || is_leaving_empty(&inner.control.borrow(), inner.data.node())
+    *inner.decommissioned.borrow() || is_leaving_empty(&inner.control.borrow(), inner.data.node())
 }
 
 /// Updates the addresses of disconnected peers from the seeds and from gossip, since they may have changed while this node
@@ -230,10 +232,11 @@ fn report_waiting(inner: &Inner, foreign_seeds: &[String]) {
     };
     let disconnected: Vec<String> =
         inner.transport.peers().into_iter().filter(|(_, up)| !up).map(|(node, _)| name(node)).collect();
-    let mut text = LEADERLESS.to_owned();
-    if let Some(rebuilding) = inner.services.get().and_then(|services| replicas::rebuilding(&services.runner))
+    let mut text = NO_CONTROL_LEADER_MESSAGE.to_owned();
+    if let Some(message) =
+        inner.services.get().and_then(|services| replicas::data_loss_message(&services.runner))
     {
-        text = rebuilding;
+        text = message;
     }
     if !disconnected.is_empty() {
         text = format!("{text}; not reached: {}", disconnected.join(", "));
@@ -259,7 +262,7 @@ fn report_waiting(inner: &Inner, foreign_seeds: &[String]) {
 
 /// Whether limits are divided among regions, and this node is connected to a quorum of every shard of its
 /// region.
-pub(super) fn reaches_region(inner: &Inner) -> bool {
+pub(super) fn has_regional_quorums(inner: &Inner) -> bool {
     let (me, control, peers) =
         (inner.data.node(), Arc::clone(&inner.control.borrow()), inner.transport.peers());
     let region = control.nodes().get(&me).map(|node| &node.region);

@@ -23,7 +23,7 @@ pub(super) async fn start_when_valid(inner: &Arc<Inner>) -> Result<(), StartErro
     let mut last_message = String::new();
     report(inner, &mut last_message, why);
     let waiting = Arc::clone(inner);
-    let forming = tokio::spawn(async move {
+    let join_task = tokio::spawn(async move {
         let stop = waiting.stop.clone();
         let belongs = async {
             loop {
@@ -44,7 +44,7 @@ pub(super) async fn start_when_valid(inner: &Arc<Inner>) -> Result<(), StartErro
         }
     });
     // Shutdown waits for this startup task.
-    *inner.forming.lock() = Some(forming);
+    *inner.join_task.lock() = Some(join_task);
     Ok(())
 }
 
@@ -88,7 +88,7 @@ async fn misplaced(inner: &Inner) -> Result<Option<String>, StartError> {
     let probe = ClusterProbe {
         me: Identity { cluster: ClusterId(cluster.0), node: inner.data.node() },
         request: inner.bootstrap_state.request().clone(),
-        known: initial_members.chain(peers).collect(),
+        known_peers: initial_members.chain(peers).collect(),
     };
     let foreign_seeds = probe.ask(&inner.transport).await;
     Ok(foreign_seeds.map(|foreign_seeds| describe(&inner.config.data, &inner.config.name, &foreign_seeds)))

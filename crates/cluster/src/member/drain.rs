@@ -75,7 +75,7 @@ async fn caught_up(inner: &Inner, services: &Services) {
         let applied = status.as_ref().and_then(|status| status.applied);
         let committed = match &status {
             Some(status) if status.serving => status.committed,
-            Some(_) | None => inner.readiness.committed(),
+            Some(_) | None => inner.readiness.first_commit_index(),
         };
         if committed.is_some() && applied >= committed {
             return;

@@ -119,7 +119,7 @@ struct Tracker {
 
 #[derive(Clone, Copy, Debug)]
 struct LastLeader {
-    by: NodeId,
+    node: NodeId,
     leaderless_since: Option<BootTime>,
 }
 
@@ -131,14 +131,14 @@ impl Tracker {
             }
             return None;
         };
-        let before = self.groups.insert(group, LastLeader { by: now, leaderless_since: None })?;
-        if before.by == now {
+        let before = self.groups.insert(group, LastLeader { node: now, leaderless_since: None })?;
+        if before.node == now {
             return None;
         }
-        let lost = [before.leaderless_since, self.lost_at.get(&before.by).copied()];
+        let lost = [before.leaderless_since, self.lost_at.get(&before.node).copied()];
         let since = lost.into_iter().flatten().min().unwrap_or(at);
         let leaderless = at.since(since);
-        Some(ClusterEvent::Led(LeaderChange { shard: group.shard(), before: before.by, now, leaderless }))
+        Some(ClusterEvent::Led(LeaderChange { shard: group.shard(), before: before.node, now, leaderless }))
     }
 
     fn peer(&mut self, node: NodeId, up: bool, at: BootTime) -> Option<ClusterEvent> {

@@ -20,11 +20,11 @@ pub(super) async fn run(inner: Arc<Inner>) {
         let Some(services) = inner.services.get() else { return };
         services.router.tick();
         let now = Usage::read(&inner);
-        let led = crate::peers::gossip::led(&services.runner, inner.data.node());
+        let led = crate::peers::gossip::own_leader_hints(&services.runner, inner.data.node());
         let leading = u64::try_from(led.len()).unwrap_or(u64::MAX);
         inner.gossip.publish(now.load_since(before, leading), led);
         before = now;
-        if inner.readiness.gossip(inner.gossip.healthy(), inner.clock.boot()) {
+        if inner.readiness.gossip_warning_due(inner.gossip.healthy(), inner.clock.boot()) {
             tracing::warn!("gossip is down: leaders are found more slowly, nothing else changes");
         }
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Cluster, Inner};
 use crate::peers::calls::CLOCK;
-use crate::peers::survey::{PeerReply, Survey, others};
+use crate::peers::fan_out::{FanOut, PeerReply, other_member_names};
 use crate::router::CLOCK_READ_TIMEOUT;
 use crate::warnings::{ClockOffset, Clocks, Disk};
 
@@ -59,12 +59,12 @@ pub(super) async fn clocks(inner: Arc<Inner>) {
 
 /// Measures each peer's wall clock against this node's.
 async fn measure_offsets(inner: &Inner) -> Clocks {
-    let names = others(&inner.control.borrow(), inner.data.node());
+    let names = other_member_names(&inner.control.borrow(), inner.data.node());
     let (wall, began) = (inner.clock.wall(), Instant::now());
-    let survey = Survey { kind: CLOCK, payload: Bytes::new(), within: CLOCK_READ_TIMEOUT };
-    let replies = survey.ask(&inner.transport, names.keys().copied()).await;
+    let fan_out = FanOut { kind: CLOCK, payload: Bytes::new(), within: CLOCK_READ_TIMEOUT };
+    let replies = fan_out.ask(&inner.transport, names.keys().copied()).await;
     // The clock that tracks the wall time which a majority of nodes have reached.
-    let majority = inner.services.get().map(|services| &services.router.catch_up().clock);
+    let majority = inner.services.get().map(|services| &services.router.clock_catch_up().clock);
     // After a restart the members are unknown until the control group has been replayed.
     if let Some(majority) = majority.filter(|_| !names.is_empty()) {
         majority.retain(|node| names.contains_key(node));

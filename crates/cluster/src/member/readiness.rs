@@ -17,12 +17,12 @@ pub(super) struct Readiness(Mutex<State>);
 
 #[derive(Clone, Debug, Default)]
 struct State {
-    leader_at: Option<BootTime>,
+    membership_confirmed_at: Option<BootTime>,
     /// The control leader's commit index at first contact.
     committed: Option<u64>,
     /// The leader reports that this node is not in the control group.
-    outside: bool,
-    gossip_at: Option<BootTime>,
+    outside_control_group: bool,
+    gossip_running_at: Option<BootTime>,
     gossip_warned: bool,
     /// The error message, if the data directory belongs to another cluster.
     misplaced: Option<String>,
@@ -55,12 +55,15 @@ impl Readiness {
         if let Some(why) = current.misplaced.or(current.dead) {
             return Err(why);
         }
-        let silent = current.leader_at.map_or(Nanos::MAX, |at| now.since(at));
+        let membership_unconfirmed_for =
+            current.membership_confirmed_at.map_or(Nanos::MAX, |at| now.since(at));
         // A voter that becomes a learner is outside the group for a moment, which must not affect readiness.
-        if silent > LEADER_TIMEOUT && current.outside {
+        if membership_unconfirmed_for > LEADER_TIMEOUT && current.outside_control_group {
             return Err("the control group's leader says that this node is not in the group".to_owned());
         }
-        if silent > LEADER_TIMEOUT && !(current.caught_up == Some(Ok(())) && region_serves()) {
+        if membership_unconfirmed_for > LEADER_TIMEOUT
+            && !(current.caught_up == Some(Ok(())) && region_serves())
+        {
             return Err(
                 "no leader of the control group is reachable: this node is cut off from most others, \
                         or most of them are down"
@@ -114,7 +117,7 @@ impl Readiness {
     }
 
     /// The control leader's commit index at first contact.
-    pub(super) fn committed(&self) -> Option<u64> {
+    pub(super) fn first_commit_index(&self) -> Option<u64> {
         self.0.lock().committed
     }
 
@@ -125,27 +128,29 @@ impl Readiness {
     }
 
     /// The time since the control leader last confirmed this node's membership.
-    pub(super) fn silent(&self, now: BootTime) -> Nanos {
-        self.0.lock().leader_at.map_or(Nanos::MAX, |at| now.since(at))
+    pub(super) fn membership_unconfirmed_for(&self, now: BootTime) -> Nanos {
+        self.0.lock().membership_confirmed_at.map_or(Nanos::MAX, |at| now.since(at))
     }
 
     pub(super) fn record_contact(&self, contact: LeaderContact, now: BootTime) {
         let mut current = self.0.lock();
         match contact {
-            LeaderContact::Member => (current.leader_at, current.outside) = (Some(now), false),
-            LeaderContact::NotMember => current.outside = true,
+            LeaderContact::Member => {
+                (current.membership_confirmed_at, current.outside_control_group) = (Some(now), false)
+            }
+            LeaderContact::NotMember => current.outside_control_group = true,
             LeaderContact::Unreachable => {}
         }
     }
 
     /// Records whether gossip is running. Returns true once per outage, when a warning is due.
-    pub(super) fn gossip(&self, is_running: bool, now: BootTime) -> bool {
+    pub(super) fn gossip_warning_due(&self, is_running: bool, now: BootTime) -> bool {
         let mut current = self.0.lock();
         if is_running {
-            (current.gossip_at, current.gossip_warned) = (Some(now), false);
+            (current.gossip_running_at, current.gossip_warned) = (Some(now), false);
             return false;
         }
-        let since = *current.gossip_at.get_or_insert(now);
+        let since = *current.gossip_running_at.get_or_insert(now);
         let due = now.since(since) > GOSSIP_DOWN_MAX && !current.gossip_warned;
         current.gossip_warned |= due;
         due

@@ -33,19 +33,19 @@ pub(super) async fn compare(inner: Arc<Inner>) {
         for group in services.runner.groups().into_iter().filter(|group| services.runner.is_leader(*group)) {
             let began = Instant::now();
             let comparison = services.runner.compare_replicas(group).await;
-            let of = group
+            let group_name = group
                 .shard()
                 .map_or_else(|| "the control group".to_owned(), |shard| format!("shard {shard}"));
             if let Comparison::Outvoted(divergent) = &comparison {
                 let divergent: Vec<String> = divergent.iter().map(|node| name(&inner, *node)).collect();
                 let text = format!(
-                    "the state of {of} on {} differed from the majority's and is rebuilt; check that machine's memory and disk",
+                    "the state of {group_name} on {} differed from the majority's and is rebuilt; check that machine's memory and disk",
                     divergent.join(", ")
                 );
                 inner.alarms.raise(Alarm::Corrupt, text, CORRUPT_LASTS);
             } else if comparison == Comparison::NoMajority {
                 let text = format!(
-                    "the replicas of {of} have different states, and no majority agrees; start those that are down, or restore a backup"
+                    "the replicas of {group_name} have different states, and no majority agrees; start those that are down, or restore a backup"
                 );
                 inner.alarms.raise(Alarm::Corrupt, text, CORRUPT_LASTS);
             }
@@ -55,7 +55,7 @@ pub(super) async fn compare(inner: Arc<Inner>) {
 }
 
 /// Why this node is out of service, while it recovers from a loss of data.
-pub(super) fn rebuilding(runner: &Runner) -> Option<String> {
+pub(super) fn data_loss_message(runner: &Runner) -> Option<String> {
     let left = runner.rebuilding();
     (left > 0).then(|| format!("this node has lost data and is rebuilding {left} of its replicas from its peers; start any that are down"))
 }
@@ -66,7 +66,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
     let (mut tick, mut followers) = (each_second(), BTreeMap::<(GroupId, NodeId), Follower>::new());
     loop {
         tick.tick().await;
-        if let Some(why) = rebuilding(&services.runner) {
+        if let Some(why) = data_loss_message(&services.runner) {
             inner.alarms.raise(Alarm::Rebuild, why, ALARM_LASTS);
         }
         let (mut before, peers, now) =

@@ -45,7 +45,7 @@ pub(super) struct Services {
 
 /// Starts all services. `peers` are the addresses from the join reply, if there was one.
 pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Result<(), StartError> {
-    inner.phase.send_replace(Phase::Waiting(contact::LEADERLESS.to_owned()));
+    inner.phase.send_replace(Phase::Waiting(contact::NO_CONTROL_LEADER_MESSAGE.to_owned()));
     let bootstrap_record = inner.bootstrap_state.own_bootstrap_record();
     set_initial_peers(inner, bootstrap_record.as_ref(), &peers)?;
     let runner = open_runner(inner).await?;
@@ -61,7 +61,7 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
     });
     if inner.data.is_first_start() {
         // Shard clocks must not jump to wall time, because a restore may have set them on purpose.
-        router.catch_up().disable();
+        router.clock_catch_up().disable();
     }
     router.serve();
     let context = context(inner, &runner, &router, bootstrap_record.clone());
@@ -75,11 +75,11 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
         control,
         context,
         replace_after: inner.config.replace_after,
-        claims: Mutex::default(),
+        name_claims: Mutex::default(),
     });
     join::serve(&joins);
     coordinator.serve();
-    let first = bootstrap_record.as_ref().and_then(reconcile::first_map);
+    let initial_map = bootstrap_record.as_ref().and_then(reconcile::first_map);
     let reconciler = Reconciler {
         me: inner.data.node(),
         data: Arc::clone(&inner.data),
@@ -87,15 +87,14 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
         runner: runner.clone(),
         transport: inner.transport.clone(),
         control: inner.control.subscribe(),
-        first,
-        full: inner.log.full(),
+        initial_map,
+        disk_full: inner.log.full(),
         levels: inner.config.levels,
-        level: 0,
-        // Set when this node's decommission has finished.
-        left: inner.left.clone(),
-        leaving: false,
+        stored_level: 0,
+        decommissioned: inner.decommissioned.clone(),
+        was_leaving: false,
         known_addresses: BTreeMap::new(),
-        preferred: BTreeMap::new(),
+        prefers_to_lead: BTreeMap::new(),
     };
     coordinator.run(&inner.stop);
     let rehomer = coordinator.rehomer(router.clone(), inner.config.bounds);
@@ -121,16 +120,18 @@ fn context(
         leaders: Arc::clone(router.leaders()),
         transport: inner.transport.clone(),
         control: inner.control.subscribe(),
-        members: Arc::new(move || weak.upgrade().map_or_else(Arc::default, |inner| inner.gossip.members())),
-        commands: Arc::new(move |command, deadline| {
+        gossip_members: Arc::new(move || {
+            weak.upgrade().map_or_else(Arc::default, |inner| inner.gossip.members())
+        }),
+        submit_command: Arc::new(move |command, deadline| {
             let router = router.clone();
             Box::pin(async move { router.command(command, deadline).await })
         }),
         bootstrap_record,
         rules: inner.config.rules.clone(),
         replace_after: inner.config.replace_after,
-        full: inner.log.full(),
-        leaving: false.into(),
+        disk_full: inner.log.full(),
+        stopping: false.into(),
         warnings: Arc::clone(&inner.warnings),
         alarms: Arc::clone(&inner.alarms),
     })
@@ -170,7 +171,7 @@ async fn open_runner(inner: &Arc<Inner>) -> Result<Runner, StartError> {
             inner.data.node(),
             inner.data.groups(),
             // The boot counter seeds the election timeouts.
-            inner.data.boot(),
+            inner.data.boot_counter(),
             Arc::new(move |group: GroupId, reason: &str| {
                 reporter.report(&format!("the replica of group {group} failed: {reason}"));
             }),
@@ -259,7 +260,7 @@ async fn publish_control(inner: Arc<Inner>) {
     while control.changed().await.is_ok() {
         let control = Arc::clone(&control.borrow_and_update());
         if control.cluster().is_some() {
-            inner.gossip.follow(&control);
+            inner.gossip.update_contacts(&control);
             inner.readiness.note_rules(control.rules_version(), inner.clock.boot());
             inner.phase.send_replace(Phase::Member(control));
         }

@@ -17,7 +17,7 @@ use super::services::HAND_OVER_TIMEOUT;
 use super::{Inner, each_second};
 use crate::clock::{Clock, SystemClock};
 use crate::peers::calls::DELAY;
-use crate::peers::survey::Survey;
+use crate::peers::fan_out::FanOut;
 use crate::warnings::alarms::Alarm;
 
 /// Stalls are measured by how much a sleep of this length overruns.
@@ -30,17 +30,17 @@ const SLOW_MIN: Nanos = Nanos::from_millis(20);
 const SLOW_FACTOR: u64 = 4;
 /// A node takes no leadership for this long after it was last slow. The time doubles with each relapse, because a node under a
 /// CPU quota is fast as long as it leads nothing.
-const HOLD_MIN: Duration = Duration::from_secs(15);
-const HOLD_MAX: Duration = Duration::from_secs(600);
+const LEADERSHIP_BAN_MIN: Duration = Duration::from_secs(15);
+const LEADERSHIP_BAN_MAX: Duration = Duration::from_secs(600);
 /// A peer that takes longer to report its delay does not count as fast.
-const SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
+const PEER_DELAY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs until the node stops.
 pub(super) async fn watch(inner: Arc<Inner>) {
     let Some(services) = inner.services.get() else { return };
     let (stalls, reported) = (start_probe(), serve(&inner));
     let (mut tick, mut window) = (each_second(), [Nanos::ZERO; WINDOW_SECONDS]);
-    let (mut hold, mut slow_at, mut last_sync) = (HOLD_MIN, None::<Instant>, None);
+    let (mut leadership_ban, mut slow_at, mut last_sync) = (LEADERSHIP_BAN_MIN, None::<Instant>, None);
     loop {
         tick.tick().await;
         let (stall, sync) = (Nanos(stalls.swap(0, Relaxed)), inner.log.take_sync_time());
@@ -53,15 +53,19 @@ pub(super) async fn watch(inner: Arc<Inner>) {
         reported.store(sorted[WINDOW_SECONDS / 2].0, Relaxed);
         if sorted[0] >= SLOW_MIN && is_outlier(sorted[0], &delays_of_peers(&inner).await) {
             if !inner.alarms.is_raised(Alarm::Slow) {
-                let is_relapse = slow_at.is_some_and(|at| at.elapsed() < hold + HOLD_MAX);
-                hold = if is_relapse { (hold * 2).min(HOLD_MAX) } else { HOLD_MIN };
+                let is_relapse = slow_at.is_some_and(|at| at.elapsed() < leadership_ban + LEADERSHIP_BAN_MAX);
+                leadership_ban = if is_relapse {
+                    (leadership_ban * 2).min(LEADERSHIP_BAN_MAX)
+                } else {
+                    LEADERSHIP_BAN_MIN
+                };
             }
             slow_at = Some(Instant::now());
             let (stall, sync) = (stall.millis_ceil(), sync.millis_ceil());
             let text = format!(
                 "it is slower than its peers and gives up leadership: stalls of {stall} ms, disk syncs of {sync} ms; check its CPU quota and disk"
             );
-            inner.alarms.raise(Alarm::Slow, text, hold);
+            inner.alarms.raise(Alarm::Slow, text, leadership_ban);
             services.coordinator.step_down(HAND_OVER_TIMEOUT).await;
         }
     }
@@ -80,8 +84,8 @@ async fn delays_of_peers(inner: &Inner) -> Vec<Option<Nanos>> {
         .values()
         .filter(|node| *node.region == *inner.config.region && node.standing != NodeState::Dead);
     let peers: Vec<NodeId> = region.map(|node| node.id).filter(|node| *node != inner.data.node()).collect();
-    let survey = Survey { kind: DELAY, payload: Bytes::new(), within: SURVEY_TIMEOUT };
-    let replies = survey.ask(&inner.transport, peers).await;
+    let fan_out = FanOut { kind: DELAY, payload: Bytes::new(), within: PEER_DELAY_TIMEOUT };
+    let replies = fan_out.ask(&inner.transport, peers).await;
     replies.into_iter().map(|reply| reply.answer?.try_get_u64_le().ok().map(Nanos)).collect()
 }
 

@@ -27,7 +27,7 @@ use crate::error::StartError;
 use crate::membership::bootstrap::{self, BootstrapState};
 use crate::peers::advertise;
 use crate::peers::gossip::GossipService;
-use crate::peers::tls::secure;
+use crate::peers::tls::stream_security;
 
 /// Opens storage and ports, then starts the services or begins to look for a cluster.
 ///
@@ -76,12 +76,10 @@ async fn boot(
         readiness: Readiness::default(),
         events: Events::default(),
         drained: AtomicBool::new(false),
-        // Set when this node's decommission has finished.
-        left: watch::Sender::new(false),
+        decommissioned: watch::Sender::new(false),
         warnings: Arc::default(),
         alarms: Arc::default(),
-        // The task that bootstraps or joins a cluster.
-        forming: Mutex::default(),
+        join_task: Mutex::default(),
         tasks: TaskTracker::new(),
         stop,
     });
@@ -123,12 +121,12 @@ async fn begin(inner: &Arc<Inner>) -> Result<(), StartError> {
         return data_check::start_when_valid(inner).await;
     }
     let joining = Arc::clone(inner);
-    let forming = tokio::spawn(async move {
+    let join_task = tokio::spawn(async move {
         if let Err(error) = join(&joining).await {
             joining.fatal.report(&error.to_string());
         }
     });
-    *inner.forming.lock() = Some(forming);
+    *inner.join_task.lock() = Some(join_task);
     Ok(())
 }
 
@@ -222,12 +220,13 @@ async fn open_ports(
     let gossip_port = socket.local_addr().map_err(bind("gossip.listen", config.gossip_listen))?.port();
     let advertised = advertise::advertised(config, peers, gossip_port).await?;
     let record = advertise::record(config, data.node(), &advertised);
-    let gossip = GossipService::start(config, socket, gossip_port, advertised.gossip, &record, data.boot())?;
+    let gossip =
+        GossipService::start(config, socket, gossip_port, advertised.gossip, &record, data.boot_counter())?;
     let addresses = Addresses { peers, peers_advertised: advertised.peers, gossip: gossip.address() };
     let (request, seed) = request(config, record)?;
     let identity = data.cluster()?;
     let identity = identity.map(|id| Identity { cluster: ClusterId(id.0), node: data.node() });
-    let secure = secure(config.credentials.clone());
+    let secure = stream_security(config.credentials.clone());
     let transport = Transport::start(listener, TransportConfig { identity, seed, secure })
         .map_err(bind("peers.listen", config.peers_listen))?;
     Ok(Ports { transport, gossip, addresses, request })

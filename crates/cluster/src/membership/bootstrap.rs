@@ -138,8 +138,11 @@ impl BootstrapState {
     }
 
     /// Stores the record unless there already is one, and returns the stored record.
-    async fn agree(&self, bootstrap_record: BootstrapRecord) -> Result<BootstrapRecord, MetaError> {
-        let stored = blocking(&self.data, move |data| data.agree(bootstrap_record)).await?;
+    async fn store_record_if_absent(
+        &self,
+        bootstrap_record: BootstrapRecord,
+    ) -> Result<BootstrapRecord, MetaError> {
+        let stored = blocking(&self.data, move |data| data.store_record_if_absent(bootstrap_record)).await?;
         self.state.write().bootstrap_record = Some(stored.clone());
         self.accepted.notify_waiters();
         Ok(stored)
@@ -171,11 +174,10 @@ impl BootstrapState {
         if let Some(cluster) = self.cluster().filter(|cluster| *cluster != offered) {
             return Ok(BootstrapRecordReply::Other(cluster));
         }
-        // The record does not list this node.
-        if !agree::names(&bootstrap_record, &self.request) {
+        if !agree::lists_node(&bootstrap_record, &self.request) {
             return Ok(BootstrapRecordReply::NotMe);
         }
-        let stored = self.agree(bootstrap_record).await?.cluster.id;
+        let stored = self.store_record_if_absent(bootstrap_record).await?.cluster.id;
         Ok(if stored == offered { BootstrapRecordReply::Stored } else { BootstrapRecordReply::Other(stored) })
     }
 }
@@ -243,7 +245,7 @@ pub(crate) async fn run(
         }
         let text = match discovered.next(&local.request, expected) {
             Step::Accept(bootstrap_record) => {
-                return Ok(JoinOutcome::InitialMember(local.agree(bootstrap_record).await?));
+                return Ok(JoinOutcome::InitialMember(local.store_record_if_absent(bootstrap_record).await?));
             }
             Step::Bootstrap(founders) => {
                 match reserve_nodes(&local.request, transport, &discovered, expected, stable_since.elapsed())
@@ -301,8 +303,8 @@ async fn reserve_nodes(
         // Every node finds the same nodes, so only one gets here.
         return Ok(());
     }
-    // `names_only`: the seed evidently stands for this node alone.
-    let size_is_unknown = expected == 1 && !me.seeds.iter().all(|seed| discover::names_only(seed, me));
+    let size_is_unknown =
+        expected == 1 && !me.seeds.iter().all(|seed| discover::is_single_node_seed(seed, me));
     if size_is_unknown && found.nodes.len() < USUAL_NODES_MIN && stable_for < MORE_NODES_WAIT {
         return Err(format!(
             "waiting {} s for more nodes behind the seed's name; set `cluster.bootstrap_expect` if there are several",
@@ -363,8 +365,9 @@ async fn bootstrap(
         shards: request.shards,
         replicas: request.replicas,
     };
-    let bootstrap_record =
-        local.agree(BootstrapRecord { cluster, name: request.cluster.clone(), founders }).await?;
+    let bootstrap_record = local
+        .store_record_if_absent(BootstrapRecord { cluster, name: request.cluster.clone(), founders })
+        .await?;
     tracing::info!(cluster = %bootstrap_record.cluster.id, founders = bootstrap_record.founders.len(), "cluster bootstrapped");
     for initial_member in
         bootstrap_record.founders.iter().filter(|initial_member| initial_member.id != request.record.id)

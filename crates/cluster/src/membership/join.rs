@@ -50,7 +50,7 @@ pub(crate) struct JoinHandler {
     /// `replace_after_seconds`, which also bounds [`TAKEOVER_AFTER`].
     pub(crate) replace_after: Duration,
     /// By unreachable node: the successor that claims its name, and since when.
-    pub(crate) claims: Mutex<BTreeMap<NodeId, (NodeId, Instant)>>,
+    pub(crate) name_claims: Mutex<BTreeMap<NodeId, (NodeId, Instant)>>,
 }
 
 /// The decision on a join request.
@@ -67,7 +67,12 @@ pub(crate) enum Admission {
 }
 
 /// Decides on a request to join the cluster `name`. `cluster_name` is this cluster's actual name.
-pub(crate) fn consider(cluster_name: &str, control: &Control, name: &str, record: &NodeRecord) -> Admission {
+pub(crate) fn decide_admission(
+    cluster_name: &str,
+    control: &Control,
+    name: &str,
+    record: &NodeRecord,
+) -> Admission {
     if name != cluster_name {
         return Admission::Refuse(format!("this cluster is named {cluster_name:?}, not {name:?}"));
     }
@@ -142,7 +147,7 @@ impl JoinHandler {
             return JoinReply::Later("the cluster is still bootstrapping".to_owned());
         };
         let JoinRequest { name, record } = request;
-        match consider(&self.name, &control, &name, &record) {
+        match decide_admission(&self.name, &control, &name, &record) {
             Admission::Refuse(why) => JoinReply::Refused(why),
             Admission::Register => self.register(cluster, record.id, Command::Register(record)).await,
             Admission::Reinstate => {
@@ -168,7 +173,7 @@ impl JoinHandler {
                         known.id
                     ));
                 }
-                self.claims.lock().remove(&known.id);
+                self.name_claims.lock().remove(&known.id);
                 let (node, by) = (known.id, format!("its successor {}", record.id).into());
                 tracing::info!(node = node.0, successor = record.id.0, name = %record.name, "node replaced");
                 match self.command(Command::SetStanding { node, standing: NodeState::Dead, by }).await {
@@ -183,7 +188,7 @@ impl JoinHandler {
     /// gone and can be replaced.
     async fn check_name_holder(&self, known: &NodeRecord, successor: NodeId) -> Option<JoinReply> {
         let taken = || {
-            self.claims.lock().remove(&known.id);
+            self.name_claims.lock().remove(&known.id);
             Some(JoinReply::Refused(format!(
                 "another node, at {}, is named {:?} (id {}); names are unique",
                 known.peer_address, known.name, known.id
@@ -211,11 +216,11 @@ impl JoinHandler {
 
     /// For how long `successor` has been claiming the name of an unreachable node.
     fn claimed_for(&self, node: NodeId, successor: NodeId) -> Duration {
-        let mut claims = self.claims.lock();
-        claims.retain(|node, _| self.control.borrow().nodes().contains_key(node));
-        let earlier = claims.get(&node).filter(|(claimant, _)| *claimant == successor);
+        let mut name_claims = self.name_claims.lock();
+        name_claims.retain(|node, _| self.control.borrow().nodes().contains_key(node));
+        let earlier = name_claims.get(&node).filter(|(claimant, _)| *claimant == successor);
         let since = earlier.map_or_else(Instant::now, |(_, since)| *since);
-        claims.insert(node, (successor, since));
+        name_claims.insert(node, (successor, since));
         since.elapsed()
     }
 

@@ -25,7 +25,7 @@ pub(crate) struct ClusterProbe {
     /// This node's discovery request.
     pub(crate) request: BootstrapStateRequest,
     /// The last known peer addresses in the directory.
-    pub(crate) known: BTreeSet<String>,
+    pub(crate) known_peers: BTreeSet<String>,
 }
 
 /// The result of probing one address.
@@ -35,7 +35,7 @@ pub(crate) struct Answer {
     /// Whether that is a seed.
     pub(crate) seed: bool,
     /// The member that replied. `None` if there was no reply, or the node has no cluster.
-    pub(crate) by: Option<Identity>,
+    pub(crate) responder: Option<Identity>,
 }
 
 impl ClusterProbe {
@@ -44,26 +44,26 @@ impl ClusterProbe {
         let mut calls = JoinSet::new();
         let payload = self.request.clone().encode();
         let seeds = &self.request.seeds;
-        for address in seeds.union(&self.known).cloned() {
+        for address in seeds.union(&self.known_peers).cloned() {
             let (transport, payload, seed) = (transport.clone(), payload.clone(), seeds.contains(&address));
             calls.spawn(async move {
                 let answer = transport.call_address(&address, DISCOVER, payload, PROBE_TIMEOUT).await;
-                Answer { seed, by: answer.ok().and_then(|(by, _)| by), address }
+                Answer { seed, responder: answer.ok().and_then(|(responder, _)| responder), address }
             });
         }
-        judge(self.me, calls.join_all().await)
+        foreign_seeds_if_misplaced(self.me, calls.join_all().await)
     }
 }
 
 /// The seeds where another cluster answers, if that makes the directory of `me` misplaced.
-pub(crate) fn judge(me: Identity, answers: Vec<Answer>) -> Option<Vec<String>> {
+pub(crate) fn foreign_seeds_if_misplaced(me: Identity, answers: Vec<Answer>) -> Option<Vec<String>> {
     // Ignore this node's own reply.
-    let others: Vec<_> = answers.into_iter().filter(|answer| answer.by != Some(me)).collect();
-    if others.iter().filter_map(|answer| answer.by).any(|by| by.cluster == me.cluster) {
+    let others: Vec<_> = answers.into_iter().filter(|answer| answer.responder != Some(me)).collect();
+    if others.iter().filter_map(|answer| answer.responder).any(|responder| responder.cluster == me.cluster) {
         return None;
     }
     let (foreign, silent): (Vec<_>, Vec<_>) =
-        others.into_iter().filter(|answer| answer.seed).partition(|answer| answer.by.is_some());
+        others.into_iter().filter(|answer| answer.seed).partition(|answer| answer.responder.is_some());
     let mut foreign_seeds: Vec<_> = foreign.into_iter().map(|answer| answer.address).collect();
     foreign_seeds.sort();
     (foreign_seeds.len() > silent.len()).then_some(foreign_seeds)

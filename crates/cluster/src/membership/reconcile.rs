@@ -67,16 +67,15 @@ pub(crate) fn first_map(bootstrap_record: &BootstrapRecord) -> Option<ShardMap> 
     placement::first_map(&layout, &members).ok()
 }
 
-/// The actions that bring the replicas on `me` in line with the map. `here` lists its current replicas, and `first` is the
-/// first shard map, if known.
+/// The actions that bring the replicas on `me` in line with the map.
 ///
 /// An assigned replica can be missing because this initial member never created it, or because the node saw the map without
 /// the move that led to it. An initial voter creates the group, since it may not exist anywhere else either.
-pub(crate) fn wanted(
+pub(crate) fn replica_actions(
     control: &Control,
-    first: Option<&ShardMap>,
+    initial_map: Option<&ShardMap>,
     me: NodeId,
-    here: &BTreeSet<GroupId>,
+    local_groups: &BTreeSet<GroupId>,
 ) -> Vec<Action> {
     let action_for = |(shard, placement): (ShardId, &leasehold_placement::Placement)| {
         let group = GroupId::of_shard(shard);
@@ -84,12 +83,12 @@ pub(crate) fn wanted(
         let incoming = moving.is_some_and(|moving| moving.to == Some(me));
         let outgoing = moving.is_some_and(|moving| moving.from == Some(me));
         let assigned = placement.replicas.contains(&me);
-        match (here.contains(&group), assigned, incoming) {
+        match (local_groups.contains(&group), assigned, incoming) {
             (true, false, false) if !outgoing => Some(Action::Remove(group)),
             (true, _, _) | (false, false, false) => None,
             (false, _, true) => Some(Action::Join(group)),
             (false, true, false) => {
-                Some(initial_voters(control, first, shard).map_or(Action::Join(group), |voters| {
+                Some(initial_voters(control, initial_map, shard).map_or(Action::Join(group), |voters| {
                     if voters.contains(&me) { Action::Create(group, voters) } else { Action::Join(group) }
                 }))
             }
@@ -98,8 +97,12 @@ pub(crate) fn wanted(
     (0..).map(ShardId).zip(&control.map().shards).filter_map(action_for).collect()
 }
 
-fn initial_voters(control: &Control, first: Option<&ShardMap>, shard: ShardId) -> Option<BTreeSet<NodeId>> {
-    let map = if control.epoch().0 == 1 { Some(control.map()) } else { first };
+fn initial_voters(
+    control: &Control,
+    initial_map: Option<&ShardMap>,
+    shard: ShardId,
+) -> Option<BTreeSet<NodeId>> {
+    let map = if control.epoch().0 == 1 { Some(control.map()) } else { initial_map };
     let placement = map?.shards.get(usize::try_from(shard.0).ok()?)?;
     Some(placement.replicas.iter().copied().collect())
 }
@@ -107,12 +110,13 @@ fn initial_voters(control: &Control, first: Option<&ShardMap>, shard: ShardId) -
 /// Whether the replica is still unassigned, and the leader's confirmation is recent enough to act on.
 pub(crate) fn may_remove(
     control: &Control,
-    first: Option<&ShardMap>,
+    initial_map: Option<&ShardMap>,
     me: NodeId,
     group: GroupId,
     answer_age: Nanos,
 ) -> bool {
-    let unwanted = wanted(control, first, me, &BTreeSet::from([group])).contains(&Action::Remove(group));
+    let unwanted =
+        replica_actions(control, initial_map, me, &BTreeSet::from([group])).contains(&Action::Remove(group));
     unwanted && answer_age <= ANSWER_AGE_MAX
 }
 
@@ -145,21 +149,21 @@ pub(crate) struct Reconciler {
     pub(crate) runner: Runner,
     pub(crate) transport: Transport,
     pub(crate) control: watch::Receiver<Arc<Control>>,
-    pub(crate) first: Option<ShardMap>,
+    pub(crate) initial_map: Option<ShardMap>,
     /// Whether the disk is full, in which case the node does not seek leadership.
-    pub(crate) full: watch::Receiver<bool>,
+    pub(crate) disk_full: watch::Receiver<bool>,
     /// The feature levels that this program supports.
     pub(crate) levels: FeatureLevels,
     /// The feature level last stored in the metadata.
-    pub(crate) level: u32,
+    pub(crate) stored_level: u32,
     /// Set when this node's decommission has finished.
-    pub(crate) left: watch::Sender<bool>,
+    pub(crate) decommissioned: watch::Sender<bool>,
     /// Whether the node was being decommissioned in the previous pass.
-    pub(crate) leaving: bool,
+    pub(crate) was_leaving: bool,
     /// The addresses last given to the transport. A rediscovered address stays in use until the registered one changes.
     pub(crate) known_addresses: BTreeMap<NodeId, Arc<str>>,
     /// The leadership preferences last given to the runner.
-    pub(crate) preferred: BTreeMap<GroupId, bool>,
+    pub(crate) prefers_to_lead: BTreeMap<GroupId, bool>,
 }
 
 impl Reconciler {
@@ -173,7 +177,7 @@ impl Reconciler {
             if control.cluster().is_some() {
                 self.check_level(&control).await?;
                 if self.has_left(&control) {
-                    self.left.send_replace(true);
+                    self.decommissioned.send_replace(true);
                     return Ok(());
                 }
                 self.follow(&control).await?;
@@ -181,7 +185,7 @@ impl Reconciler {
             let changed = async {
                 tokio::select! {
                     changed = self.control.changed() => changed.is_ok(),
-                    changed = self.full.changed() => changed.is_ok(),
+                    changed = self.disk_full.changed() => changed.is_ok(),
                 }
             };
             if let Ok(false) = timeout(POLL_INTERVAL, changed).await {
@@ -196,9 +200,9 @@ impl Reconciler {
         if !self.levels.contains(level) {
             return Err(ReconcileError::Level(StartError::Level { level, supported: self.levels }));
         }
-        if level != self.level {
+        if level != self.stored_level {
             match blocking(&self.data, move |data| data.set_level(level)).await {
-                Ok(()) => self.level = level,
+                Ok(()) => self.stored_level = level,
                 // The next pass retries. The level is also in the Raft log.
                 Err(error) => tracing::warn!(%error, "the feature level could not be stored"),
             }
@@ -211,18 +215,19 @@ impl Reconciler {
     fn has_left(&mut self, control: &Control) -> bool {
         let standing = control.nodes().get(&self.me).map(|node| node.standing);
         if standing != Some(NodeState::Dead) {
-            self.leaving = standing == Some(NodeState::Leaving);
+            self.was_leaving = standing == Some(NodeState::Leaving);
             return false;
         }
-        self.leaving && !holds_shards(control, self.me)
+        self.was_leaving && !holds_shards(control, self.me)
     }
 
     async fn follow(&mut self, control: &Control) -> Result<(), ReconcileError> {
         self.update_addresses(control).await;
-        let here = self.runner.groups().into_iter().collect();
-        let (removals, rest): (Vec<_>, Vec<_>) = wanted(control, self.first.as_ref(), self.me, &here)
-            .into_iter()
-            .partition(|action| matches!(action, Action::Remove(_)));
+        let local_groups = self.runner.groups().into_iter().collect();
+        let (removals, rest): (Vec<_>, Vec<_>) =
+            replica_actions(control, self.initial_map.as_ref(), self.me, &local_groups)
+                .into_iter()
+                .partition(|action| matches!(action, Action::Remove(_)));
         for action in rest {
             self.execute(control, action).await?;
         }
@@ -278,12 +283,12 @@ impl Reconciler {
         }
         let now = Arc::clone(&self.control.borrow());
         let answer_age = self.clock.boot().since(asked_at);
-        if !may_remove(&now, self.first.as_ref(), self.me, group, answer_age) {
+        if !may_remove(&now, self.initial_map.as_ref(), self.me, group, answer_age) {
             tracing::debug!(group = group.0, age = answer_age.0, "a replica stays: the answer is too old");
             return Ok(());
         }
         self.runner.remove_group(group).await.map_err(ReconcileError::Remove)?;
-        self.preferred.remove(&group);
+        self.prefers_to_lead.remove(&group);
         Ok(())
     }
 
@@ -307,15 +312,15 @@ impl Reconciler {
     }
 
     fn update_preferred(&mut self, control: &Control) {
-        let full = *self.full.borrow_and_update();
+        let disk_full = *self.disk_full.borrow_and_update();
         let drained = control.nodes().get(&self.me).is_some_and(|node| node.standing == NodeState::Draining);
         for (shard, placement) in (0..).map(ShardId).zip(&control.map().shards) {
             let group = GroupId::of_shard(shard);
-            let preferred = placement.leader == Some(self.me) && !full && !drained;
+            let prefers_to_lead = placement.leader == Some(self.me) && !disk_full && !drained;
             if self.runner.leadership(group).is_none() {
-                self.preferred.remove(&group);
-            } else if self.preferred.insert(group, preferred) != Some(preferred) {
-                self.runner.prefer(group, preferred);
+                self.prefers_to_lead.remove(&group);
+            } else if self.prefers_to_lead.insert(group, prefers_to_lead) != Some(prefers_to_lead) {
+                self.runner.prefer(group, prefers_to_lead);
             }
         }
     }

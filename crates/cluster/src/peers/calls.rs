@@ -18,7 +18,7 @@ pub(crate) const JOIN: Kind = Kind::app(3);
 /// A command for the control group.
 pub(crate) const COMMAND: Kind = Kind::app(4);
 /// Commands for a shard that the receiver leads.
-pub(crate) const ASK: Kind = Kind::app(5);
+pub(crate) const SHARD_COMMANDS: Kind = Kind::app(5);
 /// Evaluates an acquire without charging it.
 pub(crate) const PREVIEW: Kind = Kind::app(6);
 /// The status of the receiver's replicas.
@@ -47,7 +47,10 @@ pub(crate) const REPLY_LOOKUP: Kind = Kind::app(17);
 pub(crate) const TOP_KEYS: Kind = Kind::app(11);
 
 /// Converts the outcome of a leader-only call into its reply. `hint` is the leader, if another is known.
-pub(crate) fn answered<T>(outcome: Result<T, AttemptError>, hint: Option<NodeId>) -> LeaderResponse<T> {
+pub(crate) fn leader_response<T>(
+    outcome: Result<T, AttemptError>,
+    hint: Option<NodeId>,
+) -> LeaderResponse<T> {
     match outcome {
         Ok(reply) => LeaderResponse::Reply(reply),
         Err(AttemptError::NotLeader) => LeaderResponse::NotLeader { hint },

@@ -22,7 +22,7 @@ use crate::error::StartError;
 use crate::peers::advertise;
 
 /// Caps the gossip contacts besides the seeds. A subset is enough to reach all nodes.
-const KNOWN_MAX: usize = 256;
+const CONTACTS_MAX: usize = 256;
 
 /// This node's gossip service.
 #[derive(Debug)]
@@ -89,9 +89,10 @@ impl GossipService {
     }
 
     /// Adds the registered nodes as gossip contacts.
-    pub(crate) fn follow(&self, control: &Control) {
+    pub(crate) fn update_contacts(&self, control: &Control) {
         let living = control.nodes().values().filter(|node| node.standing != NodeState::Dead);
-        let addresses = living.filter_map(|node| node.gossip_address.parse().ok()).take(KNOWN_MAX).collect();
+        let addresses =
+            living.filter_map(|node| node.gossip_address.parse().ok()).take(CONTACTS_MAX).collect();
         self.with(|gossip| gossip.set_known(addresses));
     }
 
@@ -130,7 +131,7 @@ impl GossipService {
 }
 
 /// The groups that this node leads, as hints for others.
-pub(crate) fn led(runner: &Runner, me: NodeId) -> BTreeMap<u32, LeaderHint> {
+pub(crate) fn own_leader_hints(runner: &Runner, me: NodeId) -> BTreeMap<u32, LeaderHint> {
     let term = |group| runner.leadership(group).map(|leadership| leadership.borrow().term);
     let led = runner.groups().into_iter().filter(|group| runner.is_leader(*group));
     led.filter_map(|group| Some((group.0, LeaderHint { leader: me, term: term(group)? }))).collect()

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
 /// The security layer for peer connections: TLS if there are credentials, otherwise plaintext.
-pub(crate) fn secure(credentials: Option<Credentials>) -> Arc<dyn StreamSecurity> {
+pub(crate) fn stream_security(credentials: Option<Credentials>) -> Arc<dyn StreamSecurity> {
     match credentials {
         Some(credentials) => Arc::new(Tls(credentials)),
         None => Arc::new(Plain),

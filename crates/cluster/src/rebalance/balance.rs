@@ -41,9 +41,9 @@ struct TransferTimers {
     /// When each peer connected.
     connected: BTreeMap<NodeId, Instant>,
     /// When this node became each group's leader.
-    led: BTreeMap<GroupId, Instant>,
+    led_since: BTreeMap<GroupId, Instant>,
     /// When a handover was last tried.
-    tried: BTreeMap<GroupId, Instant>,
+    tried_at: BTreeMap<GroupId, Instant>,
 }
 
 /// Returns shards to their preferred leaders, one at a time. Never returns.
@@ -55,9 +55,9 @@ pub(crate) async fn run(context: Arc<Context>) {
         let peers = context.transport.peers().into_iter().filter(|(_, up)| *up).map(|(node, _)| node);
         track_since(&mut timers.connected, peers.collect(), now);
         let led = context.runner.groups().into_iter().filter(|group| context.runner.is_leader(*group));
-        track_since(&mut timers.led, led.collect(), now);
+        track_since(&mut timers.led_since, led.collect(), now);
         if let Some((group, to)) = timers.due(&context.control(), now) {
-            timers.tried.insert(group, now);
+            timers.tried_at.insert(group, now);
             transfer_to_preferred(&context, group, to).await;
         }
     }
@@ -81,14 +81,14 @@ impl TransferTimers {
         let due = shards.filter_map(|(shard, placement)| {
             let group = GroupId::of_shard(shard);
             let to = placement.leader?;
-            let may_retry = self.tried.get(&group).is_none_or(|at| has_lasted(Some(at), RETRY_AFTER));
-            let due = has_lasted(self.led.get(&group), LED_MIN)
+            let may_retry = self.tried_at.get(&group).is_none_or(|at| has_lasted(Some(at), RETRY_AFTER));
+            let due = has_lasted(self.led_since.get(&group), LED_MIN)
                 && has_lasted(self.connected.get(&to), CONNECTED_MIN)
                 && !control.moves().contains_key(&shard)
                 && may_retry;
             due.then_some((group, to))
         });
-        due.min_by_key(|(group, _)| self.tried.get(group).copied())
+        due.min_by_key(|(group, _)| self.tried_at.get(group).copied())
     }
 }
 
@@ -202,7 +202,7 @@ async fn prefer(context: &Context, shard: ShardId, to: NodeId) -> Result<(), Str
             return Ok(());
         }
         map.epoch = Epoch(map.epoch.0 + 1);
-        match (context.commands)(Command::SetMap { map }, deadline).await {
+        match (context.submit_command)(Command::SetMap { map }, deadline).await {
             // This node may not have seen the newest map yet.
             Ok(Reply::Refused(Refusal::MapConflict(_))) => sleep(Duration::from_millis(100)).await,
             Ok(Reply::Refused(refusal)) => return Err(refusal.to_string()),

@@ -82,12 +82,12 @@ async fn pass(context: &Arc<Context>, control: &Arc<Control>, memory: &mut Memor
         bootstrap_record: context.bootstrap_record.as_ref(),
         rules: &context.rules,
         replace_after: context.replace_after,
-        leaders_stale: *known != may_lead,
+        leader_candidates_changed: *known != may_lead,
     };
-    let all_led = view.all_led();
+    let all_shards_have_leaders = view.all_shards_have_leaders();
     let actions = decide(&view);
-    memory.busy = !actions.is_empty();
-    if execute(context, actions).await && all_led {
+    memory.had_actions = !actions.is_empty();
+    if execute(context, actions).await && all_shards_have_leaders {
         memory.may_lead = Some(may_lead);
     }
 }
@@ -119,7 +119,7 @@ async fn execute(context: &Arc<Context>, actions: Vec<Action>) -> bool {
 
 async fn propose(context: &Context, command: Command) -> bool {
     log_command(&command);
-    match (context.commands)(command, Instant::now() + COMMAND_TIMEOUT).await {
+    match (context.submit_command)(command, Instant::now() + COMMAND_TIMEOUT).await {
         Ok(Reply::Refused(refusal)) => {
             tracing::debug!(%refusal, "the control group refused a step of the planner");
             true
@@ -147,7 +147,7 @@ fn log_command(command: &Command) {
         Command::Create { cluster, nodes, .. } => {
             tracing::info!(cluster = %cluster.id, nodes = nodes.len(), "creating the cluster");
         }
-        Command::SetStanding { node, by, .. } if &**by == crate::inspect::removal::DECOMMISSIONED => {
+        Command::SetStanding { node, by, .. } if &**by == crate::inspect::removal::DECOMMISSION_AUTHOR => {
             tracing::info!(%node, "decommission finished");
         }
         Command::SetStanding { node, standing, .. } => {

@@ -1,6 +1,6 @@
 //! The copy step of a counter migration between regions: reads every shard's counters, and charges their
-//! usage to the counters that replace them. It runs once before the control group switches to the new keys,
-//! and once after.
+//! usage to the *targets*, the counters that replace them. It runs once before the control group switches to
+//! the new keys, and once after.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use leasehold_task::spawn_blocking;
 use leasehold_wire::snapshot::decode_snapshot;
 use tokio::time::Instant;
 
-use super::targets::{Change, Counter, Target, Targets};
+use super::targets::{Counter, Migration, Target, Targets};
 use super::{RehomeError, Rehomer};
 use crate::archive::gather;
 
@@ -35,13 +35,14 @@ impl Rehomer {
     /// The second, after the switch, includes them and skips the counters in `copied`.
     pub(super) async fn read(
         &self,
-        change: &Arc<Change>,
+        migration: &Arc<Migration>,
         copied: Option<&Arc<Targets>>,
     ) -> Result<Targets, RehomeError> {
-        let (mut targets, mut held, mut unused) = (Targets::new(), CounterCounts::new(), Vec::new());
-        for shard in change.shards.iter() {
+        let (mut targets, mut counter_counts, mut stale_copies) =
+            (Targets::new(), CounterCounts::new(), Vec::new());
+        for shard in migration.shards.iter() {
             let bytes = self.state(shard).await?;
-            let (change, copied) = (Arc::clone(change), copied.cloned());
+            let (migration, copied) = (Arc::clone(migration), copied.cloned());
             let added = spawn_blocking(move || {
                 let snapshot = decode_snapshot(&bytes).ok()?;
                 let mut leased = BTreeMap::<Key, u64>::new();
@@ -52,43 +53,44 @@ impl Rehomer {
                 let is_copy = |key: &Key| copied.as_ref().is_some_and(|copied| copied.contains_key(key));
                 for counter in snapshot.counters.into_iter().filter(|counter| !is_copy(&counter.key)) {
                     let spec = snapshot.limits.get(usize::try_from(counter.limit).ok()?)?.spec.clone();
-                    if copied.is_none() && change.revives(counter.key, &spec) {
-                        unused.push((
+                    if copied.is_none() && migration.is_stale_copy_at_new_key(counter.key, &spec) {
+                        stale_copies.push((
                             counter.key,
                             spec.limit.charged(&counter.state, snapshot.last, 0),
                             snapshot.last,
                         ));
                         continue;
                     }
-                    *held.entry((shard, spec.tenant)).or_default() += 1;
+                    *counter_counts.entry((shard, spec.tenant)).or_default() += 1;
                     let leased = leased.get(&counter.key).copied().unwrap_or(0);
-                    change.add(&mut targets, counter.key, Counter { spec, state: counter.state, leased });
+                    migration.add(&mut targets, counter.key, Counter { spec, state: counter.state, leased });
                 }
-                Some((targets, held, unused))
+                Some((targets, counter_counts, stale_copies))
             });
-            (targets, held, unused) = added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
+            (targets, counter_counts, stale_copies) =
+                added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
         }
         if copied.is_none() {
-            self.check_room(change, &targets, held)?;
+            self.check_room(migration, &targets, counter_counts)?;
             // The others may be a concurrent migration's copies, which round a bucket's usage up.
-            unused.retain(|&(key, used, at)| {
+            stale_copies.retain(|&(key, used, at)| {
                 targets.get(&key).is_none_or(|target| target.usage(at) < used.saturating_sub(1))
             });
-            self.reset(change, unused.into_iter().map(|(key, ..)| key).collect()).await?;
+            self.reset(migration, stale_copies.into_iter().map(|(key, ..)| key).collect()).await?;
         }
         Ok(targets)
     }
 
     /// Resets outdated counters that have new keys, because a copy only raises usage. `keys` are sorted by shard.
-    async fn reset(&self, change: &Change, keys: Vec<Key>) -> Result<(), RehomeError> {
+    async fn reset(&self, migration: &Migration, keys: Vec<Key>) -> Result<(), RehomeError> {
         for keys in keys.chunks(CHUNK) {
-            if !change.is_pending(&self.context.control()) {
+            if !migration.is_pending(&self.context.control()) {
                 break;
             }
             let batch =
                 Batch { commands: vec![Command::Reset(Reset { keys: keys.to_vec() })], ..Batch::default() };
             let replies = self.router.propose(batch, Instant::now() + REQUEST_TIMEOUT).await;
-            replies.map_err(|_| RehomeError::Write(change.shards.of(keys[0])))?;
+            replies.map_err(|_| RehomeError::Write(migration.shards.of(keys[0])))?;
         }
         Ok(())
     }
@@ -105,15 +107,15 @@ impl Rehomer {
     /// A shard drops the copies that it has no room for, and then refuses new keys.
     fn check_room(
         &self,
-        change: &Change,
+        migration: &Migration,
         targets: &Targets,
-        mut held: CounterCounts,
+        mut counter_counts: CounterCounts,
     ) -> Result<(), RehomeError> {
         for (&key, target) in targets {
-            *held.entry((change.shards.of(key), target.spec.tenant)).or_default() += 1;
+            *counter_counts.entry((migration.shards.of(key), target.spec.tenant)).or_default() += 1;
         }
         let mut totals = BTreeMap::<ShardId, u64>::new();
-        for ((shard, _), counters) in held {
+        for ((shard, _), counters) in counter_counts {
             let total = totals.entry(shard).or_default();
             *total += counters;
             if counters > u64::from(self.bounds.keys_per_tenant_max)
@@ -128,21 +130,21 @@ impl Rehomer {
     /// The first pass raises each new counter to its inherited usage. The second adds the usage since `copied` was read.
     pub(super) async fn write(
         &self,
-        change: &Change,
+        migration: &Migration,
         targets: &Targets,
         copied: Option<&Targets>,
     ) -> Result<(), RehomeError> {
         let mut by_shard = BTreeMap::<ShardId, Vec<(Key, &Target)>>::new();
         for (&key, target) in targets {
             if copied.and_then(|copied| copied.get(&key)) != Some(target) {
-                by_shard.entry(change.shards.of(key)).or_default().push((key, target));
+                by_shard.entry(migration.shards.of(key)).or_default().push((key, target));
             }
         }
         let mut writes = Vec::new();
         for (&shard, targets) in &by_shard {
             for chunk in targets.chunks(CHUNK) {
                 writes.push(async move {
-                    self.write_chunk(change, chunk, copied).await.ok_or(RehomeError::Write(shard))
+                    self.write_chunk(migration, chunk, copied).await.ok_or(RehomeError::Write(shard))
                 });
             }
         }
@@ -152,7 +154,7 @@ impl Rehomer {
 
     async fn write_chunk(
         &self,
-        change: &Change,
+        migration: &Migration,
         targets: &[(Key, &Target)],
         copied: Option<&Targets>,
     ) -> Option<()> {
@@ -182,11 +184,13 @@ impl Rehomer {
                 None if decision.reset_after == Nanos::ZERO => target.usage(peeked.at),
                 None => decision.remaining.saturating_sub(target.remaining(peeked.at)),
             };
-            for (charged_at, units) in target.newest(missing, peeked.at) {
+            for (charged_at, units) in target.newest_charges(missing, peeked.at) {
                 let operation = match copied {
-                    _ if change.is_replicated() => Operation::Import(charged_at),
+                    // An import is not sent on to other regions.
+                    _ if migration.is_replicated() => Operation::Import(charged_at),
                     // A usage report can go into debt, but also starts transfers, which need the new map.
                     Some(_) => Operation::Report,
+                    // Charges only as much as the share has left.
                     None => Operation::TransferIn { keep: 0 },
                 };
                 demands.push(Demand {

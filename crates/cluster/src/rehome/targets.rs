@@ -19,15 +19,15 @@ const CHARGES_MAX: usize = 8;
 
 /// A change of the shards' home regions, or of how global limits are spread over regions.
 #[derive(Debug)]
-pub(super) struct Change {
+pub(super) struct Migration {
     pub(super) shards: Shards,
     old_shares: Option<ShareMap>,
     shares: ShareMap,
     /// The old and new shards of each region whose shards change. If there are no old ones, its counters could be on any
     /// shard.
     moved: Vec<(Vec<ShardId>, Vec<ShardId>)>,
-    divided: BTreeSet<TenantId>,
-    regional: BTreeSet<TenantId>,
+    tenants_with_shares: BTreeSet<TenantId>,
+    tenants_with_regional_rules: BTreeSet<TenantId>,
 }
 
 /// A stored counter.
@@ -48,7 +48,7 @@ pub(super) struct Target {
 
 pub(super) type Targets = BTreeMap<Key, Target>;
 
-impl Change {
+impl Migration {
     /// The change from the state of `control` to the home regions of `next`, at feature level `level`.
     pub(super) fn new(control: &Control, next: &ShardMap, level: u32) -> Option<Self> {
         let secret = KeySecret::new(control.cluster()?.secret);
@@ -62,8 +62,12 @@ impl Change {
             old_shares: control.share_map(),
             shares: Control::share_map_at(level, next)?,
             moved: homes.filter(|(before, after)| before != after).collect(),
-            divided: rules.iter().filter(|rule| rule.has_region_shares()).map(|rule| rule.tenant).collect(),
-            regional: rules
+            tenants_with_shares: rules
+                .iter()
+                .filter(|rule| rule.has_region_shares())
+                .map(|rule| rule.tenant)
+                .collect(),
+            tenants_with_regional_rules: rules
                 .iter()
                 .filter(|rule| rule.scope == Scope::Region)
                 .map(|rule| rule.tenant)
@@ -80,7 +84,7 @@ impl Change {
     }
 
     /// Whether the counter is an unused copy that the new homes would bring back, because the same homes give the same keys.
-    pub(super) fn revives(&self, key: Key, spec: &LimitSpec) -> bool {
+    pub(super) fn is_stale_copy_at_new_key(&self, key: Key, spec: &LimitSpec) -> bool {
         is_share_or_copy(spec)
             && self.shares.holds(key)
             && self.old_shares.as_ref().is_some_and(|old| old.is_replicated() && !old.holds(key))
@@ -134,7 +138,8 @@ impl Change {
             (true, old) => old.as_ref().is_some_and(|old| old.holds(key)),
             (false, Some(old)) if limit.divides_among(old.regions()) => false,
             (false, _) => {
-                self.divided.contains(&spec.tenant) && limit.commit_mode() != CommitMode::WriteThrough
+                self.tenants_with_shares.contains(&spec.tenant)
+                    && limit.commit_mode() != CommitMode::WriteThrough
             }
         };
         let shares =
@@ -146,7 +151,8 @@ impl Change {
     }
 
     fn regional_of(&self, key: Key, spec: &LimitSpec) -> impl Iterator<Item = (Key, LimitSpec)> {
-        let may_be_regional = !is_share_or_copy(spec) && self.regional.contains(&spec.tenant);
+        let may_be_regional =
+            !is_share_or_copy(spec) && self.tenants_with_regional_rules.contains(&spec.tenant);
         let regions = self
             .moved
             .iter()
@@ -166,7 +172,7 @@ impl Target {
     /// The tokens that the new counter has left after inheriting all usage.
     pub(super) fn remaining(&self, at: Stamp) -> u64 {
         let (limit, mut state) = (&self.spec.limit, self.spec.limit.fresh());
-        for (charged_at, units) in self.newest(self.usage(at), at) {
+        for (charged_at, units) in self.newest_charges(self.usage(at), at) {
             limit.record_past(&mut state, at, units, charged_at, 0);
         }
         limit.decide(&state, at, TokenRequest::PEEK).remaining
@@ -174,7 +180,7 @@ impl Target {
 
     /// The newest `units` tokens of the inherited usage, in at most [`CHARGES_MAX`] charges. Merged ones get
     /// the later timestamp.
-    pub(super) fn newest(&self, mut units: u64, at: Stamp) -> Vec<(Stamp, u64)> {
+    pub(super) fn newest_charges(&self, mut units: u64, at: Stamp) -> Vec<(Stamp, u64)> {
         let charges = self.charges(at);
         let merged = charges.rchunks(charges.len().div_ceil(CHARGES_MAX).max(1)).filter_map(|chunk| {
             let taken = sum(chunk).min(units);

@@ -31,7 +31,7 @@ pub(crate) const CLOCK_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the voters' wall clocks for a new leader.
 #[derive(Debug)]
-pub(crate) struct CatchUp {
+pub(crate) struct ClockCatchUp {
     pub(crate) clock: Arc<MajorityClock>,
     node: NodeId,
     transport: Transport,
@@ -40,7 +40,7 @@ pub(crate) struct CatchUp {
     polled_at: Mutex<BTreeMap<NodeId, BootTime>>,
 }
 
-impl CatchUp {
+impl ClockCatchUp {
     /// Also registers the handler through which peers read this node's `own` clock.
     pub(crate) fn new(node: NodeId, own: Arc<dyn Clock>, transport: Transport) -> Self {
         let clock = Arc::new(MajorityClock::new(node, Arc::clone(&own)));

@@ -88,7 +88,7 @@ async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, ..
             if is_cross_region {
                 host.leaders.meters.count_cross_region_checks(&batch);
             }
-            (calls::ASK, encode_traced(&batch, &traces), |bytes| read(bytes, Response::Replies))
+            (calls::SHARD_COMMANDS, encode_traced(&batch, &traces), |bytes| read(bytes, Response::Replies))
         }
         Request::Preview(preview) => {
             let (limits, acquire) = (*preview).clone();

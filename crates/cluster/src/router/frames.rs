@@ -25,9 +25,9 @@ pub(super) const FRAMES_MAX: usize = 4 << 10;
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The sending shard, the receiving region and the frame.
-pub(super) type Outgoing = (ShardId, u8, Frame);
+pub(super) type OutgoingFrame = (ShardId, u8, Frame);
 
-pub(super) async fn run(router: Router<NodeHost>, mut outgoing: mpsc::Receiver<Outgoing>) {
+pub(super) async fn run(router: Router<NodeHost>, mut outgoing: mpsc::Receiver<OutgoingFrame>) {
     let (host, mut in_flight, mut last_leaders) = (router.host(), FuturesUnordered::new(), BTreeMap::new());
     loop {
         tokio::select! {

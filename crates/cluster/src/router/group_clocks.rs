@@ -40,7 +40,7 @@ impl GroupClocks {
         term: u64,
         clock_origin: impl FnOnce() -> ClockOrigin,
     ) -> Option<Stamp> {
-        if let Some(stamp) = self.known(group, term) {
+        if let Some(stamp) = self.stamp_if_started(group, term) {
             return stamp;
         }
         // Called without the lock, so that a busy state machine does not block other groups.
@@ -56,7 +56,7 @@ impl GroupClocks {
 
     /// Reads a clock that is already running. `None` if the clock of `term` has not started, and `Some(None)`
     /// if a later term's has.
-    pub(crate) fn known(&self, group: GroupId, term: u64) -> Option<Option<Stamp>> {
+    pub(crate) fn stamp_if_started(&self, group: GroupId, term: u64) -> Option<Option<Stamp>> {
         let mut by_group = self.by_group.lock();
         let current = by_group.get_mut(&group).filter(|current| current.term >= term)?;
         Some((current.term == term).then(|| current.clock.stamp(self.clock.boot(), || self.clock.wall())))

@@ -54,7 +54,7 @@ impl Host for NodeHost {
     type Span = CallSpan;
 
     fn node(&self) -> NodeId {
-        self.leaders.local.node
+        self.leaders.local_groups.node
     }
 
     fn control(&self) -> Arc<Control> {
@@ -62,7 +62,7 @@ impl Host for NodeHost {
     }
 
     fn retry_window(&self) -> Nanos {
-        let runner = &self.leaders.local.runner;
+        let runner = &self.leaders.local_groups.runner;
         let shard = runner.groups().into_iter().find(|group| group.shard().is_some());
         shard
             .and_then(|group| runner.with_machine(group, ShardMachine::bounds))
@@ -74,7 +74,7 @@ impl Host for NodeHost {
     /// map, and the other replicas. For the control group they include connected peers, because there may be
     /// no control state yet.
     fn leaders(&self, group: Group) -> Candidates {
-        let (local, id) = (&self.leaders.local, group_id(group));
+        let (local, id) = (&self.leaders.local_groups, group_id(group));
         if local.serves(id) || (group != Group::Control && local.runner.is_changing_leader(id)) {
             return Candidates::Here;
         }
@@ -99,7 +99,9 @@ impl Host for NodeHost {
 
     fn answer_locally(&self, shard: ShardId, limits: &[LimitSpec], command: &Command) -> Option<Reply> {
         let reply = self.leaders.answer(shard, limits, command);
-        reply.or_else(|| planted::answer_as_follower(&self.leaders.local, &self.hint, shard, limits, command))
+        reply.or_else(|| {
+            planted::answer_as_follower(&self.leaders.local_groups, &self.hint, shard, limits, command)
+        })
     }
 
     fn random(&self) -> u128 {

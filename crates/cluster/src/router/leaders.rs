@@ -22,10 +22,10 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::frames::Outgoing;
+use super::frames::OutgoingFrame;
 use super::notices::Notifier;
 use super::refill::Refill;
-use super::transfers::Started;
+use super::transfers::StartedTransfer;
 use crate::machine::ShardMachine;
 use crate::router::local_groups::{APPLY_TIMEOUT, LocalGroups};
 
@@ -36,20 +36,20 @@ const CLOSE_MAX: Duration = Duration::from_millis(500);
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
 /// Usage is flushed this long before the node's heartbeats, which those entries then replace.
-const ROUND_LEAD: Nanos = Nanos::from_millis(20);
+const FLUSH_BEFORE_HEARTBEAT: Nanos = Nanos::from_millis(20);
 
-type Ticket = oneshot::Sender<Result<Vec<Reply>, AttemptError>>;
+type ReplySender = oneshot::Sender<Result<Vec<Reply>, AttemptError>>;
 
 /// Runs the requests that reach this node as a group's leader.
 #[derive(Debug)]
 pub(crate) struct Leaders {
-    pub(super) local: LocalGroups,
+    pub(super) local_groups: LocalGroups,
     pub(super) control: watch::Receiver<Arc<Control>>,
     pub(super) notifier: Notifier,
     /// This node's state for refill leases.
     pub(super) refill: Refill,
-    transfers: mpsc::UnboundedSender<Started>,
-    frames: mpsc::Sender<Outgoing>,
+    transfers: mpsc::UnboundedSender<StartedTransfer>,
+    frames: mpsc::Sender<OutgoingFrame>,
     pub(super) meters: Arc<Meters>,
     /// The latency from an entry's proposal until it is applied.
     pub(super) commits: Durations,
@@ -61,7 +61,7 @@ pub(crate) struct Leaders {
 #[derive(Debug)]
 struct LedShard {
     group: GroupId,
-    leader: Mutex<Leader<Ticket>>,
+    leader: Mutex<Leader<ReplySender>>,
     work: Notify,
     /// The commit task found that this node does not serve the shard, and may have left work undone. Changed
     /// under the lock of `leader`.
@@ -70,16 +70,16 @@ struct LedShard {
 
 impl Leaders {
     pub(super) fn new(
-        local: LocalGroups,
+        local_groups: LocalGroups,
         control: watch::Receiver<Arc<Control>>,
         notifier: Notifier,
-        transfers: mpsc::UnboundedSender<Started>,
-        frames: mpsc::Sender<Outgoing>,
+        transfers: mpsc::UnboundedSender<StartedTransfer>,
+        frames: mpsc::Sender<OutgoingFrame>,
         meters: Arc<Meters>,
         stop: CancellationToken,
     ) -> Arc<Self> {
         Arc::new(Self {
-            local,
+            local_groups,
             control,
             notifier,
             refill: Refill::default(),
@@ -137,7 +137,7 @@ impl Leaders {
         let outcome = attempt(timeout).await;
         let left = || timeout.saturating_sub(started.elapsed());
         if matches!(outcome, Err(AttemptError::NotLeader))
-            && self.local.runner.await_leader_change(GroupId::of_shard(shard), left()).await
+            && self.local_groups.runner.await_leader_change(GroupId::of_shard(shard), left()).await
         {
             return attempt(left()).await;
         }
@@ -152,12 +152,15 @@ impl Leaders {
     ) -> Result<Vec<Reply>, AttemptError> {
         let led = self.led(shard).ok_or(AttemptError::NotLeader)?;
         let mut replies = None;
-        let ticket = || {
-            let (ticket, receiver) = oneshot::channel();
+        let reply_sender = || {
+            let (reply_sender, receiver) = oneshot::channel();
             replies = Some(receiver);
-            ticket
+            reply_sender
         };
-        match (self.serve(&led, |leader, replica| leader.submit(replica, batch, timeout, ticket)), replies) {
+        match (
+            self.serve(&led, |leader, replica| leader.submit(replica, batch, timeout, reply_sender)),
+            replies,
+        ) {
             (Some(Submitted::Done(done)), _) => done,
             (Some(Submitted::Waiting), Some(replies)) => replies.await.unwrap_or(Err(AttemptError::Unknown)),
             _ => Err(AttemptError::NotLeader),
@@ -174,7 +177,7 @@ impl Leaders {
     ) {
         let Some(led) = self.led(shard) else { return };
         while self.serve(&led, |leader, replica| leader.transferred(replica, transfer, reply)).is_none()
-            && self.local.leads(led.group)
+            && self.local_groups.leads(led.group)
             && !self.stop.is_cancelled()
         {
             sleep(SUSPENDED_POLL).await;
@@ -190,15 +193,15 @@ impl Leaders {
     /// have yet to deliver.
     pub(crate) fn replication(&self) -> (ReplicationCounts, usize) {
         let served = self
-            .local
+            .local_groups
             .runner
             .groups()
             .into_iter()
-            .filter(|&group| group.shard().is_some() && self.local.serves(group));
+            .filter(|&group| group.shard().is_some() && self.local_groups.serves(group));
         let backlog = |machine: &ShardMachine| machine.shard.replication().backlog();
         (
             self.meters.replication(),
-            served.filter_map(|group| self.local.runner.with_machine(group, backlog)).sum(),
+            served.filter_map(|group| self.local_groups.runner.with_machine(group, backlog)).sum(),
         )
     }
 
@@ -216,18 +219,19 @@ impl Leaders {
         command: &control::Command,
         deadline: Instant,
     ) -> Result<control::Reply, AttemptError> {
-        let (_, at) = self.local.serving(GroupId::CONTROL).ok_or(AttemptError::NotLeader)?;
+        let (_, at) = self.local_groups.term_and_stamp(GroupId::CONTROL).ok_or(AttemptError::NotLeader)?;
         // An older replica cannot decode the entry, so the state machine's own check would come too late.
         if command.level() > self.control.borrow().feature_level() {
             return Ok(control::Reply::Refused(control::Refusal::NeedsLevel(command.level())));
         }
-        self.local
+        self.local_groups
             .propose(GroupId::CONTROL, leasehold_wire::control::encode_command(at, command), deadline)
             .await
     }
 
     pub(super) fn tick(self: &Arc<Self>) {
-        for led in self.local.runner.groups().into_iter().filter_map(|group| self.led(group.shard()?)) {
+        for led in self.local_groups.runner.groups().into_iter().filter_map(|group| self.led(group.shard()?))
+        {
             self.serve(&led, |leader, replica| {
                 if replica.shard.has_time_dependent_state() {
                     leader.tick();
@@ -244,16 +248,17 @@ impl Leaders {
         to: NodeId,
         within: Duration,
     ) -> Result<(), TransferError> {
-        self.close(group).await;
+        self.close_standing_lease(group).await;
+        // Resigning gives up the Raft lease, so the successor need not wait for it to expire.
         if self.control.borrow().feature_level() >= FeatureLevels::RESIGNATION {
-            self.local.runner.resign(group, to, within).await
+            self.local_groups.runner.resign(group, to, within).await
         } else {
-            self.local.runner.transfer(group, to, within).await
+            self.local_groups.runner.transfer(group, to, within).await
         }
     }
 
     /// Commits a shard's usage and closes its standing lease, so that handing it over costs its counters nothing.
-    pub(crate) async fn close(&self, group: GroupId) {
+    pub(crate) async fn close_standing_lease(&self, group: GroupId) {
         let Some(led) = group.shard().and_then(|shard| self.shards.read().get(&shard).cloned()) else {
             return;
         };
@@ -268,9 +273,10 @@ impl Leaders {
         }
     }
 
-    /// [`Self::close`] for every shard, before the node stops.
-    pub(crate) async fn close_all(&self) {
-        join_all(self.local.runner.groups().into_iter().map(|group| self.close(group))).await;
+    /// [`Self::close_standing_lease`] for every shard, before the node stops.
+    pub(crate) async fn close_standing_leases(&self) {
+        join_all(self.local_groups.runner.groups().into_iter().map(|group| self.close_standing_lease(group)))
+            .await;
     }
 
     #[cfg(test)]
@@ -283,8 +289,8 @@ impl Leaders {
         if let Some(led) = self.shards.read().get(&shard) {
             return Some(Arc::clone(led));
         }
-        let group = Some(GroupId::of_shard(shard)).filter(|&group| self.local.serves(group))?;
-        let bounds = self.local.runner.with_machine(group, ShardMachine::bounds)?;
+        let group = Some(GroupId::of_shard(shard)).filter(|&group| self.local_groups.serves(group))?;
+        let bounds = self.local_groups.runner.with_machine(group, ShardMachine::bounds)?;
         let mut shards = self.shards.write();
         let led = shards.entry(shard).or_insert_with(|| {
             let leader = Mutex::new(Leader::new(bounds, rand::random(), Arc::clone(&self.meters)));
@@ -304,10 +310,10 @@ impl Leaders {
     fn serve<R>(
         &self,
         led: &LedShard,
-        work: impl FnOnce(&mut Leader<Ticket>, Replica<'_>) -> R,
+        work: impl FnOnce(&mut Leader<ReplySender>, Replica<'_>) -> R,
     ) -> Option<R> {
         let mut leader = led.leader.lock();
-        let (term, at) = self.local.serving(led.group).filter(|_| !self.stop.is_cancelled())?;
+        let (term, at) = self.local_groups.term_and_stamp(led.group).filter(|_| !self.stop.is_cancelled())?;
         let (level, spans_regions) = {
             let control = self.control.borrow();
             let mut regions = control.nodes().values().map(|node| &node.region);
@@ -317,7 +323,7 @@ impl Leaders {
             )
         };
         let had_work = leader.has_work();
-        let result = self.local.runner.with_machine(led.group, |machine: &ShardMachine| {
+        let result = self.local_groups.runner.with_machine(led.group, |machine: &ShardMachine| {
             work(&mut leader, Replica { shard: &machine.shard, term, at, level, spans_regions })
         });
         if led.is_suspended.swap(false, Relaxed) || (!had_work && leader.has_work()) {
@@ -328,7 +334,7 @@ impl Leaders {
     }
 
     /// Unlocks a leader, and sends its pending frames, transfers, notices and replies.
-    fn release(&self, led: &LedShard, mut leader: MutexGuard<'_, Leader<Ticket>>) {
+    fn release(&self, led: &LedShard, mut leader: MutexGuard<'_, Leader<ReplySender>>) {
         let (finished, notices, transfers) =
             (leader.take_finished(), leader.take_notices(), leader.take_transfers());
         for (region, frame) in leader.take_frames() {
@@ -341,9 +347,9 @@ impl Leaders {
             let _ = self.transfers.send(started);
         }
         self.notifier.publish(&notices);
-        for (ticket, replies) in finished {
+        for (reply_sender, replies) in finished {
             // The caller may be gone.
-            let _ = ticket.send(replies);
+            let _ = reply_sender.send(replies);
         }
     }
 
@@ -362,17 +368,22 @@ impl Leaders {
             if control.has_changed().unwrap_or(false) {
                 let control = control.borrow_and_update();
                 topology = led.group.shard().and_then(|shard| peers::topology(&control, shard));
+                // Sending an entry while it is still being written is unsafe with older releases.
                 if control.feature_level() >= FeatureLevels::EARLY_APPENDS {
-                    self.local.runner.enable_early_appends();
+                    self.local_groups.runner.enable_early_appends();
                 }
             }
             // The control state with the control leader's last confirmation of it, from which refill leases
             // derive.
             let confirmed = self.confirmed();
-            let poll = move |leader: &mut Leader<Ticket>, replica: Replica<'_>| {
+            let poll = move |leader: &mut Leader<ReplySender>, replica: Replica<'_>| {
                 leader.set_refill(led.group.shard().and_then(|shard| confirmed.lease(shard, replica.at)));
                 leader.set_topology(topology);
-                leader.set_round(replica.at.after(self.local.runner.until_heartbeat()).before(ROUND_LEAD));
+                let flush_at = replica
+                    .at
+                    .after(self.local_groups.runner.until_heartbeat())
+                    .before(FLUSH_BEFORE_HEARTBEAT);
+                leader.set_round(flush_at);
                 (leader.poll(replica), replica.at)
             };
             let pause = match self.serve(led, poll) {
@@ -386,7 +397,7 @@ impl Leaders {
                     let mut leader = led.leader.lock();
                     leader.step_down();
                     led.is_suspended.store(true, Relaxed);
-                    let may_resume = leader.is_writing_behind() && self.local.leads(led.group);
+                    let may_resume = leader.is_writing_behind() && self.local_groups.leads(led.group);
                     self.release(led, leader);
                     may_resume.then_some(SUSPENDED_POLL)
                 }
@@ -402,7 +413,7 @@ impl Leaders {
         let proposed = Instant::now();
         let exchange = led.leader.lock().exchange().clone();
         let outcome = self
-            .local
+            .local_groups
             .propose::<Vec<Reply>>(led.group, encode_entry(entry, &exchange), proposed + APPLY_TIMEOUT)
             .await;
         let took = Nanos(u64::try_from(proposed.elapsed().as_nanos()).unwrap_or(u64::MAX));
@@ -411,7 +422,7 @@ impl Leaders {
         let applied = outcome.and_then(|replies| {
             self.commits.observe(took);
             let apply = |machine: &ShardMachine| leader.applied(&machine.shard, level, replies, took);
-            self.local.runner.with_machine(led.group, apply).ok_or(AttemptError::Unknown)
+            self.local_groups.runner.with_machine(led.group, apply).ok_or(AttemptError::Unknown)
         });
         if let Err(error) = applied {
             leader.failed(error);

@@ -15,7 +15,7 @@ use leasehold_shard::ClockOrigin;
 use tokio::time::{Instant, sleep};
 
 use crate::machine::{ControlMachine, ShardMachine};
-use crate::router::catch_up::CatchUp;
+use crate::router::catch_up::ClockCatchUp;
 use crate::router::group_clocks::GroupClocks;
 
 /// The timeout of a proposal, longer than a slow disk takes. The entry's requests are then retried, possibly
@@ -32,7 +32,7 @@ pub(crate) struct LocalGroups {
     pub(crate) runner: Runner,
     pub(crate) clocks: GroupClocks,
     /// Advances a group's clock to the majority's wall time after an outage.
-    pub(crate) catch_up: CatchUp,
+    pub(crate) catch_up: ClockCatchUp,
 }
 
 impl LocalGroups {
@@ -53,9 +53,9 @@ impl LocalGroups {
 
     /// The current term and timestamp, for a proposal or a read. `None` when this node doesn't serve the
     /// group, or is still reading the other replicas' clocks.
-    pub(crate) fn serving(&self, group: GroupId) -> Option<(u64, Stamp)> {
+    pub(crate) fn term_and_stamp(&self, group: GroupId) -> Option<(u64, Stamp)> {
         let term = self.runner.term_led(group)?;
-        let stamp = match self.clocks.known(group, term) {
+        let stamp = match self.clocks.stamp_if_started(group, term) {
             Some(stamp) => stamp,
             None => {
                 let clock_origin = self.clock_origin(group)?;
@@ -69,12 +69,12 @@ impl LocalGroups {
     /// The point from which a new leader's clock starts.
     fn clock_origin(&self, group: GroupId) -> Option<ClockOrigin> {
         let (clock_origin, has_entry_since_start) = match group.shard() {
-            Some(_) => self
-                .runner
-                .with_machine(group, |machine: &ShardMachine| (machine.clock_origin(), machine.is_live())),
-            None => self
-                .runner
-                .with_machine(group, |machine: &ControlMachine| (machine.clock_origin(), machine.is_live())),
+            Some(_) => self.runner.with_machine(group, |machine: &ShardMachine| {
+                (machine.clock_origin(), machine.has_entry_since_start())
+            }),
+            None => self.runner.with_machine(group, |machine: &ControlMachine| {
+                (machine.clock_origin(), machine.has_entry_since_start())
+            }),
         }?;
         // An ordinary failover continues by the boot clock, even if every wall clock has stepped.
         if has_entry_since_start {

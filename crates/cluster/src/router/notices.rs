@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, broadcast, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::peers::calls;
-use crate::peers::survey::{Survey, others};
+use crate::peers::fan_out::{FanOut, other_member_names};
 
 /// The most notices queued for this node's subscribers. At the bound, the oldest are dropped.
 const QUEUED_MAX: usize = 4 << 10;
@@ -31,18 +31,19 @@ pub(crate) struct Notifier {
     node: NodeId,
     transport: Transport,
     control: watch::Receiver<Arc<Control>>,
-    local: broadcast::Sender<Notice>,
+    subscribers: broadcast::Sender<Notice>,
     sending: Arc<Semaphore>,
 }
 
 impl Notifier {
     pub(crate) fn new(node: NodeId, transport: Transport, control: watch::Receiver<Arc<Control>>) -> Self {
-        let (local, sending) = (broadcast::Sender::new(QUEUED_MAX), Arc::new(Semaphore::new(SENDING_MAX)));
-        Self { node, transport, control, local, sending }
+        let (subscribers, sending) =
+            (broadcast::Sender::new(QUEUED_MAX), Arc::new(Semaphore::new(SENDING_MAX)));
+        Self { node, transport, control, subscribers, sending }
     }
 
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<Notice> {
-        self.local.subscribe()
+        self.subscribers.subscribe()
     }
 
     /// Hands notices to the subscribers of every node.
@@ -56,22 +57,21 @@ impl Notifier {
     /// Hands notices to this node's subscribers, if it has any.
     pub(crate) fn deliver(&self, notices: &[Notice]) {
         for &notice in notices {
-            let _ = self.local.send(notice);
+            let _ = self.subscribers.send(notice);
         }
     }
 
     /// An owner does not know which node a holder is connected to, so all of them get every notice.
     fn send_to_peers(&self, notices: &[Notice]) {
         let Ok(permit) = Arc::clone(&self.sending).try_acquire_owned() else { return };
-        // A survey is one call to many nodes.
-        let survey =
-            Survey { kind: calls::NOTICES, payload: encode_notices(notices), within: RETRY_INTERVAL };
-        let mut nodes: Vec<_> = others(&self.control.borrow(), self.node).into_keys().collect();
+        let fan_out =
+            FanOut { kind: calls::NOTICES, payload: encode_notices(notices), within: RETRY_INTERVAL };
+        let mut nodes: Vec<_> = other_member_names(&self.control.borrow(), self.node).into_keys().collect();
         let transport = self.transport.clone();
         leasehold_task::spawn(async move {
             for _ in 0..ATTEMPTS_MAX {
                 let next = Instant::now() + RETRY_INTERVAL;
-                let responses = survey.ask(&transport, nodes).await;
+                let responses = fan_out.ask(&transport, nodes).await;
                 nodes = responses.iter().filter(|peer| peer.answer.is_none()).map(|peer| peer.node).collect();
                 if nodes.is_empty() {
                     break;

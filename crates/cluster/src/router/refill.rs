@@ -81,7 +81,7 @@ impl Leaders {
     /// The rate at which this node's leaders refill their region's shares.
     pub(crate) fn refill_rate(&self) -> RefillRate {
         let confirmed = self.confirmed();
-        let region = confirmed.control.nodes().get(&self.local.node).map(|node| &node.region);
+        let region = confirmed.control.nodes().get(&self.local_groups.node).map(|node| &node.region);
         let mut shards = (0..).map(ShardId).zip(&confirmed.control.map().shards);
         let own = shards.find(|(_, shard)| shard.home.as_ref() == region);
         own.and_then(|(shard, _)| confirmed.lease(shard, Stamp::ZERO))
@@ -104,12 +104,12 @@ impl Leaders {
     /// `Some` once this node has applied a state that was current after the call began.
     async fn renew(&self, transport: &Transport) -> Option<()> {
         let own = RefillVersion(self.control.borrow().refills().version);
-        let current = match self.local.hint(GroupId::CONTROL) {
+        let current = match self.local_groups.hint(GroupId::CONTROL) {
             Some(leader) => {
                 let reply = transport.call(leader, calls::REFILL, GroupId::CONTROL, own.encode(), INTERVAL);
                 RefillVersion::decode(reply.await.ok()?).ok()?
             }
-            None => self.confirm(self.local.node, own)?,
+            None => self.confirm(self.local_groups.node, own)?,
         };
         let mut control = self.control.clone();
         let applied = control.wait_for(|control| control.refills().version >= current.0);
@@ -134,7 +134,7 @@ impl Leaders {
             });
             let Some((change, region, at)) = next.flatten() else { continue };
             let (entry, deadline) = (encode_refill_change(at, change), Instant::now() + APPLY_TIMEOUT);
-            if self.local.propose(GroupId::CONTROL, entry, deadline).await == Ok(true) {
+            if self.local_groups.propose(GroupId::CONTROL, entry, deadline).await == Ok(true) {
                 tracing::info!(%region, phase = ?change.phase, "a region's refill changed phase");
             }
         }
@@ -143,9 +143,9 @@ impl Leaders {
     /// Runs `work` if this node serves the control group before and after it reads the state.
     fn with_planner<R>(&self, work: impl FnOnce(&mut Planner, &Control, Stamp) -> R) -> Option<R> {
         let mut planner = self.refill.planner.lock();
-        let (term, at) = self.local.serving(GroupId::CONTROL)?;
+        let (term, at) = self.local_groups.term_and_stamp(GroupId::CONTROL)?;
         let control = Arc::clone(&self.control.borrow());
-        self.local.serving(GroupId::CONTROL).filter(|&(after, _)| after == term)?;
+        self.local_groups.term_and_stamp(GroupId::CONTROL).filter(|&(after, _)| after == term)?;
         planner.take_if(|(served, _)| *served != term);
         let (_, planner) = planner.get_or_insert_with(|| (term, Planner::new(self.now())));
         Some(work(planner, &control, at))
@@ -160,6 +160,6 @@ impl Leaders {
     }
 
     fn now(&self) -> BootTime {
-        self.local.catch_up.clock.boot()
+        self.local_groups.catch_up.clock.boot()
     }
 }

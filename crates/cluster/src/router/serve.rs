@@ -17,7 +17,7 @@ use crate::peers::calls;
 type Served = Result<Bytes, Refusal>;
 
 pub(super) fn register(transport: &Transport, leaders: &Arc<Leaders>) {
-    on(transport, leaders, calls::ASK, commands);
+    on(transport, leaders, calls::SHARD_COMMANDS, commands);
     on(transport, leaders, calls::PREVIEW, preview);
     on(transport, leaders, calls::COMMAND, control);
     on(transport, leaders, calls::REPLICATE, |leaders, call| ready(frame(&leaders, &call)));
@@ -82,5 +82,5 @@ fn notices(leaders: &Leaders, call: Incoming) -> Served {
 }
 
 fn respond<T: Payload>(leaders: &Leaders, group: GroupId, outcome: Result<T, AttemptError>) -> Bytes {
-    calls::answered(outcome, leaders.local.hint(group)).encode()
+    calls::leader_response(outcome, leaders.local_groups.hint(group)).encode()
 }

@@ -11,11 +11,11 @@ use tokio_util::sync::CancellationToken;
 use super::host::NodeHost;
 
 /// A transfer, and the shard whose leader started it. Leaders bound how many they have in progress.
-pub(super) type Started = (ShardId, Transfer);
+pub(super) type StartedTransfer = (ShardId, Transfer);
 
 pub(super) async fn run(
     router: Router<NodeHost>,
-    mut started: mpsc::UnboundedReceiver<Started>,
+    mut started: mpsc::UnboundedReceiver<StartedTransfer>,
     stop: CancellationToken,
 ) {
     let mut notices = router.host().leaders.notifier.subscribe();
@@ -23,6 +23,7 @@ pub(super) async fn run(
         tokio::select! {
             Some((shard, transfer)) = started.recv() => drop(leasehold_task::spawn(carry_out(router.clone(), shard, transfer))),
             notice = notices.recv() => {
+                // A counter was reset or refunded; the upper half of its key identifies it in every region.
                 if let Ok(Notice::Credit { key_high }) = notice {
                     router.host().leaders.credited(key_high);
                 }

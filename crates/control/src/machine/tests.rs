@@ -134,8 +134,8 @@ fn registering_or_activating_does_not_revive_a_dead_node() {
     check(&mut control, standing(NodeState::Dead), Reply::Done);
     check(&mut control, standing(NodeState::Active), Reply::Refused(Refusal::Replaced(NodeId(2))));
     check(&mut control, Command::Register(node(2)), Reply::Refused(Refusal::Replaced(NodeId(2))));
-    let heir = NodeRecord { name: "n2".into(), ..node(9) };
-    check(&mut control, Command::Register(heir), Reply::Done);
+    let successor = NodeRecord { name: "n2".into(), ..node(9) };
+    check(&mut control, Command::Register(successor), Reply::Done);
     // The refusal says that it is dead, not that its successor has the name.
     check(&mut control, Command::Register(node(2)), Reply::Refused(Refusal::Replaced(NodeId(2))));
 }
@@ -191,7 +191,7 @@ fn raise(level: u32) -> Command {
 }
 
 /// As [`created`], by nodes whose programs support `max` at most.
-fn created_by(max: u32) -> Control {
+fn created_with_max_level(max: u32) -> Control {
     let levels = FeatureLevels { min: 1, max };
     let nodes = (1..=3).map(|id| NodeRecord { levels, ..node(id) }).collect();
     let mut control = Control::new();
@@ -202,14 +202,14 @@ fn created_by(max: u32) -> Control {
 
 #[test]
 fn a_cluster_starts_at_the_highest_level_common_to_its_initial_nodes() {
-    assert_eq!(created_by(1).feature_level(), 1);
-    assert_eq!(created_by(7).feature_level(), 7);
+    assert_eq!(created_with_max_level(1).feature_level(), 1);
+    assert_eq!(created_with_max_level(7).feature_level(), 7);
     assert_eq!(created().feature_level(), FeatureLevels::SUPPORTED.max);
 }
 
 #[test]
 fn a_level_is_raised_only_when_every_node_that_is_not_dead_supports_it() {
-    let mut control = created_by(1);
+    let mut control = created_with_max_level(1);
     let new = |id| NodeRecord { levels: FeatureLevels { min: 1, max: 2 }, ..node(id) };
     check(&mut control, raise(2), Reply::Refused(Refusal::MemberBehind(NodeId(1))));
     for id in [1, 2] {
@@ -231,16 +231,16 @@ fn a_level_is_raised_only_when_every_node_that_is_not_dead_supports_it() {
 fn a_node_whose_program_does_not_support_the_level_is_not_let_in() {
     let levels = FeatureLevels { min: 1, max: 1 };
     let old = NodeRecord { levels, ..node(4) };
-    check(&mut created_by(2), Command::Register(old), Reply::Refused(Refusal::OtherLevel(2)));
+    check(&mut created_with_max_level(2), Command::Register(old), Reply::Refused(Refusal::OtherLevel(2)));
     let new = NodeRecord { levels: FeatureLevels { min: 2, max: 3 }, ..node(4) };
-    check(&mut created_by(1), Command::Register(new), Reply::Refused(Refusal::OtherLevel(1)));
+    check(&mut created_with_max_level(1), Command::Register(new), Reply::Refused(Refusal::OtherLevel(1)));
 }
 
 #[test]
 fn what_older_programs_would_not_understand_waits_for_its_level() {
     let leaving = || Command::SetStanding { node: NodeId(1), standing: NodeState::Leaving, by: "me".into() };
-    check(&mut created_by(1), leaving(), Reply::Refused(Refusal::NeedsLevel(2)));
-    check(&mut created_by(2), leaving(), Reply::Done);
+    check(&mut created_with_max_level(1), leaving(), Reply::Refused(Refusal::NeedsLevel(2)));
+    check(&mut created_with_max_level(2), leaving(), Reply::Done);
 }
 
 #[test]

@@ -46,7 +46,7 @@ impl World {
         Self { control, planner: Planner::new(BootTime(0)), now: BootTime(0) }
     }
 
-    /// Lets time pass while the `silent` nodes send nothing, and returns each region's rate.
+    /// Lets time pass while the `silent` nodes send nothing, and returns each region's refill rate in percent of normal.
     fn run(&mut self, seconds: u64, silent: &[u64]) -> Vec<u16> {
         for _ in 0..seconds {
             self.now = BootTime(self.now.0 + RENEW_INTERVAL.0);

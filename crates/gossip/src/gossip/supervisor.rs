@@ -34,7 +34,7 @@ const SILENT_INTERVALS: f64 = 6.0;
 const HEARTBEATS: usize = 5;
 
 /// How long chitchat retains a dead incarnation. It gossips about it for the first half of that time.
-const DEAD_BOOT_KEPT: Duration = Duration::from_secs(120);
+const DEAD_INCARNATION_KEPT: Duration = Duration::from_secs(120);
 
 /// How long tombstones are retained.
 const DELETED_KEPT: Duration = Duration::from_secs(60);
@@ -80,7 +80,7 @@ enum Ended {
 struct Progress {
     heartbeat: u64,
     heartbeat_at: Instant,
-    seeded_at: Option<Instant>,
+    seed_contacted_at: Option<Instant>,
     refused: Counts,
     refused_at: Instant,
     /// Incarnations that have been live. Others are not reported: chitchat considers a node dead until its second
@@ -162,7 +162,7 @@ impl Supervisor {
                 sampling_window_size: HEARTBEATS,
                 max_interval: self.interval.saturating_mul(10),
                 initial_interval: self.interval.saturating_mul(2),
-                dead_node_grace_period: DEAD_BOOT_KEPT,
+                dead_node_grace_period: DEAD_INCARNATION_KEPT,
             },
             marked_for_deletion_grace_period: DELETED_KEPT,
             catchup_callback: None,
@@ -176,7 +176,7 @@ impl Supervisor {
         let mut progress = Progress {
             heartbeat: 0,
             heartbeat_at: now,
-            seeded_at: None,
+            seed_contacted_at: None,
             refused,
             refused_at: now,
             confirmed: BTreeSet::new(),
@@ -256,11 +256,11 @@ impl Supervisor {
         now: Instant,
         progress: &mut Progress,
     ) {
-        let due = progress.seeded_at.is_none_or(|at| now.duration_since(at) >= SEED_EVERY);
+        let due = progress.seed_contacted_at.is_none_or(|at| now.duration_since(at) >= SEED_EVERY);
         if has_live_peers && !due {
             return;
         }
-        progress.seeded_at = Some(now);
+        progress.seed_contacted_at = Some(now);
         let seeds = self.seeds.addresses(self.own_address);
         let count = if has_live_peers { 1 } else { seeds.len() };
         for seed in seeds.into_iter().choose_multiple(&mut rand::rng(), count) {
@@ -371,5 +371,5 @@ fn read_node(id: &ChitchatId, node_state: &NodeState, live: bool) -> (Option<Nod
         profile,
         live: live && !decoded.left,
     });
-    (node_report, decoded.bad)
+    (node_report, decoded.invalid_values)
 }

@@ -20,12 +20,12 @@ enum Failure {
 /// A transport whose socket fails when told.
 struct Flaky {
     inner: SealedTransport,
-    reported: Arc<tokio::sync::Mutex<mpsc::Receiver<Failure>>>,
+    failures: Arc<tokio::sync::Mutex<mpsc::Receiver<Failure>>>,
 }
 
 struct FlakySocket {
     inner: Box<dyn Socket>,
-    reported: Arc<tokio::sync::Mutex<mpsc::Receiver<Failure>>>,
+    failures: Arc<tokio::sync::Mutex<mpsc::Receiver<Failure>>>,
 }
 
 #[async_trait]
@@ -33,7 +33,7 @@ impl Transport for Flaky {
     async fn open(&self, listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         Ok(Box::new(FlakySocket {
             inner: self.inner.open(listen).await?,
-            reported: Arc::clone(&self.reported),
+            failures: Arc::clone(&self.failures),
         }))
     }
 }
@@ -45,10 +45,10 @@ impl Socket for FlakySocket {
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        let mut reported = self.reported.lock().await;
+        let mut failures = self.failures.lock().await;
         tokio::select! {
             received = self.inner.recv() => received,
-            Some(failure) = reported.recv() => match failure {
+            Some(failure) = failures.recv() => match failure {
                 Failure::Error => anyhow::bail!("the socket broke"),
                 Failure::Panic => panic!("the task was made to panic"),
             },
@@ -81,12 +81,12 @@ async fn flaky(config: GossipConfig) -> (Gossip, mpsc::Sender<Failure>) {
     let socket = UdpSocket::bind(config.listen).await.unwrap();
     let address = socket.local_addr().unwrap();
     let endpoint = Endpoint::new(config.id, config.boot, socket, keys, Arc::clone(&counters));
-    let (endpoint, (tell, reported)) = (Arc::new(endpoint), mpsc::channel(1));
+    let (endpoint, (inject_failure, failures)) = (Arc::new(endpoint), mpsc::channel(1));
     let transport = Flaky {
         inner: SealedTransport(Arc::clone(&endpoint)),
-        reported: Arc::new(tokio::sync::Mutex::new(reported)),
+        failures: Arc::new(tokio::sync::Mutex::new(failures)),
     };
-    (Gossip::run(config, address, endpoint, Box::new(transport), counters), tell)
+    (Gossip::run(config, address, endpoint, Box::new(transport), counters), inject_failure)
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
@@ -106,11 +106,11 @@ fn live(gossip: &Gossip) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gossip_task_that_dies_is_started_again_and_is_unhealthy_meanwhile() {
     let steady = Gossip::start(config(1, Vec::new())).await.unwrap();
-    let (restarted, tell) = flaky(config(2, vec![steady.local_address().to_string()])).await;
+    let (restarted, inject_failure) = flaky(config(2, vec![steady.local_address().to_string()])).await;
     until("both hear each other", || live(&steady) == 2 && live(&restarted) == 2).await;
     for (round, failure) in [Failure::Error, Failure::Panic].into_iter().enumerate() {
         let boot = Incarnation(2 + u64::try_from(round).unwrap());
-        tell.send(failure).await.unwrap();
+        inject_failure.send(failure).await.unwrap();
         until("unhealthy", || !restarted.healthy()).await;
         assert_eq!(live(&restarted), 2, "keeps what it knew");
         until("healthy again", || restarted.healthy()).await;

@@ -2,12 +2,12 @@
 
 use super::*;
 
-struct Watched {
+struct TimedTable {
     table: MemberTable,
     start: Instant,
 }
 
-impl Watched {
+impl TimedTable {
     fn new() -> Self {
         let start = tokio::time::Instant::now().into_std();
         Self { table: MemberTable::default(), start }
@@ -17,11 +17,13 @@ impl Watched {
         self.start + Duration::from_secs(second)
     }
 
-    /// Reports `(id, boot, live)` tuples and returns the resulting changes.
+    /// Reports `(id, incarnation, live)` tuples and returns the resulting changes.
     fn report(&mut self, second: u64, node_reports: &[(u64, u64, bool)]) -> Vec<Change> {
         let before = self.table.members().clone();
-        let node_reports =
-            node_reports.iter().map(|(id, boot, live)| node_report(*id, *boot, *live)).collect();
+        let node_reports = node_reports
+            .iter()
+            .map(|(id, incarnation, live)| node_report(*id, *incarnation, *live))
+            .collect();
         self.table.report(self.at(second), node_reports);
         self.table.members().changes_since(&before)
     }
@@ -31,74 +33,80 @@ impl Watched {
     }
 }
 
-fn node_report(id: u64, boot: u64, live: bool) -> NodeReport {
+fn node_report(id: u64, incarnation: u64, live: bool) -> NodeReport {
     let gossip_address = ([127, 0, 0, 1], 7_000).into();
-    NodeReport { id: NodeId(id), boot: Incarnation(boot), gossip_address, profile: Profile::default(), live }
+    NodeReport {
+        id: NodeId(id),
+        boot: Incarnation(incarnation),
+        gossip_address,
+        profile: Profile::default(),
+        live,
+    }
 }
 
 #[test]
 fn since_is_the_time_of_the_last_liveness_change() {
-    let mut watched = Watched::new();
-    assert_eq!(watched.report(0, &[(1, 1, true)]), [Change::Joined(NodeId(1))]);
-    assert_eq!(watched.report(1, &[(1, 1, true)]), []);
-    assert_eq!(watched.liveness(1), Liveness::Live { since: watched.at(0) });
-    assert_eq!(watched.report(2, &[(1, 1, false)]), [Change::Died(NodeId(1))]);
-    assert_eq!(watched.report(9, &[(1, 1, false)]), []);
-    assert_eq!(watched.liveness(1), Liveness::Dead { since: watched.at(2) });
-    assert_eq!(watched.report(10, &[(1, 1, true)]), [Change::Returned(NodeId(1))]);
+    let mut timed = TimedTable::new();
+    assert_eq!(timed.report(0, &[(1, 1, true)]), [Change::Joined(NodeId(1))]);
+    assert_eq!(timed.report(1, &[(1, 1, true)]), []);
+    assert_eq!(timed.liveness(1), Liveness::Live { since: timed.at(0) });
+    assert_eq!(timed.report(2, &[(1, 1, false)]), [Change::Died(NodeId(1))]);
+    assert_eq!(timed.report(9, &[(1, 1, false)]), []);
+    assert_eq!(timed.liveness(1), Liveness::Dead { since: timed.at(2) });
+    assert_eq!(timed.report(10, &[(1, 1, true)]), [Change::Returned(NodeId(1))]);
 }
 
 #[test]
 fn a_restart_that_was_never_seen_as_death_is_a_return() {
-    let mut watched = Watched::new();
-    watched.report(0, &[(1, 1, true)]);
-    assert_eq!(watched.report(1, &[(1, 2, true)]), [Change::Returned(NodeId(1))]);
-    assert_eq!(watched.liveness(1), Liveness::Live { since: watched.at(1) });
+    let mut timed = TimedTable::new();
+    timed.report(0, &[(1, 1, true)]);
+    assert_eq!(timed.report(1, &[(1, 2, true)]), [Change::Returned(NodeId(1))]);
+    assert_eq!(timed.liveness(1), Liveness::Live { since: timed.at(1) });
 }
 
 #[test]
 fn what_is_no_longer_reported_dies_after_a_while_and_stays() {
-    let mut watched = Watched::new();
-    watched.report(0, &[(1, 1, true)]);
-    assert_eq!(watched.report(3, &[]), []);
-    assert_eq!(watched.report(4, &[]), [Change::Died(NodeId(1))]);
-    assert_eq!(watched.report(9_999, &[]), []);
+    let mut timed = TimedTable::new();
+    timed.report(0, &[(1, 1, true)]);
+    assert_eq!(timed.report(3, &[]), []);
+    assert_eq!(timed.report(4, &[]), [Change::Died(NodeId(1))]);
+    assert_eq!(timed.report(9_999, &[]), []);
 }
 
 #[test]
 fn a_forgotten_node_stays_away_until_it_is_heard_again() {
-    let mut watched = Watched::new();
-    watched.report(0, &[(1, 1, true)]);
-    assert!(!watched.table.forget(NodeId(1)), "it is live");
-    watched.report(1, &[(1, 1, false)]);
-    assert!(watched.table.forget(NodeId(1)));
-    assert_eq!(watched.report(2, &[(1, 1, false)]), []);
-    assert_eq!(watched.report(3, &[(1, 1, true)]), [Change::Joined(NodeId(1))]);
+    let mut timed = TimedTable::new();
+    timed.report(0, &[(1, 1, true)]);
+    assert!(!timed.table.forget(NodeId(1)), "it is live");
+    timed.report(1, &[(1, 1, false)]);
+    assert!(timed.table.forget(NodeId(1)));
+    assert_eq!(timed.report(2, &[(1, 1, false)]), []);
+    assert_eq!(timed.report(3, &[(1, 1, true)]), [Change::Joined(NodeId(1))]);
 }
 
 #[test]
 fn a_full_table_evicts_the_longest_dead_member() {
-    let mut watched = Watched::new();
+    let mut timed = TimedTable::new();
     let all: Vec<(u64, u64, bool)> = (0..256).map(|id| (id, 1, true)).collect();
-    watched.report(0, &all);
-    assert_eq!(watched.table.report(watched.at(0), vec![node_report(900, 1, true)]), 1);
-    watched.report(1, &[(7, 1, false)]);
-    watched.report(2, &[(3, 1, false)]);
-    assert_eq!(watched.report(2, &[(900, 1, true)]), [Change::Joined(NodeId(900)), Change::Gone(NodeId(7))]);
-    assert_eq!(watched.table.members().len(), MEMBERS_MAX);
+    timed.report(0, &all);
+    assert_eq!(timed.table.report(timed.at(0), vec![node_report(900, 1, true)]), 1);
+    timed.report(1, &[(7, 1, false)]);
+    timed.report(2, &[(3, 1, false)]);
+    assert_eq!(timed.report(2, &[(900, 1, true)]), [Change::Joined(NodeId(900)), Change::Gone(NodeId(7))]);
+    assert_eq!(timed.table.members().len(), MEMBERS_MAX);
 }
 
 #[test]
 fn the_latest_leader_hint_of_a_live_node_wins() {
-    let mut watched = Watched::new();
+    let mut timed = TimedTable::new();
     let mut reported = Vec::new();
     for (id, term, live) in [(1, 5, true), (2, 6, true), (3, 9, false)] {
         let mut node_report = node_report(id, 1, live);
         node_report.profile.hints = [(0, LeaderHint { leader: NodeId(id), term })].into();
         reported.push(node_report);
     }
-    watched.table.report(watched.at(0), reported);
-    let members = watched.table.members();
+    timed.table.report(timed.at(0), reported);
+    let members = timed.table.members();
     assert_eq!(members.leader_hint(0), Some(LeaderHint { leader: NodeId(2), term: 6 }));
     assert_eq!(members.leader_hint(1), None);
 }

@@ -17,14 +17,14 @@ fn id(bytes: &mut Vec<u8>, name: &str) {
 }
 
 fn node(name: &str) -> Vec<u8> {
-    let mut bytes = vec![0];
+    let mut bytes = vec![OP_NODE];
     id(&mut bytes, name);
     bytes.extend([0; 16]);
     bytes
 }
 
 fn value(key: &str, value: &str, version: u64) -> Vec<u8> {
-    let mut bytes = vec![1];
+    let mut bytes = vec![OP_VALUE];
     text(&mut bytes, key);
     text(&mut bytes, value);
     bytes.extend(version.to_le_bytes());
@@ -32,8 +32,8 @@ fn value(key: &str, value: &str, version: u64) -> Vec<u8> {
     bytes
 }
 
-fn bare(version: u64) -> Vec<u8> {
-    let mut bytes = vec![2];
+fn version_without_value(version: u64) -> Vec<u8> {
+    let mut bytes = vec![OP_BARE_VERSION];
     bytes.extend(version.to_le_bytes());
     bytes
 }
@@ -57,11 +57,11 @@ fn message(kind: u8, body: &[&[u8]]) -> Vec<u8> {
 }
 
 fn ack(operations: &[Vec<u8>]) -> Vec<u8> {
-    message(2, &[&blocks(&operations.concat())])
+    message(ACK, &[&blocks(&operations.concat())])
 }
 
 fn syn_ack(ids: usize, operations: &[Vec<u8>]) -> Vec<u8> {
-    message(1, &[&digest(ids, 1), &blocks(&operations.concat())])
+    message(SYN_ACK, &[&digest(ids, 1), &blocks(&operations.concat())])
 }
 
 #[track_caller]
@@ -76,10 +76,13 @@ fn check(message: &[u8], expected: Result<(), &'static str>) {
 fn well_formed_messages_pass() {
     let mut name = Vec::new();
     text(&mut name, "main");
-    check(&message(0, &[&digest(3, 9), &name]), Ok(()));
-    check(&message(3, &[]), Ok(()));
+    check(&message(SYN, &[&digest(3, 9), &name]), Ok(()));
+    check(&message(BAD_CLUSTER, &[]), Ok(()));
     check(&ack(&[]), Ok(()));
-    check(&ack(&[node("a"), value("k", "v", 3), value("l", "w", 4), node("b"), bare(7)]), Ok(()));
+    check(
+        &ack(&[node("a"), value("k", "v", 3), value("l", "w", 4), node("b"), version_without_value(7)]),
+        Ok(()),
+    );
     check(&syn_ack(IDS_MAX, &[node("a"), value("k", "v", 3)]), Ok(()));
 }
 
@@ -87,9 +90,9 @@ fn well_formed_messages_pass() {
 fn a_bare_version_beside_values_is_refused() {
     // chitchat asserts that this version is at least that of the values, so a 90-byte message could panic its task.
     let wrong = Err("a bare version beside values");
-    check(&ack(&[node("a"), value("k", "v", 9), bare(1)]), wrong);
-    check(&ack(&[node("a"), bare(1), bare(2)]), wrong);
-    check(&ack(&[bare(1)]), wrong);
+    check(&ack(&[node("a"), value("k", "v", 9), version_without_value(1)]), wrong);
+    check(&ack(&[node("a"), version_without_value(1), version_without_value(2)]), wrong);
+    check(&ack(&[version_without_value(1)]), wrong);
 }
 
 #[test]
@@ -98,15 +101,15 @@ fn values_out_of_order_are_refused() {
     check(&ack(&[node("a"), value("k", "v", 2), value("l", "v", 2)]), wrong);
     check(&ack(&[node("a"), value("k", "v", 0)]), wrong);
     check(&ack(&[value("k", "v", 1)]), wrong);
-    check(&ack(&[node("a"), bare(1), value("k", "v", 2)]), wrong);
+    check(&ack(&[node("a"), version_without_value(1), value("k", "v", 2)]), wrong);
 }
 
 #[test]
 fn versions_that_would_overflow_are_refused() {
     let wrong = Err("a version beyond the bound");
     check(&ack(&[node("a"), value("k", "v", u64::MAX)]), wrong);
-    check(&ack(&[node("a"), bare(u64::MAX)]), wrong);
-    check(&message(1, &[&digest(1, u64::MAX), &[0]]), wrong);
+    check(&ack(&[node("a"), version_without_value(u64::MAX)]), wrong);
+    check(&message(SYN_ACK, &[&digest(1, u64::MAX), &[BLOCK_END]]), wrong);
 }
 
 #[test]
@@ -119,14 +122,14 @@ fn a_delta_that_inflates_beyond_the_bound_is_refused() {
         delta.extend(&bomb);
     }
     delta.push(BLOCK_END);
-    let message = message(2, &[&delta]);
+    let message = message(ACK, &[&delta]);
     assert!(message.len() < 200);
     check(&message, Err("a block does not inflate within the bound"));
 }
 
 #[test]
 fn more_ids_than_the_bound_are_refused() {
-    check(&message(1, &[&digest(IDS_MAX + 1, 1), &[0]]), Err("more ids than the bound"));
+    check(&message(SYN_ACK, &[&digest(IDS_MAX + 1, 1), &[BLOCK_END]]), Err("more ids than the bound"));
     let nodes: Vec<Vec<u8>> = (0..=IDS_MAX).map(|number| node(&format!("{number:x}"))).collect();
     check(&ack(&nodes), Err("more ids than the bound"));
 }
@@ -135,8 +138,8 @@ fn more_ids_than_the_bound_are_refused() {
 fn long_texts_and_trailing_bytes_are_refused() {
     let long = "x".repeat(VALUE_MAX + 1);
     check(&ack(&[node("a"), value("k", &long, 1)]), Err("a text longer than its bound"));
-    check(&message(3, &[&[0]]), Err("bytes after the end"));
-    check(&message(2, &[]), Err("cut short"));
+    check(&message(BAD_CLUSTER, &[&[0]]), Err("bytes after the end"));
+    check(&message(ACK, &[]), Err("cut short"));
     check(&message(9, &[]), Err("unknown type of message"));
 }
 
@@ -198,7 +201,7 @@ fn the_longest_value_always_fits() {
     let Fitted::Truncated(cut) = fit(&syn_ack(200, &operations)) else { panic!("was not cut") };
     let mut checker = Checker::default();
     checker.check(&cut).unwrap();
-    assert!(!checker.ends.is_empty());
+    assert!(!checker.truncation_points.is_empty());
 }
 
 proptest! {

@@ -61,7 +61,7 @@ fn a_bad_value_is_counted_and_the_rest_is_used() {
         ("x", "2"),
     ] {
         let got = with(key, text);
-        assert_eq!(got.bad, 1, "{key}={text}");
+        assert_eq!(got.invalid_values, 1, "{key}={text}");
         assert!(got.profile.is_some(), "{key}={text}");
     }
 }
@@ -78,7 +78,7 @@ fn a_node_is_no_member_until_name_and_addresses_are_sound() {
 
 #[test]
 fn keys_of_a_later_level_are_left_alone() {
-    assert_eq!(with("q", "\u{1b}?"), Decoded { profile: Some(profile()), left: false, bad: 0 });
+    assert_eq!(with("q", "\u{1b}?"), Decoded { profile: Some(profile()), left: false, invalid_values: 0 });
 }
 
 #[test]
@@ -126,7 +126,7 @@ proptest! {
     fn a_profile_comes_back_as_it_was(profile in arbitrary_profile()) {
         let texts = profile.encode(OWN);
         prop_assert!(texts.values().all(|text| text.len() <= VALUE_MAX));
-        prop_assert_eq!(decoded(&texts), Decoded { profile: Some(profile), left: false, bad: 0 });
+        prop_assert_eq!(decoded(&texts), Decoded { profile: Some(profile), left: false, invalid_values: 0 });
     }
 
     #[test]

@@ -19,13 +19,13 @@ fn sealed(sender: u64, message: &[u8]) -> Vec<u8> {
     Sealer::new(NodeId(sender), Incarnation(1)).seal(&ring(), [0; NONCE_LEN], message).unwrap()
 }
 
-fn goodbye() -> Vec<u8> {
+fn valid_message() -> Vec<u8> {
     ChitchatMessage::BadCluster.serialize_to_vec()
 }
 
 #[tokio::test]
 async fn a_members_message_is_admitted_once() {
-    let (endpoint, datagram) = (endpoint().await, sealed(2, &goodbye()));
+    let (endpoint, datagram) = (endpoint().await, sealed(2, &valid_message()));
     assert_eq!(endpoint.admit(&datagram, MEMBER.into()), Ok(ChitchatMessage::BadCluster));
     assert_eq!(endpoint.admit(&datagram, MEMBER.into()), Err(Reason::Replayed));
 }
@@ -34,8 +34,8 @@ async fn a_members_message_is_admitted_once() {
 async fn malformed_messages_and_echoes_are_refused() {
     let endpoint = endpoint().await;
     assert_eq!(endpoint.admit(&sealed(2, b"not a message"), MEMBER.into()), Err(Reason::Malformed));
-    assert_eq!(endpoint.admit(&sealed(1, &goodbye()), MEMBER.into()), Err(Reason::Echo));
-    assert_eq!(endpoint.admit(&goodbye(), MEMBER.into()), Err(Reason::Short));
+    assert_eq!(endpoint.admit(&sealed(1, &valid_message()), MEMBER.into()), Err(Reason::Echo));
+    assert_eq!(endpoint.admit(&valid_message(), MEMBER.into()), Err(Reason::Short));
 }
 
 #[tokio::test]
@@ -46,5 +46,5 @@ async fn a_flood_from_one_address_is_not_opened_and_costs_no_other() {
     let opened = refusals.iter().filter(|reason| **reason == Reason::Short).count();
     let dropped = refusals.iter().filter(|reason| **reason == Reason::Budget).count();
     assert!(opened >= 2_000 && dropped > 0 && opened + dropped == 10_000, "{opened} {dropped}");
-    assert!(endpoint.admit(&sealed(2, &goodbye()), MEMBER.into()).is_ok());
+    assert!(endpoint.admit(&sealed(2, &valid_message()), MEMBER.into()).is_ok());
 }

@@ -27,7 +27,7 @@ fn layout(shards: u32) -> Layout {
     Layout { shards: Shards::new(shards).expect("a power of two"), replicas: 3 }
 }
 
-fn fresh(shards: u32, members: &[Member]) -> ShardMap {
+fn initial_map(shards: u32, members: &[Member]) -> ShardMap {
     assign(&layout(shards), members, &ShardMap::default()).expect("members")
 }
 
@@ -55,7 +55,7 @@ fn load_is_even_at_3_to_50_nodes_with_64_shards() {
     for nodes in 3..=50 {
         for zones in [1, 3] {
             let members = cluster(nodes, zones);
-            let map = fresh(64, &members);
+            let map = initial_map(64, &members);
             check_shape(&map, &members, 3);
             // Zones of unequal size share unevenly by design; their nodes are balanced within each.
             if zones == 1 || nodes % 3 == 0 {
@@ -68,7 +68,7 @@ fn load_is_even_at_3_to_50_nodes_with_64_shards() {
 #[test]
 fn adding_a_node_moves_little_more_than_its_share() {
     for nodes in 3..=49 {
-        let before = fresh(64, &cluster(nodes, 1));
+        let before = initial_map(64, &cluster(nodes, 1));
         let members = cluster(nodes + 1, 1);
         let after = assign(&layout(64), &members, &before).expect("members");
         check_shape(&after, &members, 3);
@@ -83,7 +83,7 @@ fn adding_a_node_moves_little_more_than_its_share() {
 fn losing_a_node_moves_only_what_it_held() {
     for nodes in 4..=50 {
         let mut members = cluster(nodes, 1);
-        let before = fresh(64, &members);
+        let before = initial_map(64, &members);
         let gone = members.remove(0);
         let after = assign(&layout(64), &members, &before).expect("members");
         check_shape(&after, &members, 3);
@@ -96,22 +96,22 @@ fn losing_a_node_moves_only_what_it_held() {
 #[test]
 fn a_map_that_is_right_stays_as_it_is() {
     let members = cluster(7, 3);
-    let map = fresh(64, &members);
+    let map = initial_map(64, &members);
     assert_eq!(assign(&layout(64), &members, &map), Ok(map));
 }
 
 #[test]
 fn the_order_of_members_does_not_matter() {
     let mut members = cluster(9, 3);
-    let map = fresh(32, &members);
+    let map = initial_map(32, &members);
     members.reverse();
-    assert_eq!(fresh(32, &members), map);
+    assert_eq!(initial_map(32, &members), map);
 }
 
 #[test]
 fn a_drained_node_ends_with_nothing() {
     let mut members = cluster(5, 1);
-    let before = fresh(16, &members);
+    let before = initial_map(16, &members);
     members[2].standing = NodeState::Leaving;
     let after = assign(&layout(16), &members, &before).expect("members");
     assert!(!after.loads().contains_key(&NodeId(3)));
@@ -121,7 +121,7 @@ fn a_drained_node_ends_with_nothing() {
 fn a_node_of_double_weight_holds_twice_as_much() {
     let mut members = cluster(8, 1);
     members[0].weight = 200;
-    let loads = fresh(64, &members).loads();
+    let loads = initial_map(64, &members).loads();
     let others =
         loads.iter().filter(|(node, _)| node.0 != 1).map(|(_, load)| *load).max().unwrap_or_default();
     assert_eq!((loads[&NodeId(1)], others), (43, 22));
@@ -150,7 +150,7 @@ fn shards_stay_in_their_home_region_while_it_has_enough_nodes() {
 fn leaders_are_spread_and_stay_when_nothing_changed() {
     for nodes in 3..=50 {
         let members = cluster(nodes, 1);
-        let map = fresh(64, &members);
+        let map = initial_map(64, &members);
         let mut leads: BTreeMap<NodeId, usize> = BTreeMap::new();
         for placement in &map.shards {
             *leads.entry(placement.leader.expect("a leader")).or_default() += 1;
@@ -175,7 +175,7 @@ fn invalid_layouts_are_errors() {
 fn check_changes(changes: &[(u64, u64, u32, u8)]) {
     let mut members: BTreeMap<u64, Member> =
         cluster(3, 3).into_iter().map(|member| (member.id.0, member)).collect();
-    let mut map = fresh(32, &members.values().cloned().collect::<Vec<_>>());
+    let mut map = initial_map(32, &members.values().cloned().collect::<Vec<_>>());
     for &(id, zone, weight, standing) in changes {
         let standing = [NodeState::Active, NodeState::Leaving, NodeState::Dead][usize::from(standing)];
         members.insert(id, Member { weight: weight * 50, standing, ..member(id, zone) });
@@ -207,7 +207,7 @@ proptest! {
         let all: Vec<Member> = ids.into_iter().map(|id| member(id, 0)).collect();
         let mut first = all.clone();
         first.remove(newcomer.index(all.len()));
-        let before = fresh(64, &first);
+        let before = initial_map(64, &first);
         let after = assign(&layout(64), &all, &before).expect("members");
         prop_assert!(imbalance(&before, &first).max(imbalance(&after, &all)) <= 1_250);
         prop_assert!(after.moved_since(&before) <= 13 * 192 / (10 * all.len()));

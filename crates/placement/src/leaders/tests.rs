@@ -16,7 +16,7 @@ fn cluster(nodes: u64) -> Vec<Member> {
     (1..=nodes).map(member).collect()
 }
 
-fn fresh(shards: u32, members: &[Member]) -> ShardMap {
+fn initial_map(shards: u32, members: &[Member]) -> ShardMap {
     let layout = Layout { shards: Shards::new(shards).expect("a power of two"), replicas: 3 };
     assign(&layout, members, &ShardMap::default()).expect("members")
 }
@@ -36,7 +36,7 @@ proptest! {
         choices in proptest::collection::vec((any::<proptest::sample::Index>(), 0_usize..3), 1..20),
     ) {
         let members = cluster(nodes);
-        let mut map = fresh(1 << shards, &members);
+        let mut map = initial_map(1 << shards, &members);
         for (shard, replica) in choices {
             let index = shard.index(map.shards.len());
             let to = map.shards[index].replicas[replica];
@@ -58,7 +58,7 @@ proptest! {
 #[test]
 fn leaders_that_are_moved_one_after_the_other_all_stay() {
     let members = cluster(3);
-    let mut map = fresh(8, &members);
+    let mut map = initial_map(8, &members);
     let to = members[0].id;
     for shard in 0..3 {
         assert!(prefer_leader(&mut map, &members, ShardId(shard), to));
@@ -70,7 +70,7 @@ fn leaders_that_are_moved_one_after_the_other_all_stay() {
 #[test]
 fn a_node_that_may_not_lead_or_has_no_replica_is_refused_and_nothing_changes() {
     let mut members = cluster(3);
-    let mut map = fresh(8, &members);
+    let mut map = initial_map(8, &members);
     let before = map.clone();
     members[1].standing = NodeState::Draining;
     assert!(!prefer_leader(&mut map, &members, ShardId(0), members[1].id));

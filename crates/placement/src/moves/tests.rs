@@ -41,11 +41,11 @@ fn a_surplus_replica_leaves_by_a_change_of_voters() {
 fn a_learner_that_lags_is_waited_for() {
     let moving = Move { to: Some(NodeId(4)), from: Some(NodeId(3)), phase: Phase::Learning };
     let mut progress = Progress { under_way: [(ShardId(0), moving)].into(), ..Progress::default() };
-    let (is, shall) = (map(&[&[1, 2, 3]]), map(&[&[1, 2, 4]]));
-    assert!(next_steps(&is, &shall, &progress, MoveBounds::default()).is_empty());
+    let (current, desired) = (map(&[&[1, 2, 3]]), map(&[&[1, 2, 4]]));
+    assert!(next_steps(&current, &desired, &progress, MoveBounds::default()).is_empty());
     progress.caught_up.insert(ShardId(0));
     let step = Step::ChangeVoters { to: Some(NodeId(4)), from: Some(NodeId(3)) };
-    assert_eq!(next_steps(&is, &shall, &progress, MoveBounds::default()), [(ShardId(0), step)].into());
+    assert_eq!(next_steps(&current, &desired, &progress, MoveBounds::default()), [(ShardId(0), step)].into());
 }
 
 /// Carries out every step at once and reports back, as an executor would.
@@ -57,12 +57,12 @@ fn carry_out(
 ) {
     for (shard, step) in steps {
         let row = usize::try_from(shard.0).expect("small");
-        let shall = &target.shards[row].replicas;
+        let desired = &target.shards[row].replicas;
         let replicas = &mut current.shards[row].replicas;
         match step {
             Step::AddLearner { to } => {
-                let from = replicas.iter().find(|node| !shall.contains(node)).copied();
-                let from = from.filter(|_| replicas.len() >= shall.len());
+                let from = replicas.iter().find(|node| !desired.contains(node)).copied();
+                let from = from.filter(|_| replicas.len() >= desired.len());
                 progress.under_way.insert(shard, Move { to: Some(to), from, phase: Phase::Learning });
                 progress.caught_up.insert(shard);
             }

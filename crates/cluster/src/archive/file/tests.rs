@@ -18,7 +18,7 @@ fn head(shards: u32) -> ArchiveHead {
 }
 
 /// An archive of these states, in the file's order.
-pub(in crate::archive) fn file_of(states: &[Vec<u8>]) -> Vec<u8> {
+pub(in crate::archive) fn archive_of(states: &[Vec<u8>]) -> Vec<u8> {
     let shards = u32::try_from(states.len() - 1).unwrap();
     let mut encoder = Encoder::default();
     let mut file = encoder.head(&head(shards)).to_vec();
@@ -52,19 +52,19 @@ fn read(file: &[u8]) -> Result<Vec<Vec<u8>>, ArchiveError> {
 
 #[test]
 fn what_was_written_is_read_back_part_by_part() {
-    assert_eq!(read(&file_of(&states())).unwrap(), states());
+    assert_eq!(read(&archive_of(&states())).unwrap(), states());
 }
 
 #[test]
 fn a_state_of_many_pieces_is_read_back_whole() {
     let large: Vec<u8> = (0..PIECE_BYTES_MAX * 2 + 17).map(|at| u8::try_from(at % 251).unwrap()).collect();
     let states = vec![large, b"control".to_vec()];
-    assert_eq!(read(&file_of(&states)).unwrap(), states);
+    assert_eq!(read(&archive_of(&states)).unwrap(), states);
 }
 
 #[test]
 fn every_flipped_byte_is_refused_and_so_is_every_missing_one() {
-    let good = file_of(&states());
+    let good = archive_of(&states());
     for at in 0..good.len() {
         let mut bad = good.clone();
         bad[at] ^= 1;
@@ -77,7 +77,7 @@ fn every_flipped_byte_is_refused_and_so_is_every_missing_one() {
 
 #[test]
 fn an_error_names_the_damaged_part() {
-    let good = file_of(&states());
+    let good = archive_of(&states());
     let at = |text: &[u8]| good.windows(text.len()).position(|window| window == text).unwrap();
     let reported = |at: usize| {
         let mut bad = good.clone();

@@ -8,7 +8,7 @@ use leasehold_shard::{Bounds, Shard};
 use tempfile::TempDir;
 
 use super::*;
-use crate::archive::file::tests::file_of;
+use crate::archive::file::tests::archive_of;
 use crate::data::DataDir;
 
 const WALL: WallTime = WallTime(5_000_000_000);
@@ -24,7 +24,7 @@ fn states() -> Vec<Vec<u8>> {
 }
 
 /// A folder with an archive in it, and where to restore it into.
-fn given(file: &[u8]) -> (TempDir, PathBuf, RestoreInto) {
+fn archive_and_destination(file: &[u8]) -> (TempDir, PathBuf, RestoreInto) {
     let folder = tempfile::tempdir().unwrap();
     let archive = folder.path().join("archive");
     fs::write(&archive, file).unwrap();
@@ -46,7 +46,7 @@ fn restored(archive: &Path, into: &RestoreInto) -> Result<Restored, RestoreError
 
 #[test]
 fn a_restored_directory_has_a_new_cluster_id() {
-    let (_folder, archive, into) = given(&file_of(&states()));
+    let (_folder, archive, into) = archive_and_destination(&archive_of(&states()));
     let restored = restored(&archive, &into).unwrap();
     assert_ne!(restored.cluster, restored.archive.head.cluster);
     let data = DataDir::open(&into.data, "main", FeatureLevels::SUPPORTED, WALL).unwrap();
@@ -57,7 +57,7 @@ fn a_restored_directory_has_a_new_cluster_id() {
 
 #[test]
 fn a_non_empty_directory_is_left_untouched() {
-    let (_folder, archive, into) = given(&file_of(&states()));
+    let (_folder, archive, into) = archive_and_destination(&archive_of(&states()));
     fs::create_dir(&into.data).unwrap();
     fs::write(into.data.join("precious"), b"").unwrap();
     assert!(matches!(restored(&archive, &into), Err(RestoreError::NotEmpty { .. })));
@@ -69,11 +69,11 @@ fn a_non_empty_directory_is_left_untouched() {
 
 #[test]
 fn a_damaged_archive_writes_nothing() {
-    let good = file_of(&states());
+    let good = archive_of(&states());
     for at in [9, good.len() / 2, good.len() - 1] {
         let mut bad = good.clone();
         bad[at] ^= 1;
-        let (_folder, archive, into) = given(&bad);
+        let (_folder, archive, into) = archive_and_destination(&bad);
         assert!(matches!(restored(&archive, &into), Err(RestoreError::Archive(_))), "flipped at {at}");
         assert!(!into.data.exists());
     }
@@ -81,21 +81,22 @@ fn a_damaged_archive_writes_nothing() {
 
 #[test]
 fn an_invalid_state_is_refused_despite_a_correct_hash() {
-    let (_folder, archive, into) = given(&file_of(&[b"no state".to_vec(), states()[1].clone()]));
+    let (_folder, archive, into) =
+        archive_and_destination(&archive_of(&[b"no state".to_vec(), states()[1].clone()]));
     let refused = restored(&archive, &into).unwrap_err().to_string();
     assert!(refused.contains("the part of shard 0 is damaged"), "{refused}");
 }
 
 #[test]
 fn an_archive_of_a_level_that_the_program_does_not_support_is_refused() {
-    let (_folder, archive, into) = given(&file_of(&states()));
+    let (_folder, archive, into) = archive_and_destination(&archive_of(&states()));
     let newer = RestoreInto { levels: FeatureLevels { min: 2, max: 3 }, ..into };
     assert!(matches!(restored(&archive, &newer), Err(RestoreError::Level { level: 1, .. })));
 }
 
 #[test]
 fn a_node_refuses_a_partly_restored_directory() {
-    let (_folder, _, into) = given(b"");
+    let (_folder, _, into) = archive_and_destination(b"");
     drop(RestoreDir::begin(&into.data).unwrap());
     let refused = DataDir::open(&into.data, "main", FeatureLevels::SUPPORTED, WALL).unwrap_err();
     assert!(matches!(refused, StartError::Unfinished { .. }), "{refused}");

@@ -11,13 +11,13 @@ fn lease(key: u64, out: u64) -> ListedLease {
     ListedLease { key: Key { high: key, low: 0 }, granted: out, ..nothing }
 }
 
-fn numbers(out: u64) -> LeaseStats {
+fn stats(out: u64) -> LeaseStats {
     LeaseStats { leases: 1, out, ..LeaseStats::default() }
 }
 
 fn reply(shards: &[(u32, u64)], leases: &[(u32, ListedLease)]) -> LeasesReply {
     LeasesReply {
-        shards: shards.iter().map(|&(shard, out)| (ShardId(shard), numbers(out))).collect(),
+        shards: shards.iter().map(|&(shard, out)| (ShardId(shard), stats(out))).collect(),
         leases: leases.iter().map(|&(shard, lease)| (ShardId(shard), lease)).collect(),
         more: false,
     }

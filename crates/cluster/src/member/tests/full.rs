@@ -10,13 +10,13 @@ use leasehold_control::{Command as ControlCommand, Reply, RulesChange};
 use leasehold_model::ShardId;
 use tokio::time::Instant;
 
-use super::support::{healthy, member, spots, start_all, stop_all, turn, until};
+use super::support::{await_control, await_healthy, cluster_permit, node_setups, start_all, stop_all, until};
 use crate::Cluster;
 
 /// A file system of 64 MiB, unmounted at the end: room for two log segments and a little.
-struct Small(PathBuf);
+struct SmallDisk(PathBuf);
 
-impl Small {
+impl SmallDisk {
     /// Prints a notice and returns `None` if the test has to be skipped.
     fn mount(at: &Path) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
@@ -46,14 +46,14 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallDisk {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.0).output();
     }
 }
 
 /// Changes rules through a node: some 60 kB of log.
-async fn change(node: &Cluster, round: usize) {
+async fn write_large_rules(node: &Cluster, round: usize) {
     let text = format!("domain: extra # {round} {}\n", "x".repeat(60_000));
     let change =
         RulesChange { domain: "extra".into(), text: Some(text.into()), expected: None, by: "a test".into() };
@@ -64,37 +64,37 @@ async fn change(node: &Cluster, round: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_disk_is_full_leaves_service_and_leads_again_when_there_is_room() {
-    let _turn = turn().await;
-    let mut spots = spots(3, 0);
+    let _permit = cluster_permit().await;
+    let mut setups = node_setups(3, 0);
     // Make it write snapshots too, and retain few log entries.
-    (spots[2].config.snapshot_every, spots[2].config.keep_entries) = (20, 10);
-    let Some(small) = Small::mount(&spots[2].config.data) else { return };
-    let nodes = start_all(&spots).await;
-    healthy(&nodes).await;
-    small.fill();
+    (setups[2].config.snapshot_every, setups[2].config.keep_entries) = (20, 10);
+    let Some(disk) = SmallDisk::mount(&setups[2].config.data) else { return };
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    disk.fill();
     let mut round = 0;
     let is_full = || nodes[2].health().is_err_and(|why| why.starts_with("the disk is full"));
     while !is_full() {
         assert!(round < 2_000, "the disk never was full: {:?}", nodes[2].health());
-        change(&nodes[0], round).await;
+        write_large_rules(&nodes[0], round).await;
         round += 1;
     }
     // The others go on without it.
     for _ in 0..20 {
-        change(&nodes[0], round).await;
+        write_large_rules(&nodes[0], round).await;
         round += 1;
     }
     assert!(nodes[0].health().is_ok() && nodes[1].health().is_ok());
-    std::fs::remove_file(small.ballast()).unwrap();
+    std::fs::remove_file(disk.ballast()).unwrap();
     until("it is back", async || nodes[2].health().is_ok()).await;
     let latest = format!("domain: extra # {} ", round - 1);
-    member(&nodes[2], "what it has missed", |control| {
+    await_control(&nodes[2], "what it has missed", |control| {
         control.rules().get("extra").is_some_and(|rules| rules.text.starts_with(&latest))
     })
     .await;
-    for shard in (0..spots[2].config.shards).map(ShardId) {
+    for shard in (0..setups[2].config.shards).map(ShardId) {
         until("it leads again", async || nodes[0].move_leader(shard, nodes[2].node()).await.is_ok()).await;
     }
-    assert_eq!(spots[2].fatal(), None);
+    assert_eq!(setups[2].fatal_error(), None);
     stop_all(&nodes).await;
 }

@@ -4,13 +4,13 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use super::support::{spots, stop_all, turn};
+use super::support::{cluster_permit, node_setups, stop_all};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gauges_do_not_deadlock_with_a_change_of_phase() {
-    let _turn = turn().await;
-    let spots = spots(3, 0);
-    let node = spots[0].start().await;
+    let _permit = cluster_permit().await;
+    let setups = node_setups(3, 0);
+    let node = setups[0].start().await;
     let (done, finished) = mpsc::channel();
     let reader = thread::spawn({
         let node = node.clone();

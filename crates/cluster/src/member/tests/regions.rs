@@ -9,26 +9,29 @@ use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 use tokio::time::{Instant, sleep};
 
-use super::support::{SOON, Spot, healthy, member, spots, start_all, stop_all, turn, until};
+use super::support::{
+    NodeSetup, TEST_TIMEOUT, await_control, await_healthy, cluster_permit, node_setups, start_all, stop_all,
+    until,
+};
 use crate::Cluster;
 
 const REGIONS: [&str; 3] = ["ap", "eu", "us"];
 const ONE_WAY: Duration = Duration::from_millis(40);
 
 /// A cluster with the given number of initial members per region.
-fn cross_region(nodes: usize) -> Vec<Spot> {
-    let mut spots = spots(REGIONS.len() * nodes, 0);
-    for (place, spot) in spots.iter_mut().enumerate() {
-        let region = REGIONS[place % REGIONS.len()];
-        spot.config.region = region.to_owned();
+fn cross_region(nodes: usize) -> Vec<NodeSetup> {
+    let mut setups = node_setups(REGIONS.len() * nodes, 0);
+    for (index, setup) in setups.iter_mut().enumerate() {
+        let region = REGIONS[index % REGIONS.len()];
+        setup.config.region = region.to_owned();
         let others = REGIONS.into_iter().filter(|other| *other != region);
-        spot.config.delays = others.map(|other| (other.to_owned(), ONE_WAY)).collect();
+        setup.config.delays = others.map(|other| (other.to_owned(), ONE_WAY)).collect();
     }
-    spots
+    setups
 }
 
 /// Measures the latency of acquiring one token on this shard.
-async fn take(node: &Cluster, shard: ShardId) -> Duration {
+async fn acquire_latency(node: &Cluster, shard: ShardId) -> Duration {
     let key = Shards::new(4).unwrap().place(Key::from_u128(77 << 64), shard);
     let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 1_000, Nanos::from_secs(86_400)).unwrap();
     let limit = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
@@ -36,22 +39,22 @@ async fn take(node: &Cluster, shard: ShardId) -> Duration {
     let acquire = Acquire { demands: vec![demand], ..Acquire::default() };
     let batch = Batch { limits: vec![limit], commands: vec![Command::Acquire(acquire)], ..Batch::default() };
     let started = Instant::now();
-    let replies = node.propose(batch, started + SOON).await.unwrap();
+    let replies = node.propose(batch, started + TEST_TIMEOUT).await.unwrap();
     let took = started.elapsed();
     assert!(matches!(replies.as_slice(), [Reply::Acquired(acquired)] if acquired.admitted), "{replies:?}");
     took
 }
 
 /// The minimum of several measurements, since machine load only adds latency.
-async fn least(node: &Cluster, shard: ShardId) -> Duration {
-    let mut least = Duration::MAX;
+async fn min_latency(node: &Cluster, shard: ShardId) -> Duration {
+    let mut min_latency = Duration::MAX;
     for _ in 0..20 {
-        least = least.min(take(node, shard).await);
+        min_latency = min_latency.min(acquire_latency(node, shard).await);
     }
-    least
+    min_latency
 }
 
-async fn all_led(nodes: &[Cluster]) {
+async fn await_shard_leaders(nodes: &[Cluster]) {
     until("every group is led", async || {
         let Ok(report) = nodes[0].report(false).await else { return false };
         report.shards.len() == 4 && report.shards.iter().all(|shard| shard.leader.is_some())
@@ -61,12 +64,12 @@ async fn all_led(nodes: &[Cluster]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_check_in_the_home_region_makes_no_cross_region_call() {
-    let _turn = turn().await;
-    let spots = cross_region(3);
-    let nodes = start_all(&spots).await;
-    healthy(&nodes).await;
-    all_led(&nodes).await;
-    let control = member(&nodes[0], "a map", |control| control.epoch().0 > 0).await;
+    let _permit = cluster_permit().await;
+    let setups = cross_region(3);
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    await_shard_leaders(&nodes).await;
+    let control = await_control(&nodes[0], "a map", |control| control.epoch().0 > 0).await;
     let region: BTreeMap<NodeId, &str> =
         control.nodes().values().map(|record| (record.id, &*record.region)).collect();
     let report = nodes[0].report(false).await.unwrap();
@@ -75,18 +78,18 @@ async fn a_check_in_the_home_region_makes_no_cross_region_call() {
         assert!(placement.replicas.len() == 3 && placement.replicas.iter().all(|node| region[node] == home));
         assert_eq!((shard.leader.map(|node| region[&node]), shard.home.as_deref()), (Some(home), Some(home)));
     }
-    for (place, node) in nodes.iter().enumerate().take(REGIONS.len()) {
+    for (index, node) in nodes.iter().enumerate().take(REGIONS.len()) {
         let at_home = |shard: &ShardId| {
-            control.map().shards[usize::try_from(shard.0).unwrap()].home.as_deref() == Some(REGIONS[place])
+            control.map().shards[usize::try_from(shard.0).unwrap()].home.as_deref() == Some(REGIONS[index])
         };
         let (near, far): (Vec<_>, Vec<_>) = (0..4).map(ShardId).partition(at_home);
         for shard in near {
-            let took = least(node, shard).await;
+            let took = min_latency(node, shard).await;
             // Even a one-way message to another region takes this long.
-            assert!(took < ONE_WAY, "{shard} from {}: {took:?}", REGIONS[place]);
+            assert!(took < ONE_WAY, "{shard} from {}: {took:?}", REGIONS[index]);
         }
-        let took = take(node, far[0]).await;
-        assert!(took >= 2 * ONE_WAY, "{} from {}: {took:?}", far[0], REGIONS[place]);
+        let took = acquire_latency(node, far[0]).await;
+        assert!(took >= 2 * ONE_WAY, "{} from {}: {took:?}", far[0], REGIONS[index]);
     }
     round_trips_are_reported(&nodes).await;
     every_region_votes_in_the_control_group(&nodes).await;
@@ -119,15 +122,15 @@ async fn every_region_votes_in_the_control_group(nodes: &[Cluster]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_that_span_regions_have_stable_leaders() {
-    let _turn = turn().await;
-    let spots = cross_region(1);
-    let nodes = start_all(&spots).await;
-    healthy(&nodes).await;
-    all_led(&nodes).await;
-    let control = member(&nodes[0], "a map", |control| control.epoch().0 > 0).await;
+    let _permit = cluster_permit().await;
+    let setups = cross_region(1);
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    await_shard_leaders(&nodes).await;
+    let control = await_control(&nodes[0], "a map", |control| control.epoch().0 > 0).await;
     assert!(control.map().shards.iter().all(|placement| placement.home.is_none()));
     for shard in (0..4).map(ShardId) {
-        assert!(take(&nodes[0], shard).await >= 2 * ONE_WAY, "a majority is in two regions");
+        assert!(acquire_latency(&nodes[0], shard).await >= 2 * ONE_WAY, "a majority is in two regions");
     }
     let changes = || nodes.iter().map(|node| node.gauges().leader_changes).collect::<Vec<_>>();
     // Leaders are handed to those that the map prefers first.

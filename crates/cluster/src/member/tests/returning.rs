@@ -8,7 +8,10 @@ use leasehold_model::NodeId;
 use leasehold_placement::NodeState;
 use tokio::time::Instant;
 
-use super::support::{SOON, healthy, member, spots, start_all, stop_all, turn, until, waits};
+use super::support::{
+    TEST_TIMEOUT, await_control, await_healthy, await_waiting_message, cluster_permit, node_setups,
+    start_all, stop_all, until,
+};
 use crate::Cluster;
 
 fn replicas(control: &Control, node: NodeId) -> usize {
@@ -17,22 +20,22 @@ fn replicas(control: &Control, node: NodeId) -> usize {
 
 async fn run(node: &Cluster, command: Command) {
     until("the command is applied", async || {
-        node.command(command.clone(), Instant::now() + SOON).await == Ok(Reply::Done)
+        node.command(command.clone(), Instant::now() + TEST_TIMEOUT).await == Ok(Reply::Done)
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_new_disk_and_address_rejoins_and_is_ready_only_when_the_next_may_stop() {
-    let _turn = turn().await;
-    let mut spots = spots(3, 1);
-    spots.iter_mut().for_each(|spot| spot.config.replace_after = Duration::from_secs(1));
-    let nodes = start_all(&spots[..3]).await;
-    healthy(&nodes).await;
+    let _permit = cluster_permit().await;
+    let mut setups = node_setups(3, 1);
+    setups.iter_mut().for_each(|setup| setup.config.replace_after = Duration::from_secs(1));
+    let nodes = start_all(&setups[..3]).await;
+    await_healthy(&nodes).await;
     nodes[2].0.kill().await;
-    spots[3].config.node = "n2".to_owned();
-    let rest = [nodes[0].clone(), spots[3].start().await];
-    healthy(&rest).await;
+    setups[3].config.node = "n2".to_owned();
+    let rest = [nodes[0].clone(), setups[3].start().await];
+    await_healthy(&rest).await;
     nodes[1].0.kill().await;
     until("every group has a leader", async || {
         let report = rest[0].report(false).await.unwrap();
@@ -44,35 +47,40 @@ async fn a_node_with_a_new_disk_and_address_rejoins_and_is_ready_only_when_the_n
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_replaced_rejoins_but_one_that_was_removed_while_running_ends() {
-    let _turn = turn().await;
-    let spots = spots(4, 0);
-    let mut nodes = start_all(&spots).await;
-    healthy(&nodes).await;
+    let _permit = cluster_permit().await;
+    let setups = node_setups(4, 0);
+    let mut nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
     let id = nodes[3].node();
     nodes[3].0.kill().await;
     run(&nodes[0], Command::SetStanding { node: id, standing: NodeState::Dead, by: "the planner".into() })
         .await;
-    member(&nodes[0], "its replicas are rebuilt", |control| replicas(control, id) == 0).await;
-    nodes[3] = spots[3].start().await;
-    member(&nodes[0], "it has its share", |control| replicas(control, id) == 3 && control.moves().is_empty())
-        .await;
-    healthy(&nodes).await;
-    assert_eq!(spots[3].fatal(), None);
+    await_control(&nodes[0], "its replicas are rebuilt", |control| replicas(control, id) == 0).await;
+    nodes[3] = setups[3].start().await;
+    await_control(&nodes[0], "it has its share", |control| {
+        replicas(control, id) == 3 && control.moves().is_empty()
+    })
+    .await;
+    await_healthy(&nodes).await;
+    assert_eq!(setups[3].fatal_error(), None);
 
     let mut report = nodes[0].report(false).await.unwrap();
     report.members.iter_mut().for_each(|member| member.answered = true);
     run(&nodes[0], report.declare_dead(id, "alice")).await;
-    until("it ends", async || spots[3].fatal().is_some_and(|why| why.contains("while it was running"))).await;
+    until("it ends", async || {
+        setups[3].fatal_error().is_some_and(|why| why.contains("while it was running"))
+    })
+    .await;
     stop_all(&nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_copy_of_a_shard_is_not_replaced_and_is_taken_back_after_a_forced_removal() {
-    let _turn = turn().await;
-    let mut spots = spots(2, 0);
-    spots.iter_mut().for_each(|spot| spot.config.replicas = 1);
-    let mut nodes = start_all(&spots).await;
-    healthy(&nodes).await;
+    let _permit = cluster_permit().await;
+    let mut setups = node_setups(2, 0);
+    setups.iter_mut().for_each(|setup| setup.config.replicas = 1);
+    let mut nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
     let is_only_voter = async |node: &Cluster| {
         let status = node.0.services().unwrap().runner.status(GroupId::CONTROL).await.unwrap();
         status.serving && status.voters == [[node.node()].into()]
@@ -83,33 +91,33 @@ async fn the_last_copy_of_a_shard_is_not_replaced_and_is_taken_back_after_a_forc
     let (id, survivor) = (nodes[lost].node(), nodes[1 - lost].clone());
     nodes[lost].0.kill().await;
 
-    let original = spots[lost].config.clone();
-    spots[lost].empty();
-    let successor = spots[lost].start().await;
-    waits(&successor, "no quorum for 2 of 4 shards").await;
+    let original = setups[lost].config.clone();
+    setups[lost].wipe_data();
+    let successor = setups[lost].start().await;
+    await_waiting_message(&successor, "no quorum for 2 of 4 shards").await;
     successor.shutdown().await;
 
     run(&survivor, survivor.report(false).await.unwrap().declare_dead(id, "alice")).await;
-    spots[lost].config = original;
-    nodes[lost] = spots[lost].start().await;
-    healthy(&nodes).await;
+    setups[lost].config = original;
+    nodes[lost] = setups[lost].start().await;
+    await_healthy(&nodes).await;
     until("every shard has a leader", async || {
         survivor.report(false).await.unwrap().shards.iter().all(|shard| shard.leader.is_some())
     })
     .await;
-    assert_eq!(spots[lost].fatal(), None);
+    assert_eq!(setups[lost].fatal_error(), None);
     stop_all(&nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_above_the_feature_level_never_reaches_the_log_of_an_older_node() {
-    let _turn = turn().await;
-    let mut spots = spots(1, 0);
-    spots[0].config.levels.max = 3;
-    let nodes = start_all(&spots).await;
-    healthy(&nodes).await;
+    let _permit = cluster_permit().await;
+    let mut setups = node_setups(1, 0);
+    setups[0].config.levels.max = 3;
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
     let reinstate = Command::Reinstate(nodes[0].0.bootstrap_state.request().record.clone());
-    let reply = nodes[0].command(reinstate, Instant::now() + SOON).await;
-    assert_eq!((reply, spots[0].fatal()), (Ok(Reply::Refused(Refusal::NeedsLevel(4))), None));
+    let reply = nodes[0].command(reinstate, Instant::now() + TEST_TIMEOUT).await;
+    assert_eq!((reply, setups[0].fatal_error()), (Ok(Reply::Refused(Refusal::NeedsLevel(4))), None));
     stop_all(&nodes).await;
 }

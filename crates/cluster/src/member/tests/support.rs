@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{Cluster, ClusterConfig, FatalHandler, GossipKey, Phase, StartError, SystemClock};
 
 /// The timeout for every wait.
-pub(crate) const SOON: Duration = Duration::from_secs(30);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Clusters at a time: more would starve each other.
-static TURNS: Semaphore = Semaphore::const_new(3);
+static CLUSTER_PERMITS: Semaphore = Semaphore::const_new(3);
 
-pub(crate) async fn turn() -> SemaphorePermit<'static> {
-    TURNS.acquire().await.expect("never closed")
+pub(crate) async fn cluster_permit() -> SemaphorePermit<'static> {
+    CLUSTER_PERMITS.acquire().await.expect("never closed")
 }
 
 /// An address that stays free while its server is down: a loopback IP unique to this process, with a port below the
@@ -35,31 +35,31 @@ fn own_address() -> SocketAddr {
 
 /// A test node's configuration and data directory.
 #[derive(Debug)]
-pub(crate) struct Spot {
+pub(crate) struct NodeSetup {
     pub(crate) config: ClusterConfig,
     dir: TempDir,
     fatal: Arc<Mutex<Option<String>>>,
 }
 
 /// `founders` nodes that are each other's seeds, then `others` that know them.
-pub(crate) fn spots(founders: usize, others: usize) -> Vec<Spot> {
+pub(crate) fn node_setups(founders: usize, others: usize) -> Vec<NodeSetup> {
     let addresses: Vec<_> = (0..founders + others).map(|_| (own_address(), own_address())).collect();
     let seeds: Vec<String> = addresses[..founders].iter().map(|(peers, _)| peers.to_string()).collect();
-    addresses.iter().enumerate().map(|(place, addresses)| spot(place, *addresses, &seeds)).collect()
+    addresses.iter().enumerate().map(|(index, addresses)| setup(index, *addresses, &seeds)).collect()
 }
 
-fn spot(place: usize, (peers, gossip): (SocketAddr, SocketAddr), seeds: &[String]) -> Spot {
+fn setup(index: usize, (peers, gossip): (SocketAddr, SocketAddr), seeds: &[String]) -> NodeSetup {
     let dir = tempfile::tempdir().unwrap();
     let config = ClusterConfig {
         name: "main".to_owned(),
-        node: format!("n{place}"),
+        node: format!("n{index}"),
         data: dir.path().join("0"),
         seeds: seeds.to_vec(),
         peers_listen: peers,
         peers_advertise: None,
         gossip_listen: gossip,
         gossip_advertise: None,
-        clients_advertise: format!("127.0.0.1:{}", 40_000 + place),
+        clients_advertise: format!("127.0.0.1:{}", 40_000 + index),
         credentials: None,
         gossip_key: GossipKey::from_bytes([7; 32]),
         gossip_key_other: None,
@@ -78,21 +78,21 @@ fn spot(place: usize, (peers, gossip): (SocketAddr, SocketAddr), seeds: &[String
         disk_free_min_bytes: 0,
         clock_offset_max: Duration::from_secs(1),
     };
-    Spot { config, dir, fatal: Arc::default() }
+    NodeSetup { config, dir, fatal: Arc::default() }
 }
 
-impl Spot {
-    pub(crate) fn peers(&self) -> String {
+impl NodeSetup {
+    pub(crate) fn peer_address(&self) -> String {
         self.config.peers_listen.to_string()
     }
 
     /// The node's fatal error, if any.
-    pub(crate) fn fatal(&self) -> Option<String> {
+    pub(crate) fn fatal_error(&self) -> Option<String> {
         self.fatal.lock().clone()
     }
 
     /// Gives the node an empty data directory.
-    pub(crate) fn empty(&mut self) {
+    pub(crate) fn wipe_data(&mut self) {
         let next: u32 = self.config.data.file_name().unwrap().to_str().unwrap().parse().unwrap();
         self.config.data = self.dir.path().join((next + 1).to_string());
     }
@@ -109,18 +109,22 @@ impl Spot {
 }
 
 /// Starts all of them, in order.
-pub(crate) async fn start_all(spots: &[Spot]) -> Vec<Cluster> {
+pub(crate) async fn start_all(setups: &[NodeSetup]) -> Vec<Cluster> {
     let mut nodes = Vec::new();
-    for spot in spots {
-        nodes.push(spot.start().await);
+    for setup in setups {
+        nodes.push(setup.start().await);
     }
     nodes
 }
 
 /// Waits until the node is a member and its control state meets the condition.
-pub(crate) async fn member(node: &Cluster, what: &str, holds: impl Fn(&Control) -> bool) -> Arc<Control> {
+pub(crate) async fn await_control(
+    node: &Cluster,
+    what: &str,
+    holds: impl Fn(&Control) -> bool,
+) -> Arc<Control> {
     let mut phase = node.phase();
-    let found = timeout(SOON, async {
+    let found = timeout(TEST_TIMEOUT, async {
         loop {
             if let Phase::Member(control) = &*phase.borrow_and_update()
                 && holds(control)
@@ -134,10 +138,12 @@ pub(crate) async fn member(node: &Cluster, what: &str, holds: impl Fn(&Control) 
 }
 
 /// Waits until the node's waiting message contains the given text.
-pub(crate) async fn waits(node: &Cluster, words: &str) {
+pub(crate) async fn await_waiting_message(node: &Cluster, words: &str) {
     let mut phase = node.phase();
-    let found =
-        timeout(SOON, phase.wait_for(|phase| matches!(phase, Phase::Waiting(why) if why.contains(words))));
+    let found = timeout(
+        TEST_TIMEOUT,
+        phase.wait_for(|phase| matches!(phase, Phase::Waiting(why) if why.contains(words))),
+    );
     if found.await.is_err() {
         panic!("never waited for {words:?}; it is {:?}", *node.phase().borrow());
     }
@@ -147,12 +153,12 @@ pub(crate) async fn waits(node: &Cluster, words: &str) {
 pub(crate) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     let began = Instant::now();
     while !holds().await {
-        assert!(began.elapsed() < SOON, "never: {what}");
+        assert!(began.elapsed() < TEST_TIMEOUT, "never: {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-pub(crate) async fn healthy(nodes: &[Cluster]) {
+pub(crate) async fn await_healthy(nodes: &[Cluster]) {
     for node in nodes {
         until("all are healthy", async || node.health().is_ok()).await;
     }

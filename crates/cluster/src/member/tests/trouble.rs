@@ -6,7 +6,9 @@ use std::time::Duration;
 use leasehold_control::{Command, Reply, RulesChange};
 use tokio::time::{Instant, sleep};
 
-use super::support::{Spot, healthy, member, spots, start_all, stop_all, turn, until};
+use super::support::{
+    NodeSetup, await_control, await_healthy, cluster_permit, node_setups, start_all, stop_all, until,
+};
 use crate::{Cluster, GossipKey};
 
 fn rules(text: &str) -> Command {
@@ -20,8 +22,8 @@ fn rules(text: &str) -> Command {
 
 /// Every node gets a rule change through, and every shard has a leader.
 async fn check_serves(nodes: &[Cluster]) {
-    for (place, node) in nodes.iter().enumerate() {
-        let text = format!("domain: extra # {place}\n");
+    for (index, node) in nodes.iter().enumerate() {
+        let text = format!("domain: extra # {index}\n");
         let deadline = Instant::now() + Duration::from_secs(10);
         let reply = node.command(rules(&text), deadline).await.unwrap();
         assert!(matches!(reply, Reply::Rules(_)), "{reply:?}");
@@ -29,7 +31,7 @@ async fn check_serves(nodes: &[Cluster]) {
             let has = |control: &leasehold_control::Control| {
                 control.rules().get("extra").is_some_and(|rules| *rules.text == *text)
             };
-            member(other, "the new rules", has).await;
+            await_control(other, "the new rules", has).await;
         }
     }
     until("all shards are led", async || {
@@ -41,14 +43,14 @@ async fn check_serves(nodes: &[Cluster]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_bootstraps_and_serves_without_gossip() {
-    let _turn = turn().await;
-    let mut spots = spots(3, 0);
-    for (place, spot) in spots.iter_mut().enumerate() {
+    let _permit = cluster_permit().await;
+    let mut setups = node_setups(3, 0);
+    for (index, setup) in setups.iter_mut().enumerate() {
         // Each node has a different key, so none can decrypt the others' gossip.
-        spot.config.gossip_key = GossipKey::from_bytes([u8::try_from(place).unwrap(); 32]);
+        setup.config.gossip_key = GossipKey::from_bytes([u8::try_from(index).unwrap(); 32]);
     }
-    let nodes = start_all(&spots).await;
-    healthy(&nodes).await;
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
     check_serves(&nodes).await;
     assert!(nodes.iter().all(|node| node.gossip_counts().heard == 0));
     stop_all(&nodes).await;
@@ -56,17 +58,17 @@ async fn a_cluster_bootstraps_and_serves_without_gossip() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forged_and_random_datagrams_change_nothing() {
-    let _turn = turn().await;
-    let spots = spots(3, 0);
-    let nodes = start_all(&spots).await;
-    healthy(&nodes).await;
+    let _permit = cluster_permit().await;
+    let setups = node_setups(3, 0);
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
     let flood = tokio::task::spawn_blocking({
         let targets: Vec<_> = nodes.iter().map(|node| node.addresses().gossip).collect();
         move || flood(&targets)
     });
     check_serves(&nodes).await;
     flood.await.unwrap();
-    healthy(&nodes).await;
+    await_healthy(&nodes).await;
     let dropped = |node: &Cluster| node.gossip_counts().dropped.iter().sum::<u64>();
     assert!(nodes.iter().all(|node| dropped(node) > 100));
     stop_all(&nodes).await;
@@ -86,37 +88,37 @@ fn flood(targets: &[std::net::SocketAddr]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_node_is_unready_until_its_peers_return() {
-    let _turn = turn().await;
-    let spots = spots(3, 0);
-    let nodes = start_all(&spots).await;
-    healthy(&nodes).await;
+    let _permit = cluster_permit().await;
+    let setups = node_setups(3, 0);
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
     nodes[1].0.kill().await;
     nodes[2].0.kill().await;
     until("it says so", async || {
         nodes[0].health().is_err_and(|why| why.starts_with("no leader of the control group is reachable"))
     })
     .await;
-    let back = start_all(&spots[1..]).await;
+    let back = start_all(&setups[1..]).await;
     let nodes = vec![nodes[0].clone(), back[0].clone(), back[1].clone()];
-    healthy(&nodes).await;
+    await_healthy(&nodes).await;
     check_serves(&nodes).await;
     stop_all(&nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_killing_all_nodes() {
-    let _turn = turn().await;
-    let spots: Vec<Spot> = spots(3, 0);
-    let nodes = start_all(&spots).await;
-    healthy(&nodes).await;
+    let _permit = cluster_permit().await;
+    let setups: Vec<NodeSetup> = node_setups(3, 0);
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
     check_serves(&nodes).await;
     for node in &nodes {
         node.0.kill().await;
     }
     sleep(Duration::from_millis(50)).await;
-    let nodes = start_all(&spots).await;
+    let nodes = start_all(&setups).await;
     for node in &nodes {
-        member(node, "the last rules", |control| {
+        await_control(node, "the last rules", |control| {
             control.rules().get("extra").is_some_and(|rules| *rules.text == *"domain: extra # 2\n")
         })
         .await;

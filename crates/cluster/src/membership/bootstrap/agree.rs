@@ -56,7 +56,7 @@ fn record_naming(
 ) -> Option<BootstrapRecord> {
     responses.values().find_map(|response| match response {
         SeedResponse::Reply(BootstrapStateReply::Founding(bootstrap_record))
-            if names(bootstrap_record, me) =>
+            if lists_node(bootstrap_record, me) =>
         {
             Some(bootstrap_record.clone())
         }
@@ -70,7 +70,7 @@ fn record_naming(
 }
 
 /// Whether the record has the cluster name of `me`, and lists it as an initial member.
-pub(crate) fn names(bootstrap_record: &BootstrapRecord, me: &BootstrapStateRequest) -> bool {
+pub(crate) fn lists_node(bootstrap_record: &BootstrapRecord, me: &BootstrapStateRequest) -> bool {
     bootstrap_record.name == me.cluster
         && bootstrap_record.founders.iter().any(|initial_member| initial_member.id == me.record.id)
 }
@@ -83,7 +83,7 @@ pub(crate) fn answer(
     sender: &BootstrapStateRequest,
 ) -> BootstrapStateReply {
     match (bootstrap_record, cluster) {
-        (Some(bootstrap_record), _) if names(bootstrap_record, sender) => {
+        (Some(bootstrap_record), _) if lists_node(bootstrap_record, sender) => {
             BootstrapStateReply::Founding(bootstrap_record.clone())
         }
         (_, Some(cluster)) => BootstrapStateReply::Formed(cluster),

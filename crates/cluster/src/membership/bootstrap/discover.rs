@@ -52,7 +52,7 @@ impl Discovered {
                 }
             }
         }
-        if !forming.iter().any(|(_, node, _)| names_only(&seed, node)) {
+        if !forming.iter().any(|(_, node, _)| is_single_node_seed(&seed, node)) {
             // The nodes of a dual-stack name may listen on one family only.
             let is_served =
                 |at: &SocketAddr| forming.iter().any(|(address, ..)| address.is_ipv4() == at.is_ipv4());
@@ -103,7 +103,7 @@ impl Discovered {
 }
 
 /// Whether `seed`, at which `node` answered, evidently stands for no other node.
-pub(super) fn names_only(seed: &str, node: &BootstrapStateRequest) -> bool {
+pub(super) fn is_single_node_seed(seed: &str, node: &BootstrapStateRequest) -> bool {
     let host = seed.rsplit_once(':').map_or(seed, |(host, _)| host);
     let labels = [host, host.split('.').next().unwrap_or(host)];
     seed.parse::<SocketAddr>().is_ok()

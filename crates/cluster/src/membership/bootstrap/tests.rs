@@ -12,17 +12,17 @@ fn bootstrap_record(id: u128) -> BootstrapRecord {
 
 #[tokio::test]
 async fn a_bootstrap_record_applies_only_to_its_own_cluster() {
-    for (belongs, counts) in [(1, true), (2, false)] {
+    for (joined_cluster, applies) in [(1, true), (2, false)] {
         let dir = tempfile::tempdir().unwrap();
         let data = Arc::new(
             DataDir::open(dir.path(), "main", leasehold_control::FeatureLevels::SUPPORTED, WallTime(1))
                 .unwrap(),
         );
-        let identity = BootstrapState::read(data, request(0, 1, 3)).unwrap();
-        identity.agree(bootstrap_record(1)).await.unwrap();
-        assert_eq!(identity.own_bootstrap_record(), None, "it belongs to nobody yet");
-        identity.set_cluster(ClusterId(belongs)).await.unwrap();
-        assert_eq!(identity.own_bootstrap_record(), counts.then(|| bootstrap_record(1)));
-        assert_eq!(identity.bootstrap_record(), Some(bootstrap_record(1)));
+        let state = BootstrapState::read(data, request(0, 1, 3)).unwrap();
+        state.store_record_if_absent(bootstrap_record(1)).await.unwrap();
+        assert_eq!(state.own_bootstrap_record(), None, "it belongs to nobody yet");
+        state.set_cluster(ClusterId(joined_cluster)).await.unwrap();
+        assert_eq!(state.own_bootstrap_record(), applies.then(|| bootstrap_record(1)));
+        assert_eq!(state.bootstrap_record(), Some(bootstrap_record(1)));
     }
 }

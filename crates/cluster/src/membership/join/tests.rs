@@ -4,7 +4,7 @@ use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord};
 use leasehold_model::{NodeId, Stamp};
 use leasehold_placement::{NodeState, ShardMap};
 
-use super::{Admission, consider};
+use super::{Admission, decide_admission};
 
 fn record(id: u64, name: &str) -> NodeRecord {
     NodeRecord {
@@ -32,7 +32,7 @@ fn control() -> Control {
 }
 
 fn considered(name: &str, record: &NodeRecord) -> Admission {
-    consider("main", &control(), name, record)
+    decide_admission("main", &control(), name, record)
 }
 
 #[test]

@@ -10,18 +10,22 @@ const ME: Identity = Identity { cluster: ClusterId(1), node: NodeId(1) };
 /// One character per reply: `.` none, `m` this node, `f` a member of its cluster, `s` a member of another. The seeds come
 /// first, then the known peers that are not seeds.
 fn check(seeds: &str, known: &str, misplaced: bool) {
-    let by = |who: char| match who {
+    let responder = |who: char| match who {
         'm' => Some(ME),
         'f' => Some(Identity { node: NodeId(2), ..ME }),
         's' => Some(Identity { cluster: ClusterId(2), node: NodeId(3) }),
         _ => None,
     };
     let answer = |seed| {
-        move |(place, who): (usize, char)| Answer { address: format!("{seed}-{place}"), seed, by: by(who) }
+        move |(index, who): (usize, char)| Answer {
+            address: format!("{seed}-{index}"),
+            seed,
+            responder: responder(who),
+        }
     };
     let answers = seeds.chars().enumerate().map(answer(true));
     let answers = answers.chain(known.chars().enumerate().map(answer(false))).collect();
-    assert_eq!(judge(ME, answers).is_some(), misplaced, "{seeds:?} {known:?}");
+    assert_eq!(foreign_seeds_if_misplaced(ME, answers).is_some(), misplaced, "{seeds:?} {known:?}");
 }
 
 #[test]
@@ -34,7 +38,7 @@ fn a_directory_among_seeds_of_another_cluster_is_misplaced() {
 }
 
 #[test]
-fn silence_accuses_nobody() {
+fn unreachable_seeds_do_not_make_a_directory_misplaced() {
     check("m..", "", false);
     check("...", "..", false);
     check("m", "", false);
@@ -55,8 +59,9 @@ fn foreign_nodes_that_are_not_seeds_are_ignored() {
 
 #[test]
 fn the_error_names_the_directory_the_seeds_and_the_fix() {
-    let said = describe(Path::new("/var/lib/leasehold"), "main", &["a:7601".to_owned(), "b:7601".to_owned()]);
+    let message =
+        describe(Path::new("/var/lib/leasehold"), "main", &["a:7601".to_owned(), "b:7601".to_owned()]);
     for part in ["/var/lib/leasehold", "a:7601, b:7601", "\"main\"", "an empty one", "`cluster.seeds`"] {
-        assert!(said.contains(part), "no {part:?} in {said}");
+        assert!(message.contains(part), "no {part:?} in {message}");
     }
 }

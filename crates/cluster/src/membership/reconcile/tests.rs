@@ -9,7 +9,7 @@ use leasehold_model::{Epoch, Nanos, NodeId, ShardId, Stamp};
 use leasehold_placement::{Move, NodeState, Phase, ShardMap};
 use leasehold_wire::peer::BootstrapRecord;
 
-use super::{Action, addresses, first_map, may_remove, wanted};
+use super::{Action, addresses, first_map, may_remove, replica_actions};
 
 fn record(id: u64) -> NodeRecord {
     NodeRecord {
@@ -31,7 +31,7 @@ fn bootstrap_record() -> BootstrapRecord {
     BootstrapRecord { cluster, name: "main".to_owned(), founders: (1..=3).map(record).collect() }
 }
 
-fn first() -> ShardMap {
+fn initial_map() -> ShardMap {
     first_map(&bootstrap_record()).unwrap()
 }
 
@@ -44,7 +44,7 @@ fn apply(control: &mut Control, command: Command) {
 fn control() -> Control {
     let mut control = Control::new();
     let BootstrapRecord { cluster, founders, .. } = bootstrap_record();
-    apply(&mut control, Command::Create { cluster, nodes: founders, map: first() });
+    apply(&mut control, Command::Create { cluster, nodes: founders, map: initial_map() });
     apply(&mut control, Command::Register(record(4)));
     control
 }
@@ -62,9 +62,9 @@ fn moved(control: &mut Control) {
     apply(control, Command::SetMap { map });
 }
 
-fn check(control: &Control, me: u64, here: &[u32], expected: &[Action]) {
-    let here: BTreeSet<GroupId> = here.iter().copied().map(GroupId).collect();
-    assert_eq!(wanted(control, Some(&first()), NodeId(me), &here), expected);
+fn check(control: &Control, me: u64, local_groups: &[u32], expected: &[Action]) {
+    let local_groups: BTreeSet<GroupId> = local_groups.iter().copied().map(GroupId).collect();
+    assert_eq!(replica_actions(control, Some(&initial_map()), NodeId(me), &local_groups), expected);
 }
 
 fn create(group: u32) -> Action {
@@ -102,7 +102,8 @@ fn a_move_target_starts_empty_and_its_source_stays_until_the_end() {
 fn a_replica_is_not_removed_on_an_answer_from_before_a_suspend_or_once_it_is_wanted_again() {
     let mut control = control();
     moved(&mut control);
-    let removed = |control: &Control, age| may_remove(control, Some(&first()), NodeId(3), GroupId(1), age);
+    let removed =
+        |control: &Control, age| may_remove(control, Some(&initial_map()), NodeId(3), GroupId(1), age);
     assert!(removed(&control, Nanos::from_millis(900)));
     assert!(!removed(&control, Nanos::from_secs(3_600)));
     let back = Move { to: Some(NodeId(3)), from: Some(NodeId(4)), phase: Phase::Learning };
@@ -123,9 +124,9 @@ fn a_late_initial_member_creates_its_groups_under_a_newer_map() {
 fn without_the_bootstrap_record_a_replica_starts_empty_under_a_newer_map() {
     let mut control = control();
     moved(&mut control);
-    let here = BTreeSet::new();
+    let local_groups = BTreeSet::new();
     let expected = [Action::Join(GroupId(1)), Action::Join(GroupId(2))];
-    assert_eq!(wanted(&control, None, NodeId(1), &here), expected);
+    assert_eq!(replica_actions(&control, None, NodeId(1), &local_groups), expected);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::clock::{Clock as _, SystemClock};
 
 const DAY_SECONDS: u64 = 86_400;
 /// Long enough for a handshake on a busy machine.
-const SOON_SECONDS: u64 = 8;
+const EXPIRES_IN_SECONDS: u64 = 8;
 /// Longer than anything here may take.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -47,8 +47,8 @@ async fn check(mut ends: SecureStream, mut stays: SecureStream) {
 #[tokio::test]
 async fn a_connection_ends_with_the_certificate_of_either_side() {
     let ca = ca("test", Validity { now: now(), days: 10 }).unwrap();
-    let (lasting, reporter) = (node(&ca, now()), node(&ca, now() - DAY_SECONDS + SOON_SECONDS));
-    let [calling, called] = connected(&reporter, &lasting).await;
-    let [other_calling, other_called] = connected(&lasting, &reporter).await;
+    let (lasting, expiring) = (node(&ca, now()), node(&ca, now() - DAY_SECONDS + EXPIRES_IN_SECONDS));
+    let [calling, called] = connected(&expiring, &lasting).await;
+    let [other_calling, other_called] = connected(&lasting, &expiring).await;
     tokio::join!(check(called, calling), check(other_calling, other_called));
 }

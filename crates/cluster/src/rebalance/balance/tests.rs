@@ -12,7 +12,7 @@ const SHARD: ShardId = ShardId(0);
 /// A shard that this node has led for a long time, and whose preferred leader is the other node.
 struct Case {
     control: Control,
-    memory: TransferTimers,
+    timers: TransferTimers,
     now: Instant,
 }
 
@@ -25,15 +25,15 @@ impl Case {
         let map = ShardMap { epoch: Epoch(1), shards };
         control.apply(Command::Create { cluster, nodes: Vec::new(), map }, Stamp(1));
         let start = Instant::now();
-        let mut memory = TransferTimers::default();
-        memory.connected.insert(OTHER, start);
-        memory.led.insert(GroupId::of_shard(SHARD), start);
-        Self { control, memory, now: start + Duration::from_secs(60) }
+        let mut timers = TransferTimers::default();
+        timers.connected.insert(OTHER, start);
+        timers.led_since.insert(GroupId::of_shard(SHARD), start);
+        Self { control, timers, now: start + Duration::from_secs(60) }
     }
 
     fn check(&self, due: bool) {
         let expected = due.then_some((GroupId::of_shard(SHARD), OTHER));
-        assert_eq!(self.memory.due(&self.control, self.now), expected);
+        assert_eq!(self.timers.due(&self.control, self.now), expected);
     }
 }
 
@@ -45,16 +45,16 @@ fn a_shard_goes_to_the_leader_that_the_map_prefers() {
 #[test]
 fn a_newly_connected_node_gets_no_leadership() {
     let mut case = Case::new();
-    case.memory.connected.insert(OTHER, case.now - Duration::from_secs(4));
+    case.timers.connected.insert(OTHER, case.now - Duration::from_secs(4));
     case.check(false);
-    case.memory.connected.clear();
+    case.timers.connected.clear();
     case.check(false);
 }
 
 #[test]
 fn a_recent_transfer_is_not_reversed() {
     let mut case = Case::new();
-    case.memory.led.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(7));
+    case.timers.led_since.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(7));
     case.check(false);
 }
 
@@ -69,8 +69,8 @@ fn a_shard_that_moves_keeps_its_leader() {
 #[test]
 fn a_failed_transfer_backs_off() {
     let mut case = Case::new();
-    case.memory.tried.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(9));
+    case.timers.tried_at.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(9));
     case.check(false);
-    case.memory.tried.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(10));
+    case.timers.tried_at.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(10));
     case.check(true);
 }

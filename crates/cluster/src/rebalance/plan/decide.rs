@@ -14,7 +14,7 @@ use super::view::{Action, View};
 use super::{members, moves};
 
 /// The planner's name in the audit log.
-pub(super) const PLANNER: &str = "the planner";
+pub(super) const PLANNER_AUTHOR: &str = "the planner";
 
 /// Returns no action if the cluster has converged or the planner has to wait.
 pub(crate) fn decide(view: &View<'_>) -> Vec<Action> {
@@ -22,9 +22,8 @@ pub(crate) fn decide(view: &View<'_>) -> Vec<Action> {
         return view.bootstrap_record.and_then(create).map(Action::Propose).into_iter().collect();
     }
     let mut actions: Vec<Action> = initial_rules(view).into_iter().map(Action::Propose).collect();
-    // Declares nodes dead that stay unreachable, or whose decommission has moved all their replicas.
-    actions.extend(members::silent_for_too_long(view).map(Action::Propose));
-    actions.extend(members::left(view).into_iter().map(Action::Propose));
+    actions.extend(members::declare_unreachable_dead(view).map(Action::Propose));
+    actions.extend(members::finish_decommissions(view).into_iter().map(Action::Propose));
     actions.extend(members::control_group(view));
     actions.extend(moves::shards(view));
     actions
@@ -43,9 +42,10 @@ fn create(bootstrap_record: &BootstrapRecord) -> Option<Command> {
 fn initial_rules(view: &View<'_>) -> Vec<Command> {
     let RulesVersion(version) = view.control.rules_version();
     let known = view.control.rules();
-    let given = |domain: &str| view.rules.iter().find(|(name, _)| **name == *domain).map(|(_, text)| text);
-    let new = known.iter().all(|(domain, rules)| given(domain) == Some(&rules.text));
-    if !new || usize::try_from(version).ok() != Some(known.len()) {
+    let configured_text =
+        |domain: &str| view.rules.iter().find(|(name, _)| **name == *domain).map(|(_, text)| text);
+    let only_initial_rules = known.iter().all(|(domain, rules)| configured_text(domain) == Some(&rules.text));
+    if !only_initial_rules || usize::try_from(version).ok() != Some(known.len()) {
         return Vec::new();
     }
     if known.len() < view.rules.len() && unsupported_at(view.control.feature_level(), view.rules).is_some() {

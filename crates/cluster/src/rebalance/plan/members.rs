@@ -12,18 +12,18 @@ use leasehold_model::NodeId;
 use leasehold_placement::{Layout, NodeState, Placement, ShardMap, Shards, assign};
 use leasehold_wire::peer::Change;
 
-use super::decide::{PLANNER, ask};
+use super::decide::{PLANNER_AUTHOR, ask};
 use super::view::{Action, GroupView, View};
-use crate::inspect::removal::DECOMMISSIONED;
+use crate::inspect::removal::DECOMMISSION_AUTHOR;
 
 /// The next changes of the control group.
 pub(super) fn control_group(view: &View<'_>) -> Vec<Action> {
     let Some(group) = view.groups.get(&GroupId::CONTROL) else { return Vec::new() };
     // A joint consensus must finish first; until then there are no stable voters. Other voter changes need
-    // a connected majority of nodes (`quorate`).
-    let change = match view.finish(group) {
+    // a connected majority of nodes.
+    let change = match view.leave_joint_consensus(group) {
         Some(finish) => Some(finish),
-        None if view.quorate() => voters(view, group),
+        None if view.majority_connected() => voters(view, group),
         None => None,
     };
     if group.stable_voters().is_none() {
@@ -58,9 +58,9 @@ fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
     let from = leaving.min_by_key(|node| (view.is_alive(*node), view.connected(*node), *node == view.me));
     let replicas = voter_count(view);
     match to {
-        Some(_) if voters.len() < replicas => view.swap(group, to, None),
-        Some(_) if from.is_some() => view.swap(group, to, from),
-        _ if voters.len() > replicas => view.swap(group, None, from),
+        Some(_) if voters.len() < replicas => view.swap_voter(group, to, None),
+        Some(_) if from.is_some() => view.swap_voter(group, to, from),
+        _ if voters.len() > replicas => view.swap_voter(group, None, from),
         _ => None,
     }
 }
@@ -96,36 +96,36 @@ fn wanted_voters(view: &View<'_>, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<
 }
 
 /// Declares dead the node that has been unreachable longest, if that exceeds `replace_after` and it can be replaced.
-pub(super) fn silent_for_too_long(view: &View<'_>) -> Option<Command> {
+pub(super) fn declare_unreachable_dead(view: &View<'_>) -> Option<Command> {
     let nodes = view.control.nodes();
-    let rebuilding = nodes.keys().any(|node| !view.is_alive(*node) && holds(view, *node));
-    // `all_led`: a leader answered for every shard.
-    if rebuilding || !view.quorate() || !view.all_led() {
+    let rebuilding = nodes.keys().any(|node| !view.is_alive(*node) && has_replicas(view, *node));
+    if rebuilding || !view.majority_connected() || !view.all_shards_have_leaders() {
         return None;
     }
     let silent = nodes.keys().copied().filter(|node| view.is_alive(*node) && *node != view.me);
-    let silent = silent.filter(|node| view.silent(*node) >= view.replace_after && replaceable(view, *node));
-    let node = silent.max_by_key(|node| view.silent(*node))?;
-    Some(Command::SetStanding { node, standing: NodeState::Dead, by: PLANNER.into() })
+    let silent =
+        silent.filter(|node| view.unreachable_for(*node) >= view.replace_after && replaceable(view, *node));
+    let node = silent.max_by_key(|node| view.unreachable_for(*node))?;
+    Some(Command::SetStanding { node, standing: NodeState::Dead, by: PLANNER_AUTHOR.into() })
 }
 
 /// Finishes the decommission of nodes that have no replicas left, by declaring them dead.
-pub(super) fn left(view: &View<'_>) -> Vec<Command> {
-    if !view.all_led() {
+pub(super) fn finish_decommissions(view: &View<'_>) -> Vec<Command> {
+    if !view.all_shards_have_leaders() {
         return Vec::new();
     }
     let leaving = view.control.nodes().values().filter(|node| node.standing == NodeState::Leaving);
-    let empty = leaving.filter(|node| node.id != view.me && !holds(view, node.id));
+    let empty = leaving.filter(|node| node.id != view.me && !has_replicas(view, node.id));
     let declare_dead = |node: &NodeRecord| Command::SetStanding {
         node: node.id,
         standing: NodeState::Dead,
-        by: DECOMMISSIONED.into(),
+        by: DECOMMISSION_AUTHOR.into(),
     };
     empty.map(declare_dead).collect()
 }
 
 /// Whether the node is in the shard map, in a move or among any group's voters.
-fn holds(view: &View<'_>, node: NodeId) -> bool {
+fn has_replicas(view: &View<'_>, node: NodeId) -> bool {
     let control = view.control;
     control.map().shards.iter().any(|placement| placement.replicas.contains(&node))
         || control.moves().values().any(|moving| moving.to == Some(node) || moving.from == Some(node))
@@ -138,7 +138,7 @@ fn replaceable(view: &View<'_>, node: NodeId) -> bool {
         .control
         .nodes()
         .keys()
-        .filter(|other| **other != node && view.eligible(**other) && view.connected(**other));
+        .filter(|other| **other != node && view.may_host_replicas(**other) && view.connected(**other));
     let keeps_quorum = |group: &GroupView| {
         let sets = group.voters.iter().filter(|voters| voters.contains(&node));
         sets.into_iter().all(|voters| {

@@ -31,7 +31,7 @@ pub(super) struct Memory {
     /// The control state of the last pass.
     pub(super) control: Option<Arc<Control>>,
     /// Whether the last pass produced actions.
-    pub(super) busy: bool,
+    pub(super) had_actions: bool,
 }
 
 impl Memory {
@@ -43,7 +43,7 @@ impl Memory {
         now: Instant,
     ) -> BTreeMap<NodeId, Liveness> {
         let peers: BTreeMap<NodeId, bool> = context.transport.peers().into_iter().collect();
-        let members = (context.members)();
+        let members = (context.gossip_members)();
         self.last_alive.retain(|node, _| control.nodes().contains_key(node));
         let observe = |node: &NodeId| {
             let connected = *node == context.node || peers.get(node) == Some(&true);
@@ -76,6 +76,6 @@ impl Memory {
             .iter()
             .any(|(node, liveness)| liveness.silent >= context.replace_after && is_alive(node));
         let waited = self.polled_at.is_none_or(|at| now.saturating_duration_since(at) >= POLL_INTERVAL);
-        self.busy || connections_changed || changed || silent || waited || !control.moves().is_empty()
+        self.had_actions || connections_changed || changed || silent || waited || !control.moves().is_empty()
     }
 }

@@ -34,8 +34,7 @@ enum Need {
 /// The next actions for all shards.
 pub(super) fn shards(view: &View<'_>) -> Vec<Action> {
     let Some(layout) = view.control.layout() else { return Vec::new() };
-    // Without a connected majority of nodes, nothing moves.
-    if !view.quorate() {
+    if !view.majority_connected() {
         return Vec::new();
     }
     let mut actions = Vec::new();
@@ -50,7 +49,7 @@ pub(super) fn shards(view: &View<'_>) -> Vec<Action> {
         }
     }
     // Keep the first map until every shard has a leader, because initial members create their groups from it.
-    if view.all_led() {
+    if view.all_shards_have_leaders() {
         match next_map(view, &replicas) {
             Some(map) => actions.push(Action::Propose(Command::SetMap { map })),
             None => actions.extend(start(view)),
@@ -62,36 +61,40 @@ pub(super) fn shards(view: &View<'_>) -> Vec<Action> {
 fn need(view: &View<'_>, shard: ShardId, group: &GroupView) -> Need {
     // There are no stable voters during joint consensus, which must finish first.
     let Some(voters) = group.stable_voters() else {
-        return view.finish(group).map_or(Need::Nothing, Need::Change);
+        return view.leave_joint_consensus(group).map_or(Need::Nothing, Need::Change);
     };
-    let mapped = view.control.map().shards.get(index(shard));
-    let mapped = mapped.is_some_and(|placement| placement.replicas.iter().eq(voters));
+    let placement = view.control.map().shards.get(index(shard));
+    let map_matches_voters = placement.is_some_and(|placement| placement.replicas.iter().eq(voters));
     if let Some(moving) = view.control.moves().get(&shard) {
-        return advance_move(view, shard, moving, group, mapped);
+        return advance_move(view, shard, moving, group, map_matches_voters);
     }
     match group.learners.first() {
         Some(leftover) => Need::Change(Change::RemoveLearner(*leftover)),
-        None if mapped => Need::Nothing,
+        None if map_matches_voters => Need::Nothing,
         None => Need::Map(voters.clone()),
     }
 }
 
-/// `mapped`: the map lists the group's actual voters. `view.swap` gives the change that adds one voter and
-/// removes another.
-fn advance_move(view: &View<'_>, shard: ShardId, moving: &Move, group: &GroupView, mapped: bool) -> Need {
+fn advance_move(
+    view: &View<'_>,
+    shard: ShardId,
+    moving: &Move,
+    group: &GroupView,
+    map_matches_voters: bool,
+) -> Need {
     let votes = |node: NodeId| group.voters.iter().any(|voters| voters.contains(&node));
     let coming = moving.to.filter(|to| !votes(*to));
     let leaving = moving.from.filter(|from| votes(*from));
     let changed = |change: Option<Change>| change.map_or(Need::Nothing, Need::Change);
     let Some(to) = coming else {
         return match leaving {
-            Some(_) => changed(view.swap(group, None, leaving)),
-            None if mapped => Need::Propose(Command::Moved { shard }),
+            Some(_) => changed(view.swap_voter(group, None, leaving)),
+            None if map_matches_voters => Need::Propose(Command::Moved { shard }),
             None => Need::Map(group.voters.iter().flatten().copied().collect()),
         };
     };
     let is_learner = group.learners.contains(&to);
-    if !view.eligible(to) || view.silent(to) >= TARGET_SILENT_MAX {
+    if !view.may_host_replicas(to) || view.unreachable_for(to) >= TARGET_SILENT_MAX {
         return if is_learner {
             Need::Change(Change::RemoveLearner(to))
         } else {
@@ -105,7 +108,7 @@ fn advance_move(view: &View<'_>, shard: ShardId, moving: &Move, group: &GroupVie
         Phase::Learning => {
             Need::Propose(Command::Moving { shard, moving: Move { phase: Phase::Changing, ..*moving } })
         }
-        Phase::Changing | Phase::Retiring => changed(view.swap(group, Some(to), leaving)),
+        Phase::Changing | Phase::Retiring => changed(view.swap_voter(group, Some(to), leaving)),
     }
 }
 
@@ -121,7 +124,7 @@ fn next_map(view: &View<'_>, replicas: &BTreeMap<ShardId, BTreeSet<NodeId>>) -> 
     let has_ineligible_leader = map.shards.iter().any(|placement| {
         !placement.leader.as_ref().is_some_and(may_lead) && placement.replicas.iter().any(may_lead)
     });
-    if map != *now || has_ineligible_leader || view.leaders_stale {
+    if map != *now || has_ineligible_leader || view.leader_candidates_changed {
         prefer_leaders(&mut map, &view.control.members());
     }
     (map != *now).then(|| {

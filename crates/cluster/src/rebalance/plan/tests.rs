@@ -21,7 +21,7 @@ fn for_each_seed(run: impl Fn(&mut World)) {
 #[test]
 fn a_new_cluster_has_its_initial_members_and_is_stable() {
     for_each_seed(|world| {
-        world.settle();
+        world.run_until_converged();
         let epoch = world.control.epoch();
         world.run(20);
         assert_eq!(world.control.epoch(), epoch, "seed {}: nothing had to move", world.seed);
@@ -31,28 +31,28 @@ fn a_new_cluster_has_its_initial_members_and_is_stable() {
 #[test]
 fn three_become_five_become_three_and_end_balanced() {
     for_each_seed(|world| {
-        world.settle();
+        world.run_until_converged();
         world.join(4);
         world.join(5);
-        world.settle();
+        world.run_until_converged();
         world.decommission(1);
         world.run(3);
         world.decommission(2);
-        world.settle();
+        world.run_until_converged();
         world.forget(1);
         world.forget(2);
-        world.settle();
+        world.run_until_converged();
     });
 }
 
 #[test]
 fn a_decommissioned_node_ends_without_replicas_without_a_vote_and_gone() {
     for_each_seed(|world| {
-        world.settle();
+        world.run_until_converged();
         world.join(4);
-        world.settle();
+        world.run_until_converged();
         world.decommission(2);
-        world.settle();
+        world.run_until_converged();
         assert!(!world.votes_anywhere(2), "seed {}", world.seed);
         assert_eq!(world.standing(2), NodeState::Dead, "seed {}", world.seed);
     });
@@ -61,7 +61,7 @@ fn a_decommissioned_node_ends_without_replicas_without_a_vote_and_gone() {
 #[test]
 fn a_decommissioned_node_keeps_what_nobody_else_can_take() {
     for_each_seed(|world| {
-        world.settle();
+        world.run_until_converged();
         world.decommission(2);
         world.run(100);
         assert!(world.votes_anywhere(2), "seed {}: three replicas need three nodes", world.seed);
@@ -73,25 +73,25 @@ fn a_decommissioned_node_keeps_what_nobody_else_can_take() {
 fn a_dead_nodes_replicas_are_replaced_after_the_grace() {
     for_each_seed(|world| {
         world.join(4);
-        world.settle();
+        world.run_until_converged();
         world.down(3);
         world.run(10);
         assert_ne!(world.standing(3), NodeState::Dead, "seed {}: within the grace", world.seed);
-        world.settle();
+        world.run_until_converged();
         assert_eq!(world.standing(3), NodeState::Dead, "seed {}", world.seed);
-        assert!(!world.votes_anywhere(3) && !world.follows(3), "seed {}", world.seed);
+        assert!(!world.votes_anywhere(3) && !world.is_control_learner(3), "seed {}", world.seed);
     });
 }
 
 #[test]
 fn a_node_that_nobody_can_replace_is_waited_for() {
     for_each_seed(|world| {
-        world.settle();
+        world.run_until_converged();
         world.down(3);
         world.run(200);
         assert_ne!(world.standing(3), NodeState::Dead, "seed {}", world.seed);
         world.up(3);
-        world.settle();
+        world.run_until_converged();
     });
 }
 
@@ -99,14 +99,14 @@ fn a_node_that_nobody_can_replace_is_waited_for() {
 fn the_cluster_converges_after_random_faults() {
     for seed in 0..SEEDS * 3 {
         let mut world = World::new(seed, 3 + seed % 4, 8, 1 + seed % 3);
-        world.losses = 20;
+        world.loss_percent = 20;
         for _ in 0..300 {
-            world.misfortune();
+            world.inject_fault();
             world.run(1);
         }
-        world.losses = 0;
-        world.recover();
-        world.settle();
+        world.loss_percent = 0;
+        world.restart_living_nodes();
+        world.run_until_converged();
     }
 }
 
@@ -114,7 +114,7 @@ fn the_cluster_converges_after_random_faults() {
 fn a_drained_node_keeps_its_replicas_but_is_never_a_preferred_leader() {
     for_each_seed(|world| {
         world.join(4);
-        world.settle();
+        world.run_until_converged();
         let held = world.control.map().clone();
         world.drain(2);
         world.run(50);

@@ -36,7 +36,7 @@ pub(crate) struct View<'a> {
     /// A node that is unreachable for this long is replaced.
     pub(crate) replace_after: Duration,
     /// Whether the set of possible leaders has changed since leaders were last balanced.
-    pub(crate) leaders_stale: bool,
+    pub(crate) leader_candidates_changed: bool,
 }
 
 /// The output of a pass. Each action is safe to repeat or to lose.
@@ -57,7 +57,7 @@ impl View<'_> {
         node == self.me || self.liveness.get(&node).is_some_and(|liveness| liveness.connected)
     }
 
-    pub(crate) fn silent(&self, node: NodeId) -> Duration {
+    pub(crate) fn unreachable_for(&self, node: NodeId) -> Duration {
         if node == self.me {
             Duration::ZERO
         } else {
@@ -70,8 +70,7 @@ impl View<'_> {
         self.control.nodes().get(&node).is_some_and(|record| record.standing != NodeState::Dead)
     }
 
-    /// Whether the node may host replicas.
-    pub(crate) fn eligible(&self, node: NodeId) -> bool {
+    pub(crate) fn may_host_replicas(&self, node: NodeId) -> bool {
         self.control.nodes().get(&node).is_some_and(|record| record.member().eligible())
     }
 
@@ -85,14 +84,14 @@ impl View<'_> {
     }
 
     /// Whether a majority of nodes is connected. A planner on the minority side of a partition moves nothing.
-    pub(crate) fn quorate(&self) -> bool {
+    pub(crate) fn majority_connected(&self) -> bool {
         let living: Vec<NodeId> =
             self.control.nodes().keys().copied().filter(|node| self.is_alive(*node)).collect();
         living.iter().filter(|node| self.connected(**node)).count() * 2 > living.len()
     }
 
     /// Whether a leader answered for every shard.
-    pub(crate) fn all_led(&self) -> bool {
+    pub(crate) fn all_shards_have_leaders(&self) -> bool {
         self.control
             .layout()
             .is_some_and(|layout| layout.shards.iter().all(|shard| self.shard(shard).is_some()))
@@ -106,7 +105,12 @@ impl View<'_> {
 
     /// The voter change that adds `to` and removes `from`, or the leadership transfer that must precede it. `None` if
     /// nothing changes, or if the new voters would have no caught-up quorum.
-    pub(crate) fn swap(&self, group: &GroupView, to: Option<NodeId>, from: Option<NodeId>) -> Option<Change> {
+    pub(crate) fn swap_voter(
+        &self,
+        group: &GroupView,
+        to: Option<NodeId>,
+        from: Option<NodeId>,
+    ) -> Option<Change> {
         // `None` during joint consensus.
         let voters = group.stable_voters()?;
         let mut next = voters.clone();
@@ -130,7 +134,7 @@ impl View<'_> {
     }
 
     /// Leaves joint consensus: for the new voters if they have a caught-up quorum, otherwise for the old ones.
-    pub(crate) fn finish(&self, group: &GroupView) -> Option<Change> {
+    pub(crate) fn leave_joint_consensus(&self, group: &GroupView) -> Option<Change> {
         if group.voters.len() < 2 {
             return None;
         }

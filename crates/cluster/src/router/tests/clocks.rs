@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::super::*;
 use super::nodes::*;
 
-/// More than comes back in any test: nothing is lost by a full bucket, however slowly it is taken from.
+/// More than refills in any test: nothing is lost by a full bucket, however slowly it is taken from.
 const BURST: u64 = 10_000;
 const PER_SECOND: u64 = 100;
 const HOUR: i64 = 3_600_000_000_000;
@@ -22,11 +22,11 @@ fn limit() -> LimitSpec {
     spec(Algorithm::TokenBucket { burst: BURST }, PER_SECOND, Nanos::from_secs(1))
 }
 
-/// Takes whatever comes back to a bucket that was emptied, from any node, until it is stopped.
+/// Takes whatever refills in a bucket that was emptied, from any node, until it is stopped.
 struct Load {
     stop: Arc<AtomicBool>,
     admitted: Arc<AtomicU64>,
-    askers: Vec<JoinHandle<()>>,
+    callers: Vec<JoinHandle<()>>,
     /// It was emptied after the first and before the second.
     emptied: (Instant, Instant),
 }
@@ -34,19 +34,19 @@ struct Load {
 impl Load {
     async fn on(nodes: &Nodes) -> Self {
         let before = Instant::now();
-        let mut everything = one_of_each(None, &limit(), &[]);
+        let mut everything = batch_under_limit(None, &limit(), &[]);
         let demands = vec![demand(key(0, 1), 0, BURST)];
         everything.commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
         assert!(acquire(&nodes.router(1), everything).await.admitted);
         let emptied = (before, Instant::now());
         let stop = Arc::new(AtomicBool::new(false));
         let admitted = Arc::new(AtomicU64::new(0));
-        let askers = nodes.routers().into_iter().cycle().take(12).map(|router| {
+        let callers = nodes.routers().into_iter().cycle().take(12).map(|router| {
             let (stop, admitted) = (Arc::clone(&stop), Arc::clone(&admitted));
             tokio::spawn(async move {
                 while !stop.load(Ordering::SeqCst) {
-                    let one = one_of_each(None, &limit(), &[key(0, 1)]);
-                    match acquire_within(&router, one, SOON).await {
+                    let one = batch_under_limit(None, &limit(), &[key(0, 1)]);
+                    match acquire_within(&router, one, TEST_TIMEOUT).await {
                         Ok(acquired) if acquired.admitted => {
                             admitted.fetch_add(1, Ordering::SeqCst);
                         }
@@ -55,36 +55,36 @@ impl Load {
                 }
             })
         });
-        let askers = askers.collect();
-        Self { stop, admitted, askers, emptied }
+        let callers = callers.collect();
+        Self { stop, admitted, callers, emptied }
     }
 
     fn admitted(&self) -> u64 {
         self.admitted.load(Ordering::SeqCst)
     }
 
-    /// Checks what came back since the bucket was emptied, taken or not: no more than the limit says, and no less but for
+    /// Checks what refilled since the bucket was emptied, taken or not: no more than the limit says, and no less but for
     /// the times without a leader.
     async fn end(self, nodes: &Nodes, leaderless: Duration) {
         self.stop.store(true, Ordering::SeqCst);
-        for asker in self.askers {
-            asker.await.unwrap();
+        for caller in self.callers {
+            caller.await.unwrap();
         }
         let least_time = self.emptied.1.elapsed().saturating_sub(leaderless);
         let left = remaining(&nodes.router(2), &limit(), key(0, 1)).await;
         let most_time = self.emptied.0.elapsed();
         let units = |time: Duration| u64::try_from(time.as_millis()).unwrap() * PER_SECOND / 1000;
-        // Clocks are fast or slow by 2 %, and lean toward wall time by 0.1 %.
+        // Clocks are fast or slow by 2 %, and slew toward wall time by 0.1 %.
         let (least, most) = (units(least_time) * 978 / 1000, units(most_time) * 1022 / 1000 + 1);
-        let back = self.admitted.load(Ordering::SeqCst) + left;
-        assert!(back <= most, "{back} came back, at most {most} may have in {most_time:?}");
-        assert!(back + 1 >= least, "only {back} of {least} came back in {least_time:?}");
+        let refilled = self.admitted.load(Ordering::SeqCst) + left;
+        assert!(refilled <= most, "{refilled} came back, at most {most} may have in {most_time:?}");
+        assert!(refilled + 1 >= least, "only {refilled} of {least} came back in {least_time:?}");
     }
 }
 
 async fn move_leader(nodes: &Nodes, to: u64) {
     let group = GroupId::of_shard(ShardId(0));
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let from = nodes.leader(0).await;
         if from == to {
@@ -96,8 +96,8 @@ async fn move_leader(nodes: &Nodes, to: u64) {
 }
 
 /// Leadership goes round twice under load.
-async fn check_goes_round(set_clock: fn(u64, &TestClock)) {
-    let nodes = Nodes::of_three_within(1, Bounds::default(), set_clock).await;
+async fn check_rotating_leaders(set_clock: fn(u64, &TestClock)) {
+    let nodes = Nodes::with_bounds_and_clocks(1, Bounds::default(), set_clock).await;
     let load = Load::on(&nodes).await;
     for leader in [2, 3, 1, 3, 2, 1] {
         sleep(Duration::from_millis(700)).await;
@@ -110,13 +110,14 @@ async fn check_goes_round(set_clock: fn(u64, &TestClock)) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaders_whose_wall_clocks_are_an_hour_off_neither_mint_nor_lock_out() {
-    check_goes_round(|id, clock| clock.set([0, HOUR, -HOUR][usize::try_from(id - 1).unwrap()], 0)).await;
+async fn wall_clocks_an_hour_off_cause_no_overshoot_or_false_denial() {
+    check_rotating_leaders(|id, clock| clock.set([0, HOUR, -HOUR][usize::try_from(id - 1).unwrap()], 0))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaders_whose_clocks_are_half_a_minute_off_and_drift_neither_mint_nor_lock_out() {
-    check_goes_round(|id, clock| {
+async fn skewed_and_drifting_clocks_cause_no_overshoot_or_false_denial() {
+    check_rotating_leaders(|id, clock| {
         let id = usize::try_from(id - 1).unwrap();
         clock.set([-HALF_MINUTE, HALF_MINUTE, 0][id], [20_000, -20_000, 0][id]);
     })
@@ -124,8 +125,8 @@ async fn leaders_whose_clocks_are_half_a_minute_off_and_drift_neither_mint_nor_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_was_cut_off_and_leads_again_goes_on_with_the_line() {
-    let nodes = Nodes::of_three_within(1, Bounds::default(), |id, clock| {
+async fn a_leader_that_was_cut_off_and_leads_again_continues_the_shard_clock() {
+    let nodes = Nodes::with_bounds_and_clocks(1, Bounds::default(), |id, clock| {
         clock.set(if id == 1 { HOUR } else { 0 }, if id == 1 { 20_000 } else { 0 });
     })
     .await;
@@ -133,7 +134,7 @@ async fn a_leader_that_was_cut_off_and_leads_again_goes_on_with_the_line() {
     sleep(Duration::from_millis(300)).await;
     let before = load.admitted();
     nodes.nodes[&1].silence.set(true);
-    nodes.leader_but(0, 1).await;
+    nodes.leader_other_than(0, 1).await;
     until("another leader admits", || load.admitted() > before).await;
     sleep(Duration::from_millis(1_000)).await;
     nodes.nodes[&1].silence.set(false);
@@ -142,15 +143,15 @@ async fn a_leader_that_was_cut_off_and_leads_again_goes_on_with_the_line() {
     move_leader(&nodes, 1).await;
     sleep(Duration::from_millis(300)).await;
     load.end(&nodes, Duration::from_secs(1)).await;
-    nodes.agree(0).await;
+    nodes.await_equal_replicas(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wall_clock_that_steps_under_the_leader_changes_nothing() {
-    let nodes = Nodes::of_three(1).await;
+    let nodes = Nodes::with_shards(1).await;
     let load = Load::on(&nodes).await;
-    for wall_off in [HOUR, -HOUR, HALF_MINUTE, 0] {
-        nodes.nodes[&1].clock.set(wall_off, 0);
+    for wall_offset_nanos in [HOUR, -HOUR, HALF_MINUTE, 0] {
+        nodes.nodes[&1].clock.set(wall_offset_nanos, 0);
         sleep(Duration::from_millis(400)).await;
     }
     load.end(&nodes, Duration::ZERO).await;
@@ -166,20 +167,22 @@ async fn restart_all(nodes: &mut Nodes, hours_ahead: &[i64]) {
         clock.set(hours * HOUR, 0);
         nodes.start(id, Arc::new(clock)).await;
     }
-    nodes.formed().await;
+    nodes.await_control_state().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_an_outage_every_shard_refills_by_the_majority_of_wall_clocks() {
-    let mut nodes = Nodes::of_three_within(4, Bounds::default(), |id, clock| {
+    let mut nodes = Nodes::with_bounds_and_clocks(4, Bounds::default(), |id, clock| {
         clock.set(if id == 1 { -20 * HOUR } else { 0 }, 0);
     })
     .await;
     // One unit every two hours, read at odd hours.
     let limit = spec(Algorithm::TokenBucket { burst: 50 }, 1, Nanos::from_secs(7_200));
     for shard in 0..3 {
-        assert!(acquire(&nodes.router(1), one_of_each(None, &limit, &[key(shard, 1); 50])).await.admitted);
-        nodes.agree(shard).await;
+        assert!(
+            acquire(&nodes.router(1), batch_under_limit(None, &limit, &[key(shard, 1); 50])).await.admitted
+        );
+        nodes.await_equal_replicas(shard).await;
     }
     for (hours_ahead, refilled) in [(&[40, 0, 0][..], 0), (&[5, -20, 5], 2), (&[9, 9], 4)] {
         restart_all(&mut nodes, hours_ahead).await;
@@ -191,11 +194,11 @@ async fn after_an_outage_every_shard_refills_by_the_majority_of_wall_clocks() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_refills_nothing_even_if_every_wall_clock_has_stepped() {
-    let nodes = Nodes::of_three(1).await;
-    assert!(acquire(&nodes.router(1), one_of_each(None, &quota(1), &[key(0, 1)])).await.admitted);
+    let nodes = Nodes::with_shards(1).await;
+    assert!(acquire(&nodes.router(1), batch_under_limit(None, &quota(1), &[key(0, 1)])).await.admitted);
     nodes.nodes.values().for_each(|node| node.clock.set(2 * HOUR, 0));
     for peer in [1, 2] {
-        nodes.router(3).catch_up().clock.note(NodeId(peer), nodes.nodes[&peer].clock.wall());
+        nodes.router(3).clock_catch_up().clock.note(NodeId(peer), nodes.nodes[&peer].clock.wall());
     }
     move_leader(&nodes, 3).await;
     assert_eq!(remaining(&nodes.router(3), &quota(1), key(0, 1)).await, 0);

@@ -14,9 +14,9 @@ async fn ask_all(router: Router, session: u128, asks: u64) -> u64 {
     let mut admitted = 0;
     for seq in 0..asks {
         let id = Some(RequestId { session, seq });
-        let ask = || one_of_each(id, &quota(1_000), &[key(0, 1)]);
+        let ask = || batch_under_limit(id, &quota(1_000), &[key(0, 1)]);
         let within = Duration::from_millis(300);
-        let deadline = Instant::now() + SOON;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         let acquired = loop {
             match acquire_within(&router, ask(), within).await {
                 Ok(acquired) => break acquired,
@@ -30,28 +30,28 @@ async fn ask_all(router: Router, session: u128, asks: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn when_the_leader_is_killed_under_load_retried_ids_are_charged_once() {
-    let mut nodes = Nodes::of_three(1).await;
+    let mut nodes = Nodes::with_shards(1).await;
     assert_eq!(nodes.leader(0).await, 1);
-    let mut askers = JoinSet::new();
+    let mut callers = JoinSet::new();
     for session in 0..40 {
         let router = nodes.router(if session % 2 == 0 { 2 } else { 3 });
-        askers.spawn(ask_all(router, session, 40));
+        callers.spawn(ask_all(router, session, 40));
     }
     sleep(Duration::from_millis(30)).await;
     let clock = nodes.kill(1).await;
     // 1600 asks of 1000 units, each answered in the end: all units were given, and none twice.
-    assert_eq!(askers.join_all().await.into_iter().sum::<u64>(), 1_000);
+    assert_eq!(callers.join_all().await.into_iter().sum::<u64>(), 1_000);
     nodes.start(1, clock).await;
-    nodes.formed().await;
+    nodes.await_control_state().await;
     assert_eq!(remaining(&nodes.router(1), &quota(1_000), key(0, 1)).await, 0);
-    nodes.agree(0).await;
+    nodes.await_equal_replicas(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_leader_is_replaced_and_admits_nothing_more() {
-    let nodes = Nodes::of_three(1).await;
+    let nodes = Nodes::with_shards(1).await;
     let limit = quota(100);
-    let one = || one_of_each(None, &limit, &[key(0, 1)]);
+    let one = || batch_under_limit(None, &limit, &[key(0, 1)]);
     let mut admitted = 0;
     for router in nodes.routers() {
         admitted += u64::from(acquire(&router, one()).await.admitted);
@@ -74,28 +74,28 @@ async fn a_silent_leader_is_replaced_and_admits_nothing_more() {
     admitted += rest.join_all().await.into_iter().sum::<u64>();
     // What the silent leader was asked may have been charged or not: nobody was told that it was.
     assert!((99..=100).contains(&admitted), "{admitted} admitted of 100");
-    nodes.agree(0).await;
+    nodes.await_equal_replicas(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn callers_in_a_hurry_leave_a_silent_leader_too() {
-    let nodes = Nodes::of_three(1).await;
+    let nodes = Nodes::with_shards(1).await;
     let limit = quota(1_000);
-    let one = || one_of_each(None, &limit, &[key(0, 1)]);
+    let one = || batch_under_limit(None, &limit, &[key(0, 1)]);
     assert!(acquire(&nodes.router(2), one()).await.admitted);
     nodes.nodes[&1].silence.set(true);
     let began = Instant::now();
     while acquire_within(&nodes.router(2), one(), Duration::from_millis(20)).await.is_err() {
-        assert!(began.elapsed() < SOON);
+        assert!(began.elapsed() < TEST_TIMEOUT);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_nobody_is_admitted_and_everybody_is_told_in_time() {
-    let mut nodes = Nodes::of_three(1).await;
+    let mut nodes = Nodes::with_shards(1).await;
     nodes.kill(2).await;
     nodes.kill(3).await;
-    let one = one_of_each(None, &quota(1), &[key(0, 1)]);
+    let one = batch_under_limit(None, &quota(1), &[key(0, 1)]);
     // Both timers are on one runtime, so a stalled machine delays them alike.
     let router = nodes.router(1);
     let answer = acquire_within(&router, one, Duration::from_millis(700));

@@ -47,7 +47,7 @@ struct Half<T> {
 }
 
 impl<T> Half<T> {
-    fn poll_heard(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_unsilenced(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while self.silence.0.load(Ordering::SeqCst) {
             let wait = self.wait.get_or_insert_with(|| Box::pin(sleep(Duration::from_millis(5))));
             ready!(wait.as_mut().poll(cx));
@@ -63,14 +63,14 @@ impl<T: AsyncRead + Unpin> AsyncRead for Half<T> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.poll_heard(cx));
+        ready!(self.poll_unsilenced(cx));
         Pin::new(&mut self.inner).poll_read(cx, buf)
     }
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Half<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_heard(cx));
+        ready!(self.poll_unsilenced(cx));
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }
 

@@ -25,21 +25,21 @@ use crate::machine::ShardMachine;
 use crate::{Count, SystemClock, machines};
 
 /// How long a test waits for what has to happen.
-pub(super) const SOON: Duration = Duration::from_secs(20);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node that no group knows.
-pub(super) const OUTSIDER: u64 = 4;
+pub(super) const NODE_WITHOUT_REPLICAS: u64 = 4;
 
 /// The machine's clock, but fast or slow, and with another wall time.
 #[derive(Debug, Default)]
 pub(super) struct TestClock {
-    pub(super) wall_off: AtomicI64,
+    pub(super) wall_offset_nanos: AtomicI64,
     pub(super) fast_ppm: AtomicI64,
 }
 
 impl TestClock {
-    pub(super) fn set(&self, wall_off: i64, fast_ppm: i64) {
-        self.wall_off.store(wall_off, Ordering::SeqCst);
+    pub(super) fn set(&self, wall_offset_nanos: i64, fast_ppm: i64) {
+        self.wall_offset_nanos.store(wall_offset_nanos, Ordering::SeqCst);
         self.fast_ppm.store(fast_ppm, Ordering::SeqCst);
     }
 }
@@ -52,7 +52,7 @@ impl Clock for TestClock {
     }
 
     fn wall(&self) -> WallTime {
-        WallTime(SystemClock.wall().0.strict_add_signed(self.wall_off.load(Ordering::SeqCst)))
+        WallTime(SystemClock.wall().0.strict_add_signed(self.wall_offset_nanos.load(Ordering::SeqCst)))
     }
 }
 
@@ -75,25 +75,36 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Three nodes that hold every shard. Shard `s` wants to be led by node `s % 3 + 1`.
-    pub(super) async fn of_three(shards: u32) -> Self {
-        Self::of_three_within(shards, Bounds::default(), |_, _| {}).await
+    pub(super) async fn with_shards(shards: u32) -> Self {
+        Self::with_bounds_and_clocks(shards, Bounds::default(), |_, _| {}).await
     }
 
-    pub(super) async fn of_three_within(shards: u32, bounds: Bounds, set_clock: fn(u64, &TestClock)) -> Self {
-        let cluster = Self::at_first_level(shards, bounds, set_clock).await;
+    pub(super) async fn with_bounds_and_clocks(
+        shards: u32,
+        bounds: Bounds,
+        set_clock: fn(u64, &TestClock),
+    ) -> Self {
+        let cluster = Self::at_feature_level_one(shards, bounds, set_clock).await;
         cluster.raise_level(FeatureLevels::SUPPORTED.max).await;
         cluster
     }
 
     pub(super) async fn raise_level(&self, level: u32) {
         let raise = ControlCommand::RaiseLevel { level, by: "a test".into() };
-        assert_eq!(self.router(2).command(raise, Instant::now() + SOON).await, Ok(ControlReply::Done));
+        assert_eq!(
+            self.router(2).command(raise, Instant::now() + TEST_TIMEOUT).await,
+            Ok(ControlReply::Done)
+        );
         for node in self.nodes.values() {
             node.control.clone().wait_for(|control| control.feature_level() == level).await.unwrap();
         }
     }
 
-    pub(super) async fn at_first_level(shards: u32, bounds: Bounds, set_clock: fn(u64, &TestClock)) -> Self {
+    pub(super) async fn at_feature_level_one(
+        shards: u32,
+        bounds: Bounds,
+        set_clock: fn(u64, &TestClock),
+    ) -> Self {
         let mut cluster = Self { dirs: BTreeMap::new(), nodes: BTreeMap::new(), shards, bounds };
         for id in 1..=3 {
             let clock = Arc::new(TestClock::default());
@@ -121,18 +132,19 @@ impl Nodes {
         let id = leasehold_control::ClusterId(1);
         let cluster = Cluster { id, secret: [7; 16], shards: self.shards, replicas: 3 };
         let create = ControlCommand::Create { cluster, nodes: Vec::new(), map };
-        let deadline = Instant::now() + SOON;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         assert_eq!(self.nodes[&2].router.command(create, deadline).await, Ok(ControlReply::Done));
-        self.formed().await;
+        self.await_control_state().await;
         for shard in 0..self.shards {
             let (leader, group) = (self.router(self.leader(shard).await), GroupId::of_shard(ShardId(shard)));
-            let local = &leader.leaders().local;
-            until("the shard clock runs", || local.serving(group).is_some() || !local.serves(group)).await;
+            let local = &leader.leaders().local_groups;
+            until("the shard clock runs", || local.term_and_stamp(group).is_some() || !local.serves(group))
+                .await;
         }
     }
 
     /// Waits until every node knows its cluster.
-    pub(super) async fn formed(&self) {
+    pub(super) async fn await_control_state(&self) {
         for node in self.nodes.values() {
             let mut control = node.control.clone();
             control.wait_for(|control| control.cluster().is_some()).await.unwrap();
@@ -160,15 +172,15 @@ impl Nodes {
     }
 
     /// A router of a node that has connections to all and no replicas, which sees this control state and these hints.
-    pub(super) async fn outsider(
+    pub(super) async fn router_without_replicas(
         &mut self,
         control: watch::Receiver<Arc<Control>>,
         hint: impl Fn(GroupId) -> Option<NodeId> + Send + Sync + 'static,
     ) -> Router {
-        self.start(OUTSIDER, Arc::default()).await;
-        let Node { runner, transport, clock, .. } = &self.nodes[&OUTSIDER];
+        self.start(NODE_WITHOUT_REPLICAS, Arc::default()).await;
+        let Node { runner, transport, clock, .. } = &self.nodes[&NODE_WITHOUT_REPLICAS];
         Router::new(RouterParts {
-            node: NodeId(OUTSIDER),
+            node: NodeId(NODE_WITHOUT_REPLICAS),
             runner: runner.clone(),
             transport: transport.clone(),
             clock: Arc::<TestClock>::clone(clock),
@@ -202,11 +214,11 @@ impl Nodes {
 
     /// The node that serves a shard, once there is one that isn't silent.
     pub(super) async fn leader(&self, shard: u32) -> u64 {
-        self.leader_but(shard, 0).await
+        self.leader_other_than(shard, 0).await
     }
 
     /// The node that serves a shard, once there is another than `not`.
-    pub(super) async fn leader_but(&self, shard: u32, not: u64) -> u64 {
+    pub(super) async fn leader_other_than(&self, shard: u32, not: u64) -> u64 {
         let group = GroupId::of_shard(ShardId(shard));
         let mut found = 0;
         until("a leader", || {
@@ -218,14 +230,13 @@ impl Nodes {
         found
     }
 
-    /// Entries applied by a shard's replica on a node, and what it holds.
-    pub(super) fn held(&self, id: u64, shard: u32) -> (usize, usize) {
+    pub(super) fn key_and_reply_counts(&self, id: u64, shard: u32) -> (usize, usize) {
         let read = |machine: &ShardMachine| (machine.shard.keys(), machine.shard.replies());
         self.nodes[&id].runner.with_machine(GroupId::of_shard(ShardId(shard)), read).unwrap()
     }
 
     /// Entries and commands that all nodes put into their logs.
-    pub(super) fn logged(&self) -> (u64, u64) {
+    pub(super) fn logged_entries_and_commands(&self) -> (u64, u64) {
         let counts = self.nodes.values().map(|node| node.router.counts());
         counts.fold((0, 0), |(entries, commands), counts| {
             (entries + counts.of(Count::Entries), commands + counts.of(Count::Commands))
@@ -233,7 +244,7 @@ impl Nodes {
     }
 
     /// Waits until all replicas of a shard have the same state.
-    pub(super) async fn agree(&self, shard: u32) {
+    pub(super) async fn await_equal_replicas(&self, shard: u32) {
         let group = GroupId::of_shard(ShardId(shard));
         let mut states = Vec::new();
         until("all have the same state", || {
@@ -245,7 +256,7 @@ impl Nodes {
 }
 
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "never: {what}");
         sleep(Duration::from_millis(2)).await;
@@ -278,7 +289,7 @@ async fn open(id: u64, dir: &Path, bounds: Bounds, clock: Arc<TestClock>) -> Nod
     Node { router, runner, silence, clock, control, transport, log }
 }
 
-/// The `n`th counter of a shard, of 16 in all.
+/// The `n`th counter of a shard.
 pub(super) fn key(shard: u32, n: u64) -> Key {
     Key { high: n.wrapping_mul(0x9e37_79b9_7f4a_7c15), low: (n << 32) | u64::from(shard) }
 }
@@ -298,7 +309,7 @@ pub(super) fn demand(key: Key, limit: u32, cost: u64) -> Demand {
 }
 
 /// One unit of each counter, all under one limit.
-pub(super) fn one_of_each(id: Option<RequestId>, limit: &LimitSpec, keys: &[Key]) -> Batch {
+pub(super) fn batch_under_limit(id: Option<RequestId>, limit: &LimitSpec, keys: &[Key]) -> Batch {
     let demands = keys.iter().map(|key| demand(*key, 0, 1)).collect();
     let acquire = Acquire { id, remember_denial: false, demands };
     Batch { limits: vec![limit.clone()], commands: vec![Command::Acquire(acquire)], ..Batch::default() }
@@ -306,7 +317,7 @@ pub(super) fn one_of_each(id: Option<RequestId>, limit: &LimitSpec, keys: &[Key]
 
 /// The answer to the only acquire of a batch.
 pub(super) async fn acquire(router: &Router, batch: Batch) -> Acquired {
-    acquire_within(router, batch, SOON).await.unwrap()
+    acquire_within(router, batch, TEST_TIMEOUT).await.unwrap()
 }
 
 pub(super) async fn acquire_within(
@@ -321,15 +332,21 @@ pub(super) async fn acquire_within(
 
 /// What a counter has left.
 pub(super) async fn remaining(router: &Router, limit: &LimitSpec, key: Key) -> u64 {
-    let looked = Acquire { demands: vec![demand(key, 0, 0)], ..Acquire::default() };
-    let reply = router.preview(std::slice::from_ref(limit), &looked, Instant::now() + SOON).await.unwrap();
-    let Reply::Acquired(looked) = reply else { panic!("{reply:?}") };
-    looked.decisions[0].remaining
+    let previewed = Acquire { demands: vec![demand(key, 0, 0)], ..Acquire::default() };
+    let reply =
+        router.preview(std::slice::from_ref(limit), &previewed, Instant::now() + TEST_TIMEOUT).await.unwrap();
+    let Reply::Acquired(previewed) = reply else { panic!("{reply:?}") };
+    previewed.decisions[0].remaining
 }
 
-/// What remains when `expected` units do, or at the latest soon: a refusal waits only so long for what it returns.
-pub(super) async fn once_all_is_back(router: &Router, limit: &LimitSpec, key: Key, expected: u64) -> u64 {
-    let deadline = Instant::now() + SOON;
+/// Polls until `expected` tokens remain or time is up, because a refusal can be answered before its rollback.
+pub(super) async fn remaining_after_rollback(
+    router: &Router,
+    limit: &LimitSpec,
+    key: Key,
+    expected: u64,
+) -> u64 {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let left = remaining(router, limit, key).await;
         if left >= expected || Instant::now() >= deadline {

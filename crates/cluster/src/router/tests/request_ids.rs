@@ -1,4 +1,6 @@
 //! Request ids over several shards: reuse, rollbacks, and what refused requests cost.
+//!
+//! To detect reuse, a caller's id is first recorded (*claimed*) on a shard that the id selects.
 
 use leasehold_limit::Algorithm;
 use leasehold_model::Nanos;
@@ -7,26 +9,29 @@ use tokio::task::JoinSet;
 
 use super::super::*;
 use super::nodes::*;
-use super::spread::{id, one_each_of};
+use super::spread::{batch_for_counters, id};
 use crate::Count;
 
 const REUSED: Reply = Reply::Refused(Refusal::RequestIdReused);
 
 async fn reply(router: &Router, batch: Batch) -> Reply {
-    router.propose(batch, Instant::now() + SOON).await.unwrap().remove(0)
+    router.propose(batch, Instant::now() + TEST_TIMEOUT).await.unwrap().remove(0)
 }
 
 /// The batch as a sidecar's session sends it. Such an id is not claimed.
-fn of_session(batch: Batch) -> Batch {
+fn from_sidecar(batch: Batch) -> Batch {
     Batch { settled: vec![Settled { session: 77, below: 1 }], ..batch }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_id_is_refused_for_any_other_request_whichever_shards_they_share() {
-    let nodes = Nodes::of_three(4).await;
+    let nodes = Nodes::with_shards(4).await;
     let counters = [(0, 5), (1, 0), (2, 5), (3, 5)].map(|(shard, n)| (key(shard, 1), quota(n)));
-    let request = |seq, of: &[usize]| {
-        one_each_of(id(seq), &of.iter().map(|&index| counters[index].clone()).collect::<Vec<_>>())
+    let request = |seq, demanded: &[usize]| {
+        batch_for_counters(
+            id(seq),
+            &demanded.iter().map(|&index| counters[index].clone()).collect::<Vec<_>>(),
+        )
     };
     let requests: [&[usize]; 7] = [&[0, 1], &[0], &[1], &[0, 2], &[2, 0], &[3], &[0, 1, 2]];
     for (seq, first) in (1..).zip(requests) {
@@ -44,51 +49,52 @@ async fn an_id_is_refused_for_any_other_request_whichever_shards_they_share() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolled_back_charge_admits_nothing_even_without_a_claim() {
-    let nodes = Nodes::of_three(2).await;
+    let nodes = Nodes::with_shards(2).await;
     let router = nodes.router(1);
     // The slower limit is charged first, before the faster one refuses.
     let faster = spec(Algorithm::SlidingLog, 1, Nanos::from_secs(600));
-    for (seq, sent) in [(1, std::convert::identity as fn(Batch) -> Batch), (2, of_session)] {
-        let of = [(key(0, seq), quota(5)), (key(1, seq), faster.clone())];
-        assert!(acquire(&router, one_each_of(None, &of[1..])).await.admitted);
-        let refused = acquire(&router, sent(one_each_of(id(seq), &of))).await;
+    for (seq, sent) in [(1, std::convert::identity as fn(Batch) -> Batch), (2, from_sidecar)] {
+        let demanded = [(key(0, seq), quota(5)), (key(1, seq), faster.clone())];
+        assert!(acquire(&router, batch_for_counters(None, &demanded[1..])).await.admitted);
+        let refused = acquire(&router, sent(batch_for_counters(id(seq), &demanded))).await;
         assert!(!refused.admitted);
-        assert_eq!(once_all_is_back(&router, &of[0].1, of[0].0, 5).await, 5);
-        assert_eq!(router.counts().of(Count::Returns), seq);
-        assert_eq!(reply(&router, of_session(one_each_of(id(seq), &of[..1]))).await, REUSED);
-        assert_eq!(acquire(&nodes.router(2), sent(one_each_of(id(seq), &of))).await, refused);
-        assert_eq!(remaining(&router, &of[0].1, of[0].0).await, 5);
+        assert_eq!(remaining_after_rollback(&router, &demanded[0].1, demanded[0].0, 5).await, 5);
+        let rollbacks = router.counts().of(Count::Returns);
+        assert_eq!(rollbacks, seq);
+        assert_eq!(reply(&router, from_sidecar(batch_for_counters(id(seq), &demanded[..1]))).await, REUSED);
+        assert_eq!(acquire(&nodes.router(2), sent(batch_for_counters(id(seq), &demanded))).await, refused);
+        assert_eq!(remaining(&router, &demanded[0].1, demanded[0].0).await, 5);
     }
-    nodes.agree(0).await;
+    nodes.await_equal_replicas(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_requests_with_ids_take_neither_tokens_nor_reply_slots_from_a_shared_bucket() {
     let bounds = Bounds { replies_per_tenant_max: 400, ..Bounds::default() };
-    let nodes = Nodes::of_three_within(4, bounds, |_, _| {}).await;
+    let nodes = Nodes::with_bounds_and_clocks(4, bounds, |_, _| {}).await;
     let shared = spec(Algorithm::TokenBucket { burst: 100 }, 1_000, Nanos::from_secs(1));
-    let of = [(key(0, 1), shared), (key(3, 1), quota(1))];
+    let demanded = [(key(0, 1), shared), (key(3, 1), quota(1))];
     let mut flood = JoinSet::new();
     for (seq, router) in (0..200).zip(nodes.routers().into_iter().cycle()) {
-        let batch = one_each_of(id(seq), &of);
+        let batch = batch_for_counters(id(seq), &demanded);
         flood.spawn(async move { u64::from(acquire(&router, batch).await.admitted) });
     }
     assert_eq!(flood.join_all().await.into_iter().sum::<u64>(), 1);
     let rollbacks: u64 = nodes.routers().iter().map(|router| router.counts().of(Count::Returns)).sum();
     assert_eq!(rollbacks, 0, "the shared bucket was charged for refused requests");
-    let (_, replies) = nodes.held(nodes.leader(0).await, 0);
+    let (_, replies) = nodes.key_and_reply_counts(nodes.leader(0).await, 0);
     assert!(replies <= 200 / 4 + 400 / 8 + 1, "{replies} are more than its claims and the spare slots");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denials_for_a_sidecar_write_no_log_entries() {
-    let nodes = Nodes::of_three(2).await;
-    let of = [(key(0, 1), quota(100)), (key(1, 1), quota(1))];
-    assert!(acquire(&nodes.router(1), one_each_of(None, &of)).await.admitted);
-    let before = nodes.logged();
+    let nodes = Nodes::with_shards(2).await;
+    let demanded = [(key(0, 1), quota(100)), (key(1, 1), quota(1))];
+    assert!(acquire(&nodes.router(1), batch_for_counters(None, &demanded)).await.admitted);
+    let before = nodes.logged_entries_and_commands();
     for (seq, router) in (1..=30).zip(nodes.routers().iter().cycle()) {
-        let of = if seq % 2 == 0 { &of[..] } else { &of[1..] };
-        assert!(!acquire(router, of_session(one_each_of(id(seq), of))).await.admitted);
+        let demanded = if seq % 2 == 0 { &demanded[..] } else { &demanded[1..] };
+        assert!(!acquire(router, from_sidecar(batch_for_counters(id(seq), demanded))).await.admitted);
     }
-    assert_eq!(nodes.logged(), before);
+    assert_eq!(nodes.logged_entries_and_commands(), before);
 }

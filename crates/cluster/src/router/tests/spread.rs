@@ -1,4 +1,6 @@
 //! Requests whose counters lie on several shards.
+//!
+//! After the error `Unreached` nothing was charged; after `Deadline` the outcome is unknown.
 
 use std::time::Duration;
 
@@ -12,10 +14,10 @@ use super::nodes::*;
 use crate::Count;
 
 /// One unit of each counter, each under its own limit.
-pub(super) fn one_each_of(id: Option<RequestId>, of: &[(Key, LimitSpec)]) -> Batch {
-    let demands = (0..).zip(of).map(|(limit, (key, _))| demand(*key, limit, 1)).collect();
+pub(super) fn batch_for_counters(id: Option<RequestId>, demanded: &[(Key, LimitSpec)]) -> Batch {
+    let demands = (0..).zip(demanded).map(|(limit, (key, _))| demand(*key, limit, 1)).collect();
     let acquire = Acquire { id, remember_denial: false, demands };
-    let limits = of.iter().map(|(_, limit)| limit.clone()).collect();
+    let limits = demanded.iter().map(|(_, limit)| limit.clone()).collect();
     Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() }
 }
 
@@ -23,84 +25,88 @@ pub(super) fn id(seq: u64) -> Option<RequestId> {
     Some(RequestId { session: 77, seq })
 }
 
-/// Long enough for the shard that has a leader on a busy machine; all of it is waited for the one that has none.
+/// Long enough for a commit on a busy machine. A request to a leaderless shard takes all of it.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_over_two_shards_takes_from_both_or_from_none() {
-    let nodes = Nodes::of_three(4).await;
-    let (wide, narrow) = ((key(0, 1), quota(50)), (key(3, 1), quota(30)));
+    let nodes = Nodes::with_shards(4).await;
+    let (larger, smaller) = ((key(0, 1), quota(50)), (key(3, 1), quota(30)));
     let mut asks = JoinSet::new();
     for router in nodes.routers().into_iter().cycle().take(200) {
-        let batch = one_each_of(None, &[wide.clone(), narrow.clone()]);
+        let batch = batch_for_counters(None, &[larger.clone(), smaller.clone()]);
         asks.spawn(async move { u64::from(acquire(&router, batch).await.admitted) });
     }
     assert_eq!(asks.join_all().await.into_iter().sum::<u64>(), 30);
     let router = nodes.router(1);
-    assert_eq!(remaining(&router, &narrow.1, narrow.0).await, 0);
-    assert_eq!(once_all_is_back(&router, &wide.1, wide.0, 20).await, 20);
+    assert_eq!(remaining(&router, &smaller.1, smaller.0).await, 0);
+    assert_eq!(remaining_after_rollback(&router, &larger.1, larger.0, 20).await, 20);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_overlap_on_many_shards_leave_exactly_what_they_did_not_take() {
-    let nodes = Nodes::of_three(4).await;
+    let nodes = Nodes::with_shards(4).await;
     let counters: Vec<_> = (0..4).map(|shard| (key(shard, 1), quota(20 + u64::from(shard)))).collect();
     let mut asks = JoinSet::new();
     for (n, router) in nodes.routers().into_iter().cycle().take(240).enumerate() {
         let picked = [n % 4, (n / 4 + n + 1) % 4, (n / 16) % 4];
-        let mut of: Vec<_> = picked.iter().map(|&shard| counters[shard].clone()).collect();
-        of.dedup();
-        let batch = one_each_of(None, &of);
-        asks.spawn(async move { (picked, of.len(), acquire(&router, batch).await.admitted) });
+        let mut demanded: Vec<_> = picked.iter().map(|&shard| counters[shard].clone()).collect();
+        demanded.dedup();
+        let batch = batch_for_counters(None, &demanded);
+        asks.spawn(async move { (picked, demanded.len(), acquire(&router, batch).await.admitted) });
     }
     let mut taken = [0; 4];
     for (picked, _, _) in asks.join_all().await.into_iter().filter(|(_, _, admitted)| *admitted) {
-        let mut of = picked.to_vec();
-        of.dedup();
-        of.into_iter().for_each(|shard| taken[shard] += 1);
+        let mut demanded = picked.to_vec();
+        demanded.dedup();
+        demanded.into_iter().for_each(|shard| taken[shard] += 1);
     }
     for (shard, (key, limit)) in counters.iter().enumerate() {
         let left = 20 + u64::try_from(shard).unwrap() - taken[shard];
         let router = nodes.router(1);
-        assert_eq!(once_all_is_back(&router, limit, *key, left).await, left, "shard {shard}");
+        assert_eq!(remaining_after_rollback(&router, limit, *key, left).await, left, "shard {shard}");
     }
     assert_eq!(nodes.routers().iter().map(|router| router.counts().of(Count::Stranded)).sum::<u64>(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_request_gets_all_of_it_back_and_says_so() {
-    let nodes = Nodes::of_three(4).await;
+    let nodes = Nodes::with_shards(4).await;
     let blocked = spec(Algorithm::FixedWindow(leasehold_limit::Window::Epoch), 0, Nanos::from_secs(3600));
-    let of = [(key(3, 1), blocked), (key(0, 1), quota(10)), (key(1, 1), quota(5))];
+    let demanded = [(key(3, 1), blocked), (key(0, 1), quota(10)), (key(1, 1), quota(5))];
     for (seq, router) in (0..12).zip(nodes.routers().into_iter().cycle()) {
-        let refused = acquire(&router, one_each_of(id(seq).filter(|_| seq % 2 == 0), &of)).await;
+        let refused = acquire(&router, batch_for_counters(id(seq).filter(|_| seq % 2 == 0), &demanded)).await;
         assert!(!refused.admitted);
-        let said: Vec<_> =
-            refused.decisions.iter().map(|said| (said.allowed, said.granted, said.remaining)).collect();
-        assert_eq!(said, [(false, 0, 0), (true, 0, 10), (true, 0, 5)]);
-        assert_eq!(remaining(&router, &of[1].1, of[1].0).await, 10);
-        assert_eq!(remaining(&router, &of[2].1, of[2].0).await, 5);
+        let decisions: Vec<_> = refused
+            .decisions
+            .iter()
+            .map(|decision| (decision.allowed, decision.granted, decision.remaining))
+            .collect();
+        assert_eq!(decisions, [(false, 0, 0), (true, 0, 10), (true, 0, 5)]);
+        assert_eq!(remaining(&router, &demanded[1].1, demanded[1].0).await, 10);
+        assert_eq!(remaining(&router, &demanded[2].1, demanded[2].0).await, 5);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_beyond_its_own_limit_drains_no_bucket_that_it_shares_with_others() {
-    let nodes = Nodes::of_three(4).await;
+    let nodes = Nodes::with_shards(4).await;
     let router = nodes.router(1);
     let bucket = |n, seconds| spec(Algorithm::TokenBucket { burst: 1_000 }, n, Nanos::from_secs(seconds));
     // The slower of the two is asked first from the beginning, the faster once it has refused.
-    for (n, shared, returns) in [(1, bucket(1_000, 1), 0), (2, bucket(1, 86_400), 1)] {
-        let of = [(key(0, n), shared), (key(3, n), quota(1))];
+    for (n, shared, rollbacks) in [(1, bucket(1_000, 1), 0), (2, bucket(1, 86_400), 1)] {
+        let demanded = [(key(0, n), shared), (key(3, n), quota(1))];
         for nth in 0..30 {
             // Both a request from the node's own listener, and one from a sidecar.
-            let of_edge = id(n * 100 + nth).filter(|_| nth % 2 == 0);
-            let settled = of_edge.iter().map(|id| Settled { session: id.session, below: id.seq }).collect();
-            let batch = Batch { settled, ..one_each_of(of_edge, &of) };
+            let sidecar_id = id(n * 100 + nth).filter(|_| nth % 2 == 0);
+            let settled =
+                sidecar_id.iter().map(|id| Settled { session: id.session, below: id.seq }).collect();
+            let batch = Batch { settled, ..batch_for_counters(sidecar_id, &demanded) };
             assert_eq!(acquire(&router, batch).await.admitted, nth == 0);
         }
         assert_eq!(
             router.counts().of(Count::Returns),
-            returns,
+            rollbacks,
             "charges of the shared one for refused requests"
         );
     }
@@ -109,14 +115,14 @@ async fn a_caller_beyond_its_own_limit_drains_no_bucket_that_it_shares_with_othe
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_an_edge_has_settled_takes_no_room_on_any_shard_of_its_requests() {
     let bounds = Bounds { replies_per_tenant_max: 8, ..Bounds::default() };
-    let nodes = Nodes::of_three_within(4, bounds, |_, _| {}).await;
-    let of = [(key(0, 1), quota(100)), (key(1, 1), quota(100))];
+    let nodes = Nodes::with_bounds_and_clocks(4, bounds, |_, _| {}).await;
+    let demanded = [(key(0, 1), quota(100)), (key(1, 1), quota(100))];
     for (seqs, settles) in [(0..20, true), (20..40, false)] {
         let mut full = false;
         for id in seqs.filter_map(id) {
             let settled = Vec::from_iter(settles.then_some(Settled { session: id.session, below: id.seq }));
-            let batch = Batch { settled, ..one_each_of(Some(id), &of) };
-            let replies = nodes.router(1).propose(batch, Instant::now() + SOON).await.unwrap();
+            let batch = Batch { settled, ..batch_for_counters(Some(id), &demanded) };
+            let replies = nodes.router(1).propose(batch, Instant::now() + TEST_TIMEOUT).await.unwrap();
             full |= matches!(replies[0], leasehold_shard::Reply::Refused(Refusal::RepliesFull(_)));
         }
         assert_eq!(full, !settles);
@@ -125,37 +131,37 @@ async fn what_an_edge_has_settled_takes_no_room_on_any_shard_of_its_requests() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retry_over_two_shards_gets_the_same_answer_and_returns_nothing_twice() {
-    let nodes = Nodes::of_three(4).await;
-    let of = [(key(0, 1), quota(10)), (key(1, 1), quota(1))];
+    let nodes = Nodes::with_shards(4).await;
+    let demanded = [(key(0, 1), quota(10)), (key(1, 1), quota(1))];
     for _ in 0..5 {
-        assert!(acquire(&nodes.router(1), one_each_of(None, &of[..1])).await.admitted);
+        assert!(acquire(&nodes.router(1), batch_for_counters(None, &demanded[..1])).await.admitted);
     }
     for (seq, admitted, left) in [(1, true, 4), (2, false, 4)] {
-        let first = acquire(&nodes.router(1), one_each_of(id(seq), &of)).await;
+        let first = acquire(&nodes.router(1), batch_for_counters(id(seq), &demanded)).await;
         assert_eq!(first.admitted, admitted);
         for router in nodes.routers() {
-            assert_eq!(acquire(&router, one_each_of(id(seq), &of)).await, first);
+            assert_eq!(acquire(&router, batch_for_counters(id(seq), &demanded)).await, first);
         }
-        assert_eq!(remaining(&nodes.router(2), &of[0].1, of[0].0).await, left);
+        assert_eq!(remaining(&nodes.router(2), &demanded[0].1, demanded[0].0).await, left);
     }
     // The denial is remembered although there would be room now.
-    let reset = Command::Reset(Reset { keys: vec![of[1].0] });
+    let reset = Command::Reset(Reset { keys: vec![demanded[1].0] });
     let batch = Batch { commands: vec![reset], ..Batch::default() };
-    nodes.router(2).propose(batch, Instant::now() + SOON).await.unwrap();
-    assert!(!acquire(&nodes.router(3), one_each_of(id(2), &of)).await.admitted);
-    assert_eq!(remaining(&nodes.router(2), &of[0].1, of[0].0).await, 4);
+    nodes.router(2).propose(batch, Instant::now() + TEST_TIMEOUT).await.unwrap();
+    assert!(!acquire(&nodes.router(3), batch_for_counters(id(2), &demanded)).await.admitted);
+    assert_eq!(remaining(&nodes.router(2), &demanded[0].1, demanded[0].0).await, 4);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_without_room_refuses_the_whole_request_and_a_retry_may_still_be_admitted() {
     let bounds = Bounds { keys_per_tenant_max: 1, ..Bounds::default() };
-    let nodes = Nodes::of_three_within(4, bounds, |_, _| {}).await;
+    let nodes = Nodes::with_bounds_and_clocks(4, bounds, |_, _| {}).await;
     let router = nodes.router(1);
     let (first, full) = ((key(0, 1), quota(10)), (key(1, 1), quota(10)));
-    assert!(acquire(&router, one_each_of(None, &[(key(1, 2), quota(10))])).await.admitted);
-    let of = [first.clone(), full];
+    assert!(acquire(&router, batch_for_counters(None, &[(key(1, 2), quota(10))])).await.admitted);
+    let demanded = [first.clone(), full];
     let ask = async |router: &Router, id| {
-        let replies = router.propose(one_each_of(id, &of), Instant::now() + SOON).await;
+        let replies = router.propose(batch_for_counters(id, &demanded), Instant::now() + TEST_TIMEOUT).await;
         replies.unwrap().pop().unwrap()
     };
     assert!(matches!(ask(&router, None).await, Reply::Refused(Refusal::KeysFull(_))));
@@ -164,48 +170,50 @@ async fn a_shard_without_room_refuses_the_whole_request_and_a_retry_may_still_be
     assert!(matches!(ask(&router, id(1)).await, Reply::Refused(Refusal::KeysFull(_))));
     let reset = Command::Reset(Reset { keys: vec![key(1, 2)] });
     let batch = Batch { commands: vec![reset], ..Batch::default() };
-    assert_eq!(router.propose(batch, Instant::now() + SOON).await, Ok(vec![Reply::Reset(1)]));
+    assert_eq!(router.propose(batch, Instant::now() + TEST_TIMEOUT).await, Ok(vec![Reply::Reset(1)]));
     let retried = ask(&nodes.router(2), id(1)).await;
     assert!(matches!(&retried, Reply::Acquired(acquired) if acquired.admitted), "{retried:?}");
     assert_eq!(remaining(&router, &first.1, first.0).await, 9);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn looks_and_resets_go_over_all_shards() {
-    let nodes = Nodes::of_three(4).await;
-    let of: Vec<_> = (0..4).map(|shard| (key(shard, 1), quota(2))).collect();
+async fn previews_and_resets_go_over_all_shards() {
+    let nodes = Nodes::with_shards(4).await;
+    let demanded: Vec<_> = (0..4).map(|shard| (key(shard, 1), quota(2))).collect();
     for (router, left) in [(nodes.router(1), 1), (nodes.router(3), 0)] {
-        assert!(acquire(&router, one_each_of(None, &of)).await.admitted);
-        let Command::Acquire(looked) = one_each_of(None, &of).commands.remove(0) else { unreachable!() };
-        let limits: Vec<_> = of.iter().map(|(_, limit)| limit.clone()).collect();
-        let reply = nodes.router(2).preview(&limits, &looked, Instant::now() + SOON).await;
-        let Ok(Reply::Acquired(would)) = reply else { panic!("{reply:?}") };
-        assert_eq!(would.admitted, left > 0);
-        assert_eq!(would.decisions.len(), 4);
+        assert!(acquire(&router, batch_for_counters(None, &demanded)).await.admitted);
+        let Command::Acquire(previewed) = batch_for_counters(None, &demanded).commands.remove(0) else {
+            unreachable!()
+        };
+        let limits: Vec<_> = demanded.iter().map(|(_, limit)| limit.clone()).collect();
+        let reply = nodes.router(2).preview(&limits, &previewed, Instant::now() + TEST_TIMEOUT).await;
+        let Ok(Reply::Acquired(outcome)) = reply else { panic!("{reply:?}") };
+        assert_eq!(outcome.admitted, left > 0);
+        assert_eq!(outcome.decisions.len(), 4);
     }
-    let keys = of.iter().map(|(key, _)| *key).chain([key(2, 9)]).collect();
+    let keys = demanded.iter().map(|(key, _)| *key).chain([key(2, 9)]).collect();
     let batch = Batch { commands: vec![Command::Reset(Reset { keys })], ..Batch::default() };
-    let done = nodes.router(2).propose(batch, Instant::now() + SOON).await;
+    let done = nodes.router(2).propose(batch, Instant::now() + TEST_TIMEOUT).await;
     assert_eq!(done, Ok(vec![Reply::Reset(4)]));
-    assert_eq!(remaining(&nodes.router(1), &of[0].1, of[0].0).await, 2);
+    assert_eq!(remaining(&nodes.router(1), &demanded[0].1, demanded[0].0).await, 2);
 }
 
 /// Waits until it is known what became of every request that ended unanswered, and what a late shard took is back.
-async fn once_all_is_known(router: &Router) {
+async fn await_unknown_outcomes(router: &Router) {
     until("all is known", || router.core.resolving() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_request_took_comes_back_when_its_deadline_ends_before_a_shard_has_committed() {
-    let nodes = Nodes::of_three(4).await;
+    let nodes = Nodes::with_shards(4).await;
     let router = nodes.router(1);
-    let of = [(key(0, 1), quota(10_000)), (key(3, 1), quota(10_000))];
+    let demanded = [(key(0, 1), quota(10_000)), (key(3, 1), quota(10_000))];
     let (mut admitted, mut unanswered) = (0, 0);
     let began = Instant::now();
     // From less than one commit takes to more than two, however long that is on this machine.
     let mut within = Duration::ZERO;
     loop {
-        let outcome = acquire_within(&router, one_each_of(None, &of), within).await;
+        let outcome = acquire_within(&router, batch_for_counters(None, &demanded), within).await;
         within = if outcome.is_ok() { Duration::ZERO } else { within * 9 / 8 + Duration::from_micros(250) };
         match outcome {
             Ok(acquired) => admitted += u64::from(acquired.admitted),
@@ -215,42 +223,44 @@ async fn what_a_request_took_comes_back_when_its_deadline_ends_before_a_shard_ha
         if unanswered >= 50 && admitted > 0 {
             break;
         }
-        assert!(began.elapsed() < SOON, "{admitted} admitted, {unanswered} unanswered");
+        assert!(began.elapsed() < TEST_TIMEOUT, "{admitted} admitted, {unanswered} unanswered");
     }
-    once_all_is_known(&router).await;
+    await_unknown_outcomes(&router).await;
     let left = 10_000 - admitted;
-    for (key, limit) in &of {
-        assert_eq!(once_all_is_back(&router, limit, *key, left).await, left);
+    for (key, limit) in &demanded {
+        assert_eq!(remaining_after_rollback(&router, limit, *key, left).await, left);
     }
     assert_eq!(router.counts().of(Count::Stranded), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_silent_leader_may_have_taken_is_settled_by_the_next_one() {
-    let nodes = Nodes::of_three(2).await;
-    let of = [(key(0, 1), quota(10)), (key(1, 1), quota(10))];
+    let nodes = Nodes::with_shards(2).await;
+    let demanded = [(key(0, 1), quota(10)), (key(1, 1), quota(10))];
     let router = nodes.router(1);
-    assert!(acquire(&router, one_each_of(None, &of)).await.admitted);
+    assert!(acquire(&router, batch_for_counters(None, &demanded)).await.admitted);
     assert_eq!(nodes.leader(1).await, 2);
     nodes.nodes[&2].silence.set(true);
-    let outcome = acquire_within(&router, one_each_of(None, &of), Duration::from_millis(200)).await;
+    let outcome =
+        acquire_within(&router, batch_for_counters(None, &demanded), Duration::from_millis(200)).await;
     assert_eq!(outcome, Err(RequestError::Deadline));
-    once_all_is_known(&router).await;
-    for (key, limit) in &of {
-        assert_eq!(once_all_is_back(&router, limit, *key, 9).await, 9);
+    await_unknown_outcomes(&router).await;
+    for (key, limit) in &demanded {
+        assert_eq!(remaining_after_rollback(&router, limit, *key, 9).await, 9);
     }
     assert_eq!(router.counts().of(Count::Stranded), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_never_gets_known_is_counted_as_stranded() {
-    let nodes = Nodes::of_three(2).await;
-    let of = [(key(0, 1), quota(10)), (key(1, 1), quota(10))];
+    let nodes = Nodes::with_shards(2).await;
+    let demanded = [(key(0, 1), quota(10)), (key(1, 1), quota(10))];
     let router = nodes.router(1);
     assert_eq!(nodes.leader(0).await, 1);
     nodes.nodes[&2].silence.set(true);
     nodes.nodes[&3].silence.set(true);
-    let outcome = acquire_within(&router, one_each_of(None, &of), Duration::from_millis(100)).await;
+    let outcome =
+        acquire_within(&router, batch_for_counters(None, &demanded), Duration::from_millis(100)).await;
     assert_eq!(outcome, Err(RequestError::Deadline));
     assert_eq!(router.counts().of(Count::Stranded), 0);
     router.stop();
@@ -259,7 +269,7 @@ async fn what_never_gets_known_is_counted_as_stranded() {
 
 /// Three nodes and two counters, the second on a shard that nobody leads and nobody ever will.
 pub(super) async fn with_a_leaderless_shard() -> (Nodes, [(Key, LimitSpec); 2]) {
-    let nodes = Nodes::of_three(2).await;
+    let nodes = Nodes::with_shards(2).await;
     for node in nodes.nodes.values() {
         node.runner.remove_group(GroupId::of_shard(ShardId(1))).await.unwrap();
     }
@@ -268,76 +278,81 @@ pub(super) async fn with_a_leaderless_shard() -> (Nodes, [(Key, LimitSpec); 2]) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_without_a_leader_drains_no_limit_of_the_other_shards() {
-    let (nodes, of) = with_a_leaderless_shard().await;
+    let (nodes, demanded) = with_a_leaderless_shard().await;
     let router = nodes.router(1);
     for _ in 0..4 {
         // A deadline may cut off an attempt on its way.
-        let outcome = acquire_within(&router, one_each_of(None, &of), TIMEOUT).await;
+        let outcome = acquire_within(&router, batch_for_counters(None, &demanded), TIMEOUT).await;
         assert!(matches!(outcome, Err(RequestError::Unreached | RequestError::Deadline)), "{outcome:?}");
     }
-    assert_eq!(once_all_is_back(&router, &of[0].1, of[0].0, 10).await, 10);
+    assert_eq!(remaining_after_rollback(&router, &demanded[0].1, demanded[0].0, 10).await, 10);
     assert_eq!(router.counts().of(Count::Stranded), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn under_a_callers_id_what_was_taken_stays_for_the_retry_and_nothing_is_promised() {
-    let (nodes, of) = with_a_leaderless_shard().await;
+    let (nodes, demanded) = with_a_leaderless_shard().await;
     let router = nodes.router(1);
     for _ in 0..3 {
-        let outcome = acquire_within(&router, one_each_of(id(1), &of), TIMEOUT).await;
+        let outcome = acquire_within(&router, batch_for_counters(id(1), &demanded), TIMEOUT).await;
         assert_eq!(outcome, Err(RequestError::Deadline));
     }
-    assert_eq!(remaining(&router, &of[0].1, of[0].0).await, 9);
+    assert_eq!(remaining(&router, &demanded[0].1, demanded[0].0).await, 9);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_router_that_stops_between_two_shards_does_not_say_that_nothing_was_done() {
-    let (nodes, of) = with_a_leaderless_shard().await;
-    let (asked, batch) = (nodes.router(1), one_each_of(None, &of));
-    let ask = tokio::spawn(async move { acquire_within(&asked, batch, SOON).await });
-    while remaining(&nodes.router(2), &of[0].1, of[0].0).await == 10 {}
+    let (nodes, demanded) = with_a_leaderless_shard().await;
+    let (asked, batch) = (nodes.router(1), batch_for_counters(None, &demanded));
+    let ask = tokio::spawn(async move { acquire_within(&asked, batch, TEST_TIMEOUT).await });
+    while remaining(&nodes.router(2), &demanded[0].1, demanded[0].0).await == 10 {}
     nodes.router(1).stop();
     assert_eq!(ask.await.unwrap(), Err(RequestError::Deadline));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_or_a_reset_that_was_half_done_is_not_called_undone() {
-    let (nodes, of) = with_a_leaderless_shard().await;
+    let (nodes, demanded) = with_a_leaderless_shard().await;
     let router = nodes.router(1);
-    let mut batch = one_each_of(None, &of[..1]);
-    batch.commands.push(Command::Reset(Reset { keys: vec![of[1].0] }));
+    let mut batch = batch_for_counters(None, &demanded[..1]);
+    batch.commands.push(Command::Reset(Reset { keys: vec![demanded[1].0] }));
     let soon = || Instant::now() + TIMEOUT;
     assert_eq!(router.propose(batch, soon()).await, Err(RequestError::Deadline));
     let reset = |keys| Batch { commands: vec![Command::Reset(Reset { keys })], ..Batch::default() };
-    assert_eq!(router.propose(reset(vec![of[0].0, of[1].0]), soon()).await, Err(RequestError::Deadline));
+    assert_eq!(
+        router.propose(reset(vec![demanded[0].0, demanded[1].0]), soon()).await,
+        Err(RequestError::Deadline)
+    );
     // A deadline may cut off an attempt on its way, which leaves that one ask open.
     let mut reported = Err(RequestError::Deadline);
     for _ in 0..5 {
         if reported == Err(RequestError::Deadline) {
-            reported = router.propose(reset(vec![of[1].0]), soon()).await;
+            reported = router.propose(reset(vec![demanded[1].0]), soon()).await;
         }
     }
     assert_eq!(reported, Err(RequestError::Unreached));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn looks_over_several_shards_have_the_room_of_requests_over_several_shards() {
-    let nodes = Nodes::of_three(2).await;
-    let of = [(key(0, 1), quota(10)), (key(1, 1), quota(10))];
+async fn multi_shard_previews_are_bounded_like_multi_shard_requests() {
+    let nodes = Nodes::with_shards(2).await;
+    let demanded = [(key(0, 1), quota(10)), (key(1, 1), quota(10))];
     let router = nodes.router(1);
-    let look = async |of: &[(Key, LimitSpec)]| {
-        let Command::Acquire(looked) = one_each_of(None, of).commands.remove(0) else { unreachable!() };
-        let limits: Vec<_> = of.iter().map(|(_, limit)| limit.clone()).collect();
-        router.preview(&limits, &looked, Instant::now() + SOON).await
+    let preview = async |demanded: &[(Key, LimitSpec)]| {
+        let Command::Acquire(previewed) = batch_for_counters(None, demanded).commands.remove(0) else {
+            unreachable!()
+        };
+        let limits: Vec<_> = demanded.iter().map(|(_, limit)| limit.clone()).collect();
+        router.preview(&limits, &previewed, Instant::now() + TEST_TIMEOUT).await
     };
-    // A look keeps its room as long as it is not polled again.
+    // A preview keeps its permit as long as it is not polled again.
     let mut all = Vec::new();
     while all.len() < 5_000 {
-        all.push(Box::pin(look(&of)));
+        all.push(Box::pin(preview(&demanded)));
         _ = futures_util::FutureExt::now_or_never(all.last_mut().unwrap());
     }
-    assert_eq!(look(&of).await, Err(RequestError::Overloaded));
-    assert!(look(&of[..1]).await.is_ok());
+    assert_eq!(preview(&demanded).await, Err(RequestError::Overloaded));
+    assert!(preview(&demanded[..1]).await.is_ok());
     drop(all);
-    assert!(look(&of).await.is_ok());
+    assert!(preview(&demanded).await.is_ok());
 }

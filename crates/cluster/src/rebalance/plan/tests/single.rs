@@ -59,7 +59,7 @@ impl Case {
             bootstrap_record: Some(&bootstrap_record(4, 2, 1)),
             rules: &[],
             replace_after: Duration::from_secs(15),
-            leaders_stale: false,
+            leader_candidates_changed: false,
         })
     }
 
@@ -81,7 +81,7 @@ impl Case {
         self.control.apply(Command::Moving { shard: SHARD, moving }, Stamp(1));
     }
 
-    fn lose(&mut self, node: NodeId, silent: Duration) {
+    fn disconnect(&mut self, node: NodeId, silent: Duration) {
         self.liveness.insert(node, Liveness { connected: false, silent });
     }
 
@@ -89,7 +89,7 @@ impl Case {
         assert_eq!(self.decide(), expected);
     }
 
-    fn asked(&self, change: Change) -> Action {
+    fn request_to_leader(&self, change: Change) -> Action {
         let group = GroupId::of_shard(SHARD);
         Action::Ask { group, leader: self.groups[&group].leader, change }
     }
@@ -104,7 +104,7 @@ fn a_converged_cluster_needs_no_action() {
 fn a_move_target_is_added_as_a_learner() {
     let mut case = Case::new();
     case.moving(case.spare(), case.replicas()[2], Phase::Learning);
-    case.check(&[case.asked(Change::AddLearner(case.spare()))]);
+    case.check(&[case.request_to_leader(Change::AddLearner(case.spare()))]);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_caught_up_learner_replaces_the_departing_voter() {
     case.moving(spare, replicas[2], Phase::Changing);
     case.group().learners.insert(spare);
     let next = BTreeSet::from([replicas[0], replicas[1], spare]);
-    case.check(&[case.asked(Change::Voters(next))]);
+    case.check(&[case.request_to_leader(Change::Voters(next))]);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn a_leader_that_leaves_hands_over_first() {
     let (spare, replicas) = (case.spare(), case.replicas());
     case.moving(spare, replicas[0], Phase::Changing);
     case.group().learners.insert(spare);
-    let expected = case.asked(Change::Transfer(replicas[2]));
+    let expected = case.request_to_leader(Change::Transfer(replicas[2]));
     case.check(&[expected]);
 }
 
@@ -143,7 +143,7 @@ fn a_voter_change_requires_a_caught_up_quorum() {
     let replicas = case.replicas();
     let moving = Move { to: None, from: Some(replicas[2]), phase: Phase::Changing };
     case.control.apply(Command::Moving { shard: SHARD, moving }, Stamp(1));
-    case.check(&[case.asked(Change::Voters(BTreeSet::from([replicas[0], replicas[1]])))]);
+    case.check(&[case.request_to_leader(Change::Voters(BTreeSet::from([replicas[0], replicas[1]])))]);
     case.group().matched.insert(replicas[1], 3);
     case.check(&[]);
 }
@@ -169,7 +169,7 @@ fn an_abandoned_joint_consensus_is_finished() {
     case.moving(spare, replicas[2], Phase::Changing);
     let next = BTreeSet::from([replicas[0], replicas[1], spare]);
     case.group().voters.push(next.clone());
-    case.check(&[case.asked(Change::Voters(next))]);
+    case.check(&[case.request_to_leader(Change::Voters(next))]);
 }
 
 #[test]
@@ -177,9 +177,9 @@ fn a_move_to_an_unreachable_node_is_cancelled_after_removing_the_learner() {
     let mut case = Case::new();
     let spare = case.spare();
     case.moving(spare, case.replicas()[2], Phase::Learning);
-    case.lose(spare, Duration::from_secs(11));
+    case.disconnect(spare, Duration::from_secs(11));
     case.group().learners.insert(spare);
-    case.check(&[case.asked(Change::RemoveLearner(spare))]);
+    case.check(&[case.request_to_leader(Change::RemoveLearner(spare))]);
     case.group().learners.clear();
     case.check(&[Action::Propose(Command::Moved { shard: SHARD })]);
 }
@@ -187,9 +187,9 @@ fn a_move_to_an_unreachable_node_is_cancelled_after_removing_the_learner() {
 #[test]
 fn a_node_is_declared_dead_after_the_grace_and_not_before() {
     let mut case = Case::new();
-    case.lose(NodeId(3), Duration::from_secs(14));
+    case.disconnect(NodeId(3), Duration::from_secs(14));
     case.check(&[]);
-    case.lose(NodeId(3), Duration::from_secs(15));
+    case.disconnect(NodeId(3), Duration::from_secs(15));
     let dead = Command::SetStanding { node: NodeId(3), standing: NodeState::Dead, by: "the planner".into() };
     assert_eq!(case.decide().first(), Some(&Action::Propose(dead)));
 }
@@ -198,7 +198,7 @@ fn a_node_is_declared_dead_after_the_grace_and_not_before() {
 fn of_two_silent_nodes_none_is_declared_dead_where_a_shard_would_lose_its_majority() {
     let mut case = Case::new();
     for node in [3, 4].map(NodeId) {
-        case.lose(node, Duration::from_secs(60));
+        case.disconnect(node, Duration::from_secs(60));
     }
     case.check(&[]);
 }
@@ -242,7 +242,7 @@ fn a_planner_in_the_minority_does_nothing() {
     let mut case = Case::new();
     let (spare, replicas) = (case.spare(), case.replicas());
     case.moving(spare, replicas[2], Phase::Learning);
-    case.lose(NodeId(4), Duration::ZERO);
-    case.lose(NodeId(3), Duration::ZERO);
+    case.disconnect(NodeId(4), Duration::ZERO);
+    case.disconnect(NodeId(3), Duration::ZERO);
     case.check(&[]);
 }

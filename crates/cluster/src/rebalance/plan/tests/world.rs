@@ -19,14 +19,14 @@ use crate::inspect::group_view::GroupView;
 const TICK: Duration = Duration::from_millis(500);
 const REPLACE_AFTER: Duration = Duration::from_secs(15);
 /// The cluster must converge within this many passes.
-const SETTLES: usize = 2_000;
+const CONVERGE_PASSES_MAX: usize = 2_000;
 
 /// One group.
 struct Group {
     voters: Vec<BTreeSet<NodeId>>,
     learners: BTreeSet<NodeId>,
     /// The nodes whose replica is caught up.
-    full: BTreeSet<NodeId>,
+    caught_up: BTreeSet<NodeId>,
     leader: Option<NodeId>,
     /// The leader that is driving a voter change.
     changing: Option<NodeId>,
@@ -36,7 +36,7 @@ pub(super) struct World {
     pub(super) seed: u64,
     pub(super) control: Control,
     /// The percentage of actions that are lost, and of planners that stop after an action.
-    pub(super) losses: u32,
+    pub(super) loss_percent: u32,
     groups: BTreeMap<GroupId, Group>,
     nodes: BTreeSet<NodeId>,
     up: BTreeSet<NodeId>,
@@ -81,11 +81,11 @@ impl World {
     pub(super) fn new(seed: u64, nodes: u64, shards: u32, zones: u64) -> Self {
         let bootstrap_record = bootstrap_record(nodes, shards, zones);
         let nodes: BTreeSet<NodeId> = (1..=nodes).map(NodeId).collect();
-        let group = Group::own_bootstrap_record(&nodes);
+        let group = Group::with_voters(&nodes);
         Self {
             seed,
             control: Control::new(),
-            losses: 0,
+            loss_percent: 0,
             groups: BTreeMap::from([(GroupId::CONTROL, group)]),
             up: nodes.clone(),
             silent: BTreeMap::new(),
@@ -105,12 +105,12 @@ impl World {
     }
 
     /// Runs until the planner is idle, and checks that the cluster has converged.
-    pub(super) fn settle(&mut self) {
-        let mut still = 0;
-        for _ in 0..SETTLES {
-            still = if self.tick() == 0 { still + 1 } else { 0 };
-            if still > 40 {
-                self.check_settled();
+    pub(super) fn run_until_converged(&mut self) {
+        let mut idle_passes = 0;
+        for _ in 0..CONVERGE_PASSES_MAX {
+            idle_passes = if self.tick() == 0 { idle_passes + 1 } else { 0 };
+            if idle_passes > 40 {
+                self.check_converged();
                 return;
             }
         }
@@ -119,10 +119,10 @@ impl World {
 
     /// Runs one pass, and returns the number of planned actions.
     fn tick(&mut self) -> usize {
-        self.found_groups();
+        self.create_groups();
         self.elect();
-        self.carry_changes_through();
-        self.follow();
+        self.finish_voter_changes();
+        self.drop_unassigned_replicas();
         self.catch_up();
         for node in &self.nodes {
             let silent = self.silent.entry(*node).or_default();
@@ -131,11 +131,11 @@ impl World {
         let actions = self.plan();
         let wanted = actions.len();
         for action in actions {
-            if self.rng.random_ratio(self.losses, 100) {
+            if self.rng.random_ratio(self.loss_percent, 100) {
                 continue;
             }
             self.execute(action);
-            if self.rng.random_ratio(self.losses, 400) {
+            if self.rng.random_ratio(self.loss_percent, 400) {
                 self.depose(GroupId::CONTROL);
                 break;
             }
@@ -153,7 +153,7 @@ impl World {
         };
         let liveness = self.nodes.iter().map(|node| (*node, liveness(node))).collect();
         let standings = self.control.nodes().iter().map(|(id, node)| (*id, node.standing)).collect();
-        let leaders_stale = standings != self.standings;
+        let leader_candidates_changed = standings != self.standings;
         self.standings = standings;
         decide(&View {
             control: &self.control,
@@ -163,7 +163,7 @@ impl World {
             bootstrap_record: Some(&self.bootstrap_record),
             rules: &[("a".into(), "text a".into()), ("b".into(), "text b".into())],
             replace_after: REPLACE_AFTER,
-            leaders_stale,
+            leader_candidates_changed,
         })
     }
 
@@ -186,32 +186,32 @@ impl World {
     }
 
     /// Creates the shards' groups from the first map.
-    fn found_groups(&mut self) {
+    fn create_groups(&mut self) {
         if self.control.epoch().0 != 1 {
             return;
         }
         for (group, placement) in (1..).map(GroupId).zip(&self.control.map().shards) {
             let voters = placement.replicas.iter().copied().collect();
-            self.groups.entry(group).or_insert_with(|| Group::own_bootstrap_record(&voters));
+            self.groups.entry(group).or_insert_with(|| Group::with_voters(&voters));
         }
     }
 
     fn elect(&mut self) {
         for group in self.groups.values_mut() {
-            let stands = |node: &NodeId| self.up.contains(node) && group.full.contains(node);
-            let wins = group.voters.iter().all(|set| majority(set, |node| self.up.contains(node)));
+            let can_lead = |node: &NodeId| self.up.contains(node) && group.caught_up.contains(node);
+            let has_quorum = group.voters.iter().all(|set| majority(set, |node| self.up.contains(node)));
             let keeps =
-                |leader: &NodeId| stands(leader) && group.voters.iter().any(|set| set.contains(leader));
-            group.leader = group.leader.filter(|leader| wins && keeps(leader));
-            if group.leader.is_none() && wins {
-                let candidates = group.voters.iter().flatten().filter(|node| stands(node));
+                |leader: &NodeId| can_lead(leader) && group.voters.iter().any(|set| set.contains(leader));
+            group.leader = group.leader.filter(|leader| has_quorum && keeps(leader));
+            if group.leader.is_none() && has_quorum {
+                let candidates = group.voters.iter().flatten().filter(|node| can_lead(node));
                 group.leader = candidates.choose(&mut self.rng).copied();
             }
         }
     }
 
     /// A leader finishes only the voter changes that it began.
-    fn carry_changes_through(&mut self) {
+    fn finish_voter_changes(&mut self) {
         for group in self.groups.values_mut() {
             if group.voters.len() == 2 && group.leader == group.changing && self.rng.random_ratio(1, 2) {
                 group.voters.remove(0);
@@ -221,7 +221,7 @@ impl World {
     }
 
     /// Nodes hold what the map or a move names them for, and drop the rest.
-    fn follow(&mut self) {
+    fn drop_unassigned_replicas(&mut self) {
         for (id, group) in &mut self.groups {
             let Some(shard) = id.shard() else { continue };
             let mapped = &self.control.map().shards[usize::try_from(shard.0).unwrap()].replicas;
@@ -233,7 +233,7 @@ impl World {
             for node in self.up.iter().filter(|node| !named(node)) {
                 let votes = group.voters.iter().any(|set| set.contains(node));
                 assert!(!votes, "seed {}: {node} drops its replica of group {id} and votes in it", self.seed);
-                group.full.remove(node);
+                group.caught_up.remove(node);
             }
         }
     }
@@ -242,7 +242,7 @@ impl World {
         for group in self.groups.values_mut().filter(|group| group.leader.is_some()) {
             for node in group.learners.iter().chain(group.voters.iter().flatten()) {
                 if self.up.contains(node) && self.rng.random_ratio(1, 2) {
-                    group.full.insert(*node);
+                    group.caught_up.insert(*node);
                 }
             }
         }
@@ -262,7 +262,7 @@ impl World {
         }
     }
 
-    fn check_settled(&self) {
+    fn check_converged(&self) {
         let seed = self.seed;
         assert!(self.control.moves().is_empty(), "seed {seed}");
         assert_eq!(self.control.rules().len(), 2, "seed {seed}");
@@ -336,7 +336,7 @@ impl World {
     pub(super) fn down(&mut self, id: u64) {
         self.up.remove(&NodeId(id));
         for group in self.groups.values_mut() {
-            group.full.remove(&NodeId(id));
+            group.caught_up.remove(&NodeId(id));
         }
     }
 
@@ -345,16 +345,19 @@ impl World {
     }
 
     /// Injects a random fault that leaves every group its quorum.
-    pub(super) fn misfortune(&mut self) {
-        let bears = |world: &Self, gone: NodeId| {
+    pub(super) fn inject_fault(&mut self) {
+        let survives_loss_of = |world: &Self, gone: NodeId| {
             let stays = |node: &NodeId| *node != gone && world.up.contains(node);
             world.groups.values().all(|group| {
-                group.voters.iter().all(|set| majority(set, |node| stays(node) && group.full.contains(node)))
+                group
+                    .voters
+                    .iter()
+                    .all(|set| majority(set, |node| stays(node) && group.caught_up.contains(node)))
             })
         };
         let node = self.nodes.iter().copied().choose(&mut self.rng).unwrap();
         match self.rng.random_range(0..30) {
-            0 | 1 if self.up.contains(&node) && bears(self, node) => self.down(node.0),
+            0 | 1 if self.up.contains(&node) && survives_loss_of(self, node) => self.down(node.0),
             2..8 if self.control.nodes().get(&node).is_some_and(|it| it.standing != NodeState::Dead) => {
                 self.up.insert(node);
             }
@@ -369,7 +372,7 @@ impl World {
     }
 
     /// Restarts all nodes that are not dead.
-    pub(super) fn recover(&mut self) {
+    pub(super) fn restart_living_nodes(&mut self) {
         let living = self.control.nodes().values().filter(|node| node.standing != NodeState::Dead);
         self.up = living.map(|node| node.id).collect();
     }
@@ -390,17 +393,17 @@ impl World {
         self.groups.values().any(|group| group.voters.iter().any(|set| set.contains(&NodeId(id))))
     }
 
-    pub(super) fn follows(&self, id: u64) -> bool {
+    pub(super) fn is_control_learner(&self, id: u64) -> bool {
         self.groups[&GroupId::CONTROL].learners.contains(&NodeId(id))
     }
 }
 
 impl Group {
-    fn own_bootstrap_record(voters: &BTreeSet<NodeId>) -> Self {
+    fn with_voters(voters: &BTreeSet<NodeId>) -> Self {
         Self {
             voters: vec![voters.clone()],
             learners: BTreeSet::new(),
-            full: voters.clone(),
+            caught_up: voters.clone(),
             leader: None,
             changing: None,
         }
@@ -413,7 +416,7 @@ impl Group {
             committed: 1_000,
             voters: self.voters.clone(),
             learners: self.learners.clone(),
-            matched: self.full.iter().map(|node| (*node, 1_000)).collect(),
+            matched: self.caught_up.iter().map(|node| (*node, 1_000)).collect(),
         })
     }
 
@@ -425,7 +428,7 @@ impl Group {
             Change::RemoveLearner(node) => drop(self.learners.remove(&node)),
             Change::Voters(next) => {
                 assert!(!next.is_empty(), "{context}: nobody would vote");
-                let ready = |node: &NodeId| up.contains(node) && self.full.contains(node);
+                let ready = |node: &NodeId| up.contains(node) && self.caught_up.contains(node);
                 assert!(majority(&next, ready), "{context}: {next:?} couldn't go on");
                 if self.voters.contains(&next) {
                     self.voters = vec![next];

@@ -1,6 +1,6 @@
-//! A *survey* sends one call to many nodes concurrently, and collects the replies.
+//! A *fan-out* sends one call to many nodes concurrently, and collects the replies.
 //!
-//! Invariant: a survey ends within its timeout, and nodes that are late have no answer. No check waits for a survey.
+//! Invariant: a fan-out ends within its timeout, and nodes that are late have no answer. No check waits for a fan-out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 /// The call to send.
 #[derive(Clone, Debug)]
-pub(crate) struct Survey {
+pub(crate) struct FanOut {
     pub(crate) kind: Kind,
     pub(crate) payload: Bytes,
     /// The timeout.
@@ -35,7 +35,7 @@ pub(crate) struct PeerReply {
     pub(crate) took: Duration,
 }
 
-impl Survey {
+impl FanOut {
     /// Calls `nodes`, and returns the results in order of completion.
     pub(crate) async fn ask(
         &self,
@@ -70,7 +70,7 @@ impl Survey {
 }
 
 /// The names of all other nodes that are not dead.
-pub(crate) fn others(control: &Control, me: NodeId) -> BTreeMap<NodeId, Arc<str>> {
+pub(crate) fn other_member_names(control: &Control, me: NodeId) -> BTreeMap<NodeId, Arc<str>> {
     let others = control.nodes().values().filter(|node| node.id != me && node.standing != NodeState::Dead);
     others.map(|node| (node.id, Arc::clone(&node.name))).collect()
 }
