@@ -27,8 +27,8 @@ fn node_only() -> AdminError {
 impl Admin for Core {
     fn rules_get(&self, domain: &str) -> Option<(String, RulesVersion)> {
         let book = self.book()?;
-        let source = book.domains.get(domain)?.written_source();
-        Some((source.to_string(), book.version))
+        let without_overrides = book.domains.get(domain)?.written_source();
+        Some((without_overrides.to_string(), book.version))
     }
 
     async fn rules_put<'a>(
@@ -125,6 +125,7 @@ impl Admin for Core {
         self.events.after(after, count_max)
     }
 
+    /// Subscribes to the sequence number of the newest event.
     fn event_news(&self) -> watch::Receiver<u64> {
         self.events.subscribe()
     }

@@ -40,7 +40,7 @@ pub(crate) struct Core {
     pub(crate) stream: NodeStream,
     pub(crate) authority: Arc<LeaseAuthority<NodeStream>>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) gate: Arc<ReadinessGate>,
+    pub(crate) readiness_gate: Arc<ReadinessGate>,
     pub(crate) started: BootTime,
     pub(crate) top_keys: Arc<TopKeys>,
     pub(crate) events: Arc<EventLog>,
@@ -56,13 +56,13 @@ pub(crate) struct Core {
 struct EngineHost {
     active: ArcSwapOption<Active>,
     metrics: Arc<Metrics>,
-    gate: Arc<ReadinessGate>,
+    readiness_gate: Arc<ReadinessGate>,
     key_limit_log: KeyLimitLog,
     top_keys: Arc<TopKeys>,
     stream: NodeStream,
     startup: Option<StartupRules>,
     /// The sidecar's own rules from before it reached a node. Their counter keys are not the cluster's.
-    unkeyed: ArcSwapOption<RuleBook>,
+    own_rules_without_cluster_keys: ArcSwapOption<RuleBook>,
     /// The startup rules, for proxies that ask before any rules are in force.
     last_known: Option<Arc<Active>>,
 }
@@ -76,12 +76,12 @@ impl Core {
         credentials: Option<Credentials>,
         startup: Option<StartupRules>,
     ) -> Self {
-        let gate = Arc::new(ReadinessGate::closed("starting"));
+        let readiness_gate = Arc::new(ReadinessGate::closed("starting"));
         let top_keys = Arc::new(TopKeys::new(false));
         let host = EngineHost {
             active: ArcSwapOption::empty(),
             metrics: Arc::clone(&metrics),
-            gate: Arc::clone(&gate),
+            readiness_gate: Arc::clone(&readiness_gate),
             key_limit_log: KeyLimitLog::default(),
             top_keys: Arc::clone(&top_keys),
             stream: stream.clone(),
@@ -93,7 +93,7 @@ impl Core {
                 })
             }),
             startup,
-            unkeyed: ArcSwapOption::empty(),
+            own_rules_without_cluster_keys: ArcSwapOption::empty(),
         };
         let engine = Engine::new(host, Arc::clone(&authority), DEMANDS_MAX);
         let (events, traffic) = (Arc::new(EventLog::new(clock::wall())), TrafficLog::default());
@@ -101,7 +101,7 @@ impl Core {
             stream,
             authority,
             metrics,
-            gate,
+            readiness_gate,
             started: SystemClock.boot(),
             top_keys,
             events,
@@ -130,23 +130,23 @@ impl Core {
     }
 
     /// Activates every rule set from a node and writes it to `cache`, until `stop`.
-    pub(crate) async fn follow(self: Arc<Self>, cache: Option<PathBuf>, stop: CancellationToken) {
+    pub(crate) async fn apply_node_rules(self: Arc<Self>, cache: Option<PathBuf>, stop: CancellationToken) {
         let mut rules = self.stream.rules();
         if let Some(startup) = &self.engine.host().startup {
             self.await_first_rules().await;
             if rules.borrow().is_none() {
-                let source = if startup.is_offline { "rules.files" } else { "rules.cache" };
+                let source = if startup.is_from_files { "rules.files" } else { "rules.cache" };
                 tracing::warn!(source, "starting without rules from a node");
                 self.activate(&startup.book, startup.region.clone());
             }
         }
         loop {
-            let known = rules.borrow_and_update().clone();
-            if let Some(known) = known {
-                self.activate(&known.book, known.region.clone());
+            let node_rules = rules.borrow_and_update().clone();
+            if let Some(node_rules) = node_rules {
+                self.activate(&node_rules.book, node_rules.region.clone());
                 if let Some(path) = cache.clone()
                     && let Ok(Err(error)) =
-                        leasehold_task::spawn_blocking(move || write_cache(&path, &known)).await
+                        leasehold_task::spawn_blocking(move || write_cache(&path, &node_rules)).await
                 {
                     tracing::warn!(%error, "cannot write rules.cache");
                 }
@@ -162,22 +162,25 @@ impl Core {
         }
     }
 
-    /// Like [`Self::follow`], with the sidecar's own rules in place of the cluster's.
-    pub(crate) async fn follow_own(self: Arc<Self>, mut own: OwnRules, stop: CancellationToken) {
+    /// Like [`Self::apply_node_rules`], with the sidecar's own rules in place of the cluster's.
+    pub(crate) async fn apply_own_rules(self: Arc<Self>, mut own: OwnRules, stop: CancellationToken) {
         let mut rules = self.stream.rules();
         self.await_first_rules().await;
         loop {
-            let (book, known) = (own.books.borrow_and_update().clone(), rules.borrow_and_update().clone());
-            match (book, known) {
+            let (book, node_rules) =
+                (own.books.borrow_and_update().clone(), rules.borrow_and_update().clone());
+            match (book, node_rules) {
                 (None, _) => {}
                 (Some(book), None) => {
                     tracing::warn!("no node is reachable yet, so nothing is counted");
-                    self.engine.host().unkeyed.store(Some(Arc::clone(&book)));
+                    self.engine.host().own_rules_without_cluster_keys.store(Some(Arc::clone(&book)));
                     self.activate(&book, None);
                 }
-                (Some(book), Some(known)) => {
-                    let (own, region) = (own.clone(), known.region.clone());
-                    match leasehold_task::spawn_blocking(move || own.keyed(&book, &known)).await {
+                (Some(book), Some(node_rules)) => {
+                    let (own, region) = (own.clone(), node_rules.region.clone());
+                    match leasehold_task::spawn_blocking(move || own.with_cluster_keys(&book, &node_rules))
+                        .await
+                    {
                         Ok(Some(book)) => self.activate(&Arc::new(book), region),
                         Ok(None) | Err(_) => {
                             tracing::error!("cannot derive counter keys: please report this")
@@ -244,7 +247,7 @@ impl Host for EngineHost {
     }
 
     fn readiness(&self) -> Readiness {
-        match self.gate.get() {
+        match self.readiness_gate.get() {
             Readiness::Ready if self.active.load().is_none() => {
                 let why = self.stream.away().map_or_else(String::new, |away| format!(": {away}"));
                 Readiness::NotReady(format!("waiting for a node to hand out its rules{why}"))
@@ -255,8 +258,14 @@ impl Host for EngineHost {
 
     /// Whether the counter keys of `book` differ from the cluster's, so that no owner may be asked.
     fn is_offline(&self, book: &RuleBook) -> bool {
-        self.startup.as_ref().is_some_and(|startup| startup.is_offline && std::ptr::eq(&*startup.book, book))
-            || self.unkeyed.load().as_deref().is_some_and(|unkeyed| std::ptr::eq(unkeyed, book))
+        self.startup
+            .as_ref()
+            .is_some_and(|startup| startup.is_from_files && std::ptr::eq(&*startup.book, book))
+            || self
+                .own_rules_without_cluster_keys
+                .load()
+                .as_deref()
+                .is_some_and(|own| std::ptr::eq(own, book))
     }
 
     fn decided(&self, meters: &RuleMeters, answer: &Answer, took: Nanos) {

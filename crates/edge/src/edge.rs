@@ -85,7 +85,7 @@ pub struct Edge {
     admin: RunningListener,
     rule_watcher: JoinHandle<()>,
     event_recorder: JoinHandle<()>,
-    drain: Duration,
+    drain_timeout: Duration,
     stop: CancellationToken,
     _stopped: DropGuard,
 }
@@ -142,20 +142,23 @@ impl Edge {
         let authority =
             Arc::new(LeaseAuthority::start(Arc::new(stream.clone()), Arc::new(SystemClock), settings));
         let metrics = Arc::new(metrics(&authority));
-        let watch = Watch::new(security.clone(), metrics.certificates(), Arc::new(clock::epoch_seconds));
+        let credentials_watcher =
+            Watch::new(security.clone(), metrics.certificates(), Arc::new(clock::epoch_seconds));
         let core = Core::new(stream, Arc::clone(&authority), metrics, security.credentials.clone(), startup);
         let core = Arc::new(core);
-        core.gate.set(Readiness::Ready);
+        core.readiness_gate.set(Readiness::Ready);
         let stop = CancellationToken::new();
         let event_recorder = leasehold_task::spawn(record_events(Arc::clone(&core), stop.clone()));
         let rule_watcher = match options.own_rules {
-            Some(own) => leasehold_task::spawn(Arc::clone(&core).follow_own(own, stop.clone())),
-            None => leasehold_task::spawn(Arc::clone(&core).follow(config.rules.cache.clone(), stop.clone())),
+            Some(own) => leasehold_task::spawn(Arc::clone(&core).apply_own_rules(own, stop.clone())),
+            None => leasehold_task::spawn(
+                Arc::clone(&core).apply_node_rules(config.rules.cache.clone(), stop.clone()),
+            ),
         };
-        leasehold_task::spawn(watch.run(stop.clone()));
+        leasehold_task::spawn(credentials_watcher.run(stop.clone()));
         let http = || {
-            let epoch = Arc::new(clock::epoch_seconds);
-            listeners::http_config(&config.http, &config.authorize, &config.addresses, epoch)
+            let unix_clock = Arc::new(clock::epoch_seconds);
+            listeners::http_config(&config.http, &config.authorize, &config.addresses, unix_clock)
         };
         let limits = listeners::client_limits(&config.intake, config.drain_seconds);
         let api = || ClientHandler::new(Arc::clone(&core), http());
@@ -165,8 +168,8 @@ impl Edge {
             let listener = ListenerOptions::with_age_max(options.connection_age_max).apply(port.0);
             RunningListener::open((listener, port.1), api(), client_access, limits.clone(), &stop)
         };
-        let operators = security.operators(config.admin.plaintext);
-        security.warn_of_plaintext("admin.listen", ports.admin.1, &operators);
+        let admin_access = security.operators(config.admin.plaintext);
+        security.warn_of_plaintext("admin.listen", ports.admin.1, &admin_access);
         let admin = admin_router(Arc::clone(&core));
         // The socket's file permissions are its only access control.
         let socket =
@@ -174,9 +177,9 @@ impl Edge {
         let edge = Self {
             clients: ports.clients.map(port),
             socket: ports.socket.map(socket),
-            admin: RunningListener::open(ports.admin, admin, operators, listeners::admin_limits(), &stop),
+            admin: RunningListener::open(ports.admin, admin, admin_access, listeners::admin_limits(), &stop),
             core,
-            drain: limits.drain_timeout,
+            drain_timeout: limits.drain_timeout,
             rule_watcher,
             event_recorder,
             _stopped: stop.clone().drop_guard(),
@@ -234,12 +237,12 @@ impl Edge {
     /// owners decide the in-flight requests. Returns whether all of that finished within `drain_seconds`. Unreturned tokens
     /// are wasted.
     pub async fn drain(self) -> bool {
-        tracing::info!(seconds = self.drain.as_secs(), "draining");
+        tracing::info!(seconds = self.drain_timeout.as_secs(), "draining");
         let text = "this sidecar is stopping: it finishes requests in flight and returns its leases";
         self.core.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
-        self.core.gate.drain();
-        let timeout = self.drain.saturating_add(CLOSE_GRACE);
-        let deadline = Instant::now() + self.drain;
+        self.core.readiness_gate.drain();
+        let timeout = self.drain_timeout.saturating_add(CLOSE_GRACE);
+        let deadline = Instant::now() + self.drain_timeout;
         let (clients, socket, returned) = tokio::join!(
             close(self.clients, timeout),
             close(self.socket, timeout),

@@ -25,14 +25,14 @@ impl OwnRules {
         Self { books, key_prefix }
     }
 
-    /// `book` with the counter keys of the cluster that sent `known`. Takes as long as parsing it.
-    pub(crate) fn keyed(&self, book: &RuleBook, known: &KnownRules) -> Option<RuleBook> {
-        // `origin` is a fingerprint of the cluster's key secret.
-        let secret = KeySecret::new(KeySecret::new(known.origin()).domain(&self.key_prefix).to_bytes());
+    /// `book` with the counter keys of the cluster that sent `node_rules`. Takes as long as parsing it.
+    pub(crate) fn with_cluster_keys(&self, book: &RuleBook, node_rules: &KnownRules) -> Option<RuleBook> {
+        let secret_fingerprint = node_rules.origin();
+        let secret = KeySecret::new(KeySecret::new(secret_fingerprint).domain(&self.key_prefix).to_bytes());
         let domains = book.domains.iter().map(|(name, domain)| {
             Some((Arc::clone(name), parse(UPLOADED_FILE_NAME, &domain.source, &secret).ok()?))
         });
-        Some(RuleBook { domains: domains.collect::<Option<_>>()?, ..*known.book })
+        Some(RuleBook { domains: domains.collect::<Option<_>>()?, ..*node_rules.book })
     }
 }
 

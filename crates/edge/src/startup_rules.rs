@@ -24,7 +24,7 @@ pub(crate) struct StartupRules {
     pub(crate) book: Arc<RuleBook>,
     pub(crate) region: Option<Region>,
     /// They come from local files, so their counter keys are not the cluster's.
-    pub(crate) is_offline: bool,
+    pub(crate) is_from_files: bool,
 }
 
 impl StartupRules {
@@ -35,8 +35,8 @@ impl StartupRules {
     pub(crate) fn load(config: &RulesConfig) -> Result<Option<Self>, FileError> {
         let local = read_files(&config.files)?;
         Ok(match config.cache.as_deref().and_then(read_cache) {
-            Some(cached) => Some(Self { book: cached.book, region: cached.region, is_offline: false }),
-            None => local.map(|book| Self { book: Arc::new(book), region: None, is_offline: true }),
+            Some(cached) => Some(Self { book: cached.book, region: cached.region, is_from_files: false }),
+            None => local.map(|book| Self { book: Arc::new(book), region: None, is_from_files: true }),
         })
     }
 }

@@ -131,8 +131,8 @@ impl Credentials {
     pub fn replace(&self, pem: &Pem, now: u64) -> Result<(), PemError> {
         let next = load(pem, &self.roles)?;
         let (old, new) = (self.name(), next.own.as_ref().map(|own| Arc::clone(&own.name)));
-        let kept = |name: Option<&Arc<Name>>| name.map(|name| (name.role, name.cluster.clone()));
-        if kept(old.as_ref()) != kept(new.as_ref()) {
+        let role_and_cluster = |name: Option<&Arc<Name>>| name.map(|name| (name.role, name.cluster.clone()));
+        if role_and_cluster(old.as_ref()) != role_and_cluster(new.as_ref()) {
             let message = "it is of another role or cluster, which takes a restart".to_owned();
             return Err(PemError { part: Part::Certificate, message });
         }
@@ -345,6 +345,6 @@ pub(crate) fn key_error(error: rustls::Error) -> PemError {
 }
 
 /// Accepted roles, and their description for error messages.
-pub(crate) const NODES: (&[Role], &str) = (&[Role::Node], "a node");
+pub(crate) const NODE_ROLES: (&[Role], &str) = (&[Role::Node], "a node");
 /// The roles that serve clients.
-pub(crate) const SERVERS: (&[Role], &str) = (&[Role::Node, Role::Edge], "a node or a sidecar");
+pub(crate) const SERVER_ROLES: (&[Role], &str) = (&[Role::Node, Role::Edge], "a node or a sidecar");

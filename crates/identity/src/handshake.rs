@@ -13,12 +13,12 @@ use rustls::{CertificateError, OtherError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{client, server};
 
-use crate::credentials::{Credentials, NODES, SERVERS};
+use crate::credentials::{Credentials, NODE_ROLES, SERVER_ROLES};
 use crate::failure::Attempt;
 use crate::verify::{CertificateInfo, ExpectedPeer, parse_certificate, parse_with_roles};
 use crate::{Name, Role};
 
-const PEERS: &[u8] = b"leasehold-peer";
+const PEER_PROTOCOL: &[u8] = b"leasehold-peer";
 const HTTP2: &[u8] = b"h2";
 const HTTP1: &[u8] = b"http/1.1";
 
@@ -60,7 +60,7 @@ impl ListenerKind {
 
     pub(crate) fn protocols(self) -> Vec<Vec<u8>> {
         match self {
-            Self::Peers => vec![PEERS.to_vec()],
+            Self::Peers => vec![PEER_PROTOCOL.to_vec()],
             Self::Operators | Self::Clients => vec![HTTP2.to_vec(), HTTP1.to_vec()],
         }
     }
@@ -77,15 +77,15 @@ impl Callee {
 
     pub(crate) fn protocols(self) -> Vec<Vec<u8>> {
         match self {
-            Self::Peer => vec![PEERS.to_vec()],
+            Self::Peer => vec![PEER_PROTOCOL.to_vec()],
             Self::Node | Self::Server => vec![HTTP2.to_vec()],
         }
     }
 
     pub(crate) const fn accepted_roles(self) -> (&'static [Role], &'static str) {
         match self {
-            Self::Peer | Self::Node => NODES,
-            Self::Server => SERVERS,
+            Self::Peer | Self::Node => NODE_ROLES,
+            Self::Server => SERVER_ROLES,
         }
     }
 }
@@ -173,8 +173,11 @@ impl Credentials {
             .and_then(|first| parse_with_roles(first, &self.roles));
         let is_http2 = session.alpn_protocol() == Some(HTTP2);
         let valid_for = certificate.as_ref().map(|info| valid_for(info.not_after));
-        let expected =
-            ExpectedPeer { roles: NODES.0, description: NODES.1, cluster: Some(own.cluster.clone()) };
+        let expected = ExpectedPeer {
+            roles: NODE_ROLES.0,
+            description: NODE_ROLES.1,
+            cluster: Some(own.cluster.clone()),
+        };
         let shown = match (listener, certificate) {
             (ListenerKind::Peers, Some(CertificateInfo { name, .. })) => {
                 let name = name.map_err(|error| HandshakeError::NotMeant(error.to_string()))?;

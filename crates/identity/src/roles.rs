@@ -74,7 +74,7 @@ impl RoleMap {
 
     pub(crate) fn find(&self, names: &[GeneralName<'_>]) -> Option<Name> {
         self.entries.iter().find_map(|Entry { pattern, role, domains }| {
-            let name = holder(names.iter().find_map(|name| matching(pattern, name))?);
+            let name = display_name_of(names.iter().find_map(|name| matching(pattern, name))?);
             Some(Name { cluster: self.cluster.clone(), role: *role, name, domains: domains.clone() })
         })
     }
@@ -106,7 +106,7 @@ fn matches(pattern: &str, name: &str, separator: char) -> bool {
 }
 
 /// The name for logs and the audit log: a DNS name, or the path of a URI.
-fn holder(san: &str) -> String {
+fn display_name_of(san: &str) -> String {
     let path = san.splitn(4, '/').last().unwrap_or(san).trim_start_matches(['*', '.']);
     let plain = |c: char| if c.is_ascii_alphanumeric() || "_-".contains(c) { c } else { '.' };
     path.chars().take(NAME_BYTES_MAX).map(plain).collect()

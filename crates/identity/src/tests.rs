@@ -29,7 +29,7 @@ fn issued(ca: &Issued, uri: &str) -> Pem {
     pem(ca, issue(ca, &uri.parse().unwrap(), &[], days(now(), 1)).unwrap())
 }
 
-fn holder(ca: &Issued, uri: &str) -> Credentials {
+fn credentials_for(ca: &Issued, uri: &str) -> Credentials {
     Credentials::new(&issued(ca, uri)).unwrap()
 }
 
@@ -43,9 +43,9 @@ async fn handshake(
     (client, callee): (&Credentials, Callee),
     (server, listener): (&Credentials, ListenerKind),
 ) -> Result<PeerCertificate, String> {
-    let (near, far) = duplex(16 << 10);
+    let (client_end, server_end) = duplex(16 << 10);
     let calling = async {
-        let mut stream = client.connect(callee, near).await?;
+        let mut stream = client.connect(callee, client_end).await?;
         stream.write_all(b"?").await?;
         // In TLS 1.3, a client learns that its certificate was rejected only after its side of the handshake.
         let mut answer = [0; 1];
@@ -53,7 +53,7 @@ async fn handshake(
         Ok::<_, io::Error>(())
     };
     let answering = async {
-        let mut accepted = server.accept(listener, far).await.map_err(|error| error.to_string())?;
+        let mut accepted = server.accept(listener, server_end).await.map_err(|error| error.to_string())?;
         accepted.stream.write_all(b"!").await.map_err(|error| error.to_string())?;
         Ok::<_, String>(accepted)
     };
@@ -72,34 +72,39 @@ const EDGE: &str = "leasehold://prod/edge/e1?domain=api";
 #[tokio::test]
 async fn only_nodes_of_the_same_cluster_are_peers() {
     let ca = make_ca();
-    let (one, two) = (holder(&ca, NODE), holder(&ca, "leasehold://prod/node/n2"));
+    let (one, two) = (credentials_for(&ca, NODE), credentials_for(&ca, "leasehold://prod/node/n2"));
     let Ok(PeerCertificate::Name(name)) = handshake((&two, Callee::Peer), (&one, ListenerKind::Peers)).await
     else {
         panic!("a node is not taken for a peer");
     };
     assert_eq!(name.name, "n2");
     for other in [EDGE, "leasehold://prod/admin/a", "leasehold://prod/observer/o"] {
-        let refused =
-            handshake((&holder(&ca, other), Callee::Peer), (&one, ListenerKind::Peers)).await.unwrap_err();
+        let refused = handshake((&credentials_for(&ca, other), Callee::Peer), (&one, ListenerKind::Peers))
+            .await
+            .unwrap_err();
         assert!(refused.contains("expected a node"), "{other}: {refused}");
     }
-    let elsewhere = holder(&ca, "leasehold://staging/node/n2");
+    let elsewhere = credentials_for(&ca, "leasehold://staging/node/n2");
     let refused = handshake((&elsewhere, Callee::Peer), (&one, ListenerKind::Peers)).await.unwrap_err();
     assert!(refused.contains("belongs to cluster"), "{refused}");
     assert!(handshake((&anonymous(&ca), Callee::Peer), (&one, ListenerKind::Peers)).await.is_err());
-    assert!(handshake((&holder(&make_ca(), NODE), Callee::Peer), (&one, ListenerKind::Peers)).await.is_err());
+    assert!(
+        handshake((&credentials_for(&make_ca(), NODE), Callee::Peer), (&one, ListenerKind::Peers))
+            .await
+            .is_err()
+    );
 }
 
 #[tokio::test]
 async fn a_client_rejects_a_server_with_the_wrong_role_or_cluster() {
     let ca = make_ca();
-    let (node, edge) = (holder(&ca, NODE), holder(&ca, EDGE));
+    let (node, edge) = (credentials_for(&ca, NODE), credentials_for(&ca, EDGE));
     let refused = handshake((&node, Callee::Peer), (&edge, ListenerKind::Peers)).await.unwrap_err();
     assert!(refused.contains("its role is edge, expected a node"), "{refused}");
     let refused = handshake((&edge, Callee::Node), (&edge, ListenerKind::Clients)).await.unwrap_err();
     assert!(refused.contains("its role is edge"), "{refused}");
     assert!(handshake((&anonymous(&ca), Callee::Server), (&edge, ListenerKind::Clients)).await.is_ok());
-    let other = holder(&ca, "leasehold://staging/node/n");
+    let other = credentials_for(&ca, "leasehold://staging/node/n");
     assert!(handshake((&edge, Callee::Node), (&other, ListenerKind::Clients)).await.is_err());
     assert!(
         handshake((&anonymous(&make_ca()), Callee::Server), (&node, ListenerKind::Clients)).await.is_err()
@@ -109,8 +114,8 @@ async fn a_client_rejects_a_server_with_the_wrong_role_or_cluster() {
 #[tokio::test]
 async fn a_certificate_is_optional_for_clients_and_required_for_operators() {
     let ca = make_ca();
-    let node = holder(&ca, NODE);
-    let (nobody, edge) = (anonymous(&ca), holder(&ca, EDGE));
+    let node = credentials_for(&ca, NODE);
+    let (nobody, edge) = (anonymous(&ca), credentials_for(&ca, EDGE));
     assert_eq!(
         handshake((&nobody, Callee::Server), (&node, ListenerKind::Clients)).await,
         Ok(PeerCertificate::Nothing)
@@ -132,7 +137,7 @@ async fn a_certificate_is_optional_for_clients_and_required_for_operators() {
 #[tokio::test(start_paused = true)]
 async fn each_failed_handshake_is_reported_once_with_its_cause() {
     let (ca, other_ca) = (make_ca(), ca("other", days(now(), 10)).unwrap());
-    let node = holder(&ca, NODE);
+    let node = credentials_for(&ca, NODE);
     let (report, reports) = std::sync::mpsc::channel();
     node.on_failed_handshake(move |failure| report.send(failure.cause).unwrap());
     let reported = || reports.try_iter().collect::<Vec<_>>();
@@ -140,10 +145,10 @@ async fn each_failed_handshake_is_reported_once_with_its_cause() {
     let past = issue(&ca, &NODE.parse().unwrap(), &[], days(now() - 86_400 * 2, 1)).unwrap();
     let foreign = Pem { ca: ca.certificate.clone(), ..issued(&other_ca, NODE) };
     for (client, expected) in [
-        (holder(&ca, NODE), vec![]),
+        (credentials_for(&ca, NODE), vec![]),
         (anonymous(&ca), vec![FailureCause::NoCertificate]),
         (anonymous(&other_ca), vec![FailureCause::RejectedByClient]),
-        (holder(&ca, EDGE), vec![FailureCause::BadCertificate]),
+        (credentials_for(&ca, EDGE), vec![FailureCause::BadCertificate]),
         (Credentials::new(&foreign).unwrap(), vec![FailureCause::UnknownCa]),
         (Credentials::new(&pem(&ca, past)).unwrap(), vec![FailureCause::Expired]),
     ] {
@@ -152,10 +157,10 @@ async fn each_failed_handshake_is_reported_once_with_its_cause() {
     }
     for (sent, expected) in [("GET / HTTP/1.1\r\n\r\n", FailureCause::NotTls), ("", FailureCause::Incomplete)]
     {
-        let (mut near, far) = duplex(1024);
-        near.write_all(sent.as_bytes()).await.unwrap();
+        let (mut client_end, server_end) = duplex(1024);
+        client_end.write_all(sent.as_bytes()).await.unwrap();
         let timeout = std::time::Duration::from_secs(5);
-        drop(tokio::time::timeout(timeout, node.accept(ListenerKind::Clients, far)).await);
+        drop(tokio::time::timeout(timeout, node.accept(ListenerKind::Clients, server_end)).await);
         assert_eq!(reported(), [expected]);
     }
 }
@@ -163,7 +168,7 @@ async fn each_failed_handshake_is_reported_once_with_its_cause() {
 #[tokio::test]
 async fn an_expired_certificate_is_rejected() {
     let ca = make_ca();
-    let node = holder(&ca, NODE);
+    let node = credentials_for(&ca, NODE);
     let past = issue(&ca, &EDGE.parse().unwrap(), &[], days(now() - 86_400 * 2, 1)).unwrap();
     let expired = Credentials::new(&pem(&ca, past)).unwrap();
     for listener in [ListenerKind::Operators, ListenerKind::Clients] {
@@ -178,7 +183,7 @@ async fn an_expired_certificate_is_rejected() {
 #[tokio::test]
 async fn replaced_credentials_are_used_from_the_next_connection_on() {
     let ca = make_ca();
-    let (node, edge) = (holder(&ca, NODE), holder(&ca, EDGE));
+    let (node, edge) = (credentials_for(&ca, NODE), credentials_for(&ca, EDGE));
     edge.replace(&issued(&ca, "leasehold://prod/edge/e2?domain=*"), now()).unwrap();
     let Ok(PeerCertificate::Name(name)) =
         handshake((&edge, Callee::Node), (&node, ListenerKind::Clients)).await
@@ -191,7 +196,7 @@ async fn replaced_credentials_are_used_from_the_next_connection_on() {
 #[tokio::test]
 async fn bad_credentials_replace_nothing() {
     let ca = make_ca();
-    let (node, edge) = (holder(&ca, NODE), holder(&ca, EDGE));
+    let (node, edge) = (credentials_for(&ca, NODE), credentials_for(&ca, EDGE));
     let good = issued(&ca, EDGE);
     let check = |pem: Pem, part: Part, words: &str| {
         let refused = edge.replace(&pem, now()).unwrap_err();
@@ -234,7 +239,7 @@ fn nothing_secret_is_shown() {
 #[test]
 fn a_certificate_says_when_it_ends() {
     let ca = make_ca();
-    let credentials = holder(&ca, EDGE);
+    let credentials = credentials_for(&ca, EDGE);
     let (own, roots) = (credentials.not_after().unwrap(), credentials.ca_not_after());
     assert!(own.abs_diff(now() + 86_400) < 60 && roots.abs_diff(now() + 864_000) < 60, "{own} {roots}");
 }
@@ -255,8 +260,12 @@ fn names_and_addresses_are_checked() {
 #[tokio::test]
 async fn the_peer_listener_rejects_other_protocols() {
     let ca = make_ca();
-    let node = holder(&ca, NODE);
+    let node = credentials_for(&ca, NODE);
     // The right certificate with the wrong protocol.
-    assert!(handshake((&holder(&ca, NODE), Callee::Node), (&node, ListenerKind::Peers)).await.is_err());
-    assert!(handshake((&holder(&ca, NODE), Callee::Peer), (&node, ListenerKind::Clients)).await.is_err());
+    assert!(
+        handshake((&credentials_for(&ca, NODE), Callee::Node), (&node, ListenerKind::Peers)).await.is_err()
+    );
+    assert!(
+        handshake((&credentials_for(&ca, NODE), Callee::Peer), (&node, ListenerKind::Clients)).await.is_err()
+    );
 }

@@ -157,11 +157,11 @@ mod tests {
 
     #[test]
     fn timestamps_never_decrease() {
-        let mut line = MonotonicTime::from(Stamp(5));
-        assert_eq!(line.advance(Stamp(3)), Stamp(5));
-        assert_eq!(line.read(Stamp(9)), Stamp(9));
-        assert_eq!(line.advance(Stamp(7)), Stamp(7));
-        assert_eq!(line.last(), Stamp(7));
+        let mut clock = MonotonicTime::from(Stamp(5));
+        assert_eq!(clock.advance(Stamp(3)), Stamp(5));
+        assert_eq!(clock.read(Stamp(9)), Stamp(9));
+        assert_eq!(clock.advance(Stamp(7)), Stamp(7));
+        assert_eq!(clock.last(), Stamp(7));
     }
 
     #[test]

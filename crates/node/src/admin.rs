@@ -28,6 +28,7 @@ use crate::core::Core;
 use crate::rules::RuleStore;
 
 impl<A: NodeAuthority> Core<A> {
+    /// Fails on a standalone node.
     fn require_cluster(&self) -> Result<&Cluster, AdminError> {
         match &self.rule_store {
             RuleStore::Files(_) => Err(AdminError::Alone),
@@ -39,26 +40,26 @@ impl<A: NodeAuthority> Core<A> {
 impl<A: NodeAuthority> Admin for Core<A> {
     fn rules_get(&self, domain: &str) -> Option<(String, RulesVersion)> {
         let active = self.rules.active()?;
-        let source = active.book.domains.get(domain)?.written_source();
-        Some((source.to_string(), active.book.version))
+        let without_overrides = active.book.domains.get(domain)?.written_source();
+        Some((without_overrides.to_string(), active.book.version))
     }
 
     async fn rules_put<'a>(
         &'a self,
         text: &'a str,
         expected: Option<RulesVersion>,
-        by: &'a str,
+        actor: &'a str,
     ) -> Result<RulesVersion, AdminError> {
-        self.rule_store.put(text, expected, by).await
+        self.rule_store.put(text, expected, actor).await
     }
 
     async fn rules_remove<'a>(
         &'a self,
         domain: &'a str,
         expected: Option<RulesVersion>,
-        by: &'a str,
+        actor: &'a str,
     ) -> Result<RulesVersion, AdminError> {
-        self.rule_store.remove(domain, expected, by).await
+        self.rule_store.remove(domain, expected, actor).await
     }
 
     async fn set_override<'a>(
@@ -121,8 +122,8 @@ impl<A: NodeAuthority> Admin for Core<A> {
         self.cross_region_checks_by_region().await
     }
 
-    async fn traffic(&self, count_max: u32, this_node: bool) -> TrafficStatus {
-        self.traffic_status(count_max, this_node).await
+    async fn traffic(&self, count_max: u32, this_node_only: bool) -> TrafficStatus {
+        self.traffic_status(count_max, this_node_only).await
     }
 
     async fn regions(&self) -> Result<RegionsStatus, AdminError> {
@@ -133,6 +134,7 @@ impl<A: NodeAuthority> Admin for Core<A> {
         self.events.after(after, count_max)
     }
 
+    /// Subscribes to the sequence number of the newest event.
     fn event_news(&self) -> watch::Receiver<u64> {
         self.events.subscribe()
     }
@@ -143,8 +145,8 @@ impl<A: NodeAuthority> Admin for Core<A> {
         self.metrics.page(key_counts.keys, key_counts.evicted)
     }
 
-    async fn cluster(&self, hashes: bool) -> Result<ClusterStatus, AdminError> {
-        commands::status(self.require_cluster()?, hashes).await
+    async fn cluster(&self, with_state_hashes: bool) -> Result<ClusterStatus, AdminError> {
+        commands::status(self.require_cluster()?, with_state_hashes).await
     }
 
     /// Looks up a request id in the reply caches. Unrelated to the recall of leases.
@@ -164,29 +166,33 @@ impl<A: NodeAuthority> Admin for Core<A> {
         &'a self,
         member: &'a str,
         standing: NodeState,
-        by: &'a str,
+        actor: &'a str,
     ) -> Result<(), AdminError> {
-        commands::set_standing(self.require_cluster()?, member, standing, by).await
+        commands::set_standing(self.require_cluster()?, member, standing, actor).await
     }
 
-    async fn force_dead<'a>(&'a self, member: &'a str, by: &'a str) -> Result<(), AdminError> {
-        commands::force_dead(self.require_cluster()?, member, by).await
+    async fn force_dead<'a>(&'a self, member: &'a str, actor: &'a str) -> Result<(), AdminError> {
+        commands::force_dead(self.require_cluster()?, member, actor).await
     }
 
-    async fn forget<'a>(&'a self, member: &'a str, by: &'a str) -> Result<(), AdminError> {
-        commands::forget(self.require_cluster()?, member, by).await
+    async fn forget<'a>(&'a self, member: &'a str, actor: &'a str) -> Result<(), AdminError> {
+        commands::forget(self.require_cluster()?, member, actor).await
     }
 
     async fn retire_region<'a>(
         &'a self,
         region: &'a str,
-        by: Option<&'a str>,
+        actor: Option<&'a str>,
     ) -> Result<leasehold_front::cluster::Retired, AdminError> {
-        commands::retire_region(self.require_cluster()?, region, by).await
+        commands::retire_region(self.require_cluster()?, region, actor).await
     }
 
-    async fn raise_feature_level<'a>(&'a self, level: Option<u32>, by: &'a str) -> Result<u32, AdminError> {
-        commands::raise_feature_level(self.require_cluster()?, level, by).await
+    async fn raise_feature_level<'a>(
+        &'a self,
+        level: Option<u32>,
+        actor: &'a str,
+    ) -> Result<u32, AdminError> {
+        commands::raise_feature_level(self.require_cluster()?, level, actor).await
     }
 
     fn save_snapshot(&self) -> Result<SnapshotStream, AdminError> {

@@ -117,8 +117,8 @@ pub(crate) fn core(
     let source = options.source(config);
     let bounds = shard_bounds(&config.counters);
     let authority = LocalAuthority::new(bounds);
-    let fallback_domain = config.authorize.domain.clone();
-    let rules = FileRules::load(source, secret, Arc::clone(&metrics), fallback_domain)?;
+    let default_domain = config.authorize.domain.clone();
+    let rules = FileRules::load(source, secret, Arc::clone(&metrics), default_domain)?;
     let rules = Arc::new(rules.with_clock(authority.shard_clock()));
     let rule_store = RuleStore::Files(Arc::clone(&rules));
     let top_keys = TopKeys::new(config.admin.show_key_values);
@@ -127,7 +127,7 @@ pub(crate) fn core(
 
 /// What a standalone node tells sidecars about itself.
 pub(crate) fn node_info(config: &Config) -> NodeInfo {
-    NodeInfo { reset: config.http.reset, ..NodeInfo::default() }
+    NodeInfo { allows_reset: config.http.reset, ..NodeInfo::default() }
 }
 
 /// The most counters that one request may charge.

@@ -21,7 +21,7 @@ use crate::clock;
 use crate::lease_service::EdgeNames;
 use crate::metrics::{Metrics, RuleMeters};
 use crate::rules::{Active, RuleStore, RulesInForce};
-use key_bound::KeyBound;
+use key_bound::KeyBoundAlarm;
 
 /// The state shared by a node's client and admin APIs.
 #[derive(Debug)]
@@ -31,14 +31,14 @@ pub(crate) struct Core<A> {
     pub(crate) authority: Arc<A>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: BootTime,
-    pub(crate) gate: Arc<ReadinessGate>,
+    pub(crate) readiness_gate: Arc<ReadinessGate>,
     pub(crate) top_keys: Arc<TopKeys>,
-    pub(crate) names: Arc<EdgeNames>,
+    pub(crate) edge_names: Arc<EdgeNames>,
     pub(crate) events: Arc<EventLog>,
     /// Recent verdicts per rule.
     pub(crate) traffic: TrafficLog,
     pub(crate) peer_stats: StatsCache,
-    pub(crate) key_bound: Arc<KeyBound>,
+    pub(crate) key_bound: Arc<KeyBoundAlarm>,
     engine: Engine<A, EngineHost>,
 }
 
@@ -47,10 +47,10 @@ pub(crate) struct Core<A> {
 struct EngineHost {
     rules: Arc<RulesInForce>,
     metrics: Arc<Metrics>,
-    gate: Arc<ReadinessGate>,
+    readiness_gate: Arc<ReadinessGate>,
     top_keys: Arc<TopKeys>,
     key_limit_log: KeyLimitLog,
-    key_bound: Arc<KeyBound>,
+    key_bound: Arc<KeyBoundAlarm>,
 }
 
 impl<A: NodeAuthority> Core<A> {
@@ -64,19 +64,19 @@ impl<A: NodeAuthority> Core<A> {
     ) -> Self {
         let rules = Arc::clone(rule_store.in_force());
         let authority = Arc::new(authority);
-        let gate = Arc::new(ReadinessGate::closed("starting"));
+        let readiness_gate = Arc::new(ReadinessGate::closed("starting"));
         let top_keys = Arc::new(top_keys);
-        let key_bound = Arc::new(KeyBound::new(&rule_store));
+        let key_bound = Arc::new(KeyBoundAlarm::new(&rule_store));
         let host = EngineHost {
             rules: Arc::clone(&rules),
             metrics: Arc::clone(&metrics),
-            gate: Arc::clone(&gate),
+            readiness_gate: Arc::clone(&readiness_gate),
             top_keys: Arc::clone(&top_keys),
             key_limit_log: KeyLimitLog::default(),
             key_bound: Arc::clone(&key_bound),
         };
         let engine = Engine::new(host, Arc::clone(&authority), demands_max);
-        let (started, names) = (clock::boot(), Arc::default());
+        let (started, edge_names) = (clock::boot(), Arc::default());
         let events = Arc::new(EventLog::new(clock::wall()));
         let (traffic, peer_stats) = (TrafficLog::default(), StatsCache::default());
         Self {
@@ -85,9 +85,9 @@ impl<A: NodeAuthority> Core<A> {
             authority,
             metrics,
             started,
-            gate,
+            readiness_gate,
             top_keys,
-            names,
+            edge_names,
             events,
             traffic,
             peer_stats,
@@ -115,7 +115,7 @@ impl Host for EngineHost {
     }
 
     fn readiness(&self) -> Readiness {
-        self.gate.get()
+        self.readiness_gate.get()
     }
 
     fn decided(&self, meters: &RuleMeters, answer: &Answer, took: Nanos) {

@@ -34,7 +34,7 @@ use crate::rules::RulesInForce;
 use allowed_domains::AllowedDomains;
 pub(crate) use broker::Broker;
 use handshake::Handshake;
-pub(crate) use meters::LeaseMeters;
+pub(crate) use meters::SidecarStreamMeters;
 pub(crate) use names::{EdgeNames, printable};
 pub(crate) use owners::{HomeShards, Owners};
 use relay::Relay;
@@ -65,7 +65,7 @@ pub(crate) struct NodeInfo {
     /// Empty if no region is configured.
     pub(crate) region: String,
     /// Whether sidecars may reset counters.
-    pub(crate) reset: bool,
+    pub(crate) allows_reset: bool,
 }
 
 impl NodeInfo {
@@ -97,7 +97,7 @@ struct Shared<O, L> {
     /// (`GoAway`), and return if they have no other node.
     became_slow: watch::Sender<()>,
     rules: Arc<RulesInForce>,
-    meters: Arc<LeaseMeters>,
+    meters: Arc<SidecarStreamMeters>,
     names: Arc<EdgeNames>,
     top_keys: Arc<TopKeys>,
     streams: Arc<Semaphore>,
@@ -114,7 +114,7 @@ impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
         owners: Arc<O>,
         sub_leaser: L,
         rules: Arc<RulesInForce>,
-        telemetry: (Arc<LeaseMeters>, Arc<EdgeNames>, Arc<TopKeys>),
+        telemetry: (Arc<SidecarStreamMeters>, Arc<EdgeNames>, Arc<TopKeys>),
         draining: CancellationToken,
     ) -> Self {
         let (meters, names, top_keys) = telemetry;

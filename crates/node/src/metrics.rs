@@ -15,7 +15,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
 use crate::authority::NodeLeases;
-use crate::lease_service::LeaseMeters;
+use crate::lease_service::SidecarStreamMeters;
 use cluster::ClusterCollector;
 use ledger::LedgerCollector;
 use wallet::WalletCollector;
@@ -24,7 +24,7 @@ use wallet::WalletCollector;
 #[derive(Debug)]
 pub(crate) struct Metrics {
     shared: leasehold_service::metrics::Metrics,
-    leases: Arc<LeaseMeters>,
+    sidecar_streams: Arc<SidecarStreamMeters>,
     ledger: Arc<LedgerCollector>,
     pub(crate) keys_refused: Counter,
 }
@@ -35,8 +35,7 @@ impl Metrics {
         Self::registered(Registry::default(), "Counters held")
     }
 
-    /// For a cluster node.
-    pub(crate) fn of(cluster: Cluster, leases: Option<Arc<NodeLeases>>) -> Self {
+    pub(crate) fn for_cluster(cluster: Cluster, leases: Option<Arc<NodeLeases>>) -> Self {
         let mut registry = Registry::default();
         if let Some(leases) = leases {
             registry.register_collector(Box::new(WalletCollector::new(leases)));
@@ -46,7 +45,7 @@ impl Metrics {
     }
 
     fn registered(mut registry: Registry, keys_help: &str) -> Self {
-        let leases = Arc::new(LeaseMeters::register(&mut registry));
+        let sidecar_streams = Arc::new(SidecarStreamMeters::register(&mut registry));
         let ledger = Arc::new(LedgerCollector::default());
         registry.register_collector(Box::new(Arc::clone(&ledger)));
         let (keys_refused, help) =
@@ -54,7 +53,7 @@ impl Metrics {
         registry.register("leasehold_keys_refused", help, keys_refused.clone());
         Self {
             shared: leasehold_service::metrics::Metrics::new(registry, keys_help),
-            leases,
+            sidecar_streams,
             ledger,
             keys_refused,
         }
@@ -65,9 +64,8 @@ impl Metrics {
         self.ledger.set(stats);
     }
 
-    /// The metrics of sidecar streams.
-    pub(crate) fn leases(&self) -> Arc<LeaseMeters> {
-        Arc::clone(&self.leases)
+    pub(crate) fn sidecar_streams(&self) -> Arc<SidecarStreamMeters> {
+        Arc::clone(&self.sidecar_streams)
     }
 }
 

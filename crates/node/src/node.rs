@@ -27,7 +27,7 @@ use crate::boot::{self, StartError};
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
 use crate::lease_service::{Broker, LeaseService, NoSubLeases, NodeInfo, Owners, SubLeaser};
-use crate::rules::{self, ControlWatcher, FileRules, RuleStore, Watch};
+use crate::rules::{self, ControlWatcher, FileRules, RuleFileWatcher, RuleStore};
 use crate::{StartOptions, clock};
 
 /// How often an idle standalone shard evicts counters that equal a fresh one.
@@ -37,7 +37,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 const BACKGROUND_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long shutdown waits for leadership transfers. The remaining shards then hold an election.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long shutdown waits to return the node's leases. The remaining leases and sub-leases then expire.
 const LEASE_RETURN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ pub struct Node {
     store: Option<Cluster>,
     /// See [`Self::ratelimit_backend`].
     backend: Backend,
-    gate: Arc<ReadinessGate>,
+    readiness_gate: Arc<ReadinessGate>,
     events: Arc<EventLog>,
     /// The leases that this node holds.
     leases: Option<Arc<NodeLeases>>,
@@ -62,7 +62,7 @@ pub struct Node {
     clients: RunningListener,
     admin: RunningListener,
     background: TaskTracker,
-    drain: Duration,
+    drain_timeout: Duration,
     stop: CancellationToken,
     _stopped: DropGuard,
 }
@@ -161,10 +161,10 @@ impl Node {
         core: Arc<Core<A>>,
         rules: Arc<FileRules>,
     ) -> Result<Self, StartError> {
-        let watch = Watch::new(Arc::clone(&rules));
+        let watch = RuleFileWatcher::new(Arc::clone(&rules));
         let ports = Ports::bind(&config).await?;
         // Set readiness first, so that connections already in the accept queue find a ready node.
-        core.gate.set(Readiness::Ready);
+        core.readiness_gate.set(Readiness::Ready);
         let node =
             Self::serve(&config, options, ports, &core, &security, (boot::node_info(&config), NoSubLeases));
         spawn_tracked(&node.background, watch.run(node.stop.clone()));
@@ -178,43 +178,47 @@ impl Node {
     async fn start_in_cluster(
         config: Config,
         options: StartOptions,
-        section: ClusterConfig,
+        cluster_config: ClusterConfig,
         peers: Option<std::net::TcpListener>,
     ) -> Result<Self, StartError> {
-        let prepared = {
-            let section = section.clone();
-            move |config: &Config| boot::cluster::prepare(config, &section, options)
+        let prepare = {
+            let cluster_config = cluster_config.clone();
+            move |config: &Config| boot::cluster::prepare(config, &cluster_config, options)
         };
         let (config, security) = read_files(config, boot::security).await?;
-        let (config, prepared) = read_files(config, prepared).await?;
+        let (config, prepared) = read_files(config, prepare).await?;
         let ports = Ports::bind(&config).await?;
-        let mut member_config = boot::cluster::member_config(&config, &section, &prepared, ports.clients.1);
-        member_config.credentials = security.credentials.clone().filter(|_| !section.peers.plaintext);
+        let mut member_config =
+            boot::cluster::member_config(&config, &cluster_config, &prepared, ports.clients.1);
+        member_config.credentials = security.credentials.clone().filter(|_| !cluster_config.peers.plaintext);
         if member_config.credentials.is_none() && !member_config.peers_listen.ip().is_loopback() {
             let addr = member_config.peers_listen;
             tracing::warn!(door = "cluster.peers.listen", %addr, "peer traffic is unencrypted and unauthenticated");
         }
-        let (clock, fatal) = (Arc::new(SystemClock), boot::cluster::fatal());
+        let (clock, fatal) = (Arc::new(SystemClock), boot::cluster::exit_on_fatal_error());
         let cluster = match peers {
             Some(peers) => Cluster::start_on(peers, member_config, clock, fatal).await?,
             None => Cluster::start(member_config, clock, fatal).await?,
         };
-        let (core, rules) = boot::cluster::core(&config, &section.name, &prepared, cluster.clone());
+        let (core, rules) = boot::cluster::core(&config, &cluster_config.name, &prepared, cluster.clone());
         let core = Arc::new(core);
         usage::register_query_handler(&cluster, &core);
-        let node_info = boot::cluster::node_info(&config, &section, &prepared, &cluster);
-        let control_watcher =
-            ControlWatcher::new(cluster.clone(), rules, Arc::clone(&core.gate), prepared.initial_rules);
-        let broker = Broker::new(&core.authority, section.region.clone());
+        let node_info = boot::cluster::node_info(&config, &cluster_config, &prepared, &cluster);
+        let control_watcher = ControlWatcher::new(
+            cluster.clone(),
+            rules,
+            Arc::clone(&core.readiness_gate),
+            prepared.initial_rules,
+        );
+        let broker = Broker::new(&core.authority, cluster_config.region.clone());
         let mut node = Self::serve(&config, options, ports, &core, &security, (node_info, broker));
-        spawn_tracked(&node.background, control_watcher.follow(node.stop.clone()));
+        spawn_tracked(&node.background, control_watcher.run(node.stop.clone()));
         spawn_tracked(&node.background, EventRecorder::new(&core).run(node.stop.clone()));
-        // With `--follow-rules`, this task keeps the cluster's rules equal to the rule files.
-        if let Some(follower) = prepared.follower {
-            let (following, stop) =
-                (follower.run(cluster.clone(), Arc::clone(&core.rules)), node.stop.clone());
+        if let Some(rule_file_sync) = prepared.rule_file_sync {
+            let (syncing, stop) =
+                (rule_file_sync.run(cluster.clone(), Arc::clone(&core.rules)), node.stop.clone());
             spawn_tracked(&node.background, async move {
-                stop.run_until_cancelled(following).await;
+                stop.run_until_cancelled(syncing).await;
             });
         }
         if let Some(leases) = core.authority.leases() {
@@ -226,7 +230,7 @@ impl Node {
         }
         let (clients, admin, addresses) = (node.clients.addr, node.admin.addr, cluster.addresses());
         tracing::info!(
-            %clients, %admin, peers = %addresses.peers, gossip = %addresses.gossip, cluster = section.name,
+            %clients, %admin, peers = %addresses.peers, gossip = %addresses.gossip, cluster = cluster_config.name,
             node = prepared.node, id = %cluster.node(), "serving, and joining the cluster"
         );
         Ok(node)
@@ -248,14 +252,14 @@ impl Node {
             Arc::clone(&core.authority),
             sub_leaser,
             Arc::clone(&core.rules),
-            (core.metrics.leases(), Arc::clone(&core.names), Arc::clone(&core.top_keys)),
+            (core.metrics.sidecar_streams(), Arc::clone(&core.edge_names), Arc::clone(&core.top_keys)),
             draining.clone(),
         );
         let relay = leases.clone().relay_notices(stop.clone());
         let announce = leases.clone().announce_leaders(stop.clone());
         let api = ClientHandler::with_leases(Arc::clone(core), boot::http_config(config), leases);
         let limits = listeners::client_limits(&config.intake, config.drain_seconds);
-        let drain = limits.drain_timeout;
+        let drain_timeout = limits.drain_timeout;
         let access = security.clients(config.clients.plaintext);
         security.warn_of_plaintext("clients.listen", ports.clients.1, &access);
         let listener = ListenerOptions::with_age_max(options.connection_age_max).apply(ports.clients.0);
@@ -276,7 +280,7 @@ impl Node {
         Self {
             backend: Backend::new(Arc::clone(core), move || rules.status()),
             rule_store: core.rule_store.clone(),
-            gate: Arc::clone(&core.gate),
+            readiness_gate: Arc::clone(&core.readiness_gate),
             events: Arc::clone(&core.events),
             store: None,
             leases: None,
@@ -284,7 +288,7 @@ impl Node {
             clients,
             admin,
             background,
-            drain,
+            drain_timeout,
             stop: stop.clone(),
             _stopped: stop.drop_guard(),
         }
@@ -313,7 +317,7 @@ impl Node {
             RuleStore::Files(_) => self.store.as_ref(),
             RuleStore::Cluster { cluster, .. } => Some(cluster),
         };
-        match (self.gate.get(), counters.map(Cluster::health)) {
+        match (self.readiness_gate.get(), counters.map(Cluster::health)) {
             (Readiness::Ready, Some(Err(why))) => Readiness::NotReady(why),
             (readiness, _) => readiness,
         }
@@ -375,7 +379,7 @@ impl Node {
         if cluster.left().wait_for(|left| *left).await.is_err() {
             return std::future::pending().await;
         }
-        self.gate.set(Readiness::NotReady("the node was decommissioned".to_owned()));
+        self.readiness_gate.set(Readiness::NotReady("the node was decommissioned".to_owned()));
         tracing::info!("this node was decommissioned and holds nothing any more: it stops");
         sleep(DECOMMISSION_DELAY).await;
     }
@@ -385,24 +389,26 @@ impl Node {
     ///
     /// The admin listener closes last, so that operators can watch.
     pub async fn drain(self) -> bool {
-        tracing::info!(seconds = self.drain.as_secs(), "draining");
+        tracing::info!(seconds = self.drain_timeout.as_secs(), "draining");
         let text = "this node is stopping: it finishes in-flight requests and transfers leadership";
         self.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
-        self.gate.drain();
+        self.readiness_gate.drain();
         self.draining.cancel();
         let cluster = match &self.rule_store {
             RuleStore::Files(_) => None,
             RuleStore::Cluster { cluster, .. } => Some(cluster),
         };
         if let Some(leases) = &self.leases
-            && !leases.return_all(tokio::time::Instant::now() + LEASE_RETURN_TIMEOUT.min(self.drain)).await
+            && !leases
+                .return_all(tokio::time::Instant::now() + LEASE_RETURN_TIMEOUT.min(self.drain_timeout))
+                .await
         {
             tracing::info!("not all tokens leased from other nodes were returned: the rest count as spent");
         }
         if let Some(cluster) = cluster {
-            cluster.hand_over(HAND_OVER_TIMEOUT.min(self.drain)).await;
+            cluster.hand_over(LEADER_TRANSFER_TIMEOUT.min(self.drain_timeout)).await;
         }
-        let clients = self.clients.close(self.drain.saturating_add(CLOSE_GRACE)).await;
+        let clients = self.clients.close(self.drain_timeout.saturating_add(CLOSE_GRACE)).await;
         // End the event streams, or the admin listener would wait for them.
         self.events.close();
         let _ = self.admin.close(ADMIN_DRAIN.saturating_add(CLOSE_GRACE)).await;

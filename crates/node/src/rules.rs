@@ -30,14 +30,14 @@ use tokio::sync::watch;
 
 use crate::metrics::{Metrics, RuleMeters};
 pub(crate) use cache::RuleCache;
-pub(crate) use cluster::{ClusterRules, InitialRules};
+pub(crate) use cluster::{ClusterRules, ConfiguredRules};
 pub(crate) use control_watcher::ControlWatcher;
 pub(crate) use files::{FileRules, LoadError};
-pub(crate) use follower::Follower;
+pub(crate) use follower::RuleFileSync;
 pub(crate) use rule_store::RuleStore;
 pub(crate) use source::Source;
 pub use source::{EXAMPLE_RULES_YAML, read_rule_tree, rule_files};
-pub(crate) use watcher::{Watch, reload};
+pub(crate) use watcher::{RuleFileWatcher, reload};
 
 /// The most errors logged for one reload. The status lists them all.
 const MISTAKES_LOGGED_MAX: usize = 50;
@@ -51,40 +51,47 @@ pub(crate) struct RulesInForce {
     secret: Mutex<KeySecret>,
     metrics: Arc<Metrics>,
     /// The domain of requests that name none. Without rules they all pass, so the log warns of that.
-    fallback_domain: Option<String>,
+    default_domain: Option<String>,
     active: ArcSwapOption<Active>,
     /// What the [`RuleCache`] held at start. Its counter keys are not the cluster's.
     pub(crate) cached: OnceLock<Arc<Active>>,
     /// Publishes the version after each swap.
     changes: watch::Sender<RulesVersion>,
-    history: Mutex<History>,
+    reload_history: Mutex<ReloadHistory>,
 }
 
 /// One rule set, with its per-rule metrics.
 pub(crate) type Active = leasehold_decide::Active<RuleMeters>;
 
-/// Each domain, with the name of its file.
-type Origins = Vec<(Arc<str>, String)>;
+type DomainFileNames = Vec<(Arc<str>, String)>;
 
 #[derive(Debug, Default)]
-struct History {
+struct ReloadHistory {
     mistakes: Vec<RuleError>,
     accepted: u64,
     refused: u64,
 }
 
 impl RulesInForce {
-    /// Starts without a rule set.
-    pub(crate) fn unknown(
+    pub(crate) fn without_rules(
         source: String,
         secret: KeySecret,
         metrics: Arc<Metrics>,
-        fallback_domain: Option<String>,
+        default_domain: Option<String>,
     ) -> Self {
-        let (active, history) = (ArcSwapOption::empty(), Mutex::default());
+        let (active, reload_history) = (ArcSwapOption::empty(), Mutex::default());
         let changes = watch::Sender::new(RulesVersion(0));
         let secret = Mutex::new(secret);
-        Self { source, secret, metrics, fallback_domain, active, cached: OnceLock::new(), changes, history }
+        Self {
+            source,
+            secret,
+            metrics,
+            default_domain,
+            active,
+            cached: OnceLock::new(),
+            changes,
+            reload_history,
+        }
     }
 
     /// The rule set in force. `None`: it isn't known yet.
@@ -109,15 +116,15 @@ impl RulesInForce {
     /// The active rules and the result of the last reload.
     pub(crate) fn status(&self) -> RulesStatus {
         let active = self.active();
-        let history = self.history.lock();
+        let reload_history = self.reload_history.lock();
         let domains = active.iter().flat_map(|active| active.book.domains.values()).map(domain_status);
         RulesStatus {
             version: active.as_ref().map_or(RulesVersion(0), |active| active.book.version),
             source: self.source.clone(),
             domains: domains.collect(),
-            errors: history.mistakes.clone(),
-            reloads_accepted: history.accepted,
-            reloads_refused: history.refused,
+            errors: reload_history.mistakes.clone(),
+            reloads_accepted: reload_history.accepted,
+            reloads_refused: reload_history.refused,
         }
     }
 
@@ -148,12 +155,12 @@ impl RulesInForce {
     fn build<'t>(
         &self,
         version: RulesVersion,
-        since: Stamp,
+        effective_since: Stamp,
         texts: impl Iterator<Item = (String, &'t str)>,
-    ) -> Result<(RuleBook, Origins), Vec<RuleError>> {
+    ) -> Result<(RuleBook, DomainFileNames), Vec<RuleError>> {
         let domains = domains(texts, &self.secret())?;
         let names = domains.iter().map(|(file, domain)| (Arc::clone(&domain.name), file.clone())).collect();
-        Ok((RuleBook { since, ..RuleBook::new(version, domains)? }, names))
+        Ok((RuleBook { since: effective_since, ..RuleBook::new(version, domains)? }, names))
     }
 
     /// Registers the metrics of a set that is about to be activated.
@@ -170,9 +177,9 @@ impl RulesInForce {
     fn accept(&self, next: Active) -> RulesVersion {
         let version = self.swap(next);
         self.metrics.reload_accepted();
-        let mut history = self.history.lock();
-        history.mistakes.clear();
-        history.accepted += 1;
+        let mut reload_history = self.reload_history.lock();
+        reload_history.mistakes.clear();
+        reload_history.accepted += 1;
         tracing::info!(%version, source = self.source, "new rules are in force");
         version
     }
@@ -199,13 +206,12 @@ impl RulesInForce {
         version
     }
 
-    /// Warns if a domain has lost its rules, or the fallback domain has none. Their requests are not limited.
+    /// Warns if a domain has lost its rules, or the default domain has none. Their requests are not limited.
     fn warn_of_missing(&self, old: Option<&RuleBook>, new: &RuleBook) {
         for domain in old.map(|old| domains_missing_from(old, new)).unwrap_or_default() {
             tracing::warn!(domain, "this domain has no rules any more: its requests pass without a limit");
         }
-        if let Some(domain) = self.fallback_domain.as_deref().filter(|name| !new.domains.contains_key(*name))
-        {
+        if let Some(domain) = self.default_domain.as_deref().filter(|name| !new.domains.contains_key(*name)) {
             tracing::warn!(
                 domain,
                 "authorize.domain has no rules: requests that name no domain pass without a limit"
@@ -215,8 +221,8 @@ impl RulesInForce {
 
     /// Records a rejected set. Returns whether its errors differ from the previous ones.
     fn refuse(&self, mistakes: Vec<RuleError>) -> bool {
-        let mut history = self.history.lock();
-        if history.mistakes == mistakes {
+        let mut reload_history = self.reload_history.lock();
+        if reload_history.mistakes == mistakes {
             return false;
         }
         for mistake in mistakes.iter().take(MISTAKES_LOGGED_MAX) {
@@ -226,8 +232,8 @@ impl RulesInForce {
         }
         tracing::warn!(mistakes = mistakes.len(), version = %self.version(), "the old rules stay in force");
         self.metrics.reload_refused();
-        history.mistakes = mistakes;
-        history.refused += 1;
+        reload_history.mistakes = mistakes;
+        reload_history.refused += 1;
         true
     }
 }

@@ -28,8 +28,8 @@ impl Reported {
         tallies: impl FnOnce() -> Vec<RuleTally>,
     ) -> Option<Decisions> {
         // A counter that fell belongs to a rule that was removed and added again.
-        let gain = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now);
-        let verdicts = verdicts_of(totals).zip(self.verdicts, gain);
+        let increase = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now);
+        let verdicts = verdicts_of(totals).zip(self.verdicts, increase);
         if verdicts == Verdicts::default() {
             return None;
         }
@@ -41,7 +41,7 @@ impl Reported {
             let (name, now) = ((domain, rule), RuleCounts { allowed, denied, degraded });
             let mut reported = sent.get(&name).copied().unwrap_or_default();
             if now != reported && rules.len() < BATCH_REQUESTS_MAX && is_short(&name) {
-                rules.push((name.clone(), now.zip(reported, gain)));
+                rules.push((name.clone(), now.zip(reported, increase)));
                 reported = now;
             }
             self.rules.insert(name, reported);

@@ -116,13 +116,13 @@ pub fn admin_limits() -> ServerLimits {
     }
 }
 
-/// The HTTP settings of the client listener. `epoch` returns the Unix time in seconds.
+/// The HTTP settings of the client listener. `unix_clock` returns the Unix time in seconds.
 #[must_use]
 pub fn http_config(
     http: &HttpConfig,
     authorize: &AuthorizeConfig,
     addresses: &AddressConfig,
-    epoch: Arc<dyn Fn() -> u64 + Send + Sync>,
+    unix_clock: Arc<dyn Fn() -> u64 + Send + Sync>,
 ) -> front::HttpConfig {
     let header = match addresses.header {
         ForwardingHeader::XForwardedFor => "x-forwarded-for",
@@ -142,7 +142,7 @@ pub fn http_config(
         x_rate_limit: match http.x_rate_limit {
             XRateLimit::Off => front::XRateLimit::Off,
             XRateLimit::DeltaSeconds => front::XRateLimit::DeltaSeconds,
-            XRateLimit::EpochSeconds => front::XRateLimit::EpochSeconds(epoch),
+            XRateLimit::EpochSeconds => front::XRateLimit::EpochSeconds(unix_clock),
         },
         authorize: front::AuthorizeConfig {
             domain: authorize.domain.clone(),

@@ -50,7 +50,7 @@ pub struct Security {
     keys: Option<SharedKeys>,
     anonymous: bool,
     files: Files,
-    first: Texts,
+    startup_contents: Texts,
 }
 
 /// The files' contents at startup. The watcher compares with these, so it misses no early change.
@@ -83,7 +83,13 @@ impl Security {
         let (text, keys) = access.api_keys.as_deref().map(api_keys).transpose()?.unzip();
         let keys = keys.map(|keys| Arc::new(ArcSwap::from_pointee(keys)));
         let files = Files { tls: tls.cloned(), keys: access.api_keys.clone() };
-        Ok(Self { credentials, keys, anonymous: access.anonymous, files, first: Texts { pem, keys: text } })
+        Ok(Self {
+            credentials,
+            keys,
+            anonymous: access.anonymous,
+            files,
+            startup_contents: Texts { pem, keys: text },
+        })
     }
 
     /// The TLS and authentication settings of the client listener. `plaintext` turns TLS off.

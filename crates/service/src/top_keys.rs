@@ -19,12 +19,13 @@ pub fn top_keys(
         let why = "values are not kept here, only hashes: set admin.show_key_values: true on a node and start it again";
         return Err(AdminError::Refused(why.to_owned()));
     }
-    let most = usize::try_from(query.most).unwrap_or(usize::MAX);
-    let (keys, window) = tracker.read(now, query.domain, most);
+    let keys_max = usize::try_from(query.most).unwrap_or(usize::MAX);
+    let (keys, window) = tracker.read(now, query.domain, keys_max);
     let keys = keys.into_iter().map(|key| top_key(key, query.show_values)).collect();
     Ok(TopKeysStatus { keys, window, sampled_one_in: SAMPLED_ONE_IN, nodes: 1, nodes_unanswered: Vec::new() })
 }
 
+/// `error` bounds the overcount of `requests`, and `unlisted_max` the requests for any key of the rule that is not tracked.
 fn top_key(heavy: HeavyKey, show_values: bool) -> TopKey {
     let HeavyKey { domain, rule, key, values, requests, error, refused, rule_requests, unlisted_max } = heavy;
     let values = values.iter().filter(|_| show_values);

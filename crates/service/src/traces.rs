@@ -113,8 +113,7 @@ impl Traces {
 
     /// Enables request tracing, at the configured sampling ratio.
     pub(crate) fn install(config: &TracesConfig) -> bool {
-        // `WHOLE` is a ratio of 100 %.
-        let random = || rand::random_range(0..trace::WHOLE);
+        let random = || rand::random_range(0..trace::RATIO_SCALE);
         trace::install(Box::new(OpenTelemetry), Ratio(config.sample.0), random)
     }
 

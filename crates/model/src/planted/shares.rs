@@ -20,7 +20,7 @@ pub enum Bug {
     ReassignedEarly,
     /// A region that returns gets its refill back while the others may still use it.
     RestoredEarly,
-    /// A share of a few tokens keeps its `limit::Surplus` while an undivided bucket would be full.
+    /// A share of a few tokens keeps the credit that it saved for later usage, while an undivided bucket would be full.
     SurplusKept,
     /// A fallback share starts full, although the previous holder of its slot may have just spent it.
     FallbackStartsFull,

@@ -31,17 +31,17 @@ fn control(cluster: &Cluster) -> Result<Arc<Control>, AdminError> {
 }
 
 /// Members and shards, gathered from the nodes that answer.
-pub(crate) async fn status(cluster: &Cluster, hashes: bool) -> Result<ClusterStatus, AdminError> {
+pub(crate) async fn status(cluster: &Cluster, with_state_hashes: bool) -> Result<ClusterStatus, AdminError> {
     // If the node has not joined yet, fail with the reason.
     control(cluster)?;
-    let report = cluster.report(hashes).await.map_err(unanswered)?;
+    let report = cluster.report(with_state_hashes).await.map_err(no_reply_error)?;
     Ok(report::status(report, cluster.node()))
 }
 
 /// Looks up a request id in the shards' reply caches.
 pub(crate) async fn request_status(cluster: &Cluster, id: RequestId) -> Result<RequestStatus, AdminError> {
     control(cluster)?;
-    let cached = cluster.request_status(id).await.map_err(unanswered)?;
+    let cached = cluster.request_status(id).await.map_err(no_reply_error)?;
     let part = |(shard, part): (&ShardId, &CachedPart)| {
         let CachedPart { admitted, counters, ago } = *part;
         PartStatus { shard: *shard, admitted, counters, ago }
@@ -83,7 +83,7 @@ pub(crate) async fn set_standing(
     cluster: &Cluster,
     member: &str,
     standing: NodeState,
-    by: &str,
+    actor: &str,
 ) -> Result<(), AdminError> {
     let node = node(&*control(cluster)?, member)?;
     let standing = match standing {
@@ -92,28 +92,28 @@ pub(crate) async fn set_standing(
         NodeState::Leaving => placement::NodeState::Leaving,
         NodeState::Dead => {
             let report = check_removal(cluster, node).await?;
-            return command(cluster, report.declare_dead(node, by)).await;
+            return command(cluster, report.declare_dead(node, actor)).await;
         }
     };
-    command(cluster, Command::SetStanding { node, standing, by: by.into() }).await
+    command(cluster, Command::SetStanding { node, standing, by: actor.into() }).await
 }
 
 /// Declares a node dead without the quorum check.
-pub(crate) async fn force_dead(cluster: &Cluster, member: &str, by: &str) -> Result<(), AdminError> {
+pub(crate) async fn force_dead(cluster: &Cluster, member: &str, actor: &str) -> Result<(), AdminError> {
     let node = node(&*control(cluster)?, member)?;
-    let report = cluster.report(false).await.map_err(unanswered)?;
-    command(cluster, report.declare_dead(node, &format!("{by} (forced)"))).await
+    let report = cluster.report(false).await.map_err(no_reply_error)?;
+    command(cluster, report.declare_dead(node, &format!("{actor} (forced)"))).await
 }
 
 /// Refuses to remove a node that a quorum depends on. Returns the report that was checked.
 async fn check_removal(cluster: &Cluster, node: NodeId) -> Result<Report, AdminError> {
-    let report = cluster.report(false).await.map_err(unanswered)?;
+    let report = cluster.report(false).await.map_err(no_reply_error)?;
     report.check_removal(node).map_err(|loss| AdminError::Refused(loss.to_string()))?;
     Ok(report)
 }
 
 /// Removes a node without replicas from the member list.
-pub(crate) async fn forget(cluster: &Cluster, member: &str, by: &str) -> Result<(), AdminError> {
+pub(crate) async fn forget(cluster: &Cluster, member: &str, actor: &str) -> Result<(), AdminError> {
     let control = control(cluster)?;
     let node = node(&control, member)?;
     if control.nodes().get(&node).is_some_and(NodeRecord::is_retired) {
@@ -125,21 +125,21 @@ pub(crate) async fn forget(cluster: &Cluster, member: &str, by: &str) -> Result<
     if control.map().shards.iter().all(|shard| !shard.replicas.contains(&node)) {
         check_removal(cluster, node).await?;
     }
-    command(cluster, Command::Forget { node, by: by.into() }).await
+    command(cluster, Command::Forget { node, by: actor.into() }).await
 }
 
-/// Retires a region and reports what is lost. Without `by`, this is a dry run.
+/// Retires a region and reports what is lost. Without an `actor`, this is a dry run.
 pub(crate) async fn retire_region(
     cluster: &Cluster,
     region: &str,
-    by: Option<&str>,
+    actor: Option<&str>,
 ) -> Result<Retired, AdminError> {
-    match cluster.retire(region.to_owned(), by.map(Arc::from)).await {
+    match cluster.retire(region.to_owned(), actor.map(Arc::from)).await {
         Ok(Retirement { nodes, shards, shards_total, .. }) => {
             Ok(Retired { nodes, lost_shards: shards, shards: shards_total })
         }
         Err(error @ RetireError::NoSuchRegion(_)) => Err(AdminError::NotFound(error.to_string())),
-        Err(RetireError::Unanswered(error)) => Err(unanswered(error)),
+        Err(RetireError::Unanswered(error)) => Err(no_reply_error(error)),
         Err(error) => Err(AdminError::Refused(error.to_string())),
     }
 }
@@ -148,18 +148,18 @@ pub(crate) async fn retire_region(
 pub(crate) async fn raise_feature_level(
     cluster: &Cluster,
     level: Option<u32>,
-    by: &str,
+    actor: &str,
 ) -> Result<u32, AdminError> {
     let common = || -> Result<u32, AdminError> {
         let control = control(cluster)?;
         Ok(control.common_levels().map_or(control.feature_level(), |levels| levels.max))
     };
     let level = level.map_or_else(common, Ok)?;
-    match cluster.raise_level(level, by.into()).await {
+    match cluster.raise_level(level, actor.into()).await {
         Ok(Reply::Done) => Ok(level),
         Ok(reply) => Err(reply_error(reply)),
         // Raising the level can *rehome* counters: copy their usage to new per-region keys.
-        Err(RehomeError::Unanswered(error)) => Err(unanswered(error)),
+        Err(RehomeError::Unanswered(error)) => Err(no_reply_error(error)),
         Err(error) => Err(AdminError::Unavailable(format!(
             "global limits are not divided among regions yet, because {error}. Try again when that is fixed"
         ))),
@@ -183,7 +183,7 @@ fn save_error(error: &SaveError) -> AdminError {
 
 async fn command(cluster: &Cluster, command: Command) -> Result<(), AdminError> {
     let answered = cluster.command(command, Instant::now() + COMMAND_TIMEOUT).await;
-    match answered.map_err(unanswered)? {
+    match answered.map_err(no_reply_error)? {
         Reply::Done => Ok(()),
         reply @ (Reply::Rules(_) | Reply::Map(_) | Reply::Refused(_)) => Err(reply_error(reply)),
     }
@@ -201,7 +201,7 @@ fn node(control: &Control, id_or_name: &str) -> Result<NodeId, AdminError> {
 }
 
 /// The error for a command that got no reply.
-pub(crate) fn unanswered(unanswered: RequestError) -> AdminError {
+pub(crate) fn no_reply_error(unanswered: RequestError) -> AdminError {
     AdminError::Unavailable(match unanswered {
         RequestError::Deadline => {
             "the control group has not answered in time: check whether the change was applied before trying again"

@@ -104,7 +104,7 @@ impl<A: NodeAuthority> EventRecorder<A> {
             // At startup every peer is newly connected, and its name is not known yet.
             (Update::Event(ClusterEvent::Reached(_)), Some(ClusterWatch { control: None, .. })) => Vec::new(),
             (Update::Event(event), Some(cluster_watch)) => vec![cluster_watch.describe(event)],
-            (Update::Phase, Some(cluster_watch)) => cluster_watch.follow(),
+            (Update::Phase, Some(cluster_watch)) => cluster_watch.control_changes(),
             (Update::Missed(missed), _) => {
                 tracing::debug!(missed, "events were missed");
                 Vec::new()
@@ -119,7 +119,7 @@ impl<A: NodeAuthority> EventRecorder<A> {
         if let Some(active) = self.core.rules.active() {
             self.core.traffic.note(clock::boot(), || {
                 let own = active.meters.tallies(&active.book);
-                self.core.metrics.leases().decisions.lock().added_to(own)
+                self.core.metrics.sidecar_streams().reported_decisions.lock().added_to(own)
             });
         }
         let readiness = self.core.readiness();
@@ -127,8 +127,12 @@ impl<A: NodeAuthority> EventRecorder<A> {
             self.cluster.as_ref().is_some_and(|cluster_watch| cluster_watch.cluster.gauges().log_full);
         let refused = self.core.metrics.reloads_refused();
         let fallback = self.last.fallback.poll(self.core.metrics.degraded(), clock::boot());
-        let events =
-            [self.last.readiness(readiness), self.last.disk(disk_full), self.last.refused(refused), fallback];
+        let events = [
+            self.last.readiness(readiness),
+            self.last.disk(disk_full),
+            self.last.refused_reloads(refused),
+            fallback,
+        ];
         let warnings =
             self.cluster.as_ref().map(|cluster_watch| cluster_watch.cluster.warnings()).unwrap_or_default();
         let new_warnings = self.last.new_warnings(warnings);
@@ -153,12 +157,12 @@ fn kind(warning: &Warning) -> EventKind {
 
 impl LastState {
     /// Returns an event for each new warning. The end of a warning is only logged.
-    fn new_warnings(&mut self, now: Vec<Warning>) -> Vec<NewEvent> {
+    fn new_warnings(&mut self, current: Vec<Warning>) -> Vec<NewEvent> {
         let is_known = |warning: &&Warning| {
             let same = |known: &Warning| kind(known) == kind(warning) && subject(known) == subject(warning);
             self.warnings.iter().any(same)
         };
-        let new = now.iter().filter(|warning| !is_known(warning));
+        let new = current.iter().filter(|warning| !is_known(warning));
         let events = new.map(|warning| {
             let event = NewEvent::new(kind(warning), warning.to_string());
             match subject(warning) {
@@ -167,7 +171,7 @@ impl LastState {
             }
         });
         let events = events.collect();
-        self.warnings = now;
+        self.warnings = current;
         events
     }
 
@@ -206,7 +210,7 @@ impl LastState {
         }
     }
 
-    fn refused(&mut self, refused: u64) -> Option<NewEvent> {
+    fn refused_reloads(&mut self, refused: u64) -> Option<NewEvent> {
         let before = std::mem::replace(&mut self.reloads_refused, refused);
         (refused > before).then(|| {
             let text = "rules were refused here; the old ones stay in force: GET /v1/rules says why";
@@ -219,17 +223,18 @@ impl ClusterWatch {
     fn describe(&self, event: ClusterEvent) -> NewEvent {
         let name = |node| changes::name(self.control.as_deref(), node);
         match event {
-            ClusterEvent::Led(LeaderChange { shard, before, now, leaderless }) => {
+            ClusterEvent::Led(LeaderChange { shard, before: old_leader, now: new_leader, leaderless }) => {
                 let group = shard
                     .map_or_else(|| "the control group".to_owned(), |shard| format!("shard {}", shard.0));
-                let (before, now, leaderless_ms) = (name(before), name(now), leaderless.millis_ceil());
+                let (old_leader, new_leader, leaderless_ms) =
+                    (name(old_leader), name(new_leader), leaderless.millis_ceil());
                 let text = match leaderless_ms {
-                    0 => format!("{group} is led by {now} after {before}"),
+                    0 => format!("{group} is led by {new_leader} after {old_leader}"),
                     _ => format!(
-                        "{group} is led by {now} after {before}; it had no leader for {leaderless_ms} ms"
+                        "{group} is led by {new_leader} after {old_leader}; it had no leader for {leaderless_ms} ms"
                     ),
                 };
-                let event = NewEvent::new(EventKind::LeaderChanged, text).node(now).took(leaderless);
+                let event = NewEvent::new(EventKind::LeaderChanged, text).node(new_leader).took(leaderless);
                 event.shard(shard.map(|shard| shard.0))
             }
             ClusterEvent::Reached(node) => {
@@ -244,7 +249,7 @@ impl ClusterWatch {
     }
 
     /// Returns the events for the changes since the previous control state.
-    fn follow(&mut self) -> Vec<NewEvent> {
+    fn control_changes(&mut self) -> Vec<NewEvent> {
         let after = match &*self.phase.borrow_and_update() {
             Phase::Member(control) => Arc::clone(control),
             Phase::Waiting(_) => return Vec::new(),

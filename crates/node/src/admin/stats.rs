@@ -51,7 +51,7 @@ impl<A: NodeAuthority> Core<A> {
         let reply = self.own_stats(rules_max).encode();
         let RuleStore::Cluster { rules, .. } = &self.rule_store else { return Some(reply) };
         // With `--follow-rules`, nodes compare digests of their rule files.
-        let digest = rules.follower.get().and_then(|follower| follower.digest());
+        let digest = rules.rule_file_sync.get().and_then(|sync| sync.digest());
         Some(digest.map(|digest| digest.append_to(&reply)).unwrap_or(reply))
     }
 
@@ -73,21 +73,28 @@ impl<A: NodeAuthority> Core<A> {
     }
 
     fn verdicts(&self) -> Verdicts {
-        self.metrics.leases().decisions.lock().verdicts_with(self.metrics.totals())
+        self.metrics.sidecar_streams().reported_decisions.lock().verdicts_with(self.metrics.totals())
     }
 
     /// What each reachable node and its sidecars have decided, by the node's name.
     pub(crate) async fn verdicts_by_node(&self) -> BTreeMap<String, Verdicts> {
-        let others =
-            self.others().await.into_iter().filter_map(|member| Some((member.name, member.stats?.verdicts)));
-        others.chain([(self.own_name().1, self.verdicts())]).collect()
+        let others = self
+            .other_members_stats()
+            .await
+            .into_iter()
+            .filter_map(|member| Some((member.name, member.stats?.verdicts)));
+        others.chain([(self.own_id_and_name().1, self.verdicts())]).collect()
     }
 
     /// The checks that each region's reachable nodes have sent to other regions, by the region's name.
     pub(crate) async fn cross_region_checks_by_region(&self) -> BTreeMap<String, u64> {
-        let others = self.others().await.into_iter().filter_map(|member| Some((member.node, member.stats?)));
-        let (records, mut sums) = (self.records(), BTreeMap::<String, u64>::new());
-        for (node, stats) in others.chain(self.own_name().0.map(|me| (me, self.own_stats(0)))) {
+        let others = self
+            .other_members_stats()
+            .await
+            .into_iter()
+            .filter_map(|member| Some((member.node, member.stats?)));
+        let (records, mut sums) = (self.node_records(), BTreeMap::<String, u64>::new());
+        for (node, stats) in others.chain(self.own_id_and_name().0.map(|me| (me, self.own_stats(0)))) {
             if let Some(record) = records.get(&node) {
                 let sum = sums.entry(record.region.to_string()).or_default();
                 *sum = sum.saturating_add(stats.far_checks);
@@ -97,7 +104,7 @@ impl<A: NodeAuthority> Core<A> {
     }
 
     /// The statistics of the other members, from the cache if it is fresh.
-    async fn others(&self) -> Vec<MemberStats> {
+    async fn other_members_stats(&self) -> Vec<MemberStats> {
         let mut cache = self.peer_stats.0.lock().await;
         if let Some((at, members)) = &*cache
             && clock::boot().since(*at) < CACHE_TTL
@@ -114,8 +121,8 @@ impl<A: NodeAuthority> Core<A> {
 
     /// A summary of this process and its peers, for the status page.
     pub(crate) async fn build_overview(&self) -> Overview {
-        let others = self.others().await;
-        let (me, name) = self.own_name();
+        let others = self.other_members_stats().await;
+        let (me, name) = self.own_id_and_name();
         let own = NodeSummary {
             id: me.unwrap_or(NodeId(0)),
             name: name.clone(),
@@ -123,7 +130,7 @@ impl<A: NodeAuthority> Core<A> {
             rules_version: Some(self.rules.version()),
             clock: Some(ClockOffset { micros: 0, error_micros: 0 }),
         };
-        let clocks = self.clocks();
+        let clocks = self.clock_offsets();
         let others = others.into_iter().map(|member| node_summary(member, &clocks));
         let mut nodes: Vec<_> = me.map(|_| own).into_iter().chain(others).collect();
         nodes.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
@@ -154,7 +161,7 @@ impl<A: NodeAuthority> Core<A> {
         }
     }
 
-    fn own_name(&self) -> (Option<NodeId>, String) {
+    fn own_id_and_name(&self) -> (Option<NodeId>, String) {
         let RuleStore::Cluster { cluster, .. } = &self.rule_store else { return (None, String::new()) };
         let me = cluster.node();
         let name = self.record_of(me).map(|record| record.name.to_string());
@@ -162,14 +169,14 @@ impl<A: NodeAuthority> Core<A> {
     }
 
     /// The peers' last measured clock offsets.
-    fn clocks(&self) -> Clocks {
+    fn clock_offsets(&self) -> Clocks {
         match &self.rule_store {
             RuleStore::Cluster { cluster, .. } => cluster.clocks(),
             RuleStore::Files(_) => Clocks::new(),
         }
     }
 
-    fn records(&self) -> BTreeMap<NodeId, NodeRecord> {
+    fn node_records(&self) -> BTreeMap<NodeId, NodeRecord> {
         let RuleStore::Cluster { cluster, .. } = &self.rule_store else { return BTreeMap::new() };
         match &*cluster.phase().borrow() {
             Phase::Member(control) => control.nodes().clone(),
@@ -178,12 +185,12 @@ impl<A: NodeAuthority> Core<A> {
     }
 
     fn record_of(&self, node: NodeId) -> Option<NodeRecord> {
-        self.records().remove(&node)
+        self.node_records().remove(&node)
     }
 
     /// Recent verdicts per rule, for the cluster or only for this node.
-    pub(crate) async fn traffic_status(&self, rules_max: u32, this_node: bool) -> TrafficStatus {
-        let others = if this_node { Vec::new() } else { self.others().await };
+    pub(crate) async fn traffic_status(&self, rules_max: u32, this_node_only: bool) -> TrafficStatus {
+        let others = if this_node_only { Vec::new() } else { self.other_members_stats().await };
         let own = self.own_stats(TRAFFIC_MAX);
         let rules_max = usize::try_from(rules_max).unwrap_or(usize::MAX);
         merge_traffic(own, others, rules_max)
@@ -192,9 +199,9 @@ impl<A: NodeAuthority> Core<A> {
     /// The nodes, round-trip time and lease statistics of each region.
     pub(crate) async fn regions_status(&self) -> Result<RegionsStatus, AdminError> {
         let RuleStore::Cluster { cluster, .. } = &self.rule_store else { return Err(AdminError::Alone) };
-        let (me, records) = (cluster.node(), self.records());
+        let (me, records) = (cluster.node(), self.node_records());
         let own = MemberStats { node: me, name: String::new(), stats: Some(self.own_stats(0)) };
-        let all: Vec<_> = self.others().await.into_iter().chain([own]).collect();
+        let all: Vec<_> = self.other_members_stats().await.into_iter().chain([own]).collect();
         let round_trips = cluster.round_trips().into_iter().collect();
         Ok(by_region(me, &records, &all, &round_trips))
     }

@@ -34,13 +34,14 @@ impl<A: NodeAuthority> Core<A> {
     ) -> Result<LeasesStatus, AdminError> {
         let tenant = domain.map(|domain| self.rules.secret().tenant(domain));
         let listed = self.authority.list_leases(tenant, leases_max).await?;
-        let names = self.rules.active().map(|active| names(&active)).unwrap_or_default();
-        let edges = self.edge_names(listed.leases.iter().map(|(_, lease)| lease.edge).collect()).await;
+        let names = self.rules.active().map(|active| domain_names(&active)).unwrap_or_default();
+        let edges =
+            self.look_up_edge_names(listed.leases.iter().map(|(_, lease)| lease.edge).collect()).await;
         Ok(leases(listed, &names, &edges))
     }
 
     /// Looks up sidecar names locally, then at the other nodes.
-    async fn edge_names(&self, edges: BTreeSet<EdgeId>) -> BTreeMap<EdgeId, String> {
+    async fn look_up_edge_names(&self, edges: BTreeSet<EdgeId>) -> BTreeMap<EdgeId, String> {
         let mut known = self.names_of(edges.iter().copied());
         let unknown: Vec<_> = edges.into_iter().filter(|edge| !known.contains_key(edge)).collect();
         if unknown.is_empty() {
@@ -58,7 +59,7 @@ impl<A: NodeAuthority> Core<A> {
     }
 
     fn names_of(&self, edges: impl Iterator<Item = EdgeId>) -> BTreeMap<EdgeId, String> {
-        edges.filter_map(|edge| Some((edge, self.names.of(edge)?))).collect()
+        edges.filter_map(|edge| Some((edge, self.edge_names.of(edge)?))).collect()
     }
 
     /// The most requested keys of the recent window, in the cluster or only on this node.
@@ -114,7 +115,7 @@ pub(crate) fn register_query_handler<A: NodeAuthority>(cluster: &Cluster, core: 
     });
 }
 
-fn names(active: &Active) -> BTreeMap<TenantId, String> {
+fn domain_names(active: &Active) -> BTreeMap<TenantId, String> {
     let domains = active.book.domains.values();
     domains.map(|domain| (domain.secret.tenant(), domain.name.to_string())).collect()
 }

@@ -45,7 +45,7 @@ impl ClusterAuthority {
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    pub(crate) fn leasing(self, edge: EdgeId) -> Self {
+    pub(crate) fn with_leases(self, edge: EdgeId) -> Self {
         let upstream = Arc::new(NodeUpstream::new(self.cluster.clone(), edge));
         let settings = AuthoritySettings { patience: self.timeout, ..AuthoritySettings::default() };
         let leases = LeaseAuthority::start(upstream, Arc::new(NodeClock), settings);
@@ -63,7 +63,7 @@ impl ClusterAuthority {
 
     /// Proposes a batch to the leaders of its counters' shards.
     pub(crate) async fn submit(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
-        self.cluster.propose(batch, deadline).await.map_err(error)
+        self.cluster.propose(batch, deadline).await.map_err(to_propose_error)
     }
 
     /// Previews an acquire without charging it.
@@ -73,7 +73,7 @@ impl ClusterAuthority {
         acquire: &Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        self.cluster.preview(limits, acquire, deadline).await.map_err(error)
+        self.cluster.preview(limits, acquire, deadline).await.map_err(to_propose_error)
     }
 
     fn deadline_or_default(&self, deadline: Option<Instant>) -> Instant {
@@ -192,7 +192,7 @@ impl NodeAuthority for ClusterAuthority {
     }
 }
 
-pub(super) fn error(unanswered: RequestError) -> ProposeError {
+pub(super) fn to_propose_error(unanswered: RequestError) -> ProposeError {
     match unanswered {
         RequestError::Deadline | RequestError::Unreached => ProposeError::Unreachable,
         RequestError::Overloaded => {

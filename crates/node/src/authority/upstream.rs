@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::cluster::error;
+use super::cluster::to_propose_error;
 use crate::clock;
 
 /// The round-trip estimate before the first measurement.
@@ -72,7 +72,7 @@ impl NodeUpstream {
         self.shared.hops.load(Relaxed)
     }
 
-    fn count(&self, shard: ShardId, requests: usize) {
+    fn count_hops(&self, shard: ShardId, requests: usize) {
         if !self.cluster.leads(shard) {
             self.shared.hops.fetch_add(u64::try_from(requests).unwrap_or(u64::MAX), Relaxed);
         }
@@ -104,13 +104,14 @@ impl Upstream for NodeUpstream {
         answers: &AnswerSender,
     ) {
         for (shard, requests) in self.by_shard(requests) {
-            self.count(shard, requests.len());
+            self.count_hops(shard, requests.len());
             let (cluster, shared, answers) =
                 (self.cluster.clone(), Arc::clone(&self.shared), answers.clone());
             let task = async move {
                 let ids: Vec<_> = requests.iter().map(|ask| ask.id).collect();
                 let sent = clock::boot();
-                let replies = cluster.propose(batch(requests, settled), deadline).await.map_err(error);
+                let replies =
+                    cluster.propose(batch(requests, settled), deadline).await.map_err(to_propose_error);
                 if replies.is_ok() {
                     shared.record_round_trip(clock::boot().since(sent));
                 }
@@ -120,21 +121,21 @@ impl Upstream for NodeUpstream {
                     let _ = answers.send(answer);
                 }
             };
-            self.runtime.spawn(task.instrument(leasehold_observe::trace::here()));
+            self.runtime.spawn(task.instrument(leasehold_observe::trace::current_span()));
         }
     }
 
     async fn propose(&self, proposal: Proposal, deadline: Instant) -> Result<Reply, ProposeError> {
         if let Some(Command::Acquire(acquire)) = proposal.batch.commands.first() {
             if let [demand] = acquire.demands[..] {
-                self.count(self.shard(demand.key), 1);
+                self.count_hops(self.shard(demand.key), 1);
             } else {
                 let shards: BTreeSet<_> =
                     acquire.demands.iter().map(|demand| self.shard(demand.key)).collect();
-                shards.into_iter().for_each(|shard| self.count(shard, 1));
+                shards.into_iter().for_each(|shard| self.count_hops(shard, 1));
             }
         }
-        let mut replies = self.cluster.propose(proposal.batch, deadline).await.map_err(error)?;
+        let mut replies = self.cluster.propose(proposal.batch, deadline).await.map_err(to_propose_error)?;
         // A proposal has one command, and so one reply.
         replies.pop().ok_or(ProposeError::Unreachable)
     }
@@ -146,7 +147,7 @@ impl Upstream for NodeUpstream {
         acquire: &Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        self.cluster.preview(limits, acquire, deadline).await.map_err(error)
+        self.cluster.preview(limits, acquire, deadline).await.map_err(to_propose_error)
     }
 
     fn check_locally(&self, spec: &LimitSpec, demand: Demand) -> Option<Reply> {
@@ -157,6 +158,7 @@ impl Upstream for NodeUpstream {
         self.cluster.shards().map_or(ShardId(0), |shards| shards.of(key))
     }
 
+    /// Whether this node is the counter's owner.
     fn is_here(&self, key: Key) -> bool {
         self.cluster.leads(self.shard(key))
     }

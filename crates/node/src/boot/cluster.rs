@@ -18,7 +18,7 @@ use crate::core::Core;
 use crate::files::read_text;
 use crate::lease_service::NodeInfo;
 use crate::metrics::Metrics;
-use crate::rules::{ClusterRules, Follower, InitialRules, RuleCache, RuleStore};
+use crate::rules::{ClusterRules, ConfiguredRules, RuleCache, RuleFileSync, RuleStore};
 
 /// Length of a gossip key. Its file has two hexadecimal digits per byte.
 const KEY_BYTES: usize = 32;
@@ -35,9 +35,9 @@ const KEEP_ENTRIES_DIVISOR: u64 = 4;
 
 /// Everything that is read or generated before a port opens.
 pub(crate) struct Prepared {
-    pub(crate) initial_rules: InitialRules,
+    pub(crate) initial_rules: ConfiguredRules,
     /// With `--follow-rules`, the task that proposes changes of the rule files.
-    pub(crate) follower: Option<Arc<Follower>>,
+    pub(crate) rule_file_sync: Option<Arc<RuleFileSync>>,
     pub(crate) node: String,
     secret: KeySecret,
     rule_cache: RuleCache,
@@ -60,15 +60,15 @@ pub(crate) fn prepare(
         let message = "--follow-rules needs it; name a rule file or folder".to_owned();
         return Err(StartError::Setting { field: "rules", message });
     }
-    let initial_rules = match config.rules.as_ref().map(|_| InitialRules::read(&source, &secret)) {
+    let initial_rules = match config.rules.as_ref().map(|_| ConfiguredRules::read(&source, &secret)) {
         Some(Err(error)) if options.follow_rules || rule_cache.exists() => {
             let error = StartError::from(error);
             tracing::warn!(%error, "starting with the cluster's rules; run `leasehold rules lint` on the files");
-            InitialRules::default()
+            ConfiguredRules::default()
         }
         read => read.transpose()?.unwrap_or_default(),
     };
-    let follower = options.follow_rules.then(|| Arc::new(Follower::new(source)));
+    let rule_file_sync = options.follow_rules.then(|| Arc::new(RuleFileSync::new(source)));
     let node = cluster.node.clone().map_or_else(host_name, Ok)?;
     let (gossip_key, gossip_key_other) = gossip_keys(&cluster.name, &cluster.gossip)?;
     if cluster.gossip.key_file.is_none() {
@@ -78,7 +78,7 @@ pub(crate) fn prepare(
     let cached_rules = rule_cache.read(&secret).map(Arc::new);
     Ok(Prepared {
         initial_rules,
-        follower,
+        rule_file_sync,
         node,
         secret,
         rule_cache,
@@ -115,7 +115,11 @@ pub(crate) fn member_config(
         weight: cluster.weight,
         shards: cluster.shards,
         replicas: cluster.replicas,
-        rules: if prepared.follower.is_some() { Vec::new() } else { prepared.initial_rules.texts().to_vec() },
+        rules: if prepared.rule_file_sync.is_some() {
+            Vec::new()
+        } else {
+            prepared.initial_rules.texts().to_vec()
+        },
         replace_after: Duration::from_secs(cluster.replace_after_seconds),
         bounds: shard_bounds(&config.counters),
         snapshot_every: cluster.snapshot_every,
@@ -136,21 +140,21 @@ pub(crate) fn core(
     let request_timeout = Duration::from_millis(config.intake.request_timeout_ms);
     let authority = ClusterAuthority::new(cluster.clone(), request_timeout);
     let leases = config.cluster.as_ref().is_some_and(|cluster| cluster.leases);
-    let authority = if leases { authority.leasing(prepared.edge) } else { authority };
-    let metrics = Arc::new(Metrics::of(cluster.clone(), authority.leases().cloned()));
-    let fallback_domain = config.authorize.domain.clone();
+    let authority = if leases { authority.with_leases(prepared.edge) } else { authority };
+    let metrics = Arc::new(Metrics::for_cluster(cluster.clone(), authority.leases().cloned()));
+    let default_domain = config.authorize.domain.clone();
     let secret = prepared.secret.clone();
     let region = config.cluster.as_ref().map(|cluster| cluster.region.clone()).unwrap_or_default();
-    let rules = ClusterRules::new(name, secret, Arc::clone(&metrics), fallback_domain, region);
+    let rules = ClusterRules::new(name, secret, Arc::clone(&metrics), default_domain, region);
     let rules = Arc::new(rules.with_cache(prepared.rule_cache.clone(), prepared.cached_rules.clone()));
-    if let Some(follower) = &prepared.follower {
-        rules.follower.get_or_init(|| Arc::clone(follower));
+    if let Some(rule_file_sync) = &prepared.rule_file_sync {
+        rules.rule_file_sync.get_or_init(|| Arc::clone(rule_file_sync));
     }
     let rule_store = RuleStore::Cluster { rules: Arc::clone(&rules), cluster };
     let demands_max = demands_max(shard_bounds(&config.counters));
     let top_keys = TopKeys::new(config.admin.show_key_values);
     let core = Core::new(rule_store, authority, metrics, top_keys, demands_max);
-    core.names.insert(prepared.edge, &format!("node {}", prepared.node));
+    core.edge_names.insert(prepared.edge, &format!("node {}", prepared.node));
     (core, rules)
 }
 
@@ -165,12 +169,12 @@ pub(crate) fn node_info(
         node: cluster.node().0,
         name: prepared.node.clone(),
         region: section.region.clone(),
-        reset: config.http.reset,
+        allows_reset: config.http.reset,
     }
 }
 
 /// Prints the reason and exits. A node that ran on without its Raft log or vote would be unsafe.
-pub(crate) fn fatal() -> FatalHandler {
+pub(crate) fn exit_on_fatal_error() -> FatalHandler {
     FatalHandler(Arc::new(|why| {
         eprintln!("leasehold: this node can't go on: {why}");
         std::process::exit(EXIT_FATAL);
@@ -246,7 +250,7 @@ pub fn gossip_keys_of(cluster: &ClusterConfig) -> Result<(GossipKey, Option<Goss
 
 /// The primary key, which encrypts, and an optional second key that is also accepted.
 fn gossip_keys(cluster: &str, gossip: &GossipConfig) -> Result<(GossipKey, Option<GossipKey>), StartError> {
-    let Some(path) = &gossip.key_file else { return Ok((well_known(cluster), None)) };
+    let Some(path) = &gossip.key_file else { return Ok((insecure_default_key(cluster), None)) };
     let wrong =
         |message| StartError::Secret { field: "cluster.gossip.key_file", path: path.clone(), message };
     let text = read_text(path, KEY_FILE_BYTES_MAX).map_err(|error| wrong(error.to_string()))?;
@@ -263,7 +267,7 @@ fn gossip_keys(cluster: &str, gossip: &GossipConfig) -> Result<(GossipKey, Optio
 }
 
 /// A key derived from the cluster's name. It separates clusters on one machine, and gives no security.
-fn well_known(cluster: &str) -> GossipKey {
+fn insecure_default_key(cluster: &str) -> GossipKey {
     let mut key = [0; KEY_BYTES];
     for (seed, half) in (0..).zip(key.chunks_exact_mut(KEY_BYTES / 2)) {
         half.copy_from_slice(&KeySecret::new([seed; 16]).domain(cluster).to_bytes());

@@ -13,7 +13,7 @@ use leasehold_identity::Credentials;
 use leasehold_limit::KeySecret;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::fatal;
+use super::cluster::exit_on_fatal_error;
 use super::{StartError, demands_max, random, secret, shard_bounds};
 use crate::authority::ClusterAuthority;
 use crate::config::{ClusterConfig, Config};
@@ -70,7 +70,8 @@ pub(crate) async fn open(
         disk_free_min_bytes: defaults.disk_free_min_mib << 20,
         clock_offset_max: Duration::from_millis(defaults.clock_offset_max_ms),
     };
-    let store = Cluster::start_on(listener, member_config, Arc::new(SystemClock), fatal()).await?;
+    let store =
+        Cluster::start_on(listener, member_config, Arc::new(SystemClock), exit_on_fatal_error()).await?;
     let mut logged = String::new();
     loop {
         match recovered(&store).await {
@@ -111,7 +112,7 @@ pub(crate) fn core(
     stored_secret: KeySecret,
 ) -> Result<(Core<ClusterAuthority>, Arc<FileRules>), StartError> {
     let secret = config.key_secret_file.as_deref().map_or(Ok(stored_secret), |path| secret(Some(path)))?;
-    let metrics = Arc::new(Metrics::of(store.clone(), None));
+    let metrics = Arc::new(Metrics::for_cluster(store.clone(), None));
     let domain = config.authorize.domain.clone();
     let rules = Arc::new(FileRules::resume(source, secret, Arc::clone(&metrics), domain, Some(data))?);
     let authority = ClusterAuthority::new(store, Duration::from_millis(config.intake.request_timeout_ms));

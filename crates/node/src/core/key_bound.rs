@@ -15,12 +15,12 @@ const RENEW_EVERY: Nanos = Nanos::from_secs(1);
 
 /// Tracks recent refusals at the key limit, and reports them.
 #[derive(Debug, Default)]
-pub(crate) struct KeyBound {
+pub(crate) struct KeyBoundAlarm {
     cluster: Option<Cluster>,
     last: Mutex<Option<(BootTime, String)>>,
 }
 
-impl KeyBound {
+impl KeyBoundAlarm {
     pub(crate) fn new(rule_store: &RuleStore) -> Self {
         let cluster = match rule_store {
             RuleStore::Files(_) => None,

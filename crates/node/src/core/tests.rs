@@ -38,17 +38,16 @@ async fn check(core: &Core<LocalAuthority>, request: &Request<'_>) -> Verdict {
     core.check(request, None).await.expect("decided").verdict
 }
 
-/// Asserts that the metrics page has this line.
-fn shows(core: &Core<LocalAuthority>, line: &str) {
+fn assert_metric(core: &Core<LocalAuthority>, line: &str) {
     let page = core.metrics.page(0, 0);
     assert!(page.contains(line), "{line} is not in {page}");
 }
 
-const ONE_A_USER: &str = "{domain: d, limits: [{name: a, per: [user], limit: 1/day}]}";
+const ONE_PER_USER_A_DAY: &str = "{domain: d, limits: [{name: a, per: [user], limit: 1/day}]}";
 
 #[tokio::test]
 async fn checks_are_counted_and_peeks_are_not() {
-    let core = core(10, ONE_A_USER);
+    let core = core(10, ONE_PER_USER_A_DAY);
     for (cost, verdict) in [(0, Verdict::Allowed), (1, Verdict::Allowed), (1, Verdict::OverLimit)] {
         assert_eq!(check(&core, &request(&[("user", "u")], cost)).await, verdict);
     }
@@ -66,7 +65,7 @@ async fn a_failure_mode_answer_is_counted_as_degraded() {
         for user in ["first", "second"] {
             check(&core, &request(&[("user", user)], 1)).await;
         }
-        shows(
+        assert_metric(
             &core,
             &format!(r#"leasehold_degraded_total{{domain="d",rule="a",mode="{on_unavailable}"}} 1"#),
         );
@@ -79,7 +78,7 @@ async fn shadow_denials_are_counted() {
     for _ in 0..3 {
         assert_eq!(check(&core, &request(&[], 1)).await, Verdict::Allowed);
     }
-    shows(
+    assert_metric(
         &core,
         r#"leasehold_decisions_total{domain="d",rule="a",decision="shadow_over_limit",source="owner"} 2"#,
     );
@@ -93,7 +92,7 @@ async fn a_rule_named_override_is_counted_apart_from_overrides() {
     overridden.descriptors[0].limit_override = Some(limit.expect("valid"));
     check(&core, &overridden).await;
     for (rule, count) in [("override", 0), ("(override)", 1)] {
-        shows(
+        assert_metric(
             &core,
             &format!(
                 r#"leasehold_decisions_total{{domain="d",rule="{rule}",decision="allowed",source="owner"}} {count}"#
@@ -105,20 +104,22 @@ async fn a_rule_named_override_is_counted_apart_from_overrides() {
 #[tokio::test]
 async fn a_node_without_rules_reports_the_reason() {
     let (metrics, secret) = (Arc::new(Metrics::new()), KeySecret::new([7; 16]));
-    let rules = Arc::new(RulesInForce::unknown("nowhere".to_owned(), secret, Arc::clone(&metrics), None));
-    let gate = Arc::new(ReadinessGate::closed("waiting for b"));
+    let rules =
+        Arc::new(RulesInForce::without_rules("nowhere".to_owned(), secret, Arc::clone(&metrics), None));
+    let readiness_gate = Arc::new(ReadinessGate::closed("waiting for the seed nodes"));
     let (top_keys, key_limit_log) = (Arc::new(TopKeys::new(false)), KeyLimitLog::default());
-    let host = EngineHost { rules, metrics, gate, top_keys, key_limit_log, key_bound: Arc::default() };
+    let host =
+        EngineHost { rules, metrics, readiness_gate, top_keys, key_limit_log, key_bound: Arc::default() };
     let authority = Arc::new(LocalAuthority::new(Bounds::default()));
     let answered = Engine::new(host, authority, 256).check(&request(&[], 1), None).await;
     let Err(CheckError::Overloaded { reason, .. }) = answered else { panic!("{answered:?}") };
-    assert_eq!(reason, "waiting for b");
+    assert_eq!(reason, "waiting for the seed nodes");
 }
 
 #[tokio::test]
 async fn a_request_leaves_a_trace_without_its_attributes_values() {
     let log = Log::capture();
-    let core = core(10, ONE_A_USER);
+    let core = core(10, ONE_PER_USER_A_DAY);
     check(&core, &request(&[("user", "secret")], 1)).await;
     let text = log.text();
     for part in ["TRACE", "decided", "domain=\"d\"", "verdict=Allowed", "matched=1"] {

@@ -64,7 +64,7 @@ impl Broker {
 }
 
 impl SubLeaser for Broker {
-    fn serves(&self, key: Key, scope: Scope) -> bool {
+    fn is_broker_for(&self, key: Key, scope: Scope) -> bool {
         let is_eligible = self.leases.is_some() && scope == Scope::Global && !self.region.is_empty();
         is_eligible && self.is_remote(key) == Some(true)
     }

@@ -20,7 +20,7 @@ pub(crate) trait Owners: Send + Sync + 'static {
     fn shards(&self) -> Option<Shards>;
 
     /// The shard layout that sidecars receive with their rules.
-    fn home(&self) -> HomeShards;
+    fn home_shards(&self) -> HomeShards;
 
     /// For each shard, the other node of this region that leads it.
     fn leaders(&self) -> Vec<Option<NodeId>> {
@@ -69,7 +69,7 @@ pub(crate) struct HomeShards {
     /// The total, or 0 if counters are not sharded.
     pub(crate) shards: u32,
     /// The shards whose home is this node's region.
-    pub(crate) here: Vec<ShardId>,
+    pub(crate) in_region: Vec<ShardId>,
 }
 
 impl Owners for LocalAuthority {
@@ -77,7 +77,7 @@ impl Owners for LocalAuthority {
         None
     }
 
-    fn home(&self) -> HomeShards {
+    fn home_shards(&self) -> HomeShards {
         HomeShards::default()
     }
 
@@ -111,17 +111,17 @@ impl Owners for ClusterAuthority {
         }
     }
 
-    fn home(&self) -> HomeShards {
+    fn home_shards(&self) -> HomeShards {
         let phase = self.cluster().phase();
         let Phase::Member(control) = &*phase.borrow() else { return HomeShards::default() };
         let node = control.nodes().get(&self.cluster().node());
         let region = node.map(|node| &node.region);
-        let here = (0..).map(ShardId).zip(&control.map().shards);
-        let here =
-            here.filter(|(_, placement)| placement.home.is_some() && placement.home.as_ref() == region);
+        let in_region = (0..).map(ShardId).zip(&control.map().shards);
+        let in_region =
+            in_region.filter(|(_, placement)| placement.home.is_some() && placement.home.as_ref() == region);
         HomeShards {
             shards: control.layout().map_or(0, |layout| layout.shards.count()),
-            here: here.map(|(shard, _)| shard).collect(),
+            in_region: in_region.map(|(shard, _)| shard).collect(),
         }
     }
 

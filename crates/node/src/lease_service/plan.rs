@@ -50,11 +50,10 @@ pub(super) struct Context<'a> {
     pub(super) edge: EdgeId,
     pub(super) shards: Option<Shards>,
     /// Whether sidecars may reset counters.
-    pub(super) reset: bool,
+    pub(super) allows_reset: bool,
     /// The default and longest timeout of a request.
     pub(super) timeout_max: Duration,
-    /// Whether the node sub-leases a counter.
-    pub(super) serves: &'a dyn Fn(Key, Scope) -> bool,
+    pub(super) is_broker_for: &'a dyn Fn(Key, Scope) -> bool,
 }
 
 /// For each session, the sequence number below which the sidecar will retry nothing.
@@ -62,7 +61,7 @@ pub(super) struct Context<'a> {
 pub(super) struct Sessions(BTreeMap<u128, u64>);
 
 impl Sessions {
-    pub(super) fn note(&mut self, settled: Settled) {
+    pub(super) fn acknowledge(&mut self, settled: Settled) {
         if self.0.len() >= SESSIONS_MAX && !self.0.contains_key(&settled.session) {
             self.0.clear();
         }
@@ -76,7 +75,7 @@ impl Sessions {
 }
 
 /// The arguments of [`Owners::check_locally`](super::Owners::check_locally), if that may decide the request.
-pub(super) fn single_check<'a>(
+pub(super) fn as_single_counter_check<'a>(
     ask: &BatchedRequest,
     limits: &'a [RequestedLimit],
     sessions: &Sessions,
@@ -150,7 +149,7 @@ impl Planner<'_> {
             RequestKind::Refund(items) => {
                 self.unbatched(tag, id, Vec::new(), Command::Refund(Refund { id, items }), timeout)
             }
-            RequestKind::Reset(keys) if self.context.reset => {
+            RequestKind::Reset(keys) if self.context.allows_reset => {
                 self.unbatched(tag, id, Vec::new(), Command::Reset(Reset { keys }), timeout)
             }
             // `Later` is a kind of request from a newer version.
@@ -171,7 +170,7 @@ impl Planner<'_> {
         let ask = lease.by(self.context.edge);
         // A request without demand or usage wants only a fallback slot, which the owner assigns.
         let wants_slot_only = ask.need == 0 && ask.want == 0 && ask.usage.is_empty();
-        if !wants_slot_only && (self.context.serves)(key, *scope) {
+        if !wants_slot_only && (self.context.is_broker_for)(key, *scope) {
             let ask = SubLeaseRequest { id, spec: spec.clone(), ask };
             return Ok(Some(Work::SubLease { tag, ask, timeout }));
         }

@@ -2,7 +2,8 @@
 //!
 //! Such requests come from older sidecars, or from those that have not received the [`ShareMap`]
 //! yet. Invariant: the region follows from the request alone, so a request that is sent again
-//! through another node is the same request.
+//! through another node is the same request. A request that names no region goes to the key's
+//! *home*, which the map derives from the key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,9 +36,9 @@ impl Redirector {
         knows_map: bool,
     ) {
         let RequestBatch { limits, asks, .. } = asks;
-        let (sent, mut positions) = (limits.len(), BTreeMap::new());
+        let (limits_sent, mut positions) = (limits.len(), BTreeMap::new());
         let mut redirect = |key: &mut Key, position: &mut u32| {
-            let index = usize::try_from(*position).ok().filter(|&index| index < sent)?;
+            let index = usize::try_from(*position).ok().filter(|&index| index < limits_sent)?;
             let RequestedLimit { spec, scope: Scope::Global } = &limits[index] else { return None };
             // In a replicated map each region has a copy of the counter, and otherwise a share.
             let (region, limit) = if map.is_replicated() {
@@ -101,10 +102,8 @@ impl Redirector {
     /// The region and limit of the share to charge. `None`: the request names it already, or the limit is not divided.
     fn share(&mut self, key: Key, spec: &LimitSpec, book: &RuleBook, map: &ShareMap) -> Option<(u8, Limit)> {
         let limit = &spec.limit;
-        if limit.region_share().is_some()
-            || limit.region_copy().is_some()
-            || limit.commit_mode() == CommitMode::WriteThrough
-        {
+        let always_commits_first = limit.commit_mode() == CommitMode::WriteThrough;
+        if limit.region_share().is_some() || limit.region_copy().is_some() || always_commits_first {
             return None;
         }
         let share = limit.clone().with_region_share(RegionShare::new(map.home(key), map.regions())?)?;
@@ -116,8 +115,8 @@ impl Redirector {
         if self.version != book.version || self.rules.len() >= CACHE_MAX {
             *self = Self { version: book.version, rules: BTreeMap::new() };
         }
-        // `stored` drops the options that vary by request.
-        self.rules.entry((*tenant, limit.stored())).or_insert_with(|| {
+        let without_request_options = limit.stored();
+        self.rules.entry((*tenant, without_request_options)).or_insert_with(|| {
             let rules = book.domains.values().flat_map(|domain| &domain.rules);
             rules
                 .filter(|rule| {

@@ -57,7 +57,7 @@ impl RuleMessages {
         if let Some(map) = self.share_map.take() {
             return StreamResponse::ShareMap(map);
         }
-        let home_shards = if self.sent == 0 { self.home.here.clone() } else { Vec::new() };
+        let home_shards = if self.sent == 0 { self.home.in_region.clone() } else { Vec::new() };
         let (mut domains, mut bytes) = (Vec::new(), 0);
         let allowed = self.active.book.domains.iter().filter(|(name, _)| self.allowed_domains.has(name));
         let mut remaining = allowed.map(|(_, domain)| domain).skip(self.sent).peekable();

@@ -30,7 +30,7 @@ use tracing::Instrument as _;
 use crate::clock;
 
 use super::allowed_domains::AllowedDomains;
-use super::plan::{Context, Sessions, Work, plan, single_check};
+use super::plan::{Context, Sessions, Work, as_single_counter_check, plan};
 use super::redirector::Redirector;
 use super::relay::NOTICES_MAX;
 use super::rule_messages::RuleMessages;
@@ -206,7 +206,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
             }
             StreamRequest::Decisions(mut report) => {
                 report.rules.retain(|((domain, _), _)| self.allowed_domains.has(domain));
-                self.shared.meters.decisions.lock().add(report);
+                self.shared.meters.reported_decisions.lock().add(report);
                 Ok(())
             }
             // A kind of message from a newer version is skipped.
@@ -243,7 +243,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
             );
         }
         for settled in &asks.settled {
-            self.sessions.note(*settled);
+            self.sessions.acknowledge(*settled);
             self.shared.sub_leaser.settled(*settled);
         }
         let count = asks.asks.len();
@@ -272,7 +272,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
     /// Answers and removes the checks that need no waiting.
     fn answer_locally(&mut self, RequestBatch { limits, asks, .. }: &mut RequestBatch) {
         asks.retain(|ask| {
-            let reply = single_check(ask, limits, &self.sessions)
+            let reply = as_single_counter_check(ask, limits, &self.sessions)
                 .and_then(|(spec, demand)| self.shared.owners.check_locally(spec, demand, ask.id));
             let Some(reply) = reply else { return true };
             self.answers.push_back(Answer { tag: ask.tag, outcome: outcome(reply) });
@@ -285,11 +285,9 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         let context = Context {
             edge: self.edge,
             shards: shared.owners.shards(),
-            // Whether sidecars may reset counters.
-            reset: shared.node_info.reset,
+            allows_reset: shared.node_info.allows_reset,
             timeout_max: TIMEOUT_MAX,
-            // Whether this node sub-leases the counter.
-            serves: &|key, scope| shared.sub_leaser.serves(key, scope),
+            is_broker_for: &|key, scope| shared.sub_leaser.is_broker_for(key, scope),
         };
         let traces = Traces::of(&asks);
         let (work, answers) = plan(asks, &self.sessions, &context);
@@ -318,9 +316,8 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
             match &answer.outcome {
                 Outcome::Leased { leased, .. } => {
                     meters.grants.inc_by(leased.lease.is_some().into());
-                    meters.granted_units.inc_by(leased.granted);
-                    // `sync`: tokens charged at once for waiting requests, outside the lease.
-                    meters.sync_units.inc_by(leased.sync);
+                    meters.leased_tokens.inc_by(leased.granted);
+                    meters.directly_charged_tokens.inc_by(leased.sync);
                 }
                 Outcome::Unanswered(_) => drop(meters.unanswered.inc()),
                 Outcome::Acquired(_) | Outcome::Refunded(_) | Outcome::Reset(_) | Outcome::Refused(_) => {}
@@ -333,7 +330,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         let leases = asks.asks.iter().filter(|ask| matches!(ask.what, RequestKind::Lease(_))).count();
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         self.shared.meters.lease_requests.inc_by(count(leases));
-        self.shared.meters.exact.inc_by(count(asks.asks.len() - leases));
+        self.shared.meters.exact_requests.inc_by(count(asks.asks.len() - leases));
     }
 
     fn has_output(&self) -> bool {
@@ -360,7 +357,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
             return Some(StreamResponse::ShardLeaders(leaders));
         }
         if self.rules.is_none() && std::mem::take(&mut self.rules_due) {
-            let home = self.shared.owners.home();
+            let home = self.shared.owners.home_shards();
             let active = self.shared.rules.active();
             let secret = self.shared.rules.secret();
             self.rules = active.map(|active| {

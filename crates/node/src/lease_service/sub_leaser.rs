@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// Sub-leases the tokens of counters whose owners are in other regions.
 pub(crate) trait SubLeaser: Send + Sync + 'static {
     /// Whether lease requests for this counter are answered here rather than by its owner.
-    fn serves(&self, key: Key, scope: Scope) -> bool;
+    fn is_broker_for(&self, key: Key, scope: Scope) -> bool;
 
     /// Answers a lease request by `deadline`. It is idempotent.
     fn sub_lease(&self, ask: SubLeaseRequest, deadline: Instant) -> impl Future<Output = Outcome> + Send;
@@ -39,7 +39,7 @@ pub(crate) struct SubLeaseRequest {
 pub(crate) struct NoSubLeases;
 
 impl SubLeaser for NoSubLeases {
-    fn serves(&self, _: Key, _: Scope) -> bool {
+    fn is_broker_for(&self, _: Key, _: Scope) -> bool {
         false
     }
 

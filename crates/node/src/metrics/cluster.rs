@@ -16,7 +16,7 @@ pub(super) struct ClusterCollector(pub(super) Cluster);
 
 impl Collector for ClusterCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let now = self.0.gauges();
+        let current_gauges = self.0.gauges();
         let help = "How fast this region's shares of global buckets refill; 1 is normal";
         let refill = ConstGauge::new(f64::from(self.0.refill_rate().percent()) / 100.0);
         refill.encode(encoder.encode_descriptor(
@@ -26,7 +26,7 @@ impl Collector for ClusterCollector {
             MetricType::Gauge,
         )?)?;
         encode_replication(&self.0, &mut encoder)?;
-        for (name, help, value) in gauges(now) {
+        for (name, help, value) in gauges(current_gauges) {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
@@ -35,7 +35,7 @@ impl Collector for ClusterCollector {
             (
                 "leasehold_cluster_leader_changes",
                 "Leader changes of Raft groups with a replica on this node",
-                now.leader_changes,
+                current_gauges.leader_changes,
             ),
             ("leasehold_cluster_peer_messages", "Messages written to other nodes", traffic.frames),
             ("leasehold_cluster_peer_sent_bytes", "Bytes of messages written to other nodes", traffic.bytes),

@@ -16,14 +16,14 @@ use crate::config::DevOptions;
 use crate::testing::Log;
 
 /// The built-in examples on ports of their own.
-async fn dev() -> Node {
+async fn start_dev_node() -> Node {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = Config::dev(DevOptions { rules: None, clients: Some(any), admin: Some(any) });
     Node::start(config).await.expect("it starts")
 }
 
 /// Sends an HTTP request, and returns the status and the rest of the response.
-async fn ask(addr: SocketAddr, method: &str, path: &str, body: &str) -> (u16, String) {
+async fn http_request(addr: SocketAddr, method: &str, path: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(addr).await.expect("it accepts");
     let request = format!(
         "{method} {path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\ncontent-type: application/json\r\n\
@@ -41,13 +41,13 @@ const LOGIN: &str = r#"{"domain":"api","attributes":{"path":"/api/v1/login","ip"
 
 #[tokio::test]
 async fn the_example_rules_let_five_logins_a_minute_pass() {
-    let node = dev().await;
+    let node = start_dev_node().await;
     let mut statuses = Vec::new();
     for _ in 0..6 {
-        statuses.push(ask(node.client_addr(), "POST", "/v1/check", LOGIN).await.0);
+        statuses.push(http_request(node.client_addr(), "POST", "/v1/check", LOGIN).await.0);
     }
     assert_eq!(statuses, [200, 200, 200, 200, 200, 429]);
-    let (status, page) = ask(node.admin_addr(), "GET", "/metrics", "").await;
+    let (status, page) = http_request(node.admin_addr(), "GET", "/metrics", "").await;
     let line = r#"leasehold_decisions_total{domain="api",rule="login",decision="allowed",source="owner"} 5"#;
     assert!(status == 200 && page.contains(line), "{page}");
     assert!(!page.contains("203.0.113.7"), "an attribute's value is on the page");
@@ -72,9 +72,9 @@ async fn a_non_loopback_plaintext_listener_logs_a_warning() {
 
 #[tokio::test]
 async fn a_drain_reports_not_ready_finishes_requests_and_refuses_connections() {
-    let node = dev().await;
+    let node = start_dev_node().await;
     let (clients, admin) = (node.client_addr(), node.admin_addr());
-    assert_eq!(ask(admin, "GET", "/readyz", "").await.0, 200);
+    assert_eq!(http_request(admin, "GET", "/readyz", "").await.0, 200);
     let (head, rest) = LOGIN.split_at(10);
     let mut in_flight = TcpStream::connect(clients).await.expect("it accepts");
     let request = format!(
@@ -83,11 +83,11 @@ async fn a_drain_reports_not_ready_finishes_requests_and_refuses_connections() {
     );
     in_flight.write_all(request.as_bytes()).await.expect("it reads");
     // A request is in flight once its headers are read. A response on a later connection shows that they were.
-    assert_eq!(ask(clients, "GET", "/livez", "").await.0, 200);
+    assert_eq!(http_request(clients, "GET", "/livez", "").await.0, 200);
     tokio::time::sleep(Duration::from_millis(50)).await;
 
     let drained = tokio::spawn(node.drain());
-    while ask(admin, "GET", "/readyz", "").await.0 != 503 {
+    while http_request(admin, "GET", "/readyz", "").await.0 != 503 {
         tokio::task::yield_now().await;
     }
     while TcpStream::connect(clients).await.is_ok() {
@@ -138,14 +138,14 @@ async fn an_operator_changes_the_rules_of_a_folder() {
     let config = Config::dev(DevOptions { rules, clients: Some(any), admin: Some(any) });
     let node = Node::start(config).await.expect("it starts");
     let check = r#"{"domain":"d","attributes":{"a":"b"}}"#;
-    assert_eq!(ask(node.client_addr(), "POST", "/v1/check", check).await.0, 200);
-    assert_eq!(ask(node.client_addr(), "POST", "/v1/check", check).await.0, 429);
+    assert_eq!(http_request(node.client_addr(), "POST", "/v1/check", check).await.0, 200);
+    assert_eq!(http_request(node.client_addr(), "POST", "/v1/check", check).await.0, 429);
     let text = "{domain: d, limits: [{name: a, limit: 2/day}]}";
-    let (status, answer) = ask(node.admin_addr(), "PUT", "/v1/rules/d", text).await;
+    let (status, answer) = http_request(node.admin_addr(), "PUT", "/v1/rules/d", text).await;
     assert!((200..300).contains(&status), "{answer}");
     assert_eq!(std::fs::read_to_string(&path).expect("there"), text);
-    assert_eq!(ask(node.client_addr(), "POST", "/v1/check", check).await.0, 200);
-    assert_eq!(ask(node.client_addr(), "POST", "/v1/check", check).await.0, 429, "used stays used");
+    assert_eq!(http_request(node.client_addr(), "POST", "/v1/check", check).await.0, 200);
+    assert_eq!(http_request(node.client_addr(), "POST", "/v1/check", check).await.0, 429, "used stays used");
 
     std::fs::write(&path, "{domain: d, limits: [{name: a, limit: 3/fortnight}]}").expect("written");
     let status = node.reload_rules().await;

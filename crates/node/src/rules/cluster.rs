@@ -13,7 +13,7 @@ use leasehold_model::RulesVersion;
 use tokio::sync::watch;
 
 use super::source::{RuleFile, Source};
-use super::{Active, Follower, LoadError, RuleCache, RulesInForce, domains};
+use super::{Active, LoadError, RuleCache, RuleFileSync, RulesInForce, domains};
 use crate::metrics::Metrics;
 
 /// The rules of a node in a cluster.
@@ -23,17 +23,18 @@ pub(crate) struct ClusterRules {
     /// The region of this node; may be empty.
     region: String,
     /// The last version processed, whether accepted or rejected. `None`: the control group's rules are not known yet.
-    followed: watch::Sender<Option<RulesVersion>>,
+    processed_version: watch::Sender<Option<RulesVersion>>,
     cache: Option<RuleCache>,
     /// With `--follow-rules`, the task that proposes changes of the rule files.
-    pub(crate) follower: OnceLock<Arc<Follower>>,
+    pub(crate) rule_file_sync: OnceLock<Arc<RuleFileSync>>,
     /// Keeps this node's changes from conflicting with each other.
-    pub(super) rewriting: tokio::sync::Mutex<()>,
+    pub(super) rewrite_lock: tokio::sync::Mutex<()>,
 }
 
-/// The rules that a cluster is bootstrapped with: each domain and its text, sorted by domain.
+/// The rules in this node's files, which a cluster is bootstrapped with or synced to: each domain and its text, sorted by
+/// domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct InitialRules(Vec<(Arc<str>, Arc<str>)>);
+pub(crate) struct ConfiguredRules(Vec<(Arc<str>, Arc<str>)>);
 
 impl ClusterRules {
     /// Starts without a rule set.
@@ -41,18 +42,18 @@ impl ClusterRules {
         cluster: &str,
         secret: KeySecret,
         metrics: Arc<Metrics>,
-        fallback_domain: Option<String>,
+        default_domain: Option<String>,
         region: String,
     ) -> Self {
         let source = format!("cluster {cluster}");
-        let in_force = RulesInForce::unknown(source, secret, metrics, fallback_domain);
+        let in_force = RulesInForce::without_rules(source, secret, metrics, default_domain);
         Self {
             in_force: Arc::new(in_force),
             region,
-            followed: watch::Sender::new(None),
+            processed_version: watch::Sender::new(None),
             cache: None,
-            follower: OnceLock::new(),
-            rewriting: tokio::sync::Mutex::default(),
+            rule_file_sync: OnceLock::new(),
+            rewrite_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -70,20 +71,20 @@ impl ClusterRules {
     }
 
     /// Subscribes to the last version processed.
-    pub(crate) fn followed(&self) -> watch::Receiver<Option<RulesVersion>> {
-        self.followed.subscribe()
+    pub(crate) fn processed_version(&self) -> watch::Receiver<Option<RulesVersion>> {
+        self.processed_version.subscribe()
     }
 
     /// Whether this version or a later one has been processed.
-    pub(crate) fn has_followed(&self, version: RulesVersion) -> bool {
-        self.followed.borrow().is_some_and(|followed| followed >= version)
+    pub(crate) fn has_processed(&self, version: RulesVersion) -> bool {
+        self.processed_version.borrow().is_some_and(|processed| processed >= version)
     }
 
     /// Activates the control group's rules if they are newer. Blocks while it parses them all.
-    pub(crate) fn follow(&self, control: &Control) {
+    pub(crate) fn activate_from(&self, control: &Control) {
         let version = control.rules_version();
         let Some(cluster) = control.cluster() else { return };
-        if self.has_followed(version) {
+        if self.has_processed(version) {
             return;
         }
         *self.in_force.secret.lock() = KeySecret::new(cluster.secret);
@@ -108,11 +109,11 @@ impl ClusterRules {
         if let (Some(cache), Some(active)) = (&self.cache, self.in_force.active()) {
             cache.write(&active.book);
         }
-        self.followed.send_replace(Some(version));
+        self.processed_version.send_replace(Some(version));
     }
 }
 
-impl InitialRules {
+impl ConfiguredRules {
     /// Reads and validates the rules. Blocks on the disk.
     ///
     /// # Errors
@@ -144,7 +145,7 @@ impl InitialRules {
     }
 
     /// Whether bootstrap is incomplete: the cluster has a strict subset of these rules, and has seen no other change.
-    pub(crate) fn are_awaited(&self, control: &Control) -> bool {
+    pub(crate) fn are_still_being_added(&self, control: &Control) -> bool {
         let known = control.rules();
         let changes = usize::try_from(control.rules_version().0).unwrap_or(usize::MAX);
         changes == known.len() && known.len() < self.0.len() && self.contains_rules_of(control)
@@ -170,7 +171,8 @@ impl InitialRules {
         let initial_text =
             |domain: &Arc<str>| self.0.iter().find(|(name, _)| name == domain).map(|(_, text)| text);
         control.rules().iter().all(|(domain, rules)| {
-            initial_text(domain).is_some_and(|text| **text == *StoredOverrides::split(&rules.text).0)
+            let (without_overrides, _) = StoredOverrides::split(&rules.text);
+            initial_text(domain).is_some_and(|text| **text == *without_overrides)
         })
     }
 

@@ -14,7 +14,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::rules::{ClusterRules, Follower, InitialRules};
+use crate::rules::{ClusterRules, ConfiguredRules, RuleFileSync};
 
 /// How long the bootstrapping node has to propose the initial rules before this node does.
 const INITIAL_RULES_DELAY: Duration = Duration::from_secs(1);
@@ -25,11 +25,11 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct ControlWatcher {
     cluster: Cluster,
     rules: Arc<ClusterRules>,
-    gate: Arc<ReadinessGate>,
-    initial: InitialRules,
+    readiness_gate: Arc<ReadinessGate>,
+    initial: ConfiguredRules,
     /// Whether the cluster still lacks its initial rules. `None`: its state is not known yet.
     awaiting: Option<bool>,
-    hangups: Option<Signal>,
+    sighups: Option<Signal>,
 }
 
 impl ControlWatcher {
@@ -37,28 +37,34 @@ impl ControlWatcher {
     pub(crate) fn new(
         cluster: Cluster,
         rules: Arc<ClusterRules>,
-        gate: Arc<ReadinessGate>,
-        initial: InitialRules,
+        readiness_gate: Arc<ReadinessGate>,
+        initial: ConfiguredRules,
     ) -> Self {
-        Self { cluster, rules, gate, initial, awaiting: None, hangups: signal(SignalKind::hangup()).ok() }
+        Self {
+            cluster,
+            rules,
+            readiness_gate,
+            initial,
+            awaiting: None,
+            sighups: signal(SignalKind::hangup()).ok(),
+        }
     }
 
     /// Runs until `stop`.
-    pub(crate) async fn follow(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut phase = self.cluster.phase();
         loop {
             let now = phase.borrow_and_update().clone();
             let readiness = self.update(now).await;
             let ready = readiness == Readiness::Ready;
-            if self.gate.set(readiness) && ready {
+            if self.readiness_gate.set(readiness) && ready {
                 tracing::info!(version = %self.rules.in_force().version(), "ready");
             }
             tokio::select! {
                 () = stop.cancelled() => break,
                 changed = phase.changed() => if changed.is_err() { break },
                 () = sleep(INITIAL_RULES_DELAY), if self.awaiting == Some(true) => self.propose_initial_rules().await,
-                // With `--follow-rules`, the `follower` task proposes changes of the rule files.
-                () = next_hangup(&mut self.hangups), if self.rules.follower.get().is_none() => {
+                () = next_sighup(&mut self.sighups), if self.rules.rule_file_sync.get().is_none() => {
                     tracing::info!("the cluster keeps the rules: change them by `leasehold rules apply`");
                 }
             }
@@ -67,11 +73,13 @@ impl ControlWatcher {
 
     /// Proposes the missing initial rules. The node that bootstrapped the cluster may have had none configured.
     async fn propose_initial_rules(&self) {
-        if self.rules.follower.get().is_some() {
+        if self.rules.rule_file_sync.get().is_some() {
             return;
         }
         let missing = match &*self.cluster.phase().borrow() {
-            Phase::Member(control) if self.initial.are_awaited(control) => self.initial.missing(control),
+            Phase::Member(control) if self.initial.are_still_being_added(control) => {
+                self.initial.missing(control)
+            }
             Phase::Member(_) | Phase::Waiting(_) => Vec::new(),
         };
         for change in missing {
@@ -94,8 +102,8 @@ impl ControlWatcher {
             Phase::Waiting(why) => return Readiness::NotReady(why),
             Phase::Member(control) => control,
         };
-        if let Some(follower) = self.rules.follower.get().cloned() {
-            if self.awaits_files(&control, &follower) {
+        if let Some(rule_file_sync) = self.rules.rule_file_sync.get().cloned() {
+            if self.awaits_files(&control, &rule_file_sync) {
                 let why =
                     "waiting for a majority of the nodes to have the same valid rule files; see the log";
                 return Readiness::NotReady(why.to_owned());
@@ -119,19 +127,19 @@ impl ControlWatcher {
 
     async fn activate(&self, control: &Arc<Control>) {
         let (rules, control) = (Arc::clone(&self.rules), Arc::clone(control));
-        if rules.has_followed(control.rules_version()) {
+        if rules.has_processed(control.rules_version()) {
             return;
         }
         // Parsing all rules is slow. A panic in the task is logged.
-        drop(leasehold_task::spawn_blocking(move || rules.follow(&control)).await);
+        drop(leasehold_task::spawn_blocking(move || rules.activate_from(&control)).await);
         self.cluster.set_rules(self.rules.in_force().version());
     }
 
     /// Whether a cluster that follows files has yet to get its first set, or the rest of it.
-    fn awaits_files(&mut self, control: &Control, follower: &Follower) -> bool {
+    fn awaits_files(&mut self, control: &Control, rule_file_sync: &RuleFileSync) -> bool {
         let was_empty = self.awaiting.unwrap_or(control.rules().is_empty());
-        let is_incomplete = control.rules().is_empty() || self.initial.are_awaited(control);
-        *self.awaiting.insert(was_empty && is_incomplete && !follower.has_synced())
+        let is_incomplete = control.rules().is_empty() || self.initial.are_still_being_added(control);
+        *self.awaiting.insert(was_empty && is_incomplete && !rule_file_sync.has_synced())
     }
 
     /// Whether the cluster is new and still lacks some of its initial rules.
@@ -147,15 +155,15 @@ impl ControlWatcher {
             }
             new
         });
-        let awaiting = awaiting && self.initial.are_awaited(control);
+        let awaiting = awaiting && self.initial.are_still_being_added(control);
         self.awaiting = Some(awaiting);
         awaiting
     }
 }
 
-async fn next_hangup(hangups: &mut Option<Signal>) {
-    match hangups {
-        Some(hangups) => drop(hangups.recv().await),
+async fn next_sighup(sighups: &mut Option<Signal>) {
+    match sighups {
+        Some(sighups) => drop(sighups.recv().await),
         None => std::future::pending().await,
     }
 }

@@ -63,15 +63,15 @@ pub(crate) enum LoadError {
 }
 
 impl FileRules {
-    /// Reads the first rules: without them a node doesn't start. Warns now and at each change while `fallback_domain` has
+    /// Reads the first rules: without them a node doesn't start. Warns now and at each change while `default_domain` has
     /// no rules.
     pub(crate) fn load(
         source: Source,
         secret: KeySecret,
         metrics: Arc<Metrics>,
-        fallback_domain: Option<String>,
+        default_domain: Option<String>,
     ) -> Result<Self, LoadError> {
-        Self::resume(source, secret, metrics, fallback_domain, None)
+        Self::resume(source, secret, metrics, default_domain, None)
     }
 
     /// Like [`Self::load`], continuing the versions that a data directory has seen.
@@ -79,17 +79,17 @@ impl FileRules {
         source: Source,
         secret: KeySecret,
         metrics: Arc<Metrics>,
-        fallback_domain: Option<String>,
+        default_domain: Option<String>,
         data: Option<&Path>,
     ) -> Result<Self, LoadError> {
         let versions =
             data.map_or(Ok(Versions::InMemory(None)), Versions::stored_in).map_err(LoadError::Read)?;
         let files = source.read().map_err(LoadError::Read)?;
-        let in_force = RulesInForce::unknown(source.to_string(), secret, metrics, fallback_domain);
+        let in_force = RulesInForce::without_rules(source.to_string(), secret, metrics, default_domain);
         let overrides = OverrideFile::open(data).map_err(LoadError::Read)?;
         let (mut first, domain_files) =
             build(&in_force, &overrides, &files, versions.first()).map_err(LoadError::Mistakes)?;
-        versions.reserve(versions.first()).map_err(LoadError::Mistakes)?;
+        versions.persist(versions.first()).map_err(LoadError::Mistakes)?;
         // `since` is when a rule set takes effect.
         first.since = versions.now();
         // Pushed rules have no files, and arrive later through `replace`.
@@ -130,7 +130,7 @@ impl FileRules {
             files.into_iter().map(|(name, text)| RuleFile { path: name.into(), text }).collect();
         let (mut state, is_first) = (self.change.lock(), self.in_force.active().is_none());
         if !is_first && files == state.accepted {
-            self.in_force.history.lock().mistakes.clear();
+            self.in_force.reload_history.lock().mistakes.clear();
             return Ok(());
         }
         let (next, domain_files) = self.build(&files).map_err(|mistakes| {
@@ -179,13 +179,13 @@ impl FileRules {
         next.domains
             .insert(old.name, parse_one(UPLOADED_FILE_NAME, &new, &old.secret).map_err(AdminError::Invalid)?);
         next.version = self.next_version();
-        self.versions.reserve(next.version).map_err(AdminError::Invalid)?;
+        self.versions.persist(next.version).map_err(AdminError::Invalid)?;
         overrides.save()?;
         *self.overrides.lock() = overrides;
         // Files that were refused are still not in force.
-        let mistakes = self.in_force.history.lock().mistakes.clone();
+        let mistakes = self.in_force.reload_history.lock().mistakes.clone();
         let version = self.accept(next);
-        self.in_force.history.lock().mistakes = mistakes;
+        self.in_force.reload_history.lock().mistakes = mistakes;
         Ok(version)
     }
 
@@ -266,8 +266,8 @@ impl FileRules {
             (Some(files), _) => Ok(files),
             (None, Source::File(_) | Source::BuiltIn | Source::Pushed) => Ok(&[]),
             (None, Source::Folder(_) | Source::Tree(_)) => {
-                let history = self.in_force.history.lock();
-                let why = history.mistakes.first().map(ToString::to_string).unwrap_or_default();
+                let reload_history = self.in_force.reload_history.lock();
+                let why = reload_history.mistakes.first().map(ToString::to_string).unwrap_or_default();
                 Err(AdminError::Failed(format!("the other rules cannot be read: {why}")))
             }
         }
@@ -289,7 +289,7 @@ impl FileRules {
         }
         state.last_read = Some(files.clone());
         if files == state.accepted {
-            self.in_force.history.lock().mistakes.clear();
+            self.in_force.reload_history.lock().mistakes.clear();
             tracing::info!(version = %self.in_force.version(), "the rules on disk are again those in force");
             return Reload::Unchanged;
         }
@@ -305,7 +305,7 @@ impl FileRules {
     fn build(&self, files: &[RuleFile]) -> Result<Built, Vec<RuleError>> {
         let version = self.next_version();
         let built = build(&self.in_force, &self.overrides.lock(), files, version)?;
-        self.versions.reserve(version)?;
+        self.versions.persist(version)?;
         Ok(built)
     }
 

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::rule_store::COMMIT_TIMEOUT;
 use super::source::RuleFile;
-use super::{InitialRules, RulesInForce, Source};
+use super::{ConfiguredRules, RulesInForce, Source};
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
@@ -28,10 +28,9 @@ const POLLS_PER_WARNING: u32 = 120;
 /// Validation and digests need no secrecy.
 const NO_SECRET: KeySecret = KeySecret::new([0; 16]);
 
-/// Polls this node's rule files, and proposes them once a majority has the same. Unrelated to a
-/// Raft follower.
+/// Polls this node's rule files, and proposes them once a majority has the same.
 #[derive(Debug)]
-pub(crate) struct Follower {
+pub(crate) struct RuleFileSync {
     source: Source,
     /// `None` while the files are unreadable or invalid.
     digest: Mutex<Option<RuleFilesDigest>>,
@@ -42,10 +41,10 @@ pub(crate) struct Follower {
 struct Reading {
     files: Result<Vec<RuleFile>, RuleError>,
     feature_level: u32,
-    rules: Result<InitialRules, Vec<RuleError>>,
+    rules: Result<ConfiguredRules, Vec<RuleError>>,
 }
 
-impl Follower {
+impl RuleFileSync {
     pub(crate) fn new(source: Source) -> Self {
         Self { source, digest: Mutex::default(), has_synced: AtomicBool::new(false) }
     }
@@ -92,12 +91,12 @@ impl Follower {
             let rules = files
                 .as_ref()
                 .map_err(|mistake| vec![mistake.clone()])
-                .and_then(|files| InitialRules::parse(files, &NO_SECRET))
+                .and_then(|files| ConfiguredRules::parse(files, &NO_SECRET))
                 .and_then(|rules| {
                     rules.unsupported_by(control).map_or(Ok(rules), |mistake| Err(vec![mistake]))
                 });
             *self.digest.lock() = rules.as_ref().ok().map(digest);
-            in_force.history.lock().mistakes.clear();
+            in_force.reload_history.lock().mistakes.clear();
             Reading { files, feature_level, rules }
         });
         if let Err(mistakes) = &reading.rules {
@@ -111,7 +110,7 @@ impl Follower {
         &self,
         cluster: &Cluster,
         control: &Control,
-        rules: &InitialRules,
+        rules: &ConfiguredRules,
     ) -> Result<(), String> {
         // `Figures` is the query for a node's statistics. Its reply includes the digest.
         let others =
@@ -141,19 +140,20 @@ impl Follower {
     }
 }
 
-fn digest(rules: &InitialRules) -> RuleFilesDigest {
+fn digest(rules: &ConfiguredRules) -> RuleFilesDigest {
     let text = join_documents(rules.texts().iter().map(|(_, text)| &**text));
     RuleFilesDigest::new(NO_SECRET.domain(&text).to_bytes())
 }
 
 /// Each domain that differs, with its new text. Removals come first, to make room at the bound on domains.
-fn changes(control: &Control, rules: &InitialRules) -> Vec<(Arc<str>, Option<Arc<str>>)> {
+fn changes(control: &Control, rules: &ConfiguredRules) -> Vec<(Arc<str>, Option<Arc<str>>)> {
     let (current, wanted) = (control.rules(), rules.texts());
     let without_file = current.iter().filter(|(domain, _)| wanted.iter().all(|(name, _)| name != *domain));
     // A domain with stored overrides is emptied, not removed, so that they survive until its file
     // returns.
     let removed = without_file.map(|(name, current)| {
-        let has_overrides = !StoredOverrides::split(&current.text).1.is_empty();
+        let (_without_overrides, overrides) = StoredOverrides::split(&current.text);
+        let has_overrides = !overrides.is_empty();
         (Arc::clone(name), has_overrides.then(|| Arc::<str>::from(format!("domain: '{name}'\nlimits: []\n"))))
     });
     let all = removed.chain(wanted.iter().cloned().map(|(name, text)| (name, Some(text))));

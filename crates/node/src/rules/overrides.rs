@@ -23,7 +23,7 @@ impl RuleStore {
     pub(crate) async fn set_override(
         &self,
         request: SetOverrideRequest,
-        by: &str,
+        actor: &str,
     ) -> Result<RulesVersion, AdminError> {
         let SetOverrideRequest { domain, rule, attributes, limit, burst, ttl_ms } = request;
         if ttl_ms == Some(0) {
@@ -39,13 +39,13 @@ impl RuleStore {
             stored.set(domain, new.clone());
             Ok(())
         };
-        self.edit_overrides(&domain, by, Arc::new(set)).await
+        self.edit_overrides(&domain, actor, Arc::new(set)).await
     }
 
     pub(crate) async fn remove_override(
         &self,
         request: RemoveOverrideRequest,
-        by: &str,
+        actor: &str,
     ) -> Result<RulesVersion, AdminError> {
         let target = StoredOverride::new(request.rule, request.attributes, String::new());
         let remove = move |domain: &Domain, stored: &mut StoredOverrides| {
@@ -53,7 +53,7 @@ impl RuleStore {
                 || AdminError::NotFound("no override was set for this rule and these attributes".into());
             stored.remove(domain, &target).then_some(()).ok_or_else(missing)
         };
-        self.edit_overrides(&request.domain, by, Arc::new(remove)).await
+        self.edit_overrides(&request.domain, actor, Arc::new(remove)).await
     }
 
     pub(crate) async fn overrides(&self, domain: &str) -> Result<Vec<ListedOverride>, AdminError> {
@@ -114,7 +114,7 @@ impl RuleStore {
     async fn edit_overrides(
         &self,
         domain: &str,
-        by: &str,
+        actor: &str,
         edit: Arc<Edit>,
     ) -> Result<RulesVersion, AdminError> {
         let (in_force, name) = (Arc::clone(self.in_force()), domain.to_owned());
@@ -135,7 +135,7 @@ impl RuleStore {
             Self::Cluster { cluster, .. } if control_of(cluster)?.feature_level() < FeatureLevels::QUOTAS => Err(AdminError::Refused(
                 "overrides need feature level 10; upgrade all nodes and sidecars, then run `leasehold feature-level raise`".into(),
             )),
-            Self::Cluster { rules, cluster } => rewrite(rules, cluster, domain, None, &format!("{by} (overrides)"), Arc::new(edit)).await,
+            Self::Cluster { rules, cluster } => rewrite(rules, cluster, domain, None, &format!("{actor} (overrides)"), Arc::new(edit)).await,
         }
     }
 }

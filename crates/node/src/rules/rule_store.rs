@@ -45,7 +45,7 @@ impl RuleStore {
         &self,
         text: &str,
         expected: Option<RulesVersion>,
-        by: &str,
+        actor: &str,
     ) -> Result<RulesVersion, AdminError> {
         match self {
             Self::Files(files) => {
@@ -60,13 +60,13 @@ impl RuleStore {
                     return Err(AdminError::Invalid(vec![mistake.clone()]));
                 }
                 let Domain { name, source, .. } = parsed;
-                refuse_if_following(rules)?;
+                refuse_if_synced_from_files(rules)?;
                 let keep_overrides = move |old: Option<&str>| {
                     StoredOverrides::of(old.unwrap_or_default())
                         .append_to(&source)
                         .map_err(AdminError::Refused)
                 };
-                rewrite(rules, cluster, &name, expected, by, Arc::new(keep_overrides)).await
+                rewrite(rules, cluster, &name, expected, actor, Arc::new(keep_overrides)).await
             }
         }
     }
@@ -88,7 +88,7 @@ impl RuleStore {
         &self,
         domain: &str,
         expected: Option<RulesVersion>,
-        by: &str,
+        actor: &str,
     ) -> Result<RulesVersion, AdminError> {
         match self {
             Self::Files(files) => {
@@ -97,8 +97,8 @@ impl RuleStore {
             }
             Self::Cluster { rules, cluster } => {
                 rules.in_force().require_domain(domain)?;
-                refuse_if_following(rules)?;
-                let change = RulesChange { domain: domain.into(), text: None, expected, by: by.into() };
+                refuse_if_synced_from_files(rules)?;
+                let change = RulesChange { domain: domain.into(), text: None, expected, by: actor.into() };
                 change_cluster(rules, cluster, change).await
             }
         }
@@ -128,9 +128,9 @@ pub(super) fn control_of(cluster: &Cluster) -> Result<Arc<Control>, AdminError> 
     }
 }
 
-fn refuse_if_following(rules: &ClusterRules) -> Result<(), AdminError> {
+fn refuse_if_synced_from_files(rules: &ClusterRules) -> Result<(), AdminError> {
     let why = "this node runs with --follow-rules; edit the rule files of a majority of the nodes";
-    rules.follower.get().map_or(Ok(()), |_| Err(AdminError::ReadOnly(why.to_owned())))
+    rules.rule_file_sync.get().map_or(Ok(()), |_| Err(AdminError::ReadOnly(why.to_owned())))
 }
 
 /// Computes a domain's next text from its current one.
@@ -142,11 +142,11 @@ pub(super) async fn rewrite(
     cluster: &Cluster,
     domain: &str,
     expected: Option<RulesVersion>,
-    by: &str,
+    actor: &str,
     edit: Arc<Rewrite>,
 ) -> Result<RulesVersion, AdminError> {
     let deadline = Instant::now() + REWRITE_TIMEOUT;
-    let _rewrite_lock = timeout(REWRITE_TIMEOUT, rules.rewriting.lock()).await;
+    let _rewrite_lock = timeout(REWRITE_TIMEOUT, rules.rewrite_lock.lock()).await;
     if let Some(expected) = expected {
         await_version(rules, expected).await;
     }
@@ -161,8 +161,12 @@ pub(super) async fn rewrite(
         let edited = blocking(move || edit(input.as_deref())).await;
         // A failed edit proposes no change, which confirms that it saw the current text.
         let text = edited.as_deref().ok().map(Arc::from).or(old);
-        let change =
-            RulesChange { domain: domain.into(), text, expected: expected.or(Some(current)), by: by.into() };
+        let change = RulesChange {
+            domain: domain.into(),
+            text,
+            expected: expected.or(Some(current)),
+            by: actor.into(),
+        };
         match change_cluster(rules, cluster, change).await {
             Err(AdminError::Conflict { current, .. }) if expected.is_none() => {
                 await_version(rules, current).await
@@ -180,7 +184,7 @@ async fn change_cluster(
 ) -> Result<RulesVersion, AdminError> {
     let expected = change.expected;
     let accepted = cluster.command(Command::Rules(change), Instant::now() + COMMIT_TIMEOUT).await;
-    match accepted.map_err(commands::unanswered)? {
+    match accepted.map_err(commands::no_reply_error)? {
         Reply::Rules(version) => {
             await_version(rules, version).await;
             Ok(version)
@@ -194,8 +198,9 @@ async fn change_cluster(
 
 /// Waits until this node has processed `version` or a later one.
 async fn await_version(rules: &ClusterRules, version: RulesVersion) {
-    let mut followed = rules.followed();
-    let arrived = followed.wait_for(|followed| followed.is_some_and(|followed| followed >= version));
+    let mut processed_version = rules.processed_version();
+    let arrived =
+        processed_version.wait_for(|processed| processed.is_some_and(|processed| processed >= version));
     if timeout(ACTIVATION_TIMEOUT, arrived).await.is_err() {
         tracing::warn!(%version, "this node does not follow the cluster's rules yet");
     }

@@ -23,7 +23,7 @@ fn rules(domain: &str, n: u64) -> String {
     format!("domain: {domain}\nlimits:\n  - {{ name: a, limit: {n}/min }}\n")
 }
 
-fn bad() -> &'static str {
+fn invalid_rules() -> &'static str {
     "domain: d\nlimits:\n  - { name: a, limit: 5/fortnight }\n"
 }
 
@@ -31,9 +31,9 @@ fn load(source: Source) -> FileRules {
     load_for(source, None)
 }
 
-fn load_for(source: Source, fallback_domain: Option<&str>) -> FileRules {
-    let fallback_domain = fallback_domain.map(str::to_owned);
-    FileRules::load(source, KeySecret::new([1; 16]), Arc::new(Metrics::new()), fallback_domain)
+fn load_for(source: Source, default_domain: Option<&str>) -> FileRules {
+    let default_domain = default_domain.map(str::to_owned);
+    FileRules::load(source, KeySecret::new([1; 16]), Arc::new(Metrics::new()), default_domain)
         .expect("valid rules")
 }
 
@@ -50,7 +50,7 @@ fn one_file(text: &str) -> (TempDir, PathBuf, FileRules) {
     (folder, path, rules)
 }
 
-fn n(rules: &FileRules, domain: &str) -> u64 {
+fn tokens_per_minute(rules: &FileRules, domain: &str) -> u64 {
     book(rules).domains[domain].rules[0].limit.n()
 }
 
@@ -84,16 +84,16 @@ fn the_version_counts_up_at_each_change_and_at_nothing_else() {
     assert_eq!(in_force.reload(), Reload::Unchanged);
     rename_over(&path, &rules("d", 2));
     assert_eq!(in_force.reload(), Reload::Accepted(RulesVersion(2)));
-    assert_eq!((version(&in_force), n(&in_force, "d")), (2, 2));
+    assert_eq!((version(&in_force), tokens_per_minute(&in_force, "d")), (2, 2));
 }
 
 #[test]
 fn a_bad_file_leaves_the_old_rules_in_force_and_says_where_it_is_wrong() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
-    fs::write(&path, bad()).expect("written");
+    fs::write(&path, invalid_rules()).expect("written");
     assert_eq!(in_force.reload(), Reload::Refused);
     assert_eq!(in_force.reload(), Reload::Unchanged);
-    assert_eq!((version(&in_force), n(&in_force, "d")), (1, 1));
+    assert_eq!((version(&in_force), tokens_per_minute(&in_force, "d")), (1, 1));
     let status = in_force.in_force().status();
     assert_eq!((status.reloads_accepted, status.reloads_refused), (0, 1));
     assert_eq!((status.errors.len(), status.errors[0].line), (1, 3));
@@ -108,7 +108,7 @@ fn a_bad_file_leaves_the_old_rules_in_force_and_says_where_it_is_wrong() {
 #[test]
 fn reverting_a_file_clears_the_errors_and_keeps_the_version() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
-    fs::write(&path, bad()).expect("written");
+    fs::write(&path, invalid_rules()).expect("written");
     in_force.reload();
     fs::write(&path, rules("d", 1)).expect("written");
     assert_eq!(in_force.reload(), Reload::Unchanged);
@@ -131,12 +131,12 @@ fn a_folder_is_read_as_one_set_without_hidden_files() {
     file(".d.yaml", "hidden");
     file("README.md", "not rules");
     let in_force = load(Source::at(Some(folder.path())));
-    assert_eq!((n(&in_force, "a"), n(&in_force, "b")), (1, 2));
+    assert_eq!((tokens_per_minute(&in_force, "a"), tokens_per_minute(&in_force, "b")), (1, 2));
     assert_eq!(book(&in_force).domains.len(), 2);
 
     file("c.yaml", &rules("a", 3));
     assert_eq!(in_force.reload(), Reload::Refused);
-    assert_eq!(n(&in_force, "a"), 1);
+    assert_eq!(tokens_per_minute(&in_force, "a"), 1);
     fs::remove_file(folder.path().join("c.yaml")).expect("removed");
     fs::remove_file(folder.path().join("b.yml")).expect("removed");
     assert_eq!(in_force.reload(), Reload::Accepted(RulesVersion(2)));
@@ -150,7 +150,7 @@ fn an_emptied_folder_is_an_error_and_keeps_the_limits() {
     let in_force = load(Source::at(Some(folder.path())));
     fs::remove_file(folder.path().join("a.yaml")).expect("removed");
     assert_eq!(in_force.reload(), Reload::Refused);
-    assert_eq!(n(&in_force, "a"), 1);
+    assert_eq!(tokens_per_minute(&in_force, "a"), 1);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn a_put_is_written_and_not_reloaded_as_an_edit() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
     assert_eq!(in_force.put(&rules("d", 2), Some(RulesVersion(1))), Ok(RulesVersion(2)));
     assert_eq!(fs::read_to_string(&path).expect("there"), rules("d", 2));
-    assert_eq!((in_force.reload(), n(&in_force, "d")), (Reload::Unchanged, 2));
+    assert_eq!((in_force.reload(), tokens_per_minute(&in_force, "d")), (Reload::Unchanged, 2));
     assert_eq!(in_force.put(&rules("d", 2), None), Ok(RulesVersion(2)), "the same rules are no change");
     let left: Vec<_> = fs::read_dir(path.parent().expect("a folder")).expect("read").collect();
     assert_eq!(left.len(), 1, "{left:?}");
@@ -177,7 +177,7 @@ fn a_put_on_a_stale_version_conflicts() {
 #[test]
 fn a_bad_put_changes_neither_file_nor_rules() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
-    let Err(AdminError::Invalid(mistakes)) = in_force.put(bad(), None) else { panic!("accepted") };
+    let Err(AdminError::Invalid(mistakes)) = in_force.put(invalid_rules(), None) else { panic!("accepted") };
     assert_eq!((mistakes.len(), mistakes[0].line), (1, 3));
     assert_eq!(fs::read_to_string(&path).expect("there"), rules("d", 1));
     assert_eq!(version(&in_force), 1);
@@ -190,7 +190,7 @@ fn a_new_domain_gets_a_file_of_its_own_in_a_folder_and_none_beside_a_file() {
     let in_force = load(Source::at(Some(folder.path())));
     assert_eq!(in_force.put(&rules("b", 2), None), Ok(RulesVersion(2)));
     assert_eq!(fs::read_to_string(folder.path().join("b.yaml")).expect("there"), rules("b", 2));
-    assert_eq!((n(&in_force, "a"), n(&in_force, "b")), (1, 2));
+    assert_eq!((tokens_per_minute(&in_force, "a"), tokens_per_minute(&in_force, "b")), (1, 2));
 
     let (_folder, _, in_force) = one_file(&rules("d", 1));
     assert!(matches!(in_force.put(&rules("other", 1), None), Err(AdminError::ReadOnly(_))));
@@ -221,7 +221,7 @@ fn a_put_next_to_an_unreadable_file_keeps_other_domains_limits() {
         fs::remove_file(folder.path().join("c.yaml")).expect("removed");
         fs::write(folder.path().join("c.yaml"), rules("c", 3)).expect("written");
         assert_eq!(in_force.put(&rules("a", 2), None), Ok(RulesVersion(3)));
-        assert_eq!(["a", "b", "c"].map(|domain| n(&in_force, domain)), [2, 1, 3]);
+        assert_eq!(["a", "b", "c"].map(|domain| tokens_per_minute(&in_force, domain)), [2, 1, 3]);
     }
 }
 
@@ -230,13 +230,13 @@ fn a_put_repairs_an_unreadable_file() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
     fs::write(&path, b"domain: \xff\xfe").expect("written");
     assert_eq!(in_force.put(&rules("d", 2), None), Ok(RulesVersion(2)));
-    assert_eq!((n(&in_force, "d"), in_force.in_force().status().errors), (2, vec![]));
+    assert_eq!((tokens_per_minute(&in_force, "d"), in_force.in_force().status().errors), (2, vec![]));
 }
 
 #[test]
 fn a_put_repairs_an_invalid_file() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
-    fs::write(&path, bad()).expect("written");
+    fs::write(&path, invalid_rules()).expect("written");
     assert_eq!(in_force.put(&rules("d", 2), None), Ok(RulesVersion(2)));
     assert_eq!(fs::read_to_string(&path).expect("there"), rules("d", 2));
     assert_eq!(in_force.in_force().status().errors, []);
@@ -249,7 +249,7 @@ fn a_put_to_an_unwritable_file_fails_as_read_only() {
     permissions.set_readonly(true);
     fs::set_permissions(&path, permissions).expect("changed");
     assert!(matches!(in_force.put(&rules("d", 2), None), Err(AdminError::ReadOnly(_))));
-    assert_eq!((version(&in_force), n(&in_force, "d")), (1, 1));
+    assert_eq!((version(&in_force), tokens_per_minute(&in_force, "d")), (1, 1));
 }
 
 /// A folder with a file for each of these domains.
@@ -328,13 +328,13 @@ fn a_linked_file_is_not_replaced_by_a_put() {
 }
 
 /// Watches, makes a change, and waits until it is in force.
-async fn noticed(source: Source, change: impl FnOnce()) {
+async fn assert_watcher_reloads(source: Source, change: impl FnOnce()) {
     let in_force = Arc::new(load(source));
     let stop = CancellationToken::new();
-    let watching = tokio::spawn(Watch::new(Arc::clone(&in_force)).run(stop.clone()));
+    let watching = tokio::spawn(RuleFileWatcher::new(Arc::clone(&in_force)).run(stop.clone()));
     change();
     let started = crate::clock::boot();
-    while n(&in_force, "d") != 2 {
+    while tokens_per_minute(&in_force, "d") != 2 {
         let waited = crate::clock::boot().since(started);
         assert!(waited < NOTICED_WITHIN, "not noticed in {waited}");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -347,13 +347,14 @@ async fn noticed(source: Source, change: impl FnOnce()) {
 #[tokio::test]
 async fn a_file_renamed_over_is_noticed() {
     let (_folder, path, _) = one_file(&rules("d", 1));
-    noticed(Source::at(Some(&path)), || rename_over(&path, &rules("d", 2))).await;
+    assert_watcher_reloads(Source::at(Some(&path)), || rename_over(&path, &rules("d", 2))).await;
 }
 
 #[tokio::test]
 async fn a_file_written_in_place_is_noticed() {
     let (_folder, path, _) = one_file(&rules("d", 1));
-    noticed(Source::at(Some(&path)), || fs::write(&path, rules("d", 2)).expect("written")).await;
+    assert_watcher_reloads(Source::at(Some(&path)), || fs::write(&path, rules("d", 2)).expect("written"))
+        .await;
 }
 
 #[tokio::test]
@@ -362,7 +363,8 @@ async fn a_config_map_that_is_swapped_is_noticed_as_a_folder_and_as_a_file() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         config_map(folder.path(), "..1", &rules("d", 1));
         let path = if as_file { folder.path().join("rules.yaml") } else { folder.path().to_owned() };
-        noticed(Source::at(Some(&path)), || config_map(folder.path(), "..2", &rules("d", 2))).await;
+        assert_watcher_reloads(Source::at(Some(&path)), || config_map(folder.path(), "..2", &rules("d", 2)))
+            .await;
     }
 }
 
@@ -371,7 +373,7 @@ async fn puts_and_the_watcher_dont_race() {
     let (_folder, path, _) = one_file(&rules("d", 1));
     let in_force = Arc::new(load(Source::at(Some(&path))));
     let stop = CancellationToken::new();
-    let watching = tokio::spawn(Watch::new(Arc::clone(&in_force)).run(stop.clone()));
+    let watching = tokio::spawn(RuleFileWatcher::new(Arc::clone(&in_force)).run(stop.clone()));
     for n in 2..30 {
         let (in_force, text) = (Arc::clone(&in_force), rules("d", n));
         let put = tokio::task::spawn_blocking(move || in_force.put(&text, Some(RulesVersion(n - 1))));
@@ -385,14 +387,14 @@ async fn puts_and_the_watcher_dont_race() {
 #[test]
 fn initial_rules_date_from_zero_and_later_ones_from_their_activation() {
     let (_folder, path, rules) = one_file(&rules("d", 1));
-    let line = LocalAuthority::new(Bounds::default()).shard_clock();
-    let rules = rules.with_clock(line.clone());
+    let shard_clock = LocalAuthority::new(Bounds::default()).shard_clock();
+    let rules = rules.with_clock(shard_clock.clone());
     assert_eq!(book(&rules).since, Stamp::ZERO);
-    let before = line.now();
+    let before = shard_clock.now();
     fs::write(&path, self::rules("d", 2)).expect("written");
     assert_eq!(rules.reload(), Reload::Accepted(RulesVersion(2)));
     let since = book(&rules).since;
-    assert!(before <= since && since <= line.now(), "{since}");
+    assert!(before <= since && since <= shard_clock.now(), "{since}");
 }
 
 #[test]
@@ -405,11 +407,11 @@ fn a_special_file_among_the_rules_is_an_error_and_does_not_block() {
     assert_eq!(rules.reload(), Reload::Refused);
     let mistake = rules.in_force().status().errors.remove(0).to_string();
     assert!(mistake.contains("b.yaml") && mistake.contains("not a regular file"), "{mistake}");
-    assert_eq!(n(&rules, "a"), 1);
+    assert_eq!(tokens_per_minute(&rules, "a"), 1);
 }
 
 #[test]
-fn an_emptied_domain_or_a_fallback_domain_without_rules_logs_a_warning() {
+fn an_emptied_domain_or_a_default_domain_without_rules_logs_a_warning() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for name in ["a", "b"] {
         fs::write(folder.path().join(format!("{name}.yaml")), rules(name, 1)).expect("written");
@@ -434,9 +436,9 @@ fn an_emptied_domain_or_a_fallback_domain_without_rules_logs_a_warning() {
 
 #[test]
 fn changing_one_document_of_a_file_keeps_the_others() {
-    let (_folder, path, held) = one_file(&[rules("a", 1), rules("b", 2), rules("c", 3)].join("---\n"));
-    held.put(rules("b", 5).trim_end(), None).expect("accepted");
-    assert_eq!(["a", "b", "c"].map(|domain| n(&held, domain)), [1, 5, 3]);
-    held.remove("b", None).expect("removed");
+    let (_folder, path, in_force) = one_file(&[rules("a", 1), rules("b", 2), rules("c", 3)].join("---\n"));
+    in_force.put(rules("b", 5).trim_end(), None).expect("accepted");
+    assert_eq!(["a", "b", "c"].map(|domain| tokens_per_minute(&in_force, domain)), [1, 5, 3]);
+    in_force.remove("b", None).expect("removed");
     assert_eq!(fs::read_to_string(path).expect("there"), [rules("a", 1), rules("c", 3)].join("---\n"));
 }

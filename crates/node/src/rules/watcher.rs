@@ -25,19 +25,19 @@ const DEBOUNCE_MAX: Duration = Duration::from_secs(1);
 const POLL_EVERY: Duration = Duration::from_secs(2);
 
 /// Create it before a port opens, because from then on SIGHUP must not end the process.
-pub(crate) struct Watch {
+pub(crate) struct RuleFileWatcher {
     rules: Arc<FileRules>,
     changed: Arc<Notify>,
-    hangups: Option<Signal>,
+    sighups: Option<Signal>,
     /// They stop when they are dropped.
     _watchers: Vec<RecommendedWatcher>,
 }
 
-impl Watch {
+impl RuleFileWatcher {
     pub(crate) fn new(rules: Arc<FileRules>) -> Self {
         let changed = Arc::new(Notify::new());
         let watchers = watchers(&rules, &changed);
-        Self { rules, changed, hangups: hangups(), _watchers: watchers }
+        Self { rules, changed, sighups: sighups(), _watchers: watchers }
     }
 
     /// Reloads at each hint until stopped.
@@ -49,7 +49,7 @@ impl Watch {
                 () = stop.cancelled() => break,
                 () = self.changed.notified() => { debounce(&self.changed).await; false }
                 _ = poll.tick() => false,
-                () = next_hangup(&mut self.hangups) => true,
+                () = next_sighup(&mut self.sighups) => true,
             };
             let outcome = reload(&self.rules).await;
             if is_sighup {
@@ -108,16 +108,16 @@ async fn debounce(changed: &Notify) {
     drop(timeout_at(last, settled).await);
 }
 
-fn hangups() -> Option<Signal> {
+fn sighups() -> Option<Signal> {
     signal(SignalKind::hangup())
         .inspect_err(|error| tracing::warn!(%error, "SIGHUP will not reload the rules"))
         .ok()
 }
 
-async fn next_hangup(hangups: &mut Option<Signal>) {
-    match hangups {
-        Some(hangups) => {
-            hangups.recv().await;
+async fn next_sighup(sighups: &mut Option<Signal>) {
+    match sighups {
+        Some(sighups) => {
+            sighups.recv().await;
         }
         None => std::future::pending().await,
     }

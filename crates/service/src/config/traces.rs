@@ -4,7 +4,7 @@ use serde::de::{Deserialize, Deserializer, Error};
 use serde::ser::{Serialize, Serializer};
 
 /// A [`Share`] of 100 %.
-const WHOLE: u32 = leasehold_observe::trace::WHOLE;
+const RATIO_SCALE: u32 = leasehold_observe::trace::RATIO_SCALE;
 
 /// The range of `queue_max`. A queued span takes about 300 bytes.
 const QUEUE: (u32, u32) = (64, 1 << 20);
@@ -25,7 +25,7 @@ pub struct TracesConfig {
 
 impl Default for TracesConfig {
     fn default() -> Self {
-        Self { endpoint: None, sample: Share(WHOLE / 100), queue_max: 4_096 }
+        Self { endpoint: None, sample: Share(RATIO_SCALE / 100), queue_max: 4_096 }
     }
 }
 
@@ -44,14 +44,14 @@ impl<'de> Deserialize<'de> for Share {
             clippy::cast_sign_loss,
             reason = "it is between 0 and a million"
         )]
-        let parts = (share * f64::from(WHOLE)).round() as u32;
+        let parts = (share * f64::from(RATIO_SCALE)).round() as u32;
         Ok(Self(parts))
     }
 }
 
 impl Serialize for Share {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_f64(f64::from(self.0) / f64::from(WHOLE))
+        serializer.serialize_f64(f64::from(self.0) / f64::from(RATIO_SCALE))
     }
 }
 

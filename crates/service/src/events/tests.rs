@@ -14,8 +14,8 @@ fn record(log: &EventLog, text: &str) {
 }
 
 #[track_caller]
-fn check(log: &EventLog, after: u64, most: u32, expected: &[u64]) {
-    let actual: Vec<_> = log.after(after, most).events.iter().map(|event| event.seq).collect();
+fn check(log: &EventLog, after: u64, events_max: u32, expected: &[u64]) {
+    let actual: Vec<_> = log.after(after, events_max).events.iter().map(|event| event.seq).collect();
     assert_eq!(actual, expected);
 }
 
@@ -64,8 +64,8 @@ fn the_ring_keeps_the_newest_and_says_which_is_the_oldest() {
 #[test]
 fn an_event_carries_its_subject() {
     let log = log();
-    let happened = NewEvent::new(EventKind::LeaderChanged, "shard 3 is led by b").node("b").shard(Some(3));
-    log.record(WallTime(7 * MS), happened.took(Nanos(5)));
+    let event = NewEvent::new(EventKind::LeaderChanged, "shard 3 is led by b").node("b").shard(Some(3));
+    log.record(WallTime(7 * MS), event.took(Nanos(5)));
     record(&log, "ready");
     let last = log.last(|event| event.kind == EventKind::LeaderChanged).expect("it is kept");
     assert_eq!((last.node.as_deref(), last.shard, last.took), (Some("b"), Some(3), Some(Nanos(5))));
@@ -76,12 +76,12 @@ fn an_event_carries_its_subject() {
 #[tokio::test]
 async fn subscribers_are_woken_by_each_event_and_released_on_close() {
     let log = log();
-    let mut subscribe = log.subscribe();
+    let mut subscription = log.subscribe();
     record(&log, "a");
-    subscribe.changed().await.expect("there is one");
-    assert_eq!(*subscribe.borrow_and_update(), 1_001);
+    subscription.changed().await.expect("there is one");
+    assert_eq!(*subscription.borrow_and_update(), 1_001);
     log.close();
-    assert!(subscribe.changed().await.is_err(), "no more will come");
+    assert!(subscription.changed().await.is_err(), "no more will come");
     record(&log, "stopped");
     check(&log, 1_001, 10, &[1_002]);
     assert!(log.subscribe().changed().await.is_err());

@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use leasehold_identity::issue::{Issued, Term, ca, issue};
+use leasehold_identity::issue::{Issued, Validity, ca, issue};
 use leasehold_identity::{Domains, NewKey};
 use prometheus_client::registry::Registry;
 use tempfile::TempDir;
@@ -26,7 +26,7 @@ struct Folder {
 
 impl Folder {
     fn new() -> Self {
-        let ca = ca("prod", Term { now: now(), days: 100 }).unwrap();
+        let ca = ca("prod", Validity { now: now(), days: 100 }).unwrap();
         let made = Self { folder: tempfile::tempdir().unwrap(), ca };
         made.write("ca.pem", &made.ca.certificate);
         made.issue("node-1");
@@ -43,7 +43,7 @@ impl Folder {
 
     fn issue_at(&self, name: &str, now: u64) {
         let name = format!("leasehold://prod/node/{name}").parse().unwrap();
-        let issued = issue(&self.ca, &name, &[], Term { now, days: 30 }).unwrap();
+        let issued = issue(&self.ca, &name, &[], Validity { now, days: 30 }).unwrap();
         self.write("node.pem", &issued.certificate);
         self.write("node.key", &issued.key);
     }
@@ -63,7 +63,7 @@ impl Folder {
 }
 
 fn generate_key(name: &str) -> NewKey {
-    NewKey::draw(name, &Domains::of(["api"]).unwrap()).unwrap()
+    NewKey::generate(name, &Domains::of(["api"]).unwrap()).unwrap()
 }
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {

@@ -45,8 +45,8 @@ struct Debounced<T> {
 }
 
 impl<T: PartialEq + Clone> Debounced<T> {
-    fn in_use(first: Option<T>) -> Self {
-        Self { handled: first.map(Ok), previous: None }
+    fn in_use(startup_contents: Option<T>) -> Self {
+        Self { handled: startup_contents.map(Ok), previous: None }
     }
 
     /// Returns the content if it is new, and equal to that of the previous poll.
@@ -77,9 +77,8 @@ impl Watch {
             credentials.on_failed_handshake(move |failure| log.record(failure, unix_clock()));
         }
         let watch = Self {
-            // `first` has the files' contents at startup.
-            certificates: Debounced::in_use(security.first.pem.clone()),
-            keys: Debounced::in_use(security.first.keys.clone()),
+            certificates: Debounced::in_use(security.startup_contents.pem.clone()),
+            keys: Debounced::in_use(security.startup_contents.keys.clone()),
             security,
             meters,
             unix_clock,
@@ -109,20 +108,20 @@ impl Watch {
             // The runtime is shutting down.
             let Ok((pem, keys)) = tokio::task::spawn_blocking(poll).await else { return };
             if let Some(pem) = pem {
-                self.certificates(pem);
+                self.reload_certificates(pem);
             }
             if let Some(changed) = keys.and_then(|keys| self.keys.poll(keys)) {
-                self.api_keys(changed);
+                self.reload_api_keys(changed);
             }
             self.warn_of_expiry();
         }
     }
 
-    fn certificates(&mut self, content: Result<Pem, String>) {
+    fn reload_certificates(&mut self, content: Result<Pem, String>) {
         let Some(credentials) = &self.security.credentials else { return };
         let is_new = self.certificates.poll(content.clone()).is_some();
-        let again = self.refused && self.certificates.handled.as_ref() == Some(&content);
-        if !is_new && !again {
+        let is_retry = self.refused && self.certificates.handled.as_ref() == Some(&content);
+        if !is_new && !is_retry {
             return;
         }
         let replaced = content.and_then(|pem| {
@@ -151,7 +150,7 @@ impl Watch {
         }
     }
 
-    fn api_keys(&self, changed: Result<String, String>) {
+    fn reload_api_keys(&self, changed: Result<String, String>) {
         let (Some(keys), Some(path)) = (&self.security.keys, &self.security.files.keys) else { return };
         let read =
             changed.and_then(|_| api_keys(path).map(|(_, keys)| keys).map_err(|error| error.to_string()));

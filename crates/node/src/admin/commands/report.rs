@@ -10,9 +10,9 @@ use leasehold_placement as placement;
 /// `node` is the node that gathered the report.
 pub(super) fn status(report: Report, node: NodeId) -> ClusterStatus {
     let (id, replicas) = report.cluster.map_or((0, 0), |cluster| (cluster.id.0, cluster.replicas));
-    let leads = |node| count(report.shards.iter().filter(|shard| shard.leader == Some(node)).count());
+    let shards_led = |node| count(report.shards.iter().filter(|shard| shard.leader == Some(node)).count());
     let mut members: Vec<_> =
-        report.members.iter().map(|report| member(report, leads(report.record.id))).collect();
+        report.members.iter().map(|report| member(report, shards_led(report.record.id))).collect();
     members.sort_by(|a, b| {
         let rank =
             |member: &MemberStatus| (member.standing == NodeState::Dead, member.name.clone(), member.id);
@@ -33,7 +33,8 @@ pub(super) fn status(report: Report, node: NodeId) -> ClusterStatus {
     }
 }
 
-fn member(report: &MemberReport, leads: u32) -> MemberStatus {
+fn member(report: &MemberReport, shards_led: u32) -> MemberStatus {
+    let (is_alive_in_gossip, is_control_voter) = (report.live, report.votes);
     let record = &report.record;
     MemberStatus {
         id: record.id,
@@ -50,10 +51,10 @@ fn member(report: &MemberReport, leads: u32) -> MemberStatus {
             placement::NodeState::Dead => NodeState::Dead,
         },
         answers: report.answered,
-        live: report.live,
-        votes: report.votes,
+        live: is_alive_in_gossip,
+        votes: is_control_voter,
         replicas: count(report.replicas),
-        leads,
+        leads: shards_led,
         keys: report.load.as_ref().map(|load| load.keys),
         rules_version: report.rules,
         round_trip: report.round_trip,
@@ -72,6 +73,7 @@ fn group(report: &GroupReport) -> GroupStatus {
         moving: report.moving.map(|moving| MoveStatus {
             to: moving.to,
             from: moving.from,
+            // The new replica catches up as a Raft learner, the voters change, and the old replica is deleted.
             phase: match moving.phase {
                 placement::Phase::Learning => "learning",
                 placement::Phase::Changing => "changing",

@@ -107,9 +107,9 @@ fn readiness_and_disk_state_are_reported_on_change() {
         last.disk(true),
         last.disk(true),
         last.disk(false),
-        last.refused(0),
-        last.refused(1),
-        last.refused(1),
+        last.refused_reloads(0),
+        last.refused_reloads(1),
+        last.refused_reloads(1),
     ];
     let events: Vec<_> = events.into_iter().map(|event| event.is_some()).collect();
     assert_eq!(events, [false, false, true, false, true, false, true, false, true, false, true, false]);

@@ -25,12 +25,12 @@ struct NodeList {
 
 /// Merges this node's list with the peers' responses, and keeps the top `keys_max`.
 pub(super) fn merge_top_keys(
-    here: TopKeysStatus,
+    own_list: TopKeysStatus,
     responses: Vec<MemberReply>,
     keys_max: u32,
 ) -> TopKeysStatus {
-    let (mut window, sampled_one_in) = (here.window, here.sampled_one_in);
-    let mut lists = vec![NodeList::of(here.keys)];
+    let (mut window, sampled_one_in) = (own_list.window, own_list.sampled_one_in);
+    let mut lists = vec![NodeList::of(own_list.keys)];
     let mut nodes_unanswered = Vec::new();
     for member in responses {
         match member.answer.and_then(|answer| pb::TopKeysResponse::decode(answer).ok()) {
@@ -139,8 +139,9 @@ mod tests {
 
     #[test]
     fn counts_are_summed_and_an_unlisted_key_gets_the_upper_bound() {
-        let here = status(vec![key(1, 100, 7), key(2, 50, 7)]);
-        let all = merge_top_keys(here, vec![response("b", Some(vec![key(1, 30, 3), key(3, 200, 3)]))], 10);
+        let own_list = status(vec![key(1, 100, 7), key(2, 50, 7)]);
+        let all =
+            merge_top_keys(own_list, vec![response("b", Some(vec![key(1, 30, 3), key(3, 200, 3)]))], 10);
         let counts: Vec<_> =
             all.keys.iter().map(|key| (key.key.low, key.requests, key.error, key.refused)).collect();
         assert_eq!(counts, [(3, 207, 8, 2), (1, 130, 2, 4), (2, 53, 4, 2)]);
@@ -151,9 +152,9 @@ mod tests {
 
     #[test]
     fn unresponsive_nodes_are_named_and_the_list_is_truncated() {
-        let here = status(vec![key(1, 100, 0), key(2, 50, 0)]);
+        let own_list = status(vec![key(1, 100, 0), key(2, 50, 0)]);
         let silent = vec![response("b", None), response("c", Some(vec![]))];
-        let all = merge_top_keys(here, silent, 1);
+        let all = merge_top_keys(own_list, silent, 1);
         assert_eq!((all.keys.len(), all.nodes, all.nodes_unanswered), (1, 2, vec!["b".to_owned()]));
     }
 }

@@ -38,12 +38,12 @@ fn ask(seq: u64, burst: u64, need: u64) -> UpstreamRequest {
 fn requests_of_one_shard_form_one_batch_with_each_limit_once() {
     let batch = batch(vec![ask(3, 10, 1), ask(4, 20, 1), ask(5, 10, 0)], SETTLED);
     assert_eq!((batch.limits.len(), batch.settled), (2, vec![SETTLED]));
-    let to_answers = batch.commands.iter().map(|command| match command {
+    let limits_and_ids = batch.commands.iter().map(|command| match command {
         Command::Lease(lease) => (lease.limit, lease.id.map(|id| id.seq)),
         other @ (Command::Acquire(_) | Command::Refund(_) | Command::Reset(_)) => panic!("{other:?}"),
     });
     // A pure usage report has no id, so its reply is not cached.
-    assert_eq!(to_answers.collect::<Vec<_>>(), [(0, Some(3)), (1, Some(4)), (0, None)]);
+    assert_eq!(limits_and_ids.collect::<Vec<_>>(), [(0, Some(3)), (1, Some(4)), (0, None)]);
 }
 
 /// Asserts the outcomes of two requests.
@@ -69,7 +69,8 @@ fn each_request_gets_its_own_reply() {
         at: Stamp::ZERO,
     };
     let replies = vec![Reply::Leased(leased), Reply::Refused(Refusal::Malformed)];
-    check(Ok(replies), [Ok(Grant { leased, slot_parts: 1 }), Err(LeaseError::Refused(Refusal::Malformed))]);
+    let with_whole_fallback_share = Grant { leased, slot_parts: 1 };
+    check(Ok(replies), [Ok(with_whole_fallback_share), Err(LeaseError::Refused(Refusal::Malformed))]);
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn check(text: &str, expected: Result<(u8, Option<u8>), &str>) {
     std::fs::write(&path, text).expect("written");
     let gossip = GossipConfig { key_file: Some(path), ..GossipConfig::default() };
     match (gossip_keys("c", &gossip), expected) {
-        (Ok(found), Ok((sealing, other))) => assert_eq!(found, (key(sealing), other.map(key))),
+        (Ok(found), Ok((primary, other))) => assert_eq!(found, (key(primary), other.map(key))),
         (Err(StartError::Secret { message, .. }), Err(expected)) => {
             assert!(message.contains(expected), "{text:?}: {message}");
         }

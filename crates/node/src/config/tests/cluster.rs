@@ -4,13 +4,13 @@ use super::super::*;
 use super::check;
 
 /// A loopback cluster with these extra lines.
-fn with(more: &str) -> String {
+fn cluster_yaml(more: &str) -> String {
     let more: String = more.lines().map(|line| format!("  {line}\n")).collect();
     format!("cluster:\n  name: c\n  data: /d\n  seeds: [127.0.0.1:7601]\n{more}")
 }
 
-fn read(more: &str) -> ClusterConfig {
-    Config::from_yaml("node.yaml", &with(more)).expect("valid").cluster.expect("there")
+fn parse_cluster(more: &str) -> ClusterConfig {
+    Config::from_yaml("node.yaml", &cluster_yaml(more)).expect("valid").cluster.expect("there")
 }
 
 /// The commented-out example of the default configuration, uncommented.
@@ -60,13 +60,13 @@ fn a_cluster_needs_a_name_a_directory_and_seeds() {
 fn a_name_is_not_only_a_number_and_has_no_blanks() {
     for (name, line) in [("'two words'", "\"two words\""), ("'17'", "\"17\""), ("-a", "\"-a\"")] {
         check(
-            &with(&format!("node: {name}")),
+            &cluster_yaml(&format!("node: {name}")),
             &format!(
                 ":5:9: cluster.node: {line} is not a name; use a letter or digit, then up to 63 letters, digits, _ . or -, and not only digits"
             ),
         );
     }
-    assert_eq!(read("node: node-1.example").node.as_deref(), Some("node-1.example"));
+    assert_eq!(parse_cluster("node: node-1.example").node.as_deref(), Some("node-1.example"));
 }
 
 #[test]
@@ -92,18 +92,18 @@ fn a_seed_is_found_in_its_list() {
 #[test]
 fn numbers_of_a_cluster_keep_their_ranges() {
     check(
-        &with("shards: 24"),
+        &cluster_yaml("shards: 24"),
         ":5:11: cluster.shards: 24 is not a power of two; use for example 16, 32 or 64",
     );
-    check(&with("shards: 2048"), ":5:11: cluster.shards: 2048 is out of range; use 1 to 1024");
-    check(&with("replicas: 0"), ":5:13: cluster.replicas: 0 is out of range; use 1 to 7");
-    check(&with("weight: -1"), ":5:11: cluster.weight: -1 is out of range; use 0 to 10000");
+    check(&cluster_yaml("shards: 2048"), ":5:11: cluster.shards: 2048 is out of range; use 1 to 1024");
+    check(&cluster_yaml("replicas: 0"), ":5:13: cluster.replicas: 0 is out of range; use 1 to 7");
+    check(&cluster_yaml("weight: -1"), ":5:11: cluster.weight: -1 is out of range; use 0 to 10000");
     check(
-        &with("replace_after_seconds: 5"),
+        &cluster_yaml("replace_after_seconds: 5"),
         ":5:26: cluster.replace_after_seconds: 5 is out of range; use 10 to 604800",
     );
     check(
-        &with("snapshot_every: 1"),
+        &cluster_yaml("snapshot_every: 1"),
         ":5:19: cluster.snapshot_every: 1 is out of range; use 100 to 10000000",
     );
 }
@@ -111,10 +111,10 @@ fn numbers_of_a_cluster_keep_their_ranges() {
 #[test]
 fn a_non_loopback_peer_listener_needs_tls_or_plaintext() {
     check(
-        &with("peers:\n  listen: 0.0.0.0:7601\ngossip: { key_file: k }"),
+        &cluster_yaml("peers:\n  listen: 0.0.0.0:7601\ngossip: { key_file: k }"),
         ":6:13: cluster.peers.listen: 0.0.0.0:7601 is reached by other machines, unencrypted; add a tls: section, listen on loopback, or set plaintext: true",
     );
-    let cluster = read("peers: { listen: 0.0.0.0:7601, plaintext: true }\ngossip: { key_file: k }");
+    let cluster = parse_cluster("peers: { listen: 0.0.0.0:7601, plaintext: true }\ngossip: { key_file: k }");
     assert!(!cluster.is_on_one_machine());
 }
 
@@ -125,8 +125,11 @@ fn gossip_between_machines_needs_a_key() {
         "cluster:\n  name: c\n  data: /d\n  seeds: [a:1]\n",
         &format!(":2:9: cluster.gossip.key_file: {fix}"),
     );
-    check(&with("gossip:\n  listen: 0.0.0.0:7603"), &format!(":6:13: cluster.gossip.key_file: {fix}"));
-    assert!(read("").is_on_one_machine());
+    check(
+        &cluster_yaml("gossip:\n  listen: 0.0.0.0:7603"),
+        &format!(":6:13: cluster.gossip.key_file: {fix}"),
+    );
+    assert!(parse_cluster("").is_on_one_machine());
     let on_this = "cluster: { name: c, data: /d, seeds: ['localhost:1', '[::1]:2'] }";
     assert!(Config::from_yaml("n", on_this).expect("valid").cluster.expect("there").is_on_one_machine());
 }
@@ -134,7 +137,7 @@ fn gossip_between_machines_needs_a_key() {
 #[test]
 fn peers_have_a_port_of_their_own() {
     check(
-        &with("peers:\n  listen: 127.0.0.1:7602"),
+        &cluster_yaml("peers:\n  listen: 127.0.0.1:7602"),
         ":6:13: cluster.peers.listen: 127.0.0.1:7602 is the operators' address already; give peers a port of their own, for example 127.0.0.1:7601",
     );
 }
@@ -142,7 +145,7 @@ fn peers_have_a_port_of_their_own() {
 #[test]
 fn a_cluster_rejects_a_key_secret_file() {
     check(
-        &("key_secret_file: secret\n".to_owned() + &with("")),
+        &("key_secret_file: secret\n".to_owned() + &cluster_yaml("")),
         ":1:18: key_secret_file: a cluster generates its own secret when it is created; leave it out",
     );
 }
@@ -150,18 +153,18 @@ fn a_cluster_rejects_a_key_secret_file() {
 #[test]
 fn advertised_addresses_must_be_reachable() {
     check(
-        &with("gossip: { advertise: '0.0.0.0:7603' }"),
+        &cluster_yaml("gossip: { advertise: '0.0.0.0:7603' }"),
         ":5:24: cluster.gossip.advertise: \"0.0.0.0:7603\" is not an address and port that peers can reach; write for example 10.0.0.1:7603",
     );
     check(
-        &with("clients_advertise: here"),
+        &cluster_yaml("clients_advertise: here"),
         ":5:22: cluster.clients_advertise: \"here\" is not a host and port that peers can reach; write for example 10.0.0.1:7601 or node-1.example:7601",
     );
 }
 
 #[test]
 fn a_machine_may_have_its_own_name_and_directory() {
-    let config = || Config::from_yaml("n", &with("node: a")).expect("valid");
+    let config = || Config::from_yaml("n", &cluster_yaml("node: a")).expect("valid");
     let own = |node: Option<&str>, data: Option<&str>| {
         config().on_this_machine(node.map(str::to_owned), data.map(PathBuf::from))
     };
@@ -176,20 +179,22 @@ fn a_machine_may_have_its_own_name_and_directory() {
 
 #[test]
 fn bootstrap_expect_counts_the_nodes_behind_a_name() {
-    let named = with("bootstrap_expect: 3").replace("127.0.0.1", "localhost");
+    let named = cluster_yaml("bootstrap_expect: 3").replace("127.0.0.1", "localhost");
     assert_eq!(Config::from_yaml("node.yaml", &named).unwrap().cluster.unwrap().seeds, ["localhost:7601"; 3]);
-    assert_eq!(read("bootstrap_expect: 1"), read(""));
+    assert_eq!(parse_cluster("bootstrap_expect: 1"), parse_cluster(""));
     for (value, expected) in
         [(3, "bootstrap_expect is 3, but seeds lists 1"), (0, "cluster.bootstrap_expect")]
     {
-        let error = Config::from_yaml("node.yaml", &with(&format!("bootstrap_expect: {value}"))).unwrap_err();
+        let error =
+            Config::from_yaml("node.yaml", &cluster_yaml(&format!("bootstrap_expect: {value}"))).unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
     }
 }
 
 #[test]
 fn default_key_bounds_divide_the_memory_among_the_shards() {
-    let counters = |more: &str| Config::from_yaml("node.yaml", &(with("shards: 4") + more)).unwrap().counters;
+    let counters =
+        |more: &str| Config::from_yaml("node.yaml", &(cluster_yaml("shards: 4") + more)).unwrap().counters;
     let default = counters("");
     assert_eq!(default.keys_max, CountersConfig::for_shards(4).keys_max);
     assert_eq!(counters("counters: { keys_max: 7 }"), CountersConfig { keys_max: 7, ..default });

@@ -1,7 +1,7 @@
 //! Grouping of sidecar requests into work items.
 
 use leasehold_lease::{FallbackSlotRequest, LeaseId, MilliRate, Usage};
-use leasehold_limit::{Algorithm, Limit, TokenRequest as Units};
+use leasehold_limit::{Algorithm, Limit, TokenRequest};
 use leasehold_model::{RulesVersion, Stamp, TenantId};
 
 use super::*;
@@ -9,8 +9,14 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const EDGE: EdgeId = EdgeId(5);
 
-fn context(serves: &dyn Fn(Key, Scope) -> bool) -> Context<'_> {
-    Context { edge: EDGE, shards: Some(Shards::new(4).unwrap()), reset: true, timeout_max: TIMEOUT, serves }
+fn context(is_broker_for: &dyn Fn(Key, Scope) -> bool) -> Context<'_> {
+    Context {
+        edge: EDGE,
+        shards: Some(Shards::new(4).unwrap()),
+        allows_reset: true,
+        timeout_max: TIMEOUT,
+        is_broker_for,
+    }
 }
 
 fn limits() -> Vec<RequestedLimit> {
@@ -48,7 +54,7 @@ fn ask(seq: u64, what: RequestKind) -> BatchedRequest {
 }
 
 fn demand(low: u64, limit: u32) -> Demand {
-    Demand { key: key(low), limit, ask: Units::exactly(1), shadow: false }
+    Demand { key: key(low), limit, ask: TokenRequest::exactly(1), shadow: false }
 }
 
 fn planned(asks: Vec<BatchedRequest>, sessions: &Sessions) -> (Vec<Work>, Vec<Answer>) {
@@ -66,12 +72,12 @@ fn lease_requests_of_one_shard_are_batched_with_their_limits() {
     };
     assert_eq!((&**first, &**second, *timeout), (&[101, 103, 104][..], &[102][..], TIMEOUT));
     assert_eq!(batch.limits, [limits()[2].spec.clone(), limits()[1].spec.clone()]);
-    let place = |command: &Command| {
+    let limit_holder_and_seq = |command: &Command| {
         let Command::Lease(lease) = command else { panic!("{command:?}") };
         (lease.limit, lease.ask.edge, lease.id.map(|id| id.seq))
     };
-    let places: Vec<_> = batch.commands.iter().map(place).collect();
-    assert_eq!(places, [(0, EDGE, Some(1)), (0, EDGE, Some(3)), (1, EDGE, Some(4))]);
+    let commands: Vec<_> = batch.commands.iter().map(limit_holder_and_seq).collect();
+    assert_eq!(commands, [(0, EDGE, Some(1)), (0, EDGE, Some(3)), (1, EDGE, Some(4))]);
 }
 
 #[test]
@@ -85,13 +91,13 @@ fn usage_alone_needs_no_id() {
 fn a_sessions_settled_sequence_is_sent_once_per_batch() {
     let mut sessions = Sessions::default();
     let settled = Settled { session: 1, below: 7 };
-    sessions.note(settled);
-    sessions.note(Settled { session: 1, below: 6 });
-    sessions.note(Settled { session: 2, below: 9 });
+    sessions.acknowledge(settled);
+    sessions.acknowledge(Settled { session: 1, below: 6 });
+    sessions.acknowledge(Settled { session: 2, below: 9 });
     let asks = vec![lease(8, 0, 0, 5), lease(9, 4, 0, 5), ask(10, RequestKind::Acquire(vec![demand(1, 0)]))];
     let (work, _) = planned(asks, &sessions);
-    for piece in &work {
-        let Work::Apply { batch, .. } = piece else { panic!("{piece:?}") };
+    for item in &work {
+        let Work::Apply { batch, .. } = item else { panic!("{item:?}") };
         assert_eq!(batch.settled, [settled]);
     }
     assert_eq!(work.len(), 2);
@@ -106,8 +112,10 @@ fn an_exact_check_has_its_own_work_item_limits_and_timeout() {
     let long =
         BatchedRequest { budget: Some(Nanos::MAX), ..ask(2, RequestKind::Preview(vec![demand(0, 1)])) };
     let (work, _) = planned(vec![short, long], &Sessions::default());
-    let [Work::Apply { tags, batch, timeout }, Work::Preview { tag, limits: looked, timeout: most, .. }] =
-        &*work
+    let [
+        Work::Apply { tags, batch, timeout },
+        Work::Preview { tag, limits: preview_limits, timeout: preview_timeout, .. },
+    ] = &*work
     else {
         panic!("{work:?}");
     };
@@ -117,15 +125,16 @@ fn an_exact_check_has_its_own_work_item_limits_and_timeout() {
     assert_eq!(acquire.demands.iter().map(|demand| demand.limit).collect::<Vec<_>>(), [0, 1, 0]);
     assert_eq!(acquire.id, Some(RequestId { session: 1, seq: 1 }));
     assert!(acquire.remember_denial);
-    assert_eq!((*tag, &**looked, *most), (102, &[limits()[1].spec.clone()][..], TIMEOUT));
+    assert_eq!((*tag, &**preview_limits, *preview_timeout), (102, &[limits()[1].spec.clone()][..], TIMEOUT));
 }
 
 #[test]
 fn a_forbidden_or_unknown_request_is_refused_individually() {
     let asks = vec![ask(1, RequestKind::Reset(vec![key(1)])), ask(2, RequestKind::Later), lease(3, 0, 0, 5)];
     let asks = RequestBatch { limits: limits(), asks, settled: Vec::new() };
-    let no = |_, _| false;
-    let (work, answers) = plan(asks, &Sessions::default(), &Context { reset: false, ..context(&no) });
+    let never_brokers = |_, _| false;
+    let (work, answers) =
+        plan(asks, &Sessions::default(), &Context { allows_reset: false, ..context(&never_brokers) });
     let refused = |tag| Answer { tag, outcome: Outcome::Refused(Refusal::Malformed) };
     assert_eq!(answers, [refused(101), refused(102)]);
     assert_eq!(work.len(), 1);
@@ -144,31 +153,37 @@ fn a_sub_lease_request_goes_to_no_owner() {
 #[test]
 fn a_fallback_slot_request_bypasses_the_broker() {
     let usage = vec![Usage { lease: LeaseId(1), spent_total: 1, returned_total: 0 }];
-    let mut tells = lease(2, 0, 0, 0);
-    if let RequestKind::Lease(lease) = &mut tells.what {
+    let mut usage_report = lease(2, 0, 0, 0);
+    if let RequestKind::Lease(lease) = &mut usage_report.what {
         lease.usage = usage;
     }
-    let asks = RequestBatch { limits: limits(), asks: vec![lease(1, 0, 0, 0), tells], settled: Vec::new() };
+    let asks =
+        RequestBatch { limits: limits(), asks: vec![lease(1, 0, 0, 0), usage_report], settled: Vec::new() };
     let (work, _) = plan(asks, &Sessions::default(), &context(&|_, _| true));
-    let [Work::SubLease { tag: lent, .. }, Work::Apply { tags, .. }] = &*work else { panic!("{work:?}") };
-    assert_eq!((*lent, &**tags), (102, &[101][..]));
+    let [Work::SubLease { tag: sub_lease_tag, .. }, Work::Apply { tags, .. }] = &*work else {
+        panic!("{work:?}")
+    };
+    assert_eq!((*sub_lease_tag, &**tags), (102, &[101][..]));
 }
 
 #[test]
 fn a_standalone_node_has_one_shard() {
     let asks =
         RequestBatch { limits: limits(), asks: vec![lease(1, 0, 0, 5), lease(2, 1, 1, 5)], settled: vec![] };
-    let no = |_, _| false;
-    let (work, _) = plan(asks, &Sessions::default(), &Context { shards: None, ..context(&no) });
+    let never_brokers = |_, _| false;
+    let (work, _) = plan(asks, &Sessions::default(), &Context { shards: None, ..context(&never_brokers) });
     assert_eq!(work.len(), 1);
 }
 
 #[test]
 fn the_newest_session_is_known_however_many_came_before() {
     let mut sessions = Sessions::default();
-    (1..5_000).rev().for_each(|session| sessions.note(Settled { session, below: 1 }));
+    (1..5_000).rev().for_each(|session| sessions.acknowledge(Settled { session, below: 1 }));
     assert!(sessions.0.len() <= SESSIONS_MAX);
     let check = ask(1, RequestKind::Acquire(vec![demand(0, 1)]));
-    assert_eq!(single_check(&check, &limits(), &sessions), Some((&limits()[1].spec, demand(0, 1))));
-    assert_eq!(single_check(&check, &limits(), &Sessions::default()), None, "a caller's own id");
+    assert_eq!(
+        as_single_counter_check(&check, &limits(), &sessions),
+        Some((&limits()[1].spec, demand(0, 1)))
+    );
+    assert_eq!(as_single_counter_check(&check, &limits(), &Sessions::default()), None, "a caller's own id");
 }

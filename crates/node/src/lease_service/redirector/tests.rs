@@ -1,7 +1,7 @@
 //! Which requests are redirected to a share.
 
 use leasehold_limit::rules::parse;
-use leasehold_limit::{KeySecret, TokenRequest as Units};
+use leasehold_limit::{KeySecret, TokenRequest};
 use leasehold_model::{Nanos, RequestId, Stamp};
 use leasehold_shard::Demand;
 use leasehold_wire::lease::BatchedRequest;
@@ -19,6 +19,7 @@ limits:
 overrides:
   - { limit: exact, values: [vip], set: { limit: 70/min } }
 ";
+/// In [`map`], its home is region 1: the one that redirected requests are charged to.
 const KEY: Key = Key { high: 7, low: 0x0001_0002_0000_0003 };
 
 fn map() -> ShareMap {
@@ -48,12 +49,16 @@ fn check(rule: &str, user: &str) -> (Key, Option<RegionShare>) {
             .into_iter()
             .find(|one| *one.rule.name == *rule)
             .unwrap();
-        let limit = Limit::clone(matched.owner());
-        let spec =
-            LimitSpec { tenant: matched.rule.tenant, version: book.version, since: Stamp::ZERO, limit };
+        let limit_without_reserve = Limit::clone(matched.owner());
+        let spec = LimitSpec {
+            tenant: matched.rule.tenant,
+            version: book.version,
+            since: Stamp::ZERO,
+            limit: limit_without_reserve,
+        };
         vec![RequestedLimit { spec, scope: matched.rule.scope }]
     };
-    let demand = Demand { key: KEY, limit: 0, ask: Units::exactly(1), shadow: false };
+    let demand = Demand { key: KEY, limit: 0, ask: TokenRequest::exactly(1), shadow: false };
     let asks = redirected(limits, RequestKind::Acquire(vec![demand]), false);
     let RequestKind::Acquire(demands) = &asks.asks[0].what else { panic!("{asks:?}") };
     (demands[0].key, asks.limits[demands[0].limit as usize].spec.limit.region_share())
@@ -87,8 +92,12 @@ fn a_limit_that_came_with_the_request_keeps_its_counter() {
         };
         vec![RequestedLimit { spec, scope: Scope::Global }]
     };
-    let what =
-        RequestKind::Acquire(vec![Demand { key: KEY, limit: 0, ask: Units::exactly(1), shadow: false }]);
+    let what = RequestKind::Acquire(vec![Demand {
+        key: KEY,
+        limit: 0,
+        ask: TokenRequest::exactly(1),
+        shadow: false,
+    }]);
     assert_eq!(redirected(limits, what.clone(), false).asks[0].what, what);
 }
 

@@ -18,7 +18,7 @@ fn rule_messages(sizes: &[usize], allowed_domains: AllowedDomains) -> RuleMessag
     let domains = sizes.iter().enumerate().map(domain).collect();
     let book = RuleBook::new(RulesVersion(3), domains).expect("valid");
     let meters = Metrics::new().meters(&book);
-    let home = HomeShards { shards: 4, here: vec![ShardId(2)] };
+    let home = HomeShards { shards: 4, in_region: vec![ShardId(2)] };
     RuleMessages::new(
         Arc::new(Active { book: Arc::new(book), meters, region: None }),
         &secret,

@@ -9,10 +9,10 @@ use super::*;
 use crate::config::{ClusterConfig, Config};
 
 /// The timeout for any awaited condition.
-const SOON: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One cluster at a time: more would starve each other on a small machine.
-static TURN: Semaphore = Semaphore::const_new(1);
+/// Several clusters would starve each other on a small machine.
+static ONE_CLUSTER_AT_A_TIME: Semaphore = Semaphore::const_new(1);
 
 /// An address that stays free while its server is down: a loopback IP unique to this process, and a port below the ephemeral
 /// range.
@@ -23,16 +23,16 @@ fn own_address() -> SocketAddr {
 }
 
 /// Nodes `a`, `b` and `c` of one cluster, with the configuration that each was started with.
-pub(super) struct Three {
+pub(super) struct ThreeNodes {
     configs: Vec<Config>,
     pub(super) nodes: Vec<Option<Node>>,
     _data: TempDir,
-    _turn: SemaphorePermit<'static>,
+    _permit: SemaphorePermit<'static>,
 }
 
-impl Three {
+impl ThreeNodes {
     async fn configured(rules: &str) -> Self {
-        let turn = TURN.acquire().await.expect("never closed");
+        let permit = ONE_CLUSTER_AT_A_TIME.acquire().await.expect("never closed");
         let data = tempfile::tempdir().expect("a temporary folder");
         let path = data.path().join("rules.yaml");
         std::fs::write(&path, rules).expect("written");
@@ -51,15 +51,15 @@ impl Three {
             config
         };
         let configs = ["a", "b", "c"].into_iter().zip(&addresses).map(config).collect();
-        Self { configs, nodes: vec![None, None, None], _data: data, _turn: turn }
+        Self { configs, nodes: vec![None, None, None], _data: data, _permit: permit }
     }
 
     pub(super) async fn start(rules: &str) -> Self {
-        Self::start_as(rules, |_, _| {}).await
+        Self::start_with(rules, |_, _| {}).await
     }
 
     /// Like `start`, with a change to each node's configuration.
-    pub(super) async fn start_as(rules: &str, change: impl Fn(usize, &mut ClusterConfig)) -> Self {
+    pub(super) async fn start_with(rules: &str, change: impl Fn(usize, &mut ClusterConfig)) -> Self {
         let mut three = Self::configured(rules).await;
         for index in 0..3 {
             let cluster = three.configs[index].cluster.as_mut().expect("it is of one");
@@ -81,24 +81,30 @@ impl Three {
 
     /// Waits until every running node is ready.
     async fn ready(&self) {
-        until(async || self.running().find_map(Node::not_ready)).await;
+        wait_until_none(async || self.running().find_map(Node::not_ready)).await;
     }
 
-    pub(super) async fn operate(&self, index: usize, method: &str, path: &str, body: &str) -> (u16, String) {
+    pub(super) async fn admin_request(
+        &self,
+        index: usize,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> (u16, String) {
         let node = self.nodes[index].as_ref().expect("it runs");
-        ask(node.admin_addr(), method, path, body).await
+        http_request(node.admin_addr(), method, path, body).await
     }
 
     async fn check(&self, index: usize, user: &str) -> u16 {
         let node = self.nodes[index].as_ref().expect("it runs");
         let body = format!(r#"{{"domain":"d","attributes":{{"user":"{user}"}}}}"#);
-        ask(node.client_addr(), "POST", "/v1/check", &body).await.0
+        http_request(node.client_addr(), "POST", "/v1/check", &body).await.0
     }
 
-    /// Polls the cluster status until `wanted` reports nothing missing.
-    async fn report(&self, index: usize, wanted: impl Fn(&str) -> bool) {
-        until(async || {
-            let (_, body) = self.operate(index, "GET", "/v1/cluster", "").await;
+    /// Polls the cluster status until `wanted` accepts it.
+    async fn wait_for_status(&self, index: usize, wanted: impl Fn(&str) -> bool) {
+        wait_until_none(async || {
+            let (_, body) = self.admin_request(index, "GET", "/v1/cluster", "").await;
             (!wanted(&body)).then_some(body)
         })
         .await;
@@ -111,18 +117,18 @@ impl Three {
     }
 }
 
-/// Waits until nothing is missing.
-pub(super) async fn until(missing: impl AsyncFn() -> Option<String>) {
+/// Polls `missing`, which describes what has not happened yet.
+pub(super) async fn wait_until_none(missing: impl AsyncFn() -> Option<String>) {
     let started = crate::clock::boot();
     while let Some(missing) = missing().await {
         let waited = crate::clock::boot().since(started);
-        assert!(u128::from(waited.0) < SOON.as_nanos(), "after {waited} still: {missing}");
+        assert!(u128::from(waited.0) < WAIT_TIMEOUT.as_nanos(), "after {waited} still: {missing}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Leasing is off, so counts are exact through any node and immediately after a reset.
-fn ten_by_user(limit: u64) -> String {
+fn daily_limit_per_user(limit: u64) -> String {
     format!(
         "domain: d\nlimits:\n  - {{ name: a, per: [user], limit: {limit}/day, on_unavailable: deny, lease: never }}\n"
     )
@@ -130,7 +136,7 @@ fn ten_by_user(limit: u64) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_share_one_counter() {
-    let three = Three::start(&ten_by_user(10)).await;
+    let three = ThreeNodes::start(&daily_limit_per_user(10)).await;
     for user in ["u", "v", "w", "x"] {
         let mut statuses = Vec::new();
         for round in 0..12 {
@@ -140,8 +146,8 @@ async fn all_nodes_share_one_counter() {
     }
     let node = three.nodes[0].as_ref().expect("it runs");
     let peek = r#"{"domain":"d","attributes":{"user":"u"}}"#;
-    assert_eq!(ask(node.client_addr(), "POST", "/v1/peek", peek).await.0, 429);
-    assert!(ask(node.client_addr(), "POST", "/v1/reset", peek).await.1.contains(r#""reset":1"#));
+    assert_eq!(http_request(node.client_addr(), "POST", "/v1/peek", peek).await.0, 429);
+    assert!(http_request(node.client_addr(), "POST", "/v1/reset", peek).await.1.contains(r#""reset":1"#));
     assert_eq!(three.check(1, "u").await, 200);
     let lines = [
         "leasehold_cluster_member 1",
@@ -150,8 +156,8 @@ async fn all_nodes_share_one_counter() {
         "leasehold_cluster_log_full 0",
         r#"leasehold_cluster_gossip_dropped_total{reason="forged"} 0"#,
     ];
-    until(async || {
-        let (_, page) = three.operate(2, "GET", "/metrics", "").await;
+    wait_until_none(async || {
+        let (_, page) = three.admin_request(2, "GET", "/metrics", "").await;
         let missing = lines.iter().find(|line| !page.lines().any(|found| found == **line));
         missing.map(|line| format!("{line} is not on\n{page}"))
     })
@@ -161,25 +167,26 @@ async fn all_nodes_share_one_counter() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_changes_reach_all_nodes_in_order_and_a_stale_version_conflicts() {
-    let three = Three::start(&ten_by_user(1)).await;
+    let three = ThreeNodes::start(&daily_limit_per_user(1)).await;
     for (index, n) in (0..3).zip(2_u64..) {
-        let (status, answer) = three.operate(index, "PUT", "/v1/rules/d", &ten_by_user(n)).await;
+        let (status, answer) =
+            three.admin_request(index, "PUT", "/v1/rules/d", &daily_limit_per_user(n)).await;
         assert!(status == 200 && answer.contains(&format!("etag: \"{n}\"")), "{answer}");
-        let (_, here) = three.operate(index, "GET", "/v1/rules/d", "").await;
+        let (_, here) = three.admin_request(index, "GET", "/v1/rules/d", "").await;
         assert!(here.contains(&format!("limit: {n}/day")), "not in force where it was put: {here}");
     }
-    until(async || {
+    wait_until_none(async || {
         let versions: Vec<_> = three.running().map(|node| node.rules().version.0).collect();
         (versions != [4, 4, 4]).then(|| format!("{versions:?}"))
     })
     .await;
-    let wrong = ten_by_user(5).replace("/day", "/fortnight");
-    assert_eq!(three.operate(1, "PUT", "/v1/rules/d", &wrong).await.0, 400);
-    let late = put_if(three.nodes[1].as_ref().expect("it runs").admin_addr(), "3").await;
+    let wrong = daily_limit_per_user(5).replace("/day", "/fortnight");
+    assert_eq!(three.admin_request(1, "PUT", "/v1/rules/d", &wrong).await.0, 400);
+    let late = put_rules_if_version(three.nodes[1].as_ref().expect("it runs").admin_addr(), "3").await;
     assert!(late.starts_with("HTTP/1.1 412"), "{late}");
-    let in_time = put_if(three.nodes[1].as_ref().expect("it runs").admin_addr(), "4").await;
+    let in_time = put_rules_if_version(three.nodes[1].as_ref().expect("it runs").admin_addr(), "4").await;
     assert!(in_time.starts_with("HTTP/1.1 200"), "{in_time}");
-    let (_, audit) = three.operate(2, "GET", "/v1/audit", "").await;
+    let (_, audit) = three.admin_request(2, "GET", "/v1/audit", "").await;
     assert!(
         audit.contains("operator at 127.0.0.1") && audit.contains("rules of d set, version 4"),
         "{audit}"
@@ -188,8 +195,8 @@ async fn rule_changes_reach_all_nodes_in_order_and_a_stale_version_conflicts() {
 }
 
 /// Puts other rules if a version is in force.
-async fn put_if(admin: SocketAddr, version: &str) -> String {
-    let text = ten_by_user(9);
+async fn put_rules_if_version(admin: SocketAddr, version: &str) -> String {
+    let text = daily_limit_per_user(9);
     let mut stream = TcpStream::connect(admin).await.expect("it accepts");
     let request = format!(
         "PUT /v1/rules/d HTTP/1.1\r\nhost: node\r\nconnection: close\r\nif-match: \"{version}\"\r\n\
@@ -204,34 +211,34 @@ async fn put_if(admin: SocketAddr, version: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bootstrapping_node_names_the_missing_seeds_and_decides_nothing() {
-    let mut three = Three::configured(&ten_by_user(10)).await;
+    let mut three = ThreeNodes::configured(&daily_limit_per_user(10)).await;
     three.start_node(0).await;
     let node = three.nodes[0].as_ref().expect("it runs");
-    until(async || match ask(node.client_addr(), "GET", "/readyz", "").await {
+    wait_until_none(async || match http_request(node.client_addr(), "GET", "/readyz", "").await {
         (503, answer) if answer.contains("waiting") => None,
         (_, answer) => Some(answer),
     })
     .await;
     assert_eq!(three.check(0, "u").await, 503);
-    assert_eq!(three.operate(0, "GET", "/v1/cluster", "").await.0, 503);
-    assert_eq!(three.operate(0, "PUT", "/v1/rules/d", &ten_by_user(3)).await.0, 503);
+    assert_eq!(three.admin_request(0, "GET", "/v1/cluster", "").await.0, 503);
+    assert_eq!(three.admin_request(0, "PUT", "/v1/rules/d", &daily_limit_per_user(3)).await.0, 503);
     three.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_proposes_its_rules_to_a_cluster_bootstrapped_without_any() {
-    let mut three = Three::configured(&ten_by_user(1)).await;
-    let named = three.configs[2].rules.clone();
+    let mut three = ThreeNodes::configured(&daily_limit_per_user(1)).await;
+    let rules_path = three.configs[2].rules.clone();
     for index in 0..3 {
         three.configs[index].rules = None;
         three.start_node(index).await;
     }
     three.ready().await;
     assert!(three.nodes[2].take().expect("it runs").drain().await);
-    three.configs[2].rules = named;
+    three.configs[2].rules = rules_path;
     three.start_node(2).await;
     three.ready().await;
-    until(async || {
+    wait_until_none(async || {
         let versions: Vec<_> = three.running().map(|node| node.rules().version.0).collect();
         (versions != [1, 1, 1]).then(|| format!("{versions:?}"))
     })
@@ -242,16 +249,17 @@ async fn a_node_proposes_its_rules_to_a_cluster_bootstrapped_without_any() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn looking_up_a_request_id_reports_its_outcome_and_charges_nothing() {
-    let three = Three::start(&ten_by_user(1)).await;
+    let three = ThreeNodes::start(&daily_limit_per_user(1)).await;
     let client = three.nodes[0].as_ref().expect("it runs").client_addr();
     let check = async |id: &str| {
         let body = format!(r#"{{"domain":"d","attributes":{{"user":"u"}},"request_id":"{id}"}}"#);
-        ask(client, "POST", "/v1/check", &body).await.0
+        http_request(client, "POST", "/v1/check", &body).await.0
     };
     // Any node can answer, whichever leads the shard. Looking up an unknown id charges nothing.
     let look_up = async |index: usize, id: &str| {
         let found = async || {
-            let (_, answer) = three.operate(index, "GET", &format!("/v1/requests/{id}?domain=d"), "").await;
+            let (_, answer) =
+                three.admin_request(index, "GET", &format!("/v1/requests/{id}?domain=d"), "").await;
             let (_, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
             let body: serde_json::Value = serde_json::from_str(body).expect("JSON");
             (body["shards_unanswered"] == 0).then(|| body["parts"].clone())
@@ -276,34 +284,34 @@ async fn looking_up_a_request_id_reports_its_outcome_and_charges_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_sees_moves_and_drains() {
-    let three = Three::start(&ten_by_user(10)).await;
-    three.report(1, |body| !body.contains(r#""leader":null"#)).await;
-    let (status, body) = three.operate(2, "GET", "/v1/cluster?hashes=true", "").await;
+    let three = ThreeNodes::start(&daily_limit_per_user(10)).await;
+    three.wait_for_status(1, |body| !body.contains(r#""leader":null"#)).await;
+    let (status, body) = three.admin_request(2, "GET", "/v1/cluster?hashes=true", "").await;
     assert!(status == 200 && body.matches(r#""standing":"active""#).count() == 3, "{body}");
     assert!(body.contains(r#""hash":{"#), "{body}");
-    assert_eq!(three.operate(0, "POST", "/v1/shards/1/leader", "").await.0, 400);
+    assert_eq!(three.admin_request(0, "POST", "/v1/shards/1/leader", "").await.0, 400);
     let (status, answer) = post(&three, "/v1/shards/9/leader", r#"{"to":"b"}"#).await;
     assert!(status == 404 && answer.contains("0 to 3"), "{answer}");
     assert_eq!(post(&three, "/v1/shards/1/leader", r#"{"to":"nobody"}"#).await.0, 404);
     let (status, answer) = post(&three, "/v1/shards/1/leader", r#"{"to":"b"}"#).await;
     assert_eq!(status, 200, "{answer}");
-    let (status, answer) = three.operate(0, "DELETE", "/v1/members/c", "").await;
+    let (status, answer) = three.admin_request(0, "DELETE", "/v1/members/c", "").await;
     assert!(status == 409 && answer.contains("still holds"), "{answer}");
     assert_eq!(post(&three, "/v1/members/c", r#"{"standing":"draining"}"#).await.0, 200);
-    three.report(1, |body| body.contains(r#""standing":"draining""#)).await;
+    three.wait_for_status(1, |body| body.contains(r#""standing":"draining""#)).await;
     assert_eq!(post(&three, "/v1/members/c", r#"{"standing":"active"}"#).await.0, 200);
-    three.report(1, |body| !body.contains(r#""standing":"draining""#)).await;
+    three.wait_for_status(1, |body| !body.contains(r#""standing":"draining""#)).await;
     three.stop().await;
 }
 
-async fn post(three: &Three, path: &str, body: &str) -> (u16, String) {
+async fn post(three: &ThreeNodes, path: &str, body: &str) -> (u16, String) {
     let node = three.nodes[0].as_ref().expect("it runs");
-    ask(node.admin_addr(), "POST", path, body).await
+    http_request(node.admin_addr(), "POST", path, body).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drained_node_causes_no_outage_and_restarts_with_its_counters() {
-    let mut three = Three::start(&ten_by_user(10)).await;
+    let mut three = ThreeNodes::start(&daily_limit_per_user(10)).await;
     for _ in 0..4 {
         assert_eq!(three.check(0, "u").await, 200);
     }

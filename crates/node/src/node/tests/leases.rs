@@ -5,11 +5,11 @@ use leasehold_client::{Client, Config as ClientConfig};
 use leasehold_limit::check::Verdict;
 use tokio::time::Instant;
 
-use super::cluster::{Three, until};
+use super::cluster::{ThreeNodes, wait_until_none};
 use super::*;
 
 /// The limit's capacity. It does not refill noticeably during a test.
-const UNITS: usize = 3_000;
+const CAPACITY: usize = 3_000;
 /// Large enough to be leased to every sidecar.
 const RULES: &str = "
 domain: d
@@ -19,41 +19,41 @@ limits:
 /// From one region to the other, and back.
 const ROUND_TRIP: Duration = Duration::from_millis(160);
 /// The lease duration of five seconds, plus the allowed clock drift.
-const LEASES_ARE_OVER: Duration = Duration::from_millis(5_500);
+const LEASE_EXPIRY: Duration = Duration::from_millis(5_500);
 /// Longer than anything here may take.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One check through a node: whether it was admitted, and who decided.
 async fn check(addr: SocketAddr, user: &str) -> (bool, String) {
     let body = format!(r#"{{"domain":"d","attributes":{{"user":"{user}"}}}}"#);
-    let (status, answer) = ask(addr, "POST", "/v1/check", &body).await;
+    let (status, answer) = http_request(addr, "POST", "/v1/check", &body).await;
     let (_, source) = answer.split_once(r#""source":""#).unwrap_or_else(|| panic!("no source: {answer}"));
     (status == 200, source.split('"').next().expect("a word").to_owned())
 }
 
 /// The counter's remaining tokens at its owner, when none are leased.
-async fn left(three: &Three, place: usize, user: &str) -> usize {
-    let node = three.nodes[place].as_ref().expect("it runs");
+async fn remaining(three: &ThreeNodes, node_index: usize, user: &str) -> usize {
+    let node = three.nodes[node_index].as_ref().expect("it runs");
     let body = format!(r#"{{"domain":"d","attributes":{{"user":"{user}"}}}}"#);
-    let (_, answer) = ask(node.client_addr(), "POST", "/v1/peek", &body).await;
+    let (_, answer) = http_request(node.client_addr(), "POST", "/v1/peek", &body).await;
     let (_, rest) = answer.split_once(r#""remaining":"#).unwrap_or_else(|| panic!("none: {answer}"));
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
     digits.parse().expect("a number")
 }
 
 /// The value of a series without labels on a node's metrics page.
-async fn metric(three: &Three, place: usize, name: &str) -> usize {
-    let (_, page) = three.operate(place, "GET", "/metrics", "").await;
+async fn metric(three: &ThreeNodes, node_index: usize, name: &str) -> usize {
+    let (_, page) = three.admin_request(node_index, "GET", "/metrics", "").await;
     let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} on\n{page}"))
 }
 
 /// The most tokens that can have been wasted so far, by the nodes' and the edges' own accounts. On a busy machine a check
 /// times out after it was charged, or a lease expires before it is returned. Otherwise this is 0.
-async fn wasted(three: &Three, edges: &[Client]) -> usize {
+async fn wasted(three: &ThreeNodes, edges: &[Client]) -> usize {
     let mut units: u64 = edges.iter().map(|edge| edge.counts().undecided).sum();
-    for place in (0..3).filter(|&place| three.nodes[place].is_some()) {
-        let (_, page) = three.operate(place, "GET", "/metrics", "").await;
+    for node_index in (0..3).filter(|&node_index| three.nodes[node_index].is_some()) {
+        let (_, page) = three.admin_request(node_index, "GET", "/metrics", "").await;
         let is_waste = |line: &&str| {
             line.starts_with("leasehold_sub_lease_stranded_units_total")
                 || (line.starts_with("leasehold_lease_ended_units_total") && line.contains("lapsed"))
@@ -66,7 +66,7 @@ async fn wasted(three: &Three, edges: &[Client]) -> usize {
 
 /// Repeats `round`, which returns how many checks it had admitted, until every token is admitted or wasted.
 async fn exhaust(
-    three: &Three,
+    three: &ThreeNodes,
     edges: &[Client],
     user: &str,
     mut admitted: usize,
@@ -76,10 +76,10 @@ async fn exhaust(
     loop {
         let more = round().await;
         admitted += more;
-        assert!(admitted <= UNITS, "{admitted} checks were admitted");
+        assert!(admitted <= CAPACITY, "{admitted} checks were admitted");
         if more == 0 {
             let wasted = wasted(three, edges).await;
-            if admitted + wasted >= UNITS && left(three, 1, user).await == 0 {
+            if admitted + wasted >= CAPACITY && remaining(three, 1, user).await == 0 {
                 return;
             }
             assert!(started.elapsed() < TIMEOUT, "only {admitted} were admitted, and {wasted} wasted");
@@ -88,8 +88,8 @@ async fn exhaust(
 }
 
 /// Finds a user whose counter the given node does not lead. Also returns the tokens spent in the search.
-async fn of_another(three: &Three, place: usize) -> (String, usize) {
-    let node = three.nodes[place].as_ref().expect("it runs").client_addr();
+async fn user_owned_elsewhere(three: &ThreeNodes, node_index: usize) -> (String, usize) {
+    let node = three.nodes[node_index].as_ref().expect("it runs").client_addr();
     for number in 0..32 {
         let user = format!("u{number}");
         for spent in 1..=8 {
@@ -105,8 +105,8 @@ async fn of_another(three: &Three, place: usize) -> (String, usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hot_counter_of_another_node_is_spent_from_leases_and_never_beyond_its_limit() {
-    let three = Three::start(RULES).await;
-    let (user, spent) = of_another(&three, 0).await;
+    let three = ThreeNodes::start(RULES).await;
+    let (user, spent) = user_owned_elsewhere(&three, 0).await;
     let nodes: Vec<_> = three.nodes.iter().flatten().map(Node::client_addr).collect();
     let mut leased = 0;
     for _ in 0..2_000 {
@@ -126,34 +126,34 @@ async fn a_hot_counter_of_another_node_is_spent_from_leases_and_never_beyond_its
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_leases_disabled_forwards_every_check() {
-    let three = Three::start_as(RULES, |_, cluster| cluster.leases = false).await;
+    let three = ThreeNodes::start_with(RULES, |_, cluster| cluster.leases = false).await;
     for node in three.nodes.iter().flatten() {
         for _ in 0..20 {
             assert_eq!(check(node.client_addr(), "u").await, (true, "owner".to_owned()));
         }
     }
-    assert_eq!(left(&three, 0, "u").await, UNITS - 60);
+    assert_eq!(remaining(&three, 0, "u").await, CAPACITY - 60);
     three.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_returns_its_leases_at_shutdown() {
-    let mut three = Three::start(RULES).await;
-    let (user, mut spent) = of_another(&three, 0).await;
+    let mut three = ThreeNodes::start(RULES).await;
+    let (user, mut spent) = user_owned_elsewhere(&three, 0).await;
     let node = three.nodes[0].take().expect("it runs");
     for _ in 0..100 {
         spent += usize::from(check(node.client_addr(), &user).await.0);
     }
     assert!(node.drain().await);
     // Leases last five seconds, so these tokens were returned rather than expired.
-    assert_eq!(left(&three, 1, &user).await, UNITS - spent);
+    assert_eq!(remaining(&three, 1, &user).await, CAPACITY - spent);
     three.stop().await;
 }
 
 /// Node `a` is in one region, and the majority, `b` and `c`, in another.
-async fn cross_region() -> Three {
-    Three::start_as(RULES, |place, cluster| {
-        let (here, there) = if place == 0 { ("eu", "us") } else { ("us", "eu") };
+async fn cross_region() -> ThreeNodes {
+    ThreeNodes::start_with(RULES, |node_index, cluster| {
+        let (here, there) = if node_index == 0 { ("eu", "us") } else { ("us", "eu") };
         here.clone_into(&mut cluster.region);
         cluster.delays = [(there.to_owned(), ROUND_TRIP / 2)].into();
     })
@@ -161,7 +161,7 @@ async fn cross_region() -> Three {
 }
 
 /// A sidecar of the node in the smaller region.
-async fn edge(three: &Three) -> Client {
+async fn edge(three: &ThreeNodes) -> Client {
     let address = three.nodes[0].as_ref().expect("it runs").client_addr().to_string();
     Client::connect(ClientConfig::new("test", [Address::Tcp(address)])).await.expect("it connects")
 }
@@ -176,7 +176,7 @@ async fn allowed(edge: &Client, user: &str) -> bool {
 }
 
 /// Finds a user whose counter is led in the other region, and so is brokered. Also returns the tokens spent in the search.
-async fn far_user(three: &Three, edge: &Client) -> (String, usize) {
+async fn brokered_user(three: &ThreeNodes, edge: &Client) -> (String, usize) {
     for number in 0..32 {
         let user = format!("f{number}");
         let mut spent = 0;
@@ -185,7 +185,7 @@ async fn far_user(three: &Three, edge: &Client) -> (String, usize) {
                 Verdict::Allowed => spent += 1,
                 // On a busy machine the other region may be too late once.
                 Verdict::Unavailable => {}
-                Verdict::OverLimit => panic!("refused with {spent} of {UNITS} spent"),
+                Verdict::OverLimit => panic!("refused with {spent} of {CAPACITY} spent"),
             }
             if metric(three, 0, "leasehold_sub_leases").await > 0 {
                 return (user, spent);
@@ -199,7 +199,7 @@ async fn far_user(three: &Three, edge: &Client) -> (String, usize) {
 async fn brokered_sidecars_seldom_wait_for_the_owner_and_never_exceed_the_limit() {
     let three = cross_region().await;
     let edges = [edge(&three).await, edge(&three).await];
-    let (user, mut admitted) = far_user(&three, &edges[0]).await;
+    let (user, mut admitted) = brokered_user(&three, &edges[0]).await;
     let (mut checks, mut waited) = (0, 0);
     // Leases grow with demand, one round trip at a time, so the first half of the rounds only warms up.
     for round in 0..300 {
@@ -230,16 +230,16 @@ async fn brokered_sidecars_seldom_wait_for_the_owner_and_never_exceed_the_limit(
 async fn tokens_returned_through_a_broker_reach_the_owner() {
     let mut three = cross_region().await;
     let edge = edge(&three).await;
-    let (user, mut admitted) = far_user(&three, &edge).await;
+    let (user, mut admitted) = brokered_user(&three, &edge).await;
     for _ in 0..200 {
         admitted += usize::from(allowed(&edge, &user).await);
     }
     let wasted = wasted(&three, std::slice::from_ref(&edge)).await;
     assert!(edge.close(TIMEOUT).await);
     assert!(three.nodes[0].take().expect("it runs").drain().await);
-    until(async || {
-        let known = left(&three, 1, &user).await + admitted;
-        (known > UNITS || known + wasted < UNITS)
+    wait_until_none(async || {
+        let known = remaining(&three, 1, &user).await + admitted;
+        (known > CAPACITY || known + wasted < CAPACITY)
             .then(|| format!("{known} are admitted or left, {wasted} wasted"))
     })
     .await;
@@ -247,11 +247,11 @@ async fn tokens_returned_through_a_broker_reach_the_owner() {
 }
 
 /// Waits until the counter is stable long enough that nothing is in flight, and returns its remaining tokens.
-async fn left_at_rest(three: &Three, place: usize, user: &str) -> usize {
-    let (mut before, mut since) = (left(three, place, user).await, Instant::now());
+async fn remaining_when_stable(three: &ThreeNodes, node_index: usize, user: &str) -> usize {
+    let (mut before, mut since) = (remaining(three, node_index, user).await, Instant::now());
     while since.elapsed() < 6 * ROUND_TRIP {
         tokio::time::sleep(ROUND_TRIP / 8).await;
-        let now = left(three, place, user).await;
+        let now = remaining(three, node_index, user).await;
         if now != before {
             (before, since) = (now, Instant::now());
         }
@@ -263,25 +263,28 @@ async fn left_at_rest(three: &Three, place: usize, user: &str) -> usize {
 async fn tokens_held_by_a_crashed_broker_and_its_sidecar_are_charged_once() {
     let mut three = cross_region().await;
     let edge = edge(&three).await;
-    let (user, mut admitted) = far_user(&three, &edge).await;
+    let (user, mut admitted) = brokered_user(&three, &edge).await;
     for _ in 0..200 {
         admitted += usize::from(allowed(&edge, &user).await);
     }
     // Dropping the broker returns nothing. Its sidecar spends the rest of its sub-lease.
     drop(three.nodes[0].take());
-    let mut since = 0;
+    let mut after_crash = 0;
     while allowed(&edge, &user).await {
-        since += 1;
+        after_crash += 1;
     }
     // The broker's last request or return may have been in flight, so its total charge is known only now.
-    let left_by_then = left_at_rest(&three, 1, &user).await;
-    assert!(left_by_then + admitted + since <= UNITS, "{left_by_then} left after {admitted} and {since}");
-    assert!(left_by_then + admitted < UNITS, "it ended with nothing in hand");
+    let stable_remaining = remaining_when_stable(&three, 1, &user).await;
+    assert!(
+        stable_remaining + admitted + after_crash <= CAPACITY,
+        "{stable_remaining} left after {admitted} and {after_crash}"
+    );
+    assert!(stable_remaining + admitted < CAPACITY, "it ended with nothing in hand");
     // Its leases end one by one, and nobody renews them.
     let rested = Instant::now();
-    while rested.elapsed() < LEASES_ARE_OVER {
-        let left = left(&three, 1, &user).await;
-        assert_eq!(left, left_by_then, "{:?} after it had come to rest", rested.elapsed());
+    while rested.elapsed() < LEASE_EXPIRY {
+        let left = remaining(&three, 1, &user).await;
+        assert_eq!(left, stable_remaining, "{:?} after it had come to rest", rested.elapsed());
         tokio::time::sleep(ROUND_TRIP / 8).await;
     }
     three.stop().await;

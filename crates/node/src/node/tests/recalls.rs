@@ -4,28 +4,27 @@ use leasehold_client::stream::{Address, NodeStream};
 use leasehold_client::{Client, Config as ClientConfig, RetryAfter, Upstream};
 use leasehold_lease::recall::Notice;
 
-use super::cluster::{Three, until};
-use super::edges::{edge_of, standalone};
+use super::cluster::{ThreeNodes, wait_until_none};
+use super::edges::{open_sidecar_stream, standalone};
 use super::*;
 
 const RULES: &str = "{domain: d, limits: [{name: a, per: [user], limit: 100/8760h, on_unavailable: deny}]}";
 
-/// Where requests enter.
-enum Entry {
+enum Endpoint {
     Node(SocketAddr),
     Sidecar(Client),
 }
 
-impl Entry {
+impl Endpoint {
     async fn all(nodes: &[&Node]) -> Vec<Self> {
-        let mut entries = Vec::new();
+        let mut endpoints = Vec::new();
         for node in nodes {
             let mut config = ClientConfig::new("test", [Address::Tcp(node.client_addr().to_string())]);
             config.authority.patience = Duration::from_secs(30);
-            entries.push(Self::Sidecar(Client::connect(config).await.expect("it connects")));
-            entries.push(Self::Node(node.client_addr()));
+            endpoints.push(Self::Sidecar(Client::connect(config).await.expect("it connects")));
+            endpoints.push(Self::Node(node.client_addr()));
         }
-        entries
+        endpoints
     }
 
     /// Whether a request is admitted. A recall that times out on a slow machine says to retry within a second.
@@ -34,7 +33,7 @@ impl Entry {
             let (allowed, retry) = match self {
                 Self::Node(addr) => {
                     let body = format!(r#"{{"domain":"d","attributes":{{"user":"{user}"}},"cost":{cost}}}"#);
-                    let (status, answer) = ask(*addr, "POST", "/v1/check", &body).await;
+                    let (status, answer) = http_request(*addr, "POST", "/v1/check", &body).await;
                     (status == 200, status == 429 && answer.contains("retry-after: 1\r"))
                 }
                 Self::Sidecar(client) => {
@@ -53,25 +52,28 @@ impl Entry {
 }
 
 async fn a_quota_is_exact_and_a_reset_reaches_everybody(nodes: &[&Node]) {
-    let entries = Entry::all(nodes).await;
-    for (request, entry) in (0..100).zip(entries.iter().cycle()) {
-        assert!(entry.admits("round-robin", 1).await, "request {request}");
+    let endpoints = Endpoint::all(nodes).await;
+    for (request, endpoint) in (0..100).zip(endpoints.iter().cycle()) {
+        assert!(endpoint.admits("round-robin", 1).await, "request {request}");
     }
-    for entry in &entries {
-        assert!(!entry.admits("round-robin", 1).await);
+    for endpoint in &endpoints {
+        assert!(!endpoint.admits("round-robin", 1).await);
     }
     let target = r#"{"domain":"d","attributes":{"user":"round-robin"}}"#;
-    assert_eq!(ask(nodes[0].client_addr(), "POST", "/v1/reset", target).await.0, 200);
-    for entry in &entries {
+    assert_eq!(http_request(nodes[0].client_addr(), "POST", "/v1/reset", target).await.0, 200);
+    for endpoint in &endpoints {
         // This gives up long before a cached denial expires.
-        until(async || (!entry.admits("round-robin", 1).await).then(|| "still denied".to_owned())).await;
+        wait_until_none(async || {
+            (!endpoint.admits("round-robin", 1).await).then(|| "still denied".to_owned())
+        })
+        .await;
     }
-    for (place, entry) in entries.iter().enumerate() {
-        let user = format!("moves-{place}");
+    for (index, endpoint) in endpoints.iter().enumerate() {
+        let user = format!("moves-{index}");
         for _ in 0..8 {
-            assert!(entries[0].admits(&user, 1).await);
+            assert!(endpoints[0].admits(&user, 1).await);
         }
-        assert!(entry.admits(&user, 92).await && !entries[0].admits(&user, 1).await, "{user}");
+        assert!(endpoint.admits(&user, 92).await && !endpoints[0].admits(&user, 1).await, "{user}");
     }
 }
 
@@ -79,11 +81,12 @@ async fn a_quota_is_exact_and_a_reset_reaches_everybody(nodes: &[&Node]) {
 async fn a_recall_reaches_a_holder(holder: &NodeStream, other: &Node) {
     for user in 0..4 {
         let mut notices = holder.notices().expect("a stream has notices");
-        let recall = Notice::Recall { key: super::edges::hold(holder, user).await, holder: holder.edge() };
-        let (entry, user) = (Entry::Node(other.client_addr()), user.to_string());
+        let recall =
+            Notice::Recall { key: super::edges::take_lease(holder, user).await, holder: holder.edge() };
+        let (endpoint, user) = (Endpoint::Node(other.client_addr()), user.to_string());
         tokio::select! {
             () = async { while notices.recv().await.expect("the stream is open") != recall {} } => {}
-            admitted = entry.admits(&user, 100) => panic!("decided without a recall: {admitted}"),
+            admitted = endpoint.admits(&user, 100) => panic!("decided without a recall: {admitted}"),
         }
     }
 }
@@ -92,17 +95,19 @@ async fn a_recall_reaches_a_holder(holder: &NodeStream, other: &Node) {
 async fn a_standalone_node_with_a_sidecar_refuses_no_legal_caller() {
     let (node, _rules) = standalone(RULES).await;
     a_quota_is_exact_and_a_reset_reaches_everybody(&[&node]).await;
-    a_recall_reaches_a_holder(&edge_of(&[&node]), &node).await;
+    a_recall_reaches_a_holder(&open_sidecar_stream(&[&node]), &node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_refuses_no_legal_caller_with_or_without_brokers() {
     for regions in [["", "", ""], ["eu", "us", "us"]] {
-        let three =
-            Three::start_as(RULES, |place, cluster| regions[place].clone_into(&mut cluster.region)).await;
+        let three = ThreeNodes::start_with(RULES, |node_index, cluster| {
+            regions[node_index].clone_into(&mut cluster.region)
+        })
+        .await;
         let nodes: Vec<_> = three.nodes.iter().flatten().collect();
         a_quota_is_exact_and_a_reset_reaches_everybody(&nodes).await;
-        a_recall_reaches_a_holder(&edge_of(&nodes[..1]), nodes[1]).await;
+        a_recall_reaches_a_holder(&open_sidecar_stream(&nodes[..1]), nodes[1]).await;
         three.stop().await;
     }
 }

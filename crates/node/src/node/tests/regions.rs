@@ -5,7 +5,7 @@ use leasehold_client::{Client, Config as ClientConfig};
 use leasehold_limit::check::Verdict;
 use tokio::time::Instant;
 
-use super::cluster::Three;
+use super::cluster::ThreeNodes;
 use super::*;
 
 /// From one region to the other.
@@ -18,9 +18,9 @@ limits:
 ";
 
 /// Node `a` is in one region, `b` and `c` in another. Shards have one replica, so that both regions can hold some.
-async fn two_regions() -> Three {
-    Three::start_as(RULES, |place, cluster| {
-        let (here, there) = if place == 0 { ("eu", "us") } else { ("us", "eu") };
+async fn two_regions() -> ThreeNodes {
+    ThreeNodes::start_with(RULES, |node_index, cluster| {
+        let (here, there) = if node_index == 0 { ("eu", "us") } else { ("us", "eu") };
         here.clone_into(&mut cluster.region);
         cluster.delays = [(there.to_owned(), ONE_WAY)].into();
         cluster.replicas = 1;
@@ -29,13 +29,13 @@ async fn two_regions() -> Three {
 }
 
 /// Sends checks through a node, records their latencies, and returns how many were admitted.
-async fn admitted(three: &Three, place: usize, checks: usize, took: &mut Vec<Duration>) -> usize {
-    let node = three.nodes[place].as_ref().expect("it runs");
+async fn admitted(three: &ThreeNodes, node_index: usize, checks: usize, took: &mut Vec<Duration>) -> usize {
+    let node = three.nodes[node_index].as_ref().expect("it runs");
     let mut admitted = 0;
     for _ in 0..checks {
         let asked = Instant::now();
         let body = r#"{"domain":"d","attributes":{"user":"u"}}"#;
-        admitted += usize::from(ask(node.client_addr(), "POST", "/v1/check", body).await.0 == 200);
+        admitted += usize::from(http_request(node.client_addr(), "POST", "/v1/check", body).await.0 == 200);
         took.push(asked.elapsed());
     }
     admitted

@@ -21,15 +21,15 @@ fn set(control: &mut Control, domain: &str, text: Option<&str>) {
     control.apply(Command::Rules(change), Stamp(50));
 }
 
-fn text(domain: &str, n: u64) -> String {
-    format!("domain: {domain}\nlimits:\n  - {{ name: a, limit: {n}/min }}\n")
+fn text(domain: &str, per_minute: u64) -> String {
+    format!("domain: {domain}\nlimits:\n  - {{ name: a, limit: {per_minute}/min }}\n")
 }
 
 fn rules() -> ClusterRules {
     ClusterRules::new("c", KeySecret::new([1; 16]), Arc::new(Metrics::new()), None, "eu".to_owned())
 }
 
-/// Version in force, and the limits of domain `d` in it.
+/// Version in force, and the tokens per minute of domain `d` in it.
 fn in_force(rules: &ClusterRules) -> (u64, Option<u64>) {
     let active = rules.in_force().active();
     let limit = active.as_ref().and_then(|active| active.book.domains.get("d"));
@@ -40,18 +40,18 @@ fn in_force(rules: &ClusterRules) -> (u64, Option<u64>) {
 fn no_rules_are_active_before_the_control_state_is_known_and_an_empty_set_counts() {
     let rules = rules();
     assert!(rules.in_force().active().is_none());
-    rules.follow(&Control::new());
+    rules.activate_from(&Control::new());
     assert!(rules.in_force().active().is_none(), "there is no cluster yet");
-    rules.follow(&control());
+    rules.activate_from(&control());
     assert!(rules.in_force().active().is_some());
-    assert_eq!((in_force(&rules), *rules.followed().borrow()), ((0, None), Some(RulesVersion(0))));
+    assert_eq!((in_force(&rules), *rules.processed_version().borrow()), ((0, None), Some(RulesVersion(0))));
 }
 
 #[test]
 fn whole_versions_are_followed_in_their_order_under_the_clusters_secret() {
     let (rules, mut control) = (rules(), control());
     set(&mut control, "d", Some(&text("d", 1)));
-    rules.follow(&control);
+    rules.activate_from(&control);
     assert_eq!(in_force(&rules), (1, Some(1)));
     let active = rules.in_force().active().expect("known");
     assert_eq!(active.book.since, control.rules_since());
@@ -59,11 +59,11 @@ fn whole_versions_are_followed_in_their_order_under_the_clusters_secret() {
     let old = control.clone();
     set(&mut control, "d", Some(&text("d", 2)));
     set(&mut control, "e", Some(&text("e", 9)));
-    rules.follow(&control);
-    rules.follow(&old);
+    rules.activate_from(&control);
+    rules.activate_from(&old);
     assert_eq!(in_force(&rules), (3, Some(2)));
     set(&mut control, "d", None);
-    rules.follow(&control);
+    rules.activate_from(&control);
     assert_eq!(in_force(&rules), (4, None));
 }
 
@@ -76,7 +76,7 @@ fn a_node_decides_by_the_home_shards_of_its_region() {
     let mut control = Control::new();
     control.apply(Command::Create { cluster, nodes: Vec::new(), map }, Stamp(1));
     let rules = rules();
-    rules.follow(&control);
+    rules.activate_from(&control);
     let expected = Region::new("eu", 4, [ShardId(0), ShardId(2)]);
     assert_eq!(rules.in_force().active().unwrap().region, expected);
 }
@@ -85,63 +85,66 @@ fn a_node_decides_by_the_home_shards_of_its_region() {
 fn unparsable_rules_log_an_error_and_leave_the_old_ones_active() {
     let (rules, mut control) = (rules(), control());
     set(&mut control, "d", Some(&text("d", 1)));
-    rules.follow(&control);
+    rules.activate_from(&control);
     let log = Log::capture();
     set(&mut control, "d", Some("domain: d\nlimits:\n  - { name: a, limit: 1/fortnight }\n"));
-    rules.follow(&control);
-    assert_eq!((in_force(&rules), *rules.followed().borrow()), ((1, Some(1)), Some(RulesVersion(2))));
+    rules.activate_from(&control);
+    assert_eq!(
+        (in_force(&rules), *rules.processed_version().borrow()),
+        ((1, Some(1)), Some(RulesVersion(2)))
+    );
     assert!(log.text().contains("ERROR") && log.text().contains("not understood here"), "{}", log.text());
     assert_eq!(rules.in_force().status().errors[0].file, "d");
     set(&mut control, "d", Some(&text("d", 3)));
-    rules.follow(&control);
+    rules.activate_from(&control);
     assert_eq!((in_force(&rules), rules.in_force().status().errors), ((3, Some(3)), vec![]));
 }
 
 /// Initial rules for domains `d` and `e`.
-fn first() -> InitialRules {
+fn initial_rules() -> ConfiguredRules {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for domain in ["e", "d"] {
         let path = folder.path().join(format!("{domain}.yaml"));
         std::fs::write(path, text(domain, 1)).expect("written");
     }
-    InitialRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16])).expect("valid")
+    ConfiguredRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16])).expect("valid")
 }
 
 #[test]
 fn initial_rules_are_awaited_until_complete_or_superseded() {
-    let (first, mut control) = (first(), control());
-    let names: Vec<_> = first.texts().iter().map(|(domain, _)| &**domain).collect();
+    let (initial, mut control) = (initial_rules(), control());
+    let names: Vec<_> = initial.texts().iter().map(|(domain, _)| &**domain).collect();
     assert_eq!(names, ["d", "e"]);
-    assert!(first.are_awaited(&control) && !first.equals_rules_of(&control));
+    assert!(initial.are_still_being_added(&control) && !initial.equals_rules_of(&control));
     set(&mut control, "e", Some(&text("e", 1)));
-    assert!(first.are_awaited(&control));
+    assert!(initial.are_still_being_added(&control));
     let mut other = control.clone();
     set(&mut control, "d", Some(&text("d", 1)));
-    assert!(!first.are_awaited(&control) && first.equals_rules_of(&control));
+    assert!(!initial.are_still_being_added(&control) && initial.equals_rules_of(&control));
     set(&mut other, "d", Some(&text("d", 2)));
-    assert!(!first.are_awaited(&other) && !first.equals_rules_of(&other));
+    assert!(!initial.are_still_being_added(&other) && !initial.equals_rules_of(&other));
 }
 
 #[test]
 fn missing_initial_rules_are_added_unless_the_rules_were_changed() {
-    let (first, mut control) = (first(), control());
+    let (initial, mut control) = (initial_rules(), control());
     set(&mut control, "e", Some(&text("e", 1)));
     let mut other = control.clone();
     set(&mut other, "f", Some(&text("f", 1)));
-    let missing = first.missing(&control);
+    let missing = initial.missing(&control);
     assert_eq!(missing.len(), 1);
     for change in missing {
         control.apply(Command::Rules(change.clone()), Stamp(60));
         let refused = other.apply(Command::Rules(change), Stamp(60));
         assert!(matches!(refused, Reply::Refused(Refusal::RulesConflict(_))), "{refused:?}");
     }
-    assert!(first.equals_rules_of(&control));
-    assert!(first.missing(&control).is_empty());
+    assert!(initial.equals_rules_of(&control));
+    assert!(initial.missing(&control).is_empty());
 }
 
 #[test]
 fn empty_initial_rules_are_not_awaited() {
-    assert!(!InitialRules::default().are_awaited(&control()));
+    assert!(!ConfiguredRules::default().are_still_being_added(&control()));
 }
 
 #[test]
@@ -150,16 +153,17 @@ fn initial_rules_reject_two_files_for_one_domain() {
     for name in ["a.yaml", "b.yaml"] {
         std::fs::write(folder.path().join(name), text("d", 1)).expect("written");
     }
-    let read = InitialRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16]));
+    let read = ConfiguredRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16]));
     assert!(matches!(read, Err(LoadError::Mistakes(mistakes)) if mistakes.len() == 1));
 }
 
 #[test]
 fn first_rules_with_new_syntax_wait_for_feature_level_4() {
-    let first = InitialRules(vec![("d".into(), (text("d", 1) + "on_unavailable: best_effort\n").into())]);
+    let initial =
+        ConfiguredRules(vec![("d".into(), (text("d", 1) + "on_unavailable: best_effort\n").into())]);
     let mut control = control();
-    assert!(first.missing(&control).is_empty());
-    assert!(first.unsupported_by(&control).expect("level 1").fix.contains("leasehold feature-level raise"));
+    assert!(initial.missing(&control).is_empty());
+    assert!(initial.unsupported_by(&control).expect("level 1").fix.contains("leasehold feature-level raise"));
     control.apply(Command::RaiseLevel { level: 4, by: "a test".into() }, Stamp(2));
-    assert_eq!(first.missing(&control).len(), 1);
+    assert_eq!(initial.missing(&control).len(), 1);
 }

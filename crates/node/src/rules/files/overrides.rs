@@ -56,11 +56,9 @@ impl OverrideFile {
     pub(super) fn apply(&self, book: &mut RuleBook) -> Result<(), Vec<RuleError>> {
         for (name, domain) in &mut book.domains {
             if let Some(appended) = self.appended.get(&**name) {
-                *domain = parse_one(
-                    UPLOADED_FILE_NAME,
-                    &[domain.written_source(), appended].concat(),
-                    &domain.secret,
-                )?;
+                let without_overrides = domain.written_source();
+                *domain =
+                    parse_one(UPLOADED_FILE_NAME, &[without_overrides, appended].concat(), &domain.secret)?;
             }
         }
         Ok(())

@@ -44,7 +44,7 @@ impl Versions {
     }
 
     /// Records that a version is about to be used.
-    pub(super) fn reserve(&self, version: RulesVersion) -> Result<(), Vec<RuleError>> {
+    pub(super) fn persist(&self, version: RulesVersion) -> Result<(), Vec<RuleError>> {
         let Self::Stored { file, .. } = self else { return Ok(()) };
         atomic_file::write(file, &format!("{}\n", version.0)).map_err(|error| {
             vec![RuleError {
