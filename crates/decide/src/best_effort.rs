@@ -20,7 +20,7 @@ const COUNTER_BYTES: usize = 256;
 
 /// A charge against a local counter.
 #[derive(Clone, Debug)]
-pub(crate) struct LocalDemand {
+pub(crate) struct BestEffortDemand {
     pub(crate) key: Key,
     pub(crate) limit: Arc<Limit>,
     pub(crate) operation: Operation,
@@ -30,7 +30,7 @@ pub(crate) struct LocalDemand {
 
 /// This process's `best_effort` counters, in a lock-striped table.
 #[derive(Debug)]
-pub(crate) struct LocalCounters {
+pub(crate) struct BestEffortCounters {
     stripes: Vec<Mutex<Stripe>>,
     /// Makes a decision over several stripes atomic. Taken only while an owner is unreachable.
     deciding: Mutex<()>,
@@ -54,18 +54,18 @@ struct Counter {
     unreported: u64,
 }
 
-impl LocalCounters {
+impl BestEffortCounters {
     pub(crate) fn new() -> Self {
         Self { stripes: (0..STRIPES).map(|_| Mutex::default()).collect(), deciding: Mutex::new(()) }
     }
 
     /// Whether every enforced demand fits. Charges nothing.
-    pub(crate) fn would_admit(&self, demands: &[&LocalDemand], now: Stamp) -> bool {
+    pub(crate) fn would_admit(&self, demands: &[&BestEffortDemand], now: Stamp) -> bool {
         all_admit(demands, &self.preview(demands, now))
     }
 
     /// One decision for each demand. All are charged if the request's other limits have `admitted` it and these do too.
-    pub(crate) fn decide(&self, demands: &[&LocalDemand], admitted: bool, now: Stamp) -> Vec<Decision> {
+    pub(crate) fn decide(&self, demands: &[&BestEffortDemand], admitted: bool, now: Stamp) -> Vec<Decision> {
         let _deciding = self.deciding.lock();
         let mut decisions = self.preview(demands, now);
         let admitted = admitted && all_admit(demands, &decisions);
@@ -73,7 +73,7 @@ impl LocalCounters {
             let charge = admitted || demand.operation.is_unconditional();
             if charge || decision.allowed {
                 let cost = if charge { demand.cost } else { 0 };
-                *decision = self.with(demand, now, |counter| {
+                *decision = self.with_counter(demand, now, |counter| {
                     let decision = counter.perform(demand.operation, cost, now);
                     if demand.operation != Operation::Refund {
                         let charged =
@@ -88,25 +88,26 @@ impl LocalCounters {
     }
 
     /// Decides on copies, where a second demand on a counter sees the charge of the first.
-    fn preview(&self, demands: &[&LocalDemand], now: Stamp) -> Vec<Decision> {
+    fn preview(&self, demands: &[&BestEffortDemand], now: Stamp) -> Vec<Decision> {
         let mut copies = BTreeMap::new();
-        let decide = |demand: &&LocalDemand| {
-            let copy =
-                copies.entry(demand.key).or_insert_with(|| self.with(demand, now, |counter| counter.clone()));
+        let decide = |demand: &&BestEffortDemand| {
+            let copy = copies
+                .entry(demand.key)
+                .or_insert_with(|| self.with_counter(demand, now, |counter| counter.clone()));
             copy.perform(demand.operation, demand.cost, now)
         };
         demands.iter().map(decide).collect()
     }
 
     /// Records what an owner or a lease charged to a request that began at `started`.
-    pub(crate) fn record(&self, demand: &LocalDemand, decided: &Decision, started: Stamp, now: Stamp) {
-        let LocalDemand { limit, operation, .. } = demand;
+    pub(crate) fn record(&self, demand: &BestEffortDemand, decided: &Decision, started: Stamp, now: Stamp) {
+        let BestEffortDemand { limit, operation, .. } = demand;
         let (operation, cost) = if operation.is_unconditional() {
             (*operation, demand.cost)
         } else {
             (Operation::Report, decided.granted)
         };
-        self.with(demand, now, |counter| {
+        self.with_counter(demand, now, |counter| {
             let is_latest = counter.charged_at <= started;
             let left = decided.remaining.saturating_sub(counter.unreported);
             if counter.perform(operation, cost, now).remaining >= left || !is_latest {
@@ -129,7 +130,12 @@ impl LocalCounters {
         self.stripe(key).remove(key);
     }
 
-    fn with<T>(&self, demand: &LocalDemand, now: Stamp, action: impl FnOnce(&mut Counter) -> T) -> T {
+    fn with_counter<T>(
+        &self,
+        demand: &BestEffortDemand,
+        now: Stamp,
+        action: impl FnOnce(&mut Counter) -> T,
+    ) -> T {
         let mut stripe = self.stripe(demand.key);
         let mut counter = stripe.remove(demand.key).unwrap_or_else(|| Counter {
             limit: Arc::clone(&demand.limit),
@@ -157,7 +163,7 @@ impl LocalCounters {
     }
 }
 
-fn all_admit(demands: &[&LocalDemand], decisions: &[Decision]) -> bool {
+fn all_admit(demands: &[&BestEffortDemand], decisions: &[Decision]) -> bool {
     demands.iter().zip(decisions).all(|(demand, decision)| decision.allowed || demand.shadow)
 }
 
@@ -202,9 +208,9 @@ mod tests {
     fn a_flood_of_keys_is_bounded_and_frees_no_active_caller() {
         let limit =
             Arc::new(Limit::new(Algorithm::TokenBucket { burst: 1 }, 1, Nanos::from_secs(60)).unwrap());
-        let counters = LocalCounters::new();
+        let counters = BestEffortCounters::new();
         let admits = |high| {
-            let demand = LocalDemand {
+            let demand = BestEffortDemand {
                 key: Key { high, low: 0 },
                 limit: Arc::clone(&limit),
                 operation: Operation::Check,

@@ -47,8 +47,8 @@ pub(crate) struct Breaker {
 struct Outage {
     /// When the request that timed out began.
     since: Instant,
-    opens: Instant,
-    requested: Arc<AtomicBool>,
+    opens_at: Instant,
+    requested_since_probe: Arc<AtomicBool>,
     /// Ends when the shard answers.
     probes: JoinHandle<()>,
 }
@@ -69,6 +69,7 @@ pub(crate) struct Probe {
 
 impl Probe {
     pub(crate) fn new(key: Key, spec: &LimitSpec, terms: LeaseSettings) -> Self {
+        // A probe must not repeat the request's operation or lockout, which the stored form of a limit omits.
         let spec = LimitSpec { limit: spec.limit.stored(), ..*spec };
         let demands = vec![Demand { key, limit: 0, ask: TokenRequest::PEEK, shadow: false }];
         let terms = [LeaseSettings { lease: Lease::Never, ..terms }];
@@ -108,13 +109,13 @@ impl Breaker {
         outages.retain(|_, outage| !outage.probes.is_finished());
         self.probing.store(!outages.is_empty(), Relaxed);
         outages.get(&shard).is_some_and(|outage| {
-            outage.requested.store(true, Relaxed);
-            now >= outage.opens && now >= outage.since + timeout.min(ELECTION_MAX)
+            outage.requested_since_probe.store(true, Relaxed);
+            now >= outage.opens_at && now >= outage.since + timeout.min(ELECTION_MAX)
         })
     }
 
     /// Starts probing a shard after a request that began at `since` timed out, unless it is being probed already.
-    pub(crate) fn suspect<A: Authority>(
+    pub(crate) fn start_probing<A: Authority>(
         &self,
         authority: &Arc<A>,
         shard: ShardId,
@@ -125,8 +126,9 @@ impl Breaker {
         if outages.get(&shard).is_some_and(|outage| !outage.probes.is_finished()) {
             return;
         }
-        let requested = Arc::new(AtomicBool::new(false));
-        let probes = probe_until_answered(Arc::clone(authority), Arc::new(probe), Arc::clone(&requested));
+        let requested_since_probe = Arc::new(AtomicBool::new(false));
+        let probes =
+            probe_until_answered(Arc::clone(authority), Arc::new(probe), Arc::clone(&requested_since_probe));
         let (warned_at, waited) = (Arc::clone(self.warned_at.get_or_init(Arc::default)), since.elapsed());
         let probes = tokio::spawn(async move {
             let mut probes = std::pin::pin!(probes);
@@ -147,7 +149,10 @@ impl Breaker {
                 );
             }
         });
-        outages.insert(shard, Outage { since, opens: Instant::now() + OPEN_AFTER, requested, probes });
+        outages.insert(
+            shard,
+            Outage { since, opens_at: Instant::now() + OPEN_AFTER, requested_since_probe, probes },
+        );
         self.probing.store(true, Relaxed);
     }
 }
@@ -156,7 +161,7 @@ impl Breaker {
 async fn probe_until_answered<A: Authority>(
     authority: Arc<A>,
     probe: Arc<Probe>,
-    requested: Arc<AtomicBool>,
+    requested_since_probe: Arc<AtomicBool>,
 ) -> bool {
     let mut pending = JoinSet::new();
     let mut idle = 0;
@@ -173,7 +178,7 @@ async fn probe_until_answered<A: Authority>(
                 () = &mut next => break,
             }
         }
-        idle = if requested.swap(false, Relaxed) { 0 } else { idle + 1 };
+        idle = if requested_since_probe.swap(false, Relaxed) { 0 } else { idle + 1 };
     }
     false
 }

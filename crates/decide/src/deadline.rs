@@ -51,13 +51,13 @@ impl Deadline {
     /// bypass limits by flooding.
     pub(crate) async fn call<T, A: Future<Output = Result<T, ProposeError>>>(
         self,
-        ask: impl FnOnce() -> A,
+        send: impl FnOnce() -> A,
     ) -> Result<CallResult<T>, CheckError> {
         // A request whose caller has given up must not be charged.
         if self.0.is_some_and(|deadline| deadline <= Instant::now()) {
             return Ok(CallResult::Late);
         }
-        match ask().await {
+        match send().await {
             Ok(answer) => Ok(CallResult::Answered(answer)),
             Err(error @ ProposeError::Unreachable) => {
                 tracing::debug!(%error, "not decided");

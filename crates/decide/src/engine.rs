@@ -19,11 +19,11 @@ use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
 use self::check::CheckProgress;
-use self::outage::Local;
+use self::outage::BestEffort;
 use crate::breaker::Breaker;
 use crate::deadline::{CallResult, Deadline};
 use crate::plan::{Plan, Planner, SourcedDecisions};
-use crate::region::{self, counter};
+use crate::region::{self, scoped_key};
 use crate::shaping::DelayedAnswers;
 use crate::{
     Active, Authority, CheckError, CheckOptions, Decider, Host, Proposal, ProposalReply, Readiness, Region,
@@ -46,8 +46,7 @@ pub struct Engine<A, H> {
     breaker: Breaker,
     /// The answers that wait for a shaper's turn.
     delayed: DelayedAnswers,
-    /// The counters of `best_effort` rules.
-    local: OnceLock<Local>,
+    best_effort: OnceLock<BestEffort>,
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
@@ -59,7 +58,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             demands_max,
             breaker: Breaker::new(),
             delayed: DelayedAnswers::new(),
-            local: OnceLock::new(),
+            best_effort: OnceLock::new(),
         }
     }
 
@@ -130,11 +129,11 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
     }
 
     async fn reset<'a>(&'a self, target: ResetTarget<'a>) -> Result<u32, CheckError> {
-        let active = self.host.active().ok_or_else(|| self.without_rules())?;
+        let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
         let counters = reset_keys(&active.book, active.region.as_ref(), target)?;
         let keys: Vec<Key> = counters.iter().flat_map(|(_, keys)| keys).copied().collect();
-        if let Some(local) = self.local.get() {
-            counters.iter().for_each(|&(key, _)| local.counters.forget(key));
+        if let Some(best_effort) = self.best_effort.get() {
+            counters.iter().for_each(|&(key, _)| best_effort.counters.forget(key));
         }
         let deadline = Deadline::within(Instant::now(), self.authority.patience());
         let mut had_usage = 0_u32;
@@ -169,7 +168,7 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
             Readiness::Ready => {
                 self.authority.health().map_or_else(Readiness::NotReady, |()| Readiness::Ready)
             }
-            closed @ Readiness::NotReady(_) => closed,
+            not_ready @ Readiness::NotReady(_) => not_ready,
         }
     }
 }
@@ -209,7 +208,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         planner: &Planner<'_>,
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
-        let id = planner.request.request_id.map(|id| scoped(id, planner));
+        let id = planner.request.request_id.map(|id| salted_by_operation(id, planner));
         let mut rounds = 0;
         loop {
             let status = self.decide_plan(plan, id, deadline).await?;
@@ -255,7 +254,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     /// The error while no rules are loaded. Even "no rule matches" would be a guess then.
-    fn without_rules(&self) -> CheckError {
+    fn no_rules_error(&self) -> CheckError {
         match self.readiness() {
             Readiness::NotReady(reason) => overloaded(reason),
             Readiness::Ready => overloaded("the rules are not known yet"),
@@ -276,7 +275,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             // Boxed, so that the future of a plain check does not carry its size.
             return Box::pin(self.evaluate(plan, deadline)).await;
         }
-        self.take(plan, id, deadline).await
+        self.charge(plan, id, deadline).await
     }
 
     /// At the key limit, a flood of new keys must not disable existing counters. Only the demands that need a new counter
@@ -293,7 +292,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     /// Charges the plan's demands, which consumes them.
-    async fn take(
+    async fn charge(
         &self,
         plan: &mut Plan,
         id: Option<RequestId>,
@@ -328,9 +327,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         let Some(mut previewed) = decisions_of(result) else { return Ok(PlanStatus::Done) };
         if plan.only_peeks() {
-            let no_room = self.without_room(plan, &previewed.acquired.decisions, deadline).await?;
-            plan.decided(&previewed);
-            plan.no_room_for(&no_room);
+            let at_key_bound =
+                self.demands_at_key_bound(plan, &previewed.acquired.decisions, deadline).await?;
+            plan.record_decisions(&previewed);
+            plan.mark_at_key_bound(&at_key_bound);
             return Ok(PlanStatus::Done);
         }
         if previewed.acquired.admitted {
@@ -339,18 +339,19 @@ impl<A: Authority, H: Host> Engine<A, H> {
             let Some(current) = current else { return Ok(PlanStatus::Done) };
             previewed.replace_with_peeks(&current);
         }
-        plan.decided(&previewed);
+        plan.record_decisions(&previewed);
         Ok(PlanStatus::Done)
     }
 
     /// The indices of the demands that would hit the key limit if this peek were a check.
-    async fn without_room(
+    async fn demands_at_key_bound(
         &self,
         plan: &Plan,
         peeks: &[Decision],
         deadline: Deadline,
     ) -> Result<Vec<usize>, CheckError> {
-        let new: Vec<_> = (0..peeks.len()).filter(|&index| plan.is_new(index, &peeks[index])).collect();
+        let new: Vec<_> =
+            (0..peeks.len()).filter(|&index| plan.may_need_new_counter(index, &peeks[index])).collect();
         if new.is_empty() {
             return Ok(new);
         }
@@ -367,7 +368,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             // An existing counter denies the check, so every counter reports its actual state.
             Some(_) => Vec::new(),
             // The rules that fail closed deny the check. The others are not charged, and report their actual state.
-            None => new.into_iter().filter(|&index| !plan.may_go_uncharged(index)).collect(),
+            None => new.into_iter().filter(|&index| !plan.fails_open(index)).collect(),
         })
     }
 
@@ -417,7 +418,7 @@ fn record_reply(
                 return Err(CheckError::RequestIdReused);
             }
             acquired.decisions.truncate(plan.demands_without_holds());
-            plan.taken(&SourcedDecisions { acquired, sources });
+            plan.record_charged(&SourcedDecisions { acquired, sources });
         }
         Reply::Refused(Refusal::RequestIdReused) => return Err(CheckError::RequestIdReused),
         Reply::Refused(Refusal::KeysFull(_)) => return Ok(PlanStatus::KeysFull),
@@ -436,7 +437,7 @@ pub(crate) fn nanos(duration: Duration) -> Nanos {
 }
 
 /// Keeps a check, a report and a refund under one request id apart.
-fn scoped(id: RequestId, planner: &Planner<'_>) -> RequestId {
+fn salted_by_operation(id: RequestId, planner: &Planner<'_>) -> RequestId {
     let is_ratelimit = || planner.book.domains.get(planner.request.domain).is_some_and(Domain::is_ratelimit);
     let salt = match planner.options.usage {
         None => 0,
@@ -453,7 +454,11 @@ pub(crate) fn overloaded(reason: impl ToString) -> CheckError {
 }
 
 /// The domain, which must have the named rule.
-fn domain_with<'a>(book: &'a RuleBook, domain: &str, rule: Option<&str>) -> Result<&'a Domain, CheckError> {
+fn require_domain_and_rule<'a>(
+    book: &'a RuleBook,
+    domain: &str,
+    rule: Option<&str>,
+) -> Result<&'a Domain, CheckError> {
     let Some(domain) = book.domains.get(domain) else {
         return Err(bounds::invalid("domain", "no rules are loaded for it"));
     };
@@ -471,11 +476,11 @@ fn reset_keys(
     region: Option<&Region>,
     target: ResetTarget<'_>,
 ) -> Result<Vec<(Key, Vec<Key>)>, CheckError> {
-    let domain = domain_with(book, target.domain, target.rule)?;
+    let domain = require_domain_and_rule(book, target.domain, target.rule)?;
     let named = |rule: &&Arc<Rule>| target.rule.is_none_or(|name| *rule.name == *name);
     let matched = domain.rules.iter().filter(named).filter_map(|rule| Rule::matched(rule, target.attributes));
     let keys = |matched: Matched| {
-        let key = counter(region, &matched.rule, matched.key?);
+        let key = scoped_key(region, &matched.rule, matched.key?);
         Some((key, region::reset_keys(region, &matched, key)))
     };
     Ok(matched.filter_map(keys).collect())

@@ -99,8 +99,8 @@ pub const fn status(verdict: Verdict) -> StatusCode {
 }
 
 /// Adds the selected rate limit headers, `Retry-After`, the degraded marker, and `Cache-Control: no-store` on a denial.
-pub fn insert(answer: &Answer, fields: RateLimitFields, x: &XRateLimit, headers: &mut HeaderMap) {
-    insert_limits(answer, fields, x, headers);
+pub fn insert(answer: &Answer, fields: RateLimitFields, x_rate_limit: &XRateLimit, headers: &mut HeaderMap) {
+    insert_limits(answer, fields, x_rate_limit, headers);
     if let Some(RetryAfter::In(wait)) = answer.retry_after() {
         insert_retry_after(headers, wait);
     }
@@ -117,15 +117,22 @@ pub fn insert_retry_after(headers: &mut HeaderMap, retry_after: Nanos) {
     headers.insert(RETRY_AFTER, HeaderValue::from(retry_after.secs_ceil().max(1)));
 }
 
-fn insert_limits(answer: &Answer, fields: RateLimitFields, x: &XRateLimit, headers: &mut HeaderMap) {
+fn insert_limits(
+    answer: &Answer,
+    fields: RateLimitFields,
+    x_rate_limit: &XRateLimit,
+    headers: &mut HeaderMap,
+) {
     match fields {
         RateLimitFields::Off => {}
         RateLimitFields::Draft11 => insert_draft(answer, headers),
     }
-    match x {
+    match x_rate_limit {
         XRateLimit::Off => {}
-        XRateLimit::DeltaSeconds => insert_x(answer, |t| t, headers),
-        XRateLimit::EpochSeconds(now_secs) => insert_x(answer, |t| now_secs().saturating_add(t), headers),
+        XRateLimit::DeltaSeconds => insert_x_rate_limit(answer, |reset_secs| reset_secs, headers),
+        XRateLimit::EpochSeconds(now_secs) => {
+            insert_x_rate_limit(answer, |reset_secs| now_secs().saturating_add(reset_secs), headers)
+        }
     }
 }
 
@@ -158,19 +165,20 @@ impl Item<'_> {
     /// Seconds until more quota: until the next unit when none is left, until full otherwise. `None`: there will never be
     /// any.
     ///
-    /// It is capped at this limit's and the request's retry time, so that a client that follows `t` does not wait too long.
-    fn t(&self) -> Option<u64> {
+    /// It is capped at this limit's and the request's retry time, so that a client that follows it does not wait too long.
+    fn reset_secs(&self) -> Option<u64> {
         let decision = self.decision;
-        let natural = if decision.remaining > 0 { decision.reset_after } else { decision.next_unit_after };
+        let uncapped = if decision.remaining > 0 { decision.reset_after } else { decision.next_unit_after };
         let retries = [decision.retry_after, self.retry_after].into_iter().flatten();
-        let t = retries.fold(natural, |t, retry| match retry {
-            RetryAfter::In(wait) => t.min(wait),
-            RetryAfter::Never => t,
+        let reset = retries.fold(uncapped, |reset, retry| match retry {
+            RetryAfter::In(wait) => reset.min(wait),
+            RetryAfter::Never => reset,
         });
-        (t != Nanos::MAX).then(|| t.secs_ceil())
+        (reset != Nanos::MAX).then(|| reset.secs_ceil())
     }
 }
 
+/// The draft's parameters: `q` quota, `qu` its unit, `w` window, `r` remaining, `t` seconds until more quota.
 fn insert_draft(answer: &Answer, headers: &mut HeaderMap) {
     let items = items(answer);
     if items.is_empty() {
@@ -192,8 +200,8 @@ fn insert_draft(answer: &Answer, headers: &mut HeaderMap) {
     for item in &items {
         push_name(&mut text, &item.matched.rule.name);
         push_parameter(&mut text, ";r=", item.decision.remaining);
-        if let Some(t) = item.t() {
-            push_parameter(&mut text, ";t=", t);
+        if let Some(reset_secs) = item.reset_secs() {
+            push_parameter(&mut text, ";t=", reset_secs);
         }
     }
     insert_text(headers, RATE_LIMIT, &text);
@@ -226,13 +234,13 @@ fn insert_text(headers: &mut HeaderMap, name: HeaderName, text: &str) {
 }
 
 /// `X-RateLimit-*` can describe only one limit, so they use the most restrictive. They are omitted if it has no decision.
-fn insert_x(answer: &Answer, reset: impl Fn(u64) -> u64, headers: &mut HeaderMap) {
+fn insert_x_rate_limit(answer: &Answer, reset: impl Fn(u64) -> u64, headers: &mut HeaderMap) {
     let Some(matched) = answer.binding() else { return };
     let Some(decision) = matched.decision() else { return };
     let item = Item { matched, decision, retry_after: answer.retry_after() };
     headers.insert(X_LIMIT, HeaderValue::from(Policy::of(&matched.limit).quota));
     headers.insert(X_REMAINING, HeaderValue::from(decision.remaining));
-    if let Some(t) = item.t() {
-        headers.insert(X_RESET, HeaderValue::from(reset(t)));
+    if let Some(reset_secs) = item.reset_secs() {
+        headers.insert(X_RESET, HeaderValue::from(reset(reset_secs)));
     }
 }

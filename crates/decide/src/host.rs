@@ -77,9 +77,9 @@ impl<M> Active<M> {
     /// The counter that a matched rule is charged to here. `None` if the request lacks a required attribute.
     #[must_use]
     pub fn counter(&self, matched: &Matched) -> Option<Key> {
-        let key = region::counter(self.region.as_ref(), &matched.rule, matched.key?);
+        let key = region::scoped_key(self.region.as_ref(), &matched.rule, matched.key?);
         Some(
-            region::locate(self.region.as_ref(), matched, key, region::Route::ByRule)
+            region::copy_or_share(self.region.as_ref(), matched, key, region::Route::ByRule)
                 .map_or(key, |(located, _)| located),
         )
     }

@@ -9,7 +9,7 @@ use crate::CallerLimit;
 pub struct CheckOptions<'a> {
     pub(crate) budget: Option<Duration>,
     pub(crate) proxy_timeout: Option<Duration>,
-    pub(crate) held_max: Option<usize>,
+    pub(crate) delayed_answers_max: Option<usize>,
     pub(crate) usage: Option<Usage>,
     pub(crate) rule: Option<&'a str>,
     pub(crate) may_reset: bool,
@@ -17,7 +17,7 @@ pub struct CheckOptions<'a> {
     pub(crate) limits: &'a [CallerLimit<'a>],
     pub(crate) slots_only: bool,
     /// Present for a reservation, and different for each.
-    pub(crate) nonce: Option<u64>,
+    pub(crate) reservation_nonce: Option<u64>,
 }
 
 /// What the cost of one descriptor of an Envoy request stands for.
@@ -61,7 +61,7 @@ impl<'a> CheckOptions<'a> {
     /// Refuses a request that would have to wait while this many answers are held, if that is below the engine's own bound.
     #[must_use]
     pub const fn holding_at_most(self, answers: usize) -> Self {
-        Self { held_max: Some(answers), ..self }
+        Self { delayed_answers_max: Some(answers), ..self }
     }
 
     /// Says what each descriptor's cost stands for, by position.

@@ -16,7 +16,7 @@ use leasehold_model::{Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec};
 use smallvec::SmallVec;
 
-use crate::best_effort::LocalDemand;
+use crate::best_effort::BestEffortDemand;
 use crate::{LeaseSettings, LocalReply, Proposal};
 pub(crate) use build::Planner;
 pub(crate) use caller_limits::CallerLimits;
@@ -44,17 +44,17 @@ pub(crate) struct Plan {
     terms: InlineVec<LeaseSettings>,
     demands: InlineVec<Demand>,
     /// Where each demand's outcome goes.
-    slots: InlineVec<Slot>,
+    answer_positions: InlineVec<AnswerPosition>,
     /// Matches without a demand of their own, each with the earlier match on the same counter whose outcome it shows.
-    repeats: Vec<(Slot, Slot)>,
-    /// The demands of `best_effort` rules.
-    local: Vec<(Slot, LocalDemand)>,
-    /// A local counter refuses the request, which no outcome shows yet.
+    repeats: Vec<(AnswerPosition, AnswerPosition)>,
+    best_effort_demands: Vec<(AnswerPosition, BestEffortDemand)>,
+    /// A `best_effort` counter refuses the request, which no outcome shows yet.
     refused: bool,
-    /// A denial may be waiting for other regions.
+    /// Some limit is strict, so a denial may be provisional while it waits for other regions.
     is_strict: bool,
-    version: RulesVersion,
-    since: Stamp,
+    rules_version: RulesVersion,
+    /// When that version took effect.
+    rules_since: Stamp,
 }
 
 /// An acquire's decisions, with their sources.
@@ -89,7 +89,7 @@ impl SourcedDecisions {
 
 /// The position of one demand's outcome in the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Slot {
+struct AnswerPosition {
     descriptor: usize,
     /// The index among the descriptor's matched rules.
     match_index: usize,
@@ -98,8 +98,8 @@ struct Slot {
     hold: Option<NonZeroU64>,
 }
 
-impl Slot {
-    const fn position(self) -> (usize, usize) {
+impl AnswerPosition {
+    const fn indices(self) -> (usize, usize) {
         (self.descriptor, self.match_index)
     }
 }
@@ -129,11 +129,11 @@ impl Plan {
 
     /// Whether the request is refused regardless of the pending demands.
     pub(crate) fn is_refused(&self) -> bool {
-        let is_pending = |position| self.slots.iter().any(|slot| slot.position() == position);
-        self.refused || self.answers().any(|(position, answer)| answer.violated() && !is_pending(position))
+        let is_pending = |indices| self.answer_positions.iter().any(|position| position.indices() == indices);
+        self.refused || self.answers().any(|(indices, answer)| answer.violated() && !is_pending(indices))
     }
 
-    /// Whether no outcome so far refuses it.
+    /// Whether no limit is violated so far: none but shadow rules has refused.
     pub(crate) fn is_admitted(&self) -> bool {
         !self.refused && !self.answers().any(|(_, answer)| answer.violated())
     }
@@ -148,15 +148,15 @@ impl Plan {
     pub(crate) fn keep_unconditional(&mut self) -> bool {
         let is_kept = |demand: &Demand| demand.operation(&self.limits).is_unconditional();
         let any = self.demands.iter().any(is_kept);
-        for (demand, slot) in self.demands.iter_mut().zip(&mut self.slots) {
+        for (demand, position) in self.demands.iter_mut().zip(&mut self.answer_positions) {
             if any && !is_kept(demand) {
-                (demand.ask, slot.peek) = (TokenRequest::PEEK, true);
+                (demand.ask, position.peek) = (TokenRequest::PEEK, true);
             }
         }
         any
     }
 
-    /// Every match with its position, repeats aside.
+    /// Every match with its descriptor and match indices, repeats aside.
     fn answers(&self) -> impl Iterator<Item = ((usize, usize), &RuleAnswer)> {
         let all = self.descriptors.iter().enumerate().flat_map(|(descriptor, answer)| {
             answer
@@ -165,8 +165,8 @@ impl Plan {
                 .enumerate()
                 .map(move |(match_index, answer)| ((descriptor, match_index), answer))
         });
-        all.filter(|(position, _)| {
-            self.repeats.binary_search_by_key(position, |(slot, _)| slot.position()).is_err()
+        all.filter(|(indices, _)| {
+            self.repeats.binary_search_by_key(indices, |(position, _)| position.indices()).is_err()
         })
     }
 
@@ -202,12 +202,12 @@ impl Plan {
     /// Like [`Self::make_new_counters_optional`], but changes `checks` instead of the plan.
     pub(crate) fn make_new_counters_optional_in(&self, checks: &mut Acquire, peeks: &[Decision]) {
         for (index, (demand, peek)) in checks.demands.iter_mut().zip(peeks).enumerate() {
-            demand.shadow |= self.is_new(index, peek) && self.may_go_uncharged(index);
+            demand.shadow |= self.may_need_new_counter(index, peek) && self.fails_open(index);
         }
     }
 
     /// Marks the demands with these indices as unavailable, because they would hit the key limit.
-    pub(crate) fn no_room_for(&mut self, indices: &[usize]) {
+    pub(crate) fn mark_at_key_bound(&mut self, indices: &[usize]) {
         for &index in indices {
             self.answer_mut(index).set_at_key_bound();
         }
@@ -219,7 +219,7 @@ impl Plan {
     /// The request keeps its identity under its id, so a retry gets the first reply.
     pub(crate) fn make_new_counters_optional(&mut self, peeks: &[Decision]) {
         for (index, peek) in peeks.iter().enumerate() {
-            if self.needs_room(index, peek) && self.may_go_uncharged(index) {
+            if self.would_create_counter(index, peek) && self.fails_open(index) {
                 self.demands[index].shadow = true;
             }
         }
@@ -228,26 +228,26 @@ impl Plan {
     /// Drops the demands that need a new counter and fail closed. Their outcome stays `Unavailable`.
     pub(crate) fn drop_new_counters(&mut self, peeks: &[Decision]) {
         let dropped: Vec<_> =
-            peeks.iter().enumerate().map(|(index, peek)| self.needs_room(index, peek)).collect();
+            peeks.iter().enumerate().map(|(index, peek)| self.would_create_counter(index, peek)).collect();
         for index in (0..dropped.len()).filter(|&index| dropped[index]) {
             self.answer_mut(index).set_at_key_bound();
         }
         let mut each = dropped.iter();
         self.demands.retain(|_| each.next() != Some(&true));
         let mut each = dropped.iter();
-        self.slots.retain(|_| each.next() != Some(&true));
+        self.answer_positions.retain(|_| each.next() != Some(&true));
     }
 
-    fn needs_room(&self, index: usize, peek: &Decision) -> bool {
-        self.is_new(index, peek) && !self.slots[index].peek
+    fn would_create_counter(&self, index: usize, peek: &Decision) -> bool {
+        self.may_need_new_counter(index, peek) && !self.answer_positions[index].peek
     }
 
     /// Whether an enforced demand may need a new counter. A peek cannot tell a missing counter from an unused one.
-    pub(crate) fn is_new(&self, index: usize, peek: &Decision) -> bool {
+    pub(crate) fn may_need_new_counter(&self, index: usize, peek: &Decision) -> bool {
         peek.reset_after == Nanos::ZERO && !self.demands[index].shadow
     }
 
-    pub(crate) fn may_go_uncharged(&self, index: usize) -> bool {
+    pub(crate) fn fails_open(&self, index: usize) -> bool {
         self.answer(index).rule.on_unavailable == OnUnavailable::Allow
     }
 
@@ -255,27 +255,28 @@ impl Plan {
     ///
     /// A cached reply may predate a change of a rule's `shadow` flag. The answer then shows the earlier flag, so that a
     /// retry is answered as it was charged.
-    pub(crate) fn decided(&mut self, reply: &SourcedDecisions) {
-        debug_assert_eq!(reply.acquired.decisions.len(), self.slots.len());
+    pub(crate) fn record_decisions(&mut self, reply: &SourcedDecisions) {
+        debug_assert_eq!(reply.acquired.decisions.len(), self.answer_positions.len());
         self.record(reply.acquired.admitted, reply.decisions());
     }
 
-    /// As [`Self::decided`], for demands that were charged and not only previewed.
-    pub(crate) fn taken(&mut self, reply: &SourcedDecisions) {
-        self.decided(reply);
+    /// As [`Self::record_decisions`], for demands that were charged and not only previewed.
+    pub(crate) fn record_charged(&mut self, reply: &SourcedDecisions) {
+        self.record_decisions(reply);
         self.mark_uncharged(reply.acquired.admitted);
     }
 
-    /// As [`Self::taken`], of demands that were decided in this process.
-    pub(crate) fn taken_locally(&mut self, reply: &LocalReply) {
-        debug_assert_eq!(reply.decisions.len(), self.slots.len());
+    /// As [`Self::record_charged`], of demands that were decided in this process.
+    pub(crate) fn record_charged_locally(&mut self, reply: &LocalReply) {
+        debug_assert_eq!(reply.decisions.len(), self.answer_positions.len());
         self.record(reply.admitted, reply.decisions.iter().copied());
         self.mark_uncharged(reply.admitted);
     }
 
     fn record(&mut self, admitted: bool, decisions: impl Iterator<Item = (Decision, Source)>) {
         let mut refused = false;
-        for (index, (mut decision, source)) in decisions.enumerate().take(self.slots.len()) {
+        for (index, (mut decision, source)) in decisions.enumerate().take(self.answer_positions.len()) {
+            // Callers need a real retry time in place of the marker of a provisional denial.
             if self.is_strict {
                 decision.retry_after = decision.retry_after.map(leasehold_shard::pending_retry);
             }
@@ -296,8 +297,8 @@ impl Plan {
 
     /// In an admitted request, an enforced demand without a grant has hit the key limit.
     fn mark_uncharged(&mut self, admitted: bool) {
-        for index in 0..self.slots.len() {
-            let is_check = admitted && !self.slots[index].peek;
+        for index in 0..self.answer_positions.len() {
+            let is_check = admitted && !self.answer_positions[index].peek;
             let answer = self.answer_mut(index);
             let nothing =
                 matches!(answer.outcome, Outcome::Decided(Decision { allowed: true, granted: 0, .. }));
@@ -308,7 +309,7 @@ impl Plan {
     }
 
     fn show_as_shadow(&mut self, shadow: bool) {
-        for index in 0..self.slots.len() {
+        for index in 0..self.answer_positions.len() {
             let answer = self.answer_mut(index);
             if answer.refused() {
                 answer.rule = Arc::new(Rule { shadow, ..Rule::clone(&answer.rule) });
@@ -317,28 +318,28 @@ impl Plan {
     }
 
     fn answer(&self, index: usize) -> &RuleAnswer {
-        self.at(self.slots[index])
+        self.answer_at(self.answer_positions[index])
     }
 
     fn answer_mut(&mut self, index: usize) -> &mut RuleAnswer {
-        self.at_mut(self.slots[index])
+        self.answer_at_mut(self.answer_positions[index])
     }
 
-    fn at(&self, slot: Slot) -> &RuleAnswer {
-        &self.descriptors[slot.descriptor].matched[slot.match_index]
+    fn answer_at(&self, position: AnswerPosition) -> &RuleAnswer {
+        &self.descriptors[position.descriptor].matched[position.match_index]
     }
 
-    fn at_mut(&mut self, slot: Slot) -> &mut RuleAnswer {
-        &mut self.descriptors[slot.descriptor].matched[slot.match_index]
+    fn answer_at_mut(&mut self, position: AnswerPosition) -> &mut RuleAnswer {
+        &mut self.descriptors[position.descriptor].matched[position.match_index]
     }
 
     pub(crate) fn into_answer(mut self) -> Answer {
         for (repeat, first) in mem::take(&mut self.repeats) {
-            *self.at_mut(repeat) = self.at(first).clone();
+            *self.answer_at_mut(repeat) = self.answer_at(first).clone();
         }
         // Rules in quota mode are alternatives: they refuse only when all of them do.
         let has_quota = self.answers().any(|(_, answer)| answer.rule.quota_mode() && !answer.violated());
-        // A local counter may have refilled since it refused, but the other limits were not charged.
+        // A `best_effort` counter may have refilled since it refused, but the other limits were not charged.
         let mut verdict = if self.refused { Verdict::OverLimit } else { Verdict::Allowed };
         let mut degraded = false;
         for (_, answer) in self.answers() {
@@ -350,6 +351,6 @@ impl Plan {
                 verdict = if unavailable { Verdict::Unavailable } else { Verdict::OverLimit };
             }
         }
-        Answer { verdict, descriptors: self.descriptors, degraded, rules_version: self.version }
+        Answer { verdict, descriptors: self.descriptors, degraded, rules_version: self.rules_version }
     }
 }

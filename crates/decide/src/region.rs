@@ -14,7 +14,7 @@ use leasehold_placement::{Shards, ShareMap};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Region {
     /// Xored to a key.
-    bits: u128,
+    name_hash: u128,
     /// The shards homed in this region. Without any, its counters may be on any shard.
     homes: Option<Homes>,
     /// `None`: global limits are not divided.
@@ -25,7 +25,7 @@ pub struct Region {
 struct Homes {
     shards: Shards,
     /// Ascending, at least one.
-    here: Arc<[ShardId]>,
+    home_shards: Arc<[ShardId]>,
 }
 
 impl Region {
@@ -35,12 +35,12 @@ impl Region {
         if name.is_empty() {
             return None;
         }
-        let mut here: Vec<_> = homes.into_iter().filter(|shard| shard.0 < shards).collect();
-        here.sort_unstable();
-        here.dedup();
-        let shards = Shards::new(shards).ok().filter(|_| !here.is_empty());
-        let homes = shards.map(|shards| Homes { shards, here: here.into() });
-        Some(Self { bits: region_bits(name), homes, share_map: None })
+        let mut home_shards: Vec<_> = homes.into_iter().filter(|shard| shard.0 < shards).collect();
+        home_shards.sort_unstable();
+        home_shards.dedup();
+        let shards = Shards::new(shards).ok().filter(|_| !home_shards.is_empty());
+        let homes = shards.map(|shards| Homes { shards, home_shards: home_shards.into() });
+        Some(Self { name_hash: region_bits(name), homes, share_map: None })
     }
 
     /// `region` in a cluster that may divide global limits. A process outside every region charges their shares too.
@@ -49,8 +49,8 @@ impl Region {
         if share_map.is_none() {
             return region;
         }
-        let (bits, homes) = region.map_or((0, None), |region| (region.bits, region.homes));
-        Some(Self { bits, homes, share_map })
+        let (name_hash, homes) = region.map_or((0, None), |region| (region.name_hash, region.homes));
+        Some(Self { name_hash, homes, share_map })
     }
 
     /// Where the shares of global limits are, if the cluster divides them.
@@ -68,21 +68,22 @@ impl Region {
     /// Maps a rule's key to this region's counter.
     #[must_use]
     pub fn key(&self, key: Key) -> Key {
-        self.place(Key::from_u128(key.to_u128() ^ self.bits))
+        self.place_on_home_shards(Key::from_u128(key.to_u128() ^ self.name_hash))
     }
 
     /// A hash of its name.
     pub(crate) const fn id(&self) -> u32 {
-        (self.bits >> 96) as u32
+        (self.name_hash >> 96) as u32
     }
 
     /// Moves a counter of this region to its current shards.
-    pub(crate) fn place(&self, own: Key) -> Key {
-        self.homes.as_ref().map_or(own, |Homes { shards, here }| shards.place_among(own, here))
+    pub(crate) fn place_on_home_shards(&self, own: Key) -> Key {
+        self.homes.as_ref().map_or(own, |Homes { shards, home_shards }| shards.place_among(own, home_shards))
     }
 }
 
-/// Which region's copy of a counter a request goes to. A region without shards always uses the counter's home.
+/// Which region's copy of a counter a request goes to. A region without shards always uses the counter's
+/// *home*, the one region that its key selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// The local one, unless the rule has a single owner.
@@ -92,7 +93,7 @@ pub(crate) enum Route {
 }
 
 /// The counter that a rule's `key` stands for in this region.
-pub(crate) fn counter(region: Option<&Region>, rule: &Rule, key: Key) -> Key {
+pub(crate) fn scoped_key(region: Option<&Region>, rule: &Rule, key: Key) -> Key {
     match (rule.scope, region) {
         (Scope::Region, Some(region)) => region.key(key),
         (Scope::Region, None) | (Scope::Global, _) => key,
@@ -100,18 +101,19 @@ pub(crate) fn counter(region: Option<&Region>, rule: &Rule, key: Key) -> Key {
 }
 
 /// Where the counter `key` of a global rule is charged from here: its key and limit in one region. `None`: it has one owner.
-pub(crate) fn locate(
+pub(crate) fn copy_or_share(
     region: Option<&Region>,
     matched: &Matched,
     key: Key,
     route: Route,
 ) -> Option<(Key, Limit)> {
-    let (region, map, limit) = (region?, region?.share_map()?, Limit::clone(matched.owner()));
+    let limit_less_reserve = matched.owner();
+    let (region, map, limit) = (region?, region?.share_map()?, Limit::clone(limit_less_reserve));
     let consistency = matched.rule.consistency(&limit)?;
     let is_local =
         route == Route::Local || (route == Route::ByRule && consistency != Consistency::SingleOwner);
     let own = region.homes.as_ref().filter(|_| is_local);
-    let index = own.and_then(|homes| map.region_of(homes.here[0])).unwrap_or_else(|| map.home(key));
+    let index = own.and_then(|homes| map.region_of(homes.home_shards[0])).unwrap_or_else(|| map.home(key));
     let limit = if map.is_replicated() {
         limit.with_region_copy(RegionCopy::new(index, map.regions(), consistency)?)
     } else {
@@ -132,7 +134,7 @@ pub(crate) fn id_goes_home<'a>(
 
 /// The keys that a reset of the counter `key` names. One copy passes it on to the others.
 pub(crate) fn reset_keys(region: Option<&Region>, matched: &Matched, key: Key) -> Vec<Key> {
-    match (locate(region, matched, key, Route::ByRule), region.and_then(Region::share_map)) {
+    match (copy_or_share(region, matched, key, Route::ByRule), region.and_then(Region::share_map)) {
         (Some((copy, _)), Some(map)) if map.is_replicated() => vec![copy],
         (Some(_), Some(map)) => std::iter::once(key).chain(map.keys(key)).collect(),
         _ => vec![key],

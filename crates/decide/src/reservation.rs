@@ -49,8 +49,8 @@ pub(crate) struct Part {
     /// Derives the hold's key from the counter's: see [`leasehold_shard::hold_key`].
     pub(crate) hold: u64,
     pub(crate) reserved: u64,
-    /// The counter's usage just afterwards.
-    pub(crate) usage: u64,
+    /// The counter's usage just after the reservation.
+    pub(crate) usage_after: u64,
     /// The [id](crate::Region::id) of the region that a regional counter belongs to. `None` for a global one.
     pub(crate) region: Option<u32>,
     pub(crate) limit: Limit,
@@ -91,7 +91,7 @@ impl Reservation {
     fn payload(&self) -> Vec<u8> {
         let mut to = Writer(vec![FORMAT]);
         to.text(&self.domain);
-        for Part { rule, kind, key, hold, reserved, usage, region, limit } in &self.parts {
+        for Part { rule, kind, key, hold, reserved, usage_after, region, limit } in &self.parts {
             to.text(rule);
             to.numbers([
                 index(&KINDS, kind),
@@ -99,7 +99,7 @@ impl Reservation {
                 key.low,
                 *hold,
                 *reserved,
-                *usage,
+                *usage_after,
                 region.map_or(0, |id| u64::from(id) + 1),
             ]);
             to.limit(limit);
@@ -118,7 +118,7 @@ impl Reservation {
                 key: Key { high: from.number()?, low: from.number()? },
                 hold: from.number()?,
                 reserved: from.number()?,
-                usage: from.number()?,
+                usage_after: from.number()?,
                 region: from.number::<u64>()?.checked_sub(1).map(u32::try_from).transpose().ok()?,
                 limit: from.limit()?,
             });

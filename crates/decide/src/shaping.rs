@@ -10,9 +10,9 @@ use leasehold_model::Nanos;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-/// Answers held at once: half of the requests that Envoy lets a cluster have by default, so that queues cannot crowd out
+/// Answers delayed at once: half of the requests that Envoy lets a cluster have by default, so that queues cannot crowd out
 /// other checks. Beyond, a request that would have to wait is refused.
-const HELD_MAX: usize = 512;
+const DELAYED_MAX: usize = 512;
 
 /// The answers that wait for their turn.
 #[derive(Debug)]
@@ -20,17 +20,21 @@ pub(crate) struct DelayedAnswers(Semaphore);
 
 impl DelayedAnswers {
     pub(crate) const fn new() -> Self {
-        Self(Semaphore::const_new(HELD_MAX))
+        Self(Semaphore::const_new(DELAYED_MAX))
     }
 
     /// The longest wait that a request may be given whose answer is due in `timeout`.
-    pub(crate) fn wait_max(&self, timeout: Duration, held_max: Option<usize>) -> Duration {
-        let held = HELD_MAX - self.0.available_permits();
-        if held >= held_max.unwrap_or(HELD_MAX).min(HELD_MAX) { Duration::ZERO } else { timeout }
+    pub(crate) fn wait_max(&self, timeout: Duration, delayed_answers_max: Option<usize>) -> Duration {
+        let delayed = DELAYED_MAX - self.0.available_permits();
+        if delayed >= delayed_answers_max.unwrap_or(DELAYED_MAX).min(DELAYED_MAX) {
+            Duration::ZERO
+        } else {
+            timeout
+        }
     }
 
     /// Waits for the turn of an admitted request, at most until `timeout` after `started`.
-    pub(crate) async fn hold(&self, answer: &Answer, started: Instant, timeout: Duration) {
+    pub(crate) async fn delay_until_turn(&self, answer: &Answer, started: Instant, timeout: Duration) {
         if let Some(wait) = turn(answer) {
             // The request is charged already, so it waits even if others took the last permit meanwhile.
             let _permit = self.0.try_acquire();

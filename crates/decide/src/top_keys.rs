@@ -14,7 +14,7 @@ use leasehold_limit::rules::Rule;
 use leasehold_model::{BootTime, Key, Nanos};
 
 use crate::Region;
-use crate::region::counter;
+use crate::region::scoped_key;
 use crate::sketch::{Entry, Sketch};
 
 pub use crate::renamed::in_top_keys::*;
@@ -141,9 +141,9 @@ impl TopKeys {
         recent.record(sample, Values::default);
     }
 
-    /// Returns up to `most` top keys, optionally of one domain, and the length of time that they cover.
+    /// Returns up to `count_max` top keys, optionally of one domain, and the length of time that they cover.
     #[must_use]
-    pub fn read(&self, now: BootTime, domain: Option<&str>, most: usize) -> (Vec<HeavyKey>, Nanos) {
+    pub fn read(&self, now: BootTime, domain: Option<&str>, count_max: usize) -> (Vec<HeavyKey>, Nanos) {
         let mut recent = self.lock();
         recent.rotate(now);
         let rules = recent.rules.iter().filter(|((of, _), _)| domain.is_none_or(|domain| **of == *domain));
@@ -154,7 +154,7 @@ impl TopKeys {
             let rank = |key: &HeavyKey| (u64::MAX - key.requests, Arc::clone(&key.rule), key.key);
             rank(a).cmp(&rank(b))
         });
-        keys.truncate(most);
+        keys.truncate(count_max);
         (keys, window)
     }
 
@@ -163,7 +163,9 @@ impl TopKeys {
             return Values::default();
         }
         let names = rule.per.iter().map(|dimension| &dimension.attribute);
-        names.filter_map(|name| Some((Arc::from(&**name), shown(value(descriptor, name)?)))).collect()
+        names
+            .filter_map(|name| Some((Arc::from(&**name), truncated_text(value(descriptor, name)?))))
+            .collect()
     }
 
     /// Ignores poisoning, because no code under the lock leaves a sketch inconsistent.
@@ -221,7 +223,7 @@ fn counter_key(region: Option<&Region>, descriptor: &Descriptor<'_>, answered: &
     if rule.name.is_empty() {
         return None;
     }
-    Some(counter(region, rule, Rule::matched(rule, &descriptor.attributes)?.key?))
+    Some(scoped_key(region, rule, Rule::matched(rule, &descriptor.attributes)?.key?))
 }
 
 fn value<'a>(descriptor: &Descriptor<'a>, name: &str) -> Option<&'a [u8]> {
@@ -229,8 +231,7 @@ fn value<'a>(descriptor: &Descriptor<'a>, name: &str) -> Option<&'a [u8]> {
     descriptor.attributes.iter().find(named).map(|attribute| attribute.value)
 }
 
-/// A value as text, truncated if necessary.
-fn shown(value: &[u8]) -> Box<str> {
+fn truncated_text(value: &[u8]) -> Box<str> {
     let kept = value.get(..VALUE_BYTES_MAX);
     let text = String::from_utf8_lossy(kept.unwrap_or(value));
     if kept.is_some_and(|kept| kept.len() < value.len()) { format!("{text}...").into() } else { text.into() }

@@ -62,14 +62,18 @@ pub(crate) const LEASE_SERVICE: &str = v1::lease_service_server::SERVICE_NAME;
 /// The services that health and reflection list on the admin listener.
 const ADMIN_SERVICES: [&str; 2] = [v1::admin_server::SERVICE_NAME, v1::overrides_server::SERVICE_NAME];
 
-/// The gRPC routes of the client listener. `reset` allows callers to reset counters.
-pub fn client_routes<D: Decider>(decider: &Arc<D>, reset: bool) -> Router {
-    routes(decider, reset, &CLIENT_SERVICES)
+/// The gRPC routes of the client listener.
+pub fn client_routes<D: Decider>(decider: &Arc<D>, allows_reset: bool) -> Router {
+    routes(decider, allows_reset, &CLIENT_SERVICES)
 }
 
 /// [`client_routes`] plus the lease service.
-pub fn leasing_routes<D: Decider, L: LeaseService>(decider: &Arc<D>, reset: bool, leases: L) -> Router {
-    add_leases(routes(decider, reset, &LEASING_SERVICES), leases)
+pub fn leasing_routes<D: Decider, L: LeaseService>(
+    decider: &Arc<D>,
+    allows_reset: bool,
+    leases: L,
+) -> Router {
+    add_leases(routes(decider, allows_reset, &LEASING_SERVICES), leases)
 }
 
 pub(crate) fn add_leases(router: Router, leases: impl LeaseService) -> Router {
@@ -77,10 +81,14 @@ pub(crate) fn add_leases(router: Router, leases: impl LeaseService) -> Router {
 }
 
 /// `services` are the ones that health and reflection name.
-pub(crate) fn routes<D: Decider>(decider: &Arc<D>, reset: bool, services: &'static [&'static str]) -> Router {
-    let router = add(Router::new(), limiter_server(Arc::clone(decider), reset));
-    let router = add(router, limiter::quotas::quotas_server(Arc::clone(decider), reset));
-    let router = router.merge(RlsService::new(Arc::clone(decider), reset).into_routes());
+pub(crate) fn routes<D: Decider>(
+    decider: &Arc<D>,
+    allows_reset: bool,
+    services: &'static [&'static str],
+) -> Router {
+    let router = add(Router::new(), limiter_server(Arc::clone(decider), allows_reset));
+    let router = add(router, limiter::quotas::quotas_server(Arc::clone(decider), allows_reset));
+    let router = router.merge(RlsService::new(Arc::clone(decider), allows_reset).into_routes());
     let router = add(router, health_server(Arc::clone(decider), services));
     add(router, reflection::reflection_server(services))
 }
@@ -127,6 +135,10 @@ pub fn check_status(error: &CheckError) -> Status {
 
 /// The former name of [`leasing_routes`].
 #[deprecated(note = "use `leasing_routes`")]
-pub fn lending_routes<D: Decider, L: LeaseService>(decider: &Arc<D>, reset: bool, leases: L) -> Router {
-    leasing_routes(decider, reset, leases)
+pub fn lending_routes<D: Decider, L: LeaseService>(
+    decider: &Arc<D>,
+    allows_reset: bool,
+    leases: L,
+) -> Router {
+    leasing_routes(decider, allows_reset, leases)
 }

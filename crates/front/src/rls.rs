@@ -41,8 +41,7 @@ const ITEMS_MAX: usize = 256;
 #[derive(Debug)]
 pub struct RlsService<D> {
     decider: Arc<D>,
-    /// Whether callers may reset counters.
-    reset: bool,
+    allows_reset: bool,
 }
 
 /// The service behind tonic's generated server, which rejects values that are not UTF-8.
@@ -66,8 +65,8 @@ impl<D: Decider> RateLimitService for RlsService<D> {
 }
 
 impl<D: Decider> RlsService<D> {
-    pub(crate) const fn new(decider: Arc<D>, reset: bool) -> Self {
-        Self { decider, reset }
+    pub(crate) const fn new(decider: Arc<D>, allows_reset: bool) -> Self {
+        Self { decider, allows_reset }
     }
 
     /// Answers one call, whether it came over gRPC or as JSON.
@@ -77,7 +76,7 @@ impl<D: Decider> RlsService<D> {
         extensions: &Extensions,
         mut budget: Option<Duration>,
     ) -> Result<RateLimitResponse, CheckError> {
-        let mut request = checked(call)?;
+        let mut request = validated_request(call)?;
         may_use_domain(extensions, request.domain)?;
         let sent = &call.message().descriptors;
         if sent.len() > ITEMS_MAX || sent.iter().any(|descriptor| descriptor.entries.len() > ITEMS_MAX) {
@@ -91,7 +90,7 @@ impl<D: Decider> RlsService<D> {
             budget = budget.map(|budget| budget.saturating_sub(started.elapsed()));
         }
         let options =
-            timeout::for_proxy(budget).with_hits(&hits).may_reset(self.reset && may_reset(extensions));
+            timeout::for_proxy(budget).with_hits(&hits).may_reset(self.allows_reset && may_reset(extensions));
         let answer = match self.decider.check_with(&request, options).await {
             Err(CheckError::Invalid { field, message }) if field == "descriptors" => {
                 return Ok(too_large(&message));
@@ -127,8 +126,8 @@ fn would_exceed(peeked: &RuleAnswer, cost: u64) -> bool {
 }
 
 /// The request. Only what Envoy's configuration sets can be invalid here, nothing that an end user sends.
-fn checked(call: &Call) -> Result<Request<'_>, CheckError> {
-    bounds::any_domain(&call.message().domain)?;
+fn validated_request(call: &Call) -> Result<Request<'_>, CheckError> {
+    bounds::native_or_ratelimit_domain(&call.message().domain)?;
     call.request().map_err(|error| bounds::invalid(error.field(), error.to_string()))
 }
 

@@ -35,7 +35,7 @@ pub use listener::{Connection, Listener, ListenerOptions};
 pub use permit::{BodyError, RequestBody};
 pub use socket::{SocketError, SocketListener};
 
-use guard::Guard;
+use guard::Middleware;
 use handler::DynHandler;
 use listener::DynListener;
 
@@ -71,17 +71,17 @@ fn serve_boxed(
     limits: ServerLimits,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, usize> {
-    Box::pin(accept(listener, Guard::new(handler, authenticator, &limits), limits, shutdown))
+    Box::pin(accept(listener, Middleware::new(handler, authenticator, &limits), limits, shutdown))
 }
 
 async fn accept(
     listener: Box<dyn DynListener>,
-    guard: Guard,
+    middleware: Middleware,
     limits: ServerLimits,
     shutdown: CancellationToken,
 ) -> usize {
-    let slots = Slots::new(limits.connections_max, limits.connections_per_source_max);
-    let (guard, limits) = (Arc::new(guard), Arc::new(limits));
+    let connection_slots = Slots::new(limits.connections_max, limits.connections_per_source_max);
+    let (middleware, limits) = (Arc::new(middleware), Arc::new(limits));
     let tracker = TaskTracker::new();
     let cut_off = Arc::new(AtomicUsize::new(0));
     let mut refusals = Refusals::of(&limits);
@@ -102,21 +102,22 @@ async fn accept(
                 continue;
             }
         };
-        let slot = match slots.take(peer) {
-            Ok(slot) => slot,
+        let connection_slot = match connection_slots.take(peer) {
+            Ok(connection_slot) => connection_slot,
             Err(full) => {
                 // Closed at once rather than left waiting: its caller can turn to another server.
                 refusals.record(full);
                 continue;
             }
         };
-        let (guard, limits, draining) = (Arc::clone(&guard), Arc::clone(&limits), shutdown.child_token());
+        let (middleware, limits, draining) =
+            (Arc::clone(&middleware), Arc::clone(&limits), shutdown.child_token());
         let (cut_off, options) = (Arc::clone(&cut_off), listener.connection_options());
         tracker.spawn(async move {
-            if !connection::run(stream, peer, guard, &limits, options, draining).await {
+            if !connection::run(stream, peer, middleware, &limits, options, draining).await {
                 cut_off.fetch_add(1, Ordering::Relaxed);
             }
-            drop(slot);
+            drop(connection_slot);
         });
     }
     drop(listener);

@@ -1,4 +1,6 @@
 //! A fake [`Decider`] and [`Admin`] that returns preset results and records its calls.
+//!
+//! By default its cluster operations fail as on a standalone node, with `AdminError::Alone`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +21,11 @@ use crate::traffic::TrafficStatus;
 use crate::{Admin, AdminError, CheckError, Decider, Readiness, ResetTarget, RulesStatus, Status};
 
 /// Returns `answer` to every check, after an optional delay.
-pub(crate) struct Fake {
+pub(crate) struct FakeProcess {
     pub(crate) answer: Result<Answer, CheckError>,
     pub(crate) delay: Duration,
     pub(crate) readiness: Mutex<Readiness>,
-    pub(crate) put: Result<RulesVersion, AdminError>,
+    pub(crate) rules_change_result: Result<RulesVersion, AdminError>,
     pub(crate) received: Mutex<Vec<ReceivedCheck>>,
     pub(crate) cluster: Result<ClusterStatus, AdminError>,
     /// Whether top keys can show attribute values.
@@ -41,13 +43,13 @@ pub(crate) struct ReceivedCheck {
     pub(crate) budget: Option<Duration>,
 }
 
-impl Fake {
+impl FakeProcess {
     pub(crate) fn answering(answer: Result<Answer, CheckError>) -> Self {
         Self {
             answer,
             delay: Duration::ZERO,
             readiness: Mutex::new(Readiness::Ready),
-            put: Ok(RulesVersion(8)),
+            rules_change_result: Ok(RulesVersion(8)),
             received: Mutex::default(),
             cluster: Err(AdminError::Alone),
             keeps_values: false,
@@ -60,7 +62,7 @@ impl Fake {
     }
 }
 
-impl Decider for Fake {
+impl Decider for FakeProcess {
     async fn check<'a>(
         &'a self,
         request: &'a Request<'a>,
@@ -92,7 +94,7 @@ impl Decider for Fake {
     }
 }
 
-impl Admin for Fake {
+impl Admin for FakeProcess {
     fn rules_get(&self, domain: &str) -> Option<(String, RulesVersion)> {
         (domain == "api").then(|| ("domain: api".to_owned(), RulesVersion(7)))
     }
@@ -101,19 +103,19 @@ impl Admin for Fake {
         &'a self,
         _text: &'a str,
         _expected: Option<RulesVersion>,
-        _by: &'a str,
+        _actor: &'a str,
     ) -> Result<RulesVersion, AdminError> {
-        self.put.clone()
+        self.rules_change_result.clone()
     }
 
     async fn rules_remove<'a>(
         &'a self,
         domain: &'a str,
         _expected: Option<RulesVersion>,
-        by: &'a str,
+        actor: &'a str,
     ) -> Result<RulesVersion, AdminError> {
-        self.calls.lock().push(format!("{domain} removed by {by}"));
-        self.put.clone()
+        self.calls.lock().push(format!("{domain} removed by {actor}"));
+        self.rules_change_result.clone()
     }
 
     fn rules_validate(&self, text: &str) -> Result<String, Vec<RuleError>> {
@@ -184,6 +186,7 @@ impl Admin for Fake {
         EventsStatus::default()
     }
 
+    /// The newest event's sequence number never changes.
     fn event_news(&self) -> watch::Receiver<u64> {
         watch::channel(0).1
     }
@@ -205,13 +208,13 @@ impl Admin for Fake {
         self.cluster.clone().map(drop)
     }
 
-    async fn set_standing(&self, member: &str, standing: NodeState, by: &str) -> Result<(), AdminError> {
-        self.calls.lock().push(format!("{member} {} by {by}", standing.name()));
+    async fn set_standing(&self, member: &str, standing: NodeState, actor: &str) -> Result<(), AdminError> {
+        self.calls.lock().push(format!("{member} {} by {actor}", standing.name()));
         self.cluster.clone().map(drop)
     }
 
-    async fn forget(&self, member: &str, by: &str) -> Result<(), AdminError> {
-        self.calls.lock().push(format!("{member} forgotten by {by}"));
+    async fn forget(&self, member: &str, actor: &str) -> Result<(), AdminError> {
+        self.calls.lock().push(format!("{member} forgotten by {actor}"));
         self.cluster.clone().map(drop)
     }
 }

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn check_attributes(name: usize, value: usize, count: usize, expected: Option<&str>) {
-    let (name, value) = ("n".repeat(name), vec![0; value]);
+fn check_attributes(name_bytes: usize, value_bytes: usize, count: usize, expected: Option<&str>) {
+    let (name, value) = ("n".repeat(name_bytes), vec![0; value_bytes]);
     let given = vec![Attribute { name: &name, value: &value }; count];
     let got = attributes("attributes", &given).err().map(|error| error.to_string());
     match expected {

@@ -11,7 +11,7 @@ use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_model::{Key, Nanos};
 use tokio::time::Instant;
 
-use super::{Engine, PlanStatus, decisions_of, domain_with, nanos, overloaded};
+use super::{Engine, PlanStatus, decisions_of, nanos, overloaded, require_domain_and_rule};
 use crate::deadline::{Deadline, decision_budget};
 use crate::plan::{Plan, Planner};
 use crate::{Active, Authority, CheckError, CheckOptions, Host, shaping};
@@ -32,7 +32,7 @@ pub(super) struct Timing {
     pub(super) deadline: Deadline,
     /// How long the answer may be delayed until a shaper's scheduled time. `None`: the caller waits
     /// by itself.
-    hold_timeout: Option<Duration>,
+    shaper_delay_max: Option<Duration>,
     /// The longest wait that a shaper may give.
     wait_max: Option<Nanos>,
 }
@@ -47,9 +47,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let timing = self.timing(&options);
         let last_known = || options.proxy_timeout.and_then(|_| self.host.last_known());
         let active =
-            rules.or_else(|| self.host.active()).or_else(last_known).ok_or_else(|| self.without_rules())?;
+            rules.or_else(|| self.host.active()).or_else(last_known).ok_or_else(|| self.no_rules_error())?;
         if options.rule.is_some() {
-            domain_with(&active.book, request.domain, options.rule)?;
+            require_domain_and_rule(&active.book, request.domain, options.rule)?;
         }
         let planner = self.planner(&active, request, &options, timing);
         let mut plan = planner.plan()?;
@@ -71,15 +71,15 @@ impl<A: Authority, H: Host> Engine<A, H> {
                     }
                 };
                 let answer = self.conclude(&planner, plan, status, timing)?;
-                self.count(&active, &planner, &answer, timing);
-                self.hold(answer, timing).await
+                self.record_metrics(&active, &planner, &answer, timing);
+                self.delay_until_turn(answer, timing).await
             })));
         }
         let answer = self.conclude(&planner, plan, Ok(PlanStatus::Done), timing)?;
-        self.count(&active, &planner, &answer, timing);
-        Ok(match timing.hold_timeout.and_then(|_| shaping::turn(&answer)) {
+        self.record_metrics(&active, &planner, &answer, timing);
+        Ok(match timing.shaper_delay_max.and_then(|_| shaping::turn(&answer)) {
             None => CheckProgress::Decided(answer),
-            Some(_) => CheckProgress::Waiting(Box::pin(self.hold(answer, timing))),
+            Some(_) => CheckProgress::Waiting(Box::pin(self.delay_until_turn(answer, timing))),
         })
     }
 
@@ -90,9 +90,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
             None => options.budget.filter(Duration::is_zero),
             patience => options.budget.map(decision_budget).or(patience),
         };
-        let hold_timeout = options.proxy_timeout.map(decision_budget);
-        let wait_max = hold_timeout.map(|timeout| nanos(self.delayed.wait_max(timeout, options.held_max)));
-        Timing { started, deadline: Deadline::within(started, timeout), hold_timeout, wait_max }
+        let shaper_delay_max = options.proxy_timeout.map(decision_budget);
+        let wait_max = shaper_delay_max
+            .map(|timeout| nanos(self.delayed.wait_max(timeout, options.delayed_answers_max)));
+        Timing { started, deadline: Deadline::within(started, timeout), shaper_delay_max, wait_max }
     }
 
     pub(super) fn planner<'a>(
@@ -122,7 +123,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return false;
         }
         let reply = self.authority.try_local(plan.demands(), plan.limits(), plan.terms());
-        reply.as_ref().map(|reply| plan.taken_locally(reply)).is_some()
+        reply.as_ref().map(|reply| plan.record_charged_locally(reply)).is_some()
     }
 
     /// Asks owners in other regions. If they do not answer in time, a local copy that is used up refuses the request:
@@ -141,7 +142,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let (status, previewed) = tokio::join!(self.decide_by_owners(planner, plan, down, deadline), preview);
         match (status?, previewed.ok().and_then(decisions_of)) {
             (PlanStatus::Unreachable, Some(denied)) if !denied.acquired.admitted => {
-                copies.decided(&denied);
+                copies.record_decisions(&denied);
                 *plan = copies;
                 Ok(PlanStatus::Done)
             }
@@ -179,22 +180,25 @@ impl<A: Authority, H: Host> Engine<A, H> {
         match status {
             Ok(PlanStatus::Done | PlanStatus::KeysFull) => {}
             Ok(PlanStatus::Unreachable) => {
-                plan = self.without_owners(planner)?;
-                // Starts the circuit breaker's probes.
-                self.suspect(&plan, started, deadline);
+                plan = self.plan_without_owners(planner)?;
+                self.start_probing(&plan, started, deadline);
             }
             // A proxy may fail open on the error, whatever the rules declare.
             Err(CheckError::Overloaded { .. }) if options.proxy_timeout.is_some() => {
-                plan = self.without_owners(planner)?;
+                plan = self.plan_without_owners(planner)?;
             }
             Err(error) => return Err(error),
         }
         if options.usage.is_some() && plan.is_unrecorded() {
             return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
         }
-        if plan.has_local() {
-            let local = self.local();
-            plan.decide_best_effort(&local.counters, local.stamp(started), local.stamp(Instant::now()));
+        if plan.has_best_effort() {
+            let best_effort = self.best_effort();
+            plan.decide_best_effort(
+                &best_effort.counters,
+                best_effort.stamp(started),
+                best_effort.stamp(Instant::now()),
+            );
         }
         let answer = plan.into_answer();
         let is_uncounted =
@@ -205,7 +209,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
     }
 
-    fn count(&self, active: &Active<H::Meters>, planner: &Planner<'_>, answer: &Answer, timing: Timing) {
+    fn record_metrics(
+        &self,
+        active: &Active<H::Meters>,
+        planner: &Planner<'_>,
+        answer: &Answer,
+        timing: Timing,
+    ) {
         let Planner { request, options, .. } = planner;
         if answer.matched().next().is_none() {
             self.host.unmatched(active.book.domains.contains_key(request.domain));
@@ -227,9 +237,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     /// Delays a proxy's answer until the request's turn under a shaper.
-    async fn hold(&self, answer: Answer, timing: Timing) -> Result<Answer, CheckError> {
-        if let Some(timeout) = timing.hold_timeout {
-            self.delayed.hold(&answer, timing.started, timeout).await;
+    async fn delay_until_turn(&self, answer: Answer, timing: Timing) -> Result<Answer, CheckError> {
+        if let Some(timeout) = timing.shaper_delay_max {
+            self.delayed.delay_until_turn(&answer, timing.started, timeout).await;
         }
         Ok(answer)
     }

@@ -10,7 +10,7 @@ use leasehold_shard::Demand;
 use tokio::time::Instant;
 
 use super::{Engine, PlanStatus, nanos};
-use crate::best_effort::LocalCounters;
+use crate::best_effort::BestEffortCounters;
 use crate::breaker::Probe;
 use crate::deadline::Deadline;
 use crate::plan::{Plan, Planner};
@@ -21,21 +21,21 @@ const SLOW_FAILURE: Duration = Duration::from_millis(100);
 
 /// The `best_effort` counters with their clock, which starts at wall time and never steps.
 #[derive(Debug)]
-pub(super) struct Local {
-    pub(super) counters: LocalCounters,
+pub(super) struct BestEffort {
+    pub(super) counters: BestEffortCounters,
     origin: (Instant, Stamp),
 }
 
-impl Local {
+impl BestEffort {
     pub(super) fn stamp(&self, at: Instant) -> Stamp {
         self.origin.1.after(nanos(at.saturating_duration_since(self.origin.0)))
     }
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
-    pub(super) fn local(&self) -> &Local {
-        self.local.get_or_init(|| Local {
-            counters: LocalCounters::new(),
+    pub(super) fn best_effort(&self) -> &BestEffort {
+        self.best_effort.get_or_init(|| BestEffort {
+            counters: BestEffortCounters::new(),
             origin: (Instant::now(), Stamp(self.host.wall().0)),
         })
     }
@@ -75,11 +75,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let mut fallback = planner.plan()?;
         fallback.retain(|key| down.contains(key));
         self.spend_reserve(&mut fallback, false);
-        let is_refused = self.is_refused_locally(&fallback);
+        let is_refused = self.is_refused_by_best_effort(&fallback);
         let reachable = || {
             let mut plan = planner.plan()?;
             plan.retain(|key| !down.contains(key));
-            plan.adopt(&fallback);
+            plan.copy_outcomes_from(&fallback);
             if is_refused {
                 plan.refuse();
             }
@@ -94,30 +94,30 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let status = self.decide_within_key_limit(plan, reachable, planner, deadline).await?;
         if status == PlanStatus::Done && plan.is_admitted() {
             self.spend_reserve(&mut fallback, true);
-            plan.adopt(&fallback);
+            plan.copy_outcomes_from(&fallback);
         }
         Ok(status)
     }
 
     /// The plan of a request that no owner decides.
-    pub(super) fn without_owners(&self, planner: &Planner<'_>) -> Result<Plan, CheckError> {
+    pub(super) fn plan_without_owners(&self, planner: &Planner<'_>) -> Result<Plan, CheckError> {
         let mut plan = planner.plan()?;
         if plan.has_reserve() && !plan.is_refused() {
-            let charge = !self.is_refused_locally(&plan);
+            let charge = !self.is_refused_by_best_effort(&plan);
             self.spend_reserve(&mut plan, charge);
         }
         Ok(plan)
     }
 
     /// Starts probing the shards of a request that timed out.
-    pub(super) fn suspect(&self, plan: &Plan, started: Instant, deadline: Deadline) {
+    pub(super) fn start_probing(&self, plan: &Plan, started: Instant, deadline: Deadline) {
         if started.elapsed() < SLOW_FAILURE.min(deadline.left(started) / 2) {
             return;
         }
         for demand in plan.demands() {
             let index = usize::try_from(demand.limit).expect("it was an index");
             let probe = Probe::new(demand.key, &plan.limits()[index], plan.terms()[index]);
-            self.breaker.suspect(&self.authority, self.authority.shard(demand.key), probe, started);
+            self.breaker.start_probing(&self.authority, self.authority.shard(demand.key), probe, started);
         }
     }
 
@@ -130,8 +130,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
     }
 
-    fn is_refused_locally(&self, plan: &Plan) -> bool {
-        plan.has_local()
-            && plan.is_refused_locally(&self.local().counters, self.local().stamp(Instant::now()))
+    fn is_refused_by_best_effort(&self, plan: &Plan) -> bool {
+        plan.has_best_effort()
+            && plan.is_refused_by_best_effort(
+                &self.best_effort().counters,
+                self.best_effort().stamp(Instant::now()),
+            )
     }
 }

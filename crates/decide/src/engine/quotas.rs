@@ -13,10 +13,10 @@ use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
 use tokio::time::{Instant, sleep};
 
-use super::{Engine, domain_with, overloaded};
+use super::{Engine, overloaded, require_domain_and_rule};
 use crate::deadline::CallResult;
 use crate::plan::CallerLimits;
-use crate::region::{Route, counter, locate};
+use crate::region::{Route, copy_or_share, scoped_key};
 use crate::reservation::{Kind, Part};
 use crate::{
     Authority, CheckError, CheckOptions, Host, LeaseSettings, Proposal, Region, Reservation, Reserved,
@@ -51,21 +51,21 @@ impl<A: Authority, H: Host> Engine<A, H> {
         {
             return Err(bounds::invalid("cost", "a reservation needs an estimate; send at least 1"));
         }
-        let active = self.host.active().ok_or_else(|| self.without_rules())?;
-        options.nonce =
+        let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
+        options.reservation_nonce =
             Some(request.request_id.map_or_else(|| self.host.nonce(), |id| nonce_of(id, request)));
         let started = Instant::now();
         let mut answer = self.check_under(Some(Arc::clone(&active)), request, options).await?;
         let lacks_slot =
             answer.verdict == Verdict::OverLimit && answer.violated().all(|one| one.rule.is_concurrency());
-        let taken = started.elapsed() + RELEASE_WAIT;
+        let elapsed_at_retry = started.elapsed() + RELEASE_WAIT;
         if lacks_slot
             && options.slots_only
             && request.request_id.is_none()
-            && options.budget.is_none_or(|budget| budget > 4 * taken)
+            && options.budget.is_none_or(|budget| budget > 4 * elapsed_at_retry)
         {
             sleep(RELEASE_WAIT).await;
-            options.budget = options.budget.map(|budget| budget - taken);
+            options.budget = options.budget.map(|budget| budget - elapsed_at_retry);
             let second = self.check_under(Some(Arc::clone(&active)), request, options).await;
             answer = second.ok().filter(|second| !second.degraded).unwrap_or(answer);
         }
@@ -77,7 +77,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let parts = self
             .planner(&active, request, &options, self.timing(&options))
             .plan()?
-            .reserved(&answer, active.region.as_ref());
+            .reserved_parts(&answer, active.region.as_ref());
         let secret = active.book.domains.get(request.domain).map(|domain| &domain.secret);
         let reservation = (!options.slots_only || !parts.is_empty())
             .then(|| Reservation::new(request.domain, parts, secret));
@@ -90,11 +90,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         Settlement { cost, by_rule }: Settlement<'_>,
         budget: Option<Duration>,
     ) -> Result<bool, CheckError> {
-        let active = self.host.active().ok_or_else(|| self.without_rules())?;
+        let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
         let is_known = |name: &str| {
             reservation.parts.is_empty()
                 || reservation.parts.iter().any(|part| *part.rule == *name)
-                || domain_with(&active.book, reservation.domain(), Some(name)).is_ok()
+                || require_domain_and_rule(&active.book, reservation.domain(), Some(name)).is_ok()
         };
         if let Some((name, _)) = by_rule.iter().find(|(name, _)| !is_known(name)) {
             return Err(bounds::invalid(format!("costs.{name:.64}"), "the domain has no rule of this name"));
@@ -142,7 +142,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         operation: impl Fn(&Part) -> Option<Operation>,
         budget: Option<Duration>,
     ) -> Result<Vec<bool>, CheckError> {
-        let active = self.host.active().ok_or_else(|| self.without_rules())?;
+        let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
         let Some(domain) = active.book.domains.get(reservation.domain()) else {
             return Ok(vec![false; reservation.parts.len()]);
         };
@@ -164,7 +164,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
             Some((
                 key,
                 spec,
-                TokenRequest { min: part.reserved, max: part.usage },
+                // Settling reads these two numbers from the demand; they are no range.
+                TokenRequest { min: part.reserved, max: part.usage_after },
                 if part.region.is_some() { Scope::Region } else { Scope::Global },
             ))
         });
@@ -177,9 +178,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         request: &Request<'_>,
         options: CheckOptions<'_>,
     ) -> Result<Vec<RuleUsage>, CheckError> {
-        let active = self.host.active().ok_or_else(|| self.without_rules())?;
+        let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
         let (book, region) = (&active.book, active.region.as_ref());
-        let domain = domain_with(book, request.domain, None)?;
+        let domain = require_domain_and_rule(book, request.domain, None)?;
         let (sent, mut matches) = (CallerLimits::new(Some(domain), options.limits)?, Vec::new());
         for descriptor in &request.descriptors {
             matches.extend(
@@ -190,9 +191,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
         matches.retain(|matched| matched.key.is_some());
         bounds::at_most("attributes", matches.len(), self.demands_max, "counters")?;
         let demands = matches.iter().filter_map(|matched| {
-            let (rule, key) = (&matched.rule, counter(region, &matched.rule, matched.key?));
-            let (key, limit) = locate(region, matched, key, Route::ByRule)
-                .unwrap_or_else(|| (key, Limit::clone(matched.owner())));
+            let (rule, key) = (&matched.rule, scoped_key(region, &matched.rule, matched.key?));
+            let limit_less_reserve = matched.owner();
+            let (key, limit) = copy_or_share(region, matched, key, Route::ByRule)
+                .unwrap_or_else(|| (key, Limit::clone(limit_less_reserve)));
             // The counter may be stored under another limit: this one is `fixed` (blocked or unlimited), or callers
             // send their own.
             let is_charged_otherwise =
@@ -260,7 +262,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
 fn nonce_of(id: RequestId, request: &Request<'_>) -> u64 {
     let words = request.descriptors.iter().map(|sent| sent.cost).chain([id.seq]);
     let bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
-    Key::from_u128(DomainSecret::new(id.session.to_le_bytes()).session(&bytes)).low
+    let keyed_hash = DomainSecret::new(id.session.to_le_bytes()).session(&bytes);
+    Key::from_u128(keyed_hash).low
 }
 
 pub(super) fn needs_upgrade() -> CheckError {
@@ -271,7 +274,7 @@ pub(super) fn needs_upgrade() -> CheckError {
 fn current_counter(region: Option<&Region>, part: &Part) -> Option<(Key, Limit)> {
     let region = region?;
     if let Some(id) = part.region {
-        return (id == region.id()).then(|| (region.place(part.key), part.limit.clone()));
+        return (id == region.id()).then(|| (region.place_on_home_shards(part.key), part.limit.clone()));
     }
     let map = region.share_map().filter(|map| map.is_replicated())?;
     let (index, consistency) = part
@@ -287,6 +290,7 @@ fn current_counter(region: Option<&Region>, part: &Part) -> Option<(Key, Limit)>
 }
 
 fn rule_usage(matched: Matched, inspected: Decision) -> RuleUsage {
+    // `Operation::Inspect` answers in these fields of a decision.
     let Decision { remaining: used, reset_after, next_unit_after: locked_for, .. } = inspected;
     let remaining = if locked_for > Nanos::ZERO { 0 } else { matched.owner().cap().saturating_sub(used) };
     RuleUsage { rule: matched.rule, limit: matched.limit, used, remaining, reset_after, locked_for }

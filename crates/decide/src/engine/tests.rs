@@ -17,7 +17,7 @@ use support::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_hundred_concurrent_checks_on_a_limit_of_ten_admit_exactly_ten() {
-    let engine = Arc::new(engine(TEN_BY_USER));
+    let engine = Arc::new(engine(TEN_A_DAY_PER_USER));
     let checks: Vec<_> = (0..100)
         .map(|_| {
             let engine = Arc::clone(&engine);
@@ -29,12 +29,12 @@ async fn a_hundred_concurrent_checks_on_a_limit_of_ten_admit_exactly_ten() {
         admitted += u32::from(check.await.expect("no panic"));
     }
     assert_eq!(admitted, 10);
-    assert_eq!(engine.host().totals(), [10, 90, 0]);
+    assert_eq!(engine.host().allowed_over_limit_unavailable(), [10, 90, 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retried_id_is_charged_once_and_answered_the_same() {
-    let engine = engine(TEN_BY_USER);
+    let engine = engine(TEN_A_DAY_PER_USER);
     let id = engine.request_id("d", "order 17");
     let request = Request { request_id: Some(id), ..request(&[("user", "u")], 4) };
     let first = engine.check(&request, None).await.expect("decided");
@@ -47,7 +47,7 @@ async fn a_retried_id_is_charged_once_and_answered_the_same() {
 
 #[tokio::test(start_paused = true)]
 async fn an_id_stands_for_one_request_only() {
-    let engine = engine(TEN_BY_USER);
+    let engine = engine(TEN_A_DAY_PER_USER);
     let id = Some(RequestId { session: 1, seq: 1 });
     engine.check(&Request { request_id: id, ..request(&[("user", "u")], 1) }, None).await.expect("decided");
     let other = Request { request_id: id, ..request(&[("user", "other")], 1) };
@@ -61,7 +61,7 @@ async fn regions_count_apart_what_is_scoped_to_them_and_together_what_is_not() {
     let engine = engine(RULES);
     let enter = |name: &str| {
         *engine.host().region.lock() = Region::new(name, 4, [ShardId(2)]);
-        engine.host().put(RULES);
+        engine.host().set_rules(RULES);
     };
     for (region, expected) in [("eu", [9, 99]), ("us", [9, 98]), ("eu", [8, 97]), ("", [9, 96])] {
         enter(region);
@@ -82,7 +82,7 @@ async fn regions_count_apart_what_is_scoped_to_them_and_together_what_is_not() {
 
 #[test]
 fn ids_of_two_domains_are_two_ids() {
-    let engine = engine(TEN_BY_USER);
+    let engine = engine(TEN_A_DAY_PER_USER);
     assert_ne!(engine.request_id("a", "1"), engine.request_id("b", "1"));
     assert_ne!(engine.request_id("a", "1"), engine.request_id("a", "2"));
     assert_eq!(engine.request_id("a", "1"), engine.request_id("a", "1"));
@@ -90,7 +90,7 @@ fn ids_of_two_domains_are_two_ids() {
 
 #[tokio::test(start_paused = true)]
 async fn a_full_reply_cache_refuses_new_ids_and_disables_no_limit() {
-    let engine = tight_engine(10, 1, TEN_BY_USER);
+    let engine = engine_with_key_and_reply_bounds(10, 1, TEN_A_DAY_PER_USER);
     for seq in 1..5 {
         let id = RequestId { session: 1, seq };
         let request = Request { request_id: Some(id), ..request(&[("user", "u")], 1) };
@@ -101,11 +101,11 @@ async fn a_full_reply_cache_refuses_new_ids_and_disables_no_limit() {
 }
 
 /// Asks under one id, changes the rules, and asks again.
-async fn retried(rules: [&str; 2]) -> [(Verdict, Vec<bool>, bool); 2] {
+async fn retry_across_rule_change(rules: [&str; 2]) -> [(Verdict, Vec<bool>, bool); 2] {
     let engine = engine(rules[0]);
     let request = Request { request_id: Some(RequestId { session: 1, seq: 1 }), ..request(&[], 2) };
     let first = engine.check(&request, None).await.expect("decided");
-    engine.host().put(rules[1]);
+    engine.host().set_rules(rules[1]);
     let again = engine.check(&request, None).await.expect("the same request");
     [first, again].map(|answer| {
         let violated = answer.matched().map(leasehold_limit::check::RuleAnswer::violated).collect();
@@ -121,9 +121,9 @@ async fn a_retry_is_answered_as_it_was_charged_whatever_has_become_of_shadow() {
         )
     };
     let (shadow, enforced) = (rules(true), rules(false));
-    let [first, again] = retried([&shadow, &enforced]).await;
+    let [first, again] = retry_across_rule_change([&shadow, &enforced]).await;
     assert_eq!((&first, &again), (&(Verdict::Allowed, vec![false, false], false), &first));
-    let [first, again] = retried([&enforced, &shadow]).await;
+    let [first, again] = retry_across_rule_change([&enforced, &shadow]).await;
     assert_eq!((&first, &again), (&(Verdict::OverLimit, vec![true, false], false), &first));
 }
 
@@ -163,7 +163,7 @@ limits:
 
 #[tokio::test(start_paused = true)]
 async fn a_limit_in_the_request_replaces_the_rules_and_has_its_own_counter() {
-    let engine = engine(TEN_BY_USER);
+    let engine = engine(TEN_A_DAY_PER_USER);
     let limit =
         Limit::new(Algorithm::FixedWindow(Window::Epoch), 2, Nanos::from_secs(86_400)).expect("valid");
     let mut overridden = request(&[("user", "u")], 1);
@@ -180,7 +180,7 @@ async fn a_limit_in_the_request_replaces_the_rules_and_has_its_own_counter() {
 
 #[tokio::test(start_paused = true)]
 async fn limits_in_requests_share_a_counter_by_period_and_not_by_size() {
-    let engine = engine(TEN_BY_USER);
+    let engine = engine(TEN_A_DAY_PER_USER);
     let mut left = Vec::new();
     for (n, hours) in [(10, 24), (1000, 48), (20, 24)] {
         let period = Nanos::from_secs(hours * 3_600);
@@ -194,24 +194,24 @@ async fn limits_in_requests_share_a_counter_by_period_and_not_by_size() {
 
 #[tokio::test(start_paused = true)]
 async fn a_peek_takes_nothing_and_is_no_decision() {
-    let engine = engine(TEN_BY_USER);
+    let engine = engine(TEN_A_DAY_PER_USER);
     for _ in 0..20 {
         assert_eq!(peek(&engine, &[("user", "u")]).await.verdict, Verdict::Allowed);
     }
-    assert_eq!(engine.host().totals(), [0, 0, 0]);
+    assert_eq!(engine.host().allowed_over_limit_unavailable(), [0, 0, 0]);
     assert_eq!(engine.authority().keys(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_domain_without_rules_lets_everything_pass() {
-    let engine = engine(TEN_BY_USER);
+    let engine = engine(TEN_A_DAY_PER_USER);
     let answer = engine.check(&Request { domain: "other", ..request(&[], 1) }, None).await.expect("decided");
     assert_eq!((answer.verdict, answer.matched().count()), (Verdict::Allowed, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_request_for_too_many_counters_is_invalid() {
-    let engine = engine(TEN_BY_USER);
+    let engine = engine(TEN_A_DAY_PER_USER);
     let one = request(&[("user", "u")], 1);
     let many = Request { descriptors: vec![one.descriptors[0].clone(); 257], ..one };
     let error = engine.check(&many, None).await.expect_err("too many").to_string();

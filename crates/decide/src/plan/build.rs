@@ -1,7 +1,6 @@
 //! From a request to its plan: which rules match, and what each does to its counter.
 //!
-//! A [`Slot`] is the position of a demand's outcome in the answer. *Hits* is Envoy's word for a cost, and only a
-//! reservation has a `nonce`.
+//! *Hits* is Envoy's word for a cost.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -12,9 +11,9 @@ use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, Rule
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
 
-use super::{CallerLimits, InlineVec, Plan, Slot};
-use crate::best_effort::LocalDemand;
-use crate::region::{Route, counter, id_goes_home, locate};
+use super::{AnswerPosition, CallerLimits, InlineVec, Plan};
+use crate::best_effort::BestEffortDemand;
+use crate::region::{Route, copy_or_share, id_goes_home, scoped_key};
 use crate::{CheckError, CheckOptions, Hits, LeaseSettings, Region, Usage, bounds};
 
 /// Replaces the rule's name in the keys of overridden descriptors. It is not a valid name, so it
@@ -44,12 +43,13 @@ impl Planner<'_> {
 
     /// The demands of `plan` whose single owner is in another region, on the local copies. `None` if there are none.
     pub(crate) fn local_copies(&self, plan: &Plan) -> Option<Plan> {
-        let has_owner = |spec: &LimitSpec| {
+        let has_single_owner = |spec: &LimitSpec| {
             spec.limit.region_copy().is_some_and(|copy| copy.regions() > 1) && !spec.limit.is_multi_writer()
         };
         // A retry may have been admitted with the last token.
-        let applies =
-            plan.limits.iter().any(has_owner) && self.request.request_id.is_none() && !plan.records_usage();
+        let applies = plan.limits.iter().any(has_single_owner)
+            && self.request.request_id.is_none()
+            && !plan.records_usage();
         let mut local = applies.then(|| self.plan_by(Route::Local))?.ok()?;
         local.retain(|key| plan.demands.iter().all(|demand| demand.key != *key));
         (!local.demands.is_empty()).then_some(local)
@@ -59,6 +59,7 @@ impl Planner<'_> {
         let descriptors = &self.request.descriptors;
         let mut matches: InlineVec<_> =
             descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
+        // In an envoyproxy/ratelimit file, a limit switches off those that it lists under `replaces`.
         drop_replaced(&mut matches);
         if !self.options.limits.is_empty() {
             let limits = CallerLimits::new(self.book.domains.get(self.request.domain), self.options.limits)?;
@@ -66,16 +67,17 @@ impl Planner<'_> {
         }
         // Retries in two regions would give two reservation ids, which could both be settled at once.
         let is_strict_reservation = || {
-            self.options.nonce.is_some()
+            self.options.reservation_nonce.is_some()
                 && matches
                     .iter()
                     .flatten()
                     .any(|one| one.rule.consistency(&one.limit) == Some(Consistency::Strict))
         };
-        let home = self.request.request_id.is_some()
+        let goes_home = self.request.request_id.is_some()
             && (id_goes_home(self.region, matches.iter().flatten()) || is_strict_reservation());
-        let route = if home { Route::Home } else { route };
-        let mut plan = Plan { version: self.book.version, since: self.book.since, ..Plan::default() };
+        let route = if goes_home { Route::Home } else { route };
+        let mut plan =
+            Plan { rules_version: self.book.version, rules_since: self.book.since, ..Plan::default() };
         plan.descriptors.reserve_exact(descriptors.len());
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
             let mut answers = Vec::with_capacity(matches.len());
@@ -83,23 +85,29 @@ impl Planner<'_> {
                 let is_concurrency = matched.rule.is_concurrency();
                 let nonce = self
                     .options
-                    .nonce
+                    .reservation_nonce
                     .filter(|_| sent.cost > 0 && (is_concurrency || !self.options.slots_only));
                 let hold = nonce.map(|nonce| NonZeroU64::MIN | (nonce ^ ((descriptor as u64) << 1)));
                 // Only a reservation can release a concurrency slot, so nothing else takes one.
-                let slot = Slot {
+                let position = AnswerPosition {
                     descriptor,
                     match_index: answers.len(),
                     peek: sent.cost == 0 || (is_concurrency && hold.is_none()),
                     hold,
                 };
-                let route = if is_concurrency && slot.peek && !home { Route::Local } else { route };
+                let route = if is_concurrency && position.peek && !goes_home { Route::Local } else { route };
                 // `fixed` decides a blocked or unlimited limit. There is no key if a required attribute is absent.
                 let outcome = match (matched.fixed(sent.cost), matched.key) {
                     (Some(decision), _) => Outcome::Decided(decision),
                     (None, None) => Outcome::Unidentified,
                     (None, Some(key)) => {
-                        self.add(&mut plan, &matched, counter(self.region, &matched.rule, key), slot, route)?;
+                        self.add(
+                            &mut plan,
+                            &matched,
+                            scoped_key(self.region, &matched.rule, key),
+                            position,
+                            route,
+                        )?;
                         Outcome::Unavailable
                     }
                 };
@@ -107,7 +115,7 @@ impl Planner<'_> {
                 answers.push(RuleAnswer { rule, limit, outcome, source: Source::Owner });
             }
             plan.descriptors.push(DescriptorAnswer { matched: answers });
-            let holds = plan.slots.iter().filter(|slot| slot.hold.is_some()).count();
+            let holds = plan.answer_positions.iter().filter(|position| position.hold.is_some()).count();
             bounds::at_most("descriptors", plan.demands.len() + holds, self.demands_max, "counters")?;
         }
         Ok(plan)
@@ -133,38 +141,40 @@ impl Planner<'_> {
         plan: &mut Plan,
         matched: &Matched,
         counter: Key,
-        slot: Slot,
+        position: AnswerPosition,
         route: Route,
     ) -> Result<(), CheckError> {
-        let (key, limit) = locate(self.region, matched, counter, route)
-            .unwrap_or_else(|| (counter, Limit::clone(matched.owner())));
+        let limit_less_reserve = matched.owner();
+        let (key, limit) = copy_or_share(self.region, matched, counter, route)
+            .unwrap_or_else(|| (counter, Limit::clone(limit_less_reserve)));
         let (rule, shadow) = (&matched.rule, matched.rule.shadow);
-        let is_own_hit = |slot: &Slot| {
-            rule.is_concurrency() || self.options.hits(slot.descriptor) == Some(Hits::OfRequest)
+        let counts_once_per_request = |position: &AnswerPosition| {
+            rule.is_concurrency() || self.options.hits(position.descriptor) == Some(Hits::OfRequest)
         };
         // envoyproxy/ratelimit counts every descriptor.
-        if is_own_hit(&slot) && rule.ratelimit().is_none() {
-            let mut planned = plan.demands.iter().zip(&plan.slots);
-            if let Some((_, first)) = planned
-                .find(|(demand, first)| demand.key == key && is_own_hit(first) && (slot.peek || !first.peek))
-            {
-                plan.repeats.push((slot, *first));
+        if counts_once_per_request(&position) && rule.ratelimit().is_none() {
+            let mut planned = plan.demands.iter().zip(&plan.answer_positions);
+            if let Some((_, first)) = planned.find(|(demand, first)| {
+                demand.key == key && counts_once_per_request(first) && (position.peek || !first.peek)
+            }) {
+                plan.repeats.push((position, *first));
                 return Ok(());
             }
         }
         let cost = if rule.is_concurrency() {
-            (!slot.peek).into()
+            (!position.peek).into()
         } else {
-            self.request.descriptors[slot.descriptor].cost
+            self.request.descriptors[position.descriptor].cost
         };
-        let operation = self.operation(matched, self.options.hits(slot.descriptor), cost)?;
+        let operation = self.operation(matched, self.options.hits(position.descriptor), cost)?;
         let cost = if operation == Operation::Overdraw { cost.min(overdraft_max(&limit)) } else { cost };
-        let limit = plan.limit(matched, limit.with_operation(operation), slot);
+        let limit = plan.limit(matched, limit.with_operation(operation), position);
         plan.demands.push(Demand { key, limit, ask: TokenRequest::exactly(cost), shadow });
-        plan.slots.push(slot);
+        plan.answer_positions.push(position);
         if rule.best_effort() {
             let limit = Arc::clone(&matched.limit);
-            plan.local.push((slot, LocalDemand { key: counter, limit, operation, cost, shadow }));
+            plan.best_effort_demands
+                .push((position, BestEffortDemand { key: counter, limit, operation, cost, shadow }));
         }
         Ok(())
     }
@@ -200,16 +210,22 @@ impl Planner<'_> {
 
 impl Plan {
     /// The batch index of the limit that the owner enforces. A batch carries equal limits once.
-    fn limit(&mut self, matched: &Matched, limit: Limit, slot: Slot) -> u32 {
+    fn limit(&mut self, matched: &Matched, limit: Limit, position: AnswerPosition) -> u32 {
+        // A takeover's charge must not distort a `lease: never` quota, or start a lockout long after the crash.
         let is_exact = matched.rule.is_exact() || limit.has_slow_lockout();
         let commit_mode = if is_exact { CommitMode::WriteThrough } else { CommitMode::WriteBehind };
         let limit = limit.with_commit_mode(commit_mode);
         // A hold and its charge must be in one command.
-        let lease = if slot.hold.is_some() { Lease::Never } else { matched.rule.lease };
-        let terms =
-            LeaseSettings { lease, edges: limit.own_slots(matched.rule.edges), ..LeaseSettings::of(matched) };
+        let lease = if position.hold.is_some() { Lease::Never } else { matched.rule.lease };
+        let fallback_slots_of_copy = limit.own_slots(matched.rule.edges);
+        let terms = LeaseSettings { lease, edges: fallback_slots_of_copy, ..LeaseSettings::of(matched) };
         self.is_strict |= limit.is_strict();
-        let spec = LimitSpec { tenant: matched.rule.tenant, version: self.version, since: self.since, limit };
+        let spec = LimitSpec {
+            tenant: matched.rule.tenant,
+            version: self.rules_version,
+            since: self.rules_since,
+            limit,
+        };
         self.limit_index(spec, terms)
     }
 

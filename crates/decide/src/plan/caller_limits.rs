@@ -53,7 +53,8 @@ impl<'a> CallerLimits<'a> {
     pub(crate) fn apply(&self, matches: &mut Vec<Matched>) {
         matches.retain_mut(|matched| {
             let Some(sent) = matched.key.and(self.get(&matched.rule.name)) else { return true };
-            if matched.has_default_numbers() {
+            let rate_comes_from_rule = matched.has_default_numbers();
+            if rate_comes_from_rule {
                 // The `billing_day` and `block_for` stay.
                 matched.limit = Arc::new(sent.clone().with_timing_of(&matched.limit));
             }

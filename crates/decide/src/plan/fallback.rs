@@ -1,34 +1,32 @@
 //! Decides the demands of a plan whose owners are unreachable, from fallback reserves and local
 //! `best_effort` counters.
-//!
-//! A plan's `slots` are the positions of its demands' outcomes in the answer.
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
 use leasehold_limit::{Decision, TokenRequest};
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::Acquire;
 
-use super::{Plan, Slot};
-use crate::best_effort::{LocalCounters, LocalDemand};
+use super::{AnswerPosition, Plan};
+use crate::best_effort::{BestEffortCounters, BestEffortDemand};
 
 impl Plan {
     /// Keeps the demands on the counters that `keep` selects. The outcomes of the others stay as they are.
     pub(crate) fn retain(&mut self, keep: impl Fn(&Key) -> bool) {
         let mut demands = self.demands.iter();
-        self.slots.retain(|_| demands.next().is_some_and(|demand| keep(&demand.key)));
+        self.answer_positions.retain(|_| demands.next().is_some_and(|demand| keep(&demand.key)));
         self.demands.retain(|demand| keep(&demand.key));
     }
 
     /// Takes over the outcomes of the demands of `part`, another plan of the same request.
-    pub(crate) fn adopt(&mut self, part: &Self) {
-        for &slot in &part.slots {
-            self.at_mut(slot).clone_from(part.at(slot));
+    pub(crate) fn copy_outcomes_from(&mut self, part: &Self) {
+        for &position in &part.answer_positions {
+            self.answer_at_mut(position).clone_from(part.answer_at(position));
         }
     }
 
     /// Whether any demand may have a fallback reserve.
     pub(crate) fn has_reserve(&self) -> bool {
-        self.slots.iter().any(|&slot| self.at(slot).rule.has_reserve_or_overshoot())
+        self.answer_positions.iter().any(|&position| self.answer_at(position).rule.has_reserve_or_overshoot())
     }
 
     /// The demands on fallback reserves. Those serve checks only, so reports and refunds are peeks.
@@ -44,7 +42,7 @@ impl Plan {
 
     /// Records the decisions of fallback reserves, one entry per demand.
     pub(crate) fn decided_by_reserve(&mut self, decisions: &[Option<Decision>]) {
-        for (index, decision) in decisions.iter().enumerate().take(self.slots.len()) {
+        for (index, decision) in decisions.iter().enumerate().take(self.answer_positions.len()) {
             let answer = self.answer_mut(index);
             if let Some(decision) = decision
                 && answer.rule.has_reserve_or_overshoot()
@@ -54,9 +52,8 @@ impl Plan {
         }
     }
 
-    /// Whether any matched rule is `best_effort`.
-    pub(crate) fn has_local(&self) -> bool {
-        !self.local.is_empty()
+    pub(crate) fn has_best_effort(&self) -> bool {
+        !self.best_effort_demands.is_empty()
     }
 
     /// Whether an enforced demand is undecided and has no local counter either.
@@ -67,19 +64,21 @@ impl Plan {
     }
 
     /// Whether local counters would refuse the demands that are left in the plan.
-    pub(crate) fn is_refused_locally(&self, counters: &LocalCounters, now: Stamp) -> bool {
-        let left = self.local.iter().filter(|(slot, _)| self.slots.contains(slot));
+    pub(crate) fn is_refused_by_best_effort(&self, counters: &BestEffortCounters, now: Stamp) -> bool {
+        let left =
+            self.best_effort_demands.iter().filter(|(position, _)| self.answer_positions.contains(position));
         !counters.would_admit(&left.map(|(_, demand)| demand).collect::<Vec<_>>(), now)
     }
 
     /// Decides the undecided `best_effort` demands by local counters, and records there what the others were charged.
-    pub(crate) fn decide_best_effort(&mut self, counters: &LocalCounters, started: Stamp, now: Stamp) {
-        let local = std::mem::take(&mut self.local);
-        let (mut slots, mut undecided): (Vec<Slot>, Vec<&LocalDemand>) = Default::default();
-        for (slot, demand) in &local {
-            let answer = self.at(*slot);
+    pub(crate) fn decide_best_effort(&mut self, counters: &BestEffortCounters, started: Stamp, now: Stamp) {
+        let demands = std::mem::take(&mut self.best_effort_demands);
+        let (mut positions, mut undecided): (Vec<AnswerPosition>, Vec<&BestEffortDemand>) =
+            Default::default();
+        for (position, demand) in &demands {
+            let answer = self.answer_at(*position);
             if answer.outcome == Outcome::Unavailable {
-                slots.push(*slot);
+                positions.push(*position);
                 undecided.push(demand);
             } else if let Some(decision) = answer.decision() {
                 counters.record(demand, decision, started, now);
@@ -89,8 +88,8 @@ impl Plan {
             return;
         }
         let decisions = counters.decide(&undecided, self.is_admitted(), now);
-        for (slot, decision) in slots.into_iter().zip(decisions) {
-            fall_back(self.at_mut(slot), decision);
+        for (position, decision) in positions.into_iter().zip(decisions) {
+            fall_back(self.answer_at_mut(position), decision);
         }
     }
 }

@@ -1,7 +1,5 @@
 //! Turns a plan into a reservation. Each reserved counter gets a *hold*, a one-token counter that
 //! marks the reservation as open.
-//!
-//! A plan's `slots` are the positions of its demands' outcomes in the answer.
 
 use std::sync::Arc;
 
@@ -16,16 +14,17 @@ use crate::{LeaseSettings, Region};
 
 impl Plan {
     pub(crate) fn has_holds(&self) -> bool {
-        self.slots.iter().any(|slot| slot.hold.is_some())
+        self.answer_positions.iter().any(|position| position.hold.is_some())
     }
 
     /// Appends the demands that create the holds. The answer does not show them.
     pub(super) fn add_holds(&mut self) {
-        for index in 0..self.slots.len() {
-            let Some(hold) = self.slots[index].hold else { continue };
+        for index in 0..self.answer_positions.len() {
+            let Some(hold) = self.answer_positions[index].hold else { continue };
             let (demand, rule) = (self.demands[index], &self.answer(index).rule);
-            let spec =
+            let hold_spec =
                 demand.spec(&self.limits).expect("a planned demand has a limit").hold(rule.reservation_ttl());
+            // Only the owner creates a hold, so it has no lease, fallback reserve (`local`) or fallback slots (`edges`).
             let terms = LeaseSettings {
                 lease: Lease::Never,
                 scope: rule.scope,
@@ -34,7 +33,7 @@ impl Plan {
                 overshoot: None,
                 edges: 0,
             };
-            let limit = self.limit_index(spec, terms);
+            let limit = self.limit_index(hold_spec, terms);
             self.demands.push(Demand {
                 key: hold_key(demand.key, hold.get()),
                 limit,
@@ -46,24 +45,26 @@ impl Plan {
 
     /// The number of demands that the answer shows.
     pub(crate) fn demands_without_holds(&self) -> usize {
-        self.slots.len()
+        self.answer_positions.len()
     }
 
     /// Refuses a reservation at the key bound. Failing open would let unsettled reservations switch their limits off.
     pub(crate) fn refuse_at_key_bound(&mut self) {
-        for index in 0..self.slots.len() {
+        for index in 0..self.answer_positions.len() {
             let answer = self.answer_mut(index);
             answer.set_at_key_bound();
             answer.rule = Arc::new(Rule { on_unavailable: OnUnavailable::Deny, ..Rule::clone(&answer.rule) });
         }
-        self.local.clear();
+        self.best_effort_demands.clear();
     }
 
-    /// What an equal plan has reserved, given its answer.
-    pub(crate) fn reserved(&self, answer: &Answer, region: Option<&Region>) -> Vec<Part> {
-        let parts = self.demands.iter().zip(&self.slots).filter_map(|(demand, slot)| {
-            let (hold, limit) = (slot.hold?.get(), demand.spec(&self.limits)?.limit.stored());
-            let matched = &answer.descriptors[slot.descriptor].matched[slot.match_index];
+    /// What the request reserved of each counter. Call it on a rebuilt plan: getting `answer` consumed the demands.
+    pub(crate) fn reserved_parts(&self, answer: &Answer, region: Option<&Region>) -> Vec<Part> {
+        let parts = self.demands.iter().zip(&self.answer_positions).filter_map(|(demand, position)| {
+            let hold = position.hold?.get();
+            // Settling brings its own operation, so keep only what a counter stores of its limit.
+            let limit = demand.spec(&self.limits)?.limit.stored();
+            let matched = &answer.descriptors[position.descriptor].matched[position.match_index];
             // Without the owner's reply, the hold tells whether an enforced rule was charged.
             let decision = matched.decision().filter(|_| matched.source == Source::Owner);
             let kind = if decision.map_or(matched.rule.shadow, |decision| decision.granted == 0) {
@@ -73,7 +74,7 @@ impl Plan {
             } else {
                 Kind::Tokens
             };
-            let usage = decision
+            let usage_after = decision
                 .map_or(0, |decision| limit.cap().saturating_sub(decision.remaining))
                 .max(demand.ask.max);
             Some(Part {
@@ -82,7 +83,7 @@ impl Plan {
                 key: demand.key,
                 hold,
                 reserved: demand.ask.max,
-                usage,
+                usage_after,
                 region: (matched.rule.scope == Scope::Region).then(|| region.map_or(0, Region::id)),
                 limit,
             })

@@ -107,12 +107,12 @@ fn requests_older_than_two_windows_are_dropped() {
 #[test]
 fn the_sampling_rate_holds_for_periodic_traffic() {
     let top = TopKeys::new(false);
-    let drawn = (0..640_000).map(|_| top.should_sample());
+    let sampled = (0..640_000).map(|_| top.should_sample());
     // Every 64th request must be sampled as often as any other.
     let (mut all, mut of_one_kind) = (0, 0);
-    for (index, drawn) in drawn.enumerate() {
-        all += u32::from(drawn);
-        of_one_kind += u32::from(drawn && index.is_multiple_of(64));
+    for (index, sampled) in sampled.enumerate() {
+        all += u32::from(sampled);
+        of_one_kind += u32::from(sampled && index.is_multiple_of(64));
     }
     assert!((9_000..11_000).contains(&all), "{all}");
     assert!((80..250).contains(&of_one_kind), "{of_one_kind}");

@@ -1,7 +1,8 @@
 //! The gRPC service `leasehold.v1.Admin`: rules, status and cluster operations.
 //!
 //! Invalid rules are `INVALID_ARGUMENT` with every error in the details, and a version conflict is `ABORTED`. Read-only
-//! rules and operations that the cluster refuses are `FAILED_PRECONDITION`. A failed write is `INTERNAL`.
+//! rules, operations that the cluster refuses, and cluster operations on a standalone node (`Alone`) are
+//! `FAILED_PRECONDITION`. A failed write is `INTERNAL`.
 
 mod cluster;
 pub(super) mod overrides;
@@ -44,7 +45,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         request: tonic::Request<v1::GetRulesRequest>,
     ) -> Result<Response<v1::GetRulesResponse>, Status> {
         let domain = request.into_inner().domain;
-        bounds::any_domain(&domain).map_err(|error| check_status(&error))?;
+        bounds::native_or_ratelimit_domain(&domain).map_err(|error| check_status(&error))?;
         let found = self.admin.rules_get(&domain);
         let (text, version) =
             found.ok_or_else(|| Status::not_found("domain: no rules of that name are in force"))?;
@@ -70,7 +71,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
     ) -> Result<Response<v1::RemoveRulesResponse>, Status> {
         let actor = actor(&request);
         let v1::RemoveRulesRequest { domain, expected_version } = request.into_inner();
-        bounds::any_domain(&domain).map_err(|error| check_status(&error))?;
+        bounds::native_or_ratelimit_domain(&domain).map_err(|error| check_status(&error))?;
         let removed = self.admin.rules_remove(&domain, expected_version.map(RulesVersion), &actor).await;
         let version = removed.map_err(|error| admin_status(&error))?;
         Ok(Response::new(v1::RemoveRulesResponse { version: version.0 }))
@@ -121,8 +122,8 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         let status = self.admin.rules_status();
         let domains = status.domains.into_iter().map(|domain| v1::DomainStatus {
             name: domain.name,
-            rules: count(domain.rules),
-            overrides: count(domain.overrides),
+            rules: saturating_u64(domain.rules),
+            overrides: saturating_u64(domain.overrides),
         });
         Ok(Response::new(v1::RulesStatusResponse {
             version: status.version.0,
@@ -284,7 +285,7 @@ fn rule_errors(errors: &[RuleError]) -> Vec<v1::RuleError> {
     errors.iter().map(v1::RuleError::from).collect()
 }
 
-fn count(number: usize) -> u64 {
+fn saturating_u64(number: usize) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }
 

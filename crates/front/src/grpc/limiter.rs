@@ -23,21 +23,20 @@ use tonic::{Code, Extensions, Response, Status};
 use super::metadata::{budget, wants_status_errors};
 use super::{check_status, unary};
 use crate::access::caller::{may_reset, may_use_domain};
-use crate::http::RESET_OFF;
+use crate::http::RESET_DISABLED_MESSAGE;
 use crate::{CheckError, Decider, ResetTarget, bounds, is_unknown_domain};
 
 /// Serves a [`Decider`] over gRPC.
 #[derive(Debug)]
 pub struct LimiterService<D> {
     decider: Arc<D>,
-    /// Whether callers may reset counters.
-    reset: bool,
+    allows_reset: bool,
 }
 
-/// The tonic server. Unless `reset` is set, a reset gets `PERMISSION_DENIED`.
+/// The tonic server. Unless `allows_reset` is set, a reset gets `PERMISSION_DENIED`.
 #[must_use]
-pub fn limiter_server<D: Decider>(decider: Arc<D>, reset: bool) -> LimiterServer<LimiterService<D>> {
-    LimiterServer::new(LimiterService::new(decider, reset))
+pub fn limiter_server<D: Decider>(decider: Arc<D>, allows_reset: bool) -> LimiterServer<LimiterService<D>> {
+    LimiterServer::new(LimiterService::new(decider, allows_reset))
         .max_decoding_message_size(bounds::MESSAGE_BYTES_MAX)
 }
 
@@ -76,8 +75,8 @@ impl<D: Decider> Limiter for LimiterService<D> {
         &self,
         request: tonic::Request<v1::ResetRequest>,
     ) -> Result<Response<v1::ResetResponse>, Status> {
-        if !self.reset {
-            return Err(Status::permission_denied(RESET_OFF));
+        if !self.allows_reset {
+            return Err(Status::permission_denied(RESET_DISABLED_MESSAGE));
         }
         let (_, extensions, message) = request.into_parts();
         let attributes = attributes(&message.attributes);
@@ -109,8 +108,8 @@ impl<D: Decider> Limiter for LimiterService<D> {
 impl<D: Decider> LimiterService<D> {
     pub(crate) const CHECK_PATH: &str = "/leasehold.v1.Limiter/Check";
 
-    pub(crate) const fn new(decider: Arc<D>, reset: bool) -> Self {
-        Self { decider, reset }
+    pub(crate) const fn new(decider: Arc<D>, allows_reset: bool) -> Self {
+        Self { decider, allows_reset }
     }
 
     /// Answers a request to [`Self::CHECK_PATH`].
@@ -138,7 +137,7 @@ impl<D: Decider> LimiterService<D> {
             self.request(&message.domain, &extensions, usage_descriptor(&message), &message.request_id)?;
         let options = CheckOptions::within(budget(&metadata.into_headers()))
             .recording(usage, Some(message.rule.as_str()).filter(|rule| !rule.is_empty()))
-            .may_reset(self.reset && may_reset(&extensions));
+            .may_reset(self.allows_reset && may_reset(&extensions));
         let answer = self.decider.check_with(&request, options).await?;
         Ok(self.response(&request, &answer).into())
     }
@@ -178,12 +177,14 @@ impl<D: Decider> LimiterService<D> {
             let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             self.check_one(check, extensions, left, status_errors).await
         });
-        let count_limits = |decided: &Result<v1::CheckResponse, Status>| {
+        let count_matched_limits = |decided: &Result<v1::CheckResponse, Status>| {
             decided.as_ref().map_or(0, |response| response.matched.len())
         };
-        let full = || Err(Status::out_of_range(bounds::BATCH_FULL));
-        let results =
-            crate::request::batch::decide(items, count_limits, full).await.into_iter().map(|decided| {
+        let batch_full_error = || Err(Status::out_of_range(bounds::BATCH_FULL_MESSAGE));
+        let results = crate::request::batch::decide(items, count_matched_limits, batch_full_error)
+            .await
+            .into_iter()
+            .map(|decided| {
                 let result = match decided {
                     Ok(response) => v1::batch_result::Result::Response(response),
                     Err(error) => v1::batch_result::Result::Error(status::to_proto(&error)),

@@ -30,7 +30,7 @@ use leasehold_model::RulesVersion;
 use serde_json::json;
 
 use super::problem::{Problem, RuleErrors};
-use super::routes::{admin_peek, get_only, json, live, not_found, post_only, readiness, with_request_id};
+use super::routes::{admin_peek, get_only, json, live, not_found, post_only, readiness, with_correlation_id};
 use super::{body, page};
 use crate::access::caller::Caller;
 use crate::{Admin, Decider, Readiness, bounds};
@@ -41,7 +41,7 @@ const YAML: HeaderValue = HeaderValue::from_static("application/yaml");
 
 /// The admin routes. They can change every limit, so serve them on a listener that clients cannot reach.
 pub fn admin_routes<D: Decider + Admin>(admin: Arc<D>) -> Router {
-    let streams = stream::Streams::default();
+    let streams = stream::StreamPermits::default();
     Router::new()
         .route("/", get(index).fallback(get_only))
         .route("/livez", get(live).fallback(get_only))
@@ -140,7 +140,7 @@ fn unknown_domain<D: Admin>(admin: &D, domain: &str) -> Problem {
 
 fn domain_of(domain: Result<Path<String>, PathRejection>) -> Result<String, Problem> {
     let Path(domain) = domain.map_err(|_| Problem::field("domain", "it can't be read from the path"))?;
-    bounds::any_domain(&domain)?;
+    bounds::native_or_ratelimit_domain(&domain)?;
     Ok(domain)
 }
 
@@ -152,7 +152,7 @@ async fn put_rules<D: Admin>(
     let (parts, body) = request.into_parts();
     let work = async {
         let domain = domain_of(domain)?;
-        let expected = expected(&parts.headers)?;
+        let expected = expected_version(&parts.headers)?;
         let body = body::read(&parts.headers, body, bounds::RULES_BYTES_MAX).await?;
         let text = text(&body)?;
         let declared = admin.rules_validate(text).map_err(Problem::rules)?;
@@ -165,7 +165,7 @@ async fn put_rules<D: Admin>(
         response.headers_mut().insert(ETAG, etag(version));
         Ok(response)
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
 async fn remove_rules<D: Admin>(
@@ -176,13 +176,13 @@ async fn remove_rules<D: Admin>(
     let (parts, _) = request.into_parts();
     let work = async {
         let domain = domain_of(domain)?;
-        let expected = expected(&parts.headers)?;
+        let expected = expected_version(&parts.headers)?;
         let version = admin.rules_remove(&domain, expected, &actor(&parts.extensions)).await?;
         let mut response = json(&json!({ "domain": domain, "removed": true, "version": version.0 }));
         response.headers_mut().insert(ETAG, etag(version));
         Ok(response)
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
 async fn validate<D: Admin>(State(admin): State<Arc<D>>, request: Request) -> Result<Response, Problem> {
@@ -211,7 +211,7 @@ fn etag(version: RulesVersion) -> HeaderValue {
 }
 
 /// The version that `If-Match` expects; `*` expects none in particular.
-fn expected(headers: &HeaderMap) -> Result<Option<RulesVersion>, Problem> {
+fn expected_version(headers: &HeaderMap) -> Result<Option<RulesVersion>, Problem> {
     let Some(value) = headers.get(IF_MATCH) else { return Ok(None) };
     let text = value.to_str().unwrap_or_default().trim();
     if text == "*" {

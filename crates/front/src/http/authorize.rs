@@ -29,9 +29,9 @@ use leasehold_limit::check::{Answer, Attribute, Descriptor, Request as CheckRequ
 
 use super::answer::{self, DecisionBody};
 use super::config::{AuthorizeConfig, ForwardedBy};
-use super::json::echo;
+use super::json::sanitize_for_error;
 use super::problem::{NO_STORE, PROBLEM_JSON, Problem};
-use super::routes::{JsonApi, Shared, with_request_id};
+use super::routes::{ApiState, JsonApi, with_correlation_id};
 use crate::access::caller::may_use_domain;
 use crate::request::timeout;
 use crate::{CheckError, Decider, bounds, is_unknown_domain};
@@ -59,7 +59,7 @@ static X_ORIGINAL: ForwardedHeaders = ForwardedHeaders {
 };
 
 /// Any method at `/v1/authorize`.
-pub(super) async fn authorize<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+pub(super) async fn authorize<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     let (parts, _) = request.into_parts();
     let work = async {
         let parameters = Parameters::from_query(&parts.uri, &api.config.authorize)?;
@@ -68,11 +68,11 @@ pub(super) async fn authorize<D: Decider>(State(api): Shared<D>, request: Reques
             .map_err(|problem| problem.status(parameters.deny_status))?;
         decide(&api, &parts, &parameters, &original).await
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
 /// Any method below `/v1/authorize/`.
-pub(super) async fn authorize_below<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+pub(super) async fn authorize_below<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     let (parts, _) = request.into_parts();
     let work = async {
         let parameters = Parameters::from_config(&api.config.authorize);
@@ -80,7 +80,7 @@ pub(super) async fn authorize_below<D: Decider>(State(api): Shared<D>, request: 
         let original = Original { path: path.as_bytes(), ..Original::own(&parts) };
         decide(&api, &parts, &parameters, &original).await
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
 /// The proxy's query parameters, with defaults from the configuration.
@@ -113,7 +113,7 @@ impl<'a> Parameters<'a> {
         for (name, value) in pairs {
             let Some(known) = PARAMETER_NAMES.iter().find(|known| **known == name) else {
                 let fix = format!("it is not a parameter here; there are {}", PARAMETER_NAMES.join(", "));
-                return Err(Problem::field(echo(&name), &fix));
+                return Err(Problem::field(sanitize_for_error(&name), &fix));
             };
             if seen.contains(known) {
                 return Err(Problem::field(*known, "it is there twice; send it once"));

@@ -142,6 +142,7 @@ pub(super) fn request_id(headers: &HeaderMap) -> Option<&HeaderValue> {
 
 /// 405 with the methods that are served.
 pub(super) fn not_allowed(method: &Method, allowed: &'static str) -> Problem {
-    let detail = format!("{} is not served here; use {allowed}", super::json::echo(method.as_str()));
+    let detail =
+        format!("{} is not served here; use {allowed}", super::json::sanitize_for_error(method.as_str()));
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, detail).header(ALLOW, HeaderValue::from_static(allowed))
 }

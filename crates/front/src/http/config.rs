@@ -11,7 +11,7 @@ use leasehold_limit::address::TrustedProxies;
 const CHECK_BYTES_MAX: usize = 64 * 1024;
 
 /// The error (403, `PERMISSION_DENIED`) for a reset when resets are disabled.
-pub(crate) const RESET_OFF: &str =
+pub(crate) const RESET_DISABLED_MESSAGE: &str =
     "resetting counters is switched off by this server's configuration (http.reset: false)";
 
 /// Settings of the HTTP API.

@@ -152,7 +152,7 @@ impl<'a> Json<'a> {
 }
 
 /// Makes input safe to quote in an error: truncates it and replaces control characters.
-pub(super) fn echo(text: &str) -> String {
+pub(super) fn sanitize_for_error(text: &str) -> String {
     text.chars().take(ECHO_CHARS_MAX).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
@@ -191,8 +191,8 @@ impl fmt::Display for Path<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Root => f.write_str("body"),
-            Self::Field(Self::Root, name) => f.write_str(&echo(name)),
-            Self::Field(parent, name) => write!(f, "{parent}.{}", echo(name)),
+            Self::Field(Self::Root, name) => f.write_str(&sanitize_for_error(name)),
+            Self::Field(parent, name) => write!(f, "{parent}.{}", sanitize_for_error(name)),
             Self::Index(parent, index) => write!(f, "{parent}[{index}]"),
         }
     }

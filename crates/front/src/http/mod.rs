@@ -31,7 +31,7 @@ mod usage;
 
 pub(crate) use admin::actor;
 pub use admin::admin_routes;
-pub(crate) use config::RESET_OFF;
+pub(crate) use config::RESET_DISABLED_MESSAGE;
 pub use config::{AuthorizeConfig, ForwardedBy, HttpConfig};
 pub use leasehold_decide::headers::{RateLimitFields, XRateLimit};
 pub(crate) use origin::refuse_cross_site;

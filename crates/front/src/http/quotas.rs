@@ -12,11 +12,11 @@ use super::answer::{self, DecisionBody};
 use super::body;
 use super::json::{Json, Path};
 use super::request::{Check, Mode};
-use super::routes::{Shared, json, with_request_id};
+use super::routes::{ApiState, json, with_correlation_id};
 use crate::access::caller::may_use_domain;
 use crate::{CheckError, Decider, is_unknown_domain};
 
-pub(super) async fn reserve<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+pub(super) async fn reserve<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let work = async {
         let bytes = body::read_json(&parts.headers, body, api.config.check_bytes_max).await?;
@@ -36,10 +36,10 @@ pub(super) async fn reserve<D: Decider>(State(api): Shared<D>, request: Request)
         };
         Ok(answer::respond(&body, &api.config))
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
-pub(super) async fn settle<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+pub(super) async fn settle<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let work = async {
         let bytes = body::read_json(&parts.headers, body, api.config.check_bytes_max).await?;
@@ -58,10 +58,10 @@ pub(super) async fn settle<D: Decider>(State(api): Shared<D>, request: Request) 
             .await?;
         Ok(json(&json!({ "settled": settled })))
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
-pub(super) async fn renew<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+pub(super) async fn renew<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let work = async {
         let bytes = body::read_json(&parts.headers, body, api.config.check_bytes_max).await?;
@@ -70,10 +70,10 @@ pub(super) async fn renew<D: Decider>(State(api): Shared<D>, request: Request) -
             api.decider.renew(&reservation_of(id, &parts.extensions)?, body::budget(&parts.headers)?).await?;
         Ok(json(&json!({ "renewed": renewed })))
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
-pub(super) async fn usage<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+pub(super) async fn usage<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let work = async {
         let bytes = body::read_json(&parts.headers, body, api.config.check_bytes_max).await?;
@@ -93,7 +93,7 @@ pub(super) async fn usage<D: Decider>(State(api): Shared<D>, request: Request) -
         });
         Ok(json(&json!({ "usage": usage.collect::<Vec<_>>() })))
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
 fn reservation_of(json: Option<Json<'_>>, extensions: &Extensions) -> Result<Reservation, CheckError> {

@@ -21,12 +21,12 @@ use serde_json::{Value, json};
 use super::body;
 use super::json::{Json, Path};
 use super::problem::Problem;
-use super::routes::{self, Shared};
+use super::routes::{self, ApiState};
 use crate::rls::RlsService;
 use crate::{CheckError, Decider, Readiness};
 
 /// `GET /healthcheck`: 200 `OK` when ready, else 500.
-pub(super) fn healthcheck<D: Decider>(State(api): Shared<D>) -> Ready<(StatusCode, &'static str)> {
+pub(super) fn healthcheck<D: Decider>(State(api): ApiState<D>) -> Ready<(StatusCode, &'static str)> {
     future::ready(match api.decider.readiness() {
         Readiness::Ready => (StatusCode::OK, "OK"),
         Readiness::NotReady(_) => (StatusCode::INTERNAL_SERVER_ERROR, ""),
@@ -35,7 +35,7 @@ pub(super) fn healthcheck<D: Decider>(State(api): Shared<D>) -> Ready<(StatusCod
 
 /// `/json`, with any method and content type: 200 or 429 with the response.
 pub(super) async fn should_rate_limit<D: Decider>(
-    State(api): Shared<D>,
+    State(api): ApiState<D>,
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();

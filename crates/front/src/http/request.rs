@@ -28,7 +28,7 @@ use crate::{CheckError, Decider, bounds};
 /// One check, borrowing its strings from the request body.
 pub(super) struct Check<'a> {
     domain: Cow<'a, str>,
-    parts: Vec<ParsedDescriptor<'a>>,
+    descriptors_sent: Vec<ParsedDescriptor<'a>>,
     request_id: Option<Cow<'a, str>>,
     limits: Vec<CallerLimit<'a>>,
 }
@@ -122,7 +122,7 @@ impl<'a> Check<'a> {
         let root = Path::Root;
         let [domain, attributes, cost, descriptors, request_id, limits] = fields;
         let domain = domain_of(domain)?;
-        let parts = match descriptors {
+        let descriptors_sent = match descriptors {
             None => vec![ParsedDescriptor::parse(&root, attributes, cost, mode)?],
             Some(_) if attributes.is_some() || cost.is_some() => {
                 let message = "it cannot be combined with attributes or cost; put those into each descriptor";
@@ -134,7 +134,12 @@ impl<'a> Check<'a> {
         if let Some(id) = &request_id {
             bounds::request_id(id)?;
         }
-        Ok(Self { domain, parts, request_id, limits: limits.map(limits_of).transpose()?.unwrap_or_default() })
+        Ok(Self {
+            domain,
+            descriptors_sent,
+            request_id,
+            limits: limits.map(limits_of).transpose()?.unwrap_or_default(),
+        })
     }
 
     pub(super) fn options(&self, budget: Option<Duration>) -> CheckOptions<'_> {
@@ -161,7 +166,7 @@ impl<'a> Check<'a> {
     }
 
     pub(super) fn is_peek(&self) -> bool {
-        self.parts.iter().all(|part| part.cost == 0)
+        self.descriptors_sent.iter().all(|descriptor| descriptor.cost == 0)
     }
 
     /// The request to decide.
@@ -169,16 +174,16 @@ impl<'a> Check<'a> {
     /// # Errors
     /// The attributes exceed a size limit.
     pub(super) fn request<D: Decider>(&self, decider: &D) -> Result<Request<'_>, CheckError> {
-        let several = self.parts.len() > 1;
-        let mut descriptors = Vec::with_capacity(self.parts.len());
-        for (index, part) in self.parts.iter().enumerate() {
-            let attributes = borrow(&part.attributes);
+        let several = self.descriptors_sent.len() > 1;
+        let mut descriptors = Vec::with_capacity(self.descriptors_sent.len());
+        for (index, descriptor) in self.descriptors_sent.iter().enumerate() {
+            let attributes = borrow(&descriptor.attributes);
             if several {
                 bounds::attributes(format_args!("descriptors[{index}].attributes"), &attributes)?;
             } else {
                 bounds::attributes("attributes", &attributes)?;
             }
-            descriptors.push(Descriptor { attributes, cost: part.cost, limit_override: None });
+            descriptors.push(Descriptor { attributes, cost: descriptor.cost, limit_override: None });
         }
         // A peek charges nothing, so it needs no deduplication.
         let request_id = match &self.request_id {
@@ -276,13 +281,13 @@ fn descriptors_of<'a>(
     if list.is_empty() {
         return Err(bounds::invalid(at.to_string(), "it is empty; send at least one descriptor"));
     }
-    let mut parts = Vec::with_capacity(list.len());
+    let mut descriptors_sent = Vec::with_capacity(list.len());
     for (index, item) in list.into_iter().enumerate() {
         let at = at.index(index);
         let [attributes, cost] = item.fields(&at, ["attributes", "cost"])?;
-        parts.push(ParsedDescriptor::parse(&at, attributes, cost, mode)?);
+        descriptors_sent.push(ParsedDescriptor::parse(&at, attributes, cost, mode)?);
     }
-    Ok(parts)
+    Ok(descriptors_sent)
 }
 
 fn attributes_of<'a>(json: Option<Json<'a>>, at: &Path<'_>) -> Result<Attributes<'a>, CheckError> {

@@ -19,8 +19,8 @@ use tracing::Instrument;
 
 use super::answer::{self, DecisionBody};
 use super::authorize::{authorize, authorize_below};
-use super::config::{HttpConfig, RESET_OFF};
-use super::json::echo;
+use super::config::{HttpConfig, RESET_DISABLED_MESSAGE};
+use super::json::sanitize_for_error;
 use super::object::{Object, write_value};
 use super::problem::Problem;
 use super::request::{self, Body, Check, Mode, Reset};
@@ -43,11 +43,11 @@ impl<D: Decider> JsonApi<D> {
 
     /// Answers a `POST` to [`Self::CHECK_PATH`].
     pub(crate) async fn check(&self, parts: &Parts, body: impl body::Body) -> Response {
-        with_request_id(&parts.headers, pin!(decide(self, Mode::Check, parts, body))).await
+        with_correlation_id(&parts.headers, pin!(decide(self, Mode::Check, parts, body))).await
     }
 }
 
-pub(super) type Shared<D> = State<Arc<JsonApi<D>>>;
+pub(super) type ApiState<D> = State<Arc<JsonApi<D>>>;
 
 /// Routes for callers and proxies. See [the module](crate::http) for statuses and headers.
 pub fn client_routes<D: Decider>(decider: Arc<D>, config: HttpConfig) -> Router {
@@ -75,19 +75,19 @@ pub fn client_routes<D: Decider>(decider: Arc<D>, config: HttpConfig) -> Router 
 }
 
 /// `POST /v1/check`.
-async fn check<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+async fn check<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     api.check(&parts, body).await
 }
 
 /// `POST /v1/peek`.
-async fn peek<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+async fn peek<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     serve_peek(&api, request).await
 }
 
 async fn serve_peek<D: Decider>(api: &JsonApi<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    with_request_id(&parts.headers, decide(api, Mode::Peek, &parts, body)).await
+    with_correlation_id(&parts.headers, decide(api, Mode::Peek, &parts, body)).await
 }
 
 /// Serves a peek with default settings, for the admin listener.
@@ -96,13 +96,13 @@ pub(super) async fn admin_peek<D: Decider>(decider: Arc<D>, request: Request) ->
 }
 
 /// `POST /v1/reset`.
-async fn reset<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+async fn reset<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    with_request_id(&parts.headers, reset_counters(&api, &parts, body)).await
+    with_correlation_id(&parts.headers, reset_counters(&api, &parts, body)).await
 }
 
 /// Runs `work` in a span with the caller's `x-request-id`, if any, and echoes that header.
-pub(super) async fn with_request_id(
+pub(super) async fn with_correlation_id(
     headers: &HeaderMap,
     work: impl Future<Output = Result<Response, Problem>>,
 ) -> Response {
@@ -158,8 +158,9 @@ async fn batch<D: Decider>(
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         item(api, extensions, check, left).await
     });
-    let full = || Item::Refused(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, bounds::BATCH_FULL));
-    let results = crate::request::batch::decide(items, Item::count_limits, full).await;
+    let batch_full_error =
+        || Item::Refused(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, bounds::BATCH_FULL_MESSAGE));
+    let results = crate::request::batch::decide(items, Item::count_matched_limits, batch_full_error).await;
     json_object(|map| map.list("results", &results, Item::write))
 }
 
@@ -206,7 +207,7 @@ enum Item {
 }
 
 impl Item {
-    fn count_limits(&self) -> usize {
+    fn count_matched_limits(&self) -> usize {
         match self {
             Self::Decided(decided) => decided.answer.matched().count(),
             Self::Refused(_) => 0,
@@ -229,7 +230,7 @@ async fn reset_counters<D: Decider>(
     body: axum::body::Body,
 ) -> Result<Response, Problem> {
     if !api.config.reset {
-        return Err(Problem::new(StatusCode::FORBIDDEN, RESET_OFF));
+        return Err(Problem::new(StatusCode::FORBIDDEN, RESET_DISABLED_MESSAGE));
     }
     let bytes = body::read_json(&parts.headers, body, api.config.check_bytes_max).await?;
     let reset = Reset::parse(&bytes)?;
@@ -286,7 +287,7 @@ pub(super) fn live() -> Ready<&'static str> {
     future::ready("ok\n")
 }
 
-fn ready<D: Decider>(State(api): Shared<D>) -> Ready<Response> {
+fn ready<D: Decider>(State(api): ApiState<D>) -> Ready<Response> {
     future::ready(readiness(&*api.decider))
 }
 
@@ -309,6 +310,6 @@ pub(super) fn post_only(method: Method) -> Ready<Problem> {
 }
 
 pub(super) fn not_found(uri: Uri) -> Ready<Problem> {
-    let detail = format!("nothing is served at {}; GET / lists what is", echo(uri.path()));
+    let detail = format!("nothing is served at {}; GET / lists what is", sanitize_for_error(uri.path()));
     future::ready(Problem::new(StatusCode::NOT_FOUND, detail))
 }

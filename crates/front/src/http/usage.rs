@@ -8,18 +8,18 @@ use axum::response::Response;
 use leasehold_decide::Usage;
 
 use super::request::Check;
-use super::routes::{JsonApi, Shared, json_object, with_request_id};
+use super::routes::{ApiState, JsonApi, json_object, with_correlation_id};
 use super::{answer, body};
 use crate::access::caller::{may_reset, may_use_domain};
 use crate::{Decider, is_unknown_domain};
 
 /// `POST /v1/report`.
-pub(super) async fn report<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+pub(super) async fn report<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     record(&api, Usage::Report, request).await
 }
 
 /// `POST /v1/refund`.
-pub(super) async fn refund<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+pub(super) async fn refund<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     record(&api, Usage::Refund, request).await
 }
 
@@ -46,5 +46,5 @@ async fn record<D: Decider>(api: &JsonApi<D>, usage: Usage, request: Request) ->
             }
         }))
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }

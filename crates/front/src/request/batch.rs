@@ -21,21 +21,21 @@ const TOTAL_IN_FLIGHT_MAX: usize = 512;
 
 static PERMITS: Semaphore = Semaphore::const_new(TOTAL_IN_FLIGHT_MAX);
 
-/// Decides items until their results report [`BATCH_RESPONSE_LIMITS_MAX`] limits in total. Items in flight then still finish,
-/// and each remaining item gets the result of `full`.
+/// Decides items until all results sum to [`BATCH_RESPONSE_LIMITS_MAX`] matched limits. Items in flight then still finish,
+/// and each remaining item gets the result of `batch_full_error`.
 pub(crate) async fn decide<T, F: Future<Output = T>>(
     items: impl ExactSizeIterator<Item = F>,
-    count_limits: impl Fn(&T) -> usize,
-    full: impl Fn() -> T,
+    count_matched_limits: impl Fn(&T) -> usize,
+    batch_full_error: impl Fn() -> T,
 ) -> Vec<T> {
-    decide_within(&PERMITS, items, count_limits, full).await
+    decide_within(&PERMITS, items, count_matched_limits, batch_full_error).await
 }
 
 async fn decide_within<T, F: Future<Output = T>>(
     permits: &Semaphore,
     items: impl ExactSizeIterator<Item = F>,
-    count_limits: impl Fn(&T) -> usize,
-    full: impl Fn() -> T,
+    count_matched_limits: impl Fn(&T) -> usize,
+    batch_full_error: impl Fn() -> T,
 ) -> Vec<T> {
     let mut results: Vec<Option<T>> = Vec::with_capacity(items.len());
     let mut in_flight = FuturesUnordered::new();
@@ -52,20 +52,20 @@ async fn decide_within<T, F: Future<Output = T>>(
             }
             match in_flight.next().await {
                 Some((index, result)) => {
-                    limits += count_limits(&result);
+                    limits += count_matched_limits(&result);
                     results[index] = Some(result);
                 }
                 None => break Some(permits.acquire().await.expect("the semaphore is never closed")),
             }
         };
         let Some(permit) = permit else {
-            results.push(Some(full()));
+            results.push(Some(batch_full_error()));
             continue;
         };
         let mut item = Box::pin(item);
         match futures_util::poll!(item.as_mut()) {
             Poll::Ready(result) => {
-                limits += count_limits(&result);
+                limits += count_matched_limits(&result);
                 results.push(Some(result));
             }
             Poll::Pending => {

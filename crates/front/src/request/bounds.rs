@@ -16,14 +16,14 @@ pub const BATCH_MAX: usize = 1000;
 /// Further items are not decided, and each gets an error.
 pub const BATCH_RESPONSE_LIMITS_MAX: usize = 10_000;
 /// The error for an item past [`BATCH_RESPONSE_LIMITS_MAX`].
-pub(crate) const BATCH_FULL: &str = "the answers before this one fill the batch's answer; nothing was charged, send this check in another batch";
+pub(crate) const BATCH_FULL_MESSAGE: &str = "the answers before this one fill the batch's answer; nothing was charged, send this check in another batch";
 /// Bytes of a body or message on the client listener. A larger one is refused before it is fully read.
 pub const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes of a body or message on the admin listener. Fits the largest rule file as escaped JSON.
 pub const ADMIN_MESSAGE_BYTES_MAX: usize = 2 * RULES_BYTES_MAX + 64 * 1024;
 
 /// Like [`domain`], where the domain may be that of an envoyproxy/ratelimit file, whose name can be longer.
-pub(crate) fn any_domain(name: &str) -> Result<(), crate::CheckError> {
+pub(crate) fn native_or_ratelimit_domain(name: &str) -> Result<(), crate::CheckError> {
     if name.len() <= DOMAIN_BYTES_MAX {
         return domain(name);
     }

@@ -11,19 +11,19 @@ use crate::ServerLimits;
 
 tokio::task_local! {
     /// Set by the listener around each request. A request extension would cost every gRPC call allocations.
-    pub(crate) static LISTENER: Listener;
+    pub(crate) static LISTENER_LIMITS: ListenerLimits;
 }
 
 /// The limits of the listener that a request came through.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Listener {
+pub(crate) struct ListenerLimits {
     pub(crate) request_timeout: Duration,
     pub(crate) in_flight_max: usize,
 }
 
 /// The caller's timeout, cut to the listener's.
 pub(crate) fn capped(timeout: Duration) -> Duration {
-    LISTENER.try_with(|listener| timeout.min(listener.request_timeout)).unwrap_or(timeout)
+    LISTENER_LIMITS.try_with(|listener| timeout.min(listener.request_timeout)).unwrap_or(timeout)
 }
 
 /// The options of a check from a proxy that waits for `timeout`, or for as long as the listener lets it.
@@ -31,7 +31,9 @@ pub(crate) fn for_proxy<'a>(timeout: Option<Duration>) -> leasehold_decide::Chec
     let shaper_delay_max = capped(timeout.unwrap_or_else(|| ServerLimits::default().request_timeout));
     let options = leasehold_decide::CheckOptions::within(timeout.map(capped)).for_proxy(shaper_delay_max);
     // Answers that a shaper delays count as in flight, and must leave room for other checks.
-    LISTENER.try_with(|listener| options.holding_at_most(listener.in_flight_max / 2)).unwrap_or(options)
+    LISTENER_LIMITS
+        .try_with(|listener| options.holding_at_most(listener.in_flight_max / 2))
+        .unwrap_or(options)
 }
 
 /// Awaits the future for at most `limit`. A future that is ready at once costs no timer.

@@ -55,7 +55,7 @@ impl Backend {
         Self { routes: Arc::new(routes), rules: Arc::new(rules) }
     }
 
-    /// Hits beyond `near_limit_ratio` of a limit count as near it.
+    /// Usage beyond `near_limit_ratio` of a limit counts in the `near_limit` metric.
     #[must_use]
     pub fn emulate(self, options: ResponseOptions, near_limit_ratio: f32) -> Emulation {
         let (routes, metrics) = ((self.routes)(), Metrics::new(near_limit_ratio));

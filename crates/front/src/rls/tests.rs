@@ -12,7 +12,7 @@ use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::C
 use proptest::prelude::*;
 
 use super::*;
-use crate::testing::{Fake, answer, passed, refused};
+use crate::testing::{FakeProcess, answer, passed, refused};
 
 fn descriptor(value: &str) -> RateLimitDescriptor {
     let entries = vec![Entry { key: "ip".into(), value: value.into() }];
@@ -23,21 +23,25 @@ fn message(descriptors: Vec<RateLimitDescriptor>) -> RateLimitRequest {
     RateLimitRequest { domain: "api".into(), descriptors, hits_addend: 0 }
 }
 
-async fn ask(
+async fn call_service(
     given: Result<Answer, CheckError>,
     message: RateLimitRequest,
 ) -> Result<RateLimitResponse, Status> {
-    let service = RlsService::new(Arc::new(Fake::answering(given)), true);
+    let service = RlsService::new(Arc::new(FakeProcess::answering(given)), true);
     service.should_rate_limit(tonic::Request::new(message)).await.map(Response::into_inner)
 }
 
 async fn check_code(given: Answer, expected: Code) {
-    assert_eq!(ask(Ok(given), message(vec![descriptor("a")])).await.unwrap().overall_code(), expected);
+    assert_eq!(
+        call_service(Ok(given), message(vec![descriptor("a")])).await.unwrap().overall_code(),
+        expected
+    );
 }
 
 async fn check_invalid(message: RateLimitRequest, expected: &str) {
-    let status =
-        ask(Ok(answer(Verdict::Allowed, passed())), message).await.expect_err("it should be refused");
+    let status = call_service(Ok(answer(Verdict::Allowed, passed())), message)
+        .await
+        .expect_err("it should be refused");
     assert_eq!(status.code(), tonic::Code::InvalidArgument);
     assert!(status.message().contains(expected), "{:?} lacks {expected:?}", status.message());
 }
@@ -59,13 +63,13 @@ async fn an_invalid_request_is_refused_with_its_field() {
 #[tokio::test]
 async fn overload_is_left_to_envoys_failure_mode() {
     let overloaded = CheckError::Overloaded { reason: "keys".into(), retry_after: Nanos(9) };
-    let status = ask(Err(overloaded), message(vec![descriptor("a")])).await.unwrap_err();
+    let status = call_service(Err(overloaded), message(vec![descriptor("a")])).await.unwrap_err();
     assert_eq!(status.code(), tonic::Code::Unavailable);
 }
 
 #[tokio::test]
 async fn envoys_deadline_is_the_budget() {
-    let service = RlsService::new(Arc::new(Fake::allowing()), true);
+    let service = RlsService::new(Arc::new(FakeProcess::allowing()), true);
     let mut request = tonic::Request::new(message(vec![descriptor("a"), descriptor("b")]));
     request.set_timeout(Duration::from_millis(20));
     service.should_rate_limit(request).await.unwrap();
@@ -130,7 +134,7 @@ fn arbitrary_message() -> impl Strategy<Value = RateLimitRequest> {
 fn check_any(message: &RateLimitRequest) -> Result<(), TestCaseError> {
     let call = Call::decode(message.encode_to_vec().as_slice()).unwrap();
     prop_assert_eq!(call.message(), message);
-    match checked(&call) {
+    match validated_request(&call) {
         Ok(request) => {
             prop_assert_eq!(request.domain, &message.domain);
             prop_assert_eq!(request.descriptors.len(), message.descriptors.len());

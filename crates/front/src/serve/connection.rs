@@ -15,11 +15,11 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::activity::{Activity, TrackedBody, WriteTimeout};
-use super::guard::Guard;
+use super::guard::Middleware;
 use super::http2::Http2Stream;
 use super::limits::ServerLimits;
 use super::listener::{DynConnection, ListenerOptions};
-use super::task::Streams;
+use super::task::StreamExecutor;
 use super::timer::ReusedTimer;
 
 /// What every HTTP/2 client sends first.
@@ -57,7 +57,7 @@ enum Protocol {
 pub(super) async fn run(
     stream: Box<dyn DynConnection>,
     peer: SocketAddr,
-    guard: Arc<Guard>,
+    middleware: Arc<Middleware>,
     limits: &ServerLimits,
     options: ListenerOptions,
     draining: CancellationToken,
@@ -67,40 +67,43 @@ pub(super) async fn run(
     }
     let activity = Arc::new(Activity::default());
     let with_write_timeout = |stream| WriteTimeout::new(stream, limits.write_timeout, Arc::clone(&activity));
-    let (stream, session): (Box<dyn Stream>, _) = match (guard.authenticator().tls.clone(), options.tls) {
-        (None, None) => {
-            let Some(protocol) = with_handshake_timeout(protocol(&*stream), limits, &draining).await else {
-                tracing::debug!(%peer, "connection closed before its protocol was detected");
-                return true;
-            };
-            (
-                Box::new(with_write_timeout(stream)),
-                Session { peer, certificate: None, protocol, valid_for: None },
-            )
-        }
-        (None, Some(acceptor)) => {
-            let accepting = async { acceptor.accept(peer, with_write_timeout(stream)).await.ok() };
-            let Some(stream) = with_handshake_timeout(accepting, limits, &draining).await else {
-                return true;
-            };
-            (
-                Box::new(stream),
-                Session { peer, certificate: None, protocol: Protocol::Http2, valid_for: None },
-            )
-        }
-        (Some((credentials, kind)), _) => {
-            // The credentials report failures and timeouts to their observer.
-            let accepting =
-                async { credentials.accept_from(kind, Some(peer), with_write_timeout(stream)).await.ok() };
-            let Some(accepted) = with_handshake_timeout(accepting, limits, &draining).await else {
-                return true;
-            };
-            let (stream, session) = Session::accepted(accepted, peer);
-            (Box::new(stream), session)
-        }
-    };
+    let (stream, handshake): (Box<dyn Stream>, _) =
+        match (middleware.authenticator().tls.clone(), options.tls) {
+            (None, None) => {
+                let Some(protocol) = with_handshake_timeout(protocol(&*stream), limits, &draining).await
+                else {
+                    tracing::debug!(%peer, "connection closed before its protocol was detected");
+                    return true;
+                };
+                (
+                    Box::new(with_write_timeout(stream)),
+                    Handshake { peer, certificate: None, protocol, valid_for: None },
+                )
+            }
+            (None, Some(acceptor)) => {
+                let accepting = async { acceptor.accept(peer, with_write_timeout(stream)).await.ok() };
+                let Some(stream) = with_handshake_timeout(accepting, limits, &draining).await else {
+                    return true;
+                };
+                (
+                    Box::new(stream),
+                    Handshake { peer, certificate: None, protocol: Protocol::Http2, valid_for: None },
+                )
+            }
+            (Some((credentials, kind)), _) => {
+                // The credentials report failures and timeouts to their observer.
+                let accepting = async {
+                    credentials.accept_from(kind, Some(peer), with_write_timeout(stream)).await.ok()
+                };
+                let Some(accepted) = with_handshake_timeout(accepting, limits, &draining).await else {
+                    return true;
+                };
+                let (stream, handshake) = Handshake::accepted(accepted, peer);
+                (Box::new(stream), handshake)
+            }
+        };
     let expiry = options.connection_age_max.and_then(|age| expiry(age, peer));
-    match serve_http(stream, session, guard, &activity, limits, expiry, &draining).await {
+    match serve_http(stream, handshake, middleware, &activity, limits, expiry, &draining).await {
         Ended::Done | Ended::Idle => true,
         Ended::Broken(error) => {
             tracing::debug!(%peer, %error, "connection ended with an error");
@@ -120,7 +123,7 @@ fn expiry(age: Duration, peer: SocketAddr) -> Option<Instant> {
 }
 
 /// The result of a connection's handshake.
-struct Session {
+struct Handshake {
     peer: SocketAddr,
     /// `None` unless the listener authenticates by certificate.
     certificate: Option<Arc<PeerCertificate>>,
@@ -129,7 +132,7 @@ struct Session {
     valid_for: Option<Duration>,
 }
 
-impl Session {
+impl Handshake {
     fn accepted<S>(accepted: Accepted<S>, peer: SocketAddr) -> (ServerStream<S>, Self) {
         let Accepted { stream, shown: certificate, is_http2, valid_for } = accepted;
         let protocol = if is_http2 { Protocol::Http2 } else { Protocol::Http1 };
@@ -152,21 +155,22 @@ async fn with_handshake_timeout<T>(
 
 async fn serve_http(
     stream: Box<dyn Stream>,
-    session: Session,
-    guard: Arc<Guard>,
+    handshake: Handshake,
+    middleware: Arc<Middleware>,
     activity: &Arc<Activity>,
     limits: &ServerLimits,
     expiry: Option<Instant>,
     draining: &CancellationToken,
 ) -> Ended {
-    let Session { peer, certificate, protocol, valid_for } = session;
+    let Handshake { peer, certificate, protocol, valid_for } = handshake;
     // Closing an idle HTTP/1 connection could lose a request that is on its way, so a response announces the close.
     let close_after = expiry.filter(|_| matches!(protocol, Protocol::Http1));
     let counted = Arc::clone(activity);
     let service = hyper::service::service_fn(move |request| {
-        let (guard, in_flight, certificate) = (Arc::clone(&guard), counted.begin(), certificate.clone());
+        let (middleware, in_flight, certificate) =
+            (Arc::clone(&middleware), counted.begin(), certificate.clone());
         async move {
-            let mut answer = guard
+            let mut answer = middleware
                 .answer(request, peer, certificate.as_deref().unwrap_or(&PeerCertificate::Nothing))
                 .await;
             if close_after.is_some_and(|expiry| expiry <= Instant::now()) {
@@ -182,7 +186,7 @@ async fn serve_http(
             None => draining.cancelled().await,
         }
     };
-    let streams = Streams::default();
+    let streams = StreamExecutor::default();
     match protocol {
         Protocol::Http1 => {
             let connection = pin!(http1(limits).serve_connection(TokioIo::new(stream), service));
@@ -237,7 +241,7 @@ fn http1(limits: &ServerLimits) -> http1::Builder {
     builder
 }
 
-fn http2(limits: &ServerLimits, streams: Streams) -> http2::Builder<Streams> {
+fn http2(limits: &ServerLimits, streams: StreamExecutor) -> http2::Builder<StreamExecutor> {
     let mut builder = http2::Builder::new(streams);
     builder
         .timer(TokioTimer::new())

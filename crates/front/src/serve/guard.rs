@@ -24,7 +24,7 @@ use super::traced;
 use crate::access::authenticator::{Authenticator, Rejection};
 use crate::grpc;
 use crate::http::Problem;
-use crate::request::timeout::{LISTENER, Listener, within};
+use crate::request::timeout::{LISTENER_LIMITS, ListenerLimits, within};
 
 /// Exempt from load shedding, or an orchestrator would restart a process for being busy.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthcheck"];
@@ -35,15 +35,14 @@ const TIMED_OUT: &str = "the request was not answered in time; retry later";
 /// An accepted request, with its in-flight permit unless it is exempt.
 type Admitted = (Request<RequestBody>, Option<Arc<Permit>>);
 
-/// Wraps a handler in the middleware.
-pub(super) struct Guard {
+pub(super) struct Middleware {
     handler: Box<dyn DynHandler>,
     authenticator: Authenticator,
     in_flight: Arc<Semaphore>,
-    listener: Listener,
+    listener: ListenerLimits,
 }
 
-impl Guard {
+impl Middleware {
     pub(super) fn new(
         handler: Box<dyn DynHandler>,
         authenticator: Authenticator,
@@ -52,7 +51,7 @@ impl Guard {
         // The semaphore's own bound is far beyond any number of requests.
         let in_flight = Arc::new(Semaphore::new(limits.in_flight_max.min(Semaphore::MAX_PERMITS)));
         let listener =
-            Listener { request_timeout: limits.request_timeout, in_flight_max: limits.in_flight_max };
+            ListenerLimits { request_timeout: limits.request_timeout, in_flight_max: limits.in_flight_max };
         Self { handler, authenticator, in_flight, listener }
     }
 
@@ -74,7 +73,7 @@ impl Guard {
             ControlFlow::Break(refusal) => refusal,
             ControlFlow::Continue((request, permit)) => {
                 let answer = self.handler.answer_boxed(request);
-                let answer = pin!(LISTENER.scope(self.listener, answer).instrument(span.clone()));
+                let answer = pin!(LISTENER_LIMITS.scope(self.listener, answer).instrument(span.clone()));
                 match within(answer, self.listener.request_timeout).await {
                     _ if permit.is_some_and(|permit| permit.is_shed()) => {
                         refuse(is_grpc, Code::Unavailable, SHED)

@@ -22,15 +22,15 @@ const ROUNDS_MAX: usize = 8;
 
 /// The streams that a connection has accepted, and that have not run yet.
 #[derive(Clone, Default)]
-pub(super) struct Streams(Arc<Mutex<Vec<BoxFuture<'static, ()>>>>);
+pub(super) struct StreamExecutor(Arc<Mutex<Vec<BoxFuture<'static, ()>>>>);
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
         self.0.lock().push(Box::pin(stream));
     }
 }
 
-impl Streams {
+impl StreamExecutor {
     /// Runs `connection` to its end, with the streams that it accepts. A panic in a stream resets only that stream.
     pub(super) async fn run<C: Future>(&self, mut connection: Pin<&mut C>) -> C::Output {
         let wakeup = Arc::new(Wakeup::default());

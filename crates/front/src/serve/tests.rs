@@ -25,12 +25,12 @@ use tonic::transport::Channel;
 
 use super::*;
 use crate::http::HttpConfig;
-use crate::testing::Fake;
+use crate::testing::FakeProcess;
 use tokio::net::TcpListener;
 
 /// Longer than anything here may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
-const CHECK: &str = "POST /v1/check HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\n";
+const CHECK_HEAD: &str = "POST /v1/check HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\n";
 
 struct Server {
     address: SocketAddr,
@@ -43,8 +43,7 @@ impl Server {
         Self::with(Authenticator::open(), handler, limits).await
     }
 
-    /// A server that authenticates.
-    async fn behind(authenticator: Authenticator, handler: impl Handler) -> Self {
+    async fn authenticating(authenticator: Authenticator, handler: impl Handler) -> Self {
         Self::with(authenticator, handler, ServerLimits::default()).await
     }
 
@@ -56,12 +55,11 @@ impl Server {
     }
 
     async fn start(limits: ServerLimits) -> Self {
-        Self::taking(Duration::ZERO, limits).await
+        Self::with_check_delay(Duration::ZERO, limits).await
     }
 
-    /// A server whose checks take the given time.
-    async fn taking(delay: Duration, limits: ServerLimits) -> Self {
-        let fake = Arc::new(Fake { delay, ..Fake::allowing() });
+    async fn with_check_delay(delay: Duration, limits: ServerLimits) -> Self {
+        let fake = Arc::new(FakeProcess { delay, ..FakeProcess::allowing() });
         Self::of(ClientHandler::new(fake, HttpConfig::default()), limits).await
     }
 
@@ -77,11 +75,11 @@ impl Server {
     async fn exchange(&self, sent: &str) -> String {
         let mut stream = self.connect().await;
         stream.write_all(sent.as_bytes()).await.unwrap();
-        all(&mut stream).await
+        read_until_closed(&mut stream).await
     }
 }
 
-async fn all(stream: &mut TcpStream) -> String {
+async fn read_until_closed(stream: &mut TcpStream) -> String {
     let mut got = Vec::new();
     // A connection reset counts as closed.
     let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut got)).await.expect("it should be closed");
@@ -94,7 +92,7 @@ fn get_request(path: &str) -> String {
 
 fn check_request(extra: &str) -> String {
     let body = r#"{"domain":"api","attributes":{"ip":"a"}}"#;
-    format!("{CHECK}{extra}content-length: {}\r\n\r\n{body}", body.len())
+    format!("{CHECK_HEAD}{extra}content-length: {}\r\n\r\n{body}", body.len())
 }
 
 fn message() -> v1::CheckRequest {
@@ -161,7 +159,7 @@ async fn a_connection_past_the_cap_is_closed_and_a_freed_slot_is_reused() {
     let server = Server::start(ServerLimits { connections_max: 1, ..ServerLimits::default() }).await;
     let mut first = server.connect().await;
     first.write_all(b"GET").await.unwrap();
-    assert_eq!(all(&mut server.connect().await).await, "");
+    assert_eq!(read_until_closed(&mut server.connect().await).await, "");
     drop(first);
     let served = async { while status(&server.exchange(&get_request("/livez")).await) != "200" {} };
     tokio::time::timeout(TIMEOUT, served).await.unwrap();
@@ -205,14 +203,14 @@ async fn a_message_past_its_bound_is_refused() {
     assert_eq!(refused.code(), Code::OutOfRange);
     let length = 2 * crate::bounds::MESSAGE_BYTES_MAX;
     let answer =
-        server.exchange(&format!("{CHECK}connection: close\r\ncontent-length: {length}\r\n\r\n")).await;
+        server.exchange(&format!("{CHECK_HEAD}connection: close\r\ncontent-length: {length}\r\n\r\n")).await;
     assert_eq!(status(&answer), "413");
 }
 
 #[tokio::test]
 async fn requests_past_the_in_flight_limit_are_shed_with_retry_after() {
     let limits = ServerLimits { in_flight_max: 1, ..ServerLimits::default() };
-    let server = Server::taking(Duration::from_millis(300), limits).await;
+    let server = Server::with_check_delay(Duration::from_millis(300), limits).await;
     let channel = server.channel().await;
     let mut held = server.connect().await;
     held.write_all(check_request("connection: close\r\n").as_bytes()).await.unwrap();
@@ -223,21 +221,21 @@ async fn requests_past_the_in_flight_limit_are_shed_with_retry_after() {
     assert!(shed.contains("content-type: application/problem+json\r\n"), "{shed}");
     assert!(shed.contains("\"type\":\"https://iana.org/assignments/http-problem-types#"), "{shed}");
     assert_eq!(LimiterClient::new(channel).check(message()).await.unwrap_err().code(), Code::Unavailable);
-    assert_eq!(status(&all(&mut held).await), "200");
+    assert_eq!(status(&read_until_closed(&mut held).await), "200");
 }
 
 #[tokio::test]
 async fn a_slow_request_gets_a_timeout_status() {
     let limits = ServerLimits { request_timeout: Duration::from_millis(50), ..ServerLimits::default() };
-    let server = Server::taking(TIMEOUT, limits).await;
+    let server = Server::with_check_delay(TIMEOUT, limits).await;
     let slow = LimiterClient::new(server.channel().await).check(message()).await.unwrap_err();
     assert_eq!(slow.code(), Code::DeadlineExceeded);
-    let body_missing = format!("{CHECK}connection: close\r\ncontent-length: 10\r\n\r\n");
+    let body_missing = format!("{CHECK_HEAD}connection: close\r\ncontent-length: 10\r\n\r\n");
     let answer = server.exchange(&body_missing).await;
     assert!(["408", "503"].contains(&status(&answer)), "{answer}");
 }
 
-struct PanicsAtReset(ClientHandler<Fake>);
+struct PanicsAtReset(ClientHandler<FakeProcess>);
 
 impl Handler for PanicsAtReset {
     async fn answer(&self, request: http::Request<RequestBody>) -> http::Response<ResponseBody> {
@@ -248,7 +246,7 @@ impl Handler for PanicsAtReset {
 
 #[tokio::test]
 async fn a_panic_ends_its_own_stream_only() {
-    let slow = Arc::new(Fake { delay: Duration::from_millis(200), ..Fake::allowing() });
+    let slow = Arc::new(FakeProcess { delay: Duration::from_millis(200), ..FakeProcess::allowing() });
     let handler = PanicsAtReset(ClientHandler::new(slow, HttpConfig::default()));
     let mut client = LimiterClient::new(Server::of(handler, ServerLimits::default()).await.channel().await);
     let mut neighbour = client.clone();
@@ -260,11 +258,11 @@ async fn a_panic_ends_its_own_stream_only() {
 
 /// A server whose response exceeds the kernel's buffers, so that writes block until the peer reads.
 async fn with_large_response(limits: ServerLimits) -> Server {
-    let router = axum::Router::new().route("/", get(async || vec![b'x'; LONG]));
+    let router = axum::Router::new().route("/", get(async || vec![b'x'; LARGE_RESPONSE_BYTES]));
     Server::of(router, limits).await
 }
 
-const LONG: usize = 32 * 1024 * 1024;
+const LARGE_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
 
 #[tokio::test]
 async fn a_peer_that_never_reads_its_answers_is_cut() {
@@ -283,7 +281,7 @@ async fn a_peer_that_never_reads_its_answers_is_cut() {
         }
     };
     tokio::time::timeout(TIMEOUT, cut).await.expect("the connection should be cut");
-    assert!(all(&mut stream).await.len() < LONG);
+    assert!(read_until_closed(&mut stream).await.len() < LARGE_RESPONSE_BYTES);
 }
 
 #[tokio::test]
@@ -300,7 +298,7 @@ async fn a_peer_that_reads_slowly_gets_all_of_its_answer() {
             read => total += read,
         }
     }
-    assert!(total > LONG);
+    assert!(total > LARGE_RESPONSE_BYTES);
     assert!(started.elapsed() > write_timeout, "only a reader slower than the timeout proves it");
 }
 

@@ -7,7 +7,7 @@ use super::support::*;
 use super::*;
 use crate::{LeaseSettings, ProposeError};
 
-/// An authority that answers this, at its deadline.
+/// An authority that returns this error when the deadline arrives.
 struct Failing(ProposeError);
 
 impl Failing {
@@ -64,15 +64,16 @@ async fn overload_is_an_error_and_does_not_fail_open() {
 
 #[tokio::test(start_paused = true)]
 async fn without_rules_nothing_is_decided() {
-    let engine = Engine::new(TestHost::unknown(), Arc::new(Counters::new(Bounds::default())), 256);
+    let engine =
+        Engine::new(TestHost::without_rules(), Arc::new(SingleShard::new(Bounds::default())), DEMANDS_MAX);
     let answered = engine.check(&request(&[("user", "u")], 1), None).await;
     let Err(CheckError::Overloaded { reason, .. }) = answered else { panic!("{answered:?}") };
-    assert_eq!(reason, "waiting for b");
+    assert_eq!(reason, NOT_READY_REASON);
 }
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_charged_for_a_caller_whose_deadline_has_passed() {
-    let engine = engine(TEN_BY_USER);
+    let engine = engine(TEN_A_DAY_PER_USER);
     let late = engine.check(&request(&[("user", "u")], 1), Some(Duration::ZERO)).await.expect("an answer");
     assert_eq!((late.degraded, remaining(&late)), (true, vec![None]));
     assert_eq!(remaining(&peek(&engine, &[("user", "u")]).await), [Some(10)]);

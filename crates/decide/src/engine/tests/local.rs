@@ -20,8 +20,8 @@ impl Authority for Leased {
 
     fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], _: &[LeaseSettings]) -> Option<LocalReply> {
         let taken = (Decision { granted: 1, remaining: 7, ..Decision::NOT_EVALUATED }, Source::Lease);
-        let is_check = limits.iter().all(|spec| !spec.limit.needs_options());
-        is_check.then(|| LocalReply::new(true, demands.iter().map(|_| taken)))
+        let is_plain_check = limits.iter().all(|spec| !spec.limit.needs_options());
+        is_plain_check.then(|| LocalReply::new(true, demands.iter().map(|_| taken)))
     }
 
     async fn propose(&self, _: Proposal, _: Option<Instant>) -> Result<ProposalReply, ProposeError> {
@@ -43,7 +43,7 @@ impl Authority for Leased {
     }
 }
 
-fn at_once<T>(future: impl Future<Output = T>) -> T {
+fn expect_ready<T>(future: impl Future<Output = T>) -> T {
     let Poll::Ready(output) = pin!(future).poll(&mut Context::from_waker(Waker::noop())) else {
         panic!("it waits")
     };
@@ -54,42 +54,42 @@ fn at_once<T>(future: impl Future<Output = T>) -> T {
 fn a_local_check_of_two_rules_allocates_only_its_matches_and_its_answer() {
     let engine = engine_on(Leased, &everybody_and_users("allow"));
     let request = request(&[("user", "ann")], 1);
-    let answer = at_once(engine.check(&request, None)).unwrap();
+    let answer = expect_ready(engine.check(&request, None)).unwrap();
     assert_eq!(remaining(&answer), [Some(7); 2]);
     assert!(answer.is_allowed() && answer.matched().all(|matched| matched.source == Source::Lease));
-    assert_eq!(engine.host().totals(), [1, 0, 0]);
+    assert_eq!(engine.host().allowed_over_limit_unavailable(), [1, 0, 0]);
 
     let book = Arc::clone(&engine.host().active().unwrap().book);
     let matching =
         allocation_counter::measure(|| drop(book.matching("d", &request.descriptors[0].attributes)));
-    let check = allocation_counter::measure(|| drop(at_once(engine.check(&request, None))));
+    let check = allocation_counter::measure(|| drop(expect_ready(engine.check(&request, None))));
     // `Answer::descriptors` and `DescriptorAnswer::matched` are vectors.
     assert_eq!(check.count_total, matching.count_total + 2);
 }
 
 #[test]
 fn the_future_of_a_check_does_not_hold_what_waits() {
-    let (engine, request) = (engine_on(Leased, TEN_BY_USER), request(&[("user", "ann")], 1));
+    let (engine, request) = (engine_on(Leased, TEN_A_DAY_PER_USER), request(&[("user", "ann")], 1));
     let bytes = size_of_val(&engine.check(&request, None));
     assert!(bytes <= 512, "{bytes} bytes");
 }
 
 #[test]
 fn peeks_request_ids_and_expired_deadlines_spend_no_lease() {
-    let engine = engine_on(Leased, TEN_BY_USER);
+    let engine = engine_on(Leased, TEN_A_DAY_PER_USER);
     let check = request(&[("user", "ann")], 1);
-    let identified = Request { request_id: Some(engine.request_id("d", "a")), ..check.clone() };
+    let with_id = Request { request_id: Some(engine.request_id("d", "a")), ..check.clone() };
     for (request, budget) in
-        [(request(&[("user", "ann")], 0), None), (identified, None), (check, Some(Duration::ZERO))]
+        [(request(&[("user", "ann")], 0), None), (with_id, None), (check, Some(Duration::ZERO))]
     {
-        assert_eq!(remaining(&at_once(engine.check(&request, budget)).unwrap()), [None], "{request:?}");
+        assert_eq!(remaining(&expect_ready(engine.check(&request, budget)).unwrap()), [None], "{request:?}");
     }
 }
 
 #[test]
 fn a_report_that_the_owner_does_not_understand_is_not_called_overload() {
-    let (engine, request) = (engine_on(Leased, TEN_BY_USER), request(&[("user", "ann")], 1));
+    let (engine, request) = (engine_on(Leased, TEN_A_DAY_PER_USER), request(&[("user", "ann")], 1));
     let refused =
-        at_once(engine.check_with(&request, CheckOptions::within(None).recording(Usage::Report, None)));
+        expect_ready(engine.check_with(&request, CheckOptions::within(None).recording(Usage::Report, None)));
     assert_eq!(refused.unwrap_err(), bounds::invalid("cost", USAGE_UNSUPPORTED));
 }

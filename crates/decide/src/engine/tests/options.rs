@@ -1,10 +1,10 @@
-//! Checks with options: shapers behind proxies, Envoy's hits, reports and refunds.
+//! Checks with options: shapers behind proxies, Envoy's costs (*hits*), reports and refunds.
 
 use super::*;
 use crate::Hits;
 
 const USER: &[(&str, &str)] = &[("user", "u")];
-const TOKENS: &str = "
+const POST_PAID_RULES: &str = "
 domain: d
 limits:
   - { name: tokens, per: [user], limit: 1000/day, post_paid: true }
@@ -23,17 +23,17 @@ async fn envoy(engine: &TestEngine, sent: &[(&str, u64, Hits)]) -> Answer {
 async fn a_shaper_holds_answers_and_refuses_uncharged_what_cannot_wait() {
     // The shard's time stands still, so these arrive at once.
     let engine = engine("domain: d\nlimits: [{ name: a, algorithm: shaper, limit: 2/second, queue: 10 }]");
-    let held = async |cost, timeout_ms| {
+    let verdict_and_delay_ms = async |cost, timeout_ms| {
         let (started, options) =
             (Instant::now(), CheckOptions::default().for_proxy(Duration::from_millis(timeout_ms)));
         let answer = engine.check_with(&request(USER, cost), options).await.unwrap();
         (answer.verdict, started.elapsed().as_millis())
     };
-    assert_eq!(held(1, 20).await, (Verdict::Allowed, 0));
+    assert_eq!(verdict_and_delay_ms(1, 20).await, (Verdict::Allowed, 0));
     for turn in 1..10 {
-        assert_eq!(held(1, turn * 500).await, (Verdict::OverLimit, 0));
-        assert_eq!(held(0, 6_000).await, (Verdict::Allowed, 0));
-        assert_eq!(held(1, 6_000).await, (Verdict::Allowed, u128::from(turn) * 500));
+        assert_eq!(verdict_and_delay_ms(1, turn * 500).await, (Verdict::OverLimit, 0));
+        assert_eq!(verdict_and_delay_ms(0, 6_000).await, (Verdict::Allowed, 0));
+        assert_eq!(verdict_and_delay_ms(1, 6_000).await, (Verdict::Allowed, u128::from(turn) * 500));
     }
 }
 
@@ -49,7 +49,7 @@ async fn a_requests_own_hit_counts_once_and_explicit_costs_add() {
 
 #[tokio::test(start_paused = true)]
 async fn usage_that_envoy_reports_is_recorded_as_debt() {
-    let engine = engine(TOKENS);
+    let engine = engine(POST_PAID_RULES);
     let mut served = 0;
     for _ in 0..20 {
         if envoy(&engine, &[("user", 0, Hits::OfDescriptor)]).await.verdict == Verdict::Allowed {
@@ -63,7 +63,7 @@ async fn usage_that_envoy_reports_is_recorded_as_debt() {
 
 #[tokio::test(start_paused = true)]
 async fn one_id_serves_a_check_a_report_and_a_refund_once_each() {
-    let engine = engine(TOKENS);
+    let engine = engine(POST_PAID_RULES);
     let plain = CheckOptions::default();
     let (report, refund) = (plain.recording(Usage::Report, None), plain.recording(Usage::Refund, None));
     for (cost, options, left) in [(1, plain, 999), (300, report, 699), (100, refund, 799)] {
@@ -76,7 +76,7 @@ async fn one_id_serves_a_check_a_report_and_a_refund_once_each() {
 
 #[tokio::test(start_paused = true)]
 async fn refunding_a_prepaid_rule_requires_the_right_to_reset() {
-    let (engine, both) = (engine(TOKENS), request(&[("user", "u"), ("ip", "i")], 1));
+    let (engine, both) = (engine(POST_PAID_RULES), request(&[("user", "u"), ("ip", "i")], 1));
     let refund = |rule| CheckOptions::default().recording(Usage::Refund, rule);
     assert!(matches!(engine.check_with(&both, refund(None)).await, Err(CheckError::Forbidden(_))));
     assert!(matches!(engine.check_with(&both, refund(Some("typo"))).await, Err(CheckError::Invalid { .. })));
@@ -87,7 +87,7 @@ async fn refunding_a_prepaid_rule_requires_the_right_to_reset() {
 #[tokio::test(start_paused = true)]
 async fn usage_is_recorded_although_another_rule_refuses_beforehand() {
     let engine = engine(&format!(
-        "{TOKENS}  - {{ name: keyed, when: {{ ip: u }}, per: [{{ attribute: key, absent: deny }}], limit: 1/day }}"
+        "{POST_PAID_RULES}  - {{ name: keyed, when: {{ ip: u }}, per: [{{ attribute: key, absent: deny }}], limit: 1/day }}"
     ));
     let answer = envoy(&engine, &[("user", 300, Hits::OfDescriptor), ("ip", 1, Hits::OfRequest)]).await;
     assert_eq!((answer.verdict, remaining(&answer)), (Verdict::OverLimit, vec![Some(700), Some(10), None]));

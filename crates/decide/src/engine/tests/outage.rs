@@ -8,12 +8,12 @@ use tokio::time::{sleep, sleep_until};
 use super::*;
 use crate::{LeaseSettings, ProposeError};
 
-const ENVOY: Duration = Duration::from_millis(20);
+const ENVOY_TIMEOUT: Duration = Duration::from_millis(20);
 const LATENCY: Duration = Duration::from_millis(2);
 
 /// One shard per counter. The shards of limits with a rate in `down` never answer.
 struct Cluster {
-    counters: Counters,
+    counters: SingleShard,
     down: Mutex<Vec<u64>>,
 }
 
@@ -82,14 +82,14 @@ fn cluster(on_unavailable: &str) -> ClusterEngine {
   - {{ name: user, per: [user], limit: 3/day }}
   - {{ name: ip, per: [ip], limit: 5/day, algorithm: sliding_log }}"
     );
-    engine_on(Cluster { counters: Counters::new(Bounds::default()), down: Mutex::default() }, &rules)
+    engine_on(Cluster { counters: SingleShard::new(Bounds::default()), down: Mutex::default() }, &rules)
 }
 
 const USER: &[(&str, &str)] = &[("user", "u")];
 const IP: &[(&str, &str)] = &[("ip", "i")];
 const BOTH: &[(&str, &str)] = &[("user", "u"), ("ip", "i")];
 
-fn set_down(engine: &ClusterEngine, rates: &[u64]) {
+fn set_down_by_rate(engine: &ClusterEngine, rates: &[u64]) {
     *engine.authority().down.lock() = rates.to_vec();
 }
 
@@ -103,15 +103,15 @@ async fn timed(engine: &ClusterEngine, attributes: &[(&str, &str)], budget: Dura
 async fn admitted(engine: &ClusterEngine, attributes: &[(&str, &str)], requests: usize) -> usize {
     let mut admitted = 0;
     for _ in 0..requests {
-        admitted += usize::from(timed(engine, attributes, ENVOY).await.0 == Verdict::Allowed);
+        admitted += usize::from(timed(engine, attributes, ENVOY_TIMEOUT).await.0 == Verdict::Allowed);
     }
     admitted
 }
 
 /// Stops the shard of `USER`, and lets a request for both shards time out.
 async fn open_breaker(engine: &ClusterEngine) {
-    set_down(engine, &[3]);
-    engine.check(&request(BOTH, 0), Some(ENVOY)).await.unwrap();
+    set_down_by_rate(engine, &[3]);
+    engine.check(&request(BOTH, 0), Some(ENVOY_TIMEOUT)).await.unwrap();
     sleep(Duration::from_millis(250)).await;
 }
 
@@ -119,7 +119,7 @@ async fn open_breaker(engine: &ClusterEngine) {
 async fn an_answer_leaves_a_margin_before_the_callers_deadline() {
     for (timeout, answered) in [(4, 2), (10, 5), (20, 11), (40, 30), (100, 75), (5_000, 4_900)] {
         let engine = cluster("deny");
-        set_down(&engine, &[3]);
+        set_down_by_rate(&engine, &[3]);
         assert_eq!(
             timed(&engine, USER, Duration::from_millis(timeout)).await,
             (Verdict::Unavailable, answered)
@@ -132,11 +132,11 @@ async fn a_known_outage_is_answered_at_once_until_a_probe_succeeds() {
     let engine = cluster("deny");
     open_breaker(&engine).await;
     for _ in 0..4 {
-        assert_eq!(timed(&engine, USER, ENVOY).await, (Verdict::Unavailable, 0));
+        assert_eq!(timed(&engine, USER, ENVOY_TIMEOUT).await, (Verdict::Unavailable, 0));
         sleep(Duration::from_secs(10)).await;
     }
     assert_eq!(timed(&engine, USER, Duration::from_secs(600)).await, (Verdict::Unavailable, 0));
-    set_down(&engine, &[]);
+    set_down_by_rate(&engine, &[]);
     sleep(2 * LATENCY).await;
     assert_eq!(admitted(&engine, USER, 9).await, 3);
 }
@@ -147,7 +147,7 @@ async fn a_caller_with_a_long_timeout_rides_out_an_election() {
     open_breaker(&engine).await;
     let election = async {
         sleep(Duration::from_millis(500)).await;
-        set_down(&engine, &[]);
+        set_down_by_rate(&engine, &[]);
     };
     assert_eq!(tokio::join!(check(&engine, USER), election).0.verdict, Verdict::Allowed);
 }
@@ -175,7 +175,7 @@ async fn a_dead_shard_leaves_the_other_limits_of_a_request_exact() {
 async fn best_effort_continues_from_what_this_process_admitted() {
     let engine = cluster("best_effort");
     assert_eq!(admitted(&engine, USER, 2).await, 2);
-    set_down(&engine, &[3]);
+    set_down_by_rate(&engine, &[3]);
     assert_eq!(admitted(&engine, USER, 30).await, 1);
     assert_eq!(admitted(&engine, &[("user", "new")], 30).await, 3);
     let answer = check(&engine, USER).await;
@@ -190,7 +190,7 @@ async fn best_effort_charges_nothing_to_a_refused_request() {
     for down in [&[3][..], &[3, 5]] {
         let engine = cluster("best_effort");
         assert_eq!(admitted(&engine, IP, 5).await, 5);
-        set_down(&engine, down);
+        set_down_by_rate(&engine, down);
         assert_eq!(admitted(&engine, BOTH, 30).await, 0);
         assert_eq!(admitted(&engine, USER, 9).await, 3);
     }
@@ -202,19 +202,19 @@ async fn best_effort_follows_a_reset_here_or_elsewhere() {
     for elsewhere in [false, true] {
         let engine = cluster("best_effort");
         let rules = engine.host().active().unwrap().book.domains["d"].source.clone();
-        let other = Engine::new(TestHost::of(&rules), Arc::clone(engine.authority()), 256);
+        let other = Engine::new(TestHost::with_rules(&rules), Arc::clone(engine.authority()), DEMANDS_MAX);
         let (resetting, before_outage) = if elsewhere { (&other, 1) } else { (&engine, 0) };
         assert_eq!(admitted(&engine, USER, 3).await, 3);
         resetting.reset(ResetTarget { domain: "d", attributes: &attributes, rule: None }).await.unwrap();
         assert_eq!(admitted(&engine, USER, before_outage).await, before_outage);
-        set_down(&engine, &[3]);
+        set_down_by_rate(&engine, &[3]);
         assert_eq!(admitted(&engine, USER, 4).await, 3 - before_outage);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn best_effort_limits_new_callers_of_a_full_domain() {
-    let engine = tight_engine(
+    let engine = engine_with_key_and_reply_bounds(
         1,
         1,
         "domain: d\nlimits: [{ name: a, per: [user], limit: 1/day, on_unavailable: best_effort }]",
@@ -228,7 +228,7 @@ async fn best_effort_limits_new_callers_of_a_full_domain() {
 async fn a_report_during_an_outage_fails_unless_a_local_counter_takes_it() {
     for (on_unavailable, recorded) in [("allow", false), ("best_effort", true)] {
         let engine = cluster(on_unavailable);
-        set_down(&engine, &[3]);
+        set_down_by_rate(&engine, &[3]);
         let options = CheckOptions::default().recording(Usage::Report, None);
         assert_eq!(engine.check_with(&request(USER, 7), options).await.is_ok(), recorded);
         assert_eq!(admitted(&engine, USER, 1).await, usize::from(!recorded));
@@ -239,9 +239,9 @@ async fn a_report_during_an_outage_fails_unless_a_local_counter_takes_it() {
 async fn repeated_outages_do_not_renew_the_best_effort_allowance() {
     let engine = cluster("best_effort");
     for during_outage in [5, 0, 0] {
-        set_down(&engine, &[5]);
+        set_down_by_rate(&engine, &[5]);
         assert_eq!(admitted(&engine, IP, 6).await, during_outage);
-        set_down(&engine, &[]);
+        set_down_by_rate(&engine, &[]);
         assert_eq!(admitted(&engine, IP, 1).await, 1);
     }
 }
@@ -251,9 +251,9 @@ async fn a_healthy_shard_still_refuses_a_request_with_an_id() {
     let engine = cluster("allow");
     open_breaker(&engine).await;
     let both = Request { request_id: Some(engine.request_id("d", "x")), ..request(BOTH, 1) };
-    assert_eq!(engine.check(&both, Some(ENVOY)).await.unwrap().verdict, Verdict::Allowed);
+    assert_eq!(engine.check(&both, Some(ENVOY_TIMEOUT)).await.unwrap().verdict, Verdict::Allowed);
     assert_eq!(admitted(&engine, IP, 9).await, 5);
-    assert_eq!(engine.check(&both, Some(ENVOY)).await.unwrap().verdict, Verdict::OverLimit);
+    assert_eq!(engine.check(&both, Some(ENVOY_TIMEOUT)).await.unwrap().verdict, Verdict::OverLimit);
 }
 
 #[tokio::test(start_paused = true)]
@@ -264,6 +264,6 @@ async fn a_retry_in_health_counts_once_towards_best_effort() {
     for _ in 0..3 {
         engine.check(&retried, None).await.unwrap();
     }
-    set_down(&engine, &[5]);
+    set_down_by_rate(&engine, &[5]);
     assert_eq!(admitted(&engine, IP, 9).await, 2);
 }

@@ -11,18 +11,18 @@ use super::*;
 use crate::{LeaseSettings, ProposeError};
 
 /// An authority that cannot reach the owner, and has a reserve of this many tokens.
-struct CutOff {
+struct ReserveOnly {
     units: u64,
     taken: Mutex<u64>,
 }
 
-impl CutOff {
+impl ReserveOnly {
     const fn with(units: u64) -> Self {
         Self { units, taken: Mutex::new(0) }
     }
 }
 
-impl Authority for CutOff {
+impl Authority for ReserveOnly {
     fn patience(&self) -> Option<Duration> {
         None
     }
@@ -41,6 +41,7 @@ impl Authority for CutOff {
         Err(ProposeError::Unreachable)
     }
 
+    /// Decides from the reserve, and charges all demands or none.
     fn stand_in(
         &self,
         acquire: &Acquire,
@@ -52,9 +53,13 @@ impl Authority for CutOff {
         let fits = |units: u64| *taken + units <= self.units;
         let terms = |index: u32| terms[usize::try_from(index).expect("small")];
         let pass = acquire.demands.iter().all(|demand| {
-            let of = terms(demand.limit);
+            let settings = terms(demand.limit);
             demand.shadow
-                || if of.has_reserve_or_overshoot() { fits(demand.ask.min.max(1)) } else { of.fails_open() }
+                || if settings.has_reserve_or_overshoot() {
+                    fits(demand.ask.min.max(1))
+                } else {
+                    settings.fails_open()
+                }
         });
         let decided = acquire.demands.iter().map(|demand| {
             let allowed = fits(demand.ask.min.max(1));
@@ -87,12 +92,18 @@ fn rules(fields: &[&str]) -> String {
 }
 
 /// Asserts the answer and the tokens charged, with an unreachable owner and a reserve of two.
-async fn cut_off(fields: &[&str], cost: u64, verdict: Verdict, sources: &[Option<Source>], taken: u64) {
-    let engine = engine_on(CutOff::with(2), &rules(fields));
+async fn check_during_outage(
+    fields: &[&str],
+    cost: u64,
+    verdict: Verdict,
+    sources: &[Option<Source>],
+    taken: u64,
+) {
+    let engine = engine_on(ReserveOnly::with(2), &rules(fields));
     let answer = engine.check(&request(&[], cost), None).await.expect("an answer");
     assert_eq!((answer.verdict, answer.degraded), (verdict, true), "{answer:?}");
-    let by: Vec<_> = answer.matched().map(|one| one.decision().map(|_| one.source)).collect();
-    assert_eq!(by, sources);
+    let reported_sources: Vec<_> = answer.matched().map(|one| one.decision().map(|_| one.source)).collect();
+    assert_eq!(reported_sources, sources);
     assert_eq!(*engine.authority().taken.lock(), taken);
 }
 
@@ -104,54 +115,54 @@ const RESERVE: Option<Source> = Some(Source::Fallback);
 
 #[tokio::test(start_paused = true)]
 async fn the_reserve_decides_during_an_outage_and_is_marked_degraded() {
-    cut_off(&[LOCAL], 2, Verdict::Allowed, &[RESERVE], 2).await;
-    cut_off(&[LOCAL], 3, Verdict::OverLimit, &[RESERVE], 0).await;
-    cut_off(&["max_overshoot: 0.05"], 1, Verdict::Allowed, &[RESERVE], 1).await;
+    check_during_outage(&[LOCAL], 2, Verdict::Allowed, &[RESERVE], 2).await;
+    check_during_outage(&[LOCAL], 3, Verdict::OverLimit, &[RESERVE], 0).await;
+    check_during_outage(&["max_overshoot: 0.05"], 1, Verdict::Allowed, &[RESERVE], 1).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_peek_reads_the_reserve_without_spending_it() {
-    cut_off(&[LOCAL], 0, Verdict::Allowed, &[RESERVE], 0).await;
+    check_during_outage(&[LOCAL], 0, Verdict::Allowed, &[RESERVE], 0).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_fail_closed_limit_blocks_the_reserve_and_a_fail_open_one_does_not() {
-    cut_off(&[LOCAL, ALLOW], 1, Verdict::Allowed, &[RESERVE, None], 1).await;
-    cut_off(&[LOCAL, DENY], 1, Verdict::Unavailable, &[RESERVE, None], 0).await;
+    check_during_outage(&[LOCAL, ALLOW], 1, Verdict::Allowed, &[RESERVE, None], 1).await;
+    check_during_outage(&[LOCAL, DENY], 1, Verdict::Unavailable, &[RESERVE, None], 0).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_reserve_is_not_consulted_if_no_rule_has_one() {
-    cut_off(&[ALLOW], 1, Verdict::Allowed, &[None], 0).await;
-    cut_off(&[DENY], 1, Verdict::Unavailable, &[None], 0).await;
+    check_during_outage(&[ALLOW], 1, Verdict::Allowed, &[None], 0).await;
+    check_during_outage(&[DENY], 1, Verdict::Unavailable, &[None], 0).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_reserve_is_not_spent_after_the_deadline() {
-    let engine = engine_on(CutOff::with(2), &rules(&[LOCAL]));
+    let engine = engine_on(ReserveOnly::with(2), &rules(&[LOCAL]));
     let answer = engine.check(&request(&[], 1), Some(Duration::ZERO)).await.expect("an answer");
     assert_eq!((answer.verdict, *engine.authority().taken.lock()), (Verdict::Unavailable, 0));
 }
 
 /// Reports a fixed source for every decision, and records the last terms.
-struct Elsewhere {
-    counters: Counters,
+struct FixedSource {
+    counters: SingleShard,
     source: Source,
     terms: Mutex<Vec<LeaseSettings>>,
 }
 
-impl Elsewhere {
-    fn by(source: Source) -> Self {
-        Self { counters: Counters::new(Bounds::default()), source, terms: Mutex::default() }
+impl FixedSource {
+    fn new(source: Source) -> Self {
+        Self { counters: SingleShard::new(Bounds::default()), source, terms: Mutex::default() }
     }
 
-    fn say(&self, proposed: ProposalReply) -> ProposalReply {
+    fn with_source(&self, proposed: ProposalReply) -> ProposalReply {
         let Reply::Acquired(acquired) = &proposed.reply else { return proposed };
         ProposalReply { sources: vec![self.source; acquired.decisions.len()], ..proposed }
     }
 }
 
-impl Authority for Elsewhere {
+impl Authority for FixedSource {
     fn patience(&self) -> Option<Duration> {
         None
     }
@@ -162,7 +173,7 @@ impl Authority for Elsewhere {
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
         self.terms.lock().clone_from(&proposal.terms);
-        self.counters.propose(proposal, deadline).await.map(|proposed| self.say(proposed))
+        self.counters.propose(proposal, deadline).await.map(|proposed| self.with_source(proposed))
     }
 
     async fn preview(
@@ -173,7 +184,7 @@ impl Authority for Elsewhere {
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
         let proposed = self.counters.preview(limits, terms, acquire, deadline).await;
-        proposed.map(|proposed| self.say(proposed))
+        proposed.map(|proposed| self.with_source(proposed))
     }
 
     fn health(&self) -> Result<(), String> {
@@ -184,7 +195,7 @@ impl Authority for Elsewhere {
 #[tokio::test(start_paused = true)]
 async fn the_source_is_reported_and_only_a_fallback_is_degraded() {
     for source in [Source::Owner, Source::Lease, Source::DenyCache, Source::Fallback] {
-        let engine = engine_on(Elsewhere::by(source), TEN_BY_USER);
+        let engine = engine_on(FixedSource::new(source), TEN_A_DAY_PER_USER);
         for answer in [peek(&engine, &[("user", "u")]).await, check(&engine, &[("user", "u")]).await] {
             assert_eq!(answer.descriptors[0].matched[0].source, source);
             assert_eq!(answer.degraded, source == Source::Fallback);
@@ -200,24 +211,24 @@ limits:
   - { name: everybody, limit: 10/day }
   - { name: users, per: [{ attribute: user, absent: deny }], limit: 10/day }
 ";
-    let engine = engine_on(Elsewhere::by(Source::Lease), rules);
+    let engine = engine_on(FixedSource::new(Source::Lease), rules);
     let answer = check(&engine, &[]).await;
-    let decisions_of: Vec<_> =
+    let sources: Vec<_> =
         answer.matched().map(|one| (one.outcome == Outcome::Unidentified, one.source)).collect();
-    assert_eq!(decisions_of, [(false, Source::Lease), (true, Source::Owner)]);
+    assert_eq!(sources, [(false, Source::Lease), (true, Source::Owner)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn rules_of_equal_numbers_share_a_limit_only_if_their_terms_are_equal_too() {
     let engine = engine_on(
-        Elsewhere::by(Source::Owner),
+        FixedSource::new(Source::Owner),
         &rules(&[ALLOW, "lease: never", ALLOW, "on_unavailable: local"]),
     );
     check(&engine, &[]).await;
     let terms = engine.authority().terms.lock().clone();
-    let said: Vec<_> = terms.iter().map(|terms| (terms.lease, terms.on_unavailable)).collect();
+    let sent: Vec<_> = terms.iter().map(|terms| (terms.lease, terms.on_unavailable)).collect();
     assert_eq!(
-        said,
+        sent,
         [
             (Lease::Auto, OnUnavailable::Allow),
             (Lease::Never, OnUnavailable::Allow),
@@ -228,7 +239,7 @@ async fn rules_of_equal_numbers_share_a_limit_only_if_their_terms_are_equal_too(
 
 #[tokio::test(start_paused = true)]
 async fn the_owner_enforces_the_unreserved_part_and_the_answer_shows_the_declared_limit() {
-    let engine = engine_on(Elsewhere::by(Source::Owner), &rules(&[LOCAL]));
+    let engine = engine_on(FixedSource::new(Source::Owner), &rules(&[LOCAL]));
     let answer = check(&engine, &[]).await;
     assert_eq!((answer.descriptors[0].matched[0].limit.n(), remaining(&answer)), (10, vec![Some(4)]));
     let terms = engine.authority().terms.lock()[0];
@@ -237,7 +248,7 @@ async fn the_owner_enforces_the_unreserved_part_and_the_answer_shows_the_declare
 
 #[tokio::test(start_paused = true)]
 async fn a_reset_needs_no_terms() {
-    let engine = engine_on(Elsewhere::by(Source::Owner), TEN_BY_USER);
+    let engine = engine_on(FixedSource::new(Source::Owner), TEN_A_DAY_PER_USER);
     check(&engine, &[("user", "u")]).await;
     let attributes = [Attribute { name: "user", value: b"u" }];
     assert_eq!(engine.reset(ResetTarget { domain: "d", attributes: &attributes, rule: None }).await, Ok(1));

@@ -11,7 +11,7 @@ use super::support::*;
 use super::*;
 
 /// What each of the rules below admits. No window ends during a test.
-const N: u64 = 3;
+const CAPACITY: u64 = 3;
 
 /// One counter: a rule and the value that tells it from others of the rule.
 type Counter = (usize, u8);
@@ -19,7 +19,7 @@ type Counter = (usize, u8);
 #[derive(Clone, Debug)]
 struct Case {
     keys_max: u32,
-    /// Of each rule: whether it is a shadow, and what it declares.
+    /// Of each rule: whether it is a shadow, and its failure mode.
     rules: Vec<(bool, &'static str)>,
     /// Of each request: the value of each rule's attribute, and what it costs.
     requests: Vec<(Vec<u8>, u64)>,
@@ -29,7 +29,7 @@ fn cases() -> impl Strategy<Value = Case> {
     let rule = (prop::bool::weighted(0.2), prop_oneof![4 => Just("allow"), 1 => Just("deny")]);
     let rules = prop::collection::vec(rule, 1..5);
     rules.prop_flat_map(|rules| {
-        let request = (prop::collection::vec(0..3_u8, rules.len()), 0..=N + 1);
+        let request = (prop::collection::vec(0..3_u8, rules.len()), 0..=CAPACITY + 1);
         let requests = prop::collection::vec(request, 1..25);
         (1..6_u32, Just(rules), requests).prop_map(|(keys_max, rules, requests)| Case {
             keys_max,
@@ -43,7 +43,7 @@ fn rules_text(rules: &[(bool, &str)]) -> String {
     let mut text = "domain: d\nlimits:\n".to_owned();
     for (index, (shadow, on_unavailable)) in rules.iter().enumerate() {
         text += &format!(
-            "  - {{ name: r{index}, per: [a{index}], limit: {N}/8760h, algorithm: sliding_log, \
+            "  - {{ name: r{index}, per: [a{index}], limit: {CAPACITY}/8760h, algorithm: sliding_log, \
              shadow: {shadow}, on_unavailable: {on_unavailable} }}\n"
         );
     }
@@ -51,17 +51,23 @@ fn rules_text(rules: &[(bool, &str)]) -> String {
 }
 
 /// Checks one answer against the counters charged so far, and charges them.
-fn agree(case: &Case, used: &mut BTreeMap<Counter, u64>, values: &[u8], cost: u64, answer: &Answer) {
+fn check_against_model(
+    case: &Case,
+    used: &mut BTreeMap<Counter, u64>,
+    values: &[u8],
+    cost: u64,
+    answer: &Answer,
+) {
     let mut refused = false;
     for (index, answered) in answer.matched().enumerate() {
-        let held = used.get(&(index, values[index])).copied();
+        let usage = used.get(&(index, values[index])).copied();
         let enforced = !case.rules[index].0;
         match answered.outcome {
             Outcome::Decided(decision) => {
-                assert_eq!(decision.allowed, held.unwrap_or(0) + cost.max(1) <= N, "{answered:?}");
+                assert_eq!(decision.allowed, usage.unwrap_or(0) + cost.max(1) <= CAPACITY, "{answered:?}");
                 refused |= enforced && !decision.allowed;
             }
-            Outcome::Unavailable => assert_eq!(held, None, "held, yet not asked"),
+            Outcome::Unavailable => assert_eq!(usage, None, "held, yet not asked"),
             Outcome::Unidentified => panic!("every value is there"),
         }
     }
@@ -86,7 +92,7 @@ fn decisions_of(answer: &Answer) -> (Verdict, bool, Vec<Option<bool>>) {
 }
 
 async fn run(case: &Case) {
-    let engine = tight_engine(case.keys_max, 10, &rules_text(&case.rules));
+    let engine = engine_with_key_and_reply_bounds(case.keys_max, 10, &rules_text(&case.rules));
     let names: Vec<_> = (0..case.rules.len()).map(|index| format!("a{index}")).collect();
     let texts = ["0", "1", "2"];
     let attributes = |values: &[u8]| -> Vec<_> {
@@ -94,13 +100,13 @@ async fn run(case: &Case) {
     };
     let mut used = BTreeMap::new();
     for (values, cost) in &case.requests {
-        let foretold = peek(&engine, &attributes(values)).await;
-        agree(case, &mut used, values, 0, &foretold);
+        let predicted = peek(&engine, &attributes(values)).await;
+        check_against_model(case, &mut used, values, 0, &predicted);
         let answer = engine.check(&request(&attributes(values), *cost), None).await.expect("decided");
         if *cost == 1 {
-            assert_eq!(decisions_of(&foretold), decisions_of(&answer), "a peek answers as the check would");
+            assert_eq!(decisions_of(&predicted), decisions_of(&answer), "a peek answers as the check would");
         }
-        agree(case, &mut used, values, *cost, &answer);
+        check_against_model(case, &mut used, values, *cost, &answer);
     }
     assert_eq!(engine.authority().keys(), used.len());
     for value in 0..3 {
@@ -108,7 +114,7 @@ async fn run(case: &Case) {
         let expected: Vec<_> = (0..case.rules.len())
             .zip(answer.matched())
             .filter(|(_, answered)| answered.outcome != Outcome::Unavailable)
-            .map(|(index, _)| N - used.get(&(index, value)).copied().unwrap_or(0))
+            .map(|(index, _)| CAPACITY - used.get(&(index, value)).copied().unwrap_or(0))
             .collect();
         let remaining: Vec<_> = remaining(&answer).into_iter().flatten().collect();
         assert_eq!(remaining, expected, "what is charged is what was answered");
@@ -134,7 +140,7 @@ limits:
   - { name: users, per: [user], limit: 10/day }
   - { name: keys, per: [key], limit: 10/day }
 ";
-    let engine = tight_engine(2, 1, rules);
+    let engine = engine_with_key_and_reply_bounds(2, 1, rules);
     check(&engine, &[]).await;
     let answer = check(&engine, &[("user", "new"), ("key", "new")]).await;
     assert_eq!((answer.verdict, answer.degraded), (Verdict::Allowed, true));
@@ -143,7 +149,7 @@ limits:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_concurrent_flood_of_new_counters_gets_no_more_past_the_limit_that_is_there() {
-    let engine = Arc::new(tight_engine(3, 1, &everybody_and_users("allow")));
+    let engine = Arc::new(engine_with_key_and_reply_bounds(3, 1, &everybody_and_users("allow")));
     let checks: Vec<_> = (0..100)
         .map(|user| {
             let engine = Arc::clone(&engine);
@@ -163,7 +169,7 @@ async fn a_concurrent_flood_of_new_counters_gets_no_more_past_the_limit_that_is_
 #[tokio::test(start_paused = true)]
 async fn a_peek_at_a_counter_that_has_no_room_is_answered_as_its_rule_declares() {
     for (on_unavailable, verdict) in [("allow", Verdict::Allowed), ("deny", Verdict::Unavailable)] {
-        let engine = tight_engine(2, 1, &everybody_and_users(on_unavailable));
+        let engine = engine_with_key_and_reply_bounds(2, 1, &everybody_and_users(on_unavailable));
         check(&engine, &[("user", "first")]).await;
         let peeked = peek(&engine, &[("user", "new")]).await;
         assert_eq!((peeked.verdict, peeked.degraded), (verdict, true));
@@ -173,11 +179,11 @@ async fn a_peek_at_a_counter_that_has_no_room_is_answered_as_its_rule_declares()
 }
 
 /// Reaches a key limit of one, and then checks a new key.
-async fn declared(on_unavailable: &str) -> (Verdict, bool) {
+async fn new_key_at_bound(on_unavailable: &str) -> (Verdict, bool) {
     let rules = format!(
         "{{domain: d, limits: [{{name: a, per: [user], limit: 10/day, on_unavailable: {on_unavailable}}}]}}"
     );
-    let engine = tight_engine(1, 1, &rules);
+    let engine = engine_with_key_and_reply_bounds(1, 1, &rules);
     check(&engine, &[("user", "first")]).await;
     let answer = check(&engine, &[("user", "second")]).await;
     assert_eq!(check(&engine, &[("user", "first")]).await.verdict, Verdict::Allowed);
@@ -186,14 +192,14 @@ async fn declared(on_unavailable: &str) -> (Verdict, bool) {
 
 #[tokio::test(start_paused = true)]
 async fn at_the_bound_of_counters_each_limit_does_what_it_declares() {
-    assert_eq!(declared("allow").await, (Verdict::Allowed, true));
-    assert_eq!(declared("deny").await, (Verdict::Unavailable, true));
-    assert_eq!(declared("local").await, (Verdict::Unavailable, true));
+    assert_eq!(new_key_at_bound("allow").await, (Verdict::Allowed, true));
+    assert_eq!(new_key_at_bound("deny").await, (Verdict::Unavailable, true));
+    assert_eq!(new_key_at_bound("local").await, (Verdict::Unavailable, true));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_new_counters_doesnt_switch_off_those_that_are_there() {
-    let engine = tight_engine(2, 1, &everybody_and_users("allow"));
+    let engine = engine_with_key_and_reply_bounds(2, 1, &everybody_and_users("allow"));
     check(&engine, &[("user", "first")]).await;
     for _ in 0..9 {
         let answer = check(&engine, &[("user", "new")]).await;
@@ -206,7 +212,7 @@ async fn a_flood_of_new_counters_doesnt_switch_off_those_that_are_there() {
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_of_a_request_partly_charged_at_the_key_limit_is_charged_once() {
-    let engine = tight_engine(2, 10, &everybody_and_users("allow"));
+    let engine = engine_with_key_and_reply_bounds(2, 10, &everybody_and_users("allow"));
     check(&engine, &[("user", "first")]).await;
     let id = Some(RequestId { session: 1, seq: 1 });
     for _ in 0..3 {
@@ -218,18 +224,18 @@ async fn a_retry_of_a_request_partly_charged_at_the_key_limit_is_charged_once() 
 
 #[tokio::test(start_paused = true)]
 async fn a_limit_that_declares_deny_keeps_the_others_from_being_charged() {
-    let engine = tight_engine(2, 1, &everybody_and_users("deny"));
+    let engine = engine_with_key_and_reply_bounds(2, 1, &everybody_and_users("deny"));
     check(&engine, &[("user", "first")]).await;
     let answer = check(&engine, &[("user", "new")]).await;
     assert_eq!(answer.verdict, Verdict::Unavailable);
-    assert_eq!(engine.host().totals(), [1, 0, 1]);
+    assert_eq!(engine.host().allowed_over_limit_unavailable(), [1, 0, 1]);
     assert_eq!(remaining(&answer), [Some(9), None]);
     assert_eq!(remaining(&check(&engine, &[("user", "first")]).await), [Some(8), Some(8)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_of_what_was_charged_in_part_is_answered_the_same_once_there_is_room() {
-    let engine = tight_engine(2, 10, &everybody_and_users("allow"));
+    let engine = engine_with_key_and_reply_bounds(2, 10, &everybody_and_users("allow"));
     check(&engine, &[("user", "first")]).await;
     let id = Some(RequestId { session: 1, seq: 1 });
     let request = Request { request_id: id, ..request(&[("user", "new")], 1) };

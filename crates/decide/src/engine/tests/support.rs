@@ -13,10 +13,12 @@ use crate::{Active, LeaseSettings, ProposeError};
 /// When everything happens.
 const NOW: Stamp = Stamp(1_800_000_000_000_000_000);
 
-/// A shard behind a lock.
-pub(super) struct Counters(Mutex<Shard>);
+pub(super) const NOT_READY_REASON: &str = "waiting for rules";
+pub(super) const DEMANDS_MAX: usize = 256;
 
-impl Counters {
+pub(super) struct SingleShard(Mutex<Shard>);
+
+impl SingleShard {
     pub(super) fn new(bounds: Bounds) -> Self {
         Self(Mutex::new(Shard::new(bounds)))
     }
@@ -26,7 +28,7 @@ impl Counters {
     }
 }
 
-impl Authority for Counters {
+impl Authority for SingleShard {
     fn patience(&self) -> Option<Duration> {
         None
     }
@@ -56,15 +58,14 @@ impl Authority for Counters {
 /// Rules that a test changes, and what was counted.
 pub(super) struct TestHost {
     active: Mutex<Option<Arc<Active<()>>>>,
-    /// Where it decides from the next rules on.
+    /// Takes effect at the next `set_rules`.
     pub(super) region: Mutex<Option<Region>>,
     pub(super) decided: Mutex<Vec<Verdict>>,
     pub(super) unmatched: Mutex<Vec<bool>>,
 }
 
 impl TestHost {
-    /// One whose rules aren't known yet.
-    pub(super) fn unknown() -> Self {
+    pub(super) fn without_rules() -> Self {
         Self {
             active: Mutex::default(),
             region: Mutex::default(),
@@ -73,14 +74,13 @@ impl TestHost {
         }
     }
 
-    pub(super) fn of(rules: &str) -> Self {
-        let host = Self::unknown();
-        host.put(rules);
+    pub(super) fn with_rules(rules: &str) -> Self {
+        let host = Self::without_rules();
+        host.set_rules(rules);
         host
     }
 
-    /// Puts rules in force.
-    pub(super) fn put(&self, rules: &str) {
+    pub(super) fn set_rules(&self, rules: &str) {
         let domain = parse("rules", rules, &KeySecret::new([7; 16])).expect("valid rules");
         let mut active = self.active.lock();
         let version = active.as_ref().map_or(1, |active| active.book.version.0 + 1);
@@ -90,7 +90,7 @@ impl TestHost {
     }
 
     /// Requests counted as allowed, over the limit and unavailable.
-    pub(super) fn totals(&self) -> [usize; 3] {
+    pub(super) fn allowed_over_limit_unavailable(&self) -> [usize; 3] {
         let decided = self.decided.lock();
         [Verdict::Allowed, Verdict::OverLimit, Verdict::Unavailable]
             .map(|verdict| decided.iter().filter(|counted| **counted == verdict).count())
@@ -107,7 +107,7 @@ impl Host for TestHost {
     fn readiness(&self) -> Readiness {
         match &*self.active.lock() {
             Some(_) => Readiness::Ready,
-            None => Readiness::NotReady("waiting for b".to_owned()),
+            None => Readiness::NotReady(NOT_READY_REASON.to_owned()),
         }
     }
 
@@ -119,25 +119,24 @@ impl Host for TestHost {
         self.unmatched.lock().push(domain_known);
     }
 
-    fn full(&self, domain: &str) {
-        assert_eq!(domain, "d");
+    fn full(&self, domain_at_key_bound: &str) {
+        assert_eq!(domain_at_key_bound, "d");
     }
 }
 
-pub(super) type TestEngine = Engine<Counters, TestHost>;
+pub(super) type TestEngine = Engine<SingleShard, TestHost>;
 
 pub(super) fn engine_on<A: Authority>(authority: A, rules: &str) -> Engine<A, TestHost> {
-    Engine::new(TestHost::of(rules), Arc::new(authority), 256)
+    Engine::new(TestHost::with_rules(rules), Arc::new(authority), DEMANDS_MAX)
 }
 
 pub(super) fn engine(rules: &str) -> TestEngine {
-    engine_on(Counters::new(Bounds::default()), rules)
+    engine_on(SingleShard::new(Bounds::default()), rules)
 }
 
-/// Room for this many counters and remembered ids.
-pub(super) fn tight_engine(keys: u32, replies: u32, rules: &str) -> TestEngine {
+pub(super) fn engine_with_key_and_reply_bounds(keys: u32, replies: u32, rules: &str) -> TestEngine {
     let bounds = Bounds { keys_per_tenant_max: keys, replies_per_tenant_max: replies, ..Bounds::default() };
-    engine_on(Counters::new(bounds), rules)
+    engine_on(SingleShard::new(bounds), rules)
 }
 
 pub(super) fn request<'a>(attributes: &[(&'a str, &'a str)], cost: u64) -> Request<'a> {
@@ -158,13 +157,13 @@ pub(super) fn remaining(answer: &Answer) -> Vec<Option<u64>> {
     answer.matched().map(|matched| matched.decision().map(|decision| decision.remaining)).collect()
 }
 
-pub(super) const TEN_BY_USER: &str = "
+pub(super) const TEN_A_DAY_PER_USER: &str = "
 domain: d
 limits:
   - { name: exact, per: [user], limit: 10/day, algorithm: sliding_log }
 ";
 
-/// One counter for everybody and one for each user, each with its own declared failure.
+/// One counter for everybody and one for each user, both with this failure mode.
 pub(super) fn everybody_and_users(on_unavailable: &str) -> String {
     format!(
         "

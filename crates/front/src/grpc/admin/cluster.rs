@@ -46,6 +46,13 @@ fn member(member: MemberStatus) -> v1::Member {
         NodeState::Dead => v1::Standing::Dead,
     };
     let round_trip_micros = member.round_trip_micros();
+    let MemberStatus {
+        answers: responded,
+        live: alive_in_gossip,
+        votes: votes_in_control_group,
+        leads: shards_led,
+        ..
+    } = member;
     v1::Member {
         id: member.id.0,
         name: member.name,
@@ -55,11 +62,11 @@ fn member(member: MemberStatus) -> v1::Member {
         region: member.region,
         weight: member.weight,
         standing: standing.into(),
-        answers: member.answers,
-        live: member.live,
-        votes: member.votes,
+        answers: responded,
+        live: alive_in_gossip,
+        votes: votes_in_control_group,
         replicas: member.replicas,
-        leads: member.leads,
+        leads: shards_led,
         keys: member.keys,
         rules_version: member.rules_version.map(|version| version.0),
         round_trip_micros,

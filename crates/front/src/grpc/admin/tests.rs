@@ -6,11 +6,11 @@ use axum::extract::ConnectInfo;
 use tonic::Code;
 
 use super::*;
-use crate::testing::{Fake, rule_error};
+use crate::testing::{FakeProcess, rule_error};
 use v1::admin_server::Admin as _;
 
-fn service(put: Result<RulesVersion, AdminError>) -> AdminService<Fake> {
-    AdminService { admin: Arc::new(Fake { put, ..Fake::allowing() }) }
+fn service(rules_change_result: Result<RulesVersion, AdminError>) -> AdminService<FakeProcess> {
+    AdminService { admin: Arc::new(FakeProcess { rules_change_result, ..FakeProcess::allowing() }) }
 }
 
 async fn put(given: Result<RulesVersion, AdminError>, text: &str) -> Result<u64, Status> {

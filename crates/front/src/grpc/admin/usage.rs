@@ -1,4 +1,7 @@
 //! Converts leases and top keys to and from protobuf.
+//!
+//! `violations` counts accounting errors, and `excess_max` is the most by which a counter exceeded its capacity. A top
+//! key's `error` is the margin of its `requests`, and `unlisted_max` bounds the requests of any untracked key.
 
 use leasehold_model::Key;
 use leasehold_shard::LeaseStats;

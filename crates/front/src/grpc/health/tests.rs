@@ -4,17 +4,17 @@ use tokio_stream::StreamExt;
 use tonic::Code;
 
 use super::*;
-use crate::testing::Fake;
+use crate::testing::FakeProcess;
 
-fn service() -> HealthService<Fake> {
-    HealthService { decider: Arc::new(Fake::allowing()), services: &super::super::CLIENT_SERVICES }
+fn service() -> HealthService<FakeProcess> {
+    HealthService { decider: Arc::new(FakeProcess::allowing()), services: &super::super::CLIENT_SERVICES }
 }
 
 fn request(service: &str) -> Request<HealthCheckRequest> {
     Request::new(HealthCheckRequest { service: service.to_owned() })
 }
 
-async fn status(health: &HealthService<Fake>, service: &str) -> Result<ServingStatus, Code> {
+async fn status(health: &HealthService<FakeProcess>, service: &str) -> Result<ServingStatus, Code> {
     let got = health.check(request(service)).await;
     got.map(|response| response.get_ref().status()).map_err(|status| status.code())
 }
@@ -35,12 +35,12 @@ async fn a_watch_reports_each_change_once_and_ends_at_a_drain() {
     let health = service();
     *health.decider.readiness.lock() = Readiness::NotReady("starting".into());
     let mut watch = health.watch(request("")).await.unwrap().into_inner();
-    let mut heard = Vec::new();
+    let mut statuses = Vec::new();
     for next in [Readiness::Ready, Readiness::NotReady("draining".into())] {
-        heard.push(watch.next().await.unwrap().unwrap().status());
+        statuses.push(watch.next().await.unwrap().unwrap().status());
         *health.decider.readiness.lock() = next;
     }
-    heard.push(watch.next().await.unwrap().unwrap().status());
-    assert_eq!(heard, [ServingStatus::NotServing, ServingStatus::Serving, ServingStatus::NotServing]);
+    statuses.push(watch.next().await.unwrap().unwrap().status());
+    assert_eq!(statuses, [ServingStatus::NotServing, ServingStatus::Serving, ServingStatus::NotServing]);
     assert!(watch.next().await.is_none());
 }

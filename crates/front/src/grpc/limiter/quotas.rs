@@ -20,9 +20,9 @@ pub(in crate::grpc) struct QuotasService<D>(LimiterService<D>);
 
 pub(in crate::grpc) fn quotas_server<D: Decider>(
     decider: Arc<D>,
-    reset: bool,
+    allows_reset: bool,
 ) -> QuotasServer<QuotasService<D>> {
-    QuotasServer::new(QuotasService(LimiterService::new(decider, reset)))
+    QuotasServer::new(QuotasService(LimiterService::new(decider, allows_reset)))
         .max_decoding_message_size(bounds::MESSAGE_BYTES_MAX)
 }
 
@@ -154,8 +154,10 @@ impl<D: Decider> QuotasService<D> {
     ) -> Result<Response<v1::UsageResponse>, Status> {
         let (call, rule) =
             (self.call(request)?, Some(&*request.get_ref().rule).filter(|rule| !rule.is_empty()));
-        let options =
-            call.options().recording(usage, rule).may_reset(self.0.reset && may_reset(request.extensions()));
+        let options = call
+            .options()
+            .recording(usage, rule)
+            .may_reset(self.0.allows_reset && may_reset(request.extensions()));
         let answer = self.0.decider.check_with(&call.request, options).await.map_err(status)?;
         Ok(Response::new(self.0.response(&call.request, &answer).into()))
     }

@@ -5,10 +5,10 @@ use leasehold_model::Nanos;
 use tonic::metadata::MetadataValue;
 
 use super::*;
-use crate::testing::{Fake, answer, passed, refused};
+use crate::testing::{FakeProcess, answer, passed, refused};
 
-fn service(fake: Fake) -> LimiterService<Fake> {
-    LimiterService { decider: Arc::new(fake), reset: true }
+fn service(fake: FakeProcess) -> LimiterService<FakeProcess> {
+    LimiterService { decider: Arc::new(fake), allows_reset: true }
 }
 
 fn message() -> v1::CheckRequest {
@@ -23,14 +23,14 @@ async fn check(
 ) -> Result<v1::Verdict, (Code, Option<Nanos>)> {
     let mut request = tonic::Request::new(message());
     request.metadata_mut().insert("leasehold-status-errors", MetadataValue::from_static(status_errors));
-    let got = service(Fake::answering(given)).check(request).await;
+    let got = service(FakeProcess::answering(given)).check(request).await;
     got.map(|response| response.get_ref().verdict())
         .map_err(|status| (status.code(), status::retry_after(&status)))
 }
 
 /// A message that is refused before it reaches the process.
 async fn check_invalid(message: v1::CheckRequest, expected: &str) {
-    let service = service(Fake::allowing());
+    let service = service(FakeProcess::allowing());
     let status = service.check(tonic::Request::new(message)).await.expect_err("it should be refused");
     assert_eq!(status.code(), Code::InvalidArgument);
     assert!(status.message().contains(expected), "{:?} lacks {expected:?}", status.message());
@@ -49,9 +49,9 @@ async fn over_the_limit_is_a_response_unless_asked_otherwise() {
 
 #[tokio::test]
 async fn an_unavailable_owner_is_a_response_unless_status_errors_are_on() {
-    let away = || Ok(answer(Verdict::Unavailable, Outcome::Unavailable));
-    assert_eq!(check(away(), "").await, Ok(v1::Verdict::Unavailable));
-    assert_eq!(check(away(), "true").await, Err((Code::Unavailable, Some(RETRY_UNDECIDED))));
+    let unavailable = || Ok(answer(Verdict::Unavailable, Outcome::Unavailable));
+    assert_eq!(check(unavailable(), "").await, Ok(v1::Verdict::Unavailable));
+    assert_eq!(check(unavailable(), "true").await, Err((Code::Unavailable, Some(RETRY_UNDECIDED))));
 }
 
 #[tokio::test]
@@ -75,13 +75,13 @@ async fn a_message_past_a_bound_is_refused_by_its_field() {
 async fn no_attributes_are_a_mistake_as_over_http() {
     check_invalid(v1::CheckRequest { attributes: vec![], ..message() }, "attributes: it is empty").await;
     let message = v1::ResetRequest { domain: "api".into(), ..v1::ResetRequest::default() };
-    let refused = service(Fake::allowing()).reset(tonic::Request::new(message)).await;
+    let refused = service(FakeProcess::allowing()).reset(tonic::Request::new(message)).await;
     assert_eq!(refused.expect_err("it should be refused").code(), Code::InvalidArgument);
 }
 
 #[tokio::test]
 async fn the_deadline_is_passed_on_and_the_request_id_is_scoped_to_its_domain() {
-    let service = service(Fake::allowing());
+    let service = service(FakeProcess::allowing());
     let mut request = tonic::Request::new(v1::CheckRequest { request_id: "abc".into(), ..message() });
     request.set_timeout(Duration::from_millis(20));
     service.check(request).await.unwrap();
@@ -98,7 +98,7 @@ async fn the_deadline_is_passed_on_and_the_request_id_is_scoped_to_its_domain() 
 
 #[tokio::test]
 async fn one_bad_check_does_not_spoil_its_batch() {
-    let service = service(Fake::allowing());
+    let service = service(FakeProcess::allowing());
     let checks = vec![message(), v1::CheckRequest::default(), message()];
     let response = service.check_batch(tonic::Request::new(v1::CheckBatchRequest { checks })).await.unwrap();
     let codes = response.get_ref().results.iter().map(|result| match result.result.as_ref().unwrap() {
@@ -113,7 +113,7 @@ async fn checks_past_a_full_answer_are_refused_undecided() {
     let mut many = answer(Verdict::Allowed, passed());
     let matched = many.descriptors[0].matched[0].clone();
     many.descriptors[0].matched = vec![matched; bounds::BATCH_RESPONSE_LIMITS_MAX];
-    let service = service(Fake::answering(Ok(many)));
+    let service = service(FakeProcess::answering(Ok(many)));
     let request = tonic::Request::new(v1::CheckBatchRequest { checks: vec![message(); 2] });
     let mut results = service.check_batch(request).await.unwrap().into_inner().results;
     let Some(v1::batch_result::Result::Error(refused)) = results.remove(1).result else {
@@ -128,7 +128,8 @@ async fn an_empty_or_overlong_batch_is_refused() {
     for count in [0, bounds::BATCH_MAX + 1] {
         let checks = vec![message(); count];
         let request = tonic::Request::new(v1::CheckBatchRequest { checks });
-        let status = service(Fake::allowing()).check_batch(request).await.expect_err("it should be refused");
+        let status =
+            service(FakeProcess::allowing()).check_batch(request).await.expect_err("it should be refused");
         assert_eq!(status.code(), Code::InvalidArgument);
     }
 }
@@ -138,14 +139,14 @@ async fn a_reset_names_one_rule_or_none() {
     for (rule, expected) in [("", 2), ("login", 1)] {
         let message =
             v1::ResetRequest { domain: "api".into(), attributes: message().attributes, rule: rule.into() };
-        let response = service(Fake::allowing()).reset(tonic::Request::new(message)).await.unwrap();
+        let response = service(FakeProcess::allowing()).reset(tonic::Request::new(message)).await.unwrap();
         assert_eq!(response.get_ref().reset, expected);
     }
 }
 
 #[tokio::test]
 async fn a_reset_that_is_switched_off_names_the_setting() {
-    let service = LimiterService { reset: false, ..service(Fake::allowing()) };
+    let service = LimiterService { allows_reset: false, ..service(FakeProcess::allowing()) };
     let message = v1::ResetRequest { domain: "api".into(), attributes: vec![], rule: String::new() };
     let status = service.reset(tonic::Request::new(message)).await.expect_err("it should be refused");
     assert_eq!(status.code(), Code::PermissionDenied);

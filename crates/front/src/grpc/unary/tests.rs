@@ -12,7 +12,7 @@ use tower::ServiceExt as _;
 
 use super::*;
 use crate::grpc::{LimiterService, limiter_server};
-use crate::testing::Fake;
+use crate::testing::FakeProcess;
 
 fn framed() -> Vec<u8> {
     let attributes = vec![v1::Attribute { name: "ip".into(), value: b"a".as_slice().into() }];
@@ -35,9 +35,12 @@ fn check(bytes: &[u8], chunk_bytes: usize, encoding: &'static str) -> Code {
             .chunks(chunk_bytes)
             .map(|chunk| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(chunk))));
         let body = StreamBody::new(stream::iter(chunks.collect::<Vec<_>>()));
-        Request::post(LimiterService::<Fake>::CHECK_PATH).header(ENCODING, encoding).body(body).unwrap()
+        Request::post(LimiterService::<FakeProcess>::CHECK_PATH)
+            .header(ENCODING, encoding)
+            .body(body)
+            .unwrap()
     };
-    let decider = Arc::new(Fake::allowing());
+    let decider = Arc::new(FakeProcess::allowing());
     let both = async {
         let (parts, body) = request().into_parts();
         let ours = LimiterService::new(Arc::clone(&decider), true).serve_check(parts, body).await;

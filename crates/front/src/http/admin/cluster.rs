@@ -43,7 +43,7 @@ use serde_json::{Value, json};
 
 use super::super::body;
 use super::super::problem::Problem;
-use super::super::routes::{get_only, json, post_only, with_request_id};
+use super::super::routes::{get_only, json, post_only, with_correlation_id};
 use super::actor;
 use crate::cluster::{ClusterStatus, GroupStatus, MemberStatus, NodeState, ReplicaStatus, Role, StateHash};
 use crate::{Admin, Decider};
@@ -123,7 +123,7 @@ async fn move_leader<D: Admin>(
         admin.move_leader(ShardId(shard), &to).await?;
         Ok(json(&json!({ "shard": shard, "leader": to })))
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
 async fn set_standing<D: Admin>(
@@ -147,7 +147,7 @@ async fn set_standing<D: Admin>(
         }
         Ok(json(&json!({ "member": member, "standing": standing.name() })))
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
 async fn forget<D: Admin>(
@@ -161,7 +161,7 @@ async fn forget<D: Admin>(
         admin.forget(&member, &actor(&parts.extensions)).await?;
         Ok(json(&json!({ "member": member, "forgotten": true })))
     };
-    with_request_id(&parts.headers, work).await
+    with_correlation_id(&parts.headers, work).await
 }
 
 fn member_of(member: Result<Path<String>, PathRejection>) -> Result<String, Problem> {

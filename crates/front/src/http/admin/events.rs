@@ -43,14 +43,14 @@ use tokio::sync::watch;
 
 use super::super::problem::Problem;
 use super::super::routes::{get_only, json};
-use super::stream::{Streams, stream};
+use super::stream::{StreamPermits, stream};
 use crate::events::{EVENTS_DEFAULT, EVENTS_MAX, Event, EventsStatus};
 use crate::{Admin, Decider};
 
 /// Events that a stream reads from the event log at a time.
 const BATCH: u32 = 100;
 
-pub(super) fn routes<D: Decider + Admin>(streams: &Streams) -> Router<Arc<D>> {
+pub(super) fn routes<D: Decider + Admin>(streams: &StreamPermits) -> Router<Arc<D>> {
     let streams = streams.clone();
     let follow =
         move |admin, headers: HeaderMap, query| future::ready(follow::<D>(&streams, admin, &headers, query));
@@ -86,7 +86,7 @@ fn events<D: Admin>(
 }
 
 fn follow<D: Admin>(
-    streams: &Streams,
+    streams: &StreamPermits,
     State(admin): State<Arc<D>>,
     headers: &HeaderMap,
     query: Result<Query<FollowQuery>, QueryRejection>,
@@ -106,8 +106,8 @@ pub(super) fn feed<D: Admin>(
     admin: Arc<D>,
     after: u64,
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> + Send + use<D> {
-    let newest = admin.event_news();
-    let feed = Feed { admin, newest, after, buffered: VecDeque::new() };
+    let newest_seq = admin.event_news();
+    let feed = Feed { admin, newest_seq, after, buffered: VecDeque::new() };
     stream::unfold(feed, |mut feed| async move {
         let event = feed.next().await?;
         let id = event.seq.to_string();
@@ -117,7 +117,7 @@ pub(super) fn feed<D: Admin>(
 
 struct Feed<D> {
     admin: Arc<D>,
-    newest: watch::Receiver<u64>,
+    newest_seq: watch::Receiver<u64>,
     after: u64,
     buffered: VecDeque<Event>,
 }
@@ -130,10 +130,10 @@ impl<D: Admin> Feed<D> {
                 self.after = event.seq;
                 return Some(event);
             }
-            self.newest.mark_unchanged();
+            self.newest_seq.mark_unchanged();
             self.buffered = self.admin.events(self.after, BATCH).events.into();
             if self.buffered.is_empty() {
-                self.newest.changed().await.ok()?;
+                self.newest_seq.changed().await.ok()?;
             }
         }
     }

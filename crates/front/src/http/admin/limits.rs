@@ -12,7 +12,7 @@ use crate::traffic::RuleTraffic;
 
 /// A cache of the most recently requested domains. Each is parsed again only when its text changes.
 #[derive(Default)]
-pub(super) struct Limits(Mutex<BTreeMap<String, Parsed>>);
+pub(super) struct LimitTextCache(Mutex<BTreeMap<String, Parsed>>);
 
 #[derive(Default)]
 struct Parsed {
@@ -20,7 +20,7 @@ struct Parsed {
     by_rule: BTreeMap<Arc<str>, String>,
 }
 
-impl Limits {
+impl LimitTextCache {
     /// The limit of each rule, or `None` if this process does not have the rule.
     pub(super) async fn of(&self, admin: &impl Admin, rules: &[RuleTraffic]) -> Vec<Option<String>> {
         let domains: BTreeSet<&str> = rules.iter().map(|rule| &*rule.domain).collect();

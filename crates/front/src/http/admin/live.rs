@@ -28,8 +28,8 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use super::super::problem::Problem;
 use super::super::routes::get_only;
 use super::events::{feed, last_event_id};
-use super::limits::Limits;
-use super::stream::{Streams, stream};
+use super::limits::LimitTextCache;
+use super::stream::{StreamPermits, stream};
 use super::{cluster, panels, usage};
 use crate::events::EVENTS_DEFAULT;
 use crate::leases::LEASES_DEFAULT;
@@ -58,7 +58,7 @@ const PANELS: [(Panel, Duration); 6] = [
     (Panel::Keys, Duration::from_secs(5)),
 ];
 
-pub(super) fn routes<D: Decider + Admin>(streams: &Streams) -> Router<Arc<D>> {
+pub(super) fn routes<D: Decider + Admin>(streams: &StreamPermits) -> Router<Arc<D>> {
     let (streams, cache) = (streams.clone(), Arc::default());
     let live = move |State(admin): State<Arc<D>>, headers: HeaderMap| {
         future::ready(live(&streams, &cache, &admin, &headers))
@@ -69,7 +69,7 @@ pub(super) fn routes<D: Decider + Admin>(streams: &Streams) -> Router<Arc<D>> {
 type Messages = Pin<Box<dyn Stream<Item = Result<Event, Infallible>> + Send>>;
 
 fn live<D: Admin>(
-    streams: &Streams,
+    streams: &StreamPermits,
     cache: &Arc<PanelCache>,
     admin: &Arc<D>,
     headers: &HeaderMap,
@@ -80,11 +80,11 @@ fn live<D: Admin>(
     let panels = (0..PANELS.len())
         .map(|index| -> Messages { Box::pin(watch(Arc::clone(admin), Arc::clone(cache), index)) });
     let all = stream::select_all(panels.chain([events]));
-    Ok(stream(streams, all.take_until(ended(admin.event_news())))?.into_response())
+    let newest_event_seq = admin.event_news();
+    Ok(stream(streams, all.take_until(process_stopped(newest_event_seq)))?.into_response())
 }
 
-/// Ends when the process stops.
-async fn ended(mut newest: watch::Receiver<u64>) {
+async fn process_stopped(mut newest: watch::Receiver<u64>) {
     while newest.changed().await.is_ok() {}
 }
 
@@ -92,7 +92,7 @@ async fn ended(mut newest: watch::Receiver<u64>) {
 #[derive(Default)]
 struct PanelCache {
     panels: [Mutex<CachedPanel>; PANELS.len()],
-    limits: Limits,
+    limits: LimitTextCache,
 }
 
 /// When a panel was rendered, and its JSON.
@@ -159,7 +159,7 @@ impl Panel {
     }
 
     /// The response of the matching route.
-    async fn json<D: Admin>(self, admin: &D, limits: &Limits) -> Value {
+    async fn json<D: Admin>(self, admin: &D, limits: &LimitTextCache) -> Value {
         let result = match self {
             Self::Overview => Ok(panels::overview_of(admin).await),
             Self::Cluster => admin.cluster(false).await.map(|status| cluster::status_json(&status)),

@@ -18,6 +18,7 @@
 //! - `role` is `node` (in a cluster), `alone` (standalone) or `edge` (sidecar). `name` is empty for an unnamed process.
 //! - `nodes` lists the members that are not dead, including the responding node. `clock_offset_us` is how far a node's wall
 //!   clock is ahead of the responding node's, within `clock_error_us`. It is measured every two seconds.
+//!   `answers` says whether the node responded.
 //! - `last_leader_change` has the format of [`events`](super::events).
 //!
 //! `GET /v1/traffic?limit=20&this_node=true` returns each rule's decision counts without peeks, busiest rule first:
@@ -69,7 +70,7 @@ use serde_json::{Value, json};
 use super::super::problem::Problem;
 use super::super::routes::{get_only, json};
 use super::events::event_json;
-use super::limits::Limits;
+use super::limits::LimitTextCache;
 use super::usage::check_limit;
 use crate::AdminError;
 use crate::overview::{NodeSummary, Overview, RegionStatus, RegionsStatus};
@@ -77,7 +78,7 @@ use crate::traffic::{RuleTraffic, TRAFFIC_DEFAULT, TRAFFIC_MAX, TRAFFIC_STEP, TR
 use crate::{Admin, Decider, Readiness, Status};
 
 pub(super) fn routes<D: Decider + Admin>() -> Router<Arc<D>> {
-    let limits = Arc::<Limits>::default();
+    let limits = Arc::<LimitTextCache>::default();
     let traffic = move |admin, query| traffic::<D>(admin, query, Arc::clone(&limits));
     Router::new()
         .route("/v1/overview", get(overview::<D>).fallback(get_only))
@@ -108,7 +109,7 @@ pub(super) async fn overview_of(admin: &impl Admin) -> Value {
 async fn traffic<D: Admin>(
     State(admin): State<Arc<D>>,
     query: Result<Query<TrafficQuery>, QueryRejection>,
-    limits: Arc<Limits>,
+    limits: Arc<LimitTextCache>,
 ) -> Result<Response, Problem> {
     let Query(TrafficQuery { limit, this_node }) =
         query.map_err(|_| Problem::field("query", "it takes limit=NUMBER and this_node=true"))?;
@@ -157,7 +158,12 @@ fn node_json(node: &NodeSummary) -> Value {
     })
 }
 
-pub(super) async fn traffic_of(admin: &impl Admin, limits: &Limits, limit: u32, this_node: bool) -> Value {
+pub(super) async fn traffic_of(
+    admin: &impl Admin,
+    limits: &LimitTextCache,
+    limit: u32,
+    this_node: bool,
+) -> Value {
     let traffic = admin.traffic(limit, this_node).await;
     let limits = limits.of(admin, &traffic.rules).await;
     json!({

@@ -22,9 +22,9 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Permits for open streams, shared between clones.
 #[derive(Clone)]
-pub(super) struct Streams(Arc<Semaphore>);
+pub(super) struct StreamPermits(Arc<Semaphore>);
 
-impl Default for Streams {
+impl Default for StreamPermits {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(STREAMS_MAX)))
     }
@@ -32,7 +32,7 @@ impl Default for Streams {
 
 /// Responds with `events`, or with 503 if no permit is free.
 pub(super) fn stream<S>(
-    streams: &Streams,
+    streams: &StreamPermits,
     events: S,
 ) -> Result<Sse<impl Stream<Item = S::Item> + Send + use<S>>, Problem>
 where

@@ -74,8 +74,8 @@ fn nothing_is_inline_and_nothing_comes_from_elsewhere() {
         assert!(!all.contains(refused), "{refused}");
     }
     // An XML namespace is not fetched.
-    let drawings = all.matches("http://").count();
-    assert_eq!(drawings, all.matches("http://www.w3.org/2000/svg").count());
+    let urls = all.matches("http://").count();
+    assert_eq!(urls, all.matches("http://www.w3.org/2000/svg").count());
     assert!(
         INDEX
             .matches("<script")

@@ -1,4 +1,4 @@
-//! The Prometheus metrics of envoyproxy/ratelimit.
+//! The Prometheus metrics of envoyproxy/ratelimit, which calls tokens *hits*.
 //!
 //! The page is written here because its counters lack the `_total` suffix that an OpenMetrics encoder adds.
 
@@ -21,7 +21,7 @@ const SERIES_MAX: usize = 10_000;
 /// Characters of a label value. A longer one is cut.
 const LABEL_LEN_MAX: usize = 128;
 
-const HITS: [&str; 5] = ["total_hits", "within_limit", "near_limit", "over_limit", "shadow_mode"];
+const HIT_METRICS: [&str; 5] = ["total_hits", "within_limit", "near_limit", "over_limit", "shadow_mode"];
 const BUCKETS_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 const METHOD: &str = r#"grpc_method="ShouldRateLimit""#;
 
@@ -33,8 +33,8 @@ pub(super) struct Metrics {
 
 #[derive(Clone, Debug, Default)]
 struct Counts {
-    /// By labels, in the order of [`HITS`].
-    hits: BTreeMap<String, [u64; HITS.len()]>,
+    /// By labels, in the order of [`HIT_METRICS`].
+    hits: BTreeMap<String, [u64; HIT_METRICS.len()]>,
     calls: u64,
     time: Duration,
     buckets: [u64; BUCKETS_SECONDS.len()],
@@ -82,8 +82,8 @@ impl Metrics {
         }
     }
 
-    /// What `hits` add to each of [`HITS`].
-    fn classify(&self, answer: &RuleAnswer, decision: &Decision, hits: u64) -> [u64; HITS.len()] {
+    /// What `hits` add to each of [`HIT_METRICS`].
+    fn classify(&self, answer: &RuleAnswer, decision: &Decision, hits: u64) -> [u64; HIT_METRICS.len()] {
         if !decision.allowed {
             return [hits, 0, 0, hits, if answer.rule.shadow { hits } else { 0 }];
         }
@@ -103,7 +103,7 @@ impl Metrics {
             let _ = writeln!(page, "# TYPE ratelimit_service_{name} {kind}");
             page.extend(samples.iter().map(|sample| format!("ratelimit_service_{name}{sample}\n")));
         };
-        for (index, name) in HITS.iter().enumerate() {
+        for (index, name) in HIT_METRICS.iter().enumerate() {
             let samples: Vec<_> =
                 counts.hits.iter().map(|(labels, hits)| format!("{{{labels}}} {}", hits[index])).collect();
             family(&format!("rate_limit_{name}"), "counter", &samples);

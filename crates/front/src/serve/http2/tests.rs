@@ -6,6 +6,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 
+const DATA: u8 = 0;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const GOAWAY: u8 = 7;
+const END_STREAM_AND_HEADERS: u8 = 0x05;
+const PADDED_WITH_PRIORITY: u8 = 0x28;
+
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [
         &u32::try_from(payload.len()).unwrap().to_be_bytes()[1..],
@@ -52,15 +59,17 @@ proptest! {
         [is_huffman, spells_name, is_padded] in any::<[bool; 3]>(),
         piece_bytes in 1..300_usize,
     ) {
+        // HPACK: 0x82, 0x86, 0x84 are GET, http and /. 0x40 and 0x41 add a table entry, which 0xbe refers to.
         let name = if spells_name { [vec![0x40], literal(":authority", is_huffman)].concat() } else { vec![0x41] };
         let block = [vec![0x82, 0x86, 0x84], name, literal(&authority, is_huffman)].concat();
+        let padded_flags = END_STREAM_AND_HEADERS | PADDED_WITH_PRIORITY;
         let first = match is_padded {
-            true => frame(HEADERS, 0x2d, 1, &[&[2, 0, 0, 0, 0, 1], &*block, &[0, 0]].concat()),
-            false => frame(HEADERS, 0x05, 1, &block),
+            true => frame(HEADERS, padded_flags, 1, &[&[2, 0, 0, 0, 0, 1], &*block, &[0, 0]].concat()),
+            false => frame(HEADERS, END_STREAM_AND_HEADERS, 1, &block),
         };
-        let indexed = frame(HEADERS, 0x05, 3, &[0x82, 0x86, 0x84, 0xbe]);
-        let last = frame(HEADERS, 0x05, 5, &[0x82, 0x86, 0x84]);
-        let found = accepted([PREFACE.to_vec(), frame(4, 0, 0, &[]), first, indexed, last].concat(), piece_bytes);
+        let indexed = frame(HEADERS, END_STREAM_AND_HEADERS, 3, &[0x82, 0x86, 0x84, 0xbe]);
+        let last = frame(HEADERS, END_STREAM_AND_HEADERS, 5, &[0x82, 0x86, 0x84]);
+        let found = accepted([PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[]), first, indexed, last].concat(), piece_bytes);
         prop_assert_eq!(found.iter().map(String::len).collect::<Vec<_>>(), [authority.len(); 2]);
         prop_assert_eq!(found[0] == authority, authority.parse::<http::uri::Authority>().is_ok());
     }
@@ -76,9 +85,9 @@ proptest! {
 
 #[test]
 fn error_codes_are_found_however_the_writes_are_split() {
-    let reset = frame(3, 0, 1, &[0, 0, 0, 1]);
-    let go_away = frame(7, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 11, b'x']);
-    let sent = [frame(4, 1, 0, &[]), frame(0, 0, 1, &reset), go_away, reset].concat();
+    let reset = frame(RST_STREAM, 0, 1, &[0, 0, 0, 1]);
+    let go_away = frame(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 11, b'x']);
+    let sent = [frame(SETTINGS, 1, 0, &[]), frame(DATA, 0, 1, &reset), go_away, reset].concat();
     for piece_bytes in 1..=sent.len() {
         let (mut frames, mut codes) = (SentFrames::default(), Vec::new());
         sent.chunks(piece_bytes).for_each(|piece| frames.scan(piece, |code| codes.push(code)));

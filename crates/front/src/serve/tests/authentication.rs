@@ -54,13 +54,13 @@ impl TlsServer {
         let keys = ApiKeys::new(std::slice::from_ref(&key.record)).unwrap();
         let keys = (kind == ListenerKind::Clients).then(|| Arc::new(ArcSwap::from_pointee(keys)));
         let authenticator = Authenticator { tls, keys, anonymous: false };
-        let fake = Arc::new(Fake { keeps_values: true, ..Fake::allowing() });
+        let fake = Arc::new(FakeProcess { keeps_values: true, ..FakeProcess::allowing() });
         let server = match kind {
             ListenerKind::Clients => {
-                Server::behind(authenticator, ClientHandler::new(fake, HttpConfig::default())).await
+                Server::authenticating(authenticator, ClientHandler::new(fake, HttpConfig::default())).await
             }
             ListenerKind::Operators | ListenerKind::Peers => {
-                Server::behind(authenticator, admin_router(fake)).await
+                Server::authenticating(authenticator, admin_router(fake)).await
             }
         };
         Self { ca, server, key }
@@ -69,7 +69,7 @@ impl TlsServer {
     /// `None` if the handshake failed.
     async fn channel(&self, presented: ClientCertificate) -> Option<Channel> {
         let ca = &self.ca;
-        let shown = match presented {
+        let client_credentials = match presented {
             ClientCertificate::Nothing => {
                 let pem = Pem { ca: ca.certificate.clone(), certificate: String::new(), key: String::new() };
                 Credentials::new(&pem).unwrap()
@@ -79,7 +79,7 @@ impl TlsServer {
             ClientCertificate::Good(uri) => credentials(ca, ca, uri, now()),
         };
         let endpoint = Channel::from_shared(format!("https://{}", self.server.address)).unwrap();
-        endpoint.connect_with_connector(Connector::new(shown, Callee::Server)).await.ok()
+        endpoint.connect_with_connector(Connector::new(client_credentials, Callee::Server)).await.ok()
     }
 
     async fn check(
@@ -96,11 +96,11 @@ impl TlsServer {
     }
 
     /// The status codes of an admin read and an admin write.
-    async fn operate(&self, presented: ClientCertificate) -> Option<(Code, Code)> {
+    async fn admin_read_and_write(&self, presented: ClientCertificate) -> Option<(Code, Code)> {
         let mut client = AdminClient::new(self.channel(presented).await?);
-        let look = status_code(client.status(v1::StatusRequest {}).await.map(drop))?;
+        let read_code = status_code(client.status(v1::StatusRequest {}).await.map(drop))?;
         let change = v1::RemoveRulesRequest { domain: "api".into(), expected_version: None };
-        Some((look, status_code(client.remove_rules(change).await.map(drop))?))
+        Some((read_code, status_code(client.remove_rules(change).await.map(drop))?))
     }
 
     /// The gRPC and HTTP statuses of a top keys query.
@@ -136,7 +136,7 @@ async fn every_listener_rejects_a_foreign_or_expired_certificate() {
     for presented in
         [ClientCertificate::Nothing, ClientCertificate::OtherCa(ADMIN), ClientCertificate::Expired(ADMIN)]
     {
-        assert_eq!(admin.operate(presented).await, None, "{presented:?}");
+        assert_eq!(admin.admin_read_and_write(presented).await, None, "{presented:?}");
     }
     assert_eq!(clients.check(ClientCertificate::Nothing, "api", None).await, Some(Code::Unauthenticated));
 }
@@ -145,11 +145,11 @@ async fn every_listener_rejects_a_foreign_or_expired_certificate() {
 async fn each_role_has_exactly_its_permissions() {
     let (clients, admin) =
         (TlsServer::at(ListenerKind::Clients).await, TlsServer::at(ListenerKind::Operators).await);
-    assert_eq!(admin.operate(ClientCertificate::Good(EDGE)).await, Some((DENIED, DENIED)));
-    assert_eq!(admin.operate(ClientCertificate::Good(OBSERVER)).await, Some((Code::Ok, DENIED)));
-    assert_eq!(admin.operate(ClientCertificate::Good(NODE)).await, Some((Code::Ok, DENIED)));
-    let (look, change) = admin.operate(ClientCertificate::Good(ADMIN)).await.unwrap();
-    assert!(look == Code::Ok && ![DENIED, Code::Unauthenticated].contains(&change), "{change:?}");
+    assert_eq!(admin.admin_read_and_write(ClientCertificate::Good(EDGE)).await, Some((DENIED, DENIED)));
+    assert_eq!(admin.admin_read_and_write(ClientCertificate::Good(OBSERVER)).await, Some((Code::Ok, DENIED)));
+    assert_eq!(admin.admin_read_and_write(ClientCertificate::Good(NODE)).await, Some((Code::Ok, DENIED)));
+    let (read_code, change) = admin.admin_read_and_write(ClientCertificate::Good(ADMIN)).await.unwrap();
+    assert!(read_code == Code::Ok && ![DENIED, Code::Unauthenticated].contains(&change), "{change:?}");
     for (uri, expected) in [(EDGE, Code::Ok), (ADMIN, Code::Ok), (OBSERVER, DENIED), (NODE, DENIED)] {
         assert_eq!(clients.check(ClientCertificate::Good(uri), "api", None).await, Some(expected), "{uri}");
     }
@@ -207,8 +207,8 @@ async fn a_plaintext_listener_accepts_keys_and_names_missing_credentials() {
     let keys = ApiKeys::new(std::slice::from_ref(&key.record)).unwrap();
     let authenticator =
         Authenticator { tls: None, keys: Some(Arc::new(ArcSwap::from_pointee(keys))), anonymous: false };
-    let handler = ClientHandler::new(Arc::new(Fake::allowing()), HttpConfig::default());
-    let server = Server::behind(authenticator, handler).await;
+    let handler = ClientHandler::new(Arc::new(FakeProcess::allowing()), HttpConfig::default());
+    let server = Server::authenticating(authenticator, handler).await;
     let ask = |header: &str| check_request(&format!("connection: close\r\n{header}"));
     let answer = server.exchange(&ask("")).await;
     assert_eq!(status(&answer), "401");
@@ -222,12 +222,12 @@ async fn a_plaintext_listener_accepts_keys_and_names_missing_credentials() {
 
 #[tokio::test]
 async fn a_connection_does_not_outlive_its_certificate() {
-    let guarded = TlsServer::at(ListenerKind::Clients).await;
+    let tls = TlsServer::at(ListenerKind::Clients).await;
     // The certificate expires in five seconds.
     let soon = now() - DAY_SECONDS + 5;
-    let shown = credentials(&guarded.ca, &guarded.ca, EDGE, soon);
-    let stream = TcpStream::connect(guarded.server.address).await.unwrap();
-    let mut stream = shown.connect(Callee::Server, stream).await.unwrap();
+    let client_credentials = credentials(&tls.ca, &tls.ca, EDGE, soon);
+    let stream = TcpStream::connect(tls.server.address).await.unwrap();
+    let mut stream = client_credentials.connect(Callee::Server, stream).await.unwrap();
     let closed = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
     assert!(closed.is_ok(), "it is still open");
 }
@@ -241,9 +241,9 @@ async fn an_end_users_authorization_header_is_no_api_key_at_authorize() {
         let keys = ApiKeys::new(std::slice::from_ref(&key.record)).unwrap();
         let authenticator =
             Authenticator { tls: None, keys: Some(Arc::new(ArcSwap::from_pointee(keys))), anonymous };
-        let server = Server::behind(
+        let server = Server::authenticating(
             authenticator,
-            ClientHandler::new(Arc::new(Fake::allowing()), HttpConfig::default()),
+            ClientHandler::new(Arc::new(FakeProcess::allowing()), HttpConfig::default()),
         )
         .await;
         let request = get_request("/v1/authorize?domain=api")

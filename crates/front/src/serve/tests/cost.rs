@@ -69,7 +69,7 @@ async fn requests_that_arrive_together_are_answered_in_few_writes() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, shutdown) = (listener.local_addr().unwrap(), CancellationToken::new());
     let writes = Arc::new(AtomicUsize::new(0));
-    let handler = ClientHandler::new(Arc::new(Fake::allowing()), HttpConfig::default());
+    let handler = ClientHandler::new(Arc::new(FakeProcess::allowing()), HttpConfig::default());
     let listener = Counting(listener, Arc::clone(&writes));
     let ended = tokio::spawn(serve(
         listener,
@@ -85,7 +85,7 @@ async fn requests_that_arrive_together_are_answered_in_few_writes() {
     let mut responses = Vec::new();
     // The client writes when this task first waits, and then all at once.
     for _ in 0..64 {
-        let request = http::Request::post(format!("http://a{}", RlsService::<Fake>::PATH));
+        let request = http::Request::post(format!("http://a{}", RlsService::<FakeProcess>::PATH));
         let request = request.header("content-type", "application/grpc").body(()).unwrap();
         let (response, mut body) = requests.clone().send_request(request, false).unwrap();
         body.send_data(framed(&rls_message()), true).unwrap();
@@ -122,7 +122,7 @@ fn framed(message: &impl Message) -> Bytes {
 
 /// Answers one request without waiting. Returns the allocations besides the decider's, and the bytes of the future.
 fn cost<F, B>(
-    fake: &Fake,
+    fake: &FakeProcess,
     body: Bytes,
     serve: impl FnOnce(http::request::Parts, Full<Bytes>) -> F,
 ) -> (u64, usize)
@@ -150,7 +150,7 @@ where
 
 #[test]
 fn a_check_of_one_attribute_takes_few_allocations_and_a_small_future() {
-    let fake = Arc::new(Fake::allowing());
+    let fake = Arc::new(FakeProcess::allowing());
     let rls = RlsService::new(Arc::clone(&fake), true);
     let limiter = LimiterService::new(Arc::clone(&fake), true);
     let json = JsonApi::new(Arc::clone(&fake), HttpConfig::default());

@@ -9,7 +9,7 @@ use super::*;
 const FRAME: &str = "\0\0\0\0\0";
 
 async fn admin() -> Server {
-    Server::of(admin_router(Arc::new(Fake::allowing())), ServerLimits::default()).await
+    Server::of(admin_router(Arc::new(FakeProcess::allowing())), ServerLimits::default()).await
 }
 
 fn request_of(line: &str, headers: &str, body: &str) -> String {

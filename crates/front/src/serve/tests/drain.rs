@@ -2,14 +2,13 @@
 
 use super::*;
 
-/// How many connections were cut off.
-async fn ended(task: JoinHandle<usize>) -> usize {
+async fn connections_cut_off(task: JoinHandle<usize>) -> usize {
     tokio::time::timeout(TIMEOUT, task).await.expect("it should end").unwrap()
 }
 
 #[tokio::test]
 async fn a_drain_lets_what_is_in_flight_finish() {
-    let server = Server::taking(Duration::from_millis(200), ServerLimits::default()).await;
+    let server = Server::with_check_delay(Duration::from_millis(200), ServerLimits::default()).await;
     let mut client = LimiterClient::new(server.channel().await);
     let mut http = server.connect().await;
     let mut idle = server.connect().await;
@@ -17,23 +16,23 @@ async fn a_drain_lets_what_is_in_flight_finish() {
     let check = tokio::spawn(async move { client.check(message()).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     server.shutdown.cancel();
-    assert_eq!(all(&mut idle).await, "");
+    assert_eq!(read_until_closed(&mut idle).await, "");
     assert_eq!(check.await.unwrap().unwrap().get_ref().verdict(), v1::Verdict::Allowed);
-    assert_eq!(status(&all(&mut http).await), "200");
-    assert_eq!(ended(server.ended).await, 0);
+    assert_eq!(status(&read_until_closed(&mut http).await), "200");
+    assert_eq!(connections_cut_off(server.ended).await, 0);
     assert!(TcpStream::connect(server.address).await.is_err());
 }
 
 #[tokio::test]
 async fn a_drain_ends_at_its_timeout_and_says_that_it_cut_something() {
     let limits = ServerLimits { drain_timeout: Duration::from_millis(50), ..ServerLimits::default() };
-    let server = Server::taking(TIMEOUT * 2, limits).await;
+    let server = Server::with_check_delay(TIMEOUT * 2, limits).await;
     let mut http = server.connect().await;
     http.write_all(check_request("").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
     server.shutdown.cancel();
-    assert_eq!(ended(server.ended).await, 1, "a request was cut off");
-    assert_eq!(all(&mut http).await, "");
+    assert_eq!(connections_cut_off(server.ended).await, 1, "a request was cut off");
+    assert_eq!(read_until_closed(&mut http).await, "");
 }
 
 /// A peer that has sent this and then keeps silent doesn't hold a drain.
@@ -66,5 +65,5 @@ async fn a_drain_that_leaves_a_response_unread_is_not_clean() {
     stream.write_all(get_request("/").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(200)).await;
     server.shutdown.cancel();
-    assert_eq!(ended(server.ended).await, 1);
+    assert_eq!(connections_cut_off(server.ended).await, 1);
 }

@@ -81,7 +81,7 @@ async fn pending_bodies_hold_no_permit_and_a_late_one_is_answered() {
 
 #[tokio::test]
 async fn a_body_that_arrives_without_a_free_permit_is_shed() {
-    let fake = Arc::new(Fake { delay: Duration::from_millis(300), ..Fake::allowing() });
+    let fake = Arc::new(FakeProcess { delay: Duration::from_millis(300), ..FakeProcess::allowing() });
     let limits = ServerLimits { in_flight_max: 1, ..ServerLimits::default() };
     let server = Server::of(ClientHandler::new(Arc::clone(&fake), HttpConfig::default()), limits).await;
     let (mut requests, _connection) = connect(&server).await;
@@ -94,7 +94,7 @@ async fn a_body_that_arrives_without_a_free_permit_is_shed() {
     body.send_data(Bytes::from_static(br#"{"domain":"api","attributes":{"ip":"a"}}"#), true).unwrap();
     assert_eq!(answer.await.unwrap().status(), 503);
     assert_eq!(livez(&requests).await, 200, "probes need no permit");
-    assert_eq!(status(&all(&mut held).await), "200");
+    assert_eq!(status(&read_until_closed(&mut held).await), "200");
     assert_eq!(fake.received.lock().len(), 1);
 }
 
@@ -120,7 +120,7 @@ fn send_bytes(bytes: &[u8]) {
         // The server may hang up in the middle of it.
         let _ = stream.write_all(bytes).await;
         let _ = stream.shutdown().await;
-        all(&mut stream).await;
+        read_until_closed(&mut stream).await;
         assert_eq!(status(&server.exchange(&get_request("/livez")).await), "200");
     });
 }
@@ -132,6 +132,6 @@ proptest! {
     fn no_bytes_keep_a_server_from_serving(bytes in proptest::collection::vec(any::<u8>(), 1..400)) {
         send_bytes(&bytes);
         send_bytes(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(), &bytes].concat());
-        send_bytes(&[CHECK.as_bytes(), b"content-length: 40\r\n\r\n", &bytes].concat());
+        send_bytes(&[CHECK_HEAD.as_bytes(), b"content-length: 40\r\n\r\n", &bytes].concat());
     }
 }
