@@ -35,9 +35,9 @@ use crate::history::{BusyPeriods, History, Mode};
 use crate::meter::{RuleStats, by_rule_without};
 
 pub(crate) use bounded_overshoot::{PeakUsage, overshoot, peak_usage};
-pub(crate) use heals::{EXITED, NOT_HEALED, failovers, undecided_when_steady};
+pub(crate) use heals::{EXITED, RECOVERY_TIMED_OUT, failovers, undecided_when_steady};
 pub(crate) use no_false_denials::CumulativeCosts;
-pub(crate) use windows::CLOCKS_APART_NS;
+pub(crate) use windows::CLOCK_SKEW_NS_MAX;
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,7 +206,7 @@ impl Checked {
 /// Asserts that there are `count` findings, and that each mentions `what`.
 #[cfg(test)]
 #[track_caller]
-fn expect(findings: &[Finding], count: usize, what: &str) {
+fn assert_findings(findings: &[Finding], count: usize, what: &str) {
     assert_eq!(findings.len(), count, "{findings:#?}");
     for finding in findings {
         assert!(finding.to_string().contains(what), "{finding} doesn't mention {what:?}");

@@ -49,12 +49,12 @@ pub(crate) struct Driver<'a> {
     world: &'a mut World,
     record: Record,
     /// Shards whose leader has been a target.
-    hit: BTreeSet<u32>,
+    targeted_shards: BTreeSet<u32>,
 }
 
 impl<'a> Driver<'a> {
     pub(crate) const fn new(world: &'a mut World, record: Record) -> Self {
-        Self { world, record, hit: BTreeSet::new() }
+        Self { world, record, targeted_shards: BTreeSet::new() }
     }
 
     /// Executes a plan, whose times count from now.
@@ -120,7 +120,7 @@ impl<'a> Driver<'a> {
         let mut task = None;
         let note = match spec.kind {
             FaultKind::Kill | FaultKind::Replace => processes::kill(self.world, targets),
-            FaultKind::Stop => processes::stop(self.world, targets),
+            FaultKind::Stop => processes::suspend(self.world, targets),
             FaultKind::RollingRestart => processes::rolling_restart(self.world, &self.record).await,
             // Removing decommissions running nodes. Retiring gives up killed ones, with their data.
             FaultKind::RemoveRegion => regions::remove(self.world, &self.record, targets).await?,
@@ -130,8 +130,8 @@ impl<'a> Driver<'a> {
             FaultKind::ClockStep => clocks::step(self.world, targets, spec, rng),
             FaultKind::ClockDrift => clocks::drift(self.world, targets, spec, rng),
             FaultKind::DiskFull => disks::fill(self.world, &self.record, targets).await,
-            FaultKind::SyncFails => disks::fail(self.world, targets)?,
-            FaultKind::SlowDisk => disks::slow(self.world, targets, spec, rng)?,
+            FaultKind::SyncFails => disks::fail_syncs(self.world, targets)?,
+            FaultKind::SlowDisk => disks::delay_syncs(self.world, targets, spec, rng)?,
             FaultKind::PowerLoss => disks::lose_power(self.world, targets)?,
             FaultKind::FlipByte => disks::flip_byte(self.world, targets).await,
             FaultKind::TruncateLog => rollback::truncate_log(self.world, targets)?,
@@ -176,11 +176,11 @@ impl<'a> Driver<'a> {
                 self.write_replaced(spec, targets);
                 regions::add(self.world, &self.record, targets).await?
             }
-            FaultKind::Cut => network::join(self.world),
-            FaultKind::BadNetwork => network::clear(self.world),
+            FaultKind::Cut => network::end_partitions(self.world),
+            FaultKind::BadNetwork => network::end_degradation(self.world),
             FaultKind::ClockStep => clocks::step_back(self.world, targets),
             FaultKind::ClockDrift => clocks::stop_drift(self.world, targets),
-            FaultKind::DiskFull => disks::empty(self.world, targets),
+            FaultKind::DiskFull => disks::free_space(self.world, targets),
             FaultKind::SyncFails => disks::recover(self.world, targets).await?,
             FaultKind::SlowDisk => disks::restore_syncs(self.world, targets)?,
             FaultKind::FlipByte => disks::rejoin(self.world, targets)?,
@@ -214,14 +214,14 @@ impl<'a> Driver<'a> {
         note: &str,
     ) {
         let nodes = targets.iter().filter(|host| matches!(host, Host::Node(_))).count();
-        let fault = |target: String, isolates: bool, owner: bool| {
+        let fault = |target: String, isolates: bool, targets_owner: bool| {
             Event::Fault(Fault {
                 at,
                 name: spec.kind.name().to_owned(),
                 target,
                 phase,
                 isolates,
-                owner,
+                targets_owner,
                 note: note.to_owned(),
             })
         };
@@ -230,40 +230,42 @@ impl<'a> Driver<'a> {
         }
         for host in targets {
             let is_isolated = nodes <= 1 && spec.kind == FaultKind::Cut && spec.one_way.is_none();
-            let owner = matches!(host, Host::Node(node) if Some(*node) == leader);
-            self.record.write(&fault(name(*host), is_isolated, owner));
+            let targets_owner = matches!(host, Host::Node(node) if Some(*node) == leader);
+            self.record.write(&fault(name(*host), is_isolated, targets_owner));
         }
     }
 
     /// The node that leads the most shards which have not failed over yet, so that repeated faults reach every counter.
     async fn busiest(&mut self, is_target: bool) -> Option<usize> {
         let status = self.world.cluster.status().await?;
-        if status.shards.iter().all(|shard| self.hit.contains(&shard.shard)) {
-            self.hit.clear();
+        if status.shards.iter().all(|shard| self.targeted_shards.contains(&shard.shard)) {
+            self.targeted_shards.clear();
         }
         // `place` converts a node's id to its index.
         let led_by = |node: usize| {
             let leads =
                 |shard: &&ShardStatus| shard.group.leader.and_then(|id| status.place(id)) == Some(node);
             let shards = status.shards.iter().filter(leads).map(|shard| shard.shard);
-            (node, shards.filter(|shard| !self.hit.contains(shard)).collect::<Vec<_>>())
+            (node, shards.filter(|shard| !self.targeted_shards.contains(shard)).collect::<Vec<_>>())
         };
         let (node, shards) =
             self.world.cluster.running().into_iter().map(led_by).max_by_key(|(_, shards)| shards.len())?;
-        self.hit.extend(shards.into_iter().filter(|_| is_target));
+        self.targeted_shards.extend(shards.into_iter().filter(|_| is_target));
         Some(node)
     }
 
     /// The node that the target `leader` means now, if the fault has a target.
     async fn leader(&mut self, spec: &FaultSpec) -> Option<usize> {
         let target = spec.target.as_ref()?;
-        // `hot` is the shard of the first workload's first counter. A user's rules have none.
-        let Some(hot) = self.world.hot else { return self.busiest(*target == Target::Leader).await };
+        // Only a scenario's own loads have a first counter.
+        let Some(first_counter_shard) = self.world.first_counter_shard else {
+            return self.busiest(*target == Target::Leader).await;
+        };
         let deadline = Deadline::after(LEADER_TIMEOUT);
         // Without a majority there is no leader, and waiting would only delay the restarts.
         let can_lead = self.world.cluster.running().len() * 2 > self.world.scenario.topology.nodes;
         while can_lead && !deadline.passed() {
-            let leader = self.world.cluster.leader_of(hot).await;
+            let leader = self.world.cluster.leader_of(first_counter_shard).await;
             if let Some(leader) = leader.filter(|leader| self.world.cluster.running().contains(leader)) {
                 return Some(leader);
             }
@@ -309,6 +311,6 @@ fn directions(one_way: Option<OneWay>) -> (bool, bool) {
 fn nodes(targets: &[Host]) -> impl Iterator<Item = usize> {
     targets.iter().filter_map(|host| match host {
         Host::Node(node) => Some(*node),
-        Host::Tester | Host::Edge(_) => None,
+        Host::Harness | Host::Edge(_) => None,
     })
 }

@@ -36,7 +36,7 @@ pub(crate) struct History {
     /// In the order of the file.
     pub(crate) calls: Vec<Call>,
     /// The outcomes of unanswered requests that were looked up afterwards, by request id.
-    pub(crate) resolved: BTreeMap<Name, Found>,
+    pub(crate) resolved: BTreeMap<Name, ResolvedCall>,
     pub(crate) faults: Vec<Fault>,
     pub(crate) states: Vec<State>,
     pub(crate) phases: Vec<Phase>,
@@ -89,7 +89,7 @@ impl Call {
 
 /// A [`Resolved`] with interned strings.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct ResolvedCall {
     /// When it was looked up. Any charge happened before.
     pub(crate) at: u64,
     /// The keys that it was charged to.
@@ -165,10 +165,11 @@ impl History {
                 let call = self.call(&check)?;
                 self.calls.push(call);
             }
-            Event::Log(resolved) => {
+            Event::Resolved(resolved) => {
                 let charged = self.key_names(&resolved.charged, "log.charged")?;
-                let id = self.names.of(&resolved.id);
-                self.resolved.insert(id, Found { at: resolved.at, charged, refused: resolved.refused });
+                let id = self.names.intern(&resolved.id);
+                self.resolved
+                    .insert(id, ResolvedCall { at: resolved.at, charged, refused: resolved.refused });
             }
             Event::Fault(fault) => self.faults.push(fault),
             Event::State(state) => self.states.push(state),
@@ -213,10 +214,10 @@ impl History {
         Ok(Call {
             invoked: check.invoked,
             returned: check.returned,
-            endpoint: self.names.of(&check.endpoint),
+            endpoint: self.names.intern(&check.endpoint),
             keys,
             cost: check.cost,
-            id: check.id.as_ref().map(|id| self.names.of(id)),
+            id: check.id.as_ref().map(|id| self.names.intern(id)),
             outcome: check.outcome,
             degraded: check.degraded,
             source: check.source,
@@ -237,7 +238,7 @@ impl History {
                 .rsplit_once('/')
                 .is_some_and(|(domain, name)| self.limits.contains(&(domain.to_owned(), name.to_owned())));
             match known {
-                true => Ok(self.names.of(key)),
+                true => Ok(self.names.intern(key)),
                 false => Err((field, format!("{key}: no such limit in the rules before"))),
             }
         };
@@ -270,7 +271,7 @@ impl History {
     }
 
     /// The calls that waited for their response. Only these measure availability.
-    pub(crate) fn waited_for(&self) -> impl Iterator<Item = &Call> {
+    pub(crate) fn unabandoned_calls(&self) -> impl Iterator<Item = &Call> {
         self.calls.iter().filter(|call| !call.abandoned)
     }
 

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::check::charges::{charges, is_charged};
 use crate::check::overshoot;
-use crate::check::undershoot::by_key;
+use crate::check::undershoot::calls_by_key;
 use crate::history::{BusyPeriods, Call, History, Limit, Name, Outcome};
 use crate::kit::bound::Operation;
 
@@ -60,7 +60,7 @@ pub(crate) type Counters<'a> = Vec<(Name, &'a Limit, Vec<&'a Call>)>;
 /// The counters of each rule, by domain and rule.
 pub(crate) fn counters(history: &History) -> BTreeMap<(&str, &str), Counters<'_>> {
     let mut rules: BTreeMap<_, Counters<'_>> = BTreeMap::new();
-    for (key, calls) in by_key(history) {
+    for (key, calls) in calls_by_key(history) {
         if let Some(limit) = history.rules.iter().find_map(|rules| history.limit(key, rules)) {
             rules.entry((&*limit.domain, limit.rule())).or_default().push((key, limit, calls));
         }

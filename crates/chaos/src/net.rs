@@ -18,7 +18,7 @@ use switch::Switch;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Host {
     /// The harness. It is never cut off, so every failure that it sees is the cluster's.
-    Tester,
+    Harness,
     /// A node, by index.
     Node(usize),
     /// A sidecar, by index.
@@ -84,7 +84,7 @@ impl Net {
     ) -> Option<(&'a Links, usize, usize)> {
         let Self::Loopback { proxies, nodes, .. } = self else { return None };
         let number = |host| match host {
-            Host::Tester => None,
+            Host::Harness => None,
             Host::Node(node) => Some(node),
             Host::Edge(edge) => Some(nodes + edge),
         };
@@ -93,7 +93,7 @@ impl Net {
     }
 
     /// Ends every cut.
-    pub(crate) fn join_all(&self, peers: Option<&Links>) {
+    pub(crate) fn end_partitions(&self, peers: Option<&Links>) {
         match self {
             Self::Namespaces(switch) => switch.change_all(|link| link.cut = false),
             Self::Loopback { proxies, .. } => {

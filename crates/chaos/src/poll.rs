@@ -48,11 +48,13 @@ impl Poller {
             }
             let shards = replicas.remove(&index).unwrap_or_default();
             // Each node routes by its own copy of the map, so each is queried.
-            let (epoch, placed) = status(*admin, "/v1/cluster").await.map(|status| map(&status)).unzip();
-            let (placed, lease_totals) = (placed.unwrap_or_default(), Some(lease_totals(&page)));
+            let (epoch, replicas_by_node) =
+                status(*admin, "/v1/cluster").await.map(|status| map(&status)).unzip();
+            let (replicas_by_node, lease_totals) =
+                (replicas_by_node.unwrap_or_default(), Some(lease_totals(&page)));
             record.write(&Event::State(State {
                 epoch,
-                placed,
+                replicas_by_node,
                 shards,
                 lease_totals,
                 ..state(record, name, &page)
@@ -104,9 +106,9 @@ async fn status(admin: SocketAddr, path: &str) -> Option<Status> {
 /// The epoch of the shard map that a node has, and the replicas that it gives each node.
 fn map(status: &Status) -> (u64, Vec<(u64, u64)>) {
     let members = status.members.iter().filter(|member| member.replicas > 0);
-    let mut placed: Vec<(u64, u64)> = members.map(|member| (member.id, member.replicas)).collect();
-    placed.sort_unstable();
-    (status.epoch, placed)
+    let mut replicas_by_node: Vec<(u64, u64)> = members.map(|member| (member.id, member.replicas)).collect();
+    replicas_by_node.sort_unstable();
+    (status.epoch, replicas_by_node)
 }
 
 /// The body of a successful response, if it arrives in time.

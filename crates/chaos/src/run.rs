@@ -16,7 +16,7 @@ use leasehold_model::planted::Bug;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::check::NOT_HEALED;
+use crate::check::RECOVERY_TIMED_OUT;
 use crate::faults::{Driver, rules_version};
 use crate::history::{Event, Limit, Mode, PhaseName, Rules, Run, Thresholds};
 use crate::isolate;
@@ -241,13 +241,13 @@ impl Runner {
         Run {
             scenario: name.to_owned(),
             seed: self.seed,
-            commit: self.version.clone(),
+            product_version: self.version.clone(),
             started: started.unwrap_or_default(),
             began_unix_ns: (unix_ms() * 1_000_000).checked_sub(record.now_ns()),
             machine: machine(),
-            slow_ns: millis(round_trip)
+            healthy_latency_ns_max: millis(round_trip)
                 .saturating_mul(ROUND_TRIPS_MAX * 1_000_000)
-                .saturating_add(defaults.slow_ns),
+                .saturating_add(defaults.healthy_latency_ns_max),
             ..defaults
         }
     }
@@ -299,7 +299,7 @@ async fn phases(scenario: &Scenario, seed: u64, world: &mut World, record: &Reco
     record.print_line("waiting for recovery");
     let health_problems = world.heal(Duration::from_secs(scenario.phases.recovery_s)).await;
     if !health_problems.is_empty() {
-        record.reached(NOT_HEALED, health_problems.join("; "));
+        record.reached(RECOVERY_TIMED_OUT, health_problems.join("; "));
     }
     sleep(scenario.lease_expiry_wait()).await;
 
@@ -314,21 +314,21 @@ async fn with_loads(scenario: &Scenario, seed: u64, world: &mut World, record: &
     let admins = world.poller().nodes.into_iter().map(|(_, admin)| admin).collect();
     let (nodes, edges) = (world.node_listeners(), world.edge_listeners());
     let mut traffic = Traffic::new(record.clone(), nodes, edges, admins, &scenario.limits, seed);
-    // Charges one counter, whose shard is then the *hot* one that faults target.
-    traffic.begin(&scenario.loads[0]).await;
-    world.find_hot_shard().await;
+    // Faults that target `leader` go to this counter's owner.
+    traffic.charge_first_counter(&scenario.loads[0]).await;
+    world.find_first_counter_shard().await;
     for (number, load) in scenario.loads.iter().enumerate() {
         traffic.start(number, load);
     }
     // Retries a sample of answered checks, to test idempotency.
-    traffic.repeat();
+    traffic.retry_answered();
     phases(scenario, seed, world, record).await?;
     traffic.stop().await;
     record.phase(PhaseName::Lookups);
     let (unknown, answered) = traffic.resolve_and_retry().await;
     record.print_line(&format!(
         "{} checks; {unknown} without a response looked up, {answered} retried",
-        traffic.begun()
+        traffic.checks_started()
     ));
     // Leased tokens count as used until the sidecars return them.
     sleep(scenario.lease_expiry_wait()).await;
@@ -365,8 +365,8 @@ fn is_available(need: Need) -> bool {
         && match need {
             // A mount outside a namespace would outlive a killed harness.
             Need::Namespaces | Need::Mount => isolate::is_isolated(),
-            Need::Faketime => find_faketime().is_some(),
-            Need::Cc => on_path("cc").is_some(),
+            Need::Libfaketime => find_faketime().is_some(),
+            Need::CCompiler => on_path("cc").is_some(),
             Need::Linux => true,
         }
 }

@@ -159,7 +159,7 @@ pub(crate) struct LoadSpec {
     /// Distinct keys, used round-robin.
     #[serde(default = "one")]
     #[serde(rename = "keys", alias = "values")]
-    pub(crate) values: usize,
+    pub(crate) key_count: usize,
     #[serde(alias = "doors")]
     pub(crate) endpoints: EndpointKind,
     /// Whether checks have request ids and are retried until they are answered.
@@ -250,8 +250,8 @@ pub(crate) struct Expectations {
 pub(crate) enum Need {
     Namespaces,
     Mount,
-    Faketime,
-    Cc,
+    Libfaketime,
+    CCompiler,
     Linux,
 }
 
@@ -261,8 +261,8 @@ impl Need {
         match self {
             Self::Namespaces => "root, for network namespaces (with ip, nsenter, unshare and setpriv)",
             Self::Mount => "root, to mount a small file system in a namespace",
-            Self::Faketime => "libfaketime on Linux",
-            Self::Cc => "a C compiler (cc) on Linux",
+            Self::Libfaketime => "libfaketime on Linux",
+            Self::CCompiler => "a C compiler (cc) on Linux",
             Self::Linux => "Linux, to cut or delay connections",
         }
     }

@@ -112,7 +112,7 @@ struct Shared {
     admins: Vec<SocketAddr>,
     limits: Vec<LimitSpec>,
     stopped: AtomicBool,
-    begun: AtomicU64,
+    checks_started: AtomicU64,
     unknown: Mutex<Vec<(Request, Check)>>,
     answered: Mutex<Vec<(Request, Check)>>,
     seed: u64,
@@ -134,7 +134,7 @@ impl Traffic {
             admins,
             limits: limits.to_vec(),
             stopped: AtomicBool::new(false),
-            begun: AtomicU64::new(0),
+            checks_started: AtomicU64::new(0),
             unknown: Mutex::default(),
             answered: Mutex::default(),
             seed,
@@ -151,19 +151,19 @@ impl Traffic {
     }
 
     /// Starts retrying a sample of answered checks, as a client does that lost a response.
-    pub(crate) fn repeat(&mut self) {
-        self.workers.spawn(repeat(Arc::clone(&self.shared)));
+    pub(crate) fn retry_answered(&mut self) {
+        self.workers.spawn(retry_answered(Arc::clone(&self.shared)));
     }
 
     /// Charges a load's first counter once, so that its owner can be found.
-    pub(crate) async fn begin(&self, load: &LoadSpec) {
+    pub(crate) async fn charge_first_counter(&self, load: &LoadSpec) {
         let mut worker =
             Worker { shared: Arc::clone(&self.shared), load: load.clone(), number: 0, worker: 0 };
         (worker.load.ids, worker.load.timeout_ms) = (true, None);
         worker.load.endpoints = EndpointKind::Nodes;
         let mut client = Client::default();
         for _ in 0..FIRST_CHARGE_ATTEMPTS_MAX {
-            let number = self.shared.begun.fetch_add(1, Ordering::Relaxed);
+            let number = self.shared.checks_started.fetch_add(1, Ordering::Relaxed);
             let (request, check) = worker.decide(&mut client, number, 0).await;
             let charged = check.outcome == Outcome::Allowed && !check.degraded;
             self.shared.record_check(request, check);
@@ -210,7 +210,7 @@ impl Traffic {
             Some(Lookup::InPart) => return self.complete(client, request, check, rotation).await,
             None => return,
         };
-        self.shared.record.write(&Event::Log(Resolved {
+        self.shared.record.write(&Event::Resolved(Resolved {
             at: self.shared.record.now_ns(),
             id,
             charged,
@@ -241,15 +241,18 @@ impl Traffic {
         };
         let (at, id) = (self.shared.record.now_ns(), request.id.clone().unwrap_or_default());
         let refused = charged.is_empty();
-        self.shared.record.write(&Event::Log(Resolved { at, id, charged, refused }));
+        self.shared.record.write(&Event::Resolved(Resolved { at, id, charged, refused }));
     }
 
     /// Peeks at every counter of these limits.
     pub(crate) async fn peek(&self, loads: &[LoadSpec], limits: &[&LimitSpec]) {
         let mut client = Client::default();
         for limit in limits {
-            let values =
-                loads.iter().filter(|load| load.limits.contains(&limit.name)).map(|load| load.values).max();
+            let values = loads
+                .iter()
+                .filter(|load| load.limits.contains(&limit.name))
+                .map(|load| load.key_count)
+                .max();
             for value in 0..values.unwrap_or(0) {
                 let value = format!("v{value}");
                 let request =
@@ -263,8 +266,8 @@ impl Traffic {
     }
 
     /// The number of checks started so far.
-    pub(crate) fn begun(&self) -> u64 {
-        self.shared.begun.load(Ordering::Relaxed)
+    pub(crate) fn checks_started(&self) -> u64 {
+        self.shared.checks_started.load(Ordering::Relaxed)
     }
 }
 
@@ -286,7 +289,7 @@ impl Shared {
             Outcome::Unknown | Outcome::Unavailable => &self.unknown,
             Outcome::Allowed | Outcome::OverLimit | Outcome::DeniedByOther => &self.answered,
         };
-        let kept = self.begun.load(Ordering::Relaxed).is_multiple_of(KEEP_ONE_IN);
+        let kept = self.checks_started.load(Ordering::Relaxed).is_multiple_of(KEEP_ONE_IN);
         if kept || matches!(check.outcome, Outcome::Unknown | Outcome::Unavailable) {
             list.lock().unwrap_or_else(PoisonError::into_inner).push((request, check));
         }
@@ -364,7 +367,7 @@ fn parse_lookup(page: &str, counters: usize) -> Option<Lookup> {
 }
 
 /// Retries the kept checks in the order they were answered.
-async fn repeat(shared: Arc<Shared>) {
+async fn retry_answered(shared: Arc<Shared>) {
     let (mut client, mut next) = (Client::default(), 0);
     while !shared.stopped.load(Ordering::Relaxed) {
         tokio::time::sleep(BETWEEN_REPEATS).await;
@@ -415,7 +418,7 @@ impl Worker {
             if self.load.surges.is_some_and(|surges| !surges.is_on(began.elapsed())) {
                 continue;
             }
-            let number = self.shared.begun.fetch_add(1, Ordering::Relaxed);
+            let number = self.shared.checks_started.fetch_add(1, Ordering::Relaxed);
             if number >= CHECKS_MAX {
                 return;
             }
@@ -428,7 +431,7 @@ impl Worker {
     async fn decide(&self, client: &mut Client, number: u64, rotation: usize) -> (Request, Check) {
         // Keys rotate more slowly than endpoints, so that every endpoint sees every key.
         let endpoints = self.shared.endpoints(self.load.endpoints);
-        let value = format!("v{}", rotation / endpoints.len() % self.load.values);
+        let value = format!("v{}", rotation / endpoints.len() % self.load.key_count);
         let limits = self.load.limits.iter();
         let specs =
             limits.clone().filter_map(|name| self.shared.limits.iter().find(|limit| limit.name == *name));

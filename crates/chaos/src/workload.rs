@@ -120,7 +120,8 @@ impl Workload {
             attributes.iter().map(|(name, value)| Attribute { name, value: value.as_bytes() }).collect();
         let mut matched = self.book.matching(domain, &borrowed).unwrap_or_default();
         // A concurrency rule counts no plain check. It refuses one only if it is `blocked` or lacks an attribute.
-        matched.retain(|one| !one.rule.is_concurrency() || one.fixed(1).is_some() || one.key.is_none());
+        let is_blocked_or_unlimited = |one: &Matched| one.fixed(1).is_some();
+        matched.retain(|one| !one.rule.is_concurrency() || is_blocked_or_unlimited(one) || one.key.is_none());
         matched
     }
 

@@ -54,7 +54,7 @@ pub(crate) struct World {
     /// Environment variables for every process.
     environment: Vec<(String, String)>,
     /// The shard of the first counter of the first load, once it is known.
-    pub(crate) hot: Option<u32>,
+    pub(crate) first_counter_shard: Option<u32>,
 }
 
 /// A sidecar, with what is needed to restart it.
@@ -112,7 +112,7 @@ impl World {
             shim: None,
             scenario: scenario.clone(),
             environment: vec![("TOKIO_WORKER_THREADS".to_owned(), "1".to_owned())],
-            hot: None,
+            first_counter_shard: None,
             program,
         };
         world.environment.extend(planted.map(|bug| ("LEASEHOLD_PLANT".to_owned(), bug.name().to_owned())));
@@ -198,7 +198,7 @@ impl World {
             let delay =
                 self.region(from).zip(self.region(to)).map_or(0, |(from, to)| topology.delay_ms(from, to));
             if delay > 0 {
-                self.net.delay(self.peers(), from, to, Duration::from_millis(delay));
+                self.net.delay(self.peer_proxies(), from, to, Duration::from_millis(delay));
             }
         }
     }
@@ -271,19 +271,20 @@ impl World {
     ///
     /// # Panics
     /// When no shard reports a counter.
-    pub(crate) async fn find_hot_shard(&mut self) {
+    pub(crate) async fn find_first_counter_shard(&mut self) {
         let busy = |status: &Status| {
             let holds = |shard: &&ShardStatus| shard.group.keys.is_some_and(|keys| keys > 0);
             status.shards.iter().find(holds).map(|shard| shard.shard)
         };
-        self.hot = Some(self.cluster.wait_for("a shard holds the first counter", START_TIMEOUT, busy).await);
+        self.first_counter_shard =
+            Some(self.cluster.wait_for("a shard holds the first counter", START_TIMEOUT, busy).await);
     }
 
     /// Removes partitions, restarts stopped processes and waits until all are ready. Returns the problems left at the
     /// timeout.
     pub(crate) async fn heal(&mut self, within: Duration) -> Vec<String> {
         let deadline = Deadline::after(within);
-        self.net.join_all(self.peers());
+        self.net.end_partitions(self.peer_proxies());
         let nodes = self.scenario.topology.nodes;
         for node in 0..nodes {
             if !self.cluster.running().contains(&node) {
@@ -343,7 +344,7 @@ impl World {
     }
 
     /// The proxies between peers, where there are any.
-    pub(crate) fn peers(&self) -> Option<&Links> {
+    pub(crate) fn peer_proxies(&self) -> Option<&Links> {
         matches!(self.net, Net::Loopback { .. }).then(|| self.cluster.links())
     }
 
@@ -384,7 +385,7 @@ impl World {
     /// The region of a process, if there are regions.
     pub(crate) fn region(&self, host: Host) -> Option<&str> {
         match host {
-            Host::Tester => None,
+            Host::Harness => None,
             Host::Node(index) | Host::Edge(index) => self.scenario.region(index),
         }
     }
@@ -417,7 +418,7 @@ impl World {
 /// A process's name in the history.
 pub(crate) fn name(host: Host) -> String {
     match host {
-        Host::Tester => "tester".to_owned(),
+        Host::Harness => "tester".to_owned(),
         Host::Node(node) => format!("node-{node}"),
         Host::Edge(edge) => format!("edge-{edge}"),
     }

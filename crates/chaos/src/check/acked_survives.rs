@@ -67,7 +67,7 @@ fn lost_entries(history: &History) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::*;
     use crate::history::sample::{history, limit, phase};
     use crate::history::{Event, Rules, Shard};
@@ -90,9 +90,9 @@ mod tests {
                 .with(phase(50, PhaseName::Steady))
                 .with(reported(60, rules, 1))
         };
-        expect(&findings(&ended(Some(9), 2)), 0, "");
-        expect(&findings(&ended(None, 1)), 0, "");
-        expect(&findings(&ended(Some(9), 1)), 1, "n1: rules 1, though 2 had been acknowledged");
+        assert_findings(&findings(&ended(Some(9), 2)), 0, "");
+        assert_findings(&findings(&ended(None, 1)), 0, "");
+        assert_findings(&findings(&ended(Some(9), 1)), 1, "n1: rules 1, though 2 had been acknowledged");
     }
 
     #[test]
@@ -104,12 +104,12 @@ mod tests {
                 .with(reported(55, 1, 1))
                 .with(reported(60, 1, applied))
         };
-        expect(&findings(&ended(7)), 0, "");
-        expect(&findings(&ended(6)), 1, "shard 3: entry 7 had been applied, 6 is the last one now");
+        assert_findings(&findings(&ended(7)), 0, "");
+        assert_findings(&findings(&ended(6)), 1, "shard 3: entry 7 had been applied, 6 is the last one now");
     }
 
     #[test]
     fn a_run_without_a_steady_phase_is_not_checked() {
-        expect(&findings(&history().with(reported(5, 1, 7)).with(reported(60, 1, 3))), 0, "");
+        assert_findings(&findings(&history().with(reported(5, 1, 7)).with(reported(60, 1, 3))), 0, "");
     }
 }

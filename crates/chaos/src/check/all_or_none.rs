@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::Finding;
-use super::quota::{Quota, quotas};
+use super::quota::{Quota, non_refilling_quotas};
 use crate::history::{History, KeySet, Name};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = partly_charged(history);
-    // A quota is a counter that does not refill during the run. It is `shared` if its requests charge others too.
-    let quotas = quotas(history);
-    let together = quotas.iter().filter(|quota| !quota.leased && quota.shared);
+    let quotas = non_refilling_quotas(history);
+    let together = quotas.iter().filter(|quota| !quota.leased && quota.charged_with_others);
     found.extend(together.clone().filter(|quota| quota.used > quota.charged_max).map(|quota| {
         let (key, used, most) = (history.text(quota.key), quota.used, quota.charged_max);
         let what =
@@ -69,10 +68,10 @@ fn unequal(history: &History, quotas: &[Quota]) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::super::quota::tests::peek;
     use super::*;
-    use crate::history::sample::{SECOND, allowed, limit, over_limit, unknown, with_limits};
+    use crate::history::sample::{SECOND, allowed, limit, over_limit, unanswered_check, with_limits};
     use crate::history::{Check, Event, Limit, Resolved};
 
     fn two_quotas() -> History {
@@ -80,50 +79,55 @@ mod tests {
         with_limits(vec![daily("a"), daily("b"), limit("c", 5)])
     }
 
-    fn on(keys: &[&str], check: Check) -> Check {
+    fn with_keys(keys: &[&str], check: Check) -> Check {
         Check { keys: keys.iter().map(|key| format!("shop/{key}")).collect(), ..check }
     }
 
     fn peeks(a: u64, b: u64) -> [Check; 2] {
-        [on(&["a"], peek(SECOND, a)), on(&["b"], peek(SECOND, b))]
+        [with_keys(&["a"], peek(SECOND, a)), with_keys(&["b"], peek(SECOND, b))]
     }
 
     #[test]
     fn a_request_refused_by_one_limit_is_charged_to_none() {
         let asked = |a, b| {
-            let checks = [on(&["a", "b", "c"], allowed(5, 5)), on(&["a", "b", "c"], over_limit(6, 5))];
+            let checks =
+                [with_keys(&["a", "b", "c"], allowed(5, 5)), with_keys(&["a", "b", "c"], over_limit(6, 5))];
             two_quotas().with_checks(checks).with_checks(peeks(a, b))
         };
-        expect(&findings(&asked(95, 95)), 0, "");
-        expect(&findings(&asked(90, 90)), 2, "10 tokens are used, though 5 at most");
+        assert_findings(&findings(&asked(95, 95)), 0, "");
+        assert_findings(&findings(&asked(90, 90)), 2, "10 tokens are used, though 5 at most");
     }
 
     #[test]
     fn counters_charged_together_have_equal_usage_despite_unknown_outcomes() {
         let asked = |a, b| {
-            let checks = [on(&["a", "b"], allowed(5, 5)), on(&["a", "b"], unknown(6, 7, "lost"))];
+            let checks = [
+                with_keys(&["a", "b"], allowed(5, 5)),
+                with_keys(&["a", "b"], unanswered_check(6, 7, "lost")),
+            ];
             two_quotas().with_checks(checks).with_checks(peeks(a, b))
         };
-        expect(&findings(&asked(95, 95)), 0, "");
-        expect(&findings(&asked(88, 88)), 0, "");
-        expect(&findings(&asked(95, 88)), 1, "5 tokens are used of shop/a and 12 of shop/b");
+        assert_findings(&findings(&asked(95, 95)), 0, "");
+        assert_findings(&findings(&asked(88, 88)), 0, "");
+        assert_findings(&findings(&asked(95, 88)), 1, "5 tokens are used of shop/a and 12 of shop/b");
     }
 
     #[test]
     fn counters_that_are_also_charged_apart_may_differ() {
-        let checks = [on(&["a", "b"], allowed(5, 5)), on(&["a"], allowed(6, 1))];
-        expect(&findings(&two_quotas().with_checks(checks).with_checks(peeks(94, 95))), 0, "");
+        let checks = [with_keys(&["a", "b"], allowed(5, 5)), with_keys(&["a"], allowed(6, 1))];
+        assert_findings(&findings(&two_quotas().with_checks(checks).with_checks(peeks(94, 95))), 0, "");
     }
 
     #[test]
     fn a_request_is_recorded_for_all_counters_or_none() {
         let asked = |charged: &[&str]| {
             let charged = charged.iter().map(|key| format!("shop/{key}")).collect();
-            let resolved = Event::Log(Resolved { at: 9, id: "r".to_owned(), charged, ..Resolved::default() });
-            two_quotas().with_checks([on(&["a", "b"], unknown(5, 1, "r"))]).with(resolved)
+            let resolved =
+                Event::Resolved(Resolved { at: 9, id: "r".to_owned(), charged, ..Resolved::default() });
+            two_quotas().with_checks([with_keys(&["a", "b"], unanswered_check(5, 1, "r"))]).with(resolved)
         };
-        expect(&findings(&asked(&[])), 0, "");
-        expect(&findings(&asked(&["a", "b"])), 0, "");
-        expect(&findings(&asked(&["b"])), 1, "r: charged to 1 of 2 counters");
+        assert_findings(&findings(&asked(&[])), 0, "");
+        assert_findings(&findings(&asked(&["a", "b"])), 0, "");
+        assert_findings(&findings(&asked(&["b"])), 1, "r: charged to 1 of 2 counters");
     }
 }

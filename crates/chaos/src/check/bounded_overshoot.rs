@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::kit::bound::{Bound, Excess, Operation, worst_excess, worst_span};
 
 use super::charges::charges;
-use super::region_changes::{Groups, groups};
+use super::region_changes::{Groups, split_at_region_changes};
 use super::spans::{Span, millionths, spans};
 use super::{Finding, seconds};
 use crate::history::{History, Limit, Name, OnUnavailable, Source};
@@ -23,9 +23,9 @@ pub(crate) struct PeakUsage {
     /// Tokens admitted.
     pub(crate) admitted: u64,
     /// The most tokens that any interval admitted beyond its refill.
-    pub(crate) most_at_once: u64,
+    pub(crate) largest_burst: u64,
     /// The bound on that: the burst, for a bucket whose rule does not change.
-    pub(crate) at_once_max: u64,
+    pub(crate) burst_allowed: u64,
     /// Tokens beyond the bound in the worst interval.
     pub(crate) overshoot: u64,
 }
@@ -40,11 +40,11 @@ pub(crate) fn peak_usage(history: &History) -> Vec<PeakUsage> {
         PeakUsage {
             key,
             admitted: operations.iter().map(|operation| operation.cost).sum(),
-            most_at_once: worst(&|span, operations| {
+            largest_burst: worst(&|span, operations| {
                 let refill_only = Bound { burst: 0, ..span.bound };
                 worst_excess(operations, refill_only).map_or(0, |excess| excess.beyond)
             }),
-            at_once_max: spans.iter().map(|span| burst_with_overshoot(span.bound)).max().unwrap_or(0),
+            burst_allowed: spans.iter().map(|span| burst_with_overshoot(span.bound)).max().unwrap_or(0),
             overshoot: overshoot(history, key, &operations),
         }
     };
@@ -67,20 +67,22 @@ fn burst_with_overshoot(bound: Bound) -> u64 {
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
     for (key, operations) in charges(history) {
-        // Admissions outside and during a change of regions. In one, the old and the new counter both decide.
-        let Groups { exact, changing } = groups(history, &operations);
+        // During a change of regions, the old and the new counter both decide.
+        let Groups { outside_changes, during_changes } = split_at_region_changes(history, &operations);
         for span in spans(history, key) {
             let bound = Bound { burst: span.bound.burst.saturating_mul(2), ..span.bound };
-            let of_two_counters = Span { bound, short: None, ..span };
-            let exact = exact.iter().map(|group| (group, &span));
-            for (group, span) in exact.chain(changing.iter().map(|group| (group, &of_two_counters))) {
+            let of_two_counters = Span { bound, sliding_log_bound: None, ..span };
+            let outside_changes = outside_changes.iter().map(|group| (group, &span));
+            for (group, span) in
+                outside_changes.chain(during_changes.iter().map(|group| (group, &of_two_counters)))
+            {
                 let excess = excess(&within(group, span), span);
                 found.extend(excess.map(|excess| finding(history.text(key), excess)));
             }
         }
     }
     found.extend(super::windows::findings(history));
-    found.extend(shares(history));
+    found.extend(exceeded_fallback_shares(history));
     found
 }
 
@@ -95,8 +97,9 @@ fn finding(whose: &str, excess: Excess) -> Finding {
 
 fn excess(operations: &[Operation], span: &Span) -> Option<Excess> {
     // A sliding log has a tighter bound for intervals shorter than its period.
-    let short = span.short.and_then(|(units, length)| worst_span(operations, units, length));
-    short.or_else(|| worst_excess(operations, span.bound))
+    let sliding_log_bound =
+        span.sliding_log_bound.and_then(|(units, length)| worst_span(operations, units, length));
+    sliding_log_bound.or_else(|| worst_excess(operations, span.bound))
 }
 
 /// The operations that lie entirely within a span.
@@ -107,7 +110,7 @@ fn within(operations: &[Operation], span: &Span) -> Vec<Operation> {
 
 /// Finds sidecars that admitted more than their share of the fallback reserve. Restarted ones are skipped, because they get
 /// a new share under the same name.
-fn shares(history: &History) -> Vec<Finding> {
+fn exceeded_fallback_shares(history: &History) -> Vec<Finding> {
     let restarted: BTreeSet<&str> = history
         .faults
         .iter()
@@ -152,6 +155,7 @@ fn share(limit: &Limit, clock_ppm: u64) -> Option<Bound> {
         burst: u64::try_from(part).ok()?,
         units: limit.amount.checked_mul(ppm)?,
         period: Duration::from_nanos(limit.period_ns.checked_mul(edges)?).checked_mul(1_000_000)?,
+        // Allow for fast clocks. `max_overshoot` is already part of the share.
         fast_ppm: clock_ppm,
         over_ppm: 0,
     })
@@ -169,63 +173,70 @@ fn largest_burst(limit: &Limit) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::*;
-    use crate::history::sample::{SECOND, allowed, fault, history, limit, over_limit, unknown, with_limits};
+    use crate::history::sample::{
+        SECOND, allowed, fault, history, limit, over_limit, unanswered_check, with_limits,
+    };
     use crate::history::{Algorithm, Check, Event, FaultPhase, Resolved, Rules};
 
     /// Ten at once and one each tenth of a second, for two seconds: exactly the bound.
-    fn exact() -> Vec<Check> {
+    fn at_the_bound() -> Vec<Check> {
         let refill = (1..20).map(|tenth| allowed(tenth * SECOND / 10, 1));
         (0..10).map(|_| allowed(0, 1)).chain(refill).collect()
     }
 
-    fn of(checks: Vec<Check>) -> Vec<Finding> {
+    fn findings_of(checks: Vec<Check>) -> Vec<Finding> {
         findings(&history().with_checks(checks))
     }
 
     #[test]
     fn the_bound_may_be_reached_and_not_exceeded() {
-        expect(&of(exact()), 0, "");
-        let mut one_more = exact();
+        assert_findings(&findings_of(at_the_bound()), 0, "");
+        let mut one_more = at_the_bound();
         one_more.push(allowed(19 * SECOND / 10, 1));
-        expect(&of(one_more), 1, "shop/a=x: 30 tokens admitted within 1.900 s, 1 beyond the bound");
+        assert_findings(
+            &findings_of(one_more),
+            1,
+            "shop/a=x: 30 tokens admitted within 1.900 s, 1 beyond the bound",
+        );
     }
 
     #[test]
     fn each_key_has_its_own_bound() {
-        let other = exact().into_iter().map(|check| Check { keys: vec!["shop/a=y".to_owned()], ..check });
-        expect(&of(exact().into_iter().chain(other).collect()), 0, "");
+        let other =
+            at_the_bound().into_iter().map(|check| Check { keys: vec!["shop/a=y".to_owned()], ..check });
+        assert_findings(&findings_of(at_the_bound().into_iter().chain(other).collect()), 0, "");
     }
 
     #[test]
     fn refusals_unresolved_requests_and_retries_do_not_count() {
-        let mut checks = exact();
-        checks.extend([over_limit(SECOND, 5), unknown(SECOND, 5, "lost")]);
+        let mut checks = at_the_bound();
+        checks.extend([over_limit(SECOND, 5), unanswered_check(SECOND, 5, "lost")]);
         checks[3].id = Some("r".to_owned());
         checks.push(Check { id: Some("r".to_owned()), ..allowed(SECOND, 1) });
-        expect(&of(checks), 0, "");
+        assert_findings(&findings_of(checks), 0, "");
     }
 
     #[test]
     fn a_request_resolved_as_charged_counts() {
-        let mut checks = exact();
-        checks.push(unknown(0, 1, "lost"));
+        let mut checks = at_the_bound();
+        checks.push(unanswered_check(0, 1, "lost"));
         let charged = vec!["shop/a=x".to_owned()];
-        let resolved = Event::Log(Resolved {
+        let resolved = Event::Resolved(Resolved {
             at: 19 * SECOND / 10,
             id: "lost".to_owned(),
             charged,
             ..Resolved::default()
         });
-        expect(&findings(&history().with_checks(checks).with(resolved)), 1, "1 beyond");
+        assert_findings(&findings(&history().with_checks(checks).with(resolved)), 1, "1 beyond");
     }
 
     #[test]
     fn operations_that_overlap_the_ends_of_an_interval_are_not_counted_to_it() {
-        let mut checks = exact();
+        let mut checks = at_the_bound();
         checks.push(Check { invoked: SECOND, returned: Some(9 * SECOND), ..allowed(0, 10) });
-        expect(&of(checks), 0, "");
+        assert_findings(&findings_of(checks), 0, "");
     }
 
     #[test]
@@ -236,8 +247,8 @@ mod tests {
             let burst = |at| (0..8).map(move |_| allowed(at, 1));
             history().with(Event::Rules(rules)).with_checks(burst(SECOND))
         };
-        expect(&findings(&lowered(2 * SECOND)), 0, "");
-        expect(&findings(&lowered(200)), 1, "3 beyond");
+        assert_findings(&findings(&lowered(2 * SECOND)), 0, "");
+        assert_findings(&findings(&lowered(200)), 1, "3 beyond");
     }
 
     #[test]
@@ -248,34 +259,38 @@ mod tests {
             let history = history.with(change(100, FaultPhase::Begin)).with(change(200, FaultPhase::End));
             findings(&history.with_checks(checks.iter().map(|&(at, cost)| allowed(at, cost))))
         };
-        expect(&changed("remove-region", &[(0, 10), (150, 20)]), 0, "");
-        expect(&changed("remove-region", &[(150, 21)]), 1, "1 beyond");
-        expect(&changed("remove-region", &[(0, 10), (300, 1)]), 1, "1 beyond");
-        expect(&changed("retire-region", &[(0, 10), (300, 10)]), 0, "");
-        expect(&changed("retire-region", &[(0, 10), (300, 11)]), 1, "1 beyond");
+        assert_findings(&changed("remove-region", &[(0, 10), (150, 20)]), 0, "");
+        assert_findings(&changed("remove-region", &[(150, 21)]), 1, "1 beyond");
+        assert_findings(&changed("remove-region", &[(0, 10), (300, 1)]), 1, "1 beyond");
+        assert_findings(&changed("retire-region", &[(0, 10), (300, 10)]), 0, "");
+        assert_findings(&changed("retire-region", &[(0, 10), (300, 11)]), 1, "1 beyond");
     }
 
     #[test]
     fn max_overshoot_widens_the_bound() {
         let wide = || with_limits(vec![Limit { max_overshoot: 0.2, ..limit("a", 10) }]);
-        expect(&findings(&wide().with_checks([allowed(0, 12)])), 0, "");
-        expect(&findings(&wide().with_checks([allowed(0, 13)])), 1, "1 beyond");
+        assert_findings(&findings(&wide().with_checks([allowed(0, 12)])), 0, "");
+        assert_findings(&findings(&wide().with_checks([allowed(0, 13)])), 1, "1 beyond");
     }
 
     #[test]
     fn two_full_windows_may_touch_and_three_may_not() {
         let windowed = || with_limits(vec![Limit { algorithm: Algorithm::FixedWindow, ..limit("a", 10) }]);
         let full = |at| allowed(at, 10);
-        expect(&findings(&windowed().with_checks([full(999), full(1_001)])), 0, "");
-        expect(&findings(&windowed().with_checks([full(999), full(1_001), full(1_002)])), 1, "10 beyond");
+        assert_findings(&findings(&windowed().with_checks([full(999), full(1_001)])), 0, "");
+        assert_findings(
+            &findings(&windowed().with_checks([full(999), full(1_001), full(1_002)])),
+            1,
+            "10 beyond",
+        );
     }
 
     #[test]
     fn a_sliding_log_entry_counts_for_a_whole_period() {
         let log = || with_limits(vec![Limit { algorithm: Algorithm::SlidingLog, ..limit("a", 10) }]);
         let pair = |apart| [allowed(0, 10), allowed(apart, 10)];
-        expect(&findings(&log().with_checks(pair(SECOND))), 0, "");
-        expect(&findings(&log().with_checks(pair(SECOND - 1))), 1, "10 beyond");
+        assert_findings(&findings(&log().with_checks(pair(SECOND))), 0, "");
+        assert_findings(&findings(&log().with_checks(pair(SECOND - 1))), 1, "10 beyond");
     }
 
     #[test]
@@ -285,27 +300,27 @@ mod tests {
             let limit = limit("a", 10);
             with_limits(vec![Limit { on_unavailable, local_share: 0.4, edges: Some(2), ..limit }])
         };
-        let alone = |cost| Check {
+        let from_reserve = |cost| Check {
             degraded: true,
             source: Some(Source::Fallback),
             endpoint: "edge-1".to_owned(),
             ..allowed(5, cost)
         };
-        expect(&findings(&shared().with_checks([alone(2)])), 0, "");
-        expect(
-            &findings(&shared().with_checks([alone(3)])),
+        assert_findings(&findings(&shared().with_checks([from_reserve(2)])), 0, "");
+        assert_findings(
+            &findings(&shared().with_checks([from_reserve(3)])),
             1,
             "shop/a=x from the fallback reserve of edge-1: 3 tokens",
         );
         let restarted = shared().with(fault(3, "kill", "edge-1", FaultPhase::Once));
-        expect(&findings(&restarted.with_checks([alone(3)])), 0, "");
+        assert_findings(&findings(&restarted.with_checks([from_reserve(3)])), 0, "");
     }
 
     #[test]
     fn peak_usage_is_reported_without_a_violation() {
         let history = history().with_checks([allowed(0, 7), allowed(SECOND / 2, 5)]);
         let key = history.name("shop/a=x").expect("it was asked for");
-        let expected = PeakUsage { key, admitted: 12, most_at_once: 7, at_once_max: 10, overshoot: 0 };
+        let expected = PeakUsage { key, admitted: 12, largest_burst: 7, burst_allowed: 10, overshoot: 0 };
         assert_eq!(peak_usage(&history), [expected]);
     }
 }

@@ -34,7 +34,7 @@ fn above(
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::*;
     use crate::history::Event;
     use crate::history::sample::history;
@@ -46,11 +46,11 @@ mod tests {
             Event::State(State { at, node: "n1".to_owned(), memory, descriptors, ..State::default() })
         };
         let mut sound = history().with(reported(1, 100, 10));
-        expect(&findings(&sound), 0, "");
+        assert_findings(&findings(&sound), 0, "");
         sound.run.memory_max = Some(100);
         sound.run.descriptors_max = Some(10);
-        expect(&findings(&sound), 0, "");
+        assert_findings(&findings(&sound), 0, "");
         let flooded = sound.with(reported(2, 150, 5)).with(reported(3, 170, 5)).with(reported(4, 160, 5));
-        expect(&findings(&flooded), 1, "at 0.000 s: n1: 170 bytes resident, and the maximum is 100");
+        assert_findings(&findings(&flooded), 1, "at 0.000 s: n1: 170 bytes resident, and the maximum is 100");
     }
 }

@@ -70,7 +70,7 @@ pub(crate) fn is_charge_unknown(history: &History, call: &Call) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::{allowed, history, over_limit, unknown};
+    use crate::history::sample::{allowed, history, over_limit, unanswered_check};
     use crate::history::{Check, Event, Resolved};
 
     #[track_caller]
@@ -87,18 +87,18 @@ mod tests {
 
     fn resolved(charged: &[&str]) -> Event {
         let charged = charged.iter().map(|key| (*key).to_owned()).collect();
-        Event::Log(Resolved { at: 90, id: "r".to_owned(), charged, ..Resolved::default() })
+        Event::Resolved(Resolved { at: 90, id: "r".to_owned(), charged, ..Resolved::default() })
     }
 
     #[test]
     fn only_what_was_admitted_is_charged() {
-        let checks = [allowed(5, 2), over_limit(6, 1), unknown(7, 1, "r"), allowed(8, 0)];
+        let checks = [allowed(5, 2), over_limit(6, 1), unanswered_check(7, 1, "r"), allowed(8, 0)];
         check(&history().with_checks(checks), &[(5, 5, 2)]);
     }
 
     #[test]
     fn an_unknown_outcome_is_charged_when_the_log_says_so() {
-        let asked = || history().with_checks([unknown(7, 3, "r")]);
+        let asked = || history().with_checks([unanswered_check(7, 3, "r")]);
         check(&asked(), &[]);
         check(&asked().with(resolved(&[])), &[]);
         check(&asked().with(resolved(&["shop/a=x"])), &[(7, 90, 3)]);
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn retries_with_one_id_are_one_charge_from_the_first_call() {
         let again = |at| Check { id: Some("r".to_owned()), ..allowed(at, 3) };
-        let asked = history().with_checks([unknown(7, 3, "r"), again(20), again(30)]);
+        let asked = history().with_checks([unanswered_check(7, 3, "r"), again(20), again(30)]);
         check(&asked.with(resolved(&["shop/a=x"])), &[(7, 20, 3)]);
     }
 

@@ -1,7 +1,7 @@
 //! Checks that every leased token is spent, returned, expired or outstanding, and that every admitted token counts as used.
 
 use super::Finding;
-use super::quota::quotas;
+use super::quota::non_refilling_quotas;
 use crate::history::History;
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
@@ -25,9 +25,10 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
                 format!("{}: owners counted {} violations", state.node, lease_totals.violations),
             )
         });
-    // Quotas are the counters that do not refill during the run.
-    let undercounted =
-        quotas(history).into_iter().filter(|quota| quota.used < quota.admitted_before).map(|quota| {
+    let undercounted = non_refilling_quotas(history)
+        .into_iter()
+        .filter(|quota| quota.used < quota.admitted_before)
+        .map(|quota| {
             let (key, used, admitted) = (history.text(quota.key), quota.used, quota.admitted_before);
             Finding::at(quota.at, format!("{key}: {admitted} tokens were admitted, {used} are used"))
         });
@@ -36,7 +37,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::super::quota::tests::{peek, quota_history};
     use super::*;
     use crate::history::sample::{SECOND, allowed, history};
@@ -56,26 +57,30 @@ mod tests {
     fn leased_tokens_are_accounted_for() {
         let balanced =
             LeaseTotals { granted: 10, spent: 4, returned: 3, wasted: 2, outstanding: 1, violations: 0 };
-        expect(&findings(&lease_totals(balanced)), 0, "");
-        expect(
+        assert_findings(&findings(&lease_totals(balanced)), 0, "");
+        assert_findings(
             &findings(&lease_totals(LeaseTotals { returned: 4, ..balanced })),
             1,
             "10 tokens were leased, and 11",
         );
-        expect(
+        assert_findings(
             &findings(&lease_totals(LeaseTotals { wasted: 1, ..balanced })),
             1,
             "10 tokens were leased, and 9",
         );
-        expect(&findings(&lease_totals(LeaseTotals { violations: 2, ..balanced })), 1, "2 violations");
+        assert_findings(
+            &findings(&lease_totals(LeaseTotals { violations: 2, ..balanced })),
+            1,
+            "2 violations",
+        );
     }
 
     #[test]
     fn admitted_tokens_count_as_used() {
         let admitted = || quota_history().with_checks([allowed(5, 40), allowed(6, 2)]);
-        expect(&findings(&admitted().with_checks([peek(SECOND, 58)])), 0, "");
-        expect(&findings(&admitted().with_checks([peek(SECOND, 57)])), 0, "");
-        expect(
+        assert_findings(&findings(&admitted().with_checks([peek(SECOND, 58)])), 0, "");
+        assert_findings(&findings(&admitted().with_checks([peek(SECOND, 57)])), 0, "");
+        assert_findings(
             &findings(&admitted().with_checks([peek(SECOND, 59)])),
             1,
             "42 tokens were admitted, 41 are used",

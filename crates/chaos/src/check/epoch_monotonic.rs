@@ -15,14 +15,15 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 /// One finding for each epoch that was reported with two different placements.
 fn conflicting_maps(history: &History) -> Vec<Finding> {
-    let mut states: Vec<&State> = history.states.iter().filter(|state| !state.placed.is_empty()).collect();
+    let mut states: Vec<&State> =
+        history.states.iter().filter(|state| !state.replicas_by_node.is_empty()).collect();
     states.sort_by_key(|state| state.at);
     let mut first: BTreeMap<u64, &State> = BTreeMap::new();
     let mut others: BTreeMap<u64, Finding> = BTreeMap::new();
     for state in states {
         let Some(epoch) = state.epoch.filter(|epoch| *epoch > 0) else { continue };
         let before = *first.entry(epoch).or_insert(state);
-        if before.placed != state.placed {
+        if before.replicas_by_node != state.replicas_by_node {
             let what = format!(
                 "shard map {epoch} puts {:?} replicas on nodes for {}, and {:?} for {} before",
                 counts(state),
@@ -37,26 +38,26 @@ fn conflicting_maps(history: &History) -> Vec<Finding> {
 }
 
 fn counts(state: &State) -> Vec<u64> {
-    state.placed.iter().map(|(_, replicas)| *replicas).collect()
+    state.replicas_by_node.iter().map(|(_, replicas)| *replicas).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::*;
     use crate::history::Event;
     use crate::history::sample::history;
 
-    fn reported(at: u64, node: &str, epoch: u64, placed: &[(u64, u64)]) -> Event {
-        let (node, placed) = (node.to_owned(), placed.to_vec());
-        Event::State(State { at, node, epoch: Some(epoch), placed, ..State::default() })
+    fn reported(at: u64, node: &str, epoch: u64, replicas_by_node: &[(u64, u64)]) -> Event {
+        let (node, replicas_by_node) = (node.to_owned(), replicas_by_node.to_vec());
+        Event::State(State { at, node, epoch: Some(epoch), replicas_by_node, ..State::default() })
     }
 
     #[test]
     fn no_process_returns_to_an_older_map() {
         let first = || history().with(reported(1, "n1", 3, &[]));
-        expect(&findings(&first().with(reported(2, "n1", 7, &[]))), 0, "");
-        expect(&findings(&first().with(reported(2, "n1", 2, &[]))), 1, "n1: shard map 2 after 3");
+        assert_findings(&findings(&first().with(reported(2, "n1", 7, &[]))), 0, "");
+        assert_findings(&findings(&first().with(reported(2, "n1", 2, &[]))), 1, "n1: shard map 2 after 3");
     }
 
     #[test]
@@ -70,8 +71,8 @@ mod tests {
                 &[(10, 8), (12, 8)],
             ))
         };
-        expect(&findings(&moved(4)), 0, "");
+        assert_findings(&findings(&moved(4)), 0, "");
         let again = moved(3).with(reported(4, "n1", 3, &[(10, 8), (12, 8)]));
-        expect(&findings(&again), 1, "shard map 3 puts [8, 8] replicas on nodes for n2");
+        assert_findings(&findings(&again), 1, "shard map 3 puts [8, 8] replicas on nodes for n2");
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::*;
     use crate::history::sample::history;
     use crate::history::{Event, Shard, State};
@@ -43,7 +43,15 @@ mod tests {
     #[test]
     fn only_the_same_entries_of_the_same_shard_are_compared() {
         let sound = || history().with(reported("n1", 7, Some("aa"))).with(reported("n2", 8, Some("bb")));
-        expect(&findings(&sound().with(reported("n2", 7, Some("aa"))).with(reported("n3", 7, None))), 0, "");
-        expect(&findings(&sound().with(reported("n3", 8, Some("cc")))), 1, "entry 8: bb at n2, cc at n3");
+        assert_findings(
+            &findings(&sound().with(reported("n2", 7, Some("aa"))).with(reported("n3", 7, None))),
+            0,
+            "",
+        );
+        assert_findings(
+            &findings(&sound().with(reported("n3", 8, Some("cc")))),
+            1,
+            "entry 8: bb at n2, cc at n3",
+        );
     }
 }

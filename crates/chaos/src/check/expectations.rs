@@ -70,7 +70,7 @@ fn longest_stall(history: &History, limit: &str, excused: &BusyPeriods) -> Durat
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::{SECOND, allowed, history, over_limit, phase, unknown};
+    use crate::history::sample::{SECOND, allowed, history, over_limit, phase, unanswered_check};
     use crate::history::{Check, PhaseName};
 
     #[track_caller]
@@ -83,7 +83,12 @@ mod tests {
     #[test]
     fn a_stall_lasts_between_decisions_and_ignores_unanswered_calls() {
         let calls = || {
-            [allowed(SECOND, 1), unknown(2 * SECOND, 1, "x"), allowed(4 * SECOND, 1), allowed(5 * SECOND, 1)]
+            [
+                allowed(SECOND, 1),
+                unanswered_check(2 * SECOND, 1, "x"),
+                allowed(4 * SECOND, 1),
+                allowed(5 * SECOND, 1),
+            ]
         };
         let most = |ns| Thresholds { stall_max: Some(("a".to_owned(), ns)), ..Thresholds::default() };
         check(most(3 * SECOND), history().with_checks(calls()), &[]);

@@ -10,7 +10,7 @@ use crate::history::{
 };
 
 /// The state that a run records when the recovery phase times out. Its note names the processes that are not ready.
-pub(crate) const NOT_HEALED: &str = "not-healed";
+pub(crate) const RECOVERY_TIMED_OUT: &str = "not-healed";
 
 /// How that note describes a crash, which no busy machine explains.
 pub(crate) const EXITED: &str = "has exited";
@@ -30,14 +30,13 @@ pub(crate) struct Failover {
     /// How long callers waited or were refused.
     pub(crate) waited: u64,
     /// Whether no other fault was active until the failover ended or was overdue.
-    pub(crate) alone: bool,
+    pub(crate) is_only_fault: bool,
 }
 
 /// The failover of every key that was requested just after a kill. The history does not say which keys the killed node
 /// owned, so the others appear with a time near zero.
 pub(crate) fn failovers(history: &History) -> Vec<Failover> {
-    // `owner`: the fault's target owned keys under load.
-    let kills = history.faults.iter().filter(|fault| fault.owner && fault.phase != FaultPhase::End);
+    let kills = history.faults.iter().filter(|fault| fault.targets_owner && fault.phase != FaultPhase::End);
     let kills: Vec<u64> = kills.map(|kill| kill.at).collect();
     // This needs a steady load on each key. For other traffic, see `meter::outages`.
     if kills.is_empty() || history.run.mode != Mode::Scenario {
@@ -142,7 +141,13 @@ fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Failover> {
         let allowed = tracker.after.unwrap_or(u64::MAX).min(history.run.failover_max_ns);
         let to = (kill + tracker.idle).saturating_add(allowed);
         let waited = (tracker.until - kill).saturating_sub(tracker.idle);
-        Failover { at: kill, key, after: tracker.after, waited, alone: !has_other_fault(history, kill, to) }
+        Failover {
+            at: kill,
+            key,
+            after: tracker.after,
+            waited,
+            is_only_fault: !has_other_fault(history, kill, to),
+        }
     };
     keys.into_iter().map(failover).collect()
 }
@@ -150,7 +155,7 @@ fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Failover> {
 /// Whether any fault other than the kill at `from` was active in the interval.
 fn has_other_fault(history: &History, from: u64, to: u64) -> bool {
     history.faults.iter().filter(|fault| fault.phase != FaultPhase::End && fault.at <= to).any(|fault| {
-        let same = fault.at == from && fault.owner;
+        let same = fault.at == from && fault.targets_owner;
         let ended = history.faults.iter().any(|end| {
             end.phase == FaultPhase::End
                 && (&end.name, &end.target) == (&fault.name, &fault.target)
@@ -173,7 +178,7 @@ pub(super) fn findings_without(history: &History, excused: &BusyPeriods) -> Vec<
     let slow = slow_median(history, &failovers);
     let late = failovers.into_iter().filter(|failover| {
         // The deadline does not apply to overlapping faults.
-        failover.alone && failover.after.unwrap_or(failover.waited) > history.run.failover_max_ns
+        failover.is_only_fault && failover.after.unwrap_or(failover.waited) > history.run.failover_max_ns
     });
     let mut found: Vec<Finding> = late
         .map(|failover| {
@@ -195,7 +200,7 @@ pub(super) fn findings_without(history: &History, excused: &BusyPeriods) -> Vec<
 fn slow_median(history: &History, failovers: &[Failover]) -> Option<Finding> {
     let most = history.run.failover_p50_ns?;
     let mut slowest: BTreeMap<u64, u64> = BTreeMap::new();
-    for failover in failovers.iter().filter(|failover| failover.alone) {
+    for failover in failovers.iter().filter(|failover| failover.is_only_fault) {
         let of_kill = slowest.entry(failover.at).or_default();
         *of_kill = failover.after.unwrap_or(failover.waited).max(*of_kill);
     }
@@ -211,7 +216,7 @@ fn slow_median(history: &History, failovers: &[Failover]) -> Option<Finding> {
 
 /// Finds processes that did not recover, even if they got no requests.
 fn unrecovered(history: &History, excused: &BusyPeriods) -> impl Iterator<Item = Finding> {
-    let notes = history.reached.iter().filter(|reached| reached.name == NOT_HEALED);
+    let notes = history.reached.iter().filter(|reached| reached.name == RECOVERY_TIMED_OUT);
     let began = history.began(PhaseName::Recovery).unwrap_or(0);
     let mostly_busy = move |until: u64| excused.within_ns(began, until) > until.saturating_sub(began) / 2;
     notes
@@ -242,7 +247,8 @@ struct Availability {
 /// state may have. The machine or the user's timeout is then the cause, and the steady state says nothing about recovery.
 pub(super) fn overloaded(history: &History) -> Option<usize> {
     let first_fault = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
-    let before = || history.waited_for().filter(|call| call.returned.is_some_and(|at| at < first_fault));
+    let before =
+        || history.unabandoned_calls().filter(|call| call.returned.is_some_and(|at| at < first_fault));
     let (undecided, all) = (before().filter(|call| call.is_undecided()).count(), before().count());
     (history.run.mode == Mode::UserRules && undecided * UNSERVED_ONE_IN > all).then(|| undecided * 100 / all)
 }
@@ -280,7 +286,7 @@ fn steady<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, 
     let Some(steady) = history.began(PhaseName::Steady) else { return BTreeMap::new() };
     let end = history.began(PhaseName::End).unwrap_or_else(|| history.end());
     let mut calls: Vec<&Call> =
-        history.waited_for().filter(|call| (steady..end).contains(&call.invoked)).collect();
+        history.unabandoned_calls().filter(|call| (steady..end).contains(&call.invoked)).collect();
     // An admission from the rule's `max_overshoot` says nothing about the owner.
     calls.retain(|call| !(call.from_overshoot || (call.is_undecided() && excused.affects(call))));
     calls.sort_by_key(|call| call.returned.unwrap_or(call.invoked));
@@ -299,7 +305,7 @@ fn steady<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, 
     }
     for served in keys.values_mut() {
         // An open outage ends with the last call.
-        served.until(served.last);
+        served.extend_outage(served.last);
     }
     keys
 }
@@ -308,7 +314,7 @@ impl Availability {
     fn add(&mut self, call: &Call, unserved: bool) {
         self.checks += 1;
         if call.invoked > self.last.saturating_add(IDLE_NS) {
-            self.until(self.last);
+            self.extend_outage(self.last);
             self.since = None;
         }
         self.last = self.last.max(call.returned.unwrap_or(call.invoked));
@@ -316,13 +322,13 @@ impl Availability {
         if unserved {
             self.since = Some(self.since.unwrap_or(call.invoked).min(call.invoked));
         } else {
-            self.until(call.returned.unwrap_or(call.invoked));
+            self.extend_outage(call.returned.unwrap_or(call.invoked));
             self.since = None;
         }
     }
 
     /// Extends the current outage, if any, to `at`.
-    fn until(&mut self, at: u64) {
+    fn extend_outage(&mut self, at: u64) {
         if let Some(since) = self.since {
             self.longest = self.longest.max((at.saturating_sub(since), since));
         }
@@ -331,14 +337,21 @@ impl Availability {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::*;
-    use crate::history::sample::{MS, SECOND, allowed, fault, history, over_limit, phase, unknown};
+    use crate::history::sample::{MS, SECOND, allowed, fault, history, over_limit, phase, unanswered_check};
     use crate::history::{Check, Event, Fault, Reached};
 
     fn killed(at: u64) -> Event {
         let (name, target) = ("kill".to_owned(), "node-1".to_owned());
-        Event::Fault(Fault { at, name, target, owner: true, phase: FaultPhase::Once, ..Fault::default() })
+        Event::Fault(Fault {
+            at,
+            name,
+            target,
+            targets_owner: true,
+            phase: FaultPhase::Once,
+            ..Fault::default()
+        })
     }
 
     /// A check that is sent at the kill and answered `ns` later.
@@ -349,12 +362,12 @@ mod tests {
     #[test]
     fn the_keys_of_a_killed_owner_are_granted_again_in_time() {
         let kill = |after| history().with(killed(SECOND)).with_checks([granted_after(after)]);
-        expect(&findings(&kill(2 * SECOND)), 0, "");
-        expect(&findings(&kill(2 * SECOND + MS)), 1, "shop/a=x: granted again after 2.001 s");
-        let given_up = |ns| Check { returned: Some(SECOND + ns), ..unknown(SECOND, 1, "r") };
+        assert_findings(&findings(&kill(2 * SECOND)), 0, "");
+        assert_findings(&findings(&kill(2 * SECOND + MS)), 1, "shop/a=x: granted again after 2.001 s");
+        let given_up = |ns| Check { returned: Some(SECOND + ns), ..unanswered_check(SECOND, 1, "r") };
         let never = |waited| history().with(killed(SECOND)).with_checks([given_up(waited)]);
-        expect(&findings(&never(3 * SECOND)), 1, "not within 3.000 s");
-        expect(&findings(&never(SECOND)), 0, "");
+        assert_findings(&findings(&never(3 * SECOND)), 1, "not within 3.000 s");
+        assert_findings(&findings(&never(SECOND)), 0, "");
     }
 
     #[test]
@@ -370,18 +383,26 @@ mod tests {
             }
             findings(&run)
         };
-        expect(&kills(&[300 * MS, 1_900 * MS, SECOND]), 0, "");
-        expect(&kills(&[300 * MS, 1_900 * MS, 1_100 * MS]), 1, "the median of 3 failovers is 1.100 s");
-        expect(&kills(&[]), 0, "");
+        assert_findings(&kills(&[300 * MS, 1_900 * MS, SECOND]), 0, "");
+        assert_findings(
+            &kills(&[300 * MS, 1_900 * MS, 1_100 * MS]),
+            1,
+            "the median of 3 failovers is 1.100 s",
+        );
+        assert_findings(&kills(&[]), 0, "");
     }
 
     #[test]
     fn an_unrecovered_process_is_reported_without_traffic() {
-        let late = Reached { at: SECOND, name: NOT_HEALED.to_owned(), note: "node-2 isn't ready".to_owned() };
+        let late = Reached {
+            at: SECOND,
+            name: RECOVERY_TIMED_OUT.to_owned(),
+            note: "node-2 isn't ready".to_owned(),
+        };
         let served = || history().with_checks([allowed(5, 1)]);
-        expect(&findings(&served()), 0, "");
+        assert_findings(&findings(&served()), 0, "");
         let unrecovered = served().with(Event::Reached(late));
-        expect(&findings(&unrecovered), 1, "at 1.000 s: not recovered in time: node-2 isn't ready");
+        assert_findings(&findings(&unrecovered), 1, "at 1.000 s: not recovered in time: node-2 isn't ready");
     }
 
     #[test]
@@ -405,7 +426,7 @@ mod tests {
     #[test]
     fn renewed_leases_prove_a_new_owner() {
         let history = history().with(killed(SECOND)).with_checks(spends(SECOND, 100));
-        expect(&findings(&history), 0, "");
+        assert_findings(&findings(&history), 0, "");
         assert_eq!(failovers(&history)[0].after, Some(550 * MS), "the eleventh unit of a burst of ten");
     }
 
@@ -415,24 +436,24 @@ mod tests {
             (150..400).map(|at| Check { source: Some(Source::DenyCache), ..over_limit(at * 10 * MS, 1) });
         let checks = spends(SECOND, 10).chain(refused).chain(spends(4 * SECOND, 10));
         let mut history = history().with(killed(SECOND)).with_checks(checks);
-        expect(&findings(&history), 1, "after 3.050 s");
+        assert_findings(&findings(&history), 1, "after 3.050 s");
         // A full window refuses until its end, with an owner or without.
         history.rules[0].limits[0].algorithm = Algorithm::FixedWindow;
-        expect(&findings(&history), 0, "");
+        assert_findings(&findings(&history), 0, "");
     }
 
     #[test]
     fn an_awaited_token_counts_at_its_response() {
         let waited = Check { source: Some(Source::Lease), ..granted_after(5 * SECOND) };
         let checks = spends(SECOND + MS, 10).chain([waited]);
-        expect(&findings(&history().with(killed(SECOND)).with_checks(checks)), 1, "after 5.000 s");
+        assert_findings(&findings(&history().with(killed(SECOND)).with_checks(checks)), 1, "after 5.000 s");
     }
 
     #[test]
     fn a_fault_that_begins_when_a_key_is_late_already_is_no_excuse() {
         let late = history().with(killed(SECOND)).with_checks([granted_after(7 * SECOND)]);
         let next = fault(5 * SECOND, "cut", "node-2", FaultPhase::Begin);
-        expect(&findings(&late.with(next)), 1, "after 7.000 s");
+        assert_findings(&findings(&late.with(next)), 1, "after 7.000 s");
     }
 
     #[test]
@@ -447,34 +468,42 @@ mod tests {
 
     #[test]
     fn a_key_without_requests_after_the_kill_is_not_measured() {
-        expect(&findings(&history().with(killed(SECOND)).with_checks([allowed(9 * SECOND, 1)])), 0, "");
+        assert_findings(
+            &findings(&history().with(killed(SECOND)).with_checks([allowed(9 * SECOND, 1)])),
+            0,
+            "",
+        );
     }
 
     #[test]
     fn the_deadline_does_not_apply_to_overlapping_faults() {
         let cut = |at, phase| fault(at, "cut", "node-2", phase);
         let late = || history().with(killed(SECOND)).with_checks([granted_after(3 * SECOND)]);
-        expect(&findings(&late().with(cut(2 * SECOND, FaultPhase::Begin))), 0, "");
-        expect(&findings(&late().with(cut(5, FaultPhase::Begin))), 0, "");
+        assert_findings(&findings(&late().with(cut(2 * SECOND, FaultPhase::Begin))), 0, "");
+        assert_findings(&findings(&late().with(cut(5, FaultPhase::Begin))), 0, "");
         let before = late().with(cut(5, FaultPhase::Begin)).with(cut(9, FaultPhase::End));
-        expect(&findings(&before), 1, "after 3.000 s");
-        expect(&findings(&late().with(cut(9 * SECOND, FaultPhase::Begin))), 1, "after 3.000 s");
+        assert_findings(&findings(&before), 1, "after 3.000 s");
+        assert_findings(&findings(&late().with(cut(9 * SECOND, FaultPhase::Begin))), 1, "after 3.000 s");
     }
 
     #[test]
     fn requests_are_decided_in_the_steady_phase() {
         let steady =
             || history().with(phase(5 * SECOND, PhaseName::Steady)).with(phase(9 * SECOND, PhaseName::End));
-        let sound = [unknown(4 * SECOND, 1, "r"), over_limit(6 * SECOND, 1), allowed(7 * SECOND, 1)];
-        let cut_short = unknown(9 * SECOND - MS, 1, "last");
-        expect(&findings(&steady().with_checks(sound).with_checks([cut_short])), 0, "");
+        let sound = [unanswered_check(4 * SECOND, 1, "r"), over_limit(6 * SECOND, 1), allowed(7 * SECOND, 1)];
+        let cut_short = unanswered_check(9 * SECOND - MS, 1, "last");
+        assert_findings(&findings(&steady().with_checks(sound).with_checks([cut_short])), 0, "");
         let degraded = Check { degraded: true, ..allowed(6 * SECOND, 1) };
         let unavailable = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND + MS, 1) };
         let again = steady().with_checks([degraded.clone(), unavailable.clone(), allowed(7 * SECOND, 1)]);
-        expect(&findings(&again), 1, "2 of 3 checks were undecided");
+        assert_findings(&findings(&again), 1, "2 of 3 checks were undecided");
         let given_up = Check { returned: Some(8 * SECOND + MS), ..unavailable };
         let never = steady().with_checks([allowed(5 * SECOND, 1), degraded, given_up]);
-        expect(&findings(&never), 1, "at 6.000 s: shop/a=x: undecided for 2.001 s in the steady state");
+        assert_findings(
+            &findings(&never),
+            1,
+            "at 6.000 s: shop/a=x: undecided for 2.001 s in the steady state",
+        );
     }
 
     #[test]
@@ -497,7 +526,7 @@ mod tests {
             history().with(phase(5 * SECOND, PhaseName::Steady)).with(phase(60 * SECOND, PhaseName::End));
         let late = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND, 1) };
         let served = (0..30).map(|second| over_limit((20 + second) * SECOND, 1));
-        expect(&findings(&steady.with_checks([late]).with_checks(served)), 0, "");
+        assert_findings(&findings(&steady.with_checks([late]).with_checks(served)), 0, "");
     }
 
     #[test]
@@ -507,7 +536,7 @@ mod tests {
         let late = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND, 1) };
         let served = (0..30).map(|tenth| over_limit(5 * SECOND + tenth * 100 * MS, 1));
         let history = steady().with_checks(served).with_checks([late]);
-        expect(&findings(&history), 0, "");
+        assert_findings(&findings(&history), 0, "");
         assert_eq!(undecided_when_steady(&history), (1, 31));
     }
 }

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 
 use super::Finding;
-use super::quota::quotas;
+use super::quota::non_refilling_quotas;
 use crate::history::{Call, History, Name, Outcome};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = differing(history);
-    // Quotas are the counters that do not refill during the run. `all_or_none` checks those that share a request with others.
-    let alone = quotas(history).into_iter().filter(|quota| !quota.leased && !quota.shared);
+    // `all_or_none` checks the counters that share a request with others.
+    let alone =
+        non_refilling_quotas(history).into_iter().filter(|quota| !quota.leased && !quota.charged_with_others);
     found.extend(alone.filter(|quota| quota.used > quota.charged_max).map(|quota| {
         let (key, used, most) = (history.text(quota.key), quota.used, quota.charged_max);
         Finding::at(
@@ -49,42 +50,42 @@ fn is_decided(call: &Call) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::super::quota::tests::{peek, quota_history};
     use super::*;
     use crate::history::Check;
-    use crate::history::sample::{SECOND, allowed, history, over_limit, unknown};
+    use crate::history::sample::{SECOND, allowed, history, over_limit, unanswered_check};
 
-    fn under(id: &str, check: Check) -> Check {
+    fn with_id(id: &str, check: Check) -> Check {
         Check { id: Some(id.to_owned()), ..check }
     }
 
     #[test]
     fn the_same_answer_comes_under_the_same_id() {
-        let twice = |second| history().with_checks([under("r", allowed(5, 1)), under("r", second)]);
-        expect(&findings(&twice(allowed(9, 1))), 0, "");
-        expect(&findings(&twice(over_limit(9, 1))), 1, "r: Allowed by node-1, OverLimit by node-1");
-        expect(&findings(&twice(unknown(9, 1, "r"))), 0, "");
+        let twice = |second| history().with_checks([with_id("r", allowed(5, 1)), with_id("r", second)]);
+        assert_findings(&findings(&twice(allowed(9, 1))), 0, "");
+        assert_findings(&findings(&twice(over_limit(9, 1))), 1, "r: Allowed by node-1, OverLimit by node-1");
+        assert_findings(&findings(&twice(unanswered_check(9, 1, "r"))), 0, "");
         let passed = Check { degraded: true, source: None, ..allowed(9, 1) };
-        let refused = history().with_checks([under("r", over_limit(5, 1)), under("r", passed)]);
-        expect(&findings(&refused), 0, "");
+        let refused = history().with_checks([with_id("r", over_limit(5, 1)), with_id("r", passed)]);
+        assert_findings(&findings(&refused), 0, "");
     }
 
     #[test]
     fn a_retry_is_charged_once() {
         let asked = |left| {
-            let retried = under("r", Check { tries: 3, ..allowed(5, 10) });
-            quota_history().with_checks([retried, under("r", allowed(9, 10)), peek(SECOND, left)])
+            let retried = with_id("r", Check { tries: 3, ..allowed(5, 10) });
+            quota_history().with_checks([retried, with_id("r", allowed(9, 10)), peek(SECOND, left)])
         };
-        expect(&findings(&asked(90)), 0, "");
-        expect(&findings(&asked(80)), 1, "20 tokens are used, 10 at most");
+        assert_findings(&findings(&asked(90)), 0, "");
+        assert_findings(&findings(&asked(80)), 1, "20 tokens are used, 10 at most");
     }
 
     #[test]
     fn an_unknown_outcome_may_have_been_charged() {
-        let asked = |left| quota_history().with_checks([unknown(5, 10, "r"), peek(SECOND, left)]);
-        expect(&findings(&asked(100)), 0, "");
-        expect(&findings(&asked(90)), 0, "");
-        expect(&findings(&asked(89)), 1, "11 tokens are used");
+        let asked = |left| quota_history().with_checks([unanswered_check(5, 10, "r"), peek(SECOND, left)]);
+        assert_findings(&findings(&asked(100)), 0, "");
+        assert_findings(&findings(&asked(90)), 0, "");
+        assert_findings(&findings(&asked(89)), 1, "11 tokens are used");
     }
 }

@@ -9,13 +9,17 @@ use super::Finding;
 use crate::history::{History, State};
 
 /// One finding for each decrease.
-pub(super) fn decreases(history: &History, what: &str, number: fn(&State) -> Option<u64>) -> Vec<Finding> {
+pub(super) fn decreases(
+    history: &History,
+    what: &str,
+    version_of: fn(&State) -> Option<u64>,
+) -> Vec<Finding> {
     let mut states: Vec<&State> = history.states.iter().collect();
     states.sort_by_key(|state| state.at);
     let mut last: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     let mut found = Vec::new();
     for state in states {
-        let Some(now) = number(state).filter(|now| *now > 0) else { continue };
+        let Some(now) = version_of(state).filter(|now| *now > 0) else { continue };
         if let Some((at, before)) = last.insert(&state.node, (state.at, now))
             && now < before
             && !is_replaced(history, &state.node, at, state.at)
@@ -36,7 +40,7 @@ fn is_replaced(history: &History, node: &str, from: u64, to: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::*;
     use crate::history::sample::{fault, history};
     use crate::history::{Event, FaultPhase};
@@ -54,26 +58,26 @@ mod tests {
     fn versions_are_compared_per_process() {
         let risen =
             || history().with(reported(1, "n1", 3)).with(reported(2, "n2", 2)).with(reported(3, "n1", 3));
-        expect(&found(&risen().with(reported(4, "n1", 7))), 0, "");
-        expect(&found(&risen().with(reported(4, "n1", 2))), 1, "n1: shard map 2 after 3");
+        assert_findings(&found(&risen().with(reported(4, "n1", 7))), 0, "");
+        assert_findings(&found(&risen().with(reported(4, "n1", 2))), 1, "n1: shard map 2 after 3");
     }
 
     #[test]
     fn reports_are_compared_in_time_order() {
-        expect(&found(&history().with(reported(4, "n1", 7)).with(reported(3, "n1", 3))), 0, "");
+        assert_findings(&found(&history().with(reported(4, "n1", 7)).with(reported(3, "n1", 3))), 0, "");
     }
 
     #[test]
     fn version_zero_is_ignored() {
         let started = || history().with(reported(1, "n1", 3)).with(reported(2, "n1", 0));
-        expect(&found(&started().with(reported(3, "n1", 3))), 0, "");
-        expect(&found(&started().with(reported(3, "n1", 2))), 1, "2 after 3");
+        assert_findings(&found(&started().with(reported(3, "n1", 3))), 0, "");
+        assert_findings(&found(&started().with(reported(3, "n1", 2))), 1, "2 after 3");
     }
 
     #[test]
     fn a_process_that_was_replaced_begins_anew() {
         let replaced = fault(2, "replace", "n1", FaultPhase::Once);
-        expect(
+        assert_findings(
             &found(&history().with(reported(1, "n1", 3)).with(replaced).with(reported(3, "n1", 1))),
             0,
             "",

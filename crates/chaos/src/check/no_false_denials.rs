@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::undershoot::by_key;
+use super::undershoot::calls_by_key;
 use super::{Finding, seconds};
 use crate::history::{Algorithm, Call, History, Limit, Name, OnUnavailable, Outcome, PhaseName};
 
@@ -20,11 +20,11 @@ const LEASED_PER_COST: u64 = 5;
 struct Counter {
     capacity: u64,
     /// How long a charge can count against it.
-    memory_ns: u64,
+    charge_lifetime_ns: u64,
     /// The most expensive request can lock a key out for all others.
-    locking_cost: u64,
-    begun: CumulativeCosts,
-    ended: CumulativeCosts,
+    lockout_cost: u64,
+    costs_by_send_time: CumulativeCosts,
+    costs_by_response_time: CumulativeCosts,
     /// Its leases end with their window, where they can expire unreported without a fault, and count in the next.
     is_sliding_counter: bool,
 }
@@ -37,7 +37,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     let stalled = CumulativeCosts::by(&history.calls.iter().filter(is_stalled).collect::<Vec<_>>(), |call| {
         call.invoked
     });
-    let counters: BTreeMap<_, _> = by_key(history)
+    let counters: BTreeMap<_, _> = calls_by_key(history)
         .into_iter()
         .filter_map(|(key, calls)| Some((key, Counter::new(history, key, &calls)?)))
         .collect();
@@ -46,16 +46,23 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     let finding = |denial: &Call| {
         let (keys, to) = (history.keys(denial.keys), denial.returned.unwrap_or(u64::MAX));
         let with_room = keys.iter().map(|key| {
-            let Counter { capacity, memory_ns, locking_cost, begun, ended, is_sliding_counter } =
-                counters.get(key)?;
-            let from = denial.invoked.saturating_sub(*memory_ns);
+            let Counter {
+                capacity,
+                charge_lifetime_ns,
+                lockout_cost,
+                costs_by_send_time,
+                costs_by_response_time,
+                is_sliding_counter,
+            } = counters.get(key)?;
+            let from = denial.invoked.saturating_sub(*charge_lifetime_ns);
             let own = if may_charge(history, denial) { denial.cost } else { 0 };
-            let charged = begun.before(to.saturating_add(1)) - ended.before(from) - own;
+            let charged =
+                costs_by_send_time.before(to.saturating_add(1)) - costs_by_response_time.before(from) - own;
             // Owners count expired tokens per shard. They are this key's only with a cause, and as far as it leased.
             let may_have_expired = *is_sliding_counter || stalled.before(to) > stalled.before(from);
             let used_max = charged
                 + if may_have_expired { expired.min(charged.saturating_mul(LEASED_PER_COST)) } else { 0 };
-            let fits = used_max + denial.cost.max(*locking_cost) <= *capacity;
+            let fits = used_max + denial.cost.max(*lockout_cost) <= *capacity;
             (fits && (to < faults_from || from >= steady_from))
                 .then(|| format!("{} with at most {used_max} of {capacity} used", history.text(*key)))
         });
@@ -83,10 +90,12 @@ impl Counter {
         Some(Self {
             capacity: sizes.iter().map(|&(capacity, _)| capacity).min()?,
             // A charge may be reported a lease's lifetime late, and a lease request may be as late again.
-            memory_ns: refill_ns.saturating_add(block_for_ns).saturating_add(2 * history.run.lease_ns),
-            locking_cost: if block_for_ns > 0 { cost_max } else { 0 },
-            begun: CumulativeCosts::by(&charges, |call| call.invoked),
-            ended: CumulativeCosts::by(&charges, |call| call.returned.unwrap_or(u64::MAX)),
+            charge_lifetime_ns: refill_ns
+                .saturating_add(block_for_ns)
+                .saturating_add(2 * history.run.lease_ns),
+            lockout_cost: if block_for_ns > 0 { cost_max } else { 0 },
+            costs_by_send_time: CumulativeCosts::by(&charges, |call| call.invoked),
+            costs_by_response_time: CumulativeCosts::by(&charges, |call| call.returned.unwrap_or(u64::MAX)),
             is_sliding_counter: limits.iter().any(|limit| limit.algorithm == Algorithm::SlidingCounter),
         })
     }
@@ -150,10 +159,10 @@ impl CumulativeCosts {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::*;
     use crate::history::sample::{
-        MS, SECOND, allowed, fault, history, limit, over_limit, phase, unknown, with_limits,
+        MS, SECOND, allowed, fault, history, limit, over_limit, phase, unanswered_check, with_limits,
     };
     use crate::history::{Check, Event, FaultPhase, LeaseTotals, Rules, State};
 
@@ -164,9 +173,9 @@ mod tests {
     #[test]
     fn a_denial_is_false_while_its_cost_fits_or_fits_again() {
         let after = |used, at| findings(&history().with_checks([allowed(1, used), denied(at, SECOND)]));
-        expect(&after(9, 5), 1, "at most 9 of 10 used");
-        expect(&after(10, 5), 0, "");
-        expect(&after(10, 12 * SECOND), 1, "at most 0 of 10 used");
+        assert_findings(&after(9, 5), 1, "at most 9 of 10 used");
+        assert_findings(&after(10, 5), 0, "");
+        assert_findings(&after(10, 12 * SECOND), 1, "at most 0 of 10 used");
     }
 
     #[test]
@@ -177,8 +186,8 @@ mod tests {
                 &with_limits(vec![limit("a", 10), limit("b", 1)]).with_checks([allowed(1, used), both()]),
             )
         };
-        expect(&after(9), 1, "9 of 10 used and shop/b=x");
-        expect(&after(10), 0, "");
+        assert_findings(&after(9), 1, "9 of 10 used and shop/b=x");
+        assert_findings(&after(10), 0, "");
     }
 
     #[test]
@@ -187,16 +196,16 @@ mod tests {
             || Event::Rules(Rules { version: 2, pushed: 2, in_force: Some(3), limits: vec![limit("a", 5)] });
         let after =
             |used| findings(&history().with(lowered()).with_checks([allowed(1, used), denied(5, SECOND)]));
-        expect(&after(4), 1, "at most 4 of 5 used");
-        expect(&after(5), 0, "");
+        assert_findings(&after(4), 1, "at most 4 of 5 used");
+        assert_findings(&after(5), 0, "");
     }
 
     #[test]
     fn expired_tokens_of_other_keys_or_times_excuse_nothing() {
         let lease_totals = Some(LeaseTotals { wasted: 100, ..LeaseTotals::default() });
         let expired = || history().with(Event::State(State { lease_totals, ..State::default() }));
-        expect(&findings(&expired().with_checks([denied(5, SECOND)])), 1, "at most 0 of 10 used");
-        expect(
+        assert_findings(&findings(&expired().with_checks([denied(5, SECOND)])), 1, "at most 0 of 10 used");
+        assert_findings(
             &findings(&expired().with_checks([allowed(1, 1), denied(5, SECOND)])),
             1,
             "at most 1 of 10 used",
@@ -205,8 +214,12 @@ mod tests {
 
     #[test]
     fn what_a_slow_machine_causes_is_no_finding() {
-        for slow in [unknown(2, 1, "r"), denied(2, 100 * MS)] {
-            expect(&findings(&history().with_checks([allowed(1, 9), slow, denied(5, SECOND)])), 0, "");
+        for slow in [unanswered_check(2, 1, "r"), denied(2, 100 * MS)] {
+            assert_findings(
+                &findings(&history().with_checks([allowed(1, 9), slow, denied(5, SECOND)])),
+                0,
+                "",
+            );
         }
     }
 
@@ -215,7 +228,7 @@ mod tests {
         let faulty = history()
             .with(fault(1, "kill", "edge-1", FaultPhase::Once))
             .with(phase(SECOND, PhaseName::Steady));
-        expect(
+        assert_findings(
             &findings(&faulty.with_checks([denied(5 * SECOND, SECOND), denied(13 * SECOND, SECOND)])),
             1,
             "at 13.000 s",

@@ -33,7 +33,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::super::isolation::cut;
     use super::*;
     use crate::history::sample::{SECOND, allowed, history};
@@ -51,7 +51,11 @@ mod tests {
         let elsewhere = Check { endpoint: "node-2".to_owned(), ..allowed(15 * SECOND, 1) };
         let across = Check { returned: Some(20 * SECOND), ..allowed(19 * SECOND, 1) };
         let from_lease = Check { source: Some(Source::Lease), ..allowed(13 * SECOND, 1) };
-        expect(&findings(&cut_off().with_checks([still, elsewhere, across, from_lease])), 0, "");
-        expect(&findings(&cut_off().with_checks([allowed(13 * SECOND, 1)])), 1, "node-1 granted as owner");
+        assert_findings(&findings(&cut_off().with_checks([still, elsewhere, across, from_lease])), 0, "");
+        assert_findings(
+            &findings(&cut_off().with_checks([allowed(13 * SECOND, 1)])),
+            1,
+            "node-1 granted as owner",
+        );
     }
 }

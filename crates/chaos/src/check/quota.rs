@@ -27,10 +27,10 @@ pub(super) struct Quota {
     /// Whether its rule allows leases.
     pub(super) leased: bool,
     /// Whether any of its requests also charges another counter.
-    pub(super) shared: bool,
+    pub(super) charged_with_others: bool,
 }
 
-pub(super) fn quotas(history: &History) -> Vec<Quota> {
+pub(super) fn non_refilling_quotas(history: &History) -> Vec<Quota> {
     let charged = charges(history);
     let peeks = peeks(history);
     let of_peek = |(key, peek): (&Name, &Peek)| {
@@ -49,7 +49,7 @@ pub(super) fn quotas(history: &History) -> Vec<Quota> {
             admitted_before: units(&|operation| operation.returned <= peek.invoked),
             charged_max: units(&|operation| operation.invoked <= peek.returned).saturating_add(maybe_charged),
             leased: limit.leased,
-            shared: on_key().any(|call| history.keys(call.keys).len() > 1),
+            charged_with_others: on_key().any(|call| history.keys(call.keys).len() > 1),
         })
     };
     peeks.iter().filter_map(of_peek).collect()
@@ -101,7 +101,7 @@ fn unrefilled(history: &History, key: Name) -> Option<(&Limit, u64)> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::history::sample::{SECOND, allowed, limit, unknown, with_limits};
+    use crate::history::sample::{SECOND, allowed, limit, unanswered_check, with_limits};
     use crate::history::{Check, Outcome};
 
     /// A history under `100/day` without leases.
@@ -123,9 +123,9 @@ pub(super) mod tests {
             peek(50, 98),
             under_way,
             peek(100, 94),
-            unknown(60, 4, "lost"),
+            unanswered_check(60, 4, "lost"),
         ]);
-        let found = quotas(&history);
+        let found = non_refilling_quotas(&history);
         let known: Vec<_> =
             found.iter().map(|quota| (quota.used, quota.admitted_before, quota.charged_max)).collect();
         assert_eq!(known, [(6, 2, 9)]);
@@ -140,13 +140,13 @@ pub(super) mod tests {
             ..limit("a", 100)
         };
         let history = with_limits(vec![log]).with_checks([allowed(5, 2), peek(SECOND, 98)]);
-        assert_eq!(quotas(&history).first().map(|quota| quota.used), Some(2));
+        assert_eq!(non_refilling_quotas(&history).first().map(|quota| quota.used), Some(2));
     }
 
     #[test]
     fn counters_that_refill_or_have_no_peek_are_skipped() {
         let quick = with_limits(vec![limit("a", 100)]).with_checks([allowed(5, 2), peek(SECOND, 98)]);
-        assert_eq!(quotas(&quick), []);
-        assert_eq!(quotas(&quota_history().with_checks([allowed(5, 2)])), []);
+        assert_eq!(non_refilling_quotas(&quick), []);
+        assert_eq!(non_refilling_quotas(&quota_history().with_checks([allowed(5, 2)])), []);
     }
 }

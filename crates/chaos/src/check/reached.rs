@@ -90,7 +90,7 @@ fn has_repeated_answer(history: &History) -> bool {
     let deaths: Vec<u64> = history
         .faults
         .iter()
-        .filter(|fault| fault.owner && fault.phase != FaultPhase::End)
+        .filter(|fault| fault.targets_owner && fault.phase != FaultPhase::End)
         .map(|death| death.at)
         .collect();
     let recovery_start = history.began(PhaseName::Recovery).unwrap_or(u64::MAX);
@@ -153,7 +153,7 @@ fn has_resumed_late(history: &History) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::{SECOND, allowed, fault, history, limit, phase, unknown};
+    use crate::history::sample::{SECOND, allowed, fault, history, limit, phase, unanswered_check};
     use crate::history::{Check, Event, Reached, Resolved, Rules};
 
     #[track_caller]
@@ -161,13 +161,13 @@ mod tests {
         assert_eq!(reached(history).iter().map(String::as_str).collect::<Vec<_>>(), expected);
     }
 
-    fn under(id: &str, check: Check) -> Check {
+    fn with_id(id: &str, check: Check) -> Check {
         Check { id: Some(id.to_owned()), ..check }
     }
 
     #[test]
     fn an_uneventful_run_reached_nothing() {
-        check(&history().with_checks([under("r", allowed(5, 1)), under("s", allowed(6, 1))]), &[]);
+        check(&history().with_checks([with_id("r", allowed(5, 1)), with_id("s", allowed(6, 1))]), &[]);
     }
 
     #[test]
@@ -182,20 +182,20 @@ mod tests {
     fn unknown_outcomes_are_found_in_the_log_or_not() {
         let resolved = |id: &str, charged: &[&str]| {
             let charged = charged.iter().map(|key| (*key).to_owned()).collect();
-            Event::Log(Resolved { at: 9, id: id.to_owned(), charged, ..Resolved::default() })
+            Event::Resolved(Resolved { at: 9, id: id.to_owned(), charged, ..Resolved::default() })
         };
-        let asked = || history().with_checks([unknown(5, 1, "r"), unknown(6, 1, "s")]);
+        let asked = || history().with_checks([unanswered_check(5, 1, "r"), unanswered_check(6, 1, "s")]);
         check(&asked().with(resolved("r", &["shop/a=x"])), &[UNKNOWN_FOUND_COMMITTED]);
         check(&asked().with(resolved("s", &[])), &[UNKNOWN_FOUND_ABSENT]);
         let refused = Resolved { id: "s".to_owned(), refused: true, ..Resolved::default() };
-        check(&asked().with(Event::Log(refused)), &[]);
+        check(&asked().with(Event::Resolved(refused)), &[]);
     }
 
     #[test]
     fn a_retry_after_its_owners_death_counts_as_cached() {
         let died = |at| {
-            let twice = [under("r", allowed(5, 1)), under("r", allowed(20, 1))];
-            let death = Fault { at, name: "kill".to_owned(), owner: true, ..Fault::default() };
+            let twice = [with_id("r", allowed(5, 1)), with_id("r", allowed(20, 1))];
+            let death = Fault { at, name: "kill".to_owned(), targets_owner: true, ..Fault::default() };
             history().with_checks(twice).with(Event::Fault(death))
         };
         check(&died(9), &[RETRY_ANSWERED_FROM_CACHE]);

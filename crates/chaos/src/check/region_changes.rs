@@ -17,22 +17,24 @@ pub(crate) const REGION_CHANGE: &str = "region-change";
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Groups {
     /// The admissions outside all changes, split where a region was retired.
-    pub(super) exact: Vec<Vec<Operation>>,
+    pub(super) outside_changes: Vec<Vec<Operation>>,
     /// The admissions during each change. They are decided by the old counter and then by the new one.
-    pub(super) changing: Vec<Vec<Operation>>,
+    pub(super) during_changes: Vec<Vec<Operation>>,
 }
 
-pub(super) fn groups(history: &History, operations: &[Operation]) -> Groups {
+pub(super) fn split_at_region_changes(history: &History, operations: &[Operation]) -> Groups {
     let changes: Vec<(u64, u64)> = changes(history).collect();
-    let (mut exact, mut changing) =
+    let (mut outside_changes, mut during_changes) =
         (BTreeMap::<usize, Vec<Operation>>::new(), vec![Vec::new(); changes.len()]);
     for operation in operations {
         match changes.iter().position(|&(from, to)| operation.returned >= from && operation.invoked <= to) {
-            Some(change) => changing[change].push(*operation),
-            None => exact.entry(retirements(history, operation.invoked)).or_default().push(*operation),
+            Some(change) => during_changes[change].push(*operation),
+            None => {
+                outside_changes.entry(retirements(history, operation.invoked)).or_default().push(*operation)
+            }
         }
     }
-    Groups { exact: exact.into_values().collect(), changing }
+    Groups { outside_changes: outside_changes.into_values().collect(), during_changes }
 }
 
 /// The [`retirements`] before `at`. Logs can be compared only if that is equal. `None`: a change was in progress.

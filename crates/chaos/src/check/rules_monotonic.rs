@@ -90,7 +90,7 @@ fn first_answers<'a>(history: &'a History, limit: &Limit) -> Vec<(Name, &'a Call
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::*;
     use crate::history::sample::{allowed, limit, with_limits};
     use crate::history::{Check, Event, State};
@@ -101,12 +101,16 @@ mod tests {
             Event::State(State { at, node: "n1".to_owned(), rules_version: Some(number), ..State::default() })
         };
         let history = || with_limits(vec![limit("a", 10)]);
-        expect(&findings(&history().with(reported(1, 3)).with(reported(2, 7))), 0, "");
-        expect(&findings(&history().with(reported(1, 3)).with(reported(2, 2))), 1, "n1: rules 2 after 3");
+        assert_findings(&findings(&history().with(reported(1, 3)).with(reported(2, 7))), 0, "");
+        assert_findings(
+            &findings(&history().with(reported(1, 3)).with(reported(2, 2))),
+            1,
+            "n1: rules 2 after 3",
+        );
     }
 
     /// The burst drops from 1,000 to 500 at time 50. `answers` has the reported `remaining`.
-    fn left(answers: &[(u64, u64, &str)]) -> Vec<Finding> {
+    fn findings_after_lowering(answers: &[(u64, u64, &str)]) -> Vec<Finding> {
         let rules = Rules { version: 2, pushed: 50, in_force: None, limits: vec![limit("a", 500)] };
         let answer = |&(at, left, id): &(u64, u64, &str)| Check {
             remaining: Some(left),
@@ -122,9 +126,18 @@ mod tests {
 
     #[test]
     fn a_counter_keeps_the_newer_limit_despite_requests_under_older_rules() {
-        expect(&left(&[(5, 999, "a"), (55, 998, "b"), (60, 497, "c"), (70, 496, "d")]), 0, "");
-        let undone = left(&[(5, 999, "a"), (60, 498, "b"), (70, 997, "c"), (80, 496, "d")]);
-        expect(&undone, 1, "shop/a=x: 997 tokens left of 500 by node-1, after rules 2 had been applied");
+        assert_findings(
+            &findings_after_lowering(&[(5, 999, "a"), (55, 998, "b"), (60, 497, "c"), (70, 496, "d")]),
+            0,
+            "",
+        );
+        let undone =
+            findings_after_lowering(&[(5, 999, "a"), (60, 498, "b"), (70, 997, "c"), (80, 496, "d")]);
+        assert_findings(
+            &undone,
+            1,
+            "shop/a=x: 997 tokens left of 500 by node-1, after rules 2 had been applied",
+        );
     }
 
     #[test]
@@ -136,13 +149,13 @@ mod tests {
             let answers = [answer(5, 999), late, answer(60, 498), answer(70, 497)];
             findings(&with_limits(vec![limit("a", 1_000)]).with(Event::Rules(rules)).with_checks(answers))
         };
-        expect(&waited(996), 1, "996 tokens left of 500");
+        assert_findings(&waited(996), 1, "996 tokens left of 500");
         // It may have been decided at once, and its answer late.
-        expect(&waited(998), 0, "");
+        assert_findings(&waited(998), 0, "");
     }
 
     #[test]
     fn a_retry_may_report_the_old_remaining() {
-        expect(&left(&[(5, 999, "a"), (60, 498, "b"), (70, 999, "a")]), 0, "");
+        assert_findings(&findings_after_lowering(&[(5, 999, "a"), (60, 498, "b"), (70, 999, "a")]), 0, "");
     }
 }

@@ -18,7 +18,7 @@ pub(crate) struct Span {
     /// Applies to every interval within the span.
     pub(crate) bound: Bound,
     /// A tighter bound for sliding logs: at most this many tokens in any interval shorter than this.
-    pub(crate) short: Option<(u64, Duration)>,
+    pub(crate) sliding_log_bound: Option<(u64, Duration)>,
 }
 
 /// The spans of one counter. Periods in which some node may have lacked its rule are left out.
@@ -34,12 +34,18 @@ pub(crate) fn spans(history: &History, key: Name) -> Vec<Span> {
     changes.dedup();
     let mut spans: Vec<Span> = Vec::new();
     for pair in changes.windows(2) {
-        let Some((bound, short)) = bound_between(history, key, pair[0], pair[1]) else { continue };
+        let Some((bound, sliding_log_bound)) = bound_between(history, key, pair[0], pair[1]) else {
+            continue;
+        };
         match spans.last_mut() {
-            Some(last) if last.to == pair[0] && last.bound == bound && last.short == short => {
+            Some(last)
+                if last.to == pair[0]
+                    && last.bound == bound
+                    && last.sliding_log_bound == sliding_log_bound =>
+            {
                 last.to = pair[1];
             }
-            Some(_) | None => spans.push(Span { from: pair[0], to: pair[1], bound, short }),
+            Some(_) | None => spans.push(Span { from: pair[0], to: pair[1], bound, sliding_log_bound }),
         }
     }
     spans
@@ -64,13 +70,13 @@ fn bound_between(
             history.limit(key, rules).map(|limit| bound(limit, history.cost_max(key), history.run.clock_ppm))
         });
     let first = possible.next()??;
-    possible.try_fold(first, |(bound, short), other| {
-        let (other, other_short) = other?;
-        Some((bound.loosest(other), short.filter(|_| short == other_short)))
+    possible.try_fold(first, |(bound, sliding_log_bound), other| {
+        let (other, other_log_bound) = other?;
+        Some((bound.loosest(other), sliding_log_bound.filter(|_| sliding_log_bound == other_log_bound)))
     })
 }
 
-/// A limit's [`Span::bound`] and [`Span::short`].
+/// A limit's [`Span::bound`] and [`Span::sliding_log_bound`].
 fn bound(limit: &Limit, cost_max: u64, clock_ppm: u64) -> (Bound, Option<(u64, Duration)>) {
     let over_ppm = millionths(limit.max_overshoot);
     let over = |units: u64| {
@@ -99,8 +105,8 @@ fn bound(limit: &Limit, cost_max: u64, clock_ppm: u64) -> (Bound, Option<(u64, D
     };
     let slow = u128::from(limit.period_ns) * u128::from(MILLION) / u128::from(MILLION + clock_ppm);
     let shorter = Duration::from_nanos(u64::try_from(slow).unwrap_or(u64::MAX));
-    let short = (limit.algorithm == Algorithm::SlidingLog).then(|| (over(amount), shorter));
-    (bound, short)
+    let sliding_log_bound = (limit.algorithm == Algorithm::SlidingLog).then(|| (over(amount), shorter));
+    (bound, sliding_log_bound)
 }
 
 /// Rounds up, so that rounding never causes a violation.
@@ -123,7 +129,7 @@ mod tests {
         Event::Rules(Rules { version, pushed, in_force, limits })
     }
 
-    fn of_a(history: History) -> Vec<(u64, u64, u64)> {
+    fn span_bursts(history: History) -> Vec<(u64, u64, u64)> {
         let history = history.with_checks([allowed(0, 1)]);
         let key = history.name("shop/a=x").expect("it was asked for");
         spans(&history, key).iter().map(|span| (span.from, span.to, span.bound.burst)).collect()
@@ -132,7 +138,7 @@ mod tests {
     #[test]
     fn a_limit_that_never_changes_has_one_span() {
         let same = pushed(2, 50, Some(60), vec![limit("a", 10), limit("b", 1)]);
-        assert_eq!(of_a(with_limits(vec![limit("a", 10)]).with(same)), [(0, u64::MAX, 10)]);
+        assert_eq!(span_bursts(with_limits(vec![limit("a", 10)]).with(same)), [(0, u64::MAX, 10)]);
     }
 
     #[test]
@@ -140,7 +146,7 @@ mod tests {
         let lower = pushed(2, 50, Some(60), vec![limit("a", 4)]);
         let higher = pushed(3, 80, Some(90), vec![limit("a", 20)]);
         let history = with_limits(vec![limit("a", 10)]).with(lower).with(higher);
-        assert_eq!(of_a(history), [(0, 60, 10), (60, 80, 4), (80, u64::MAX, 20)]);
+        assert_eq!(span_bursts(history), [(0, 60, 10), (60, 80, 4), (80, u64::MAX, 20)]);
     }
 
     #[test]
@@ -148,21 +154,21 @@ mod tests {
         let lost = pushed(2, 50, None, vec![limit("a", 4)]);
         let next = pushed(3, 80, Some(90), vec![limit("a", 5)]);
         let history = with_limits(vec![limit("a", 10)]).with(lost).with(next);
-        assert_eq!(of_a(history), [(0, 90, 10), (90, u64::MAX, 5)]);
+        assert_eq!(span_bursts(history), [(0, 90, 10), (90, u64::MAX, 5)]);
     }
 
     #[test]
     fn there_is_no_bound_while_a_node_may_have_had_no_such_limit() {
         let history = with_limits(vec![limit("a", 10)]).with(pushed(2, 50, Some(60), vec![]));
-        assert_eq!(of_a(history), [(0, 50, 10)]);
+        assert_eq!(span_bursts(history), [(0, 50, 10)]);
     }
 
     #[test]
     fn each_algorithm_has_its_own_bound() {
         let of = |algorithm| {
             let limit = Limit { algorithm, burst: 3, ..limit("a", 10) };
-            let (bound, short) = bound(&limit, 1, 0);
-            (bound.burst, short)
+            let (bound, sliding_log_bound) = bound(&limit, 1, 0);
+            (bound.burst, sliding_log_bound)
         };
         assert_eq!(of(Algorithm::TokenBucket), (3, None));
         assert_eq!(of(Algorithm::LeakyBucket), (3, None));

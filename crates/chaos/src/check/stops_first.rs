@@ -29,7 +29,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::super::isolation::cut;
     use super::*;
     use crate::history::sample::{SECOND, allowed, history};
@@ -52,8 +52,12 @@ mod tests {
         let own = Check { source: Some(Source::Fallback), degraded: true, ..from_lease(20 * SECOND) };
         let others = Check { endpoint: "edge-2".to_owned(), ..from_lease(20 * SECOND) };
         let back = Check { returned: Some(30 * SECOND + 1), ..from_lease(29 * SECOND) };
-        expect(&findings(&cut_off().with_checks([from_lease(15 * SECOND), own, others, back])), 0, "");
-        expect(
+        assert_findings(
+            &findings(&cut_off().with_checks([from_lease(15 * SECOND), own, others, back])),
+            0,
+            "",
+        );
+        assert_findings(
             &findings(&cut_off().with_checks([from_lease(16 * SECOND)])),
             1,
             "edge-1 spent from a lease 6.000 s after",

@@ -8,7 +8,7 @@ use super::charges::{charges, is_charged};
 use crate::history::{Algorithm, Call, History, Limit, Name, Outcome};
 
 /// The calls on each key, in the order they were sent.
-pub(crate) fn by_key(history: &History) -> BTreeMap<Name, Vec<&Call>> {
+pub(crate) fn calls_by_key(history: &History) -> BTreeMap<Name, Vec<&Call>> {
     let mut keys: BTreeMap<Name, Vec<&Call>> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| call.cost > 0) {
         for key in history.keys(call.keys) {
@@ -26,13 +26,13 @@ pub(crate) fn undershoot(history: &History) -> (u64, u64) {
     let (mut exact_sum, mut missing) = (0, 0);
     let charged = charges(history);
     let [rules] = history.rules.as_slice() else { return (0, 0) };
-    for (key, calls) in by_key(history) {
+    for (key, calls) in calls_by_key(history) {
         let Some(limit) = history.limit(key, rules) else { continue };
         let bucket = matches!(limit.algorithm, Algorithm::TokenBucket | Algorithm::LeakyBucket);
         if !bucket || calls.iter().any(|call| history.keys(call.keys).len() > 1) {
             continue;
         }
-        let exact = exactly(limit, &calls);
+        let exact = admitted_by_exact_bucket(limit, &calls);
         let failed_open = calls.iter().filter(|call| call.outcome == Outcome::Allowed && !is_charged(call));
         let charged = charged.get(&key).into_iter().flatten().map(|operation| operation.cost).sum::<u64>();
         let admitted = charged + failed_open.map(|call| call.cost).sum::<u64>();
@@ -43,7 +43,7 @@ pub(crate) fn undershoot(history: &History) -> (u64, u64) {
 }
 
 /// The tokens that an exact bucket admits if each call is decided when it is sent.
-fn exactly(limit: &Limit, calls: &[&Call]) -> u64 {
+fn admitted_by_exact_bucket(limit: &Limit, calls: &[&Call]) -> u64 {
     let period = u128::from(limit.period_ns);
     let (mut used, mut at, mut admitted) = (0_u128, 0, 0);
     let mut ids = BTreeSet::new();

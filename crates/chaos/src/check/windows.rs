@@ -1,7 +1,7 @@
 //! Checks that no fixed window admits more than its limit, if the window boundaries are known.
 //!
 //! This is tighter than [`bounded_overshoot`](super::bounded_overshoot), which allows two full windows in one interval.
-//! Shard clocks stay within [`CLOCKS_APART_NS`] of wall time unless a fault changes a clock.
+//! Shard clocks stay within [`CLOCK_SKEW_NS_MAX`] of wall time unless a fault changes a clock.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +9,20 @@ use crate::kit::bound::Operation;
 
 use super::Finding;
 use super::charges::charges;
-use super::region_changes::groups;
+use super::region_changes::split_at_region_changes;
 use super::spans::millionths;
 use crate::history::{Algorithm, History, Name};
 
 /// A charge this close to a window boundary may be in either window, and counts for neither.
-pub(crate) const CLOCKS_APART_NS: u64 = 100_000_000;
+pub(crate) const CLOCK_SKEW_NS_MAX: u64 = 100_000_000;
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
     for (key, operations) in charges(history) {
-        // The admissions outside changes of regions.
-        let exact = groups(history, &operations).exact;
-        for Overfull { at, admitted, most } in exact.iter().flat_map(|group| overfull(history, key, group)) {
+        let outside_changes = split_at_region_changes(history, &operations).outside_changes;
+        for Overfull { at, admitted, most } in
+            outside_changes.iter().flat_map(|group| overfull(history, key, group))
+        {
             let what = format!("{}: {admitted} tokens admitted in one window of {most}", history.text(key));
             found.push(Finding::at(at, what));
         }
@@ -57,8 +58,8 @@ pub(super) fn overfull(history: &History, key: Name, operations: &[Operation]) -
 fn by_window(operations: &[Operation], began: u64, period: u64) -> BTreeMap<u64, u64> {
     let mut windows: BTreeMap<u64, u64> = BTreeMap::new();
     for operation in operations {
-        let first = (began + operation.invoked).saturating_sub(CLOCKS_APART_NS) / period;
-        let last = (began + operation.returned).saturating_add(CLOCKS_APART_NS) / period;
+        let first = (began + operation.invoked).saturating_sub(CLOCK_SKEW_NS_MAX) / period;
+        let last = (began + operation.returned).saturating_add(CLOCK_SKEW_NS_MAX) / period;
         if first == last {
             *windows.entry(first).or_default() += operation.cost;
         }
@@ -68,7 +69,7 @@ fn by_window(operations: &[Operation], began: u64, period: u64) -> BTreeMap<u64,
 
 #[cfg(test)]
 mod tests {
-    use super::super::expect;
+    use super::super::assert_findings;
     use super::*;
     use crate::history::Limit;
     use crate::history::sample::{MS, SECOND, allowed, limit, with_limits};
@@ -82,13 +83,13 @@ mod tests {
 
     #[test]
     fn each_window_has_its_limit_and_no_more() {
-        expect(&windowed(&[(300 * MS, 10), (800 * MS, 10)]), 0, "");
+        assert_findings(&windowed(&[(300 * MS, 10), (800 * MS, 10)]), 0, "");
         let found = windowed(&[(800 * MS, 10), (900 * MS, 1)]);
-        expect(&found, 1, "at 0.600 s: shop/a=x: 11 tokens admitted in one window of 10");
+        assert_findings(&found, 1, "at 0.600 s: shop/a=x: 11 tokens admitted in one window of 10");
     }
 
     #[test]
     fn a_charge_near_a_boundary_counts_for_neither_window() {
-        expect(&windowed(&[(300 * MS, 10), (550 * MS, 5), (800 * MS, 10)]), 0, "");
+        assert_findings(&windowed(&[(300 * MS, 10), (550 * MS, 5), (800 * MS, 10)]), 0, "");
     }
 }

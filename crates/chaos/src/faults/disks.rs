@@ -56,7 +56,7 @@ async fn reports_full(world: &World, node: usize) -> bool {
     readiness.is_some_and(|reply| reply.status == 503 && reply.text().contains("the disk is full"))
 }
 
-pub(super) fn empty(world: &World, targets: &[Host]) -> String {
+pub(super) fn free_space(world: &World, targets: &[Host]) -> String {
     for disk in nodes(targets).filter_map(|node| world.disks.get(&node)) {
         disk.empty();
     }
@@ -64,7 +64,7 @@ pub(super) fn empty(world: &World, targets: &[Host]) -> String {
 }
 
 /// Makes every sync fail, on which a node must exit.
-pub(super) fn fail(world: &World, targets: &[Host]) -> io::Result<String> {
+pub(super) fn fail_syncs(world: &World, targets: &[Host]) -> io::Result<String> {
     for node in nodes(targets) {
         shim(world)?.fail(node)?;
     }
@@ -84,7 +84,7 @@ pub(super) async fn recover(world: &mut World, targets: &[Host]) -> io::Result<S
     Ok(notes.join("; "))
 }
 
-pub(super) fn slow(
+pub(super) fn delay_syncs(
     world: &World,
     targets: &[Host],
     spec: &FaultSpec,

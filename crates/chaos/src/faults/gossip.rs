@@ -10,7 +10,7 @@ use rand::{SeedableRng, seq::IndexedRandom};
 use tokio::net::UdpSocket;
 use tokio::task::AbortHandle;
 
-use crate::net::switch::{Forger, gossip_payload};
+use crate::net::switch::{Forger, gossip_payload_offset};
 use crate::poll::{get, metric};
 use crate::scenario::FaultSpec;
 use crate::world::World;
@@ -49,7 +49,7 @@ pub(super) fn begin(
 /// Returns false if there is no node to send to.
 async fn send_one(socket: &UdpSocket, forger: &Forger, endpoints: &[SocketAddr], rng: &mut SmallRng) -> bool {
     let Some(endpoint) = endpoints.choose(rng) else { return false };
-    let captured = forger.kept();
+    let captured = forger.captured_gossip();
     match (rng.random_range(0..3), captured.choose(rng)) {
         (0, Some(packet)) => forger.inject(packet).await,
         (1, Some(packet)) => forger.inject(&forge(packet, rng)).await,
@@ -66,7 +66,7 @@ async fn send_one(socket: &UdpSocket, forger: &Forger, endpoints: &[SocketAddr],
 /// Flips some payload bits of a real datagram. The UDP checksum is cleared, so that the kernel still delivers it.
 fn forge(packet: &[u8], rng: &mut SmallRng) -> Vec<u8> {
     let mut forged = packet.to_owned();
-    let Some(payload) = gossip_payload(packet).filter(|payload| *payload < packet.len()) else {
+    let Some(payload) = gossip_payload_offset(packet).filter(|payload| *payload < packet.len()) else {
         return forged;
     };
     forged[payload - 2..payload].fill(0);
@@ -90,13 +90,13 @@ pub(super) async fn end(world: &World) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::switch::GOSSIP;
+    use crate::net::switch::GOSSIP_PORT;
 
     #[test]
     fn a_forged_datagram_differs_only_in_its_payload() {
         let mut packet = vec![7; 60];
         (packet[0], packet[9]) = (0x45, 17);
-        packet[22..24].copy_from_slice(&GOSSIP.to_be_bytes());
+        packet[22..24].copy_from_slice(&GOSSIP_PORT.to_be_bytes());
         let forged = forge(&packet, &mut SmallRng::seed_from_u64(1));
         assert_eq!((&forged[..26], &forged[26..28]), (&packet[..26], &[0, 0][..]));
         assert_ne!(forged[28..], packet[28..]);

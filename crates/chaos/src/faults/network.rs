@@ -13,14 +13,14 @@ use crate::world::{World, pairs};
 /// Partitions the targets from all other processes.
 pub(super) fn cut(world: &World, targets: &[Host], one_way: Option<OneWay>) -> String {
     let (inbound, outbound) = directions(one_way);
-    lost(world);
+    lost_packets_note(world);
     for other in world.hosts() {
         for target in targets.iter().filter(|_| !targets.contains(&other)) {
             if inbound {
-                world.net.cut(world.peers(), other, *target);
+                world.net.cut(world.peer_proxies(), other, *target);
             }
             if outbound {
-                world.net.cut(world.peers(), *target, other);
+                world.net.cut(world.peer_proxies(), *target, other);
             }
         }
     }
@@ -33,9 +33,9 @@ pub(super) fn cut(world: &World, targets: &[Host], one_way: Option<OneWay>) -> S
 }
 
 /// Ends all partitions.
-pub(super) fn join(world: &World) -> String {
-    let note = lost(world);
-    world.net.join_all(world.peers());
+pub(super) fn end_partitions(world: &World) -> String {
+    let note = lost_packets_note(world);
+    world.net.end_partitions(world.peer_proxies());
     note
 }
 
@@ -62,8 +62,8 @@ pub(super) fn degrade(world: &World, spec: &FaultSpec, rng: &mut SmallRng) -> St
     format!("{loss} % lost, {twice} % duplicated, {late} % reordered; delay {delay:?}, jitter {jitter:?}")
 }
 
-pub(super) fn clear(world: &World) -> String {
-    let note = lost(world);
+pub(super) fn end_degradation(world: &World) -> String {
+    let note = lost_packets_note(world);
     if let Some(switch) = world.net.switch() {
         switch.change_all(|link| {
             *link = crate::net::LinkFaults {
@@ -78,13 +78,13 @@ pub(super) fn clear(world: &World) -> String {
 }
 
 /// Reports the packets lost since the last call, which shows whether a fault had any effect.
-fn lost(world: &World) -> String {
+fn lost_packets_note(world: &World) -> String {
     world.net.switch().map_or_else(String::new, |switch| format!("{} packets were lost", switch.take_lost()))
 }
 
 /// Limits each direction of each link of the targets. 0 lifts the limit.
 pub(super) fn limit_bandwidth(world: &World, targets: &[Host], kbit_per_s: u64) -> String {
-    let dropped = lost(world);
+    let dropped = lost_packets_note(world);
     for (from, to) in pairs(&world.hosts()) {
         if let Some(switch) = world.net.switch()
             && (targets.contains(&from) || targets.contains(&to))

@@ -14,7 +14,7 @@ pub(super) fn kill(world: &mut World, targets: &[Host]) -> String {
         match host {
             Host::Node(node) => world.cluster.kill(*node),
             Host::Edge(edge) => world.kill_edge(*edge),
-            Host::Tester => {}
+            Host::Harness => {}
         }
     }
     "kill -9".to_owned()
@@ -26,14 +26,14 @@ pub(super) fn start(world: &mut World, targets: &[Host]) -> String {
         match host {
             Host::Node(node) if !world.cluster.running().contains(node) => world.cluster.restart(*node),
             Host::Edge(edge) if world.edge(*edge).is_none() => world.start_edge(*edge),
-            Host::Node(_) | Host::Edge(_) | Host::Tester => {}
+            Host::Node(_) | Host::Edge(_) | Host::Harness => {}
         }
     }
     "started".to_owned()
 }
 
 /// Suspends the targets with SIGSTOP.
-pub(super) fn stop(world: &mut World, targets: &[Host]) -> String {
+pub(super) fn suspend(world: &mut World, targets: &[Host]) -> String {
     for host in targets {
         match host {
             Host::Node(node) => world.cluster.pause(*node),
@@ -42,7 +42,7 @@ pub(super) fn stop(world: &mut World, targets: &[Host]) -> String {
                     edge.pause();
                 }
             }
-            Host::Tester => {}
+            Host::Harness => {}
         }
     }
     "SIGSTOP".to_owned()
@@ -57,7 +57,7 @@ pub(super) fn resume(world: &mut World, targets: &[Host]) -> String {
                     edge.signal(Signal::CONT);
                 }
             }
-            Host::Tester => {}
+            Host::Harness => {}
         }
     }
     "SIGCONT".to_owned()

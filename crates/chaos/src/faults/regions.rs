@@ -51,8 +51,8 @@ async fn run_cli(world: &World, targets: &[Host], arguments: &[&str]) -> io::Res
     let node = node.ok_or_else(|| io::Error::other("no node of another region is running"))?;
     let deadline = Deadline::after(TIMEOUT);
     loop {
-        let mut command = world.cluster.operation(node, arguments);
-        let output = tokio::task::spawn_blocking(move || command.output()).await??;
+        let mut cli_command = world.cluster.operation(node, arguments);
+        let output = tokio::task::spawn_blocking(move || cli_command.output()).await??;
         if output.status.success() {
             return Ok(());
         }
@@ -72,14 +72,14 @@ struct Change {
 impl Change {
     fn begin(world: &World, record: &Record, targets: &[Host]) -> Self {
         let region = targets.first().and_then(|host| world.region(*host)).unwrap_or_default().to_owned();
-        let change = Self { region, completed_before: completed(world) };
+        let change = Self { region, completed_before: completed_changes(world) };
         change.write(record, FaultPhase::Begin);
         change
     }
 
     async fn end(self, world: &World, record: &Record) -> io::Result<()> {
         let deadline = Deadline::after(TIMEOUT);
-        while completed(world) == self.completed_before {
+        while completed_changes(world) == self.completed_before {
             if deadline.passed() {
                 let region = &self.region;
                 return Err(io::Error::other(format!(
@@ -98,6 +98,6 @@ impl Change {
     }
 }
 
-fn completed(world: &World) -> usize {
+fn completed_changes(world: &World) -> usize {
     (0..world.scenario.topology.nodes).map(|node| world.cluster.carry_overs(node)).sum()
 }

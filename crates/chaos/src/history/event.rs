@@ -13,7 +13,8 @@ pub(crate) enum Event {
     Rules(Rules),
     Check(Check),
     /// An outcome that was looked up afterwards.
-    Log(Resolved),
+    #[serde(rename = "log")]
+    Resolved(Resolved),
     Fault(Fault),
     State(State),
     Phase(Phase),
@@ -29,8 +30,8 @@ pub(crate) struct Run {
     pub(crate) seed: u64,
     /// For the report, such as `3 nodes, 2 sidecars`.
     pub(crate) topology: String,
-    /// The product's version.
-    pub(crate) commit: String,
+    #[serde(rename = "commit")]
+    pub(crate) product_version: String,
     /// Calendar time, RFC 3339.
     pub(crate) started: String,
     /// The start in Unix time, which locates window boundaries. `None` if unknown, or if the run changes clocks.
@@ -71,8 +72,8 @@ pub(crate) struct Run {
     #[serde(default)]
     pub(crate) mode: Mode,
     /// A slower answer counts as part of an outage.
-    #[serde(default = "slow_ns")]
-    pub(crate) slow_ns: u64,
+    #[serde(default = "healthy_latency_ns_max", rename = "slow_ns")]
+    pub(crate) healthy_latency_ns_max: u64,
     /// What the run did not cover, for its report.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
@@ -97,7 +98,7 @@ impl Default for Run {
             scenario: String::new(),
             seed: 0,
             topology: String::new(),
-            commit: String::new(),
+            product_version: String::new(),
             started: String::new(),
             began_unix_ns: None,
             machine: String::new(),
@@ -112,7 +113,7 @@ impl Default for Run {
             faults: Vec::new(),
             must_reach: Vec::new(),
             mode: Mode::Scenario,
-            slow_ns: slow_ns(),
+            healthy_latency_ns_max: healthy_latency_ns_max(),
             warnings: Vec::new(),
         }
     }
@@ -137,7 +138,7 @@ pub(crate) struct Thresholds {
 }
 
 /// Longer than any healthy answer within a region, and shorter than a leader election.
-const fn slow_ns() -> u64 {
+const fn healthy_latency_ns_max() -> u64 {
     100_000_000
 }
 
@@ -373,8 +374,8 @@ pub(crate) struct Fault {
     #[serde(default)]
     pub(crate) isolates: bool,
     /// Whether the target owns keys under load, which must then fail over.
-    #[serde(default)]
-    pub(crate) owner: bool,
+    #[serde(default, rename = "owner")]
+    pub(crate) targets_owner: bool,
     /// A description for the report.
     #[serde(default)]
     pub(crate) note: String,
@@ -400,8 +401,8 @@ pub(crate) struct State {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) epoch: Option<u64>,
     /// The id and replica count of every node that has replicas in that map.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) placed: Vec<(u64, u64)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty", rename = "placed")]
+    pub(crate) replicas_by_node: Vec<(u64, u64)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rules_version: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -13,8 +13,7 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// Interns `text`.
-    pub(super) fn of(&mut self, text: &str) -> Name {
+    pub(super) fn intern(&mut self, text: &str) -> Name {
         if let Some(known) = self.find(text) {
             return known;
         }

@@ -61,7 +61,7 @@ pub(crate) fn over_limit(at: u64, cost: u64) -> Check {
 }
 
 /// A check without a response.
-pub(crate) fn unknown(at: u64, cost: u64, id: &str) -> Check {
+pub(crate) fn unanswered_check(at: u64, cost: u64, id: &str) -> Check {
     Check {
         outcome: Outcome::Unknown,
         returned: None,

@@ -1,6 +1,6 @@
 //! Histories round-trip, and errors name their location.
 
-use super::sample::{SECOND, allowed, fault, limit, phase, unknown};
+use super::sample::{SECOND, allowed, fault, limit, phase, unanswered_check};
 use super::*;
 
 fn every_event() -> Vec<Event> {
@@ -14,8 +14,8 @@ fn every_event() -> Vec<Event> {
         }),
         phase(0, PhaseName::Faults),
         Event::Check(allowed(5, 1)),
-        Event::Check(unknown(6, 1, "r1")),
-        Event::Log(Resolved {
+        Event::Check(unanswered_check(6, 1, "r1")),
+        Event::Resolved(Resolved {
             at: 9,
             id: "r1".to_owned(),
             charged: vec!["shop/a=x".to_owned()],
@@ -56,7 +56,7 @@ fn check_mistake(lines: &str, expected: &str) {
 }
 
 /// The two lines that every history has, and a third.
-fn third(line: &str) -> String {
+fn with_third_line(line: &str) -> String {
     format!("{}{line}\n", written(&every_event()[..2]))
 }
 
@@ -71,7 +71,7 @@ fn every_event_round_trips() {
 
 #[test]
 fn a_line_begins_with_the_name_of_its_event_and_has_no_empty_fields() {
-    let text = written(&[Event::Check(unknown(6, 1, "r1"))]);
+    let text = written(&[Event::Check(unanswered_check(6, 1, "r1"))]);
     assert!(text.starts_with(r#"{"event":"check","invoked":6,"client":"c""#), "{text}");
     assert!(!text.contains("null"), "{text}");
 }
@@ -94,7 +94,8 @@ fn a_history_in_memory_knows_every_name() {
 
 #[test]
 fn unknown_fields_and_empty_lines_are_ignored() {
-    let lines = third("\n{\"later\":1,\"event\":\"phase\",\"at\":3,\"name\":\"calm\",\"why\":[]}\n\n");
+    let lines =
+        with_third_line("\n{\"later\":1,\"event\":\"phase\",\"at\":3,\"name\":\"calm\",\"why\":[]}\n\n");
     let history = History::read_from(lines.as_bytes(), "h").expect("a good history");
     assert_eq!(history.began(PhaseName::Steady), Some(3));
 }
@@ -102,30 +103,32 @@ fn unknown_fields_and_empty_lines_are_ignored() {
 #[test]
 fn an_error_names_its_line_and_field() {
     check_mistake("{\"event\":\"run\"}", "line 1: run: missing field `scenario`");
-    check_mistake(&third("{"), "line 3: not an event");
-    check_mistake(&third("{\"event\":\"chekc\"}"), "line 3: no such event: chekc");
+    check_mistake(&with_third_line("{"), "line 3: not an event");
+    check_mistake(&with_third_line("{\"event\":\"chekc\"}"), "line 3: no such event: chekc");
     check_mistake(
-        &third("{\"event\":\"phase\",\"at\":-1,\"name\":\"calm\"}"),
+        &with_third_line("{\"event\":\"phase\",\"at\":-1,\"name\":\"calm\"}"),
         "line 3: phase.at: invalid value",
     );
     check_mistake(
-        &third("{\"event\":\"phase\",\"at\":1,\"name\":\"clam\"}"),
+        &with_third_line("{\"event\":\"phase\",\"at\":1,\"name\":\"clam\"}"),
         "line 3: phase.name: unknown variant `clam`",
     );
     let shards = "{\"event\":\"state\",\"at\":1,\"node\":\"n\",\"shards\":[{\"shard\":1}]}";
-    check_mistake(&third(shards), "line 3: state.shards[0]: missing field `applied`");
+    check_mistake(&with_third_line(shards), "line 3: state.shards[0]: missing field `applied`");
     check_mistake("", "no line says what was run");
 }
 
 #[test]
 fn inconsistent_events_are_refused() {
     let check = |fields: &str| {
-        third(&format!("{{\"event\":\"check\",\"client\":\"c\",\"door\":\"d\",\"cost\":1,{fields}}}"))
+        with_third_line(&format!(
+            "{{\"event\":\"check\",\"client\":\"c\",\"door\":\"d\",\"cost\":1,{fields}}}"
+        ))
     };
     let backwards = check("\"invoked\":5,\"returned\":4,\"keys\":[\"shop/a\"],\"outcome\":\"allowed\"");
     check_mistake(&backwards, "line 3: check.returned: 4 is before 5");
     let unanswered = check("\"invoked\":5,\"keys\":[\"shop/a\"],\"outcome\":\"allowed\"");
     check_mistake(&unanswered, "line 3: check.returned: absent although");
-    let stranger = check("\"invoked\":5,\"keys\":[\"shop/b=x\"],\"outcome\":\"unknown\"");
-    check_mistake(&stranger, "line 3: check.keys: shop/b=x: no such limit");
+    let unknown_limit = check("\"invoked\":5,\"keys\":[\"shop/b=x\"],\"outcome\":\"unknown\"");
+    check_mistake(&unknown_limit, "line 3: check.keys: shop/b=x: no such limit");
 }

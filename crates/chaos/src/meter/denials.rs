@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::outages::{Period, overlap};
 use crate::check::spans::millionths;
-use crate::check::{CLOCKS_APART_NS, CumulativeCosts};
+use crate::check::{CLOCK_SKEW_NS_MAX, CumulativeCosts};
 use crate::history::{Algorithm, BusyPeriods, Call, History, Limit, OnUnavailable, Outcome};
 
 /// A request that timed out can still be charged for this long.
@@ -21,7 +21,7 @@ pub(super) struct FalseDenials {
     pub(super) around_faults: u64,
 }
 
-/// `calls` are those of one counter, in the order they were sent.
+/// `calls` are those of one counter, in the order they were sent. The machine was overloaded in the `excused` periods.
 pub(super) fn false_denials(
     history: &History,
     limit: &Limit,
@@ -126,12 +126,12 @@ impl<'a> Usage<'a> {
             self.drain(now);
             return u64::try_from(self.level.0.div_ceil(u128::from(period))).unwrap_or(u64::MAX);
         }
-        // How long ago the owner's current window can have begun at most. `CLOCKS_APART_NS` bounds its clock's skew.
+        // How long ago the owner's current window can have begun at most.
         let aligned = !self.limit.calendar || self.limit.window_grid_ns() == period;
         let began = self.began_unix_ns.filter(|_| aligned);
         let into_window =
-            began.map(|began| began.saturating_add(now).saturating_sub(CLOCKS_APART_NS) % period);
-        let window = into_window.unwrap_or(period).saturating_add(2 * CLOCKS_APART_NS);
+            began.map(|began| began.saturating_add(now).saturating_sub(CLOCK_SKEW_NS_MAX) % period);
+        let window = into_window.unwrap_or(period).saturating_add(2 * CLOCK_SKEW_NS_MAX);
         // The age up to which entries count in full, and the part of a period by which the window before still counts.
         let (full, weight) = match self.limit.algorithm {
             Algorithm::FixedWindow => (window, 0),

@@ -29,6 +29,7 @@ pub(super) fn faults(history: &History) -> Vec<Period> {
 }
 
 /// The longest outage of these calls after each fault that caused one. An outage counts for the last fault that overlaps it.
+/// The `excused` periods, in which the machine was overloaded, are deducted.
 pub(super) fn failovers_ms(
     history: &History,
     calls: &[&Call],
@@ -48,7 +49,8 @@ pub(super) fn failovers_ms(
 fn outages<'a>(history: &History, calls: impl Iterator<Item = &'a Call>) -> Vec<Period> {
     let affected = calls.filter(|call| !call.abandoned).filter_map(|call| {
         let end = call.returned.unwrap_or(call.invoked);
-        (call.is_undecided() || end - call.invoked > history.run.slow_ns).then_some((call.invoked, end))
+        (call.is_undecided() || end - call.invoked > history.run.healthy_latency_ns_max)
+            .then_some((call.invoked, end))
     });
     let mut affected: Vec<(u64, u64)> = affected.collect();
     affected.sort_unstable();

@@ -30,18 +30,18 @@ const PACKET_BYTES_MAX: usize = 2_048;
 const ENTERS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Gossip datagrams kept for replay. At the bound, the oldest is dropped.
-const KEPT_MAX: usize = 512;
+const CAPTURED_GOSSIP_MAX: usize = 512;
 
 /// Packets delayed at once. Further ones are dropped, as by a full queue.
 const DELAYED_MAX: usize = 20_000;
 
 /// All processes use the same ports, because each has its own address.
-const CLIENTS: u16 = 7_600;
-const PEERS: u16 = 7_601;
-const ADMIN: u16 = 7_602;
-pub(crate) const GOSSIP: u16 = 7_603;
+const CLIENT_PORT: u16 = 7_600;
+const PEER_PORT: u16 = 7_601;
+const ADMIN_PORT: u16 = 7_602;
+pub(crate) const GOSSIP_PORT: u16 = 7_603;
 
-const TESTER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+const HARNESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 const PREFIX: u8 = 16;
 
 #[derive(Debug)]
@@ -56,7 +56,7 @@ pub(crate) struct Switch {
 struct Shared {
     ports: RwLock<BTreeMap<Ipv4Addr, Port>>,
     links: RwLock<BTreeMap<(Host, Host), LinkFaults>>,
-    kept: Mutex<VecDeque<Vec<u8>>>,
+    captured_gossip: Mutex<VecDeque<Vec<u8>>>,
     delay_permits: tokio::sync::Semaphore,
     lost: AtomicU64,
 }
@@ -82,14 +82,14 @@ impl Switch {
         let shared = Arc::new(Shared {
             ports: RwLock::default(),
             links: RwLock::default(),
-            kept: Mutex::default(),
+            captured_gossip: Mutex::default(),
             delay_permits: tokio::sync::Semaphore::new(DELAYED_MAX),
             lost: AtomicU64::new(0),
         });
         let mut switch = Self { shared, readers: JoinSet::new(), namespace_keepers: Vec::new(), seed };
         let device = device::create("lh0")?;
-        run(Command::new("sh").args(["-c", &bring_up("lh0", TESTER)]))?;
-        switch.plug(Host::Tester, TESTER, device);
+        run(Command::new("sh").args(["-c", &bring_up("lh0", HARNESS)]))?;
+        switch.plug(Host::Harness, HARNESS, device);
         Ok(switch)
     }
 
@@ -116,10 +116,10 @@ impl Switch {
         self.namespace_keepers.push(keeper);
         let at = |port| SocketAddr::from((address, port));
         Ok(ProcessSetup {
-            clients: at(CLIENTS),
-            admin: at(ADMIN),
-            peers: at(PEERS),
-            gossip: at(GOSSIP),
+            clients: at(CLIENT_PORT),
+            admin: at(ADMIN_PORT),
+            peers: at(PEER_PORT),
+            gossip: at(GOSSIP_PORT),
             enter: vec![OsString::from("nsenter"), OsString::from(enter)],
             ..ProcessSetup::on_loopback()
         })
@@ -161,8 +161,8 @@ pub(crate) struct Forger(Arc<Shared>);
 
 impl Forger {
     /// Recently captured gossip packets, oldest first.
-    pub(crate) fn kept(&self) -> Vec<Vec<u8>> {
-        self.0.kept.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    pub(crate) fn captured_gossip(&self) -> Vec<Vec<u8>> {
+        self.0.captured_gossip.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
     /// Delivers a packet to its destination, regardless of link faults.
@@ -188,12 +188,12 @@ impl Shared {
             .unwrap_or_default()
     }
 
-    fn keep(&self, packet: &[u8]) {
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() == KEPT_MAX {
-            kept.pop_front();
+    fn capture_gossip(&self, packet: &[u8]) {
+        let mut captured_gossip = self.captured_gossip.lock().unwrap_or_else(PoisonError::into_inner);
+        if captured_gossip.len() == CAPTURED_GOSSIP_MAX {
+            captured_gossip.pop_front();
         }
-        kept.push_back(packet.to_owned());
+        captured_gossip.push_back(packet.to_owned());
     }
 }
 
@@ -205,7 +205,7 @@ async fn read(shared: Arc<Shared>, from: Host, device: Arc<Tun>, mut rng: SmallR
         let packet = &buffer[..length];
         let Some(to) = destination(packet).and_then(|to| shared.port(to)) else { continue };
         if is_gossip(packet) {
-            shared.keep(packet);
+            shared.capture_gossip(packet);
         }
         let link = shared.link(from, to.host);
         let mut delays = delays(link, &mut rng);
@@ -260,22 +260,22 @@ fn destination(packet: &[u8]) -> Option<Ipv4Addr> {
 }
 
 /// The offset of the payload, if the packet is a gossip datagram.
-pub(crate) fn gossip_payload(packet: &[u8]) -> Option<usize> {
+pub(crate) fn gossip_payload_offset(packet: &[u8]) -> Option<usize> {
     const UDP: u8 = 17;
     const UDP_HEADER_BYTES: usize = 8;
     let header_bytes = usize::from(packet.first()? & 0x0f) * 4;
     let port = u16::from_be_bytes([*packet.get(header_bytes + 2)?, *packet.get(header_bytes + 3)?]);
-    (packet.get(9) == Some(&UDP) && port == GOSSIP).then_some(header_bytes + UDP_HEADER_BYTES)
+    (packet.get(9) == Some(&UDP) && port == GOSSIP_PORT).then_some(header_bytes + UDP_HEADER_BYTES)
 }
 
 fn is_gossip(packet: &[u8]) -> bool {
-    gossip_payload(packet).is_some()
+    gossip_payload_offset(packet).is_some()
 }
 
 fn address(host: Host) -> Ipv4Addr {
     let low = |index: usize| u8::try_from(index + 10).expect("a run has few processes");
     match host {
-        Host::Tester => TESTER,
+        Host::Harness => HARNESS,
         Host::Node(node) => Ipv4Addr::new(10, 77, 1, low(node)),
         Host::Edge(edge) => Ipv4Addr::new(10, 77, 2, low(edge)),
     }
@@ -336,9 +336,9 @@ mod tests {
     fn gossip_is_known_by_its_port() {
         let mut packet = vec![0; 40];
         (packet[0], packet[9]) = (0x45, 17);
-        packet[22..24].copy_from_slice(&GOSSIP.to_be_bytes());
-        assert_eq!(gossip_payload(&packet), Some(28));
+        packet[22..24].copy_from_slice(&GOSSIP_PORT.to_be_bytes());
+        assert_eq!(gossip_payload_offset(&packet), Some(28));
         packet[9] = 6;
-        assert_eq!(gossip_payload(&packet), None);
+        assert_eq!(gossip_payload_offset(&packet), None);
     }
 }

@@ -3,7 +3,7 @@
 use leasehold_plot::{begin, finish, nice_step, put};
 
 use super::measure::Measures;
-use super::panel::{Panel, Scale, Time, as_length, duration};
+use super::panel::{Panel, Scale, Time, duration, to_f64};
 use crate::history::History;
 
 const SIZE: (f64, f64) = (640.0, 300.0);
@@ -13,8 +13,7 @@ const MS: u64 = 1_000_000;
 
 /// Draws the distribution; `None` when no owner was killed.
 pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
-    // `never` counts the kills after which some key got no owner.
-    let kills = measures.failovers.len() + measures.never;
+    let kills = measures.failovers.len() + measures.unfinished_failovers;
     let slowest = *measures.failovers.last()?;
     let length = slowest.max(history.run.failover_max_ns).saturating_mul(11) / 10;
     let time = Time { left: 64.0, right: SIZE.0 - 40.0, length };
@@ -34,6 +33,7 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
         );
         put(&mut svg, format_args!("<text class=\"warn end\" x=\"{:.1}\" y=\"229\">{what}</text>", x - 5.0));
     }
+    // The CSS classes `l1` and `s1` give the line and its markers the same colour.
     panel.line(&mut svg, "l1", &steps(measures, kills, time));
     let median = measures.failover_p50().unwrap_or(slowest);
     for (at, share, what) in [(median, 50.0, "p50"), (slowest, 100.0, "max")] {
@@ -53,7 +53,7 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
 
 /// The points of a step curve with one step per kill.
 fn steps(measures: &Measures, kills: usize, time: Time) -> Vec<(f64, f64)> {
-    let share = |over: usize| 100.0 * as_length(over as u64) / as_length(kills as u64);
+    let share = |over: usize| 100.0 * to_f64(over as u64) / to_f64(kills as u64);
     let mut points = vec![(time.x(0), 0.0)];
     for (before, ns) in measures.failovers.iter().enumerate() {
         points.extend([(time.x(*ns), share(before)), (time.x(*ns), share(before + 1))]);

@@ -63,14 +63,14 @@ mod tests {
 
     #[test]
     fn a_fault_on_several_targets_is_one_row_with_its_end_note() {
-        let said = |at, target: &str, phase, note: &str| {
+        let cut_event = |at, target: &str, phase, note: &str| {
             let (name, target, note) = ("cut".to_owned(), target.to_owned(), note.to_owned());
             Event::Fault(Fault { at, name, target, phase, note, ..Fault::default() })
         };
         let mut cut = history();
         for target in ["node-0", "node-1"] {
-            cut = cut.with(said(SECOND, target, FaultPhase::Begin, "both ways"));
-            cut = cut.with(said(3 * SECOND, target, FaultPhase::End, "5 packets were lost"));
+            cut = cut.with(cut_event(SECOND, target, FaultPhase::Begin, "both ways"));
+            cut = cut.with(cut_event(3 * SECOND, target, FaultPhase::End, "5 packets were lost"));
         }
         let row = ["1.000 s", "cut", "node-0, node-1", "2.00 s", "both ways; then 5 packets were lost"];
         assert_eq!(rows(&cut), [row]);

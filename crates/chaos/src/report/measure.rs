@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::undershoot::{by_key, undershoot};
+use crate::check::undershoot::{calls_by_key, undershoot};
 use crate::check::{PeakUsage, failovers, peak_usage, undecided_when_steady};
 use crate::history::{Call, History, Mode, Name, Outcome, PhaseName, Source, State};
 
@@ -81,8 +81,8 @@ impl Unanswered {
         for id in ids {
             let count = match history.resolved.get(&id) {
                 None => &mut found.unknown,
-                Some(log) if log.refused => &mut found.refused,
-                Some(log) if log.charged.is_empty() => &mut found.absent,
+                Some(resolved) if resolved.refused => &mut found.refused,
+                Some(resolved) if resolved.charged.is_empty() => &mut found.absent,
                 Some(_) => &mut found.charged,
             };
             *count += 1;
@@ -106,7 +106,7 @@ pub(crate) struct Measures {
     /// For each kill, the failover time of its slowest key, in ascending order.
     pub(crate) failovers: Vec<u64>,
     /// Kills after which some key never got an owner.
-    pub(crate) never: usize,
+    pub(crate) unfinished_failovers: usize,
     /// The longest time that a key had requests but no decision.
     pub(crate) stall: u64,
     /// The tokens that an exact limiter would have admitted, and how many of them were refused.
@@ -127,19 +127,19 @@ impl Measures {
     pub(crate) fn of(history: &History) -> Self {
         let count = |outcome| history.calls.iter().filter(|call| call.outcome == outcome).count();
         let mut by = BTreeMap::new();
-        for call in history.waited_for() {
+        for call in history.unabandoned_calls() {
             *by.entry(DecidedBy::of(call)).or_default() += 1;
         }
         let peak_usage = peak_usage(history);
         let share = |peak_usage: &&PeakUsage| {
-            peak_usage.most_at_once.saturating_mul(1_000_000) / peak_usage.at_once_max.max(1)
+            peak_usage.largest_burst.saturating_mul(1_000_000) / peak_usage.burst_allowed.max(1)
         };
         let fullest = peak_usage
             .iter()
             .max_by_key(share)
             .map(|peak_usage| (*peak_usage, history.text(peak_usage.key).to_owned()));
         let (exact, undershoot) = undershoot(history);
-        let (failovers, never) = failovers_by_kill(history);
+        let (failovers, unfinished_failovers) = failovers_by_kill(history);
         Self {
             checks: history.calls.len(),
             allowed: count(Outcome::Allowed),
@@ -149,7 +149,7 @@ impl Measures {
             overshoot: peak_usage.iter().map(|peak_usage| peak_usage.overshoot).max().unwrap_or(0),
             fullest,
             failovers,
-            never,
+            unfinished_failovers,
             stall: if history.run.mode == Mode::Scenario { longest_stall(history) } else { 0 },
             exact,
             undershoot,
@@ -200,7 +200,7 @@ fn latency(history: &History) -> [Option<Latency>; 3] {
     let first_fault = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
     let steady = history.began(PhaseName::Steady).unwrap_or(u64::MAX);
     let between = |from: u64, to: u64| {
-        let inside = history.waited_for().filter(|call| (from..to).contains(&call.invoked));
+        let inside = history.unabandoned_calls().filter(|call| (from..to).contains(&call.invoked));
         Latency::of(inside.filter_map(|call| Some(call.returned? - call.invoked)).collect())
     };
     [between(0, first_fault.min(steady)), between(first_fault, steady), between(steady, u64::MAX)]
@@ -209,7 +209,7 @@ fn latency(history: &History) -> [Option<Latency>; 3] {
 /// The longest time that a key had requests but no decision.
 fn longest_stall(history: &History) -> u64 {
     let (mut longest, until) = (0, history.load_end());
-    for calls in by_key(history).into_values() {
+    for calls in calls_by_key(history).into_values() {
         let decided = |call: &&&Call| DecidedBy::of(call) != DecidedBy::Undecided;
         let ends = calls.iter().filter(decided).filter_map(|call| call.returned);
         let mut ends: Vec<u64> = ends.filter(|returned| *returned <= until).collect();
@@ -235,7 +235,7 @@ fn longest_stall(history: &History) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::{MS, SECOND, allowed, fault, history, phase, unknown};
+    use crate::history::sample::{MS, SECOND, allowed, fault, history, phase, unanswered_check};
     use crate::history::{Check, Event, Fault, FaultPhase, LeaseTotals, Resolved};
 
     #[test]
@@ -244,18 +244,21 @@ mod tests {
         assert_eq!(Measures::of(&idle).stall, 0);
         let waited = Check { returned: Some(3 * SECOND), ..allowed(SECOND, 1) };
         assert_eq!(Measures::of(&history().with_checks([allowed(0, 1), waited])).stall, 2 * SECOND);
-        let lost = history().with_checks([allowed(0, 1), unknown(SECOND, 1, "r"), allowed(5 * SECOND, 1)]);
+        let lost =
+            history().with_checks([allowed(0, 1), unanswered_check(SECOND, 1, "r"), allowed(5 * SECOND, 1)]);
         assert_eq!(Measures::of(&lost).stall, 4 * SECOND);
         // Neither an earlier unanswered call nor the time after the load extends a stall.
-        let idle = history().with_checks([unknown(0, 1, "r"), allowed(SECOND, 1), allowed(5 * SECOND, 1)]);
+        let idle =
+            history().with_checks([unanswered_check(0, 1, "r"), allowed(SECOND, 1), allowed(5 * SECOND, 1)]);
         assert_eq!(Measures::of(&idle).stall, 0);
-        let stopped = history().with_checks([allowed(0, 1), unknown(SECOND, 1, "r"), allowed(9 * SECOND, 1)]);
+        let stopped =
+            history().with_checks([allowed(0, 1), unanswered_check(SECOND, 1, "r"), allowed(9 * SECOND, 1)]);
         assert_eq!(Measures::of(&stopped.with(phase(2 * SECOND, PhaseName::Lookups))).stall, 0);
     }
 
     #[test]
     fn a_kill_takes_as_long_as_its_slowest_key() {
-        let kill = Fault { at: SECOND, owner: true, phase: FaultPhase::Once, ..Fault::default() };
+        let kill = Fault { at: SECOND, targets_owner: true, phase: FaultPhase::Once, ..Fault::default() };
         let on = |key: &str, after| Check {
             keys: vec![format!("shop/a={key}")],
             returned: Some(SECOND + after),
@@ -263,7 +266,7 @@ mod tests {
         };
         let history = history().with(Event::Fault(kill)).with_checks([on("x", 5 * MS), on("y", 700 * MS)]);
         let measures = Measures::of(&history);
-        assert_eq!((measures.failovers.as_slice(), measures.never), (&[700 * MS][..], 0));
+        assert_eq!((measures.failovers.as_slice(), measures.unfinished_failovers), (&[700 * MS][..], 0));
         assert_eq!(measures.failover_p50(), Some(700 * MS));
     }
 
@@ -271,10 +274,10 @@ mod tests {
     fn unanswered_requests_are_counted_by_their_true_outcome() {
         let found = |id: &str, charged: &[&str], refused| {
             let charged = charged.iter().map(|key| (*key).to_owned()).collect();
-            Event::Log(Resolved { at: 9, id: id.to_owned(), charged, refused })
+            Event::Resolved(Resolved { at: 9, id: id.to_owned(), charged, refused })
         };
         let ids = ["charged", "refused", "absent", "unknown", "unknown too"];
-        let asked = history().with_checks(ids.map(|id| unknown(5, 1, id)));
+        let asked = history().with_checks(ids.map(|id| unanswered_check(5, 1, id)));
         // A successful retry does not remove the request from the count.
         let again = Check { id: Some("charged".to_owned()), ..allowed(8, 1) };
         let history = asked
@@ -288,7 +291,7 @@ mod tests {
 
     #[test]
     fn abandoned_calls_do_not_affect_availability() {
-        let abandoned = Check { abandoned: true, ..unknown(5, 1, "r") };
+        let abandoned = Check { abandoned: true, ..unanswered_check(5, 1, "r") };
         let measures = Measures::of(&history().with_checks([abandoned, allowed(6, 1)]));
         assert_eq!((measures.count(DecidedBy::Undecided), measures.count(DecidedBy::Owner)), (0, 1));
     }

@@ -81,7 +81,7 @@ pub(super) fn details(history: &History, rule_stats: &[RuleStats], checked: &Che
         run.topology,
         run.started,
         duration(history.end()),
-        run.commit,
+        run.product_version,
         run.machine
     );
     let mut page = element("p", &about);
@@ -147,7 +147,7 @@ fn totals(history: &History, measures: &Measures) -> Vec<Vec<String>> {
     if let Some((peak_usage, key)) = &measures.fullest {
         row(
             "closest to its bound, in tokens at once",
-            format!("{} of {} ({key})", peak_usage.most_at_once, peak_usage.at_once_max),
+            format!("{} of {} ({key})", peak_usage.largest_burst, peak_usage.burst_allowed),
         );
     }
     row("undershoot: refused, of what exact buckets admit", share(measures.undershoot, measures.exact));
@@ -182,7 +182,7 @@ fn totals(history: &History, measures: &Measures) -> Vec<Vec<String>> {
 }
 
 fn failovers(measures: &Measures) -> String {
-    match (measures.failover_p50(), measures.failovers.last(), measures.never) {
+    match (measures.failover_p50(), measures.failovers.last(), measures.unfinished_failovers) {
         (Some(p50), Some(max), 0) => format!("{}, {}", duration(p50), duration(*max)),
         (Some(p50), ..) => format!("{}, never", duration(p50)),
         (None, _, 0) => "–".to_owned(),

@@ -116,10 +116,10 @@ impl Panel {
 pub(super) fn linear_ticks(max: f64, unit: &str) -> Vec<(f64, String)> {
     let most = whole(max);
     let step = nice_step(most, 4);
-    (0..=most / step).map(|tick| (as_length(tick * step), format!("{}{unit}", tick * step))).collect()
+    (0..=most / step).map(|tick| (to_f64(tick * step), format!("{}{unit}", tick * step))).collect()
 }
 
-pub(super) fn as_length(number: u64) -> f64 {
+pub(super) fn to_f64(number: u64) -> f64 {
     number as f64
 }
 

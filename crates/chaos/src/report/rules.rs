@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use leasehold_plot::{begin, escape, finish, put};
 
-use super::panel::{Time, as_length};
-use super::timeline::{TIME, WIDTH, joined, stacked};
+use super::panel::{Time, to_f64};
+use super::timeline::{TIME_AXIS_X_RANGE, WIDTH, merge_intervals, stacked_bars};
 use crate::history::{Call, FaultPhase, History, Outcome};
 use crate::meter::{counters, failed_open};
 
@@ -36,7 +36,7 @@ fn series(call: &Call) -> usize {
 }
 
 pub(super) fn draw(history: &History) -> String {
-    let time = Time { left: TIME.0, right: TIME.1, length: history.end().max(1) };
+    let time = Time { left: TIME_AXIS_X_RANGE.0, right: TIME_AXIS_X_RANGE.1, length: history.end().max(1) };
     let mut rules: Vec<(String, Vec<(&Call, usize)>)> = Vec::new();
     for ((domain, rule), counters) in counters(history) {
         let calls = counters.into_iter().flat_map(|(.., calls)| calls).filter(|call| !call.abandoned);
@@ -47,14 +47,15 @@ pub(super) fn draw(history: &History) -> String {
         rules.truncate(PANELS_MAX);
     }
     let begun = history.faults.iter().filter(|fault| fault.phase != FaultPhase::End);
-    let shades = joined(begun.map(|fault| (time.x(fault.at), time.x(history.ended(fault)))).collect());
-    let top = |index: usize| TOP + as_length(index as u64) * (HEIGHT + GAP);
+    let shades =
+        merge_intervals(begun.map(|fault| (time.x(fault.at), time.x(history.ended(fault)))).collect());
+    let top = |index: usize| TOP + to_f64(index as u64) * (HEIGHT + GAP);
     let bottom = top(rules.len()) - GAP;
     let title =
         if shades.is_empty() { "Requests per second" } else { "Requests per second, with faults shaded" };
     let mut svg = begin(title, (WIDTH, bottom + 52.0), "");
     for (index, (name, calls)) in rules.iter().enumerate() {
-        let (panel, ticks, bars) = stacked(time, (top(index), HEIGHT), &SERIES, calls);
+        let (panel, ticks, bars) = stacked_bars(time, (top(index), HEIGHT), &SERIES, calls);
         panel.frame(&mut svg, name, &ticks);
         svg.push_str(&bars);
         for (from, to) in &shades {

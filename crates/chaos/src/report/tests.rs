@@ -1,12 +1,17 @@
 //! Tests reports of normal, unusual and broken histories.
 
 use super::*;
-use crate::history::sample::{SECOND, allowed, fault, limit, over_limit, phase, unknown};
+use crate::history::sample::{SECOND, allowed, fault, limit, over_limit, phase, unanswered_check};
 use crate::history::{Check, Event, Fault, FaultPhase, PhaseName, Rules, Run, Source};
 
 fn run(scenario: &str, seed: u64) -> Vec<Event> {
-    let run =
-        Run { scenario: scenario.to_owned(), seed, commit: "abc".to_owned(), clock_ppm: 0, ..Run::default() };
+    let run = Run {
+        scenario: scenario.to_owned(),
+        seed,
+        product_version: "abc".to_owned(),
+        clock_ppm: 0,
+        ..Run::default()
+    };
     vec![
         Event::Run(run),
         Event::Rules(Rules {
@@ -24,7 +29,7 @@ fn eventful(scenario: &str, seed: u64, overshoot: u64) -> Vec<Event> {
         at: 8 * SECOND,
         name: "kill".to_owned(),
         target: "node-1".to_owned(),
-        owner: true,
+        targets_owner: true,
         phase: FaultPhase::Once,
         ..Fault::default()
     };
@@ -40,12 +45,12 @@ fn eventful(scenario: &str, seed: u64, overshoot: u64) -> Vec<Event> {
     for tenth in 0..400 {
         let at = tenth * SECOND / 10;
         let took = if (80..87).contains(&tenth) { (87 - tenth) * SECOND / 10 } else { 1_000_000 };
-        let lease_totals = Check { source: Some(Source::Lease), ..allowed(at, 1) };
-        let check = if tenth % 3 == 0 { lease_totals } else { allowed(at, 1) };
+        let from_lease = Check { source: Some(Source::Lease), ..allowed(at, 1) };
+        let check = if tenth % 3 == 0 { from_lease } else { allowed(at, 1) };
         events.push(Event::Check(Check { returned: Some(at + took), ..check }));
     }
     events.push(Event::Check(over_limit(31 * SECOND, 9)));
-    events.push(Event::Check(unknown(16 * SECOND, 1, "lost")));
+    events.push(Event::Check(unanswered_check(16 * SECOND, 1, "lost")));
     events.push(Event::Check(allowed(39 * SECOND, 9 + overshoot)));
     events
 }
@@ -81,7 +86,10 @@ fn unusual_runs_are_plotted_and_their_text_is_escaped() {
     let mut late = run("late", 1);
     late.push(Event::Check(allowed(u64::MAX, 1)));
     let mut lost = run("<script>", 1);
-    lost.extend([Event::Check(unknown(0, 1, "r")), fault(0, "<script>", "<script>", FaultPhase::Begin)]);
+    lost.extend([
+        Event::Check(unanswered_check(0, 1, "r")),
+        fault(0, "<script>", "<script>", FaultPhase::Begin),
+    ]);
     let mut many = run("many", 1);
     many.extend((0..30).map(|kind| fault(kind, &format!("kind-{kind}"), "n", FaultPhase::Begin)));
     let page = html(&[run("none", 1), late, lost, many].map(report));
@@ -93,7 +101,7 @@ fn unusual_runs_are_plotted_and_their_text_is_escaped() {
 fn a_run_in_which_no_owner_decided_is_inconclusive() {
     let mut events = run("measure", 1);
     events[0] = Event::Run(Run { mode: Mode::MeasureOnly, ..Run::default() });
-    events.push(Event::Check(unknown(0, 1, "r")));
+    events.push(Event::Check(unanswered_check(0, 1, "r")));
     assert_eq!(report(events).verdict, Verdict::Inconclusive);
 }
 
@@ -103,7 +111,7 @@ fn a_rule_that_owners_rarely_decided_gets_a_warning() {
         let mut events = run("measure", 1);
         events[0] = Event::Run(Run { mode: Mode::MeasureOnly, ..Run::default() });
         events.extend([allowed(0, 1), over_limit(1, 11)].map(Event::Check));
-        events.extend((0..unanswered).map(|n| Event::Check(unknown(2 + n, 1, &n.to_string()))));
+        events.extend((0..unanswered).map(|n| Event::Check(unanswered_check(2 + n, 1, &n.to_string()))));
         report(events).warnings
     };
     assert_eq!(warnings(2), [""; 0]);

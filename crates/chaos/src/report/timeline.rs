@@ -1,18 +1,18 @@
 //! Plots a run over time: faults, usage against the bound, decision sources and latency.
 //!
-//! `s1` to `s5` and `l1` to `l4` are the CSS classes of series and their lines. `as_length` converts to `f64`.
+//! `s1` to `s5` and `l1` to `l4` are the CSS classes of series and their lines.
 
 use crate::kit::bound::burst_levels;
 use leasehold_plot::{begin, escape, finish, put};
 
 use super::measure::{DecidedBy, Latency, SOURCES};
-use super::panel::{Panel, Scale, Time, as_length, linear_ticks};
+use super::panel::{Panel, Scale, Time, linear_ticks, to_f64};
 use crate::check::charges::charges;
 use crate::check::spans::spans;
 use crate::history::{Call, FaultPhase, History, PhaseName};
 
 pub(super) const WIDTH: f64 = 960.0;
-pub(super) const TIME: (f64, f64) = (112.0, 836.0);
+pub(super) const TIME_AXIS_X_RANGE: (f64, f64) = (112.0, 836.0);
 /// Where the faults' rows begin, below title and phases.
 const TOP: f64 = 78.0;
 const ROW: f64 = 18.0;
@@ -27,15 +27,15 @@ const BAR: f64 = 8.0;
 
 /// Draws a run.
 pub(super) fn draw(history: &History) -> String {
-    let time = Time { left: TIME.0, right: TIME.1, length: history.end().max(1) };
+    let time = Time { left: TIME_AXIS_X_RANGE.0, right: TIME_AXIS_X_RANGE.1, length: history.end().max(1) };
     let rows = rows(history);
-    let first = TOP + as_length(rows.len() as u64) * ROW + GAP;
+    let first = TOP + to_f64(rows.len() as u64) * ROW + GAP;
     let tops = [first, first + HEIGHT + GAP, first + 2.0 * (HEIGHT + GAP)];
     let bottom = tops[2] + HEIGHT;
     let mut svg = begin("Timeline", (WIDTH, bottom + 52.0), "");
     let panels = [
-        fullness(history, time, tops[0]),
-        deciders(history, time, tops[1]),
+        usage_plot(history, time, tops[0]),
+        sources_plot(history, time, tops[1]),
         latencies(history, time, tops[2]),
     ];
     for panel in &panels {
@@ -70,7 +70,7 @@ fn rows(history: &History) -> Vec<String> {
 
 /// Draws a row for each kind of fault, and shades all panels while any fault is active.
 fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bottom: f64) {
-    let row_y = |index: usize| TOP + as_length(index as u64) * ROW;
+    let row_y = |index: usize| TOP + to_f64(index as u64) * ROW;
     let (left, right) = (time.left, time.right);
     for (index, row) in rows.iter().enumerate() {
         let (x, y, row) = (left - 8.0, row_y(index), escape(row));
@@ -89,7 +89,7 @@ fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bott
         shades.push((x, x + width));
     }
     let y = row_y(rows.len()) + GAP;
-    for (x, to) in joined(shades) {
+    for (x, to) in merge_intervals(shades) {
         let (width, height) = (to - x, bottom - y);
         let size = format!("x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\"");
         put(svg, format_args!("<rect class=\"fault\" {size}/>"));
@@ -97,16 +97,16 @@ fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bott
 }
 
 /// Merges overlapping intervals.
-pub(super) fn joined(mut intervals: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
+pub(super) fn merge_intervals(mut intervals: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
     intervals.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let mut joined: Vec<(f64, f64)> = Vec::new();
+    let mut merged: Vec<(f64, f64)> = Vec::new();
     for (from, to) in intervals {
-        match joined.last_mut().filter(|last| from <= last.1) {
+        match merged.last_mut().filter(|last| from <= last.1) {
             Some(last) => last.1 = last.1.max(to),
-            None => joined.push((from, to)),
+            None => merged.push((from, to)),
         }
     }
-    joined
+    merged
 }
 
 fn phases(svg: &mut String, history: &History, time: Time, bottom: f64) {
@@ -137,7 +137,7 @@ struct Bins {
 impl Bins {
     fn of(time: Time, width: f64) -> Self {
         let mut count = 1;
-        while as_length(count) * width < time.right - time.left {
+        while to_f64(count) * width < time.right - time.left {
             count += 1;
         }
         let count = count.min(time.length);
@@ -159,16 +159,16 @@ impl Bins {
 }
 
 /// Plots the usage of the fullest counter as a share of its bound.
-fn fullness(history: &History, time: Time, top: f64) -> Plot {
+fn usage_plot(history: &History, time: Time, top: f64) -> Plot {
     let bins = Bins::of(time, POINT);
     let mut fullest = vec![0.0_f64; bins.count];
     for (key, operations) in charges(history) {
         // A span is a period with a constant bound. A burst level is the tokens admitted beyond the refill.
         for span in spans(history, key) {
             let inside = operations.iter().filter(|op| span.from <= op.invoked && op.returned <= span.to);
-            let most = as_length(span.bound.burst) * (1.0 + as_length(span.bound.over_ppm) / 1e6);
+            let most = to_f64(span.bound.burst) * (1.0 + to_f64(span.bound.over_ppm) / 1e6);
             for (at, units) in burst_levels(&inside.copied().collect::<Vec<_>>(), span.bound) {
-                let share = 100.0 * as_length(units) / most.max(1.0);
+                let share = 100.0 * to_f64(units) / most.max(1.0);
                 let highest = &mut fullest[bins.bin(at)];
                 *highest = highest.max(share);
             }
@@ -195,18 +195,18 @@ fn fullness(history: &History, time: Time, top: f64) -> Plot {
 }
 
 /// Decisions per second by their source.
-fn deciders(history: &History, time: Time, top: f64) -> Plot {
+fn sources_plot(history: &History, time: Time, top: f64) -> Plot {
     let series: Vec<_> =
         ["s1", "s2", "s3", "s4", "s5"].into_iter().zip(SOURCES.map(DecidedBy::name)).collect();
     let calls = history
-        .waited_for()
+        .unabandoned_calls()
         .map(|call| (call, SOURCES.iter().position(|by| *by == DecidedBy::of(call)).unwrap_or(0)));
-    let (panel, ticks, svg) = stacked(time, (top, HEIGHT), &series, &calls.collect::<Vec<_>>());
+    let (panel, ticks, svg) = stacked_bars(time, (top, HEIGHT), &series, &calls.collect::<Vec<_>>());
     (panel, "Decisions per second, by source", ticks, svg)
 }
 
 /// Calls per second as stacked bars with a legend. Each call comes with its index in `series`, which has classes and names.
-pub(super) fn stacked(
+pub(super) fn stacked_bars(
     time: Time,
     (top, height): (f64, f64),
     series: &[(&str, &str)],
@@ -217,7 +217,7 @@ pub(super) fn stacked(
     for (call, index) in calls {
         counts[bins.bin(call.returned.unwrap_or(call.invoked))][*index] += 1;
     }
-    let per_second = |count: u64| as_length(count) * 1e9 / as_length(bins.length);
+    let per_second = |count: u64| to_f64(count) * 1e9 / to_f64(bins.length);
     let max = counts.iter().map(|bar| per_second(bar.iter().sum())).fold(1.0, f64::max);
     let panel = Panel { time, top, height, scale: Scale::Linear(max * 1.05) };
     let mut svg = String::new();
@@ -233,7 +233,7 @@ pub(super) fn stacked(
     }
     let present = (0..series.len()).rev().filter(|index| counts.iter().any(|bar| bar[*index] > 0));
     for (line, (class, name)) in present.map(|index| series[index]).enumerate() {
-        let (y, x) = (top + 2.0 + as_length(line as u64) * 16.0, time.right + 10.0);
+        let (y, x) = (top + 2.0 + to_f64(line as u64) * 16.0, time.right + 10.0);
         put(
             &mut svg,
             format_args!(
@@ -249,7 +249,7 @@ pub(super) fn stacked(
 fn latencies(history: &History, time: Time, top: f64) -> Plot {
     let bins = Bins::of(time, BAR);
     let mut answers: Vec<Vec<u64>> = vec![Vec::new(); bins.count];
-    for call in history.waited_for() {
+    for call in history.unabandoned_calls() {
         if let Some(returned) = call.returned {
             answers[bins.bin(call.invoked)].push(returned - call.invoked);
         }
@@ -259,7 +259,7 @@ fn latencies(history: &History, time: Time, top: f64) -> Plot {
         .enumerate()
         .filter_map(|(bin, ns)| Some((time.x(bins.at(bin)), Latency::of(ns)?)))
         .collect();
-    let ms = |ns: u64| as_length(ns) / 1e6;
+    let ms = |ns: u64| to_f64(ns) / 1e6;
     let longest = points.iter().map(|(_, latency)| ms(latency.max)).fold(10.0, f64::max);
     let max = [10.0, 100.0, 1_000.0, 10_000.0, 100_000.0]
         .into_iter()

@@ -2,7 +2,7 @@
 
 use super::Report;
 use super::Verdict::{self, Failed, Inconclusive, Passed};
-use crate::check::NOT_HEALED;
+use crate::check::RECOVERY_TIMED_OUT;
 use crate::history::sample::{MS, SECOND, allowed, fault, limit, over_limit, phase, with_limits};
 use crate::history::{
     Algorithm, Busy, Check, Event, FaultPhase, History, Limit, Mode, Outcome, PhaseName, Reached, Source,
@@ -60,9 +60,9 @@ fn a_denial_is_not_false_during_debt_or_a_lockout() {
 
 #[test]
 fn answers_from_max_overshoot_neither_show_nor_hide_an_outage() {
-    let cold =
+    let from_overshoot =
         |second| Check { degraded: true, source: Some(Source::Fallback), ..allowed(second * SECOND, 1) };
-    let with = |max_overshoot| run(Limit { max_overshoot, ..limit("a", 10) }, (2..50).map(cold));
+    let with = |max_overshoot| run(Limit { max_overshoot, ..limit("a", 10) }, (2..50).map(from_overshoot));
     let report = Report::of(&with(0.5));
     assert_eq!((report.verdict, report.rules[0].failover_ms_max), (Passed, None));
     assert_eq!(verdict(&with(0.0)), Failed);
@@ -87,7 +87,7 @@ fn a_busy_machine_explains_only_the_timeouts_of_its_own_time() {
 fn a_busy_machine_explains_neither_overshoot_nor_a_crash() {
     assert_eq!(verdict(&busy(run(limit("a", 10), [allowed(SECOND, 11)]), 0..60)), Failed);
     let unrecovered = |note: &str| {
-        let late = Reached { at: 9 * SECOND, name: NOT_HEALED.to_owned(), note: note.to_owned() };
+        let late = Reached { at: 9 * SECOND, name: RECOVERY_TIMED_OUT.to_owned(), note: note.to_owned() };
         verdict(&busy(run(limit("a", 10), []).with(Event::Reached(late)), 0..60))
     };
     assert_eq!(["node-1 is not ready", "node-1 has exited"].map(unrecovered), [Inconclusive, Failed]);

@@ -120,7 +120,7 @@ fn check_load(scenario: &Scenario, number: usize, load: &LoadSpec) -> Result<(),
     if let Some(unknown) = load.limits.iter().find(|name| !known(name)) {
         return mistake(field("limits"), format!("no limit is named {unknown:?}"), "name a [[limit]]");
     }
-    in_range(field("keys"), load.values as u64, 1, KEYS_MAX)?;
+    in_range(field("keys"), load.key_count as u64, 1, KEYS_MAX)?;
     in_range(field("rate"), load.rate.into(), 1, RATE_MAX.into())?;
     in_range(field("workers"), load.workers.into(), 1, WORKERS_MAX)?;
     in_range(field("cost"), load.cost, 1, u32::MAX.into())?;

@@ -130,9 +130,9 @@ impl FaultKind {
     pub(crate) const fn need(self) -> Option<Need> {
         match self {
             Self::BadNetwork | Self::SlowLink | Self::GossipAttack => Some(Need::Namespaces),
-            Self::ClockStep | Self::ClockDrift => Some(Need::Faketime),
+            Self::ClockStep | Self::ClockDrift => Some(Need::Libfaketime),
             Self::DiskFull => Some(Need::Mount),
-            Self::SyncFails | Self::SlowDisk | Self::PowerLoss => Some(Need::Cc),
+            Self::SyncFails | Self::SlowDisk | Self::PowerLoss => Some(Need::CCompiler),
             Self::Cut => Some(Need::Linux),
             Self::Kill
             | Self::Stop

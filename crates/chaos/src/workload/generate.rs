@@ -97,7 +97,7 @@ impl Workload {
         Some(Stream { rule, capacity, hot, overridden, callers: Default::default() })
     }
 
-    /// A request with a new key that the rule applies to. `values` replace those of its `per`.
+    /// A request with a new key that the rule applies to. `values` are used for the key's attributes (`per`).
     fn request(
         &self,
         rule: &Rule,

@@ -17,7 +17,7 @@ const BENCHMARK_NETWORK: (IpAddr, u8) = (IpAddr::V4(Ipv4Addr::new(198, 18, 0, 0)
 /// How often an open-ended repetition repeats: enough for distinct keys.
 const REPEATS: u32 = 6;
 
-/// Attributes for a new key of this rule. `values` replace those of its `per`.
+/// Attributes for a new key of this rule. `values` are used for the key's attributes (`per`).
 pub(super) fn attributes(rule: &Rule, values: &[Box<[u8]>], random: &mut SmallRng) -> Attributes {
     let mut attributes = Attributes::new();
     if rule.ratelimit().is_some() {

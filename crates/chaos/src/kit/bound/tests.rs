@@ -12,7 +12,8 @@ fn op(invoked: u64, returned: u64, cost: u64) -> Operation {
 }
 
 /// The worst excess in an interval shorter than `length`, by trying every pair of a request and a response.
-fn by_pairs(operations: &[Operation], ticks: Ticks, length: u64) -> Option<i128> {
+/// `ticks` is the bound in fractions of a token.
+fn brute_force_excess(operations: &[Operation], ticks: Ticks, length: u64) -> Option<i128> {
     let pairs = operations.iter().flat_map(|s| operations.iter().map(|t| (s.invoked, t.returned)));
     let beyond = pairs.filter(|(from, to)| from <= to && to - from < length).map(|(from, to)| {
         let admitted = i128::from(charged_within(operations, from, to)) * ticks.per_unit;
@@ -97,12 +98,12 @@ fn the_sweep_agrees_with_brute_force() {
                 op(invoked, invoked + rng.random_range(0..40), rng.random_range(0..5))
             })
             .collect();
-        let spanned = Ticks { per_unit: 1, burst: i128::from(bound.burst), per_ns: 0 };
+        let without_refill = Ticks { per_unit: 1, burst: i128::from(bound.burst), per_ns: 0 };
         let found = [
-            (worst_excess(&operations, bound), by_pairs(&operations, bound.ticks(), u64::MAX)),
+            (worst_excess(&operations, bound), brute_force_excess(&operations, bound.ticks(), u64::MAX)),
             (
                 worst_span(&operations, bound.burst, Duration::from_nanos(length)),
-                by_pairs(&operations, spanned, length),
+                brute_force_excess(&operations, without_refill, length),
             ),
         ];
         for (found, expected) in found {
