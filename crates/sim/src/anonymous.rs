@@ -8,20 +8,20 @@ use crate::ctx::{Ctx, Event, Message};
 use crate::net::Endpoint;
 use crate::plan::WRITE_BEHIND_KEYS;
 
-/// Sends one check, and schedules the next, until all traffic stops at `quiet_at`.
+/// Sends one check, and schedules the next, until all traffic stops.
 pub(crate) fn send(key: usize, ctx: &mut Ctx) {
-    if ctx.now >= ctx.plan.quiet_at {
+    if ctx.now >= ctx.plan.traffic_ends_at {
         return;
     }
-    let next = if ctx.rng.per_mille(300) { ctx.rng.index(WRITE_BEHIND_KEYS) } else { key };
+    let next = if ctx.rng.chance_per_mille(300) { ctx.rng.index(WRITE_BEHIND_KEYS) } else { key };
     let pause = ctx.rng.below(40 * MILLI);
-    ctx.at(ctx.now + pause, Event::Anonymous { key: next });
+    ctx.schedule(ctx.now + pause, Event::CheckWithoutId { key: next });
     let planned = &ctx.plan.keys[key];
-    let is_large = ctx.rng.per_mille(150);
+    let is_large = ctx.rng.chance_per_mille(150);
     let cap = planned.limits[0].cap();
     let cost = if is_large { cap - ctx.rng.below(cap.min(8)) } else { ctx.rng.within(1, 3) };
     let mut costs = vec![(key, cost)];
-    if next != key && ctx.rng.per_mille(200) {
+    if next != key && ctx.rng.chance_per_mille(200) {
         costs.push((next, 1));
     }
     let node = Endpoint::Node(ctx.rng.index(ctx.plan.nodes));

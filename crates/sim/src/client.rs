@@ -46,8 +46,10 @@ impl Client {
     /// Sends a random request, and schedules the next.
     pub(crate) fn new_request(&mut self, ctx: &mut Ctx) {
         let pause = ctx.rng.within(40, 400) * MILLI;
-        ctx.at(ctx.now + pause, Event::NewRequest { client: self.id });
-        let flood = ctx.plan.has(FaultKind::Flood) && ctx.now < ctx.plan.heal_at && ctx.rng.per_mille(600);
+        ctx.schedule(ctx.now + pause, Event::NewRequest { client: self.id });
+        let flood = ctx.plan.has(FaultKind::Flood)
+            && ctx.now < ctx.plan.faults_end_at
+            && ctx.rng.chance_per_mille(600);
         if flood {
             for _ in 0..ctx.rng.within(1, 8) {
                 let key = Key { high: ctx.rng.below(u64::MAX), low: ctx.rng.below(u64::MAX) };
@@ -56,7 +58,7 @@ impl Client {
             return;
         }
         // The counters from this index on have dedicated callers.
-        let keys = ctx.plan.legal_index();
+        let keys = ctx.plan.within_limit_key_index();
         let wanted: BTreeSet<usize> = (0..ctx.rng.within(1, 3)).map(|_| ctx.rng.index(keys)).collect();
         let costs =
             wanted.into_iter().map(|key| (ctx.plan.counter(key, None), ctx.rng.within(1, 3))).collect();
@@ -88,7 +90,10 @@ impl Client {
         let message = Message::Check { id: Some(id), costs: Rc::clone(&pending.costs) };
         ctx.send(Endpoint::Client(self.id), Endpoint::Node(node), message);
         let timeout = if ctx.is_recovered() { ATTEMPT_TIMEOUTS[0] } else { *ctx.rng.pick(&ATTEMPT_TIMEOUTS) };
-        ctx.at(ctx.now + timeout, Event::AttemptTimeout { client: self.id, id, attempt: pending.attempt });
+        ctx.schedule(
+            ctx.now + timeout,
+            Event::AttemptTimeout { client: self.id, id, attempt: pending.attempt },
+        );
     }
 
     /// Retries an attempt that timed out, or gives up at the deadline.
@@ -113,8 +118,7 @@ impl Client {
             Verdict::Allowed | Verdict::OverLimit => {}
             // The attempt's timeout triggers the retry.
             Verdict::Unknown => return,
-            // A shard is at its limit on stored keys or replies.
-            Verdict::Full => {
+            Verdict::ShardFull => {
                 self.pending.remove(&id);
                 return;
             }
@@ -126,22 +130,22 @@ impl Client {
             return;
         }
         if pending.probe && ctx.is_recovered() {
-            ctx.checker.heals.probed(verdict == Verdict::Allowed, pending.begun);
+            ctx.checker.recovery.probed(verdict == Verdict::Allowed, pending.begun);
         }
         self.count_after_recovery(&pending, true, ctx);
-        if ctx.rng.per_mille(100) && ctx.now < ctx.plan.quiet_at {
+        if ctx.rng.chance_per_mille(100) && ctx.now < ctx.plan.traffic_ends_at {
             let deadline = ctx.now + 4 * SECOND;
             let repeat = Pending { deadline, attempt: pending.attempt + 1, is_repeat: true, ..pending };
             let attempt = repeat.attempt;
             self.pending.insert(id, repeat);
             let pause = ctx.rng.within(1, 3_000) * MILLI;
-            ctx.at(ctx.now + pause, Event::AttemptTimeout { client: self.id, id, attempt });
+            ctx.schedule(ctx.now + pause, Event::AttemptTimeout { client: self.id, id, attempt });
         }
     }
 
     fn count_after_recovery(&self, pending: &Pending, decided: bool, ctx: &mut Ctx) {
         if pending.begun >= ctx.plan.recovered_at {
-            ctx.checker.heals.answered(decided);
+            ctx.checker.recovery.answered(decided);
         }
     }
 }
@@ -149,7 +153,7 @@ impl Client {
 fn groups(costs: &[(Key, u64)], ctx: &Ctx) -> BTreeSet<usize> {
     costs
         .iter()
-        .flat_map(|&(key, cost)| ctx.plan.charged(key, cost))
+        .flat_map(|&(key, cost)| ctx.plan.charged_counters(key, cost))
         .map(|key| group_of(key, &ctx.plan))
         .collect()
 }

@@ -41,7 +41,7 @@ impl Clocks {
 
     /// Boot time at the true time `now`.
     #[must_use]
-    pub(crate) fn boot(&self, now: Time) -> BootTime {
+    pub(crate) fn boot_time(&self, now: Time) -> BootTime {
         let elapsed = i128::from(now.saturating_sub(self.since));
         let shown = elapsed + elapsed * i128::from(self.rate_ppm) / 1_000_000;
         BootTime(self.boot.saturating_add(u64::try_from(shown).unwrap_or(0)))
@@ -50,13 +50,13 @@ impl Clocks {
     /// The clock of a process's timers: boot time without suspends.
     #[must_use]
     pub(crate) fn monotonic(&self, now: Time) -> u64 {
-        self.asleep_since.unwrap_or(self.boot(now).0) - self.slept
+        self.asleep_since.unwrap_or(self.boot_time(now).0) - self.slept
     }
 
     /// Wall time at the true time `now`.
     #[must_use]
     pub(crate) fn wall(&self, now: Time) -> WallTime {
-        let wall = i128::from(self.boot(now).0) + self.wall_ahead;
+        let wall = i128::from(self.boot_time(now).0) + self.wall_ahead;
         WallTime(u64::try_from(wall).unwrap_or(0))
     }
 
@@ -67,20 +67,20 @@ impl Clocks {
 
     /// Changes the drift from `now` on.
     pub(crate) fn drift(&mut self, now: Time, rate_ppm: i64) {
-        self.boot = self.boot(now).0;
+        self.boot = self.boot_time(now).0;
         self.since = now;
         self.rate_ppm = rate_ppm;
     }
 
     /// The machine is suspended.
     pub(crate) fn sleep(&mut self, now: Time) {
-        self.asleep_since.get_or_insert(self.boot(now).0);
+        self.asleep_since.get_or_insert(self.boot_time(now).0);
     }
 
     /// The machine resumes.
     pub(crate) fn wake(&mut self, now: Time) {
         if let Some(since) = self.asleep_since.take() {
-            self.slept += self.boot(now).0 - since;
+            self.slept += self.boot_time(now).0 - since;
         }
     }
 }

@@ -52,14 +52,14 @@ pub(crate) enum Message {
     /// The response to `Check`.
     Checked { id: RequestId, verdict: Verdict },
     /// A sidecar's lease request.
-    Ask {
+    RequestLease {
         id: RequestId,
         ask: Rc<LeaseRequest>,
         spec: Rc<LimitSpec>,
         /// The requests that the sidecar will not retry.
         settled: Settled,
     },
-    /// The response to `Ask`.
+    /// The response to `RequestLease`.
     Leased {
         id: RequestId,
         /// `None`: the request was refused.
@@ -68,14 +68,14 @@ pub(crate) enum Message {
     /// From a leader to every node, and from a node to a holder.
     Notice(Notice),
     /// A node renews its refill lease at the control leader.
-    Confirm {
+    RenewRefill {
         /// The version of the refill state that the node has applied.
         version: u64,
         /// The sender's incarnation and boot time.
         sent: (u64, BootTime),
     },
-    /// The response to `Confirm`.
-    Confirmed {
+    /// The response to `RenewRefill`.
+    RefillRenewed {
         /// The version that the leader has applied.
         version: u64,
         /// Echoed from the request.
@@ -97,7 +97,7 @@ pub(crate) enum Verdict {
     /// The outcome is unknown, and may include a charge.
     Unknown,
     /// Refused at a limit on stored keys or replies.
-    Full,
+    ShardFull,
 }
 
 /// The active rules of one node or sidecar.
@@ -126,26 +126,26 @@ pub(crate) enum Event {
     /// A leader has started a transfer to another region's share.
     Transfer { node: usize, incarnation: u64, group: usize, transfer: Box<Transfer> },
     /// A wallet's timer fires.
-    Wake { endpoint: Endpoint, incarnation: u64 },
+    WalletTimer { endpoint: Endpoint, incarnation: u64 },
     /// A request arrives at a sidecar.
-    Arrive {
+    SidecarCheck {
         edge: usize,
         /// The counter's index in the plan.
         key: usize,
     },
     /// A sidecar asks for the rules.
-    Poll { edge: usize },
+    PollRules { edge: usize },
     /// A client sends a new request.
     NewRequest { client: usize },
     /// The caller without request ids sends a check.
-    Anonymous {
+    CheckWithoutId {
         /// The counter that the caller is currently checking.
         key: usize,
     },
     /// The next request for the probe counter, which measures throughput after recovery.
     Probe,
     /// The caller that stays within its limit sends a request.
-    Legal {
+    WithinLimitRequest {
         /// The sidecar that gets the request.
         edge: usize,
         /// The caller's remaining requests, including this one.
@@ -235,7 +235,7 @@ impl Ctx {
         Self {
             now: 0,
             rng: Rng::new(plan.seed),
-            net: Net::new(plan.regions, plan.far),
+            net: Net::new(plan.regions, plan.region_latency),
             checker: Checker::new(Rc::clone(&plan)),
             traffic: Traffic::default(),
             plan,
@@ -246,8 +246,7 @@ impl Ctx {
         }
     }
 
-    /// Schedules an event.
-    pub(crate) fn at(&mut self, at: Time, event: Event) {
+    pub(crate) fn schedule(&mut self, at: Time, event: Event) {
         self.sequence += 1;
         self.queue.push(Reverse(Queued {
             at: at.max(self.now),
@@ -260,7 +259,7 @@ impl Ctx {
         self.traffic.count(&message, self.net.region(from) != self.net.region(to));
         let arrivals = self.net.arrivals(from, to, self.now, &mut self.rng);
         for at in arrivals.into_iter().flatten() {
-            self.at(at, Event::Deliver { from, to, message: message.clone() });
+            self.schedule(at, Event::Deliver { from, to, message: message.clone() });
         }
     }
 
@@ -272,12 +271,12 @@ impl Ctx {
         }
         let Reverse(Queued { at, sequence, event }) = self.queue.pop()?;
         self.now = at;
-        self.mark(at ^ sequence.rotate_left(32));
+        self.mix_into_hash(at ^ sequence.rotate_left(32));
         Some(*event)
     }
 
     /// Mixes a value into the hash of the run.
-    pub(crate) fn mark(&mut self, word: u64) {
+    pub(crate) fn mix_into_hash(&mut self, word: u64) {
         self.hash = (self.hash ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
     }
 

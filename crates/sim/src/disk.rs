@@ -24,7 +24,7 @@ pub(crate) enum Write {
     /// A snapshot, which purges the entries up to an index.
     Snapshot {
         /// The state machine's snapshot.
-        snap: Rc<LogSnapshot>,
+        snapshot: Rc<LogSnapshot>,
         /// The index of the last purged entry.
         purged: u64,
     },
@@ -50,7 +50,7 @@ pub(crate) struct Disk {
     /// Whether appends are refused for lack of space. Votes can still be written.
     pub(crate) full: bool,
     /// Extra latency of each sync, in nanoseconds.
-    pub(crate) slow: u64,
+    pub(crate) sync_delay_ns: u64,
 }
 
 impl Disk {
@@ -80,7 +80,7 @@ impl Disk {
         let done: Vec<Pending> = self.pending.drain(..count).collect();
         done.into_iter()
             .map(|Pending { group, write, after_sync }| {
-                self.groups.entry(group).or_default().take(write);
+                self.groups.entry(group).or_default().apply(write);
                 (group, after_sync)
             })
             .collect()
@@ -92,7 +92,7 @@ impl Disk {
         let keep = rng.index(self.pending.len() + 1);
         let mut pending = std::mem::take(&mut self.pending).into_iter();
         for Pending { group, write, .. } in pending.by_ref().take(keep) {
-            self.groups.entry(group).or_default().take(write);
+            self.groups.entry(group).or_default().apply(write);
         }
         let Some(Pending { group, write: Write::Append(mut entries), .. }) = pending.next().filter(|_| torn)
         else {
@@ -100,7 +100,7 @@ impl Disk {
         };
         entries.truncate(rng.index(entries.len() + 1));
         if !entries.is_empty() {
-            self.groups.entry(group).or_default().take(Write::Append(entries));
+            self.groups.entry(group).or_default().apply(Write::Append(entries));
         }
         true
     }

@@ -61,7 +61,7 @@ impl Edge {
     pub(crate) fn start(&mut self, ctx: &mut Ctx) {
         self.incarnation += 1;
         self.up = true;
-        self.holder = Holder::new(ctx.rng.session(), Settings::default(), None);
+        self.holder = Holder::new(ctx.rng.session_id(), Settings::default(), None);
         self.rules = Rules::default();
         self.node = self.nearest(ctx);
         (self.waiting_since, self.is_waiting) = (ctx.now, false);
@@ -76,14 +76,14 @@ impl Edge {
 
     /// Reads the machine's boot clock.
     #[must_use]
-    pub(crate) fn boot(&self, now: Time) -> BootTime {
-        self.clocks.boot(now)
+    pub(crate) fn boot_time(&self, now: Time) -> BootTime {
+        self.clocks.boot_time(now)
     }
 
     /// Whether a lease with unspent tokens expires between `now` and `then`.
     #[must_use]
-    pub(crate) fn holds_past(&self, keys: &[Key], now: BootTime, then: BootTime) -> bool {
-        self.holder.ending(keys, now, then)
+    pub(crate) fn has_expiring_tokens(&self, keys: &[Key], now: BootTime, then: BootTime) -> bool {
+        self.holder.has_expiring_tokens(keys, now, then)
     }
 
     fn nearest(&self, ctx: &mut Ctx) -> usize {
@@ -96,7 +96,7 @@ impl Edge {
     /// Handles an application's check.
     pub(crate) fn arrive(&mut self, key: usize, cost: u64, ctx: &mut Ctx) {
         let (key, now) =
-            (ctx.plan.counter(key, Some(ctx.net.region(Endpoint::Edge(self.id)))), self.boot(ctx.now));
+            (ctx.plan.counter(key, Some(ctx.net.region(Endpoint::Edge(self.id)))), self.boot_time(ctx.now));
         let spec = Rc::new(spec(key, &self.rules, &ctx.plan));
         let result = self.holder.request(&spec, key, cost, now, ctx);
         record_result(key, result, ctx);
@@ -108,7 +108,7 @@ impl Edge {
         if from == self.node {
             (self.waiting_since, self.is_waiting, self.is_searching) = (ctx.now, false, false);
         }
-        let now = self.boot(ctx.now);
+        let now = self.boot_time(ctx.now);
         let mut output = Output::default();
         self.holder.leased(id, leased, now, &mut output, ctx);
         self.drive(output, ctx);
@@ -116,7 +116,7 @@ impl Edge {
 
     /// A notice arrives.
     pub(crate) fn notify(&mut self, notice: Notice, ctx: &mut Ctx) {
-        self.holder.notify(notice, self.boot(ctx.now));
+        self.holder.notify(notice, self.boot_time(ctx.now));
         self.drive(Output::default(), ctx);
     }
 
@@ -126,7 +126,7 @@ impl Edge {
             return;
         }
         self.holder.wake_at = None;
-        let now = self.boot(ctx.now);
+        let now = self.boot_time(ctx.now);
         self.holder.timeout(now);
         self.drive(Output::default(), ctx);
     }
@@ -140,35 +140,34 @@ impl Edge {
             self.node = if self.is_searching { ctx.rng.index(ctx.plan.nodes) } else { self.nearest(ctx) };
             (self.waiting_since, self.is_waiting, self.is_searching) = (ctx.now, false, true);
             ctx.trace(|| format!("edge {} turns to node {}", self.id, self.node));
-            let now = self.boot(ctx.now);
-            // Requests in flight must be sent again.
-            self.holder.all_lost(now);
+            let now = self.boot_time(ctx.now);
+            self.holder.connection_lost(now);
             self.drive(Output::default(), ctx);
         }
         ctx.send(Endpoint::Edge(self.id), Endpoint::Node(self.node), Message::WantRules);
     }
 
     /// Handles the rules that a node has sent.
-    pub(crate) fn adopt(&mut self, rules: Rules, ctx: &mut Ctx) {
+    pub(crate) fn activate_rules(&mut self, rules: Rules, ctx: &mut Ctx) {
         if rules.version <= self.rules.version {
             return;
         }
         self.rules = rules;
-        ctx.checker.adopted(Endpoint::Edge(self.id), self.incarnation, rules.version, ctx.now);
-        let now = self.boot(ctx.now);
+        ctx.checker.rules_activated(Endpoint::Edge(self.id), self.incarnation, rules.version, ctx.now);
+        let now = self.boot_time(ctx.now);
         self.holder.rules_changed(now);
         self.drive(Output::default(), ctx);
     }
 
     fn drive(&mut self, mut output: Output, ctx: &mut Ctx) {
-        let now = self.boot(ctx.now);
+        let now = self.boot_time(ctx.now);
         self.holder.poll(now, &mut output, ctx);
         output.results.iter().for_each(|&(key, result)| record_result(key, result, ctx));
         for outgoing in output.asks {
             if !self.is_waiting {
                 (self.waiting_since, self.is_waiting) = (ctx.now, true);
             }
-            let message = Message::Ask {
+            let message = Message::RequestLease {
                 id: outgoing.id,
                 ask: Rc::new(outgoing.ask),
                 spec: outgoing.limit,
@@ -181,14 +180,17 @@ impl Edge {
 
     fn set_timer(&mut self, ctx: &mut Ctx) {
         let Some(due) = self.holder.next_deadline() else { return };
-        let wait = due.0.saturating_sub(self.boot(ctx.now).0) + 1;
+        let wait = due.0.saturating_sub(self.boot_time(ctx.now).0) + 1;
         // Allow for a slow clock.
         let at = ctx.now + wait + wait / 900;
         if self.holder.wake_at.is_some_and(|known| known <= at) {
             return;
         }
         self.holder.wake_at = Some(at);
-        ctx.at(at, Event::Wake { endpoint: Endpoint::Edge(self.id), incarnation: self.incarnation });
+        ctx.schedule(
+            at,
+            Event::WalletTimer { endpoint: Endpoint::Edge(self.id), incarnation: self.incarnation },
+        );
     }
 }
 
@@ -198,8 +200,7 @@ fn record_result(key: Key, result: CheckResult, ctx: &mut Ctx) {
     ctx.traffic.refused += u64::from(!matches!(result, CheckResult::Waits | CheckResult::Passed));
     match result {
         CheckResult::Passed | CheckResult::Refused(_) | CheckResult::Undecided if ctx.is_recovered() => {
-            // `heals` is the recovery invariant.
-            ctx.checker.heals.answered(result != CheckResult::Undecided);
+            ctx.checker.recovery.answered(result != CheckResult::Undecided);
             if result == CheckResult::Undecided {
                 ctx.trace(|| "an edge has no answer for a request although it is calm".to_owned());
             }
@@ -208,6 +209,6 @@ fn record_result(key: Key, result: CheckResult, ctx: &mut Ctx) {
         | CheckResult::Refused(_)
         | CheckResult::Undecided
         | CheckResult::Waits
-        | CheckResult::Elsewhere => {}
+        | CheckResult::WalletFull => {}
     }
 }

@@ -66,7 +66,7 @@ struct World {
 #[must_use]
 pub fn run(seed: u64) -> Measured {
     let mut rng = Rng::new(seed);
-    let (period, is_bucket) = (Nanos::from_secs(*rng.pick(&[60, 600, 3_600])), rng.per_mille(500));
+    let (period, is_bucket) = (Nanos::from_secs(*rng.pick(&[60, 600, 3_600])), rng.chance_per_mille(500));
     let limit_of = |n| {
         let algorithm = if is_bucket {
             Algorithm::TokenBucket { burst: n }
@@ -93,7 +93,7 @@ pub fn run(seed: u64) -> Measured {
 impl World {
     fn start(&mut self) -> Sidecar {
         Sidecar {
-            id: EdgeId(self.rng.session()),
+            id: EdgeId(self.rng.session_id()),
             allowances: Allowances::new(1),
             started_ns: self.now_ns,
             slow_ppm: self.rng.below(1_000),
@@ -121,7 +121,7 @@ impl World {
             16..500 if is_connected => {
                 let slot = self.request(sidecar.id, FallbackSlotRequest::Below(EDGES));
                 // Some replies are later than a slot lasts.
-                let late_ns = if self.rng.per_mille(50) { self.rng.below(3 * HOUR_NS) } else { 0 };
+                let late_ns = if self.rng.chance_per_mille(50) { self.rng.below(3 * HOUR_NS) } else { 0 };
                 sidecar.replies.extend(slot.map(|slot| (self.now_ns + late_ns, now, slot)));
             }
             _ => {}

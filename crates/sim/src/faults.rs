@@ -1,6 +1,6 @@
 //! Fault injection: starts random faults of the kinds that the seed enables, each for a random time.
 //!
-//! Invariant: no fault starts or continues after `heal_at`. Synced data is never lost on more than a minority of disks; a
+//! Invariant: no fault starts or continues after `faults_end_at`. Synced data is never lost on more than a minority of disks; a
 //! whole cluster can crash, but restarts with its disks.
 
 use crate::clocks::{MILLI, SECOND, Time};
@@ -12,11 +12,11 @@ use crate::world::World;
 impl World {
     /// Starts a fault, and schedules the next.
     pub(crate) fn fault(&mut self) {
-        if self.ctx.now >= self.ctx.plan.heal_at {
+        if self.ctx.now >= self.ctx.plan.faults_end_at {
             return;
         }
         let next = self.ctx.now + self.ctx.rng.within(150, 2_500) * MILLI;
-        self.ctx.at(next, Event::Fault);
+        self.ctx.schedule(next, Event::Fault);
         let fault_kinds: Vec<FaultKind> = self.ctx.plan.fault_kinds.iter().copied().collect();
         if fault_kinds.is_empty() {
             return;
@@ -26,7 +26,7 @@ impl World {
     }
 
     fn begin(&mut self, fault_kind: FaultKind) {
-        let left = self.ctx.plan.heal_at - self.ctx.now;
+        let left = self.ctx.plan.faults_end_at - self.ctx.now;
         let lasts = (self.ctx.rng.within(50, 8_000) * MILLI).min(left);
         let until = self.ctx.now + lasts;
         let nodes = self.nodes.len();
@@ -34,37 +34,41 @@ impl World {
         let edge = self.ctx.rng.index(self.edges.len());
         match fault_kind {
             FaultKind::Loss => {
-                self.ctx.net.lost = self.ctx.rng.within(5, 300);
-                self.ctx.at(until, Event::Recovery(Recovery::Net));
+                self.ctx.net.lost_per_mille = self.ctx.rng.within(5, 300);
+                self.ctx.schedule(until, Event::Recovery(Recovery::Net));
             }
             FaultKind::Duplication => {
-                self.ctx.net.doubled = self.ctx.rng.within(5, 300);
-                self.ctx.at(until, Event::Recovery(Recovery::Net));
+                self.ctx.net.duplicated_per_mille = self.ctx.rng.within(5, 300);
+                self.ctx.schedule(until, Event::Recovery(Recovery::Net));
             }
             FaultKind::Reordering => {
-                self.ctx.net.reordered = self.ctx.rng.within(1, 300) * MILLI;
-                self.ctx.at(until, Event::Recovery(Recovery::Net));
+                self.ctx.net.reorder_delay_max = self.ctx.rng.within(1, 300) * MILLI;
+                self.ctx.schedule(until, Event::Recovery(Recovery::Net));
             }
             FaultKind::Cuts | FaultKind::Outages
-                if self.ctx.plan.shares.is_some() && self.ctx.rng.per_mille(100) =>
+                if self.ctx.plan.shares.is_some() && self.ctx.rng.chance_per_mille(100) =>
             {
                 let lasts = (self.ctx.rng.within(10, 60) * SECOND).min(left);
                 self.lose_region(node, fault_kind == FaultKind::Outages, self.ctx.now + lasts);
             }
             FaultKind::Cuts => self.cut(node, edge, until),
-            // A clog delays messages and drops none.
             FaultKind::Clogs => {
-                let endpoint =
-                    if self.ctx.rng.per_mille(600) { Endpoint::Node(node) } else { Endpoint::Edge(edge) };
+                let endpoint = if self.ctx.rng.chance_per_mille(600) {
+                    Endpoint::Node(node)
+                } else {
+                    Endpoint::Edge(edge)
+                };
                 self.ctx.trace(|| format!("what goes to {endpoint} waits"));
-                self.ctx.net.clog(endpoint, until.min(self.ctx.now + 4 * SECOND));
+                self.ctx.net.delay_delivery(endpoint, until.min(self.ctx.now + 4 * SECOND));
             }
-            FaultKind::Crashes if self.ctx.plan.has(FaultKind::Cuts) && self.ctx.rng.per_mille(400) => {
+            FaultKind::Crashes
+                if self.ctx.plan.has(FaultKind::Cuts) && self.ctx.rng.chance_per_mille(400) =>
+            {
                 self.disrupt_election();
             }
             FaultKind::Crashes => self.crash(node, until),
             FaultKind::Outages => {
-                if self.ctx.rng.per_mille(250) {
+                if self.ctx.rng.chance_per_mille(250) {
                     for node in 0..nodes {
                         let until = until.max(self.ctx.now + 1) + self.ctx.rng.below(SECOND);
                         self.crash(node, until);
@@ -75,22 +79,25 @@ impl World {
             FaultKind::TornWrites | FaultKind::Flood => {}
             FaultKind::FullDisks => {
                 self.ctx.trace(|| format!("the disk of node {node} is full"));
-                self.nodes[node].fill(true);
-                self.ctx.at(until, Event::Recovery(Recovery::Disk(node)));
+                self.nodes[node].set_disk_full(true);
+                self.ctx.schedule(until, Event::Recovery(Recovery::Disk(node)));
             }
             FaultKind::SlowDisks => {
-                self.nodes[node].disk.slow = self.ctx.rng.within(5, 400) * MILLI;
-                self.ctx.at(until, Event::Recovery(Recovery::Disk(node)));
+                self.nodes[node].disk.sync_delay_ns = self.ctx.rng.within(5, 400) * MILLI;
+                self.ctx.schedule(until, Event::Recovery(Recovery::Disk(node)));
             }
             FaultKind::EdgeDeaths => {
                 if self.edges[edge].up {
                     self.edges[edge].die(&mut self.ctx);
-                    self.ctx.at(until, Event::Recovery(Recovery::Edge(edge)));
+                    self.ctx.schedule(until, Event::Recovery(Recovery::Edge(edge)));
                 }
             }
             FaultKind::Suspends => {
-                let endpoint =
-                    if self.ctx.rng.per_mille(400) { Endpoint::Node(node) } else { Endpoint::Edge(edge) };
+                let endpoint = if self.ctx.rng.chance_per_mille(400) {
+                    Endpoint::Node(node)
+                } else {
+                    Endpoint::Edge(edge)
+                };
                 self.suspend(endpoint, until);
             }
             FaultKind::WallSteps => self.step(node),
@@ -115,7 +122,7 @@ impl World {
         self.ctx.trace(|| format!("region {region} is lost"));
         for (group, replicas) in self.groups.iter().enumerate().skip(1) {
             if replicas.iter().all(|&node| self.ctx.net.region(Endpoint::Node(node)) == region) {
-                self.ctx.checker.lost(group, until);
+                self.ctx.checker.group_unavailable(group, until);
             }
         }
         let endpoints =
@@ -143,7 +150,7 @@ impl World {
         let torn = self.ctx.plan.has(FaultKind::TornWrites);
         self.cancel_suspend(Endpoint::Node(node));
         self.nodes[node].crash(torn, &mut self.ctx);
-        self.ctx.at(until, Event::Recovery(Recovery::Start(node)));
+        self.ctx.schedule(until, Event::Recovery(Recovery::Start(node)));
     }
 
     /// Provokes a double vote. It kills and isolates a group's leader, so that the other two hold an election on slow disks.
@@ -156,17 +163,17 @@ impl World {
             return;
         };
         let now = self.ctx.now;
-        if now + 8 * SECOND >= self.ctx.plan.heal_at {
+        if now + 8 * SECOND >= self.ctx.plan.faults_end_at {
             return;
         }
         for &other in self.groups[group].iter().filter(|other| **other != old) {
-            self.nodes[other].disk.slow = 400 * MILLI;
-            self.ctx.at(now + 4 * SECOND, Event::Recovery(Recovery::Disk(other)));
+            self.nodes[other].disk.sync_delay_ns = 400 * MILLI;
+            self.ctx.schedule(now + 4 * SECOND, Event::Recovery(Recovery::Disk(other)));
             self.ctx.net.cut(Endpoint::Node(other), Endpoint::Node(old), now + 4 * SECOND);
             self.ctx.net.cut(Endpoint::Node(old), Endpoint::Node(other), now + 4 * SECOND);
         }
         self.crash(old, now + 50 * MILLI);
-        self.ctx.at(now + 20 * MILLI, Event::Recovery(Recovery::DisruptElection(group, old, 200)));
+        self.ctx.schedule(now + 20 * MILLI, Event::Recovery(Recovery::DisruptElection(group, old, 200)));
     }
 
     /// Once there is a new leader, isolates it, restarts its voter, and reconnects that voter to the old leader.
@@ -177,14 +184,14 @@ impl World {
                 self.nodes[**node].hosted_groups.get(&group).is_some_and(|hosted| hosted.replica.is_leader())
             });
         let (&[new], &[voter]) = (&leads[..], &voters[..]) else {
-            if rounds > 0 && now + 4 * SECOND < self.ctx.plan.heal_at {
+            if rounds > 0 && now + 4 * SECOND < self.ctx.plan.faults_end_at {
                 let next = Event::Recovery(Recovery::DisruptElection(group, old, rounds - 1));
-                self.ctx.at(now + 10 * MILLI, next);
+                self.ctx.schedule(now + 10 * MILLI, next);
             }
             return;
         };
         self.crash(voter, now + 5 * MILLI);
-        self.ctx.net.join(Endpoint::Node(old), Endpoint::Node(voter));
+        self.ctx.net.reconnect(Endpoint::Node(old), Endpoint::Node(voter));
         for other in [old, voter] {
             self.ctx.net.cut(Endpoint::Node(new), Endpoint::Node(other), now + 3 * SECOND);
             self.ctx.net.cut(Endpoint::Node(other), Endpoint::Node(new), now + 3 * SECOND);
@@ -192,7 +199,7 @@ impl World {
     }
 
     fn cut(&mut self, node: usize, edge: usize, until: Time) {
-        let (one_way, inwards) = (self.ctx.rng.per_mille(400), self.ctx.rng.per_mille(500));
+        let (one_way, inwards) = (self.ctx.rng.chance_per_mille(400), self.ctx.rng.chance_per_mille(500));
         let nodes = (0..self.nodes.len()).filter(|other| *other != node).map(Endpoint::Node);
         let mut others: Vec<Endpoint> = nodes.collect();
         let mut endpoint = Endpoint::Node(node);
@@ -218,7 +225,7 @@ impl World {
     /// Steps a node's wall clock by up to two hours.
     fn step(&mut self, node: usize) {
         let by = i64::try_from(self.ctx.rng.within(1, 7_200) * SECOND).unwrap_or(0);
-        let by = if self.ctx.rng.per_mille(500) { -by } else { by };
+        let by = if self.ctx.rng.chance_per_mille(500) { -by } else { by };
         self.nodes[node].clocks.step(by);
         self.ctx.trace(|| format!("the wall clock of node {node} steps by {} s", by / 1_000_000_000));
     }
@@ -246,7 +253,7 @@ impl World {
             expected: None,
             by: "operator".into(),
         };
-        self.operate(leasehold_control::Command::Rules(change));
+        self.submit_control_command(leasehold_control::Command::Rules(change));
     }
 
     fn move_leader(&mut self, node: usize) {
@@ -256,7 +263,7 @@ impl World {
         }) else {
             return;
         };
-        if self.ctx.rng.per_mille(500) && group > 0 {
+        if self.ctx.rng.chance_per_mille(500) && group > 0 {
             let control =
                 self.nodes[leader].hosted_groups.get(&0).and_then(|hosted| hosted.machine.control());
             let Some(mut map) = control.map(|control| control.map().clone()) else { return };
@@ -264,7 +271,7 @@ impl World {
             let ids = &placement.replicas;
             placement.leader = Some(*self.ctx.rng.pick(ids));
             map.epoch.0 += 1;
-            return self.operate(leasehold_control::Command::SetMap { map });
+            return self.submit_control_command(leasehold_control::Command::SetMap { map });
         }
         let tries = *self.ctx.rng.pick(&[0, 50]);
         self.hand_over(group, (leader, node), tries);
@@ -272,16 +279,20 @@ impl World {
 
     /// Without tries left, the leader hands over with its standing lease open.
     pub(crate) fn hand_over(&mut self, group: usize, (from, to): (usize, usize), tries: u64) {
-        if tries == 0 || self.is_asleep(Endpoint::Node(from)) || self.nodes[from].close(group, &mut self.ctx)
+        if tries == 0
+            || self.is_asleep(Endpoint::Node(from))
+            || self.nodes[from].close_standing_lease(group, &mut self.ctx)
         {
             return self.nodes[from].hand_over(group, to, &mut self.ctx);
         }
-        self.ctx
-            .at(self.ctx.now + 10 * MILLI, Event::Recovery(Recovery::HandOver(group, (from, to), tries - 1)));
+        self.ctx.schedule(
+            self.ctx.now + 10 * MILLI,
+            Event::Recovery(Recovery::HandOver(group, (from, to), tries - 1)),
+        );
     }
 
     /// Submits a control command through a random running node.
-    pub(crate) fn operate(&mut self, command: leasehold_control::Command) {
+    pub(crate) fn submit_control_command(&mut self, command: leasehold_control::Command) {
         let running: Vec<usize> = (0..self.nodes.len())
             .filter(|node| self.nodes[*node].up && !self.is_asleep(Endpoint::Node(*node)))
             .collect();
@@ -289,6 +300,6 @@ impl World {
             return;
         }
         let node = *self.ctx.rng.pick(&running);
-        self.nodes[node].operate(command, &mut self.ctx);
+        self.nodes[node].submit_control_command(command, &mut self.ctx);
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Holder {
     passed: u64,
     /// The node, if this is a broker's wallet.
     broker_of: Option<usize>,
-    /// When the wallet's timer fires, in true time.
+    /// When the wallet's timer fires, in the simulator's time.
     pub(crate) wake_at: Option<Time>,
 }
 
@@ -53,7 +53,7 @@ pub(crate) enum CheckResult {
     /// The check is queued for the owner's response.
     Waits,
     /// The wallet is full. The request would go to the owner directly, which the simulated clients cover.
-    Elsewhere,
+    WalletFull,
 }
 
 /// The output of one step, for the caller to act on.
@@ -93,7 +93,7 @@ impl Holder {
 
     /// Whether a lease with unspent tokens expires between `now` and `then`.
     #[must_use]
-    pub(crate) fn ending(&self, keys: &[Key], now: BootTime, then: BootTime) -> bool {
+    pub(crate) fn has_expiring_tokens(&self, keys: &[Key], now: BootTime, then: BootTime) -> bool {
         let ends = |balance: LeaseBalance| balance.deadline > now && balance.deadline <= then;
         let has_unspent =
             |balance: &LeaseBalance| balance.granted > balance.spent + balance.returned + balance.lent;
@@ -134,7 +134,7 @@ impl Holder {
                 self.waiting.insert(ticket, (key, cost));
                 CheckResult::Waits
             }
-            CheckOutcome::NoRoom => CheckResult::Elsewhere,
+            CheckOutcome::NoRoom => CheckResult::WalletFull,
         }
     }
 
@@ -180,7 +180,7 @@ impl Holder {
     }
 
     /// Handles a child's lease request.
-    pub(crate) fn child_ask(
+    pub(crate) fn handle_child_request(
         &mut self,
         (edge, id): (usize, RequestId),
         ask: &LeaseRequest,
@@ -236,7 +236,7 @@ impl Holder {
     }
 
     /// The connection was lost, so every in-flight request must be resent.
-    pub(crate) fn all_lost(&mut self, now: BootTime) {
+    pub(crate) fn connection_lost(&mut self, now: BootTime) {
         self.wallet.handle_all_lost(now);
     }
 
@@ -288,6 +288,7 @@ impl Holder {
                         output.answers.push((edge, id, leased));
                     }
                 }
+                // Fallback slots have their own simulation, in `fallback`.
                 Event::Slot { .. } => {}
             }
         }

@@ -78,8 +78,8 @@ impl Machine {
                 control.change_refill(*change, entry.stamp);
                 Replies::None
             }
-            (State::Shard(_), Body::Begin | Body::Control(_) | Body::Refill(_))
-            | (State::Control(_), Body::Begin | Body::Shard(_)) => Replies::None,
+            (State::Shard(_), Body::TermStart | Body::Control(_) | Body::Refill(_))
+            | (State::Control(_), Body::TermStart | Body::Shard(_)) => Replies::None,
         };
         self.update_anchor(receipt.map_or(boot, |(_, boot)| boot));
         replies
@@ -106,11 +106,11 @@ impl Machine {
             Some((of, shard_clock)) if *of == term => shard_clock,
             shard_clock => {
                 &mut shard_clock
-                    .insert((term, clock_origin.start_clock(clocks.boot(now), clocks.wall(now))))
+                    .insert((term, clock_origin.start_clock(clocks.boot_time(now), clocks.wall(now))))
                     .1
             }
         };
-        shard_clock.stamp(clocks.boot(now), || clocks.wall(now))
+        shard_clock.stamp(clocks.boot_time(now), || clocks.wall(now))
     }
 
     fn clock_origin(&self) -> ClockOrigin {
@@ -140,8 +140,8 @@ impl Machine {
     ///
     /// # Panics
     /// If the snapshot contradicts itself.
-    pub(crate) fn restore(&mut self, snap: &LogSnapshot, boot: BootTime) {
-        self.state = match snap.content.clone() {
+    pub(crate) fn restore(&mut self, snapshot: &LogSnapshot, boot: BootTime) {
+        self.state = match snapshot.content.clone() {
             Content::Shard(values, permissions, replication) => {
                 let shard = Shard::restore(values, self.bounds);
                 State::Shard(Box::new(
@@ -156,8 +156,8 @@ impl Machine {
                 State::Control(Box::new(control.expect("the control state starts from what it wrote")))
             }
         };
-        self.received_at.retain(|index, _| *index > snap.index);
-        (self.anchor, self.shard_clock, self.restored_at) = (None, None, snap.index);
+        self.received_at.retain(|index, _| *index > snapshot.index);
+        (self.anchor, self.shard_clock, self.restored_at) = (None, None, snapshot.index);
         self.update_anchor(boot);
     }
 

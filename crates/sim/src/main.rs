@@ -136,7 +136,8 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         Mode::Replay { seed, length } => {
             let outcome = replay(seed, length.seconds);
-            for (at, what) in &outcome.story {
+            let trace = &outcome.story;
+            for (at, what) in trace {
                 println!("{:>4}.{:03} {what}", at / 1_000_000_000, at / 1_000_000 % 1_000);
             }
             println!("{}", summary(&outcome));

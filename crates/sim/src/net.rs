@@ -1,6 +1,6 @@
 //! The simulated network: latency, loss, duplication, reordering and partitions.
 //!
-//! Invariant: a cut drops the messages of one direction while it lasts. A clog delays messages and drops none.
+//! Invariant: a cut drops the messages of one direction while it lasts.
 
 use std::collections::BTreeMap;
 
@@ -30,26 +30,24 @@ impl std::fmt::Display for Endpoint {
 #[derive(Debug, Default)]
 pub(crate) struct Net {
     regions: usize,
-    far: Time,
-    /// The loss rate, in thousandths.
-    pub(crate) lost: u64,
-    /// The duplication rate, in thousandths.
-    pub(crate) doubled: u64,
+    region_latency: Time,
+    pub(crate) lost_per_mille: u64,
+    pub(crate) duplicated_per_mille: u64,
     /// The largest random extra delay, which reorders messages.
-    pub(crate) reordered: Time,
+    pub(crate) reorder_delay_max: Time,
     /// When the cut of each link ends.
     cuts: BTreeMap<(Endpoint, Endpoint), Time>,
     /// Until when messages to each endpoint are delayed.
-    clogs: BTreeMap<Endpoint, Time>,
+    delayed_until: BTreeMap<Endpoint, Time>,
     /// The last arrival on each link. Without reordering, no message overtakes it.
     last: BTreeMap<(Endpoint, Endpoint), Time>,
 }
 
 impl Net {
-    /// `far` is the one-way latency between regions.
+    /// `region_latency` is one way.
     #[must_use]
-    pub(crate) fn new(regions: usize, far: Time) -> Self {
-        Self { regions, far, ..Self::default() }
+    pub(crate) fn new(regions: usize, region_latency: Time) -> Self {
+        Self { regions, region_latency, ..Self::default() }
     }
 
     /// The arrival time of each copy of a message sent now. There are none if it is lost.
@@ -60,23 +58,27 @@ impl Net {
         now: Time,
         rng: &mut Rng,
     ) -> [Option<Time>; 2] {
-        if rng.per_mille(self.lost) {
+        if rng.chance_per_mille(self.lost_per_mille) {
             return [None, None];
         }
         let first = self.arrival(from, to, now, rng);
-        let second = if rng.per_mille(self.doubled) { self.arrival(from, to, now, rng) } else { None };
+        let second = if rng.chance_per_mille(self.duplicated_per_mille) {
+            self.arrival(from, to, now, rng)
+        } else {
+            None
+        };
         [first, second]
     }
 
     fn arrival(&mut self, from: Endpoint, to: Endpoint, now: Time, rng: &mut Rng) -> Option<Time> {
         let near = self.region(from) == self.region(to);
-        let latency = if near { MILLI / 5 } else { self.far } + rng.below(MILLI / 2);
+        let latency = if near { MILLI / 5 } else { self.region_latency } + rng.below(MILLI / 2);
         let mut at = now + latency;
-        if let Some(&until) = self.clogs.get(&to) {
+        if let Some(&until) = self.delayed_until.get(&to) {
             at = at.max(until);
         }
-        if self.reordered > 0 {
-            at += rng.below(self.reordered);
+        if self.reorder_delay_max > 0 {
+            at += rng.below(self.reorder_delay_max);
         } else {
             let last = self.last.entry((from, to)).or_default();
             at = at.max(*last + 1);
@@ -99,20 +101,20 @@ impl Net {
     }
 
     /// Ends a cut, both ways.
-    pub(crate) fn join(&mut self, one: Endpoint, other: Endpoint) {
+    pub(crate) fn reconnect(&mut self, one: Endpoint, other: Endpoint) {
         self.cuts.remove(&(one, other));
         self.cuts.remove(&(other, one));
     }
 
     /// Delays all messages to an endpoint.
-    pub(crate) fn clog(&mut self, to: Endpoint, until: Time) {
-        self.clogs.insert(to, until);
+    pub(crate) fn delay_delivery(&mut self, to: Endpoint, until: Time) {
+        self.delayed_until.insert(to, until);
     }
 
     /// Ends all network faults.
     pub(crate) fn heal(&mut self) {
-        (self.lost, self.doubled, self.reordered) = (0, 0, 0);
+        (self.lost_per_mille, self.duplicated_per_mille, self.reorder_delay_max) = (0, 0, 0);
         self.cuts.clear();
-        self.clogs.clear();
+        self.delayed_until.clear();
     }
 }

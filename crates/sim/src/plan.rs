@@ -89,13 +89,13 @@ pub(crate) struct KeyPlan {
     /// The only sidecar that gets its requests. `None`: all do.
     pub(crate) edge: Option<usize>,
     /// Whether each region counts a share of it.
-    pub(crate) is_shared: bool,
+    pub(crate) has_regional_shares: bool,
 }
 
 impl KeyPlan {
     /// A counter with one owner, which every sidecar requests.
     const fn new(key: Key, limits: Vec<Limit>, milli_rate: u64) -> Self {
-        Self { key, limits, milli_rate, edge: None, is_shared: false }
+        Self { key, limits, milli_rate, edge: None, has_regional_shares: false }
     }
 }
 
@@ -107,7 +107,7 @@ pub(crate) struct Plan {
     /// Regions; node `n` and sidecar `n` are in region `n % regions`.
     pub(crate) regions: usize,
     /// The one-way latency between regions.
-    pub(crate) far: Time,
+    pub(crate) region_latency: Time,
     pub(crate) shards: Shards,
     pub(crate) edges: usize,
     /// The number of clients, which send checks directly to nodes.
@@ -126,11 +126,11 @@ pub(crate) struct Plan {
     /// The limits on the size of a shard's state.
     pub(crate) bounds: Bounds,
     /// When all faults end.
-    pub(crate) heal_at: Time,
+    pub(crate) faults_end_at: Time,
     /// When recovery must be complete, so that every request is served.
     pub(crate) recovered_at: Time,
     /// When new requests stop.
-    pub(crate) quiet_at: Time,
+    pub(crate) traffic_ends_at: Time,
     /// When the simulation ends.
     pub(crate) end_at: Time,
 }
@@ -142,18 +142,18 @@ const REGIONAL_EVERY: u64 = 8;
 /// The tenant of the planned keys.
 pub(crate) const TENANT: TenantId = TenantId(1);
 /// The tenant of a flood's keys.
-pub(crate) const FLOODED: TenantId = TenantId(2);
+pub(crate) const FLOODED_TENANT: TenantId = TenantId(2);
 
 impl Plan {
     /// Derives the plan for a simulation of `seconds` from a seed.
     #[must_use]
     pub(crate) fn new(seed: u64, seconds: u64) -> Self {
-        let plan = Self::small(seed, seconds);
+        let plan = Self::without_shares(seed, seconds);
         if seed % REGIONAL_EVERY == 5 { plan.regional() } else { plan }
     }
 
     /// Three or five nodes, and counters with one owner.
-    fn small(seed: u64, seconds: u64) -> Self {
+    fn without_shares(seed: u64, seconds: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x706c_616e);
         let shards = Shards::new(*rng.pick(&[1, 2, 2, 4])).unwrap_or_else(|_| unreachable!("powers of two"));
         let rule_sets = 6;
@@ -161,14 +161,14 @@ impl Plan {
         let keys = (0..count).map(|index| key_plan(index, index + 1 == count, rule_sets, &mut rng));
         let mut keys: Vec<_> = keys.collect();
         keys.splice(..0, (0..WRITE_BEHIND_KEYS).map(|_| write_behind_key_plan(rule_sets, &mut rng)));
-        keys.insert(keys.len() - 1, legal_key_plan(rule_sets, &mut Rng::new(!seed)));
+        keys.insert(keys.len() - 1, within_limit_key_plan(rule_sets, &mut Rng::new(!seed)));
         let end_at = seconds * SECOND;
         let steady_phase = (seconds / 6).max(8) * SECOND;
         Self {
             seed,
-            nodes: if rng.per_mille(200) { 5 } else { 3 },
+            nodes: if rng.chance_per_mille(200) { 5 } else { 3 },
             regions: rng.index(3) + 1,
-            far: rng.within(5, 60) * MILLI,
+            region_latency: rng.within(5, 60) * MILLI,
             shards,
             edges: rng.index(4) + 2,
             clients: rng.index(3) + 1,
@@ -186,9 +186,9 @@ impl Plan {
                 items_max: 16,
                 leases_max: *rng.pick(&[40, 1_000]),
             },
-            heal_at: end_at.saturating_sub(steady_phase + 12 * SECOND),
+            faults_end_at: end_at.saturating_sub(steady_phase + 12 * SECOND),
             recovered_at: end_at.saturating_sub(steady_phase + 3 * SECOND),
-            quiet_at: end_at.saturating_sub(3 * SECOND),
+            traffic_ends_at: end_at.saturating_sub(3 * SECOND),
             end_at,
         }
     }
@@ -201,14 +201,14 @@ impl Plan {
 
     /// The index of the counter whose caller stays within its limit. Those before it get random traffic.
     #[must_use]
-    pub(crate) fn legal_index(&self) -> usize {
+    pub(crate) fn within_limit_key_index(&self) -> usize {
         self.keys.len() - 2
     }
 
-    /// The counter at [`Self::legal_index`].
+    /// The counter at [`Self::within_limit_key_index`].
     #[must_use]
-    pub(crate) fn legal(&self) -> &KeyPlan {
-        &self.keys[self.legal_index()]
+    pub(crate) fn within_limit_key(&self) -> &KeyPlan {
+        &self.keys[self.within_limit_key_index()]
     }
 
     /// The index in [`Plan::keys`] of a key or one of its shares.
@@ -228,7 +228,7 @@ fn fault_kinds(rng: &mut Rng) -> BTreeSet<FaultKind> {
         1 => 1_000,
         _ => rng.within(200, 700),
     };
-    FaultKind::ALL.into_iter().filter(|_| rng.per_mille(enabled_per_mille)).collect()
+    FaultKind::ALL.into_iter().filter(|_| rng.chance_per_mille(enabled_per_mille)).collect()
 }
 
 fn key_plan(index: u64, probe: bool, rule_sets: usize, rng: &mut Rng) -> KeyPlan {
@@ -263,7 +263,7 @@ fn write_behind_key_plan(rule_sets: usize, rng: &mut Rng) -> KeyPlan {
 }
 
 /// A fast or slow limit that no rule set changes.
-fn legal_key_plan(rule_sets: usize, rng: &mut Rng) -> KeyPlan {
+fn within_limit_key_plan(rule_sets: usize, rng: &mut Rng) -> KeyPlan {
     let key = Key { high: rng.below(u64::MAX), low: rng.below(u64::MAX) | 0xff };
     let n = *rng.pick(&[5, 40, 100, 200]);
     let algorithms =

@@ -23,7 +23,7 @@ impl Rng {
     }
 
     /// True with a probability of `probability` in 1,000.
-    pub(crate) fn per_mille(&mut self, probability: u64) -> bool {
+    pub(crate) fn chance_per_mille(&mut self, probability: u64) -> bool {
         self.below(1_000) < probability
     }
 
@@ -39,7 +39,7 @@ impl Rng {
     }
 
     /// A random 128-bit session id.
-    pub(crate) fn session(&mut self) -> u128 {
+    pub(crate) fn session_id(&mut self) -> u128 {
         u128::from(self.0.rand_u64()) << 64 | u128::from(self.0.rand_u64())
     }
 }

@@ -59,5 +59,5 @@ pub(crate) fn overshoot(limit: &Limit, admitted: &mut [Admitted]) -> u64 {
 }
 
 /// The feature levels of a cluster that still divides its limits into shares.
-pub(crate) const LEVELS: leasehold_control::FeatureLevels =
+pub(crate) const FEATURE_LEVELS_WITH_SHARES: leasehold_control::FeatureLevels =
     leasehold_control::FeatureLevels { min: 1, max: leasehold_control::FeatureLevels::REPLICATED_USAGE - 1 };

@@ -127,7 +127,7 @@ impl Node {
         Self { leader: Leader::new(Bounds::default(), term << 32, Arc::default()), shard, term }
     }
 
-    fn lead<R>(&mut self, at: Stamp, work: impl FnOnce(&mut Leader<Key>, Replica<'_>) -> R) -> R {
+    fn with_leader<R>(&mut self, at: Stamp, work: impl FnOnce(&mut Leader<Key>, Replica<'_>) -> R) -> R {
         let level = FeatureLevels::SUPPORTED.max;
         work(
             &mut self.leader,
@@ -158,7 +158,7 @@ impl<'a> World<'a> {
                 let (limits, command) =
                     (std::slice::from_ref(self.spec), acquire(KEY, TokenRequest::exactly(ALLOWANCE)));
                 let Some(reply) =
-                    deposed.lead(self.now, |leader, replica| leader.answer(replica, limits, &command))
+                    deposed.with_leader(self.now, |leader, replica| leader.answer(replica, limits, &command))
                 else {
                     return false;
                 };
@@ -201,7 +201,7 @@ impl<'a> World<'a> {
                 self.submit(OTHER_KEY, acquire(OTHER_KEY, TokenRequest::exactly(1)));
             }
             self.current.leader.tick();
-            match self.current.lead(self.now, Leader::poll) {
+            match self.current.with_leader(self.now, Leader::poll) {
                 Next::Propose(entry) => return self.in_flight = Some(entry),
                 Next::At(due) => self.now = due,
                 Next::Idle => unreachable!("a tick is due"),
@@ -220,7 +220,7 @@ impl<'a> World<'a> {
             Arc::new(Batch { limits: vec![self.spec.clone()], commands: vec![command], ..Batch::default() });
         let submitted = self
             .current
-            .lead(self.now, |leader, replica| leader.submit(replica, batch, Duration::MAX, || key));
+            .with_leader(self.now, |leader, replica| leader.submit(replica, batch, Duration::MAX, || key));
         if let Submitted::Done(Ok(replies)) = submitted {
             self.record_admissions(key, &replies);
         }

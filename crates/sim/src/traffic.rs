@@ -23,7 +23,7 @@ pub struct Traffic {
 impl Traffic {
     pub(crate) fn count(&mut self, message: &Message, crosses_regions: bool) {
         let is_between_nodes = match message {
-            Message::Ask { .. } => return self.from_sidecars += 1,
+            Message::RequestLease { .. } => return self.from_sidecars += 1,
             Message::Route { request, .. } => !matches!(request, Request::Control(_)),
             // Group 0 is the control group.
             Message::Log { group, raft_message: RaftMessage::Append { entries, .. } } => {
@@ -35,8 +35,8 @@ impl Traffic {
             | Message::Check { .. }
             | Message::Checked { .. }
             | Message::Leased { .. }
-            | Message::Confirm { .. }
-            | Message::Confirmed { .. }
+            | Message::RenewRefill { .. }
+            | Message::RefillRenewed { .. }
             | Message::WantRules
             | Message::Rules(_) => false,
         };

@@ -65,16 +65,16 @@ pub struct Outcome {
 }
 
 impl World {
-    /// Builds the actors of a plan. With `story`, a trace is recorded.
+    /// Builds the actors of a plan.
     #[must_use]
-    pub(crate) fn new(plan: Plan, story: bool) -> Self {
+    pub(crate) fn new(plan: Plan, records_trace: bool) -> Self {
         let plan = Rc::new(plan);
-        let mut ctx = Ctx::new(Rc::clone(&plan), story);
+        let mut ctx = Ctx::new(Rc::clone(&plan), records_trace);
         let map = first_map_of(&plan);
         let groups = Rc::new(groups(&plan, &map));
         let nodes = (0..plan.nodes).map(|id| Node::new(id, Rc::clone(&groups), clocks(&mut ctx))).collect();
         let edges = (0..plan.edges).map(|id| Edge::new(id, clocks(&mut ctx))).collect();
-        let clients = (0..plan.clients).map(|id| Client::new(id, ctx.rng.session())).collect();
+        let clients = (0..plan.clients).map(|id| Client::new(id, ctx.rng.session_id())).collect();
         Self { ctx, nodes, edges, clients, groups, asleep: BTreeMap::new(), map }
     }
 
@@ -126,12 +126,12 @@ impl World {
         }
         for edge in 0..self.edges.len() {
             self.edges[edge].start(&mut self.ctx);
-            self.ctx.at(SECOND + self.ctx.rng.clone().below(SECOND), Event::Poll { edge });
+            self.ctx.schedule(SECOND + self.ctx.rng.clone().below(SECOND), Event::PollRules { edge });
             let plan = Rc::clone(&self.ctx.plan);
             for key in (0..plan.keys.len()).filter(|&key| plan.keys[key].edge.is_none_or(|only| only == edge))
             {
                 let first = SECOND + self.ctx.rng.below(SECOND);
-                self.ctx.at(first, Event::Arrive { edge, key });
+                self.ctx.schedule(first, Event::SidecarCheck { edge, key });
             }
         }
         let plan = Rc::clone(&self.ctx.plan);
@@ -139,17 +139,19 @@ impl World {
         let has_callers = plan.keys.iter().all(|planned| planned.edge.is_none());
         for client in (0..self.clients.len()).filter(|_| has_callers) {
             let first = SECOND + self.ctx.rng.below(SECOND);
-            self.ctx.at(first, Event::NewRequest { client });
+            self.ctx.schedule(first, Event::NewRequest { client });
         }
-        self.ctx.at(SECOND, Event::CreateCluster);
+        self.ctx.schedule(SECOND, Event::CreateCluster);
         if has_callers {
-            // The caller without request ids.
-            self.ctx.at(2 * SECOND, Event::Anonymous { key: 0 });
+            self.ctx.schedule(2 * SECOND, Event::CheckWithoutId { key: 0 });
         }
-        self.ctx.at(5 * SECOND, Event::Fault);
-        self.ctx.at(plan.heal_at, Event::Heal);
-        self.ctx.at(plan.recovered_at, Event::Probe);
-        self.ctx.at(plan.recovered_at, Event::Legal { edge: 0, left: plan.legal().limits[0].cap() });
+        self.ctx.schedule(5 * SECOND, Event::Fault);
+        self.ctx.schedule(plan.faults_end_at, Event::Heal);
+        self.ctx.schedule(plan.recovered_at, Event::Probe);
+        self.ctx.schedule(
+            plan.recovered_at,
+            Event::WithinLimitRequest { edge: 0, left: plan.within_limit_key().limits[0].cap() },
+        );
     }
 
     fn dispatch(&mut self, event: Event) {
@@ -172,30 +174,30 @@ impl World {
             Event::Transfer { node, incarnation, group, transfer } => {
                 if_running(nodes, node, incarnation, |node| node.transfer(group, *transfer, ctx));
             }
-            Event::Anonymous { key } => anonymous::send(key, ctx),
-            Event::Wake { endpoint: Endpoint::Node(node), incarnation } => {
+            Event::CheckWithoutId { key } => anonymous::send(key, ctx),
+            Event::WalletTimer { endpoint: Endpoint::Node(node), incarnation } => {
                 if_running(nodes, node, incarnation, |node| node.wake_broker(ctx));
             }
-            Event::Wake { endpoint: Endpoint::Edge(edge), incarnation } => {
+            Event::WalletTimer { endpoint: Endpoint::Edge(edge), incarnation } => {
                 if edges[edge].up && edges[edge].incarnation == incarnation {
                     edges[edge].wake(ctx);
                 }
             }
-            Event::Wake { endpoint: Endpoint::Client(_), .. } => {}
-            Event::Arrive { edge, key } => self.arrive(edge, key),
-            Event::Poll { edge } => {
-                ctx.at(ctx.now + SECOND / 2, Event::Poll { edge });
+            Event::WalletTimer { endpoint: Endpoint::Client(_), .. } => {}
+            Event::SidecarCheck { edge, key } => self.arrive(edge, key),
+            Event::PollRules { edge } => {
+                ctx.schedule(ctx.now + SECOND / 2, Event::PollRules { edge });
                 if edges[edge].up {
                     edges[edge].poll(ctx);
                 }
             }
             Event::NewRequest { client } => {
-                if ctx.now < ctx.plan.quiet_at {
+                if ctx.now < ctx.plan.traffic_ends_at {
                     self.clients[client].new_request(ctx);
                 }
             }
             Event::Probe => self.probe(),
-            Event::Legal { edge, left } => self.legal_request(edge, left),
+            Event::WithinLimitRequest { edge, left } => self.within_limit_request(edge, left),
             Event::AttemptTimeout { client, id, attempt } => {
                 self.clients[client].handle_timeout(id, attempt, ctx)
             }
@@ -213,7 +215,7 @@ impl World {
                 let Some(node) = self.nodes.get_mut(to).filter(|node| node.up) else { return };
                 match (from, message) {
                     (Endpoint::Node(from), Message::Log { group, raft_message }) => {
-                        node.log(group, from, raft_message, ctx)
+                        node.handle_raft_message(group, from, raft_message, ctx)
                     }
                     (Endpoint::Node(from), Message::Route { call, group, request, timeout }) => {
                         node.serve(group, request, timeout, (from, call), ctx);
@@ -226,15 +228,14 @@ impl World {
                     (Endpoint::Client(client), Message::Check { id, costs }) => {
                         node.check(client, id, &costs, ctx)
                     }
-                    (Endpoint::Edge(edge), Message::Ask { id, ask, spec, settled }) => {
-                        node.asked(edge, id, &ask, &spec, settled, ctx);
+                    (Endpoint::Edge(edge), Message::RequestLease { id, ask, spec, settled }) => {
+                        node.handle_lease_request(edge, id, &ask, &spec, settled, ctx);
                     }
                     (Endpoint::Node(_), Message::Notice(notice)) => node.relay(notice, ctx),
-                    // The renewal of a refill lease.
-                    (Endpoint::Node(from), Message::Confirm { version, sent }) => {
+                    (Endpoint::Node(from), Message::RenewRefill { version, sent }) => {
                         node.confirm(from, version, sent, ctx)
                     }
-                    (Endpoint::Node(_), Message::Confirmed { version, sent }) => {
+                    (Endpoint::Node(_), Message::RefillRenewed { version, sent }) => {
                         node.confirmed(version, sent)
                     }
                     (Endpoint::Edge(_), Message::WantRules) => {
@@ -249,15 +250,15 @@ impl World {
                 match message {
                     Message::Leased { id, leased } => edge.leased(from, id, leased.as_ref(), ctx),
                     Message::Notice(notice) => edge.notify(notice, ctx),
-                    Message::Rules(rules) => edge.adopt(rules, ctx),
+                    Message::Rules(rules) => edge.activate_rules(rules, ctx),
                     Message::Log { .. }
                     | Message::Route { .. }
                     | Message::Routed { .. }
                     | Message::Check { .. }
                     | Message::Checked { .. }
-                    | Message::Ask { .. }
-                    | Message::Confirm { .. }
-                    | Message::Confirmed { .. }
+                    | Message::RequestLease { .. }
+                    | Message::RenewRefill { .. }
+                    | Message::RefillRenewed { .. }
                     | Message::WantRules => unreachable!("nobody sends that to an edge"),
                 }
             }
@@ -272,41 +273,41 @@ impl World {
     fn arrive(&mut self, edge: usize, key: usize) {
         let ctx = &mut self.ctx;
         let rate = ctx.plan.keys[key].milli_rate;
-        if rate == 0 || ctx.now >= ctx.plan.quiet_at {
+        if rate == 0 || ctx.now >= ctx.plan.traffic_ends_at {
             return;
         }
         // Bursts of half a second, now and then.
-        let hot = (ctx.now / (SECOND / 2) + u64::try_from(key).unwrap_or(0)) % 7 < 2;
-        let mean = SECOND * 1_000 / (rate * if hot { 3 } else { 1 });
+        let is_burst = (ctx.now / (SECOND / 2) + u64::try_from(key).unwrap_or(0)) % 7 < 2;
+        let mean = SECOND * 1_000 / (rate * if is_burst { 3 } else { 1 });
         let wait = ctx.rng.within(mean / 5, mean * 9 / 5);
-        ctx.at(ctx.now + wait, Event::Arrive { edge, key });
-        let cost = if ctx.rng.per_mille(100) { ctx.rng.within(2, 3) } else { 1 };
+        ctx.schedule(ctx.now + wait, Event::SidecarCheck { edge, key });
+        let cost = if ctx.rng.chance_per_mille(100) { ctx.rng.within(2, 3) } else { 1 };
         if self.edges[edge].up {
             self.edges[edge].arrive(key, cost, ctx);
         }
     }
 
-    /// Sends a request of the *legal* caller, which stays within its limit. It changes sidecars now and then, which
+    /// Sends a request of the caller that stays within its limit. It changes sidecars now and then, which
     /// leaves leased tokens behind.
-    fn legal_request(&mut self, edge: usize, left: u64) {
+    fn within_limit_request(&mut self, edge: usize, left: u64) {
         let ctx = &mut self.ctx;
-        self.edges[edge].arrive(ctx.plan.legal_index(), 1, ctx);
+        self.edges[edge].arrive(ctx.plan.within_limit_key_index(), 1, ctx);
         if left > 1 {
-            let edge = if ctx.rng.per_mille(200) { ctx.rng.index(ctx.plan.edges) } else { edge };
+            let edge = if ctx.rng.chance_per_mille(200) { ctx.rng.index(ctx.plan.edges) } else { edge };
             let next = ctx.now + ctx.rng.below(10 * MILLI);
-            ctx.at(next, Event::Legal { edge, left: left - 1 });
+            ctx.schedule(next, Event::WithinLimitRequest { edge, left: left - 1 });
         }
     }
 
-    /// Requests the last counter at twice its rate until traffic stops (`quiet_at`), to measure throughput after recovery.
+    /// Requests the last counter at twice its rate until traffic stops, to measure throughput after recovery.
     fn probe(&mut self) {
         let ctx = &mut self.ctx;
-        if ctx.now >= ctx.plan.quiet_at {
+        if ctx.now >= ctx.plan.traffic_ends_at {
             return;
         }
         let set = self.nodes[0].rules.set;
         let n = ctx.plan.keys.last().map_or(1, |key| key.limits[set].n());
-        ctx.at(ctx.now + SECOND / (2 * n), Event::Probe);
+        ctx.schedule(ctx.now + SECOND / (2 * n), Event::Probe);
         self.clients[0].probe(ctx);
     }
 
@@ -319,14 +320,14 @@ impl World {
             }
             Recovery::Resume(endpoint) => self.resume(endpoint),
             Recovery::Disk(node) => {
-                self.nodes[node].fill(false);
-                self.nodes[node].disk.slow = 0;
+                self.nodes[node].set_disk_full(false);
+                self.nodes[node].disk.sync_delay_ns = 0;
             }
             Recovery::DisruptElection(group, old, rounds) => self.continue_disruption(group, old, rounds),
             Recovery::HandOver(group, nodes, tries) => self.hand_over(group, nodes, tries),
             Recovery::Net => {
                 let net = &mut self.ctx.net;
-                (net.lost, net.doubled, net.reordered) = (0, 0, 0);
+                (net.lost_per_mille, net.duplicated_per_mille, net.reorder_delay_max) = (0, 0, 0);
             }
             Recovery::Edge(edge) => {
                 if !self.edges[edge].up {
@@ -350,7 +351,7 @@ impl World {
         }
     }
 
-    /// Retries creating the cluster until it exists. A majority is up by `heal_at` at the latest.
+    /// Retries creating the cluster until it exists. A majority is up by `faults_end_at` at the latest.
     fn create(&mut self) {
         let created = self.nodes.iter().any(|node| {
             node.hosted_groups
@@ -361,12 +362,12 @@ impl World {
         if created {
             return;
         }
-        self.ctx.at(self.ctx.now + SECOND, Event::CreateCluster);
+        self.ctx.schedule(self.ctx.now + SECOND, Event::CreateCluster);
         let plan = &self.ctx.plan;
         let cluster = Cluster { id: ClusterId(1), secret: [7; 16], shards: plan.shards.count(), replicas: 3 };
         let nodes = (0..plan.nodes).map(|node| record(node, plan)).collect();
         let map = self.map.clone();
-        self.operate(leasehold_control::Command::Create { cluster, nodes, map });
+        self.submit_control_command(leasehold_control::Command::Create { cluster, nodes, map });
     }
 
     pub(crate) fn suspend(&mut self, endpoint: Endpoint, until: Time) {
@@ -385,12 +386,11 @@ impl World {
         let keys: Vec<_> = self.ctx.plan.keys.iter().map(|key| key.key).collect();
         if let Endpoint::Edge(edge) = endpoint {
             let edge = &self.edges[edge];
-            // Whether a lease with unspent tokens expires during the suspend.
-            if edge.holds_past(&keys, edge.boot(now), edge.boot(until)) {
+            if edge.has_expiring_tokens(&keys, edge.boot_time(now), edge.boot_time(until)) {
                 self.ctx.checker.reached.note(State::ResumedPastExpiry);
             }
         }
-        self.ctx.at(until, Event::Recovery(Recovery::Resume(endpoint)));
+        self.ctx.schedule(until, Event::Recovery(Recovery::Resume(endpoint)));
     }
 
     fn resume(&mut self, endpoint: Endpoint) {
@@ -400,7 +400,7 @@ impl World {
         self.ctx.trace(|| format!("{endpoint} goes on"));
         for event in waiting {
             // Applications are suspended with their sidecar, so only their first request was deferred.
-            self.ctx.at(now, event);
+            self.ctx.schedule(now, event);
         }
     }
 
@@ -450,12 +450,12 @@ fn machine_of(event: &Event) -> Option<Endpoint> {
         | Event::Router { node, .. }
         | Event::Transfer { node, .. }
         | Event::Timeout { node, .. } => Some(Endpoint::Node(*node)),
-        Event::Wake { endpoint, .. } => Some(*endpoint),
-        Event::Arrive { edge, .. } | Event::Poll { edge } => Some(Endpoint::Edge(*edge)),
+        Event::WalletTimer { endpoint, .. } => Some(*endpoint),
+        Event::SidecarCheck { edge, .. } | Event::PollRules { edge } => Some(Endpoint::Edge(*edge)),
         Event::NewRequest { .. }
-        | Event::Anonymous { .. }
+        | Event::CheckWithoutId { .. }
         | Event::Probe
-        | Event::Legal { .. }
+        | Event::WithinLimitRequest { .. }
         | Event::AttemptTimeout { .. }
         | Event::Fault
         | Event::Recovery(_)
@@ -497,7 +497,11 @@ fn record(node: usize, plan: &Plan) -> NodeRecord {
         region,
         weight,
         standing,
-        levels: if plan.shares.is_some() { crate::shares::LEVELS } else { FeatureLevels::SUPPORTED },
+        levels: if plan.shares.is_some() {
+            crate::shares::FEATURE_LEVELS_WITH_SHARES
+        } else {
+            FeatureLevels::SUPPORTED
+        },
     }
 }
 

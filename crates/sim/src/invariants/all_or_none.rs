@@ -36,14 +36,13 @@ impl AllOrNone {
         if groups.iter().any(is_lost) {
             self.excused.insert(id);
         }
-        // `Full` is a refusal at a shard's limit on stored keys or replies.
-        if !matches!(verdict, Verdict::Unknown | Verdict::Full) {
+        if !matches!(verdict, Verdict::Unknown | Verdict::ShardFull) {
             self.replied.insert(id, (verdict, groups));
         }
     }
 
     /// Records that a group is down with its region until `until`.
-    pub(crate) fn lost(&mut self, group: usize, until: Time) {
+    pub(crate) fn group_unavailable(&mut self, group: usize, until: Time) {
         self.lost_until.entry(group).and_modify(|known| *known = until.max(*known)).or_insert(until);
     }
 
@@ -68,7 +67,7 @@ impl AllOrNone {
                 Verdict::OverLimit if !self.excused.contains(id) => {
                     groups.iter().find(|group| charged(group) && !rolled_back(group))
                 }
-                Verdict::OverLimit | Verdict::Unknown | Verdict::Full => None,
+                Verdict::OverLimit | Verdict::Unknown | Verdict::ShardFull => None,
             };
             if let Some(group) = broken {
                 findings.add("all_or_none", now, || {

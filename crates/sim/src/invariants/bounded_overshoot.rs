@@ -17,7 +17,7 @@ use crate::clocks::{SECOND, Time};
 /// The fastest rate of a shard's clock, in 1/10,000: 0.1 % drift times 0.1 % slew towards wall time.
 const FASTEST: i128 = 10_021;
 /// Leases granted under a previous limit have expired after this long.
-pub(super) const GRACE: Time = 6 * SECOND;
+pub(super) const OLD_LEASES_EXPIRE_AFTER: Time = 6 * SECOND;
 
 /// One use of tokens.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct Consumed {
     /// When it was charged, on the shard's clock.
     pub(crate) shard_time: Stamp,
     /// The group and request that it belongs to. It does not count if that was rolled back.
-    pub(crate) of: Option<(usize, RequestId)>,
+    pub(crate) request: Option<(usize, RequestId)>,
 }
 
 /// A counter changes to another limit.
@@ -88,7 +88,7 @@ pub(crate) struct BoundedOvershoot {
     /// The number of records so far.
     recorded: u64,
     /// The tolerated overshoot, in quarters of the limit. With a broken sidecar clock it is 3, the most that can be leased.
-    quarters: u64,
+    tolerated_quarters: u64,
     /// Largest overshoot of any counter, in thousandths of its capacity.
     pub(crate) per_mille: u64,
 }
@@ -107,7 +107,7 @@ impl BoundedOvershoot {
             carried: Vec::new(),
         };
         let keys = limits.into_iter().map(metered).collect();
-        Self { keys, recorded: 0, quarters: if broken_clocks { 3 } else { 0 }, per_mille: 0 }
+        Self { keys, recorded: 0, tolerated_quarters: if broken_clocks { 3 } else { 0 }, per_mille: 0 }
     }
 
     /// Records the use of tokens that were charged earlier.
@@ -119,7 +119,7 @@ impl BoundedOvershoot {
     /// Records the rollback of tokens that a check without an id used at `shard_time`.
     pub(crate) fn returned(&mut self, key: usize, shard_time: Stamp, units: u64) {
         let records = &mut self.keys[key].records;
-        let is_charge = |record: &Record| matches!(record.kind, RecordKind::Consumed(consumed) if (consumed.shard_time, consumed.units, consumed.of) == (shard_time, units, None));
+        let is_charge = |record: &Record| matches!(record.kind, RecordKind::Consumed(consumed) if (consumed.shard_time, consumed.units, consumed.request) == (shard_time, units, None));
         if let Some(position) = records.iter().rposition(is_charge) {
             records.remove(position);
         }
@@ -187,7 +187,7 @@ impl BoundedOvershoot {
             metered.limit = limit.clone();
             metered.switched = at.0;
         }
-        if at.0 < metered.switched + GRACE && metered.switched > 0 {
+        if at.0 < metered.switched + OLD_LEASES_EXPIRE_AFTER && metered.switched > 0 {
             metered.record(at.0, held.0, RecordKind::Used(held.1));
         }
         metered.touched = metered.touched.max(at.0);
@@ -217,7 +217,7 @@ impl BoundedOvershoot {
             };
             let Some((at, excess, cap)) = worst else { continue };
             self.per_mille = self.per_mille.max(excess * 1_000 / cap.max(1));
-            if excess > cap * self.quarters / 4 {
+            if excess > cap * self.tolerated_quarters / 4 {
                 findings.add("bounded_overshoot", at, || {
                     format!("key {key} is {excess} units over its limit of {cap}")
                 });
@@ -244,7 +244,7 @@ impl Metered {
     fn sort_and_drop_rollbacks(&mut self, was_rolled_back: impl Fn(usize, RequestId) -> bool) {
         self.records.retain(|record| match &record.kind {
             RecordKind::Consumed(consumed) => {
-                !consumed.of.is_some_and(|(group, id)| was_rolled_back(group, id))
+                !consumed.request.is_some_and(|(group, id)| was_rolled_back(group, id))
             }
             RecordKind::Switched(_) | RecordKind::Used(_) => true,
         });
@@ -289,7 +289,7 @@ impl Metered {
                     let faster = i128::from(switch.limit.n()) - i128::from(limit.n());
                     let more = i128::from(at.saturating_sub(switch.touched)) * faster.max(0) * FASTEST;
                     limit = &switch.limit;
-                    (grace_until, outstanding_at_change) = (at + GRACE, switch.outstanding);
+                    (grace_until, outstanding_at_change) = (at + OLD_LEASES_EXPIRE_AFTER, switch.outstanding);
                     // Usage above the new capacity was clipped.
                     used =
                         (used - more).max(0).min(i128::from(limit.cap().max(outstanding_at_change)) * unit);
@@ -329,7 +329,7 @@ impl Metered {
             while let Some(gone) = oldest.next_if(|oldest| oldest.at + span <= consumed.at) {
                 sum -= gone.units;
             }
-            let begin = consumed.at.saturating_sub(span + GRACE);
+            let begin = consumed.at.saturating_sub(span + OLD_LEASES_EXPIRE_AFTER);
             let cap = self.cap_between(first, |at, _| at < begin, |at, _| at <= consumed.at);
             keep_worst(&mut worst, consumed.at, u64::saturating_sub(sum, cap), cap);
         }
@@ -365,8 +365,12 @@ mod tests {
     fn excess(consumed: &[(Time, u64)]) -> Option<u64> {
         let mut meter = BoundedOvershoot::new(vec![bucket(80)], false);
         for (second, units) in consumed {
-            let consumed =
-                Consumed { at: second * SECOND, units: *units, shard_time: Stamp(second * SECOND), of: None };
+            let consumed = Consumed {
+                at: second * SECOND,
+                units: *units,
+                shard_time: Stamp(second * SECOND),
+                request: None,
+            };
             meter.charged(0, consumed, None);
         }
         let used: u64 = consumed.iter().filter(|(second, _)| *second == 5).map(|(_, units)| units).sum();
@@ -390,7 +394,7 @@ mod tests {
     }
 
     fn units(units: u64) -> Consumed {
-        Consumed { at: SECOND, units, shard_time: Stamp(SECOND), of: None }
+        Consumed { at: SECOND, units, shard_time: Stamp(SECOND), request: None }
     }
 
     fn judged(mut meter: BoundedOvershoot, first: u64) -> Option<u64> {

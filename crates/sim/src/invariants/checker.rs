@@ -59,12 +59,12 @@ pub(crate) struct Checker {
     granters: OneGranter,
     determinism: EqualPrefixEqualHash,
     acked: AckedSurvives,
-    all: AllOrNone,
+    all_or_none: AllOrNone,
     rules: RulesMonotonic,
     resources: BoundedResources,
     denials: NoFalseDenials,
     /// Recovery after faults (P5).
-    pub(crate) heals: Heals,
+    pub(crate) recovery: Heals,
     /// The highest index that any replica has applied, per group.
     newest: BTreeMap<usize, u64>,
     /// Each node's current incarnation.
@@ -98,11 +98,11 @@ impl Checker {
             granters: OneGranter::default(),
             determinism: EqualPrefixEqualHash::default(),
             acked: AckedSurvives::default(),
-            all: AllOrNone::default(),
+            all_or_none: AllOrNone::default(),
             rules: RulesMonotonic::default(),
             resources: BoundedResources,
             denials: NoFalseDenials::default(),
-            heals: Heals::default(),
+            recovery: Heals::default(),
             newest: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             replied: BTreeSet::new(),
@@ -178,7 +178,7 @@ impl Checker {
         }
         if self.replied.insert((group, id))
             && let Some(record) = record
-            && self.incarnations.get(&record.by.0) != Some(&record.by.1)
+            && self.incarnations.get(&record.proposer.0) != Some(&record.proposer.1)
         {
             self.reached.note(State::KilledBeforeReply);
             if restored_at >= record.index {
@@ -192,8 +192,10 @@ impl Checker {
         self.uncommitted += 1;
         self.units += charge.units;
         if let Some(index) = self.plan.index_of(charge.key) {
-            self.overshoot
-                .spent(index, Consumed { at: now, units: charge.units, shard_time: charge.at, of: None });
+            self.overshoot.spent(
+                index,
+                Consumed { at: now, units: charge.units, shard_time: charge.at, request: None },
+            );
         }
     }
 
@@ -241,7 +243,7 @@ impl Checker {
             self.reached.note(State::RefillReassigned);
         }
         // No rule set changes a counter that is divided among regions, and all its shares are metered as one.
-        touched.retain(|&key| !self.plan.keys[key].is_shared);
+        touched.retain(|&key| !self.plan.keys[key].has_regional_shares);
         for key in touched {
             self.touched(key, entry, shard, now);
         }
@@ -259,8 +261,8 @@ impl Checker {
         touched: &mut BTreeSet<usize>,
     ) {
         // `proposed` is the simulator's time, the leader's node and its incarnation.
-        let (index, by) = (entry.index, (entry.proposed.1, entry.proposed.2));
-        let record = |at| Record { index, at, reply: reply.clone(), by };
+        let (index, proposer) = (entry.index, (entry.proposed.1, entry.proposed.2));
+        let record = |at| Record { index, at, reply: reply.clone(), proposer };
         let window = self.plan.bounds.retry_window;
         match (command, reply) {
             (Command::Acquire(acquire), Reply::Acquired(acquired)) => {
@@ -283,7 +285,7 @@ impl Checker {
                 {
                     return;
                 }
-                let of = acquire.id.filter(|_| acquire.remember_denial).map(|id| (group, id));
+                let request = acquire.id.filter(|_| acquire.remember_denial).map(|id| (group, id));
                 for (demand, decision) in acquire.demands.iter().zip(&acquired.decisions) {
                     let Some(key) = self.plan.index_of(demand.key) else { continue };
                     let operation = limit_of(entry, demand.limit).map(Limit::operation);
@@ -294,7 +296,7 @@ impl Checker {
                     }
                     let units = if acquired.admitted && !is_transfer { decision.granted } else { 0 };
                     if units > 0 {
-                        self.consume(key, (units, demand.limit), entry, of);
+                        self.consume(key, (units, demand.limit), entry, request);
                     }
                     touched.insert(key);
                 }
@@ -336,6 +338,7 @@ impl Checker {
                 self.consume(key, (leased.sync, lease.limit), entry, None);
                 self.conservation.consumed(lease.ask.key, leased.sync);
                 if let Some(id) = leased.lease {
+                    // The owner keeps a lease slightly longer than its holder, to allow for clock drift.
                     let expires = leased.at.after(owner_lifetime(leased.lifetime));
                     self.lease_expiry.granted(group, lease.ask.key, id, expires);
                     self.conservation.granted_lease(lease.ask.key, id, leased.granted);
@@ -362,16 +365,16 @@ impl Checker {
     }
 
     /// Records the tokens that a command used at once. `limit` is an index into its batch's limits.
-    /// `of` is the group and request whose rollback would undo that use.
+    /// `request` is the group and request whose rollback would undo that use.
     fn consume(
         &mut self,
         key: usize,
         (units, limit): (u64, u32),
         entry: &Entry,
-        of: Option<(usize, RequestId)>,
+        request: Option<(usize, RequestId)>,
     ) {
         self.units += units;
-        let consumed = Consumed { at: entry.proposed.0, units, shard_time: entry.stamp, of };
+        let consumed = Consumed { at: entry.proposed.0, units, shard_time: entry.stamp, request };
         self.overshoot.charged(key, consumed, limit_of(entry, limit).map(Limit::stored).as_ref());
     }
 
@@ -414,7 +417,7 @@ impl Checker {
         let shard_time = self.granted_at.get(&(key, owner_lease)).copied().unwrap_or_default();
         let Some(index) = self.plan.index_of(key) else { return };
         self.units += units;
-        self.overshoot.spent(index, Consumed { at: now, units, shard_time, of: None });
+        self.overshoot.spent(index, Consumed { at: now, units, shard_time, request: None });
     }
 
     /// Checks that the waiting requests that a response admitted are covered by the owner's charge and by leased tokens.
@@ -437,7 +440,7 @@ impl Checker {
         });
         if let Some(index) = is_bucket.filter(|_| units > 0) {
             self.units += units;
-            self.overshoot.spent(index, Consumed { at: now, units, shard_time: Stamp::ZERO, of: None });
+            self.overshoot.spent(index, Consumed { at: now, units, shard_time: Stamp::ZERO, request: None });
         }
     }
 
@@ -459,31 +462,30 @@ impl Checker {
     }
 
     /// A process has activated a rule set.
-    pub(crate) fn adopted(
+    pub(crate) fn rules_activated(
         &mut self,
         endpoint: crate::net::Endpoint,
         incarnation: u64,
         version: leasehold_model::RulesVersion,
         now: Time,
     ) {
-        self.rules.adopted(endpoint, incarnation, version, now, &mut self.findings);
+        self.rules.rules_activated(endpoint, incarnation, version, now, &mut self.findings);
     }
 
     /// Records the verdict that a client received.
     pub(crate) fn answered(&mut self, id: RequestId, verdict: Verdict, groups: BTreeSet<usize>, now: Time) {
         self.idempotency.replied(id, verdict, now, &mut self.findings);
-        self.all.replied(id, verdict, groups, (now, self.plan.bounds.retry_window.0));
+        self.all_or_none.replied(id, verdict, groups, (now, self.plan.bounds.retry_window.0));
     }
 
     /// Records that a group is down with its region until `until`.
-    pub(crate) fn lost(&mut self, group: usize, until: Time) {
-        self.all.lost(group, until);
+    pub(crate) fn group_unavailable(&mut self, group: usize, until: Time) {
+        self.all_or_none.group_unavailable(group, until);
     }
 
     /// Records the outcome of a check at a sidecar.
     pub(crate) fn decided(&mut self, key: Key, result: CheckResult, now: Time) {
-        // The *legal* counter's caller stays within its limit.
-        if key == self.plan.legal().key {
+        if key == self.plan.within_limit_key().key {
             self.denials.observe(result, &self.plan, now, &mut self.findings);
         }
     }
@@ -495,7 +497,7 @@ impl Checker {
 
     /// A request's rollback was abandoned.
     pub(crate) fn lost_rollback(&mut self, id: RequestId) {
-        self.all.lost_rollback(id);
+        self.all_or_none.lost_rollback(id);
     }
 
     /// The simulation exceeded its limit on events.
@@ -547,9 +549,9 @@ impl Checker {
         }
         self.denials.finish(&self.plan, now, &mut self.findings);
         self.conservation.finish(now, &mut self.findings);
-        self.all.finish(&self.idempotency, now, &mut self.findings);
+        self.all_or_none.finish(&self.idempotency, now, &mut self.findings);
         let n = self.plan.keys.last().map_or(0, |key| key.limits[rule_set].n());
-        self.heals.finish(n, self.plan.quiet_at, &reached, now, &mut self.findings);
+        self.recovery.finish(n, self.plan.traffic_ends_at, &reached, now, &mut self.findings);
         for (id, groups) in &self.unknown {
             let committed = groups.iter().any(|group| self.idempotency.record(*group, *id).is_some());
             self.reached.note(if committed { State::UnknownCommitted } else { State::UnknownAbsent });

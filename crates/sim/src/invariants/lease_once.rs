@@ -23,7 +23,7 @@ pub(crate) struct Record {
     /// The reply that the request got.
     pub(crate) reply: Reply,
     /// The leader and its incarnation.
-    pub(crate) by: (usize, u64),
+    pub(crate) proposer: (usize, u64),
 }
 
 /// Tracks the reply to each request id.
@@ -100,7 +100,7 @@ impl LeaseOnce {
 
     /// Checks the verdict that a client received.
     pub(crate) fn replied(&mut self, id: RequestId, verdict: Verdict, now: Time, findings: &mut Findings) {
-        if matches!(verdict, Verdict::Unknown | Verdict::Full) {
+        if matches!(verdict, Verdict::Unknown | Verdict::ShardFull) {
             return;
         }
         let known = *self.verdicts.entry(id).or_insert(verdict);

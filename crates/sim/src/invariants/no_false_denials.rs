@@ -31,7 +31,7 @@ impl NoFalseDenials {
                 format!(
                     "request {} under {:?} was refused: retry {retry:?}",
                     self.answered,
-                    plan.legal().limits[0]
+                    plan.within_limit_key().limits[0]
                 )
             });
         }
@@ -39,7 +39,7 @@ impl NoFalseDenials {
 
     /// The caller must have used its whole capacity, or the run proves nothing.
     pub(crate) fn finish(&self, plan: &Plan, now: Time, findings: &mut Findings) {
-        let sent = plan.legal().limits[0].cap();
+        let sent = plan.within_limit_key().limits[0].cap();
         if self.answered != sent {
             findings.add("no_false_denials", now, || {
                 format!("{} of {sent} legal requests were answered", self.answered)

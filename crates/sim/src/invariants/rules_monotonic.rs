@@ -18,7 +18,7 @@ pub(crate) struct RulesMonotonic {
 
 impl RulesMonotonic {
     /// A process has activated a version.
-    pub(crate) fn adopted(
+    pub(crate) fn rules_activated(
         &mut self,
         endpoint: Endpoint,
         incarnation: u64,

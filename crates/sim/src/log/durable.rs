@@ -16,18 +16,18 @@ pub(crate) struct Durable {
     pub(super) base: (u64, u64),
     pub(super) entries: VecDeque<Rc<Entry>>,
     /// The newest snapshot.
-    pub(crate) snap: Option<Rc<LogSnapshot>>,
+    pub(crate) snapshot: Option<Rc<LogSnapshot>>,
 }
 
 impl Durable {
     /// Applies a write.
-    pub(crate) fn take(&mut self, write: Write) {
+    pub(crate) fn apply(&mut self, write: Write) {
         match write {
             Write::Vote { term, voted } => (self.term, self.voted) = (term, voted),
             Write::Append(entries) => self.append(&entries),
-            Write::Snapshot { snap, purged } => {
-                self.compact(&snap, purged);
-                self.snap = Some(snap);
+            Write::Snapshot { snapshot, purged } => {
+                self.compact(&snapshot, purged);
+                self.snapshot = Some(snapshot);
             }
         }
     }
@@ -61,10 +61,10 @@ impl Durable {
     }
 
     /// Purges the entries up to `purged`, or all of them if the log conflicts with the snapshot.
-    pub(super) fn compact(&mut self, snap: &LogSnapshot, purged: u64) {
-        if self.term_at(snap.index) != Some(snap.term) {
+    pub(super) fn compact(&mut self, snapshot: &LogSnapshot, purged: u64) {
+        if self.term_at(snapshot.index) != Some(snapshot.term) {
             self.entries.clear();
-            self.base = (snap.index, snap.term);
+            self.base = (snapshot.index, snapshot.term);
             return;
         }
         while self.entries.front().is_some_and(|entry| entry.index <= purged) {

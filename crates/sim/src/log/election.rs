@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use leasehold_model::{BootTime, Nanos};
 
 use super::replica::{Effects, Leading, Replica, Role};
-use super::{HEARTBEAT, LEASE, RaftMessage};
+use super::{HEARTBEAT, LEADER_LEASE, RaftMessage};
 use crate::disk::Write;
 use crate::rng::Rng;
 
@@ -47,7 +47,7 @@ impl Replica {
 
     pub(super) fn campaign(
         &mut self,
-        pre: bool,
+        is_pre_vote: bool,
         is_transfer: bool,
         now: BootTime,
         rng: &mut Rng,
@@ -56,11 +56,12 @@ impl Replica {
         self.reset_election_timer(now, rng);
         let last = self.log.last();
         let term = self.log.term + 1;
-        self.role = Role::Candidate { pre, votes: BTreeSet::from([self.me]) };
+        self.role = Role::Candidate { is_pre_vote, votes: BTreeSet::from([self.me]) };
         let requests = self.others().into_iter();
-        let requests: Vec<_> =
-            requests.map(|peer| (peer, RaftMessage::RequestVote { term, last, pre, is_transfer })).collect();
-        if pre {
+        let requests: Vec<_> = requests
+            .map(|peer| (peer, RaftMessage::RequestVote { term, last, is_pre_vote, is_transfer }))
+            .collect();
+        if is_pre_vote {
             out.messages.extend(requests);
             return;
         }
@@ -71,23 +72,25 @@ impl Replica {
     pub(super) fn handle_vote_request(
         &mut self,
         from: usize,
-        (term, pre, is_transfer): (u64, bool, bool),
+        (term, is_pre_vote, is_transfer): (u64, bool, bool),
         last: (u64, u64),
         now: BootTime,
         rng: &mut Rng,
         out: &mut Effects,
     ) {
-        let is_within_lease = self.last_contact.is_some_and(|last_contact| now.since(last_contact) < LEASE)
-            || now.since(self.started) < LEASE
-            || self.holds_lease(now);
+        let is_within_lease =
+            self.last_contact.is_some_and(|last_contact| now.since(last_contact) < LEADER_LEASE)
+                || now.since(self.started) < LEADER_LEASE
+                || self.holds_lease(now);
         let (own_index, own_term) = self.log.last();
         let is_behind = (last.1, last.0) < (own_term, own_index);
-        if (is_within_lease && !is_transfer) || term < self.log.term || (pre && term == self.log.term) {
+        if (is_within_lease && !is_transfer) || term < self.log.term || (is_pre_vote && term == self.log.term)
+        {
             return;
         }
-        if pre {
+        if is_pre_vote {
             if !is_behind {
-                out.messages.push((from, RaftMessage::Vote { term, pre }));
+                out.messages.push((from, RaftMessage::Vote { term, is_pre_vote }));
             }
             return;
         }
@@ -101,7 +104,7 @@ impl Replica {
         self.reset_election_timer(now, rng);
         Self::write(
             Write::Vote { term, voted: Some(from) },
-            vec![(from, RaftMessage::Vote { term, pre })],
+            vec![(from, RaftMessage::Vote { term, is_pre_vote })],
             out,
         );
     }
@@ -110,47 +113,48 @@ impl Replica {
         &mut self,
         from: usize,
         term: u64,
-        pre: bool,
+        is_pre_vote: bool,
         now: BootTime,
         out: &mut Effects,
     ) {
         let (majority, own) = (self.majority(), self.log.term);
-        let Role::Candidate { pre: is_pre_candidate, votes } = &mut self.role else { return };
-        if *is_pre_candidate != pre || term != own + u64::from(pre) {
+        let Role::Candidate { is_pre_vote: is_pre_candidate, votes } = &mut self.role else { return };
+        if *is_pre_candidate != is_pre_vote || term != own + u64::from(is_pre_vote) {
             return;
         }
         votes.insert(from);
         if votes.len() < majority {
             return;
         }
-        if pre {
+        if is_pre_vote {
             // The pre-vote succeeded.
             self.request_votes(now, out);
         } else {
-            self.lead(now, out);
+            self.become_leader(now, out);
         }
     }
 
     fn request_votes(&mut self, now: BootTime, out: &mut Effects) {
         let (term, last) = (self.log.term + 1, self.log.last());
         self.election_at = BootTime(self.election_at.0.max(now.0 + ELECTION_TIMEOUT.0));
-        self.role = Role::Candidate { pre: false, votes: BTreeSet::from([self.me]) };
+        self.role = Role::Candidate { is_pre_vote: false, votes: BTreeSet::from([self.me]) };
         (self.log.term, self.log.voted) = (term, Some(self.me));
         let requests = self.others().into_iter();
-        let requests = requests
-            .map(|peer| (peer, RaftMessage::RequestVote { term, last, pre: false, is_transfer: false }));
+        let requests = requests.map(|peer| {
+            (peer, RaftMessage::RequestVote { term, last, is_pre_vote: false, is_transfer: false })
+        });
         Self::write(Write::Vote { term, voted: Some(self.me) }, requests.collect(), out);
     }
 
-    fn lead(&mut self, now: BootTime, out: &mut Effects) {
+    fn become_leader(&mut self, now: BootTime, out: &mut Effects) {
         let next = self.log.last().0 + 1;
         let others = self.others();
         self.role = Role::Leader(Leading {
-            begin: next,
+            term_start_index: next,
             next: others.iter().map(|&peer| (peer, next)).collect(),
             matched: others.iter().map(|&peer| (peer, 0)).collect(),
             last_contact: std::collections::BTreeMap::new(),
-            installing: std::collections::BTreeMap::new(),
+            snapshot_sent_at: std::collections::BTreeMap::new(),
             heartbeat_at: BootTime(now.0 + HEARTBEAT.0),
         });
         self.begin_term(now, out);

@@ -19,7 +19,7 @@ pub(crate) use replica::{Effects, Replica};
 use crate::clocks::Time;
 
 /// How long after leader contact a replica refuses to vote. The leader assumes slightly less.
-pub(crate) const LEASE: Nanos = Nanos::from_millis(300);
+pub(crate) const LEADER_LEASE: Nanos = Nanos::from_millis(300);
 pub(crate) const HEARTBEAT: Nanos = Nanos::from_millis(100);
 
 /// A Raft log entry.
@@ -40,7 +40,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
     /// The no-op entry that starts a term.
-    Begin,
+    TermStart,
     /// A shard's commands.
     Shard(std::sync::Arc<leasehold_shard::Entry>),
     /// A command for the control group.
@@ -71,14 +71,13 @@ pub(crate) enum Content {
 /// A message between the replicas of a group.
 #[derive(Clone, Debug)]
 pub(crate) enum RaftMessage {
-    /// Asks for a vote, or whether it would be given (`pre`).
+    /// Asks for a vote, or whether it would be given (`is_pre_vote`).
     RequestVote {
         /// The term that the vote is for.
         term: u64,
         /// Index and term of the candidate's last entry.
         last: (u64, u64),
-        /// Whether this is a pre-vote.
-        pre: bool,
+        is_pre_vote: bool,
         /// Whether the leader requested this election.
         is_transfer: bool,
     },
@@ -86,8 +85,7 @@ pub(crate) enum RaftMessage {
     Vote {
         /// For which term.
         term: u64,
-        /// Whether this is a pre-vote.
-        pre: bool,
+        is_pre_vote: bool,
     },
     /// Entries, or a heartbeat if there are none.
     Append {
@@ -118,7 +116,7 @@ pub(crate) enum RaftMessage {
         /// The leader's term.
         term: u64,
         /// The leader's snapshot.
-        snap: Rc<LogSnapshot>,
+        snapshot: Rc<LogSnapshot>,
         /// The send time, on the leader's clock.
         sent: BootTime,
     },

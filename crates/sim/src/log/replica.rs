@@ -6,7 +6,7 @@ use std::rc::Rc;
 use leasehold_model::BootTime;
 use leasehold_model::planted::{self, Bug};
 
-use super::{Durable, Entry, LEASE, LogSnapshot, RaftMessage};
+use super::{Durable, Entry, LEADER_LEASE, LogSnapshot, RaftMessage};
 use crate::disk::{AfterSync, Write};
 use crate::rng::Rng;
 
@@ -21,11 +21,10 @@ pub(crate) struct Effects {
     pub(crate) restored: Option<Rc<LogSnapshot>>,
 }
 
-/// A candidate with `pre` is collecting pre-votes.
 #[derive(Debug)]
 pub(super) enum Role {
     Follower { leader: Option<usize> },
-    Candidate { pre: bool, votes: BTreeSet<usize> },
+    Candidate { is_pre_vote: bool, votes: BTreeSet<usize> },
     Leader(Leading),
 }
 
@@ -33,13 +32,13 @@ pub(super) enum Role {
 #[derive(Debug)]
 pub(super) struct Leading {
     /// The index of the no-op entry that began the term.
-    pub(super) begin: u64,
+    pub(super) term_start_index: u64,
     pub(super) next: BTreeMap<usize, u64>,
     pub(super) matched: BTreeMap<usize, u64>,
     /// When the last acknowledged append was sent.
     pub(super) last_contact: BTreeMap<usize, BootTime>,
     /// When a snapshot was last sent.
-    pub(super) installing: BTreeMap<usize, BootTime>,
+    pub(super) snapshot_sent_at: BTreeMap<usize, BootTime>,
     pub(super) heartbeat_at: BootTime,
 }
 
@@ -57,15 +56,14 @@ pub(crate) struct Replica {
     pub(super) last_contact: Option<BootTime>,
     pub(super) election_at: BootTime,
     pub(super) started: BootTime,
-    /// Whether the disk is full.
-    pub(crate) full: bool,
+    pub(crate) is_disk_full: bool,
 }
 
 impl Replica {
     /// Starts from what is on disk. `peers` are all replicas, this one among them.
     #[must_use]
     pub(crate) fn new(me: usize, peers: Vec<usize>, log: Durable, now: BootTime, rng: &mut Rng) -> Self {
-        let start = log.snap.as_ref().map_or(0, |snap| snap.index);
+        let start = log.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
         let mut replica = Self {
             me,
             peers,
@@ -77,7 +75,7 @@ impl Replica {
             last_contact: None,
             election_at: now,
             started: now,
-            full: false,
+            is_disk_full: false,
         };
         replica.reset_election_timer(now, rng);
         replica
@@ -120,7 +118,7 @@ impl Replica {
     /// Whether the replica leads and has applied all entries of earlier terms.
     #[must_use]
     pub(crate) fn serves(&self) -> bool {
-        matches!(&self.role, Role::Leader(leading) if self.applied >= leading.begin)
+        matches!(&self.role, Role::Leader(leading) if self.applied >= leading.term_start_index)
     }
 
     /// Whether the replica holds the leader lease, and so may answer from its own state.
@@ -130,7 +128,7 @@ impl Replica {
         let mut last_contact: Vec<BootTime> = leading.last_contact.values().copied().chain([now]).collect();
         last_contact.sort_unstable();
         let Some(&since) = last_contact.iter().rev().nth(self.majority() - 1) else { return false };
-        let lease_less_drift = LEASE.0 - LEASE.0 / 1_000 * 4;
+        let lease_less_drift = LEADER_LEASE.0 - LEADER_LEASE.0 / 1_000 * 4;
         self.serves() && now.since(since).0 < lease_less_drift
     }
 
@@ -142,12 +140,12 @@ impl Replica {
     }
 
     /// Stores a snapshot, and purges all but `kept` of the entries that it covers.
-    pub(crate) fn compact(&mut self, snap: Rc<LogSnapshot>, kept: u64) -> Effects {
-        let purged = snap.index.saturating_sub(kept);
-        self.log.compact(&snap, purged);
-        self.log.snap = Some(Rc::clone(&snap));
+    pub(crate) fn compact(&mut self, snapshot: Rc<LogSnapshot>, kept: u64) -> Effects {
+        let purged = snapshot.index.saturating_sub(kept);
+        self.log.compact(&snapshot, purged);
+        self.log.snapshot = Some(Rc::clone(&snapshot));
         let mut out = Effects::default();
-        out.writes.push((Write::Snapshot { snap, purged }, Vec::new()));
+        out.writes.push((Write::Snapshot { snapshot, purged }, Vec::new()));
         out
     }
 
@@ -167,10 +165,12 @@ impl Replica {
     ) -> Effects {
         let mut out = Effects::default();
         match raft_message {
-            RaftMessage::RequestVote { term, last, pre, is_transfer } => {
-                self.handle_vote_request(from, (term, pre, is_transfer), last, now, rng, &mut out);
+            RaftMessage::RequestVote { term, last, is_pre_vote, is_transfer } => {
+                self.handle_vote_request(from, (term, is_pre_vote, is_transfer), last, now, rng, &mut out);
             }
-            RaftMessage::Vote { term, pre } => self.handle_vote(from, term, pre, now, &mut out),
+            RaftMessage::Vote { term, is_pre_vote } => {
+                self.handle_vote(from, term, is_pre_vote, now, &mut out)
+            }
             RaftMessage::Append { term, before, entries, commit, sent } => {
                 if self.follow(from, term, now, rng, &mut out) {
                     self.append(from, before, entries, commit, sent, &mut out);
@@ -187,9 +187,9 @@ impl Replica {
                     self.appended(from, success, matched, sent, now, &mut out);
                 }
             }
-            RaftMessage::Install { term, snap, sent } => {
+            RaftMessage::Install { term, snapshot, sent } => {
                 if self.follow(from, term, now, rng, &mut out) {
-                    self.install(from, snap, sent, &mut out);
+                    self.install(from, snapshot, sent, &mut out);
                 }
             }
             RaftMessage::HandOver { term } => {
@@ -200,7 +200,7 @@ impl Replica {
             RaftMessage::Synced { index, term } => {
                 if self.log.term_at(index) == Some(term) {
                     self.synced = self.synced.max(index);
-                    self.advance(&mut out, now);
+                    self.advance_commit(&mut out, now);
                 }
             }
         }

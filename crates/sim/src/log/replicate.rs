@@ -24,7 +24,7 @@ impl Replica {
         now: BootTime,
         out: &mut Effects,
     ) -> Option<u64> {
-        if !self.is_leader() || self.full {
+        if !self.is_leader() || self.is_disk_full {
             return None;
         }
         let (index, term) = (self.log.last().0 + 1, self.log.term);
@@ -38,9 +38,9 @@ impl Replica {
 
     pub(super) fn begin_term(&mut self, now: BootTime, out: &mut Effects) {
         // The timestamp is zero, because the new leader has no shard clock yet.
-        let full = std::mem::take(&mut self.full);
-        self.propose(Body::Begin, Stamp::ZERO, (0, self.me, 0), now, out);
-        self.full = full;
+        let is_disk_full = std::mem::take(&mut self.is_disk_full);
+        self.propose(Body::TermStart, Stamp::ZERO, (0, self.me, 0), now, out);
+        self.is_disk_full = is_disk_full;
     }
 
     pub(super) fn replicate(&mut self, now: BootTime, out: &mut Effects) {
@@ -55,10 +55,11 @@ impl Replica {
         let next = leading.next.get(&peer).copied().unwrap_or(1);
         let before = next - 1;
         let Some(before_term) = self.log.term_at(before) else {
-            let due = leading.installing.get(&peer).is_none_or(|sent| now.since(*sent).0 >= 3 * HEARTBEAT.0);
-            if let Some(snap) = self.log.snap.clone().filter(|_| due) {
-                leading.installing.insert(peer, now);
-                out.messages.push((peer, RaftMessage::Install { term, snap, sent: now }));
+            let due =
+                leading.snapshot_sent_at.get(&peer).is_none_or(|sent| now.since(*sent).0 >= 3 * HEARTBEAT.0);
+            if let Some(snapshot) = self.log.snapshot.clone().filter(|_| due) {
+                leading.snapshot_sent_at.insert(peer, now);
+                out.messages.push((peer, RaftMessage::Install { term, snapshot, sent: now }));
             }
             return;
         };
@@ -112,7 +113,7 @@ impl Replica {
         }
         let end = entries.last().map_or(before.0, |entry| entry.index);
         entries.retain(|entry| entry.index > base && self.log.term_at(entry.index) != Some(entry.term));
-        if self.full && !entries.is_empty() {
+        if self.is_disk_full && !entries.is_empty() {
             return;
         }
         if let Some(first) = entries.first() {
@@ -151,11 +152,11 @@ impl Replica {
         *known = (*known).max(matched);
         let next = leading.next.entry(from).or_insert(1);
         *next = (*next).max(matched + 1);
-        self.advance(out, now);
+        self.advance_commit(out, now);
     }
 
     /// Advances the commit index, and sends it to the followers at once.
-    pub(super) fn advance(&mut self, out: &mut Effects, now: BootTime) {
+    pub(super) fn advance_commit(&mut self, out: &mut Effects, now: BootTime) {
         let Role::Leader(leading) = &self.role else { return };
         let mut indices: Vec<u64> = leading.matched.values().copied().chain([self.synced]).collect();
         indices.sort_unstable();
@@ -166,24 +167,30 @@ impl Replica {
         }
     }
 
-    pub(super) fn install(&mut self, from: usize, snap: Rc<LogSnapshot>, sent: BootTime, out: &mut Effects) {
-        let (term, matched) = (self.log.term, snap.index);
-        if snap.index <= self.commit {
+    pub(super) fn install(
+        &mut self,
+        from: usize,
+        snapshot: Rc<LogSnapshot>,
+        sent: BootTime,
+        out: &mut Effects,
+    ) {
+        let (term, matched) = (self.log.term, snapshot.index);
+        if snapshot.index <= self.commit {
             let matched = matched.min(self.synced);
             out.messages.push((from, RaftMessage::Appended { term, success: true, matched, sent }));
             return;
         }
-        self.log.compact(&snap, snap.index);
-        self.log.snap = Some(Rc::clone(&snap));
-        (self.commit, self.applied) = (snap.index, snap.index);
+        self.log.compact(&snapshot, snapshot.index);
+        self.log.snapshot = Some(Rc::clone(&snapshot));
+        (self.commit, self.applied) = (snapshot.index, snapshot.index);
         if self.log.entries.is_empty() {
             self.synced = 0;
         }
         let after_sync = vec![
-            (self.me, RaftMessage::Synced { index: snap.index, term: snap.term }),
+            (self.me, RaftMessage::Synced { index: snapshot.index, term: snapshot.term }),
             (from, RaftMessage::Appended { term, success: true, matched, sent }),
         ];
-        Self::write(Write::Snapshot { snap: Rc::clone(&snap), purged: matched }, after_sync, out);
-        out.restored = Some(snap);
+        Self::write(Write::Snapshot { snapshot: Rc::clone(&snapshot), purged: matched }, after_sync, out);
+        out.restored = Some(snapshot);
     }
 }

@@ -32,7 +32,12 @@ impl Node {
         let acquire = Acquire { id, remember_denial: true, demands: (0..).zip(costs).map(demand).collect() };
         let limits = costs.iter().map(spec).collect();
         let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };
-        self.route(batch, CHECK_TIMEOUT, id.map_or(Purpose::Anonymous, |id| Purpose::Check(client, id)), ctx);
+        self.route(
+            batch,
+            CHECK_TIMEOUT,
+            id.map_or(Purpose::CheckWithoutId, |id| Purpose::Check(client, id)),
+            ctx,
+        );
     }
 
     pub(super) fn check_done(&self, client: usize, id: RequestId, reply: Option<Reply>, ctx: &mut Ctx) {
@@ -42,7 +47,7 @@ impl Node {
             Some(reply) if reply.is_deferred() => Verdict::Unknown,
             Some(Reply::Acquired(_)) => Verdict::OverLimit,
             // The shard is at a limit on stored keys or replies.
-            Some(Reply::Refused(_)) => Verdict::Full,
+            Some(Reply::Refused(_)) => Verdict::ShardFull,
             Some(_) | None => Verdict::Unknown,
         };
         ctx.send(Endpoint::Node(self.id), Endpoint::Client(client), Message::Checked { id, verdict });

@@ -58,7 +58,7 @@ impl Node {
         caller: Caller,
         ctx: &mut Ctx,
     ) {
-        let (now, believes_it_leads) = (self.boot(ctx), self.hints.get(&group) == Some(&self.id));
+        let (now, believes_it_leads) = (self.boot_time(ctx), self.leader_hints.get(&group) == Some(&self.id));
         let Some(hosted) = self.hosted_groups.get_mut(&group) else {
             return self.reply(caller, Response::Failed(AttemptError::NotLeader, None), ctx);
         };
@@ -79,8 +79,9 @@ impl Node {
         match request {
             Request::Control(command) => hosted.commands.push_back((caller, command)),
             Request::Preview(preview) => {
-                let reply =
-                    self.lead(group, ctx, |leader, replica| leader.preview(replica, &preview.0, &preview.1));
+                let reply = self.with_leader(group, ctx, |leader, replica| {
+                    leader.preview(replica, &preview.0, &preview.1)
+                });
                 ctx.checker.served(group, term, self.id, ctx.now);
                 self.reply(caller, Response::Replies(reply.into_iter().collect()), ctx);
             }
@@ -91,7 +92,7 @@ impl Node {
                     let submitted = leader.submit(replica, batch, timeout, || ticket.clone());
                     (submitted, leader.uncommitted().get(before..).unwrap_or_default().to_vec())
                 };
-                let Some((submitted, charges)) = self.lead(group, ctx, submit) else { return };
+                let Some((submitted, charges)) = self.with_leader(group, ctx, submit) else { return };
                 charges.iter().for_each(|charge| ctx.checker.admitted_from_memory(charge, ctx.now));
                 if let Submitted::Done(replies) = submitted {
                     ctx.checker.served(group, term, self.id, ctx.now);
@@ -99,17 +100,17 @@ impl Node {
                 }
             }
         }
-        self.pump(group, ctx);
+        self.drive_leader(group, ctx);
     }
 
     /// Runs `work` on a shard's leader, if this node serves the shard.
-    pub(super) fn lead<R>(
+    pub(super) fn with_leader<R>(
         &mut self,
         group: usize,
         ctx: &Ctx,
         work: impl FnOnce(&mut Leader<(Caller, Arc<Batch>)>, router::Replica<'_>) -> R,
     ) -> Option<R> {
-        let (now, level) = (self.boot(ctx), self.runtime.shared().control.feature_level());
+        let (now, level) = (self.boot_time(ctx), self.runtime.shared().control.feature_level());
         let hosted = self.hosted_groups.get_mut(&group).filter(|hosted| hosted.replica.holds_lease(now))?;
         let (term, spans_regions) = (hosted.replica.term(), ctx.plan.regions > 1);
         let at = hosted.machine.stamp(term, &self.clocks, ctx.now);
@@ -120,8 +121,8 @@ impl Node {
     }
 
     /// Proposes the next entry if one is due, and passes on what the leader has produced.
-    pub(super) fn pump(&mut self, group: usize, ctx: &mut Ctx) {
-        let now = self.boot(ctx);
+    pub(super) fn drive_leader(&mut self, group: usize, ctx: &mut Ctx) {
+        let now = self.boot_time(ctx);
         let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
         if !hosted.replica.holds_lease(now) {
             // The entry in flight may still be committed.
@@ -131,7 +132,7 @@ impl Node {
             hosted.leader.step_down();
             unknown.into_iter().for_each(|caller| self.fail(group, caller, AttemptError::Unknown, ctx));
             unsent.into_iter().for_each(|(caller, _)| self.fail(group, caller, AttemptError::NotLeader, ctx));
-        } else if hosted.in_flight.is_none() && !hosted.replica.full {
+        } else if hosted.in_flight.is_none() && !hosted.replica.is_disk_full {
             if let Some((caller, command)) = hosted.commands.pop_front() {
                 return self.propose(group, Body::Control((*command).clone()), Some(caller), ctx);
             }
@@ -144,14 +145,14 @@ impl Node {
                 leader.set_refill(refill(replica.at));
                 leader.poll(replica)
             };
-            if let Some(Next::Propose(entry)) = self.lead(group, ctx, poll) {
+            if let Some(Next::Propose(entry)) = self.with_leader(group, ctx, poll) {
                 return self.propose(group, Body::Shard(entry), None, ctx);
             }
         }
         let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
         let (finished, notices) = (hosted.leader.take_finished(), hosted.leader.take_notices());
         for transfer in hosted.leader.take_transfers() {
-            ctx.at(
+            ctx.schedule(
                 ctx.now,
                 Event::Transfer {
                     node: self.id,
@@ -176,14 +177,14 @@ impl Node {
         // Stop before the end, so that the replicas converge.
         if ctx.now + SECOND < ctx.plan.end_at && group > 0 {
             hosted.leader.tick();
-            self.pump(group, ctx);
+            self.drive_leader(group, ctx);
         }
     }
 
     /// Closes a shard's standing lease. Returns whether there is nothing left to wait for.
-    pub(crate) fn close(&mut self, group: usize, ctx: &mut Ctx) -> bool {
-        let closed = self.lead(group, ctx, Leader::close);
-        self.pump(group, ctx);
+    pub(crate) fn close_standing_lease(&mut self, group: usize, ctx: &mut Ctx) -> bool {
+        let closed = self.with_leader(group, ctx, Leader::close);
+        self.drive_leader(group, ctx);
         closed.unwrap_or(true)
     }
 
@@ -213,7 +214,7 @@ impl Node {
     }
 
     fn propose(&mut self, group: usize, body: Body, caller: Option<Caller>, ctx: &mut Ctx) {
-        let now = self.boot(ctx);
+        let now = self.boot_time(ctx);
         let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
         let term = hosted.replica.term();
         let stamp = hosted.machine.stamp(term, &self.clocks, ctx.now);
@@ -260,7 +261,7 @@ impl Node {
     }
 
     fn reply(&self, (node, call): Caller, response: Response, ctx: &mut Ctx) {
-        self.post(node, Message::Routed { call, response }, ctx);
+        self.send_to_node(node, Message::Routed { call, response }, ctx);
     }
 }
 

@@ -19,7 +19,7 @@ const LEASE_TIMEOUT: Time = SECOND;
 
 impl Node {
     /// Handles a sidecar's lease request.
-    pub(crate) fn asked(
+    pub(crate) fn handle_lease_request(
         &mut self,
         edge: usize,
         id: RequestId,
@@ -35,9 +35,9 @@ impl Node {
         self.edges.insert(ask.edge, edge);
         self.broker.child_settled(settled);
         if is_cross_region {
-            let now = self.boot(ctx);
+            let now = self.boot_time(ctx);
             let mut output = Output::default();
-            self.broker.child_ask((edge, id), ask, spec, now, &mut output, ctx);
+            self.broker.handle_child_request((edge, id), ask, spec, now, &mut output, ctx);
             self.poll_broker(output, ctx);
         } else {
             self.route(
@@ -60,13 +60,13 @@ impl Node {
     }
 
     /// Handles the response to this node's own lease request as a broker.
-    pub(super) fn own_done(&mut self, id: RequestId, answer: Option<Reply>, ctx: &mut Ctx) {
+    pub(super) fn broker_lease_done(&mut self, id: RequestId, answer: Option<Reply>, ctx: &mut Ctx) {
         let leased = match answer {
             Some(Reply::Leased(leased)) => Some(leased),
             Some(Reply::Refused(_)) => None,
             Some(_) | None => return,
         };
-        let now = self.boot(ctx);
+        let now = self.boot_time(ctx);
         let mut output = Output::default();
         self.broker.leased(id, leased.as_ref(), now, &mut output, ctx);
         self.poll_broker(output, ctx);
@@ -77,14 +77,14 @@ impl Node {
         if self.broker.wake_at.is_none_or(|at| at > ctx.now) {
             return;
         }
-        let now = self.boot(ctx);
+        let now = self.boot_time(ctx);
         self.broker.wake_at = None;
         self.broker.timeout(now);
         self.poll_broker(Output::default(), ctx);
     }
 
     pub(super) fn poll_broker(&mut self, mut output: Output, ctx: &mut Ctx) {
-        let now = self.boot(ctx);
+        let now = self.boot_time(ctx);
         self.broker.poll(now, &mut output, ctx);
         for (edge, id, leased) in output.answers {
             let message = Message::Leased { id, leased: Some(leased) };
@@ -92,21 +92,24 @@ impl Node {
         }
         for outgoing in output.asks {
             let batch = batch(outgoing.id, outgoing.ask, &outgoing.limit, self.broker.settled());
-            self.route(batch, LEASE_TIMEOUT, Purpose::Own(outgoing.id), ctx);
+            self.route(batch, LEASE_TIMEOUT, Purpose::BrokerLease(outgoing.id), ctx);
         }
         self.set_timer(ctx);
     }
 
     fn set_timer(&mut self, ctx: &mut Ctx) {
         let Some(due) = self.broker.next_deadline() else { return };
-        let wait = due.0.saturating_sub(self.boot(ctx).0) + 1;
+        let wait = due.0.saturating_sub(self.boot_time(ctx).0) + 1;
         // Allow for a slow clock.
         let at = ctx.now + wait + wait / 900;
         if self.broker.wake_at.is_some_and(|known| known <= at) {
             return;
         }
         self.broker.wake_at = Some(at);
-        ctx.at(at, Event::Wake { endpoint: Endpoint::Node(self.id), incarnation: self.incarnation });
+        ctx.schedule(
+            at,
+            Event::WalletTimer { endpoint: Endpoint::Node(self.id), incarnation: self.incarnation },
+        );
     }
 }
 

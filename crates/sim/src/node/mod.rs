@@ -34,7 +34,7 @@ use crate::invariants::Applied;
 use crate::log::{Content, Effects, HEARTBEAT, Replica};
 use crate::machine::Machine;
 use crate::net::Endpoint;
-use crate::plan::{FLOODED, Plan, TENANT};
+use crate::plan::{FLOODED_TENANT, Plan, TENANT};
 
 const TICK: Time = 25 * MILLI;
 /// The minimum duration of a sync.
@@ -70,7 +70,7 @@ pub(crate) struct Node {
     /// Its active rules.
     pub(crate) rules: Rules,
     /// The last known leader of each group.
-    hints: BTreeMap<usize, usize>,
+    leader_hints: BTreeMap<usize, usize>,
     refill: Refill,
     ticks: u64,
 }
@@ -94,7 +94,7 @@ impl Node {
             broker: Holder::new(0, Settings::default(), Some(id)),
             rules: Rules::default(),
             edges: BTreeMap::new(),
-            hints: BTreeMap::new(),
+            leader_hints: BTreeMap::new(),
             refill: Refill::default(),
             ticks: 0,
         }
@@ -104,10 +104,10 @@ impl Node {
     pub(crate) fn start(&mut self, ctx: &mut Ctx) {
         self.incarnation += 1;
         self.up = true;
-        let now = self.boot(ctx);
-        self.broker = Holder::new(ctx.rng.session(), Settings::default(), Some(self.id));
+        let now = self.boot_time(ctx);
+        self.broker = Holder::new(ctx.rng.session_id(), Settings::default(), Some(self.id));
         self.rules = Rules::default();
-        self.runtime = Runtime::new(node_id(self.id), ctx.plan.bounds.retry_window, ctx.rng.session());
+        self.runtime = Runtime::new(node_id(self.id), ctx.plan.bounds.retry_window, ctx.rng.session_id());
         ctx.checker.started(self.id, self.incarnation);
         for (group, peers) in self.groups.iter().enumerate() {
             if !peers.contains(&self.id) {
@@ -115,19 +115,19 @@ impl Node {
             }
             let log = self.disk.read(group);
             let mut machine = Machine::new(group, ctx.plan.bounds, ctx.plan.shares.is_some());
-            if let Some(snap) = &log.snap {
-                machine.restore(snap, now);
+            if let Some(snapshot) = &log.snapshot {
+                machine.restore(snapshot, now);
             }
             let mut replica = Replica::new(self.id, peers.clone(), log, now, &mut ctx.rng);
-            replica.full = self.disk.full;
+            replica.is_disk_full = self.disk.full;
             let leader =
                 Leader::new(ctx.plan.bounds, ctx.rng.below(u64::MAX), Arc::clone(&self.runtime.meters));
             self.hosted_groups.insert(group, HostedGroup::new(replica, machine, leader));
         }
-        self.adopt(ctx);
+        self.activate_rules(ctx);
         ctx.trace(|| format!("node {} starts, life {}", self.id, self.incarnation));
         let first = ctx.now + ctx.rng.below(TICK);
-        ctx.at(first, Event::Tick { node: self.id, incarnation: self.incarnation });
+        ctx.schedule(first, Event::Tick { node: self.id, incarnation: self.incarnation });
     }
 
     /// Kills the process, which loses all state that is not on disk.
@@ -138,7 +138,7 @@ impl Node {
         self.router_due = None;
         self.awaited.clear();
         self.leasing.clear();
-        self.hints.clear();
+        self.leader_hints.clear();
         self.refill = Refill::default();
         self.edges.clear();
         if self.disk.crash(torn, &mut ctx.rng) {
@@ -150,8 +150,8 @@ impl Node {
 
     /// Reads the machine's boot clock.
     #[must_use]
-    pub(crate) fn boot(&self, ctx: &Ctx) -> BootTime {
-        self.clocks.boot(ctx.now)
+    pub(crate) fn boot_time(&self, ctx: &Ctx) -> BootTime {
+        self.clocks.boot_time(ctx.now)
     }
 
     /// A key's limit under this node's rules.
@@ -162,9 +162,9 @@ impl Node {
 
     /// Runs the node's periodic work.
     pub(crate) fn tick(&mut self, ctx: &mut Ctx) {
-        ctx.at(ctx.now + TICK, Event::Tick { node: self.id, incarnation: self.incarnation });
+        ctx.schedule(ctx.now + TICK, Event::Tick { node: self.id, incarnation: self.incarnation });
         self.ticks += 1;
-        let now = self.boot(ctx);
+        let now = self.boot_time(ctx);
         let groups: Vec<usize> = self.hosted_groups.keys().copied().collect();
         for group in groups {
             let Some(hosted) = self.hosted_groups.get_mut(&group) else { continue };
@@ -180,14 +180,14 @@ impl Node {
     }
 
     /// Handles a Raft message.
-    pub(crate) fn log(
+    pub(crate) fn handle_raft_message(
         &mut self,
         group: usize,
         from: usize,
         raft_message: crate::log::RaftMessage,
         ctx: &mut Ctx,
     ) {
-        let now = self.boot(ctx);
+        let now = self.boot_time(ctx);
         let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
         if let crate::log::RaftMessage::Append { entries, .. } = &raft_message {
             entries.iter().for_each(|entry| hosted.machine.received(entry, now));
@@ -195,7 +195,7 @@ impl Node {
         let led = hosted.replica.is_leader();
         let out = hosted.replica.handle(from, raft_message, now, &mut ctx.rng);
         if let Some(leader) = hosted.replica.leader() {
-            self.hints.insert(group, leader);
+            self.leader_hints.insert(group, leader);
         }
         if hosted.replica.is_leader() && !led {
             let term = hosted.replica.term();
@@ -215,15 +215,15 @@ impl Node {
 
     fn sync(&mut self, ctx: &mut Ctx) {
         if self.disk.begin_sync() {
-            let at = ctx.now + SYNC + ctx.rng.below(SYNC) + self.disk.slow;
-            ctx.at(at, Event::Synced { node: self.id, incarnation: self.incarnation });
+            let at = ctx.now + SYNC + ctx.rng.below(SYNC) + self.disk.sync_delay_ns;
+            ctx.schedule(at, Event::Synced { node: self.id, incarnation: self.incarnation });
         }
     }
 
     fn send_raft(&mut self, group: usize, messages: Vec<(usize, crate::log::RaftMessage)>, ctx: &mut Ctx) {
         for (to, raft_message) in messages {
             if to == self.id {
-                self.log(group, to, raft_message, ctx);
+                self.handle_raft_message(group, to, raft_message, ctx);
             } else {
                 ctx.send(Endpoint::Node(self.id), Endpoint::Node(to), Message::Log { group, raft_message });
             }
@@ -231,17 +231,16 @@ impl Node {
     }
 
     /// Carries out a replica's effects, and applies its committed entries.
-    /// `pump` then lets a leader propose its next entry.
     pub(super) fn apply_effects(&mut self, group: usize, out: Effects, ctx: &mut Ctx) {
-        let now = self.boot(ctx);
-        if let (Some(snap), Some(hosted)) = (&out.restored, self.hosted_groups.get_mut(&group)) {
-            hosted.machine.restore(snap, now);
+        let now = self.boot_time(ctx);
+        if let (Some(snapshot), Some(hosted)) = (&out.restored, self.hosted_groups.get_mut(&group)) {
+            hosted.machine.restore(snapshot, now);
             ctx.checker.reached.note(State::SnapshotInstalled);
             ctx.trace(|| {
-                format!("node {} starts group {group} from a snapshot at entry {}", self.id, snap.index)
+                format!("node {} starts group {group} from a snapshot at entry {}", self.id, snapshot.index)
             });
-            if let Content::Control(..) = snap.content {
-                self.adopt(ctx);
+            if let Content::Control(..) = snapshot.content {
+                self.activate_rules(ctx);
             }
         }
         for (write, after_sync) in out.writes {
@@ -250,11 +249,11 @@ impl Node {
         self.sync(ctx);
         self.send_raft(group, out.messages, ctx);
         self.apply(group, ctx);
-        self.pump(group, ctx);
+        self.drive_leader(group, ctx);
     }
 
     fn apply(&mut self, group: usize, ctx: &mut Ctx) {
-        let boot = self.boot(ctx);
+        let boot = self.boot_time(ctx);
         loop {
             let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
             let Some(entry) = hosted.replica.next_to_apply() else { return };
@@ -268,11 +267,10 @@ impl Node {
                 incarnation: self.incarnation,
             };
             ctx.checker.applied(&applied, ctx.now);
-            // Mixes the entry into the hash of the run.
-            ctx.mark(entry.index ^ entry.term.rotate_left(20) ^ entry.stamp.0.rotate_left(7));
+            ctx.mix_into_hash(entry.index ^ entry.term.rotate_left(20) ^ entry.stamp.0.rotate_left(7));
             self.applied(group, &entry, replies, ctx);
             if group == 0 {
-                self.adopt(ctx);
+                self.activate_rules(ctx);
             }
             self.snapshot_if_due(group, ctx);
         }
@@ -286,8 +284,8 @@ impl Node {
             return;
         }
         hosted.since_snapshot = 0;
-        let snap = hosted.machine.snapshot(hosted.replica.applied(), hosted.replica.applied_term());
-        let out = hosted.replica.compact(Rc::new(snap), KEPT_ENTRIES);
+        let snapshot = hosted.machine.snapshot(hosted.replica.applied(), hosted.replica.applied_term());
+        let out = hosted.replica.compact(Rc::new(snapshot), KEPT_ENTRIES);
         for (write, after_sync) in out.writes {
             self.disk.write(group, write, after_sync);
         }
@@ -295,7 +293,7 @@ impl Node {
     }
 
     /// Activates the rules in its control state.
-    fn adopt(&mut self, ctx: &mut Ctx) {
+    fn activate_rules(&mut self, ctx: &mut Ctx) {
         let Some(control) = self.hosted_groups.get(&0).and_then(|hosted| hosted.machine.control()) else {
             return;
         };
@@ -307,8 +305,8 @@ impl Node {
             return;
         }
         self.rules = rules;
-        ctx.checker.adopted(Endpoint::Node(self.id), self.incarnation, rules.version, ctx.now);
-        let now = self.boot(ctx);
+        ctx.checker.rules_activated(Endpoint::Node(self.id), self.incarnation, rules.version, ctx.now);
+        let now = self.boot_time(ctx);
         self.broker.rules_changed(now);
         self.poll_broker(Output::default(), ctx);
     }
@@ -321,15 +319,15 @@ impl Node {
     }
 
     /// Sets whether the disk is full.
-    pub(crate) fn fill(&mut self, full: bool) {
+    pub(crate) fn set_disk_full(&mut self, full: bool) {
         self.disk.full = full;
-        self.hosted_groups.values_mut().for_each(|hosted| hosted.replica.full = full);
+        self.hosted_groups.values_mut().for_each(|hosted| hosted.replica.is_disk_full = full);
     }
 
     /// The group's leader, as far as this node knows.
     fn leader(&self, group: usize) -> Option<usize> {
         let own = self.hosted_groups.get(&group).and_then(|hosted| hosted.replica.leader());
-        own.or_else(|| self.hints.get(&group).copied())
+        own.or_else(|| self.leader_hints.get(&group).copied())
     }
 }
 
@@ -338,7 +336,7 @@ impl Node {
 pub(crate) fn spec(key: Key, rules: &Rules, plan: &Plan) -> LimitSpec {
     let (tenant, limit) = match plan.limit(key, rules.set) {
         Some(limit) => (TENANT, limit),
-        None => (FLOODED, plan.keys[0].limits[0].clone()),
+        None => (FLOODED_TENANT, plan.keys[0].limits[0].clone()),
     };
     LimitSpec { tenant, version: rules.version, since: rules.since, limit }
 }

@@ -15,10 +15,10 @@ impl Node {
             && ctx.plan.shares.is_some()
         {
             for group in self.hosted_groups.keys().copied().collect::<Vec<_>>() {
-                self.lead(group, ctx, |leader, replica| leader.credited(replica, key_high));
+                self.with_leader(group, ctx, |leader, replica| leader.credited(replica, key_high));
             }
         }
-        for notice in self.broker.notify(notice, self.boot(ctx)).into_iter().chain([notice]) {
+        for notice in self.broker.notify(notice, self.boot_time(ctx)).into_iter().chain([notice]) {
             if let Notice::Recall { holder, .. } = notice
                 && let Some(&edge) = self.edges.get(&holder)
             {

@@ -28,14 +28,14 @@ impl Node {
         if control.leased_shares().is_none() {
             return;
         }
-        let (version, sent) = (control.refills().version, (self.incarnation, self.boot(ctx)));
+        let (version, sent) = (control.refills().version, (self.incarnation, self.boot_time(ctx)));
         // Group 0 is the control group.
         if let Some(leader) = self.leader(0) {
-            self.post(leader, Message::Confirm { version, sent }, ctx);
+            self.send_to_node(leader, Message::RenewRefill { version, sent }, ctx);
         }
         self.refill.due = self.with_planner(ctx, Planner::next).flatten();
         // Proposes that change if no entry is in flight.
-        self.pump(0, ctx);
+        self.drive_leader(0, ctx);
     }
 
     /// Another node's request arrives.
@@ -45,7 +45,7 @@ impl Node {
             control.refills().version
         });
         if let Some(version) = current {
-            self.post(from, Message::Confirmed { version, sent }, ctx);
+            self.send_to_node(from, Message::RefillRenewed { version, sent }, ctx);
         }
     }
 
@@ -62,7 +62,7 @@ impl Node {
         group: usize,
         ctx: &Ctx,
     ) -> impl FnOnce(Stamp) -> Option<RefillLease> + use<> {
-        let age = self.refill.confirmed.map_or(Nanos::MAX, |requested| self.boot(ctx).since(requested));
+        let age = self.refill.confirmed.map_or(Nanos::MAX, |requested| self.boot_time(ctx).since(requested));
         let shard = group.checked_sub(1).and_then(|shard| u32::try_from(shard).ok()).map(ShardId);
         let grant = shard.and_then(|shard| self.runtime.shared().control.refill_grant(shard, age));
         move |at| {
@@ -79,7 +79,7 @@ impl Node {
         ctx: &Ctx,
         work: impl FnOnce(&mut Planner, &Control, BootTime) -> R,
     ) -> Option<R> {
-        let now = self.boot(ctx);
+        let now = self.boot_time(ctx);
         let hosted = self.hosted_groups.get(&0).filter(|hosted| hosted.replica.holds_lease(now))?;
         let term = hosted.replica.term();
         self.refill.planner.take_if(|(served, _)| *served != term);

@@ -20,11 +20,11 @@ pub(super) enum Purpose {
     /// A client's check under its own id.
     Check(usize, RequestId),
     /// A check without an id. Only the checker cares about its answer.
-    Anonymous,
+    CheckWithoutId,
     /// A sidecar's lease request.
     Lease(usize, RequestId),
     /// This node's own lease request, as a broker.
-    Own(RequestId),
+    BrokerLease(RequestId),
 }
 
 /// Groups are numbered from the control group, 0.
@@ -68,7 +68,7 @@ impl Node {
     }
 
     /// Submits an operator's command to the control group.
-    pub(crate) fn operate(&mut self, command: leasehold_control::Command, ctx: &mut Ctx) {
+    pub(crate) fn submit_control_command(&mut self, command: leasehold_control::Command, ctx: &mut Ctx) {
         let (router, deadline) = (self.runtime.router.clone(), self.deadline(OPERATOR_TIMEOUT, ctx));
         self.runtime.spawn(None, Box::pin(async move { _ = router.command(command, deadline).await }));
         self.drive(ctx);
@@ -112,7 +112,7 @@ impl Node {
             let at = after(ctx.now, due.since(now));
             if self.router_due.is_none_or(|known| at < known) {
                 self.router_due = Some(at);
-                ctx.at(at, Event::Router { node: self.id, incarnation: self.incarnation });
+                ctx.schedule(at, Event::Router { node: self.id, incarnation: self.incarnation });
             }
         }
         let (finished, lost_rollbacks) = {
@@ -122,24 +122,29 @@ impl Node {
         lost_rollbacks.into_iter().for_each(|id| ctx.checker.lost_rollback(id));
         let transferred = std::mem::take(&mut self.runtime.shared().transferred);
         for (group, transfer, reply) in transferred {
-            self.lead(group, ctx, |leader, replica| leader.transferred(replica, &transfer, reply.as_ref()));
-            // Lets the leader propose its next entry.
-            self.pump(group, ctx);
+            self.with_leader(group, ctx, |leader, replica| {
+                leader.transferred(replica, &transfer, reply.as_ref())
+            });
+            self.drive_leader(group, ctx);
         }
         for (purpose, replies) in finished {
             self.leasing.remove(&purpose);
             let reply = replies.ok().and_then(|mut replies| replies.pop());
             match purpose {
                 Purpose::Check(client, id) => self.check_done(client, id, reply, ctx),
-                Purpose::Anonymous => {}
+                Purpose::CheckWithoutId => {}
                 Purpose::Lease(edge, id) => self.lease_done(edge, id, reply, ctx),
-                Purpose::Own(id) => self.own_done(id, reply, ctx),
+                Purpose::BrokerLease(id) => self.broker_lease_done(id, reply, ctx),
             }
         }
     }
 
     fn leaders(&self, group: usize, ctx: &Ctx) -> Leaders {
-        if self.hosted_groups.get(&group).is_some_and(|hosted| hosted.replica.holds_lease(self.boot(ctx))) {
+        if self
+            .hosted_groups
+            .get(&group)
+            .is_some_and(|hosted| hosted.replica.holds_lease(self.boot_time(ctx)))
+        {
             return Leaders::Here;
         }
         let followed = self.leader(group).filter(|leader| *leader != self.id).map(node_id);
@@ -152,9 +157,12 @@ impl Node {
         ctx: &mut Ctx,
     ) {
         self.awaited.insert(id);
-        ctx.at(after(ctx.now, timeout), Event::Timeout { node: self.id, incarnation: self.incarnation, id });
+        ctx.schedule(
+            after(ctx.now, timeout),
+            Event::Timeout { node: self.id, incarnation: self.incarnation, id },
+        );
         let to = usize::try_from(to.0 - 1).unwrap_or(0);
-        self.post(
+        self.send_to_node(
             to,
             Message::Route { call: (id, self.incarnation), group: group_index(group), request, timeout },
             ctx,
@@ -162,10 +170,10 @@ impl Node {
     }
 
     /// A message to this node itself bypasses the network.
-    pub(super) fn post(&self, to: usize, message: Message, ctx: &mut Ctx) {
+    pub(super) fn send_to_node(&self, to: usize, message: Message, ctx: &mut Ctx) {
         let (from, to) = (Endpoint::Node(self.id), Endpoint::Node(to));
         if from == to {
-            ctx.at(ctx.now, Event::Deliver { from, to, message });
+            ctx.schedule(ctx.now, Event::Deliver { from, to, message });
         } else {
             ctx.send(from, to, message);
         }

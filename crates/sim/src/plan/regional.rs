@@ -30,8 +30,8 @@ impl Plan {
                 planned.limits.fill(limit.expect("a valid limit"));
                 planned.milli_rate = 200;
             }
-            planned.is_shared = planned.limits[0].divides_among(regions);
-            if planned.is_shared && index % 4 == 0 {
+            planned.has_regional_shares = planned.limits[0].divides_among(regions);
+            if planned.has_regional_shares && index % 4 == 0 {
                 planned.milli_rate = 4_000;
             }
         }
@@ -41,13 +41,13 @@ impl Plan {
     /// A world without faults. Each sidecar has a few users of its own, and all share one tenant.
     #[must_use]
     pub(crate) fn fleet(regions: u8, nodes: usize, edges: usize, seconds: u64) -> Self {
-        let (mut plan, mut rng) = (Self::small(0, seconds), Rng::new(0));
+        let (mut plan, mut rng) = (Self::without_shares(0, seconds), Rng::new(0));
         let rule_sets = plan.rule_sets;
         let mut shared = |n: u64, seconds: u64, milli_rate: u64, edge: Option<usize>| {
             let key = Key { high: rng.below(u64::MAX), low: rng.below(u64::MAX) };
             let limit = Limit::new(Algorithm::TokenBucket { burst: n }, n, Nanos::from_secs(seconds));
             let limits = vec![limit.expect("a valid limit"); rule_sets];
-            KeyPlan { edge, is_shared: true, ..KeyPlan::new(key, limits, milli_rate) }
+            KeyPlan { edge, has_regional_shares: true, ..KeyPlan::new(key, limits, milli_rate) }
         };
         let mut keys = vec![shared(10 * edges as u64, 1, TENANT_MILLI_RATE, None)];
         for edge in 0..edges {
@@ -55,14 +55,14 @@ impl Plan {
         }
         plan.keys.iter_mut().for_each(|planned| planned.milli_rate = 0);
         // Replaces the counters that get random traffic from sidecars.
-        plan.keys.splice(WRITE_BEHIND_KEYS..plan.legal_index(), keys);
+        plan.keys.splice(WRITE_BEHIND_KEYS..plan.within_limit_key_index(), keys);
         let (fault_kinds, bounds, region_latency) = (BTreeSet::new(), Bounds::default(), 50 * MILLI);
         Self {
             edges,
             clients: 1,
             fault_kinds,
             bounds,
-            far: region_latency,
+            region_latency,
             snapshot_every: 300,
             ..plan.spread(regions, nodes)
         }
@@ -87,15 +87,15 @@ impl Plan {
     /// to the key's home region.
     #[must_use]
     pub(crate) fn counter(&self, index: usize, region: Option<usize>) -> Key {
-        let KeyPlan { key, is_shared, .. } = self.keys[index];
+        let KeyPlan { key, has_regional_shares, .. } = self.keys[index];
         let region = region.and_then(|region| u8::try_from(region).ok());
-        let shares = self.shares.as_ref().filter(|_| is_shared);
+        let shares = self.shares.as_ref().filter(|_| has_regional_shares);
         shares.map_or(key, |shares| shares.key(key, region.unwrap_or_else(|| shares.home(key))))
     }
 
     /// The counters that a request is charged to. A cost above its share is divided among all shares.
     #[must_use]
-    pub(crate) fn charged(&self, key: Key, cost: u64) -> Vec<Key> {
+    pub(crate) fn charged_counters(&self, key: Key, cost: u64) -> Vec<Key> {
         let share =
             self.limit(key, 0).filter(|limit| cost > limit.cap()).and_then(|limit| limit.region_share());
         let Some((share, shares)) = share.zip(self.shares.as_ref()) else { return vec![key] };
@@ -111,7 +111,9 @@ impl Plan {
     pub(crate) fn limit(&self, key: Key, rule_set: usize) -> Option<Limit> {
         let planned = &self.keys[self.index_of(key)?];
         let limit = planned.limits[rule_set].clone();
-        let Some(shares) = self.shares.as_ref().filter(|_| planned.is_shared) else { return Some(limit) };
+        let Some(shares) = self.shares.as_ref().filter(|_| planned.has_regional_shares) else {
+            return Some(limit);
+        };
         limit.with_region_share(RegionShare::new(shares.region_of(self.shards.of(key))?, shares.regions())?)
     }
 }

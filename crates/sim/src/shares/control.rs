@@ -28,7 +28,7 @@ impl ControlGroup {
             region: name(region).into(),
             weight: 100,
             standing: NodeState::Active,
-            levels: crate::shares::LEVELS,
+            levels: crate::shares::FEATURE_LEVELS_WITH_SHARES,
         };
         let (regions, shards) = (u32::from(regions), u32::from(regions).next_power_of_two());
         let placement = |shard: u32| Placement {

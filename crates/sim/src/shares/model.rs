@@ -189,7 +189,7 @@ impl World {
                 (Ticket::Caller(_), Reply::Leased(leased)) => (leased.at, leased.granted + leased.sync),
                 (Ticket::Caller(_), _) => continue,
             };
-            self.admitted.push(Admitted { at_ns: region.world_ns(at), local_ns: at.0, units });
+            self.admitted.push(Admitted { at_ns: region.simulated_ns(at), local_ns: at.0, units });
         }
     }
 }

@@ -50,7 +50,7 @@ impl Region {
     }
 
     /// Converts one of the region's timestamps to simulated time.
-    pub(super) const fn world_ns(&self, at: Stamp) -> u64 {
+    pub(super) const fn simulated_ns(&self, at: Stamp) -> u64 {
         at.0 + self.lag_ns
     }
 
@@ -78,8 +78,9 @@ impl Region {
 
     pub(super) fn submit(&mut self, now_ns: u64, spec: LimitSpec, command: Command, ticket: &Ticket) {
         let batch = Arc::new(Batch { limits: vec![spec], commands: vec![command], ..Batch::default() });
-        let submitted = self
-            .lead(now_ns, |leader, replica| leader.submit(replica, batch, Duration::MAX, || ticket.clone()));
+        let submitted = self.with_leader(now_ns, |leader, replica| {
+            leader.submit(replica, batch, Duration::MAX, || ticket.clone())
+        });
         if let Submitted::Done(Ok(replies)) = submitted {
             self.replies.extend(replies.into_iter().map(|reply| (ticket.clone(), reply)));
         }
@@ -92,11 +93,11 @@ impl Region {
     }
 
     pub(super) fn transferred(&mut self, now_ns: u64, transfer: &Transfer, reply: Option<&Reply>) {
-        self.lead(now_ns, |leader, replica| leader.transferred(replica, transfer, reply));
+        self.with_leader(now_ns, |leader, replica| leader.transferred(replica, transfer, reply));
     }
 
     pub(super) fn poll(&mut self, now_ns: u64) -> Next {
-        let next = self.lead(now_ns, Leader::poll);
+        let next = self.with_leader(now_ns, Leader::poll);
         if let Next::Propose(entry) = &next {
             self.in_flight = Some(Arc::clone(entry));
         }
@@ -132,7 +133,7 @@ impl Region {
         self.leader.take_transfers()
     }
 
-    fn lead<R>(&mut self, now_ns: u64, work: impl FnOnce(&mut Leader<Ticket>, Replica<'_>) -> R) -> R {
+    fn with_leader<R>(&mut self, now_ns: u64, work: impl FnOnce(&mut Leader<Ticket>, Replica<'_>) -> R) -> R {
         let (at, level) = (self.stamp(now_ns), FeatureLevels::SUPPORTED.max);
         work(
             &mut self.leader,

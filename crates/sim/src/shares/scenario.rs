@@ -38,7 +38,7 @@ impl Outage {
         let start_ms = rng.within(starts_ms.start, starts_ms.end);
         let during_ms = start_ms..start_ms + rng.within(1_000, 80_000);
         let region = u8::try_from(rng.below(regions.into())).unwrap_or_default();
-        Self { region, during_ms, is_stopped: rng.per_mille(500) }
+        Self { region, during_ms, is_stopped: rng.chance_per_mille(500) }
     }
 }
 

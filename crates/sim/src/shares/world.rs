@@ -179,7 +179,7 @@ impl<'a> World<'a> {
                 self.schedule(COMMIT_NS + slow, Event::Commit(index));
             }
             Next::At(due) => {
-                let due_ns = self.regions[index].world_ns(due);
+                let due_ns = self.regions[index].simulated_ns(due);
                 if self.polls[index].is_none_or(|poll_ns| due_ns < poll_ns) {
                     self.polls[index] = Some(due_ns);
                     self.schedule(due_ns - self.now_ns, Event::Poll(index));
@@ -213,7 +213,7 @@ impl<'a> World<'a> {
         if acquired.admitted {
             self.measured.admitted += 1;
             let admitted = Admitted {
-                at_ns: self.regions[region].world_ns(acquired.at),
+                at_ns: self.regions[region].simulated_ns(acquired.at),
                 local_ns: acquired.at.0,
                 units: 1,
             };
@@ -230,7 +230,7 @@ impl<'a> World<'a> {
     }
 
     fn fault_occurs(&mut self, per_mille: u64) -> bool {
-        self.rng.as_mut().is_some_and(|rng| rng.per_mille(per_mille))
+        self.rng.as_mut().is_some_and(|rng| rng.chance_per_mille(per_mille))
     }
 
     fn schedule(&mut self, after_ns: u64, event: Event) {
