@@ -30,7 +30,7 @@ pub(crate) struct Certificates {
 
 /// A server's TLS flags. They ignore the environment, which holds the operator's own certificate.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub(crate) struct OwnCertificates {
+pub(crate) struct ServerCertificates {
     /// The CA to trust (PEM). Turns on TLS for upstreams and listeners; see --plaintext.
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
@@ -42,7 +42,7 @@ pub(crate) struct OwnCertificates {
     key: Option<PathBuf>,
 }
 
-impl OwnCertificates {
+impl ServerCertificates {
     /// Requires all three flags or none.
     pub(crate) fn tls(&self) -> Result<Option<TlsConfig>, Failure> {
         match self.clone() {

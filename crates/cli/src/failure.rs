@@ -59,8 +59,7 @@ impl Failure {
         self
     }
 
-    /// Says what to do next.
-    pub(crate) fn next(mut self, step: impl Into<String>) -> Self {
+    pub(crate) fn with_next_step(mut self, step: impl Into<String>) -> Self {
         self.next_step = Some(step.into());
         self
     }

@@ -68,7 +68,7 @@ pub(crate) fn finish() -> Result<(), Failure> {
 }
 
 /// Whether a write to stdout has failed, usually because the pipe was closed.
-pub(crate) fn is_broken() -> bool {
+pub(crate) fn stdout_is_broken() -> bool {
     WRITE_ERROR.get().is_some()
 }
 

@@ -106,7 +106,7 @@ impl AdminServer {
             let remote = self.connect().await?;
             let mut client = AdminClient::new(remote.channel.clone());
             let answered = ask(&mut client, remote.request(message)).await;
-            answered.map(Response::into_inner).map_err(|status| remote.refused(&status))
+            answered.map(Response::into_inner).map_err(|status| remote.failure_from(&status))
         })
     }
 }
@@ -142,7 +142,7 @@ impl Remote {
                      if it has certificates"
                 )
             };
-            Failure::error(anyhow::Error::new(error).context(format!("cannot reach {full}"))).next(next)
+            Failure::error(anyhow::Error::new(error).context(format!("cannot reach {full}"))).with_next_step(next)
         })?;
         Ok(Self { channel, url: full, timeout, authorization: None })
     }
@@ -167,26 +167,26 @@ impl Remote {
     }
 
     /// Converts an error status to a failure with a next step.
-    pub(crate) fn refused(&self, status: &Status) -> Failure {
+    pub(crate) fn failure_from(&self, status: &Status) -> Failure {
         let message =
             if status.message().is_empty() { status.code().description() } else { status.message() };
         let failure = Failure::error(anyhow!("{message}").context(format!("{} refused", self.url)));
         let failure = Failure { grpc_code: Some(status.code()), ..failure };
         match status.code() {
-            _ if is_not_grpc(status) => failure.next(
+            _ if is_not_grpc(status) => failure.with_next_step(
                 "use the other port (checks go to --server, everything else to --admin), or https://HOST:PORT with --ca if the server uses TLS",
             ),
             Code::Unimplemented => {
-                failure.next("use the other port: checks go to --server, everything else to --admin")
+                failure.with_next_step("use the other port: checks go to --server, everything else to --admin")
             }
-            Code::DeadlineExceeded => failure.next("give it longer with --timeout"),
-            Code::Cancelled => failure.next(
+            Code::DeadlineExceeded => failure.with_next_step("give it longer with --timeout"),
+            Code::Cancelled => failure.with_next_step(
                 "give it longer with --timeout; a server that requires mTLS closes the connection without --cert and --key",
             ),
             Code::Aborted => {
-                failure.next("read the rules again with `leasehold rules get`, then apply to that version")
+                failure.with_next_step("read the rules again with `leasehold rules get`, then apply to that version")
             }
-            Code::Unauthenticated => failure.next(
+            Code::Unauthenticated => failure.with_next_step(
                 "authenticate with --ca, --cert and --key (LEASEHOLD_CA, LEASEHOLD_CERT, LEASEHOLD_KEY), or for checks an \
                  API key (LEASEHOLD_API_KEY)",
             ),

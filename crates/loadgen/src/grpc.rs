@@ -63,16 +63,17 @@ pub(super) async fn connect(plan: &Plan) -> Result<Vec<GrpcCaller>> {
 impl Caller for GrpcCaller {
     async fn call(&mut self, body: Bytes) -> Result<Counts, CallError> {
         // Keep the clone that became ready, or it loses its position in the queue.
-        self.send = self.send.clone().ready().await.map_err(lost)?;
-        let (response, mut stream) = self.send.send_request(self.head.clone(), false).map_err(lost)?;
-        stream.send_data(body, true).map_err(lost)?;
-        let response = response.await.map_err(lost)?;
+        self.send = self.send.clone().ready().await.map_err(transport_error)?;
+        let (response, mut stream) =
+            self.send.send_request(self.head.clone(), false).map_err(transport_error)?;
+        stream.send_data(body, true).map_err(transport_error)?;
+        let response = response.await.map_err(transport_error)?;
         if response.status() != http::StatusCode::OK {
             return Err(failed(format!("HTTP status {}", response.status().as_u16())));
         }
-        refused(response.headers())?;
+        check_grpc_status(response.headers())?;
         let (message, trailers) = receive(response.into_body()).await?;
-        refused(&trailers)?;
+        check_grpc_status(&trailers)?;
         let payload = message.get(5..).unwrap_or_default();
         (self.read)(payload).ok_or_else(|| failed("an answer that can't be read".to_owned()))
     }
@@ -81,7 +82,7 @@ impl Caller for GrpcCaller {
 async fn receive(mut body: h2::RecvStream) -> Result<(Bytes, HeaderMap), CallError> {
     let mut message = Bytes::new();
     while let Some(chunk) = body.data().await {
-        let chunk = chunk.map_err(lost)?;
+        let chunk = chunk.map_err(transport_error)?;
         let _closed = body.flow_control().release_capacity(chunk.len());
         if message.is_empty() {
             message = chunk;
@@ -93,11 +94,11 @@ async fn receive(mut body: h2::RecvStream) -> Result<(Bytes, HeaderMap), CallErr
             return Err(failed("an answer that is too long".to_owned()));
         }
     }
-    Ok((message, body.trailers().await.map_err(lost)?.unwrap_or_default()))
+    Ok((message, body.trailers().await.map_err(transport_error)?.unwrap_or_default()))
 }
 
 /// Turns a gRPC status other than OK into an error.
-fn refused(headers: &HeaderMap) -> Result<(), CallError> {
+fn check_grpc_status(headers: &HeaderMap) -> Result<(), CallError> {
     match headers.get("grpc-status").map(http::HeaderValue::as_bytes) {
         None | Some(b"0") => Ok(()),
         Some(code) => Err(failed(format!("gRPC status {}", code.escape_ascii()))),
@@ -108,7 +109,7 @@ fn failed(kind: String) -> CallError {
     CallError { kind, fatal: false }
 }
 
-fn lost(error: h2::Error) -> CallError {
+fn transport_error(error: h2::Error) -> CallError {
     match error.reason() {
         Some(reason) if error.is_reset() => failed(format!("stream reset: {reason:?}")),
         _ => CallError { kind: "connection lost".to_owned(), fatal: true },

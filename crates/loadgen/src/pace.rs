@@ -24,9 +24,8 @@ pub(super) struct Schedule {
     pub(super) end: Instant,
 }
 
-/// A request to be sent now.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ticket {
+pub(super) struct DueRequest {
     pub(super) due: Instant,
     pub(super) measured: bool,
 }
@@ -36,7 +35,7 @@ pub(super) struct Pace {
     schedule: Schedule,
     mode: Mode,
     /// The measured requests left for all workers. `None` if the run ends by time.
-    budget: Option<Arc<AtomicU64>>,
+    requests_left: Option<Arc<AtomicU64>>,
     stop: Arc<AtomicBool>,
 }
 
@@ -52,13 +51,17 @@ enum Mode {
 
 impl Pace {
     /// A pace of `rate` requests a second, or, without one, as fast as answers come.
-    pub(super) fn new(schedule: Schedule, rate: Option<f64>, budget: Option<Arc<AtomicU64>>) -> Arc<Self> {
+    pub(super) fn new(
+        schedule: Schedule,
+        rate: Option<f64>,
+        requests_left: Option<Arc<AtomicU64>>,
+    ) -> Arc<Self> {
         let mode = rate.map_or(Mode::Closed, |rate| Mode::Open {
             rate,
             due: Semaphore::new(0),
             taken: AtomicU64::new(0),
         });
-        Arc::new(Self { schedule, mode, budget, stop: Arc::default() })
+        Arc::new(Self { schedule, mode, requests_left, stop: Arc::default() })
     }
 
     /// When the first request may be sent.
@@ -67,7 +70,7 @@ impl Pace {
     }
 
     /// Waits until a request is due. `None`: the run is over.
-    pub(super) async fn next(&self) -> Option<Ticket> {
+    pub(super) async fn next(&self) -> Option<DueRequest> {
         let due = match &self.mode {
             Mode::Closed => now(),
             Mode::Open { rate, due, taken } => {
@@ -77,15 +80,16 @@ impl Pace {
             }
         };
         let measured = due >= self.schedule.measure_from;
-        let over =
-            due >= self.schedule.end || self.stop.load(Ordering::Relaxed) || (measured && !self.spend());
+        let over = due >= self.schedule.end
+            || self.stop.load(Ordering::Relaxed)
+            || (measured && !self.claim_request());
         // An open loop that fell behind stops at the end too: what was due by then and not sent is reported.
-        (!over && now() < self.schedule.end).then_some(Ticket { due, measured })
+        (!over && now() < self.schedule.end).then_some(DueRequest { due, measured })
     }
 
-    fn spend(&self) -> bool {
-        let Some(budget) = &self.budget else { return true };
-        budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+    fn claim_request(&self) -> bool {
+        let Some(requests_left) = &self.requests_left else { return true };
+        requests_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     /// Releases requests as they fall due, until the end. Runs on a thread of its own; returns at once for a closed loop.
@@ -101,8 +105,8 @@ impl Pace {
                 reason = "at most 50 M/s for hours"
             )]
             let total = (elapsed.as_secs_f64() * rate) as u64;
-            let fresh = usize::try_from(total.saturating_sub(released)).unwrap_or(usize::MAX);
-            due.add_permits(fresh.min(Semaphore::MAX_PERMITS / 2));
+            let newly_due = usize::try_from(total.saturating_sub(released)).unwrap_or(usize::MAX);
+            due.add_permits(newly_due.min(Semaphore::MAX_PERMITS / 2));
             released = released.max(total);
             if at >= self.schedule.end || self.stop.load(Ordering::Relaxed) {
                 break;

@@ -123,8 +123,8 @@ impl Report {
             unmatched: tally.counts.unmatched,
             errors,
             unsent,
-            latency_us: Percentiles::of(&tally.latency),
-            service_us: Percentiles::of(&tally.service),
+            latency_us: Percentiles::of(&tally.latency_since_due),
+            service_us: Percentiles::of(&tally.latency_since_sent),
             generator_cpu_s: cpu.generator.as_secs_f64(),
             server_cpu_s,
             server_cpu_s_per_million_decisions: server_cpu_s

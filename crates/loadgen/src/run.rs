@@ -20,14 +20,14 @@ use super::template::Template;
 use super::worker::Worker;
 
 /// The timeout of a run with a fixed number of requests, in case the server answers none.
-const BY_REQUESTS_MAX: Duration = Duration::from_secs(600);
+const COUNTED_RUN_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before the first request, so that all workers start together.
 const START_DELAY: Duration = Duration::from_millis(20);
 
 struct Running {
     tally: Arc<Mutex<Tally>>,
-    go: Sender<Schedule>,
+    send_schedule: Sender<Schedule>,
     thread: JoinHandle<u64>,
 }
 
@@ -43,11 +43,11 @@ pub fn run(plan: Plan, progress: bool) -> Result<Report> {
     let measure_from = begin + plan.warmup;
     let length = match plan.end {
         End::After(length) => length,
-        End::Requests(_) => BY_REQUESTS_MAX,
+        End::Requests(_) => COUNTED_RUN_TIMEOUT,
     };
     let schedule = Schedule { begin, measure_from, end: measure_from + length };
     for worker in &workers {
-        worker.go.send(schedule).map_err(|_| anyhow!("a worker ended before the run began"))?;
+        worker.send_schedule.send(schedule).map_err(|_| anyhow!("a worker ended before the run began"))?;
     }
     thread::sleep(measure_from.saturating_duration_since(now()));
     let before = cpu_times(&plan)?;
@@ -61,7 +61,7 @@ pub fn run(plan: Plan, progress: bool) -> Result<Report> {
 
 /// Starts the workers and waits until each has its connections.
 fn start(plan: &Arc<Plan>, template: &Arc<Template>) -> Result<Vec<Running>> {
-    let budget = match plan.end {
+    let requests_left = match plan.end {
         End::Requests(requests) => Some(Arc::new(AtomicU64::new(requests))),
         End::After(_) => None,
     };
@@ -78,17 +78,17 @@ fn start(plan: &Arc<Plan>, template: &Arc<Template>) -> Result<Vec<Running>> {
             template: template.clone(),
             connections,
             rate: plan.rate.map(|rate| rate as f64 * share),
-            budget: budget.clone(),
+            requests_left: requests_left.clone(),
             seed: plan.seed.wrapping_add(u64::try_from(index).expect("few threads") << 32),
             tally: tally.clone(),
         };
-        let (go, schedule) = mpsc::channel();
+        let (send_schedule, schedule) = mpsc::channel();
         let ready = ready.clone();
         let thread = thread::Builder::new()
             .name(format!("bench-{index}"))
             .spawn(move || worker.run(&ready, &schedule))
             .context("cannot start a worker thread")?;
-        workers.push(Running { tally, go, thread });
+        workers.push(Running { tally, send_schedule, thread });
     }
     for _ in &workers {
         connected.recv().context("a worker ended before it was connected")??;

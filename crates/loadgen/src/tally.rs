@@ -50,10 +50,8 @@ pub(super) struct Tally {
     pub(super) requests: u64,
     pub(super) counts: Counts,
     pub(super) errors: BTreeMap<String, u64>,
-    /// Latency from when a request was due.
-    pub(super) latency: Histogram<u64>,
-    /// Latency from when it was sent.
-    pub(super) service: Histogram<u64>,
+    pub(super) latency_since_due: Histogram<u64>,
+    pub(super) latency_since_sent: Histogram<u64>,
     /// When the last answer came.
     pub(super) last: Option<Instant>,
 }
@@ -67,8 +65,8 @@ impl Default for Tally {
             requests: 0,
             counts: Counts::default(),
             errors: BTreeMap::new(),
-            latency: histogram(),
-            service: histogram(),
+            latency_since_due: histogram(),
+            latency_since_sent: histogram(),
             last: None,
         }
     }
@@ -82,8 +80,10 @@ impl Tally {
         match result {
             Ok(counts) => {
                 self.counts.add(*counts);
-                self.latency.saturating_record(nanos(times.done.saturating_duration_since(times.due)));
-                self.service.saturating_record(nanos(times.done.saturating_duration_since(times.sent)));
+                self.latency_since_due
+                    .saturating_record(nanos(times.done.saturating_duration_since(times.due)));
+                self.latency_since_sent
+                    .saturating_record(nanos(times.done.saturating_duration_since(times.sent)));
             }
             Err(error) => self.count_error(&error.kind, 1),
         }
@@ -99,8 +99,8 @@ impl Tally {
     pub(super) fn merge(&mut self, other: &Self) {
         self.requests += other.requests;
         self.counts.add(other.counts);
-        self.latency.add(&other.latency).expect("equal bounds");
-        self.service.add(&other.service).expect("equal bounds");
+        self.latency_since_due.add(&other.latency_since_due).expect("equal bounds");
+        self.latency_since_sent.add(&other.latency_since_sent).expect("equal bounds");
         self.last = self.last.max(other.last);
         for (kind, count) in &other.errors {
             self.count_error(kind, *count);

@@ -78,12 +78,13 @@ fn digits(mut key: u64) -> [u8; PLACEHOLDER.len()] {
     digits
 }
 
-fn marked(plan: &Plan) -> impl Iterator<Item = (String, String)> {
+fn attributes_with_placeholders(plan: &Plan) -> impl Iterator<Item = (String, String)> {
     plan.attributes.iter().map(|(name, value)| (name.clone(), value.replace("{key}", PLACEHOLDER)))
 }
 
 fn http_request(plan: &Plan) -> Vec<u8> {
-    let attributes: serde_json::Map<_, _> = marked(plan).map(|(name, value)| (name, value.into())).collect();
+    let attributes: serde_json::Map<_, _> =
+        attributes_with_placeholders(plan).map(|(name, value)| (name, value.into())).collect();
     let body = json!({ "domain": plan.domain, "attributes": attributes, "cost": plan.cost }).to_string();
     (super::http::head(&plan.authority, body.len()) + &body).into_bytes()
 }
@@ -91,7 +92,7 @@ fn http_request(plan: &Plan) -> Vec<u8> {
 fn check(plan: &Plan) -> pb::CheckRequest {
     pb::CheckRequest {
         domain: plan.domain.clone(),
-        attributes: marked(plan)
+        attributes: attributes_with_placeholders(plan)
             .map(|(name, value)| pb::Attribute { name, value: value.into_bytes().into() })
             .collect(),
         cost: Some(u64::from(plan.cost)),
@@ -100,7 +101,7 @@ fn check(plan: &Plan) -> pb::CheckRequest {
 }
 
 fn rate_limit(plan: &Plan) -> RateLimitRequest {
-    let entries = marked(plan).map(|(key, value)| Entry { key, value }).collect();
+    let entries = attributes_with_placeholders(plan).map(|(key, value)| Entry { key, value }).collect();
     let descriptor = RateLimitDescriptor {
         entries,
         // On the request a zero means one; on a descriptor it is a peek.

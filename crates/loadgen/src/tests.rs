@@ -42,7 +42,7 @@ fn plan(protocol: Protocol) -> Plan {
     }
 }
 
-fn filled(plan: &Plan) -> Vec<u8> {
+fn encoded_request(plan: &Plan) -> Vec<u8> {
     let mut key = 41;
     let request = Template::new(plan).unwrap().fill(|| {
         key += 1;
@@ -60,13 +60,13 @@ fn payload(bytes: &[u8]) -> &[u8] {
 
 #[test]
 fn a_request_carries_its_key_wherever_an_attribute_names_it() {
-    let bytes = filled(&plan(Protocol::Grpc));
+    let bytes = encoded_request(&plan(Protocol::Grpc));
     let check = pb::CheckRequest::decode(payload(&bytes)).unwrap();
     assert_eq!((check.domain.as_str(), check.cost), ("api", Some(3)));
     assert_eq!(check.attributes[0].value.as_ref(), b"u-00000042-00000042");
     assert_eq!(check.attributes[1].value.as_ref(), b"free");
 
-    let request = String::from_utf8(filled(&plan(Protocol::Http))).unwrap();
+    let request = String::from_utf8(encoded_request(&plan(Protocol::Http))).unwrap();
     let (head, body) = request.split_once("\r\n\r\n").unwrap();
     assert!(head.ends_with(&format!("content-length: {}", body.len())), "{head}");
     let json: Value = serde_json::from_str(body).unwrap();
@@ -76,7 +76,7 @@ fn a_request_carries_its_key_wherever_an_attribute_names_it() {
 
 #[test]
 fn every_check_of_a_batch_has_a_key_of_its_own() {
-    let batch = |protocol| filled(&Plan { batch: 3, ..plan(protocol) });
+    let batch = |protocol| encoded_request(&Plan { batch: 3, ..plan(protocol) });
     let bytes = batch(Protocol::GrpcBatch);
     let checks = pb::CheckBatchRequest::decode(payload(&bytes)).unwrap().checks;
     let values: Vec<_> = checks.iter().map(|check| check.attributes[0].value.clone()).collect();
@@ -92,11 +92,11 @@ fn every_check_of_a_batch_has_a_key_of_its_own() {
 #[test]
 fn a_request_may_have_no_key_at_all() {
     let plan = Plan { attributes: Vec::new(), batch: 2, ..plan(Protocol::GrpcBatch) };
-    let bytes = filled(&plan);
+    let bytes = encoded_request(&plan);
     assert_eq!(pb::CheckBatchRequest::decode(payload(&bytes)).unwrap().checks.len(), 2);
 }
 
-fn draw(distribution: Distribution, keys: u64, seed: u64) -> Vec<u64> {
+fn sample_keys(distribution: Distribution, keys: u64, seed: u64) -> Vec<u64> {
     let mut sampler = Sampler::new(distribution, keys, seed);
     (0..20_000).map(|_| sampler.next()).collect()
 }
@@ -107,18 +107,18 @@ fn keys_stay_in_range_and_equal_seeds_draw_equal_keys() {
         [Distribution::Uniform, Distribution::Zipf(0.0), Distribution::Zipf(1.0), Distribution::Zipf(2.5)]
     {
         for keys in [1, 2, 100] {
-            let sampled = draw(distribution, keys, 7);
+            let sampled = sample_keys(distribution, keys, 7);
             assert!(sampled.iter().all(|key| *key < keys), "{distribution} of {keys}");
-            assert_eq!(sampled, draw(distribution, keys, 7));
+            assert_eq!(sampled, sample_keys(distribution, keys, 7));
         }
     }
-    assert_ne!(draw(Distribution::Uniform, 100, 1), draw(Distribution::Uniform, 100, 2));
+    assert_ne!(sample_keys(Distribution::Uniform, 100, 1), sample_keys(Distribution::Uniform, 100, 2));
 }
 
 #[test]
 fn zipf_samples_the_first_key_twice_as_often_as_the_second() {
     let mut counts = BTreeMap::new();
-    for key in draw(Distribution::Zipf(1.0), 1_000, 3) {
+    for key in sample_keys(Distribution::Zipf(1.0), 1_000, 3) {
         *counts.entry(key).or_insert(0_i32) += 1;
     }
     let (first, second, tenth) = (counts[&0], counts[&1], counts[&9]);

@@ -36,7 +36,7 @@ pub(super) struct Worker {
     /// Its part of the rate.
     pub(super) rate: Option<f64>,
     /// The measured requests left for all workers. `None` if the run ends by time.
-    pub(super) budget: Option<Arc<AtomicU64>>,
+    pub(super) requests_left: Option<Arc<AtomicU64>>,
     /// Differs from the other workers' seeds.
     pub(super) seed: u64,
     /// Read by the progress bar while the worker counts.
@@ -79,7 +79,7 @@ impl Worker {
     }
 
     fn drive<C: Caller>(self, runtime: &Runtime, callers: Vec<C>, schedule: Schedule) -> u64 {
-        let pace = Pace::new(schedule, self.rate, self.budget.clone());
+        let pace = Pace::new(schedule, self.rate, self.requests_left.clone());
         let releasing = std::thread::spawn({
             let pace = pace.clone();
             move || pace.release()
@@ -121,12 +121,12 @@ async fn stream<C: Caller>(
     tally: Arc<Mutex<Tally>>,
 ) {
     tokio::time::sleep_until(pace.begin().into()).await;
-    while let Some(ticket) = pace.next().await {
+    while let Some(request) = pace.next().await {
         let body = template.fill(|| keys.next());
         let sent = now();
         let result = caller.call(body).await;
-        let times = Times { due: ticket.due, sent, done: now() };
-        if ticket.measured {
+        let times = Times { due: request.due, sent, done: now() };
+        if request.measured {
             tally.lock().unwrap_or_else(PoisonError::into_inner).record(times, &result);
         }
         if result.is_err_and(|error| error.fatal) {

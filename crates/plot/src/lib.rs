@@ -6,7 +6,9 @@ use std::fmt::{self, Write as _};
 
 /// The stylesheet of every chart. Each colour has a literal fallback for renderers without CSS variables.
 ///
-/// `s1` to `s5` are data series. `yes`, `no` and `warn` mean allowed, denied and failed.
+/// `s1` to `s5` are data series. `yes`, `no` and `warn` mean allowed, denied and failed. `l1` to `l5` draw the
+/// series as lines. `lane` is a plot's background, `soft` grey text, `on` text on a bar, `left` a label left of a plot,
+/// `window` a window's start, `bound` a threshold, and `fault` the time of an injected fault.
 pub const STYLE: &str = "\
 svg{--bg:#fff;--lane:#f4f6f8;--ink:#1d232b;--soft:#5c6773;--grid:#d5dbe1;--yes:#1f7a6b;--no:#cf5a1e;--on:#fff;\
 --s1:#2563a8;--s2:#1f7a6b;--s3:#7d8995;--s4:#b07d12;--s5:#cf5a1e;--warn:#c02c38}

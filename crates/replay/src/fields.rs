@@ -16,7 +16,7 @@ use super::time::{TimeFormat, may_be_a_date};
 /// Field names whose meaning is cached. Further ones are looked up on every line.
 const NAMES_MAX: usize = 1_000;
 
-/// Names that mean the same, as [`fold`] spells them, the preferred one first.
+/// Names that mean the same, as [`normalize_name`] spells them, the preferred one first.
 const SYNONYMS: [&[&str]; 10] = [
     &[
         "time",
@@ -96,7 +96,7 @@ const FORWARDED: [&str; 5] = ["xforwardedfor", "httpxforwardedfor", "forwardedfo
 const UNITS: [(&str, u32); 6] = [("ns", 0), ("us", 3), ("ms", 6), ("s", 9), ("sec", 9), ("seconds", 9)];
 
 /// The slots before those of the attributes. `date` completes a `time` that is only a time of day.
-const FIXED: [&str; 3] = ["time", "cost", "date"];
+const BUILT_IN_SLOTS: [&str; 3] = ["time", "cost", "date"];
 const TIME: usize = 0;
 const COST: usize = 1;
 const DATE: usize = 2;
@@ -124,7 +124,7 @@ pub struct Fields {
     /// Requests whose client was chosen from a list with several public addresses.
     ambiguous_clients: u64,
     /// The slots that each field name supplies.
-    uses: BTreeMap<String, Vec<Use>>,
+    slot_matches: BTreeMap<String, Vec<SlotMatch>>,
 }
 
 #[derive(Debug)]
@@ -142,22 +142,22 @@ struct Slot {
 
 impl Slot {
     fn is_address(&self) -> bool {
-        ADDRESSES.contains(&&*fold(&self.name))
+        ADDRESSES.contains(&&*normalize_name(&self.name))
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Use {
+struct SlotMatch {
     slot: usize,
     /// Of several fields for a slot, the lowest rank wins.
     rank: usize,
-    unit: Option<u32>,
+    unit_exponent: Option<u32>,
     /// Whether the value may be a list of addresses.
     is_address: bool,
 }
 
 /// A field that supplies a slot, with its name and value.
-type Found<'a> = (Use, &'a str, &'a str);
+type MatchedField<'a> = (SlotMatch, &'a str, &'a str);
 
 impl Fields {
     /// # Errors
@@ -168,7 +168,7 @@ impl Fields {
         set: &[(String, String)],
         time: TimeFormat,
     ) -> Result<Self, String> {
-        let names: Vec<&str> = FIXED.iter().chain(attributes).copied().collect();
+        let names: Vec<&str> = BUILT_IN_SLOTS.iter().chain(attributes).copied().collect();
         if let Some((name, _)) = map.iter().chain(set).find(|(name, _)| !names.contains(&&**name)) {
             return Err(format!(
                 "--map, --set: the rules do not use {name:?}; name one of {}",
@@ -189,7 +189,7 @@ impl Fields {
             proxies: Proxies::new(&[]),
             has_time: false,
             ambiguous_clients: 0,
-            uses: BTreeMap::new(),
+            slot_matches: BTreeMap::new(),
         })
     }
 
@@ -209,7 +209,7 @@ impl Fields {
 
     /// Whether a column of this name holds the time.
     pub(super) fn is_time(&self, field: &str) -> bool {
-        self.uses_of(field).iter().any(|found| found.slot == TIME)
+        self.slot_matches_of(field).iter().any(|found| found.slot == TIME)
     }
 
     /// Builds a request from names and values. An empty value and `-` are absent.
@@ -217,24 +217,24 @@ impl Fields {
         &mut self,
         fields: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Record, String> {
-        let mut best: Vec<Option<Found<'_>>> = vec![None; self.slots.len()];
+        let mut best: Vec<Option<MatchedField<'_>>> = vec![None; self.slots.len()];
         for (name, value) in fields {
             let value = value.trim();
-            let mut offer = |uses: &[Use]| {
-                for found in uses.iter().filter(|_| !matches!(value, "" | "-")) {
+            let mut offer = |slot_matches: &[SlotMatch]| {
+                for found in slot_matches.iter().filter(|_| !matches!(value, "" | "-")) {
                     if best[found.slot].is_none_or(|(known, ..)| found.rank < known.rank) {
                         best[found.slot] = Some((*found, name, value));
                     }
                 }
             };
-            if let Some(uses) = self.uses.get(name) {
-                offer(uses);
+            if let Some(slot_matches) = self.slot_matches.get(name) {
+                offer(slot_matches);
                 continue;
             }
-            let uses = self.uses_of(name);
-            offer(&uses);
-            if self.uses.len() < NAMES_MAX {
-                self.uses.insert(name.to_owned(), uses);
+            let slot_matches = self.slot_matches_of(name);
+            offer(&slot_matches);
+            if self.slot_matches.len() < NAMES_MAX {
+                self.slot_matches.insert(name.to_owned(), slot_matches);
             }
         }
         let at = self.time_of(best[TIME], best[DATE])?;
@@ -243,7 +243,7 @@ impl Fields {
             let has_value = found.is_some() || slot.default.is_some();
             slot.seen |= has_value;
             slot.missing += u64::from(!has_value);
-            if let Some((Use { is_address: true, .. }, _, list)) = found
+            if let Some((SlotMatch { is_address: true, .. }, _, list)) = found
                 && list.contains(',')
             {
                 self.ambiguous_clients += u64::from(self.proxies.is_ambiguous(list));
@@ -251,13 +251,17 @@ impl Fields {
             }
         }
         let value = |slot: usize| best[slot].map(|(.., value)| value).or(self.slots[slot].default.as_deref());
-        let values = (FIXED.len()..self.slots.len())
+        let values = (BUILT_IN_SLOTS.len()..self.slots.len())
             .map(|slot| value(slot).map(|text| self.canonical(&self.slots[slot].name, text)));
         Ok(Record { at, cost: value(COST).map_or(Ok(1), cost)?, values: values.collect() })
     }
 
-    fn time_of(&self, time: Option<Found<'_>>, date: Option<Found<'_>>) -> Result<Stamp, String> {
-        let (Use { unit, .. }, name, time) =
+    fn time_of(
+        &self,
+        time: Option<MatchedField<'_>>,
+        date: Option<MatchedField<'_>>,
+    ) -> Result<Stamp, String> {
+        let (SlotMatch { unit_exponent, .. }, name, time) =
             time.ok_or("it has no time; name the field with --map time=FIELD")?;
         let date =
             date.map(|(.., date)| date).or(self.slots[DATE].default.as_deref()).filter(|date| *date != time);
@@ -266,13 +270,13 @@ impl Fields {
             date.filter(|date| may_be_a_date(date) && matches!(time.split(['.', ',']).next(), Some("0")));
         let joined = day.map(|day| format!("{day}{}", &time[1..]));
         let time = joined.as_deref().unwrap_or(time);
-        if !self.has_time && self.time.layout.is_none() && unit.is_none() && may_be_a_date(time) {
+        if !self.has_time && self.time.layout.is_none() && unit_exponent.is_none() && may_be_a_date(time) {
             return Err(format!(
                 "{time:.30} in the column {name:?} could be a date or a count of seconds; give --time-format \
                  spreadsheet, unix, or a layout such as %Y%m%d%H%M"
             ));
         }
-        self.time.parse(time, unit).or_else(|error| match date {
+        self.time.parse(time, unit_exponent).or_else(|error| match date {
             Some(date) => self.time.parse(&format!("{date} {time}"), None),
             None => Err(error),
         })
@@ -280,7 +284,7 @@ impl Fields {
 
     /// The attributes of a request.
     pub fn attributes<'a>(&'a self, record: &'a Record) -> Vec<Attribute<'a>> {
-        let values = self.slots[FIXED.len()..].iter().zip(&record.values);
+        let values = self.slots[BUILT_IN_SLOTS.len()..].iter().zip(&record.values);
         values
             .filter_map(|(slot, value)| {
                 Some(Attribute { name: &slot.name, value: value.as_ref()?.as_bytes() })
@@ -290,7 +294,7 @@ impl Fields {
 
     /// Whether any request had this attribute.
     pub(super) fn has_seen(&self, attribute: &str) -> bool {
-        self.slots[FIXED.len()..].iter().any(|slot| slot.name == attribute && slot.seen)
+        self.slots[BUILT_IN_SLOTS.len()..].iter().any(|slot| slot.name == attribute && slot.seen)
     }
 
     /// A field that `--map` names and no line has.
@@ -299,7 +303,7 @@ impl Fields {
     }
 
     /// Where the client's address was missing or uncertain.
-    pub(super) fn warnings(&self) -> Vec<String> {
+    pub(super) fn client_ip_warnings(&self) -> Vec<String> {
         let partial = self.slots.iter().filter(|slot| slot.is_address() && slot.seen && slot.missing > 0);
         let partial = partial.map(|Slot { name, missing, .. }| {
             format!("requests without {name}: {missing}; log the client's address, or use --map {name}=FIELD")
@@ -316,25 +320,27 @@ impl Fields {
 
     /// The field names that the logs have.
     pub(super) fn names(&self) -> Vec<String> {
-        self.uses.keys().filter(|name| !name.is_empty()).cloned().collect()
+        self.slot_matches.keys().filter(|name| !name.is_empty()).cloned().collect()
     }
 
-    fn uses_of(&self, field: &str) -> Vec<Use> {
-        let (whole, leaf) = (fold(field), fold(field.rsplit('.').next().unwrap_or(field)));
-        let with_unit = UNITS.iter().find_map(|(ending, unit)| {
+    fn slot_matches_of(&self, field: &str) -> Vec<SlotMatch> {
+        let (whole, leaf) =
+            (normalize_name(field), normalize_name(field.rsplit('.').next().unwrap_or(field)));
+        let with_unit = UNITS.iter().find_map(|(ending, unit_exponent)| {
             let stem = whole.strip_suffix(ending)?;
             let is_unit = (SYNONYMS[TIME].contains(&stem) && !field.eq_ignore_ascii_case("ts"))
                 || field.ends_with(&format!("_{ending}"));
-            is_unit.then_some((stem, *unit))
+            is_unit.then_some((stem, *unit_exponent))
         });
         let is_forwarded = FORWARDED.contains(&&*leaf);
         let rank = |index: usize, slot: &Slot| {
             let wanted = slot.field.as_ref().unwrap_or(&slot.name);
-            let folded = fold(wanted);
+            let normalized = normalize_name(wanted);
             let takes_synonyms = slot.field.is_none() && index != DATE;
-            let group = SYNONYMS.iter().find(|group| takes_synonyms && group.contains(&&*folded));
-            let names =
-                || [&*folded].into_iter().chain(group.into_iter().flat_map(|group| group.iter().copied()));
+            let group = SYNONYMS.iter().find(|group| takes_synonyms && group.contains(&&*normalized));
+            let names = || {
+                [&*normalized].into_iter().chain(group.into_iter().flat_map(|group| group.iter().copied()))
+            };
             let stem = with_unit.filter(|_| index == TIME).map(|(stem, _)| stem);
             // A nested `cost` is more likely a price in the payload.
             let leaf = Some(&*leaf).filter(|_| index != COST);
@@ -347,12 +353,17 @@ impl Fields {
                 matches.position(|found| found).map(|rank| rank + 1).or(last_resort)
             }
         };
-        let unit = with_unit.map(|(_, unit)| unit);
+        let unit_exponent = with_unit.map(|(_, unit_exponent)| unit_exponent);
         let slots = self.slots.iter().enumerate();
         let is_address = |slot: &Slot| is_forwarded || ADDRESSES.contains(&&*leaf) || slot.is_address();
         slots
             .filter_map(|(index, slot)| {
-                Some(Use { slot: index, rank: rank(index, slot)?, unit, is_address: is_address(slot) })
+                Some(SlotMatch {
+                    slot: index,
+                    rank: rank(index, slot)?,
+                    unit_exponent,
+                    is_address: is_address(slot),
+                })
             })
             .collect()
     }
@@ -376,7 +387,7 @@ impl Fields {
 }
 
 /// A name without case and punctuation.
-fn fold(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 

@@ -30,6 +30,7 @@ impl Parser {
     /// `None` for a blank line, a comment or a header. The error says why the line is unreadable.
     pub(super) fn parse(&mut self, line: &str, fields: &mut Fields) -> Result<Option<Record>, String> {
         let trimmed = line.trim();
+        // Excel declares its delimiter in a `sep=` line.
         if trimmed.chars().all(|c| matches!(c, ',' | ';' | '|')) || trimmed.starts_with("sep=") {
             return Ok(None);
         }

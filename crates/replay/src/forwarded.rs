@@ -12,15 +12,18 @@ const PRIVATE: [&str; 7] =
 #[derive(Debug)]
 pub(super) struct Proxies {
     networks: Vec<IpNet>,
-    are_assumed: bool,
+    uses_default_networks: bool,
 }
 
 impl Proxies {
     /// The given networks, or the private ones if none is given.
     pub(super) fn new(given: &[IpNet]) -> Self {
         let private = || PRIVATE.iter().filter_map(|network| network.parse().ok()).collect();
-        let are_assumed = given.is_empty();
-        Self { networks: if are_assumed { private() } else { given.to_vec() }, are_assumed }
+        let uses_default_networks = given.is_empty();
+        Self {
+            networks: if uses_default_networks { private() } else { given.to_vec() },
+            uses_default_networks,
+        }
     }
 
     /// The last entry that is not a proxy, or else the first. The client controls any entry before its own.
@@ -33,7 +36,7 @@ impl Proxies {
 
     /// Whether the entry that counts as the client could also be a public proxy, such as a CDN.
     pub(super) fn is_ambiguous(&self, list: &str) -> bool {
-        self.are_assumed && entries(list).next().is_some_and(|first| first != self.client(list))
+        self.uses_default_networks && entries(list).next().is_some_and(|first| first != self.client(list))
     }
 }
 

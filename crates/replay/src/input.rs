@@ -48,8 +48,8 @@ struct Source {
     reader: Box<dyn BufRead>,
     parser: Parser,
     line: u64,
-    /// The time of its last request; `None` after its end.
-    reached: Option<Stamp>,
+    /// `None` after the end of the file.
+    last_request_at: Option<Stamp>,
 }
 
 impl Logs {
@@ -84,8 +84,11 @@ impl Logs {
     /// A file cannot be read.
     pub fn next_entry(&mut self) -> Result<Option<Entry>> {
         while self.buffer.len() < self.buffer_max.saturating_add(self.sources.len()) {
-            let open =
-                self.sources.iter().enumerate().filter_map(|(file, source)| Some((source.reached?, file)));
+            let open = self
+                .sources
+                .iter()
+                .enumerate()
+                .filter_map(|(file, source)| Some((source.last_request_at?, file)));
             let Some((_, furthest_behind)) = open.min() else { break };
             self.read_line(furthest_behind)?;
         }
@@ -101,13 +104,13 @@ impl Logs {
     fn read_line(&mut self, file: usize) -> Result<()> {
         let source = &mut self.sources[file];
         let Some(bytes) = source.next_line().with_context(|| format!("cannot read {}", source.name))? else {
-            source.reached = None;
+            source.last_request_at = None;
             return Ok(());
         };
         match decode(bytes).and_then(|line| source.parser.parse(&line, &mut self.fields)) {
             Ok(None) => {}
             Ok(Some(record)) => {
-                source.reached = Some(record.at);
+                source.last_request_at = Some(record.at);
                 self.buffer.insert((record.at, file, source.line), record);
             }
             Err(reason) => {
@@ -135,10 +138,10 @@ impl Logs {
             );
         }
         Ok(Input {
-            from: time::show(first),
-            to: time::show(last),
-            fields,
-            address_warnings: self.fields.warnings(),
+            from: time::to_rfc3339(first),
+            to: time::to_rfc3339(last),
+            log_field_names: fields,
+            client_ip_warnings: self.fields.client_ip_warnings(),
             ..self.input
         })
     }
@@ -156,7 +159,7 @@ impl Source {
         };
         let text = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(plain);
         let (name, reader) = (path.display().to_string(), Box::new(BufReader::new(text)));
-        Ok(Self { name, reader, parser: Parser::default(), line: 0, reached: Some(Stamp::ZERO) })
+        Ok(Self { name, reader, parser: Parser::default(), line: 0, last_request_at: Some(Stamp::ZERO) })
     }
 
     /// The next line, cut at [`LINE_BYTES_MAX`].

@@ -61,7 +61,7 @@ async fn replay(mut logs: Logs, limiters: &[Limiter], detail: &Detail<'_>) -> Re
                     |one| json!({ "rule": &*one.rule.name, "key": tally::label(&one.rule, &attributes) }),
                 );
                 let line = json!({
-                    "time": time::show(entry.record.at), "file": logs.name(&entry), "line": entry.line,
+                    "time": time::to_rfc3339(entry.record.at), "file": logs.name(&entry), "line": entry.line,
                     "rules": limiter.file, "limited_by": by.collect::<Vec<_>>(),
                 });
                 if each(&terminal::visible(&line.to_string())).is_break() {

@@ -22,7 +22,7 @@ pub struct Limiter {
     /// The rules.
     pub domain: Domain,
     /// For an envoyproxy/ratelimit file: the key sequences that it has limits for. Each becomes a descriptor.
-    shapes: Option<BTreeSet<Vec<Box<str>>>>,
+    descriptor_keys: Option<BTreeSet<Vec<Box<str>>>>,
     engine: Engine<Counters, Rules>,
 }
 
@@ -33,15 +33,16 @@ struct Rules(Arc<Active<()>>);
 impl Limiter {
     /// A limiter with unused counters. `file` names the rules in reports.
     pub fn new(file: String, domain: Domain) -> Self {
-        let shape = |rule: &Arc<Rule>| rule.per.iter().map(|dimension| dimension.attribute.clone()).collect();
-        let shapes = domain.is_ratelimit().then(|| domain.rules.iter().map(shape).collect());
+        let keys_of =
+            |rule: &Arc<Rule>| rule.per.iter().map(|dimension| dimension.attribute.clone()).collect();
+        let descriptor_keys = domain.is_ratelimit().then(|| domain.rules.iter().map(keys_of).collect());
         let book =
             RuleBook { domains: [(Arc::clone(&domain.name), domain.clone())].into(), ..RuleBook::default() };
         let rules = Rules(Arc::new(Active { book: Arc::new(book), meters: (), region: None }));
         let bounds = Bounds { keys_max: u32::MAX, keys_per_tenant_max: u32::MAX, ..Bounds::default() };
         let counters = Arc::new(Counters(Mutex::new((Shard::new(bounds), Stamp::ZERO))));
         let engine = Engine::new(rules, counters, usize::try_from(bounds.items_max).unwrap_or(usize::MAX));
-        Self { file, domain, shapes, engine }
+        Self { file, domain, descriptor_keys, engine }
     }
 
     /// Every attribute that the rules look at.
@@ -53,10 +54,11 @@ impl Limiter {
     pub fn request<'a>(&'a self, attributes: &[Attribute<'a>], cost: u64) -> Request<'a> {
         let descriptor = |attributes| Descriptor { attributes, cost, limit_override: None };
         let find = |name: &str| attributes.iter().find(|attribute| attribute.name == name).copied();
-        let descriptors = match &self.shapes {
+        let descriptors = match &self.descriptor_keys {
             None => vec![descriptor(attributes.to_vec())],
-            Some(shapes) => {
-                let complete = shapes.iter().filter_map(|keys| keys.iter().map(|key| find(key)).collect());
+            Some(descriptor_keys) => {
+                let complete =
+                    descriptor_keys.iter().filter_map(|keys| keys.iter().map(|key| find(key)).collect());
                 complete.map(descriptor).collect()
             }
         };
@@ -115,7 +117,7 @@ impl Host for Rules {
 
     fn decided(&self, (): &(), _: &Answer, _: Nanos) {}
 
-    fn unmatched(&self, _: bool) {}
+    fn unmatched(&self, _domain_known: bool) {}
 
     /// Called when a domain is at its limit on counters, which a replay lifts.
     fn full(&self, _: &str) {}

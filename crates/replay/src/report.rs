@@ -29,11 +29,13 @@ pub struct Input {
     pub(super) to: String,
     pub(super) unreadable: u64,
     pub(super) first_unreadable: Option<Unreadable>,
+    /// Requests replayed later than their logged time.
     pub(super) out_of_order: u64,
     #[serde(skip)]
-    pub(super) fields: Vec<String>,
+    pub(super) log_field_names: Vec<String>,
+    /// About requests whose client IP was missing, or ambiguous in `X-Forwarded-For`.
     #[serde(skip)]
-    pub(super) address_warnings: Vec<String>,
+    pub(super) client_ip_warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -65,10 +67,13 @@ pub(super) struct RuleResult {
     pub(super) shadow: bool,
     pub(super) matched: u64,
     pub(super) limited: u64,
+    /// Allowed requests that a shaper made wait.
     pub(super) delayed: u64,
     pub(super) keys_limited: u64,
+    /// The times of its first and last refusal.
     pub(super) first: Option<String>,
     pub(super) last: Option<String>,
+    /// Attributes that the rule uses and no request had.
     pub(super) missing_attributes: BTreeSet<String>,
 }
 
@@ -77,6 +82,7 @@ pub(super) struct KeyResult {
     pub(super) rule: String,
     pub(super) key: String,
     pub(super) limited: u64,
+    /// The times of its first and last refusal.
     pub(super) first: String,
     pub(super) last: String,
 }

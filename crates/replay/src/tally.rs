@@ -112,14 +112,14 @@ impl<'a> Tally<'a> {
             rule: rule.to_string(),
             key: label.clone(),
             limited: refusals.count,
-            first: time::show(refusals.first),
-            last: time::show(refusals.last),
+            first: time::to_rfc3339(refusals.first),
+            last: time::to_rfc3339(refusals.last),
         });
         let ends = self.timeline.keys().next().zip(self.timeline.keys().next_back());
         let timeline = ends.into_iter().flat_map(|(first, last)| *first..=*last).map(|number| {
             let [allowed, limited] = self.timeline.get(&number).copied().unwrap_or_default();
             Interval {
-                from: time::show(Stamp(Nanos::from_secs(number * self.interval_seconds).0)),
+                from: time::to_rfc3339(Stamp(Nanos::from_secs(number * self.interval_seconds).0)),
                 allowed,
                 limited,
             }
@@ -144,7 +144,7 @@ impl<'a> Tally<'a> {
         let keys =
             self.keys.range((Arc::clone(&rule.name), None)..).take_while(|((name, _), _)| *name == rule.name);
         let missing =
-            attributes_of(rule).filter(|name| !fields.has_seen(name) && capturer(rule, name).is_none());
+            attributes_of(rule).filter(|name| !fields.has_seen(name) && capture_source(rule, name).is_none());
         RuleResult {
             rule: rule.name.to_string(),
             limit: rule.describe(&rule.limit),
@@ -153,22 +153,22 @@ impl<'a> Tally<'a> {
             limited: refusals.count,
             delayed,
             keys_limited: keys.count() as u64,
-            first: (refusals.count > 0).then(|| time::show(refusals.first)),
-            last: (refusals.count > 0).then(|| time::show(refusals.last)),
+            first: (refusals.count > 0).then(|| time::to_rfc3339(refusals.first)),
+            last: (refusals.count > 0).then(|| time::to_rfc3339(refusals.last)),
             missing_attributes: missing.map(str::to_owned).collect::<BTreeSet<_>>(),
         }
     }
 }
 
 /// The attribute from which a route or a regular expression of the rule captures `name`.
-fn capturer<'r>(rule: &'r Rule, name: &str) -> Option<&'r str> {
+fn capture_source<'r>(rule: &'r Rule, name: &str) -> Option<&'r str> {
     rule.predicates().iter().find(|predicate| predicate.captures(name)).map(|predicate| predicate.attribute())
 }
 
 /// Names a counter by the request's values, as in `ip=192.0.2.7`. A captured part is shown by the whole value.
 pub(super) fn label(rule: &Rule, attributes: &[Attribute<'_>]) -> String {
     let part = |name: &str| {
-        let name = capturer(rule, name).unwrap_or(name);
+        let name = capture_source(rule, name).unwrap_or(name);
         let value = attributes.iter().find(|attribute| attribute.name == name).map(|found| found.value);
         format!("{name}={:.VALUE_CHARS_MAX$}", String::from_utf8_lossy(value.unwrap_or(b"(absent)")))
     };

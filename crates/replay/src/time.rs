@@ -102,7 +102,7 @@ fn number(text: &str, unit: Option<u32>) -> Option<u64> {
     })
 }
 
-/// RFC 3339, in UTC.
-pub(super) fn show(at: Stamp) -> String {
+/// In UTC.
+pub(super) fn to_rfc3339(at: Stamp) -> String {
     Timestamp::from_nanosecond(at.0.into()).expect("u64 nanoseconds end in the year 2554").to_string()
 }

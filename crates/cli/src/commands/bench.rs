@@ -83,7 +83,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     let plan = plan(args).map_err(Failure::usage)?;
     plan.check(args.allow_remote).map_err(Failure::usage)?;
     let report = leasehold_loadgen::run(plan, format == Format::Table).map_err(|error| {
-        Failure::error(error).next("start a server with `leasehold dev`, or name another TARGET")
+        Failure::error(error).with_next_step("start a server with `leasehold dev`, or name another TARGET")
     })?;
     match format {
         Format::Json => output::json(&report),
@@ -97,7 +97,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         return Err(Failure::error(anyhow!(
             "nothing was sent after the warm-up, which the server is still busy with"
         ))
-        .next("lower --rate, or raise --duration"));
+        .with_next_step("lower --rate, or raise --duration"));
     }
     Err(Failure::error(anyhow!("no check was decided: {errors}")))
 }

@@ -110,14 +110,14 @@ fn init(args: &InitArgs, format: Format) -> Result<Outcome, Failure> {
     let issued = issue::ca(&args.cluster, validity(args.days)).map_err(Failure::error)?;
     let (certificate, key) = (args.dir.join(CA_CERTIFICATE), args.dir.join(CA_KEY));
     write(&args.dir, [(&certificate, &issued.certificate), (&key, &issued.key)], args.force)?;
-    let next = format!(
+    let next_step = format!(
         "keep {} to yourself: anyone who has it can issue certificates\n\
          next: leasehold certs issue node NAME --dir {}",
         key.display(),
         args.dir.display()
     );
     let what = format!("a CA for cluster {}, for {} days", args.cluster, args.days);
-    report(format, &what, &[certificate, key], &next);
+    report(format, &what, &[certificate, key], &next_step);
     Ok(Outcome::Done)
 }
 
@@ -134,7 +134,12 @@ fn issue(args: &IssueArgs, format: Format) -> Result<Outcome, Failure> {
         Role::Node | Role::Admin | Role::Observer => name.display_name(),
     };
     let what = format!("a certificate for {what}, of cluster {}, for {} days", name.cluster, args.days);
-    report(format, &what, &[certificate.clone(), key.clone()], &next(&name, &args.dir, &certificate, &key));
+    report(
+        format,
+        &what,
+        &[certificate.clone(), key.clone()],
+        &next_step(&name, &args.dir, &certificate, &key),
+    );
     Ok(Outcome::Done)
 }
 
@@ -164,7 +169,7 @@ fn name(args: &IssueArgs, cluster: Option<String>) -> Result<Name, Failure> {
     Ok(Name { cluster, role, name: args.name.clone(), domains })
 }
 
-fn next(name: &Name, dir: &Path, certificate: &Path, key: &Path) -> String {
+fn next_step(name: &Name, dir: &Path, certificate: &Path, key: &Path) -> String {
     let ca = dir.join(CA_CERTIFICATE);
     match name.role {
         Role::Node | Role::Edge => format!(
@@ -200,19 +205,20 @@ fn write(dir: &Path, files: [(&PathBuf, &String); 2], force: bool) -> Result<(),
 fn read(path: &Path) -> Result<String, Failure> {
     read_text(path, PEM_BYTES_MAX).with_context(|| format!("cannot read {}", path.display())).map_err(
         |error| {
-            Failure::usage(error)
-                .next("make a CA first: leasehold certs init --cluster NAME; or name its folder with --dir")
+            Failure::usage(error).with_next_step(
+                "make a CA first: leasehold certs init --cluster NAME; or name its folder with --dir",
+            )
         },
     )
 }
 
-fn report(format: Format, what: &str, files: &[PathBuf], next: &str) {
+fn report(format: Format, what: &str, files: &[PathBuf], next_step: &str) {
     match format {
         Format::Json => output::json(&json!({ "files": files })),
         Format::Table | Format::Svg => {
             output::line(what);
             files.iter().for_each(|file| output::line(format!("  {}", file.display())));
-            output::line(next);
+            output::line(next_step);
         }
     }
 }

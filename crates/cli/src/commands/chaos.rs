@@ -133,7 +133,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     }
     if args.report.is_dir() || !Path::new(".").join(&args.report).parent().is_some_and(Path::is_dir) {
         let error = anyhow!("--report: cannot write {}", args.report.display());
-        return Err(Failure::usage(error).next("name a file in a folder that exists"));
+        return Err(Failure::usage(error).with_next_step("name a file in a folder that exists"));
     }
     if !args.history.is_empty() {
         let runs = args.history.iter().map(|file| Report::read(file)).collect::<anyhow::Result<Vec<_>>>()?;
@@ -237,8 +237,10 @@ fn scenarios(args: &Args) -> Result<Vec<Scenario>, Failure> {
 
 fn finish(args: &Args, runs: &[Report], format: Format) -> Result<Outcome, Failure> {
     let ran = runs.iter().any(|run| run.verdict != Verdict::Skipped);
-    let counts = |verdict: &Verdict| !(args.thresholds.allow_skipped && *verdict == Verdict::Skipped);
-    let verdict = runs.iter().map(|run| run.verdict).filter(counts).max().unwrap_or(Verdict::Skipped);
+    let affects_exit_code =
+        |verdict: &Verdict| !(args.thresholds.allow_skipped && *verdict == Verdict::Skipped);
+    let verdict =
+        runs.iter().map(|run| run.verdict).filter(affects_exit_code).max().unwrap_or(Verdict::Skipped);
     let report = ran.then_some(&*args.report);
     let written = report.map(|file| std::fs::write(file, leasehold_chaos::html(runs))).transpose();
     show::runs(runs, verdict, report.filter(|_| written.is_ok()), format);

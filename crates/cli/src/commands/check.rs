@@ -170,7 +170,7 @@ pub(super) fn into_message<T>(
     remote: &Remote,
     answer: Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, Failure> {
-    answer.map(tonic::Response::into_inner).map_err(|status| remote.refused(&status))
+    answer.map(tonic::Response::into_inner).map_err(|status| remote.failure_from(&status))
 }
 
 /// Prints an answer. With `peek`, it is worded as hypothetical.

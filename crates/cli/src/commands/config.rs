@@ -56,17 +56,17 @@ const SIDECAR_FIELDS: [&str; 3] = ["upstreams", "wallet", "name"];
 /// Runs the command.
 pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure> {
     let Command::Print(args) = command;
-    let read = match &args.file {
+    let config = match &args.file {
         Some(file) => read(file, args.kind)?,
         None => ProcessConfig::default_of(args.kind.unwrap_or(Kind::Node)),
     };
     match format {
-        Format::Json => output::json(&read.to_json()),
+        Format::Json => output::json(&config.to_json()),
         Format::Table | Format::Svg => {
             output::raw(&output::visible(&format!(
                 "{}{}",
-                heading(&read, args.file.as_deref()),
-                read.to_yaml()
+                heading(&config, args.file.as_deref()),
+                config.to_yaml()
             )));
         }
     }
@@ -80,7 +80,10 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
 pub(super) fn read(file: &Path, kind: Option<Kind>) -> Result<ProcessConfig, Failure> {
     let name = file.display().to_string();
     let text = read_text(file, CONFIG_BYTES_MAX).with_context(|| format!("cannot read {name}")).map_err(
-        |error| Failure::usage(error).next("print one to start from: leasehold node --print-default-config"),
+        |error| {
+            Failure::usage(error)
+                .with_next_step("print one to start from: leasehold node --print-default-config")
+        },
     )?;
     from_text(&name, &text, kind).map_err(|error| Failure::usage(anyhow!(error)))
 }
@@ -107,9 +110,13 @@ fn kind_of(text: &str) -> Kind {
     if SIDECAR_FIELDS.iter().any(has) { Kind::Edge } else { Kind::Node }
 }
 
-fn heading(read: &ProcessConfig, file: Option<&Path>) -> String {
+fn heading(config: &ProcessConfig, file: Option<&Path>) -> String {
     let from = file.map_or_else(|| "the defaults".to_owned(), |file| file.display().to_string());
-    format!("# {} as it takes effect, from {from}; leasehold {}\n", read.process(), env!("CARGO_PKG_VERSION"))
+    format!(
+        "# {} as it takes effect, from {from}; leasehold {}\n",
+        config.process(),
+        env!("CARGO_PKG_VERSION")
+    )
 }
 
 impl ProcessConfig {

@@ -70,9 +70,8 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
     let Command::Bundle(args) = command;
     let to_stdout = args.out.as_os_str() == "-";
     if to_stdout && io::stdout().is_terminal() {
-        return Err(
-            Failure::usage(anyhow!("-: a bundle is binary; name a file or use a pipe")).next("name a file")
-        );
+        return Err(Failure::usage(anyhow!("-: a bundle is binary; name a file or use a pipe"))
+            .with_next_step("name a file"));
     }
     // Create the file first, so that a bad path fails before the slow collection.
     let file = if to_stdout { None } else { Some(create(&args.out, args.force)?) };
@@ -93,7 +92,7 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
     }
     if unanswered.len() == servers {
         return Err(Failure::error(anyhow!("no node answered: the bundle covers only this machine"))
-            .next("give a node's admin address with --admin"));
+            .with_next_step("give a node's admin address with --admin"));
     }
     Ok(Outcome::Done)
 }
@@ -109,7 +108,11 @@ fn create(path: &Path, force: bool) -> Result<std::fs::File, Failure> {
     options.open(path).map_err(|error| {
         let taken = error.kind() == io::ErrorKind::AlreadyExists;
         let failure = Failure::error(anyhow!(error).context(format!("cannot create {}", path.display())));
-        if taken { failure.next("name another file, or write over it with --force") } else { failure }
+        if taken {
+            failure.with_next_step("name another file, or write over it with --force")
+        } else {
+            failure
+        }
     })
 }
 
@@ -123,7 +126,8 @@ fn gather(args: &BundleArgs) -> (Bundle, Vec<(String, String)>) {
     if let Some(log) = &args.log {
         logs::add(log, &mut bundle);
     }
-    let servers = std::iter::once(args.server.clone()).chain(args.also.iter().map(|url| args.server.at(url)));
+    let servers =
+        std::iter::once(args.server.clone()).chain(args.also.iter().map(|url| args.server.with_address(url)));
     let options = collect::Options { rules_as_written: args.rules_as_written };
     let mut unanswered = Vec::new();
     let deadline = leasehold_loadgen::clock::now() + args.within;
@@ -139,16 +143,19 @@ fn gather(args: &BundleArgs) -> (Bundle, Vec<(String, String)>) {
             unanswered.push((server.address().to_owned(), why));
         }
     }
-    bundle.add("summary.txt", contents(&bundle, &unanswered));
+    bundle.add("summary.txt", summary_file_text(&bundle, &unanswered));
     (bundle, unanswered)
 }
 
 /// The text of `summary.txt`.
-fn contents(bundle: &Bundle, unanswered: &[(String, String)]) -> String {
+fn summary_file_text(bundle: &Bundle, unanswered: &[(String, String)]) -> String {
     let mut text = format!(
         "Made by leasehold {} on {}.\n\nLeft out: keys, secrets, values of attributes, log lines below INFO.\n\n",
         super::version(),
-        crate::commands::events::at(leasehold_node::clock::wall().0 / 1_000_000, "%Y-%m-%d %H:%M:%S UTC"),
+        crate::commands::events::format_utc(
+            leasehold_node::clock::wall().0 / 1_000_000,
+            "%Y-%m-%d %H:%M:%S UTC"
+        ),
     );
     for (server, why) in unanswered {
         text.push_str(&format!("NOT ANSWERED: {server}: {why}\n"));
@@ -156,8 +163,8 @@ fn contents(bundle: &Bundle, unanswered: &[(String, String)]) -> String {
     for note in &bundle.notes {
         text.push_str(&format!("NOTE: {note}\n"));
     }
-    for part in &bundle.parts {
-        text.push_str(&format!("{:>9}  {}\n", part.bytes.len(), part.name));
+    for file in &bundle.files {
+        text.push_str(&format!("{:>9}  {}\n", file.bytes.len(), file.name));
     }
     text
 }
@@ -166,7 +173,7 @@ fn summary(args: &BundleArgs, bundle: &Bundle, bytes: usize, unanswered: &[(Stri
     let mut text = format!(
         "{}: {}, {} KiB\n",
         args.out.display(),
-        plural(bundle.parts.len(), "file"),
+        plural(bundle.files.len(), "file"),
         bytes.div_ceil(1_024)
     );
     for (server, why) in unanswered {
@@ -192,7 +199,7 @@ fn to_json(out: &Path, bundle: &Bundle, bytes: usize, unanswered: &[(String, Str
     json!({
         "file": out,
         "bytes": bytes,
-        "parts": bundle.parts.iter().map(|part| &part.name).collect::<Vec<_>>(),
+        "parts": bundle.files.iter().map(|file| &file.name).collect::<Vec<_>>(),
         "unanswered": silent.collect::<Vec<_>>(),
         "notes": bundle.notes,
     })

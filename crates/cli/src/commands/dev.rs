@@ -58,7 +58,8 @@ pub(crate) struct Args {
 pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     if args.http == args.admin && args.http.port() != 0 {
         let failure = Failure::usage(anyhow!("--admin: {} is the clients' address already", args.admin));
-        return Err(failure.next("give the admin listener its own port, for example --admin 127.0.0.1:7602"));
+        return Err(failure
+            .with_next_step("give the admin listener its own port, for example --admin 127.0.0.1:7602"));
     }
     let regions = Regions::read(&args.regions, &args.rtt)?;
     let is_cluster = regions.is_some() || args.nodes.is_some_and(|nodes| nodes > 1);
@@ -77,9 +78,8 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     if args.data.is_some() {
         let failure =
             Failure::usage(anyhow!("--data: a single development node keeps its counters in memory"));
-        return Err(
-            failure.next("add --nodes 3, or run `leasehold node` with `data: DIR` in its configuration")
-        );
+        return Err(failure
+            .with_next_step("add --nodes 3, or run `leasehold node` with `data: DIR` in its configuration"));
     }
     let mut config = Config::dev(DevOptions {
         rules: args.rules.clone(),

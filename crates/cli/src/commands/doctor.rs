@@ -56,10 +56,10 @@ pub(crate) struct Args {
 pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     let mut findings = Findings::default();
     let process = match read(args) {
-        Ok(read) => {
-            findings.ok("config", describe(&read, args));
-            examine(&read, args.timeout, &mut findings)?;
-            Some(read.process())
+        Ok(process_config) => {
+            findings.ok("config", describe(&process_config, args));
+            examine(&process_config, args.timeout, &mut findings)?;
+            Some(process_config.process())
         }
         Err(failure) => {
             findings.fail(
@@ -78,20 +78,20 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
 }
 
 /// The report as text, for a debug bundle.
-pub(super) fn findings_of(read: &ProcessConfig) -> String {
+pub(super) fn findings_of(process_config: &ProcessConfig) -> String {
     let mut findings = Findings::default();
-    match examine(read, DEFAULT_TIMEOUT, &mut findings) {
+    match examine(process_config, DEFAULT_TIMEOUT, &mut findings) {
         Ok(()) => findings.to_text(),
         Err(failure) => output::in_one_line(&failure.error) + "\n",
     }
 }
 
 fn read(args: &Args) -> Result<ProcessConfig, Failure> {
-    let read = match &args.file {
+    let process_config = match &args.file {
         Some(file) => config::read(file, args.kind)?,
         None => ProcessConfig::default_of(args.kind.unwrap_or(Kind::Node)),
     };
-    Ok(match read {
+    Ok(match process_config {
         ProcessConfig::Node(node) => {
             let node = node.on_this_machine(args.node.clone(), args.data.clone());
             ProcessConfig::Node(Box::new(node.map_err(|message| Failure::usage(anyhow!(message)))?))
@@ -100,9 +100,9 @@ fn read(args: &Args) -> Result<ProcessConfig, Failure> {
     })
 }
 
-fn describe(read: &ProcessConfig, args: &Args) -> String {
+fn describe(process_config: &ProcessConfig, args: &Args) -> String {
     let file = args.file.as_ref().map_or_else(|| "defaults".to_owned(), |file| file.display().to_string());
-    let role = match read {
+    let role = match process_config {
         ProcessConfig::Node(node) => match &node.cluster {
             Some(ClusterConfig { name, .. }) => format!("a node of the cluster {name}"),
             None => "a standalone node".to_owned(),
@@ -112,10 +112,14 @@ fn describe(read: &ProcessConfig, args: &Args) -> String {
     format!("{file}: no mistakes; {role}")
 }
 
-fn examine(read: &ProcessConfig, timeout: Duration, findings: &mut Findings) -> Result<(), Failure> {
+fn examine(
+    process_config: &ProcessConfig,
+    timeout: Duration,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
     machine::clock(findings);
-    machine::descriptors(read, findings);
-    if let ProcessConfig::Node(node) = read {
+    machine::file_descriptors(process_config, findings);
+    if let ProcessConfig::Node(node) = process_config {
         files::rules(node, findings);
         if let Some(path) = &node.data {
             data::directory(path, findings);
@@ -126,9 +130,9 @@ fn examine(read: &ProcessConfig, timeout: Duration, findings: &mut Findings) -> 
         }
     }
     block_on(async {
-        let credentials = certificates::examine(read, findings).await;
-        let running = ports::examine(read, timeout, findings).await;
-        peers::examine(read, running, credentials.as_ref(), timeout, findings).await;
+        let credentials = certificates::examine(process_config, findings).await;
+        let running = ports::examine(process_config, timeout, findings).await;
+        peers::examine(process_config, running, credentials.as_ref(), timeout, findings).await;
         Ok(())
     })
 }

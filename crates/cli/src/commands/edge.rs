@@ -12,7 +12,7 @@ use leasehold_service::traces::Origin;
 use leasehold_service::{descriptors, logging};
 
 use super::serving::{bind_hint, until_stopped};
-use crate::certificates::OwnCertificates;
+use crate::certificates::ServerCertificates;
 use crate::failure::{Failure, Outcome};
 use crate::output;
 
@@ -51,7 +51,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PATH")]
     rules: Vec<PathBuf>,
     #[command(flatten)]
-    certificates: OwnCertificates,
+    certificates: ServerCertificates,
     /// Serve loopback listeners without TLS, even with certificates. Other listeners and upstreams are not affected.
     #[arg(long)]
     plaintext: bool,
@@ -119,7 +119,10 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
 fn read_config(path: &Path) -> Result<Config, Failure> {
     let name = path.display().to_string();
     let text = read_text(path, CONFIG_BYTES_MAX).with_context(|| format!("cannot read {name}")).map_err(
-        |error| Failure::usage(error).next("print one to start from: leasehold edge --print-default-config"),
+        |error| {
+            Failure::usage(error)
+                .with_next_step("print one to start from: leasehold edge --print-default-config")
+        },
     )?;
     Config::from_yaml(&name, &text).map_err(Failure::usage)
 }
@@ -129,12 +132,12 @@ pub(super) fn start_failure(error: StartError) -> Failure {
     match error {
         StartError::Bind { field, addr, ref source } => {
             let next = bind_hint(field, &[("clients.listen", "--http"), ("admin.listen", "--admin")], source);
-            Failure::error(anyhow::Error::new(error).context(format!("cannot listen on {addr}"))).next(next)
+            Failure::error(anyhow::Error::new(error).context(format!("cannot listen on {addr}")))
+                .with_next_step(next)
         }
         StartError::File(_) | StartError::Certificate(_) => Failure::usage(error),
         StartError::Reading(_) => Failure::error(error),
-        StartError::Socket { .. } => {
-            Failure::error(error).next("choose another path with --unix (in a configuration: clients.unix)")
-        }
+        StartError::Socket { .. } => Failure::error(error)
+            .with_next_step("choose another path with --unix (in a configuration: clients.unix)"),
     }
 }

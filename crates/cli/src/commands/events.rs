@@ -96,14 +96,14 @@ pub(super) async fn latest(remote: &Remote, limit: u32) -> Result<Feed, Failure>
 pub(super) async fn after(remote: &Remote, seq: u64) -> Result<Feed, Failure> {
     let json = remote.get_json(&format!("/v1/events?after={seq}&limit={PAGE_MAX}")).await?;
     serde_json::from_value(json).map_err(|error| {
-        Failure::error(error).next("the server's events are of another version than this program")
+        Failure::error(error).with_next_step("the server's events are of another version than this program")
     })
 }
 
 /// Prints new events until stdout is closed. Connection errors are retried.
 fn follow(server: &AdminServer, mut last_seq: u64, format: Format) {
     let mut disconnected = false;
-    while !output::is_broken() {
+    while !output::stdout_is_broken() {
         thread::sleep(POLL_INTERVAL);
         let result = block_on(async { after(&server.connect().await?, last_seq).await });
         match result {
@@ -139,12 +139,11 @@ fn line_json(event: &Event) {
 
 /// `2026-12-01 00:41:52  warn  node-3 is lost`, in UTC.
 pub(super) fn to_text(event: &Event) -> String {
-    let first = format!("{}  {:<4}  ", at(event.at_unix_ms, "%Y-%m-%d %H:%M:%S"), event.severity);
+    let first = format!("{}  {:<4}  ", format_utc(event.at_unix_ms, "%Y-%m-%d %H:%M:%S"), event.severity);
     output::wrapped(&first, &event.text)
 }
 
-/// A time in UTC.
-pub(super) fn at(unix_ms: u64, format: &str) -> String {
+pub(super) fn format_utc(unix_ms: u64, format: &str) -> String {
     let time = i64::try_from(unix_ms).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
     time.map_or_else(|| "?".to_owned(), |time| time.strftime(format).to_string())
 }

@@ -159,6 +159,7 @@ pub(super) fn totals_json(response: &pb::LeasesResponse) -> Value {
             "lapsed": totals.lapsed,
             "gates": totals.gates,
             "violations": totals.violations,
+            // The most by which a counter's remaining and outstanding tokens exceeded its capacity.
             "excess_max": totals.excess_max,
         },
         "shards_unanswered": response.shards_unanswered,

@@ -87,19 +87,21 @@ pub(super) fn with_telemetry(
 pub(super) fn read_config(path: &Path) -> Result<Config, Failure> {
     let name = path.display().to_string();
     let text = read_text(path, CONFIG_BYTES_MAX).with_context(|| format!("cannot read {name}")).map_err(
-        |error| Failure::usage(error).next("print one to start from: leasehold node --print-default-config"),
+        |error| {
+            Failure::usage(error)
+                .with_next_step("print one to start from: leasehold node --print-default-config")
+        },
     )?;
     Config::from_yaml(&name, &text).map_err(Failure::usage)
 }
 
-/// A node to start.
-pub(super) struct Planned {
+pub(super) struct NodeToStart {
     pub(super) config: Config,
     /// Its port for peers, if that is open already.
     pub(super) peers: Option<TcpListener>,
 }
 
-impl From<Config> for Planned {
+impl From<Config> for NodeToStart {
     fn from(config: Config) -> Self {
         Self { config, peers: None }
     }
@@ -119,9 +121,9 @@ pub(super) fn serve(config: Config, started: impl FnMut(&Node)) -> Result<Outcom
     until_stopped_or(start, decommissioned, drain)
 }
 
-pub(super) async fn start(planned: Vec<Planned>) -> Result<Vec<Node>, Failure> {
+pub(super) async fn start(planned: Vec<NodeToStart>) -> Result<Vec<Node>, Failure> {
     let mut nodes = Vec::with_capacity(planned.len());
-    for Planned { config, peers } in planned {
+    for NodeToStart { config, peers } in planned {
         nodes.push(Node::start_on(config, peers).await.map_err(start_failure)?);
     }
     Ok(nodes)
@@ -142,11 +144,14 @@ pub(super) fn start_failure(error: StartError) -> Failure {
         StartError::Rules(mistakes) => {
             show_mistakes(&mistakes);
             Failure::usage(anyhow!("{} in the rules", output::plural(mistakes.len(), "mistake")))
-                .next("fix them and try again; `leasehold rules lint` finds them without starting a node")
+                .with_next_step(
+                    "fix them and try again; `leasehold rules lint` finds them without starting a node",
+                )
         }
         StartError::Bind { field, addr, ref source } => {
             let next = bind_hint(field, &[("clients.listen", "--http"), ("admin.listen", "--admin")], source);
-            Failure::error(anyhow::Error::new(error).context(format!("cannot listen on {addr}"))).next(next)
+            Failure::error(anyhow::Error::new(error).context(format!("cannot listen on {addr}")))
+                .with_next_step(next)
         }
         StartError::ReadRules { .. }
         | StartError::Secret { .. }

@@ -100,6 +100,7 @@ pub(super) fn run(command: Command, format: Format) -> Result<Outcome, Failure> 
     })
 }
 
+/// An override is not `active` while its rule is missing or no longer fits it.
 fn list(overrides: &[pb::ListedOverride], format: Format) {
     if format == Format::Json {
         let all = overrides.iter().map(|one| {

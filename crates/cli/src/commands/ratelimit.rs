@@ -113,8 +113,9 @@ async fn start(args: &Args, config: Config, settings: &Settings) -> Result<Runni
     if let Some(xds) = &settings.xds {
         tasks.spawn(xds.clone().follow(Arc::clone(&server)));
     }
-    let waits = settings.xds.as_ref().map_or(settings.upstream.is_some(), |xds| !xds.starts_without_rules);
-    while waits && !server.has_rules() {
+    let waits_for_rules =
+        settings.xds.as_ref().map_or(settings.upstream.is_some(), |xds| !xds.starts_without_rules);
+    while waits_for_rules && !server.has_rules() {
         tokio::time::sleep(STARTUP_POLL).await;
     }
     let listeners = Listeners::open(backend, settings, limits, &mut tasks).await?;

@@ -80,5 +80,5 @@ fn indices(pair: &str, regions: &[String]) -> Result<(usize, usize), Failure> {
 }
 
 fn usage_error(message: &str, fix: impl Into<String>) -> Failure {
-    Failure::usage(anyhow!("--rtt: {message}")).next(fix)
+    Failure::usage(anyhow!("--rtt: {message}")).with_next_step(fix)
 }

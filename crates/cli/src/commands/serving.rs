@@ -76,7 +76,7 @@ pub(super) fn until_stopped_or<T>(
             return Ok(Outcome::Done);
         }
         Err(Failure::error(anyhow!("stopped before everything in flight had finished"))
-            .next("give it longer with drain_seconds"))
+            .with_next_step("give it longer with drain_seconds"))
     });
     // The drain is over, so no remaining task may delay the exit.
     runtime.shutdown_background();

@@ -107,7 +107,7 @@ fn restore(args: &RestoreArgs, format: Format) -> Result<Outcome, Failure> {
 fn not_restored(file: &Path, error: NotRestored) -> Failure {
     match error {
         NotRestored::Restore(RestoreError::Archive(error)) => {
-            Failure::error(anyhow!("{}: {error}", file.display())).next("nothing was written")
+            Failure::error(anyhow!("{}: {error}", file.display())).with_next_step("nothing was written")
         }
         // `Alone`: the configuration is for a standalone node.
         NotRestored::Alone | NotRestored::Node(_) => Failure::usage(error),

@@ -74,7 +74,7 @@ fn leaves(command: &clap::Command, named: &str) -> Vec<String> {
 
 #[test]
 fn every_command_has_a_documented_shape_or_is_said_to_have_none() {
-    const WITHOUT: [&str; 5] =
+    const WITHOUT_JSON_OUTPUT: [&str; 5] =
         ["leasehold dev", "leasehold ratelimit", "leasehold node", "leasehold edge", "leasehold completions"];
     let documented: Vec<_> = include_str!("../../OUTPUT.md")
         .lines()
@@ -83,8 +83,9 @@ fn every_command_has_a_documented_shape_or_is_said_to_have_none() {
         .collect();
     let all = leaves(&Cli::command(), "");
     for command in &all {
-        let (shape, none) = (documented.contains(&&**command), WITHOUT.contains(&&**command));
-        assert!(shape != none, "{command}: write its shape into OUTPUT.md");
+        let (has_schema, has_no_json) =
+            (documented.contains(&&**command), WITHOUT_JSON_OUTPUT.contains(&&**command));
+        assert!(has_schema != has_no_json, "{command}: write its shape into OUTPUT.md");
     }
     assert!(documented.iter().all(|command| all.iter().any(|named| named == command)), "{documented:?}");
     assert!(all.len() > 25, "{all:?}");

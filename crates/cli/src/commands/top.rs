@@ -58,7 +58,8 @@ fn parse_every(text: &str) -> Result<Duration, String> {
 
 /// Runs the command.
 pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
-    let servers = std::iter::once(args.server.clone()).chain(args.also.iter().map(|url| args.server.at(url)));
+    let servers =
+        std::iter::once(args.server.clone()).chain(args.also.iter().map(|url| args.server.with_address(url)));
     let servers: Vec<_> = servers.collect();
     // Connect before taking over the screen, so that an unreachable server gives the usual error.
     poll::check_reachable(&servers[0])?;
@@ -70,7 +71,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     }
     let mut terminal = ratatui::try_init()
         .context("cannot use the terminal")
-        .map_err(|error| Failure::error(error).next("use --plain"))?;
+        .map_err(|error| Failure::error(error).with_next_step("use --plain"))?;
     let ended = screen(&mut terminal, &updates, &mut model, args.count);
     ratatui::restore();
     ended.context("drawing on the terminal").map_err(Failure::error)?;
@@ -84,9 +85,9 @@ fn lines(updates: &Receiver<Update>, model: &mut Model, count: Option<u64>, form
         if matches!(update, Update::Stop) {
             return;
         }
-        model.take(update);
+        model.apply(update);
         // Rates need two samples.
-        if model.is_first() {
+        if model.awaits_second_sample() {
             continue;
         }
         match format {
@@ -94,7 +95,7 @@ fn lines(updates: &Receiver<Update>, model: &mut Model, count: Option<u64>, form
             Format::Table | Format::Svg => output::raw(&view::plain(model)),
         }
         refreshes += 1;
-        if output::is_broken() || count.is_some_and(|count| refreshes >= count) {
+        if output::stdout_is_broken() || count.is_some_and(|count| refreshes >= count) {
             return;
         }
     }
@@ -113,7 +114,7 @@ fn screen(
         match updates.recv_timeout(INPUT_POLL_INTERVAL) {
             Ok(Update::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
             Ok(update) => {
-                model.take(update);
+                model.apply(update);
                 refreshes += 1;
             }
             Err(RecvTimeoutError::Timeout) => {}

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn a_failure_names_each_cause_once_and_the_next_step() {
     let error = anyhow::anyhow!("connection refused").context("cannot reach the server");
-    let text = describe(&Failure::error(error).next("start one"), false);
+    let text = describe(&Failure::error(error).with_next_step("start one"), false);
     assert_eq!(text, "error: cannot reach the server\n  caused by: connection refused\n  next: start one");
 }
 

@@ -21,8 +21,7 @@ const CLOSED_HINT: &str =
     "a server with TLS needs https://HOST:PORT and --ca; for mTLS, add --cert and --key";
 
 impl AdminServer {
-    /// The same settings with another address.
-    pub(crate) fn at(&self, url: &str) -> Self {
+    pub(crate) fn with_address(&self, url: &str) -> Self {
         Self { admin: url.to_owned(), ..self.clone() }
     }
 
@@ -40,14 +39,18 @@ impl Remote {
             Failure::error(error.context(format!("{} did not answer GET {path}", self.url)))
         };
         let (status, body) = answered
-            .map_err(|_| failed(anyhow!("no answer in time")).next("give it longer with --timeout"))?
-            .map_err(|error| failed(error).next(CLOSED_HINT))?;
+            .map_err(|_| {
+                failed(anyhow!("no answer in time")).with_next_step("give it longer with --timeout")
+            })?
+            .map_err(|error| failed(error).with_next_step(CLOSED_HINT))?;
         if status == StatusCode::OK {
             return Ok(body);
         }
         let refused = failed(anyhow!("{}", error_message(status, &body)));
         Err(match status {
-            StatusCode::NOT_FOUND => refused.next("is it an older server, or the port for clients?"),
+            StatusCode::NOT_FOUND => {
+                refused.with_next_step("is it an older server, or the port for clients?")
+            }
             _ => refused,
         })
     }

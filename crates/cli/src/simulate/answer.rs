@@ -33,16 +33,14 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
-    /// The tokens admitted, if any.
-    pub(crate) fn taken(&self) -> Option<u64> {
+    pub(crate) fn allowed_tokens(&self) -> Option<u64> {
         match self {
             Self::Decided { cost, decision, .. } if *cost > 0 && decision.allowed => Some(*cost),
             Self::Decided { .. } | Self::InvalidCost { .. } | Self::PolicySet => None,
         }
     }
 
-    /// The tokens denied, if any.
-    pub(crate) fn refused(&self) -> Option<u64> {
+    pub(crate) fn denied_tokens(&self) -> Option<u64> {
         match self {
             Self::Decided { cost, decision, .. } if *cost > 0 && !decision.allowed => Some(*cost),
             Self::Decided { .. } | Self::InvalidCost { .. } | Self::PolicySet => None,

@@ -44,11 +44,11 @@ impl Lane {
 fn count(algorithm: &str, steps: &[Step]) -> Totals {
     let mut totals = Totals { algorithm: algorithm.to_owned(), ..Totals::default() };
     for step in steps {
-        if let Some(units) = step.answer.taken() {
+        if let Some(units) = step.answer.allowed_tokens() {
             totals.allowed += 1;
             totals.allowed_units = totals.allowed_units.saturating_add(units);
         }
-        if let Some(units) = step.answer.refused() {
+        if let Some(units) = step.answer.denied_tokens() {
             totals.denied += 1;
             totals.denied_units = totals.denied_units.saturating_add(units);
         }

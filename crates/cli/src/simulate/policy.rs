@@ -19,7 +19,7 @@ pub(crate) struct PolicyFile {
     burst: Option<u64>,
     /// Shaper; `n` when left out.
     queue: Option<u64>,
-    /// Fixed windows: the calendar unit, in place of `p`.
+    /// Fixed windows: the calendar unit, in place of `p`. Without one, windows align to the Unix epoch.
     unit: Option<Unit>,
     /// Fixed windows with a unit; UTC when left out.
     zone: Option<String>,
@@ -65,9 +65,8 @@ pub(crate) enum PolicyError {
     /// A zone without a calendar.
     #[error("zone: only calendar windows have one; give a unit in place of p")]
     ZoneWithoutUnit,
-    /// The values do not form a valid limit.
     #[error("{field}: {source}")]
-    Numbers {
+    InvalidLimit {
         /// The field to fix.
         field: &'static str,
         /// What is wrong with it.
@@ -95,7 +94,7 @@ impl PolicyFile {
             (None, Some(_)) => Nanos::ZERO,
             (None, None) => return Err(PolicyError::NoPeriod),
         };
-        Limit::new(algorithm, self.n, period).map_err(|source| self.numbers(source))
+        Limit::new(algorithm, self.n, period).map_err(|source| self.invalid_limit(source))
     }
 
     fn window(&self) -> Result<Window, PolicyError> {
@@ -106,7 +105,7 @@ impl PolicyFile {
             return Err(PolicyError::UnitAndPeriod);
         }
         let zone = match &self.zone {
-            Some(name) => Zone::new(name).map_err(|source| self.numbers(source))?,
+            Some(name) => Zone::new(name).map_err(|source| self.invalid_limit(source))?,
             None => Zone::utc(),
         };
         Ok(Window::Calendar { unit: unit.into(), zone })
@@ -130,7 +129,7 @@ impl PolicyFile {
         }
     }
 
-    fn numbers(&self, source: LimitError) -> PolicyError {
+    fn invalid_limit(&self, source: LimitError) -> PolicyError {
         let field = match &source {
             LimitError::ZeroPeriod => "p",
             LimitError::ZeroRate => "n",
@@ -140,7 +139,7 @@ impl PolicyFile {
             LimitError::ZeroBurst | LimitError::TooSlow { .. } => "burst",
             LimitError::UnknownZone(_) => "zone",
         };
-        PolicyError::Numbers { field, source }
+        PolicyError::InvalidLimit { field, source }
     }
 }
 
@@ -207,7 +206,7 @@ impl Rate {
         .into_iter()
         .map(|algorithm| {
             Limit::new(algorithm, self.n, self.period)
-                .map_err(|source| PolicyError::Numbers { field: "limit", source })
+                .map_err(|source| PolicyError::InvalidLimit { field: "limit", source })
         })
         .collect()
     }

@@ -28,7 +28,7 @@ const GAP: f64 = 10.0;
 /// Free room above the tallest bar of a lane.
 const HEADROOM: f64 = 12.0;
 /// Bars narrower or lower than this carry no number.
-const NUMBER_FITS: (f64, f64) = (12.0, 14.0);
+const LABELLED_BAR_MIN: (f64, f64) = (12.0, 14.0);
 
 /// Denied tokens are striped, so that the chart does not rely on colour.
 const DEFS: &str = "\
@@ -43,21 +43,21 @@ pub(crate) fn draw(title: &str, lanes: &[Lane], period_nanos: Option<u64>) -> St
     let bottom = lanes.iter().fold(TOP - GAP, |y, _| y + GAP + lane_height);
     let mut svg = leasehold_plot::begin(title, (WIDTH, bottom + BOTTOM), DEFS);
     let boundaries = period_nanos.map(|period| axis.multiples_of(period)).unwrap_or_default();
-    legend(&mut svg, !boundaries.is_empty(), bars.units_max);
-    let floors = (0..lanes.len()).scan(TOP - GAP, |y, _| {
+    legend(&mut svg, !boundaries.is_empty(), bars.tokens_max);
+    let baselines = (0..lanes.len()).scan(TOP - GAP, |y, _| {
         *y += GAP + lane_height;
         Some(*y)
     });
-    let floors: Vec<f64> = floors.collect();
-    for (lane, floor) in lanes.iter().zip(&floors) {
-        let (y, width) = (floor - lane_height, WIDTH - RIGHT - LEFT);
+    let baselines: Vec<f64> = baselines.collect();
+    for (lane, baseline) in lanes.iter().zip(&baselines) {
+        let (y, width) = (baseline - lane_height, WIDTH - RIGHT - LEFT);
         put(
             &mut svg,
             format_args!(
                 "<rect class=\"lane\" x=\"{LEFT}\" y=\"{y}\" width=\"{width}\" height=\"{lane_height}\" rx=\"4\"/>"
             ),
         );
-        names(&mut svg, lane, y + lane_height / 2.0);
+        draw_lane_labels(&mut svg, lane, y + lane_height / 2.0);
     }
     for x in boundaries {
         put(
@@ -65,19 +65,20 @@ pub(crate) fn draw(title: &str, lanes: &[Lane], period_nanos: Option<u64>) -> St
             format_args!("<line class=\"window\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{TOP}\" y2=\"{bottom}\"/>"),
         );
     }
-    let scale = (lane_height - HEADROOM) / bars::as_units(bars.units_max);
-    for (bars_of_lane, floor) in bars.lanes.iter().zip(&floors) {
+    let scale = (lane_height - HEADROOM) / bars::tokens_as_f64(bars.tokens_max);
+    for (bars_of_lane, baseline) in bars.lanes.iter().zip(&baselines) {
         for bar in bars_of_lane {
-            draw_bar(&mut svg, bar, bars.width, *floor, scale);
+            draw_bar(&mut svg, bar, bars.width, *baseline, scale);
         }
     }
     draw_axis(&mut svg, &axis, bottom);
     leasehold_plot::finish(svg)
 }
 
-fn legend(svg: &mut String, windows: bool, units_max: u64) {
+/// The CSS classes: `yes` is allowed, `no` denied, `soft` grey text, and `on` text on a bar.
+fn legend(svg: &mut String, windows: bool, tokens_max: u64) {
     let (y, text_y) = (50.0, 60.0);
-    let tallest = format!("the tallest bar is {} tokens", output::count(units_max));
+    let tallest = format!("the tallest bar is {} tokens", output::count(tokens_max));
     put(
         svg,
         format_args!(
@@ -104,7 +105,7 @@ fn legend(svg: &mut String, windows: bool, units_max: u64) {
     put(svg, format_args!("<text class=\"soft\" x=\"{x}\" y=\"{text_y}\">{tallest}</text>"));
 }
 
-fn names(svg: &mut String, lane: &Lane, middle: f64) {
+fn draw_lane_labels(svg: &mut String, lane: &Lane, middle: f64) {
     let totals = &lane.totals;
     let waits = totals.wait_ns_max > 0;
     let first = if waits { middle - 13.0 } else { middle - 4.0 };
@@ -125,16 +126,18 @@ fn names(svg: &mut String, lane: &Lane, middle: f64) {
 }
 
 /// Stacks denied tokens on top of allowed ones.
-fn draw_bar(svg: &mut String, bar: &Bar, width: f64, floor: f64, scale: f64) {
-    let (allowed, denied) = (bars::as_units(bar.allowed) * scale, bars::as_units(bar.denied) * scale);
+fn draw_bar(svg: &mut String, bar: &Bar, width: f64, baseline: f64, scale: f64) {
+    let (allowed, denied) =
+        (bars::tokens_as_f64(bar.allowed) * scale, bars::tokens_as_f64(bar.denied) * scale);
     put(svg, format_args!("<g><title>{}: {} allowed, {} denied</title>", bar.label, bar.allowed, bar.denied));
-    segment(svg, "class=\"yes\"", bar.x, width, floor - allowed, allowed);
-    segment(svg, "fill=\"url(#denied)\"", bar.x, width, floor - allowed - denied, denied);
-    for (units, middle, height) in
-        [(bar.allowed, floor - allowed / 2.0, allowed), (bar.denied, floor - allowed - denied / 2.0, denied)]
-    {
-        if units > 0 && width >= NUMBER_FITS.0 && height >= NUMBER_FITS.1 && units < 1_000 {
-            if units == bar.denied && middle < floor - allowed {
+    segment(svg, "class=\"yes\"", bar.x, width, baseline - allowed, allowed);
+    segment(svg, "fill=\"url(#denied)\"", bar.x, width, baseline - allowed - denied, denied);
+    for (units, middle, height) in [
+        (bar.allowed, baseline - allowed / 2.0, allowed),
+        (bar.denied, baseline - allowed - denied / 2.0, denied),
+    ] {
+        if units > 0 && width >= LABELLED_BAR_MIN.0 && height >= LABELLED_BAR_MIN.1 && units < 1_000 {
+            if units == bar.denied && middle < baseline - allowed {
                 let backdrop_width = (width - 2.0).min(18.0);
                 put(
                     svg,

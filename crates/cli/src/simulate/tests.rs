@@ -36,7 +36,7 @@ fn check_case(case: &Value) -> usize {
         }
     }
     if let Some(total) = case["total_allowed"].as_u64() {
-        let allowed: u64 = answers.iter().filter_map(|step| step.answer.taken()).sum();
+        let allowed: u64 = answers.iter().filter_map(|step| step.answer.allowed_tokens()).sum();
         assert_eq!(allowed, total, "{id}");
     }
     compared

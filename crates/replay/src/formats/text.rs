@@ -19,6 +19,7 @@ pub(super) fn without_prefix(line: &str) -> &str {
         head.match_indices(": ").find(|(at, _)| !head[..*at].ends_with(':')).map(|(at, _)| at + 2)
     });
     let mut rest = line[tag.unwrap_or(0)..].trim_start();
+    // A CRI runtime marks a full line with `F`.
     while let Some((word, after)) = rest.split_once(' ')
         && (is_iso_time(word) || word.starts_with("[pod/") || matches!(word, "stdout" | "stderr" | "F"))
     {

@@ -10,7 +10,7 @@ const BARS: [char; 9] = ['.', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '
 impl Input {
     /// Warnings about the log lines.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.address_warnings.clone();
+        let mut warnings = self.client_ip_warnings.clone();
         if let Some(first) = &self.first_unreadable {
             warnings
                 .push(format!("unreadable lines skipped: {}; the first is {first}", count(self.unreadable)));
@@ -65,7 +65,7 @@ impl Report {
         warnings.extend(missing.iter().map(|name| {
             format!(
                 "the rules use `{name}`, which no request has; give --set {name}=VALUE, or --map {name}=FIELD with one of: {:.400}",
-                printable(&input.fields.join(", "))
+                printable(&input.log_field_names.join(", "))
             )
         }));
         if self.results.iter().any(|result| !result.keys_exact) {

@@ -32,7 +32,7 @@ pub(super) fn write_new(dir: &Path, files: &[(&PathBuf, &str, Mode)], force: boo
     let existing = files.iter().find(|(path, ..)| fs::symlink_metadata(path).is_ok());
     if let (Some((path, ..)), false) = (existing, force) {
         return Err(Failure::error(anyhow!("{} already exists; nothing was written", path.display()))
-            .next("--force replaces it"));
+            .with_next_step("--force replaces it"));
     }
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.with_context(|| format!("cannot create the folder {}", dir.display()))?;

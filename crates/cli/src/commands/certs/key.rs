@@ -42,7 +42,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         Err(error) => return Err(Failure::error(anyhow!(error).context(format!("cannot read {file}")))),
     };
     let new = NewKey::generate(&args.name, &domains).context("cannot generate a key")?;
-    let after = added(&file, &before, &key_entry(&new.record))?;
+    let after = with_key_added(&file, &before, &key_entry(&new.record))?;
     replace(&args.file, &after, Mode::Secret).with_context(|| format!("cannot write {file}"))?;
     match format {
         Format::Json => output::json(&json!({ "name": args.name, "key": new.key, "file": args.file })),
@@ -59,8 +59,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     Ok(Outcome::Done)
 }
 
-/// The file's text with one more key.
-pub(super) fn added(file: &str, before: &str, entry: &str) -> Result<String, Failure> {
+pub(super) fn with_key_added(file: &str, before: &str, entry: &str) -> Result<String, Failure> {
     let records =
         |text: &str| key_records(file, text).map_err(|message| Failure::usage(anyhow!("{file}: {message}")));
     let known = records(before)?.len();

@@ -85,5 +85,5 @@ fn keys_are_added_to_their_file_and_their_secrets_are_not() {
     assert_eq!(names, [("shop", "api"), ("back", "*")]);
     assert!(ApiKeys::new(&records).is_ok() && !text(dir, "keys.yaml").contains("lhk_"));
     assert_eq!(fs::metadata(dir.join("keys.yaml")).unwrap().permissions().mode() & 0o777, 0o600);
-    assert!(key::added("k", "keys: []\n", &text(dir, "keys.yaml")[6..]).is_err());
+    assert!(key::with_key_added("k", "keys: []\n", &text(dir, "keys.yaml")[6..]).is_err());
 }

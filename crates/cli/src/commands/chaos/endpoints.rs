@@ -55,7 +55,9 @@ impl Args {
                 server_url(url, "--endpoint", self.certificates.are_given()).map_err(Failure::usage)?;
             if !self.allow_remote && !is_local(&full) {
                 let error = anyhow!("--endpoint: {full} is not a loopback address");
-                return Err(Failure::usage(error).next("add --allow-remote if you mean to put load on it"));
+                return Err(
+                    Failure::usage(error).with_next_step("add --allow-remote if you mean to put load on it")
+                );
             }
             let options = ConnectOptions {
                 url,

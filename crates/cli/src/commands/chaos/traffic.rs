@@ -74,11 +74,14 @@ impl Args {
         } else {
             (self.read(rules, length, timeout)?, "see what the log matches with `leasehold simulate --rules`")
         };
-        workload.finish(self.pace()).map(Some).map_err(|error| Failure::usage(error).next(next))
+        workload
+            .finish(self.request_interval())
+            .map(Some)
+            .map_err(|error| Failure::usage(error).with_next_step(next))
     }
 
     /// The interval between two requests of a log.
-    fn pace(&self) -> Duration {
+    fn request_interval(&self) -> Duration {
         Duration::from_secs(1) / self.rate.unwrap_or(LOG_RATE)
     }
 
@@ -89,7 +92,7 @@ impl Args {
         let (mut workload, mut first) = (Workload::new(vec![limiter.domain.clone()], timeout), None);
         while let Some(entry) = logs.next_entry()? {
             let since_first = Duration::from_nanos(entry.record.at.0 - first.unwrap_or(entry.record.at.0));
-            let at_fixed_rate = self.pace() * u32::try_from(workload.count()).unwrap_or(u32::MAX);
+            let at_fixed_rate = self.request_interval() * u32::try_from(workload.count()).unwrap_or(u32::MAX);
             let at = self.speed.map_or(at_fixed_rate, |speed| since_first / speed);
             if workload.count() >= REQUESTS_MAX {
                 break;

@@ -22,7 +22,7 @@ pub(super) use survival::lacks_quorum;
 
 use super::is_standalone;
 use super::names::Names;
-use super::show::living;
+use super::show::non_dead_members;
 use super::watch::{Rendered, Watch};
 use crate::failure::{Failure, Outcome};
 use crate::metrics::Page;
@@ -107,12 +107,12 @@ pub(in crate::commands) fn run(args: &Args, format: Format) -> Result<Outcome, F
         let text = match format {
             Format::Json => output::json_text(&to_json(&report, &reasons)),
             Format::Table | Format::Svg => {
-                let intact = report.cluster.as_ref().filter(|cluster| !lacks_quorum(cluster));
-                let survives = intact.map(|cluster| Survival::of(cluster).to_text());
+                let with_quorum = report.cluster.as_ref().filter(|cluster| !lacks_quorum(cluster));
+                let survives = with_quorum.map(|cluster| Survival::of(cluster).to_text());
                 to_text(&report, &reasons) + &survives.unwrap_or_default()
             }
         };
-        Ok(Rendered { text, healthy: is_healthy(&reasons), why: why(&reasons) })
+        Ok(Rendered { text, healthy: is_healthy(&reasons), why: verdict_with_reason(&reasons) })
     })
 }
 
@@ -127,14 +127,15 @@ pub(in crate::commands) async fn fetch(remote: &Remote) -> Result<ServerReport, 
 /// Fetches the overview, which does not scan counters.
 pub(in crate::commands) async fn overview(remote: &Remote) -> Result<Overview, Failure> {
     let json = remote.get_json("/v1/overview").await?;
-    serde_json::from_value(json)
-        .map_err(|error| Failure::error(error).next("use the same version of leasehold as the server"))
+    serde_json::from_value(json).map_err(|error| {
+        Failure::error(error).with_next_step("use the same version of leasehold as the server")
+    })
 }
 
 async fn cluster(remote: &Remote, ready: bool) -> Result<Option<pb::ClusterResponse>, Failure> {
     let mut client = AdminClient::new(remote.channel.clone());
     let cluster = client.cluster(remote.request(pb::ClusterRequest { hashes: false })).await;
-    match cluster.map_err(|status| remote.refused(&status)) {
+    match cluster.map_err(|status| remote.failure_from(&status)) {
         Ok(cluster) => Ok(Some(cluster.into_inner())),
         Err(failure) if is_standalone(&failure) || !ready => Ok(None),
         Err(failure) => Err(failure),
@@ -155,7 +156,7 @@ pub(in crate::commands) fn summary(reasons: &[Reason]) -> String {
 }
 
 /// The verdict and the first reason for it.
-pub(in crate::commands) fn why(reasons: &[Reason]) -> String {
+pub(in crate::commands) fn verdict_with_reason(reasons: &[Reason]) -> String {
     let first = reasons.iter().find(|reason| reason.level == Level::Failure);
     let message = first.map_or_else(String::new, |reason| format!(": {}", reason.message));
     format!("{}{message}", verdict(reasons))
@@ -198,13 +199,13 @@ fn headline(report: &ServerReport, reasons: &[Reason]) -> String {
             (false, _) => format!("{verdict}\n"),
         };
     };
-    let responding = living(cluster).filter(|member| member.answers).count();
+    let responding = non_dead_members(cluster).filter(|member| member.answers).count();
     let led = cluster.shards.iter().filter(|shard| shard.leader != 0).count();
     output::visible(&format!(
         "{verdict}: {}, as {} sees it\n{}, {led} of {} led\n",
         cluster.name,
-        Names::of(cluster).or_dash(cluster.node),
-        nodes(responding, living(cluster).count()),
+        Names::of(cluster).name_or_dash(cluster.node),
+        nodes(responding, non_dead_members(cluster).count()),
         plural(cluster.shards.len(), "shard"),
     ))
 }

@@ -9,7 +9,7 @@ use anyhow::anyhow;
 use clap::Subcommand;
 use leasehold_wire::proto::leasehold::v1 as pb;
 
-use super::{MemberArgs, cluster, done, set_node_state};
+use super::{MemberArgs, fetch_cluster, print_done, set_node_state};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, plural, visible};
 use crate::remote::AdminServer;
@@ -60,32 +60,36 @@ pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Out
     set_node_state(member, pb::Standing::Draining)?;
     let remaining = |member: &pb::Member| match member.leads {
         0 => None,
-        leads => Some(format!("leads {}", plural(count(leads), "shard"))),
+        leads => Some(format!("leads {}", plural(to_usize(leads), "shard"))),
     };
     if !args.no_wait {
         wait(member, remaining)?;
     }
-    Ok(done(format, &member.node, "is drained: not ready, leads nothing, until it is restarted or activated"))
+    Ok(print_done(
+        format,
+        &member.node,
+        "is drained: not ready, leads nothing, until it is restarted or activated",
+    ))
 }
 
 /// Moves a node's replicas elsewhere, after which it exits.
 pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
-    check_capacity(&cluster(&member.server, false)?, member)?;
+    check_capacity(&fetch_cluster(&member.server)?, member)?;
     set_node_state(member, pb::Standing::Leaving)?;
     if args.no_wait {
         let what =
             "is leaving: its replicas are moving to other nodes; watch it with `leasehold members --watch`";
-        return Ok(done(format, &member.node, what));
+        return Ok(print_done(format, &member.node, what));
     }
     output::note("its replicas are moving to other nodes; interrupting this command does not stop that");
     let remaining = |member: &pb::Member| match (member.standing(), member.replicas) {
         (pb::Standing::Dead, 0) => None,
         (_, 0) => Some("holds nothing any more".to_owned()),
-        (_, replicas) => Some(format!("holds {}", plural(count(replicas), "replica"))),
+        (_, replicas) => Some(format!("holds {}", plural(to_usize(replicas), "replica"))),
     };
     wait(member, remaining)?;
-    Ok(done(format, &member.node, "is gone: its process ends by itself, its data can be removed"))
+    Ok(print_done(format, &member.node, "is gone: its process ends by itself, its data can be removed"))
 }
 
 /// Fails unless enough active nodes remain to take over the member's replicas. Otherwise the move would never finish.
@@ -105,7 +109,7 @@ pub(super) fn check_capacity(cluster: &pb::ClusterResponse, member: &MemberArgs)
         plural(others, "active node"),
         plural(needed, "replica")
     );
-    Err(Failure::error(anyhow!(what)).next("start another node first; it joins by itself"))
+    Err(Failure::error(anyhow!(what)).with_next_step("start another node first; it joins by itself"))
 }
 
 /// Polls the member and prints each change in progress, until `remaining` returns `None`.
@@ -113,7 +117,7 @@ fn wait(target: &MemberArgs, remaining: impl Fn(&pb::Member) -> Option<String>) 
     let mut last_printed = String::new();
     loop {
         // The queried node may be the one that is leaving.
-        let cluster = cluster(&target.server, false)?;
+        let cluster = fetch_cluster(&target.server)?;
         let member = cluster.members.iter().find(|member| has_name_or_id(member, &target.node));
         let Some(text) = member.and_then(&remaining) else { return Ok(()) };
         if text != last_printed {
@@ -129,14 +133,14 @@ fn has_name_or_id(member: &pb::Member, target: &str) -> bool {
     member.name == target || member.id.to_string() == target
 }
 
-fn count(many: u32) -> usize {
+fn to_usize(many: u32) -> usize {
     usize::try_from(many).unwrap_or(usize::MAX)
 }
 
 /// Shows or raises the feature level.
 pub(in crate::commands) fn feature_level(command: &LevelCommand, format: Format) -> Result<Outcome, Failure> {
     match command {
-        LevelCommand::Show { server } => show(&cluster(server, false)?, format),
+        LevelCommand::Show { server } => show(&fetch_cluster(server)?, format),
         LevelCommand::Raise { to, server } => {
             let request = pb::RaiseFeatureLevelRequest { level: to.unwrap_or_default() };
             let raised =
@@ -154,9 +158,9 @@ pub(in crate::commands) fn feature_level(command: &LevelCommand, format: Format)
 
 fn show(cluster: &pb::ClusterResponse, format: Format) -> Result<Outcome, Failure> {
     let (level, highest) = (cluster.feature_level, cluster.feature_level_max);
-    let living = super::show::living(cluster);
+    let non_dead = super::show::non_dead_members(cluster);
     if format == Format::Json {
-        let members: Vec<_> = living
+        let members: Vec<_> = non_dead
             .map(|member| {
                 let levels = [member.feature_level_min, member.feature_level_max];
                 serde_json::json!({ "id": member.id, "name": member.name, "feature_levels": levels })
@@ -167,7 +171,7 @@ fn show(cluster: &pb::ClusterResponse, format: Format) -> Result<Outcome, Failur
         }));
         return Ok(Outcome::Done);
     }
-    let rows = living.map(|member| {
+    let rows = non_dead.map(|member| {
         let supported = format!("{} to {}", member.feature_level_min, member.feature_level_max);
         vec![member.name.clone(), supported]
     });

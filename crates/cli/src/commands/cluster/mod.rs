@@ -16,7 +16,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
 use crate::remote::{AdminServer, block_on};
 use health::{find_problems, is_healthy};
-use watch::{Rendered, Watch, watched};
+use watch::{Rendered, Watch, print_or_watch};
 
 pub(super) use lifecycle::{DecommissionArgs, DrainArgs, LevelCommand, decommission, drain, feature_level};
 
@@ -121,15 +121,15 @@ pub(super) fn status(args: &StatusArgs, format: Format) -> Result<Outcome, Failu
                 show::status_text(&report.overview, cluster, &health::summary(&reasons))
             }
         };
-        Ok(Rendered { text, healthy, why: health::why(&reasons) })
+        Ok(Rendered { text, healthy, why: health::verdict_with_reason(&reasons) })
     })
 }
 
 /// Shows a cluster's nodes, or changes one.
 pub(super) fn members(args: &MembersArgs, format: Format) -> Result<Outcome, Failure> {
     match &args.change {
-        None => watched(args.watch, || {
-            let cluster = cluster(&args.server, false)?;
+        None => print_or_watch(args.watch, || {
+            let cluster = fetch_cluster(&args.server)?;
             Ok(match format {
                 Format::Json => output::json_text(&show::members_json(&cluster)),
                 Format::Table | Format::Svg => show::members_text(&cluster),
@@ -137,14 +137,14 @@ pub(super) fn members(args: &MembersArgs, format: Format) -> Result<Outcome, Fai
         }),
         Some(MembersChange::Activate(member)) => {
             set_node_state(member, pb::Standing::Active)?;
-            Ok(done(format, &member.node, "may hold replicas and lead them"))
+            Ok(print_done(format, &member.node, "may hold replicas and lead them"))
         }
         Some(MembersChange::Dead(args)) => declare_dead(args, format),
         Some(MembersChange::RetireRegion(args)) => retire::retire(args, format),
         Some(MembersChange::Forget(member)) => {
             let request = pb::ForgetRequest { member: member.node.clone() };
             member.server.ask(request, async |client, request| client.forget(request).await)?;
-            Ok(done(format, &member.node, "is forgotten"))
+            Ok(print_done(format, &member.node, "is forgotten"))
         }
     }
 }
@@ -152,8 +152,8 @@ pub(super) fn members(args: &MembersArgs, format: Format) -> Result<Outcome, Fai
 /// Shows a cluster's shards, or moves a leader.
 pub(super) fn shards(args: &ShardsArgs, format: Format) -> Result<Outcome, Failure> {
     match &args.change {
-        None => watched(args.watch, || {
-            let cluster = cluster(&args.server, args.hashes)?;
+        None => print_or_watch(args.watch, || {
+            let cluster = request_cluster(&args.server, args.hashes)?;
             Ok(match format {
                 Format::Json => output::json_text(&show::shards_json(&cluster)),
                 Format::Table | Format::Svg => show::shards_text(&cluster, args.hashes),
@@ -162,7 +162,7 @@ pub(super) fn shards(args: &ShardsArgs, format: Format) -> Result<Outcome, Failu
         Some(ShardsChange::MoveLeader { shard, node, server }) => {
             let request = pb::MoveLeaderRequest { shard: *shard, to: node.clone() };
             server.ask(request, async |client, request| client.move_leader(request).await)?;
-            Ok(done(format, node, &format!("leads shard {shard}")))
+            Ok(print_done(format, node, &format!("leads shard {shard}")))
         }
     }
 }
@@ -174,7 +174,7 @@ fn set_node_state(member: &MemberArgs, standing: pb::Standing) -> Result<(), Fai
 
 fn declare_dead(args: &DeadArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
-    let before = cluster(&member.server, false)?;
+    let before = fetch_cluster(&member.server)?;
     if !args.although_it_answers {
         check_unreachable(&before, member)?;
     }
@@ -191,7 +191,7 @@ fn declare_dead(args: &DeadArgs, format: Format) -> Result<Outcome, Failure> {
     } else {
         "its replicas are being rebuilt on other nodes"
     };
-    Ok(done(format, &member.node, &format!("is declared dead: {outcome}")))
+    Ok(print_done(format, &member.node, &format!("is declared dead: {outcome}")))
 }
 
 /// Declaring a responsive node dead is usually a mistake.
@@ -203,10 +203,10 @@ fn check_unreachable(cluster: &pb::ClusterResponse, target: &MemberArgs) -> Resu
         return Ok(());
     }
     Err(Failure::error(anyhow!("{} answers: it isn't dead", output::visible(&target.node)))
-        .next("take it out with `leasehold decommission`, or pass --although-it-answers"))
+        .with_next_step("take it out with `leasehold decommission`, or pass --although-it-answers"))
 }
 
-fn done(format: Format, node: &str, what: &str) -> Outcome {
+fn print_done(format: Format, node: &str, what: &str) -> Outcome {
     match format {
         Format::Json => output::json(&serde_json::json!({ "node": node, "done": true })),
         Format::Table | Format::Svg => output::line(format!("{} {what}", output::visible(node))),
@@ -214,7 +214,11 @@ fn done(format: Format, node: &str, what: &str) -> Outcome {
     Outcome::Done
 }
 
-fn cluster(server: &AdminServer, hashes: bool) -> Result<pb::ClusterResponse, Failure> {
+fn fetch_cluster(server: &AdminServer) -> Result<pb::ClusterResponse, Failure> {
+    request_cluster(server, false)
+}
+
+fn request_cluster(server: &AdminServer, hashes: bool) -> Result<pb::ClusterResponse, Failure> {
     server.ask(pb::ClusterRequest { hashes }, async |client, request| client.cluster(request).await)
 }
 

@@ -25,8 +25,7 @@ impl Names {
         (id != 0).then(|| self.0.get(&id).cloned().unwrap_or_else(|| id.to_string()))
     }
 
-    /// The name, or a dash.
-    pub(in crate::commands) fn or_dash(&self, id: u64) -> String {
+    pub(in crate::commands) fn name_or_dash(&self, id: u64) -> String {
         self.get(id).unwrap_or_else(|| "-".to_owned())
     }
 }

@@ -55,7 +55,7 @@ fn cluster_lines(cluster: &pb::ClusterResponse) -> Vec<(&'static str, String)> {
     let control = cluster.control.as_ref().map_or(0, |control| control.leader);
     let mut lines = vec![
         ("cluster", format!("{}, id {}", cluster.name, cluster.id)),
-        ("node", names.or_dash(cluster.node)),
+        ("node", names.name_or_dash(cluster.node)),
         ("members", states.join(", ")),
         (
             "shards",
@@ -77,7 +77,7 @@ fn cluster_lines(cluster: &pb::ClusterResponse) -> Vec<(&'static str, String)> {
         _ => String::new(),
     };
     lines.push(("level", format!("feature level {}{levels}", cluster.feature_level)));
-    if let Some([stalled, remedy]) = stalled_leave(cluster, &names) {
+    if let Some([stalled, remedy]) = stalled_decommission(cluster, &names) {
         lines.extend([("leaving", stalled), ("", remedy)]);
     }
     for member in &cluster.members {
@@ -88,7 +88,7 @@ fn cluster_lines(cluster: &pb::ClusterResponse) -> Vec<(&'static str, String)> {
 }
 
 /// The problem and its fix, if a decommission is stuck because too few other nodes can take the replicas.
-pub(in crate::commands) fn stalled_leave(
+pub(in crate::commands) fn stalled_decommission(
     cluster: &pb::ClusterResponse,
     names: &Names,
 ) -> Option<[String; 2]> {
@@ -96,7 +96,7 @@ pub(in crate::commands) fn stalled_leave(
         .members
         .iter()
         .filter(|member| member.standing() == pb::Standing::Leaving && member.replicas > 0);
-    let leaving: Vec<_> = leaving.map(|member| names.or_dash(member.id)).collect();
+    let leaving: Vec<_> = leaving.map(|member| names.name_or_dash(member.id)).collect();
     let can_hold_replicas =
         |member: &&pb::Member| matches!(member.standing(), pb::Standing::Active | pb::Standing::Draining);
     let active = cluster.members.iter().filter(can_hold_replicas).count();
@@ -147,7 +147,9 @@ pub(in crate::commands) fn state(member: &pb::Member) -> State {
 }
 
 /// The members that are expected to answer. Dead and replaced nodes stay listed, but do not count.
-pub(in crate::commands) fn living(cluster: &pb::ClusterResponse) -> impl Iterator<Item = &pb::Member> {
+pub(in crate::commands) fn non_dead_members(
+    cluster: &pb::ClusterResponse,
+) -> impl Iterator<Item = &pb::Member> {
     cluster.members.iter().filter(|member| member.standing() != pb::Standing::Dead)
 }
 
@@ -163,7 +165,8 @@ pub(in crate::commands) fn members_text(cluster: &pb::ClusterResponse) -> String
     let or_dash = |name: &str| if name.is_empty() { "-".to_owned() } else { name.to_owned() };
     let known = |value: Option<u64>| value.map_or_else(|| UNKNOWN.to_owned(), count);
     let rows = cluster.members.iter().map(|member| {
-        let mut row = vec![names.or_dash(member.id), state(member).name().to_owned(), or_dash(&member.zone)];
+        let mut row =
+            vec![names.name_or_dash(member.id), state(member).name().to_owned(), or_dash(&member.zone)];
         if regions {
             row.extend([or_dash(&member.region), round_trip(member.round_trip_micros)]);
         }
@@ -177,7 +180,7 @@ pub(in crate::commands) fn members_text(cluster: &pb::ClusterResponse) -> String
         row
     });
     let mut rendered = table(&columns, rows);
-    for line in stalled_leave(cluster, &names).into_iter().flatten() {
+    for line in stalled_decommission(cluster, &names).into_iter().flatten() {
         rendered.push_str(&format!("{line}\n"));
     }
     rendered
@@ -190,9 +193,9 @@ fn round_trip(micros: Option<u64>) -> String {
 
 pub(in crate::commands) fn shards_text(cluster: &pb::ClusterResponse, hashes: bool) -> String {
     let names = Names::of(cluster);
-    let homes = cluster.shards.iter().any(|shard| !shard.home.is_empty());
+    let has_home_regions = cluster.shards.iter().any(|shard| !shard.home.is_empty());
     let mut columns = vec![number("shard")];
-    if homes {
+    if has_home_regions {
         columns.push(text("home"));
     }
     columns.extend([
@@ -208,11 +211,11 @@ pub(in crate::commands) fn shards_text(cluster: &pb::ClusterResponse, hashes: bo
     }
     let rows = cluster.shards.iter().map(|shard| {
         let mut row = shard_row(shard, &names);
-        if homes {
+        if has_home_regions {
             row.insert(1, if shard.home.is_empty() { "-".to_owned() } else { shard.home.clone() });
         }
         if hashes {
-            row.push(agreement(shard).to_owned());
+            row.push(hash_agreement(shard).to_owned());
         }
         row
     });
@@ -227,15 +230,15 @@ pub(in crate::commands) fn shards_text(cluster: &pb::ClusterResponse, hashes: bo
 fn shard_row(shard: &pb::ShardStatus, names: &Names) -> Vec<String> {
     let mut replicas: Vec<_> = shard.replicas.iter().map(|replica| replica_text(replica, names)).collect();
     replicas.sort();
-    let behind = shard.replicas.iter().filter_map(|replica| replica.behind).max();
+    let entries_behind = shard.replicas.iter().filter_map(|replica| replica.behind).max();
     let other_preferred = if shard.preferred == shard.leader { 0 } else { shard.preferred };
     vec![
         shard.shard.to_string(),
         names.get(shard.leader).unwrap_or_else(|| "nobody".to_owned()),
-        names.or_dash(other_preferred),
+        names.name_or_dash(other_preferred),
         shard.keys.map_or_else(|| UNKNOWN.to_owned(), count),
         replicas.join(" "),
-        behind.map_or_else(|| UNKNOWN.to_owned(), count),
+        entries_behind.map_or_else(|| UNKNOWN.to_owned(), count),
         shard.r#move.as_ref().map_or_else(|| "-".to_owned(), |moving| move_text(moving, names)),
     ]
 }
@@ -247,7 +250,7 @@ fn replica_text(replica: &pb::ReplicaStatus, names: &Names) -> String {
         pb::Role::Learner => "+",
         pb::Role::Follower | pb::Role::Candidate | pb::Role::Leader => "",
     };
-    format!("{}{mark}", names.or_dash(replica.node))
+    format!("{}{mark}", names.name_or_dash(replica.node))
 }
 
 fn move_text(moving: &pb::ReplicaMove, names: &Names) -> String {
@@ -260,7 +263,7 @@ fn move_text(moving: &pb::ReplicaMove, names: &Names) -> String {
 }
 
 /// Whether replicas that have applied the same entries have the same state.
-fn agreement(shard: &pb::ShardStatus) -> &'static str {
+fn hash_agreement(shard: &pb::ShardStatus) -> &'static str {
     let hashes: Vec<_> = shard.replicas.iter().filter_map(|replica| replica.hash).collect();
     let diverged = |a: &pb::StateHash| hashes.iter().any(|b| a.applied == b.applied && a.hash != b.hash);
     let compared = |a: &pb::StateHash| hashes.iter().filter(|b| a.applied == b.applied).count() > 1;
@@ -315,6 +318,7 @@ fn cluster_json(cluster: &pb::ClusterResponse) -> Value {
     })
 }
 
+/// `answers` is whether it responded to this query, and `live` is gossip's view. `votes` refers to the control group.
 fn member_json(member: &pb::Member) -> Value {
     let standing = match member.standing() {
         pb::Standing::Unspecified => None,

@@ -122,10 +122,10 @@ SHARD  LEADER  PREFERRED  KEYS  REPLICAS       BEHIND  MOVE
 1 shard without a leader that answers
 "
     );
-    let mut settled = cluster();
-    settled.shards[0].r#move = None;
-    settled.shards[0].replicas.truncate(3);
-    let compared = show::shards_text(&settled, true);
+    let mut without_move = cluster();
+    without_move.shards[0].r#move = None;
+    without_move.shards[0].replicas.truncate(3);
+    let compared = show::shards_text(&without_move, true);
     let states: Vec<_> = compared.lines().take(3).filter_map(|line| line.split_whitespace().last()).collect();
     assert_eq!(states, ["STATES", "agree", "DIFFER"]);
 }
@@ -194,15 +194,15 @@ fn status_shows_the_cluster_or_that_there_is_none() {
     assert!(
         show::status_text(&status, None, "healthy").ends_with("cluster    none: this node is standalone\n")
     );
-    let waiting = Overview { ready: false, reason: Some("waiting for b".to_owned()), ..status };
+    let waiting = Overview { ready: false, reason: Some("waiting for node-2".to_owned()), ..status };
     let report = show::status_text(&waiting, None, "healthy");
-    assert!(report.contains("not ready: waiting for b") && !report.contains("alone"), "{report}");
+    assert!(report.contains("not ready: waiting for node-2") && !report.contains("alone"), "{report}");
 }
 
 /// Asserts whether the decommission of node-2 is reported as stalled.
-fn check_leave(replicas: u32, active: usize, held: u32, stalled: bool) {
+fn check_decommission(replicas: u32, active: usize, replicas_on_leaving_node: u32, stalled: bool) {
     let mut cluster = pb::ClusterResponse { replicas, ..cluster() };
-    cluster.members = vec![pb::Member { replicas: held, ..cluster.members[1].clone() }];
+    cluster.members = vec![pb::Member { replicas: replicas_on_leaving_node, ..cluster.members[1].clone() }];
     let more =
         (0..active).map(|id| member(200 + u64::try_from(id).unwrap(), "x", pb::Standing::Active, true));
     cluster.members.extend(more);
@@ -215,10 +215,10 @@ fn check_leave(replicas: u32, active: usize, held: u32, stalled: bool) {
 
 #[test]
 fn a_decommission_with_too_few_remaining_nodes_is_reported() {
-    check_leave(3, 2, 16, true);
-    check_leave(3, 3, 16, false);
-    check_leave(3, 2, 0, false);
-    check_leave(1, 0, 16, true);
+    check_decommission(3, 2, 16, true);
+    check_decommission(3, 3, 16, false);
+    check_decommission(3, 2, 0, false);
+    check_decommission(1, 0, 16, true);
 }
 
 #[test]

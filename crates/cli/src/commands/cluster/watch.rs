@@ -14,6 +14,9 @@ use leasehold_loadgen::clock::now;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Ordinary errors are retried, and usage errors are not.
+const RETRIED_EXIT_CODE: u8 = 1;
+const UNHEALTHY_EXIT_CODE: u8 = 10;
 /// Moves to the upper left and clears the rest.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
@@ -41,7 +44,10 @@ pub(super) struct Rendered {
 /// Prints the result of `poll`. With `repeat`, continues until the process is interrupted or stdout is closed.
 ///
 /// While repeating, connection errors are printed and retried.
-pub(super) fn watched(repeat: bool, poll: impl Fn() -> Result<String, Failure>) -> Result<Outcome, Failure> {
+pub(super) fn print_or_watch(
+    repeat: bool,
+    poll: impl Fn() -> Result<String, Failure>,
+) -> Result<Outcome, Failure> {
     let watch = Watch { watch: repeat, exit_when_healthy: false, within: None };
     watch.run(|| poll().map(|text| Rendered { text, healthy: true, why: String::new() }))
 }
@@ -67,13 +73,15 @@ impl Watch {
                     output::raw(&format!("{}{}", if self.watch { clear } else { "" }, rendered.text))
                 }
                 Ok(_) => {}
-                Err(failure) if failure.code != 1 => return result.map(|_| Outcome::Unhealthy),
+                Err(failure) if failure.code != RETRIED_EXIT_CODE => {
+                    return result.map(|_| Outcome::Unhealthy);
+                }
                 Err(failure) if self.watch => {
                     output::raw(&format!("{clear}{}\n", output::describe(failure, false)));
                 }
                 Err(_) => {}
             }
-            if ends || output::is_broken() {
+            if ends || output::stdout_is_broken() {
                 return Ok(Outcome::Done);
             }
             if !self.watch && !timed_out {
@@ -84,8 +92,10 @@ impl Watch {
                     Ok(_) => Ok(Outcome::Unhealthy),
                     Err(failure) => {
                         Err(Failure::error(anyhow!("gave up: {}", output::in_one_line(&failure.error)))
-                            .next(failure.next_step.unwrap_or_else(|| "see whether it runs".to_owned()))
-                            .with_code(10))
+                            .with_next_step(
+                                failure.next_step.unwrap_or_else(|| "see whether it runs".to_owned()),
+                            )
+                            .with_code(UNHEALTHY_EXIT_CODE))
                     }
                 };
             }

@@ -8,7 +8,7 @@ const REDACTED: &str = "(redacted)";
 const SECRET_WORDS: [&str; 8] = ["secret", "secrets", "password", "token", "tokens", "key", "keys", "hash"];
 
 /// Never redacted: its keys are header names such as `x-api-key`, and its values are attribute names.
-const USER_MAP: &str = "headers";
+const HEADERS_FIELD: &str = "headers";
 
 const FILE_EXTENSIONS: [&str; 6] = [".pem", ".key", ".crt", ".yaml", ".yml", ".txt"];
 
@@ -33,7 +33,7 @@ pub(super) fn json(value: Value) -> Value {
                 .map(|(name, value)| {
                     let may_be_secret =
                         value.as_str().map_or(value.is_array() || value.is_object(), |text| !is_file(text));
-                    if !may_be_secret || name == USER_MAP {
+                    if !may_be_secret || name == HEADERS_FIELD {
                         return (name, value);
                     }
                     let value = if is_secret(&name) { REDACTED.into() } else { json(value) };
@@ -49,8 +49,8 @@ pub(super) fn json(value: Value) -> Value {
 /// Requires block-style YAML, with one field per line.
 pub(super) fn yaml(text: &str) -> String {
     let mut output = String::with_capacity(text.len());
-    // Lines indented further than these belong to a redacted field or to `USER_MAP`.
-    let (mut redacted_indent, mut user_map_indent) = (None, None);
+    // Lines indented further than these belong to a redacted field or to `HEADERS_FIELD`.
+    let (mut redacted_indent, mut headers_indent) = (None, None);
     for line in text.lines() {
         let indent = line.len() - line.trim_start().len();
         let inside =
@@ -59,13 +59,13 @@ pub(super) fn yaml(text: &str) -> String {
             continue;
         }
         redacted_indent = None;
-        if !inside(user_map_indent) {
-            user_map_indent = None;
+        if !inside(headers_indent) {
+            headers_indent = None;
             let field = line.trim_start().trim_start_matches("- ");
             match field.split_once(':') {
-                Some((USER_MAP, _)) => user_map_indent = Some(indent),
+                Some((HEADERS_FIELD, _)) => headers_indent = Some(indent),
                 Some((name, value))
-                    if is_secret(name) && !is_plain(value.trim()) && !is_file(value.trim()) =>
+                    if is_secret(name) && !cannot_be_secret(value.trim()) && !is_file(value.trim()) =>
                 {
                     redacted_indent = Some(indent);
                     output.push_str(&format!(
@@ -88,6 +88,6 @@ fn is_item(line: &str) -> bool {
 }
 
 /// Null, booleans, numbers and empty collections cannot be secrets.
-fn is_plain(value: &str) -> bool {
+fn cannot_be_secret(value: &str) -> bool {
     matches!(value, "null" | "true" | "false" | "[]" | "{}") || value.parse::<u64>().is_ok()
 }

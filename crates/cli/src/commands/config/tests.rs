@@ -45,8 +45,8 @@ fn what_is_printed_reads_back_as_the_same() {
 fn defaults_are_printed_and_files_with_secrets_are_named() {
     let read = from_text("given.yaml", CLUSTER, None).expect("valid");
     let yaml = read.to_yaml();
-    for said in ["drain_seconds: 10\n", "/etc/leasehold/gossip.key\n", "x-secret: ", "api_key"] {
-        assert!(yaml.contains(said), "{said:?} in\n{yaml}");
+    for expected_text in ["drain_seconds: 10\n", "/etc/leasehold/gossip.key\n", "x-secret: ", "api_key"] {
+        assert!(yaml.contains(expected_text), "{expected_text:?} in\n{yaml}");
     }
     assert!(!yaml.contains("redacted"), "{yaml}");
     assert_eq!(read.to_json()["cluster"]["replicas"], 3);

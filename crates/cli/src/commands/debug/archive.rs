@@ -6,16 +6,15 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 /// A larger file is truncated, with a note.
-const PART_BYTES_MAX: usize = 8 << 20;
+const FILE_BYTES_MAX: usize = 8 << 20;
 /// The total uncompressed size. Files that do not fit are omitted, with a note.
 const BUNDLE_BYTES_MAX: usize = 64 << 20;
 
 /// The folder in the archive.
 const FOLDER: &str = "leasehold-debug";
 
-/// One file of a bundle.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct BundleFile {
     /// Its path in the bundle.
     pub(super) name: String,
     pub(super) bytes: Vec<u8>,
@@ -24,7 +23,7 @@ pub(super) struct Part {
 /// The files of a bundle, and notes on what is missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Bundle {
-    pub(super) parts: Vec<Part>,
+    pub(super) files: Vec<BundleFile>,
     pub(super) notes: Vec<String>,
 }
 
@@ -32,15 +31,15 @@ impl Bundle {
     /// Adds a file, as far as there is room.
     pub(super) fn add(&mut self, name: impl Into<String>, bytes: impl Into<Vec<u8>>) {
         let (name, mut bytes) = (name.into(), bytes.into());
-        if bytes.len() > PART_BYTES_MAX {
+        if bytes.len() > FILE_BYTES_MAX {
             self.note(format!("{name} is cut: it has {} bytes", bytes.len()));
-            bytes.truncate(PART_BYTES_MAX);
+            bytes.truncate(FILE_BYTES_MAX);
         }
-        let held: usize = self.parts.iter().map(|part| part.bytes.len()).sum();
+        let held: usize = self.files.iter().map(|file| file.bytes.len()).sum();
         if held + bytes.len() > BUNDLE_BYTES_MAX {
             return self.note(format!("{name} is left out: there is no room for its {} bytes", bytes.len()));
         }
-        self.parts.push(Part { name, bytes });
+        self.files.push(BundleFile { name, bytes });
     }
 
     /// Adds a note to the summary.
@@ -56,12 +55,12 @@ impl Bundle {
 pub(super) fn pack(bundle: &Bundle) -> io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     let written_at = leasehold_node::clock::wall().0 / 1_000_000_000;
-    for part in &bundle.parts {
+    for file in &bundle.files {
         let mut header = tar::Header::new_gnu();
-        header.set_size(u64::try_from(part.bytes.len()).unwrap_or(u64::MAX));
+        header.set_size(u64::try_from(file.bytes.len()).unwrap_or(u64::MAX));
         header.set_mode(0o644);
         header.set_mtime(written_at);
-        archive.append_data(&mut header, format!("{FOLDER}/{}", part.name), part.bytes.as_slice())?;
+        archive.append_data(&mut header, format!("{FOLDER}/{}", file.name), file.bytes.as_slice())?;
     }
     archive.into_inner()?.finish()
 }

@@ -12,8 +12,8 @@ use super::archive::Bundle;
 use crate::commands::cluster::health;
 use crate::commands::cluster::names::Names;
 use crate::commands::cluster::show;
-use crate::commands::rules::facts::{Values, facts};
-use crate::commands::rules::lint::OFFLINE_SECRET;
+use crate::commands::rules::fields::{Values, rule_fields};
+use crate::commands::rules::lint::DUMMY_KEY_SECRET;
 use crate::commands::{config, doctor, leases};
 use crate::failure::Failure;
 use crate::output;
@@ -57,10 +57,11 @@ pub(super) async fn server(
     if let Some(cluster) = cluster {
         add("members.txt", show::members_text(cluster).into());
         add("shards.txt", show::shards_text(cluster, false).into());
-        let unreachable: Vec<_> = show::living(cluster).filter(|member| !member.answers).collect();
+        let unreachable: Vec<_> = show::non_dead_members(cluster).filter(|member| !member.answers).collect();
         if !unreachable.is_empty() {
             let names = Names::of(cluster);
-            let unreachable: Vec<_> = unreachable.iter().map(|member| names.or_dash(member.id)).collect();
+            let unreachable: Vec<_> =
+                unreachable.iter().map(|member| names.name_or_dash(member.id)).collect();
             bundle.note(format!("{folder} has no answer from {}", unreachable.join(", ")));
         }
     }
@@ -86,7 +87,7 @@ fn folder(server: &AdminServer, report: &health::ServerReport) -> String {
     let name = report
         .cluster
         .as_ref()
-        .map_or_else(|| "node".to_owned(), |cluster| Names::of(cluster).or_dash(cluster.node));
+        .map_or_else(|| "node".to_owned(), |cluster| Names::of(cluster).name_or_dash(cluster.node));
     let sanitize = |text: &str| -> String {
         text.chars().map(|c| if c.is_ascii_alphanumeric() || ".-_".contains(c) { c } else { '-' }).collect()
     };
@@ -114,17 +115,17 @@ async fn rules_of(
 ) -> Result<(), Failure> {
     let mut client: AdminClient<Channel> = AdminClient::new(remote.channel.clone());
     let status = client.rules_status(remote.request(pb::RulesStatusRequest {})).await;
-    let status = status.map_err(|status| remote.refused(&status))?.into_inner();
+    let status = status.map_err(|status| remote.failure_from(&status))?.into_inner();
     for domain in status.domains {
         let request = remote.request(pb::GetRulesRequest { domain: domain.name.clone() });
         let text =
-            client.get_rules(request).await.map_err(|status| remote.refused(&status))?.into_inner().text;
+            client.get_rules(request).await.map_err(|status| remote.failure_from(&status))?.into_inner().text;
         let file = domain.name.replace(['/', ':'], "-");
         if options.rules_as_written {
             bundle.add(format!("{folder}/rules/{file}.yaml"), text);
             continue;
         }
-        match rules::parse(&domain.name, &text, &OFFLINE_SECRET) {
+        match rules::parse(&domain.name, &text, &DUMMY_KEY_SECRET) {
             Ok(read) => {
                 bundle.add(format!("{folder}/rules/{file}.json"), output::json_text(&without_values(&read)));
             }
@@ -136,12 +137,13 @@ async fn rules_of(
     Ok(())
 }
 
-/// The parsed rules, without attribute values and comments. A *fact* is a field's name and value.
+/// The parsed rules, without attribute values and comments.
 pub(super) fn without_values(domain: &Domain) -> Value {
     let rules = domain.rules.iter().map(|rule| {
-        let facts =
-            facts(rule, Values::Hidden).into_iter().map(|(name, value)| (name.to_owned(), value.into()));
-        let mut fields: Map<String, Value> = facts.collect();
+        let redacted = rule_fields(rule, Values::Hidden)
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value.into()));
+        let mut fields: Map<String, Value> = redacted.collect();
         fields.insert("name".to_owned(), (&*rule.name).into());
         Value::Object(fields)
     });

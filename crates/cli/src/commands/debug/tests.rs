@@ -5,7 +5,7 @@ use std::io::Read as _;
 use leasehold_limit::rules;
 
 use super::*;
-use crate::commands::rules::lint::OFFLINE_SECRET;
+use crate::commands::rules::lint::DUMMY_KEY_SECRET;
 
 #[test]
 fn a_bundle_unpacks_to_what_was_put_in() {
@@ -22,27 +22,27 @@ fn a_bundle_unpacks_to_what_was_put_in() {
 #[test]
 fn oversized_files_are_truncated_or_omitted_with_a_note() {
     let mut bundle = Bundle::default();
-    for part in 0..9 {
-        bundle.add(part.to_string(), vec![b'x'; (8 << 20) + 1]);
+    for file in 0..9 {
+        bundle.add(file.to_string(), vec![b'x'; (8 << 20) + 1]);
     }
-    assert_eq!((bundle.parts.len(), bundle.parts[0].bytes.len()), (8, 8 << 20));
+    assert_eq!((bundle.files.len(), bundle.files[0].bytes.len()), (8, 8 << 20));
     assert!(bundle.notes.iter().any(|note| note.contains("8 is left out")), "{:?}", bundle.notes);
-    assert!(contents(&bundle, &[]).contains("NOTE: 0 is cut"));
+    assert!(summary_file_text(&bundle, &[]).contains("NOTE: 0 is cut"));
 }
 
 #[test]
 fn rules_are_included_without_attribute_values() {
     let text = "\
-# customer: hush
+# customer: secret
 domain: api
 limits:
-  - { name: a, when: { plan: hush1, path: hush2*, ip: { cidr: [10.9.8.0/24] }, kind: [hush3, hush4] }, per: [user], limit: 5/min }
+  - { name: a, when: { plan: secret1, path: secret2*, ip: { cidr: [10.9.8.0/24] }, kind: [secret3, secret4] }, per: [user], limit: 5/min }
 overrides:
-  - { limit: a, values: [hush5], set: { limit: 9/min } }
+  - { limit: a, values: [secret5], set: { limit: 9/min } }
 ";
-    let domain = rules::parse("f", text, &OFFLINE_SECRET).expect("valid rules");
+    let domain = rules::parse("f", text, &DUMMY_KEY_SECRET).expect("valid rules");
     let actual = collect::without_values(&domain).to_string();
-    assert!(!actual.contains("hush") && !actual.contains("10.9.8"), "{actual}");
+    assert!(!actual.contains("secret") && !actual.contains("10.9.8"), "{actual}");
     for kept in ["\"name\":\"a\"", "plan: (value)", "5/min", "9/min", "\"per\":\"user\""] {
         assert!(actual.contains(kept), "{kept} in {actual}");
     }
@@ -69,6 +69,9 @@ fn log_lines_that_may_hold_keys_are_left_out() {
 fn unreachable_servers_are_listed() {
     let silent = [("http://10.0.0.3:7602".to_owned(), "connection refused".to_owned())];
     let bundle = Bundle::default();
-    assert!(contents(&bundle, &silent).contains("NOT ANSWERED: http://10.0.0.3:7602: connection refused\n"));
+    assert!(
+        summary_file_text(&bundle, &silent)
+            .contains("NOT ANSWERED: http://10.0.0.3:7602: connection refused\n")
+    );
     assert_eq!(to_json(Path::new("o"), &bundle, 1, &silent)["unanswered"][0]["why"], "connection refused");
 }

@@ -17,7 +17,7 @@ use super::regions::Regions;
 use super::sidecars::{self, Addresses, Sidecar};
 use super::watch::watch;
 use super::{Args, example, rules_table};
-use crate::commands::node::{Planned, drain, start};
+use crate::commands::node::{NodeToStart, drain, start};
 use crate::commands::serving::until_stopped_with;
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, table, text};
@@ -67,18 +67,18 @@ fn specs(args: &Args, regions: Option<&Regions>) -> Result<Vec<NodeSpec>, Failur
     if specs.len() > NODES_MAX {
         let message = anyhow!("--nodes: {nodes} in each region are {} nodes", specs.len());
         let fix = format!("run at most {NODES_MAX} in all, for example --nodes {NODES_PER_REGION}");
-        return Err(Failure::usage(message).next(fix));
+        return Err(Failure::usage(message).with_next_step(fix));
     }
     Ok(specs)
 }
 
 /// The parent of the nodes' data directories. A temporary one is removed on exit.
-enum Data {
+enum DataDir {
     Named(PathBuf),
     Temporary(TempDir),
 }
 
-impl Data {
+impl DataDir {
     fn at(named: Option<&Path>) -> Result<Self, Failure> {
         match named {
             Some(path) => {
@@ -103,7 +103,7 @@ impl Data {
 /// Runs the cluster.
 pub(super) fn run(args: &Args, regions: Option<&Regions>, level: &str) -> Result<Outcome, Failure> {
     let specs = specs(args, regions)?;
-    let data = Data::at(args.data.as_deref())?;
+    let data = DataDir::at(args.data.as_deref())?;
     let mut planned = plan(args, &specs, regions, data.path())?;
     for node in &mut planned {
         level.clone_into(&mut node.config.log.level);
@@ -113,9 +113,9 @@ pub(super) fn run(args: &Args, regions: Option<&Regions>, level: &str) -> Result
     output::note(format!("forming a cluster of {} nodes ...", planned.len()));
     let start = async {
         let nodes = start(planned).await?;
-        timeout(FORMED_WITHIN, formed(&nodes))
-            .await
-            .map_err(|_| anyhow!("the nodes have not found each other: {}", waiting(&nodes).join("; ")))?;
+        timeout(FORMED_WITHIN, formed(&nodes)).await.map_err(|_| {
+            anyhow!("the nodes have not found each other: {}", not_ready_reasons(&nodes).join("; "))
+        })?;
         let sidecars =
             sidecars::start(Addresses { http: args.http, admin: args.admin }, &specs, &nodes).await?;
         let running = Running { nodes, sidecars };
@@ -169,7 +169,7 @@ fn plan(
     specs: &[NodeSpec],
     regions: Option<&Regions>,
     data: &Path,
-) -> Result<Vec<Planned>, Failure> {
+) -> Result<Vec<NodeToStart>, Failure> {
     let rules = match &args.rules {
         Some(rules) => rules.clone(),
         None => example_rules(data, args.load.is_some())?,
@@ -178,12 +178,16 @@ fn plan(
     for (node, _) in (0..).zip(specs) {
         ports.push(match args.http.port() {
             0 => PeerPorts::free()?,
-            port => PeerPorts { open: None, peers: offset(port, node, 1)?, gossip: offset(port, node, 3)? },
+            port => PeerPorts {
+                bound_listener: None,
+                peers: node_port(port, node, 1)?,
+                gossip: node_port(port, node, 3)?,
+            },
         });
     }
     let seeds: Vec<_> = ports.iter().map(|ports| format!("127.0.0.1:{}", ports.peers)).collect();
     let mut planned = Vec::new();
-    for (node, (spec, PeerPorts { open, peers, gossip })) in (0..).zip(specs.iter().zip(ports)) {
+    for (node, (spec, PeerPorts { bound_listener, peers, gossip })) in (0..).zip(specs.iter().zip(ports)) {
         let mut cluster = ClusterConfig::new(NAME, data.join(&spec.name), seeds.clone());
         cluster.node = Some(spec.name.clone());
         if let (Some(regions), Some(region)) = (regions, &spec.region) {
@@ -200,7 +204,7 @@ fn plan(
             cluster: Some(cluster),
             ..Config::default()
         };
-        planned.push(Planned { config, peers: open });
+        planned.push(NodeToStart { config, peers: bound_listener });
     }
     Ok(planned)
 }
@@ -209,7 +213,7 @@ fn plan(
 fn listener(first: SocketAddr, node: u16) -> Result<ListenerConfig, Failure> {
     let mut listen = first;
     if first.port() != 0 {
-        listen.set_port(offset(first.port(), node, 0)?);
+        listen.set_port(node_port(first.port(), node, 0)?);
     }
     // An address given as a flag counts as opting in to plaintext, as for a single node.
     Ok(ListenerConfig { listen, plaintext: true })
@@ -221,19 +225,20 @@ fn admin(first: SocketAddr, node: u16) -> Result<AdminConfig, Failure> {
     Ok(AdminConfig { listen, plaintext, show_key_values: listen.ip().is_loopback() })
 }
 
-/// Computes `port + node * PORT_STRIDE + more`.
-pub(super) fn offset(port: u16, node: u16, more: u16) -> Result<u16, Failure> {
-    let port = node.checked_mul(PORT_STRIDE).and_then(|shift| port.checked_add(shift)?.checked_add(more));
+/// Computes `port + node * PORT_STRIDE + port_offset`.
+pub(super) fn node_port(port: u16, node: u16, port_offset: u16) -> Result<u16, Failure> {
+    let port =
+        node.checked_mul(PORT_STRIDE).and_then(|shift| port.checked_add(shift)?.checked_add(port_offset));
     port.ok_or_else(|| {
         Failure::usage(anyhow!("--http, --admin: the ports of the last node are beyond 65535"))
-            .next("choose lower ones, for example --http 127.0.0.1:7600")
+            .with_next_step("choose lower ones, for example --http 127.0.0.1:7600")
     })
 }
 
 /// Where one node talks to the others.
 struct PeerPorts {
     /// An ephemeral peer port stays bound until the node takes it over, so that no other process gets it.
-    open: Option<TcpListener>,
+    bound_listener: Option<TcpListener>,
     peers: u16,
     /// 0 picks a free port, which the node advertises to its peers.
     gossip: u16,
@@ -241,9 +246,9 @@ struct PeerPorts {
 
 impl PeerPorts {
     fn free() -> Result<Self, Failure> {
-        let open = TcpListener::bind(("127.0.0.1", 0)).context("cannot open a port for peers")?;
-        let peers = open.local_addr().context("cannot open a port for peers")?.port();
-        Ok(Self { open: Some(open), peers, gossip: 0 })
+        let bound_listener = TcpListener::bind(("127.0.0.1", 0)).context("cannot open a port for peers")?;
+        let peers = bound_listener.local_addr().context("cannot open a port for peers")?.port();
+        Ok(Self { bound_listener: Some(bound_listener), peers, gossip: 0 })
     }
 }
 
@@ -260,18 +265,17 @@ fn example_rules(data: &Path, load: bool) -> Result<PathBuf, Failure> {
 }
 
 async fn formed(nodes: &[Node]) {
-    while !waiting(nodes).is_empty() {
+    while !not_ready_reasons(nodes).is_empty() {
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Why nodes are not ready yet.
-fn waiting(nodes: &[Node]) -> Vec<String> {
+fn not_ready_reasons(nodes: &[Node]) -> Vec<String> {
     let reasons = nodes.iter().filter_map(Node::not_ready);
     reasons.collect()
 }
 
-fn banner(running: &Running, specs: &[NodeSpec], regions: Option<&Regions>, data: &Data) -> String {
+fn banner(running: &Running, specs: &[NodeSpec], regions: Option<&Regions>, data: &DataDir) -> String {
     let Running { nodes, sidecars } = running;
     let (first, last) = (nodes.first(), nodes.last());
     let clients = first.map_or_else(String::new, |node| example(&node.rules(), node.client_addr()));
@@ -280,8 +284,8 @@ fn banner(running: &Running, specs: &[NodeSpec], regions: Option<&Regions>, data
     let admin = first.map_or_else(String::new, |node| format!("http://{}", node.admin_addr()));
     let second = specs.get(1).map_or("node-2", |spec| &spec.name);
     let end = match data {
-        Data::Named(path) => format!("Ctrl-C ends it; {} keeps the counters.", path.display()),
-        Data::Temporary(_) => "Ctrl-C ends it, and discards the counters.".to_owned(),
+        DataDir::Named(path) => format!("Ctrl-C ends it; {} keeps the counters.", path.display()),
+        DataDir::Temporary(_) => "Ctrl-C ends it, and discards the counters.".to_owned(),
     };
     format!(
         "leasehold {version} is ready: a cluster of {count} nodes in this process\n\n\
@@ -299,8 +303,11 @@ fn banner(running: &Running, specs: &[NodeSpec], regions: Option<&Regions>, data
         version = env!("CARGO_PKG_VERSION"),
         count = nodes.len(),
         nodes = nodes_table(nodes, specs),
-        sidecars =
-            if sidecars.is_empty() { String::new() } else { format!("\n{}", sidecars::listed(sidecars)) },
+        sidecars = if sidecars.is_empty() {
+            String::new()
+        } else {
+            format!("\n{}", sidecars::address_table(sidecars))
+        },
         topology = regions.map_or_else(String::new, |regions| topology(regions, specs)),
         exception = if regions.is_some() { ",\nexcept for limits with `scope: region`" } else { "" },
     )

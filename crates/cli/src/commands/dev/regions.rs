@@ -93,7 +93,7 @@ fn check_names(names: &[String]) -> Result<(), Failure> {
 }
 
 fn usage_error(message: impl Into<String>, fix: impl Into<String>) -> Failure {
-    Failure::usage(anyhow!(message.into())).next(fix)
+    Failure::usage(anyhow!(message.into())).with_next_step(fix)
 }
 
 #[cfg(test)]

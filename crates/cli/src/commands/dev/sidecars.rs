@@ -11,7 +11,7 @@ use leasehold_node::Node;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::cluster::{NodeSpec, offset};
+use super::cluster::{NodeSpec, node_port};
 use crate::commands::edge::start_failure;
 use crate::failure::Failure;
 use crate::output::{table, text};
@@ -40,9 +40,9 @@ pub(super) struct Addresses {
 impl Addresses {
     /// Given the first node's addresses, returns those of the sidecar next to `node`. Port 0 stays 0.
     fn for_sidecar(self, node: u16) -> Result<Self, Failure> {
-        let moved = |mut addr: SocketAddr, more| {
+        let moved = |mut addr: SocketAddr, port_offset| {
             if addr.port() != 0 {
-                addr.set_port(offset(addr.port(), node, more)?);
+                addr.set_port(node_port(addr.port(), node, port_offset)?);
             }
             Ok::<_, Failure>(addr)
         };
@@ -95,8 +95,7 @@ fn name(region: &str) -> String {
     format!("{region}-edge")
 }
 
-/// A table of the sidecars' addresses.
-pub(super) fn listed(sidecars: &[Sidecar]) -> String {
+pub(super) fn address_table(sidecars: &[Sidecar]) -> String {
     let columns = [text("region"), text("sidecar"), text("clients"), text("admin")];
     let rows = sidecars.iter().map(|Sidecar { region, edge, clients }| {
         vec![

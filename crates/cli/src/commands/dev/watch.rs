@@ -125,7 +125,7 @@ pub(super) async fn watch(specs: &[NodeSpec], nodes: &[Node], sidecars: &[Sideca
             output::line(delta.line(second, &sidecar.region, latencies.take_p50_us()));
             *before = after;
         }
-        if output::is_broken() {
+        if output::stdout_is_broken() {
             return;
         }
     }

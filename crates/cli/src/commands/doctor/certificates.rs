@@ -9,7 +9,7 @@ use leasehold_service::config::{AccessConfig, TlsConfig};
 
 use super::{Findings, files};
 use crate::commands::config::ProcessConfig;
-use crate::commands::events::at;
+use crate::commands::events::format_utc;
 
 /// Long enough for a manual renewal.
 const EXPIRY_WARNING_SECS: u64 = 14 * 86_400;
@@ -110,7 +110,7 @@ fn check_identity(name: &Name, expected: &ExpectedIdentity<'_>, findings: &mut F
 
 /// `expiry` and `now` are in Unix seconds.
 pub(super) fn check_expiry(subject: &str, expiry: u64, now: u64, findings: &mut Findings) {
-    let day = at(expiry.saturating_mul(1_000), "%Y-%m-%d");
+    let day = format_utc(expiry.saturating_mul(1_000), "%Y-%m-%d");
     let fix = "issue another with leasehold certs: it is reloaded without a restart";
     match expiry.checked_sub(now) {
         None => findings.fail("certs", format!("{subject} expired on {day}"), fix),

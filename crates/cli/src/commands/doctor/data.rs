@@ -29,7 +29,7 @@ const FREE_BYTES_WARN: u64 = 2 << 30;
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// File systems that are unsafe for Raft state: magic number, name and reason.
-const UNSAFE: [(u64, &str, &str); 4] = [
+const UNSAFE_FILE_SYSTEMS: [(u64, &str, &str); 4] = [
     (0x0102_1994, "tmpfs", "data is lost on reboot"),
     (0x8584_58f6, "ramfs", "data is lost on reboot"),
     (0x794c_7630, "overlay", "data is lost with the container"),
@@ -63,7 +63,7 @@ pub(super) fn directory(path: &Path, findings: &mut Findings) {
     match write_times(existing) {
         Ok(times) => {
             findings.ok("data", format!("{}{will_be_made}: can be written", path.display()));
-            owner(existing, findings);
+            check_file_owner(existing, findings);
             check_fsync(times, findings);
         }
         Err(error) => {
@@ -80,7 +80,7 @@ pub(super) fn directory(path: &Path, findings: &mut Findings) {
 }
 
 /// Warns if another user owns the directory, because the write test then says little about the node.
-fn owner(path: &Path, findings: &mut Findings) {
+fn check_file_owner(path: &Path, findings: &mut Findings) {
     let (Ok(metadata), user) = (fs::metadata(path), geteuid().as_raw()) else { return };
     if metadata.uid() != user {
         let message = format!("it belongs to user {}, and this is user {user}", metadata.uid());
@@ -119,7 +119,7 @@ fn disk(folder: &Path) -> io::Result<Disk> {
 }
 
 pub(super) fn check_fsync(SyncTimes { median, worst }: SyncTimes, findings: &mut Findings) {
-    let (usual, slowest) = (nanos(median), nanos(worst));
+    let (usual, slowest) = (duration_text(median), duration_text(worst));
     let message = format!("median {usual}, slowest of {WRITES} writes {slowest}");
     if median >= SYNC_TOO_SLOW {
         findings.fail("fsync", message, "use a faster disk: this one would cause needless elections");
@@ -134,7 +134,7 @@ pub(super) fn check_fsync(SyncTimes { median, worst }: SyncTimes, findings: &mut
     }
 }
 
-fn nanos(time: Duration) -> String {
+fn duration_text(time: Duration) -> String {
     output::duration(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX))
 }
 
@@ -148,7 +148,7 @@ pub(super) fn check_disk(disk: Disk, findings: &mut Findings) {
     } else {
         findings.ok("disk", message);
     }
-    if let Some((_, name, why)) = UNSAFE.iter().find(|(kind, ..)| *kind == disk.kind) {
+    if let Some((_, name, why)) = UNSAFE_FILE_SYSTEMS.iter().find(|(kind, ..)| *kind == disk.kind) {
         let next = "keep a node's data on a local disk of its own: a volume, not the container's layer";
         findings.warn("disk", format!("its file system is {name}: {why}"), next);
     }

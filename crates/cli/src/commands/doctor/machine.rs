@@ -44,18 +44,23 @@ pub(super) fn check_clock(source: Option<&str>, unix_secs: u64, findings: &mut F
 }
 
 /// Whether there are descriptors for all connections that the configuration lets in.
-pub(super) fn descriptors(process_config: &ProcessConfig, findings: &mut Findings) {
+pub(super) fn file_descriptors(process_config: &ProcessConfig, findings: &mut Findings) {
     let (connections, has_peers) = match process_config {
         ProcessConfig::Node(node) => (node.intake.connections_max, node.cluster.is_some()),
         ProcessConfig::Edge(edge) => (edge.intake.connections_max, false),
     };
     // A server raises its soft limit to the hard limit.
     let limit = getrlimit(Resource::Nofile).maximum;
-    check_descriptors(limit, connections, needed(connections, has_peers), findings);
+    check_file_descriptors(limit, connections, needed(connections, has_peers), findings);
 }
 
 /// A `limit` of `None` is unlimited.
-pub(super) fn check_descriptors(limit: Option<u64>, connections: u32, needed: u64, findings: &mut Findings) {
+pub(super) fn check_file_descriptors(
+    limit: Option<u64>,
+    connections: u32,
+    needed: u64,
+    findings: &mut Findings,
+) {
     let Some(limit) = limit.filter(|limit| *limit < needed) else {
         let limit = limit.map_or_else(|| "no limit".to_owned(), |limit| limit.to_string());
         return findings.ok("files", format!("{limit} open files, {needed} needed at most"));

@@ -78,9 +78,9 @@ async fn seeds(
     peer_timeout: Duration,
     findings: &mut Findings,
 ) {
-    let ring = gossip_keys_of(cluster)
-        .ok()
-        .map(|(encryption_key, other)| KeyRing::new(&cluster.name, &encryption_key, other.as_ref()));
+    let ring = gossip_keys_of(cluster).ok().map(|(encryption_key, rotation_key)| {
+        KeyRing::new(&cluster.name, &encryption_key, rotation_key.as_ref())
+    });
     for seed in &cluster.seeds {
         if is_this_node(cluster, seed).await {
             findings.ok("peers", format!("{seed} is this node itself"));
@@ -174,6 +174,7 @@ async fn gossip(
         // The seed shares this machine, so it must use another port, which is unknown here.
         return;
     }
+    // Gossip ignores a sender whose incarnation, which grows with each start, has decreased.
     let incarnation = Incarnation(clock::wall().0 / 1_000_000);
     report_gossip(address, probe(ring, address, incarnation, peer_timeout).await, findings);
 }

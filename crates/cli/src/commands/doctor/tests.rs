@@ -62,9 +62,9 @@ fn slow_unset_and_skewed_clocks_are_reported() {
 
 #[test]
 fn descriptors_must_suffice_for_the_connections_that_are_let_in() {
-    let judged = |limit| lines(|findings| machine::check_descriptors(limit, 8_192, 8_448, findings));
-    assert_eq!(judged(Some(1_024)), ["Warn files"]);
-    assert_eq!([judged(Some(8_448)), judged(None)].concat(), ["Ok files", "Ok files"]);
+    let grades = |limit| lines(|findings| machine::check_file_descriptors(limit, 8_192, 8_448, findings));
+    assert_eq!(grades(Some(1_024)), ["Warn files"]);
+    assert_eq!([grades(Some(8_448)), grades(None)].concat(), ["Ok files", "Ok files"]);
 }
 
 #[test]
@@ -105,10 +105,10 @@ async fn another_program_on_the_admin_port_is_a_conflict() {
 #[test]
 fn gossip_that_is_silent_or_refused_is_a_warning_with_what_to_look_at() {
     let to = "127.0.0.1:7603".parse().unwrap();
-    let judged = |probed| lines(|findings| peers::report_gossip(to, probed, findings));
-    assert_eq!(judged(Ok(ProbeResult::Answered(Duration::from_millis(1)))), ["Ok gossip"]);
-    assert_eq!(judged(Ok(ProbeResult::Silent)), ["Warn gossip"]);
-    assert_eq!(judged(Err(io::ErrorKind::ConnectionRefused.into())), ["Warn gossip"]);
+    let grades = |probed| lines(|findings| peers::report_gossip(to, probed, findings));
+    assert_eq!(grades(Ok(ProbeResult::Answered(Duration::from_millis(1)))), ["Ok gossip"]);
+    assert_eq!(grades(Ok(ProbeResult::Silent)), ["Warn gossip"]);
+    assert_eq!(grades(Err(io::ErrorKind::ConnectionRefused.into())), ["Warn gossip"]);
 }
 
 #[test]
@@ -145,14 +145,20 @@ fn rules_and_keys_are_read_before_the_node_reads_them() {
 }
 
 /// A node's configuration that trusts `trusted`, and has a certificate from `ca`.
-fn with_tls(folder: &tempfile::TempDir, trusted: &Issued, ca: &Issued, role: Role, term: Validity) -> String {
+fn with_tls(
+    folder: &tempfile::TempDir,
+    trusted: &Issued,
+    ca: &Issued,
+    role: Role,
+    validity: Validity,
+) -> String {
     let name = Name {
         cluster: "prod".to_owned(),
         role,
         name: "n1".to_owned(),
         domains: leasehold_identity::Domains::All,
     };
-    let issued = issue::issue(ca, &name, &[], term).unwrap();
+    let issued = issue::issue(ca, &name, &[], validity).unwrap();
     for (file, text) in
         [("ca.pem", &trusted.certificate), ("n1.pem", &issued.certificate), ("n1.key", &issued.key)]
     {
@@ -181,22 +187,22 @@ async fn certificates(yaml: &str) -> Vec<String> {
 async fn certificates_are_checked_for_identity_expiry_and_chain() {
     let folder = tempfile::tempdir().unwrap();
     let now = leasehold_node::clock::wall().0 / 1_000_000_000;
-    let term = |days| Validity { now, days };
-    let (ca, other) = (issue::ca("prod", term(100)).unwrap(), issue::ca("prod", term(100)).unwrap());
-    let good = certificates(&with_tls(&folder, &ca, &ca, Role::Node, term(90))).await;
+    let validity = |days| Validity { now, days };
+    let (ca, other) = (issue::ca("prod", validity(100)).unwrap(), issue::ca("prod", validity(100)).unwrap());
+    let good = certificates(&with_tls(&folder, &ca, &ca, Role::Node, validity(90))).await;
     assert!(good.iter().all(|line| line.starts_with("Ok")) && good.len() == 4, "{good:?}");
 
-    let soon = certificates(&with_tls(&folder, &ca, &ca, Role::Node, term(5))).await;
+    let soon = certificates(&with_tls(&folder, &ca, &ca, Role::Node, validity(5))).await;
     assert!(soon.iter().any(|line| line.starts_with("Warn the certificate expires on")), "{soon:?}");
-    let role = certificates(&with_tls(&folder, &ca, &ca, Role::Observer, term(90))).await;
+    let role = certificates(&with_tls(&folder, &ca, &ca, Role::Observer, validity(90))).await;
     assert!(role.iter().any(|line| line.starts_with("Fail the certificate is for observer n1")), "{role:?}");
-    let chain = certificates(&with_tls(&folder, &other, &ca, Role::Node, term(90))).await;
+    let chain = certificates(&with_tls(&folder, &other, &ca, Role::Node, validity(90))).await;
     assert!(chain.iter().any(|line| line.starts_with("Fail peers would reject it")), "{chain:?}");
     let past = Validity { now: now - 30 * 86_400, days: 10 };
     let ended = certificates(&with_tls(&folder, &ca, &ca, Role::Node, past)).await;
     assert!(ended.iter().any(|line| line.starts_with("Fail the certificate expired on")), "{ended:?}");
 
-    let yaml = with_tls(&folder, &ca, &ca, Role::Node, term(90));
+    let yaml = with_tls(&folder, &ca, &ca, Role::Node, validity(90));
     std::fs::write(folder.path().join("n1.key"), "nonsense").unwrap();
     let broken = certificates(&yaml).await;
     assert!(broken.len() == 1 && broken[0].starts_with("Fail tls.key"), "{broken:?}");

@@ -68,8 +68,8 @@ pub(super) struct Settings {
     pub(super) log_level: Option<&'static str>,
     pub(super) log_format: Option<LogFormat>,
     /// Names only: the values may be passwords.
-    store: String,
-    unsupported: String,
+    ignored_store_variables: String,
+    unsupported_variables: String,
 }
 
 /// The variables that are set and not empty.
@@ -104,17 +104,20 @@ impl Settings {
             responses: env.responses()?,
             log_level: env.choice("LOG_LEVEL", &LOG_LEVELS)?,
             log_format: env.choice("LOG_FORMAT", &[("text", LogFormat::Text), ("json", LogFormat::Json)])?,
-            store: env.enabled(&STORE),
-            unsupported: env.enabled(&UNSUPPORTED),
+            ignored_store_variables: env.enabled(&STORE),
+            unsupported_variables: env.enabled(&UNSUPPORTED),
         })
     }
 
     pub(super) fn warn_of_ignored(&self) {
-        if !self.store.is_empty() {
-            tracing::warn!(variables = self.store, "ignored: Leasehold needs no Redis or Memcached");
+        if !self.ignored_store_variables.is_empty() {
+            tracing::warn!(
+                variables = self.ignored_store_variables,
+                "ignored: Leasehold needs no Redis or Memcached"
+            );
         }
-        if !self.unsupported.is_empty() {
-            tracing::warn!(variables = self.unsupported, "ignored: not supported");
+        if !self.unsupported_variables.is_empty() {
+            tracing::warn!(variables = self.unsupported_variables, "ignored: not supported");
         }
     }
 }

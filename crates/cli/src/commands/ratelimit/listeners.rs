@@ -22,6 +22,7 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
+    /// `RunningListener` takes a socket with its address, which is `()` here because nothing reads it.
     pub(super) async fn open(
         backend: Backend,
         settings: &Settings,
@@ -57,14 +58,15 @@ impl Listeners {
     pub(super) async fn close(self) -> bool {
         let closing: JoinSet<_> =
             self.all.into_iter().map(|listener| listener.close(self.close_within)).collect();
-        closing.join_all().await.iter().all(|cut_off| *cut_off == Ok(0))
+        closing.join_all().await.iter().all(|connections_cut_off| *connections_cut_off == Ok(0))
     }
 }
 
 async fn bind(variable: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
     let bound = listeners::bind(address).await.with_context(|| format!("cannot listen on {address}"));
-    let (listener, address) =
-        bound.map_err(|error| Failure::error(error).next(format!("choose another port with {variable}")))?;
+    let (listener, address) = bound.map_err(|error| {
+        Failure::error(error).with_next_step(format!("choose another port with {variable}"))
+    })?;
     tracing::info!(variable, %address, "listening");
     Ok(listener)
 }

@@ -40,11 +40,11 @@ pub(super) struct Replica {
 #[derive(Clone, Default)]
 struct Loader {
     books: watch::Sender<Option<Arc<RuleBook>>>,
-    loads: watch::Sender<Loads>,
+    stats: watch::Sender<LoadStats>,
 }
 
 #[derive(Clone, Default)]
-struct Loads {
+struct LoadStats {
     accepted: u64,
     refused: u64,
     /// The errors of the last load.
@@ -96,11 +96,11 @@ impl Loader {
     fn load(&self, files: &Result<Files, RuleError>) -> Result<(), Vec<RuleError>> {
         let files = files.as_ref().map_err(|mistake| vec![mistake.clone()]);
         let book = files.and_then(|files| block_in_place(|| parse(files)));
-        self.loads.send_modify(|loads| {
+        self.stats.send_modify(|stats| {
             let mistakes = book.as_ref().err().cloned().unwrap_or_default();
-            loads.accepted += u64::from(book.is_ok());
-            loads.refused += u64::from(book.is_err() && mistakes != loads.mistakes);
-            loads.mistakes = mistakes;
+            stats.accepted += u64::from(book.is_ok());
+            stats.refused += u64::from(book.is_err() && mistakes != stats.mistakes);
+            stats.mistakes = mistakes;
         });
         let book = book?;
         if book.domains.is_empty() {
@@ -111,17 +111,17 @@ impl Loader {
     }
 
     fn status(&self) -> RulesStatus {
-        let (book, loads) = (self.books.borrow().clone().unwrap_or_default(), self.loads.borrow().clone());
+        let (book, stats) = (self.books.borrow().clone().unwrap_or_default(), self.stats.borrow().clone());
         let domains = book.domains.values();
         RulesStatus {
-            version: RulesVersion(loads.accepted),
+            version: RulesVersion(stats.accepted),
             source: "this replica".to_owned(),
             domains: domains
                 .map(|one| DomainStatus { name: one.name.to_string(), rules: one.rules.len(), overrides: 0 })
                 .collect(),
-            errors: loads.mistakes,
-            reloads_accepted: loads.accepted.saturating_sub(1),
-            reloads_refused: loads.refused,
+            errors: stats.mistakes,
+            reloads_accepted: stats.accepted.saturating_sub(1),
+            reloads_refused: stats.refused,
         }
     }
 }

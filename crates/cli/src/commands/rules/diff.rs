@@ -15,7 +15,7 @@ use pb::admin_client::AdminClient;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::lint::{self, OFFLINE_SECRET};
+use super::lint::{self, DUMMY_KEY_SECRET};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, plural};
 use crate::remote::{AdminServer, Remote, block_on};
@@ -66,7 +66,7 @@ fn find(args: &Args) -> Result<Diff, Failure> {
         lint::show_mistakes(&mistakes);
         return Err(Failure::error(anyhow!("{} in the rules", plural(mistakes.len(), "mistake"))));
     }
-    let complete = args.paths.iter().any(|path| Path::is_dir(path));
+    let has_folder = args.paths.iter().any(|path| Path::is_dir(path));
     block_on(async {
         let remote = args.server.connect().await?;
         let mut compared = Vec::new();
@@ -77,11 +77,11 @@ fn find(args: &Args) -> Result<Diff, Failure> {
         let status = AdminClient::new(remote.channel.clone())
             .rules_status(remote.request(pb::RulesStatusRequest {}))
             .await
-            .map_err(|status| remote.refused(&status))?
+            .map_err(|status| remote.failure_from(&status))?
             .into_inner();
         let missing = |name: &String| !compared.iter().any(|domain: &DomainDiff| domain.domain == *name);
         let names = status.domains.into_iter().map(|domain| domain.name);
-        let only_on_server = if complete { names.filter(missing).collect() } else { Vec::new() };
+        let only_on_server = if has_folder { names.filter(missing).collect() } else { Vec::new() };
         Ok(Diff { version: status.version, domains: compared, only_on_server })
     })
 }
@@ -92,12 +92,12 @@ async fn domain_of(remote: &Remote, name: &str) -> Result<Option<Domain>, Failur
     let text = match AdminClient::new(remote.channel.clone()).get_rules(request).await {
         Ok(rules) => rules.into_inner().text,
         Err(status) if status.code() == Code::NotFound => return Ok(None),
-        Err(status) => return Err(remote.refused(&status)),
+        Err(status) => return Err(remote.failure_from(&status)),
     };
-    rules::parse("the server's rules", &text, &OFFLINE_SECRET).map(Some).map_err(|mistakes| {
+    rules::parse("the server's rules", &text, &DUMMY_KEY_SECRET).map(Some).map_err(|mistakes| {
         let errors_text = lint::describe(&mistakes, |_| text.clone());
         Failure::error(anyhow!("the server's rules for {name} can't be read by this program:\n{errors_text}"))
-            .next("use the same version of leasehold as the server")
+            .with_next_step("use the same version of leasehold as the server")
     })
 }
 

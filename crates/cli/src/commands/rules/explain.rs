@@ -14,7 +14,7 @@ use leasehold_model::Stamp;
 use leasehold_wire::proto::leasehold::v1 as pb;
 use serde_json::{Value, json};
 
-use super::facts::{Values, bytes, exemption, pattern};
+use super::fields::{Values, escape_bytes, exemption, pattern};
 use super::lint;
 use super::request::Request;
 use crate::certificates::Certificates;
@@ -57,15 +57,15 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     let names: Vec<_> = domains.iter().map(|domain| domain.name.to_string()).collect();
     let domain = domains.into_iter().find(|domain| *domain.name == *request.domain).ok_or_else(|| {
         Failure::error(anyhow!("domain {:?} has no rules in {}", request.domain, args.rules.display()))
-            .next(format!("the domains there are: {}", names.join(", ")))
+            .with_next_step(format!("the domains there are: {}", names.join(", ")))
     })?;
     let verdicts = evaluate(&domain, &request, &args.limit).map_err(Failure::error)?;
-    let live = args.server.as_ref().map(|server| peek(server, args, &request)).transpose()?;
+    let server_answer = args.server.as_ref().map(|server| peek(server, args, &request)).transpose()?;
     match format {
-        Format::Json => output::json(&to_json(&request, &verdicts, live.as_ref())),
+        Format::Json => output::json(&to_json(&request, &verdicts, server_answer.as_ref())),
         Format::Table | Format::Svg => {
-            output::raw(&output::visible(&to_text(&request, &verdicts, live.is_none())));
-            if let Some(answer) = &live {
+            output::raw(&output::visible(&to_text(&request, &verdicts, server_answer.is_none())));
+            if let Some(answer) = &server_answer {
                 output::line("\nthe server says:");
                 check::show(answer, true, format);
             }
@@ -154,7 +154,7 @@ fn why_not(mismatch: Mismatch<'_>, attributes: &[Attribute<'_>]) -> String {
         let found = attributes.iter().find(|attribute| attribute.name == name);
         format!(
             "{name} is {}, and must be {wanted}",
-            found.map_or_else(|| "absent".to_owned(), |found| bytes(found.value))
+            found.map_or_else(|| "absent".to_owned(), |found| escape_bytes(found.value))
         )
     };
     match mismatch {
@@ -181,7 +181,7 @@ fn to_text(request: &Request, verdicts: &[Verdict<'_>], fresh: bool) -> String {
     }
     for (index, (name, value)) in request.attributes.iter().enumerate() {
         let label = if index == 0 { "attributes" } else { "" };
-        let _ = writeln!(text, "{label:<12}{name} = {}", bytes(value));
+        let _ = writeln!(text, "{label:<12}{name} = {}", escape_bytes(value));
     }
     let _ = writeln!(text, "cost        {}", request.cost);
     for Verdict { rule, result, origin } in verdicts {
@@ -235,12 +235,15 @@ fn across_regions(matched: &Matched) -> &'static str {
 /// Describes the fallback reserve of a rule with `on_unavailable: local`.
 fn describe_reserve(matched: &Matched) -> Option<String> {
     let rule = &matched.rule;
-    let each = matched.escrow.as_ref().and_then(|Escrow { owner, each }| each.scale(owner));
-    match each {
-        Some(each) => Some(format!(
+    let sidecar_limit = matched
+        .escrow
+        .as_ref()
+        .and_then(|Escrow { owner: owner_limit, each: share }| share.scale(owner_limit));
+    match sidecar_limit {
+        Some(sidecar_limit) => Some(format!(
             "each of {} sidecars may spend {} while the owner is unreachable; the owner enforces {}",
             rule.edges,
-            describe(&each),
+            describe(&sidecar_limit),
             describe(matched.owner())
         )),
         None if rule.on_unavailable == OnUnavailable::Local => Some(format!(
@@ -259,9 +262,12 @@ fn answer(decision: &Decision) -> String {
     format!("would deny, {left} left, retry after {}", output::retry_after(decision.retry_after))
 }
 
-fn to_json(request: &Request, verdicts: &[Verdict<'_>], live: Option<&pb::CheckResponse>) -> Value {
-    let attributes: serde_json::Map<_, _> =
-        request.attributes.iter().map(|(name, value)| (name.clone(), Value::from(bytes(value)))).collect();
+fn to_json(request: &Request, verdicts: &[Verdict<'_>], server_answer: Option<&pb::CheckResponse>) -> Value {
+    let attributes: serde_json::Map<_, _> = request
+        .attributes
+        .iter()
+        .map(|(name, value)| (name.clone(), Value::from(escape_bytes(value))))
+        .collect();
     let rules = verdicts.iter().map(|Verdict { rule, result, .. }| match result {
         Ok((matched, decision)) => json!({
             "rule": &*rule.name,
@@ -285,6 +291,6 @@ fn to_json(request: &Request, verdicts: &[Verdict<'_>], live: Option<&pb::CheckR
         "attributes": attributes,
         "cost": request.cost,
         "rules": rules.collect::<Vec<_>>(),
-        "server": live.map(check::to_json),
+        "server": server_answer.map(check::to_json),
     })
 }

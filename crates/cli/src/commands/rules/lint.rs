@@ -20,7 +20,7 @@ mod tests;
 const SOURCE_COLUMNS_MAX: usize = 160;
 
 /// Offline commands use no counters, so any key secret will do.
-pub(in crate::commands) const OFFLINE_SECRET: KeySecret = KeySecret::new([0; 16]);
+pub(in crate::commands) const DUMMY_KEY_SECRET: KeySecret = KeySecret::new([0; 16]);
 
 /// Arguments of `leasehold rules lint`.
 #[derive(Debug, clap::Args)]
@@ -36,8 +36,7 @@ pub(crate) struct Args {
     recursive: bool,
 }
 
-/// A file name and a domain parsed from that file.
-pub(in crate::commands) type Named = (String, Domain);
+pub(in crate::commands) type FileAndDomain = (String, Domain);
 
 /// Runs the command.
 pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
@@ -59,10 +58,10 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
 }
 
 /// Reads and checks `files` as one set.
-pub(in crate::commands) fn read(files: &[PathBuf]) -> Result<(Vec<Named>, Vec<RuleError>)> {
+pub(in crate::commands) fn read(files: &[PathBuf]) -> Result<(Vec<FileAndDomain>, Vec<RuleError>)> {
     let texts = files.iter().map(|path| read_file(path)).collect::<Result<Vec<_>>>()?;
     let named = files.iter().zip(&texts).map(|(path, text)| (path.display().to_string(), &**text));
-    let (domains, mut mistakes) = leasehold_node::parse_rule_files(named, &OFFLINE_SECRET);
+    let (domains, mut mistakes) = leasehold_node::parse_rule_files(named, &DUMMY_KEY_SECRET);
     if let Err(found) = RuleBook::new(RulesVersion(1), domains.clone()) {
         mistakes.extend(found);
     }
@@ -109,9 +108,9 @@ pub(super) fn read_file(path: &Path) -> Result<String> {
     read_text(path, FILE_BYTES_MAX).with_context(|| format!("cannot read {}", path.display()))
 }
 
-fn report(files: usize, domains: &[Named], mistakes: &[RuleError]) -> String {
+fn report(files: usize, domains: &[FileAndDomain], mistakes: &[RuleError]) -> String {
     if mistakes.is_empty() {
-        let line = |(file, domain): &Named| {
+        let line = |(file, domain): &FileAndDomain| {
             let notes: String = notes(domain).map(|note| format!("note: {file}: {note}\n")).collect();
             format!("{}ok: {file}: domain {}, {}\n{notes}", warnings(domain), domain.name, rules(domain))
         };
@@ -156,8 +155,8 @@ fn rules(domain: &Domain) -> String {
     plural(domain.rules.len(), "rule")
 }
 
-fn to_json(domains: &[Named], mistakes: &[RuleError]) -> Value {
-    let domain = |(file, domain): &Named| {
+fn to_json(domains: &[FileAndDomain], mistakes: &[RuleError]) -> Value {
+    let domain = |(file, domain): &FileAndDomain| {
         let notes: Vec<_> = notes(domain).collect();
         json!({ "file": file, "domain": &*domain.name, "rules": domain.rules.len(), "notes": notes })
     };

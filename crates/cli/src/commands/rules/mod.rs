@@ -3,7 +3,7 @@
 
 mod diff;
 mod explain;
-pub(in crate::commands) mod facts;
+pub(in crate::commands) mod fields;
 pub(in crate::commands) mod lint;
 mod remote;
 mod request;

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::lint::{self, describe, mistake_json, note, read_file};
 use crate::failure::{Failure, Outcome};
-use crate::output::{self, Format, number, text as word};
+use crate::output::{self, Format, number, text as text_column};
 use crate::remote::{AdminServer, Remote, block_on};
 
 /// Arguments of `leasehold rules status`.
@@ -87,7 +87,7 @@ fn status_text(status: &pb::RulesStatusResponse, mistakes: &[RuleError]) -> Stri
         "version {} from {}; reloads: {} accepted, {} refused\n\n",
         status.version, status.source, status.reloads_accepted, status.reloads_refused
     );
-    text.push_str(&output::table(&[word("domain"), number("rules"), number("overrides")], rows));
+    text.push_str(&output::table(&[text_column("domain"), number("rules"), number("overrides")], rows));
     if !mistakes.is_empty() {
         text.push_str(
             "\nThe last reload was refused; the rules above stay in force until this is fixed:\n\n",
@@ -202,7 +202,7 @@ pub(super) fn remove(args: &RemoveArgs, format: Format) -> Result<Outcome, Failu
 fn not_applied(remote: &Remote, file: &str, text: &str, status: &tonic::Status) -> Failure {
     let mistakes: Vec<_> = rule_errors(status).iter().map(|error| renamed(mistake(error), file)).collect();
     if mistakes.is_empty() {
-        return remote.refused(status);
+        return remote.failure_from(status);
     }
     note(&describe(&mistakes, |named| if named == file { text.to_owned() } else { String::new() }));
     let ours = mistakes.iter().filter(|mistake| mistake.file == file).count();

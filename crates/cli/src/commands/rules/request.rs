@@ -31,6 +31,7 @@ struct File {
     peer: Option<String>,
     #[serde(default)]
     headers: Vec<(String, String)>,
+    /// The networks of the proxies that may name the client in `header`.
     #[serde(default)]
     trusted: Vec<String>,
     #[serde(default = "default_header")]

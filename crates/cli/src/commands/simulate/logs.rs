@@ -85,9 +85,8 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 
 pub(super) fn run(args: &LogArgs, paths: &[PathBuf], format: Format) -> Result<Outcome, Failure> {
     if paths.is_empty() {
-        return Err(
-            Failure::usage(anyhow!("no log to replay")).next("name a log file, or - for standard input")
-        );
+        return Err(Failure::usage(anyhow!("no log to replay"))
+            .with_next_step("name a log file, or - for standard input"));
     }
     let limiters =
         args.rules.iter().chain(&args.against).map(|path| limiter(path, args.format.domain.as_deref()));
@@ -95,7 +94,7 @@ pub(super) fn run(args: &LogArgs, paths: &[PathBuf], format: Format) -> Result<O
     let logs = args.format.open(paths, &limiters)?;
     let print = |line: &str| {
         output::line(line);
-        if output::is_broken() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if output::stdout_is_broken() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     let detail = Detail { top: args.top, each: args.each.then_some(&print) };
     let report = leasehold_replay::run(logs, &limiters, &detail)?;
@@ -139,5 +138,5 @@ pub(in crate::commands) fn limiter(path: &Path, wanted: Option<&str>) -> Result<
 fn choose_one(path: &Path, domains: &[Domain]) -> Failure {
     let names = domains.iter().map(|domain| &*domain.name).collect::<Vec<_>>().join(", ");
     Failure::usage(anyhow!("the domains in {} are: {names}", path.display()))
-        .next("choose one with --domain NAME")
+        .with_next_step("choose one with --domain NAME")
 }

@@ -23,7 +23,9 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Saves the cluster and reads the file back.
 pub(super) fn save(file: &Path, server: &AdminServer) -> Result<ArchiveSummary, Failure> {
     if file.exists() {
-        return Err(Failure::usage(anyhow!("{} already exists", file.display())).next("name another file"));
+        return Err(
+            Failure::usage(anyhow!("{} already exists", file.display())).with_next_step("name another file")
+        );
     }
     let partial = Partial::create(file)?;
     block_on(async {
@@ -32,7 +34,7 @@ pub(super) fn save(file: &Path, server: &AdminServer) -> Result<ArchiveSummary, 
     })?;
     partial.file.sync_all().with_context(|| format!("cannot write {}", file.display()))?;
     let summary = snapshot::read(&partial.path).map_err(|error| {
-        Failure::error(anyhow!("the received snapshot is invalid: {error}")).next("save again")
+        Failure::error(anyhow!("the received snapshot is invalid: {error}")).with_next_step("save again")
     })?;
     partial.finish(file).with_context(|| format!("cannot write {}", file.display()))?;
     Ok(summary)
@@ -44,12 +46,13 @@ async fn receive(remote: &Remote, mut file: &File) -> Result<(), Failure> {
     // The total time grows with the cluster, so only each chunk has a timeout.
     request.metadata_mut().remove("grpc-timeout");
     let response = client.save_snapshot(request).await;
-    let mut stream = response.map_err(|status| remote.refused(&status))?.into_inner();
+    let mut stream = response.map_err(|status| remote.failure_from(&status))?.into_inner();
     loop {
         let next = timeout(CHUNK_TIMEOUT, stream.message()).await;
-        let message =
-            next.map_err(|_| Failure::error(anyhow!("the node stopped sending data")).next("save again"))?;
-        match message.map_err(|status| remote.refused(&status))? {
+        let message = next.map_err(|_| {
+            Failure::error(anyhow!("the node stopped sending data")).with_next_step("save again")
+        })?;
+        match message.map_err(|status| remote.failure_from(&status))? {
             Some(chunk) => file.write_all(&chunk.data).context("cannot write the file")?,
             None => return Ok(()),
         }
@@ -70,7 +73,7 @@ impl Partial {
         let path = target.with_file_name(name);
         let opened = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&path);
         let file = opened.with_context(|| format!("cannot create {}", path.display())).map_err(|error| {
-            Failure::error(error).next("remove what an earlier try left, or name another file")
+            Failure::error(error).with_next_step("remove what an earlier try left, or name another file")
         })?;
         Ok(Self { path, file, is_complete: false })
     }

@@ -14,10 +14,10 @@ const HISTORY: usize = 200;
 /// The result of one poll.
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
-    pub(super) taken: Instant,
+    pub(super) taken_at: Instant,
     pub(super) report: ServerReport,
-    /// Decision counts by node. `None` if it did not respond.
-    pub(super) decided: Vec<(String, Option<Overview>)>,
+    /// `None` for a node that did not respond.
+    pub(super) decisions_by_node: Vec<(String, Option<Overview>)>,
     /// The hot keys, or the server's error.
     pub(super) keys: Result<pb::TopKeysResponse, String>,
     pub(super) leases: Option<pb::LeaseTotals>,
@@ -47,7 +47,7 @@ impl Rates {
         self.allowed.saturating_add(self.over_limit).saturating_add(self.unavailable)
     }
 
-    const fn and(self, other: Self) -> Self {
+    const fn plus(self, other: Self) -> Self {
         Self {
             allowed: self.allowed.saturating_add(other.allowed),
             over_limit: self.over_limit.saturating_add(other.over_limit),
@@ -87,12 +87,11 @@ impl Model {
         }
     }
 
-    /// Whether it is still waiting for the second sample.
-    pub(super) fn is_first(&self) -> bool {
+    pub(super) fn awaits_second_sample(&self) -> bool {
         self.rates.is_none() && self.failed.is_none()
     }
 
-    pub(super) fn take(&mut self, update: Update) {
+    pub(super) fn apply(&mut self, update: Update) {
         match update {
             Update::Sample(sample) => self.sample(*sample),
             Update::Failed(why) => self.failed = Some(why),
@@ -104,18 +103,18 @@ impl Model {
         self.failed = None;
         self.reasons = find_problems(&sample.report);
         if let Some(before) = &self.last {
-            let took = sample.taken.saturating_duration_since(before.taken);
+            let took = sample.taken_at.saturating_duration_since(before.taken_at);
             let rate = |(node, now): &(String, Option<Overview>)| {
                 let then = before
-                    .decided
+                    .decisions_by_node
                     .iter()
                     .find(|(named, _)| named == node)
                     .and_then(|(_, then)| then.as_ref());
                 (node.clone(), now.as_ref().zip(then).map(|(now, then)| rates(then, now, took)))
             };
-            self.by_node = sample.decided.iter().map(rate).collect();
+            self.by_node = sample.decisions_by_node.iter().map(rate).collect();
             let total =
-                self.by_node.iter().filter_map(|(_, rates)| *rates).fold(Rates::default(), Rates::and);
+                self.by_node.iter().filter_map(|(_, rates)| *rates).fold(Rates::default(), Rates::plus);
             self.rates = Some(total);
             if self.history.len() == HISTORY {
                 self.history.pop_front();

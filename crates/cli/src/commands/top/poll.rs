@@ -85,10 +85,11 @@ async fn sample(servers: &[AdminServer], options: Options) -> Result<Sample, Fai
     let (first, others) = servers.split_first().expect("--admin always names a server");
     let remote = first.connect().await?;
     let report = health::fetch(&remote).await?;
-    let mut decided: BTreeMap<_, _> = counts(first, Some(report.overview.clone())).into_iter().collect();
+    let mut decisions_by_node: BTreeMap<_, _> =
+        counts(first, Some(report.overview.clone())).into_iter().collect();
     for other in others {
         let overview = async { health::overview(&other.connect().await?).await };
-        decided.extend(counts(other, overview.await.ok()));
+        decisions_by_node.extend(counts(other, overview.await.ok()));
     }
     let mut client = AdminClient::new(remote.channel.clone());
     let keys = pb::TopKeysRequest { limit: KEYS, show_values: options.show_values, ..Default::default() };
@@ -96,9 +97,9 @@ async fn sample(servers: &[AdminServer], options: Options) -> Result<Sample, Fai
     let leases = pb::LeasesRequest { limit: LEASES, ..Default::default() };
     let leases = client.leases(remote.request(leases)).await;
     Ok(Sample {
-        taken: now(),
+        taken_at: now(),
         report,
-        decided: decided.into_iter().collect(),
+        decisions_by_node: decisions_by_node.into_iter().collect(),
         keys: keys.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned()),
         leases: leases.ok().and_then(|leases| leases.into_inner().totals),
         // An older server has no events API.

@@ -28,11 +28,11 @@ fn sample(status: Overview, seconds: u64) -> Sample {
         refused: 1_280,
         ..Default::default()
     };
-    let decided = vec![("http://127.0.0.1:7602".to_owned(), Some(status.clone()))];
+    let decisions_by_node = vec![("http://127.0.0.1:7602".to_owned(), Some(status.clone()))];
     Sample {
-        taken: now() + Duration::from_secs(seconds),
+        taken_at: now() + Duration::from_secs(seconds),
         report: ServerReport { overview: status, cluster: Some(three_nodes()), metrics: Page::default() },
-        decided,
+        decisions_by_node,
         keys: Ok(pb::TopKeysResponse { keys: vec![key], ..Default::default() }),
         leases: Some(pb::LeaseTotals { leases: 3, out: 9_100, ..Default::default() }),
         events: vec![event(1, "info", "shard 3 is led by node-2"), event(2, "warn", "node-3 is \x1b[2Jlost")],
@@ -43,10 +43,11 @@ fn sample(status: Overview, seconds: u64) -> Sample {
 fn model() -> Model {
     let mut model = Model::new("http://127.0.0.1:7602", false);
     let first = sample(status(1_000, 50), 0);
-    let second = Sample { taken: first.taken + Duration::from_secs(10), ..sample(status(6_000, 60), 0) };
-    model.take(Update::Sample(Box::new(first)));
-    assert!(model.is_first());
-    model.take(Update::Sample(Box::new(second)));
+    let second =
+        Sample { taken_at: first.taken_at + Duration::from_secs(10), ..sample(status(6_000, 60), 0) };
+    model.apply(Update::Sample(Box::new(first)));
+    assert!(model.awaits_second_sample());
+    model.apply(Update::Sample(Box::new(second)));
     model
 }
 
@@ -70,9 +71,9 @@ fn rates_are_the_growth_of_totals_per_second() {
 #[test]
 fn a_restarted_node_counts_from_zero() {
     let mut model = model();
-    let at = model.last.as_ref().unwrap().taken;
-    model.take(Update::Sample(Box::new(Sample {
-        taken: at + Duration::from_secs(1),
+    let at = model.last.as_ref().unwrap().taken_at;
+    model.apply(Update::Sample(Box::new(Sample {
+        taken_at: at + Duration::from_secs(1),
         ..sample(status(7, 0), 0)
     })));
     assert_eq!(model.rates.unwrap().allowed, 7);
@@ -81,7 +82,7 @@ fn a_restarted_node_counts_from_zero() {
 #[test]
 fn a_screen_of_80_by_24_shows_decisions_nodes_keys_and_events() {
     let (screen, _) = rendered(&model(), 80, 24, true);
-    for said in [
+    for expected_text in [
         "leasehold top  example as node-1 sees it",
         "up 1m 30s",
         "healthy",
@@ -94,7 +95,7 @@ fn a_screen_of_80_by_24_shows_decisions_nodes_keys_and_events() {
         "warn  node-3 is \u{fffd}[2Jlost",
         "q ends it",
     ] {
-        assert!(screen.contains(said), "{said} in\n{screen}");
+        assert!(screen.contains(expected_text), "{expected_text} in\n{screen}");
     }
 }
 
@@ -103,10 +104,10 @@ fn problems_are_shown_at_the_top() {
     let mut model = model();
     let mut unhealthy = sample(status(1, 1), 20);
     unhealthy.report.cluster.as_mut().unwrap().members[2].answers = false;
-    model.take(Update::Sample(Box::new(unhealthy)));
+    model.apply(Update::Sample(Box::new(unhealthy)));
     let (screen, _) = rendered(&model, 80, 24, false);
     assert!(screen.contains("UNHEALTHY: node-3 does not answer"), "{screen}");
-    model.take(Update::Failed("connection refused".to_owned()));
+    model.apply(Update::Failed("connection refused".to_owned()));
     let (screen, _) = rendered(&model, 80, 24, false);
     assert!(screen.contains("not up to date: connection refused") && screen.contains("node-3"), "{screen}");
     assert!(view::plain(&model).starts_with("not up to date"));
@@ -133,8 +134,10 @@ fn a_screen_of_any_size_is_drawn_before_and_after_the_first_sample() {
 fn without_a_terminal_it_is_a_few_lines_that_fit() {
     let text = view::plain(&model());
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
-    for said in ["501/s", "3 of 3 nodes answer, 2 of 2 shards led", "per-user 00112233: 64,000 requests"] {
-        assert!(text.contains(said), "{said} in\n{text}");
+    for expected_text in
+        ["501/s", "3 of 3 nodes answer, 2 of 2 shards led", "per-user 00112233: 64,000 requests"]
+    {
+        assert!(text.contains(expected_text), "{expected_text} in\n{text}");
     }
     let json = view::json(&model());
     assert_eq!(

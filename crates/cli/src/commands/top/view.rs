@@ -80,7 +80,9 @@ fn draw_top(frame: &mut Frame<'_>, area: Rect, model: &Model, colours: Colours) 
 fn title(model: &Model) -> String {
     let Some(sample) = &model.last else { return format!("{} ...", model.server) };
     let subject = match &sample.report.cluster {
-        Some(cluster) => format!("{} as {} sees it", cluster.name, Names::of(cluster).or_dash(cluster.node)),
+        Some(cluster) => {
+            format!("{} as {} sees it", cluster.name, Names::of(cluster).name_or_dash(cluster.node))
+        }
         None if sample.report.overview.role == "edge" => "a sidecar".to_owned(),
         None => "a standalone node".to_owned(),
     };
@@ -195,7 +197,7 @@ fn draw_nodes(frame: &mut Frame<'_>, area: Rect, sample: &Sample, colours: Colou
         };
         let known = |value: Option<u64>| value.map_or_else(|| "?".to_owned(), count);
         let cells = [
-            visible(&names.or_dash(member.id)),
+            visible(&names.name_or_dash(member.id)),
             state.name().to_owned(),
             member.leads.to_string(),
             member.replicas.to_string(),
@@ -248,8 +250,12 @@ fn key_name(key: &pb::TopKey, show_values: bool) -> String {
 
 fn draw_events(frame: &mut Frame<'_>, area: Rect, sample: &Sample, colours: Colours) {
     let lines = sample.events.iter().rev().take(usize::from(area.height.saturating_sub(1))).map(|event| {
-        let text =
-            format!("{}  {:<4}  {}", events::at(event.at_unix_ms, "%H:%M:%S"), event.severity, event.text);
+        let text = format!(
+            "{}  {:<4}  {}",
+            events::format_utc(event.at_unix_ms, "%H:%M:%S"),
+            event.severity,
+            event.text
+        );
         let style = if event.severity == "warn" { colours.of(Color::Yellow) } else { Style::new() };
         Line::styled(visible(&text), style)
     });
@@ -274,11 +280,11 @@ pub(super) fn plain(model: &Model) -> String {
     }
     if let Some(cluster) = &sample.report.cluster {
         let led = cluster.shards.iter().filter(|shard| shard.leader != 0).count();
-        let responding = show::living(cluster).filter(|member| member.answers).count();
+        let responding = show::non_dead_members(cluster).filter(|member| member.answers).count();
         let _ = writeln!(
             text,
             "{responding} of {} nodes answer, {led} of {} shards led",
-            show::living(cluster).count(),
+            show::non_dead_members(cluster).count(),
             cluster.shards.len()
         );
     }
@@ -313,8 +319,8 @@ pub(super) fn json(model: &Model) -> Value {
             "allowed": rates.allowed, "over_limit": rates.over_limit, "unavailable": rates.unavailable,
         },
         "keys_held": sample.report.overview.keys,
-        "nodes": cluster.map(|cluster| show::living(cluster).count()),
-        "nodes_answering": cluster.map(|cluster| show::living(cluster).filter(|member| member.answers).count()),
+        "nodes": cluster.map(|cluster| show::non_dead_members(cluster).count()),
+        "nodes_answering": cluster.map(|cluster| show::non_dead_members(cluster).filter(|member| member.answers).count()),
         "shards": cluster.map(|cluster| cluster.shards.len()),
         "shards_led": cluster.map(|cluster| cluster.shards.iter().filter(|shard| shard.leader != 0).count()),
         "leases": sample.leases.map(|totals| totals.leases),

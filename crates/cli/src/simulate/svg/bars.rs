@@ -30,11 +30,10 @@ pub(super) struct Bars {
     /// The width of every bar.
     pub(super) width: f64,
     /// Tokens in the tallest bar, at least 1.
-    pub(super) units_max: u64,
+    pub(super) tokens_max: u64,
 }
 
-/// Converts a token count for scaling.
-pub(super) fn as_units(units: u64) -> f64 {
+pub(super) fn tokens_as_f64(units: u64) -> f64 {
     units as f64
 }
 
@@ -42,11 +41,11 @@ impl Bars {
     /// Gathers the steps of `lanes`, which replayed the same events.
     pub(super) fn of(lanes: &[Lane], axis: &Axis) -> Self {
         let apart = least_distance(lanes, axis);
-        let exact = apart >= APART_MIN;
-        let width = if exact { (apart * 0.6).min(WIDTH_MAX) } else { SLICE - 2.0 };
-        let lanes: Vec<_> = lanes.iter().map(|lane| gather(lane, axis, exact)).collect();
+        let bar_per_timestamp = apart >= APART_MIN;
+        let width = if bar_per_timestamp { (apart * 0.6).min(WIDTH_MAX) } else { SLICE - 2.0 };
+        let lanes: Vec<_> = lanes.iter().map(|lane| gather(lane, axis, bar_per_timestamp)).collect();
         let tallest = lanes.iter().flatten().map(|bar| bar.allowed.saturating_add(bar.denied)).max();
-        Self { lanes, width, units_max: tallest.unwrap_or(1).max(1) }
+        Self { lanes, width, tokens_max: tallest.unwrap_or(1).max(1) }
     }
 }
 
@@ -58,15 +57,16 @@ fn least_distance(lanes: &[Lane], axis: &Axis) -> f64 {
     moments.windows(2).map(|pair| axis.x(pair[1]) - axis.x(pair[0])).fold(f64::INFINITY, f64::min)
 }
 
-fn gather(lane: &Lane, axis: &Axis, exact: bool) -> Vec<Bar> {
+fn gather(lane: &Lane, axis: &Axis, bar_per_timestamp: bool) -> Vec<Bar> {
     let mut bars: BTreeMap<u64, Bar> = BTreeMap::new();
     for step in &lane.steps {
-        let (allowed, denied) = (step.answer.taken().unwrap_or(0), step.answer.refused().unwrap_or(0));
+        let (allowed, denied) =
+            (step.answer.allowed_tokens().unwrap_or(0), step.answer.denied_tokens().unwrap_or(0));
         if allowed == 0 && denied == 0 {
             continue;
         }
         let x = axis.x(step.at.0);
-        let middle = if exact { x } else { ((x / SLICE).floor() + 0.5) * SLICE };
+        let middle = if bar_per_timestamp { x } else { ((x / SLICE).floor() + 0.5) * SLICE };
         // Coordinates of one drawing are positive, and positive floats order as their bits do.
         let bar = bars.entry(middle.to_bits()).or_default();
         if bar.label.is_empty() {

@@ -8,7 +8,7 @@ use leasehold_wire::proto::leasehold::v1 as pb;
 
 use super::{ServerReport, lacks_quorum};
 use crate::commands::cluster::names::Names;
-use crate::commands::cluster::show::{State, stalled_leave, state};
+use crate::commands::cluster::show::{State, stalled_decommission, state};
 use crate::output::plural;
 
 /// Further names are only counted, to keep a message on one line.
@@ -119,7 +119,7 @@ fn counters(report: &ServerReport, level: Level) -> Option<Reason> {
 /// Members that do not respond.
 fn nodes(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
     let unreachable = cluster.members.iter().filter(|member| state(member) == State::Unreachable);
-    let unreachable: Vec<_> = unreachable.map(|member| names.or_dash(member.id)).collect();
+    let unreachable: Vec<_> = unreachable.map(|member| names.name_or_dash(member.id)).collect();
     let [first, ..] = unreachable.as_slice() else { return None };
     let message = match unreachable.as_slice() {
         [one] => format!("{one} does not answer"),
@@ -220,7 +220,7 @@ fn rules(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
     });
     let differing: Vec<_> = differing
         .map(|member| {
-            format!("{} has {}", names.or_dash(member.id), member.rules_version.unwrap_or_default())
+            format!("{} has {}", names.name_or_dash(member.id), member.rules_version.unwrap_or_default())
         })
         .collect();
     let message = format!("version {} is in force, {}", cluster.rules_version, name_list(&differing));
@@ -230,7 +230,7 @@ fn rules(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
 
 /// Decommissions that cannot finish.
 fn leaving(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
-    let [message, next] = stalled_leave(cluster, names)?;
+    let [message, next] = stalled_decommission(cluster, names)?;
     Some(Reason::new(Level::Warning, "leaving", message, next))
 }
 
@@ -242,7 +242,7 @@ fn warnings(cluster: &pb::ClusterResponse, names: &Names) -> Vec<Reason> {
                 Some((level, check, warning.strip_prefix(check)?.strip_prefix(": ")?))
             });
             let (level, check, text) = alarm.unwrap_or((Level::Warning, "warning", warning));
-            Reason::new(level, check, format!("{}: {text}", names.or_dash(member.id)), "")
+            Reason::new(level, check, format!("{}: {text}", names.name_or_dash(member.id)), "")
         })
     });
     reasons.collect()
@@ -250,14 +250,14 @@ fn warnings(cluster: &pb::ClusterResponse, names: &Names) -> Vec<Reason> {
 
 /// A full or nearly full disk on the queried node.
 fn disk(report: &ServerReport) -> Option<Reason> {
-    let is = |name| report.metrics.value(name).is_some_and(|value| value > 0.0);
+    let is_set = |name| report.metrics.value(name).is_some_and(|value| value > 0.0);
     let next = "free or add space under its data directory";
-    if is("leasehold_cluster_log_full") {
+    if is_set("leasehold_cluster_log_full") {
         let message = "the disk of this node's log is full: it cannot accept writes";
         return Some(Reason::new(Level::Failure, "disk", message, next));
     }
     let message = "free space for this node's data is below the configured minimum";
-    is("leasehold_disk_low").then(|| Reason::new(Level::Warning, "disk", message, next))
+    is_set("leasehold_disk_low").then(|| Reason::new(Level::Warning, "disk", message, next))
 }
 
 /// An unusual refill rate of global limits in the queried node's region.

@@ -25,12 +25,13 @@ impl Survival {
         let by = |label: fn(&pb::Member) -> &String| {
             let names: BTreeSet<_> =
                 cluster.members.iter().filter(|member| is_up(member)).map(label).collect();
-            let survives =
-                |name: &String| (name.clone(), spare(cluster, |member| label(member) == name).is_some());
+            let survives = |name: &String| {
+                (name.clone(), spare_voters(cluster, |member| label(member) == name).is_some())
+            };
             names.into_iter().filter(|name| !name.is_empty()).map(survives).collect()
         };
         Self {
-            nodes: spare(cluster, |_| false).unwrap_or_default(),
+            nodes: spare_voters(cluster, |_| false).unwrap_or_default(),
             zones: by(|member| &member.zone),
             regions: by(|member| &member.region),
         }
@@ -60,11 +61,11 @@ impl Survival {
 
 /// Whether a shard or the control group has no quorum now.
 pub(in crate::commands) fn lacks_quorum(cluster: &pb::ClusterResponse) -> bool {
-    spare(cluster, |_| false).is_none()
+    spare_voters(cluster, |_| false).is_none()
 }
 
 /// The fewest voters that any group has beyond its quorum after the `failed` nodes stop. `None`: a group has no quorum.
-fn spare(cluster: &pb::ClusterResponse, failed: impl Fn(&pb::Member) -> bool) -> Option<usize> {
+fn spare_voters(cluster: &pb::ClusterResponse, failed: impl Fn(&pb::Member) -> bool) -> Option<usize> {
     let up = cluster.members.iter().filter(|member| is_up(member) && !failed(member));
     let up: BTreeSet<u64> = up.map(|member| member.id).collect();
     let shards = cluster.shards.iter().map(|shard| {

@@ -158,13 +158,13 @@ fn a_refill_rate_other_than_the_usual_one_is_a_warning() {
 fn a_node_that_is_not_ready_or_has_a_full_disk_is_unhealthy() {
     let unhealthy = report(|report| {
         report.overview.ready = false;
-        report.overview.reason = Some("waiting for b".to_owned());
+        report.overview.reason = Some("waiting for node-2".to_owned());
         report.cluster = None;
         report.metrics = Page::read("leasehold_cluster_log_full 1\n");
     });
     let text = to_text(&unhealthy, &find_problems(&unhealthy));
     assert!(text.starts_with("unhealthy, 2 reasons\n"), "{text}");
-    assert!(text.contains("FAIL  ready    it is not ready: waiting for b\n"), "{text}");
+    assert!(text.contains("FAIL  ready    it is not ready: waiting for node-2\n"), "{text}");
     assert!(text.contains("FAIL  disk     the disk of this node's log is full"), "{text}");
 }
 
@@ -203,7 +203,7 @@ fn a_degraded_sidecar_is_unhealthy() {
 
 /// Asserts the problems that `--this-node` reports after `change`, in a cluster that has lost its third node.
 #[track_caller]
-fn check_alone(change: impl FnOnce(&mut ServerReport), expected: &[&str]) {
+fn check_this_node(change: impl FnOnce(&mut ServerReport), expected: &[&str]) {
     let report = report(|report| {
         make_unreachable(report.cluster.as_mut().unwrap(), &[2]);
         report.overview.nodes =
@@ -219,20 +219,23 @@ fn check_alone(change: impl FnOnce(&mut ServerReport), expected: &[&str]) {
 #[test]
 fn this_node_fails_only_for_problems_that_a_restart_may_fix() {
     let not_ready = |report: &mut ServerReport| report.overview.ready = false;
-    check_alone(|_| {}, &[]);
-    check_alone(not_ready, &["Failure ready"]);
-    check_alone(|report| report.metrics = Page::read("leasehold_cluster_log_full 1\n"), &["Failure disk"]);
-    let left_alone = |report: &mut ServerReport| {
+    check_this_node(|_| {}, &[]);
+    check_this_node(not_ready, &["Failure ready"]);
+    check_this_node(
+        |report| report.metrics = Page::read("leasehold_cluster_log_full 1\n"),
+        &["Failure disk"],
+    );
+    let in_minority = |report: &mut ServerReport| {
         not_ready(report);
         report.overview.nodes[1].answers = false;
     };
-    check_alone(left_alone, &["Warning ready"]);
+    check_this_node(in_minority, &["Warning ready"]);
     let drained = |report: &mut ServerReport| {
         not_ready(report);
         report.cluster.as_mut().unwrap().members[0].set_standing(pb::Standing::Draining);
     };
-    check_alone(drained, &["Warning ready"]);
-    check_alone(
+    check_this_node(drained, &["Warning ready"]);
+    check_this_node(
         |report| report.overview.degraded = Some("no node is reached".to_owned()),
         &["Warning counters"],
     );
@@ -254,7 +257,7 @@ fn many_names_are_counted() {
 }
 
 /// Three voters in three zones, two of them in one region.
-fn spread() -> pb::ClusterResponse {
+fn three_zones() -> pb::ClusterResponse {
     let mut cluster = three_nodes();
     for (member, (zone, region)) in cluster.members.iter_mut().zip([("a", "eu"), ("b", "eu"), ("c", "us")]) {
         (member.zone, member.region, member.votes) = (zone.to_owned(), region.to_owned(), true);
@@ -264,7 +267,7 @@ fn spread() -> pb::ClusterResponse {
 
 #[test]
 fn health_lists_the_failures_that_the_placement_survives() {
-    let mut cluster = spread();
+    let mut cluster = three_zones();
     assert_eq!(
         Survival::of(&cluster).to_text(),
         "survives the loss of: any 1 node, or any 1 zone, or region us\n\
@@ -278,7 +281,7 @@ fn health_lists_the_failures_that_the_placement_survives() {
 #[test]
 fn declaring_a_node_dead_is_advised_only_if_its_replicas_can_be_rebuilt() {
     let advised = |down: &[usize], spare_nodes: u64| {
-        let mut cluster = spread();
+        let mut cluster = three_zones();
         for id in 1..=spare_nodes {
             cluster.members.push(pb::Member { id, votes: false, ..cluster.members[0].clone() });
         }

@@ -18,7 +18,7 @@ fn args(http: &str, nodes: u16) -> Args {
     }
 }
 
-fn planned(args: &Args, regions: Option<&Regions>, data: &Path) -> Vec<Planned> {
+fn planned(args: &Args, regions: Option<&Regions>, data: &Path) -> Vec<NodeToStart> {
     let specs = specs(args, regions).unwrap_or_else(|failure| panic!("{failure:?}"));
     plan(args, &specs, regions, data).unwrap_or_else(|failure| panic!("{failure:?}"))
 }

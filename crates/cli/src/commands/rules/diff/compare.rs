@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leasehold_limit::rules::{Domain, Rule};
 use similar::TextDiff;
 
-use crate::commands::rules::facts::{Values, facts};
+use crate::commands::rules::fields::{Values, rule_fields};
 
 /// Unchanged lines around a change.
 const CONTEXT_LINES: usize = 3;
@@ -78,9 +78,9 @@ fn changed(old: &BTreeMap<&str, &Arc<Rule>>, rule: &Rule) -> Option<(String, Cha
     let Some(before) = old.get(&*rule.name) else {
         return Some((rule.name.to_string(), Change::Added(summary(rule))));
     };
-    let fields: Vec<_> = facts(before, Values::Unredacted)
+    let fields: Vec<_> = rule_fields(before, Values::Unredacted)
         .into_iter()
-        .zip(facts(rule, Values::Unredacted))
+        .zip(rule_fields(rule, Values::Unredacted))
         .filter(|(from, to)| from != to)
         .map(|((name, from), (_, to))| Field { name, from, to })
         .collect();
@@ -89,6 +89,6 @@ fn changed(old: &BTreeMap<&str, &Arc<Rule>>, rule: &Rule) -> Option<(String, Cha
 
 /// A rule's limit, key and algorithm.
 fn summary(rule: &Rule) -> String {
-    let facts: BTreeMap<_, _> = facts(rule, Values::Unredacted).into_iter().collect();
-    format!("{} by {}, {}", facts["limit"], facts["per"], facts["algorithm"])
+    let fields: BTreeMap<_, _> = rule_fields(rule, Values::Unredacted).into_iter().collect();
+    format!("{} by {}, {}", fields["limit"], fields["per"], fields["algorithm"])
 }

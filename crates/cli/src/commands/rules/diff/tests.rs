@@ -12,7 +12,7 @@ overrides:
 ";
 
 fn compared(new: &str) -> Diff {
-    let parse = |text: &str| rules::parse("f", text, &OFFLINE_SECRET).expect("valid rules");
+    let parse = |text: &str| rules::parse("f", text, &DUMMY_KEY_SECRET).expect("valid rules");
     let domain = DomainDiff::new("new.yaml".to_owned(), &parse(new), Some(&parse(OLD)));
     Diff { version: 4, domains: vec![domain], only_on_server: Vec::new() }
 }
@@ -77,7 +77,7 @@ fn lines_are_shown_as_diff_shows_them() {
 
 #[test]
 fn a_domain_on_only_one_side_is_reported() {
-    let parse = |text: &str| rules::parse("f", text, &OFFLINE_SECRET).expect("valid rules");
+    let parse = |text: &str| rules::parse("f", text, &DUMMY_KEY_SECRET).expect("valid rules");
     let domain = DomainDiff::new("new.yaml".to_owned(), &parse(OLD), None);
     let found = Diff { version: 4, domains: vec![domain], only_on_server: vec!["web".to_owned()] };
     let text = to_text(&found, true);

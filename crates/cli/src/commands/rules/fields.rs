@@ -2,8 +2,7 @@
 
 use leasehold_limit::rules::{Absent, Lease, OnUnavailable, Override, Pattern, Predicate, Rule, Scope};
 
-/// A field's name and value.
-pub(in crate::commands) type Fact = (&'static str, String);
+pub(in crate::commands) type NameAndValue = (&'static str, String);
 
 /// Whether to show attribute values. Unlike attribute names, they can identify a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +15,7 @@ pub(in crate::commands) enum Values {
 const HIDDEN: &str = "(value)";
 
 /// A rule's fields in file order, with defaults filled in.
-pub(in crate::commands) fn facts(rule: &Rule, values: Values) -> Vec<Fact> {
+pub(in crate::commands) fn rule_fields(rule: &Rule, values: Values) -> Vec<NameAndValue> {
     vec![
         ("when", when(rule, values)),
         (
@@ -35,9 +34,11 @@ pub(in crate::commands) fn facts(rule: &Rule, values: Values) -> Vec<Fact> {
         ("scope", scope(rule.scope).to_owned()),
         ("shadow", rule.shadow.to_string()),
         ("post_paid", rule.post_paid().to_string()),
+        // The rule on whose shards its counters are stored.
         ("shard_with", or_none(rule.shard_with().unwrap_or_default().to_owned())),
         ("caller_limit", rule.caller_limit().to_string()),
         ("reservation_ttl", rule.reservation_ttl().to_string()),
+        // From envoyproxy/ratelimit: it refuses only if all of a request's quota-mode rules do.
         ("quota_mode", rule.quota_mode().to_string()),
         (
             "replaces",
@@ -62,6 +63,7 @@ fn or_none(text: String) -> String {
     if text.is_empty() { "none".to_owned() } else { text }
 }
 
+/// One alternative of `unless`: a request that meets all its predicates skips the rule.
 pub(super) fn exemption(all: &[Predicate], values: Values) -> String {
     all.iter().map(|one| predicate(one, values)).collect::<Vec<_>>().join(", ")
 }
@@ -117,13 +119,13 @@ pub(super) fn pattern(pattern: &Pattern, values: Values) -> String {
 
 fn shown(value: &[u8], values: Values) -> String {
     match values {
-        Values::Unredacted => bytes(value),
+        Values::Unredacted => escape_bytes(value),
         Values::Hidden => HIDDEN.to_owned(),
     }
 }
 
 /// Escapes control characters and non-ASCII bytes for display.
-pub(super) fn bytes(value: &[u8]) -> String {
+pub(super) fn escape_bytes(value: &[u8]) -> String {
     if value.is_empty() { "\"\"".to_owned() } else { value.escape_ascii().to_string() }
 }
 
