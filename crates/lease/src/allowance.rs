@@ -17,10 +17,10 @@ use crate::{SLOT_LIFETIME, edge_lifetime};
 
 /// Bounds the log's size: its period is divided into this many intervals, and a spend is recorded at the end of its
 /// interval.
-const PARTS: u64 = 64;
+const LOG_INTERVALS: u64 = 64;
 
 /// The limit that enforces a share locally.
-fn local(limit: &Limit, share: Share) -> Option<Limit> {
+fn local_limit(limit: &Limit, share: Share) -> Option<Limit> {
     let scaled = share.scale(limit)?;
     let spans = match scaled.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => return Some(scaled),
@@ -30,7 +30,7 @@ fn local(limit: &Limit, share: Share) -> Option<Limit> {
         // A sliding counter's estimate spans two windows.
         Algorithm::SlidingCounter => Nanos(scaled.period().0.checked_mul(2)?),
     };
-    let period = spans.0.checked_add(part_of(spans).0)?;
+    let period = spans.0.checked_add(log_interval(spans).0)?;
     Limit::new(Algorithm::SlidingLog, scaled.n(), Nanos(period)).ok()
 }
 
@@ -48,8 +48,8 @@ fn longest(unit: CalendarUnit) -> Nanos {
     })
 }
 
-fn part_of(span: Nanos) -> Nanos {
-    Nanos(span.0.div_ceil(PARTS).max(1))
+fn log_interval(span: Nanos) -> Nanos {
+    Nanos(span.0.div_ceil(LOG_INTERVALS).max(1))
 }
 
 /// A holder's fallback slot on one shard, and its share of each key there.
@@ -70,7 +70,7 @@ struct Slot {
 
 #[derive(Debug)]
 struct Allowance {
-    of: (Limit, Share),
+    derived_from: (Limit, Share),
     limit: Limit,
     state: State,
 }
@@ -86,6 +86,7 @@ impl Allowances {
     /// because another holder may have had it while the request was in flight.
     pub fn handle_slot(&mut self, number: u16, sent: BootTime, now: BootTime) {
         let sent = if planted::is(Bug::SlotTtlFromReply) { now } else { sent };
+        // The holder stops early, by a margin for clock drift.
         let until = BootTime(sent.0.saturating_add(edge_lifetime(SLOT_LIFETIME).0));
         match &mut self.slot {
             Some(slot) if slot.number == number && sent <= slot.until => slot.until = slot.until.max(until),
@@ -117,7 +118,7 @@ impl Allowances {
     ) -> Option<Decision> {
         let slot = self.slot.filter(|slot| now < slot.until && u32::from(slot.number) < edges)?;
         let (keys, keys_max) = (&mut self.keys, self.keys_max);
-        if keys.get(&key).is_none_or(|held| held.of.0 != *limit || held.of.1 != share) {
+        if keys.get(&key).is_none_or(|held| held.derived_from.0 != *limit || held.derived_from.1 != share) {
             if keys.len() >= keys_max && !keys.contains_key(&key) {
                 Self::make_room(keys, slot, now);
             }
@@ -151,8 +152,9 @@ impl Allowance {
         before: Option<&Self>,
         now: BootTime,
     ) -> Option<Self> {
-        let scaled = local(limit, share)?;
-        let mut allowance = Self { of: (limit.clone(), share), state: scaled.fresh(), limit: scaled };
+        let scaled = local_limit(limit, share)?;
+        let mut allowance =
+            Self { derived_from: (limit.clone(), share), state: scaled.fresh(), limit: scaled };
         if !planted::is(Bug::FallbackStartsFull) {
             allowance.state = allowance.empty_at(if before.is_some() { now } else { since });
         }
@@ -169,8 +171,8 @@ impl Allowance {
     fn stamp(&self, now: BootTime) -> Stamp {
         match self.limit.algorithm() {
             Algorithm::SlidingLog => {
-                let part = Nanos((self.limit.period().0 / (PARTS + 1)).max(1)).0;
-                Stamp(now.0.div_ceil(part).saturating_mul(part))
+                let interval = Nanos((self.limit.period().0 / (LOG_INTERVALS + 1)).max(1)).0;
+                Stamp(now.0.div_ceil(interval).saturating_mul(interval))
             }
             Algorithm::TokenBucket { .. }
             | Algorithm::LeakyBucket { .. }

@@ -100,10 +100,10 @@ pub struct Denial {
 
 impl Cell {
     pub(crate) fn new() -> Self {
-        Self::of(([0; 7], [0; 2]))
+        Self::from_fields(([0; 7], [0; 2]))
     }
 
-    fn of((words, halves): ([u64; 7], [u32; 2])) -> Self {
+    fn from_fields((words, halves): ([u64; 7], [u32; 2])) -> Self {
         let [key_high, key_low, word, deadline, denied_until, beside, reset_at] = words.map(AtomicU64::new);
         let [low, refused] = halves.map(AtomicU32::new);
         Self { key_high, key_low, word, deadline, denied_until, beside, reset_at, low, refused }
@@ -305,7 +305,7 @@ impl<'a> KeyCell<'a> {
 
 #[cfg(test)]
 impl Cell {
-    fn numbers(&self) -> ([u64; 7], [u32; 2]) {
+    fn fields(&self) -> ([u64; 7], [u32; 2]) {
         let Self { key_high, key_low, word, deadline, denied_until, beside, reset_at, low, refused } = self;
         let words = [key_high, key_low, word, deadline, denied_until, beside, reset_at];
         let words = words.map(|atomic| atomic.load(Ordering::Relaxed));
@@ -313,13 +313,13 @@ impl Cell {
     }
 
     pub(crate) fn copy(&self) -> Self {
-        Self::of(self.numbers())
+        Self::from_fields(self.fields())
     }
 }
 
 #[cfg(test)]
 impl std::hash::Hash for KeyCell<'_> {
     fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {
-        self.cell.numbers().hash(hasher);
+        self.cell.fields().hash(hasher);
     }
 }

@@ -3,8 +3,9 @@
 //! Invariant: cells never move, and only the wallet reassigns them. The index is a hint, checked against the key in the
 //! cell. A reader can miss a key only while the wallet's lock is held, and then falls back to the wallet.
 //!
-//! Cells are stored in segments of doubling size. The index uses linear probing over four-byte entries, and is at most
-//! half full. Keys are already keyed hashes, so their bits select the bucket and an attacker cannot force collisions.
+//! Cells are stored in segments of doubling size. A *slot* is the position of a cell, counted over all segments.
+//! The index uses linear probing over four-byte entries, and is at most half full.
+//! Keys are already keyed hashes, so their bits select the bucket and an attacker cannot force collisions.
 //! The table never shrinks.
 
 use std::array;
@@ -17,14 +18,14 @@ use crate::sync::{AtomicU32, Ordering};
 
 /// Cells in the first segment, as a power of two. Tests begin with two cells, so that the table grows early.
 const FIRST_BITS: u32 = if cfg!(test) { 1 } else { 4 };
-const FIRST: u32 = 1 << FIRST_BITS;
+const FIRST_SEGMENT_CELLS: u32 = 1 << FIRST_BITS;
 /// Bits of an index entry that hold the slot. The rest hold a tag from the key, which avoids loading most other keys'
 /// cells.
 const SLOT_BITS: u32 = 22;
 const SLOT_MASK: u32 = (1 << SLOT_BITS) - 1;
 /// Limits a wallet to about 4 million keys.
 const SEGMENTS: usize = (SLOT_BITS - FIRST_BITS) as usize;
-const SLOTS_MAX: u32 = FIRST * ((1 << SEGMENTS) - 1);
+const SLOTS_MAX: u32 = FIRST_SEGMENT_CELLS * ((1 << SEGMENTS) - 1);
 
 /// The read side of the table, shared by all threads.
 #[derive(Debug)]
@@ -176,7 +177,7 @@ impl Slab {
     /// Adds a segment and builds an index twice as large. No cell is free at this point, so all are indexed.
     fn grow(&self) {
         let (level, _) = locate(self.unused);
-        let size = to_usize(FIRST) << level;
+        let size = to_usize(FIRST_SEGMENT_CELLS) << level;
         let segment: Arc<[Cell]> = (0..size).map(|_| Cell::new()).collect();
         self.cells.segments[level].set(segment).expect("a segment is made once");
         let index: Box<[AtomicU32]> = (0..size * 4).map(|_| AtomicU32::new(0)).collect();
@@ -243,7 +244,7 @@ fn tag(key: Key) -> u32 {
 /// A slot's segment and offset.
 #[inline]
 fn locate(slot: u32) -> (usize, usize) {
-    let number = slot + FIRST;
+    let number = slot + FIRST_SEGMENT_CELLS;
     let top = u32::BITS - 1 - number.leading_zeros();
     (to_usize(top - FIRST_BITS), to_usize(number - (1 << top)))
 }

@@ -74,7 +74,7 @@ impl Ledger {
     /// The counter's outstanding tokens, for a state that [`Ledger::charge_expired`] has already advanced to `at`.
     #[must_use]
     pub fn outstanding(&self, key: Key, at: Stamp) -> Outstanding<'_> {
-        self.keys.get(&key).map_or(Outstanding::NONE, |entry| entry.out_at(at))
+        self.keys.get(&key).map_or(Outstanding::NONE, |entry| entry.outstanding_at(at))
     }
 
     /// Removes the key's leases that have expired by `at`. They must already be charged to its state.

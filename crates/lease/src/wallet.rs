@@ -60,8 +60,7 @@ use crate::{EdgeId, LeaseId, LeaseReply, LeaseRequest};
 #[derive(Debug)]
 pub struct Wallet<L> {
     shared: Shared,
-    /// Allocates the cells.
-    slab: Slab,
+    cell_allocator: Slab,
     session: u128,
     next_seq: u64,
     next_ticket: u64,
@@ -69,7 +68,7 @@ pub struct Wallet<L> {
     /// Each key's next deadline.
     timers: BTreeSet<(BootTime, Key)>,
     /// Keys with something to send.
-    ready: VecDeque<Key>,
+    send_queue: VecDeque<Key>,
     /// The keys of lease requests in flight, by sequence number.
     in_flight_keys: BTreeMap<u64, Key>,
     replies: Replies,
@@ -89,19 +88,19 @@ impl<L: Clone> Wallet<L> {
             round_trip: None,
             draining: false,
             allows_partial_charges: true,
-            answered: Vec::new(),
+            child_replies_to_cache: Vec::new(),
             sub_leases: 0,
             sub_lease_base: Key::from_u128(session).low,
         };
         Self {
             shared,
-            slab: Slab::new(),
+            cell_allocator: Slab::new(),
             session,
             next_seq: 0,
             next_ticket: 0,
             keys: BTreeMap::new(),
             timers: BTreeSet::new(),
-            ready: VecDeque::new(),
+            send_queue: VecDeque::new(),
             in_flight_keys: BTreeMap::new(),
             replies: Replies::default(),
             refill_speed: |_| RefillSpeed::Fast,
@@ -140,12 +139,12 @@ impl<L: Clone> Wallet<L> {
         let settings = self.shared.settings;
         let shared = &mut self.shared;
         let entry = self.keys.get_mut(&key).expect("the key was opened");
-        entry.refresh(shared, now);
+        entry.count_demand_and_expire(shared, now);
         entry.demand.add(cost, now);
         entry.used_at = now;
         let check_outcome = if entry.spend(cost, now) {
-            CheckOutcome::Answered(entry.taken(TokenSource::Lease, now))
-        } else if entry.is_denied(now) && entry.leases.held(now) == 0 {
+            CheckOutcome::Answered(entry.admitted(TokenSource::Lease, now))
+        } else if entry.has_cached_denial(now) && entry.leases.held(now) == 0 {
             CheckOutcome::Answered(entry.cached_denial(now))
         } else if entry.waiters.len() >= settings.waiters_max || (cost > 1 && !entry.is_leasable) {
             CheckOutcome::NoRoom
@@ -155,29 +154,27 @@ impl<L: Clone> Wallet<L> {
             entry.waiters.push(Waiter {
                 requester: Requester::Request(ticket),
                 need: cost,
-                extra: 0,
-                // Whether the owner is to charge the tokens directly, instead of leasing them.
-                exact: cost <= 1,
+                tokens_to_lease: 0,
+                charges_directly: cost <= 1,
                 deadline,
-                // No lease request includes this waiter yet.
-                asked: false,
+                is_in_request: false,
                 recall: None,
             });
             CheckOutcome::Waiting(ticket)
         };
-        self.review(key, now);
+        self.run_due_work(key, now);
         check_outcome
     }
 
     /// Handles a cell that has fallen below its low-water mark.
     pub fn handle_low_water(&mut self, key: Key, now: BootTime) {
-        self.review(key, now);
+        self.run_due_work(key, now);
     }
 
     /// Cancels a queued request. Tokens that the owner charges for it go to another waiter, or are wasted.
     pub fn give_up(&mut self, key: Key, ticket: Ticket, now: BootTime) {
         if self.keys.get_mut(&key).is_some_and(|entry| entry.waiters.give_up(ticket)) {
-            self.review(key, now);
+            self.run_due_work(key, now);
         }
     }
 
@@ -185,14 +182,14 @@ impl<L: Clone> Wallet<L> {
     /// stay spent.
     pub fn handle_put_back(&mut self, key: Key, units: u64, from: Generation, now: BootTime) -> bool {
         let back = self.keys.get_mut(&key).is_some_and(|entry| {
-            entry.refresh(&mut self.shared, now);
-            entry.withdraw(now);
+            entry.count_demand_and_expire(&mut self.shared, now);
+            entry.empty_cell(now);
             entry.leases.put_back(units, from)
         });
         if !back {
             self.shared.totals.put_back_lost += units;
         }
-        self.review(key, now);
+        self.run_due_work(key, now);
         back
     }
 
@@ -210,9 +207,9 @@ impl<L: Clone> Wallet<L> {
             return;
         }
         let entry = self.keys.get_mut(&key).expect("the key was opened");
-        entry.refresh(&mut self.shared, now);
+        entry.count_demand_and_expire(&mut self.shared, now);
         entry.decided_elsewhere(cost, decision, &mut self.shared, now);
-        self.review(key, now);
+        self.run_due_work(key, now);
     }
 
     /// Handles an owner's denial of a check that bypassed this wallet, whose own lease may have taken the missing
@@ -223,9 +220,9 @@ impl<L: Clone> Wallet<L> {
     pub fn handle_refused_elsewhere(&mut self, key: Key, deadline: BootTime, now: BootTime) -> CheckOutcome {
         let waiters_max = self.shared.settings.waiters_max;
         let Some(entry) = self.keys.get_mut(&key) else { return CheckOutcome::NoRoom };
-        entry.refresh(&mut self.shared, now);
+        entry.count_demand_and_expire(&mut self.shared, now);
         let check_outcome = if entry.leases.held(now) > 0 {
-            CheckOutcome::Answered(entry.taken(TokenSource::Lease, now))
+            CheckOutcome::Answered(entry.admitted(TokenSource::Lease, now))
         } else if entry.awaits_lease() && entry.waiters.len() < waiters_max {
             let ticket = Ticket(self.next_ticket);
             self.next_ticket += 1;
@@ -233,18 +230,18 @@ impl<L: Clone> Wallet<L> {
             entry.waiters.push(Waiter {
                 requester: Requester::Request(ticket),
                 need: 0,
-                extra: 0,
-                exact: true,
+                tokens_to_lease: 0,
+                charges_directly: true,
                 deadline,
                 // It waits only for the request that is already in flight.
-                asked: true,
+                is_in_request: true,
                 recall: None,
             });
             CheckOutcome::Waiting(ticket)
         } else {
             CheckOutcome::NoRoom
         };
-        self.review(key, now);
+        self.run_due_work(key, now);
         check_outcome
     }
 
@@ -254,17 +251,17 @@ impl<L: Clone> Wallet<L> {
         let entry = self.keys.get_mut(&key).expect("a key with a request in flight has an entry");
         // A lease from so old a request would already have expired, so a new request replaces it.
         let Some(in_flight) = entry.in_flight.take_if(|in_flight| !in_flight.is_stale(now)) else {
-            self.review(key, now);
+            self.run_due_work(key, now);
             return false;
         };
         self.in_flight_keys.remove(&id.seq);
         entry.resend = false;
         entry.handle_response(key, &in_flight, leased, &mut self.shared, now);
-        let answered = std::mem::take(&mut self.shared.answered);
+        let answered = std::mem::take(&mut self.shared.child_replies_to_cache);
         for (id, leased) in answered {
             self.replies.remember(id, leased, self.shared.settings.child_replies_max, now);
         }
-        self.review(key, now);
+        self.run_due_work(key, now);
         true
     }
 
@@ -276,7 +273,7 @@ impl<L: Clone> Wallet<L> {
         entry.in_flight = None;
         entry.resend = false;
         entry.handle_rejection(&mut self.shared, now);
-        self.review(key, now);
+        self.run_due_work(key, now);
     }
 
     /// Resends a lease request immediately, because it was lost or must be rerouted.
@@ -286,7 +283,7 @@ impl<L: Clone> Wallet<L> {
         if let Some(in_flight) = entry.in_flight.as_mut() {
             in_flight.retry_now(now);
         }
-        self.review(key, now);
+        self.run_due_work(key, now);
     }
 
     /// Resends all requests in flight, after a lost connection.
@@ -305,15 +302,15 @@ impl<L: Clone> Wallet<L> {
             let entry = self.keys.get_mut(&key).expect("a review removes only its own key");
             entry.forget_denial();
             match replace(key, &entry.limit) {
-                Some(limit) => (entry.limit, entry.is_outdated) = (limit, false),
+                Some(limit) => (entry.limit, entry.is_limit_outdated) = (limit, false),
                 None => {
-                    entry.is_outdated = true;
-                    entry.refresh(&mut self.shared, now);
-                    entry.withdraw(now);
-                    self.shared.totals.returned += entry.leases.give_back(u64::MAX, now);
+                    entry.is_limit_outdated = true;
+                    entry.count_demand_and_expire(&mut self.shared, now);
+                    entry.empty_cell(now);
+                    self.shared.totals.returned += entry.leases.return_to_owner(u64::MAX, now);
                 }
             }
-            self.review(key, now);
+            self.run_due_work(key, now);
         }
     }
 
@@ -323,7 +320,7 @@ impl<L: Clone> Wallet<L> {
         self.shared.draining = true;
         let keys: Vec<Key> = self.keys.keys().copied().collect();
         for key in keys {
-            self.review(key, now);
+            self.run_due_work(key, now);
         }
     }
 
@@ -353,7 +350,7 @@ impl<L: Clone> Wallet<L> {
         if let SubLeaseOutcome::Answered(leased) = outcome {
             self.replies.remember(id, leased, self.shared.settings.child_replies_max, now);
         }
-        self.review(ask.key, now);
+        self.run_due_work(ask.key, now);
         outcome
     }
 
@@ -385,10 +382,10 @@ impl<L: Clone> Wallet<L> {
         entry.waiters.push(Waiter {
             requester,
             need,
-            extra: want - need,
-            exact: true,
+            tokens_to_lease: want - need,
+            charges_directly: true,
             deadline,
-            asked: false,
+            is_in_request: false,
             recall: None,
         });
         SubLeaseOutcome::Waiting
@@ -405,7 +402,7 @@ impl<L: Clone> Wallet<L> {
             if due > now {
                 break;
             }
-            self.review(key, now);
+            self.run_due_work(key, now);
         }
         self.replies.forget(now);
     }
@@ -418,9 +415,9 @@ impl<L: Clone> Wallet<L> {
 
     /// The next lease request to send. Its lease's lifetime starts at `now`, so send it immediately or report it lost.
     pub fn poll_request(&mut self, now: BootTime) -> Option<Outgoing<L>> {
-        while let Some(key) = self.ready.pop_front() {
+        while let Some(key) = self.send_queue.pop_front() {
             let Some(entry) = self.keys.get_mut(&key) else { continue };
-            entry.queued = false;
+            entry.is_in_send_queue = false;
             let limit = entry.limit.clone();
             let again = entry.retry_request(&mut self.shared, now);
             let outgoing = again
@@ -432,7 +429,7 @@ impl<L: Clone> Wallet<L> {
                     self.in_flight_keys.insert(id.seq, key);
                     Some(Outgoing { id, ask, limit, again: false })
                 });
-            self.review(key, now);
+            self.run_due_work(key, now);
             if outgoing.is_some() {
                 return outgoing;
             }
@@ -454,7 +451,7 @@ impl<L: Clone> Wallet<L> {
     /// The cells of all keys held, for others to spend from without this wallet's lock.
     #[must_use]
     pub const fn cells(&self) -> &Arc<Cells> {
-        self.slab.cells()
+        self.cell_allocator.cells()
     }
 
     /// A key's cell, if the key is held.
@@ -500,19 +497,19 @@ impl<L: Clone> Wallet<L> {
     /// Creates the key's entry, or updates its limit. Returns `false` if the wallet is full.
     fn open(&mut self, key: Key, limit: &L, now: BootTime) -> bool {
         let refill_speed = (self.refill_speed)(limit);
-        let slow = refill_speed == RefillSpeed::Slow;
+        let refills_slowly = refill_speed == RefillSpeed::Slow;
         if let Some(entry) = self.keys.get_mut(&key) {
             entry.limit = limit.clone();
-            entry.is_outdated = false;
-            entry.slow = slow;
+            entry.is_limit_outdated = false;
+            entry.refills_slowly = refills_slowly;
             return true;
         }
         if self.keys.len() >= self.shared.settings.keys_max {
             return false;
         }
-        let Some(held) = self.slab.open(key) else { return false };
+        let Some(held) = self.cell_allocator.open(key) else { return false };
         let mut entry = Entry::new(limit.clone(), held, now);
-        entry.slow = slow;
+        entry.refills_slowly = refills_slowly;
         if refill_speed == RefillSpeed::Medium {
             entry.expect_scarcity(now);
         }
@@ -525,25 +522,25 @@ impl<L: Clone> Wallet<L> {
     }
 
     /// Runs the key's due work, then updates its timer and the send queue.
-    fn review(&mut self, key: Key, now: BootTime) {
+    fn run_due_work(&mut self, key: Key, now: BootTime) {
         let Some(entry) = self.keys.get_mut(&key) else { return };
         let was = entry.in_flight.as_ref().map(|in_flight| in_flight.id.seq);
-        let Next { ask, due, remove } = entry.review(&mut self.shared, now);
-        // This comes first, because one review can both abandon the request and remove the key.
+        let Next { ask, due, remove } = entry.run_due_work(&mut self.shared, now);
+        // This comes first, because one run can both abandon the request and remove the key.
         if entry.in_flight.is_none()
             && let Some(seq) = was
         {
             self.in_flight_keys.remove(&seq);
         }
-        if ask && !entry.queued {
-            entry.queued = true;
-            self.ready.push_back(key);
+        if ask && !entry.is_in_send_queue {
+            entry.is_in_send_queue = true;
+            self.send_queue.push_back(key);
         }
         if let Some(timer) = entry.timer.take() {
             self.timers.remove(&(timer, key));
         }
         if remove {
-            self.slab.close(entry.leases.cell_handle());
+            self.cell_allocator.close(entry.leases.cell_handle());
             self.keys.remove(&key);
             return;
         }

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{IpNet, Ipv4Net};
 
 /// The longest valid entry, including brackets, zone and port.
-const NODE_LEN_MAX: usize = 128;
+const ENTRY_LEN_MAX: usize = 128;
 
 /// The trusted proxies, and the one header that they write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +84,7 @@ pub fn client_address<'a>(
                 continue; // an empty element is no entry (RFC 9110, section 5.6.1)
             }
             let address = match proxies.syntax {
-                Syntax::List => parse_node(entry),
+                Syntax::List => parse_entry(entry),
                 Syntax::Forwarded => forwarded_for(entry),
             };
             match address {
@@ -155,16 +155,16 @@ fn forwarded_for(element: &[u8]) -> Option<IpAddr> {
     let value = found?;
     match value {
         [b'"', inner @ .., b'"'] if inner.contains(&b'\\') => {
-            let mut buffer = [0; NODE_LEN_MAX];
-            parse_node(unescape(inner, &mut buffer)?)
+            let mut buffer = [0; ENTRY_LEN_MAX];
+            parse_entry(unescape(inner, &mut buffer)?)
         }
-        [b'"', inner @ .., b'"'] => parse_node(inner),
-        _ => parse_node(value),
+        [b'"', inner @ .., b'"'] => parse_entry(inner),
+        _ => parse_entry(value),
     }
 }
 
 /// Resolves the backslashes of a quoted string. `None` when it doesn't fit or ends in one.
-fn unescape<'b>(quoted: &[u8], buffer: &'b mut [u8; NODE_LEN_MAX]) -> Option<&'b [u8]> {
+fn unescape<'b>(quoted: &[u8], buffer: &'b mut [u8; ENTRY_LEN_MAX]) -> Option<&'b [u8]> {
     let mut length = 0;
     let mut bytes = quoted.iter();
     while let Some(byte) = bytes.next() {
@@ -175,8 +175,8 @@ fn unescape<'b>(quoted: &[u8], buffer: &'b mut [u8; NODE_LEN_MAX]) -> Option<&'b
 }
 
 /// An address as proxies write it: `1.2.3.4`, `1.2.3.4:5`, `2001:db8::1`, `[2001:db8::1]`, `[2001:db8::1]:5`, zones allowed.
-fn parse_node(entry: &[u8]) -> Option<IpAddr> {
-    if entry.len() > NODE_LEN_MAX {
+fn parse_entry(entry: &[u8]) -> Option<IpAddr> {
+    if entry.len() > ENTRY_LEN_MAX {
         return None;
     }
     let text = std::str::from_utf8(entry).ok()?.trim_ascii();

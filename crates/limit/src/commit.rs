@@ -86,7 +86,7 @@ impl Limit {
         if !is_short || self.commit_mode() == CommitMode::WriteThrough || self.is_strict() {
             return 0;
         }
-        let refill = self.n().saturating_mul(REFILL_MAX.0) / self.rate_period();
+        let refill = self.n().saturating_mul(REFILL_MAX.0) / self.nanos_per_n_tokens();
         refill.min(self.cap() / CAPACITY_DIVISOR).min(UNITS_MAX)
     }
 

@@ -48,8 +48,7 @@ impl<'a> Outstanding<'a> {
         self.due.iter().filter(|due| due.at >= at).fold(0, |sum, due| sum.saturating_add(due.units))
     }
 
-    /// The latest expiry.
-    pub(crate) fn last(self) -> Option<Stamp> {
+    pub(crate) fn last_expiry(self) -> Option<Stamp> {
         self.due.last().map(|due| due.at)
     }
 }

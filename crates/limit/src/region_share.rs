@@ -88,12 +88,12 @@ impl Limit {
     }
 
     /// This counter's part of the limit's `units`.
-    pub(crate) fn own_part(&self, units: u64) -> u64 {
+    pub(crate) fn region_part(&self, units: u64) -> u64 {
         self.region_share().map_or(units, |share| share.part_of(units))
     }
 
     /// The nanoseconds in which this counter earns [`Self::n`] units.
-    pub(crate) fn rate_period(&self) -> u64 {
+    pub(crate) fn nanos_per_n_tokens(&self) -> u64 {
         self.period().0 * self.region_share().map_or(1, |share| u64::from(share.regions))
     }
 }

@@ -12,28 +12,29 @@ const MILLION: u64 = 1_000_000;
 /// A part of a limit, as an exact fraction that is at most one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Share {
-    parts: u64,
-    of: u64,
+    numerator: u64,
+    denominator: u64,
 }
 
 impl Share {
     /// Everything.
-    pub const WHOLE: Self = Self { parts: 1, of: 1 };
+    pub const WHOLE: Self = Self { numerator: 1, denominator: 1 };
 
     /// One sidecar's part, when `edges` sidecars share `ppm` millionths of a limit. `ppm` is capped at the whole, and
     /// without sidecars the part is zero.
     #[must_use]
     pub fn each(ppm: u32, edges: u32) -> Self {
         match edges {
-            0 => Self { parts: 0, of: 1 },
-            _ => Self { parts: u64::from(ppm).min(MILLION), of: MILLION * u64::from(edges) }.reduced(),
+            0 => Self { numerator: 0, denominator: 1 },
+            _ => Self { numerator: u64::from(ppm).min(MILLION), denominator: MILLION * u64::from(edges) }
+                .reduced(),
         }
     }
 
     /// What is left of a limit of which `ppm` millionths are kept back.
     #[must_use]
     pub fn without(ppm: u32) -> Self {
-        Self { parts: MILLION - u64::from(ppm).min(MILLION), of: MILLION }.reduced()
+        Self { numerator: MILLION - u64::from(ppm).min(MILLION), denominator: MILLION }.reduced()
     }
 
     /// Like [`Self::each`], but as a fraction of what [`Self::without`] leaves. `ppm` is capped at half.
@@ -41,17 +42,17 @@ impl Share {
     pub fn each_of_rest(ppm: u32, edges: u32) -> Self {
         let ppm = u64::from(ppm).min(MILLION / 2);
         match edges {
-            0 => Self { parts: 0, of: 1 },
-            _ => Self { parts: ppm, of: (MILLION - ppm) * u64::from(edges) }.reduced(),
+            0 => Self { numerator: 0, denominator: 1 },
+            _ => Self { numerator: ppm, denominator: (MILLION - ppm) * u64::from(edges) }.reduced(),
         }
     }
 
     /// One of `children` equal parts of this share, for a node that subleases. Zero if there are no children.
     #[must_use]
     pub fn split(self, children: u32) -> Self {
-        match self.of.checked_mul(u64::from(children)) {
-            Some(of) if of > 0 => Self { parts: self.parts, of },
-            Some(_) | None => Self { parts: 0, of: 1 },
+        match self.denominator.checked_mul(u64::from(children)) {
+            Some(denominator) if denominator > 0 => Self { numerator: self.numerator, denominator },
+            Some(_) | None => Self { numerator: 0, denominator: 1 },
         }
     }
 
@@ -75,11 +76,11 @@ impl Share {
         scaled.map(|scaled| scaled.with_options_of(limit))
     }
 
-    /// Scales the rate exactly, to n·parts per period·of. If that overflows, it is ⌊n·parts/of⌋ per
-    /// period.
+    /// Scales the rate exactly, to n·numerator per period·denominator. If that overflows, it is
+    /// ⌊n·numerator/denominator⌋ per period.
     fn bucket(self, limit: &Limit, algorithm: Algorithm) -> Option<Limit> {
         let (n, period) = (limit.n(), limit.period().0);
-        let exact = n.checked_mul(self.parts).zip(period.checked_mul(self.of));
+        let exact = n.checked_mul(self.numerator).zip(period.checked_mul(self.denominator));
         let scaled = exact.and_then(|(n, period)| {
             let common = gcd(n, period).max(1);
             Limit::new(algorithm.clone(), n / common, Nanos(period / common)).ok()
@@ -88,13 +89,13 @@ impl Share {
     }
 
     fn floor(self, units: u64) -> u64 {
-        let units = u128::from(units) * u128::from(self.parts) / u128::from(self.of);
+        let units = u128::from(units) * u128::from(self.numerator) / u128::from(self.denominator);
         u64::try_from(units).expect("a share is at most the whole")
     }
 
     fn reduced(self) -> Self {
-        let common = gcd(self.parts, self.of).max(1);
-        Self { parts: self.parts / common, of: self.of / common }
+        let common = gcd(self.numerator, self.denominator).max(1);
+        Self { numerator: self.numerator / common, denominator: self.denominator / common }
     }
 }
 

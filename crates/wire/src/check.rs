@@ -74,7 +74,7 @@ impl From<&RuleAnswer> for v1::MatchedRule {
             Outcome::Unidentified => v1::Outcome::Unidentified,
         };
         let mut limit = v1::Limit::from(&*matched.limit);
-        if counts_slots(matched) {
+        if is_concurrency_limit(matched) {
             limit.period = None;
         }
         let mut proto = Self {
@@ -102,7 +102,7 @@ impl From<&RuleAnswer> for v1::MatchedRule {
 }
 
 /// Whether the limit is a number of slots. Its period is then a slot's lifetime, which clients would mistake for a rate.
-pub(crate) fn counts_slots(matched: &RuleAnswer) -> bool {
+pub(crate) fn is_concurrency_limit(matched: &RuleAnswer) -> bool {
     matched.rule.is_concurrency() && *matched.limit.algorithm() == Algorithm::SlidingLog
 }
 

@@ -111,11 +111,12 @@ pub fn encode_log_entry(entry: &Entry) -> Bytes {
 pub fn decode_log_entry(from: impl Buf) -> Result<Entry, EntryError> {
     let mut proto = storage::Batch::decode(from)?;
     let at = Stamp(proto.at.ok_or(EntryError::NoStamp)?);
-    let (behind, refill) = (proto.write_behind.take(), proto.refill_lease.map(crate::refill::from_proto));
+    let (standing_lease, refill) =
+        (proto.write_behind.take(), proto.refill_lease.map(crate::refill::from_proto));
     let entry = Entry { at, refill, batch: batch_from_proto(proto)?, ..Entry::default() };
-    let Some(behind) = behind else { return Ok(entry) };
-    let usage = write_behind::usage_from_proto(at, &behind)?;
-    Ok(Entry { usage, holder: Some(behind.holder), renew: behind.renew, ..entry })
+    let Some(standing_lease) = standing_lease else { return Ok(entry) };
+    let usage = write_behind::usage_from_proto(at, &standing_lease)?;
+    Ok(Entry { usage, holder: Some(standing_lease.holder), renew: standing_lease.renew, ..entry })
 }
 
 /// Decodes only an entry's timestamp and batch.

@@ -211,7 +211,7 @@ impl TryFrom<proto::LeaseResponse> for StreamResponse {
             Some(Message::Welcome(welcome)) => Self::Welcome(welcome.try_into()?),
             Some(Message::Rules(rules)) => Self::Rules(rules.try_into()?),
             Some(Message::Answers(answers)) => {
-                Self::Answers(crate::part::each(answers.answers, "answers", Answer::try_from)?)
+                Self::Answers(crate::part::convert_each(answers.answers, "answers", Answer::try_from)?)
             }
             Some(Message::GoAway(_)) => Self::GoAway,
             Some(Message::Notices(notices)) => Self::Notices(notice::from_proto(notices)),
@@ -240,7 +240,7 @@ fn bounded<T>(list: &[T], max: usize, path: &str) -> Result<(), PartError> {
 }
 
 /// Rejects a text longer than [`NAME_BYTES_MAX`].
-fn short(text: String, path: &str) -> Result<String, PartError> {
+fn bounded_name(text: String, path: &str) -> Result<String, PartError> {
     if text.len() <= NAME_BYTES_MAX {
         return Ok(text);
     }

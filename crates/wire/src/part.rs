@@ -85,7 +85,7 @@ impl PartError {
     }
 
     /// Prefixes the path with the enclosing field.
-    pub(crate) fn within(self, whole: impl Display) -> Self {
+    pub(crate) fn inside_field(self, whole: impl Display) -> Self {
         Self { path: format!("{whole}.{}", self.path), ..self }
     }
 }
@@ -96,13 +96,13 @@ pub(crate) fn required<T>(part: Option<T>, path: &str) -> Result<T, PartError> {
 }
 
 /// Converts each element. An error's path includes the element's index.
-pub(crate) fn each<P, T>(
+pub(crate) fn convert_each<P, T>(
     list: impl IntoIterator<Item = P>,
     path: &str,
     convert: impl Fn(P) -> Result<T, PartError>,
 ) -> Result<Vec<T>, PartError> {
     let convert =
-        |(index, part)| convert(part).map_err(|error| error.within(format_args!("{path}[{index}]")));
+        |(index, part)| convert(part).map_err(|error| error.inside_field(format_args!("{path}[{index}]")));
     try_collect(list.into_iter().enumerate().map(convert))
 }
 

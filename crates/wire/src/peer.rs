@@ -72,11 +72,11 @@ fn cluster_id_from_proto(proto: proto::ClusterId) -> ClusterId {
     ClusterId(Key { high: proto.high, low: proto.low }.to_u128())
 }
 
-fn hint_to_proto(hint: Option<NodeId>) -> proto::Hint {
+fn leader_hint_to_proto(hint: Option<NodeId>) -> proto::Hint {
     proto::Hint { node: hint.map(|node| node.0) }
 }
 
-fn hint_from_proto(proto: proto::Hint) -> Option<NodeId> {
+fn leader_hint_from_proto(proto: proto::Hint) -> Option<NodeId> {
     proto.node.map(NodeId)
 }
 

@@ -5,6 +5,8 @@ use leasehold_shard::RefillLease;
 
 use crate::proto::leasehold::storage::v1 as storage;
 
+/// The lease applies to limits that are divided among this many `regions`. Its rate is a percentage of the
+/// normal one.
 pub(crate) fn to_proto(lease: RefillLease) -> storage::RefillLease {
     storage::RefillLease {
         regions: lease.regions.into(),

@@ -102,10 +102,10 @@ pub fn request(message: &RateLimitRequest) -> Result<Request<'_>, RlsRequestErro
             return Err(RlsRequestError::NegativeHits { descriptor });
         }
     }
-    borrow(message)
+    borrowed_request(message)
 }
 
-fn borrow(message: &RateLimitRequest) -> Result<Request<'_>, RlsRequestError> {
+fn borrowed_request(message: &RateLimitRequest) -> Result<Request<'_>, RlsRequestError> {
     if message.descriptors.is_empty() {
         return Err(RlsRequestError::NoDescriptors);
     }

@@ -1,4 +1,4 @@
-//! Shares add up to no more than their part, and each fills from empty.
+//! A holder's share of a fallback reserve is never exceeded, and fills from empty.
 
 use leasehold_limit::Zone;
 
@@ -34,7 +34,7 @@ fn admitted(allowances: &mut Allowances, limit: &Limit, share: Share, tries: u64
 
 #[test]
 fn a_share_begins_empty_and_fills_at_its_own_rate() {
-    // A tenth of 100 at once and 10 a second: one a second, up to 10.
+    // Eight holders share 800,000 ppm, so each has a tenth: one token a second, up to 10.
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
     let mut allowances = allowances();
     assert_eq!(admitted(&mut allowances, &limit, share, 20, 0), 0);
@@ -54,7 +54,7 @@ fn a_windows_share_holds_in_every_span_as_long_as_a_window() {
         let span = spent.iter().rev().take(60).sum::<u64>();
         assert!(span <= 10, "{span} within a minute, at second {at}");
     }
-    // A 65th longer than a window, and begun parts count whole.
+    // Less than 100: the log is a 64th longer than a window, and rounds the times of spends up.
     assert!(spent.iter().sum::<u64>() >= 80, "{}", spent.iter().sum::<u64>());
 }
 
@@ -62,7 +62,7 @@ fn a_windows_share_holds_in_every_span_as_long_as_a_window() {
 fn a_calendar_windows_share_assumes_the_longest_window() {
     let day = Window::Calendar { unit: CalendarUnit::Day, zone: Zone::utc() };
     let limit = Limit::new(Algorithm::FixedWindow(day), 100, Nanos::ZERO).expect("a day");
-    let local = local(&limit, Share::WHOLE).expect("all of it");
+    let local = local_limit(&limit, Share::WHOLE).expect("all of it");
     assert_eq!(local.algorithm(), &Algorithm::SlidingLog);
     assert!(local.period() > Nanos::from_secs(2 * 86_400));
 }

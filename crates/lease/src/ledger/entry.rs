@@ -3,14 +3,14 @@
 //! Invariant: `due` and `leases` are parallel vectors sorted by expiry, and every lease has outstanding tokens. The
 //! counter's state is always advanced before the outstanding amount changes.
 //!
-//! A request's `need` is the tokens to charge immediately, and its `want` adds those to lease. A [`Share`] is what it
-//! gets: `sync` of the former and `granted` of the latter, `cut` if scarcity reduced them.
+//! To allow for clock drift, the owner counts a lease for slightly longer than its lifetime
+//! ([`owner_lifetime`]), and the holder spends it for slightly less ([`edge_lifetime`]).
 
 use leasehold_limit::{Decision, Limit, Outstanding, OutstandingLease, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use super::sizing::{self, Demand, Share, Supply};
+use super::sizing::{self, Demand, GrantSize, Supply};
 use super::{HolderRecord, LeaseRecord, Totals};
 use crate::{EdgeId, LIFETIME_MAX, LIFETIME_MIN, LeaseId, LeaseReply, LeaseRequest, MilliRate, Usage};
 use crate::{edge_lifetime, owner_lifetime};
@@ -108,7 +108,7 @@ impl KeyEntry {
     }
 
     /// Outstanding tokens at `at`, ignoring expired leases that are still stored.
-    pub(super) fn out_at(&self, at: Stamp) -> Outstanding<'_> {
+    pub(super) fn outstanding_at(&self, at: Stamp) -> Outstanding<'_> {
         Outstanding::new(&self.due[self.due.partition_point(|due| due.at <= at)..])
     }
 
@@ -153,51 +153,55 @@ impl KeyEntry {
         allotment: Allotment,
         totals: &mut Totals,
     ) -> Outcome {
-        let mut counted = false;
+        let mut counter_changed = false;
         for usage in ask.usage.iter().take(USAGE_MAX) {
-            counted |= self.apply_usage(counter, ask.edge, *usage, totals);
+            counter_changed |= self.apply_usage(counter, ask.edge, *usage, totals);
         }
         let demand = Wanted::of(ask);
-        let registers = demand.want > demand.need;
+        let wants_lease = demand.want > demand.need;
         let index = self.holders.iter().position(|holder| holder.edge == ask.edge);
         let known = index.is_some() || (self.holders.len() < HOLDERS_PER_KEY_MAX && allotment.room > 0);
         let lifetime = lifetime(counter.limit, counter.at, ask.lifetime);
         let edges = self.holders.len() + usize::from(index.is_none());
         let is_worth_leasing = sizing::is_worth_leasing(counter.limit, edges);
-        let may_lease = registers
+        let may_lease = wants_lease
             && known
             && is_worth_leasing
             && lifetime.is_some()
             && counter.limit.is_leasable()
             && self.fits(allotment.room);
-        let fair = self.fair(counter.limit, ask);
-        let share = self.share(counter, demand, fair, may_lease);
+        let fair = self.fair_rate(counter.limit, ask);
+        let size = self.grant_size(counter, demand, fair, may_lease);
         let lifetime = lifetime.unwrap_or(LIFETIME_MIN);
-        let lease = self.grant(counter, ask.edge, share, lifetime, allotment.id, totals);
+        let lease = self.grant(counter, ask.edge, size, lifetime, allotment.id, totals);
         let after = counter.limit.decide_with_leases(
             counter.state,
             counter.at,
             TokenRequest::PEEK,
             self.outstanding(),
         );
-        let gate = gate(counter.limit, demand, share, fair, (registers && !is_worth_leasing, &after));
-        let taken = share.sync > 0 || share.granted > 0;
-        counted |= taken;
-        let mut changed = counted;
-        if registers && known {
+        let gate = gate(counter.limit, demand, size, fair, (wants_lease && !is_worth_leasing, &after));
+        let taken = size.sync > 0 || size.granted > 0;
+        counter_changed |= taken;
+        let mut changed = counter_changed;
+        if wants_lease && known {
             let until = counter.at.after(owner_lifetime(lifetime)).after(gate.unwrap_or(Nanos::ZERO));
-            changed |=
-                self.register(index, Holder { edge: ask.edge, rate: ask.rate, until }, counter.at, taken);
+            changed |= self.record_demand(
+                index,
+                Holder { edge: ask.edge, rate: ask.rate, until },
+                counter.at,
+                taken,
+            );
         }
         totals.gates += u64::from(gate.is_some() && changed);
-        let retry_after = (share.sync < demand.need).then(|| match after.retry_after {
+        let retry_after = (size.sync < demand.need).then(|| match after.retry_after {
             Some(wait) => wait,
             None => RetryAfter::In(gate.unwrap_or(Nanos::ZERO)),
         });
         let leased = LeaseReply {
             lease,
-            granted: share.granted,
-            sync: share.sync,
+            granted: size.granted,
+            sync: size.sync,
             lifetime,
             gate,
             retry_after,
@@ -206,7 +210,7 @@ impl KeyEntry {
             slot: allotment.slot,
             at: counter.at,
         };
-        Outcome { leased, counter: counted, changed }
+        Outcome { leased, counter: counter_changed, changed }
     }
 
     /// Applies the new part of a cumulative report, capped at the grant. Ignores reports on another holder's lease.
@@ -241,20 +245,26 @@ impl KeyEntry {
         true
     }
 
-    fn share(&self, counter: &Counter<'_>, wanted: Wanted, fair: MilliRate, may_lease: bool) -> Share {
+    fn grant_size(
+        &self,
+        counter: &Counter<'_>,
+        wanted: Wanted,
+        fair: MilliRate,
+        may_lease: bool,
+    ) -> GrantSize {
         let out = self.outstanding();
         let decision = counter.limit.decide_with_leases(counter.state, counter.at, TokenRequest::PEEK, out);
         let supply = Supply { left: decision.remaining, out: out.units() };
         let others = self.holders.iter().filter(|holder| holder.edge != wanted.edge);
         let total = others.map(|holder| u128::from(holder.rate.0)).sum::<u128>() + u128::from(wanted.rate.0);
         let demand = Demand { need: wanted.need, want: wanted.want, fair, total };
-        sizing::share(counter.limit, supply, demand, may_lease)
+        sizing::grant_size(counter.limit, supply, demand, may_lease)
     }
 
     /// The holder's max-min fair share of the limit's rate.
-    fn fair(&self, limit: &Limit, ask: &LeaseRequest) -> MilliRate {
+    fn fair_rate(&self, limit: &Limit, ask: &LeaseRequest) -> MilliRate {
         let others = self.holders.iter().filter(|holder| holder.edge != ask.edge).map(|holder| holder.rate);
-        sizing::fair(limit, ask.rate, others)
+        sizing::fair_rate(limit, ask.rate, others)
     }
 
     /// Charges the tokens needed immediately, and leases the rest.
@@ -262,15 +272,15 @@ impl KeyEntry {
         &mut self,
         counter: &mut Counter<'_>,
         edge: EdgeId,
-        share: Share,
+        size: GrantSize,
         lifetime: Nanos,
         id: LeaseId,
         totals: &mut Totals,
     ) -> Option<LeaseId> {
         let Counter { limit, state, at } = counter;
-        let (at, out, granted) = (*at, self.outstanding().units(), share.granted);
-        if share.sync > 0 {
-            limit.charge_with_leases(state, at, share.sync, out);
+        let (at, out, granted) = (*at, self.outstanding().units(), size.granted);
+        if size.sync > 0 {
+            limit.charge_with_leases(state, at, size.sync, out);
         }
         if granted == 0 {
             return None;
@@ -287,16 +297,16 @@ impl KeyEntry {
 
     /// Records a holder's demand, and returns whether the entry changed. Without a grant, an entry within a factor of
     /// two and not close to expiry is left alone, so that repeated denials need no write.
-    fn register(&mut self, index: Option<usize>, holder: Holder, at: Stamp, taken: bool) -> bool {
-        let Some(noted) = index.map(|index| &mut self.holders[index]) else {
+    fn record_demand(&mut self, index: Option<usize>, holder: Holder, at: Stamp, taken: bool) -> bool {
+        let Some(recorded) = index.map(|index| &mut self.holders[index]) else {
             self.holders.push(holder);
             return true;
         };
-        let (old, new) = (noted.rate.0, holder.rate.0);
+        let (old, new) = (recorded.rate.0, holder.rate.0);
         let is_similar = new / 2 <= old && old / 2 <= new;
-        let lasts = noted.until.since(at).0 >= holder.until.since(at).0 / 2;
+        let lasts = recorded.until.since(at).0 >= holder.until.since(at).0 / 2;
         if taken || !is_similar || !lasts {
-            *noted = holder;
+            *recorded = holder;
             return true;
         }
         false
@@ -378,21 +388,22 @@ impl Wanted {
 /// How long a lease granted at `at` lasts; `None` when that is too short to be of use.
 fn lifetime(limit: &Limit, at: Stamp, asked: Nanos) -> Option<Nanos> {
     let asked = asked.clamp(LIFETIME_MIN, LIFETIME_MAX);
-    let lasts = limit.lease_max(at).map_or(asked, |max| asked.min(edge_lifetime(max)));
+    let rest_of_window = limit.lease_max(at);
+    let lasts = rest_of_window.map_or(asked, |rest| asked.min(edge_lifetime(rest)));
     (lasts >= LIFETIME_MIN).then_some(lasts)
 }
 
-/// How long the holder should deny locally. If the limit is too small to lease (`exact`), that is until the next token.
+/// How long the holder should deny locally. If the limit is too small to lease, that is until the next token.
 fn gate(
     limit: &Limit,
     wanted: Wanted,
-    share: Share,
+    size: GrantSize,
     fair: MilliRate,
-    (exact, after): (bool, &Decision),
+    (too_small_to_lease, after): (bool, &Decision),
 ) -> Option<Nanos> {
-    if exact {
-        let waits = share.sync < wanted.need && after.next_unit_after < Nanos::MAX;
+    if too_small_to_lease {
+        let waits = size.sync < wanted.need && after.next_unit_after < Nanos::MAX;
         return waits.then_some(after.next_unit_after);
     }
-    share.cut.then(|| sizing::gate(limit, fair, after.next_unit_after))
+    size.is_cut_by_scarcity.then(|| sizing::gate(limit, fair, after.next_unit_after))
 }

@@ -50,20 +50,19 @@ pub(super) struct Demand {
 
 /// What one lease request gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Share {
+pub(super) struct GrantSize {
     /// Tokens charged immediately, for waiting requests.
     pub(super) sync: u64,
     /// Tokens leased.
     pub(super) granted: u64,
-    /// Whether scarcity reduced the grant.
-    pub(super) cut: bool,
+    pub(super) is_cut_by_scarcity: bool,
 }
 
 /// Sizes a grant. Without `may_lease`, only the immediate need is met.
-pub(super) fn share(limit: &Limit, supply: Supply, demand: Demand, may_lease: bool) -> Share {
+pub(super) fn grant_size(limit: &Limit, supply: Supply, demand: Demand, may_lease: bool) -> GrantSize {
     let Demand { need, want, .. } = demand;
     if !may_lease {
-        return Share { sync: need.min(supply.left), granted: 0, cut: false };
+        return GrantSize { sync: need.min(supply.left), granted: 0, is_cut_by_scarcity: false };
     }
     let is_supply_short =
         supply.left == 0 || u128::from(supply.left) * MILLI * SHORT_PER_SECOND < demand.total;
@@ -72,7 +71,11 @@ pub(super) fn share(limit: &Limit, supply: Supply, demand: Demand, may_lease: bo
     let room = out_max(limit).saturating_sub(supply.out);
     let granted = (want - sync).min(most - sync).min(room);
     // A holder that only hit `OUT_MAX` is not gated, because the other tokens are still available to waiting requests.
-    Share { sync, granted, cut: is_supply_short && most < want && sync.saturating_add(granted) == most }
+    GrantSize {
+        sync,
+        granted,
+        is_cut_by_scarcity: is_supply_short && most < want && sync.saturating_add(granted) == most,
+    }
 }
 
 /// Whether the capacity is large enough to lease to this many holders.
@@ -82,7 +85,7 @@ pub(super) fn is_worth_leasing(limit: &Limit, edges: usize) -> bool {
 }
 
 /// The max-min fair share of the limit's rate for a holder with demand `own`.
-pub(super) fn fair(limit: &Limit, own: MilliRate, others: impl Iterator<Item = MilliRate>) -> MilliRate {
+pub(super) fn fair_rate(limit: &Limit, own: MilliRate, others: impl Iterator<Item = MilliRate>) -> MilliRate {
     MilliRate(max_min(rate(limit), own.0, others.map(|MilliRate(rate)| rate)))
 }
 
@@ -91,15 +94,17 @@ pub(super) fn fair(limit: &Limit, own: MilliRate, others: impl Iterator<Item = M
 pub(super) fn gate(limit: &Limit, fair: MilliRate, next_unit_after: Nanos) -> Nanos {
     let fill = u128::from(limit.cap()) * u128::from(limit.period().0) / u128::from(limit.n().max(1));
     let longest = match limit.algorithm() {
-        Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => length(fill / GATE_PER_FILL),
+        Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => {
+            saturating_nanos(fill / GATE_PER_FILL)
+        }
         Algorithm::Shaper { .. }
         | Algorithm::FixedWindow(_)
         | Algorithm::SlidingLog
-        | Algorithm::SlidingCounter => length(fill / GATE_PER_FILL).min(next_unit_after),
+        | Algorithm::SlidingCounter => saturating_nanos(fill / GATE_PER_FILL).min(next_unit_after),
     };
     let share = match fair {
         MilliRate(0) => Nanos::MAX,
-        MilliRate(fair) => length(GATE_UNITS * MILLI * NANOS_PER_SECOND / u128::from(fair)),
+        MilliRate(fair) => saturating_nanos(GATE_UNITS * MILLI * NANOS_PER_SECOND / u128::from(fair)),
     };
     share.min(longest).max(GATE_MIN)
 }
@@ -124,7 +129,7 @@ pub(super) fn rate(limit: &Limit) -> u128 {
     u128::from(limit.n()) * MILLI * NANOS_PER_SECOND / u128::from(limit.period().0)
 }
 
-fn length(nanos: u128) -> Nanos {
+fn saturating_nanos(nanos: u128) -> Nanos {
     Nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
@@ -139,7 +144,7 @@ mod tests {
 
     fn fair_of(own: u64, others: &[u64]) -> u64 {
         let units = |rate: u64| MilliRate(rate * 1_000);
-        fair(&hundred(), units(own), others.iter().map(|&rate| units(rate))).0 / 1_000
+        fair_rate(&hundred(), units(own), others.iter().map(|&rate| units(rate))).0 / 1_000
     }
 
     #[test]
@@ -156,8 +161,8 @@ mod tests {
     fn check(left: u64, out: u64, need: u64, want: u64, total: u64, expected: (u64, u64, bool)) {
         let fair = MilliRate(10_000);
         let demand = Demand { need, want, fair, total: u128::from(total) * 1_000 };
-        let share = share(&hundred(), Supply { left, out }, demand, true);
-        assert_eq!((share.sync, share.granted, share.cut), expected);
+        let share = grant_size(&hundred(), Supply { left, out }, demand, true);
+        assert_eq!((share.sync, share.granted, share.is_cut_by_scarcity), expected);
     }
 
     #[test]

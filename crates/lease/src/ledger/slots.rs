@@ -4,7 +4,7 @@
 //! Invariant: a slot is never reassigned while its previous holder may still use it. A holder uses it for
 //! [`SLOT_LIFETIME`] after any answered request. The owner reserves it for twice that, and renews it only when less
 //! than one lifetime remains, so most requests need no write. A holder that is moved to a lower slot may miss the
-//! response, so its old slot stays reserved until it expires.
+//! response, so its old slot stays reserved until it expires. [`owner_lifetime`] adds a margin for clock drift.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ pub(super) enum Slot {
 
 impl Slots {
     pub(super) fn peek(&self, edge: EdgeId, ask: FallbackSlotRequest, at: Stamp) -> Slot {
-        match (self.of(edge), ask) {
+        match (self.lowest_slot_of(edge), ask) {
             (_, FallbackSlotRequest::NONE) => Slot::None,
             (_, FallbackSlotRequest::Below(below)) if self.lower_free_slot(edge, below, at).is_some() => {
                 Slot::NeedsWrite
@@ -76,7 +76,7 @@ impl Slots {
                 self.held.retain(|_, until| *until > at);
                 free
             }
-            None => self.of(edge)?.0,
+            None => self.lowest_slot_of(edge)?.0,
         };
         self.held.insert((edge, slot), at.after(owner_lifetime(SLOT_LIFETIME)).after(SLOT_LIFETIME));
         Some(slot)
@@ -93,13 +93,13 @@ impl Slots {
     }
 
     /// The holder's lowest slot and its expiry.
-    fn of(&self, edge: EdgeId) -> Option<(u16, Stamp)> {
+    fn lowest_slot_of(&self, edge: EdgeId) -> Option<(u16, Stamp)> {
         self.held.range((edge, 0)..(edge, SLOTS_MAX)).next().map(|(&(_, slot), &until)| (slot, until))
     }
 
     /// The lowest free slot below `below`, unless the holder already has one in that range.
     fn lower_free_slot(&self, edge: EdgeId, below: u16, at: Stamp) -> Option<u16> {
-        if self.of(edge).is_some_and(|(slot, _)| slot < below) {
+        if self.lowest_slot_of(edge).is_some_and(|(slot, _)| slot < below) {
             return None;
         }
         let mut taken = [false; SLOTS_MAX as usize];

@@ -8,7 +8,7 @@ use crate::{EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseRequest, MilliRa
 
 const KEY: Key = Key { high: 1, low: 2 };
 const SECOND: u64 = 1_000_000_000;
-const ROOM: usize = 10_000;
+const LEDGER_ENTRIES_MAX: usize = 10_000;
 
 fn limit(algorithm: Algorithm) -> Limit {
     Limit::new(algorithm, 10, Nanos::from_secs(10)).expect("valid")
@@ -19,7 +19,7 @@ fn bucket() -> Limit {
     limit(Algorithm::TokenBucket { burst: 100 })
 }
 
-fn every_kind() -> [Limit; 4] {
+fn leasable_limits() -> [Limit; 4] {
     [
         limit(Algorithm::LeakyBucket { burst: 10 }),
         limit(Algorithm::FixedWindow(Window::Epoch)),
@@ -50,18 +50,18 @@ impl Owner {
     }
 
     fn ask(&mut self, ask: &LeaseRequest) -> LeaseReply {
-        self.ledger.ask(&self.limit, &mut self.state, self.at, ask, ROOM).leased
+        self.ledger.ask(&self.limit, &mut self.state, self.at, ask, LEDGER_ENTRIES_MAX).leased
     }
 
     /// Leases `units` to edge 1; there must be as many.
     fn grant_lease(&mut self, units: u64) -> LeaseId {
-        let leased = self.ask(&wants(1, 0, units));
+        let leased = self.ask(&lease_request(1, 0, units));
         assert_eq!(leased.granted, units);
         leased.lease.expect("units were lent")
     }
 
     fn report(&mut self, lease: LeaseId, spent: u64, returned: u64) -> LeaseReply {
-        self.ask(&reported(lease, spent, returned))
+        self.ask(&usage_report(lease, spent, returned))
     }
 
     fn left(&mut self) -> u64 {
@@ -72,7 +72,7 @@ impl Owner {
     }
 }
 
-fn wants(edge: u128, need: u64, want: u64) -> LeaseRequest {
+fn lease_request(edge: u128, need: u64, want: u64) -> LeaseRequest {
     let rate = MilliRate(1_000);
     LeaseRequest {
         edge: EdgeId(edge),
@@ -86,13 +86,13 @@ fn wants(edge: u128, need: u64, want: u64) -> LeaseRequest {
     }
 }
 
-fn reported(lease: LeaseId, spent_total: u64, returned_total: u64) -> LeaseRequest {
-    LeaseRequest { usage: vec![Usage { lease, spent_total, returned_total }], ..wants(1, 0, 0) }
+fn usage_report(lease: LeaseId, spent_total: u64, returned_total: u64) -> LeaseRequest {
+    LeaseRequest { usage: vec![Usage { lease, spent_total, returned_total }], ..lease_request(1, 0, 0) }
 }
 
 #[test]
 fn an_expired_lease_credits_nothing() {
-    for limit in every_kind() {
+    for limit in leasable_limits() {
         let mut owner = Owner::of(limit);
         owner.grant_lease(7);
         owner.wait(owner_lifetime(LIFETIME_DEFAULT));
@@ -117,7 +117,7 @@ fn what_is_out_does_not_refill() {
 
 #[test]
 fn a_duplicate_report_counts_once() {
-    for limit in every_kind() {
+    for limit in leasable_limits() {
         let mut owner = Owner::of(limit);
         let lease = owner.grant_lease(6);
         owner.report(lease, 2, 1);
@@ -141,7 +141,7 @@ fn no_report_lifts_a_lease_above_what_was_granted() {
 
 #[test]
 fn returned_tokens_are_available_immediately() {
-    for limit in every_kind() {
+    for limit in leasable_limits() {
         let mut owner = Owner::of(limit);
         let lease = owner.grant_lease(7);
         owner.wait(Nanos::from_secs(2));
@@ -162,8 +162,8 @@ fn a_report_of_an_ended_lease_changes_nothing() {
 fn a_report_on_another_holders_or_keys_lease_is_ignored() {
     let mut owner = Owner::of(bucket());
     let lease = owner.grant_lease(10);
-    owner.ask(&LeaseRequest { edge: EdgeId(2), ..reported(lease, 0, 10) });
-    owner.ask(&LeaseRequest { key: Key { high: 1, low: 3 }, ..reported(lease, 0, 10) });
+    owner.ask(&LeaseRequest { edge: EdgeId(2), ..usage_report(lease, 0, 10) });
+    owner.ask(&LeaseRequest { key: Key { high: 1, low: 3 }, ..usage_report(lease, 0, 10) });
     assert_eq!(owner.ledger.totals().live, 10);
 }
 
@@ -179,10 +179,10 @@ fn a_new_lease_lies_beside_the_old_one() {
 
 #[test]
 fn no_order_of_expiries_changes_the_state() {
-    for limit in every_kind() {
+    for limit in leasable_limits() {
         let mut late = Owner::of(limit);
         for (edge, wait) in [(1, 300), (2, 700), (3, 0)] {
-            late.ask(&wants(edge, 0, 2));
+            late.ask(&lease_request(edge, 0, 2));
             late.wait(Nanos::from_millis(wait));
         }
         let mut early = late.clone();
@@ -198,9 +198,9 @@ fn no_order_of_expiries_changes_the_state() {
 #[test]
 fn tokens_needed_immediately_are_charged_and_never_outstanding() {
     let mut owner = Owner::of(bucket());
-    let leased = owner.ask(&wants(1, 5, 5));
+    let leased = owner.ask(&lease_request(1, 5, 5));
     assert_eq!((leased.sync, leased.granted, leased.lease), (5, 0, None));
-    let leased = owner.ask(&wants(1, 5, 20));
+    let leased = owner.ask(&lease_request(1, 5, 20));
     assert_eq!((leased.sync, leased.granted), (5, 15));
     assert_eq!((owner.ledger.totals().live, owner.left()), (15, 75));
 }
@@ -209,10 +209,10 @@ fn tokens_needed_immediately_are_charged_and_never_outstanding() {
 fn a_lease_ends_in_its_window() {
     for kind in [Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingCounter] {
         let mut owner = Owner::of(limit(kind));
-        let leased = owner.wait(Nanos::from_secs(8)).ask(&wants(1, 0, 5));
+        let leased = owner.wait(Nanos::from_secs(8)).ask(&lease_request(1, 0, 5));
         assert!(owner_lifetime(leased.lifetime) < Nanos::from_secs(2));
         assert_eq!(leased.granted, 5);
-        let leased = owner.wait(Nanos::from_millis(1_950)).ask(&wants(2, 1, 3));
+        let leased = owner.wait(Nanos::from_millis(1_950)).ask(&lease_request(2, 1, 3));
         assert_eq!((leased.sync, leased.granted), (1, 0), "too little is left of the window");
     }
 }
@@ -225,7 +225,7 @@ fn a_denial_due_to_outstanding_tokens_reports_their_expiry() {
         let out = owner.ledger.charge_expired(KEY, &owner.limit, &mut owner.state, owner.at);
         owner.limit.decide_with_leases(&owner.state, owner.at, TokenRequest::exactly(cost), out).retry_after
     };
-    // Its end is 5.01 s away; from then on one comes back each second.
+    // With the margin for clock drift, the lease expires in 5.01 s. From then on one comes back each second.
     let ended = owner_lifetime(LIFETIME_DEFAULT).0;
     assert_eq!(refused(&mut owner, 26), Some(RetryAfter::In(Nanos(ended + SECOND))));
     assert_eq!(refused(&mut owner, 100), Some(RetryAfter::In(Nanos(ended + 75 * SECOND))));
@@ -236,11 +236,11 @@ fn a_denial_due_to_outstanding_tokens_reports_their_expiry() {
 fn a_small_limit_with_many_holders_is_never_leased() {
     let mut owner = Owner::of(limit(Algorithm::TokenBucket { burst: 10 }));
     for edge in 1..=5 {
-        owner.ask(&wants(edge, 0, 1));
+        owner.ask(&lease_request(edge, 0, 1));
     }
-    let sixth = owner.ask(&wants(6, 1, 3));
+    let sixth = owner.ask(&lease_request(6, 1, 3));
     assert_eq!((sixth.sync, sixth.granted), (1, 0));
-    let refused = owner.ask(&wants(6, 9, 10));
+    let refused = owner.ask(&lease_request(6, 9, 10));
     assert_eq!((refused.sync, refused.granted), (4, 0));
     assert!(refused.gate.is_some_and(|gate| gate > Nanos::ZERO) && refused.retry_after.is_some());
 }
@@ -248,33 +248,39 @@ fn a_small_limit_with_many_holders_is_never_leased() {
 #[test]
 fn a_shaper_leases_nothing() {
     let mut owner = Owner::of(limit(Algorithm::Shaper { queue: 50 }));
-    let leased = owner.ask(&wants(1, 1, 9));
+    let leased = owner.ask(&lease_request(1, 1, 9));
     assert_eq!((leased.sync, leased.granted, leased.lease), (1, 0, None));
 }
 
 #[test]
 fn a_full_ledger_grants_no_lease_but_meets_immediate_needs() {
     let mut owner = Owner::of(bucket());
-    let full = owner.ledger.ask(&owner.limit, &mut owner.state, owner.at, &wants(1, 2, 9), 1).leased;
+    let full = owner.ledger.ask(&owner.limit, &mut owner.state, owner.at, &lease_request(1, 2, 9), 1).leased;
     assert_eq!((full.sync, full.granted), (2, 0));
 }
 
 #[test]
 fn a_repeated_denial_changes_nothing() {
     let mut owner = Owner::of(bucket());
-    owner.ask(&wants(1, 100, 100));
-    assert!(owner.ledger.ask(&owner.limit, &mut owner.state, owner.at, &wants(1, 1, 9), ROOM).changed);
+    owner.ask(&lease_request(1, 100, 100));
+    assert!(
+        owner
+            .ledger
+            .ask(&owner.limit, &mut owner.state, owner.at, &lease_request(1, 1, 9), LEDGER_ENTRIES_MAX)
+            .changed
+    );
     owner.wait(Nanos::from_millis(500));
-    let ask = wants(1, 1, 9);
+    let ask = lease_request(1, 1, 9);
     owner.left();
-    let settled = owner.ledger.settled(&owner.limit, &owner.state, owner.at, &ask, ROOM);
+    let read_only_reply =
+        owner.ledger.settled(&owner.limit, &owner.state, owner.at, &ask, LEDGER_ENTRIES_MAX);
     let record = owner.ledger.record();
-    let asked = owner.ledger.ask(&owner.limit, &mut owner.state, owner.at, &ask, ROOM);
-    assert_eq!((settled, asked.changed), (Some(asked.leased), false));
+    let asked = owner.ledger.ask(&owner.limit, &mut owner.state, owner.at, &ask, LEDGER_ENTRIES_MAX);
+    assert_eq!((read_only_reply, asked.changed), (Some(asked.leased), false));
     assert_eq!(owner.ledger.record(), record);
     owner.wait(Nanos::from_secs(1));
     assert_eq!(
-        owner.ledger.settled(&owner.limit, &owner.state, owner.at, &ask, ROOM),
+        owner.ledger.settled(&owner.limit, &owner.state, owner.at, &ask, LEDGER_ENTRIES_MAX),
         None,
         "a unit is there"
     );
@@ -284,6 +290,7 @@ fn a_repeated_denial_changes_nothing() {
 fn edges_that_are_gone_count_no_more() {
     let mut owner = Owner::of(bucket());
     owner.grant_lease(5);
+    // Two entries: the lease, and its holder's demand.
     assert!(owner.ledger.held() == 2 && owner.ledger.next_expired(owner.at).is_none());
     owner.wait(Nanos::from_secs(60));
     assert_eq!(owner.ledger.next_expired(owner.at), Some(KEY));
@@ -325,6 +332,7 @@ fn a_record_that_contradicts_itself_is_refused() {
     check_record(|record| record.slots.push(record.slots[0]), LedgerError::Slot { index: 1 });
 }
 
+/// Voiding a record detaches every lease from its holder.
 #[test]
 fn a_voided_lease_stays_counted_and_its_edge_can_neither_report_nor_return_it() {
     let mut owner = Owner::of(bucket());
@@ -333,11 +341,11 @@ fn a_voided_lease_stays_counted_and_its_edge_can_neither_report_nor_return_it() 
     record.void();
     owner.ledger = Ledger::restore(&record).expect("a voided record is one");
     let reported = Usage { lease, spent_total: 10, returned_total: 50 };
-    let leased = owner.ask(&LeaseRequest { usage: vec![reported], ..wants(1, 0, 0) });
+    let leased = owner.ask(&LeaseRequest { usage: vec![reported], ..lease_request(1, 0, 0) });
     assert_eq!((leased.remaining, owner.ledger.totals().live), (40, 60));
     // Nothing refills what may still be spent; what ends is spent.
     owner.wait(owner_lifetime(LIFETIME_DEFAULT));
-    let leased = owner.ask(&wants(1, 0, 0));
+    let leased = owner.ask(&lease_request(1, 0, 0));
     let refilled = owner_lifetime(LIFETIME_DEFAULT).0 / SECOND;
     assert!(leased.remaining <= 40 + refilled, "{} of 40 and {refilled}", leased.remaining);
     assert_eq!(owner.ledger.totals().lapsed, 60);
@@ -367,8 +375,8 @@ fn excess_over_the_capacity_is_measured_in_tokens() {
 fn leasing_spending_and_leasing_again_causes_no_excess() {
     let mut owner = Owner::of(bucket());
     for _ in 0..20 {
-        owner.wait(Nanos::from_secs(3)).ask(&wants(1, 0, 30));
-        owner.ask(&wants(2, 1, 30));
+        owner.wait(Nanos::from_secs(3)).ask(&lease_request(1, 0, 30));
+        owner.ask(&lease_request(2, 1, 30));
     }
     assert!(owner.ledger.totals().granted > 100);
     assert_eq!((owner.ledger.excess_max(), owner.ledger.violations()), (0, 0));

@@ -16,7 +16,7 @@ use leasehold_model::Nanos;
 
 use bugs::Bug;
 use search::search;
-use world::{Left, STEP, Setup};
+use world::{ActionCounts, STEP, Setup};
 
 /// A search that would look at more is larger than it was meant to be: make the setup smaller.
 const WORLDS_MAX: usize = 300_000;
@@ -41,7 +41,7 @@ fn log() -> Limit {
     limit(Algorithm::SlidingLog, 4, 3)
 }
 
-fn counter() -> Limit {
+fn sliding_counter() -> Limit {
     limit(Algorithm::SlidingCounter, 4, 3)
 }
 
@@ -50,32 +50,33 @@ fn large() -> bool {
     std::env::var("LEASEHOLD_MODEL").is_ok_and(|size| size == "large")
 }
 
-const EDGES: &[Option<usize>] = &[None, None];
+/// Each holder's broker, or `None` if it leases from the owner.
+const TWO_HOLDERS: &[Option<usize>] = &[None, None];
 /// Node 0 is the broker of node 1.
-const BROKER: &[Option<usize>] = &[None, Some(0)];
+const BROKER_AND_CHILD: &[Option<usize>] = &[None, Some(0)];
 
-fn setup(limit: Limit, parents: &[Option<usize>], left: Left) -> Setup {
+fn setup(limit: Limit, parents: &[Option<usize>], actions_left: ActionCounts) -> Setup {
     Setup {
         limit,
         parents: parents.to_vec(),
         lifetime: Nanos(2 * STEP.0),
         idle: Nanos(2 * STEP.0),
-        left,
+        actions_left,
         drifts: vec![0; parents.len()],
-        line_drift: 0,
+        shard_drift: 0,
         bug: None,
     }
 }
 
 /// One holder and a caller that makes exact checks, which allows longer histories than two holders.
-const EDGE: &[Option<usize>] = &[None];
+const ONE_HOLDER: &[Option<usize>] = &[None];
 
-fn busy() -> Left {
-    Left { bursts: 2, requests: 1, directs: 1, ticks: 3, ..Left::default() }
+fn many_actions() -> ActionCounts {
+    ActionCounts { bursts: 2, requests: 1, exact_checks: 1, ticks: 3, ..ActionCounts::default() }
 }
 
-fn calm() -> Left {
-    Left { bursts: 1, requests: 1, directs: 1, ticks: 2, ..Left::default() }
+fn few_actions() -> ActionCounts {
+    ActionCounts { bursts: 1, requests: 1, exact_checks: 1, ticks: 2, ..ActionCounts::default() }
 }
 
 /// Explores every state of a setup, and asserts that none has a violation.
@@ -83,20 +84,20 @@ fn calm() -> Left {
 fn check(mut setup: Setup) {
     let mut worlds_max = WORLDS_MAX;
     if large() {
-        setup.left.ticks += 1;
+        setup.actions_left.ticks += 1;
         worlds_max = WORLDS_MAX_LARGE;
     }
     let found = search(&setup, worlds_max);
-    println!("{} worlds of {:?}", found.worlds, setup.left);
-    if let Some((path, wrong)) = found.wrong {
-        panic!("{wrong} after {path:?}");
+    println!("{} worlds of {:?}", found.worlds, setup.actions_left);
+    if let Some((path, violation)) = found.violation {
+        panic!("{violation} after {path:?}");
     }
-    assert!(!found.cut, "more than {worlds_max} worlds");
+    assert!(!found.is_truncated, "more than {worlds_max} worlds");
 }
 
 #[test]
 fn an_edge_of_a_bucket_never_overshoots() {
-    check(setup(bucket(), EDGE, busy()));
+    check(setup(bucket(), ONE_HOLDER, many_actions()));
 }
 
 #[test]
@@ -104,178 +105,199 @@ fn no_burst_and_no_lifetime_of_leases_overshoots() {
     for burst in 1..=4 {
         for steps in 1..=3 {
             let limit = limit(Algorithm::TokenBucket { burst }, 1, 1);
-            check(Setup { lifetime: Nanos(steps * STEP.0), ..setup(limit, EDGE, calm()) });
+            check(Setup { lifetime: Nanos(steps * STEP.0), ..setup(limit, ONE_HOLDER, few_actions()) });
         }
     }
 }
 
 #[test]
 fn an_edge_of_a_window_never_overshoots() {
-    check(setup(window(), EDGE, busy()));
+    check(setup(window(), ONE_HOLDER, many_actions()));
 }
 
 #[test]
 fn an_edge_of_a_log_never_overshoots() {
-    check(setup(log(), EDGE, busy()));
+    check(setup(log(), ONE_HOLDER, many_actions()));
 }
 
 #[test]
 fn an_edge_of_a_sliding_counter_never_passes_its_estimate() {
-    check(setup(counter(), EDGE, busy()));
+    check(setup(sliding_counter(), ONE_HOLDER, many_actions()));
 }
 
 #[test]
 fn two_edges_never_overshoot() {
-    check(setup(bucket(), EDGES, calm()));
+    check(setup(bucket(), TWO_HOLDERS, few_actions()));
 }
 
 #[test]
 fn a_fault_at_one_holder_does_not_let_the_other_over_admit() {
-    let few = Left { directs: 0, ..calm() };
-    for left in [
-        Left { losses: 1, ..few },
-        Left { repeats: 1, ..few },
-        Left { crashes: 1, ..few },
-        Left { failovers: 1, ..few },
+    let few = ActionCounts { exact_checks: 0, ..few_actions() };
+    for actions_left in [
+        ActionCounts { losses: 1, ..few },
+        ActionCounts { duplicates: 1, ..few },
+        ActionCounts { crashes: 1, ..few },
+        ActionCounts { failovers: 1, ..few },
     ] {
-        check(setup(bucket(), EDGES, left));
+        check(setup(bucket(), TWO_HOLDERS, actions_left));
     }
 }
 
 #[test]
 fn lost_and_repeated_messages_never_over_admit() {
-    check(setup(bucket(), EDGE, Left { losses: 1, repeats: 1, bursts: 2, ..calm() }));
+    check(setup(bucket(), ONE_HOLDER, ActionCounts { losses: 1, duplicates: 1, bursts: 2, ..few_actions() }));
 }
 
 #[test]
 fn a_holder_crash_never_over_admits() {
-    check(setup(bucket(), EDGE, Left { crashes: 1, bursts: 2, ..calm() }));
+    check(setup(bucket(), ONE_HOLDER, ActionCounts { crashes: 1, bursts: 2, ..few_actions() }));
 }
 
 #[test]
 fn a_new_leader_never_over_admits() {
-    check(setup(bucket(), EDGE, Left { failovers: 1, losses: 1, ticks: 3, ..calm() }));
+    check(setup(bucket(), ONE_HOLDER, ActionCounts { failovers: 1, losses: 1, ticks: 3, ..few_actions() }));
 }
 
 #[test]
 fn a_new_leader_never_over_admits_in_a_window() {
-    check(setup(window(), EDGE, Left { failovers: 1, losses: 1, ..calm() }));
+    check(setup(window(), ONE_HOLDER, ActionCounts { failovers: 1, losses: 1, ..few_actions() }));
 }
 
 #[test]
 fn a_broker_and_its_child_never_overshoot() {
-    check(setup(bucket(), BROKER, calm()));
+    check(setup(bucket(), BROKER_AND_CHILD, few_actions()));
 }
 
 #[test]
 fn a_broker_or_child_crash_never_over_admits() {
-    check(setup(bucket(), BROKER, Left { crashes: 1, requests: 0, ticks: 3, ..calm() }));
+    check(setup(
+        bucket(),
+        BROKER_AND_CHILD,
+        ActionCounts { crashes: 1, requests: 0, ticks: 3, ..few_actions() },
+    ));
 }
 
 #[test]
 fn lost_and_repeated_messages_around_a_broker_never_over_admit() {
-    check(setup(bucket(), BROKER, Left { losses: 1, repeats: 1, requests: 0, ..calm() }));
+    check(setup(
+        bucket(),
+        BROKER_AND_CHILD,
+        ActionCounts { losses: 1, duplicates: 1, requests: 0, ..few_actions() },
+    ));
 }
 
 /// Four at once, and full again a tenth of a millisecond after it is empty: whatever ends too late is seen. A lease ends
 /// at its owner just before the second step.
-fn brisk(drifts: &[i64], line_drift: i64) -> Setup {
+fn drift_setup(drifts: &[i64], shard_drift: i64) -> Setup {
     let limit = limit(Algorithm::TokenBucket { burst: 4 }, 4_000, 1);
-    let left = Left { bursts: 1, requests: 1, directs: 4, ticks: 2, ..Left::default() };
+    let actions_left =
+        ActionCounts { bursts: 1, requests: 1, exact_checks: 4, ticks: 2, ..ActionCounts::default() };
     let until_owner_ends = Nanos(2 * STEP.0 - 200_000);
+    // Subtracts the owner's margin for clock drift.
     let lifetime = Nanos(until_owner_ends.0 - (owner_lifetime(until_owner_ends).0 - until_owner_ends.0));
     let idle = Nanos(10 * STEP.0);
     Setup {
         lifetime,
         idle,
         drifts: drifts.to_vec(),
-        line_drift,
-        ..setup(limit, &EDGES[..drifts.len()], left)
+        shard_drift,
+        ..setup(limit, &TWO_HOLDERS[..drifts.len()], actions_left)
     }
 }
 
 #[test]
 fn clock_drift_within_the_bound_never_over_admits() {
-    let off = i64::try_from(DRIFT_PER_MILLE).expect("small");
-    for (edge, line) in [(-off, off), (off, -off), (-off, 0), (0, off)] {
-        check(brisk(&[edge], line));
+    let drift = i64::try_from(DRIFT_PER_MILLE).expect("small");
+    for (edge, shard) in [(-drift, drift), (drift, -drift), (-drift, 0), (0, drift)] {
+        check(drift_setup(&[edge], shard));
     }
 }
 
 #[test]
 fn clock_drift_between_child_and_broker_never_over_admits() {
-    let off = i64::try_from(DRIFT_PER_MILLE).expect("small");
-    let parents = BROKER.to_vec();
-    check(Setup { parents, left: calm(), ..brisk(&[off, -off], off) });
+    let drift = i64::try_from(DRIFT_PER_MILLE).expect("small");
+    let parents = BROKER_AND_CHILD.to_vec();
+    check(Setup { parents, actions_left: few_actions(), ..drift_setup(&[drift, -drift], drift) });
 }
 
 #[test]
 fn the_model_catches_a_clock_that_is_slower_than_it_may_be() {
     // The margins of both sides cover four thousandths.
-    let off = 5 * i64::try_from(DRIFT_PER_MILLE).expect("small");
-    let found = search(&brisk(&[-off], 0), 4 * WORLDS_MAX);
-    let (path, wrong) = found.wrong.unwrap_or_else(|| panic!("nothing wrong in {} worlds", found.worlds));
-    println!("{wrong} after {} worlds: {path:?}", found.worlds);
+    let drift = 5 * i64::try_from(DRIFT_PER_MILLE).expect("small");
+    let found = search(&drift_setup(&[-drift], 0), 4 * WORLDS_MAX);
+    let (path, violation) =
+        found.violation.unwrap_or_else(|| panic!("nothing wrong in {} worlds", found.worlds));
+    println!("{violation} after {} worlds: {path:?}", found.worlds);
 }
 
 /// Injects a bug into a setup with one holder and exact checks. The search must find a violation with it, and none
 /// without it.
 #[track_caller]
-fn catches(bug: Bug, planted: Setup) {
-    let control = search(&planted, 2 * WORLDS_MAX);
+fn catches(bug: Bug, without_bug: Setup) {
+    let control = search(&without_bug, 2 * WORLDS_MAX);
     println!("{} worlds without {bug:?}", control.worlds);
-    assert_eq!(control.wrong, None, "without {bug:?}");
-    let found = search(&Setup { bug: Some(bug), ..planted }, 4 * WORLDS_MAX);
-    let (path, wrong) = found.wrong.unwrap_or_else(|| panic!("nothing wrong in {} worlds", found.worlds));
-    println!("{wrong} after {} worlds: {path:?}", found.worlds);
+    assert_eq!(control.violation, None, "without {bug:?}");
+    let found = search(&Setup { bug: Some(bug), ..without_bug }, 4 * WORLDS_MAX);
+    let (path, violation) =
+        found.violation.unwrap_or_else(|| panic!("nothing wrong in {} worlds", found.worlds));
+    println!("{violation} after {} worlds: {path:?}", found.worlds);
 }
 
 /// Four at once and `refill` more a step; leases last for `steps`, and nothing goes back for being idle.
-fn planted(refill: u64, steps: u64, left: Left) -> Setup {
+fn bug_setup(refill: u64, steps: u64, actions_left: ActionCounts) -> Setup {
     let limit = limit(Algorithm::TokenBucket { burst: 4 }, refill, 1);
-    Setup { lifetime: Nanos(steps * STEP.0), idle: Nanos(10 * STEP.0), ..setup(limit, &[None], left) }
+    Setup { lifetime: Nanos(steps * STEP.0), idle: Nanos(10 * STEP.0), ..setup(limit, &[None], actions_left) }
 }
 
-fn troubled() -> Left {
-    Left { bursts: 1, requests: 2, directs: 4, ticks: 2, ..Left::default() }
+fn many_exact_checks() -> ActionCounts {
+    ActionCounts { bursts: 1, requests: 2, exact_checks: 4, ticks: 2, ..ActionCounts::default() }
 }
 
 #[test]
 fn the_model_catches_a_credit_at_expiry() {
-    catches(Bug::CreditAtExpiry, setup(bucket(), &[None], Left { ticks: 3, ..troubled() }));
+    catches(Bug::CreditAtExpiry, setup(bucket(), &[None], ActionCounts { ticks: 3, ..many_exact_checks() }));
 }
 
 #[test]
 fn the_model_catches_units_kept_after_their_return() {
-    catches(Bug::KeepAfterReturn, Setup { idle: STEP, ..planted(2, 3, troubled()) });
+    catches(Bug::KeepAfterReturn, Setup { idle: STEP, ..bug_setup(2, 3, many_exact_checks()) });
 }
 
 #[test]
 fn the_model_catches_totals_that_are_added_up() {
-    catches(Bug::CountersAdded, planted(4, 4, Left { repeats: 1, ticks: 3, ..troubled() }));
+    catches(
+        Bug::TotalsAsIncrements,
+        bug_setup(4, 4, ActionCounts { duplicates: 1, ticks: 3, ..many_exact_checks() }),
+    );
 }
 
 #[test]
 fn the_model_catches_a_bucket_that_refills_while_units_are_out() {
-    catches(Bug::Uncoupled, planted(2, 3, troubled()));
+    catches(Bug::RefillWhileLeased, bug_setup(2, 3, many_exact_checks()));
 }
 
 #[test]
 fn the_model_catches_a_refill_credited_from_the_grant_on() {
-    catches(Bug::RefillCreditedFromGrant, planted(2, 3, troubled()));
+    catches(Bug::RefillCreditedFromGrant, bug_setup(2, 3, many_exact_checks()));
 }
 
 #[test]
 fn the_model_catches_a_deadline_counted_from_receipt() {
-    catches(Bug::DeadlineFromReceipt, planted(4, 2, Left { requests: 1, ticks: 3, ..troubled() }));
+    catches(
+        Bug::DeadlineFromReceipt,
+        bug_setup(4, 2, ActionCounts { requests: 1, ticks: 3, ..many_exact_checks() }),
+    );
 }
 
 #[test]
 fn the_model_catches_a_shard_clock_that_jumps_ahead() {
-    catches(Bug::ClockJumps, planted(2, 3, Left { ticks: 0, failovers: 1, ..troubled() }));
+    catches(Bug::ClockJumps, bug_setup(2, 3, ActionCounts { ticks: 0, failovers: 1, ..many_exact_checks() }));
 }
 
 #[test]
 fn the_model_catches_a_leader_that_forgot_the_last_answer() {
-    catches(Bug::Amnesia, planted(2, 3, Left { ticks: 0, failovers: 1, ..troubled() }));
+    catches(
+        Bug::LastWriteLost,
+        bug_setup(2, 3, ActionCounts { ticks: 0, failovers: 1, ..many_exact_checks() }),
+    );
 }

@@ -3,9 +3,6 @@
 //! Invariant: a child's tokens are moved out of a lease here, or were charged at the owner for that request. A retry
 //! gets the cached response. If that was evicted, the retry gets new tokens and the first ones count as spent when they
 //! expire.
-//!
-//! A request's `need` is the tokens to charge immediately, and its `want` adds the `extra` ones to lease. A reply's
-//! `sync` is the part of `need` that was granted. A waiter is `asked` if the request to the owner included it.
 
 use leasehold_limit::RetryAfter;
 use leasehold_model::{BootTime, Nanos};
@@ -18,8 +15,8 @@ use crate::{EdgeId, LIFETIME_MAX, LeaseId, LeaseReply, LeaseRequest};
 impl<L> Entry<L> {
     /// Applies a child's usage reports and records its demand.
     pub(super) fn apply_child_report(&mut self, ask: &LeaseRequest, shared: &mut Shared, now: BootTime) {
-        self.refresh(shared, now);
-        self.withdraw(now);
+        self.count_demand_and_expire(shared, now);
+        self.empty_cell(now);
         let _moved = self.children.report(ask.edge, &ask.usage, &mut self.leases);
         self.children.record_demand(ask.edge, ask.rate, now);
         if ask.want > 0 || ask.need > 0 {
@@ -39,16 +36,15 @@ impl<L> Entry<L> {
             return Some(self.empty_response(now));
         }
         let held = self.leases.held(now);
-        if held == 0 && self.is_denied(now) {
-            // A limit that refills slowly gets no gate.
-            let gate = (!self.slow).then(|| self.denied_until.since(now));
-            let retry_after = Some(RetryAfter::In(self.admits_at().since(now)));
+        if held == 0 && self.has_cached_denial(now) {
+            let gate = (!self.refills_slowly).then(|| self.denied_until.since(now));
+            let retry_after = Some(RetryAfter::In(self.denial_retry_at().since(now)));
             return Some(LeaseReply { gate, retry_after, ..self.empty_response(now) });
         }
         if held < ask.need || held == 0 {
             return None;
         }
-        let child = Child { edge: ask.edge, lifetime: ask.lifetime, extra: want - ask.need };
+        let child = Child { edge: ask.edge, lifetime: ask.lifetime, tokens_to_lease: want - ask.need };
         self.leases.spend(ask.need, now);
         let (lease, granted, lifetime) = self.sub_lease(&child, shared, now);
         if ask.need == 0 && lease.is_none() {
@@ -67,14 +63,14 @@ impl<L> Entry<L> {
         now: BootTime,
     ) -> Option<LeaseReply> {
         let Requester::Child { edge, lifetime, .. } = waiter.requester else { return None };
-        if !waiter.asked && self.leases.held(now) < waiter.need.max(1) {
+        if !waiter.is_in_request && self.leases.held(now) < waiter.need.max(1) {
             return None;
         }
-        let consumed = if waiter.asked { waiter.need.min(*sync) } else { 0 };
+        let consumed = if waiter.is_in_request { waiter.need.min(*sync) } else { 0 };
         *sync -= consumed;
         let more = (waiter.need - consumed).min(self.leases.held(now));
         self.leases.spend(more, now);
-        let child = Child { edge, lifetime, extra: waiter.extra };
+        let child = Child { edge, lifetime, tokens_to_lease: waiter.tokens_to_lease };
         let (lease, granted, lifetime) = self.sub_lease(&child, shared, now);
         let given = consumed + more;
         let gate = from_owner.gate.filter(|_| lease.is_none());
@@ -90,10 +86,11 @@ impl<L> Entry<L> {
         now: BootTime,
     ) -> (Option<LeaseId>, u64, Nanos) {
         let nothing = (None, 0, Nanos::ZERO);
-        if child.extra == 0 || self.children.len() >= shared.settings.sub_leases_max {
+        if child.tokens_to_lease == 0 || self.children.len() >= shared.settings.sub_leases_max {
             return nothing;
         }
-        let Some((parent, units, ends)) = self.leases.sub_lease(self.extra(child, shared, now), now) else {
+        let Some((parent, units, ends)) = self.leases.sub_lease(self.sub_lease_size(child, shared, now), now)
+        else {
             return nothing;
         };
         let asked = child.lifetime.min(LIFETIME_MAX);
@@ -110,12 +107,13 @@ impl<L> Entry<L> {
     }
 
     /// The size of a child's sub-lease: what it requested, capped at its fair share while tokens are scarce.
-    fn extra(&self, child: &Child, shared: &Shared, now: BootTime) -> u64 {
+    fn sub_lease_size(&self, child: &Child, shared: &Shared, now: BootTime) -> u64 {
         if !self.is_supply_short {
-            return child.extra;
+            return child.tokens_to_lease;
         }
-        let share = self.children.share(child.edge, self.leases.held(now), shared.settings.horizon, now);
-        child.extra.min(share)
+        let demand_period = shared.settings.horizon;
+        let share = self.children.share(child.edge, self.leases.held(now), demand_period, now);
+        child.tokens_to_lease.min(share)
     }
 
     /// A response that grants no tokens.
@@ -130,7 +128,7 @@ impl<L> Entry<L> {
             remaining: self.owner_state.remaining.saturating_add(self.leases.held(now)),
             reset_after: self.owner_state.reset_at.since(now),
             slot: None,
-            at: self.owner_state.at.after(now.since(self.owner_state.when)),
+            at: self.owner_state.at.after(now.since(self.owner_state.decided_at)),
         }
     }
 }
@@ -138,7 +136,7 @@ impl<L> Entry<L> {
 struct Child {
     edge: EdgeId,
     lifetime: Nanos,
-    extra: u64,
+    tokens_to_lease: u64,
 }
 
 #[cfg(test)]

@@ -105,6 +105,7 @@ impl Children {
         lifetime: Nanos,
         now: BootTime,
     ) {
+        // Like an owner, the broker adds a margin for clock drift.
         let expires_at = BootTime(now.0.saturating_add(owner_lifetime(lifetime).0));
         self.all.insert(id, SubLease { edge, parent, granted, spent: 0, returned: 0, expires_at });
     }

@@ -58,7 +58,7 @@ impl Demand {
 }
 
 /// How much one request for `units` tokens raises the estimated rate.
-pub(super) fn bump(units: u64) -> MilliRate {
+pub(super) fn rate_increase(units: u64) -> MilliRate {
     saturated(u128::from(units) * MILLIS_PER_UNIT_NANO / u128::from(TIME_CONSTANT.0))
 }
 
@@ -100,7 +100,7 @@ mod tests {
     fn demand_fades_by_the_factor_e_in_a_time_constant() {
         let mut demand = Demand::new(BootTime(0));
         demand.add(1, BootTime(0));
-        assert_eq!(demand.rate(BootTime(0)), bump(1));
+        assert_eq!(demand.rate(BootTime(0)), rate_increase(1));
         let later = demand.rate(BootTime(TIME_CONSTANT.0)).0;
         assert!((1_400..=1_510).contains(&later), "{later}");
         assert_eq!(demand.rate(BootTime(TIME_CONSTANT.0 * 16)), MilliRate(0));

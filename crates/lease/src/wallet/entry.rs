@@ -1,7 +1,7 @@
 //! The wallet's state machine for one key: its leases, queued requests, cached denial and timers.
 //!
-//! Invariant: every change ends with [`Entry::review`], which does all work that is due and returns the next step. A
-//! second review at the same time changes nothing.
+//! Invariant: every change ends with [`Entry::run_due_work`], which returns the next step.
+//! A second call at the same time changes nothing.
 
 use std::collections::VecDeque;
 
@@ -37,8 +37,7 @@ pub(super) struct Shared {
     pub(super) draining: bool,
     /// See [`Wallet::without_partial_charges`](super::Wallet::without_partial_charges).
     pub(super) allows_partial_charges: bool,
-    /// Responses to queued children, to be added to the reply cache.
-    pub(super) answered: Vec<(RequestId, LeaseReply)>,
+    pub(super) child_replies_to_cache: Vec<(RequestId, LeaseReply)>,
     pub(super) sub_leases: u64,
     /// The base for sub-lease ids. It comes from the random session, so a restarted process reuses none.
     pub(super) sub_lease_base: u64,
@@ -57,9 +56,9 @@ impl Shared {
 pub(super) struct OwnerState {
     pub(super) remaining: u64,
     pub(super) reset_at: BootTime,
-    /// The shard's timestamp for that response. `when` is the corresponding local time.
+    /// The shard's timestamp for that response. `decided_at` is the corresponding local time.
     pub(super) at: Stamp,
-    pub(super) when: BootTime,
+    pub(super) decided_at: BootTime,
 }
 
 /// What a key needs next.
@@ -87,15 +86,15 @@ pub(super) struct Entry<L> {
     /// When the counter has a token again, which may be long after the cached denial expires.
     pub(super) retry_at: BootTime,
     /// The limit refills slowly, so its tokens are always scarce.
-    pub(super) slow: bool,
+    pub(super) refills_slowly: bool,
     /// The rules have changed since `limit` was set. No tokens are held, so the next check misses and brings the new one.
-    pub(super) is_outdated: bool,
+    pub(super) is_limit_outdated: bool,
     /// Until when the tokens of any other limit are scarce.
     pub(super) scarce_until: BootTime,
     /// No new lease until then, so that recalled tokens go to the request that waits for them.
-    pub(super) yields_until: BootTime,
+    pub(super) no_lease_until: BootTime,
     /// When the owner's gate ends and this holder's fair share is ready. It is requested then, even with no waiter.
-    pub(super) share_at: Option<BootTime>,
+    pub(super) gate_ends_at: Option<BootTime>,
     /// Checks are bypassing the wallet for lack of tokens, so a lease should be prefetched.
     pub(super) wants_prefetch: bool,
     /// No prefetch before this time.
@@ -109,8 +108,7 @@ pub(super) struct Entry<L> {
     refreshed_at: BootTime,
     /// The request in flight is due to be resent.
     pub(super) resend: bool,
-    /// In the wallet's queue of keys with something to send.
-    pub(super) queued: bool,
+    pub(super) is_in_send_queue: bool,
     /// This key's entry in the wallet's timers.
     pub(super) timer: Option<BootTime>,
 }
@@ -124,15 +122,15 @@ impl<L> Entry<L> {
             waiters: Waiters::default(),
             children: Children::default(),
             in_flight: None,
-            owner_state: OwnerState { remaining: 0, reset_at: now, at: Stamp::ZERO, when: now },
+            owner_state: OwnerState { remaining: 0, reset_at: now, at: Stamp::ZERO, decided_at: now },
             round_trip: None,
             denied_until: BootTime(0),
             retry_at: BootTime(0),
-            slow: false,
-            is_outdated: false,
+            refills_slowly: false,
+            is_limit_outdated: false,
             scarce_until: BootTime(0),
-            yields_until: BootTime(0),
-            share_at: None,
+            no_lease_until: BootTime(0),
+            gate_ends_at: None,
             wants_prefetch: false,
             prefetch_after: BootTime(0),
             is_leasable: true,
@@ -141,7 +139,7 @@ impl<L> Entry<L> {
             used_at: now,
             refreshed_at: now,
             resend: false,
-            queued: false,
+            is_in_send_queue: false,
             timer: None,
         }
     }
@@ -150,12 +148,12 @@ impl<L> Entry<L> {
         self.round_trip.or(shared.round_trip).unwrap_or(shared.settings.round_trip)
     }
 
-    pub(super) fn is_denied(&self, now: BootTime) -> bool {
+    pub(super) fn has_cached_denial(&self, now: BootTime) -> bool {
         now < self.denied_until
     }
 
     /// The retry time that a cached denial reports.
-    pub(super) fn admits_at(&self) -> BootTime {
+    pub(super) fn denial_retry_at(&self) -> BootTime {
         self.denied_until.max(self.retry_at)
     }
 
@@ -163,7 +161,7 @@ impl<L> Entry<L> {
         self.denied_until = BootTime(0);
         self.retry_at = BootTime(0);
         self.prefetch_after = BootTime(0);
-        self.share_at = None;
+        self.gate_ends_at = None;
         self.is_leasable = true;
     }
 
@@ -189,13 +187,13 @@ impl<L> Entry<L> {
     }
 
     /// Adds the cell's lock-free spends and denials to the demand estimate, and expires leases and sub-leases.
-    pub(super) fn refresh(&mut self, shared: &mut Shared, now: BootTime) {
+    pub(super) fn count_demand_and_expire(&mut self, shared: &mut Shared, now: BootTime) {
         let new_demand = self.leases.new_spends().saturating_add(self.leases.cell().take_refused());
         self.count(new_demand, now);
         self.refreshed_at = now;
         shared.totals.stranded += self.children.expire(&mut self.leases, now);
         if self.leases.first_deadline().is_some_and(|deadline| deadline <= now) {
-            self.withdraw(now);
+            self.empty_cell(now);
             shared.totals.returned += self.leases.expire(now);
             let report_cutoff = BootTime(now.0.saturating_sub(REPORT_EXPIRED_FOR.0));
             self.leases.forget(report_cutoff);
@@ -203,14 +201,14 @@ impl<L> Entry<L> {
     }
 
     /// Empties the cell into the leases, so that their totals are exact.
-    pub(super) fn withdraw(&mut self, now: BootTime) {
-        let new_demand = self.leases.withdraw();
+    pub(super) fn empty_cell(&mut self, now: BootTime) {
+        let new_demand = self.leases.empty_cell();
         self.count(new_demand, now);
     }
 
     /// Spends leased tokens for one request.
     pub(super) fn spend(&mut self, units: u64, now: BootTime) -> bool {
-        self.withdraw(now);
+        self.empty_cell(now);
         if units == 0 {
             return self.leases.held(now) > 0;
         }
@@ -218,8 +216,8 @@ impl<L> Entry<L> {
     }
 
     /// Runs the key's due work, and returns its next step.
-    pub(super) fn review(&mut self, shared: &mut Shared, now: BootTime) -> Next {
-        self.refresh(shared, now);
+    pub(super) fn run_due_work(&mut self, shared: &mut Shared, now: BootTime) -> Next {
+        self.count_demand_and_expire(shared, now);
         self.end_waits(shared, now);
         if self.in_flight.as_ref().is_some_and(|in_flight| in_flight.is_stale(now)) {
             self.in_flight = None;
@@ -237,12 +235,12 @@ impl<L> Entry<L> {
 
     fn end_waits(&mut self, shared: &mut Shared, now: BootTime) {
         for waiter in self.waiters.overdue(now) {
-            shared.events.push_back(self.unanswered(&waiter, now));
+            shared.events.push_back(self.event_without_response(&waiter, now));
         }
     }
 
     /// The event for a waiter that got no response. A provisional denial stands, so that it cannot fail open.
-    pub(super) fn unanswered(&self, waiter: &Waiter, now: BootTime) -> Event {
+    pub(super) fn event_without_response(&self, waiter: &Waiter, now: BootTime) -> Event {
         match waiter.requester {
             Requester::Request(ticket) if waiter.recall.is_some() => {
                 let reset_after = self.owner_state.reset_at.since(now);
@@ -258,7 +256,7 @@ impl<L> Entry<L> {
     /// target.
     fn return_unused(&mut self, shared: &mut Shared, now: BootTime) {
         if self.waiters.is_empty() && self.leases.holds_recalled() {
-            self.withdraw(now);
+            self.empty_cell(now);
             shared.totals.returned += self.leases.return_recalled();
         }
         let held = self.leases.held(now);
@@ -267,16 +265,16 @@ impl<L> Entry<L> {
         }
         let target = self.target(self.rate(now), shared, now);
         let idle = now.since(self.used_at) >= shared.settings.idle && self.children.rate(now) == MilliRate(0);
-        let keep = if shared.draining || idle || self.is_outdated {
+        let keep = if shared.draining || idle || self.is_limit_outdated {
             0
         } else if held > shared.settings.excess_mark(target) {
             target
         } else {
             return;
         };
-        self.withdraw(now);
+        self.empty_cell(now);
         let held = self.leases.held(now);
-        shared.totals.returned += self.leases.give_back(held.saturating_sub(keep), now);
+        shared.totals.returned += self.leases.return_to_owner(held.saturating_sub(keep), now);
     }
 
     /// The `(need, want)` of the lease request to send now, if any: the tokens that waiters need immediately, and those
@@ -288,7 +286,7 @@ impl<L> Entry<L> {
         let shortfall = self.shortfall(shared, now);
         if !self.waiters.is_empty() {
             let (need, to_lease) = self.waiters.wanted(self.leases.held(now));
-            let room = !shared.draining && !self.is_outdated && self.leases.len() < LEASES_MAX;
+            let room = !shared.draining && !self.is_limit_outdated && self.leases.len() < LEASES_MAX;
             return Some((need, need.saturating_add(if room { shortfall.max(to_lease) } else { 0 })));
         }
         if shortfall > 0 && self.may_prefetch(shared, now) {
@@ -312,11 +310,11 @@ impl<L> Entry<L> {
 
     /// How many tokens to hold at this demand.
     fn target(&self, rate: MilliRate, shared: &Shared, now: BootTime) -> u64 {
-        if now < self.yields_until {
+        if now < self.no_lease_until {
             return 0;
         }
         let target = shared.settings.target(rate, self.round_trip(shared), !self.children.is_empty());
-        let scarce = self.slow || now < self.scarce_until;
+        let scarce = self.refills_slowly || now < self.scarce_until;
         if scarce { target.min(self.owner_state.remaining / SCARCE_DIVISOR) } else { target }
     }
 
@@ -324,7 +322,7 @@ impl<L> Entry<L> {
     /// waiter's demand is excluded, so that a key with a single request gets no lease.
     pub(super) fn shortfall(&self, shared: &Shared, now: BootTime) -> u64 {
         let first = self.waiters.front().map_or(MilliRate(0), |waiter| match waiter.requester {
-            Requester::Request(_) => demand::bump(waiter.need),
+            Requester::Request(_) => demand::rate_increase(waiter.need),
             Requester::Child { .. } => MilliRate(0),
         });
         let rate = MilliRate(self.rate(now).0.saturating_sub(first.0));
@@ -345,20 +343,20 @@ impl<L> Entry<L> {
         }
         let low = shared.settings.low_water(self.rate(now), self.round_trip(shared));
         let runs_low = self.in_use(shared, now) && self.lasting_tokens(shared, now) <= low;
-        self.share_at.is_some() || self.wants_prefetch || runs_low
+        self.gate_ends_at.is_some() || self.wants_prefetch || runs_low
     }
 
     /// Whether a new lease may be requested at all.
     fn may_lease(&self, shared: &Shared, now: BootTime) -> bool {
         !shared.draining
-            && !self.is_outdated
+            && !self.is_limit_outdated
             && self.is_leasable
             && self.leases.len() < LEASES_MAX
             && now >= self.earliest_prefetch(shared)
     }
 
     fn in_use(&self, shared: &Shared, now: BootTime) -> bool {
-        !self.leases.is_empty() && now.since(self.used_at) < shared.settings.review_interval()
+        !self.leases.is_empty() && now.since(self.used_at) < shared.settings.idle_check_interval()
     }
 
     /// Refills the cell, and updates its low-water mark, counter state and cached denial.
@@ -372,7 +370,7 @@ impl<L> Entry<L> {
             false => u64::from(outside_cell > 0),
         };
         if self.leases.cell().tokens() == 0 {
-            self.withdraw(now);
+            self.empty_cell(now);
         }
         self.leases.load_cell(now, low);
         let inside = self.leases.cell().tokens();
@@ -382,8 +380,8 @@ impl<L> Entry<L> {
         self.leases.cell().set_estimate(outside_cell, self.owner_state.reset_at);
         // The cell stores only one time. It gets the retry time to report, and a timer clears it at
         // `denied_until`.
-        self.leases.cell().deny(if held == 0 && self.is_denied(now) {
-            self.admits_at()
+        self.leases.cell().deny(if held == 0 && self.has_cached_denial(now) {
+            self.denial_retry_at()
         } else {
             BootTime(0)
         });
@@ -397,9 +395,9 @@ impl<L> Entry<L> {
         shared: &mut Shared,
         now: BootTime,
     ) -> Option<LeaseRequest> {
-        self.refresh(shared, now);
+        self.count_demand_and_expire(shared, now);
         let (need, want) = self.plan_request(shared, now)?;
-        self.withdraw(now);
+        self.empty_cell(now);
         let ask = LeaseRequest {
             edge: shared.edge,
             key,
@@ -411,11 +409,11 @@ impl<L> Entry<L> {
             // The wallet's caller manages fallback slots, and sets this if it needs one.
             slot: FallbackSlotRequest::NONE,
         };
-        if self.share_at.is_some() && need == 0 {
+        if self.gate_ends_at.is_some() && need == 0 {
             self.refuse_until_answered(shared, now);
         }
-        self.waiters.mark_asked();
-        self.share_at = None;
+        self.waiters.mark_in_request();
+        self.gate_ends_at = None;
         self.wants_prefetch = false;
         self.reported_at = now;
         self.in_flight = Some(InFlight::new(id, ask.clone(), now, self.round_trip(shared)));
@@ -447,14 +445,14 @@ impl<L> Entry<L> {
     }
 
     fn is_idle(&self, now: BootTime) -> bool {
-        self.is_empty() && !self.is_denied(now) && now.since(self.used_at) >= KEEP_EMPTY_FOR
+        self.is_empty() && !self.has_cached_denial(now) && now.since(self.used_at) >= KEEP_EMPTY_FOR
     }
 
-    /// The time of the next review.
+    /// When work is next due.
     fn next_due(&self, shared: &Shared, now: BootTime) -> Option<BootTime> {
         let later = |at: BootTime, by: Nanos| BootTime(at.0.saturating_add(by.0));
         // A gate that has already ended sets no timer, which would spin. The next request handles it.
-        let opens = self.share_at.map(|_| self.earliest_prefetch(shared)).filter(|&opens| opens > now);
+        let opens = self.gate_ends_at.map(|_| self.earliest_prefetch(shared)).filter(|&opens| opens > now);
         let expires = Some(self.denied_until).filter(|&until| now < until && until < self.retry_at);
         if self.is_empty() {
             let kept = later(self.used_at, KEEP_EMPTY_FOR);
@@ -476,7 +474,7 @@ impl<L> Entry<L> {
             expires,
             self.waiters.paused_until(now),
             held.then(|| {
-                later(self.refreshed_at, shared.settings.review_interval().min(self.report_every(shared)))
+                later(self.refreshed_at, shared.settings.idle_check_interval().min(self.report_every(shared)))
             }),
         ]
         .into_iter()

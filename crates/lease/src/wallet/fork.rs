@@ -19,16 +19,16 @@ impl<L: Clone> Clone for Wallet<L> {
             next_ticket,
             keys,
             timers,
-            ready,
+            send_queue,
             in_flight_keys,
             replies,
-            slab,
+            cell_allocator,
             refill_speed,
         } = self;
-        let slab = slab.clone();
+        let cell_allocator = cell_allocator.clone();
         let copied = |(&key, entry): (&Key, &Entry<L>)| {
             let mut entry = entry.clone();
-            entry.leases.rebind(slab.cells().hold(key).expect("every key has a cell"));
+            entry.leases.set_cell_handle(cell_allocator.cells().hold(key).expect("every key has a cell"));
             (key, entry)
         };
         Self {
@@ -38,10 +38,10 @@ impl<L: Clone> Clone for Wallet<L> {
             next_seq: *next_seq,
             next_ticket: *next_ticket,
             timers: timers.clone(),
-            ready: ready.clone(),
+            send_queue: send_queue.clone(),
             in_flight_keys: in_flight_keys.clone(),
             replies: replies.clone(),
-            slab,
+            cell_allocator,
             refill_speed: *refill_speed,
         }
     }
@@ -49,7 +49,7 @@ impl<L: Clone> Clone for Wallet<L> {
 
 impl Hash for Leases {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.parts().hash(hasher);
+        self.fields_without_cell().hash(hasher);
         self.cell().hash(hasher);
     }
 }
@@ -57,8 +57,8 @@ impl Hash for Leases {
 /// Covers the state that affects behaviour, but not statistics or id counters.
 impl<L: Hash> Hash for Wallet<L> {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let Self { shared, session, keys, ready, replies, .. } = self;
-        (session, keys, ready, replies).hash(hasher);
+        let Self { shared, session, keys, send_queue, replies, .. } = self;
+        (session, keys, send_queue, replies).hash(hasher);
         (shared.edge, shared.round_trip, shared.draining).hash(hasher);
     }
 }

@@ -46,6 +46,7 @@ impl InFlight {
         self.stale_at() <= now
     }
 
+    /// When the holder would stop spending the lease: after its lifetime, less a margin for clock drift.
     fn stale_at(&self) -> BootTime {
         BootTime(self.sent.0.saturating_add(edge_lifetime(self.ask.lifetime).0))
     }

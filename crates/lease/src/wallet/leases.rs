@@ -22,7 +22,7 @@ pub(super) struct Lease {
     granted: u64,
     spent: u64,
     returned: u64,
-    lent: u64,
+    sub_leased: u64,
     /// The `(spent, returned)` totals sent to the owner, which cannot be taken back.
     reported: (u64, u64),
     /// The totals that the owner has acknowledged.
@@ -34,7 +34,7 @@ pub(super) struct Lease {
 
 impl Lease {
     fn held(&self) -> u64 {
-        self.granted - self.spent - self.returned - self.lent
+        self.granted - self.spent - self.returned - self.sub_leased
     }
 
     fn is_live(&self, now: BootTime) -> bool {
@@ -96,7 +96,7 @@ impl Leases {
             granted,
             spent: 0,
             returned: 0,
-            lent: 0,
+            sub_leased: 0,
             reported: (0, 0),
             acknowledged: (0, 0),
             generations: Vec::new(),
@@ -116,7 +116,7 @@ impl Leases {
     }
 
     /// Empties the cell, which makes the totals exact. Returns what [`Leases::new_spends`] would.
-    pub(super) fn withdraw(&mut self) -> u64 {
+    pub(super) fn empty_cell(&mut self) -> u64 {
         let Some((id, units)) = self.in_cell.take() else { return 0 };
         let spent = units.saturating_sub(self.cell().withdraw());
         let new_demand = spent.saturating_sub(std::mem::take(&mut self.counted));
@@ -164,7 +164,7 @@ impl Leases {
         self.held(BootTime(now.0.max(then.0)))
     }
 
-    /// Spends all of `units` or nothing, in order of expiry. Call [`Self::withdraw`] first.
+    /// Spends all of `units` or nothing, in order of expiry. Call [`Self::empty_cell`] first.
     pub(super) fn spend(&mut self, units: u64, now: BootTime) -> bool {
         if self.held(now) < units {
             return false;
@@ -179,7 +179,7 @@ impl Leases {
     }
 
     /// Returns up to `units` to the owner, in order of expiry.
-    pub(super) fn give_back(&mut self, units: u64, now: BootTime) -> u64 {
+    pub(super) fn return_to_owner(&mut self, units: u64, now: BootTime) -> u64 {
         let mut rest = units;
         for lease in self.all.iter_mut().filter(|lease| lease.is_live(now)) {
             let part = rest.min(lease.held());
@@ -203,7 +203,7 @@ impl Leases {
         self.all.iter().any(|lease| lease.recalled && lease.held() > 0)
     }
 
-    /// Returns the unspent tokens of recalled leases to the owner. Call [`Self::withdraw`] first.
+    /// Returns the unspent tokens of recalled leases to the owner. Call [`Self::empty_cell`] first.
     pub(super) fn return_recalled(&mut self) -> u64 {
         self.return_where(|lease| lease.recalled)
     }
@@ -226,7 +226,7 @@ impl Leases {
     /// As [`Self::put_back`], but the tokens count as sub-leased until it is known whether they are spent.
     pub(super) fn pin(&mut self, units: u64, from: Generation) -> Option<LeaseId> {
         let lease = self.unspend(units, from)?;
-        lease.lent += units;
+        lease.sub_leased += units;
         Some(lease.id)
     }
 
@@ -245,14 +245,14 @@ impl Leases {
     pub(super) fn sub_lease(&mut self, units: u64, not_before: BootTime) -> Option<(LeaseId, u64, BootTime)> {
         let lease = self.all.iter_mut().rev().find(|lease| lease.is_live(not_before) && lease.held() > 0)?;
         let units = units.min(lease.held());
-        lease.lent += units;
+        lease.sub_leased += units;
         Some((lease.id, units, lease.deadline))
     }
 
     /// Records sub-leased tokens as spent.
     pub(super) fn sub_lease_spent(&mut self, parent: LeaseId, units: u64) {
         if let Some(lease) = self.find_mut(parent) {
-            lease.lent -= units;
+            lease.sub_leased -= units;
             lease.spent += units;
         }
     }
@@ -260,7 +260,7 @@ impl Leases {
     /// Makes sub-leased tokens available again. If the parent has expired, the next [`Self::expire`] returns them.
     pub(super) fn sub_lease_returned(&mut self, parent: LeaseId, units: u64) {
         if let Some(lease) = self.find_mut(parent) {
-            lease.lent -= units;
+            lease.sub_leased -= units;
         }
     }
 
@@ -282,7 +282,7 @@ impl Leases {
             || self.all.iter().any(|lease| lease.acknowledged != (lease.spent, lease.returned))
     }
 
-    /// Builds usage reports for the owner, and marks them as sent. Call [`Self::withdraw`] first.
+    /// Builds usage reports for the owner, and marks them as sent. Call [`Self::empty_cell`] first.
     pub(super) fn report_usage(&mut self) -> Vec<Usage> {
         debug_assert!(self.in_cell.is_none(), "the cell is withdrawn before a report");
         let changed = self.all.iter_mut().filter(|lease| lease.acknowledged != (lease.spent, lease.returned));
@@ -311,7 +311,7 @@ impl Leases {
     /// Removes leases that expired before `then`. Their owner has expired them too, reported or not.
     pub(super) fn forget(&mut self, then: BootTime) {
         let in_cell = self.in_cell.map(|(id, _)| id);
-        self.all.retain(|lease| lease.deadline > then || Some(lease.id) == in_cell || lease.lent > 0);
+        self.all.retain(|lease| lease.deadline > then || Some(lease.id) == in_cell || lease.sub_leased > 0);
     }
 
     fn drop_done(&mut self) {
@@ -333,8 +333,8 @@ impl Leases {
         self.all.iter().map(|lease| {
             let inside = self.in_cell.filter(|(id, _)| *id == lease.id);
             let spent_inside = inside.map_or(0, |(_, units)| units.saturating_sub(self.cell().tokens()));
-            let Lease { id, deadline, granted, spent, returned, lent, .. } = *lease;
-            LeaseBalance { id, deadline, granted, spent: spent + spent_inside, returned, lent }
+            let Lease { id, deadline, granted, spent, returned, sub_leased, .. } = *lease;
+            LeaseBalance { id, deadline, granted, spent: spent + spent_inside, returned, lent: sub_leased }
         })
     }
 
@@ -346,15 +346,14 @@ impl Leases {
         self.all.iter_mut().find(|lease| lease.id == id)
     }
 
-    /// Every field except the cell.
     #[cfg(test)]
-    pub(super) fn parts(&self) -> (&[Lease], Option<(LeaseId, u64)>, u64) {
+    pub(super) fn fields_without_cell(&self) -> (&[Lease], Option<(LeaseId, u64)>, u64) {
         (&self.all, self.in_cell, self.counted)
     }
 
     /// Points a cloned value at its cloned cell.
     #[cfg(test)]
-    pub(super) fn rebind(&mut self, handle: CellHandle) {
+    pub(super) fn set_cell_handle(&mut self, handle: CellHandle) {
         self.handle = handle;
     }
 }

@@ -28,10 +28,10 @@ impl<L: Clone> Wallet<L> {
             in_flight.is_recalled = true;
         }
         entry.expect_scarcity(now);
-        // No new lease until then, so that the recalled tokens go to the request that waits for them.
-        entry.yields_until = after(now, sizing::yield_for(entry.round_trip(&self.shared)));
+        // The recalled tokens are to go to the request that waits for them.
+        entry.no_lease_until = after(now, sizing::pause_after_recall(entry.round_trip(&self.shared)));
         let children: BTreeSet<_> = entry.children.holders().collect();
-        self.review(key, now);
+        self.run_due_work(key, now);
         children.into_iter().map(|holder| Notice::Recall { key, holder }).collect()
     }
 
@@ -43,7 +43,7 @@ impl<L: Clone> Wallet<L> {
             credited.push(key);
         }
         for key in credited {
-            self.review(key, now);
+            self.run_due_work(key, now);
         }
     }
 }

@@ -12,23 +12,24 @@ impl<L: Clone> Wallet<L> {
     /// already.
     pub fn pin(&mut self, key: Key, units: u64, from: Generation, now: BootTime) -> Option<LeaseId> {
         let entry = self.keys.get_mut(&key)?;
-        entry.refresh(&mut self.shared, now);
-        entry.withdraw(now);
+        entry.count_demand_and_expire(&mut self.shared, now);
+        entry.empty_cell(now);
         let lease = entry.leases.pin(units, from);
-        self.review(key, now);
+        self.run_due_work(key, now);
         lease
     }
 
     /// Spends pinned tokens, or puts them back.
     pub fn unpin(&mut self, key: Key, units: u64, lease: LeaseId, is_spent: bool, now: BootTime) {
         let Some(entry) = self.keys.get_mut(&key) else { return };
-        entry.refresh(&mut self.shared, now);
-        entry.withdraw(now);
+        entry.count_demand_and_expire(&mut self.shared, now);
+        entry.empty_cell(now);
+        // Pinned tokens are accounted for like sub-leased ones.
         if is_spent {
             entry.leases.sub_lease_spent(lease, units);
         } else {
             entry.leases.sub_lease_returned(lease, units);
         }
-        self.review(key, now);
+        self.run_due_work(key, now);
     }
 }

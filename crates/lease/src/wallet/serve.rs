@@ -2,8 +2,6 @@
 //!
 //! Invariant: tokens that the owner charged immediately (`sync`) go only to waiters that the lease request included.
 //! Leased tokens may serve any waiter.
-//!
-//! Such a waiter is `asked`. It is `exact` if its tokens are to be charged immediately instead of leased.
 
 use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::planted::{self, Bug};
@@ -31,20 +29,20 @@ impl<L> Entry<L> {
         shared: &mut Shared,
         now: BootTime,
     ) {
-        self.refresh(shared, now);
+        self.count_demand_and_expire(shared, now);
         self.leases.acknowledge(&in_flight.ask.usage);
-        let when = self.measure(in_flight, shared, now);
+        let decided_at = self.measure(in_flight, shared, now);
         self.owner_state = OwnerState {
             remaining: leased.remaining,
-            reset_at: after(when, leased.reset_after),
+            reset_at: after(decided_at, leased.reset_after),
             at: leased.at,
-            when,
+            decided_at,
         };
         if let Some(slot) = leased.slot {
             shared.events.push_back(Event::Slot { key, slot, sent: in_flight.sent });
         }
         self.take_lease(in_flight, leased, shared, now);
-        self.update_backoff(in_flight, leased, shared, when, now);
+        self.update_backoff(in_flight, leased, shared, decided_at, now);
         self.serve(leased, shared, now);
     }
 
@@ -62,6 +60,7 @@ impl<L> Entry<L> {
 
     fn take_lease(&mut self, in_flight: &InFlight, leased: &LeaseReply, shared: &mut Shared, now: BootTime) {
         let Some(id) = leased.lease.filter(|_| leased.granted > 0) else { return };
+        // The holder stops early, by a margin for clock drift.
         let lifetime = edge_lifetime(leased.lifetime.min(LIFETIME_MAX));
         let from = if planted::is(Bug::TtlFromReply) { now } else { in_flight.sent };
         self.leases.add(id, leased.granted, after(from, lifetime));
@@ -71,7 +70,7 @@ impl<L> Entry<L> {
         shared.totals.leases += 1;
         shared.totals.granted += leased.granted;
         // The lease may have expired in transit.
-        self.refresh(shared, now);
+        self.count_demand_and_expire(shared, now);
     }
 
     /// Updates the cached denial, the gate and the prefetch backoff from a response.
@@ -80,7 +79,7 @@ impl<L> Entry<L> {
         in_flight: &InFlight,
         leased: &LeaseReply,
         shared: &Shared,
-        when: BootTime,
+        decided_at: BootTime,
         now: BootTime,
     ) {
         let wanted = in_flight.ask.want.max(in_flight.ask.need);
@@ -109,18 +108,17 @@ impl<L> Entry<L> {
             Some(RetryAfter::In(wait)) if leased.remaining == 0 => Some(wait),
             Some(RetryAfter::In(_) | RetryAfter::Never) | None => None,
         };
-        self.retry_at = empty_for.map_or(BootTime(0), |wait| after(when, wait));
+        self.retry_at = empty_for.map_or(BootTime(0), |wait| after(decided_at, wait));
         let wait = leased.gate.or(empty_for).filter(|_| refused).map(|wait| wait.min(DENIED_MAX));
-        self.denied_until = wait.map_or(BootTime(0), |wait| after(when, wait));
-        // When the gate ends, and this holder's fair share is ready.
-        self.share_at = leased.gate.and(wait).map(|wait| after(when, wait));
-        if self.share_at.is_some() && self.earliest_prefetch(shared) <= now {
+        self.denied_until = wait.map_or(BootTime(0), |wait| after(decided_at, wait));
+        self.gate_ends_at = leased.gate.and(wait).map(|wait| after(decided_at, wait));
+        if self.gate_ends_at.is_some() && self.earliest_prefetch(shared) <= now {
             // The round trip is so long that the next request must be sent now.
             self.refuse_until_answered(shared, now);
         }
         self.prefetch_after = match refused {
             // The gate sets the time of the next request.
-            true if self.share_at.is_some() => BootTime(0),
+            true if self.gate_ends_at.is_some() => BootTime(0),
             true => after(now, shared.settings.prefetch_backoff(self.round_trip(shared))),
             false => BootTime(0),
         };
@@ -129,7 +127,7 @@ impl<L> Entry<L> {
     /// The earliest time for a prefetch. Under a gate, the request is timed to reach the owner as the gate ends.
     pub(super) fn earliest_prefetch(&self, shared: &Shared) -> BootTime {
         let one_way = self.round_trip(shared).0 / 2;
-        self.share_at.map_or(self.denied_until, |share| BootTime(share.0.saturating_sub(one_way)))
+        self.gate_ends_at.map_or(self.denied_until, |share| BootTime(share.0.saturating_sub(one_way)))
     }
 
     /// Keeps denying while the request for this holder's share is in flight. New checks would otherwise wait for tokens
@@ -142,12 +140,13 @@ impl<L> Entry<L> {
     fn serve(&mut self, leased: &LeaseReply, shared: &mut Shared, now: BootTime) {
         let mut sync = leased.sync;
         let mut blocked = false;
-        self.withdraw(now);
+        self.empty_cell(now);
         for mut waiter in self.waiters.take_all() {
             let served = match waiter.requester {
                 Requester::Request(ticket) => {
                     let answer = self.answer(&waiter, leased, &mut sync, blocked, now);
-                    let gives_up = waiter.asked && !waiter.exact && !shared.allows_partial_charges;
+                    let gives_up =
+                        waiter.is_in_request && !waiter.charges_directly && !shared.allows_partial_charges;
                     let answer = answer.or_else(|| gives_up.then(|| self.denied(leased, now)));
                     // Only single-token requests retry, because each attempt of a larger one could waste a
                     // partial charge.
@@ -160,15 +159,15 @@ impl<L> Entry<L> {
                 }
                 Requester::Child { id, .. } => {
                     self.serve_child(&waiter, leased, &mut sync, shared, now).map(|leased| {
-                        shared.answered.push((id, leased));
+                        shared.child_replies_to_cache.push((id, leased));
                         shared.events.push_back(Event::Lent { id, leased: Some(leased) });
                     })
                 }
             };
             if served.is_none() {
                 blocked = true;
-                waiter.exact |= waiter.asked;
-                waiter.asked = false;
+                waiter.charges_directly |= waiter.is_in_request;
+                waiter.is_in_request = false;
                 self.waiters.push(waiter);
             }
         }
@@ -184,33 +183,35 @@ impl<L> Entry<L> {
         blocked: bool,
         now: BootTime,
     ) -> Option<Answer> {
-        if waiter.asked && waiter.need == 0 {
+        if waiter.is_in_request && waiter.need == 0 {
             let any = leased.remaining > 0 || self.leases.held(now) > 0;
-            return Some(if any { self.taken(TokenSource::Owner, now) } else { self.denied(leased, now) });
+            return Some(if any { self.admitted(TokenSource::Owner, now) } else { self.denied(leased, now) });
         }
-        if waiter.asked && !waiter.exact {
+        if waiter.is_in_request && !waiter.charges_directly {
             if self.leases.spend(waiter.need, now) {
-                return Some(self.taken(TokenSource::Lease, now));
+                return Some(self.admitted(TokenSource::Lease, now));
             }
             // If the owner has enough tokens but did not lease them, the next request has them charged directly.
             let enough = leased.remaining.saturating_add(self.leases.held(now)) >= waiter.need;
             return (!enough || leased.gate.is_some()).then(|| self.denied(leased, now));
         }
-        if waiter.asked {
+        if waiter.is_in_request {
             let part = waiter.need.min(*sync);
             if part == waiter.need || self.leases.spend(waiter.need - part, now) {
                 *sync -= part;
-                return Some(self.taken(if part > 0 { TokenSource::Owner } else { TokenSource::Lease }, now));
+                return Some(
+                    self.admitted(if part > 0 { TokenSource::Owner } else { TokenSource::Lease }, now),
+                );
             }
             return Some(self.denied(leased, now));
         }
         if !blocked && self.spend(waiter.need, now) {
-            return Some(self.taken(TokenSource::Lease, now));
+            return Some(self.admitted(TokenSource::Lease, now));
         }
-        (self.is_denied(now) && self.leases.held(now) == 0).then(|| self.cached_denial(now))
+        (self.has_cached_denial(now) && self.leases.held(now) == 0).then(|| self.cached_denial(now))
     }
 
-    pub(super) fn taken(&self, paid: TokenSource, now: BootTime) -> Answer {
+    pub(super) fn admitted(&self, paid: TokenSource, now: BootTime) -> Answer {
         let remaining = self.owner_state.remaining.saturating_add(self.leases.held(now));
         Answer::Taken { paid, remaining, reset_after: self.owner_state.reset_at.since(now) }
     }
@@ -225,7 +226,7 @@ impl<L> Entry<L> {
 
     /// The cached denial.
     pub(super) fn cached_denial(&self, now: BootTime) -> Answer {
-        let retry_after = self.admits_at().since(now);
+        let retry_after = self.denial_retry_at().since(now);
         let reset_after = self.owner_state.reset_at.since(now).max(retry_after);
         Answer::Denied { retry_after: RetryAfter::In(retry_after), reset_after, asked: false }
     }
@@ -242,8 +243,8 @@ impl<L> Entry<L> {
         // Such requests spend only from the cell, where a remainder below their cost would block the next lease.
         let remainder = self.leases.cell().tokens();
         if (1..cost).contains(&remainder) && self.leases.held(now) > remainder {
-            self.withdraw(now);
-            shared.totals.returned += self.leases.give_back(remainder, now);
+            self.empty_cell(now);
+            shared.totals.returned += self.leases.return_to_owner(remainder, now);
         }
         // Topping up after every such request would use up `LEASES_MAX` on tiny leases.
         self.wants_prefetch = decision.allowed && self.shortfall(shared, now) > self.leases.held(now);
@@ -268,7 +269,7 @@ impl<L> Entry<L> {
     pub(super) fn handle_rejection(&mut self, shared: &mut Shared, now: BootTime) {
         self.prefetch_after = after(now, shared.settings.prefetch_backoff(self.round_trip(shared)));
         for waiter in self.waiters.take_all() {
-            shared.events.push_back(self.unanswered(&waiter, now));
+            shared.events.push_back(self.event_without_response(&waiter, now));
         }
     }
 }

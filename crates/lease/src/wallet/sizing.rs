@@ -85,8 +85,8 @@ impl Settings {
         target.saturating_add(target / 2).saturating_add(2)
     }
 
-    /// How often a key with leases is reviewed, to detect that it is idle.
-    pub(super) fn review_interval(&self) -> Nanos {
+    /// How often a key with leases is examined, to detect that it is idle.
+    pub(super) fn idle_check_interval(&self) -> Nanos {
         Nanos((self.idle.0 / 2).max(1))
     }
 
@@ -114,6 +114,6 @@ pub(super) fn resend_at(sent: BootTime, tries: u32, round_trip: Nanos) -> BootTi
 }
 
 /// How long a recalled holder takes no new lease: until the request that waits has polled and been decided.
-pub(super) fn yield_for(round_trip: Nanos) -> Nanos {
+pub(super) fn pause_after_recall(round_trip: Nanos) -> Nanos {
     Nanos(round_trip.0.saturating_mul(3).saturating_add(recall::backoff(Nanos::MAX).0)).min(recall::WAIT_MAX)
 }

@@ -28,13 +28,13 @@ pub(super) struct Waiter {
     /// Tokens needed immediately.
     pub(super) need: u64,
     /// Further tokens that a child wants as a sub-lease.
-    pub(super) extra: u64,
+    pub(super) tokens_to_lease: u64,
     /// Whether its tokens are to be charged immediately. Multi-token requests prefer leases: a partial charge is
     /// wasted, while a partial lease is kept.
-    pub(super) exact: bool,
+    pub(super) charges_directly: bool,
     pub(super) deadline: BootTime,
     /// Whether the request in flight includes it.
-    pub(super) asked: bool,
+    pub(super) is_in_request: bool,
     /// Set by its first provisional denial.
     pub(super) recall: Option<RecallWait>,
 }
@@ -95,9 +95,11 @@ impl Waiters {
             self.queue.iter().fold(0_u64, |sum, waiter| sum.saturating_add(units(waiter)))
         };
         let single = sum(&|waiter| if waiter.need <= 1 || waiter.is_child() { waiter.need } else { 0 });
-        let several = sum(&|waiter| if waiter.exact { waiter.need } else { 0 }).saturating_sub(single);
+        let several =
+            sum(&|waiter| if waiter.charges_directly { waiter.need } else { 0 }).saturating_sub(single);
         let need = single.saturating_add(several.saturating_sub(held));
-        let to_lease = sum(&|waiter| if waiter.exact { waiter.extra } else { waiter.need });
+        let to_lease =
+            sum(&|waiter| if waiter.charges_directly { waiter.tokens_to_lease } else { waiter.need });
         (need, to_lease.saturating_sub(held))
     }
 
@@ -109,9 +111,9 @@ impl Waiters {
     }
 
     /// Marks all waiters as included in the request being sent.
-    pub(super) fn mark_asked(&mut self) {
+    pub(super) fn mark_in_request(&mut self) {
         for waiter in &mut self.queue {
-            waiter.asked = true;
+            waiter.is_in_request = true;
         }
     }
 

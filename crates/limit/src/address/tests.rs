@@ -84,7 +84,7 @@ fn what_only_looks_like_an_address_ends_the_walk() {
     ] {
         list(entry, "10.0.0.1");
     }
-    list(&"1".repeat(NODE_LEN_MAX + 1), "10.0.0.1");
+    list(&"1".repeat(ENTRY_LEN_MAX + 1), "10.0.0.1");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Nanos, Stamp};
 
 use super::parts::{Rate, rescale_ceil};
-use super::{AlgorithmOps, Want};
+use super::{AlgorithmOps, TokenRange};
 use crate::policy::FULL_REFILL_MAX;
 use crate::{BucketState, Decision, Outstanding, RetryAfter};
 
@@ -68,7 +68,7 @@ impl Bucket {
 
     /// Converts a state from the `old` parameters. Usage is kept and clipped to the new burst. It is rounded up, so a
     /// change of period cannot over-admit.
-    pub(super) fn change(self, old: Self, state: &mut BucketState, at: Stamp, out: u64) {
+    pub(super) fn carry_over(self, old: Self, state: &mut BucketState, at: Stamp, out: u64) {
         let (used, at) = old.used(state, at, out);
         let in_debt = old.is_in_debt(used, out);
         let used = rescale_ceil(used, old.rate.period, self.rate.period);
@@ -84,10 +84,10 @@ impl AlgorithmOps for Bucket {
         self.burst
     }
 
-    fn decide(&self, state: &BucketState, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
+    fn decide(&self, state: &BucketState, at: Stamp, wanted: TokenRange, out: Outstanding<'_>) -> Decision {
         let (used, at) = self.used(state, at, out.units());
         let left = self.rate.units_floor(self.capacity().saturating_sub(used));
-        let grant = want.grant(left);
+        let grant = wanted.grant(left);
         let used_after = used + self.rate.parts(grant.units);
         let remaining = left - grant.units;
         Decision {
@@ -95,7 +95,7 @@ impl AlgorithmOps for Bucket {
             granted: grant.units,
             remaining,
             retry_after: grant
-                .retry(self.burst, || RetryAfter::In(self.until_fits(used, want.least, at, out))),
+                .retry(self.burst, || RetryAfter::In(self.until_fits(used, wanted.least, at, out))),
             reset_after: self.until(0, used_after, at, out),
             next_unit_after: match remaining {
                 0 => self.until_fits(used_after, 1, at, out),
@@ -111,7 +111,7 @@ impl AlgorithmOps for Bucket {
         *state = BucketState { used: charged.min(self.capacity().max(used)), at };
     }
 
-    fn record(&self, state: &mut BucketState, at: Stamp, cost: u64) {
+    fn charge_into_debt(&self, state: &mut BucketState, at: Stamp, cost: u64) {
         let (used, at) = self.used(state, at, 0);
         let recorded = self.repayable(used.saturating_add(self.rate.parts(cost)), 0);
         *state = BucketState { used: recorded.max(used), at };
@@ -123,7 +123,7 @@ impl AlgorithmOps for Bucket {
     fn refund(&self, state: &mut BucketState, at: Stamp, cost: u64, charged_at: Stamp, out: u64) -> u64 {
         let (used, at) = self.used(state, at, out);
         let most = used - self.rate.parts(out);
-        let credit = self.rate.normal().drained(self.rate.parts(cost), at.since(charged_at)).min(most);
+        let credit = self.rate.unscaled().drained(self.rate.parts(cost), at.since(charged_at)).min(most);
         *state = BucketState { used: used - credit, at };
         self.rate.units_floor(credit)
     }
@@ -138,7 +138,7 @@ impl AlgorithmOps for Bucket {
     }
 
     /// Drains, but not below the outstanding tokens.
-    fn settle(&self, state: &mut BucketState, at: Stamp, out: u64) {
+    fn advance(&self, state: &mut BucketState, at: Stamp, out: u64) {
         let (used, at) = self.used(state, at, out);
         *state = BucketState { used, at };
     }

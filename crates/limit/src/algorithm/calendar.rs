@@ -15,7 +15,7 @@ use crate::CalendarUnit;
 #[cfg(test)]
 mod tests;
 
-const NANOS: u64 = 1_000_000_000;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// The calendar window that `at` lies in.
 pub(super) fn bounds(unit: CalendarUnit, zone: &TimeZone, at: Stamp) -> Bounds {
@@ -27,7 +27,7 @@ pub(super) fn bounds(unit: CalendarUnit, zone: &TimeZone, at: Stamp) -> Bounds {
             date_window(zone, second, |date| first_date(unit, date), |first| next_date(unit, first))
         }
     };
-    seen_from(at, window)
+    bounds_at(at, window)
 }
 
 /// The month that `at` lies in, when months begin on `day`, or on their last day if they are shorter.
@@ -37,18 +37,18 @@ pub(super) fn billing_month(day: u8, zone: &TimeZone, at: Stamp) -> Bounds {
         first.saturating_add((i64::from(day) - 1).days()).min(first.last_of_month())
     };
     let latest = |date| renewal(date, if date < renewal(date, 0) { -1 } else { 0 });
-    seen_from(at, date_window(zone, second_of(at), latest, |first| renewal(first, 1)))
+    bounds_at(at, date_window(zone, second_of(at), latest, |first| renewal(first, 1)))
 }
 
 fn second_of(at: Stamp) -> i64 {
-    i64::try_from(at.0 / NANOS).expect("2^64 ns are fewer than 2^63 s")
+    i64::try_from(at.0 / NANOS_PER_SECOND).expect("2^64 ns are fewer than 2^63 s")
 }
 
-fn seen_from(at: Stamp, (start, end): (i64, i64)) -> Bounds {
+fn bounds_at(at: Stamp, (start, end): (i64, i64)) -> Bounds {
     // Clamp a window that began before the epoch. No timestamp is earlier.
-    let start = u64::try_from(start).unwrap_or(0) * NANOS;
+    let start = u64::try_from(start).unwrap_or(0) * NANOS_PER_SECOND;
     let whole = u64::try_from(end - second_of(at)).expect("a window ends after every second in it");
-    Bounds { start: Stamp(start), left: Nanos(whole * NANOS - at.0 % NANOS) }
+    Bounds { start: Stamp(start), left: Nanos(whole * NANOS_PER_SECOND - at.0 % NANOS_PER_SECOND) }
 }
 
 /// Seconds at which the minute or hour of `second` begins and ends by the zone's own clock.
@@ -58,8 +58,9 @@ fn clock_window(zone: &TimeZone, second: i64, size: i64) -> (i64, i64) {
     let end = start + size;
     // A step of the clock by less than a whole window (Pyongyang 2018) ends one early and begins another late.
     let in_step = |other: i64| (offset_at(zone, other) - offset).rem_euclid(size) == 0;
-    let start = if in_step(start) { start } else { last_step(zone, second).unwrap_or(start).max(start) };
-    let end = if in_step(end - 1) { end } else { next_step(zone, second).unwrap_or(end).min(end) };
+    let start =
+        if in_step(start) { start } else { last_offset_change(zone, second).unwrap_or(start).max(start) };
+    let end = if in_step(end - 1) { end } else { next_offset_change(zone, second).unwrap_or(end).min(end) };
     (start, end)
 }
 
@@ -114,12 +115,12 @@ fn offset_at(zone: &TimeZone, second: i64) -> i64 {
 }
 
 /// The latest change of offset that `second` has seen.
-fn last_step(zone: &TimeZone, second: i64) -> Option<i64> {
+fn last_offset_change(zone: &TimeZone, second: i64) -> Option<i64> {
     zone.preceding(timestamp(second + 1)).next().map(|step| step.timestamp().as_second())
 }
 
 /// The first change of offset after `second`.
-fn next_step(zone: &TimeZone, second: i64) -> Option<i64> {
+fn next_offset_change(zone: &TimeZone, second: i64) -> Option<i64> {
     zone.following(timestamp(second)).next().map(|step| step.timestamp().as_second())
 }
 

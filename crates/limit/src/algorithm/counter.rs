@@ -11,7 +11,7 @@
 use leasehold_model::{Nanos, Stamp};
 
 use super::parts::div_ceil;
-use super::{AlgorithmOps, Want};
+use super::{AlgorithmOps, TokenRange};
 use crate::{CounterState, Decision, Outstanding, RetryAfter};
 
 /// The parameters of a sliding counter.
@@ -92,7 +92,7 @@ impl Counter {
     /// The time until leases that outlast this window no longer affect the estimate. Zero if there are none.
     fn until_leases_stop_counting(self, view: View, at: Stamp, out: Outstanding<'_>) -> Nanos {
         let next = at.after(Nanos(self.period - view.elapsed));
-        let Some(last) = out.last().filter(|&last| last >= next) else { return Nanos::ZERO };
+        let Some(last) = out.last_expiry().filter(|&last| last >= next) else { return Nanos::ZERO };
         let over = (last.0 / self.period).saturating_add(2).saturating_mul(self.period);
         Stamp(over).since(at)
     }
@@ -122,11 +122,11 @@ impl AlgorithmOps for Counter {
         self.n
     }
 
-    fn decide(&self, state: &CounterState, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
+    fn decide(&self, state: &CounterState, at: Stamp, wanted: TokenRange, out: Outstanding<'_>) -> Decision {
         let view = self.view_with_leases(state, at, out.units());
         let at = at.max(Stamp(state.window.saturating_mul(self.period)));
         let left = self.left(self.used(view));
-        let grant = want.grant(left);
+        let grant = wanted.grant(left);
         let after = view.with(grant.units);
         let remaining = left - grant.units;
         let next_unit_after = match (remaining, self.n) {
@@ -134,7 +134,7 @@ impl AlgorithmOps for Counter {
             (0, _) => self.until_fits(after, 1).max(self.until_leases_stop_counting(view, at, out)),
             (_, _) => Nanos::ZERO,
         };
-        let wait = || self.until_fits(view, want.least).max(self.until_leases_stop_counting(view, at, out));
+        let wait = || self.until_fits(view, wanted.least).max(self.until_leases_stop_counting(view, at, out));
         Decision {
             allowed: grant.allowed,
             granted: grant.units,
@@ -171,13 +171,12 @@ impl AlgorithmOps for Counter {
         state.previous = state.previous.saturating_sub(units - of_current);
     }
 
-    /// The longest lifetime of a lease granted at `at`: the rest of the window.
-    fn lease_max(&self, at: Stamp) -> Option<Nanos> {
+    /// The rest of the window.
+    fn lease_lifetime_max(&self, at: Stamp) -> Option<Nanos> {
         Some(Nanos(self.period - 1 - at.0 % self.period))
     }
 
-    /// Advances the state to `at`.
-    fn settle(&self, state: &mut CounterState, at: Stamp, out: u64) {
+    fn advance(&self, state: &mut CounterState, at: Stamp, out: u64) {
         *state = self.view_with_leases(state, at, out).state;
     }
 

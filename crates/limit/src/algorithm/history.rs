@@ -4,7 +4,7 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{AlgorithmOps, Kind, with};
+use super::{AlgorithmOps, Kind, with_algorithm};
 use crate::{Limit, Outstanding, State};
 
 /// Charges of a sliding log are merged within one part in this many of its period.
@@ -24,7 +24,7 @@ impl Limit {
         match (self.kind(), state) {
             (Kind::Log(log), State::Log(own)) => {
                 own.insert(charged_at, units);
-                log.record(own, at, 0);
+                log.charge_into_debt(own, at, 0);
             }
             (Kind::Counter(counter), State::Counter(own)) => {
                 counter.charge(own, at, 0);
@@ -32,7 +32,8 @@ impl Limit {
                 let count = if is_current { &mut own.current } else { &mut own.previous };
                 *count = count.saturating_add(units);
             }
-            (_, state) => with!(self, state, |algorithm, own| algorithm.record(own, charged_at, units)),
+            (_, state) => with_algorithm!(self, state, |algorithm, own| algorithm
+                .charge_into_debt(own, charged_at, units)),
         }
     }
 
@@ -67,7 +68,8 @@ impl Limit {
         let bursts =
             self.region_copy().filter(|_| self.is_strict()).map_or(1, |copy| u64::from(copy.regions()) + 1);
         let (mut state, units) = (self.fresh(), units.max(self.cap()).saturating_mul(bursts));
-        with!(self, &mut state, |algorithm, own| algorithm.record(own, charged_at, units));
+        with_algorithm!(self, &mut state, |algorithm, own| algorithm
+            .charge_into_debt(own, charged_at, units));
         self.fresh_at(&state)
     }
 
@@ -106,11 +108,11 @@ impl Limit {
                 own.entries().iter().copied().filter(|&(entry, _)| at.since(entry) < log.period).collect()
             }
             (Kind::Counter(counter), &State::Counter(mut own)) => {
-                counter.settle(&mut own, at, out);
+                counter.advance(&mut own, at, out);
                 vec![(at.before(self.period()), own.previous), (at, own.current.saturating_sub(out))]
             }
             _ => {
-                let (used, _) = with!(self, state, |algorithm, own| algorithm.in_use(own, at, out));
+                let (used, _) = with_algorithm!(self, state, |algorithm, own| algorithm.in_use(own, at, out));
                 vec![(at, used.saturating_sub(out))]
             }
         };

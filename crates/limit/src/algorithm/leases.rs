@@ -10,7 +10,7 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{AlgorithmOps, Kind, Want, with};
+use super::{AlgorithmOps, Kind, TokenRange, with_algorithm};
 use crate::{Algorithm, Decision, Limit, Operation, Outstanding, State, TokenRequest};
 
 impl Limit {
@@ -34,8 +34,8 @@ impl Limit {
     #[must_use]
     pub fn lease_max(&self, at: Stamp) -> Option<Nanos> {
         match self.kind() {
-            Kind::Window(windows) => windows.lease_max(at),
-            Kind::Counter(counter) => counter.lease_max(at),
+            Kind::Window(windows) => windows.lease_lifetime_max(at),
+            Kind::Counter(counter) => counter.lease_lifetime_max(at),
             Kind::Bucket(_) | Kind::Queue(_) | Kind::Log(_) => None,
         }
     }
@@ -50,13 +50,13 @@ impl Limit {
         ask: TokenRequest,
         out: Outstanding<'_>,
     ) -> Decision {
-        with!(self, state, |algorithm, own| algorithm.decide(own, at, Want::of(ask), out))
+        with_algorithm!(self, state, |algorithm, own| algorithm.decide(own, at, TokenRange::of(ask), out))
     }
 
     /// Advances `state` to `at`, given that `out` tokens have been outstanding since it was last settled.
     pub fn settle(&self, state: &mut State, at: Stamp, out: u64) {
         if out > 0 {
-            with!(self, state, |algorithm, own| algorithm.settle(own, at, out));
+            with_algorithm!(self, state, |algorithm, own| algorithm.advance(own, at, out));
         }
     }
 
@@ -69,21 +69,21 @@ impl Limit {
     /// Leases `units` in addition to `out`. [`Limit::decide_with_leases`] must have allowed them at `at`.
     pub fn lease(&self, state: &mut State, at: Stamp, units: u64, out: u64) {
         self.settle(state, at, out);
-        with!(self, state, |algorithm, own| algorithm.lease(own, at, units));
+        with_algorithm!(self, state, |algorithm, own| algorithm.lease(own, at, units));
     }
 
     /// Marks `units` of the outstanding tokens as spent, because they were reported or their lease expired at `at`.
     pub fn spent(&self, state: &mut State, at: Stamp, units: u64, out: u64) {
         self.settle(state, at, out);
         let rest = out.saturating_sub(units);
-        with!(self, state, |algorithm, own| algorithm.spent(own, at, units, rest));
+        with_algorithm!(self, state, |algorithm, own| algorithm.spent(own, at, units, rest));
     }
 
     /// Takes back `units` unspent tokens of a lease granted at `granted_at`.
     pub fn returned(&self, state: &mut State, at: Stamp, units: u64, granted_at: Stamp, out: u64) {
         self.settle(state, at, out);
         let rest = out.saturating_sub(units);
-        with!(self, state, |algorithm, own| algorithm.returned(own, at, units, granted_at, rest));
+        with_algorithm!(self, state, |algorithm, own| algorithm.returned(own, at, units, granted_at, rest));
     }
 
     /// As [`Limit::refund`], but never lowers usage below the outstanding tokens.
@@ -102,7 +102,13 @@ impl Limit {
             }
             _ => charged_at,
         };
-        with!(self, state, |algorithm, own| algorithm.refund(own, at, cost, charged_at, out.units()))
+        with_algorithm!(self, state, |algorithm, own| algorithm.refund(
+            own,
+            at,
+            cost,
+            charged_at,
+            out.units()
+        ))
     }
 
     /// A state whose only usage is the outstanding tokens.
@@ -119,14 +125,15 @@ impl Limit {
         let out = out.units();
         old.settle(state, at, out);
         match (self.kind(), old.kind(), &mut *state) {
-            (Kind::Bucket(new), Kind::Bucket(old), State::Bucket(own)) => new.change(old, own, at, out),
-            (Kind::Queue(new), Kind::Queue(old), State::Queue(own)) => new.change(old, own, at, out),
-            (Kind::Window(new), Kind::Window(old), State::Window(own)) => new.change(&old, own, at),
+            (Kind::Bucket(new), Kind::Bucket(old), State::Bucket(own)) => new.carry_over(old, own, at, out),
+            (Kind::Queue(new), Kind::Queue(old), State::Queue(own)) => new.carry_over(old, own, at, out),
+            (Kind::Window(new), Kind::Window(old), State::Window(own)) => new.carry_over(&old, own, at),
             // Entries have their own timestamps, so they are valid under any period.
             (Kind::Log(_), Kind::Log(_), State::Log(_)) => {}
             (Kind::Counter(new), Kind::Counter(old), State::Counter(_)) if new.period == old.period => {}
             (_, _, state) => {
-                let (units, at) = with!(old, &*state, |algorithm, own| algorithm.in_use(own, at, out));
+                let (units, at) =
+                    with_algorithm!(old, &*state, |algorithm, own| algorithm.in_use(own, at, out));
                 *state = self.state_with_usage(units, at, out);
             }
         }

@@ -9,7 +9,7 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{AlgorithmOps, Want};
+use super::{AlgorithmOps, TokenRange};
 use crate::{Decision, LogState, Outstanding, RetryAfter};
 
 /// The parameters of a sliding log.
@@ -57,19 +57,19 @@ impl Log {
         if self.fits(used, cost) {
             return Nanos::ZERO;
         }
-        let entering = out.due().iter().map(|due| (due.at.max(at), due.units));
+        let entering = out.due().iter().map(|lease| (lease.at.max(at), lease.units));
         let mut left = used;
         for (entry, units) in self.live(state, at).chain([(at, taken)]).chain(entering) {
             left = left.saturating_sub(u128::from(units));
             if self.fits(left, cost) {
-                return self.left_of(entry, at);
+                return self.until_expiry(entry, at);
             }
         }
         self.period
     }
 
     /// The time until a current or future entry expires.
-    fn left_of(self, entry: Stamp, at: Stamp) -> Nanos {
+    fn until_expiry(self, entry: Stamp, at: Stamp) -> Nanos {
         Nanos(self.period.0.saturating_sub(at.since(entry).0).saturating_add(entry.since(at).0))
     }
 
@@ -86,11 +86,11 @@ impl AlgorithmOps for Log {
         self.n
     }
 
-    fn decide(&self, state: &LogState, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
+    fn decide(&self, state: &LogState, at: Stamp, wanted: TokenRange, out: Outstanding<'_>) -> Decision {
         let at = Self::now(state, at);
         let used = self.used(state, at) + u128::from(out.units());
         let left = u64::try_from(u128::from(self.n).saturating_sub(used)).unwrap_or(u64::MAX);
-        let grant = want.grant(left);
+        let grant = wanted.grant(left);
         let remaining = left - grant.units;
         let used_after = used + u128::from(grant.units);
         let next_unit_after = match (remaining, self.n) {
@@ -108,8 +108,11 @@ impl AlgorithmOps for Log {
             granted: grant.units,
             remaining,
             retry_after: grant
-                .retry(self.n, || RetryAfter::In(self.until_fits(state, at, used, want.least, (0, out)))),
-            reset_after: out.last().or(last_entry).map_or(Nanos::ZERO, |last| self.left_of(last, at)),
+                .retry(self.n, || RetryAfter::In(self.until_fits(state, at, used, wanted.least, (0, out)))),
+            reset_after: out
+                .last_expiry()
+                .or(last_entry)
+                .map_or(Nanos::ZERO, |last| self.until_expiry(last, at)),
             next_unit_after,
             wait: None,
         }
@@ -134,7 +137,7 @@ impl AlgorithmOps for Log {
 
     /// Keeps at most n entries by merging the oldest into the next. The newest n fill the limit by themselves, so the
     /// merge delays no admission.
-    fn record(&self, state: &mut LogState, at: Stamp, cost: u64) {
+    fn charge_into_debt(&self, state: &mut LogState, at: Stamp, cost: u64) {
         self.charge(state, at, cost);
         if u64::try_from(state.entries().len()).is_ok_and(|entries| entries > self.n.max(1)) {
             state.merge_oldest();
@@ -160,7 +163,7 @@ impl AlgorithmOps for Log {
     }
 
     /// A log need not be advanced in time, because its entries have timestamps.
-    fn settle(&self, _state: &mut LogState, _at: Stamp, _out: u64) {}
+    fn advance(&self, _state: &mut LogState, _at: Stamp, _out: u64) {}
 
     fn lease(&self, _state: &mut LogState, _at: Stamp, _units: u64) {}
 

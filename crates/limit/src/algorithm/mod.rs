@@ -37,10 +37,10 @@ trait AlgorithmOps {
     type State;
 
     fn cap(&self) -> u64;
-    fn decide(&self, state: &Self::State, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision;
+    fn decide(&self, state: &Self::State, at: Stamp, wanted: TokenRange, out: Outstanding<'_>) -> Decision;
     fn charge(&self, state: &mut Self::State, at: Stamp, cost: u64);
-    fn acquire(&self, state: &mut Self::State, at: Stamp, want: Want) -> Decision {
-        let decision = self.decide(state, at, want, Outstanding::NONE);
+    fn acquire(&self, state: &mut Self::State, at: Stamp, wanted: TokenRange) -> Decision {
+        let decision = self.decide(state, at, wanted, Outstanding::NONE);
         if decision.granted > 0 {
             self.charge(state, at, decision.granted);
         }
@@ -49,7 +49,7 @@ trait AlgorithmOps {
     fn refund(&self, state: &mut Self::State, at: Stamp, cost: u64, charged_at: Stamp, out: u64) -> u64;
     /// Charges a cost that need not fit. The default suits algorithms whose charge is not clipped, and the shaper, which
     /// has no debt: it stops at a full queue.
-    fn record(&self, state: &mut Self::State, at: Stamp, cost: u64) {
+    fn charge_into_debt(&self, state: &mut Self::State, at: Stamp, cost: u64) {
         self.charge(state, at, cost);
     }
     /// Removes up to `units` of usage, newest first, whenever they were charged.
@@ -62,18 +62,18 @@ trait AlgorithmOps {
     /// A state with this usage, including outstanding tokens. It is clipped if the algorithm cannot exceed its limit.
     fn state_with_usage(&self, units: u64, at: Stamp, out: u64) -> Self::State;
 
-    fn lease_max(&self, _at: Stamp) -> Option<Nanos> {
+    fn lease_lifetime_max(&self, _at: Stamp) -> Option<Nanos> {
         None
     }
-    /// Advances the state to `at`, given that `out` has not changed since it was last settled.
-    fn settle(&self, state: &mut Self::State, at: Stamp, out: u64);
-    /// Leases tokens. The state must be settled at `at`.
+    /// Advances the state to `at`, given that `out` has not changed since it was last advanced.
+    fn advance(&self, state: &mut Self::State, at: Stamp, out: u64);
+    /// Leases tokens. The state must be advanced to `at`.
     fn lease(&self, state: &mut Self::State, at: Stamp, units: u64) {
         self.charge(state, at, units);
     }
-    /// Marks leased tokens as spent, leaving `out` outstanding. The state must be settled at `at`.
+    /// Marks leased tokens as spent, leaving `out` outstanding. The state must be advanced to `at`.
     fn spent(&self, _state: &mut Self::State, _at: Stamp, _units: u64, _out: u64) {}
-    /// Takes back leased tokens, leaving `out` outstanding. The state must be settled at `at`.
+    /// Takes back leased tokens, leaving `out` outstanding. The state must be advanced to `at`.
     fn returned(&self, state: &mut Self::State, at: Stamp, units: u64, granted_at: Stamp, out: u64) {
         self.refund(state, at, units, granted_at, out);
     }
@@ -81,13 +81,13 @@ trait AlgorithmOps {
 
 /// A normalized [`TokenRequest`]: 1 ≤ least ≤ most.
 #[derive(Clone, Copy)]
-struct Want {
+struct TokenRange {
     least: u64,
     most: u64,
     peek: bool,
 }
 
-/// What a [`Want`] gets of the units that are left.
+/// What a [`TokenRange`] gets of the units that are left.
 #[derive(Clone, Copy)]
 struct Grant {
     allowed: bool,
@@ -95,7 +95,7 @@ struct Grant {
     least: u64,
 }
 
-impl Want {
+impl TokenRange {
     fn of(ask: TokenRequest) -> Self {
         let least = if ask.is_peek() { 1 } else { ask.min.max(1) };
         Self { least, most: ask.max.max(least), peek: ask.is_peek() }
@@ -131,7 +131,7 @@ enum Kind<'l> {
 }
 
 /// Runs `$body` with the algorithm of `$limit` and its own kind of state out of `$state`.
-macro_rules! with {
+macro_rules! with_algorithm {
     ($limit:expr, $state:expr, |$algorithm:ident, $own:ident| $body:expr) => {
         match ($limit.kind(), $state) {
             (Kind::Bucket($algorithm), State::Bucket($own)) => $body,
@@ -146,20 +146,23 @@ macro_rules! with {
     };
 }
 
-use with;
+use with_algorithm;
 
 impl Limit {
     fn kind(&self) -> Kind<'_> {
         let (n, period) = (self.n(), self.period().0);
-        let rate = Rate { n, period: self.rate_period(), refill: self.refill_rate() };
+        let rate = Rate { n, period: self.nanos_per_n_tokens(), refill: self.refill_rate() };
         match self.algorithm() {
             Algorithm::TokenBucket { burst } | Algorithm::LeakyBucket { burst } => {
-                Kind::Bucket(Bucket { rate, burst: self.own_part(*burst) })
+                Kind::Bucket(Bucket { rate, burst: self.region_part(*burst) })
             }
             Algorithm::Shaper { queue } => Kind::Queue(Queue { rate, queue: *queue }),
-            Algorithm::FixedWindow(window) => {
-                Kind::Window(Windows { window, period, n: self.own_part(n), billing_day: self.billing_day() })
-            }
+            Algorithm::FixedWindow(window) => Kind::Window(Windows {
+                window,
+                period,
+                n: self.region_part(n),
+                billing_day: self.billing_day(),
+            }),
             Algorithm::SlidingLog => Kind::Log(Log { n, period: self.period() }),
             Algorithm::SlidingCounter => Kind::Counter(Counter { n, period }),
         }
@@ -194,12 +197,12 @@ impl Limit {
 
     /// Takes `cost` units that [`Limit::decide`] said fit at `at`.
     pub fn charge(&self, state: &mut State, at: Stamp, cost: u64) {
-        with!(self, state, |algorithm, own| algorithm.charge(own, at, cost));
+        with_algorithm!(self, state, |algorithm, own| algorithm.charge(own, at, cost));
     }
 
     /// Decides and, when allowed, takes. A refusal and a peek change nothing.
     pub fn acquire(&self, state: &mut State, at: Stamp, ask: TokenRequest) -> Decision {
-        with!(self, state, |algorithm, own| algorithm.acquire(own, at, Want::of(ask)))
+        with_algorithm!(self, state, |algorithm, own| algorithm.acquire(own, at, TokenRange::of(ask)))
     }
 
     /// Gives back units that were charged at `charged_at` and not spent; returns how many whole units came back.
@@ -224,7 +227,7 @@ impl Limit {
     /// The time from which `state` equals an unused one, and may be evicted. Saturates at the largest timestamp.
     #[must_use]
     pub fn fresh_at(&self, state: &State) -> Stamp {
-        with!(self, state, |algorithm, own| algorithm.fresh_at(own))
+        with_algorithm!(self, state, |algorithm, own| algorithm.fresh_at(own))
     }
 
     fn state_with_usage(&self, units: u64, at: Stamp, out: u64) -> State {

@@ -91,7 +91,7 @@ impl Limit {
     /// Whether usage at one timestamp counts against the same window as usage at the other. A bucket has only one.
     #[must_use]
     pub fn is_same_window(&self, one: Stamp, other: Stamp) -> bool {
-        let end = |at: Stamp| self.lease_max(at).map(|left| at.after(left));
+        let end = |at: Stamp| self.lease_max(at).map(|rest_of_window| at.after(rest_of_window));
         end(one) == end(other)
     }
 

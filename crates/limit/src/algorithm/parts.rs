@@ -18,7 +18,7 @@ pub(super) struct Rate {
 
 impl Rate {
     /// The configured rate, without scaling.
-    pub(super) const fn normal(self) -> Self {
+    pub(super) const fn unscaled(self) -> Self {
         Self { refill: RefillRate::NORMAL, ..self }
     }
 

@@ -2,12 +2,11 @@
 //!
 //! Invariant: a counter in debt admits nothing until refill, the end of its window or a refund has cleared the debt.
 //!
-//! The operations are documented on [`Operation`]. `with!` runs a closure with the limit's algorithm and its `own`
-//! variant of the state.
+//! The operations are documented on [`Operation`].
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{AlgorithmOps, Kind, with};
+use super::{AlgorithmOps, Kind, with_algorithm};
 use crate::{Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
 
 impl Limit {
@@ -28,7 +27,8 @@ impl Limit {
             // A usage query, which returns the usage in `remaining`.
             Operation::Inspect => {
                 let peek = allowed(0, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
-                let (used, _) = with!(self, &*state, |algorithm, own| algorithm.in_use(own, at, out.units()));
+                let (used, _) =
+                    with_algorithm!(self, &*state, |algorithm, own| algorithm.in_use(own, at, out.units()));
                 return Decision {
                     remaining: used.saturating_sub(out.units()),
                     next_unit_after: Nanos::ZERO,
@@ -44,7 +44,12 @@ impl Limit {
             }
             Operation::CheckWithin(wait_max) => return self.check_within(wait_max, state, at, ask, out),
             Operation::Refund => {
-                with!(self, &mut *state, |algorithm, own| algorithm.credit(own, at, cost, out.units()));
+                with_algorithm!(self, &mut *state, |algorithm, own| algorithm.credit(
+                    own,
+                    at,
+                    cost,
+                    out.units()
+                ));
                 return allowed(cost, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
             }
             // Takes over usage from another region's share, but leaves `keep` tokens here. `TransferOut` credits that
@@ -52,7 +57,7 @@ impl Limit {
             Operation::TransferIn { keep } => return self.transfer_in(keep, state, at, ask, out),
             Operation::TransferOut(refilled) => {
                 let charged_at = at.before(refilled);
-                with!(self, &mut *state, |algorithm, own| algorithm.refund(
+                with_algorithm!(self, &mut *state, |algorithm, own| algorithm.refund(
                     own,
                     at,
                     cost,
@@ -78,7 +83,7 @@ impl Limit {
         if cost > 0 && (before.allowed || operation.is_unconditional()) {
             // `settle` advances the state to `at`.
             self.settle(state, at, out.units());
-            with!(self, &mut *state, |algorithm, own| algorithm.record(own, at, cost));
+            with_algorithm!(self, &mut *state, |algorithm, own| algorithm.charge_into_debt(own, at, cost));
         }
         if before.allowed {
             allowed(cost, before.wait, self.decide_with_leases(state, at, TokenRequest::PEEK, out))
@@ -133,7 +138,8 @@ impl Limit {
     }
 
     fn is_in_debt(&self, state: &State, at: Stamp, out: Outstanding<'_>) -> bool {
-        with!(self, state, |algorithm, own| algorithm.in_use(own, at, out.units()).0 > algorithm.cap())
+        with_algorithm!(self, state, |algorithm, own| algorithm.in_use(own, at, out.units()).0
+            > algorithm.cap())
     }
 }
 

@@ -8,7 +8,7 @@
 use leasehold_model::{Nanos, Stamp};
 
 use super::parts::{Rate, rescale_ceil};
-use super::{AlgorithmOps, Want};
+use super::{AlgorithmOps, TokenRange};
 use crate::{Decision, Outstanding, QueueState, RetryAfter};
 
 /// The parameters of a shaper. A slot is `period` *parts*, the exact fractions in which [`Rate`] counts.
@@ -51,7 +51,7 @@ impl Queue {
 
     /// Converts a state from the `old` parameters. Promised departures stay, so the time of the free slot is kept, rounded
     /// up. It is clipped to a full queue of the new limit, or a mistakenly slow rule would block for hours after its fix.
-    pub(super) fn change(self, old: Self, state: &mut QueueState, at: Stamp, out: u64) {
+    pub(super) fn carry_over(self, old: Self, state: &mut QueueState, at: Stamp, out: u64) {
         let (ahead, at) = old.ahead(state, at, out);
         let ahead = rescale_ceil(ahead, old.rate.n, self.rate.n);
         *state = QueueState { ahead: self.clipped(ahead, out), at };
@@ -65,10 +65,10 @@ impl AlgorithmOps for Queue {
         self.queue
     }
 
-    fn decide(&self, state: &QueueState, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
+    fn decide(&self, state: &QueueState, at: Stamp, wanted: TokenRange, out: Outstanding<'_>) -> Decision {
         let (ahead, at) = self.ahead(state, at, out.units());
         let left = self.queue.saturating_sub(self.waiting(ahead));
-        let grant = want.grant(left);
+        let grant = wanted.grant(left);
         let ahead_after = ahead + self.rate.parts(grant.units);
         let remaining = self.queue.saturating_sub(self.waiting(ahead_after));
         Decision {
@@ -76,7 +76,7 @@ impl AlgorithmOps for Queue {
             granted: grant.units,
             remaining,
             retry_after: grant
-                .retry(self.queue, || RetryAfter::In(self.until_fits(ahead, want.least, at, out))),
+                .retry(self.queue, || RetryAfter::In(self.until_fits(ahead, wanted.least, at, out))),
             reset_after: self.until(0, ahead_after, at, out),
             next_unit_after: match remaining {
                 0 => self.until_fits(ahead_after, 1, at, out),
@@ -106,8 +106,7 @@ impl AlgorithmOps for Queue {
         QueueState { ahead: self.clipped(self.rate.parts(units), out), at }
     }
 
-    /// Advances the state to `at`.
-    fn settle(&self, state: &mut QueueState, at: Stamp, out: u64) {
+    fn advance(&self, state: &mut QueueState, at: Stamp, out: u64) {
         let (ahead, at) = self.ahead(state, at, out);
         *state = QueueState { ahead, at };
     }

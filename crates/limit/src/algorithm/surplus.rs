@@ -69,7 +69,8 @@ impl Surplus {
         // A retry with the same timestamp repeats the grant of its original.
         if admitted > 0 && at > self.admitted_at {
             // The surplus can be younger than the entry.
-            self.exact_used += self.rate.parts(admitted).saturating_sub(self.whole_refill(self.at.since(at)));
+            self.exact_used +=
+                self.rate.parts(admitted).saturating_sub(self.exact_bucket_refill(self.at.since(at)));
             self.admitted_at = at;
         }
     }
@@ -96,7 +97,7 @@ impl Surplus {
     #[must_use]
     pub fn shortfall(&self, usage: &TransferableUsage, reserve: u64, at: Stamp) -> Option<u64> {
         let wanted = usage.left(self.rate, at) + self.rate.parts(reserve);
-        let is_busy = self.exact_used > self.whole_refill(at.since(self.at));
+        let is_busy = self.exact_used > self.exact_bucket_refill(at.since(self.at));
         (is_busy && self.used.is_some()).then(|| self.rate.units_ceil(wanted.saturating_sub(self.amount)))
     }
 
@@ -111,7 +112,7 @@ impl Surplus {
     ) -> (Operation, u64) {
         self.advance(at);
         let direct = movable.take(self.rate, at, self.rate.parts(charged));
-        let lost = self.whole_refill(self.busy_since.since(since));
+        let lost = self.exact_bucket_refill(self.busy_since.since(since));
         self.amount += (self.rate.parts(charged) - direct).saturating_sub(lost);
         let extra = self.used.map_or(0, |used| used.saturating_sub(direct).min(self.amount));
         movable.take(self.rate, at, extra);
@@ -121,13 +122,16 @@ impl Surplus {
 
     fn advance(&mut self, at: Stamp) {
         let elapsed = at.since(self.at);
-        let (refill, whole_refill) = (self.rate.drain(elapsed), self.whole_refill(elapsed));
+        let (refill, exact_bucket_refill) = (self.rate.drain(elapsed), self.exact_bucket_refill(elapsed));
         let wasted = self.used.map_or(0, |used| refill.saturating_sub(used));
-        let lost =
-            if planted::is(Bug::SurplusKept) { 0 } else { whole_refill.saturating_sub(self.exact_used) };
+        let lost = if planted::is(Bug::SurplusKept) {
+            0
+        } else {
+            exact_bucket_refill.saturating_sub(self.exact_used)
+        };
         self.amount = self.amount.saturating_add(wasted).saturating_sub(lost).min(self.rate.parts(UNITS_MAX));
         self.used = self.used.map(|used| used.saturating_sub(refill));
-        self.exact_used = self.exact_used.saturating_sub(whole_refill);
+        self.exact_used = self.exact_used.saturating_sub(exact_bucket_refill);
         self.at = self.at.max(at);
         if self.exact_used == 0 {
             self.busy_since = self.at;
@@ -135,7 +139,7 @@ impl Surplus {
     }
 
     /// What an exact bucket refills in this time.
-    fn whole_refill(&self, time: Nanos) -> u128 {
-        self.rate.normal().drain(time).saturating_mul(self.regions.into())
+    fn exact_bucket_refill(&self, time: Nanos) -> u128 {
+        self.rate.unscaled().drain(time).saturating_mul(self.regions.into())
     }
 }

@@ -6,7 +6,7 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{AlgorithmOps, Want, calendar};
+use super::{AlgorithmOps, TokenRange, calendar};
 use crate::{Decision, Outstanding, RetryAfter, Window, WindowState};
 
 /// The parameters of a fixed window limit.
@@ -53,11 +53,12 @@ impl Windows<'_> {
         if out.units_at(next) <= self.n - cost {
             return bounds.left;
         }
-        for due in out.due().iter().filter(|due| due.at >= at.after(bounds.left)) {
-            if due.at < next {
+        let expiries = out.due().iter().map(|lease| lease.at);
+        for expiry in expiries.filter(|&expiry| expiry >= at.after(bounds.left)) {
+            if expiry < next {
                 continue;
             }
-            next = due.at.after(self.bounds(due.at).left);
+            next = expiry.after(self.bounds(expiry).left);
             if out.units_at(next) <= self.n - cost {
                 break;
             }
@@ -67,16 +68,22 @@ impl Windows<'_> {
 
     /// The time until a window without usage or outstanding tokens.
     fn until_fresh(&self, at: Stamp, bounds: Bounds, out: Outstanding<'_>) -> Nanos {
-        match out.last().filter(|&last| last >= at.after(bounds.left)) {
+        match out.last_expiry().filter(|&last| last >= at.after(bounds.left)) {
             Some(last) => last.after(self.bounds(last).left).since(at),
             None => bounds.left,
         }
     }
 
-    /// Decides `want` in a window with this usage.
-    fn answer(&self, (used, bounds): (u64, Bounds), at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
+    /// Decides `wanted` in a window with this usage.
+    fn answer(
+        &self,
+        (used, bounds): (u64, Bounds),
+        at: Stamp,
+        wanted: TokenRange,
+        out: Outstanding<'_>,
+    ) -> Decision {
         let left = self.n.saturating_sub(used);
-        let grant = want.grant(left);
+        let grant = wanted.grant(left);
         let remaining = left - grant.units;
         let next_unit_after = match (remaining, self.n) {
             (0, 0) => Nanos::MAX,
@@ -87,7 +94,8 @@ impl Windows<'_> {
             allowed: grant.allowed,
             granted: grant.units,
             remaining,
-            retry_after: grant.retry(self.n, || RetryAfter::In(self.until_fits(at, bounds, want.least, out))),
+            retry_after: grant
+                .retry(self.n, || RetryAfter::In(self.until_fits(at, bounds, wanted.least, out))),
             reset_after: match used == 0 && grant.units == 0 {
                 true => Nanos::ZERO,
                 false => self.until_fresh(at, bounds, out),
@@ -99,7 +107,7 @@ impl Windows<'_> {
 
     /// Converts a state from the `old` windows. If the old and new window overlap, the whole count is kept, because its
     /// distribution is unknown.
-    pub(super) fn change(&self, old: &Self, state: &mut WindowState, at: Stamp) {
+    pub(super) fn carry_over(&self, old: &Self, state: &mut WindowState, at: Stamp) {
         if self.period == old.period && self.window == old.window && self.billing_day == old.billing_day {
             return;
         }
@@ -116,8 +124,8 @@ impl AlgorithmOps for Windows<'_> {
         self.n
     }
 
-    fn decide(&self, state: &WindowState, at: Stamp, want: Want, out: Outstanding<'_>) -> Decision {
-        self.answer(self.used(state, at, out.units()), at.max(state.start), want, out)
+    fn decide(&self, state: &WindowState, at: Stamp, wanted: TokenRange, out: Outstanding<'_>) -> Decision {
+        self.answer(self.used(state, at, out.units()), at.max(state.start), wanted, out)
     }
 
     fn charge(&self, state: &mut WindowState, at: Stamp, cost: u64) {
@@ -126,9 +134,9 @@ impl AlgorithmOps for Windows<'_> {
     }
 
     /// Looks the window up once: in a zone that is most of the work.
-    fn acquire(&self, state: &mut WindowState, at: Stamp, want: Want) -> Decision {
+    fn acquire(&self, state: &mut WindowState, at: Stamp, wanted: TokenRange) -> Decision {
         let (used, bounds) = self.used(state, at, 0);
-        let decision = self.answer((used, bounds), at.max(state.start), want, Outstanding::NONE);
+        let decision = self.answer((used, bounds), at.max(state.start), wanted, Outstanding::NONE);
         if decision.granted > 0 {
             *state = WindowState { start: bounds.start, count: used + decision.granted };
         }
@@ -150,13 +158,12 @@ impl AlgorithmOps for Windows<'_> {
         (self.used(state, at, out).0, at.max(state.start))
     }
 
-    /// The longest lifetime of a lease granted at `at`: the rest of the window.
-    fn lease_max(&self, at: Stamp) -> Option<Nanos> {
+    /// The rest of the window.
+    fn lease_lifetime_max(&self, at: Stamp) -> Option<Nanos> {
         Some(Nanos(self.bounds(at).left.0 - 1))
     }
 
-    /// Advances the state to `at`.
-    fn settle(&self, state: &mut WindowState, at: Stamp, out: u64) {
+    fn advance(&self, state: &mut WindowState, at: Stamp, out: u64) {
         let (count, bounds) = self.used(state, at, out);
         *state = WindowState { start: bounds.start, count };
     }

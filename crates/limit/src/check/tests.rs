@@ -1,4 +1,4 @@
-//! Requests, demands and answers.
+//! An answer's retry time and its *binding* limit, which is the most restrictive one.
 
 use super::*;
 use crate::{KeySecret, rules};

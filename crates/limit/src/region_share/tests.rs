@@ -79,6 +79,7 @@ fn only_usage_that_stayed_throughout_a_transfer_is_credited() {
     // One unit every 2 s.
     let limit = share(&bucket(90, 60, 90), 0);
     let mut state = used(&limit, 10);
+    // The usage at the start of the transfer, which is the most that it may credit.
     let mut movable = limit.movable(&state, AT, 0);
     let later = AT.after(Nanos::from_secs(5));
     limit.charge(&mut state, later, 20);

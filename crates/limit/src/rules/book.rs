@@ -78,9 +78,9 @@ impl RuleBook {
             }
             // `rules` is public, so a caller may have added or removed some since the index was built.
             Lookup::Index(index) if index.len() == rules.len() => {
-                normalizers.with(attributes, |values| index.matching(rules, values))
+                normalizers.with_normalized(attributes, |values| index.matching(rules, values))
             }
-            Lookup::Index(_) | Lookup::Scan => normalizers.with(attributes, |values| {
+            Lookup::Index(_) | Lookup::Scan => normalizers.with_normalized(attributes, |values| {
                 rules.iter().filter_map(|rule| Rule::test(rule, values).ok()).collect()
             }),
         })

@@ -37,7 +37,7 @@ impl Reader<'_> {
                     .map(Matcher::any_of)
             }
             Value::Map(_) => self.read_named(node, path, report),
-            Value::Refused => None,
+            Value::Invalid => None,
             Value::Null => {
                 let fix =
                     "write a text, text*, a list, or { cidr: [..] }; '' for an empty value, '*' for any";
@@ -90,8 +90,8 @@ impl Reader<'_> {
                 Pattern::Cidr(vec![read_network(node, path, report)?])
             }
             "cidr" => Pattern::Cidr(each(node, path, report, read_network)?),
-            "route" => return read_route(fields.level_4(name, report)?, path, report),
-            "regex" => return self.read_regex(fields.level_4(name, report)?, path, report),
+            "route" => return read_route(fields.get_level_4_field(name, report)?, path, report),
+            "regex" => return self.read_regex(fields.get_level_4_field(name, report)?, path, report),
             _ => {
                 report.add(node.at, path, "a double negation", "write the condition under when, without not");
                 return None;

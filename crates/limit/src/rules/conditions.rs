@@ -19,7 +19,9 @@ pub(super) type Exemption = Arc<[Predicate]>;
 /// The conditions of one rule.
 #[derive(Default)]
 pub(super) struct Conditions {
+    /// Exact values, prefixes and networks.
     pub(super) plain: Vec<Condition>,
+    /// Routes, wildcards and regular expressions.
     pub(super) predicates: Vec<Predicate>,
     pub(super) exemptions: Vec<Exemption>,
 }
@@ -69,7 +71,7 @@ pub(super) fn read_unless(
     context: &Context<'_>,
     report: &mut Report<'_>,
 ) -> Option<Vec<Exemption>> {
-    let Some(node) = owner.level_4("unless", report) else { return Some(Vec::new()) };
+    let Some(node) = owner.get_level_4_field("unless", report) else { return Some(Vec::new()) };
     let (items, path) = (one_or_many(node), owner.path("unless"));
     if items.len() > EXEMPTIONS_MAX {
         let message = format!("{} exemptions, more than {EXEMPTIONS_MAX}", items.len());
@@ -99,9 +101,9 @@ fn predicate(
     report: &mut Report<'_>,
 ) -> Option<Predicate> {
     let path = join(path, &entry.key);
-    let known = context.declared.check(&entry.key, entry.at, &path, report);
+    let known = context.declared_attributes.check(&entry.key, entry.at, &path, report);
     let mut matcher = Reader { attribute: &entry.key, context }.read(value, &path, report)?;
-    if let Some(steps) = context.normalizers.listed(&entry.key) {
+    if let Some(steps) = context.normalizers.listed_steps(&entry.key) {
         matcher.normalize(steps);
     }
     known.then(|| Predicate {

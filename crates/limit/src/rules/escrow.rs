@@ -61,6 +61,7 @@ impl FallbackSettings {
         if self.local_share_ppm == 0 || is_unlimited(limit) || is_blocked(limit) {
             return None;
         }
+        // The owner's limit lacks the reserve, and each sidecar's part is a fraction of that smaller limit.
         let owner = Share::without(self.local_share_ppm).scale(limit)?;
         let each = Share::each_of_rest(self.local_share_ppm, u32::from(self.edges));
         each.scale(&owner).map(|_| Escrow { owner: Arc::new(owner), each })

@@ -1,6 +1,6 @@
 //! Reads validated values from a YAML tree. Each function reports its errors and lets parsing continue.
 //!
-//! Invariant: `None` means that the value is absent or its error was reported. A `Refused` node is not reported again.
+//! Invariant: `None` means that the value is absent or its error was reported. An `Invalid` node is not reported again.
 
 use super::error::{Position, QUOTE_LEN_MAX, Report, did_you_mean, quoted};
 use super::rate::{parse_count, spelling};
@@ -57,7 +57,7 @@ impl<'n> Fields<'n> {
     ) -> Option<Self> {
         let entries = match &node.value {
             Value::Map(entries) => entries,
-            Value::Refused => return None,
+            Value::Invalid => return None,
             other @ (Value::Scalar(_) | Value::Null | Value::List(_)) => {
                 let fix = format!("write a map of the fields {}", known.join(", "));
                 report.add(node.at, path, format!("expected a map, found {}", other.kind()), fix);
@@ -91,7 +91,7 @@ impl<'n> Fields<'n> {
     }
 
     /// As [`Self::get`], for a field that exists since feature level 4.
-    pub(super) fn level_4(&self, name: &str, report: &mut Report<'_>) -> Option<&'n Node> {
+    pub(super) fn get_level_4_field(&self, name: &str, report: &mut Report<'_>) -> Option<&'n Node> {
         self.get(name).inspect(|node| report.needs_level_4(node.at, &self.path(name), "this field"))
     }
 
@@ -140,7 +140,7 @@ pub(super) fn text<'n>(
 ) -> Option<&'n str> {
     match &node.value {
         Value::Scalar(text) => Some(text),
-        Value::Refused => None,
+        Value::Invalid => None,
         Value::Null => {
             report.add(node.at, path, "there is no value", format!("write {example}"));
             None
@@ -172,7 +172,7 @@ pub(super) fn list<'n>(
             None
         }
         Value::List(items) => Some(items),
-        Value::Refused => None,
+        Value::Invalid => None,
         other @ (Value::Scalar(_) | Value::Null | Value::Map(_)) => {
             let message = format!("expected a list, found {}", other.kind());
             report.add(node.at, path, message, format!("write a list, such as {example}"));
@@ -185,7 +185,7 @@ pub(super) fn list<'n>(
 pub(super) fn map<'n>(node: &'n Node, path: &str, fix: &str, report: &mut Report<'_>) -> Option<&'n [Entry]> {
     match &node.value {
         Value::Map(entries) => Some(entries),
-        Value::Refused => None,
+        Value::Invalid => None,
         other @ (Value::Scalar(_) | Value::Null | Value::List(_)) => {
             report.add(node.at, path, format!("expected a map, found {}", other.kind()), fix);
             None
@@ -224,8 +224,8 @@ pub(super) fn choice<T: Copy>(
     let words = || choices.iter().map(|(word, _)| *word);
     let listed = words().collect::<Vec<_>>().join(", ");
     let given = text(node, path, &format!("one of {listed}"), report)?;
-    let folded = fold(given);
-    let Some((word, value)) = choices.iter().find(|(word, _)| fold(word) == folded) else {
+    let folded = normalize_keyword(given);
+    let Some((word, value)) = choices.iter().find(|(word, _)| normalize_keyword(word) == folded) else {
         let fix = format!("{}use one of {listed}", did_you_mean(given, words()));
         report.add(node.at, path, format!("unknown value {}", quoted(given)), fix);
         return None;
@@ -237,7 +237,7 @@ pub(super) fn choice<T: Copy>(
 }
 
 /// A keyword in lower case and without separators. The booleans of YAML 1.1 become `true` and `false`.
-pub(super) fn fold(word: &str) -> String {
+pub(super) fn normalize_keyword(word: &str) -> String {
     let folded = word.to_ascii_lowercase().replace(['_', '-', ' '], "");
     match folded.as_str() {
         "yes" | "on" => "true".to_owned(),

@@ -13,9 +13,9 @@ use super::fields::{Fields, choice, domain_name, is_attribute_name, list, text};
 use super::index::Index;
 use super::normalize::Normalizers;
 use super::options::Lookup;
-use super::overrides::{self, Exact, OverrideTable, Target};
+use super::overrides::{self, ExactOverrides, OverrideTable, RuleWithOverrides};
 use super::ratelimit::{self, is_ratelimit};
-use super::rule::{Context, Declared, Draft, FAILURE_MODES, FailureMode};
+use super::rule::{Context, DeclaredAttributes, FAILURE_MODES, FailureMode, ParsedRule};
 use super::yaml::{self, Document, Node, Value};
 use super::{Domain, DomainOptions, Rule, RuleError, RuleOptions, shard_with};
 use crate::{DomainSecret, KeySecret};
@@ -123,15 +123,17 @@ fn read_native(
     // A domain with an invalid name is refused anyway; its rules are still checked.
     let domain = domain.unwrap_or_default();
     let secret = secret(domain);
-    let drafts: Vec<Draft> = limits
+    let parsed_rules: Vec<ParsedRule> = limits
         .iter()
         .enumerate()
-        .filter_map(|(index, node)| Draft::read(node, &format!("limits[{index}]"), &context, report))
+        .filter_map(|(index, node)| ParsedRule::read(node, &format!("limits[{index}]"), &context, report))
         .collect();
-    let keys = shard_with::keys(&drafts, &names, &secret, report);
-    // A `Draft` is a validated rule, and a `Target` is one that is collecting its overrides.
-    let mut targets: Vec<Target> =
-        keys.into_iter().zip(drafts).map(|(keys, draft)| Target::new(keys, draft)).collect();
+    let keys = shard_with::keys(&parsed_rules, &names, &secret, report);
+    let mut targets: Vec<RuleWithOverrides> = keys
+        .into_iter()
+        .zip(parsed_rules)
+        .map(|(keys, parsed)| RuleWithOverrides::new(keys, parsed))
+        .collect();
     let normalizers = context.normalizers;
     let exact_overrides =
         Arc::new(overrides::read(root.get("overrides"), source, &mut targets, &names, &normalizers, report));
@@ -149,13 +151,13 @@ fn read_native(
 }
 
 fn read_context<'n>(root: &Fields<'n>, report: &mut Report<'_>) -> Context<'n> {
-    let declared = Declared(root.get("attributes").and_then(|node| read_attributes(node, report)));
+    let declared = DeclaredAttributes(root.get("attributes").and_then(|node| read_attributes(node, report)));
     let normalizers =
-        root.level_4("normalize", report).map(|node| Normalizers::read(node, &declared, report));
-    let failure_mode = root.level_4("on_unavailable", report);
+        root.get_level_4_field("normalize", report).map(|node| Normalizers::read(node, &declared, report));
+    let failure_mode = root.get_level_4_field("on_unavailable", report);
     let failure_mode = failure_mode.and_then(|node| choice(node, "on_unavailable", &FAILURE_MODES, report));
     let mut context = Context {
-        declared,
+        declared_attributes: declared,
         normalizers: normalizers.unwrap_or_default(),
         failure_mode: failure_mode.unwrap_or_default(),
         exemptions: Vec::new(),
@@ -182,44 +184,44 @@ fn lookup(rules: &[Arc<Rule>], at: Position, report: &mut Report<'_>) -> Lookup 
 }
 
 fn finish(
-    target: Target,
+    target: RuleWithOverrides,
     domain: &Arc<str>,
     tenant: TenantId,
     normalizers: &Normalizers,
-    exact_overrides: &Arc<Exact>,
+    exact_overrides: &Arc<ExactOverrides>,
 ) -> Rule {
-    let Target { draft, keys, overrides, networks } = target;
+    let RuleWithOverrides { parsed, keys, overrides, networks } = target;
     let options = RuleOptions {
-        best_effort: draft.failure_mode.best_effort,
-        post_paid: draft.post_paid,
-        single_owner: draft.single_owner,
-        spec: Some(draft.spec),
-        quota: draft.quota,
-        shard_with: draft.shard_with.map(|field| field.rule.into()),
-        predicates: draft.when.predicates,
-        exemptions: draft.when.exemptions,
+        best_effort: parsed.failure_mode.best_effort,
+        post_paid: parsed.post_paid,
+        single_owner: parsed.single_owner,
+        limit_fields: Some(parsed.limit_fields),
+        quota: parsed.quota,
+        shard_with: parsed.shard_with.map(|field| field.rule.into()),
+        predicates: parsed.when.predicates,
+        exemptions: parsed.when.exemptions,
         normalizers: normalizers.clone(),
         overrides: (!overrides.is_empty()).then(|| OverrideTable::new(exact_overrides, networks)),
         ratelimit: None,
     };
-    let FallbackSettings { local_share_ppm, edges, max_overshoot_ppm } = draft.fallback;
+    let FallbackSettings { local_share_ppm, edges, max_overshoot_ppm } = parsed.fallback;
     Rule {
-        name: draft.name,
+        name: parsed.name,
         domain: domain.clone(),
         tenant,
-        when: draft.when.plain,
-        per: draft.per,
-        escrow: draft.fallback.escrow(&draft.limit),
-        limit: Arc::new(draft.limit),
+        when: parsed.when.plain,
+        per: parsed.per,
+        escrow: parsed.fallback.escrow(&parsed.limit),
+        limit: Arc::new(parsed.limit),
         overrides,
         keys,
-        lease: draft.lease,
+        lease: parsed.lease,
         max_overshoot_ppm,
         local_share_ppm,
         edges,
-        scope: draft.scope,
-        on_unavailable: draft.failure_mode.declared,
-        shadow: draft.shadow,
+        scope: parsed.scope,
+        on_unavailable: parsed.failure_mode.declared,
+        shadow: parsed.shadow,
         options,
     }
 }

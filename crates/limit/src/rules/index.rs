@@ -14,7 +14,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use siphasher::sip::SipHasher13;
 
-use super::normalize::{Values, named};
+use super::normalize::{Values, values_named};
 use super::packed::{Packed, to_u32, to_usize_range};
 use super::pattern::{Matcher, network, supernet};
 use super::route::segments;
@@ -102,7 +102,7 @@ impl Index {
     pub(super) fn matching(&self, rules: &[Arc<Rule>], values: Values<'_>) -> Vec<Matched> {
         let mut candidates = Vec::new();
         for group in &self.groups {
-            group.collect(0, 0, values.all, &mut candidates);
+            group.collect(0, 0, values.all_spellings, &mut candidates);
         }
         candidates.sort_unstable();
         candidates.dedup();
@@ -131,7 +131,7 @@ impl Group {
             return;
         };
         let mut followed = (None, Vec::new());
-        for next in named(attributes, name).filter_map(|value| Some(mix(hash, shape.digest(value)?))) {
+        for next in values_named(attributes, name).filter_map(|value| Some(mix(hash, shape.digest(value)?))) {
             // Each entry is followed once, so repeated attributes cannot multiply the work. The first needs no list.
             if self.buckets.contains_key(&next) && followed.0 != Some(next) && !followed.1.contains(&next) {
                 followed.1.extend(followed.0.replace(next));

@@ -1,12 +1,12 @@
 //! Parses a rule's rate, burst, algorithm and related fields into a limit.
 //!
-//! Invariant: a [`Spec`] holds only what the file says, so defaults are derived again when an override replaces a field.
-//! For example, an absent `burst` follows the new rate. Only `blocked` never admits.
+//! Invariant: [`LimitFields`] holds only what the file says, so defaults are derived again when an override
+//! replaces a field. For example, an absent `burst` follows the new rate. Only `blocked` never admits.
 
 use leasehold_model::Nanos;
 
 use super::error::{Report, quoted};
-use super::fields::{Fields, choice, count, fold, text};
+use super::fields::{Fields, choice, count, normalize_keyword, text};
 use super::quota_fields::reject_with_concurrency;
 use super::rate::{self, Period, Rate};
 use super::yaml::Node;
@@ -46,7 +46,7 @@ impl Kind {
 }
 
 /// The period that marks `unlimited` and `blocked`. Both are valid limits that decide as their names say.
-const MARKER: Nanos = Nanos(1);
+const KEYWORD_PERIOD: Nanos = Nanos(1);
 
 /// `n` in fixed windows that start at multiples of `period`.
 pub(super) fn window(n: u64, period: Nanos) -> Limit {
@@ -54,7 +54,7 @@ pub(super) fn window(n: u64, period: Nanos) -> Limit {
 }
 
 pub(super) fn unlimited() -> Limit {
-    window(u64::MAX, MARKER)
+    window(u64::MAX, KEYWORD_PERIOD)
 }
 
 /// Whether a rule or an override says `unlimited`.
@@ -64,16 +64,15 @@ pub fn is_unlimited(limit: &Limit) -> bool {
 }
 
 pub(super) fn is_blocked(limit: &Limit) -> bool {
-    limit.n() == 0 && limit.period() == MARKER
+    limit.n() == 0 && limit.period() == KEYWORD_PERIOD
 }
 
 /// The limit that `node` stands for if it says `unlimited` or `blocked`.
 pub(super) fn read_keyword(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Limit> {
-    // `fold` ignores case and separators.
-    let word = fold(node.text()?);
+    let word = normalize_keyword(node.text()?);
     let limit = match word.as_str() {
         "unlimited" => unlimited(),
-        "blocked" => window(0, MARKER),
+        "blocked" => window(0, KEYWORD_PERIOD),
         _ => return None,
     };
     report.needs_level_4(node.at, path, &word);
@@ -89,7 +88,7 @@ enum Amount {
 
 /// A rule's limit fields as written.
 #[derive(Clone, Debug)]
-pub(super) struct Spec {
+pub(super) struct LimitFields {
     kind: Kind,
     rate: Amount,
     burst: Option<u64>,
@@ -101,7 +100,7 @@ pub(super) struct Spec {
     slot_ttl: Option<Nanos>,
 }
 
-impl Spec {
+impl LimitFields {
     /// Reads a rule's algorithm, rate and related fields.
     pub(super) fn read(rule: &Fields<'_>, report: &mut Report<'_>) -> Option<Self> {
         let rate = rule.require("limit", "write limit: tokens per period, such as limit: 5/min", report);
@@ -115,7 +114,7 @@ impl Spec {
         let zone = rule.get("zone").map(|_| read_zone(rule, report));
         let timing = read_timing(rule, report);
         // Stop at an invalid field, to avoid follow-up errors.
-        let (burst, queue, zone) = (all_or_none(burst)?, all_or_none(queue)?, all_or_none(zone)?);
+        let (burst, queue, zone) = (unless_invalid(burst)?, unless_invalid(queue)?, unless_invalid(zone)?);
         let (block_for, billing_day) = timing?;
         Some(Self { kind: kind?, rate: rate??, burst, queue, zone, block_for, billing_day, slot_ttl: None })
     }
@@ -144,13 +143,13 @@ impl Spec {
     }
 
     /// A copy with the fields that an override sets.
-    pub(super) fn with(&self, set: &Fields<'_>, report: &mut Report<'_>) -> Option<Self> {
-        let mut spec = self.clone();
+    pub(super) fn with_override(&self, set: &Fields<'_>, report: &mut Report<'_>) -> Option<Self> {
+        let mut limit_fields = self.clone();
         if let Some(ttl) = self.slot_ttl {
             let field = if set.get("concurrency").is_some() { "concurrency" } else { "limit" };
             let others = ["limit", "burst", "queue", "block_for", "billing_day"];
             reject_with_concurrency(set, others.into_iter().filter(|other| *other != field), report);
-            return Some(Self { rate: read_slots(set, field, ttl, report)?, ..spec });
+            return Some(Self { rate: read_slots(set, field, ttl, report)?, ..limit_fields });
         }
         if let Some(node) = set.get("concurrency") {
             report.add(node.at, &set.path("concurrency"), "the rule limits a rate", "write limit");
@@ -159,13 +158,13 @@ impl Spec {
         let burst = set.get("burst").map(|node| read_count(node, set, "burst", report));
         let queue = set.get("queue").map(|node| read_count(node, set, "queue", report));
         let (block_for, billing_day) = read_timing(set, report)?;
-        let (rate, burst, queue) = (all_or_none(rate)?, all_or_none(burst)?, all_or_none(queue)?);
-        spec.rate = rate.unwrap_or(spec.rate);
-        spec.burst = burst.or(spec.burst);
-        spec.queue = queue.or(spec.queue);
-        spec.block_for = block_for.or(spec.block_for);
-        spec.billing_day = billing_day.or(spec.billing_day);
-        Some(spec)
+        let (rate, burst, queue) = (unless_invalid(rate)?, unless_invalid(burst)?, unless_invalid(queue)?);
+        limit_fields.rate = rate.unwrap_or(limit_fields.rate);
+        limit_fields.burst = burst.or(limit_fields.burst);
+        limit_fields.queue = queue.or(limit_fields.queue);
+        limit_fields.block_for = block_for.or(limit_fields.block_for);
+        limit_fields.billing_day = billing_day.or(limit_fields.billing_day);
+        Some(limit_fields)
     }
 
     /// Builds the limit. Errors are reported at the fields of `from`.
@@ -339,7 +338,7 @@ impl Spec {
 }
 
 /// Turns an invalid optional field, `Some(None)`, into `None`, so that `?` stops only for errors.
-fn all_or_none<T>(field: Option<Option<T>>) -> Option<Option<T>> {
+fn unless_invalid<T>(field: Option<Option<T>>) -> Option<Option<T>> {
     match field {
         Some(None) => None,
         Some(Some(value)) => Some(Some(value)),
@@ -352,13 +351,14 @@ fn read_count(node: &Node, from: &Fields<'_>, field: &str, report: &mut Report<'
 }
 
 /// Reads `block_for` and `billing_day`.
-/// `level_4` gets a field, and notes that it needs feature level 4.
 fn read_timing(from: &Fields<'_>, report: &mut Report<'_>) -> Option<(Option<Nanos>, Option<u64>)> {
-    let block_for =
-        from.level_4("block_for", report).map(|node| read_duration(node, &from.path("block_for"), report));
-    let billing_day =
-        from.level_4("billing_day", report).map(|node| read_count(node, from, "billing_day", report));
-    Some((all_or_none(block_for)?, all_or_none(billing_day)?))
+    let block_for = from
+        .get_level_4_field("block_for", report)
+        .map(|node| read_duration(node, &from.path("block_for"), report));
+    let billing_day = from
+        .get_level_4_field("billing_day", report)
+        .map(|node| read_count(node, from, "billing_day", report));
+    Some((unless_invalid(block_for)?, unless_invalid(billing_day)?))
 }
 
 pub(super) fn read_duration(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Nanos> {
@@ -386,7 +386,9 @@ fn read_slots(from: &Fields<'_>, field: &str, ttl: Nanos, report: &mut Report<'_
 }
 
 fn read_kind(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Kind> {
-    if node.text().is_some_and(|word| matches!(&*fold(word), "slidingwindow" | "rollingwindow" | "sliding")) {
+    if node.text().is_some_and(|word| {
+        matches!(&*normalize_keyword(word), "slidingwindow" | "rollingwindow" | "sliding")
+    }) {
         let fix = "write sliding_log (exact, for low limits) or sliding_counter (an estimate, for any limit)";
         report.add(node.at, path, "there are two sliding window algorithms", fix);
         return None;

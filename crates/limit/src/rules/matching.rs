@@ -1,7 +1,7 @@
 //! Whether one rule applies to a descriptor, and with which counter and limit.
 //!
 //! A request's [`Values`] are its attributes in `normal` form, the other `readings` that servers may give an ambiguous
-//! path, and `all` spellings together.
+//! path, and `all_spellings` together.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use leasehold_model::Key;
 
 use super::conditions::Exemption;
 use super::limit_fields::is_unlimited;
-use super::normalize::{Values, named};
+use super::normalize::{Values, values_named};
 use super::overrides::OverrideTable;
 use super::pattern::Comparison;
 use super::{Absent, Condition, Dimension, Escrow, Matched, Override, PER_MAX, Predicate, Rule};
@@ -51,7 +51,7 @@ impl Rule {
     pub fn explain<'r>(rule: &'r Arc<Self>, attributes: &[Attribute<'_>]) -> Result<Matched, Mismatch<'r>> {
         match rule.ratelimit() {
             Some(settings) => settings.matched(rule, attributes).ok_or(Mismatch::OtherDescriptor),
-            None => rule.options.normalizers.with(attributes, |values| Self::test(rule, values)),
+            None => rule.options.normalizers.with_normalized(attributes, |values| Self::test(rule, values)),
         }
     }
 
@@ -61,16 +61,18 @@ impl Rule {
         if rule.ratelimit().is_some() {
             return Self::matched(rule, attributes);
         }
-        let conditions = rule.conditions().filter(|(name, _)| named(attributes, name).next().is_some());
-        let view = View { conditions, keys: &rule.keys, common: Common::of(rule) };
-        rule.options.normalizers.with(attributes, |values| {
+        let conditions =
+            rule.conditions().filter(|(name, _)| values_named(attributes, name).next().is_some());
+        let view = RuleView { conditions, keys: &rule.keys, common: SharedFields::of(rule) };
+        rule.options.normalizers.with_normalized(attributes, |values| {
             rule.per.iter().find_map(|dimension| view.value(values, &dimension.attribute))?;
             view.test(rule, values).ok()
         })
     }
 
     pub(super) fn test<'r>(rule: &'r Arc<Self>, values: Values<'_>) -> Result<Matched, Mismatch<'r>> {
-        let view = View { conditions: rule.conditions(), keys: &rule.keys, common: Common::of(rule) };
+        let view =
+            RuleView { conditions: rule.conditions(), keys: &rule.keys, common: SharedFields::of(rule) };
         view.test(rule, values).map_err(|miss| match miss {
             Miss::Condition(position) => match rule.when.get(position) {
                 Some(condition) => Mismatch::Condition(condition),
@@ -93,20 +95,20 @@ impl Matched {
     #[must_use]
     pub fn has_default_numbers(&self) -> bool {
         let Self { rule, limit, .. } = self;
-        !rule.options.overrides.as_ref().is_some_and(|table| table.sets_numbers(limit))
+        !rule.options.overrides.as_ref().is_some_and(|table| table.sets_rate_or_capacity(limit))
             && Limit::clone(limit).with_timing_of(&rule.limit) == *rule.limit
     }
 }
 
 /// What matching reads of a rule, borrowed from the rule or from its compact copy in the index.
-pub(super) struct View<'r, C> {
+pub(super) struct RuleView<'r, C> {
     pub(super) conditions: C,
     pub(super) keys: &'r RuleKeys,
-    pub(super) common: Common<'r>,
+    pub(super) common: SharedFields<'r>,
 }
 
 /// The parts of a rule that are often the same as in other rules of its domain.
-pub(super) struct Common<'r> {
+pub(super) struct SharedFields<'r> {
     pub(super) per: &'r [Dimension],
     pub(super) exemptions: &'r [Exemption],
     pub(super) limit: &'r Arc<Limit>,
@@ -116,14 +118,14 @@ pub(super) struct Common<'r> {
     written: &'r BTreeMap<Key, Override>,
 }
 
-/// Why a [`View`] does not apply.
+/// Why a [`RuleView`] does not apply.
 pub(super) enum Miss<'r> {
     /// The condition at this position does not hold.
     Condition(usize),
     Other(Mismatch<'r>),
 }
 
-impl<'r> Common<'r> {
+impl<'r> SharedFields<'r> {
     pub(super) fn of(rule: &'r Rule) -> Self {
         let Rule { per, limit, escrow, overrides: written, options, .. } = rule;
         Self {
@@ -137,11 +139,11 @@ impl<'r> Common<'r> {
     }
 }
 
-impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> View<'r, C> {
+impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> {
     /// The match of `rule`, of which this is a view.
     pub(super) fn test(&self, rule: &Arc<Rule>, values: Values<'_>) -> Result<Matched, Miss<'r>> {
         self.check_conditions(values)?;
-        let Common { per, limit, escrow, overrides, written, .. } = self.common;
+        let SharedFields { per, limit, escrow, overrides, written, .. } = self.common;
         let mut parts = [None; PER_MAX];
         let mut refused = false;
         for (part, dimension) in parts.iter_mut().zip(per) {
@@ -167,7 +169,7 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> View<'r, C> {
 
     fn check_conditions(&self, values: Values<'_>) -> Result<(), Miss<'r>> {
         let fails = |(attribute, comparison): (&str, Comparison<'_>)| {
-            !named(values.all, attribute).any(|value| comparison.matches(value))
+            !values_named(values.all_spellings, attribute).any(|value| comparison.matches(value))
         };
         if let Some(position) = self.conditions.clone().position(fails) {
             return Err(Miss::Condition(position));
@@ -180,13 +182,16 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> View<'r, C> {
     /// What a name in `per` stands for: a part that a condition captures, or else the first attribute of that name.
     fn value<'a>(&self, values: Values<'a>, name: &str) -> Option<&'a [u8]> {
         let captured = self.conditions.clone().find_map(|(attribute, comparison)| {
-            comparison.capture(named(values.readings, attribute).chain(named(values.all, attribute)), name)
+            comparison.capture(
+                values_named(values.readings, attribute).chain(values_named(values.all_spellings, attribute)),
+                name,
+            )
         });
         captured.or_else(|| {
-            let normal = named(values.normal, name).next()?;
+            let normal = values_named(values.normal, name).next()?;
             // If the rule matches only an alternative interpretation of an ambiguous path, that
             // interpretation selects the counter.
-            let reading = named(values.readings, name).find(|reading| self.accepts(name, reading));
+            let reading = values_named(values.readings, name).find(|reading| self.accepts(name, reading));
             Some(reading.filter(|_| !self.accepts(name, normal)).unwrap_or(normal))
         })
     }

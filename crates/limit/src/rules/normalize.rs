@@ -12,7 +12,7 @@ use super::error::{Report, did_you_mean, quoted};
 use super::fields::{join, map, one_or_many, text};
 use super::path;
 use super::pattern::network;
-use super::rule::Declared;
+use super::rule::DeclaredAttributes;
 use super::yaml::Node;
 use crate::address::network_text;
 use crate::check::Attribute;
@@ -24,7 +24,7 @@ const V6_PREFIX_DEFAULT: u8 = 64;
 
 /// What is done to the values of one attribute.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Steps {
+pub(super) struct NormalizeSteps {
     pub(super) path: bool,
     pub(super) lowercase: bool,
     pub(super) strip_trailing_slash: bool,
@@ -41,7 +41,7 @@ pub(super) struct Normalizers(Option<Arc<[Normalizer]>>);
 #[derive(Debug)]
 struct Normalizer {
     attribute: Box<str>,
-    steps: Steps,
+    steps: NormalizeSteps,
     written: String,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Values<'a> {
     /// Normalized values, then the originals of addresses, which are more precise than their networks.
     pub(super) normal: &'a [Attribute<'a>],
     /// `normal`, then the originals of the other values that changed, then `readings`.
-    pub(super) all: &'a [Attribute<'a>],
+    pub(super) all_spellings: &'a [Attribute<'a>],
     /// The other ways in which servers may interpret ambiguous paths.
     pub(super) readings: &'a [Attribute<'a>],
     /// The readings that are paths which a server may route to.
@@ -59,18 +59,18 @@ pub(super) struct Values<'a> {
 }
 
 /// The values of all attributes with this name, in order.
-pub(super) fn named<'a>(attributes: &[Attribute<'a>], name: &str) -> impl Iterator<Item = &'a [u8]> {
+pub(super) fn values_named<'a>(attributes: &[Attribute<'a>], name: &str) -> impl Iterator<Item = &'a [u8]> {
     attributes.iter().filter(move |attribute| attribute.name == name).map(|attribute| attribute.value)
 }
 
 impl Normalizers {
-    pub(super) fn read(node: &Node, declared: &Declared<'_>, report: &mut Report<'_>) -> Self {
+    pub(super) fn read(node: &Node, declared: &DeclaredAttributes<'_>, report: &mut Report<'_>) -> Self {
         let fix = "write attribute: [steps], such as { path: [lowercase, strip_query] }";
         let entries = map(node, "normalize", fix, report).unwrap_or_default();
         let normalizers = entries.iter().map(|entry| {
             let path = join("normalize", &entry.key);
             declared.check(&entry.key, entry.at, &path, report);
-            let mut steps = Steps::default_for(&entry.key);
+            let mut steps = NormalizeSteps::default_for(&entry.key);
             let items = one_or_many(&entry.node).iter();
             let words: Vec<_> = items.filter_map(|item| steps.add(item, &path, report)).collect();
             Normalizer { attribute: entry.key.as_str().into(), steps, written: words.join(", ") }
@@ -79,16 +79,16 @@ impl Normalizers {
     }
 
     /// The steps that the file lists for an attribute.
-    pub(super) fn listed(&self, name: &str) -> Option<Steps> {
+    pub(super) fn listed_steps(&self, name: &str) -> Option<NormalizeSteps> {
         self.0.as_deref()?.iter().find(|one| *one.attribute == *name).map(|one| one.steps)
     }
 
-    pub(super) fn steps(&self, name: &str) -> Steps {
-        self.listed(name).unwrap_or_else(|| Steps::default_for(name))
+    pub(super) fn steps(&self, name: &str) -> NormalizeSteps {
+        self.listed_steps(name).unwrap_or_else(|| NormalizeSteps::default_for(name))
     }
 
     /// Calls `then` with the attributes normalized.
-    pub(super) fn with<T>(&self, sent: &[Attribute<'_>], then: impl FnOnce(Values<'_>) -> T) -> T {
+    pub(super) fn with_normalized<T>(&self, sent: &[Attribute<'_>], then: impl FnOnce(Values<'_>) -> T) -> T {
         let (mut changed, mut spellings, mut destinations) = (Vec::new(), Vec::new(), Vec::new());
         for (index, attribute) in sent.iter().enumerate() {
             if self.0.is_none() && !attribute.value.starts_with(b"/") {
@@ -97,7 +97,7 @@ impl Normalizers {
             let steps = self.steps(attribute.name);
             if let Some(readings) = steps.path.then(|| path::readings(attribute.value)).flatten() {
                 let finish = |path: &Vec<u8>| {
-                    (attribute.name, Steps { path: false, ..steps }.apply(path).into_owned())
+                    (attribute.name, NormalizeSteps { path: false, ..steps }.apply(path).into_owned())
                 };
                 spellings.extend(readings.spellings.iter().map(finish));
                 destinations.extend(readings.destinations.iter().map(finish));
@@ -108,7 +108,7 @@ impl Normalizers {
             }
         }
         if changed.is_empty() && spellings.is_empty() {
-            return then(Values { normal: sent, all: sent, readings: &[], destinations: &[] });
+            return then(Values { normal: sent, all_spellings: sent, readings: &[], destinations: &[] });
         }
         let mut all = Vec::with_capacity(sent.len() + changed.len());
         all.extend_from_slice(sent);
@@ -129,7 +129,7 @@ impl Normalizers {
         let readings = &all[first_reading..];
         then(Values {
             normal: &all[..normal],
-            all: &all,
+            all_spellings: &all,
             readings,
             destinations: &readings[spellings.len()..],
         })
@@ -141,7 +141,7 @@ impl Normalizers {
     }
 }
 
-impl Steps {
+impl NormalizeSteps {
     fn default_for(name: &str) -> Self {
         Self { path: path::is_path_name(name), ..Self::default() }
     }

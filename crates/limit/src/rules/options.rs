@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::conditions::Exemption;
 use super::index::Index;
-use super::limit_fields::Spec;
+use super::limit_fields::LimitFields;
 use super::normalize::Normalizers;
 use super::overrides::OverrideTable;
 use super::quota_fields::QuotaFields;
@@ -25,7 +25,8 @@ pub struct RuleOptions {
     /// The key's home region decides every request.
     pub(super) single_owner: bool,
     /// The limit as written. Absent unless the rule is from a native file.
-    pub(super) spec: Option<Spec>,
+    pub(super) limit_fields: Option<LimitFields>,
+    /// `reservation_ttl` and `caller_limit`, which lets callers supply the rate and burst.
     pub(super) quota: QuotaFields,
     pub(super) shard_with: Option<Box<str>>,
     pub(super) predicates: Vec<Predicate>,

@@ -10,12 +10,12 @@ use leasehold_model::Key;
 
 pub use self::stored::{StoredOverride, StoredOverrides};
 use self::table::{ByNetwork, OverrideLimit};
-pub(super) use self::table::{Exact, OverrideTable};
+pub(super) use self::table::{ExactOverrides, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{Fields, all, list, text};
 use super::limit_fields::read_keyword;
 use super::normalize::Normalizers;
-use super::rule::Draft;
+use super::rule::ParsedRule;
 use super::yaml::Node;
 use super::{OVERRIDES_MAX, Override};
 use crate::{Limit, RuleKeys};
@@ -24,8 +24,8 @@ use crate::{Limit, RuleKeys};
 const LEVEL_3_OVERRIDES_MAX: usize = 10_000;
 
 /// A parsed rule that is collecting its overrides.
-pub(super) struct Target {
-    pub(super) draft: Draft,
+pub(super) struct RuleWithOverrides {
+    pub(super) parsed: ParsedRule,
     pub(super) keys: RuleKeys,
     /// Its overrides as written.
     pub(super) overrides: BTreeMap<Key, Override>,
@@ -37,7 +37,7 @@ pub(super) struct Target {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Setting {
     /// A rate, burst or queue. It takes precedence over a caller's limit.
-    Numbers(Limit),
+    RateOrCapacity(Limit),
     /// Only `billing_day` or `block_for`, which also apply to a caller's limit.
     Timing(Limit),
 }
@@ -46,7 +46,7 @@ enum Setting {
 #[derive(Default)]
 struct Collected {
     /// The overrides that name exact values, not networks.
-    exact: Exact,
+    exact: ExactOverrides,
     /// Overrides with equal limits share them, which keeps a large table in the CPU's cache.
     interned: BTreeMap<(Setting, u32, u16), Arc<OverrideLimit>>,
 }
@@ -56,11 +56,11 @@ struct Collected {
 pub(super) fn read(
     node: Option<&Node>,
     source: &str,
-    targets: &mut [Target],
+    targets: &mut [RuleWithOverrides],
     names: &[&str],
     normalizers: &Normalizers,
     report: &mut Report<'_>,
-) -> Exact {
+) -> ExactOverrides {
     let example = "- { limit: login, values: [acme], set: { limit: 100/min } }";
     let items =
         node.and_then(|node| list(node, "overrides", OVERRIDES_MAX, example, report)).unwrap_or_default();
@@ -70,7 +70,7 @@ pub(super) fn read(
         report.needs_level_4(node.at, "overrides", "a list of this length");
     }
     let mut targets: BTreeMap<_, _> =
-        targets.iter_mut().map(|target| (target.draft.name.clone(), target)).collect();
+        targets.iter_mut().map(|target| (target.parsed.name.clone(), target)).collect();
     let (mut total, mut collected) = (0, Collected::default());
     for (index, item) in items.iter().enumerate() {
         let path = format!("overrides[{index}]");
@@ -78,14 +78,14 @@ pub(super) fn read(
         // An invalid rule has been reported already, so its overrides are skipped.
         let target = read_name(&fields, names, report).and_then(|name| targets.get_mut(name));
         let values = read_values(&fields, report);
-        let setting = read_set(&fields, target.as_ref().map(|target| &target.draft), report);
+        let setting = read_set(&fields, target.as_ref().map(|target| &target.parsed), report);
         if let (Some(target), Some(values)) = (target, values)
-            && check_arity(&values, &target.draft, &fields, report)
+            && check_arity(&values, &target.parsed, &fields, report)
             && let Some(setting) = setting
         {
-            total += values.len() / target.draft.per.len();
+            total += values.len() / target.parsed.per.len();
             if !target.add(&values, setting, &mut collected, normalizers) {
-                let message = format!("a second override of {} for these values", target.draft.name);
+                let message = format!("a second override of {} for these values", target.parsed.name);
                 report.add(fields.position("values"), &fields.path("values"), message, "keep one of them");
             }
         }
@@ -99,22 +99,22 @@ pub(super) fn read(
     }
     for stored in StoredOverrides::of(source).iter() {
         if let Some(target) = targets.get_mut(&*stored.rule)
-            && let Some(values) = stored.values(&target.draft.per, normalizers)
-            && let Ok(limit) = target.draft.spec.limit_with(&stored.limit, stored.burst)
+            && let Some(values) = stored.values(&target.parsed.per, normalizers)
+            && let Ok(limit) = target.parsed.limit_fields.limit_with(&stored.limit, stored.burst)
         {
             let in_file =
                 collected.exact.by_key.get(&target.keys.key(values.iter().map(|value| Some(&**value))));
             // An override from the API keeps the `billing_day` and `block_for` of one in the file.
             let limit = in_file.into_iter().fold(limit, |limit, shared| limit.with_timing_of(&shared.limit));
-            target.add(&values, Setting::Numbers(limit), &mut collected, normalizers);
+            target.add(&values, Setting::RateOrCapacity(limit), &mut collected, normalizers);
         }
     }
     collected.exact
 }
 
-impl Target {
-    pub(super) fn new(keys: RuleKeys, draft: Draft) -> Self {
-        Self { draft, keys, overrides: BTreeMap::new(), networks: ByNetwork::default() }
+impl RuleWithOverrides {
+    pub(super) fn new(keys: RuleKeys, parsed: ParsedRule) -> Self {
+        Self { parsed, keys, overrides: BTreeMap::new(), networks: ByNetwork::default() }
     }
 
     /// Returns `false` if it replaces an earlier override.
@@ -126,17 +126,17 @@ impl Target {
         normalizers: &Normalizers,
     ) -> bool {
         let mut is_new = true;
-        let fallback = self.draft.fallback;
+        let fallback = self.parsed.fallback;
         let shared = interned.entry((setting, fallback.local_share_ppm, fallback.edges)).or_insert_with_key(
             |(setting, ..)| {
                 let limit = match setting {
-                    Setting::Numbers(limit) => exact.intern(limit),
+                    Setting::RateOrCapacity(limit) => exact.intern(limit),
                     Setting::Timing(limit) => Arc::new(limit.clone()),
                 };
                 Arc::new(OverrideLimit { escrow: fallback.escrow(&limit), limit })
             },
         );
-        for values in values.chunks(self.draft.per.len()) {
+        for values in values.chunks(self.parsed.per.len()) {
             let key = self.keys.key(values.iter().map(|value| Some(&**value)));
             let written = Override {
                 values: values.to_vec(),
@@ -144,7 +144,7 @@ impl Target {
                 escrow: shared.escrow.clone(),
             };
             is_new &= self.overrides.insert(key, written).is_none();
-            let pairs = self.draft.per.iter().zip(values);
+            let pairs = self.parsed.per.iter().zip(values);
             let normal: Vec<_> =
                 pairs.map(|(per, value)| normalizers.steps(&per.attribute).apply(value)).collect();
             let normal: Vec<_> = normal.iter().map(|value| Some(&**value)).collect();
@@ -159,10 +159,10 @@ impl Target {
     }
 }
 
-fn read_set(fields: &Fields<'_>, rule: Option<&Draft>, report: &mut Report<'_>) -> Option<Setting> {
+fn read_set(fields: &Fields<'_>, rule: Option<&ParsedRule>, report: &mut Report<'_>) -> Option<Setting> {
     let (node, path) = (fields.require("set", "write set: { limit: 100/min }", report)?, fields.path("set"));
     if let Some(limit) = read_keyword(node, &path, report) {
-        return Some(Setting::Numbers(limit));
+        return Some(Setting::RateOrCapacity(limit));
     }
     let set = Fields::read(
         node,
@@ -176,10 +176,10 @@ fn read_set(fields: &Fields<'_>, rule: Option<&Draft>, report: &mut Report<'_>) 
     if set.get("block_for").is_some() {
         rule?.check_owner_only("block_for", &set, report);
     }
-    let limit = rule?.spec.with(&set, report)?.limit(&set, report)?;
+    let limit = rule?.limit_fields.with_override(&set, report)?.limit(&set, report)?;
     let has_numbers =
         ["limit", "burst", "queue", "concurrency"].into_iter().any(|field| set.get(field).is_some());
-    Some(if has_numbers { Setting::Numbers(limit) } else { Setting::Timing(limit) })
+    Some(if has_numbers { Setting::RateOrCapacity(limit) } else { Setting::Timing(limit) })
 }
 
 fn read_name<'n>(fields: &Fields<'n>, names: &[&str], report: &mut Report<'_>) -> Option<&'n str> {
@@ -216,18 +216,23 @@ fn read_values(fields: &Fields<'_>, report: &mut Report<'_>) -> Option<Vec<Box<[
     }))
 }
 
-fn check_arity(values: &[Box<[u8]>], draft: &Draft, fields: &Fields<'_>, report: &mut Report<'_>) -> bool {
+fn check_arity(
+    values: &[Box<[u8]>],
+    parsed: &ParsedRule,
+    fields: &Fields<'_>,
+    report: &mut Report<'_>,
+) -> bool {
     let (at, path) = (fields.position("values"), fields.path("values"));
-    if draft.per.is_empty() {
-        let message = format!("{} has no per: it has one counter and nothing to tell apart", draft.name);
+    if parsed.per.is_empty() {
+        let message = format!("{} has no per: it has one counter and nothing to tell apart", parsed.name);
         report.add(at, &path, message, "change the rule's own numbers, or give it a per");
         return false;
     }
-    if draft.per.len() == 1 && values.len() > 1 {
+    if parsed.per.len() == 1 && values.len() > 1 {
         report.needs_level_4(at, &path, "an override of several values");
-    } else if values.len() != draft.per.len() {
-        let names: Vec<&str> = draft.per.iter().map(|dimension| &*dimension.attribute).collect();
-        let message = format!("{} values, the rule has {} in per", values.len(), draft.per.len());
+    } else if values.len() != parsed.per.len() {
+        let names: Vec<&str> = parsed.per.iter().map(|dimension| &*dimension.attribute).collect();
+        let message = format!("{} values, the rule has {} in per", values.len(), parsed.per.len());
         report.add(
             at,
             &path,

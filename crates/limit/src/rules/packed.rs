@@ -3,13 +3,13 @@
 //! A [`Rule`] is some ten heap allocations, and in a large domain each is a cache miss. Here a rule is 40 bytes, its
 //! conditions and their text, and what many rules have in common is stored once.
 //!
-//! Invariant: a packed rule gives the same result as the rule itself. Both are read through a [`View`].
+//! Invariant: a packed rule gives the same result as the rule itself. Both are read through a [`RuleView`].
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::matching::{Common, View};
+use super::matching::{RuleView, SharedFields};
 use super::normalize::Values;
 use super::pattern::{Comparison, Matcher};
 use super::route::{Route, Wildcard};
@@ -25,7 +25,7 @@ pub(super) struct Packed {
     attributes: Vec<Box<str>>,
     /// Comparisons that are more than a text.
     matchers: Vec<Matcher>,
-    /// For each distinct [`Common`], the first rule that has it.
+    /// For each distinct [`SharedFields`], the first rule that has it.
     common: Vec<Arc<Rule>>,
 }
 
@@ -102,8 +102,8 @@ impl Packed {
         }
         let conditions =
             self.conditions[to_usize_range(&entry.conditions)].iter().map(|condition| self.unpack(condition));
-        let common = Common::of(&self.common[entry.common as usize]);
-        View { conditions, keys: &entry.keys, common }.test(rule, values).ok()
+        let common = SharedFields::of(&self.common[entry.common as usize]);
+        RuleView { conditions, keys: &entry.keys, common }.test(rule, values).ok()
     }
 
     fn unpack(&self, condition: &Condition) -> (&str, Comparison<'_>) {
@@ -119,9 +119,9 @@ impl Packed {
     }
 }
 
-/// Equal for two rules of a file only if their [`Common`] parts are interchangeable.
+/// Equal for two rules of a file only if their [`SharedFields`] are interchangeable.
 fn identity(rule: &Rule) -> impl Ord {
-    let Common { per, exemptions, limit, escrow, overrides, .. } = Common::of(rule);
+    let SharedFields { per, exemptions, limit, escrow, overrides, .. } = SharedFields::of(rule);
     let per: Vec<_> = per.iter().map(|dimension| (&dimension.attribute, dimension.absent as u8)).collect();
     let exemptions: Vec<_> = exemptions.iter().map(|exemption| exemption.as_ptr()).collect();
     let escrow = escrow.as_ref().map(|_| (rule.local_share_ppm, rule.edges));

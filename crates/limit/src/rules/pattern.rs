@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use regex::bytes::Regex;
 
-use super::normalize::{Steps, Values, named};
+use super::normalize::{NormalizeSteps, Values, values_named};
 use super::route::{Route, Wildcard};
 use crate::address::parse_network;
 use crate::check::Attribute;
@@ -48,7 +48,7 @@ impl Pattern {
         }
     }
 
-    fn normalize(&mut self, steps: Steps) {
+    fn normalize(&mut self, steps: NormalizeSteps) {
         match self {
             // Without its query, the condition would match more than it says.
             Self::Exact(text) if !text.contains(&b'?') => *text = steps.for_literal().apply(text).into(),
@@ -107,11 +107,11 @@ impl Predicate {
     /// Whether it holds for the normal form, and wherever an ambiguous path may lead.
     pub(super) fn exempts(&self, values: Values<'_>) -> bool {
         self.holds(values.normal)
-            && named(values.destinations, &self.attribute).all(|path| self.matcher.matches(path))
+            && values_named(values.destinations, &self.attribute).all(|path| self.matcher.matches(path))
     }
 
     fn holds(&self, attributes: &[Attribute<'_>]) -> bool {
-        named(attributes, &self.attribute).any(|value| self.matcher.matches(value))
+        values_named(attributes, &self.attribute).any(|value| self.matcher.matches(value))
     }
 }
 
@@ -173,7 +173,7 @@ impl Matcher {
     }
 
     /// Gives its literals the form that normalized values have.
-    pub(super) fn normalize(&mut self, steps: Steps) {
+    pub(super) fn normalize(&mut self, steps: NormalizeSteps) {
         match self {
             Self::Plain(pattern) => pattern.normalize(steps),
             Self::Wildcard(wildcard) if steps.lowercase => wildcard.0.make_ascii_lowercase(),

@@ -5,8 +5,8 @@ use leasehold_model::Nanos;
 
 use super::error::{Position, Report};
 use super::fields::{BOOL, Fields};
-use super::limit_fields::{Spec, is_blocked, is_unlimited, read_duration};
-use super::rule::pick;
+use super::limit_fields::{LimitFields, is_blocked, is_unlimited, read_duration};
+use super::rule::choice_or_default;
 use super::yaml::{Entry, Node, Value};
 use super::{Rule, rate};
 use crate::{Algorithm, Limit};
@@ -30,7 +30,7 @@ pub(super) struct QuotaFields {
 
 impl QuotaFields {
     /// Also reads the rule's limit, which depends on these fields.
-    pub(super) fn read(rule: &Fields<'_>, report: &mut Report<'_>) -> (Self, Option<Spec>) {
+    pub(super) fn read(rule: &Fields<'_>, report: &mut Report<'_>) -> (Self, Option<LimitFields>) {
         for field in ["concurrency", "reservation_ttl", "caller_limit"] {
             if let Some(node) = rule.get(field) {
                 report.needs_level_10(node.at, &rule.path(field), "this field");
@@ -46,13 +46,15 @@ impl QuotaFields {
                 "write 1s to 31d",
             );
         }
-        let fields =
-            Self { ttl, caller_limit: pick(rule, "caller_limit", &BOOL, report).unwrap_or_default() };
+        let fields = Self {
+            ttl,
+            caller_limit: choice_or_default(rule, "caller_limit", &BOOL, report).unwrap_or_default(),
+        };
         if rule.get("concurrency").is_none() {
-            return (fields, Spec::read(rule, report));
+            return (fields, LimitFields::read(rule, report));
         }
         reject_with_concurrency(rule, RATE_FIELDS.into_iter(), report);
-        (fields, Spec::read_concurrency(rule, ttl.unwrap_or(SLOT_TTL_DEFAULT), report))
+        (fields, LimitFields::read_concurrency(rule, ttl.unwrap_or(SLOT_TTL_DEFAULT), report))
     }
 }
 
@@ -72,7 +74,7 @@ pub(super) fn reject_with_concurrency(
     }
 }
 
-impl Spec {
+impl LimitFields {
     /// The limit that an override with these fields would have in a file.
     pub(super) fn limit_with(&self, limit: &str, burst: Option<u64>) -> Result<Limit, String> {
         let at = Position::START;
@@ -82,7 +84,7 @@ impl Spec {
         });
         let (node, mut report) = (Node::new(at, Value::Map(entries.collect())), Report::new(""));
         let set = Fields::read(&node, "", &["limit", "burst"], &mut report);
-        let limit = set.and_then(|set| self.with(&set, &mut report)?.limit(&set, &mut report));
+        let limit = set.and_then(|set| self.with_override(&set, &mut report)?.limit(&set, &mut report));
         limit.filter(|_| report.is_empty()).ok_or_else(|| {
             let parts = report.into_errors().into_iter().flat_map(|error| [error.message, error.fix]);
             parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
@@ -106,7 +108,7 @@ impl Rule {
     /// Whether it limits requests in flight. Its limit is then a sliding log, whose period is the lifetime of a slot.
     #[must_use]
     pub fn is_concurrency(&self) -> bool {
-        self.options.spec.as_ref().is_some_and(Spec::is_concurrency)
+        self.options.limit_fields.as_ref().is_some_and(LimitFields::is_concurrency)
     }
 
     /// How long a reservation stays open, or a slot is held, unless it is settled or renewed.
@@ -127,7 +129,7 @@ impl Rule {
     /// What is wrong, and the fix.
     pub fn limit_with(&self, limit: &str, burst: Option<u64>) -> Result<Limit, String> {
         self.options
-            .spec
+            .limit_fields
             .as_ref()
             .ok_or("only native rules take other numbers; edit the file")?
             .limit_with(limit, burst)

@@ -4,7 +4,7 @@
 //!
 //! Invariant: matching allocates nothing, and takes at most the length of the pattern times the length of the value.
 
-use super::normalize::Steps;
+use super::normalize::NormalizeSteps;
 use super::path::split_query;
 
 /// A text in which each `*` stands for any bytes, or none.
@@ -85,7 +85,7 @@ impl Route {
         Self([text, rest].concat().into_bytes().into())
     }
 
-    pub(super) fn normalize(&mut self, steps: Steps) {
+    pub(super) fn normalize(&mut self, steps: NormalizeSteps) {
         if let (true, [whole @ .., b'/']) = (steps.strip_trailing_slash, &*self.0)
             && whole.contains(&b'/')
         {

@@ -10,7 +10,7 @@ use super::conditions::{Conditions, Exemption};
 use super::error::{Position, Report, did_you_mean, quoted};
 use super::escrow::FallbackSettings;
 use super::fields::{BOOL, Fields, choice, is_attribute_name, list, name, text};
-use super::limit_fields::Spec;
+use super::limit_fields::LimitFields;
 use super::normalize::Normalizers;
 use super::quota_fields::QuotaFields;
 use super::shard_with::ShardWith;
@@ -69,7 +69,7 @@ pub(super) struct FailureMode {
 
 /// What the rules of one file share.
 pub(super) struct Context<'n> {
-    pub(super) declared: Declared<'n>,
+    pub(super) declared_attributes: DeclaredAttributes<'n>,
     pub(super) normalizers: Normalizers,
     pub(super) failure_mode: FailureMode,
     pub(super) exemptions: Vec<Exemption>,
@@ -78,10 +78,10 @@ pub(super) struct Context<'n> {
 }
 
 /// A validated rule, before its domain and overrides are attached.
-pub(super) struct Draft {
+pub(super) struct ParsedRule {
     pub(super) name: Arc<str>,
     /// The limit's fields as written.
-    pub(super) spec: Spec,
+    pub(super) limit_fields: LimitFields,
     pub(super) limit: Limit,
     pub(super) when: Conditions,
     pub(super) per: Vec<Dimension>,
@@ -98,9 +98,9 @@ pub(super) struct Draft {
 }
 
 /// The attributes that a file declares; `None` when it declares none and every name is valid.
-pub(super) struct Declared<'n>(pub(super) Option<Vec<&'n str>>);
+pub(super) struct DeclaredAttributes<'n>(pub(super) Option<Vec<&'n str>>);
 
-impl Declared<'_> {
+impl DeclaredAttributes<'_> {
     /// Whether `name` can be an attribute here; reports why not.
     pub(super) fn check(&self, name: &str, at: Position, path: &str, report: &mut Report<'_>) -> bool {
         if !is_attribute_name(name) {
@@ -122,7 +122,7 @@ impl Declared<'_> {
     }
 }
 
-impl Draft {
+impl ParsedRule {
     /// Reads one rule; every mistake in it is reported.
     pub(super) fn read(
         node: &Node,
@@ -135,21 +135,21 @@ impl Draft {
         let name = given.and_then(|node| name(node, &rule.path("name"), report));
         let when = Conditions::read(&rule, context, report);
         let predicates = when.as_ref().map_or(&[][..], |when| &when.predicates);
-        let per = read_per(&rule, &context.declared, predicates, report);
-        let (quota, spec) = QuotaFields::read(&rule, report);
-        let limit = spec.as_ref().and_then(|spec| spec.limit(&rule, report));
-        let lease = pick(&rule, "lease", &LEASE, report);
-        let scope = pick(&rule, "scope", &SCOPE, report);
+        let per = read_per(&rule, &context.declared_attributes, predicates, report);
+        let (quota, limit_fields) = QuotaFields::read(&rule, report);
+        let limit = limit_fields.as_ref().and_then(|limit_fields| limit_fields.limit(&rule, report));
+        let lease = choice_or_default(&rule, "lease", &LEASE, report);
+        let scope = choice_or_default(&rule, "scope", &SCOPE, report);
         let failure_mode = read_failure_mode(&rule, context.failure_mode, report);
         let post_paid = rule
-            .level_4("post_paid", report)
-            .map_or(Some(false), |_| pick(&rule, "post_paid", &BOOL, report));
-        let shadow = pick(&rule, "shadow", &BOOL, report);
+            .get_level_4_field("post_paid", report)
+            .map_or(Some(false), |_| choice_or_default(&rule, "post_paid", &BOOL, report));
+        let shadow = choice_or_default(&rule, "shadow", &BOOL, report);
         let fallback = FallbackSettings::read(&rule, failure_mode.map(|mode| mode.declared), report);
         let shard_with = ShardWith::read(&rule, report);
-        let mut draft = Self {
+        let mut parsed = Self {
             name: name?.into(),
-            spec: spec?,
+            limit_fields: limit_fields?,
             limit: limit?,
             when: when?,
             per: per?,
@@ -163,9 +163,9 @@ impl Draft {
             shard_with,
             quota,
         };
-        if draft.spec.is_concurrency() {
+        if parsed.limit_fields.is_concurrency() {
             // A local counter would never learn of a release.
-            if std::mem::take(&mut draft.failure_mode.best_effort)
+            if std::mem::take(&mut parsed.failure_mode.best_effort)
                 && let Some(node) = rule.get("on_unavailable")
             {
                 report.add(
@@ -176,9 +176,9 @@ impl Draft {
                 );
             }
             // A cut-off region could renew its slots while the others see them expire.
-            draft.single_owner |= draft.failure_mode.declared != OnUnavailable::Allow && !draft.shadow;
+            parsed.single_owner |= parsed.failure_mode.declared != OnUnavailable::Allow && !parsed.shadow;
         }
-        if quota.caller_limit && super::is_unlimited(&draft.limit) {
+        if quota.caller_limit && super::is_unlimited(&parsed.limit) {
             report.add(
                 rule.position("caller_limit"),
                 &rule.path("caller_limit"),
@@ -188,21 +188,25 @@ impl Draft {
         }
         let owner_only = [
             ("block_for", rule.get("block_for").is_some()),
-            ("post_paid", draft.post_paid),
-            ("concurrency", draft.spec.is_concurrency()),
+            ("post_paid", parsed.post_paid),
+            ("concurrency", parsed.limit_fields.is_concurrency()),
             ("caller_limit", quota.caller_limit),
         ];
         if let Some((field, _)) = owner_only.into_iter().find(|&(_, is_set)| is_set) {
-            draft.check_owner_only(field, &rule, report);
-            draft.lease = Lease::Never;
+            parsed.check_owner_only(field, &rule, report);
+            parsed.lease = Lease::Never;
         }
-        Some(draft)
+        Some(parsed)
     }
 
     /// Checks `field` of `from`, which only the counter's owner can enforce: sidecars may then hold no tokens.
     pub(super) fn check_owner_only(&self, field: &str, from: &Fields<'_>, report: &mut Report<'_>) {
         let conflicts = [
-            (self.spec.is_shaper() && field != "caller_limit", "algorithm: shaper", "use another algorithm"),
+            (
+                self.limit_fields.is_shaper() && field != "caller_limit",
+                "algorithm: shaper",
+                "use another algorithm",
+            ),
             (self.post_paid && field != "post_paid", "post_paid", "write two rules"),
             (self.lease == Lease::Auto && from.get("lease").is_some(), "lease: auto", "leave lease out"),
             (self.fallback.max_overshoot_ppm > 0, "max_overshoot", "leave max_overshoot out"),
@@ -220,7 +224,7 @@ impl Draft {
 }
 
 /// An optional field with a default.
-pub(super) fn pick<T: Copy + Default>(
+pub(super) fn choice_or_default<T: Copy + Default>(
     rule: &Fields<'_>,
     field: &str,
     choices: &[(&str, T)],
@@ -255,11 +259,11 @@ fn split_names(node: &Node) -> Option<Node> {
 
 fn read_per(
     rule: &Fields<'_>,
-    declared: &Declared<'_>,
+    declared: &DeclaredAttributes<'_>,
     predicates: &[Predicate],
     report: &mut Report<'_>,
 ) -> Option<Vec<Dimension>> {
-    let absent = pick(rule, "absent", &ABSENT, report);
+    let absent = choice_or_default(rule, "absent", &ABSENT, report);
     let Some(node) = rule.get("per") else {
         if let Some(node) = rule.get("absent") {
             report.add(
@@ -303,7 +307,7 @@ fn read_dimension(
     node: &Node,
     path: &str,
     default: Absent,
-    declared: &Declared<'_>,
+    declared: &DeclaredAttributes<'_>,
     predicates: &[Predicate],
     report: &mut Report<'_>,
 ) -> Option<Dimension> {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::error::{Position, Report, did_you_mean, quoted};
 use super::fields::{Fields, name};
-use super::rule::Draft;
+use super::rule::ParsedRule;
 use crate::{DomainSecret, RuleKeys};
 
 const FIELD: &str = "shard_with";
@@ -29,13 +29,13 @@ impl ShardWith {
 
 /// The keys of each rule. `names` also has those of invalid rules, which are reported already.
 pub(super) fn keys(
-    rules: &[Draft],
+    rules: &[ParsedRule],
     names: &[&str],
     secret: &DomainSecret,
     report: &mut Report<'_>,
 ) -> Vec<RuleKeys> {
-    let by_name: BTreeMap<&str, &Draft> = rules.iter().map(|rule| (&*rule.name, rule)).collect();
-    let keys = |rule: &Draft| {
+    let by_name: BTreeMap<&str, &ParsedRule> = rules.iter().map(|rule| (&*rule.name, rule)).collect();
+    let keys = |rule: &ParsedRule| {
         let own = RuleKeys::new(secret, &rule.name);
         let Some(ShardWith { rule: other, at, path }) = &rule.shard_with else { return own };
         let mut refuse = |problem: &str, fix: &str| {
@@ -67,7 +67,7 @@ pub(super) fn keys(
     rules.iter().map(keys).collect()
 }
 
-fn attributes(rule: &Draft) -> impl Iterator<Item = &str> {
+fn attributes(rule: &ParsedRule) -> impl Iterator<Item = &str> {
     rule.per.iter().map(|dimension| &*dimension.attribute)
 }
 

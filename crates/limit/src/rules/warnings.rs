@@ -3,14 +3,18 @@
 //! These are warnings because a caller may really send such a value. `{ exact: .. }` says so and is never warned of.
 
 use super::error::quoted;
-use super::normalize::Steps;
+use super::normalize::NormalizeSteps;
 use super::path;
 use crate::address::parse_network;
 
 const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"];
 
 /// Why `attribute: given` is suspect, and the fix. `steps` says how the attribute is normalized.
-pub(super) fn of_literal(attribute: &str, given: &str, steps: Steps) -> Option<(&'static str, String)> {
+pub(super) fn of_literal(
+    attribute: &str,
+    given: &str,
+    steps: NormalizeSteps,
+) -> Option<(&'static str, String)> {
     let write = |text: &str| format!("write {}", quoted(text));
     if let Some(network) = parse_network(given).filter(|_| given.contains(['/', ':'])) {
         return Some((

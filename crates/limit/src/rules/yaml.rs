@@ -50,7 +50,7 @@ pub(super) enum Value {
     List(Vec<Node>),
     Map(Vec<Entry>),
     /// An invalid value whose error has been reported already.
-    Refused,
+    Invalid,
 }
 
 /// One key and its value in a map.
@@ -69,7 +69,7 @@ impl Value {
             Self::Null => "nothing",
             Self::List(_) => "a list",
             Self::Map(_) => "a map",
-            Self::Refused => "refused",
+            Self::Invalid => "refused",
         }
     }
 }
@@ -99,7 +99,7 @@ impl Node {
             (bytes + key + child_bytes, depth.max(child_depth + 1))
         };
         match &self.value {
-            Value::Scalar(_) | Value::Null | Value::Refused => own,
+            Value::Scalar(_) | Value::Null | Value::Invalid => own,
             Value::List(items) => items.iter().map(|item| (0, item)).fold(own, add),
             Value::Map(entries) => entries.iter().map(|entry| (entry.key.len(), &entry.node)).fold(own, add),
         }
@@ -111,7 +111,7 @@ impl fmt::Display for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.value {
             Value::Scalar(text) => f.write_str(text),
-            Value::Null | Value::Refused => f.write_str("~"),
+            Value::Null | Value::Invalid => f.write_str("~"),
             Value::List(items) => {
                 write!(f, "[{}]", items.iter().map(Self::to_string).collect::<Vec<_>>().join(", "))
             }
@@ -308,7 +308,7 @@ impl Builder<'_, '_> {
             Inner::Map(entries, _) if entries.len() > MAP_LEN_MAX => {
                 let message = format!("a map of more than {MAP_LEN_MAX} keys");
                 self.report.add(open.at, "", message, "no field of a rule needs that");
-                Value::Refused
+                Value::Invalid
             }
             Inner::List(items) => Value::List(items),
             Inner::Map(entries, _) => Value::Map(entries),
@@ -346,7 +346,7 @@ impl Builder<'_, '_> {
 fn key_of(node: Node, report: &mut Report<'_>) -> (Option<String>, Position) {
     let key = match node.value {
         Value::Scalar(text) => Some(text),
-        Value::Refused => None,
+        Value::Invalid => None,
         Value::Null | Value::List(_) | Value::Map(_) => {
             let message = format!("{} as a key", node.value.kind());
             report.add(

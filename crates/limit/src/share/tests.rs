@@ -1,4 +1,7 @@
 //! Parts add up to no more than the whole.
+//!
+//! Of a reserve of `ppm` millionths, `Share::each` is one holder's part. `without` is the limit less the
+//! reserve, and `each_of_rest` is the holder's part as a fraction of that.
 
 use super::*;
 use crate::Window;
@@ -49,7 +52,7 @@ fn a_broker_splits_its_share_among_its_children_and_itself() {
 #[test]
 fn rates_whose_exact_part_has_no_room_are_rounded_down() {
     let slow = bucket(u64::from(u32::MAX), 3, Nanos(1 << 32));
-    let scaled = Share { parts: 1 << 40, of: (1 << 41) + 1 }.scale(&slow).expect("half");
+    let scaled = Share { numerator: 1 << 40, denominator: (1 << 41) + 1 }.scale(&slow).expect("half");
     assert_eq!((scaled.n(), scaled.period()), (1, Nanos(1 << 32)));
 }
 

@@ -30,6 +30,7 @@ fn an_answer_names_every_rule_with_its_numbers() {
         rule_answer(rule("second"), refused(RetryAfter::In(Nanos::from_millis(1_500)))),
         rule_answer(rule("third"), refused(RetryAfter::Never)),
         rule_answer(rule("fourth"), Outcome::Unavailable),
+        // The request lacks an attribute that the rule counts by.
         rule_answer(rule("fifth"), Outcome::Unidentified),
     ]]);
     let response = v1::CheckResponse::from(&answer);

@@ -1,4 +1,6 @@
 //! Converts the control group's commands to and from protobuf.
+//!
+//! `by` is the caller, for the audit log.
 
 use leasehold_control::{Command, RulesChange};
 use leasehold_model::{NodeId, RulesVersion, ShardId};
@@ -7,7 +9,7 @@ use super::record::{
     cluster_from_proto, cluster_to_proto, map_from_proto, map_to_proto, move_from_proto, move_to_proto,
     node_from_proto, node_to_proto, standing_from_proto, standing_to_proto,
 };
-use crate::part::{PartError, each, required};
+use crate::part::{PartError, convert_each, required};
 use crate::proto::leasehold::storage::v1 as storage;
 use storage::control_command::Command as Proto;
 
@@ -18,6 +20,7 @@ pub(crate) fn to_proto(command: &Command) -> storage::ControlCommand {
             nodes: nodes.iter().map(node_to_proto).collect(),
             map: Some(map_to_proto(map)),
         }),
+        // Registers a node, and makes it active again if it was dead.
         Command::Reinstate(record) => Proto::Reinstate(node_to_proto(record)),
         Command::Register(record) => Proto::Register(node_to_proto(record)),
         Command::SetStanding { node, standing, by } => Proto::SetStanding(storage::SetStanding {
@@ -28,6 +31,7 @@ pub(crate) fn to_proto(command: &Command) -> storage::ControlCommand {
         Command::Forget { node, by } => {
             Proto::Forget(storage::ForgetNode { node: node.0, by: by.to_string() })
         }
+        // Declares every node of the region permanently dead.
         Command::Retire { region, by } => {
             Proto::Retire(storage::RetireRegion { region: region.to_string(), by: by.to_string() })
         }
@@ -37,6 +41,7 @@ pub(crate) fn to_proto(command: &Command) -> storage::ControlCommand {
             expected: change.expected.map(|version| version.0),
             by: change.by.to_string(),
         }),
+        // Starts or advances the move of a replica. `Moved` ends it.
         Command::Moving { shard, moving } => Proto::Moving(move_to_proto(*shard, moving)),
         Command::Moved { shard } => Proto::Moved(storage::MoveOver { shard: shard.0 }),
         Command::RaiseLevel { level, by } => {
@@ -49,16 +54,17 @@ pub(crate) fn to_proto(command: &Command) -> storage::ControlCommand {
 
 pub(crate) fn from_proto(proto: storage::ControlCommand) -> Result<Command, PartError> {
     Ok(match required(proto.command, "command")? {
-        Proto::Create(create) => create_from_proto(create).map_err(|error| error.within("create"))?,
+        Proto::Create(create) => create_from_proto(create).map_err(|error| error.inside_field("create"))?,
         Proto::Reinstate(record) => {
-            Command::Reinstate(node_from_proto(record).map_err(|error| error.within("reinstate"))?)
+            Command::Reinstate(node_from_proto(record).map_err(|error| error.inside_field("reinstate"))?)
         }
         Proto::Register(record) => {
-            Command::Register(node_from_proto(record).map_err(|error| error.within("register"))?)
+            Command::Register(node_from_proto(record).map_err(|error| error.inside_field("register"))?)
         }
         Proto::SetStanding(set) => Command::SetStanding {
             node: NodeId(set.node),
-            standing: standing_from_proto(set.standing).map_err(|error| error.within("set_standing"))?,
+            standing: standing_from_proto(set.standing)
+                .map_err(|error| error.inside_field("set_standing"))?,
             by: set.by.into(),
         },
         Proto::Forget(forget) => Command::Forget { node: NodeId(forget.node), by: forget.by.into() },
@@ -70,7 +76,7 @@ pub(crate) fn from_proto(proto: storage::ControlCommand) -> Result<Command, Part
             by: change.by.into(),
         }),
         Proto::Moving(moving) => {
-            let (shard, moving) = move_from_proto(&moving).map_err(|error| error.within("moving"))?;
+            let (shard, moving) = move_from_proto(&moving).map_err(|error| error.inside_field("moving"))?;
             Command::Moving { shard, moving }
         }
         Proto::Moved(over) => Command::Moved { shard: ShardId(over.shard) },
@@ -82,8 +88,8 @@ pub(crate) fn from_proto(proto: storage::ControlCommand) -> Result<Command, Part
 fn create_from_proto(create: storage::CreateCluster) -> Result<Command, PartError> {
     let cluster = required(create.cluster, "cluster")?;
     Ok(Command::Create {
-        cluster: cluster_from_proto(&cluster).map_err(|error| error.within("cluster"))?,
-        nodes: each(create.nodes, "nodes", node_from_proto)?,
+        cluster: cluster_from_proto(&cluster).map_err(|error| error.inside_field("cluster"))?,
+        nodes: convert_each(create.nodes, "nodes", node_from_proto)?,
         map: map_from_proto(required(create.map, "map")?),
     })
 }

@@ -11,7 +11,7 @@ use super::record::{
 };
 use super::refill;
 use crate::envelope::{self, EnvelopeError};
-use crate::part::{PartError, each, required};
+use crate::part::{PartError, convert_each, required};
 use crate::proto::leasehold::storage::v1 as storage;
 
 /// This version cannot read the snapshot. Fetch another copy; for
@@ -49,6 +49,7 @@ pub fn encode_state(snapshot: &Snapshot, refills: &Refills) -> Vec<u8> {
         what: entry.what.to_string(),
     });
     let body = storage::ControlSnapshot {
+        // The latest timestamp applied.
         last: snapshot.last.0,
         cluster: snapshot.cluster.as_ref().map(cluster_to_proto),
         nodes: snapshot.nodes.iter().map(node_to_proto).collect(),
@@ -79,7 +80,7 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
 /// [`SnapshotError`] if the bytes are malformed or a field is invalid.
 pub fn decode_state(bytes: &[u8]) -> Result<(Snapshot, Refills), SnapshotError> {
     let body = storage::ControlSnapshot::decode(envelope::open(bytes)?)?;
-    let phases = each(body.refills, "refills", refill::from_proto)?;
+    let phases = convert_each(body.refills, "refills", refill::from_proto)?;
     let refills = Refills { version: body.refill_version, phases: phases.into_iter().collect() };
     let cluster = body.cluster.as_ref().map(cluster_from_proto).transpose();
     let rules = body.rules.into_iter().map(|rules| {
@@ -93,13 +94,13 @@ pub fn decode_state(bytes: &[u8]) -> Result<(Snapshot, Refills), SnapshotError> 
     });
     let snapshot = Snapshot {
         last: Stamp(body.last),
-        cluster: cluster.map_err(|error| error.within("cluster"))?,
-        nodes: each(body.nodes, "nodes", node_from_proto)?,
+        cluster: cluster.map_err(|error| error.inside_field("cluster"))?,
+        nodes: convert_each(body.nodes, "nodes", node_from_proto)?,
         rules: rules.collect(),
         rules_version: RulesVersion(body.rules_version),
         rules_since: Stamp(body.rules_since),
         map: map_from_proto(required(body.map, "map")?),
-        moves: each(&body.moves, "moves", move_from_proto)?,
+        moves: convert_each(&body.moves, "moves", move_from_proto)?,
         audit: audit.collect(),
         level: body.feature_level,
     };

@@ -29,18 +29,20 @@ fn snapshot() -> impl Strategy<Value = Snapshot> {
         vec(arbitrary::moving(), 0..4),
         vec(audit, 0..4),
     )
-        .prop_map(|((last, version, since, level), cluster, nodes, rules, map, moves, audit)| Snapshot {
-            last: Stamp(last),
-            cluster,
-            nodes,
-            rules,
-            rules_version: RulesVersion(version),
-            rules_since: Stamp(since),
-            map,
-            moves,
-            level,
-            audit,
-        })
+        .prop_map(
+            |((last_applied_at, version, since, level), cluster, nodes, rules, map, moves, audit)| Snapshot {
+                last: Stamp(last_applied_at),
+                cluster,
+                nodes,
+                rules,
+                rules_version: RulesVersion(version),
+                rules_since: Stamp(since),
+                map,
+                moves,
+                level,
+                audit,
+            },
+        )
 }
 
 #[track_caller]

@@ -15,7 +15,7 @@ fn check_refused(proto: &storage::Batch, expected: &str) {
     assert!(error.contains(expected), "{error:?} lacks {expected:?}");
 }
 
-fn one(command: storage::command::Command) -> storage::Batch {
+fn batch_of(command: storage::command::Command) -> storage::Batch {
     let commands = vec![storage::Command { command: Some(command) }];
     storage::Batch { commands, ..storage::Batch::default() }
 }
@@ -35,7 +35,7 @@ fn parts_that_are_absent_are_named() {
         "commands[0].command: it is absent",
     );
     check_refused(
-        &one(storage::command::Command::Refund(storage::Refund::default())),
+        &batch_of(storage::command::Command::Refund(storage::Refund::default())),
         "commands[0].refund.id",
     );
     check_refused(
@@ -44,7 +44,7 @@ fn parts_that_are_absent_are_named() {
     );
     let uneven = storage::ResetKeys { key_high: vec![1, 2], key_low: vec![1] };
     check_refused(
-        &one(storage::command::Command::Reset(uneven)),
+        &batch_of(storage::command::Command::Reset(uneven)),
         "commands[0].reset: 2 upper halves of keys for 1 lower ones",
     );
     let absent = storage::Replies { replies: vec![storage::Reply::default()] };

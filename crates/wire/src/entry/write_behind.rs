@@ -18,6 +18,7 @@ pub(super) fn to_proto(entry: &Entry) -> Option<storage::WriteBehind> {
     };
     Some(storage::WriteBehind {
         holder: entry.holder?,
+        // Whether that leader has the standing lease after this entry.
         renew: entry.renew,
         limits: limits_to_proto(&entry.usage.limits),
         charges: entry.usage.charges.iter().map(charge).collect(),

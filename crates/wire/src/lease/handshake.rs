@@ -6,7 +6,7 @@ use leasehold_lease::EdgeId;
 use leasehold_limit::DomainSecret;
 use leasehold_model::{Key, NodeId, RulesVersion, ShardId, Stamp};
 
-use super::{DOMAINS_MAX, SHARDS_MAX, bounded, positive, short};
+use super::{DOMAINS_MAX, SHARDS_MAX, bounded, bounded_name, positive};
 use crate::part::{PartError, Problem};
 use crate::proto::leasehold::v1 as proto;
 
@@ -92,8 +92,8 @@ impl TryFrom<proto::Hello> for Hello {
         Ok(Self {
             edge: EdgeId(Key { high: proto.edge_high, low: proto.edge_low }.to_u128()),
             feature_level: positive(proto.feature_level, "hello.feature_level")?,
-            name: short(proto.name, "hello.name")?,
-            version: short(proto.version, "hello.version")?,
+            name: bounded_name(proto.name, "hello.name")?,
+            version: bounded_name(proto.version, "hello.version")?,
         })
     }
 }
@@ -112,8 +112,8 @@ impl TryFrom<proto::Welcome> for Welcome {
         Ok(Self {
             feature_level: positive(proto.feature_level, "welcome.feature_level")?,
             node: NodeId(proto.node),
-            node_name: short(proto.node_name, "welcome.node_name")?,
-            region: short(proto.region, "welcome.region")?,
+            node_name: bounded_name(proto.node_name, "welcome.node_name")?,
+            region: bounded_name(proto.region, "welcome.region")?,
             asks_max: positive(proto.asks_max, "welcome.asks_max")?,
         })
     }

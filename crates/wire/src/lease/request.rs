@@ -10,7 +10,7 @@ use leasehold_shard::{Demand, LimitSpec, RefundItem, Settled};
 
 use super::{BATCH_REQUESTS_MAX, ITEMS_MAX, LeaseProtoError, USAGE_MAX, bounded, limit_from_proto};
 use crate::limit::options;
-use crate::part::{PartError, Problem, each};
+use crate::part::{PartError, Problem, convert_each};
 use crate::proto::leasehold::v1 as proto;
 use crate::trace;
 use proto::ask::Ask as Proto;
@@ -139,7 +139,7 @@ impl TryFrom<proto::Asks> for RequestBatch {
             .collect::<Result<_, _>>()?;
         let limit_count = limits.len();
         let sessions: Vec<u128> = proto.sessions.iter().map(session).collect();
-        let asks = each(proto.asks, "asks.asks", |ask| ask_from_proto(ask, &sessions, limit_count))?;
+        let asks = convert_each(proto.asks, "asks.asks", |ask| ask_from_proto(ask, &sessions, limit_count))?;
         let reported = proto.sessions.iter().filter(|proto| proto.settled_below > 0);
         let settled = reported.map(|proto| Settled { session: session(proto), below: proto.settled_below });
         Ok(Self { limits, asks, settled: settled.collect() })
@@ -302,7 +302,7 @@ fn lease_from_proto(proto: &proto::LeaseAsk, limit_count: usize) -> Result<Reque
 
 fn demands(list: &[proto::ExactDemand], limit_count: usize, path: &str) -> Result<Vec<Demand>, PartError> {
     check_items(list, path)?;
-    each(list, path, |demand| {
+    convert_each(list, path, |demand| {
         Ok(Demand {
             key: Key { high: demand.key_high, low: demand.key_low },
             limit: position(demand.limit, limit_count, "limit")?,

@@ -1,4 +1,6 @@
 //! Round trips, forward compatibility and invalid input for the stream's messages.
+//!
+//! `Later` stands for a kind of message that only a later version knows.
 
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, MilliRate, Usage};
 use leasehold_limit::rules::Scope;
@@ -26,8 +28,8 @@ fn lease(limits: u32) -> impl Strategy<Value = RequestedLease> {
         spent_total,
         returned_total,
     });
-    (arbitrary::key(), 0..limits, any::<[u64; 4]>(), vec(usage, 0..4), arbitrary::slot_ask()).prop_map(
-        |(key, limit, [need, want, rate, lifetime], usage, slot)| RequestedLease {
+    (arbitrary::key(), 0..limits, any::<[u64; 4]>(), vec(usage, 0..4), arbitrary::fallback_slot_request())
+        .prop_map(|(key, limit, [need, want, rate, lifetime], usage, slot)| RequestedLease {
             key,
             limit,
             need,
@@ -36,11 +38,10 @@ fn lease(limits: u32) -> impl Strategy<Value = RequestedLease> {
             lifetime: Nanos(lifetime),
             usage,
             slot,
-        },
-    )
+        })
 }
 
-fn what(limits: u32) -> impl Strategy<Value = RequestKind> {
+fn request_kind(limits: u32) -> impl Strategy<Value = RequestKind> {
     let demands = vec(arbitrary::demand(0..limits), 1..4);
     let items = vec((arbitrary::key(), any::<(u64, u64)>()), 1..4).prop_map(|items| {
         let item = |(key, (cost, at))| RefundItem { key, cost, charged_at: Stamp(at) };
@@ -61,7 +62,7 @@ fn asks() -> impl Strategy<Value = RequestBatch> {
         .prop_map(|(spec, scope)| RequestedLimit { spec, scope });
     // Few sessions, so that requests share them.
     let id = (0..3u128, any::<u64>()).prop_map(|(session, seq)| RequestId { session, seq });
-    let parts = (any::<u64>(), id, option::of(1..u64::MAX), option::of(arbitrary::trace()), what(3));
+    let parts = (any::<u64>(), id, option::of(1..u64::MAX), option::of(arbitrary::trace()), request_kind(3));
     let ask = parts.prop_map(|(tag, id, budget, trace, what)| BatchedRequest {
         tag,
         id,
@@ -112,6 +113,7 @@ fn leased() -> impl Strategy<Value = LeaseReply> {
     )
 }
 
+/// The holder gets one of `slot_parts` parts of its fallback slot's share.
 fn outcome() -> impl Strategy<Value = Outcome> {
     let acquired = (any::<(bool, u64)>(), vec(arbitrary::decision(), 0..4))
         .prop_map(|((admitted, at), decisions)| Acquired { admitted, at: Stamp(at), decisions });
@@ -125,6 +127,7 @@ fn outcome() -> impl Strategy<Value = Outcome> {
     ]
 }
 
+/// `origin` is a fingerprint of the key secret, and `more` says that the next message continues the set.
 fn rules() -> impl Strategy<Value = RuleSet> {
     let domain = (any::<[u8; 16]>(), "[a-z: ]{0,20}")
         .prop_map(|(secret, text)| DomainRules { secret: DomainSecret::new(secret), text });
@@ -222,7 +225,7 @@ fn a_limit() -> proto::AskedLimit {
     proto::AskedLimit { limit: Some((&limit.unwrap()).into()), ..proto::AskedLimit::default() }
 }
 
-fn asking(ask: proto::ask::Ask) -> proto::Asks {
+fn batch_of(ask: proto::ask::Ask) -> proto::Asks {
     let asks = vec![proto::Ask { ask: Some(ask), ..proto::Ask::default() }];
     proto::Asks { limits: vec![a_limit()], sessions: vec![proto::Session::default()], asks }
 }
@@ -239,13 +242,13 @@ fn check_refused(asks: proto::Asks, expected: &str) {
 fn a_limit_index_out_of_range_is_refused() {
     let lease = proto::LeaseAsk { limit: 1, ..proto::LeaseAsk::default() };
     check_refused(
-        asking(proto::ask::Ask::Lease(lease)),
+        batch_of(proto::ask::Ask::Lease(lease)),
         "asks.asks[0].lease.limit: 1 is not a position in a list of 1",
     );
     let demands = vec![proto::ExactDemand { limit: 7, ..proto::ExactDemand::default() }];
     let acquire = proto::ExactDemands { demands };
     check_refused(
-        asking(proto::ask::Ask::Acquire(acquire)),
+        batch_of(proto::ask::Ask::Acquire(acquire)),
         "asks.asks[0].acquire.demands[0].limit: 7 is not a position in a list of 1",
     );
 }
@@ -272,12 +275,12 @@ fn more_than_the_bounds_is_refused() {
     let usage = vec![proto::LeaseUsage::default(); USAGE_MAX + 1];
     let lease = proto::LeaseAsk { usage, ..proto::LeaseAsk::default() };
     check_refused(
-        asking(proto::ask::Ask::Lease(lease)),
+        batch_of(proto::ask::Ask::Lease(lease)),
         "asks.asks[0].lease.usage: 257 are too many, 256 are the most",
     );
     let items = vec![proto::RefundedCharge::default(); ITEMS_MAX + 1];
     check_refused(
-        asking(proto::ask::Ask::Refund(proto::RefundedCharges { items })),
+        batch_of(proto::ask::Ask::Refund(proto::RefundedCharges { items })),
         "asks.asks[0].refund.items: 257 are too many, 256 are the most",
     );
 }
@@ -285,10 +288,10 @@ fn more_than_the_bounds_is_refused() {
 #[test]
 fn empty_requests_are_refused() {
     let preview = proto::ExactDemands::default();
-    check_refused(asking(proto::ask::Ask::Preview(preview)), "asks.asks[0].preview.demands: it is empty");
+    check_refused(batch_of(proto::ask::Ask::Preview(preview)), "asks.asks[0].preview.demands: it is empty");
     let reset = proto::CounterKeys { key_high: vec![1, 2], key_low: vec![1] };
     check_refused(
-        asking(proto::ask::Ask::Reset(reset)),
+        batch_of(proto::ask::Ask::Reset(reset)),
         "asks.asks[0].reset.key_low: it has 1 elements, the column beside it has 2",
     );
     let limits = vec![proto::AskedLimit::default()];

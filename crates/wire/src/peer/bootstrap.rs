@@ -13,7 +13,7 @@ use prost::Message as _;
 
 use super::{PeerError, cluster_id_from_proto, cluster_id_to_proto};
 use crate::control::{cluster_from_proto, cluster_to_proto, node_from_proto, node_to_proto};
-use crate::part::{PartError, Problem, each, required};
+use crate::part::{PartError, Problem, convert_each, required};
 use crate::proto::leasehold::peer::v1 as proto;
 use crate::proto::leasehold::storage::v1 as storage;
 
@@ -129,11 +129,13 @@ impl BootstrapStateRequest {
         bounded_list(proto.seeds.len(), "seeds")?;
         Ok(Self {
             cluster: bounded_text(proto.cluster, "cluster")?,
-            seeds: each(proto.seeds, "seeds", |seed| bounded_text(seed, "address"))?.into_iter().collect(),
+            seeds: convert_each(proto.seeds, "seeds", |seed| bounded_text(seed, "address"))?
+                .into_iter()
+                .collect(),
             shards: proto.shards,
             replicas: proto.replicas,
             record: bounded_record(required(proto.record, "record")?)
-                .map_err(|error| error.within("record"))?,
+                .map_err(|error| error.inside_field("record"))?,
             nonce: Key { high: proto.nonce_high, low: proto.nonce_low }.to_u128(),
         })
     }
@@ -161,11 +163,11 @@ impl BootstrapStateReply {
         let answer = required(proto::FormReply::decode(from)?.answer, "answer")?;
         Ok(match answer {
             Answer::Formed(cluster) => Self::Formed(cluster_id_from_proto(cluster)),
-            Answer::Founding(record) => {
-                Self::Founding(BootstrapRecord::from_proto(record).map_err(|error| error.within("founding"))?)
-            }
+            Answer::Founding(record) => Self::Founding(
+                BootstrapRecord::from_proto(record).map_err(|error| error.inside_field("founding"))?,
+            ),
             Answer::Forming(request) => Self::Forming(
-                BootstrapStateRequest::from_proto(request).map_err(|error| error.within("forming"))?,
+                BootstrapStateRequest::from_proto(request).map_err(|error| error.inside_field("forming"))?,
             ),
         })
     }
@@ -198,9 +200,9 @@ impl BootstrapRecord {
         bounded_list(proto.founders.len(), "founders")?;
         let cluster = required(proto.cluster, "cluster")?;
         Ok(Self {
-            cluster: cluster_from_proto(&cluster).map_err(|error| error.within("cluster"))?,
+            cluster: cluster_from_proto(&cluster).map_err(|error| error.inside_field("cluster"))?,
             name: bounded_text(proto.name, "name")?,
-            founders: each(proto.founders, "founders", bounded_record)?,
+            founders: convert_each(proto.founders, "founders", bounded_record)?,
         })
     }
 }
@@ -250,7 +252,7 @@ impl JoinRequest {
         let record = required(proto.record, "record")?;
         Ok(Self {
             name: bounded_text(proto.name, "name")?,
-            record: bounded_record(record).map_err(|error| error.within("record"))?,
+            record: bounded_record(record).map_err(|error| error.inside_field("record"))?,
         })
     }
 }

@@ -7,7 +7,7 @@ use leasehold_model::NodeId;
 use prost::Message as _;
 
 use super::status::{set_from_proto, set_to_proto};
-use super::{PeerError, hint_from_proto, hint_to_proto};
+use super::{PeerError, leader_hint_from_proto, leader_hint_to_proto};
 use crate::part::required;
 use crate::proto::leasehold::peer::v1 as proto;
 
@@ -87,7 +87,7 @@ impl ChangeReply {
         use proto::change_reply::Answer;
         let answer = match self {
             Self::Done => Answer::Done(proto::Nothing {}),
-            Self::NotLeader { hint } => Answer::NotLeader(hint_to_proto(hint)),
+            Self::NotLeader { hint } => Answer::NotLeader(leader_hint_to_proto(hint)),
             Self::Refused(reason) => Answer::Refused(reason),
             Self::Unknown => Answer::Unknown(proto::Nothing {}),
         };
@@ -102,7 +102,7 @@ impl ChangeReply {
         use proto::change_reply::Answer;
         Ok(match required(proto::ChangeReply::decode(from)?.answer, "answer")? {
             Answer::Done(_) => Self::Done,
-            Answer::NotLeader(hint) => Self::NotLeader { hint: hint_from_proto(hint) },
+            Answer::NotLeader(hint) => Self::NotLeader { hint: leader_hint_from_proto(hint) },
             Answer::Refused(reason) => Self::Refused(reason),
             Answer::Unknown(_) => Self::Unknown,
         })

@@ -6,7 +6,7 @@ use leasehold_model::{NodeId, TraceContext};
 use leasehold_shard::{Acquire, Batch, LimitSpec, Reply};
 use prost::Message as _;
 
-use super::{PeerError, hint_from_proto, hint_to_proto};
+use super::{PeerError, leader_hint_from_proto, leader_hint_to_proto};
 use crate::control::{self, ControlError, command_from_proto, command_to_proto};
 use crate::entry::{self, acquire_from_proto, acquire_to_proto, limits_from_proto, limits_to_proto};
 use crate::part::required;
@@ -103,9 +103,9 @@ impl<T: Payload> LeaderResponse<T> {
         use proto::answer::Answer;
         let answer = match self {
             Self::Reply(reply) => Answer::Reply(reply.encode()),
-            Self::NotLeader { hint } => Answer::NotLeader(hint_to_proto(hint)),
+            Self::NotLeader { hint } => Answer::NotLeader(leader_hint_to_proto(hint)),
             Self::Overloaded => Answer::Overloaded(proto::Nothing {}),
-            Self::Unknown { hint } => Answer::Unknown(hint_to_proto(hint)),
+            Self::Unknown { hint } => Answer::Unknown(leader_hint_to_proto(hint)),
         };
         proto::Answer { answer: Some(answer) }.encode_to_vec().into()
     }
@@ -118,9 +118,9 @@ impl<T: Payload> LeaderResponse<T> {
         use proto::answer::Answer;
         Ok(match required(proto::Answer::decode(from)?.answer, "answer")? {
             Answer::Reply(reply) => Self::Reply(T::decode(reply)?),
-            Answer::NotLeader(hint) => Self::NotLeader { hint: hint_from_proto(hint) },
+            Answer::NotLeader(hint) => Self::NotLeader { hint: leader_hint_from_proto(hint) },
             Answer::Overloaded(_) => Self::Overloaded,
-            Answer::Unknown(hint) => Self::Unknown { hint: hint_from_proto(hint) },
+            Answer::Unknown(hint) => Self::Unknown { hint: leader_hint_from_proto(hint) },
         })
     }
 }

@@ -7,7 +7,7 @@ use leasehold_model::NodeId;
 use prost::Message as _;
 
 use super::PeerError;
-use crate::part::{PartError, each};
+use crate::part::{PartError, convert_each};
 use crate::proto::leasehold::peer::v1 as proto;
 
 /// Requests the status of the receiver's replicas.
@@ -129,7 +129,7 @@ impl StatusReply {
     /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto = proto::StatusReply::decode(from)?;
-        let replicas = each(proto.replicas, "replicas", from_proto)?;
+        let replicas = convert_each(proto.replicas, "replicas", from_proto)?;
         Ok(Self { replicas, warnings: proto.warnings })
     }
 }

@@ -28,7 +28,7 @@ fn cluster_id() -> impl Strategy<Value = ClusterId> {
     any::<u128>().prop_map(ClusterId)
 }
 
-fn form_request() -> impl Strategy<Value = BootstrapStateRequest> {
+fn bootstrap_state_request() -> impl Strategy<Value = BootstrapStateRequest> {
     (text(), btree_set(text(), 0..4), any::<(u32, u32, u128)>(), arbitrary_control::record()).prop_map(
         |(cluster, seeds, (shards, replicas, nonce), record)| BootstrapStateRequest {
             cluster,
@@ -41,12 +41,14 @@ fn form_request() -> impl Strategy<Value = BootstrapStateRequest> {
     )
 }
 
-fn founding() -> impl Strategy<Value = BootstrapRecord> {
+fn bootstrap_record() -> impl Strategy<Value = BootstrapRecord> {
     (arbitrary_control::cluster(), text(), vec(arbitrary_control::record(), 0..4))
         .prop_map(|(cluster, name, founders)| BootstrapRecord { cluster, name, founders })
 }
 
-fn answered<T: Clone + Debug>(reply: impl Strategy<Value = T>) -> impl Strategy<Value = LeaderResponse<T>> {
+fn leader_response<T: Clone + Debug>(
+    reply: impl Strategy<Value = T>,
+) -> impl Strategy<Value = LeaderResponse<T>> {
     prop_oneof![
         reply.prop_map(LeaderResponse::Reply),
         option::of(node()).prop_map(|hint| LeaderResponse::NotLeader { hint }),
@@ -65,26 +67,28 @@ fn replica() -> impl Strategy<Value = ReplicaStatus> {
         btree_map(node(), any::<Option<u64>>(), 0..4),
         option::of(hash),
     )
-        .prop_map(|(((group, term, serving), role, leader, places), voters, learners, matched, hash)| {
-            let [last_log, committed, applied, snapshot, purged, keys] = places;
-            ReplicaStatus {
-                group,
-                role,
-                term,
-                leader,
-                serving,
-                last_log,
-                committed,
-                applied,
-                snapshot,
-                purged,
-                voters,
-                learners,
-                matched,
-                hash,
-                keys,
-            }
-        })
+        .prop_map(
+            |(((group, term, serving), role, leader, indexes_and_keys), voters, learners, matched, hash)| {
+                let [last_log, committed, applied, snapshot, purged, keys] = indexes_and_keys;
+                ReplicaStatus {
+                    group,
+                    role,
+                    term,
+                    leader,
+                    serving,
+                    last_log,
+                    committed,
+                    applied,
+                    snapshot,
+                    purged,
+                    voters,
+                    learners,
+                    matched,
+                    hash,
+                    keys,
+                }
+            },
+        )
 }
 
 fn change() -> impl Strategy<Value = Change> {
@@ -129,14 +133,14 @@ macro_rules! survives {
 }
 
 survives! {
-    a_form_request_survives: BootstrapStateRequest = form_request();
-    a_form_reply_survives: BootstrapStateReply = prop_oneof![
+    a_bootstrap_state_request_survives: BootstrapStateRequest = bootstrap_state_request();
+    a_bootstrap_state_reply_survives: BootstrapStateReply = prop_oneof![
         cluster_id().prop_map(BootstrapStateReply::Formed),
-        founding().prop_map(BootstrapStateReply::Founding),
-        form_request().prop_map(BootstrapStateReply::Forming),
+        bootstrap_record().prop_map(BootstrapStateReply::Founding),
+        bootstrap_state_request().prop_map(BootstrapStateReply::Forming),
     ];
-    a_bootstrap_record_round_trips: BootstrapRecord = founding();
-    a_found_reply_survives: BootstrapRecordReply = prop_oneof![
+    a_bootstrap_record_round_trips: BootstrapRecord = bootstrap_record();
+    a_bootstrap_record_reply_survives: BootstrapRecordReply = prop_oneof![
         Just(BootstrapRecordReply::Stored),
         cluster_id().prop_map(BootstrapRecordReply::Other),
         Just(BootstrapRecordReply::NotMe),
@@ -150,31 +154,31 @@ survives! {
         text().prop_map(JoinReply::Later),
     ];
     a_command_request_survives: CommandRequest = arbitrary_control::command().prop_map(CommandRequest);
-    an_ask_request_survives: ForwardedBatch = (arbitrary::batch(), vec(arbitrary::trace(), 0..3))
+    a_forwarded_batch_survives: ForwardedBatch = (arbitrary::batch(), vec(arbitrary::trace(), 0..3))
         .prop_map(|(batch, traces)| ForwardedBatch { batch, traces });
     a_preview_request_survives: PreviewRequest = (vec(arbitrary::spec(), 0..3), arbitrary::acquire())
         .prop_map(|(limits, acquire)| PreviewRequest { limits, acquire });
-    an_answered_command_survives: LeaderResponse<leasehold_control::Reply> = answered(arbitrary_control::reply());
-    an_answered_ask_survives: LeaderResponse<Vec<Reply>> = answered(vec(arbitrary::reply(), 0..4));
-    an_answered_preview_survives: LeaderResponse<Reply> = answered(arbitrary::reply());
+    an_answered_command_survives: LeaderResponse<leasehold_control::Reply> = leader_response(arbitrary_control::reply());
+    an_answered_ask_survives: LeaderResponse<Vec<Reply>> = leader_response(vec(arbitrary::reply(), 0..4));
+    an_answered_preview_survives: LeaderResponse<Reply> = leader_response(arbitrary::reply());
     a_status_request_survives: StatusRequest = any::<(Vec<u32>, bool)>()
         .prop_map(|(groups, hash)| StatusRequest { groups, hash });
     a_status_reply_survives: StatusReply = vec(replica(), 0..4)
         .prop_map(|replicas| StatusReply { replicas, warnings: vec!["little room".to_owned()] });
     a_leases_request_survives: LeasesRequest = any::<(u32, Option<u64>)>()
         .prop_map(|(most, tenant)| LeasesRequest { most, tenant: tenant.map(TenantId) });
-    a_leases_reply_survives: LeasesReply = (vec(numbers(), 0..4), vec(listed_lease(), 0..4), any::<bool>())
+    a_leases_reply_survives: LeasesReply = (vec(lease_stats(), 0..4), vec(listed_lease(), 0..4), any::<bool>())
         .prop_map(|(shards, leases, more)| LeasesReply { shards, leases, more });
     an_edge_names_request_survives: EdgeNamesRequest = vec(any::<u128>().prop_map(EdgeId), 0..4)
         .prop_map(EdgeNamesRequest);
     an_edge_names_reply_survives: EdgeNamesReply = vec((any::<u128>().prop_map(EdgeId), text()), 0..4)
         .prop_map(EdgeNamesReply);
-    a_recall_request_survives: LookupRequest = any::<(u128, u64)>()
+    a_lookup_request_survives: LookupRequest = any::<(u128, u64)>()
         .prop_map(|(session, seq)| LookupRequest(RequestId { session, seq }));
-    a_recall_reply_survives: LookupReply = (vec(any::<u32>().prop_map(ShardId), 0..4), vec(recalled(), 0..4))
+    a_lookup_reply_survives: LookupReply = (vec(any::<u32>().prop_map(ShardId), 0..4), vec(cached_part(), 0..4))
         .prop_map(|(shards, parts)| LookupReply { shards, parts });
     a_stats_request_round_trips: StatsRequest = any::<u32>().prop_map(|rules_max| StatsRequest { rules_max });
-    a_stats_reply_round_trips: StatsReply = figures();
+    a_stats_reply_round_trips: StatsReply = stats_reply();
     a_change_request_survives: ChangeRequest = (any::<u32>(), change())
         .prop_map(|(group, change)| ChangeRequest { group, change });
     a_change_reply_survives: ChangeReply = prop_oneof![
@@ -185,13 +189,13 @@ survives! {
     ];
 }
 
-fn recalled() -> impl Strategy<Value = (ShardId, CachedPart)> {
+fn cached_part() -> impl Strategy<Value = (ShardId, CachedPart)> {
     any::<(u32, bool, u32, u64)>().prop_map(|(shard, admitted, counters, ago)| {
         (ShardId(shard), CachedPart { admitted, counters, ago: Nanos(ago) })
     })
 }
 
-fn figures() -> impl Strategy<Value = StatsReply> {
+fn stats_reply() -> impl Strategy<Value = StatsReply> {
     let flow = any::<[u64; 8]>().prop_map(|numbers| {
         let [decisions, held_keys, granted, returned, lent, stranded, asks, far_messages] = numbers;
         LeaseFlow { decisions, held_keys, granted, returned, lent, stranded, asks, far_messages }
@@ -223,7 +227,7 @@ fn figures() -> impl Strategy<Value = StatsReply> {
     })
 }
 
-fn numbers() -> impl Strategy<Value = (ShardId, LeaseStats)> {
+fn lease_stats() -> impl Strategy<Value = (ShardId, LeaseStats)> {
     any::<(u32, [u64; 11])>().prop_map(|(shard, numbers)| {
         let [leases, entries, out, grants, granted, spent, returned, lapsed, gates, violations, excess_max] =
             numbers;
@@ -269,10 +273,12 @@ fn record(change: impl FnOnce(&mut storage::NodeRecord)) -> Option<storage::Node
     Some(record)
 }
 
-fn form(change: impl FnOnce(&mut proto::FormRequest)) -> Result<BootstrapStateRequest, PeerError> {
-    let mut form = proto::FormRequest { record: record(|_| {}), ..proto::FormRequest::default() };
-    change(&mut form);
-    BootstrapStateRequest::decode(bytes(&form))
+fn decode_state_request(
+    change: impl FnOnce(&mut proto::FormRequest),
+) -> Result<BootstrapStateRequest, PeerError> {
+    let mut request = proto::FormRequest { record: record(|_| {}), ..proto::FormRequest::default() };
+    change(&mut request);
+    BootstrapStateRequest::decode(bytes(&request))
 }
 
 #[test]
@@ -302,7 +308,7 @@ fn an_answer_without_the_reply_it_promises_is_refused() {
 fn wrong_enums_are_refused() {
     for number in [0, 9, -1] {
         check_refused(
-            form(|form| form.record = record(|record| record.standing = number)),
+            decode_state_request(|request| request.record = record(|record| record.standing = number)),
             &format!("record.standing: {number} is unknown"),
         );
         let replicas = vec![proto::ReplicaStatus { role: number, ..proto::ReplicaStatus::default() }];
@@ -315,22 +321,28 @@ fn wrong_enums_are_refused() {
 #[test]
 fn lists_and_texts_from_non_members_are_bounded() {
     let seeds = |count: usize| (0..count).map(|seed| seed.to_string()).collect::<Vec<_>>();
-    assert!(form(|form| form.seeds = seeds(BOOTSTRAP_NODES_MAX)).is_ok());
+    assert!(decode_state_request(|request| request.seeds = seeds(BOOTSTRAP_NODES_MAX)).is_ok());
     check_refused(
-        form(|form| form.seeds = seeds(BOOTSTRAP_NODES_MAX + 1)),
+        decode_state_request(|request| request.seeds = seeds(BOOTSTRAP_NODES_MAX + 1)),
         "seeds: 65 are too many, 64 are the most",
     );
     let long = "x".repeat(BOOTSTRAP_TEXT_BYTES_MAX + 1);
-    assert!(form(|form| form.cluster = long[1..].to_owned()).is_ok());
-    check_refused(form(|form| form.cluster.clone_from(&long)), "cluster: it has 301 bytes");
-    check_refused(form(|form| form.seeds = vec![long.clone()]), "seeds[0].address: it has 301 bytes");
+    assert!(decode_state_request(|request| request.cluster = long[1..].to_owned()).is_ok());
     check_refused(
-        form(|form| form.record = record(|record| record.zone.clone_from(&long))),
+        decode_state_request(|request| request.cluster.clone_from(&long)),
+        "cluster: it has 301 bytes",
+    );
+    check_refused(
+        decode_state_request(|request| request.seeds = vec![long.clone()]),
+        "seeds[0].address: it has 301 bytes",
+    );
+    check_refused(
+        decode_state_request(|request| request.record = record(|record| record.zone.clone_from(&long))),
         "record.zone: it has 301 bytes, 300 are the most",
     );
     let founders = vec![storage::NodeRecord::default(); BOOTSTRAP_NODES_MAX + 1];
-    let founding = proto::Founding { founders, ..proto::Founding::default() };
-    check_refused(BootstrapRecord::decode(bytes(&founding)), "founders: 65 are too many");
+    let bootstrap_record = proto::Founding { founders, ..proto::Founding::default() };
+    check_refused(BootstrapRecord::decode(bytes(&bootstrap_record)), "founders: 65 are too many");
 }
 
 #[test]
@@ -348,9 +360,10 @@ fn a_bootstrap_plan_is_stored_as_it_was_proposed() {
         levels: leasehold_control::FeatureLevels::SUPPORTED,
     };
     let cluster = leasehold_control::Cluster { id: ClusterId(7), secret: [1; 16], shards: 64, replicas: 3 };
-    let founding = BootstrapRecord { cluster, name: "c".into(), founders: vec![founder] };
-    let kept = founding.clone().encode();
-    let offered = BootstrapStateReply::decode(BootstrapStateReply::Founding(founding).encode()).unwrap();
+    let bootstrap_record = BootstrapRecord { cluster, name: "c".into(), founders: vec![founder] };
+    let kept = bootstrap_record.clone().encode();
+    let offered =
+        BootstrapStateReply::decode(BootstrapStateReply::Founding(bootstrap_record).encode()).unwrap();
     let BootstrapStateReply::Founding(offered) = offered else { panic!("{offered:?}") };
     assert_eq!(offered.encode(), kept);
 }

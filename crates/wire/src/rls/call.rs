@@ -51,7 +51,7 @@ impl Call {
     /// # Errors
     /// There is no descriptor, or an override is invalid.
     pub fn request(&self) -> Result<Request<'_>, RlsRequestError> {
-        let mut request = super::borrow(&self.message)?;
+        let mut request = super::borrowed_request(&self.message)?;
         for (descriptor, entry, value) in &self.binary {
             request.descriptors[*descriptor].attributes[*entry].value = value;
         }

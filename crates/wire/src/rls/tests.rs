@@ -19,25 +19,25 @@ fn message(descriptors: Vec<RateLimitDescriptor>) -> RateLimitRequest {
     RateLimitRequest { domain: "api".into(), descriptors, hits_addend: 0 }
 }
 
-fn one() -> RateLimitDescriptor {
+fn ip_descriptor() -> RateLimitDescriptor {
     let entries = vec![Entry { key: "ip".into(), value: "10.0.0.1".into() }];
     RateLimitDescriptor { entries, ..RateLimitDescriptor::default() }
 }
 
 fn overriding(requests_per_unit: u32, unit: i32, unit_multiplier: Option<u32>) -> RateLimitDescriptor {
     let limit = Some(RateLimitOverride { requests_per_unit, unit, unit_multiplier });
-    RateLimitDescriptor { limit, ..one() }
+    RateLimitDescriptor { limit, ..ip_descriptor() }
 }
 
 fn check_refused(descriptor: RateLimitDescriptor, field: &str, fix: &str) {
-    let message = message(vec![one(), descriptor]);
+    let message = message(vec![ip_descriptor(), descriptor]);
     let error = request(&message).expect_err("it should be refused");
     assert_eq!(error.field(), field);
     assert!(error.to_string().contains(fix), "{error} lacks {fix:?}");
 }
 
 fn check_cost(of_request: u32, of_descriptor: Option<u64>, expected: u64) {
-    let descriptor = RateLimitDescriptor { hits_addend: of_descriptor, ..one() };
+    let descriptor = RateLimitDescriptor { hits_addend: of_descriptor, ..ip_descriptor() };
     let message = RateLimitRequest { hits_addend: of_request, ..message(vec![descriptor]) };
     assert_eq!(request(&message).unwrap().descriptors[0].cost, expected);
 }
@@ -55,7 +55,7 @@ fn status(matched: Vec<RuleAnswer>) -> DescriptorStatus {
     RateLimitResponse::from(&answer(vec![matched])).statuses.remove(0)
 }
 
-/// Code, name of the binding rule, remaining, whole seconds until reset.
+/// Code, name of the binding (most restrictive) rule, remaining, whole seconds until reset.
 fn check_status(matched: Vec<RuleAnswer>, expected: (Code, Option<&str>, u32, Option<i64>)) {
     let status = status(matched);
     let name = status.current_limit.as_ref().map(|limit| limit.name.as_str());
@@ -65,7 +65,7 @@ fn check_status(matched: Vec<RuleAnswer>, expected: (Code, Option<&str>, u32, Op
 
 #[test]
 fn entries_are_attributes_in_order() {
-    let message = message(vec![one(), one()]);
+    let message = message(vec![ip_descriptor(), ip_descriptor()]);
     let request = request(&message).unwrap();
     assert_eq!((request.domain, request.descriptors.len()), ("api", 2));
     assert_eq!(request.descriptors[1].attributes, [Attribute { name: "ip", value: b"10.0.0.1" }]);
@@ -96,7 +96,7 @@ fn a_field_at_fault_is_named_with_its_fix() {
         check_refused(overriding(5, unit, None), "descriptors[1].limit.unit", "use SECOND (1) to YEAR (6)");
     }
     check_refused(overriding(5, 1, Some(0)), "descriptors[1].limit.unit_multiplier", "at least 1");
-    let negative = RateLimitDescriptor { is_negative_hits: true, ..one() };
+    let negative = RateLimitDescriptor { is_negative_hits: true, ..ip_descriptor() };
     check_refused(negative, "descriptors[1].is_negative_hits", "is_negative_hits unset");
 }
 
@@ -166,6 +166,7 @@ fn an_unavailable_counter_follows_its_failure_mode() {
     let deny = Rule { on_unavailable: OnUnavailable::Deny, ..rule("deny") };
     check_status(vec![rule_answer(rule("allow"), Outcome::Unavailable)], (Code::Ok, None, 0, None));
     check_status(vec![rule_answer(deny.clone(), Outcome::Unavailable)], (Code::OverLimit, None, 0, None));
+    // A request without an attribute that the rule requires is refused too.
     check_status(vec![rule_answer(rule("a"), Outcome::Unidentified)], (Code::OverLimit, None, 0, None));
     let response = RateLimitResponse::from(&answer(vec![vec![rule_answer(deny, Outcome::Unavailable)]]));
     assert_eq!(response.overall_code(), Code::OverLimit);

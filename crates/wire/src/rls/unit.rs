@@ -3,7 +3,7 @@
 use leasehold_limit::check::RuleAnswer;
 use leasehold_model::Nanos;
 
-use crate::check::counts_slots;
+use crate::check::is_concurrency_limit;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::rate_limit::Unit;
 use crate::proto::envoy::r#type::v3::RateLimitUnit;
 
@@ -41,7 +41,7 @@ pub fn unit_of(period: Nanos) -> UnitCount {
 
 /// The unit of a rule's limit per `period`. A concurrency rule has none.
 pub(super) fn unit_of_rule(matched: &RuleAnswer, period: Nanos) -> UnitCount {
-    if counts_slots(matched) { UNKNOWN } else { unit_of(period) }
+    if is_concurrency_limit(matched) { UNKNOWN } else { unit_of(period) }
 }
 
 /// The length of an override's unit; `None` for UNKNOWN and for numbers that are no unit.

@@ -53,7 +53,7 @@ fn lease(seq: u64, limit: u32) -> Command {
 }
 
 /// A shard with every algorithm, allowed and denied requests, leases and refunds.
-fn busy() -> Shard {
+fn populated_shard() -> Shard {
     let zone = Zone::new("America/New_York").unwrap();
     let limits: Vec<LimitSpec> = [
         Algorithm::TokenBucket { burst: 10 },
@@ -106,7 +106,7 @@ fn check_refused(bytes: &[u8], expected: &str) {
 
 #[test]
 fn a_shard_survives_a_round_trip_with_equal_hash_and_equal_answers() {
-    let mut shard = busy();
+    let mut shard = populated_shard();
     let snapshot = shard.snapshot();
     assert!(snapshot.counters.len() >= 14 && snapshot.replies.len() >= 20, "there is something to lose");
     let ledger = &snapshot.ledger;
@@ -158,7 +158,7 @@ fn what_a_shard_rarely_holds_survives_too() {
         tenant: TenantId(0),
         reply,
     };
-    let mut snapshot = busy().snapshot();
+    let mut snapshot = populated_shard().snapshot();
     snapshot.replies = (0..).zip(replies).map(remembered).collect();
     snapshot.limits[0].carried = Stamp(u64::MAX);
     snapshot.counters[0].state = State::Bucket(BucketState { used: u128::MAX - 1, at: Stamp(0) });
@@ -213,7 +213,7 @@ fn more_than_one_chunk_stays_in_order() {
 
 #[test]
 fn a_view_is_written_as_the_shard_was_whatever_happens_to_the_shard_meanwhile() {
-    let mut shard = busy();
+    let mut shard = populated_shard();
     let (view, snapshot, hash) = (shard.view(), shard.snapshot(), shard.state_hash());
     let later = START.after(Nanos::from_secs(61));
     let commands = (0..500).map(|seq| command(seq, 0, 1)).collect();
@@ -251,7 +251,7 @@ fn a_newer_format_is_refused_and_says_so() {
 
 #[test]
 fn any_flipped_bit_is_noticed() {
-    let bytes = encode_snapshot(&busy().snapshot());
+    let bytes = encode_snapshot(&populated_shard().snapshot());
     for at in 0..bytes.len() {
         for bit in 0..8 {
             let mut damaged = bytes.clone();
@@ -264,13 +264,14 @@ fn any_flipped_bit_is_noticed() {
 
 #[test]
 fn any_cut_is_noticed() {
-    let bytes = encode_snapshot(&busy().snapshot());
+    let bytes = encode_snapshot(&populated_shard().snapshot());
     for len in 0..bytes.len() {
         assert!(decode_snapshot(&bytes[..len]).is_err(), "{len} bytes");
         assert!(streamed(&bytes[..len]).is_err(), "streamed: {len} bytes");
     }
 }
 
+/// In protobuf, a stored limit is `Under` and a cached reply is `Remembered`.
 #[test]
 fn parts_that_are_absent_or_unknown_are_named() {
     let with = |change: fn(&mut storage::Snapshot)| {
@@ -325,7 +326,7 @@ proptest! {
         bytes in prop::collection::vec(any::<u8>(), 0..12),
         cut in prop::option::of(0usize..2_000),
     ) {
-        let envelope = storage::SnapshotEnvelope::decode(&*encode_snapshot(&busy().snapshot())).unwrap();
+        let envelope = storage::SnapshotEnvelope::decode(&*encode_snapshot(&populated_shard().snapshot())).unwrap();
         let mut body = envelope.body.to_vec();
         let at = at % body.len();
         let end = body.len().min(at + bytes.len());

@@ -76,7 +76,7 @@ pub(crate) fn acquire() -> impl Strategy<Value = Acquire> {
         .prop_map(|(id, remember_denial, demands)| Acquire { id, remember_denial, demands })
 }
 
-pub(crate) fn slot_ask() -> impl Strategy<Value = FallbackSlotRequest> {
+pub(crate) fn fallback_slot_request() -> impl Strategy<Value = FallbackSlotRequest> {
     let below = any::<u16>().prop_map(FallbackSlotRequest::Below);
     prop_oneof![
         Just(FallbackSlotRequest::ANY),
@@ -93,7 +93,7 @@ fn lease() -> impl Strategy<Value = LeaseCommand> {
         returned_total,
     });
     let numbers = any::<(u128, u64, u64, u64, u64, u32)>();
-    (option::of(id()), key(), numbers, vec(usage, 0..4), slot_ask()).prop_map(
+    (option::of(id()), key(), numbers, vec(usage, 0..4), fallback_slot_request()).prop_map(
         |(id, key, (edge, need, want, rate, lifetime, limit), usage, slot)| {
             let (edge, rate, lifetime) = (EdgeId(edge), MilliRate(rate), Nanos(lifetime));
             LeaseCommand {

@@ -1,4 +1,6 @@
 //! Random values of the control group, for round trips.
+//!
+//! The variants are documented on [`Command`] and [`Refusal`]. `by` is the caller, for the audit log.
 
 use std::sync::Arc;
 

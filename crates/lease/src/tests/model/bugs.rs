@@ -7,9 +7,9 @@ pub(super) enum Bug {
     /// The holder keeps spending tokens that it returned.
     KeepAfterReturn,
     /// The owner treats cumulative totals as increments, even in duplicate messages.
-    CountersAdded,
+    TotalsAsIncrements,
     /// The owner refills a bucket while units of it are out.
-    Uncoupled,
+    RefillWhileLeased,
     /// The owner credits, at a report, the refill that was withheld since the grant, as if the units were spent then.
     RefillCreditedFromGrant,
     /// The holder measures a lease's lifetime from the response's arrival.
@@ -17,5 +17,5 @@ pub(super) enum Bug {
     /// A new leader's clock jumps ahead.
     ClockJumps,
     /// A new leader has lost the old one's last write.
-    Amnesia,
+    LastWriteLost,
 }

@@ -31,8 +31,8 @@ impl Meter {
         self.spent.hash(hash);
     }
 
-    /// Records a spend at the true time `now`, when the shard's clock reads `line`.
-    pub(super) fn spend(&mut self, units: u64, now: Stamp, line: Stamp) {
+    /// Records a spend at the true time `now`, when the shard's clock reads `shard_time`.
+    pub(super) fn spend(&mut self, units: u64, now: Stamp, shard_time: Stamp) {
         let n = self.limit.n();
         let period = self.limit.period().0;
         let beyond = match self.limit.algorithm() {
@@ -41,20 +41,20 @@ impl Meter {
                 units - self.limit.acquire(&mut self.bucket, now, ask).granted
             }
             Algorithm::FixedWindow(_) => {
-                let start = Stamp(line.0 - line.0 % period);
-                self.note(units, line);
-                self.sum(start, line).saturating_sub(n)
+                let start = Stamp(shard_time.0 - shard_time.0 % period);
+                self.note(units, shard_time);
+                self.sum(start, shard_time).saturating_sub(n)
             }
             Algorithm::SlidingLog => {
                 self.note(units, now);
                 self.sum(Stamp((now.0 + 1).saturating_sub(period)), now).saturating_sub(n)
             }
             Algorithm::SlidingCounter => {
-                let (start, elapsed) = (line.0 - line.0 % period, line.0 % period);
-                self.note(units, line);
+                let (start, elapsed) = (shard_time.0 - shard_time.0 % period, shard_time.0 % period);
+                self.note(units, shard_time);
                 let before = self.sum(Stamp(start - period), Stamp(start - 1));
                 let weighted = u128::from(before) * u128::from(period - elapsed) / u128::from(period);
-                let estimate = u64::try_from(weighted).expect("small") + self.sum(Stamp(start), line);
+                let estimate = u64::try_from(weighted).expect("small") + self.sum(Stamp(start), shard_time);
                 estimate.saturating_sub(n)
             }
         };

@@ -10,8 +10,8 @@ use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use super::bugs::Bug;
 use super::meter::hash_state;
 
-/// No bound in the way.
-const HELD_MAX: usize = 1_000;
+/// More than any setup reaches.
+const LEDGER_ENTRIES_MAX: usize = 1_000;
 
 #[derive(Clone, Debug)]
 struct Replica {
@@ -51,8 +51,8 @@ impl Owner {
 
     /// The shard's clock at a true time.
     pub(super) fn shard_time(&self, now: Stamp) -> Stamp {
-        let line = now.0.checked_add_signed(-self.behind).expect("far from either end");
-        Stamp(line).max(self.last)
+        let shard_time = now.0.checked_add_signed(-self.behind).expect("far from either end");
+        Stamp(shard_time).max(self.last)
     }
 
     /// Handles a lease request idempotently. Also returns the tokens that it charged immediately.
@@ -64,33 +64,33 @@ impl Owner {
         now: Stamp,
         bug: Option<Bug>,
     ) -> (LeaseReply, u64) {
-        if bug != Some(Bug::CountersAdded)
+        if bug != Some(Bug::TotalsAsIncrements)
             && let Some(&leased) = self.replica.replies.get(&(id.session, id.seq))
         {
             return (leased, 0);
         }
         let at = self.begin(now, bug);
         let mut ask = ask.clone();
-        if bug == Some(Bug::CountersAdded) {
+        if bug == Some(Bug::TotalsAsIncrements) {
             self.add_up(&mut ask.usage);
         }
         let before = self.replica.ledger.clone();
         let expired = self.unreported(at);
         let Replica { ledger, state, replies } = &mut self.replica;
-        let uncoupled = state.clone();
-        let leased = ledger.ask(limit, state, at, &ask, HELD_MAX).leased;
+        let state_before = state.clone();
+        let leased = ledger.ask(limit, state, at, &ask, LEDGER_ENTRIES_MAX).leased;
         replies.insert((id.session, id.seq), leased);
         match bug {
             Some(Bug::CreditAtExpiry) => {
                 limit.refund(state, at, expired, at);
             }
-            Some(Bug::Uncoupled) => {
+            Some(Bug::RefillWhileLeased) => {
                 // As a bucket without leases: charged at the grant, and refilling from then on.
                 let back = before
                     .leases()
                     .map(|lease| reported(&ask.usage, lease.id).1.saturating_sub(lease.returned))
                     .sum();
-                *state = uncoupled;
+                *state = state_before;
                 limit.refund(state, at, back, at);
                 limit.charge(state, at, leased.granted + leased.sync);
             }
@@ -110,17 +110,18 @@ impl Owner {
     }
 
     /// An exact check for one token. Returns whether it was admitted.
-    pub(super) fn direct(&mut self, limit: &Limit, key: Key, now: Stamp, bug: Option<Bug>) -> bool {
+    pub(super) fn exact_check(&mut self, limit: &Limit, key: Key, now: Stamp, bug: Option<Bug>) -> bool {
         let at = self.begin(now, bug);
         let expired = self.unreported(at);
         let Replica { ledger, state, .. } = &mut self.replica;
         let plain = state.clone();
+        // Charges and removes expired leases.
         ledger.settle(key, limit, state, at);
         match bug {
             Some(Bug::CreditAtExpiry) => {
                 limit.refund(state, at, expired, at);
             }
-            Some(Bug::Uncoupled) => *state = plain,
+            Some(Bug::RefillWhileLeased) => *state = plain,
             _ => {}
         }
         let mut seen = state.clone();
@@ -128,7 +129,7 @@ impl Owner {
         let admitted = limit.decide_with_leases(&seen, at, TokenRequest::exactly(1), out).allowed;
         if admitted {
             match bug {
-                Some(Bug::Uncoupled) => limit.charge(state, at, 1),
+                Some(Bug::RefillWhileLeased) => limit.charge(state, at, 1),
                 _ => limit.charge_with_leases(state, at, 1, out.units()),
             }
         }
@@ -150,7 +151,7 @@ impl Owner {
         let lag = i64::try_from(lag.0).expect("short");
         match bug {
             Some(Bug::ClockJumps) => self.behind -= 3 * lag,
-            Some(Bug::Amnesia) => {
+            Some(Bug::LastWriteLost) => {
                 if let Some(before) = self.before.take() {
                     self.replica = *before;
                 }
@@ -175,9 +176,9 @@ impl Owner {
         self.replica.ledger.violations()
     }
 
-    /// The stamp of a command, and the replica as it was.
+    /// Returns the next command's timestamp, and saves the replica if the bug will revert to it.
     fn begin(&mut self, now: Stamp, bug: Option<Bug>) -> Stamp {
-        if bug == Some(Bug::Amnesia) {
+        if bug == Some(Bug::LastWriteLost) {
             self.before = Some(Box::new(self.replica.clone()));
         }
         self.last = self.shard_time(now);

@@ -9,20 +9,20 @@ use super::world::{Action, Setup, World};
 pub(super) struct Found {
     pub(super) worlds: usize,
     /// How to get to a world that is wrong, and what is wrong with it.
-    pub(super) wrong: Option<(Vec<Action>, String)>,
+    pub(super) violation: Option<(Vec<Action>, String)>,
     /// Whether it ended before it had seen all: `worlds_max` was reached.
-    pub(super) cut: bool,
+    pub(super) is_truncated: bool,
 }
 
 /// Looks at every world, until one is wrong or there are `worlds_max`.
 pub(super) fn search(setup: &Setup, worlds_max: usize) -> Found {
     let mut search = Search { seen: HashSet::new(), path: Vec::new(), worlds_max };
-    let wrong = search.from(World::new(setup));
+    let violation = search.from(World::new(setup));
     let worlds = search.seen.len();
     Found {
         worlds,
-        cut: wrong.is_none() && worlds >= worlds_max,
-        wrong: wrong.map(|wrong| (search.path, wrong)),
+        is_truncated: violation.is_none() && worlds >= worlds_max,
+        violation: violation.map(|violation| (search.path, violation)),
     }
 }
 
@@ -35,8 +35,8 @@ struct Search {
 impl Search {
     /// What is wrong with a world, or with one that it leads to; `path` then leads to that one.
     fn from(&mut self, world: World<'_>) -> Option<String> {
-        if let Some(wrong) = world.wrong() {
-            return Some(wrong);
+        if let Some(violation) = world.violation() {
+            return Some(violation);
         }
         if self.seen.len() >= self.worlds_max || !self.seen.insert(world.fingerprint()) {
             return None;
@@ -45,8 +45,8 @@ impl Search {
             let mut next = world.clone();
             next.act(action);
             self.path.push(action);
-            if let Some(wrong) = self.from(next) {
-                return Some(wrong);
+            if let Some(violation) = self.from(next) {
+                return Some(violation);
             }
             self.path.pop();
         }

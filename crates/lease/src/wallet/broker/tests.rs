@@ -47,33 +47,33 @@ impl Broker {
 
     /// With a lease of so many units from second 0 on, asked for at a demand that keeps them.
     fn holding(units: u64) -> Self {
-        Self::of(99, units)
+        Self::holding_in_session(99, units)
     }
 
-    fn of(session: u128, units: u64) -> Self {
+    fn holding_in_session(session: u128, units: u64) -> Self {
         let mut broker = Self::new(session);
         for _ in 0..units {
             let checked = broker.wallet.handle_check(KEY, &(), 1, ms(9_000), ms(0));
             assert!(matches!(checked, CheckOutcome::Waiting(_)));
         }
-        let asked = broker.asked(0);
+        let asked = broker.next_request(0);
         broker.wallet.handle_leased(asked.id, &from_owner(1, units, units), ms(10));
         while broker.wallet.poll_event().is_some() {}
         broker
     }
 
-    fn asked(&mut self, at: u64) -> Outgoing<()> {
+    fn next_request(&mut self, at: u64) -> Outgoing<()> {
         self.wallet.poll_request(ms(at)).expect("something to ask")
     }
 
-    fn child(&mut self, ask: &LeaseRequest, at: u64) -> SubLeaseOutcome {
+    fn handle_child(&mut self, ask: &LeaseRequest, at: u64) -> SubLeaseOutcome {
         self.seq += 1;
         let id = RequestId { session: 5, seq: self.seq };
         self.wallet.handle_child_request(id, ask, &(), ms(at + 1_000), ms(at))
     }
 
     fn sub_lease_now(&mut self, ask: &LeaseRequest, at: u64) -> LeaseReply {
-        match self.child(ask, at) {
+        match self.handle_child(ask, at) {
             SubLeaseOutcome::Answered(leased) => leased,
             SubLeaseOutcome::Waiting | SubLeaseOutcome::NoRoom => panic!("nothing lent"),
         }
@@ -84,11 +84,11 @@ impl Broker {
     }
 
     fn next_sub_lease(&mut self) -> Option<LeaseReply> {
-        self.all_lent().into_iter().next()
+        self.replies_to_waiting_children().into_iter().next()
     }
 
     /// What children that waited were answered, in order.
-    fn all_lent(&mut self) -> Vec<LeaseReply> {
+    fn replies_to_waiting_children(&mut self) -> Vec<LeaseReply> {
         let reported = |event| match event {
             Event::Lent { leased, .. } => leased,
             Event::Answered { .. } | Event::Slot { .. } => None,
@@ -97,23 +97,23 @@ impl Broker {
     }
 
     /// Two children that spend so many units a second, each after as much as it may have; the owner has no more than 20.
-    fn short(rates: [u64; 2]) -> Vec<u64> {
+    fn grants_under_scarcity(rates: [u64; 2]) -> Vec<u64> {
         let mut broker = Self::new(99);
         for (edge, rate) in (8..).zip(rates) {
             let rate = MilliRate(rate * 1_000);
             let ask = LeaseRequest { edge: EdgeId(edge), rate, ..child_ask(0, 40, vec![]) };
-            assert_eq!(broker.child(&ask, 0), SubLeaseOutcome::Waiting);
+            assert_eq!(broker.handle_child(&ask, 0), SubLeaseOutcome::Waiting);
         }
-        let asked = broker.asked(0);
+        let asked = broker.next_request(0);
         let scarce = LeaseReply { remaining: 0, ..from_owner(1, 0, 20) };
         broker.wallet.handle_leased(asked.id, &scarce, ms(10));
-        broker.all_lent().iter().map(|leased| leased.granted).collect()
+        broker.replies_to_waiting_children().iter().map(|leased| leased.granted).collect()
     }
 
     /// The broker's next usage report on its lease.
-    fn tells(&mut self, at: u64) -> Usage {
+    fn drain_and_report(&mut self, at: u64) -> Usage {
         self.wallet.return_all(ms(at));
-        self.asked(at).ask.usage[0]
+        self.next_request(at).ask.usage[0]
     }
 }
 
@@ -129,10 +129,10 @@ fn a_sub_lease_is_a_move() {
 fn a_child_never_outlives_its_parent() {
     let mut broker = Broker::holding(20);
     let leased = broker.sub_lease_now(&child_ask(0, 5, vec![]), 1_000);
-    let over = 1_000_000_000 + owner_lifetime(leased.lifetime).0;
-    // The parent ends at 4.99 s, the guard is 50 ms.
-    assert!(over <= ms(4_940).0, "{over}");
-    assert!(over > ms(4_930).0, "{over}");
+    let expiry = 1_000_000_000 + owner_lifetime(leased.lifetime).0;
+    // The parent ends at 4.99 s, and the sub-lease, with its margin for clock drift, must end 50 ms earlier.
+    assert!(expiry <= ms(4_940).0, "{expiry}");
+    assert!(expiry > ms(4_930).0, "{expiry}");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_childs_usage_goes_up_as_the_parents() {
     let lease = broker.sub_lease_now(&child_ask(0, 8, vec![]), 20).lease.expect("a lease");
     let usage = vec![Usage { lease, spent_total: 3, returned_total: 4 }];
     broker.sub_lease_now(&child_ask(0, 0, usage), 30);
-    let reported = broker.tells(30);
+    let reported = broker.drain_and_report(30);
     assert_eq!((reported.lease, reported.spent_total, reported.returned_total), (LeaseId(1), 3, 16));
 }
 
@@ -169,13 +169,13 @@ fn a_childs_totals_count_once_and_only_for_its_own_leases() {
 fn a_childs_unreported_tokens_count_as_spent() {
     let mut broker = Broker::holding(20);
     let leased = broker.sub_lease_now(&child_ask(0, 8, vec![]), 20);
-    let over = 20 + owner_lifetime(leased.lifetime).millis_ceil();
-    broker.wallet.handle_timeout(ms(over));
+    let expiry = 20 + owner_lifetime(leased.lifetime).millis_ceil();
+    broker.wallet.handle_timeout(ms(expiry));
     let usage = vec![Usage { lease: leased.lease.expect("a lease"), spent_total: 0, returned_total: 8 }];
-    broker.sub_lease_now(&child_ask(0, 0, usage), over);
+    broker.sub_lease_now(&child_ask(0, 0, usage), expiry);
     assert_eq!(broker.wallet.totals().stranded, 8);
     // The tokens that were not sub-leased were returned when the key became idle.
-    let reported = broker.tells(over);
+    let reported = broker.drain_and_report(expiry);
     assert_eq!((reported.spent_total, reported.returned_total), (8, 12));
 }
 
@@ -194,8 +194,8 @@ fn a_retry_gets_the_same_response() {
 #[test]
 fn a_childs_unmet_need_is_requested_from_the_owner() {
     let mut broker = Broker::new(99);
-    assert_eq!(broker.child(&child_ask(3, 10, vec![]), 0), SubLeaseOutcome::Waiting);
-    let asked = broker.asked(0);
+    assert_eq!(broker.handle_child(&child_ask(3, 10, vec![]), 0), SubLeaseOutcome::Waiting);
+    let asked = broker.next_request(0);
     // The child's demand, 40 a second, is the broker's, which holds for twice as long: a second of it and more.
     assert_eq!(asked.ask.need, 3);
     assert!((40..=46).contains(&asked.ask.want), "{}", asked.ask.want);
@@ -208,8 +208,8 @@ fn a_childs_unmet_need_is_requested_from_the_owner() {
 #[test]
 fn a_child_is_told_what_the_owner_refused() {
     let mut broker = Broker::new(99);
-    assert_eq!(broker.child(&child_ask(3, 10, vec![]), 0), SubLeaseOutcome::Waiting);
-    let asked = broker.asked(0);
+    assert_eq!(broker.handle_child(&child_ask(3, 10, vec![]), 0), SubLeaseOutcome::Waiting);
+    let asked = broker.next_request(0);
     let (gate, wait) = (Some(Nanos::from_millis(200)), Some(RetryAfter::In(Nanos::from_millis(90))));
     let refusal = LeaseReply { gate, retry_after: wait, remaining: 0, ..from_owner(1, 1, 0) };
     broker.wallet.handle_leased(asked.id, &refusal, ms(10));
@@ -222,22 +222,23 @@ fn a_child_is_told_what_the_owner_refused() {
 
 #[test]
 fn a_restarted_broker_reuses_no_sub_lease_id() {
-    let lease = |session| Broker::of(session, 20).sub_lease_now(&child_ask(0, 8, vec![]), 20).lease;
+    let lease =
+        |session| Broker::holding_in_session(session, 20).sub_lease_now(&child_ask(0, 8, vec![]), 20).lease;
     assert_ne!(lease(1 << 40), lease(1 << 41));
 }
 
 #[test]
 fn scarce_tokens_are_shared_fairly_by_the_childrens_demand() {
-    assert_eq!(Broker::short([400, 400]), [10, 10], "evenly");
-    assert_eq!(Broker::short([8, 400]), [4, 16], "who wants little gets it");
-    assert_eq!(Broker::short([400, 8]), [16, 4], "whoever came first");
+    assert_eq!(Broker::grants_under_scarcity([400, 400]), [10, 10], "evenly");
+    assert_eq!(Broker::grants_under_scarcity([8, 400]), [4, 16], "who wants little gets it");
+    assert_eq!(Broker::grants_under_scarcity([400, 8]), [16, 4], "whoever came first");
 }
 
 #[test]
 fn while_there_is_enough_a_child_gets_all_that_it_wants() {
     let mut broker = Broker::new(99);
-    assert_eq!(broker.child(&child_ask(0, 20, vec![]), 0), SubLeaseOutcome::Waiting);
-    let asked = broker.asked(0);
+    assert_eq!(broker.handle_child(&child_ask(0, 20, vec![]), 0), SubLeaseOutcome::Waiting);
+    let asked = broker.next_request(0);
     broker.wallet.handle_leased(asked.id, &from_owner(1, 0, asked.ask.want), ms(10));
     // Twice a second is a share of one.
     let calm = LeaseRequest { edge: EdgeId(9), rate: MilliRate(2_000), ..child_ask(0, 15, vec![]) };

@@ -196,7 +196,7 @@ mod tests {
         parse("rules", text, &KeySecret::new([0; 16])).unwrap()
     }
 
-    fn nine(user: &str) -> StoredOverride {
+    fn nine_per_second(user: &str) -> StoredOverride {
         StoredOverride::new("r".into(), [("user".into(), user.into())].into(), "9 per second".into())
     }
 
@@ -205,7 +205,7 @@ mod tests {
         for (set, sent) in
             [("A", "a"), ("10.0.0.0/8", "10.1.2.3"), ("", ""), ("é =%\n---\n#", "é =%\n---\n#")]
         {
-            let stored = StoredOverrides(vec![nine(set)]);
+            let stored = StoredOverrides(vec![nine_per_second(set)]);
             let domain = domain(&stored.append_to(RULES).unwrap());
             assert_eq!((domain.written_source(), StoredOverrides::of(&domain.source)), (RULES, stored));
             let matched =
@@ -216,25 +216,25 @@ mod tests {
 
     #[test]
     fn two_spellings_of_a_value_are_one_override() {
-        let mut stored = StoredOverrides(vec![nine("A")]);
-        stored.set(&domain(RULES), nine("a"));
-        assert_eq!(stored.0, [nine("a")]);
+        let mut stored = StoredOverrides(vec![nine_per_second("A")]);
+        stored.set(&domain(RULES), nine_per_second("a"));
+        assert_eq!(stored.0, [nine_per_second("a")]);
     }
 
     #[test]
     fn an_override_that_no_longer_fits_has_no_effect() {
-        let text = StoredOverrides(vec![nine("a")])
+        let text = StoredOverrides(vec![nine_per_second("a")])
             .append_to("{ domain: api, limits: [{ name: r, per: [ip], limit: 1/s }] }");
         let domain = domain(&text.unwrap());
         assert!(domain.rules[0].overrides.is_empty());
-        assert_eq!(nine("a").check(&domain).unwrap_err().0, "attributes");
+        assert_eq!(nine_per_second("a").check(&domain).unwrap_err().0, "attributes");
     }
 
     #[test]
     fn one_more_than_the_bound_is_refused() {
-        assert!(StoredOverrides(vec![nine("a"); StoredOverrides::MAX]).append_to(RULES).is_ok());
+        assert!(StoredOverrides(vec![nine_per_second("a"); StoredOverrides::MAX]).append_to(RULES).is_ok());
         assert!(
-            StoredOverrides(vec![nine("a"); StoredOverrides::MAX + 1])
+            StoredOverrides(vec![nine_per_second("a"); StoredOverrides::MAX + 1])
                 .append_to(RULES)
                 .unwrap_err()
                 .contains("10000")

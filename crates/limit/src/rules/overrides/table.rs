@@ -23,11 +23,11 @@ pub(in crate::rules) struct OverrideLimit {
 
 /// What the override tables of all rules of a domain share.
 #[derive(Debug, Default)]
-pub(in crate::rules) struct Exact {
+pub(in crate::rules) struct ExactOverrides {
     /// The overrides that name exact values. A counter's key includes its rule.
     pub(super) by_key: Table<Key, Arc<OverrideLimit>>,
     /// The limits of all overrides that set a rate, burst or queue.
-    with_numbers: BTreeSet<Arc<Limit>>,
+    with_rate_or_capacity: BTreeSet<Arc<Limit>>,
 }
 
 /// The overrides of one rule that name networks, grouped by the positions in `per` that hold addresses.
@@ -37,19 +37,19 @@ pub(in crate::rules) struct ByNetwork(BTreeMap<Vec<usize>, Networks>);
 /// The overrides of one rule.
 #[derive(Clone, Debug)]
 pub(in crate::rules) struct OverrideTable {
-    exact: Arc<Exact>,
+    exact: Arc<ExactOverrides>,
     networks: Option<Arc<ByNetwork>>,
 }
 
 /// The hash of the values that are not addresses, and the first address.
-type Slot = (Key, IpNet);
+type NetworkKey = (Key, IpNet);
 
 #[derive(Debug, Default)]
 struct Networks {
-    lengths: BTreeSet<Reverse<u8>>,
-    entries: Table<Slot, Vec<Entry>>,
+    prefix_lengths: BTreeSet<Reverse<u8>>,
+    entries: Table<NetworkKey, Vec<Entry>>,
     /// IPv6 clients count by network, so an override of one address applies to the network around it.
-    v6: BTreeSet<Slot>,
+    v6: BTreeSet<NetworkKey>,
 }
 
 #[derive(Debug)]
@@ -58,12 +58,13 @@ struct Entry {
     override_limit: Arc<OverrideLimit>,
 }
 
-impl Exact {
-    /// Allocates the limit of an override that sets a rate, burst or queue, so that [`OverrideTable::sets_numbers`]
-    /// recognizes it.
+impl ExactOverrides {
+    /// Allocates the limit of an override that sets a rate, burst or queue, so that
+    /// [`OverrideTable::sets_rate_or_capacity`] recognizes it.
     pub(super) fn intern(&mut self, limit: &Limit) -> Arc<Limit> {
-        let interned = self.with_numbers.get(limit).cloned().unwrap_or_else(|| Arc::new(limit.clone()));
-        self.with_numbers.insert(Arc::clone(&interned));
+        let interned =
+            self.with_rate_or_capacity.get(limit).cloned().unwrap_or_else(|| Arc::new(limit.clone()));
+        self.with_rate_or_capacity.insert(Arc::clone(&interned));
         interned
     }
 }
@@ -81,22 +82,22 @@ impl ByNetwork {
             values.iter().enumerate().filter_map(|(at, value)| Some((at, network((*value)?)?.trunc())));
         let (positions, addresses): (Vec<_>, Vec<_>) = addresses.unzip();
         let Some((first, other_addresses)) = addresses.split_first() else { return };
-        let slot = (other_values(keys, values, &positions), *first);
+        let network_key = (other_values(keys, values, &positions), *first);
         let networks = self.0.entry(positions).or_default();
-        networks.lengths.insert(Reverse(first.prefix_len()));
-        let entries = networks.entries.entry(slot).or_default();
+        networks.prefix_lengths.insert(Reverse(first.prefix_len()));
+        let entries = networks.entries.entry(network_key).or_default();
         entries.insert(
             if goes_first { 0 } else { entries.len() },
             Entry { other_addresses: other_addresses.to_vec(), override_limit: Arc::clone(override_limit) },
         );
         if first.addr().is_ipv6() {
-            networks.v6.insert(slot);
+            networks.v6.insert(network_key);
         }
     }
 }
 
 impl OverrideTable {
-    pub(in crate::rules) fn new(exact: &Arc<Exact>, networks: ByNetwork) -> Self {
+    pub(in crate::rules) fn new(exact: &Arc<ExactOverrides>, networks: ByNetwork) -> Self {
         Self { exact: Arc::clone(exact), networks: (!networks.0.is_empty()).then(|| Arc::new(networks)) }
     }
 
@@ -107,8 +108,8 @@ impl OverrideTable {
 
     /// Whether `limit` belongs to an override that sets a rate, burst or queue. It compares pointers, since a rule's
     /// limit may be equal.
-    pub(in crate::rules) fn sets_numbers(&self, limit: &Arc<Limit>) -> bool {
-        self.exact.with_numbers.get(limit).is_some_and(|interned| Arc::ptr_eq(interned, limit))
+    pub(in crate::rules) fn sets_rate_or_capacity(&self, limit: &Arc<Limit>) -> bool {
+        self.exact.with_rate_or_capacity.get(limit).is_some_and(|interned| Arc::ptr_eq(interned, limit))
     }
 
     pub(in crate::rules) fn find(
@@ -134,8 +135,10 @@ impl Networks {
         let (client, others) = (address(positions[0])?.trunc(), other_values(keys, values, positions));
         let inside = self.v6.range((others, client)..).copied();
         let inside = inside.take_while(|(key, listed)| *key == others && client.contains(listed));
-        let around = self.lengths.iter().filter_map(|length| Some((others, supernet(client, length.0)?)));
-        let mut entries = inside.chain(around).filter_map(|slot| self.entries.get(&slot)).flatten();
+        let around =
+            self.prefix_lengths.iter().filter_map(|length| Some((others, supernet(client, length.0)?)));
+        let mut entries =
+            inside.chain(around).filter_map(|network_key| self.entries.get(&network_key)).flatten();
         let found = entries.find(|entry| {
             let mut other_addresses = entry.other_addresses.iter().zip(&positions[1..]);
             other_addresses.all(|(listed, at)| address(*at).is_some_and(|sent| listed.contains(&sent)))

@@ -93,7 +93,7 @@ pub(in crate::rules) fn read(
     }
     let name: Arc<str> = name?.into();
     let secret = secret(&name);
-    let is_long = leaves.len().max(root.children.width()) > DOMAIN_RULES_MAX;
+    let is_long = leaves.len().max(root.children.siblings_max()) > DOMAIN_RULES_MAX;
     let level_error =
         [(!is_domain_name(&name), "domain", "this name"), (is_long, "descriptors", "a list of this length")]
             .into_iter()
@@ -139,14 +139,14 @@ fn domain_name<'n>(node: &'n Node, report: &mut Report<'_>) -> Option<&'n str> {
 
 fn fields<'n>(node: &'n Node, path: &str, known: &[&str], report: &mut Report<'_>) -> Option<Fields<'n>> {
     Fields::read_with(node, path, known, report, |entry, report| {
-        let homes =
+        let proper_places =
             [(DESCRIPTOR, "beside key"), (RATE_LIMIT, "into rate_limit"), (&ROOT[..1], "to the top level")];
-        let home = homes.iter().find(|(names, _)| names.contains(&entry.key.as_str()));
-        if let Some((_, home)) = home {
+        let proper_place = proper_places.iter().find(|(names, _)| names.contains(&entry.key.as_str()));
+        if let Some((_, proper_place)) = proper_place {
             let message = format!("{} has no effect here, nor has it in envoyproxy/ratelimit", entry.key);
-            report.warn(entry.at, path, message, format!("move it {home}"));
+            report.warn(entry.at, path, message, format!("move it {proper_place}"));
         }
-        home.is_some()
+        proper_place.is_some()
     })
 }
 
@@ -280,7 +280,7 @@ fn metadata_map(entries: &[Entry]) -> Vec<(String, Metadata)> {
 
 fn metadata(node: &Node) -> Metadata {
     match &node.value {
-        Value::Null | Value::Refused => Metadata::Null,
+        Value::Null | Value::Invalid => Metadata::Null,
         Value::List(items) => Metadata::List(items.iter().map(metadata).collect()),
         Value::Map(entries) => Metadata::Map(metadata_map(entries)),
         Value::Scalar(text) => match (node.quoted, text.to_ascii_lowercase().parse(), text.parse::<f64>()) {

@@ -47,8 +47,8 @@ pub(super) struct Children {
 
 impl Children {
     /// The most siblings at this level or any below.
-    pub(super) fn width(&self) -> usize {
-        self.all.iter().map(|child| child.children.width()).fold(self.all.len(), usize::max)
+    pub(super) fn siblings_max(&self) -> usize {
+        self.all.iter().map(|child| child.children.siblings_max()).fold(self.all.len(), usize::max)
     }
 
     /// Adds a child. Returns whether its label is new.
