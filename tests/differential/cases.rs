@@ -443,7 +443,7 @@ fn a_request_with_an_id_gets_leased_tokens_after_the_rest_went_from_memory() {
     for seed in 0..4 {
         simulate(async {
             let world = World::new(1, seed, &rules(&["limit: 10000/month, algorithm: fixed_window"]));
-            assert_eq!(passed(&world, 2, costs([1; 40])).await, 40);
+            assert_eq!(passed(&world, 2, vec![Call::check("a", 1); 40]).await, 40);
             // The first two start the standing lease.
             let mut unleased = 0;
             for _ in 0..4 {

@@ -39,11 +39,15 @@ fn skewed(fields: &[&str], processes: &[usize]) -> (u64, usize) {
 /// Write-behind alone takes 160 entries in that second.
 #[test]
 fn keys_that_fit_the_allowance_take_few_leases_and_commits() {
-    for (limit, waited_max) in
-        [("limit: 100/min", 45), ("limit: 100000/month, algorithm: fixed_window", 45), ("limit: 20/s", 90)]
-    {
+    for (limit, waited_max) in [
+        ("limit: 100/min", 45),
+        ("limit: 100000/month, algorithm: fixed_window", 45),
+        ("limit: 20/s", 90),
+        ("limit: 1000/s", 15),
+    ] {
         for processes in [&[0][..], &[3, 4, 5]] {
             let (entries, waited) = skewed(&[limit], processes);
+
             assert!(
                 entries <= 260 && waited <= waited_max,
                 "{limit} at {processes:?}: {entries} entries, {waited} waited"

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
+use leasehold_lease::recall::RefillSpeed;
 use leasehold_limit::Limit;
 use leasehold_model::{BootTime, Key};
 
@@ -22,19 +23,19 @@ struct Threshold {
 }
 
 impl Threshold {
-    /// Twelve requests in a quarter of a second. The owner answers fewer from memory, which costs less than a lease's commits.
-    const WRITE_BEHIND: Self = Self { requests: 12, window_bits: 28 };
-    /// Four in that time, if two close requests exceed the allowance. At a lower rate, a lease would be returned before it
-    /// served two.
-    const SMALL_ALLOWANCE: Self = Self { requests: 4, window_bits: 28 };
+    /// Four requests in a quarter of a second. At a lower rate, a lease would be returned before it served two.
+    const WRITE_BEHIND: Self = Self { requests: 4, window_bits: 28 };
+    /// Twelve in that time, under a slow limit whose allowance covers several requests. Its leases are small and
+    /// short-lived, and their commits cost more than answers from the owner's memory.
+    const SLOW: Self = Self { requests: 12, window_bits: 28 };
     /// Two in half a second. Each request without a lease costs a commit, so even a short lease saves work.
     const WRITE_THROUGH: Self = Self { requests: 2, window_bits: 29 };
 
     fn of(limit: &Limit, cost: u64) -> Self {
-        if limit.fits_allowance(cost.saturating_mul(2)) {
-            Self::WRITE_BEHIND
+        if limit.fits_allowance(cost.saturating_mul(2)) && RefillSpeed::of(limit) == RefillSpeed::Slow {
+            Self::SLOW
         } else if limit.fits_allowance(1) {
-            Self::SMALL_ALLOWANCE
+            Self::WRITE_BEHIND
         } else {
             Self::WRITE_THROUGH
         }
@@ -56,16 +57,26 @@ impl Heat {
         self.count(key, Threshold::of(limit, cost), now)
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "takes some bits of a hash")]
+    /// Whether a key that writes behind has had more requests in this window than a slot can count.
+    pub(super) fn is_saturated(&self, key: Key, now: BootTime) -> bool {
+        let (slot, tag) = self.slot(key, Threshold::WRITE_BEHIND, now);
+        slot.load(Relaxed) == tag | COUNT_MASK
+    }
+
     fn count(&self, key: Key, threshold: Threshold, now: BootTime) -> bool {
-        let Threshold { requests, window_bits } = threshold;
-        let slot = &self.0[key.high as usize % SLOTS];
-        let tag = ((key.high >> 32) as u32 ^ (((now.0 >> window_bits) as u32) << COUNT_MASK.count_ones()))
-            & !COUNT_MASK;
+        let (slot, tag) = self.slot(key, threshold, now);
         let before = Some(slot.load(Relaxed)).filter(|held| held & !COUNT_MASK == tag);
-        let count = (before.map_or(0, |held| held & COUNT_MASK) + 1).min(requests);
+        let count = (before.map_or(0, |held| held & COUNT_MASK) + 1).min(COUNT_MASK);
         slot.store(tag | count, Relaxed);
-        count == requests
+        count >= threshold.requests
+    }
+
+    /// A key's slot, and the bits that identify the key and the current window there.
+    #[expect(clippy::cast_possible_truncation, reason = "takes some bits of a hash")]
+    fn slot(&self, key: Key, threshold: Threshold, now: BootTime) -> (&AtomicU32, u32) {
+        let window = (now.0 >> threshold.window_bits) as u32;
+        let tag = ((key.high >> 32) as u32 ^ (window << COUNT_MASK.count_ones())) & !COUNT_MASK;
+        (&self.0[key.high as usize % SLOTS], tag)
     }
 }
 
@@ -81,7 +92,7 @@ mod tests {
     fn a_key_is_hot_from_its_fourth_request_in_a_window_until_the_window_ends() {
         let heat = Heat::default();
         let verdicts = [0, 0, 0, 0, 0, 1]
-            .map(|window| heat.count(key(1), Threshold::SMALL_ALLOWANCE, BootTime(window << 28)));
+            .map(|window| heat.count(key(1), Threshold::WRITE_BEHIND, BootTime(window << 28)));
         assert_eq!(verdicts, [false, false, false, true, true, false]);
     }
 
@@ -97,8 +108,8 @@ mod tests {
         let (heat, now) = (Heat::default(), BootTime(0));
         let mut hot = 0;
         for n in 0..100_000 {
-            assert!(!heat.count(key(2 + n), Threshold::SMALL_ALLOWANCE, now));
-            hot += u32::from(n % 100 == 0 && heat.count(key(1), Threshold::SMALL_ALLOWANCE, now));
+            assert!(!heat.count(key(2 + n), Threshold::WRITE_BEHIND, now));
+            hot += u32::from(n % 100 == 0 && heat.count(key(1), Threshold::WRITE_BEHIND, now));
         }
         assert!(hot > 950, "{hot} of 1000");
     }
