@@ -138,20 +138,19 @@ impl<U: Upstream> LeaseAuthority<U> {
     pub(crate) fn spend(&self, key: Key, cell: KeyCell<'_>, cost: u64) -> Spent {
         let now = self.holder.now();
         let spent = Spent::from(cell, cost, now);
-        self.note(key, &spent, now);
+        self.record_spend(key, &spent, now);
         spent
     }
 
     pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &LeaseSettings) -> bool {
+        let owner_is_this_process = || self.upstream().is_here(key);
         // A leader's lease from itself would waste tokens in a crash, so limits that commit first
         // do not take one.
         let may_lease_own = || limit.fits_allowance(1) && self.is_leased_only_when_hot(key, terms);
-        terms.lease == Lease::Auto
-            && limit.is_leasable()
-            && (may_lease_own() || !self.upstream().is_here(key))
+        terms.lease == Lease::Auto && limit.is_leasable() && (may_lease_own() || !owner_is_this_process())
     }
 
-    /// Whether the owner is so near that a key with few requests is better served without the wallet.
+    /// Whether the owner is in this region, so that a key with few requests is better served without the wallet.
     fn is_leased_only_when_hot(&self, key: Key, terms: &LeaseSettings) -> bool {
         !terms.has_reserve_or_overshoot() && self.upstream().is_near(key)
     }
@@ -162,7 +161,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         demand.shadow && RefillSpeed::of(limit) == RefillSpeed::Slow && self.upstream().is_near(demand.key)
     }
 
-    /// The demand's cost, if a lease may pay it.
+    /// The demand's cost, if a lease may pay it: it must be a fixed number of tokens, not a range.
     fn leased_cost(&self, demand: &Demand, limits: &[LimitSpec], terms: &[LeaseSettings]) -> Option<u64> {
         let (spec, terms) = limit_of(demand, limits, terms)?;
         let cost = demand.ask.max;
@@ -173,12 +172,12 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     /// Counts a cell's decision, and notifies the wallet if the cell is running low.
     #[inline]
-    fn note(&self, key: Key, spent: &Spent, now: BootTime) {
+    fn record_spend(&self, key: Key, spent: &Spent, now: BootTime) {
         match spent {
-            Spent::Taken { low, .. } => {
+            Spent::Taken { is_running_low, .. } => {
                 self.meters.decided(Source::Lease);
-                if *low {
-                    self.holder.low(key, now);
+                if *is_running_low {
+                    self.holder.report_low_water(key, now);
                 }
             }
             Spent::Denied(_) => self.meters.decided(Source::DenyCache),
@@ -211,16 +210,16 @@ impl<U: Upstream> LeaseAuthority<U> {
             Some(Command::Acquire(acquire)) => acquire.demands.len(),
             Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => 0,
         };
-        let credited = credited(&proposal);
+        let reset_or_refunded_keys = reset_or_refunded_keys(&proposal);
         if self.upstream().away().is_some() {
             self.meters.undecided(demands);
             return Err(ProposeError::Unreachable);
         }
-        self.meters.exact();
+        self.meters.sent_to_owner();
         self.ensure_fallback_slots(&proposal);
         let reply = self.upstream().propose(proposal, deadline).await;
-        // The owner's notice may arrive after this caller's next check.
-        for key in credited.into_iter().filter(|_| reply.is_ok()) {
+        // Drop their cached denials now: the owner's notice may arrive after this caller's next check.
+        for key in reset_or_refunded_keys.into_iter().filter(|_| reply.is_ok()) {
             self.holder.notify(Notice::Credit { key_high: key.high });
         }
         match &reply {
@@ -266,7 +265,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    fn until(&self, deadline: Option<Instant>) -> Instant {
+    fn deadline_or_default(&self, deadline: Option<Instant>) -> Instant {
         deadline.unwrap_or_else(|| Instant::now() + self.timeout)
     }
 }
@@ -286,7 +285,7 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         if leasehold_observe::trace::is_traced() {
             return None;
         }
-        self.spend_held(demands, limits, terms).or_else(|| self.ask_local_owner(demands, limits, terms))
+        self.spend_leased(demands, limits, terms).or_else(|| self.ask_local_owner(demands, limits, terms))
     }
 
     async fn propose(
@@ -295,7 +294,8 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
         let span = leasehold_observe::child!("wallet", leasehold.source = tracing::field::Empty);
-        let proposed = self.decide(proposal, self.until(deadline)).instrument(span.clone()).await;
+        let proposed =
+            self.decide(proposal, self.deadline_or_default(deadline)).instrument(span.clone()).await;
         if !span.is_none() {
             span.record("leasehold.source", source_name(&proposed));
         }
@@ -309,7 +309,7 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         acquire: &Acquire,
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
-        self.dry_run(limits, terms, acquire, self.until(deadline)).await
+        self.dry_run(limits, terms, acquire, self.deadline_or_default(deadline)).await
     }
 
     fn shard(&self, key: Key) -> ShardId {
@@ -329,15 +329,15 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         limits: &[LimitSpec],
         terms: &[LeaseSettings],
     ) -> Vec<Option<Decision>> {
-        let wanted: Option<Vec<_>> = acquire
+        let reserve_demands: Option<Vec<_>> = acquire
             .demands
             .iter()
             .map(|demand| {
                 limit_of(demand, limits, terms).map(|(spec, terms)| self.reserve_demand(demand, spec, *terms))
             })
             .collect();
-        let Some(wanted) = wanted else { return Vec::new() };
-        let decisions = self.holder.reserves().fallback(&wanted, self.holder.now());
+        let Some(reserve_demands) = reserve_demands else { return Vec::new() };
+        let decisions = self.holder.reserves().fallback(&reserve_demands, self.holder.now());
         decisions.iter().flatten().for_each(|_| self.meters.decided(Source::Fallback));
         decisions
     }
@@ -358,8 +358,7 @@ fn limit_of<'a>(
     limits.get(index).zip(terms.get(index))
 }
 
-/// The counters that a proposal resets or refunds.
-fn credited(Proposal { batch, .. }: &Proposal) -> Vec<Key> {
+fn reset_or_refunded_keys(Proposal { batch, .. }: &Proposal) -> Vec<Key> {
     match batch.commands.first() {
         Some(Command::Reset(reset)) => reset.keys.clone(),
         Some(Command::Refund(refund)) => refund.items.iter().map(|item| item.key).collect(),

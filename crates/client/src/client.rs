@@ -85,7 +85,7 @@ pub struct Client<U: Upstream = NodeStream> {
 #[derive(Debug)]
 struct Inner<U: Upstream> {
     engine: Arc<Engine<LeaseAuthority<U>, ActiveRules>>,
-    _follow: AbortOnDropHandle<()>,
+    _follow_rules: AbortOnDropHandle<()>,
 }
 
 impl<U: Upstream> Clone for Client<U> {
@@ -142,9 +142,9 @@ impl<U: Upstream> Client<U> {
             ActiveRules { samples: authority.upstream().asked_keys(), ..ActiveRules::default() };
         let engine = Arc::new(Engine::new(active_rules, authority, DEMANDS_MAX));
         let known = rules.borrow_and_update().clone();
-        known.into_iter().for_each(|known| engine.host().put(&known));
-        let follow = AbortOnDropHandle::new(tokio::spawn(follow(rules, Arc::clone(&engine))));
-        Self { inner: Arc::new(Inner { engine, _follow: follow }) }
+        known.into_iter().for_each(|known| engine.host().activate(&known));
+        let follow_rules = AbortOnDropHandle::new(tokio::spawn(follow_rules(rules, Arc::clone(&engine))));
+        Self { inner: Arc::new(Inner { engine, _follow_rules: follow_rules }) }
     }
 
     /// Charges `cost` tokens to every limit of `domain` that matches the attributes.
@@ -350,14 +350,14 @@ pub(crate) fn request<'a>(
     Ok(Request { domain, descriptors: vec![descriptor], request_id: None })
 }
 
-async fn follow<U: Upstream>(
+async fn follow_rules<U: Upstream>(
     mut rules: watch::Receiver<Option<Arc<KnownRules>>>,
     engine: Arc<Engine<LeaseAuthority<U>, ActiveRules>>,
 ) {
     while rules.changed().await.is_ok() {
         let known = rules.borrow_and_update().clone();
         if let Some(known) = known {
-            engine.host().put(&known);
+            engine.host().activate(&known);
             engine.authority().rules_changed();
         }
     }
@@ -374,7 +374,7 @@ pub(crate) struct ActiveRules {
 }
 
 impl ActiveRules {
-    fn put(&self, known: &KnownRules) {
+    fn activate(&self, known: &KnownRules) {
         let active = Active { book: Arc::clone(&known.book), meters: (), region: known.region.clone() };
         self.active.store(Some(Arc::new(active)));
         self.generation.fetch_add(1, Ordering::Release);
@@ -406,7 +406,7 @@ impl Host for ActiveRules {
         Readiness::NotReady("no node has sent its rules yet".to_owned())
     }
 
-    /// A client records no metrics here or in `unmatched`.
+    /// A client records no metrics here, or below for a request that matches no rule.
     fn decided(&self, (): &(), _: &Answer, _: Nanos) {}
 
     /// Samples the request's keys, for the node's list of top keys.

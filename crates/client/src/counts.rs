@@ -59,7 +59,7 @@ impl Counts {
 pub(crate) struct Meters {
     stripes: [Stripe; STRIPES],
     undecided: AtomicU64,
-    exact: AtomicU64,
+    sent_to_owner: AtomicU64,
     waited: AtomicU64,
     waited_for_ns: AtomicU64,
     put_back: AtomicU64,
@@ -88,9 +88,8 @@ impl Meters {
         self.undecided.fetch_add(u64::try_from(demands).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Counts a check forwarded to its owner.
-    pub(crate) fn exact(&self) {
-        self.exact.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn sent_to_owner(&self) {
+        self.sent_to_owner.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn waited(&self, time: Nanos) {
@@ -112,7 +111,7 @@ impl Meters {
             by_deny_cache: source(2),
             by_fallback: source(3),
             undecided: self.undecided.load(Ordering::Relaxed),
-            hops: self.exact.load(Ordering::Relaxed) + wallet.asks + wallet.resends,
+            hops: self.sent_to_owner.load(Ordering::Relaxed) + wallet.asks + wallet.resends,
             waited: self.waited.load(Ordering::Relaxed),
             waited_for: Nanos(self.waited_for_ns.load(Ordering::Relaxed)),
             put_back: self.put_back.load(Ordering::Relaxed),

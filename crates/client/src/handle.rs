@@ -44,11 +44,11 @@ pub enum LocalDecision {
 
 #[derive(Debug)]
 struct Resolved {
-    generation: u64,
+    rules_generation: u64,
     /// The matching rule, if there is exactly one.
     rule: Option<Arc<Rule>>,
     /// The key shown to operators for a global limit, which is the same in all regions.
-    reported: Option<Key>,
+    global_key: Option<Key>,
     counter: Option<Key>,
     cell: Option<CellHandle>,
 }
@@ -79,18 +79,18 @@ impl<U: Upstream> Handle<U> {
     #[must_use]
     pub fn spend(&self, cost: u64) -> LocalDecision {
         let resolved = self.resolved.load();
-        if resolved.generation == self.client.active_rules().generation()
+        if resolved.rules_generation == self.client.active_rules().generation()
             && let (Some(key), Some(cell)) = (resolved.counter, &resolved.cell)
         {
             match local_decision(self.client.authority().spend(key, cell.cell(), cost)) {
                 LocalDecision::Unknown => {}
-                known @ (LocalDecision::Allowed { .. } | LocalDecision::Denied { .. }) => {
+                decision @ (LocalDecision::Allowed { .. } | LocalDecision::Denied { .. }) => {
                     if cost > 0
                         && let Some(keys) = self.client.active_rules().sampler()
                     {
-                        record_sample(keys, &resolved, known);
+                        record_sample(keys, &resolved, decision);
                     }
-                    return known;
+                    return decision;
                 }
             }
         }
@@ -119,20 +119,20 @@ impl<U: Upstream> Handle<U> {
 
     /// Slow path for a missing, stale or empty cell: the key may have a new cell by now.
     #[cold]
-    fn look_up(&self, known: &Resolved, cost: u64) -> LocalDecision {
-        let generation = self.client.active_rules().generation();
-        let next = if known.generation == generation {
-            let Some(key) = known.counter else { return LocalDecision::Unknown };
+    fn look_up(&self, previous: &Resolved, cost: u64) -> LocalDecision {
+        let rules_generation = self.client.active_rules().generation();
+        let next = if previous.rules_generation == rules_generation {
+            let Some(key) = previous.counter else { return LocalDecision::Unknown };
             let cell = self.client.authority().cell(key);
-            let same = match (&cell, &known.cell) {
-                (Some(cell), Some(known)) => cell.is_same(known),
+            let same = match (&cell, &previous.cell) {
+                (Some(cell), Some(previous)) => cell.is_same(previous),
                 (None, _) => true,
                 (Some(_), None) => false,
             };
             if same {
                 return LocalDecision::Unknown;
             }
-            Resolved { cell, rule: known.rule.clone(), ..*known }
+            Resolved { cell, rule: previous.rule.clone(), ..*previous }
         } else {
             resolve(&self.client, &self.domain, &self.attributes)
         };
@@ -148,7 +148,7 @@ impl<U: Upstream> Handle<U> {
 /// Records a sampled request for the top-keys list.
 #[cold]
 fn record_sample(keys: &KeySamples, resolved: &Resolved, decision: LocalDecision) {
-    let (Some(rule), Some(key)) = (&resolved.rule, resolved.reported.or(resolved.counter)) else { return };
+    let (Some(rule), Some(key)) = (&resolved.rule, resolved.global_key.or(resolved.counter)) else { return };
     let (domain, rule) = (Arc::clone(&rule.domain), Arc::clone(&rule.name));
     keys.note(KeySample {
         domain,
@@ -170,8 +170,8 @@ const fn local_decision(spent: Spent) -> LocalDecision {
 /// Finds the counter for these attributes, if exactly one matches and it can be leased.
 fn resolve<U: Upstream>(client: &Client<U>, domain: &str, attributes: &[(String, Vec<u8>)]) -> Resolved {
     // Read the generation first, so that the next spend notices a concurrent rule change.
-    let generation = client.active_rules().generation();
-    let (mut rule, mut reported) = (None, None);
+    let rules_generation = client.active_rules().generation();
+    let (mut rule, mut global_key) = (None, None);
     let counter = client.active_rules().active().and_then(|active| {
         let matched = active.book.matching(domain, &borrowed(attributes))?;
         let [only] = &matched[..] else { return None };
@@ -180,11 +180,11 @@ fn resolve<U: Upstream>(client: &Client<U>, domain: &str, attributes: &[(String,
             !only.rule.shadow && client.authority().is_leasable(*key, only.owner(), &LeaseSettings::of(only))
         };
         rule = Some(Arc::clone(&only.rule));
-        reported = only.key.filter(|_| only.rule.scope == Scope::Global);
+        global_key = only.key.filter(|_| only.rule.scope == Scope::Global);
         active.counter(only).filter(leasable)
     });
     let cell = counter.and_then(|key| client.authority().cell(key));
-    Resolved { generation, rule, reported, counter, cell }
+    Resolved { rules_generation, rule, global_key, counter, cell }
 }
 
 fn borrowed(attributes: &[(String, Vec<u8>)]) -> Vec<Attribute<'_>> {

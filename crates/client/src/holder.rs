@@ -113,15 +113,16 @@ impl<U: Upstream> Holder<U> {
     pub(crate) fn start(upstream: Arc<U>, clock: Arc<dyn Clock>, settings: Settings) -> Self {
         let (answers, answered) = mpsc::unbounded_channel();
         let session = rand::random::<u128>() & !STRIPES_MASK;
-        let each = Settings {
+        let stripe_settings = Settings {
             keys_max: settings.keys_max.div_ceil(STRIPES),
             child_replies_max: settings.child_replies_max.div_ceil(STRIPES),
             ..settings
         };
         let edge = upstream.edge();
-        // Leases shrink as a slowly refilling counter runs low.
+        // Leases shrink as a slowly refilling counter runs low. A cost that no lease covers is left to an exact
+        // check, because a lease request could charge only part of it.
         let wallet = |number: u128| {
-            Wallet::new(edge, session | number, each)
+            Wallet::new(edge, session | number, stripe_settings)
                 .shrinking(|policy: &LeasePolicy| RefillSpeed::of(&policy.spec.limit))
                 .without_partial_charges()
         };
@@ -156,7 +157,7 @@ impl<U: Upstream> Holder<U> {
         self.shared.clock.boot()
     }
 
-    /// Spends from the key's cell, if it has one. Call [`Holder::low`] if the result has `low` set.
+    /// Spends from the key's cell, if it has one. Call [`Holder::report_low_water`] if the result `is_running_low`.
     #[inline]
     pub(crate) fn spend(&self, key: Key, cost: u64, now: BootTime) -> Option<Spent> {
         Some(Spent::from(self.shared.cells(key).find(key)?, cost, now))
@@ -177,7 +178,7 @@ impl<U: Upstream> Holder<U> {
     }
 
     /// Reports that a cell is running low. Skipped if the stripe is locked, because the lock's holder will notice too.
-    pub(crate) fn low(&self, key: Key, now: BootTime) {
+    pub(crate) fn report_low_water(&self, key: Key, now: BootTime) {
         self.shared.try_with_key(key, now, |wallet| wallet.handle_low_water(key, now));
     }
 
@@ -207,7 +208,7 @@ impl<U: Upstream> Holder<U> {
     }
 
     /// After an owner's denial, checks whether this holder has the missing tokens or is about to receive them.
-    pub(crate) fn refused_elsewhere(&self, key: Key, deadline: Instant) -> CheckState<'_, U> {
+    pub(crate) fn recheck_after_denial(&self, key: Key, deadline: Instant) -> CheckState<'_, U> {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
         self.shared.with_key(key, now, |state| {
@@ -227,7 +228,13 @@ impl<U: Upstream> Holder<U> {
     }
 
     /// Records an owner's decision that bypassed the wallet, so that the next request finds a lease or a cached denial.
-    pub(crate) fn decided_elsewhere(&self, key: Key, policy: &LeasePolicy, cost: u64, decision: &Decision) {
+    pub(crate) fn record_owner_decision(
+        &self,
+        key: Key,
+        policy: &LeasePolicy,
+        cost: u64,
+        decision: &Decision,
+    ) {
         let now = self.now();
         self.shared.with_key(key, now, |state| {
             state.wallet.handle_decided_elsewhere(key, policy, cost, decision, now);
@@ -240,17 +247,23 @@ impl<U: Upstream> Holder<U> {
     }
 
     /// Puts back units that were taken from a cell and not used.
-    pub(crate) fn put_back(&self, key: Key, units: u64, from: Generation) {
-        if !self.shared.cells(key).find(key).is_some_and(|cell| cell.put_back(units, from)) {
+    pub(crate) fn put_back(&self, key: Key, units: u64, cell_filling: Generation) {
+        if !self.shared.cells(key).find(key).is_some_and(|cell| cell.put_back(units, cell_filling)) {
             let now = self.now();
-            self.shared.with_key(key, now, |state| state.wallet.handle_put_back(key, units, from, now));
+            self.shared
+                .with_key(key, now, |state| state.wallet.handle_put_back(key, units, cell_filling, now));
         }
     }
 
     /// Keeps tokens just taken from a cell out of usage reports, so that they can still be put back.
-    pub(crate) fn pin(&self, key: Key, units: u64, from: Generation) -> Option<leasehold_lease::LeaseId> {
+    pub(crate) fn pin(
+        &self,
+        key: Key,
+        units: u64,
+        cell_filling: Generation,
+    ) -> Option<leasehold_lease::LeaseId> {
         let now = self.now();
-        self.shared.with_key(key, now, |state| state.wallet.pin(key, units, from, now))
+        self.shared.with_key(key, now, |state| state.wallet.pin(key, units, cell_filling, now))
     }
 
     /// Spends pinned tokens, or puts them back.
@@ -305,7 +318,7 @@ impl<U: Upstream> Holder<U> {
         let mut sum = (Totals::default(), 0);
         for stripe in &self.shared.stripes {
             let (totals, keys) = stripe.totals();
-            add(&mut sum.0, totals);
+            add_totals(&mut sum.0, totals);
             sum.1 += keys;
         }
         sum
@@ -322,11 +335,10 @@ impl<U: Upstream> Holder<U> {
 pub(crate) enum Spent {
     Taken {
         left: u64,
-        /// The cell is below its low-water mark.
-        low: bool,
+        is_running_low: bool,
         /// Identifies this filling of the cell, for putting the tokens back.
         generation: Generation,
-        known: CounterEstimate,
+        estimate: CounterEstimate,
     },
     Denied(Denial),
     /// The cell cannot decide; use the wallet.
@@ -337,7 +349,9 @@ impl Spent {
     #[inline]
     pub(crate) fn from(cell: KeyCell<'_>, cost: u64, now: BootTime) -> Self {
         match cell.spend(cost, now) {
-            Spend::Taken { left, low, generation, known } => Self::Taken { left, low, generation, known },
+            Spend::Taken { left, low: is_running_low, generation, known: estimate } => {
+                Self::Taken { left, is_running_low, generation, estimate }
+            }
             // The cell has too few tokens, or its lease has expired.
             Spend::Short | Spend::Over => cell.refuse(cost, now).map_or(Self::Miss, Self::Denied),
         }
@@ -357,7 +371,7 @@ impl<U: Upstream> Shared<U> {
     fn notify(&self, notice: Notice) -> Vec<Notice> {
         let key = match notice {
             Notice::Recall { key, .. } => key,
-            // The high half selects the stripe.
+            // A reset or refund names only the high half of its key, which selects the stripe.
             Notice::Credit { key_high } => Key { high: key_high, low: 0 },
         };
         let now = self.clock.boot();
@@ -395,7 +409,7 @@ impl<U: Upstream> Shared<U> {
     }
 }
 
-fn add(sum: &mut Totals, one: Totals) {
+fn add_totals(sum: &mut Totals, one: Totals) {
     let Totals {
         asks,
         resends,

@@ -193,11 +193,11 @@ impl<S, D, F> RateLimit<S, D, F> {
             if let Some(slots) = &slots {
                 request.extensions_mut().insert(slots.clone());
             }
-            if let Some(wait) = wait(&answer) {
+            if let Some(wait) = shaper_delay(&answer) {
                 tokio::time::sleep(wait).await;
             }
             let mut response = inner.call(request).await?;
-            insert(&answer, response.headers_mut());
+            insert_rate_limit_headers(&answer, response.headers_mut());
             Ok(response.map(|body| wrap(body, slots)))
         })
     }
@@ -219,13 +219,13 @@ async fn decide(
 }
 
 /// How long an admitted request waits for its turn: the longest of all shapers.
-fn wait(answer: &Answer) -> Option<Duration> {
+fn shaper_delay(answer: &Answer) -> Option<Duration> {
     let enforced = answer.matched().filter(|matched| !matched.rule.shadow);
     let longest = enforced.filter_map(RuleAnswer::decision).filter_map(|decision| decision.wait).max();
     longest.map(|wait| Duration::from_nanos(wait.0))
 }
 
-fn insert(answer: &Answer, headers: &mut HeaderMap) {
+fn insert_rate_limit_headers(answer: &Answer, headers: &mut HeaderMap) {
     headers::insert(answer, RateLimitFields::Draft11, &XRateLimit::Off, headers);
 }
 
@@ -234,8 +234,8 @@ fn refusal<B, R: Default>(request: &Request<B>, answer: &Answer) -> Response<R> 
         Verdict::Unavailable => (UNAVAILABLE, "the limit can't be decided for now"),
         Verdict::Allowed | Verdict::OverLimit => (RESOURCE_EXHAUSTED, "over the limit"),
     };
-    let mut response = empty(request, headers::status(answer.verdict), code, message);
-    insert(answer, response.headers_mut());
+    let mut response = empty_response(request, headers::status(answer.verdict), code, message);
+    insert_rate_limit_headers(answer, response.headers_mut());
     response
 }
 
@@ -243,14 +243,14 @@ fn failure<B, R: Default>(request: &Request<B>, error: &CheckError) -> Response<
     match error {
         CheckError::Overloaded { retry_after, .. } => {
             let status = StatusCode::SERVICE_UNAVAILABLE;
-            let mut response = empty(request, status, UNAVAILABLE, "the rate limiter is overloaded");
+            let mut response = empty_response(request, status, UNAVAILABLE, "the rate limiter is overloaded");
             headers::insert_retry_after(response.headers_mut(), *retry_after);
             response.headers_mut().insert(CACHE_CONTROL, NO_STORE);
             response
         }
         CheckError::Invalid { .. } | CheckError::Forbidden(_) | CheckError::RequestIdReused => {
             tracing::debug!(%error, "a request's attributes are invalid");
-            empty(
+            empty_response(
                 request,
                 StatusCode::BAD_REQUEST,
                 INVALID_ARGUMENT,
@@ -261,7 +261,7 @@ fn failure<B, R: Default>(request: &Request<B>, error: &CheckError) -> Response<
 }
 
 /// A response without a body: an HTTP status, or a trailers-only gRPC response.
-fn empty<B, R: Default>(
+fn empty_response<B, R: Default>(
     request: &Request<B>,
     status: StatusCode,
     code: u8,

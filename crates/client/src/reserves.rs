@@ -37,8 +37,7 @@ pub(crate) struct ReserveDemand<'a> {
 
 #[derive(Debug)]
 struct Shares {
-    /// This holder gets `1 / parts` of its slot's share.
-    parts: u32,
+    share_divisor: u32,
     reserve: Allowances,
     overshoot: Allowances,
 }
@@ -50,20 +49,27 @@ enum Kind {
 }
 
 impl Reserves {
-    /// Records a fallback slot, granted for a request sent at `sent`.
-    pub(crate) fn slot(&self, shard: ShardId, number: u16, parts: u32, sent: BootTime, now: BootTime) {
+    /// Records a fallback slot, granted for a request sent at `sent_at`.
+    pub(crate) fn record_slot(
+        &self,
+        shard: ShardId,
+        number: u16,
+        share_divisor: u32,
+        sent_at: BootTime,
+        now: BootTime,
+    ) {
         let mut shards = self.shards.lock();
         if self.is_released() {
             return;
         }
         let shares = shards.entry(shard).or_insert_with(|| Shares {
-            parts,
+            share_divisor,
             reserve: Allowances::new(KEYS_MAX),
             overshoot: Allowances::new(KEYS_MAX),
         });
-        shares.parts = parts.max(1);
-        shares.reserve.handle_slot(number, sent, now);
-        shares.overshoot.handle_slot(number, sent, now);
+        shares.share_divisor = share_divisor.max(1);
+        shares.reserve.handle_slot(number, sent_at, now);
+        shares.overshoot.handle_slot(number, sent_at, now);
     }
 
     /// Whether this holder has a slot below `edges` that is not about to expire.
@@ -85,27 +91,30 @@ impl Reserves {
     }
 
     /// Admits a request from the overshoot allowance. On `None` the caller must wait for the owner.
-    pub(crate) fn try_overshoot(&self, wanted: ReserveDemand<'_>, now: BootTime) -> Option<Decision> {
+    pub(crate) fn try_overshoot(&self, demand: ReserveDemand<'_>, now: BootTime) -> Option<Decision> {
         let mut shards = self.shards.lock();
-        let shares = shards.get_mut(&wanted.shard)?;
-        shares.acquire(Kind::Overshoot, &wanted, wanted.cost, now).filter(|decision| decision.allowed)
+        let shares = shards.get_mut(&demand.shard)?;
+        shares.acquire(Kind::Overshoot, &demand, demand.cost, now).filter(|decision| decision.allowed)
     }
 
     /// Decides demands whose owners are unreachable, charging all or none. A demand without a reserve gets `None`.
-    pub(crate) fn fallback(&self, wanted: &[ReserveDemand<'_>], now: BootTime) -> Vec<Option<Decision>> {
+    pub(crate) fn fallback(&self, demands: &[ReserveDemand<'_>], now: BootTime) -> Vec<Option<Decision>> {
         let mut shards = self.shards.lock();
-        let mut previews: Vec<Preview> = Vec::with_capacity(wanted.len());
-        for one in wanted {
+        let mut previews: Vec<Preview> = Vec::with_capacity(demands.len());
+        for demand in demands {
             let preview = shards
-                .get_mut(&one.shard)
-                .map_or(Preview::NOTHING, |shares| shares.preview(one, &previews, now));
+                .get_mut(&demand.shard)
+                .map_or(Preview::NOTHING, |shares| shares.preview(demand, &previews, now));
             previews.push(preview);
         }
-        let admitted =
-            wanted.iter().zip(&previews).all(|(one, preview)| one.shadow || preview.passes(one.terms));
-        let decide = |(one, preview): (&ReserveDemand<'_>, Preview)| {
+        let admitted = demands
+            .iter()
+            .zip(&previews)
+            .all(|(demand, preview)| demand.shadow || preview.passes(demand.terms));
+        let decide = |(demand, preview): (&ReserveDemand<'_>, Preview)| {
             // A rule that fails open is not denied because its share is empty.
-            let (kind, decision) = preview.found.filter(|_| preview.fits || !one.terms.fails_open())?;
+            let (kind, decision) =
+                preview.kind_and_decision.filter(|_| preview.fits || !demand.terms.fails_open())?;
             if !admitted && preview.fits {
                 return Some(decision);
             }
@@ -113,9 +122,9 @@ impl Reserves {
                 let retry_after = Some(RetryAfter::In(decision.reset_after));
                 return Some(Decision { allowed: false, retry_after, ..decision });
             }
-            shards.get_mut(&one.shard)?.acquire(kind, one, one.cost, now)
+            shards.get_mut(&demand.shard)?.acquire(kind, demand, demand.cost, now)
         };
-        wanted.iter().zip(previews).map(decide).collect()
+        demands.iter().zip(previews).map(decide).collect()
     }
 }
 
@@ -124,14 +133,15 @@ impl Reserves {
 struct Preview {
     key: Option<Key>,
     cost: u64,
-    found: Option<(Kind, Decision)>,
+    kind_and_decision: Option<(Kind, Decision)>,
     fits: bool,
     /// The demand fits alone, but not after the request's earlier demands on the same counter.
     fits_only_alone: bool,
 }
 
 impl Preview {
-    const NOTHING: Self = Self { key: None, cost: 0, found: None, fits: false, fits_only_alone: false };
+    const NOTHING: Self =
+        Self { key: None, cost: 0, kind_and_decision: None, fits: false, fits_only_alone: false };
 
     fn passes(&self, terms: LeaseSettings) -> bool {
         self.fits || terms.fails_open()
@@ -140,39 +150,49 @@ impl Preview {
 
 impl Shares {
     /// Picks the first allowance that has enough tokens after the demands in `before`, or else the first that exists.
-    fn preview(&mut self, one: &ReserveDemand<'_>, before: &[Preview], now: BootTime) -> Preview {
+    fn preview(&mut self, demand: &ReserveDemand<'_>, before: &[Preview], now: BootTime) -> Preview {
         let mut first = None;
         for kind in [Kind::Reserve, Kind::Overshoot] {
-            let Some(mut decision) = self.acquire(kind, one, 0, now) else { continue };
+            let Some(mut decision) = self.acquire(kind, demand, 0, now) else { continue };
             let same = |preview: &&Preview| {
-                preview.key == Some(one.key) && preview.found.is_some_and(|(of, _)| of == kind)
+                preview.key == Some(demand.key) && preview.kind_and_decision.is_some_and(|(of, _)| of == kind)
             };
             let taken: u64 = before.iter().filter(same).map(|preview| preview.cost).sum();
-            let alone = decision.remaining >= one.cost.max(1);
+            let fits_alone = decision.remaining >= demand.cost.max(1);
             decision.remaining = decision.remaining.saturating_sub(taken);
-            if decision.remaining >= one.cost.max(1) {
-                let found = Some((kind, decision));
+            if decision.remaining >= demand.cost.max(1) {
+                let kind_and_decision = Some((kind, decision));
                 return Preview {
-                    key: Some(one.key),
-                    cost: one.cost,
-                    found,
+                    key: Some(demand.key),
+                    cost: demand.cost,
+                    kind_and_decision,
                     fits: true,
                     fits_only_alone: false,
                 };
             }
-            first = first.or(Some((kind, decision, alone)));
+            first = first.or(Some((kind, decision, fits_alone)));
         }
-        let found = first.map(|(kind, decision, _)| (kind, decision));
-        Preview { found, fits_only_alone: first.is_some_and(|(_, _, alone)| alone), ..Preview::NOTHING }
+        let kind_and_decision = first.map(|(kind, decision, _)| (kind, decision));
+        Preview {
+            kind_and_decision,
+            fits_only_alone: first.is_some_and(|(_, _, fits_alone)| fits_alone),
+            ..Preview::NOTHING
+        }
     }
 
-    fn acquire(&mut self, kind: Kind, one: &ReserveDemand<'_>, cost: u64, now: BootTime) -> Option<Decision> {
+    fn acquire(
+        &mut self,
+        kind: Kind,
+        demand: &ReserveDemand<'_>,
+        cost: u64,
+        now: BootTime,
+    ) -> Option<Decision> {
         let (allowances, share) = match kind {
-            Kind::Reserve => (&mut self.reserve, one.terms.local?),
-            Kind::Overshoot => (&mut self.overshoot, one.terms.overshoot?),
+            Kind::Reserve => (&mut self.reserve, demand.terms.local?),
+            Kind::Overshoot => (&mut self.overshoot, demand.terms.overshoot?),
         };
-        let edges = u32::from(one.terms.edges);
-        allowances.acquire(one.key, one.limit, share.split(self.parts), edges, cost, now)
+        let edges = u32::from(demand.terms.edges);
+        allowances.acquire(demand.key, demand.limit, share.split(self.share_divisor), edges, cost, now)
     }
 }
 

@@ -168,7 +168,7 @@ impl NodeStream {
     /// The number of pending requests.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.shared.pending.lock().open()
+        self.shared.pending.lock().open_count()
     }
 
     /// Rejects new requests, waits up to `within` for pending ones, and closes the stream. Returns whether all
@@ -189,7 +189,7 @@ impl NodeStream {
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
         let Some(operation) = operation else { return Ok(Reply::Refused(Refusal::Malformed)) };
-        // An older node would end the stream over an operation that it does not know.
+        // An older node knows no reservations or usage queries, and would end the stream over one.
         if let Operation::Exact { limits, .. } = &operation
             && limits.iter().any(|(spec, _)| spec.limit.operation().is_quota_operation())
             && self.peer().is_some_and(|peer| peer.feature_level < leasehold_wire::lease::COPIES_LEVEL)
@@ -199,7 +199,7 @@ impl NodeStream {
         let (caller, answer) = oneshot::channel();
         let traced = operation.with_trace(leasehold_observe::trace::current());
         let times = (Instant::now(), deadline);
-        self.shared.put(deadline, Responder::Caller(caller), |pending, responder| {
+        self.shared.enqueue(deadline, Responder::Caller(caller), |pending, responder| {
             pending.put_exact(id, traced, times, responder)
         });
         // No timeout is needed: the expiry task replies at the deadline, and shutdown fails all requests.
@@ -223,22 +223,22 @@ impl NodeStream {
 
 impl Shared {
     /// Queues a request, or fails it as overloaded if the queue is full or closed.
-    fn put(
+    fn enqueue(
         &self,
         deadline: Instant,
         responder: Responder,
-        put: impl FnOnce(&mut PendingRequests, Responder) -> Result<(), Responder>,
+        enqueue: impl FnOnce(&mut PendingRequests, Responder) -> Result<(), Responder>,
     ) {
         let refused = if self.is_closed() {
             Err(responder)
         } else {
             let mut pending = self.pending.lock();
             let before = pending.next_deadline();
-            let put = put(&mut pending, responder);
+            let queued = enqueue(&mut pending, responder);
             if before.is_none_or(|before| deadline < before) {
                 self.earlier_deadline.notify_one();
             }
-            put
+            queued
         };
         if let Err(responder) = refused {
             responder.respond(Outcome::Unanswered(UndecidedReason::Overloaded));
@@ -305,10 +305,9 @@ impl Upstream for NodeStream {
                 let _ = answers.send(UpstreamAnswer { id, outcome });
                 continue;
             };
-            // The responses to lease requests share one channel.
-            let responder = Responder::Pool { id, answers: answers.clone() };
+            let responder = Responder::LeaseChannel { id, answers: answers.clone() };
             let traced = operation.with_trace(trace);
-            self.shared.put(deadline, responder, |pending, responder| {
+            self.shared.enqueue(deadline, responder, |pending, responder| {
                 pending.put_lease(id, traced, times, responder)
             });
         }
@@ -349,7 +348,7 @@ impl Upstream for NodeStream {
 
     /// Whether the counter's owner is in the node's region.
     fn is_near(&self, key: Key) -> bool {
-        self.shared.rules.borrow().as_ref().is_some_and(|known| known.is_home(key))
+        self.shared.rules.borrow().as_ref().is_some_and(|known| known.is_in_nodes_region(key))
     }
 
     fn away(&self) -> Option<UpstreamUnavailable> {

@@ -23,14 +23,14 @@ use crate::{
 };
 
 /// Commands wait at most this long for the message in flight, which may itself wait for a commit or another region.
-const HOLD_MAX: Duration = Duration::from_millis(10);
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(10);
 /// Behind a message that waits for a commit they wait only this long, or they would miss the entry that it is waiting for.
 /// It doubles with each message in flight, so that a distant leader's round trip does not use up [`IN_FLIGHT_MAX`].
-const HOLD_MIN: Duration = Duration::from_millis(1);
+const BATCH_DELAY_MIN: Duration = Duration::from_millis(1);
 /// Nor do they wait for more than one part in this many of their callers' timeout.
-const HOLD_DIVISOR: u32 = 16;
+const BATCH_DELAY_DIVISOR: u32 = 16;
 /// This many commands are worth a message of their own, and do not wait at all.
-const COMMANDS_UNHELD: usize = 256;
+const COMMANDS_SENT_AT_ONCE: usize = 256;
 /// Messages in flight per queue.
 const IN_FLIGHT_MAX: usize = 16;
 /// The pause before a retry is between these, times the attempts so far up to [`PAUSE_FACTOR_MAX`]. That is short beside an
@@ -66,11 +66,11 @@ pub(crate) struct Calls {
     groups: BTreeMap<Group, GroupState>,
     /// The queues that have commands.
     backlog: BTreeSet<(Group, Kind)>,
-    /// Queued previews and control commands, which are not batched.
-    singles: VecDeque<CallId>,
-    flights: BTreeMap<MessageId, InFlightCall>,
+    /// Queued previews and control commands.
+    unbatched: VecDeque<CallId>,
+    in_flight: BTreeMap<MessageId, InFlightMessage>,
     /// When the host polls next by itself. `None`: not before it is woken.
-    polled_by: Option<Time>,
+    next_poll_at: Option<Time>,
     stopped: bool,
 }
 
@@ -83,8 +83,7 @@ struct Call {
     trace: Option<TraceContext>,
     state: State,
     attempts: u32,
-    /// Whether an attempt had an unknown outcome.
-    unknown: bool,
+    had_unknown_outcome: bool,
     done: oneshot::Sender<Result<Finished, RequestError>>,
 }
 
@@ -120,11 +119,11 @@ struct Queue {
     sent: usize,
     messages: usize,
     /// Until when a few queued commands wait for the messages in flight.
-    held_until: Time,
+    delayed_until: Time,
 }
 
 #[derive(Debug)]
-struct InFlightCall {
+struct InFlightMessage {
     group: Group,
     kind: Kind,
     to: NodeId,
@@ -152,8 +151,8 @@ impl Call {
     }
 
     fn fail(self, why: RequestError) {
-        let may_be_applied =
-            self.unknown || (self.state == State::Sent && !matches!(self.request, Request::Preview(_)));
+        let may_be_applied = self.had_unknown_outcome
+            || (self.state == State::Sent && !matches!(self.request, Request::Preview(_)));
         // The caller may be gone.
         let _ = self.done.send(Err(if may_be_applied { RequestError::Deadline } else { why }));
     }
@@ -161,10 +160,10 @@ impl Call {
 
 impl Queue {
     /// When the queued commands may be sent. `None`: not before a response arrives.
-    fn leaves_at(&self) -> Option<Time> {
+    fn sends_at(&self) -> Option<Time> {
         match self.messages {
             IN_FLIGHT_MAX.. => None,
-            1.. if self.queued < COMMANDS_UNHELD => Some(self.held_until),
+            1.. if self.queued < COMMANDS_SENT_AT_ONCE => Some(self.delayed_until),
             _ => Some(Time(0)),
         }
     }
@@ -174,8 +173,8 @@ impl Calls {
     /// `seed` must be random: session ids derive from it, and must not collide with those of other
     /// processes or callers.
     pub(crate) fn new(node: NodeId, seed: u128, meters: Arc<Meters>) -> Self {
-        let (calls, timers, groups, backlog, singles, flights) = Default::default();
-        let (next_id, polled_by, stopped) = (0, None, false);
+        let (calls, timers, groups, backlog, unbatched, in_flight) = Default::default();
+        let (next_id, next_poll_at, stopped) = (0, None, false);
         Self {
             node,
             seed,
@@ -185,9 +184,9 @@ impl Calls {
             timers,
             groups,
             backlog,
-            singles,
-            flights,
-            polled_by,
+            unbatched,
+            in_flight,
+            next_poll_at,
             stopped,
         }
     }
@@ -199,7 +198,7 @@ impl Calls {
 
     /// The node that led a group according to the last response.
     pub(crate) fn last_leader(&self, group: Group) -> Option<NodeId> {
-        self.groups.get(&group)?.route.last()
+        self.groups.get(&group)?.route.last_leader()
     }
 
     /// Queues a call. Also returns whether the host must be woken to poll.
@@ -220,17 +219,17 @@ impl Calls {
             trace,
             state: State::Queued,
             attempts: 0,
-            unknown: false,
+            had_unknown_outcome: false,
             done,
         };
         let is_batch = matches!(call.request, Request::Commands(_));
         self.next_id += 1;
         self.enqueue(self.next_id, call);
-        let leaves_at = if is_batch { self.queue(group, kind).leaves_at() } else { Some(Time(0)) };
-        let due = leaves_at.map_or(deadline, |at| at.min(deadline));
-        let wake = self.polled_by.is_none_or(|at| due < at);
+        let sends_at = if is_batch { self.queue(group, kind).sends_at() } else { Some(Time(0)) };
+        let due = sends_at.map_or(deadline, |at| at.min(deadline));
+        let wake = self.next_poll_at.is_none_or(|at| due < at);
         if wake {
-            self.polled_by = Some(Time(0));
+            self.next_poll_at = Some(Time(0));
         }
         (pending, wake)
     }
@@ -250,7 +249,7 @@ impl Calls {
             }
         }
         let mut messages = Vec::new();
-        while let Some(id) = self.singles.pop_front() {
+        while let Some(id) = self.unbatched.pop_front() {
             if let Some((group, request)) = self.calls.get(&id).map(|call| (call.group, call.request.clone()))
             {
                 messages.extend(self.send(
@@ -262,9 +261,9 @@ impl Calls {
                 ));
             }
         }
-        let mut held = None;
+        let mut next_send_at = None;
         for (group, kind) in std::mem::take(&mut self.backlog) {
-            while self.queue(group, kind).leaves_at().is_some_and(|at| at <= now)
+            while self.queue(group, kind).sends_at().is_some_and(|at| at <= now)
                 && let Some((ids, batch)) = self.gather(group, kind)
             {
                 messages.extend(self.send(
@@ -277,16 +276,16 @@ impl Calls {
             }
             if !self.queue(group, kind).calls.is_empty() {
                 self.backlog.insert((group, kind));
-                held = held.into_iter().chain(self.queue(group, kind).leaves_at()).min();
+                next_send_at = next_send_at.into_iter().chain(self.queue(group, kind).sends_at()).min();
             }
         }
-        self.polled_by = held.into_iter().chain(self.timers.first().map(|&(due, _)| due)).min();
-        (messages, self.polled_by)
+        self.next_poll_at = next_send_at.into_iter().chain(self.timers.first().map(|&(due, _)| due)).min();
+        (messages, self.next_poll_at)
     }
 
     /// Finishes or retries the calls of a message. Poll afterwards.
     pub(crate) fn respond(&mut self, id: MessageId, response: Response, now: Time) {
-        let Some(flight) = self.flights.remove(&id) else { return };
+        let Some(flight) = self.in_flight.remove(&id) else { return };
         let expected =
             if flight.is_batch { flight.calls.iter().map(|&(_, commands)| commands).sum() } else { 1 };
         let response = match response {
@@ -318,7 +317,7 @@ impl Calls {
             if let Some(failed) = failed {
                 self.attempt_failed(id, call, failed, true, now);
             } else {
-                let (attempts, repeated) = (call.attempts + 1, call.unknown);
+                let (attempts, repeated) = (call.attempts + 1, call.had_unknown_outcome);
                 let _ = call.done.send(Ok(Finished { replies, control, attempts, repeated }));
             }
         }
@@ -347,7 +346,7 @@ impl Calls {
             queue.calls.push_back(id);
             self.backlog.insert((call.group, call.kind));
         } else {
-            self.singles.push_back(id);
+            self.unbatched.push_back(id);
         }
         self.insert(id, call);
     }
@@ -427,8 +426,10 @@ impl Calls {
         if is_batch {
             let queue = self.queue(group, kind);
             (queue.queued, queue.sent) = (queue.queued - commands, queue.sent + commands);
-            let hold = kind.hold(queue.messages).min(HOLD_MIN.max(deadline.since(now) / HOLD_DIVISOR));
-            (queue.messages, queue.held_until) = (queue.messages + 1, now + hold);
+            let batch_delay = kind
+                .batch_delay(queue.messages)
+                .min(BATCH_DELAY_MIN.max(deadline.since(now) / BATCH_DELAY_DIVISOR));
+            (queue.messages, queue.delayed_until) = (queue.messages + 1, now + batch_delay);
         }
         if is_batch && to != node {
             // `Forwards` counts messages, and `Forwarded` the commands in them.
@@ -437,9 +438,9 @@ impl Calls {
         }
         self.next_id += 1;
         let (id, timeout) = (MessageId(self.next_id), route_timeout.min(deadline.since(now)));
-        self.flights.insert(
+        self.in_flight.insert(
             id,
-            InFlightCall {
+            InFlightMessage {
                 group,
                 kind,
                 to,
@@ -469,7 +470,7 @@ impl Calls {
             }
             AttemptError::Unknown if !matches!(call.request, Request::Preview(_)) => {
                 self.meters.count(Count::Unknown);
-                call.unknown = true;
+                call.had_unknown_outcome = true;
                 if planted::is(Bug::RetryUnderNewId) {
                     self.assign_new_ids(&mut call);
                 }
@@ -534,10 +535,10 @@ impl Kind {
     }
 
     /// How long commands wait behind a message that is sent while `earlier` ones are in flight.
-    fn hold(self, earlier: usize) -> Duration {
+    fn batch_delay(self, earlier: usize) -> Duration {
         match self {
-            Self::FromMemory => HOLD_MAX,
-            Self::AfterCommit => HOLD_MAX.min(HOLD_MIN * (1 << earlier)),
+            Self::FromMemory => BATCH_DELAY_MAX,
+            Self::AfterCommit => BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier)),
         }
     }
 }
@@ -545,7 +546,7 @@ impl Kind {
 /// What a response says about the node that it came from, and why the attempt failed if it did.
 fn classify(
     response: &Response,
-    flight: &InFlightCall,
+    flight: &InFlightMessage,
     me: NodeId,
     now: Time,
 ) -> (Option<Attempt>, Option<AttemptError>) {
@@ -557,12 +558,12 @@ fn classify(
         Response::Failed(AttemptError::Overloaded, _) => (None, Some(AttemptError::Overloaded)),
         // Only this node knows whether it leads. The route never learns of local attempts, so it would keep such a hint.
         Response::Failed(failed, hint) => {
-            (Some(Attempt::Elsewhere { hint: hint.filter(|hint| *hint != me) }), Some(failed))
+            (Some(Attempt::Redirected { hint: hint.filter(|hint| *hint != me) }), Some(failed))
         }
         Response::Unreachable { sent } => (Some(Attempt::Unreachable), unless_unsent(sent)),
         Response::Malformed { sent } => (Some(Attempt::Silent), unless_unsent(sent)),
         Response::TimedOut if flight.cut_short => {
-            (Some(Attempt::Late { since: flight.sent_at }), unless_unsent(true))
+            (Some(Attempt::CallerTimedOut { since: flight.sent_at }), unless_unsent(true))
         }
         Response::TimedOut => (Some(Attempt::Silent), unless_unsent(true)),
     }

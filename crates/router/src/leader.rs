@@ -35,11 +35,11 @@ const FLUSH_CHARGES: usize = 2 << 10;
 const DEMAND_WINDOW: Nanos = Nanos::from_millis(200);
 /// How long [`Leader::close`] keeps the standing lease closed if the handover does not happen.
 const CLOSED_FOR: Nanos = Nanos::from_secs(2);
-/// After an entry of several batches that took [`BUSY`], the next one waits this long, so that the
+/// After an entry of several batches that took [`SLOW_COMMIT`], the next one waits this long, so that the
 /// callers just answered can join it. Otherwise the callers would split into two groups that commit
 /// alternately. It does not wait if a deadline is near.
-const REST: Nanos = Nanos::from_millis(1);
-const BUSY: Nanos = Nanos::from_millis(2);
+const BATCH_DELAY: Nanos = Nanos::from_millis(1);
+const SLOW_COMMIT: Nanos = Nanos::from_millis(2);
 
 /// A replica that serves its shard: it leads, holds its Raft lease, and has applied all earlier terms.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +86,7 @@ pub struct Leader<T> {
     /// This leader's id as the holder of a standing lease.
     holder: u64,
     /// Whether the newest proposed entry renews the standing lease.
-    renewed: bool,
+    lease_renewed: bool,
     closed_until: Stamp,
     /// When the last two checks arrived that can use a standing lease.
     recent_checks: [Option<Stamp>; 2],
@@ -109,8 +109,8 @@ pub struct Leader<T> {
     in_flight: Option<(Arc<Entry>, Vec<Waiter<T>>)>,
     proposed_at: Stamp,
     /// The time of one of the node's flush rounds.
-    round: Option<Stamp>,
-    rests_until: Stamp,
+    flush_round: Option<Stamp>,
+    delayed_until: Stamp,
     finished: Vec<(T, Result<Vec<Reply>, AttemptError>)>,
 }
 
@@ -133,7 +133,7 @@ impl<T> Leader<T> {
             meters,
             term: 0,
             holder: seed,
-            renewed: false,
+            lease_renewed: false,
             closed_until: Stamp::ZERO,
             recent_checks: [None; 2],
             uncommitted: Uncommitted::default(),
@@ -149,8 +149,8 @@ impl<T> Leader<T> {
             wants_tick: false,
             in_flight: None,
             proposed_at: Stamp::ZERO,
-            round: None,
-            rests_until: Stamp::ZERO,
+            flush_round: None,
+            delayed_until: Stamp::ZERO,
             finished: Vec::new(),
         }
     }
@@ -161,7 +161,8 @@ impl<T> Leader<T> {
         let Replica { shard, at, .. } = replica;
         let limits = &*shard.with_refill_rate(limits);
         let queued = self.uncommitted.queued().len();
-        let reply = self.uncommitted.answer(shard, self.renewed.then_some(self.holder), limits, command, at);
+        let reply =
+            self.uncommitted.answer(shard, self.lease_renewed.then_some(self.holder), limits, command, at);
         if self.uncommitted.queued().len() > queued {
             self.note_check(at);
         }
@@ -242,7 +243,7 @@ impl<T> Leader<T> {
     }
 
     /// Requests an entry even without commands, so that the shard evicts fresh counters and empty
-    /// shares are topped up.
+    /// shares start transfers.
     pub const fn tick(&mut self) {
         self.wants_tick = true;
     }
@@ -258,9 +259,9 @@ impl<T> Leader<T> {
         self.topology = topology;
     }
 
-    /// Aligns the flushes of usage with `round`. Shards that flush together share their messages and disk syncs.
-    pub const fn set_round(&mut self, round: Stamp) {
-        self.round = Some(round);
+    /// Aligns the flushes of usage with `flush_round`. Shards that flush together share their messages and disk syncs.
+    pub const fn set_round(&mut self, flush_round: Stamp) {
+        self.flush_round = Some(flush_round);
     }
 
     /// What the entry in flight carries about other regions.
@@ -285,8 +286,8 @@ impl<T> Leader<T> {
     pub fn close(&mut self, replica: Replica<'_>) -> bool {
         self.follow_replica(replica);
         self.closed_until = replica.at.after(CLOSED_FOR);
-        !self.renewed
-            && !self.holds_lease(replica.shard)
+        !self.lease_renewed
+            && !self.holds_standing_lease(replica.shard)
             && self.in_flight.as_ref().is_none_or(|(entry, _)| entry.holder.is_none())
     }
 
@@ -313,7 +314,7 @@ impl<T> Leader<T> {
     /// Whether it has a standing lease to renew or close, so that it must be polled when its replica serves again.
     #[must_use]
     pub const fn is_writing_behind(&self) -> bool {
-        self.renewed
+        self.lease_renewed
     }
 
     /// The next entry, if one is due. It also builds the [frames](Self::take_frames) that are due.
@@ -328,12 +329,15 @@ impl<T> Leader<T> {
 
     fn poll_entry(&mut self, replica: Replica<'_>) -> Next {
         let Replica { shard, at, .. } = replica;
-        let flush =
-            self.renewed.then(|| next_flush(self.proposed_at, self.round.unwrap_or(self.proposed_at)));
+        let flush = self
+            .lease_renewed
+            .then(|| next_flush(self.proposed_at, self.flush_round.unwrap_or(self.proposed_at)));
         let due = match () {
             () if self.in_flight.is_some() => return Next::Idle,
-            () if self.commands_waiting >= COMMANDS_MAX || (self.renewed && at < self.closed_until) => at,
-            () if self.needs_entry() => self.rests_until,
+            () if self.commands_waiting >= COMMANDS_MAX || (self.lease_renewed && at < self.closed_until) => {
+                at
+            }
+            () if self.needs_entry() => self.delayed_until,
             () => match flush.into_iter().chain(self.streams.entry_due()).min() {
                 Some(due) => due,
                 None => return Next::Idle,
@@ -341,8 +345,8 @@ impl<T> Leader<T> {
         };
         // A takeover must be dated after everything that the former holder can have admitted.
         // `standing()` is the shard's replicated standing lease and refill lease.
-        let foreign = shard.standing().lease.filter(|lease| lease.holder != self.holder);
-        let due = foreign.map_or(due, |lease| due.max(lease.until));
+        let former_holders_lease = shard.standing().lease.filter(|lease| lease.holder != self.holder);
+        let due = former_holders_lease.map_or(due, |lease| due.max(lease.until));
         if at < due { Next::At(due) } else { self.build_entry(replica) }
     }
 
@@ -368,10 +372,10 @@ impl<T> Leader<T> {
             Streams::review_exchange(shard, &mut self.recalls, &exchange, entry.at);
             self.meters.count_overshoot(shard.overshoot().saturating_sub(overshoot));
         }
-        let rested = entry.at.after(took).after(REST);
-        let has_time = |waiter: &Waiter<T>| waiter.deadline >= rested.after(took).after(took);
-        if waiters.len() > 1 && took >= BUSY && self.waiting.iter().all(has_time) {
-            self.rests_until = rested;
+        let delay_end = entry.at.after(took).after(BATCH_DELAY);
+        let has_time = |waiter: &Waiter<T>| waiter.deadline >= delay_end.after(took).after(took);
+        if waiters.len() > 1 && took >= SLOW_COMMIT && self.waiting.iter().all(has_time) {
+            self.delayed_until = delay_end;
         }
         let mut logged = replies.into_iter();
         for Waiter { ticket, replies, .. } in waiters {
@@ -451,7 +455,8 @@ impl<T> Leader<T> {
         }
         self.review_acquire(replica, limits, acquire, &mut reply);
         reply.mark_deferred();
-        let attempt = RequestId { session: id.session ^ u128::from(self.transfers.progress(acquire)), ..id };
+        let credits_so_far = self.transfers.progress(acquire);
+        let attempt = RequestId { session: id.session ^ u128::from(credits_so_far), ..id };
         (reply.is_provisional(limits, acquire) && self.recalls.defer(attempt, replica.at)).then_some(reply)
     }
 
@@ -459,7 +464,7 @@ impl<T> Leader<T> {
         self.recalls.set_spans_regions(replica.spans_regions);
         if self.term != replica.term {
             (self.term, self.recent_checks) = (replica.term, [None; 2]);
-            (self.closed_until, self.rests_until) = (Stamp::ZERO, Stamp::ZERO);
+            (self.closed_until, self.delayed_until) = (Stamp::ZERO, Stamp::ZERO);
             self.transfers.clear();
             self.streams = Streams::default();
             self.abandon_standing_lease();
@@ -477,7 +482,7 @@ impl<T> Leader<T> {
     }
 
     fn abandon_standing_lease(&mut self) {
-        (self.holder, self.renewed) = (self.holder.wrapping_add(1), false);
+        (self.holder, self.lease_renewed) = (self.holder.wrapping_add(1), false);
         self.uncommitted = Uncommitted::default();
     }
 
@@ -485,7 +490,7 @@ impl<T> Leader<T> {
         self.recent_checks = [self.recent_checks[1], Some(at)];
     }
 
-    fn holds_lease(&self, shard: &Shard) -> bool {
+    fn holds_standing_lease(&self, shard: &Shard) -> bool {
         shard.standing().lease.is_some_and(|lease| lease.holder == self.holder)
     }
 
@@ -499,7 +504,7 @@ impl<T> Leader<T> {
         if !std::mem::take(&mut self.wants_tick)
             && exchange.is_empty()
             && waiters.is_empty()
-            && !self.renewed
+            && !self.lease_renewed
             && !self.transfers.has_credits()
         {
             return self.streams.entry_due().map_or(Next::Idle, Next::At);
@@ -518,11 +523,11 @@ impl<T> Leader<T> {
             && keeps_rate
             && at >= self.closed_until
             && self.recent_checks[0].is_some_and(|check| at.since(check) < DEMAND_WINDOW);
-        let holder = (renew || self.renewed).then_some(self.holder);
+        let holder = (renew || self.lease_renewed).then_some(self.holder);
         let usage = if holder.is_some() { self.uncommitted.start_entry(&batch) } else { Default::default() };
         self.uncommitted.also_in_flight(exchange.keys());
         self.exchange = (exchange, replica.shard.overshoot());
-        (self.renewed, self.proposed_at) = (renew, at);
+        (self.lease_renewed, self.proposed_at) = (renew, at);
         let entry = Arc::new(Entry { at, batch, usage, holder, renew, refill });
         self.in_flight = Some((Arc::clone(&entry), waiters));
         Next::Propose(entry)
@@ -545,10 +550,10 @@ impl<T> Leader<T> {
     }
 }
 
-/// The first flush after an entry, a whole number of intervals before or after `round`.
-fn next_flush(proposed_at: Stamp, round: Stamp) -> Stamp {
+/// The first flush after an entry, a whole number of intervals before or after `flush_round`.
+fn next_flush(proposed_at: Stamp, flush_round: Stamp) -> Stamp {
     let (earliest, interval) = (proposed_at.after(FLUSH_GAP_MIN), FLUSH_INTERVAL.0);
-    earliest.after(Nanos((interval + round.0 % interval - earliest.0 % interval) % interval))
+    earliest.after(Nanos((interval + flush_round.0 % interval - earliest.0 % interval) % interval))
 }
 
 fn may_wait_for_regions(limits: &[LimitSpec], acquire: &Acquire) -> bool {

@@ -19,11 +19,11 @@ impl<H: Host> Router<H> {
         let (shards, level) = self.layout().ok()?;
         let (limit, cost) = (&spec.limit, demand.ask.max);
         // Other requests may have to be rewritten for older nodes, or divided among regions.
-        let is_plain = level >= FeatureLevels::SHARE_FORMATS && limit.is_leasable();
+        let is_supported_leasable = level >= FeatureLevels::SHARE_FORMATS && limit.is_leasable();
         // `Overdraw` is a check that may go into debt, and `Count` one that is charged even if it is refused.
-        let is_check = level >= FeatureLevels::LONG_WRITE_BEHIND
+        let is_supported_check = level >= FeatureLevels::LONG_WRITE_BEHIND
             && matches!(limit.operation(), Operation::Check | Operation::Overdraw | Operation::Count);
-        if !(is_plain || is_check) || cost > limit.cap() {
+        if !(is_supported_leasable || is_supported_check) || cost > limit.cap() {
             return None;
         }
         let (id, demands) = (id.filter(|_| !limit.writes_behind(cost)), vec![Demand { limit: 0, ..demand }]);

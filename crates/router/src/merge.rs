@@ -42,14 +42,14 @@ pub fn fits(batch: &Batch) -> bool {
 
 /// Estimates a batch's size, in items of similar length: commands, their counters, and limits.
 fn weight(batch: &Batch) -> usize {
-    let named = |command: &Command| match command {
+    let item_count = |command: &Command| match command {
         Command::Acquire(acquire) => acquire.demands.len(),
         Command::Refund(refund) => refund.items.len(),
         Command::Reset(reset) => reset.keys.len(),
         Command::Lease(lease) => lease.ask.usage.len() + 1,
     };
     let limits = batch.limits.len() * 2;
-    batch.commands.iter().map(|command| named(command) + 1).sum::<usize>() + limits + batch.settled.len()
+    batch.commands.iter().map(|command| item_count(command) + 1).sum::<usize>() + limits + batch.settled.len()
 }
 
 /// Builds one batch with each distinct limit once, and each session's highest acknowledgement.

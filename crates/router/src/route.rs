@@ -11,11 +11,11 @@ use leasehold_model::NodeId;
 use crate::Time;
 
 /// How long a node is skipped after a timeout: about the length of an election.
-const SILENT_FOR: Duration = Duration::from_millis(600);
+const SKIP_SILENT_FOR: Duration = Duration::from_millis(600);
 /// How long an unreachable node is skipped. Reconnecting is quick.
-const UNREACHABLE_FOR: Duration = Duration::from_millis(50);
+const SKIP_UNREACHABLE_FOR: Duration = Duration::from_millis(50);
 /// How long a node is skipped after it replied that it does not lead.
-const FOLLOWS_FOR: Duration = Duration::from_millis(20);
+const SKIP_FOLLOWER_FOR: Duration = Duration::from_millis(20);
 /// The initial timeout, after which another node is tried.
 const TIMEOUT_MIN: Duration = Duration::from_millis(400);
 /// How often a node's timeout doubles while no leader answers, so that a slow leader eventually
@@ -35,7 +35,7 @@ pub(crate) enum Attempt {
         took: Option<Duration>,
     },
     /// The node does not lead, or does not know the request's outcome.
-    Elsewhere {
+    Redirected {
         /// The leader, if the node knows one.
         hint: Option<NodeId>,
     },
@@ -44,7 +44,7 @@ pub(crate) enum Attempt {
     /// No response within the route's timeout.
     Silent,
     /// No response by the caller's deadline, which came before the route's timeout.
-    Late {
+    CallerTimedOut {
         /// When the message was sent.
         since: Time,
     },
@@ -54,7 +54,7 @@ pub(crate) enum Attempt {
 #[derive(Debug, Default)]
 pub(crate) struct Route {
     /// The leader according to the last response.
-    last: Option<NodeId>,
+    last_leader: Option<NodeId>,
     /// The leader that the local replica names.
     followed: Option<NodeId>,
     /// Whether `followed` has redirected to another node. A replica on a full disk never learns of
@@ -71,26 +71,26 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// The first candidate that is not being skipped, in the order `first`, [`Self::last`],
-    /// `others`. The first two swap if `first` has redirected to another leader.
+    /// The first candidate that is not being skipped, in the order `followed`, [`Self::last_leader`],
+    /// `others`. The first two swap if `followed` has redirected to another leader.
     pub(crate) fn pick(
         &mut self,
-        first: Option<NodeId>,
+        followed: Option<NodeId>,
         others: impl IntoIterator<Item = NodeId>,
         now: Time,
     ) -> Option<NodeId> {
         self.avoided.retain(|_, until| *until > now);
-        if std::mem::replace(&mut self.followed, first) != first {
+        if std::mem::replace(&mut self.followed, followed) != followed {
             self.followed_is_stale = false;
         }
-        let newer = self.last.filter(|_| self.followed_is_stale);
-        let mut candidates = newer.into_iter().chain(first).chain(self.last).chain(others);
+        let newer = self.last_leader.filter(|_| self.followed_is_stale);
+        let mut candidates = newer.into_iter().chain(followed).chain(self.last_leader).chain(others);
         candidates.find(|node| !self.avoided.contains_key(node))
     }
 
     /// The leader according to the last response.
-    pub(crate) const fn last(&self) -> Option<NodeId> {
-        self.last
+    pub(crate) const fn last_leader(&self) -> Option<NodeId> {
+        self.last_leader
     }
 
     /// How long to wait for that node's answer now.
@@ -103,33 +103,36 @@ impl Route {
     /// Records the outcome of an attempt at `node`.
     pub(crate) fn note(&mut self, node: NodeId, attempt: Attempt, now: Time) {
         let first_late = match attempt {
-            Attempt::Late { since } => *self.late.entry(node).or_insert(since),
-            Attempt::Answered { .. } | Attempt::Elsewhere { .. } | Attempt::Unreachable | Attempt::Silent => {
+            Attempt::CallerTimedOut { since } => *self.late.entry(node).or_insert(since),
+            Attempt::Answered { .. }
+            | Attempt::Redirected { .. }
+            | Attempt::Unreachable
+            | Attempt::Silent => {
                 self.late.remove(&node);
                 now
             }
         };
         let until = match attempt {
-            Attempt::Late { .. } if now.since(first_late) < self.timeout(node) => return,
+            Attempt::CallerTimedOut { .. } if now.since(first_late) < self.timeout(node) => return,
             Attempt::Answered { took } => {
                 self.latency = took.map_or(self.latency, |took| self.latency - self.latency / 8 + took / 8);
-                self.last = Some(node);
+                self.last_leader = Some(node);
                 self.timeouts.clear();
                 self.avoided.remove(&node);
                 return;
             }
-            Attempt::Elsewhere { hint } => {
-                self.last = hint.filter(|hint| *hint != node);
-                self.followed_is_stale |= self.followed == Some(node) && self.last.is_some();
-                now + FOLLOWS_FOR
+            Attempt::Redirected { hint } => {
+                self.last_leader = hint.filter(|hint| *hint != node);
+                self.followed_is_stale |= self.followed == Some(node) && self.last_leader.is_some();
+                now + SKIP_FOLLOWER_FOR
             }
-            Attempt::Unreachable => now + UNREACHABLE_FOR,
-            Attempt::Silent | Attempt::Late { .. } => {
+            Attempt::Unreachable => now + SKIP_UNREACHABLE_FOR,
+            Attempt::Silent | Attempt::CallerTimedOut { .. } => {
                 // Concurrent attempts count as one timeout.
                 if !self.avoided.contains_key(&node) {
                     *self.timeouts.entry(node).or_default() += 1;
                 }
-                now + SILENT_FOR
+                now + SKIP_SILENT_FOR
             }
         };
         let avoided = self.avoided.entry(node).or_insert(until);

@@ -203,7 +203,7 @@ impl<H: Host> Router<H> {
     }
 
     /// Whether every replica applies operations other than a check, and revokes the replies that it rolls back.
-    pub(crate) fn is_at_level_4(&self) -> bool {
+    pub(crate) fn has_digests_and_revocation(&self) -> bool {
         self.host().control().feature_level() >= control::FeatureLevels::USAGE_REPORTS
     }
 }

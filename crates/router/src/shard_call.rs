@@ -125,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    fn asking(slot: FallbackSlotRequest) -> Batch {
+    fn lease_batch(slot: FallbackSlotRequest) -> Batch {
         let (edge, rate, lifetime) = (EdgeId(1), MilliRate(0), LIFETIME_DEFAULT);
         let ask =
             LeaseRequest { edge, key: Key::MIN, need: 0, want: 0, rate, lifetime, usage: Vec::new(), slot };
@@ -135,9 +135,9 @@ mod tests {
     #[test]
     fn no_fallback_slot_is_released_in_a_log_that_older_programs_may_apply() {
         for (level, logged) in [(2, FallbackSlotRequest::ANY), (3, FallbackSlotRequest::Release)] {
-            let mut batch = asking(FallbackSlotRequest::Release);
+            let mut batch = lease_batch(FallbackSlotRequest::Release);
             restrict_to_level(&mut batch, || level);
-            assert_eq!(batch, asking(logged));
+            assert_eq!(batch, lease_batch(logged));
         }
     }
 }

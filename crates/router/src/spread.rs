@@ -46,8 +46,8 @@ impl<H: Host> Router<H> {
             return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
         }
         // The rare paths are boxed, so that the future of a plain check does not carry their size.
-        if let Some(claim) = self.claim(&batch)
-            && Box::pin(self.is_claimed_by_another(claim, deadline)).await
+        if let Some(claim) = self.request_id_claim(&batch)
+            && Box::pin(self.is_request_id_reused(claim, deadline)).await
         {
             return Ok(vec![Reply::Refused(Refusal::RequestIdReused)]);
         }
@@ -74,7 +74,7 @@ impl<H: Host> Router<H> {
             Some(shard) => self.shard_call(shard, batch).replies(deadline).await,
             None => {
                 if level >= FeatureLevels::LONG_WRITE_BEHIND {
-                    request_id::leave_to_parts(&mut batch);
+                    request_id::drop_shared_id(&mut batch);
                 }
                 self.spread(batch, shards, deadline, self.spread_permit()?).await
             }
@@ -110,7 +110,7 @@ impl<H: Host> Router<H> {
         deadline: Time,
     ) -> Result<Reply, RequestError> {
         let (shards, level) = self.layout()?;
-        if lacks_quotas(limits, level) {
+        if has_unsupported_quota_operation(limits, level) {
             return Ok(Reply::Refused(Refusal::Malformed));
         }
         let parts = split_acquire(limits, acquire, shards);
@@ -186,11 +186,14 @@ impl<H: Host> Router<H> {
 
     async fn refund(&self, refund: &Refund, shards: Shards, deadline: Time) -> Result<Reply, RequestError> {
         let mut units = vec![0; refund.items.len()];
-        for (nth, (shard, (part, places))) in split_refund(refund, shards).into_iter().enumerate() {
+        for (nth, (shard, (part, positions))) in split_refund(refund, shards).into_iter().enumerate() {
             let answered = self.call_one(shard, Vec::new(), Command::Refund(part), deadline).await;
             match answered.map_err(|error| error.unknown_if(nth > 0))? {
                 Reply::Refunded(returned) => {
-                    places.iter().zip(returned).for_each(|(&place, returned)| units[place] = returned);
+                    positions
+                        .iter()
+                        .zip(returned)
+                        .for_each(|(&position, returned)| units[position] = returned);
                 }
                 other @ (Reply::Refused(_) | Reply::Acquired(_) | Reply::Reset(_) | Reply::Leased(_)) => {
                     return Ok(other);
@@ -201,17 +204,17 @@ impl<H: Host> Router<H> {
     }
 
     async fn reset(&self, reset: &Reset, shards: Shards, deadline: Time) -> Result<Reply, RequestError> {
-        let mut held: u32 = 0;
+        let mut had_usage: u32 = 0;
         for (nth, (shard, part)) in split_reset(reset, shards).into_iter().enumerate() {
             let answered = self.call_one(shard, Vec::new(), Command::Reset(part), deadline).await;
             match answered.map_err(|error| error.unknown_if(nth > 0))? {
-                Reply::Reset(part) => held = held.saturating_add(part),
+                Reply::Reset(part) => had_usage = had_usage.saturating_add(part),
                 other @ (Reply::Refused(_) | Reply::Acquired(_) | Reply::Refunded(_) | Reply::Leased(_)) => {
                     return Ok(other);
                 }
             }
         }
-        Ok(Reply::Reset(held))
+        Ok(Reply::Reset(had_usage))
     }
 
     async fn lease(
@@ -234,17 +237,18 @@ impl<H: Host> Router<H> {
         command: Command,
         deadline: Time,
     ) -> Result<Reply, RequestError> {
-        self.shard_call(shard, alone(limits, command)).reply(deadline).await
+        self.shard_call(shard, single_command_batch(limits, command)).reply(deadline).await
     }
 }
 
-fn lacks_quotas(limits: &[LimitSpec], level: u32) -> bool {
+/// Older replicas know neither reservations nor usage queries.
+fn has_unsupported_quota_operation(limits: &[LimitSpec], level: u32) -> bool {
     level < FeatureLevels::QUOTAS && limits.iter().any(|spec| spec.limit.operation().is_quota_operation())
 }
 
 /// Removes what older replicas would ignore. Returns `false` if the limits would then count differently.
 fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
-    if lacks_quotas(limits, level) {
+    if has_unsupported_quota_operation(limits, level) {
         return false;
     }
     if level < FeatureLevels::SHARE_FORMATS
@@ -261,6 +265,7 @@ fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
     if level >= FeatureLevels::WRITE_BEHIND {
         return true;
     }
+    // Older replicas ignore options such as operations and lockouts. `stored()` is the limit without those two.
     let has_options = level >= FeatureLevels::USAGE_REPORTS;
     let fits = has_options || !limits.iter().any(|spec| spec.limit.needs_options());
     for LimitSpec { limit, .. } in limits {
@@ -281,6 +286,6 @@ fn is_report(batch: &Batch) -> bool {
     matches!(&batch.commands[..], [Command::Acquire(Acquire { demands, .. })] if !demands.is_empty() && demands.iter().all(reports))
 }
 
-fn alone(limits: Vec<LimitSpec>, command: Command) -> Batch {
+fn single_command_batch(limits: Vec<LimitSpec>, command: Command) -> Batch {
     Batch { limits, commands: vec![command], ..Batch::default() }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-use super::decision::{denied, further_wait, taken, untaken};
+use super::decision::{denied, taken, wait_after_first_token, with_grant_undone};
 use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
 use crate::Upstream;
 use crate::holder::{CheckState, LeasePolicy, Spent, WaitResult};
@@ -28,7 +28,7 @@ const LEASED_REQUESTS_MIN: u64 = 64;
 #[derive(Debug)]
 struct PartialCheck<'a, U: Upstream> {
     authority: &'a LeaseAuthority<U>,
-    found: SmallVec<[Option<(Decision, Source)>; 1]>,
+    decided: SmallVec<[Option<(Decision, Source)>; 1]>,
     /// To be put back, unless the request is admitted.
     taken: SmallVec<[Taken; 1]>,
     is_admitted: bool,
@@ -39,21 +39,21 @@ struct PartialCheck<'a, U: Upstream> {
 struct Taken {
     key: Key,
     units: u64,
-    from: Generation,
+    cell_filling: Generation,
     /// The lease that the tokens are pinned in, so that they can still be put back.
     pinned: Option<leasehold_lease::LeaseId>,
 }
 
 impl<U: Upstream> Drop for PartialCheck<'_, U> {
     fn drop(&mut self) {
-        for Taken { key, units, from, pinned } in self.taken.drain(..) {
+        for Taken { key, units, cell_filling, pinned } in self.taken.drain(..) {
             if !self.is_admitted {
                 self.authority.meters.put_back(units);
             }
             match pinned {
                 Some(lease) => self.authority.holder.unpin(key, units, lease, self.is_admitted),
                 None if self.is_admitted => {}
-                None => self.authority.holder.put_back(key, units, from),
+                None => self.authority.holder.put_back(key, units, cell_filling),
             }
         }
     }
@@ -62,7 +62,7 @@ impl<U: Upstream> Drop for PartialCheck<'_, U> {
 impl<U: Upstream> PartialCheck<'_, U> {
     /// Whether the demand must go to its owner, because it is undecided or was denied locally.
     fn needs_owner(&self, index: usize) -> bool {
-        self.found.get(index).is_none_or(|found| found.is_none_or(|(decision, _)| !decision.allowed))
+        self.decided.get(index).is_none_or(|decided| decided.is_none_or(|(decision, _)| !decision.allowed))
     }
 
     /// The result when the owners are unreachable. A cached denial stands, whatever the other rules' failure modes are.
@@ -71,28 +71,29 @@ impl<U: Upstream> PartialCheck<'_, U> {
         demands: &[Demand],
         error: ProposeError,
     ) -> Result<ProposalReply, ProposeError> {
-        let mut enforced = demands.iter().zip(&self.found).filter(|(demand, _)| !demand.shadow);
-        if !enforced.any(|(_, found)| found.is_some_and(|(decision, _)| !decision.allowed)) {
+        let mut enforced = demands.iter().zip(&self.decided).filter(|(demand, _)| !demand.shadow);
+        if !enforced.any(|(_, decided)| decided.is_some_and(|(decision, _)| !decision.allowed)) {
             return Err(error);
         }
-        for found in &mut self.found {
-            found.get_or_insert((Decision::NOT_EVALUATED, Source::DenyCache));
+        for decided in &mut self.decided {
+            decided.get_or_insert((Decision::NOT_EVALUATED, Source::DenyCache));
         }
         Ok(self.answer(demands))
     }
 
     /// Builds the reply once every demand is decided.
     fn answer(mut self, demands: &[Demand]) -> ProposalReply {
-        let passes = |(demand, found): (&Demand, &Option<(Decision, Source)>)| {
-            demand.shadow || found.is_some_and(|(decision, _)| decision.allowed)
+        let passes = |(demand, decided): (&Demand, &Option<(Decision, Source)>)| {
+            demand.shadow || decided.is_some_and(|(decision, _)| decision.allowed)
         };
-        let admitted = demands.iter().zip(&self.found).all(passes);
+        let admitted = demands.iter().zip(&self.decided).all(passes);
         self.is_admitted = admitted;
-        let found = self.found.iter().flatten();
-        let decisions =
-            found.clone().map(|&(decision, _)| if admitted { decision } else { untaken(decision) });
+        let decided = self.decided.iter().flatten();
+        let decisions = decided
+            .clone()
+            .map(|&(decision, _)| if admitted { decision } else { with_grant_undone(decision) });
         let reply = Reply::Acquired(Acquired { admitted, at: NO_TIMESTAMP, decisions: decisions.collect() });
-        ProposalReply { reply, sources: found.map(|&(_, source)| source).collect() }
+        ProposalReply { reply, sources: decided.map(|&(_, source)| source).collect() }
     }
 }
 
@@ -145,7 +146,7 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     /// Whether this holder has tokens of a denied counter, after waiting for any lease request in flight.
     async fn has_tokens(&self, key: Key, deadline: Instant) -> bool {
-        match self.holder.refused_elsewhere(key, deadline) {
+        match self.holder.recheck_after_denial(key, deadline) {
             CheckState::Answered(_) => true,
             CheckState::NoRoom => false,
             CheckState::Waiting(wait) => {
@@ -165,14 +166,14 @@ impl<U: Upstream> LeaseAuthority<U> {
             return Err(ProposeError::Unreachable);
         };
         let demands = &acquire.demands;
-        let mut partial = self.take(demands, &batch.limits, terms);
-        let is_complete = |(demand, found): (&Demand, &Option<(Decision, Source)>)| {
-            found.is_some_and(|(decision, _)| {
+        let mut partial = self.take_from_cells(demands, &batch.limits, terms);
+        let is_complete = |(demand, decided): (&Demand, &Option<(Decision, Source)>)| {
+            decided.is_some_and(|(decision, _)| {
                 decision.allowed || !needs_owners_retry_time(demand, &batch.limits)
             })
         };
-        if demands.iter().zip(&partial.found).all(is_complete) {
-            for (_, source) in partial.found.iter().flatten() {
+        if demands.iter().zip(&partial.decided).all(is_complete) {
+            for (_, source) in partial.decided.iter().flatten() {
                 self.meters.decided(*source);
             }
             return Ok((partial.answer(demands), Vec::new()));
@@ -196,7 +197,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         };
         let mut refused = Vec::new();
         for (&index, decision) in for_owners.iter().zip(&acquired.decisions) {
-            partial.found[index] = Some((*decision, Source::Owner));
+            partial.decided[index] = Some((*decision, Source::Owner));
             let demand = &demands[index];
             let is_leasable = self.local_cost(demand, &batch.limits, terms).is_some();
             let Some(limit) = limit_of(demand, &batch.limits, terms).filter(|_| is_leasable) else {
@@ -204,11 +205,12 @@ impl<U: Upstream> LeaseAuthority<U> {
             };
             // The denial of a counter's second demand does not say that the counter is empty.
             let is_first = || demands[..index].iter().all(|earlier| earlier.key != demand.key);
+            let owner_is_in_region = || self.upstream().is_near(demand.key);
             let is_nearly_empty = || {
                 demands.len() > 1
                     && RefillSpeed::of(&limit.0.limit) == RefillSpeed::Slow
                     && decision.remaining / demand.ask.max < LEASED_REQUESTS_MIN
-                    && self.upstream().is_near(demand.key)
+                    && owner_is_in_region()
             };
             let is_tracked = if decision.allowed { !is_nearly_empty() } else { is_first() };
             if is_tracked {
@@ -224,41 +226,51 @@ impl<U: Upstream> LeaseAuthority<U> {
         Ok((partial.answer(demands), refused))
     }
 
-    /// Takes what the cells have.
-    fn take(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[LeaseSettings]) -> PartialCheck<'_, U> {
+    fn take_from_cells(
+        &self,
+        demands: &[Demand],
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> PartialCheck<'_, U> {
         let mut partial = PartialCheck {
             authority: self,
             is_admitted: false,
-            found: smallvec![None; demands.len()],
+            decided: smallvec![None; demands.len()],
             taken: SmallVec::new(),
         };
         let now = self.holder.now();
-        for (found, demand) in partial.found.iter_mut().zip(demands) {
+        for (decided, demand) in partial.decided.iter_mut().zip(demands) {
             let cost =
                 self.holder.has_cell(demand.key).then(|| self.leased_cost(demand, limits, terms)).flatten();
             let Some((cost, (spec, _))) = cost.zip(limit_of(demand, limits, terms)) else { continue };
             match self.holder.spend(demand.key, cost, now) {
                 Some(Spent::Taken {
                     left,
-                    low,
+                    is_running_low,
                     generation,
-                    known: CounterEstimate { beside: outside_cell, reset_after },
+                    estimate: CounterEstimate { beside: outside_cell, reset_after },
                 }) => {
                     // Pinning takes a lock, which is not worth it where a lost token is back within moments.
-                    let is_lasting = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow
+                    // `uncommitted_max` is the limit's allowance, or 0 if a loss of it would last long.
+                    let loss_would_last = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow
                         || spec.limit.uncommitted_max() == 0;
-                    let pinned = (is_lasting && cost > 0 && demands.len() > 1)
+                    let pinned = (loss_would_last && cost > 0 && demands.len() > 1)
                         .then(|| self.holder.pin(demand.key, cost, generation))
                         .flatten();
-                    partial.taken.push(Taken { key: demand.key, units: cost, from: generation, pinned });
+                    partial.taken.push(Taken {
+                        key: demand.key,
+                        units: cost,
+                        cell_filling: generation,
+                        pinned,
+                    });
                     let decision = taken(&spec.limit, cost, left.saturating_add(outside_cell), reset_after);
-                    *found = Some((decision, Source::Lease));
-                    if low {
-                        self.holder.low(demand.key, now);
+                    *decided = Some((decision, Source::Lease));
+                    if is_running_low {
+                        self.holder.report_low_water(demand.key, now);
                     }
                 }
                 Some(Spent::Denied(denial)) => {
-                    *found = Some((denied(&spec.limit, cost, denial), Source::DenyCache))
+                    *decided = Some((denied(&spec.limit, cost, denial), Source::DenyCache))
                 }
                 Some(Spent::Miss) | None => {}
             }
@@ -281,7 +293,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             && !self.heat.note(demand.key, &spec.limit, demand.ask.max, self.holder.now());
         if !is_quiet {
             let policy = LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms };
-            self.holder.decided_elsewhere(demand.key, &policy, demand.ask.max, decision);
+            self.holder.record_owner_decision(demand.key, &policy, demand.ask.max, decision);
         }
     }
 
@@ -297,25 +309,25 @@ impl<U: Upstream> LeaseAuthority<U> {
         let mut partial = PartialCheck {
             authority: self,
             is_admitted: false,
-            found: demands.iter().map(|demand| self.peek(demand, limits, terms)).collect(),
+            decided: demands.iter().map(|demand| self.peek(demand, limits, terms)).collect(),
             taken: SmallVec::new(),
         };
         let for_owners: SmallVec<[usize; 4]> =
-            (0..demands.len()).filter(|&index| partial.found[index].is_none()).collect();
+            (0..demands.len()).filter(|&index| partial.decided[index].is_none()).collect();
         if !for_owners.is_empty() {
             if self.upstream().away().is_some() {
                 return partial.without_owners(demands, ProposeError::Unreachable);
             }
             let rest = for_owners.iter().map(|&index| demands[index]).collect();
             let rest = Acquire { id: *id, remember_denial: *remember_denial, demands: rest };
-            self.meters.exact();
+            self.meters.sent_to_owner();
             let reply = match self.upstream().preview(limits, terms, &rest, deadline).await {
                 Ok(reply) => reply,
                 Err(error) => return partial.without_owners(demands, error),
             };
             let Reply::Acquired(acquired) = reply else { return Ok(ProposalReply::by_owner(reply)) };
             for (&index, decision) in for_owners.iter().zip(&acquired.decisions) {
-                partial.found[index] = Some((*decision, Source::Owner));
+                partial.decided[index] = Some((*decision, Source::Owner));
             }
         }
         Ok(partial.answer(demands))
@@ -331,9 +343,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         let cost = self.holder.has_cell(demand.key).then(|| self.leased_cost(demand, limits, terms))??;
         let (spec, _) = limit_of(demand, limits, terms)?;
         match self.holder.spend(demand.key, 0, self.holder.now())? {
-            Spent::Taken { left, known: CounterEstimate { beside: outside_cell, reset_after }, .. }
-                if left >= cost.max(1) =>
-            {
+            Spent::Taken {
+                left, estimate: CounterEstimate { beside: outside_cell, reset_after }, ..
+            } if left >= cost.max(1) => {
                 let left = (left - cost).saturating_add(outside_cell);
                 Some((taken(&spec.limit, cost, left, reset_after), Source::Lease))
             }
@@ -351,6 +363,6 @@ fn is_provisional(Proposal { batch, .. }: &Proposal, proposed: &ProposalReply) -
 fn needs_owners_retry_time(demand: &Demand, limits: &[LimitSpec]) -> bool {
     demand.spec(limits).is_some_and(|spec| {
         RefillSpeed::of(&spec.limit) == RefillSpeed::Slow
-            && further_wait(&spec.limit, demand.ask.max).is_none()
+            && wait_after_first_token(&spec.limit, demand.ask.max).is_none()
     })
 }

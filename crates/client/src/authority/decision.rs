@@ -6,23 +6,24 @@ use leasehold_model::Nanos;
 
 /// An admission. `left` is the local tokens plus those that the owner last reported.
 pub(super) fn taken(limit: &Limit, granted: u64, left: u64, reset_after: Nanos) -> Decision {
-    let remaining = left.min(limit.whole_cap().saturating_sub(granted));
+    let cap_of_all_regions = limit.whole_cap();
+    let remaining = left.min(cap_of_all_regions.saturating_sub(granted));
     Decision {
         allowed: true,
         granted,
         remaining,
         retry_after: None,
         reset_after,
-        next_unit_after: if remaining > 0 { Nanos::ZERO } else { unit_after(limit, reset_after) },
+        next_unit_after: if remaining > 0 { Nanos::ZERO } else { next_token_wait_max(limit, reset_after) },
         wait: None,
     }
 }
 
-/// A cached denial, for a request of `cost` units. Where [`further_wait`] is unknown its retry time is a lower bound.
+/// A cached denial, for a request of `cost` units. Where [`wait_after_first_token`] is unknown its retry time is a lower bound.
 pub(super) fn denied(limit: &Limit, cost: u64, denial: Denial) -> Decision {
     let Denial { retry_after: next_unit_after, reset_after } = denial;
     let retry_after =
-        Nanos(next_unit_after.0.saturating_add(further_wait(limit, cost).unwrap_or_default().0));
+        Nanos(next_unit_after.0.saturating_add(wait_after_first_token(limit, cost).unwrap_or_default().0));
     Decision {
         allowed: false,
         granted: 0,
@@ -35,11 +36,13 @@ pub(super) fn denied(limit: &Limit, cost: u64, denial: Denial) -> Decision {
 }
 
 /// How long after its first unit an empty counter has `cost` units. `None`: only its owner knows.
-pub(super) fn further_wait(limit: &Limit, cost: u64) -> Option<Nanos> {
+pub(super) fn wait_after_first_token(limit: &Limit, cost: u64) -> Option<Nanos> {
     match limit.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
-            let parts = u128::from(cost.saturating_sub(1)) * u128::from(limit.period().0);
-            Some(Nanos(u64::try_from(parts.div_ceil(limit.n().max(1).into())).unwrap_or(u64::MAX)))
+            let tokens_times_period = u128::from(cost.saturating_sub(1)) * u128::from(limit.period().0);
+            Some(Nanos(
+                u64::try_from(tokens_times_period.div_ceil(limit.n().max(1).into())).unwrap_or(u64::MAX),
+            ))
         }
         Algorithm::FixedWindow(_) => Some(Nanos::ZERO),
         Algorithm::SlidingLog | Algorithm::SlidingCounter => (cost <= 1).then_some(Nanos::ZERO),
@@ -57,7 +60,7 @@ pub(super) fn denied_by(
     let remaining = left.min(cost.saturating_sub(1));
     let next = match retry_after {
         RetryAfter::In(wait) => wait,
-        RetryAfter::Never => unit_after(limit, reset_after),
+        RetryAfter::Never => next_token_wait_max(limit, reset_after),
     };
     Decision {
         allowed: false,
@@ -71,7 +74,7 @@ pub(super) fn denied_by(
 }
 
 /// Undoes the grant in a decision, because another limit denied the request.
-pub(super) fn untaken(decision: Decision) -> Decision {
+pub(super) fn with_grant_undone(decision: Decision) -> Decision {
     if decision.granted == 0 {
         return decision;
     }
@@ -80,7 +83,7 @@ pub(super) fn untaken(decision: Decision) -> Decision {
 }
 
 /// An upper bound on the time until an empty counter has a token.
-fn unit_after(limit: &Limit, reset_after: Nanos) -> Nanos {
+fn next_token_wait_max(limit: &Limit, reset_after: Nanos) -> Nanos {
     match limit.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
             reset_after.min(Nanos(limit.period().0.div_ceil(limit.n().max(1))))

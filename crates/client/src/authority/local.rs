@@ -16,7 +16,7 @@ use crate::holder::Spent;
 
 impl<U: Upstream> LeaseAuthority<U> {
     /// Spends from the lease of every demand, or from none. A cached denial decides only a lone demand.
-    pub(super) fn spend_held(
+    pub(super) fn spend_leased(
         &self,
         demands: &[Demand],
         limits: &[LimitSpec],
@@ -52,7 +52,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         // A leasable key's denial is not final before `Self::check` has retried it.
         let decision =
             acquired.decisions.first().copied().filter(|decision| decision.allowed || !is_leasable)?;
-        self.meters.exact();
+        self.meters.sent_to_owner();
         self.meters.decided(Source::Owner);
         if is_leasable {
             self.track(&demand, (spec, terms), &decision);
@@ -64,14 +64,14 @@ impl<U: Upstream> LeaseAuthority<U> {
         let now = self.holder.now();
         let spent = self.holder.spend(key, cost, now)?;
         let decided = match spent {
-            Spent::Taken { left, known, .. } => leased(limit, cost, left, known),
+            Spent::Taken { left, estimate, .. } => lease_admission(limit, cost, left, estimate),
             // A cached denial has the retry time of one token. Under a slow limit, only the owner
             // knows that of a larger cost.
             Spent::Denied(_) if cost > 1 && RefillSpeed::of(limit) == RefillSpeed::Slow => return None,
             Spent::Denied(denial) => (denied(limit, cost, denial), Source::DenyCache),
             Spent::Miss => return None,
         };
-        self.note(key, &spent, now);
+        self.record_spend(key, &spent, now);
         Some(decided)
     }
 
@@ -82,20 +82,21 @@ impl<U: Upstream> LeaseAuthority<U> {
         terms: &[LeaseSettings],
     ) -> Option<LocalReply> {
         // Peek first: a hot key beside a cold one would otherwise be taken and put back for every request.
-        let is_held = |demand| self.peek(demand, limits, terms).is_some_and(|(decision, _)| decision.allowed);
-        if !demands.iter().all(is_held) {
+        let lease_covers =
+            |demand| self.peek(demand, limits, terms).is_some_and(|(decision, _)| decision.allowed);
+        if !demands.iter().all(lease_covers) {
             return None;
         }
         let now = self.holder.now();
         let mut spent: SmallVec<[_; 2]> = SmallVec::new();
         for demand in demands {
             let Some((cost, limit)) = self.local_cost(demand, limits, terms) else { break };
-            let Some(Spent::Taken { left, low, generation, known }) =
+            let Some(Spent::Taken { left, is_running_low, generation, estimate }) =
                 self.holder.spend(demand.key, cost, now)
             else {
                 break;
             };
-            spent.push((leased(limit, cost, left, known), generation, low));
+            spent.push((lease_admission(limit, cost, left, estimate), generation, is_running_low));
         }
         if spent.len() < demands.len() {
             for (demand, (_, generation, _)) in demands.iter().zip(spent) {
@@ -104,11 +105,11 @@ impl<U: Upstream> LeaseAuthority<U> {
             }
             return None;
         }
-        for (demand, &(.., low)) in demands.iter().zip(&spent) {
+        for (demand, &(.., is_running_low)) in demands.iter().zip(&spent) {
             self.meters.decided(Source::Lease);
             // This may report the tokens as spent, after which they could not be put back.
-            if low {
-                self.holder.low(demand.key, now);
+            if is_running_low {
+                self.holder.report_low_water(demand.key, now);
             }
         }
         Some(LocalReply::new(true, spent.iter().map(|(decided, ..)| *decided)))
@@ -126,7 +127,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 }
 
-fn leased(
+fn lease_admission(
     limit: &Limit,
     cost: u64,
     left: u64,

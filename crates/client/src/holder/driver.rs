@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::Shared;
-use super::stripe::{Effects, Slot};
+use super::stripe::{Effects, FallbackSlot};
 use crate::{LeaseError, Upstream, UpstreamAnswer};
 
 /// Responses handled before timers are checked again.
@@ -91,10 +91,15 @@ impl<U: Upstream> Shared<U> {
 
     /// Call this after unlocking the stripe.
     pub(super) fn run_effects(&self, effects: Effects) {
-        let Effects { replies, sub_lease_replies, mut asks, settled, slots, drained, due } = effects;
-        // Newly granted fallback slots. This holder gets `1 / parts` of each one's share.
-        for Slot { key, number, parts, sent } in slots {
-            self.reserves.slot(self.upstream.shard(key), number, parts, sent, self.clock.boot());
+        let Effects { replies, sub_lease_replies, mut asks, settled, fallback_slots, drained, due } = effects;
+        for FallbackSlot { key, number, share_divisor, sent_at } in fallback_slots {
+            self.reserves.record_slot(
+                self.upstream.shard(key),
+                number,
+                share_divisor,
+                sent_at,
+                self.clock.boot(),
+            );
         }
         asks.iter_mut().for_each(|ask| self.add_slot_request(ask));
         if let Some(settled) = settled {

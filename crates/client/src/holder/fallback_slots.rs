@@ -35,13 +35,13 @@ pub(super) struct SlotRequests {
 
 #[derive(Debug, Default)]
 struct Requests {
-    next: u64,
+    next_seq: u64,
     in_flight: BTreeMap<ShardId, InFlight>,
     /// The earliest retry time of each shard that has answered.
     retry_at: BTreeMap<ShardId, BootTime>,
     /// The last key for which a slot was requested on each shard. The release needs it, because requests are routed by
     /// key.
-    wanted: BTreeMap<ShardId, (Key, LeasePolicy)>,
+    routing_keys: BTreeMap<ShardId, (Key, LeasePolicy)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,10 +62,10 @@ impl SlotRequests {
         if is_too_early || requests.in_flight.contains_key(&shard) {
             return None;
         }
-        let seq = requests.next;
-        requests.next += 1;
+        let seq = requests.next_seq;
+        requests.next_seq += 1;
         requests.in_flight.insert(shard, InFlight { seq, sent: now });
-        let below = requests.in_flight.values().map(|ask| ask.seq).min().unwrap_or(requests.next);
+        let below = requests.in_flight.values().map(|ask| ask.seq).min().unwrap_or(requests.next_seq);
         let session = self.session;
         Some((RequestId { session, seq }, Settled { session, below }))
     }
@@ -81,13 +81,13 @@ impl SlotRequests {
     }
 
     /// Allocates an id and a routing key for the release on each shard where a slot was requested.
-    fn end_all(&self) -> (Vec<(RequestId, Key, LeasePolicy)>, Settled) {
+    fn prepare_releases(&self) -> (Vec<(RequestId, Key, LeasePolicy)>, Settled) {
         let (mut requests, session) = (self.requests.lock(), self.session);
-        let settled = Settled { session, below: requests.next };
+        let settled = Settled { session, below: requests.next_seq };
         let mut all = Vec::new();
-        for (key, policy) in std::mem::take(&mut requests.wanted).into_values() {
-            all.push((RequestId { session, seq: requests.next }, key, policy));
-            requests.next += 1;
+        for (key, policy) in std::mem::take(&mut requests.routing_keys).into_values() {
+            all.push((RequestId { session, seq: requests.next_seq }, key, policy));
+            requests.next_seq += 1;
         }
         (all, settled)
     }
@@ -98,12 +98,12 @@ impl SlotRequests {
 }
 
 impl<U: Upstream> Shared<U> {
-    /// Adds a slot request to a lease request, if its rule has a reserve.
+    /// Adds a slot request to a lease request, if its rule has a reserve. Its slots are numbered below `edges`.
     pub(super) fn add_slot_request(&self, ask: &mut UpstreamRequest) {
         if ask.terms.has_reserve_or_overshoot() && !self.reserves.is_released() {
             ask.ask.slot = FallbackSlotRequest::Below(ask.terms.edges);
             let (key, policy) = (ask.ask.key, LeasePolicy { spec: Arc::clone(&ask.spec), terms: ask.terms });
-            self.fallback_slots.requests.lock().wanted.insert(self.upstream.shard(key), (key, policy));
+            self.fallback_slots.requests.lock().routing_keys.insert(self.upstream.shard(key), (key, policy));
         }
     }
 
@@ -119,16 +119,18 @@ impl<U: Upstream> Shared<U> {
         self.upstream.lease(vec![ask], settled, Instant::now() + RESPONSE_TIMEOUT, &self.answers);
     }
 
-    /// Releases all slots for a successor to use, after waiting until `latest` for slot requests in flight. Slots that
+    /// Releases all slots for a successor to use, after waiting until `in_flight_deadline` for slot requests in flight. Slots that
     /// are not released by `deadline` expire.
-    pub(super) async fn release_slots(&self, latest: Instant, deadline: Instant) {
+    pub(super) async fn release_slots(&self, in_flight_deadline: Instant, deadline: Instant) {
         if self.upstream.away().is_some() {
             return;
         }
         self.reserves.release();
         let has_in_flight = || !self.fallback_slots.requests.lock().in_flight.is_empty();
-        while has_in_flight() && timeout_at(latest, self.fallback_slots.answered.notified()).await.is_ok() {}
-        let (all, settled) = self.fallback_slots.end_all();
+        while has_in_flight()
+            && timeout_at(in_flight_deadline, self.fallback_slots.answered.notified()).await.is_ok()
+        {}
+        let (all, settled) = self.fallback_slots.prepare_releases();
         let (answers, mut answered) = mpsc::unbounded_channel();
         let releases = all.len();
         for (id, key, policy) in all {
@@ -146,8 +148,9 @@ impl<U: Upstream> Shared<U> {
 
     /// Counts shards on which a slot was requested and no usable one is held.
     pub(super) fn shards_without_slot(&self) -> usize {
-        let (wanted, now) = (self.fallback_slots.requests.lock().wanted.clone(), self.clock.boot());
-        wanted
+        let (routing_keys, now) =
+            (self.fallback_slots.requests.lock().routing_keys.clone(), self.clock.boot());
+        routing_keys
             .iter()
             .filter(|(shard, (_, policy))| !self.reserves.has_slot(**shard, policy.terms.edges, now))
             .count()
@@ -184,7 +187,7 @@ impl<U: Upstream> Shared<U> {
         let now = self.clock.boot();
         if let Some(slot) = slot {
             // This holder gets `1 / slot_parts` of the slot's share.
-            self.reserves.slot(shard, slot, slot_parts, sent, now);
+            self.reserves.record_slot(shard, slot, slot_parts, sent, now);
         }
         self.fallback_slots.delay_retry(shard, BootTime(now.0.saturating_add(RETRY_DELAY.0)));
         true

@@ -17,7 +17,7 @@ const NEVER: u64 = u64::MAX;
 
 /// A request that was resent is acknowledged this much later. Its owner would otherwise forget the response while a copy is on
 /// its way, and grant that copy a second lease that nobody uses.
-const RESENT_UNACKNOWLEDGED: Nanos = Nanos::from_secs(2);
+const RESENT_ACK_DELAY: Nanos = Nanos::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Stripe {
@@ -46,7 +46,7 @@ pub(super) struct Effects {
     pub(super) asks: Vec<UpstreamRequest>,
     /// The sequence number below which this stripe will retry no request.
     pub(super) settled: Option<Settled>,
-    pub(super) slots: Vec<Slot>,
+    pub(super) fallback_slots: Vec<FallbackSlot>,
     pub(super) drained: bool,
     /// The wallet's next deadline.
     pub(super) due: Option<BootTime>,
@@ -54,12 +54,11 @@ pub(super) struct Effects {
 
 /// A fallback slot assigned by an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Slot {
+pub(super) struct FallbackSlot {
     pub(super) key: Key,
     pub(super) number: u16,
-    /// This holder gets `1 / parts` of the slot's share.
-    pub(super) parts: u32,
-    pub(super) sent: BootTime,
+    pub(super) share_divisor: u32,
+    pub(super) sent_at: BootTime,
 }
 
 impl Stripe {
@@ -135,10 +134,11 @@ impl StripeState {
     ) {
         loop {
             while let Some(event) = self.wallet.poll_event() {
-                self.event(event, outcome, effects);
+                self.handle_event(event, outcome, effects);
             }
             let Some(outgoing) = self.wallet.poll_request(now) else { break };
-            if outgoing.again {
+            let is_resend = outgoing.again;
+            if is_resend {
                 self.resent.insert(outgoing.id.seq, now);
             }
             let LeasePolicy { spec, terms } = outgoing.limit;
@@ -146,7 +146,7 @@ impl StripeState {
         }
         if !effects.asks.is_empty() {
             let (session, below) = self.wallet.settled();
-            self.resent.retain(|_, sent| now.since(*sent) < RESENT_UNACKNOWLEDGED);
+            self.resent.retain(|_, sent_at| now.since(*sent_at) < RESENT_ACK_DELAY);
             let below = self.resent.keys().next().map_or(below, |&seq| seq.min(below));
             effects.settled = Some(Settled { session, below });
         }
@@ -157,17 +157,22 @@ impl StripeState {
         effects.due = self.wallet.next_deadline();
     }
 
-    fn event(&mut self, event: Event, outcome: Option<&Result<Grant, LeaseError>>, effects: &mut Effects) {
+    fn handle_event(
+        &mut self,
+        event: Event,
+        outcome: Option<&Result<Grant, LeaseError>>,
+        effects: &mut Effects,
+    ) {
         match event {
             Event::Answered { ticket, answer } => {
                 if let Some(waiting) = self.waiting.remove(&ticket) {
                     effects.replies.push((waiting, wait_result(answer, outcome)));
                 }
             }
-            Event::Slot { key, slot, sent } => {
-                let parts =
+            Event::Slot { key, slot, sent: sent_at } => {
+                let share_divisor =
                     outcome.and_then(|outcome| outcome.as_ref().ok()).map_or(1, |grant| grant.slot_parts);
-                effects.slots.push(Slot { key, number: slot, parts, sent });
+                effects.fallback_slots.push(FallbackSlot { key, number: slot, share_divisor, sent_at });
             }
             Event::Lent { id, leased } => {
                 let waiting = self.waiting_children.remove(&id).unwrap_or_default();

@@ -18,47 +18,54 @@ fn matched(rule: &str, user: &str) -> Matched {
     Rule::matched(&Arc::clone(&domain.rules[0]), &attributes).expect("it applies")
 }
 
-fn wanted(matched: &Matched, cost: u64) -> ReserveDemand<'_> {
+fn demand(matched: &Matched, cost: u64) -> ReserveDemand<'_> {
+    let limit_without_reserve = matched.owner();
     ReserveDemand {
         shard: SHARD,
         key: matched.key.expect("a counter"),
-        limit: matched.owner(),
+        limit: limit_without_reserve,
         terms: LeaseSettings::of(matched),
         cost,
         shadow: false,
     }
 }
 
-fn at(secs: u64) -> BootTime {
+fn at_secs(secs: u64) -> BootTime {
     BootTime(Nanos::from_secs(secs).0)
 }
 
 /// A holder with a fallback slot whose share has had time to fill.
 fn with_slot() -> Reserves {
     let reserves = Reserves::default();
-    reserves.slot(SHARD, 0, 1, at(0), at(0));
+    reserves.record_slot(SHARD, 0, 1, at_secs(0), at_secs(0));
     reserves
 }
 
-fn allowed(decisions: &[Option<Decision>]) -> Vec<Option<(bool, u64)>> {
+fn allowed_and_granted(decisions: &[Option<Decision>]) -> Vec<Option<(bool, u64)>> {
     decisions.iter().map(|found| found.map(|decision| (decision.allowed, decision.granted))).collect()
 }
 
 #[test]
 fn there_is_no_reserve_without_a_fallback_slot() {
-    let one = matched("limit: 3200/s, on_unavailable: local", "a");
-    assert_eq!(allowed(&Reserves::default().fallback(&[wanted(&one, 1)], at(9))), [None]);
+    let rule = matched("limit: 3200/s, on_unavailable: local", "a");
+    assert_eq!(allowed_and_granted(&Reserves::default().fallback(&[demand(&rule, 1)], at_secs(9))), [None]);
 }
 
 #[test]
 fn one_key_wanted_twice_pays_for_both_or_neither() {
     // This holder's share has a burst of ten.
-    let one = matched("limit: 3200/s, on_unavailable: local", "a");
+    let rule = matched("limit: 3200/s, on_unavailable: local", "a");
     let reserves = with_slot();
-    let both = [wanted(&one, 6), wanted(&one, 6)];
-    assert_eq!(allowed(&reserves.fallback(&both, at(9))), [Some((true, 0)), Some((false, 0))]);
-    let both = [wanted(&one, 6), wanted(&one, 4)];
-    assert_eq!(allowed(&reserves.fallback(&both, at(9))), [Some((true, 6)), Some((true, 4))]);
+    let both = [demand(&rule, 6), demand(&rule, 6)];
+    assert_eq!(
+        allowed_and_granted(&reserves.fallback(&both, at_secs(9))),
+        [Some((true, 0)), Some((false, 0))]
+    );
+    let both = [demand(&rule, 6), demand(&rule, 4)];
+    assert_eq!(
+        allowed_and_granted(&reserves.fallback(&both, at_secs(9))),
+        [Some((true, 6)), Some((true, 4))]
+    );
 }
 
 #[test]
@@ -68,9 +75,12 @@ fn a_demand_that_fails_closed_leaves_other_reserves_uncharged() {
         matched("limit: 3200/s, on_unavailable: deny", "b"),
     );
     let reserves = with_slot();
-    let several = [wanted(&local, 10), wanted(&deny, 1)];
-    assert_eq!(allowed(&reserves.fallback(&several, at(9))), [Some((true, 0)), None]);
-    assert_eq!(allowed(&reserves.fallback(&[wanted(&local, 10)], at(9))), [Some((true, 10))]);
+    let several = [demand(&local, 10), demand(&deny, 1)];
+    assert_eq!(allowed_and_granted(&reserves.fallback(&several, at_secs(9))), [Some((true, 0)), None]);
+    assert_eq!(
+        allowed_and_granted(&reserves.fallback(&[demand(&local, 10)], at_secs(9))),
+        [Some((true, 10))]
+    );
 }
 
 #[test]
@@ -79,30 +89,34 @@ fn a_demand_that_fails_open_does_not_block_the_others() {
         matched("limit: 3200/s, on_unavailable: local", "a"),
         matched("limit: 3200/s, on_unavailable: allow", "b"),
     );
-    let several = [wanted(&local, 10), wanted(&allow, 1)];
-    assert_eq!(allowed(&with_slot().fallback(&several, at(9))), [Some((true, 10)), None]);
+    let several = [demand(&local, 10), demand(&allow, 1)];
+    assert_eq!(allowed_and_granted(&with_slot().fallback(&several, at_secs(9))), [Some((true, 10)), None]);
 }
 
 #[test]
 fn the_overshoot_allowance_adds_to_the_reserve() {
-    let one = matched("limit: 3200/s, on_unavailable: local, max_overshoot: 0.1", "a");
+    let rule = matched("limit: 3200/s, on_unavailable: local, max_overshoot: 0.1", "a");
     let reserves = with_slot();
-    let ten = || allowed(&reserves.fallback(&[wanted(&one, 9)], at(9)));
-    assert_eq!([ten(), ten(), ten()].concat(), [Some((true, 9)), Some((true, 9)), Some((false, 0))]);
+    let spend_nine = || allowed_and_granted(&reserves.fallback(&[demand(&rule, 9)], at_secs(9)));
+    assert_eq!(
+        [spend_nine(), spend_nine(), spend_nine()].concat(),
+        [Some((true, 9)), Some((true, 9)), Some((false, 0))]
+    );
 }
 
 #[test]
 fn a_holder_behind_a_broker_gets_its_part_of_the_share() {
-    let one = matched("limit: 3200/s, on_unavailable: local", "a");
+    let rule = matched("limit: 3200/s, on_unavailable: local", "a");
     let reserves = Reserves::default();
-    reserves.slot(SHARD, 0, 5, at(0), at(0));
-    assert_eq!(allowed(&reserves.fallback(&[wanted(&one, 3)], at(9))), [Some((false, 0))]);
-    assert_eq!(allowed(&reserves.fallback(&[wanted(&one, 2)], at(9))), [Some((true, 2))]);
+    let share_divisor = 5;
+    reserves.record_slot(SHARD, 0, share_divisor, at_secs(0), at_secs(0));
+    assert_eq!(allowed_and_granted(&reserves.fallback(&[demand(&rule, 3)], at_secs(9))), [Some((false, 0))]);
+    assert_eq!(allowed_and_granted(&reserves.fallback(&[demand(&rule, 2)], at_secs(9))), [Some((true, 2))]);
 }
 
 #[test]
 fn a_slot_needs_renewal_before_it_expires() {
     let reserves = with_slot();
-    assert!(reserves.has_slot(SHARD, 32, at(2_600)));
-    assert!(!reserves.has_slot(SHARD, 32, at(2_800)));
+    assert!(reserves.has_slot(SHARD, 32, at_secs(2_600)));
+    assert!(!reserves.has_slot(SHARD, 32, at_secs(2_800)));
 }

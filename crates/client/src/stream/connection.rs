@@ -26,7 +26,7 @@ use super::address::ConnectFailure;
 use super::backoff::{Backoff, jitter};
 use super::picker::NodePicker;
 use super::queues::StreamChoice;
-use super::rules::{KnownRules, Parts, PartsError, publish};
+use super::rules::{AssemblyError, KnownRules, RuleSetAssembler, publish};
 use super::status::count;
 
 /// Covers both connecting and the `Hello`/`Welcome` exchange.
@@ -61,15 +61,15 @@ pub(super) enum Ended {
     #[error("the node returned {}: {}", .0.code(), .0.message())]
     Status(Box<tonic::Status>),
     #[error("the node ended the stream")]
-    Stream,
+    ClosedByNode,
     #[error("the node sent an invalid message: {0}")]
     InvalidMessage(#[from] LeaseProtoError),
     #[error("the node's rules are invalid: {0}")]
-    Rules(#[from] PartsError),
+    Rules(#[from] AssemblyError),
     #[error("the node's first message was not Welcome")]
     NoWelcome,
     #[error("the node speaks feature level {0}, which was not offered")]
-    Level(u32),
+    UnofferedLevel(u32),
     #[error("the node answered nothing for {0:?}")]
     Silent(Duration),
     #[error("it is no longer needed")]
@@ -93,7 +93,7 @@ impl From<tonic::Status> for Ended {
 impl Ended {
     /// Whether reconnecting to the same node may work, so that there is no reason to leave its region.
     const fn is_transient(&self) -> bool {
-        matches!(self, Self::Stream | Self::Status(_) | Self::NoOwner)
+        matches!(self, Self::ClosedByNode | Self::Status(_) | Self::NoOwner)
     }
 }
 
@@ -126,7 +126,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
         };
         let ended;
         match connected {
-            Ok(connection) if picker.welcomed(index, &connection.welcome.region) => {
+            Ok(connection) if picker.accept_handshake(index, &connection.welcome.region) => {
                 backoff.reset();
                 (ended, local) = connection.serve_primary(&mut picker).await;
                 if !ended.is_transient() {
@@ -151,7 +151,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
         } else {
             tracing::debug!(%address, reason = %ended, "no connection to a node");
         }
-        if shared.closing.is_cancelled() && shared.pending.lock().open() == 0 {
+        if shared.closing.is_cancelled() && shared.pending.lock().open_count() == 0 {
             return;
         }
         // A planned stop must not cost checks their deadline. The node that stops refuses a second connection, so this cannot spin.
@@ -191,7 +191,7 @@ pub(super) struct Connection<'a> {
     requests: mpsc::Sender<proto::LeaseRequest>,
     responses: Streaming<proto::LeaseResponse>,
     /// A rule set that is still arriving.
-    parts: Parts,
+    assembler: RuleSetAssembler,
     /// The home region of every shard.
     share_map: Option<ShareMap>,
     /// Set once no more requests are sent: the deadline for closing, and the reason.
@@ -219,13 +219,13 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
     // The channel is empty, so this cannot fail.
     let _ = requests.try_send(hello.into());
     let mut responses = client.lease(ReceiverStream::new(sent)).await?.into_inner();
-    let first = responses.message().await?.ok_or(Ended::Stream)?;
+    let first = responses.message().await?.ok_or(Ended::ClosedByNode)?;
     let StreamResponse::Welcome(welcome) = first.try_into()? else { return Err(Ended::NoWelcome) };
     if welcome.feature_level > FEATURE_LEVEL {
-        return Err(Ended::Level(welcome.feature_level));
+        return Err(Ended::UnofferedLevel(welcome.feature_level));
     }
     let asks_max = usize::try_from(welcome.asks_max).unwrap_or(usize::MAX).min(IN_FLIGHT_MAX);
-    let (took, parts) = (begun.elapsed(), Parts::default());
+    let (took, assembler) = (begun.elapsed(), RuleSetAssembler::default());
     Ok(Connection {
         shared,
         index,
@@ -237,7 +237,7 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
         requests,
         responses,
         share_map: None,
-        parts,
+        assembler,
         draining: None,
     })
 }
@@ -319,8 +319,8 @@ impl Connection<'_> {
             }
             tokio::select! {
                 response = self.responses.message() => {
-                    let response = response?.ok_or(Ended::Stream)?;
-                    self.take(via, response.try_into()?)?;
+                    let response = response?.ok_or(Ended::ClosedByNode)?;
+                    self.handle_response(via, response.try_into()?)?;
                 }
                 permit = requests.reserve(), if has_message => {
                     // The receiver is dropped with the stream. The response branch reports the error.
@@ -363,7 +363,7 @@ impl Connection<'_> {
     fn step(&mut self, via: StreamChoice, is_closing: bool) -> ControlFlow<Ended, Step> {
         let (now, is_primary) = (Instant::now(), via == StreamChoice::Primary);
         let mut pending = self.shared.pending.lock();
-        if self.draining.is_none() && is_primary && is_closing && pending.open() == 0 {
+        if self.draining.is_none() && is_primary && is_closing && pending.open_count() == 0 {
             // Best effort: a lost `Bye` does not affect leases.
             let _ = self.requests.try_send(StreamRequest::Bye.into());
             self.draining = Some((now + DRAIN_TIMEOUT, Ended::Bye));
@@ -376,7 +376,7 @@ impl Connection<'_> {
         }
         let queue = pending.queues.of(via);
         let (waits_since, wait_max) = if is_primary {
-            // Requests are mostly sent in the order of their tags.
+            // Requests are mostly sent in the order of their serial numbers, which key this map.
             (queue.in_flight.values().next().copied(), RESPONSE_TIMEOUT)
         } else {
             (queue.silent_since, DIRECT_SILENCE_MAX)
@@ -401,11 +401,11 @@ impl Connection<'_> {
         })
     }
 
-    fn take(&mut self, via: StreamChoice, response: StreamResponse) -> Result<(), Ended> {
+    fn handle_response(&mut self, via: StreamChoice, response: StreamResponse) -> Result<(), Ended> {
         match response {
             StreamResponse::Answers(answers) => self.answered(via, answers)?,
             StreamResponse::Rules(part) => {
-                if let Some(set) = self.parts.add(part)? {
+                if let Some(set) = self.assembler.add(part)? {
                     self.activate_rules(set);
                 }
             }

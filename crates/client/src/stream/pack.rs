@@ -129,7 +129,7 @@ impl<'a> Packer<'a> {
         Self { asks: Vec::with_capacity(asks), ..Self::default() }
     }
 
-    /// Adds a request. Returns `false` if the message is full.
+    /// Adds a request, whose response will echo `tag`. Returns `false` if the message is full.
     pub(super) fn add(&mut self, tag: u64, id: RequestId, traced: &'a Traced, budget: Nanos) -> bool {
         let Traced { operation, trace } = traced;
         let bytes = operation.bytes();

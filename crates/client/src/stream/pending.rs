@@ -36,11 +36,11 @@ pub(super) struct PendingRequests {
     session: u128,
     next_seq: u64,
     /// Keyed by tag, a serial number that the response echoes.
-    open: BTreeMap<u64, Open>,
+    open: BTreeMap<u64, OpenRequest>,
     /// Tags of open lease requests.
     leases: BTreeMap<RequestId, u64>,
     /// Tags of open requests with a generated id, by sequence number.
-    own: BTreeMap<u64, u64>,
+    generated_ids: BTreeMap<u64, u64>,
     deadlines: BTreeSet<(Instant, u64)>,
     pub(super) queues: Queues,
     /// Per session, the [`Settled`] watermark that has yet to be sent.
@@ -49,7 +49,7 @@ pub(super) struct PendingRequests {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenRequest {
     id: RequestId,
     traced: Traced,
     deadline: Instant,
@@ -60,7 +60,7 @@ struct Open {
 #[derive(Debug)]
 pub(super) enum Responder {
     /// A channel shared by many lease requests.
-    Pool { id: RequestId, answers: AnswerSender },
+    LeaseChannel { id: RequestId, answers: AnswerSender },
     /// A caller that waits for this response alone.
     Caller(oneshot::Sender<Outcome>),
 }
@@ -69,7 +69,7 @@ impl Responder {
     /// Ignores a receiver that has been dropped.
     pub(super) fn respond(self, outcome: Outcome) {
         match self {
-            Self::Pool { id, answers } => {
+            Self::LeaseChannel { id, answers } => {
                 let _ = answers.send(UpstreamAnswer { id, outcome: grant(outcome) });
             }
             Self::Caller(caller) => {
@@ -111,7 +111,7 @@ impl PendingRequests {
             next_seq: 1,
             open: BTreeMap::new(),
             leases: BTreeMap::new(),
-            own: BTreeMap::new(),
+            generated_ids: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             queues: Queues::default(),
             unsent_watermarks: BTreeMap::new(),
@@ -154,7 +154,7 @@ impl PendingRequests {
         let tag =
             self.put(RequestId { session: self.session, seq }, traced.into(), (now, deadline), responder)?;
         self.next_seq += 1;
-        self.own.insert(seq, tag);
+        self.generated_ids.insert(seq, tag);
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl PendingRequests {
         let is_probe = self.reachability.is_failing() && tag.is_multiple_of(PROBE_EVERY);
         let key = traced.operation.only_key().filter(|_| !is_probe);
         let via = key.map_or(StreamChoice::Primary, |key| self.queues.route(key, now));
-        self.open.insert(tag, Open { id, traced, deadline, responder });
+        self.open.insert(tag, OpenRequest { id, traced, deadline, responder });
         self.deadlines.insert((deadline, tag));
         let queue = self.queues.of(via);
         // The stream's task drains the queue, so only the first request needs to wake it.
@@ -200,13 +200,13 @@ impl PendingRequests {
     /// late copy, which would refund what another shard charged for the admitted one.
     pub(super) fn lost(&mut self, via: StreamChoice) {
         let in_flight = &self.queues.of(via).in_flight;
-        if self.own.values().any(|tag| in_flight.contains_key(tag)) {
-            self.own.clear();
+        if self.generated_ids.values().any(|tag| in_flight.contains_key(tag)) {
+            self.generated_ids.clear();
             (self.session, self.next_seq) = (self.session.wrapping_add(1), 1);
             self.queues.all().for_each(|queue| queue.settled_below = 0);
         }
         if via == StreamChoice::Primary {
-            self.reachability.lost();
+            self.reachability.disconnected();
         }
         self.queues.lost(via, |tag| self.open.contains_key(&tag));
     }
@@ -225,8 +225,9 @@ impl PendingRequests {
         let mut packer = Packer::with_capacity(room);
         for _ in 0..room {
             let tag = *queue.unsent.first()?;
-            let Open { id, traced, deadline, .. } = self.open.get(&tag).expect("an unsent request is open");
-            if !packer.add(tag, *id, traced, left(*deadline, now)) {
+            let OpenRequest { id, traced, deadline, .. } =
+                self.open.get(&tag).expect("an unsent request is open");
+            if !packer.add(tag, *id, traced, time_left(*deadline, now)) {
                 break;
             }
             queue.unsent.pop_first();
@@ -244,7 +245,7 @@ impl PendingRequests {
         } else {
             BTreeMap::new()
         };
-        let below = self.own.keys().next().copied().unwrap_or(self.next_seq);
+        let below = self.generated_ids.keys().next().copied().unwrap_or(self.next_seq);
         let queue = self.queues.of(via);
         // Send one even before anything is settled: a node treats the ids of an unknown session as supplied by the
         // caller.
@@ -258,12 +259,12 @@ impl PendingRequests {
     /// Updates the primary node's health from a response. Returns whether to switch to another node.
     pub(super) fn should_switch_node(&mut self, answer: &Answer, now: Instant) -> bool {
         let Outcome::Unanswered(why) = &answer.outcome else {
-            self.reachability.reached(now);
+            self.reachability.record_reached(now);
             return false;
         };
         let sent =
             self.queues.primary.in_flight.get(&answer.tag).filter(|_| *why == UndecidedReason::Unreachable);
-        sent.is_some_and(|&sent| self.reachability.missed(sent, now))
+        sent.is_some_and(|&sent| self.reachability.record_unreachable(sent, now))
     }
 
     /// Completes a request, and returns its response and latency. `None` if it is no longer open.
@@ -297,7 +298,7 @@ impl PendingRequests {
     pub(super) fn clear(&mut self) -> Vec<Responder> {
         self.deadlines.clear();
         self.leases.clear();
-        self.own.clear();
+        self.generated_ids.clear();
         self.queues.all().for_each(|queue| queue.unsent.clear());
         std::mem::take(&mut self.open).into_values().map(|open| open.responder).collect()
     }
@@ -306,25 +307,27 @@ impl PendingRequests {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    pub(super) fn open(&self) -> usize {
+    pub(super) fn open_count(&self) -> usize {
         self.open.len()
     }
 
-    fn close(&mut self, tag: u64) -> Option<Open> {
+    fn close(&mut self, tag: u64) -> Option<OpenRequest> {
         let open = self.open.remove(&tag)?;
         self.deadlines.remove(&(open.deadline, tag));
         match open.traced.operation {
             Operation::Lease { .. } => drop(self.leases.remove(&open.id)),
-            Operation::Exact { .. } if open.id.session == self.session => drop(self.own.remove(&open.id.seq)),
+            Operation::Exact { .. } if open.id.session == self.session => {
+                drop(self.generated_ids.remove(&open.id.seq))
+            }
             Operation::Exact { .. } => {}
         }
         Some(open)
     }
 }
 
-fn left(deadline: Instant, now: Instant) -> Nanos {
-    let left = deadline.saturating_duration_since(now).as_nanos();
-    Nanos(u64::try_from(left).unwrap_or(u64::MAX))
+fn time_left(deadline: Instant, now: Instant) -> Nanos {
+    let time_left = deadline.saturating_duration_since(now).as_nanos();
+    Nanos(u64::try_from(time_left).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

@@ -32,10 +32,11 @@ impl NodePicker {
         if self.candidates.iter().all(|candidate| candidate.failed) {
             self.candidates.iter_mut().for_each(|candidate| candidate.failed = false);
         }
-        let rank =
-            |at: &usize| (self.candidates[*at].failed, self.candidates[*at].remote, self.last == Some(*at));
-        let best = (0..self.candidates.len()).map(|at| rank(&at)).min();
-        let equals: Vec<_> = (0..self.candidates.len()).filter(|at| Some(rank(at)) == best).collect();
+        let rank = |index: &usize| {
+            (self.candidates[*index].failed, self.candidates[*index].remote, self.last == Some(*index))
+        };
+        let best = (0..self.candidates.len()).map(|index| rank(&index)).min();
+        let equals: Vec<_> = (0..self.candidates.len()).filter(|index| Some(rank(index)) == best).collect();
         let next = equals[usize::from(random) % equals.len()];
         self.last = Some(next);
         next
@@ -43,12 +44,12 @@ impl NodePicker {
 
     /// Records a handshake. Returns whether to keep the connection: `false` if it is remote and a local node may still
     /// answer.
-    pub(super) fn welcomed(&mut self, at: usize, region: &str) -> bool {
-        let remote = !self.is_local(at, region);
+    pub(super) fn accept_handshake(&mut self, index: usize, region: &str) -> bool {
+        let remote = !self.is_local(index, region);
         if remote && self.candidates.iter().any(|candidate| !candidate.remote && !candidate.failed) {
             return false;
         }
-        self.last = Some(at);
+        self.last = Some(index);
         // Local nodes stay marked as failed while a remote one serves. They are probed in the background.
         self.candidates
             .iter_mut()
@@ -58,25 +59,25 @@ impl NodePicker {
     }
 
     /// Records a node's region. Returns whether it is local, which every node is for a client without a region.
-    pub(super) fn is_local(&mut self, at: usize, region: &str) -> bool {
-        self.candidates[at].remote = self.region.as_deref().is_some_and(|own| own != region);
-        !self.candidates[at].remote
+    pub(super) fn is_local(&mut self, index: usize, region: &str) -> bool {
+        self.candidates[index].remote = self.region.as_deref().is_some_and(|own| own != region);
+        !self.candidates[index].remote
     }
 
     /// Records that the node did not answer, or asked the client to leave.
-    pub(super) fn mark_failed(&mut self, at: usize) {
-        self.candidates[at].failed = true;
+    pub(super) fn mark_failed(&mut self, index: usize) {
+        self.candidates[index].failed = true;
     }
 
     /// Whether the current node is in another region.
     pub(super) fn is_remote(&self) -> bool {
-        self.last.is_some_and(|at| self.candidates[at].remote)
+        self.last.is_some_and(|index| self.candidates[index].remote)
     }
 
     /// The addresses that may be local, from a random starting point. Empty if the current node is local.
     pub(super) fn local_candidates(&self, random: u16) -> Vec<usize> {
         let mut local: Vec<_> = (0..self.candidates.len())
-            .filter(|at| self.is_remote() && !self.candidates[*at].remote)
+            .filter(|index| self.is_remote() && !self.candidates[*index].remote)
             .collect();
         let begins = usize::from(random) % local.len().max(1);
         local.rotate_left(begins);
@@ -88,9 +89,9 @@ impl NodePicker {
 mod tests {
     use super::*;
 
-    fn mark_failed(picker: &mut NodePicker, many: usize) -> Vec<usize> {
+    fn fail_next_picks(picker: &mut NodePicker, attempts: usize) -> Vec<usize> {
         let mut tried = Vec::new();
-        for random in (0..).take(many) {
+        for random in (0..).take(attempts) {
             let next = picker.next(random);
             picker.mark_failed(next);
             tried.push(next);
@@ -103,11 +104,11 @@ mod tests {
         let firsts: Vec<_> = (0..3).map(|random| NodePicker::new(None, 3).next(random)).collect();
         assert_eq!(firsts, [0, 1, 2]);
         let mut picker = NodePicker::new(None, 3);
-        let mut tried = mark_failed(&mut picker, 3);
+        let mut tried = fail_next_picks(&mut picker, 3);
         tried.sort_unstable();
         assert_eq!(tried, [0, 1, 2]);
         let next = picker.next(7);
-        assert!(picker.welcomed(next, "us") && picker.local_candidates(0).is_empty());
+        assert!(picker.accept_handshake(next, "us") && picker.local_candidates(0).is_empty());
         assert_ne!(picker.next(7), next, "after a lost connection another is tried first");
     }
 
@@ -115,26 +116,26 @@ mod tests {
     fn a_node_of_another_region_serves_only_when_no_other_answers() {
         let mut picker = NodePicker::new(Some("eu".to_owned()), 3);
         assert_eq!(picker.next(0), 0);
-        assert!(!picker.welcomed(0, "us"), "1 and 2 may be nearer");
-        let mut tried = mark_failed(&mut picker, 2);
+        assert!(!picker.accept_handshake(0, "us"), "1 and 2 may be nearer");
+        let mut tried = fail_next_picks(&mut picker, 2);
         tried.sort_unstable();
         assert_eq!(tried, [1, 2]);
         assert_eq!(picker.next(9), 0);
-        assert!(picker.welcomed(0, "us") && picker.is_remote());
+        assert!(picker.accept_handshake(0, "us") && picker.is_remote());
         assert_eq!((picker.local_candidates(0), picker.local_candidates(1)), (vec![1, 2], vec![2, 1]));
-        assert!(picker.welcomed(2, "eu") && !picker.is_remote());
+        assert!(picker.accept_handshake(2, "eu") && !picker.is_remote());
         assert!(picker.local_candidates(0).is_empty());
     }
 
     #[test]
     fn a_lost_connection_is_no_reason_to_leave_the_region() {
         let mut picker = NodePicker::new(Some("eu".to_owned()), 2);
-        picker.welcomed(0, "us");
-        assert!(picker.welcomed(1, "eu"));
+        picker.accept_handshake(0, "us");
+        assert!(picker.accept_handshake(1, "eu"));
         assert_eq!(picker.next(0), 1, "it is still the only near one");
         picker.mark_failed(1);
         assert_eq!(picker.next(0), 0);
-        assert!(picker.welcomed(0, "us"));
+        assert!(picker.accept_handshake(0, "us"));
         picker.mark_failed(0);
         assert_eq!(picker.next(1), 1, "all were tried: it begins anew");
     }

@@ -26,7 +26,7 @@ pub(super) enum StreamChoice {
     Direct(NodeId),
 }
 
-/// The requests of one stream, by tag.
+/// The requests of one stream, by tag: the serial number that a response echoes.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     pub(super) unsent: BTreeSet<u64>,

@@ -22,12 +22,12 @@ pub(super) struct Reachability {
 
 impl Reachability {
     /// Records that a request reached its owner.
-    pub(super) fn reached(&mut self, now: Instant) {
+    pub(super) fn record_reached(&mut self, now: Instant) {
         *self = Self { reached: Some(now), ..Self::default() };
     }
 
     /// Records that a request sent at `sent` reached no owner. Returns whether to switch nodes.
-    pub(super) fn missed(&mut self, sent: Instant, now: Instant) -> bool {
+    pub(super) fn record_unreachable(&mut self, sent: Instant, now: Instant) -> bool {
         let since = *self.failing_since.get_or_insert(self.reached.map_or(sent, |reached| reached.max(sent)));
         let should_switch = now - since >= TIMEOUT * (1 << self.doublings);
         self.doublings = (self.doublings + u32::from(should_switch)).min(DOUBLINGS_MAX);
@@ -40,7 +40,7 @@ impl Reachability {
     }
 
     /// Clears the failure time on disconnect, so that it does not count against the next node.
-    pub(super) fn lost(&mut self) {
+    pub(super) fn disconnected(&mut self) {
         self.failing_since = None;
     }
 }
@@ -52,13 +52,13 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn nodes_that_reach_nobody_are_left_ever_later() {
+    fn the_timeout_doubles_for_each_node_that_reaches_no_owner() {
         let (mut reachability, begun) = (Reachability::default(), Instant::now());
         let should_switch = |second: &u32| {
             let now = begun + SECOND * *second;
-            let should_switch = reachability.missed(now - SECOND, now);
+            let should_switch = reachability.record_unreachable(now - SECOND, now);
             if should_switch {
-                reachability.lost();
+                reachability.disconnected();
             }
             should_switch
         };
@@ -69,8 +69,8 @@ mod tests {
     fn a_node_that_reaches_some_owners_is_kept() {
         let (mut reachability, begun) = (Reachability::default(), Instant::now());
         for now in (1..60).map(|second| begun + SECOND * second) {
-            reachability.reached(now - SECOND);
-            assert!(!reachability.missed(begun, now));
+            reachability.record_reached(now - SECOND);
+            assert!(!reachability.record_unreachable(begun, now));
         }
     }
 }

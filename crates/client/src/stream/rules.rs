@@ -44,7 +44,8 @@ impl KnownRules {
         domains: impl IntoIterator<Item = String>,
     ) -> Result<Self, Vec<RuleError>> {
         let secret = KeySecret::new(secret);
-        let domains = read(domains.into_iter().map(|text| parse(UPLOADED_FILE_NAME, &text, &secret)))?;
+        let domains =
+            collect_domains(domains.into_iter().map(|text| parse(UPLOADED_FILE_NAME, &text, &secret)))?;
         let book = Arc::new(RuleBook::new(version, domains)?);
         Ok(Self { book, region: None, shards: 0, origin: secret.origin(), received: None })
     }
@@ -56,7 +57,7 @@ impl KnownRules {
     }
 
     /// Whether the home region of the counter's shard is the node's, or there are no regions.
-    pub(super) fn is_home(&self, key: Key) -> bool {
+    pub(super) fn is_in_nodes_region(&self, key: Key) -> bool {
         self.received.as_deref().is_some_and(|(set, region)| {
             region.is_empty()
                 || Shards::new(set.shards).map_or(true, |shards| set.home_shards.contains(&shards.of(key)))
@@ -68,8 +69,9 @@ impl KnownRules {
     /// # Errors
     /// Returns every parse error. The usual cause is rules written for a later version.
     pub(super) fn read(set: &RuleSet, region: &str) -> Result<Self, Vec<RuleError>> {
-        let domains =
-            read(set.domains.iter().map(|one| parse_one(UPLOADED_FILE_NAME, &one.text, &one.secret)))?;
+        let domains = collect_domains(
+            set.domains.iter().map(|one| parse_one(UPLOADED_FILE_NAME, &one.text, &one.secret)),
+        )?;
         let book = RuleBook { since: set.since, ..RuleBook::new(set.version, domains)? };
         let received = Some(Arc::new((set.clone(), region.to_owned())));
         let region = Region::new(region, set.shards, set.home_shards.iter().copied());
@@ -93,7 +95,7 @@ impl KnownRules {
 }
 
 /// Collects all domains, each with its source name for error messages, or else all errors.
-fn read(
+fn collect_domains(
     texts: impl Iterator<Item = Result<Domain, Vec<RuleError>>>,
 ) -> Result<Vec<(String, Domain)>, Vec<RuleError>> {
     let (mut domains, mut errors) = (Vec::new(), Vec::new());
@@ -119,39 +121,39 @@ pub(super) fn publish(rules: &watch::Sender<Option<Arc<KnownRules>>>, next: Know
 
 /// Reassembles a rule set that spans several messages.
 #[derive(Debug, Default)]
-pub(super) struct Parts {
-    begun: Option<RuleSet>,
+pub(super) struct RuleSetAssembler {
+    partial: Option<RuleSet>,
 }
 
 /// Why a rule set was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum PartsError {
+pub(super) enum AssemblyError {
     #[error("a rule set of version {first} continues with version {next}")]
     Mixed { first: RulesVersion, next: RulesVersion },
     #[error("rules of more than {DOMAINS_MAX} domains, or {RULES_BYTES_MAX} bytes")]
     TooMany,
 }
 
-impl Parts {
+impl RuleSetAssembler {
     /// Adds a message; returns the set that it completes.
-    pub(super) fn add(&mut self, part: RuleSet) -> Result<Option<RuleSet>, PartsError> {
-        let set = match self.begun.take() {
+    pub(super) fn add(&mut self, part: RuleSet) -> Result<Option<RuleSet>, AssemblyError> {
+        let set = match self.partial.take() {
             None => part,
-            Some(begun) if begun.version != part.version => {
-                return Err(PartsError::Mixed { first: begun.version, next: part.version });
+            Some(partial) if partial.version != part.version => {
+                return Err(AssemblyError::Mixed { first: partial.version, next: part.version });
             }
-            Some(mut begun) => {
-                begun.domains.extend(part.domains);
-                begun.more = part.more;
-                begun
+            Some(mut partial) => {
+                partial.domains.extend(part.domains);
+                partial.more = part.more;
+                partial
             }
         };
         let bytes: usize = set.domains.iter().map(|one| one.text.len()).sum();
         if set.domains.len() > DOMAINS_MAX || bytes > RULES_BYTES_MAX {
-            return Err(PartsError::TooMany);
+            return Err(AssemblyError::TooMany);
         }
         if set.more {
-            self.begun = Some(set);
+            self.partial = Some(set);
             return Ok(None);
         }
         Ok(Some(set))

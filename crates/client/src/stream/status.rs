@@ -129,8 +129,8 @@ impl ConnectionStatus {
         }
     }
 
-    pub(super) fn count_expired(&self, many: usize) {
-        count(&self.meters.expired, many);
+    pub(super) fn count_expired(&self, amount: usize) {
+        count(&self.meters.expired, amount);
     }
 
     pub(super) fn counts(&self) -> Counts {
@@ -148,8 +148,8 @@ impl ConnectionStatus {
     }
 }
 
-pub(super) fn count(meter: &AtomicU64, many: usize) {
-    meter.fetch_add(u64::try_from(many).unwrap_or(u64::MAX), Ordering::Relaxed);
+pub(super) fn count(meter: &AtomicU64, amount: usize) {
+    meter.fetch_add(u64::try_from(amount).unwrap_or(u64::MAX), Ordering::Relaxed);
 }
 
 #[cfg(test)]

@@ -34,17 +34,17 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A node at a port, whose streams are handed to the test.
 struct Node {
     address: Address,
-    streams: mpsc::Receiver<Session>,
+    streams: mpsc::Receiver<ServerStream>,
     serving: tokio::task::JoinHandle<()>,
 }
 
 /// The node's end of one stream.
-struct Session {
+struct ServerStream {
     requests: Streaming<proto::LeaseRequest>,
     responses: mpsc::Sender<Result<proto::LeaseResponse, Status>>,
 }
 
-struct Service(mpsc::Sender<Session>);
+struct Service(mpsc::Sender<ServerStream>);
 
 #[tonic::async_trait]
 impl LeaseService for Service {
@@ -55,8 +55,8 @@ impl LeaseService for Service {
         request: Request<Streaming<proto::LeaseRequest>>,
     ) -> Result<Response<Self::LeaseStream>, Status> {
         let (responses, received) = mpsc::channel(16);
-        let session = Session { requests: request.into_inner(), responses };
-        self.0.send(session).await.map_err(|_| Status::unavailable("the test is over"))?;
+        let server = ServerStream { requests: request.into_inner(), responses };
+        self.0.send(server).await.map_err(|_| Status::unavailable("the test is over"))?;
         Ok(Response::new(ReceiverStream::new(received)))
     }
 }
@@ -77,44 +77,43 @@ impl Node {
     where
         IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
     {
-        let (sessions, streams) = mpsc::channel(16);
+        let (accepted, streams) = mpsc::channel(16);
         let server =
-            tonic::transport::Server::builder().add_service(LeaseServiceServer::new(Service(sessions)));
+            tonic::transport::Server::builder().add_service(LeaseServiceServer::new(Service(accepted)));
         let serving = tokio::spawn(async move { server.serve_with_incoming(incoming).await.unwrap() });
         Self { address, streams, serving }
     }
 
     /// Accepts the next stream and completes its handshake.
-    async fn welcome(&mut self, asks_max: u32) -> (Session, Hello) {
-        let mut session = within(self.streams.recv()).await.unwrap();
-        let StreamRequest::Hello(hello) = session.receive().await else { panic!("no greeting") };
-        session.send(welcome(1, asks_max)).await;
-        (session, hello)
+    async fn welcome(&mut self, asks_max: u32) -> (ServerStream, Hello) {
+        let mut server = with_timeout(self.streams.recv()).await.unwrap();
+        let StreamRequest::Hello(hello) = server.receive().await else { panic!("no greeting") };
+        server.send(welcome(1, asks_max)).await;
+        (server, hello)
     }
 
     /// Completes every handshake as a node of `region`, and keeps the streams open.
-    fn greet_all(self, region: &'static str) -> Greeting {
+    fn handshake_only(self, region: &'static str) -> HandshakeOnlyNode {
         let Self { address: _, mut streams, serving } = self;
         let greeting = tokio::spawn(async move {
-            let mut sessions = Vec::new();
-            while let Some(mut session) = streams.recv().await {
+            let mut accepted = Vec::new();
+            while let Some(mut server) = streams.recv().await {
                 let StreamResponse::Welcome(welcome) = welcome(1, 8) else { unreachable!() };
-                session.receive().await;
-                session.send(StreamResponse::Welcome(Welcome { region: region.into(), ..welcome })).await;
-                sessions.push(session);
+                server.receive().await;
+                server.send(StreamResponse::Welcome(Welcome { region: region.into(), ..welcome })).await;
+                accepted.push(server);
             }
         });
-        Greeting { greeting, serving }
+        HandshakeOnlyNode { greeting, serving }
     }
 }
 
-/// A node that only completes handshakes.
-struct Greeting {
+struct HandshakeOnlyNode {
     greeting: tokio::task::JoinHandle<()>,
     serving: tokio::task::JoinHandle<()>,
 }
 
-impl Greeting {
+impl HandshakeOnlyNode {
     /// Stops accepting connections, and ends its streams.
     async fn kill(self) {
         for task in [self.serving, self.greeting] {
@@ -129,15 +128,15 @@ fn welcome(feature_level: u32, asks_max: u32) -> StreamResponse {
     StreamResponse::Welcome(Welcome { feature_level, node: NodeId(4), node_name, region, asks_max })
 }
 
-impl Session {
+impl ServerStream {
     async fn receive(&mut self) -> StreamRequest {
-        let heard = within(self.requests.message()).await.unwrap();
-        heard.expect("the edge goes on").try_into().unwrap()
+        let received = with_timeout(self.requests.message()).await.unwrap();
+        received.expect("the edge goes on").try_into().unwrap()
     }
 
     async fn receive_asks(&mut self) -> RequestBatch {
-        let heard = self.receive().await;
-        let StreamRequest::Asks(asks) = heard else { panic!("no asks: {heard:?}") };
+        let received = self.receive().await;
+        let StreamRequest::Asks(asks) = received else { panic!("no asks: {received:?}") };
         asks
     }
 
@@ -160,16 +159,16 @@ impl Session {
 }
 
 /// Polls until the condition holds.
-async fn eventually(is_so: impl Fn() -> bool) {
-    within(async {
-        while !is_so() {
+async fn eventually(condition: impl Fn() -> bool) {
+    with_timeout(async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     })
     .await;
 }
 
-async fn within<T>(future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     timeout(TIMEOUT, future).await.expect("it should not take so long")
 }
 
@@ -220,24 +219,24 @@ fn ask(stream: &NodeStream, seq: u64) -> UpstreamRequest {
 }
 
 /// An edge whose stream a node has welcomed.
-struct Open {
+struct Fixture {
     node: Node,
-    session: Session,
+    server: ServerStream,
     hello: Hello,
     stream: NodeStream,
     wallet: Wallet,
 }
 
 /// Connects to a new node with this in-flight limit.
-async fn open(asks_max: u32) -> Open {
+async fn open(asks_max: u32) -> Fixture {
     open_at(Node::start().await, asks_max).await
 }
 
-async fn open_at(mut node: Node, asks_max: u32) -> Open {
+async fn open_at(mut node: Node, asks_max: u32) -> Fixture {
     let stream = stream(&[&node]);
     let wallet = Wallet::of(&stream);
-    let (session, hello) = node.welcome(asks_max).await;
-    Open { node, session, hello, stream, wallet }
+    let (server, hello) = node.welcome(asks_max).await;
+    Fixture { node, server, hello, stream, wallet }
 }
 
 /// Asks for tokens and takes the answers.
@@ -263,7 +262,7 @@ impl Wallet {
     }
 
     async fn next(&mut self) -> (u64, Result<Grant, LeaseError>) {
-        let answer = within(self.received.recv()).await.unwrap();
+        let answer = with_timeout(self.received.recv()).await.unwrap();
         (answer.id.seq, answer.outcome)
     }
 
@@ -284,26 +283,26 @@ async fn a_holder_sends_hello_and_no_request_before_the_welcome() {
     let stream = stream(&[&node]);
     let wallet = Wallet::of(&stream);
     wallet.ask([1]);
-    let mut session = within(node.streams.recv()).await.unwrap();
-    let StreamRequest::Hello(hello) = session.receive().await else { panic!("no greeting") };
+    let mut server = with_timeout(node.streams.recv()).await.unwrap();
+    let StreamRequest::Hello(hello) = server.receive().await else { panic!("no greeting") };
     assert_eq!((hello.edge, hello.feature_level, &*hello.name), (stream.edge(), FEATURE_LEVEL, "edge-1"));
-    assert!(session.is_quiet().await);
+    assert!(server.is_quiet().await);
     assert_eq!(stream.peer(), None);
-    session.send(welcome(1, 8)).await;
-    assert_eq!(session.receive_asks().await.asks[0].id, RequestId { session: 77, seq: 1 });
+    server.send(welcome(1, 8)).await;
+    assert_eq!(server.receive_asks().await.asks[0].id, RequestId { session: 77, seq: 1 });
     let peer = stream.peer().unwrap();
     assert_eq!((peer.node, &*peer.name, &*peer.region), (NodeId(4), "n1", "eu"));
 }
 
 #[tokio::test]
 async fn a_slow_answer_delays_no_other() {
-    let Open { mut session, stream, mut wallet, .. } = open(8).await;
+    let Fixture { mut server, stream, mut wallet, .. } = open(8).await;
     wallet.ask([1, 2, 3]);
-    let asks = session.receive_asks().await.asks;
+    let asks = server.receive_asks().await.asks;
     assert_eq!(asks.len(), 3, "one message carries all");
-    session.grant(asks[2].tag, 30).await;
+    server.grant(asks[2].tag, 30).await;
     assert_eq!(wallet.granted().await, (3, 30));
-    session.grant(asks[0].tag, 10).await;
+    server.grant(asks[0].tag, 10).await;
     assert_eq!(wallet.granted().await, (1, 10));
     assert!(stream.round_trip() > Nanos::ZERO);
     assert_eq!(stream.waiting(), 1);
@@ -311,33 +310,33 @@ async fn a_slow_answer_delays_no_other() {
 
 #[tokio::test]
 async fn a_request_is_resent_under_its_id_after_a_reconnect_and_answered_once() {
-    let Open { mut node, mut session, hello: first, stream, mut wallet } = open(8).await;
+    let Fixture { mut node, mut server, hello: first, stream, mut wallet } = open(8).await;
     wallet.ask([1]);
-    let before = session.receive_asks().await.asks;
-    drop(session);
-    let (mut session, second) = node.welcome(8).await;
+    let before = server.receive_asks().await.asks;
+    drop(server);
+    let (mut server, second) = node.welcome(8).await;
     assert_eq!(first.edge, second.edge);
-    let again = session.receive_asks().await.asks;
+    let again = server.receive_asks().await.asks;
     assert_eq!((again[0].id, &again[0].what), (before[0].id, &before[0].what));
-    session.grant(again[0].tag, 5).await;
-    session.grant(again[0].tag, 5).await;
+    server.grant(again[0].tag, 5).await;
+    server.grant(again[0].tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
     wallet.ask([2]);
-    let tag = session.receive_asks().await.asks[0].tag;
-    session.grant(tag, 6).await;
+    let tag = server.receive_asks().await.asks[0].tag;
+    server.grant(tag, 6).await;
     assert_eq!(wallet.granted().await, (2, 6));
     assert_eq!((stream.counts().connections, stream.counts().answers), (2, 2));
 }
 
 #[tokio::test]
 async fn the_stream_respects_the_nodes_in_flight_limit() {
-    let Open { mut session, wallet, .. } = open(2).await;
+    let Fixture { mut server, wallet, .. } = open(2).await;
     wallet.ask(0..5);
-    let first = session.receive_asks().await.asks;
+    let first = server.receive_asks().await.asks;
     assert_eq!(first.len(), 2);
-    assert!(session.is_quiet().await);
-    session.grant(first[0].tag, 1).await;
-    assert_eq!(session.receive_asks().await.asks.len(), 1);
+    assert!(server.is_quiet().await);
+    server.grant(first[0].tag, 1).await;
+    assert_eq!(server.receive_asks().await.asks.len(), 1);
 }
 
 #[tokio::test]
@@ -348,53 +347,53 @@ async fn an_unanswered_request_fails_at_its_deadline() {
     wallet.ask_until([1], Instant::now() + Duration::from_millis(50));
     assert_eq!(wallet.next().await, (1, Err(LeaseError::Unreachable)));
     let deadline = Instant::now() + Duration::from_millis(50);
-    assert_eq!(within(stream.propose(reset(1), deadline)).await, Err(ProposeError::Unreachable));
-    let (mut session, _) = node.welcome(2).await;
-    assert!(session.is_quiet().await, "nobody waits for it any more");
+    assert_eq!(with_timeout(stream.propose(reset(1), deadline)).await, Err(ProposeError::Unreachable));
+    let (mut server, _) = node.welcome(2).await;
+    assert!(server.is_quiet().await, "nobody waits for it any more");
     assert_eq!(stream.counts().expired, 2);
 }
 
 #[tokio::test]
 async fn exact_commands_and_their_replies_pass_unchanged() {
-    let Open { mut session, stream, .. } = open(8).await;
+    let Fixture { mut server, stream, .. } = open(8).await;
     let asking = {
         let stream = stream.clone();
         tokio::spawn(async move { stream.propose(reset(2), Instant::now() + TIMEOUT).await })
     };
-    let asked = session.receive_asks().await.asks.remove(0);
+    let asked = server.receive_asks().await.asks.remove(0);
     assert_eq!(asked.what, RequestKind::Reset(vec![Key::MIN; 2]));
     assert!(asked.budget.is_some_and(|budget| budget <= Nanos::from_secs(10)));
-    session.answer(asked.tag, Outcome::Reset(2)).await;
-    assert_eq!(within(asking).await.unwrap(), Ok(Reply::Reset(2)));
-    let malformed = within(stream.propose(reset(0), Instant::now() + TIMEOUT)).await;
+    server.answer(asked.tag, Outcome::Reset(2)).await;
+    assert_eq!(with_timeout(asking).await.unwrap(), Ok(Reply::Reset(2)));
+    let malformed = with_timeout(stream.propose(reset(0), Instant::now() + TIMEOUT)).await;
     assert_eq!(malformed, Ok(Reply::Refused(Refusal::Malformed)), "no node is bothered with it");
 }
 
 #[tokio::test]
-async fn why_nobody_answers_is_told() {
-    let Open { mut session, mut wallet, .. } = open(8).await;
+async fn a_failed_lease_request_reports_its_reason() {
+    let Fixture { mut server, mut wallet, .. } = open(8).await;
     wallet.ask([1, 2, 3]);
-    let asks = session.receive_asks().await.asks;
-    session.answer(asks[0].tag, Outcome::Unanswered(UndecidedReason::Overloaded)).await;
+    let asks = server.receive_asks().await.asks;
+    server.answer(asks[0].tag, Outcome::Unanswered(UndecidedReason::Overloaded)).await;
     assert_eq!(wallet.next().await, (1, Err(LeaseError::Overloaded)));
-    session.answer(asks[1].tag, Outcome::Unanswered(UndecidedReason::Unreachable)).await;
+    server.answer(asks[1].tag, Outcome::Unanswered(UndecidedReason::Unreachable)).await;
     assert_eq!(wallet.next().await, (2, Err(LeaseError::Unreachable)));
-    session.answer(asks[2].tag, Outcome::Refused(Refusal::KeysFull(TenantId(1)))).await;
+    server.answer(asks[2].tag, Outcome::Refused(Refusal::KeysFull(TenantId(1)))).await;
     assert_eq!(wallet.next().await, (3, Err(LeaseError::Refused(Refusal::KeysFull(TenantId(1))))));
 }
 
 #[tokio::test]
 async fn an_invalid_message_ends_the_connection_and_requests_are_resent() {
-    let Open { mut node, mut session, mut wallet, .. } = open(8).await;
+    let Fixture { mut node, mut server, mut wallet, .. } = open(8).await;
     wallet.ask([1]);
-    let tag = session.receive_asks().await.asks[0].tag;
+    let tag = server.receive_asks().await.asks[0].tag;
     let granted = proto::Granted { granted: 5, ..proto::Granted::default() };
     let answer = proto::LeaseAnswer { tag, answer: Some(proto::lease_answer::Answer::Granted(granted)) };
     let message = Some(proto::lease_response::Message::Answers(proto::Answers { answers: vec![answer] }));
-    session.responses.send(Ok(proto::LeaseResponse { message })).await.unwrap();
-    let (mut session, _) = node.welcome(8).await;
-    let tag = session.receive_asks().await.asks[0].tag;
-    session.grant(tag, 5).await;
+    server.responses.send(Ok(proto::LeaseResponse { message })).await.unwrap();
+    let (mut server, _) = node.welcome(8).await;
+    let tag = server.receive_asks().await.asks[0].tag;
+    server.grant(tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
 }
 
@@ -402,14 +401,14 @@ async fn an_invalid_message_ends_the_connection_and_requests_are_resent() {
 async fn a_node_of_a_level_that_was_not_offered_is_left() {
     let mut newer = Node::start().await;
     let stream = stream(&[&newer]);
-    let mut session = within(newer.streams.recv()).await.unwrap();
-    session.receive().await;
-    session.send(welcome(FEATURE_LEVEL + 1, 8)).await;
-    assert!(within(session.requests.message()).await.is_ok_and(|heard| heard.is_none()));
+    let mut server = with_timeout(newer.streams.recv()).await.unwrap();
+    server.receive().await;
+    server.send(welcome(FEATURE_LEVEL + 1, 8)).await;
+    assert!(with_timeout(server.requests.message()).await.is_ok_and(|received| received.is_none()));
     drop(stream);
-    let Open { session, stream, .. } = open(8).await;
+    let Fixture { server, stream, .. } = open(8).await;
     // A message from a later version is ignored.
-    session.send(StreamResponse::Later).await;
+    server.send(StreamResponse::Later).await;
     assert_eq!(stream.away(), None);
 }
 
@@ -418,25 +417,25 @@ async fn a_node_that_stops_is_left_for_another_after_its_answers() {
     let (mut first, mut second) = (Node::start().await, Node::start().await);
     let stream = stream(&[&first, &second]);
     let mut wallet = Wallet::of(&stream);
-    let (mut session, mut other) = tokio::select! {
-        (session, _) = first.welcome(8) => (session, second),
-        (session, _) = second.welcome(8) => (session, first),
+    let (mut server, mut other) = tokio::select! {
+        (server, _) = first.welcome(8) => (server, second),
+        (server, _) = second.welcome(8) => (server, first),
     };
     wallet.ask([1]);
-    let tag = session.receive_asks().await.asks[0].tag;
-    session.send(StreamResponse::GoAway).await;
+    let tag = server.receive_asks().await.asks[0].tag;
+    server.send(StreamResponse::GoAway).await;
     tokio::time::sleep(Duration::from_millis(20)).await;
     wallet.ask([2]);
-    assert!(session.is_quiet().await, "nothing new is asked of it");
-    session.grant(tag, 5).await;
+    assert!(server.is_quiet().await, "nothing new is asked of it");
+    server.grant(tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
-    let (mut session, _) = other.welcome(8).await;
-    assert_eq!(session.receive_asks().await.asks[0].id.seq, 2);
+    let (mut server, _) = other.welcome(8).await;
+    assert_eq!(server.receive_asks().await.asks[0].id.seq, 2);
 }
 
 #[tokio::test]
 async fn valid_rules_are_activated_and_invalid_ones_are_not() {
-    let Open { session, stream, .. } = open(8).await;
+    let Fixture { server, stream, .. } = open(8).await;
     let mut rules = stream.rules();
     let set = |version, text: &str| {
         StreamResponse::Rules(RuleSet {
@@ -449,15 +448,15 @@ async fn valid_rules_are_activated_and_invalid_ones_are_not() {
             home_shards: vec![ShardId(1)],
         })
     };
-    session.send(set(1, "{domain: d, limits: [{name: a, limit: 5/s}]}")).await;
-    within(rules.changed()).await.unwrap();
+    server.send(set(1, "{domain: d, limits: [{name: a, limit: 5/s}]}")).await;
+    with_timeout(rules.changed()).await.unwrap();
     let known = rules.borrow_and_update().clone().unwrap();
     assert_eq!((known.book.version, known.book.domains.len()), (RulesVersion(1), 1));
-    session.send(set(2, "{domain: d, limits: [{name: a, dance: 5/s}]}")).await;
+    server.send(set(2, "{domain: d, limits: [{name: a, dance: 5/s}]}")).await;
     // Sets are parsed concurrently, and an older one that finishes late is ignored, so wait for this one.
     eventually(|| stream.counts().rules_refused > 0).await;
-    session.send(set(3, "{domain: e, limits: [{name: a, limit: 5/s}]}")).await;
-    within(rules.wait_for(|known| known.as_ref().is_some_and(|known| known.book.version.0 == 3)))
+    server.send(set(3, "{domain: e, limits: [{name: a, limit: 5/s}]}")).await;
+    with_timeout(rules.wait_for(|known| known.as_ref().is_some_and(|known| known.book.version.0 == 3)))
         .await
         .unwrap();
     assert_eq!(stream.counts().rules_refused, 1);
@@ -476,25 +475,25 @@ async fn the_upstream_is_unavailable_until_a_node_answers() {
     let alone = NodeStream::open(config);
     eventually(|| alone.away().is_some()).await;
     assert!(alone.away().unwrap().why.starts_with("connecting: "), "{:?}", alone.away());
-    let Open { session: _session, stream, .. } = open(8).await;
+    let Fixture { server: _server, stream, .. } = open(8).await;
     eventually(|| stream.peer().is_some()).await;
     assert_eq!(stream.away(), None);
 }
 
 #[tokio::test]
 async fn closing_finishes_pending_requests_and_rejects_new_ones() {
-    let Open { mut session, stream, mut wallet, .. } = open(8).await;
+    let Fixture { mut server, stream, mut wallet, .. } = open(8).await;
     wallet.ask([1]);
-    let tag = session.receive_asks().await.asks[0].tag;
+    let tag = server.receive_asks().await.asks[0].tag;
     let closing = {
         let stream = stream.clone();
         tokio::spawn(async move { stream.close(TIMEOUT).await })
     };
-    assert!(session.is_quiet().await);
-    session.grant(tag, 5).await;
-    assert_eq!(session.receive().await, StreamRequest::Bye);
-    drop(session);
-    assert!(within(closing).await.unwrap());
+    assert!(server.is_quiet().await);
+    server.grant(tag, 5).await;
+    assert_eq!(server.receive().await, StreamRequest::Bye);
+    drop(server);
+    assert!(with_timeout(closing).await.unwrap());
     assert_eq!(wallet.granted().await, (1, 5));
     wallet.ask([2]);
     assert_eq!(wallet.next().await, (2, Err(LeaseError::Overloaded)));
@@ -504,10 +503,10 @@ async fn closing_finishes_pending_requests_and_rejects_new_ones() {
 async fn a_node_is_reached_over_a_unix_socket() {
     let folder = std::env::temp_dir().join(format!("leasehold-{}", rand::random::<u64>()));
     std::fs::create_dir(&folder).unwrap();
-    let Open { mut session, mut wallet, .. } = open_at(Node::at(&folder.join("node.sock")), 8).await;
+    let Fixture { mut server, mut wallet, .. } = open_at(Node::at(&folder.join("node.sock")), 8).await;
     wallet.ask([1]);
-    let tag = session.receive_asks().await.asks[0].tag;
-    session.grant(tag, 5).await;
+    let tag = server.receive_asks().await.asks[0].tag;
+    server.grant(tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
     std::fs::remove_dir_all(folder).unwrap();
 }
@@ -519,7 +518,7 @@ async fn an_edge_keeps_to_the_nodes_of_its_region_and_comes_back_when_one_does()
     let socket = folder.join("near.sock");
     let (near, far) = (Node::at(&socket), Node::start().await);
     let edges: Vec<_> = (0..8).map(|_| stream_in(Some("eu"), &[&near, &far])).collect();
-    let (near, _far) = (near.greet_all("eu"), far.greet_all("us"));
+    let (near, _far) = (near.handshake_only("eu"), far.handshake_only("us"));
     let all_in = |region| {
         let edges = &edges;
         eventually(move || edges.iter().all(|edge| edge.peer().is_some_and(|peer| peer.region == region)))
@@ -530,7 +529,7 @@ async fn an_edge_keeps_to_the_nodes_of_its_region_and_comes_back_when_one_does()
     near.kill().await;
     std::fs::remove_file(&socket).unwrap();
     all_in("us").await;
-    let _near = Node::at(&socket).greet_all("eu");
+    let _near = Node::at(&socket).handshake_only("eu");
     all_in("eu").await;
     std::fs::remove_dir_all(folder).unwrap();
 }

@@ -90,11 +90,11 @@ fn commands_do_not_wait_for_a_slow_message_if_they_are_many_or_have_waited() {
     let mut node = Node::new();
     let _first = node.start(1);
     node.poll();
-    let _many = node.start(COMMANDS_UNHELD);
-    assert_eq!(sizes(&node.poll()), [COMMANDS_UNHELD]);
+    let _many = node.start(COMMANDS_SENT_AT_ONCE);
+    assert_eq!(sizes(&node.poll()), [COMMANDS_SENT_AT_ONCE]);
     let _one = node.start(1);
-    assert_eq!(node.calls.poll(node.now, |_| Leaders::Here).1, Some(node.now + HOLD_MIN * 2));
-    assert_eq!(sizes(&node.poll_after(HOLD_MIN * 2)), [1]);
+    assert_eq!(node.calls.poll(node.now, |_| Leaders::Here).1, Some(node.now + BATCH_DELAY_MIN * 2));
+    assert_eq!(sizes(&node.poll_after(BATCH_DELAY_MIN * 2)), [1]);
 }
 
 #[test]
@@ -102,11 +102,11 @@ fn commands_follow_a_commit_soon_and_later_the_more_messages_are_in_flight() {
     let mut node = Node::new();
     let mut pending = vec![node.start(1)];
     node.poll();
-    for hold_ms in [1, 2, 4, 8, 10, 10] {
+    for delay_ms in [1, 2, 4, 8, 10, 10] {
         pending.push(node.start(1));
-        let hold = Duration::from_millis(hold_ms);
-        assert!(node.poll_after(hold / 2).is_empty());
-        assert_eq!(sizes(&node.poll_after(hold / 2)), [1]);
+        let batch_delay = Duration::from_millis(delay_ms);
+        assert!(node.poll_after(batch_delay / 2).is_empty());
+        assert_eq!(sizes(&node.poll_after(batch_delay / 2)), [1]);
     }
 }
 
@@ -119,7 +119,7 @@ fn checks_from_memory_wait_for_each_other_and_never_for_a_commit() {
     let _first = node.calls.start(SHARD, request.clone(), node.now + SECOND, None);
     assert_eq!(sizes(&node.poll()), [1, 2]);
     let _second = node.calls.start(SHARD, request, node.now + SECOND, None);
-    assert_eq!(node.calls.poll(node.now, |_| Leaders::Here).1, Some(node.now + HOLD_MAX));
+    assert_eq!(node.calls.poll(node.now, |_| Leaders::Here).1, Some(node.now + BATCH_DELAY_MAX));
 }
 
 #[test]
@@ -146,20 +146,20 @@ fn messages_and_queues_are_bounded() {
 #[test]
 fn a_call_ends_at_its_deadline_and_is_unknown_only_if_it_was_sent() {
     let mut node = Node::new();
-    let mut sent = node.start_within(1, HOLD_MIN / 2).0;
+    let mut sent = node.start_within(1, BATCH_DELAY_MIN / 2).0;
     node.poll();
-    let mut held = node.start_within(1, HOLD_MIN / 2).0;
-    assert!(node.poll_after(HOLD_MAX).is_empty());
+    let mut unsent = node.start_within(1, BATCH_DELAY_MIN / 2).0;
+    assert!(node.poll_after(BATCH_DELAY_MAX).is_empty());
     assert_eq!(outcome(&mut sent), Some(Err(RequestError::Deadline)));
-    assert_eq!(outcome(&mut held), Some(Err(RequestError::Unreached)));
+    assert_eq!(outcome(&mut unsent), Some(Err(RequestError::Unreached)));
 }
 
 #[test]
 fn an_expired_call_does_not_shift_the_replies_of_the_others() {
     let mut node = Node::new();
-    let (_hurried, mut patient) = (node.start_within(2, HOLD_MAX), node.start(1));
+    let (_hurried, mut patient) = (node.start_within(2, BATCH_DELAY_MAX), node.start(1));
     let messages = node.poll();
-    node.poll_after(HOLD_MAX);
+    node.poll_after(BATCH_DELAY_MAX);
     node.reply(&messages[0]);
     assert_eq!(outcome(&mut patient), Some(Ok(vec![Reply::Reset(2)])));
 }
@@ -212,9 +212,9 @@ fn a_preview_waits_for_no_commands_and_leaves_nothing_unknown() {
     let _commands = node.start(1);
     node.poll();
     let request = Request::Preview(Arc::new((Vec::new(), Acquire::default())));
-    let (mut preview, wake) = node.calls.start(SHARD, request, node.now + HOLD_MAX, None);
+    let (mut preview, wake) = node.calls.start(SHARD, request, node.now + BATCH_DELAY_MAX, None);
     assert!(wake && node.poll().len() == 1);
-    node.poll_after(HOLD_MAX);
+    node.poll_after(BATCH_DELAY_MAX);
     assert_eq!(outcome(&mut preview), Some(Err(RequestError::Unreached)));
 }
 
@@ -227,7 +227,7 @@ fn the_host_is_woken_only_for_work_that_is_due_before_its_next_poll() {
     assert!(node.start_within(1, SECOND).1);
     node.poll();
     assert!(!node.start_within(1, SECOND).1);
-    assert!(node.start_within(1, HOLD_MIN / 2).1);
+    assert!(node.start_within(1, BATCH_DELAY_MIN / 2).1);
 }
 
 #[test]

@@ -36,13 +36,13 @@ fn algorithms() -> [LimitSpec; 4] {
     [bucket(), window, log, counter]
 }
 
-fn key(n: u64) -> Key {
-    Key { high: n.wrapping_mul(0x9e37_79b9_7f4a_7c15), low: 0 }
+fn key(key_id: u64) -> Key {
+    Key { high: key_id.wrapping_mul(0x9e37_79b9_7f4a_7c15), low: 0 }
 }
 
-fn acquire(n: u64, cost: u64) -> Acquire {
+fn acquire(key_id: u64, cost: u64) -> Acquire {
     Acquire {
-        demands: vec![Demand { key: key(n), limit: 0, ask: TokenRequest::exactly(cost), shadow: false }],
+        demands: vec![Demand { key: key(key_id), limit: 0, ask: TokenRequest::exactly(cost), shadow: false }],
         ..Acquire::default()
     }
 }
@@ -58,8 +58,7 @@ impl Group {
         Self { shard: Shard::new(bounds), leader, term: 1, level, now, in_flight: None }
     }
 
-    /// A group whose leader has a standing lease.
-    fn busy() -> Self {
+    fn with_standing_lease() -> Self {
         let mut group = Self::new();
         group.warm_up();
         assert!(group.shard.standing().lease.is_some());
@@ -68,12 +67,12 @@ impl Group {
 
     fn warm_up(&mut self) {
         for _ in 0..2 {
-            self.check(&bucket(), 1_000, 1);
+            self.check_from_memory(&bucket(), 1_000, 1);
         }
         self.commit();
     }
 
-    fn with<R>(&mut self, work: impl FnOnce(&mut Leader<()>, Replica<'_>) -> R) -> R {
+    fn with_leader<R>(&mut self, work: impl FnOnce(&mut Leader<()>, Replica<'_>) -> R) -> R {
         let replica = Replica {
             shard: &self.shard,
             term: self.term,
@@ -85,17 +84,18 @@ impl Group {
     }
 
     fn submit(&mut self, batch: Batch) -> Submitted {
-        self.with(|leader, replica| leader.submit(replica, Arc::new(batch), TIMEOUT, || ()))
+        self.with_leader(|leader, replica| leader.submit(replica, Arc::new(batch), TIMEOUT, || ()))
     }
 
-    /// Whether it was answered at once.
-    fn check(&mut self, spec: &LimitSpec, n: u64, cost: u64) -> bool {
-        self.submit(batch(spec, Command::Acquire(acquire(n, cost)))) != Submitted::Waiting
+    /// Returns `false` if the check was queued for an entry instead.
+    fn check_from_memory(&mut self, spec: &LimitSpec, key_id: u64, cost: u64) -> bool {
+        self.submit(batch(spec, Command::Acquire(acquire(key_id, cost)))) != Submitted::Waiting
     }
 
-    fn remaining(&mut self, spec: &LimitSpec, n: u64) -> u64 {
-        let reply =
-            self.with(|leader, replica| leader.preview(replica, std::slice::from_ref(spec), &acquire(n, 0)));
+    fn remaining(&mut self, spec: &LimitSpec, key_id: u64) -> u64 {
+        let reply = self.with_leader(|leader, replica| {
+            leader.preview(replica, std::slice::from_ref(spec), &acquire(key_id, 0))
+        });
         let Reply::Acquired(acquired) = reply else { panic!("{reply:?}") };
         acquired.decisions[0].remaining
     }
@@ -103,7 +103,7 @@ impl Group {
     /// Waits until an entry is due, and proposes it.
     fn propose(&mut self) -> bool {
         loop {
-            match self.with(Leader::poll) {
+            match self.with_leader(Leader::poll) {
                 Next::Propose(entry) => return self.in_flight.replace(entry).is_none(),
                 Next::At(due) => self.now = due,
                 Next::Idle => return false,
@@ -134,7 +134,7 @@ impl Group {
 #[test]
 fn a_lone_check_commits_first_and_opens_no_standing_lease() {
     let mut group = Group::new();
-    assert!(!group.check(&bucket(), 1, 1));
+    assert!(!group.check_from_memory(&bucket(), 1, 1));
     assert_eq!(group.commit().len(), 1);
     assert!(group.shard.standing().lease.is_none() && !group.propose());
 }
@@ -142,49 +142,49 @@ fn a_lone_check_commits_first_and_opens_no_standing_lease() {
 #[test]
 fn below_its_feature_level_a_leader_writes_only_what_older_replicas_read() {
     let mut group = Group { level: FeatureLevels::WRITE_BEHIND - 1, ..Group::new() };
-    assert!((0..5).all(|n| !group.check(&bucket(), n, 1)));
+    assert!((0..5).all(|key_id| !group.check_from_memory(&bucket(), key_id, 1)));
     assert!(group.propose());
     assert_eq!(group.in_flight.unwrap().holder, None);
 }
 
 #[test]
 fn a_key_is_answered_from_memory_up_to_its_allowance_including_the_entry_in_flight() {
-    let mut group = Group::busy();
-    assert!(group.check(&bucket(), 1, 3));
+    let mut group = Group::with_standing_lease();
+    assert!(group.check_from_memory(&bucket(), 1, 3));
     assert!(group.propose());
-    assert!(group.check(&bucket(), 1, 2));
+    assert!(group.check_from_memory(&bucket(), 1, 2));
     assert_eq!(group.remaining(&bucket(), 1), 95);
-    assert!(!group.check(&bucket(), 1, 1));
+    assert!(!group.check_from_memory(&bucket(), 1, 1));
     group.apply();
-    assert!(group.check(&bucket(), 1, 3));
+    assert!(group.check_from_memory(&bucket(), 1, 3));
     assert_eq!(group.commit().len(), 1);
     assert_eq!(group.remaining(&bucket(), 1), 91);
 }
 
 #[test]
 fn request_ids_and_other_commit_modes_commit_first() {
-    let mut group = Group::busy();
+    let mut group = Group::with_standing_lease();
     let with_id = Acquire { id: Some(RequestId { session: 1, seq: 1 }), ..acquire(1, 1) };
     assert_eq!(group.submit(batch(&bucket(), Command::Acquire(with_id))), Submitted::Waiting);
     for mode in [CommitMode::Unspecified, CommitMode::WriteThrough] {
-        assert!(!group.check(&limit(Algorithm::TokenBucket { burst: 100 }, mode), 2, 1));
+        assert!(!group.check_from_memory(&limit(Algorithm::TokenBucket { burst: 100 }, mode), 2, 1));
     }
 }
 
 #[test]
 fn a_counter_that_the_entry_in_flight_changes_waits_for_it() {
-    let mut group = Group::busy();
-    group.check(&bucket(), 1, 100);
+    let mut group = Group::with_standing_lease();
+    group.check_from_memory(&bucket(), 1, 100);
     assert!(group.propose());
-    assert!(!group.check(&bucket(), 1, 1) && group.check(&bucket(), 2, 1));
+    assert!(!group.check_from_memory(&bucket(), 1, 1) && group.check_from_memory(&bucket(), 2, 1));
     group.apply();
     assert!(matches!(&group.commit()[..], [Reply::Acquired(denied)] if !denied.admitted));
 }
 
 #[test]
 fn a_reset_follows_the_usage_before_it() {
-    let mut group = Group::busy();
-    assert!(group.check(&bucket(), 1, 5));
+    let mut group = Group::with_standing_lease();
+    assert!(group.check_from_memory(&bucket(), 1, 5));
     group.submit(batch(&bucket(), Command::Reset(Reset { keys: vec![key(1)] })));
     assert_eq!(group.commit(), [Reply::Reset(1)]);
     assert_eq!(group.remaining(&bucket(), 1), 100);
@@ -193,35 +193,39 @@ fn a_reset_follows_the_usage_before_it() {
 #[test]
 fn a_denial_needs_no_entry_and_waits_for_none() {
     let mut group = Group::new();
-    group.check(&bucket(), 1, 100);
+    group.check_from_memory(&bucket(), 1, 100);
     group.commit();
-    group.check(&bucket(), 2, 1);
+    group.check_from_memory(&bucket(), 2, 1);
     assert!(group.propose());
-    assert!(group.check(&bucket(), 1, 1));
+    assert!(group.check_from_memory(&bucket(), 1, 1));
 }
 
 #[test]
 fn nothing_is_answered_from_memory_after_the_standing_lease_has_run_out() {
-    let mut group = Group::busy();
+    let mut group = Group::with_standing_lease();
     group.now = group.now.after(STANDING_LEASE);
-    assert!(!group.check(&bucket(), 1, 1));
+    assert!(!group.check_from_memory(&bucket(), 1, 1));
 }
 
 #[test]
 fn a_takeover_charges_every_counter_that_may_have_lost_usage_and_no_other() {
     let exact = limit(Algorithm::TokenBucket { burst: 100 }, CommitMode::WriteThrough);
     for spec in algorithms() {
-        let mut group = Group::busy();
-        group.check(&spec, 1, 10);
-        group.check(&spec, 2, 98);
-        group.check(&exact, 3, 10);
+        let mut group = Group::with_standing_lease();
+        group.check_from_memory(&spec, 1, 10);
+        group.check_from_memory(&spec, 2, 98);
+        group.check_from_memory(&exact, 3, 10);
         group.commit();
-        assert!(group.check(&spec, 1, 5) && group.check(&spec, 2, 2) && group.check(&spec, 4, 5));
+        assert!(
+            group.check_from_memory(&spec, 1, 5)
+                && group.check_from_memory(&spec, 2, 2)
+                && group.check_from_memory(&spec, 4, 5)
+        );
         let lease = group.shard.standing().lease.unwrap();
         group.fail_over();
         assert_eq!(group.now, lease.until);
-        assert_eq!([1, 2, 4].map(|n| group.remaining(&spec, n)), [85, 0, 95], "{spec:?}");
-        assert_eq!([3, 5].map(|n| group.remaining(&exact, n)), [90, 100]);
+        assert_eq!([1, 2, 4].map(|key_id| group.remaining(&spec, key_id)), [85, 0, 95], "{spec:?}");
+        assert_eq!([3, 5].map(|key_id| group.remaining(&exact, key_id)), [90, 100]);
         group.now = group.now.after(Nanos::from_secs(121));
         assert_eq!(group.remaining(&spec, 4), 100);
         group.leader.tick();
@@ -232,11 +236,11 @@ fn a_takeover_charges_every_counter_that_may_have_lost_usage_and_no_other() {
 
 #[test]
 fn an_entry_of_unknown_fate_is_taken_over_like_a_crash() {
-    let mut group = Group::busy();
-    assert!(group.check(&bucket(), 1, 5) && group.propose());
+    let mut group = Group::with_standing_lease();
+    assert!(group.check_from_memory(&bucket(), 1, 5) && group.propose());
     group.in_flight = None;
     group.leader.failed(AttemptError::Unknown);
-    assert!(!group.check(&bucket(), 1, 1));
+    assert!(!group.check_from_memory(&bucket(), 1, 1));
     group.commit();
     assert_eq!(group.remaining(&bucket(), 1), 94);
 }
@@ -244,14 +248,14 @@ fn an_entry_of_unknown_fate_is_taken_over_like_a_crash() {
 #[test]
 fn a_handover_or_a_crash_while_idle_costs_nothing() {
     for is_handover in [true, false] {
-        let mut group = Group::busy();
-        assert!(group.check(&bucket(), 1, 2));
-        while if is_handover { !group.with(Leader::close) } else { group.leader.is_writing_behind() } {
+        let mut group = Group::with_standing_lease();
+        assert!(group.check_from_memory(&bucket(), 1, 2));
+        while if is_handover { !group.with_leader(Leader::close) } else { group.leader.is_writing_behind() } {
             group.commit();
         }
-        assert!(!group.check(&bucket(), 3, 1));
+        assert!(!group.check_from_memory(&bucket(), 3, 1));
         group.fail_over();
-        assert_eq!([1, 2].map(|n| group.remaining(&bucket(), n)), [98, 100]);
+        assert_eq!([1, 2].map(|key_id| group.remaining(&bucket(), key_id)), [98, 100]);
     }
 }
 
@@ -264,7 +268,7 @@ fn after_many_takeovers_checks_commit_first() {
     }
     group.warm_up();
     assert_eq!(group.shard.standing().takeovers.len(), 8);
-    assert!(!group.check(&bucket(), 1, 1));
+    assert!(!group.check_from_memory(&bucket(), 1, 1));
 }
 
 #[test]
@@ -272,7 +276,7 @@ fn uncommitted_counters_count_against_the_key_bound() {
     let mut group = Group::new();
     group.leader = Leader::new(Bounds { keys_per_tenant_max: 20, ..Bounds::default() }, 1, Arc::default());
     group.warm_up();
-    assert!((0..40).filter(|&n| group.check(&bucket(), n, 1)).count() > 10);
+    assert!((0..40).filter(|&key_id| group.check_from_memory(&bucket(), key_id, 1)).count() > 10);
     group.commit();
     assert_eq!(group.shard.keys(), 20);
 }
@@ -297,16 +301,18 @@ fn what_waits_is_bounded_expires_and_is_sent_elsewhere_when_the_leader_steps_dow
 }
 
 #[test]
-fn a_leader_rests_only_after_a_slow_entry_of_several_batches() {
-    for (batches, took, rests) in [(2, BUSY, true), (1, BUSY, false), (2, Nanos::ZERO, false)] {
+fn the_next_entry_is_delayed_only_after_a_slow_one_of_several_batches() {
+    for (batches, took, is_delayed) in
+        [(2, SLOW_COMMIT, true), (1, SLOW_COMMIT, false), (2, Nanos::ZERO, false)]
+    {
         let mut group = Group::new();
-        (0..batches).for_each(|n| assert!(!group.check(&bucket(), n, 50)));
+        (0..batches).for_each(|key_id| assert!(!group.check_from_memory(&bucket(), key_id, 50)));
         assert!(group.propose());
         let replies = group.shard.apply_entry(&group.in_flight.take().unwrap());
         group.now = group.now.after(took);
         group.leader.applied(&group.shard, group.level, replies, took);
-        group.check(&bucket(), 9, 50);
-        assert_eq!(matches!(group.with(Leader::poll), Next::At(_)), rests);
+        group.check_from_memory(&bucket(), 9, 50);
+        assert_eq!(matches!(group.with_leader(Leader::poll), Next::At(_)), is_delayed);
     }
 }
 
@@ -318,16 +324,16 @@ proptest! {
         checks in prop::collection::vec((0..3_u64, 0..7_u64, 0..90_u64), 1..200),
     ) {
         let spec = &algorithms()[algorithm];
-        let (mut group, mut exact) = (Group::busy(), Shard::new(Bounds::default()));
-        for (n, cost, pause_ms) in checks {
+        let (mut group, mut exact) = (Group::with_standing_lease(), Shard::new(Bounds::default()));
+        for (key_id, cost, pause_ms) in checks {
             group.now = group.now.after(Nanos::from_millis(pause_ms));
-            let batch = batch(spec, Command::Acquire(acquire(n, cost)));
+            let batch = batch(spec, Command::Acquire(acquire(key_id, cost)));
             let expected = exact.apply(&batch, group.now);
             let mut replies = match group.submit(batch) {
                 Submitted::Done(replies) => replies.unwrap(),
                 Submitted::Waiting => Vec::new(),
             };
-            if let Next::Propose(entry) = group.with(Leader::poll) {
+            if let Next::Propose(entry) = group.with_leader(Leader::poll) {
                 group.in_flight = Some(entry);
                 replies.extend(group.apply());
             }

@@ -39,31 +39,30 @@ fn parts() -> impl Strategy<Value = Vec<(Batch, Vec<bool>)>> {
         .prop_map(|settled| settled.into_iter().map(|(session, below)| Settled { session, below }).collect());
     let commands = prop::collection::vec((command(), any::<bool>()), 0..5);
     let part = (limits, settled, commands).prop_map(|(limits, settled, commands)| {
-        let (commands, known) = commands.into_iter().unzip();
-        (Batch { limits, commands, settled, bounds: None }, known)
+        let (commands, answered) = commands.into_iter().unzip();
+        (Batch { limits, commands, settled, bounds: None }, answered)
     });
     prop::collection::vec(part, 0..6)
 }
 
 fn merged(parts: &[(Batch, Vec<bool>)]) -> Batch {
     let mut merger = Merger::default();
-    for (batch, known) in parts {
-        merger.add(batch, |position| !known[position]);
+    for (batch, answered) in parts {
+        merger.add(batch, |position| !answered[position]);
     }
     merger.finish()
 }
 
-/// The commands that are left, by batch and place.
-fn left(parts: &[(Batch, Vec<bool>)]) -> Vec<(usize, usize)> {
-    let places = |(n, (_, known)): (usize, &(Batch, Vec<bool>))| {
-        let open = known.iter().enumerate().filter(|(_, known)| !**known);
-        open.map(|(place, _)| (n, place)).collect::<Vec<_>>()
+/// Each as its batch's index and its position in that batch.
+fn unanswered_commands(parts: &[(Batch, Vec<bool>)]) -> Vec<(usize, usize)> {
+    let positions = |(n, (_, answered)): (usize, &(Batch, Vec<bool>))| {
+        let unanswered = answered.iter().enumerate().filter(|(_, answered)| !**answered);
+        unanswered.map(|(position, _)| (n, position)).collect::<Vec<_>>()
     };
-    parts.iter().enumerate().flat_map(places).collect()
+    parts.iter().enumerate().flat_map(positions).collect()
 }
 
-/// A command with the limits that it points at in place of their numbers.
-fn meaning(batch: &Batch, command: &Command) -> (Command, Vec<Option<LimitSpec>>) {
+fn with_resolved_limits(batch: &Batch, command: &Command) -> (Command, Vec<Option<LimitSpec>>) {
     let mut command = command.clone();
     let mut limits = Vec::new();
     if let Command::Acquire(acquire) = &mut command {
@@ -79,16 +78,16 @@ proptest! {
     #[test]
     fn commands_keep_their_order_and_their_meaning(parts in parts()) {
         let batch = merged(&parts);
-        let expected: Vec<_> = left(&parts)
+        let expected: Vec<_> = unanswered_commands(&parts)
             .into_iter()
-            .map(|(n, place)| meaning(&parts[n].0, &parts[n].0.commands[place]))
+            .map(|(n, position)| with_resolved_limits(&parts[n].0, &parts[n].0.commands[position]))
             .collect();
-        let found: Vec<_> = batch.commands.iter().map(|command| meaning(&batch, command)).collect();
+        let found: Vec<_> = batch.commands.iter().map(|command| with_resolved_limits(&batch, command)).collect();
         prop_assert_eq!(found, expected);
     }
 
     #[test]
-    fn each_limit_stands_in_it_once(parts in parts()) {
+    fn a_merged_batch_lists_each_limit_once(parts in parts()) {
         let batch = merged(&parts);
         let mut limits = batch.limits.clone();
         limits.sort();
@@ -97,7 +96,7 @@ proptest! {
     }
 
     #[test]
-    fn of_what_a_session_settled_the_furthest_counts(parts in parts()) {
+    fn each_session_keeps_its_highest_acknowledgement(parts in parts()) {
         let batch = merged(&parts);
         for session in 0..3 {
             let reported = |batch: &Batch| {

@@ -13,7 +13,7 @@ fn pick(route: &mut Route, now: Time) -> Option<u64> {
 }
 
 #[test]
-fn the_leader_by_the_last_answer_is_asked_before_the_others_and_after_the_replicas_own_word() {
+fn the_replicas_leader_is_tried_first_and_then_the_last_one_that_answered() {
     let (mut route, now) = (Route::default(), Time(0));
     assert_eq!(pick(&mut route, now), Some(1));
     route.note(NodeId(2), Attempt::Answered { took: None }, now);
@@ -24,22 +24,22 @@ fn the_leader_by_the_last_answer_is_asked_before_the_others_and_after_the_replic
 #[test]
 fn a_hint_is_followed_and_who_gave_it_is_passed_over_for_a_moment() {
     let (mut route, now) = (Route::default(), Time(0));
-    route.note(NodeId(1), Attempt::Elsewhere { hint: Some(NodeId(3)) }, now);
+    route.note(NodeId(1), Attempt::Redirected { hint: Some(NodeId(3)) }, now);
     assert_eq!(pick(&mut route, now), Some(3));
-    route.note(NodeId(3), Attempt::Elsewhere { hint: None }, now);
+    route.note(NodeId(3), Attempt::Redirected { hint: None }, now);
     assert_eq!(pick(&mut route, now), Some(2));
-    route.note(NodeId(2), Attempt::Elsewhere { hint: Some(NodeId(1)) }, now);
+    route.note(NodeId(2), Attempt::Redirected { hint: Some(NodeId(1)) }, now);
     assert_eq!(pick(&mut route, now), None);
-    assert_eq!(pick(&mut route, now + FOLLOWS_FOR), Some(1));
+    assert_eq!(pick(&mut route, now + SKIP_FOLLOWER_FOR), Some(1));
 }
 
 #[test]
 fn a_stuck_replicas_former_leader_is_not_tried_first_after_every_pause() {
     let (mut route, [former, leader, next]) = (Route::default(), ALL);
     assert_eq!(route.pick(Some(former), ALL, Time(0)), Some(former));
-    route.note(former, Attempt::Elsewhere { hint: Some(leader) }, Time(0));
-    assert_eq!(route.pick(Some(former), ALL, Time(0) + FOLLOWS_FOR), Some(leader));
-    assert_eq!(route.pick(Some(next), ALL, Time(0) + FOLLOWS_FOR), Some(next));
+    route.note(former, Attempt::Redirected { hint: Some(leader) }, Time(0));
+    assert_eq!(route.pick(Some(former), ALL, Time(0) + SKIP_FOLLOWER_FOR), Some(leader));
+    assert_eq!(route.pick(Some(next), ALL, Time(0) + SKIP_FOLLOWER_FOR), Some(next));
 }
 
 #[test]
@@ -47,9 +47,9 @@ fn a_silent_node_is_passed_over_even_when_others_name_it() {
     let (mut route, now) = (Route::default(), Time(0));
     route.note(NodeId(3), Attempt::Answered { took: None }, now);
     route.note(NodeId(3), Attempt::Silent, now);
-    route.note(NodeId(1), Attempt::Elsewhere { hint: Some(NodeId(3)) }, now);
+    route.note(NodeId(1), Attempt::Redirected { hint: Some(NodeId(3)) }, now);
     assert_eq!(pick(&mut route, now), Some(2));
-    assert_eq!(pick(&mut route, now + SILENT_FOR), Some(3));
+    assert_eq!(pick(&mut route, now + SKIP_SILENT_FOR), Some(3));
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_timeout_doubles_once_for_concurrent_attempts_and_resets_on_an_answer() {
         route.note(NodeId(1), Attempt::Silent, now);
         // Another ask that was under way.
         route.note(NodeId(1), Attempt::Silent, now);
-        now = now + SILENT_FOR;
+        now = now + SKIP_SILENT_FOR;
         pick(&mut route, now);
     }
     assert_eq!(route.timeout(NodeId(2)), ms(400));
@@ -69,24 +69,27 @@ fn a_timeout_doubles_once_for_concurrent_attempts_and_resets_on_an_answer() {
 }
 
 #[test]
-fn callers_in_a_hurry_find_a_silent_node_out_together() {
+fn short_caller_timeouts_add_up_until_a_silent_node_is_skipped() {
     let (mut route, began) = (Route::default(), Time(0));
     let mut now = began;
     while now < began + TIMEOUT_MIN {
         assert_eq!(pick(&mut route, now), Some(1), "after {:?}", now.since(began));
-        route.note(NodeId(1), Attempt::Late { since: now }, now + ms(20));
+        route.note(NodeId(1), Attempt::CallerTimedOut { since: now }, now + ms(20));
         now = now + ms(21);
     }
     assert_eq!(pick(&mut route, now), Some(2));
 }
 
 #[test]
-fn one_answer_among_late_ones_keeps_a_slow_node_in() {
+fn a_slow_node_that_sometimes_answers_in_time_is_not_skipped() {
     let (mut route, began) = (Route::default(), Time(0));
     for at in (0..2000).step_by(20) {
         let now = began + ms(at);
-        let attempt =
-            if at % 300 == 0 { Attempt::Answered { took: None } } else { Attempt::Late { since: now } };
+        let attempt = if at % 300 == 0 {
+            Attempt::Answered { took: None }
+        } else {
+            Attempt::CallerTimedOut { since: now }
+        };
         route.note(NodeId(1), attempt, now + ms(20));
         assert_eq!(pick(&mut route, now + ms(20)), Some(1));
     }
@@ -98,8 +101,8 @@ fn a_leader_that_is_slow_with_every_answer_is_not_silent() {
     for _ in 0..40 {
         route.note(NodeId(1), Attempt::Answered { took: Some(ms(300)) }, now);
     }
-    let patience = route.timeout(NodeId(1));
-    assert!(ms(1000) < patience && patience <= ms(1200), "{patience:?}");
+    let timeout = route.timeout(NodeId(1));
+    assert!(ms(1000) < timeout && timeout <= ms(1200), "{timeout:?}");
     // Whoever answers at once is waited for no longer than before.
     for _ in 0..40 {
         route.note(NodeId(1), Attempt::Answered { took: Some(ms(3)) }, now);

@@ -19,10 +19,10 @@ use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply};
 
-use super::alone;
 use super::request_id::IdOrigin;
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
-use super::split::{Outcome, Part, bind, merge_acquired, split_acquire};
+use super::single_command_batch;
+use super::split::{Outcome, Part, append_digest, merge_acquired, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
@@ -31,7 +31,7 @@ use crate::{Count, Host, RequestError, Router, Time};
 /// A few commits in turn can take longer than this on a network disk.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(60);
 /// Parts are asked in turn during one part in this many of a shorter timeout.
-const IN_TURN_DIVISOR: u32 = 4;
+const SEQUENTIAL_TIME_DIVISOR: u32 = 4;
 
 /// One attempt at an acquire.
 pub(super) struct Spread<'a, H> {
@@ -56,11 +56,12 @@ impl<'a, H: Host> Spread<'a, H> {
     ) -> Self {
         let mut parts = split_acquire(&batch.limits, acquire, shards);
         let origin = IdOrigin::of(acquire.id, &batch.settled);
-        let bound = origin != IdOrigin::Node && parts.len() > 1 && router.is_at_level_4();
-        if bound || origin != IdOrigin::Caller {
+        let carries_digest =
+            origin != IdOrigin::Node && parts.len() > 1 && router.has_digests_and_revocation();
+        if carries_digest || origin != IdOrigin::Caller {
             router.0.refusers.lock().sort(&mut parts, router.host().now());
         }
-        let digest = bound.then(|| acquire.digest(&batch.limits));
+        let digest = carries_digest.then(|| acquire.digest(&batch.limits));
         Self { router, batch, acquire, origin, digest, parts, deadline }
     }
 
@@ -71,7 +72,9 @@ impl<'a, H: Host> Spread<'a, H> {
         if self.acquire.demands.iter().all(|demand| demand.operation(&self.batch.limits).is_unconditional()) {
             self.all_at_once().await
         } else {
-            if self.parts.iter().filter(|part| part.has_shaper()).count() > 1 && self.router.is_at_level_4() {
+            if self.parts.iter().filter(|part| part.has_shaper()).count() > 1
+                && self.router.has_digests_and_revocation()
+            {
                 Box::pin(self.put_full_shaper_first()).await;
             }
             self.in_rounds().await
@@ -83,7 +86,8 @@ impl<'a, H: Host> Spread<'a, H> {
         let shapers = self.parts.iter().enumerate().filter(|(_, part)| part.has_shaper()).skip(1);
         let previews: Vec<_> = shapers
             .map(|(index, part)| {
-                self.preview(part, &part.acquire).map(move |seen| seen.filter(is_denial).map(|_| index))
+                self.preview(part, &part.acquire)
+                    .map(move |previewed| previewed.filter(is_denial).map(|_| index))
             })
             .collect();
         if let Some(full) = join_all(previews).await.into_iter().flatten().next() {
@@ -93,17 +97,19 @@ impl<'a, H: Host> Spread<'a, H> {
 
     /// Reads the counters of a refused request again if their uncharged state cannot be computed
     /// from the decision.
-    async fn peek_obscured(&self, part: &Part, outcome: &mut Outcome) {
-        let (Outcome::Returned(acquired) | Outcome::Previewed(acquired)) = outcome else { return };
-        let obscured = part.obscured(acquired);
-        let demands = obscured
+    async fn reread_counters(&self, part: &Part, outcome: &mut Outcome) {
+        let (Outcome::RolledBack(acquired) | Outcome::Previewed(acquired)) = outcome else { return };
+        let to_reread = part.demands_to_reread(acquired);
+        let demands = to_reread
             .iter()
             .map(|&index| Demand { ask: TokenRequest::PEEK, ..part.acquire.demands[index] })
             .collect();
-        if !obscured.is_empty()
-            && let Some(seen) = self.preview(part, &Acquire { demands, ..Acquire::default() }).await
+        if !to_reread.is_empty()
+            && let Some(previewed) = self.preview(part, &Acquire { demands, ..Acquire::default() }).await
         {
-            for (index, peek) in obscured.into_iter().zip(seen.decisions).filter(|(_, peek)| peek.allowed) {
+            for (index, peek) in
+                to_reread.into_iter().zip(previewed.decisions).filter(|(_, peek)| peek.allowed)
+            {
                 acquired.decisions[index] = Decision { wait: None, ..peek };
             }
         }
@@ -118,13 +124,14 @@ impl<'a, H: Host> Spread<'a, H> {
 
     /// Unconditional demands do not depend on each other, and nothing of them is rolled back.
     async fn all_at_once(&self) -> Result<Reply, RequestError> {
-        let asks: Vec<_> = self.parts.iter().map(|part| self.ask(part, Operation::Bind, false)).collect();
-        let mut outcomes = Vec::with_capacity(asks.len());
-        for reply in join_all(asks.iter().map(|ask| ask.reply(self.deadline))).await {
+        let calls: Vec<_> =
+            self.parts.iter().map(|part| self.part_call(part, Operation::Bind, false)).collect();
+        let mut outcomes = Vec::with_capacity(calls.len());
+        for reply in join_all(calls.iter().map(|call| call.reply(self.deadline))).await {
             match reply {
                 Ok(Reply::Acquired(acquired)) => outcomes.push(Outcome::Decided(acquired)),
                 Ok(other) => return Ok(other),
-                Err(error) => return Err(error.unknown_if(asks.len() > 1)),
+                Err(error) => return Err(error.unknown_if(calls.len() > 1)),
             }
         }
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
@@ -132,7 +139,7 @@ impl<'a, H: Host> Spread<'a, H> {
 
     async fn in_rounds(&mut self) -> Result<Reply, RequestError> {
         let now = self.router.host().now();
-        let rounds = if self.router.is_at_level_4() {
+        let rounds = if self.router.has_digests_and_revocation() {
             self.router.0.refusers.lock().rounds(&self.parts, now)
         } else {
             vec![1; self.parts.len()]
@@ -162,13 +169,13 @@ impl<'a, H: Host> Spread<'a, H> {
                 }
             }
             // A router that has stopped sends no rollbacks either.
-            let undone = (self.origin == IdOrigin::Node
+            let rolls_back = (self.origin == IdOrigin::Node
                 || (self.origin == IdOrigin::Session && denied.is_some()))
                 && failures.iter().all(|(.., failure)| *failure != Err(RequestError::Stopping));
             let mut worst = None;
             for (part, call, failure) in failures {
                 let is_unknown = failure.as_ref().is_err_and(|error| !error.had_no_effect());
-                if undone && is_unknown && self.parts.len() > 1 {
+                if rolls_back && is_unknown && self.parts.len() > 1 {
                     self.router.roll_back_unknown(part, call, None, now + ROLLBACK_TIMEOUT);
                 }
                 worst = worst.filter(|_| !is_unknown).or(Some(failure));
@@ -177,7 +184,7 @@ impl<'a, H: Host> Spread<'a, H> {
                 return Ok(Reply::Acquired(Box::pin(self.refused(passed, denied)).await));
             }
             let Some(failure) = worst else { continue };
-            if undone {
+            if rolls_back {
                 Box::pin(self.router.roll_back(
                     self.parts.iter().zip(&passed).collect(),
                     None,
@@ -185,7 +192,7 @@ impl<'a, H: Host> Spread<'a, H> {
                 ))
                 .await;
             }
-            return failure.map_err(|error| error.unknown_if(!undone && !passed.is_empty()));
+            return failure.map_err(|error| error.unknown_if(!rolls_back && !passed.is_empty()));
         }
         if passed.iter().any(|acquired| !acquired.admitted) {
             // The denial has expired a moment before the replies that it revoked. The caller must retry: any other error
@@ -203,29 +210,29 @@ impl<'a, H: Host> Spread<'a, H> {
         started: Time,
     ) -> Vec<(ShardCall<H>, Result<Reply, RequestError>)> {
         let (timeout, mut later) = (self.deadline.since(started), parts.end..parts.end);
-        if timeout < SHORT_TIMEOUT && self.router.is_at_level_4() {
+        if timeout < SHORT_TIMEOUT && self.router.has_digests_and_revocation() {
             later.end = parts.end.max(
                 parts.start + self.router.0.refusers.lock().parallel_max(&self.parts[parts.start..], started),
             );
         }
         let after_charges = later.end > 1;
-        let ask = |parts: Range<usize>| {
+        let call_parts = |parts: Range<usize>| {
             join_all(parts.map(|index| async move {
-                let call = self.ask(&self.parts[index], Operation::Bind, after_charges);
+                let call = self.part_call(&self.parts[index], Operation::Bind, after_charges);
                 let reply = call.reply(self.deadline).await;
                 (call, reply)
             }))
         };
-        let mut asked = ask(parts);
+        let mut asked = call_parts(parts);
         if later.is_empty() {
             return asked.await;
         }
         if let Some(replies) =
-            timeout_at(self.router.host(), started + timeout / IN_TURN_DIVISOR, &mut asked).await
+            timeout_at(self.router.host(), started + timeout / SEQUENTIAL_TIME_DIVISOR, &mut asked).await
         {
             return replies;
         }
-        let (mut replies, more) = join(asked, ask(later)).await;
+        let (mut replies, more) = join(asked, call_parts(later)).await;
         replies.extend(more);
         replies
     }
@@ -244,16 +251,16 @@ impl<'a, H: Host> Spread<'a, H> {
         if denial.is_some() {
             // An earlier attempt may have charged them, in another order.
             let charged = rest.iter().zip(&later).filter_map(|(part, outcome)| match outcome {
-                Outcome::Returned(acquired) => Some((part, acquired)),
-                Outcome::Decided(_) | Outcome::Previewed(_) | Outcome::Unseen => None,
+                Outcome::RolledBack(acquired) => Some((part, acquired)),
+                Outcome::Decided(_) | Outcome::Previewed(_) | Outcome::Unanswered => None,
             });
             let charged: Vec<_> = charged.collect();
             self.router.roll_back(charged, denial, self.deadline).await;
         }
-        let earlier = passed.into_iter().map(Outcome::Returned);
+        let earlier = passed.into_iter().map(Outcome::RolledBack);
         let mut outcomes: Vec<_> = earlier.chain([Outcome::Decided(denied)]).chain(later).collect();
         for (part, outcome) in self.parts.iter().zip(&mut outcomes) {
-            self.peek_obscured(part, outcome).await;
+            self.reread_counters(part, outcome).await;
         }
         let answer = merge_acquired(&self.parts, &outcomes);
         self.router.0.refusers.lock().note(&self.acquire.demands, &answer, self.router.host().now());
@@ -265,38 +272,41 @@ impl<'a, H: Host> Spread<'a, H> {
         let writes =
             changes_when_refused(&part.limits) || (self.origin == IdOrigin::Caller && self.digest.is_some());
         let reply = if writes {
-            let call = self.ask(part, Operation::BindRefused, false);
+            let call = self.part_call(part, Operation::BindRefused, false);
             let reply = call.reply(self.deadline).await;
             if reply.is_err() && denial.is_some() {
                 // An earlier attempt may have charged it, and the caller has no reason to retry.
-                let known_by = self.router.host().now() + ROLLBACK_TIMEOUT;
-                self.router.roll_back_unknown(part.clone(), call, denial, known_by);
+                let resolve_deadline = self.router.host().now() + ROLLBACK_TIMEOUT;
+                self.router.roll_back_unknown(part.clone(), call, denial, resolve_deadline);
             }
             reply
         } else {
             let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
-            if acquire.id.is_none() && self.router.is_at_level_4() {
-                bind(&mut limits, &mut acquire, Operation::BindRefused, 0);
+            if acquire.id.is_none() && self.router.has_digests_and_revocation() {
+                append_digest(&mut limits, &mut acquire, Operation::BindRefused, 0);
             }
             self.router.preview_once(part.shard, &limits, &acquire, self.deadline).await
         };
         match reply {
-            Ok(Reply::Acquired(acquired)) if writes => Outcome::Returned(acquired),
+            Ok(Reply::Acquired(acquired)) if writes => Outcome::RolledBack(acquired),
             Ok(Reply::Acquired(acquired)) => Outcome::Previewed(acquired),
-            Ok(_) | Err(_) => Outcome::Unseen,
+            Ok(_) | Err(_) => Outcome::Unanswered,
         }
     }
 
     /// `marker` is the operation of the extra demand that carries the digest. `BindRefused` also says that another shard has
     /// refused. `after_charges`: a denial of this part would roll back others.
-    fn ask(&self, part: &Part, marker: Operation, after_charges: bool) -> ShardCall<H> {
+    fn part_call(&self, part: &Part, marker: Operation, after_charges: bool) -> ShardCall<H> {
         let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
         acquire.remember_denial |= after_charges && self.origin == IdOrigin::Session;
         if self.digest.is_some() || marker == Operation::BindRefused {
-            bind(&mut limits, &mut acquire, marker, self.digest.unwrap_or_default());
+            append_digest(&mut limits, &mut acquire, marker, self.digest.unwrap_or_default());
         }
         let settled = self.batch.settled.clone();
-        self.router.shard_call(part.shard, Batch { settled, ..alone(limits, Command::Acquire(acquire)) })
+        self.router.shard_call(
+            part.shard,
+            Batch { settled, ..single_command_batch(limits, Command::Acquire(acquire)) },
+        )
     }
 }
 

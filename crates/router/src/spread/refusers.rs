@@ -14,16 +14,16 @@ use leasehold_limit::{Limit, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquired, Demand, LimitSpec};
 
-use super::split::{Part, order};
+use super::split::{Part, call_rank};
 use crate::Time;
 use crate::await_recall::changes_when_refused;
 
 /// Slots in the table of recent refusals. Colliding counters replace each other; keys are keyed
 /// hashes, so a caller cannot force a collision.
-const PLACES: usize = 4 << 10;
+const TABLE_SLOTS: usize = 4 << 10;
 /// How long past its retry time a counter is still expected to refuse, because refused callers soon
 /// take the new tokens.
-const LINGERS: Nanos = Nanos::from_secs(10);
+const REFUSAL_MARGIN: Nanos = Nanos::from_secs(10);
 
 /// A limit is *ample*, or unlikely to refuse, if its capacity is at least this many times the cost.
 const AMPLE_DIVISOR: u64 = 1_000;
@@ -40,7 +40,7 @@ pub(crate) struct Refusers(Box<[(Key, Time)]>);
 
 impl Default for Refusers {
     fn default() -> Self {
-        Self(vec![(Key::MIN, Time(0)); PLACES].into())
+        Self(vec![(Key::MIN, Time(0)); TABLE_SLOTS].into())
     }
 }
 
@@ -54,8 +54,8 @@ impl Refusers {
                 Some(RetryAfter::In(wait)) => wait,
                 Some(RetryAfter::Never) => Nanos::ZERO,
             };
-            let until = now.0.saturating_add(wait.0).saturating_add(LINGERS.0);
-            self.0[place(demand.key)] = (demand.key, Time(until));
+            let until = now.0.saturating_add(wait.0).saturating_add(REFUSAL_MARGIN.0);
+            self.0[table_index(demand.key)] = (demand.key, Time(until));
         }
     }
 
@@ -98,14 +98,14 @@ impl Refusers {
                 })
                 .max();
             let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
-            (refunds, order(&part.acquire.demands), part.has_shaper(), Reverse(likeliest))
+            (refunds, call_rank(&part.acquire.demands), part.has_shaper(), Reverse(likeliest))
         });
     }
 
     /// The lengths of the rounds in which the sorted parts are asked. Parts that are unlikely to refuse share a round with
     /// at most one other, so that a request waits for one commit instead of one for each limit.
     pub(super) fn rounds(&self, parts: &[Part], now: Time) -> Vec<usize> {
-        let (mut rounds, mut is_open, mut has_tight) = (Vec::new(), false, false);
+        let (mut rounds, mut round_is_shared, mut round_has_non_ample) = (Vec::new(), false, false);
         for part in parts {
             let mut demands = part
                 .acquire
@@ -117,15 +117,20 @@ impl Refusers {
                     && !demand.shadow
                     && !self.refuses(demand.key, now)
             };
-            let (shares, is_tight) = (
+            let (may_share_round, is_non_ample) = (
                 !part.has_shaper() && demands.clone().all(is_plain),
                 !demands.all(|demand| is_ample(part, demand)),
             );
-            match rounds.last_mut().filter(|_| is_open && shares && !(has_tight && is_tight)) {
-                Some(length) => (*length, has_tight) = (*length + 1, has_tight || is_tight),
+            match rounds
+                .last_mut()
+                .filter(|_| round_is_shared && may_share_round && !(round_has_non_ample && is_non_ample))
+            {
+                Some(length) => {
+                    (*length, round_has_non_ample) = (*length + 1, round_has_non_ample || is_non_ample)
+                }
                 None => {
                     rounds.push(1);
-                    (is_open, has_tight) = (shares, is_tight);
+                    (round_is_shared, round_has_non_ample) = (may_share_round, is_non_ample);
                 }
             }
         }
@@ -143,7 +148,7 @@ impl Refusers {
     }
 
     fn refuses(&self, key: Key, now: Time) -> bool {
-        let (known, until) = self.0[place(key)];
+        let (known, until) = self.0[table_index(key)];
         known == key && now < until
     }
 }
@@ -163,6 +168,6 @@ fn unit_time(part: &Part, demand: &Demand) -> Option<Nanos> {
     Some(limit.period().0.checked_div(limit.n()).map_or(Nanos::MAX, Nanos))
 }
 
-fn place(key: Key) -> usize {
-    usize::try_from((key.high ^ key.low) % PLACES as u64).expect("it is below the number of places")
+fn table_index(key: Key) -> usize {
+    usize::try_from((key.high ^ key.low) % TABLE_SLOTS as u64).expect("it is below the number of places")
 }

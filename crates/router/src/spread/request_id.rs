@@ -9,7 +9,7 @@ use leasehold_limit::Operation;
 use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Settled};
 
-use super::split::bind;
+use super::split::append_digest;
 use crate::{Host, Router, Time};
 
 /// A claim may take one part in this many of the time that its request has left.
@@ -61,7 +61,7 @@ pub(super) fn prepare(batch: &mut Batch, random: impl Fn() -> u128) {
 
 /// Drops a sidecar's id from a check over several shards that may be answered from memory, so that each part gets its own.
 /// One id for all would have to be revoked by a rollback, which only the log can do.
-pub(super) fn leave_to_parts(batch: &mut Batch) {
+pub(super) fn drop_shared_id(batch: &mut Batch) {
     for command in &mut batch.commands {
         if let Command::Acquire(acquire) = command
             && acquire.fits_allowances(&batch.limits)
@@ -73,7 +73,7 @@ pub(super) fn leave_to_parts(batch: &mut Batch) {
 
 impl<H: Host> Router<H> {
     /// Sends a claim, and returns whether another request holds the id.
-    pub(super) async fn is_claimed_by_another(
+    pub(super) async fn is_request_id_reused(
         &self,
         (shard, claim): (ShardId, Batch),
         deadline: Time,
@@ -84,9 +84,10 @@ impl<H: Host> Router<H> {
     }
 
     /// The claim of the caller's id of a batch's only command.
-    pub(super) fn claim(&self, batch: &Batch) -> Option<(ShardId, Batch)> {
+    pub(super) fn request_id_claim(&self, batch: &Batch) -> Option<(ShardId, Batch)> {
         let [Command::Acquire(acquire)] = &batch.commands[..] else { return None };
-        if IdOrigin::of(acquire.id, &batch.settled) != IdOrigin::Caller || !self.is_at_level_4() {
+        if IdOrigin::of(acquire.id, &batch.settled) != IdOrigin::Caller || !self.has_digests_and_revocation()
+        {
             return None;
         }
         let spec = acquire.demands.iter().find(|demand| !demand.ask.is_peek())?.spec(&batch.limits)?;
@@ -94,8 +95,8 @@ impl<H: Host> Router<H> {
         let shard = claim_shard(&self.host().control(), self.host().node(), id)?;
         let mut limits = vec![spec.clone()];
         let mut claim = Acquire { id: Some(id), remember_denial: true, demands: Vec::new() };
-        bind(&mut limits, &mut claim, Operation::Bind, acquire.digest(&batch.limits));
-        Some((shard, super::alone(limits, Command::Acquire(claim))))
+        append_digest(&mut limits, &mut claim, Operation::Bind, acquire.digest(&batch.limits));
+        Some((shard, super::single_command_batch(limits, Command::Acquire(claim))))
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use leasehold_model::{RequestId, ShardId, Stamp};
 use leasehold_shard::{Acquire, Acquired, Command, Refund, RefundItem, Refusal, Reply};
 
-use super::split::{Part, taken};
+use super::split::{Part, rollback_items};
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
 use crate::{Count, Host, RequestError, Router, Time};
@@ -42,13 +42,13 @@ impl<H: Host> Router<H> {
         deadline: Time,
     ) {
         // An answer that has to look at a counter again needs its rollback to have arrived.
-        let is_needed = charges.iter().any(|(part, acquired)| !part.obscured(acquired).is_empty());
+        let will_reread = charges.iter().any(|(part, acquired)| !part.demands_to_reread(acquired).is_empty());
         let now = self.host().now();
-        let until = deadline.min(now + if is_needed { deadline.since(now) / 2 } else { ROLLBACK_WAIT });
+        let until = deadline.min(now + if will_reread { deadline.since(now) / 2 } else { ROLLBACK_WAIT });
         let mut tasks = Vec::new();
         for (part, acquired) in charges {
             let (router, shard, id, items) =
-                (self.clone(), part.shard, part.acquire.id, taken(part, acquired));
+                (self.clone(), part.shard, part.acquire.id, rollback_items(part, acquired));
             if !items.is_empty() {
                 tasks.push(self.detach(async move { router.send_rollback(shard, items, id, denial).await }));
             }
@@ -65,7 +65,7 @@ impl<H: Host> Router<H> {
         part: Part,
         call: ShardCall<H>,
         denial: Option<Denial>,
-        known_by: Time,
+        resolve_deadline: Time,
     ) {
         let Some(permit) = self.0.resolving.try_acquire().filter(|_| call.is_idempotent()) else {
             return self.0.meters.count(Count::Stranded);
@@ -73,8 +73,8 @@ impl<H: Host> Router<H> {
         let router = self.clone();
         self.host().spawn(Box::pin(async move {
             let _permit = permit;
-            let items = match router.retry(&call, known_by).await {
-                Ok(Reply::Acquired(acquired)) => taken(&part, &acquired),
+            let items = match router.retry(&call, resolve_deadline).await {
+                Ok(Reply::Acquired(acquired)) => rollback_items(&part, &acquired),
                 // That no leader was reached this time says nothing about the first attempt.
                 Err(_) => return router.0.meters.count(Count::Stranded),
                 Ok(_) => return,
@@ -93,6 +93,7 @@ impl<H: Host> Router<H> {
         denial: Option<Denial>,
     ) {
         let meters = &self.0.meters;
+        // `Returns` counts every rollback, even one that is abandoned below.
         meters.count(Count::Returns);
         let Some(_permit) = self.0.rolling_back.try_acquire() else {
             return meters.count(Count::Stranded);
@@ -104,10 +105,13 @@ impl<H: Host> Router<H> {
             // A new session, which is never acknowledged: a duplicate of the rollback must find its
             // cached reply.
             None => RequestId { session: self.host().random(), seq: 0 },
-            Some(id) if self.is_at_level_4() => Refund::rollback_id(id),
+            Some(id) if self.has_digests_and_revocation() => Refund::rollback_id(id),
             Some(id) => RequestId { session: id.session ^ ROLLBACK_SALT, ..id },
         };
-        let call = self.shard_call(shard, super::alone(Vec::new(), Command::Refund(Refund { id, items })));
+        let call = self.shard_call(
+            shard,
+            super::single_command_batch(Vec::new(), Command::Refund(Refund { id, items })),
+        );
         if !matches!(self.retry(&call, deadline).await, Ok(Reply::Refunded(_))) {
             meters.count(Count::Stranded);
         }

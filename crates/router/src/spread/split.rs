@@ -19,11 +19,11 @@ pub(crate) struct Part {
     pub(crate) limits: Vec<LimitSpec>,
     pub(crate) acquire: Acquire,
     /// The index of each demand in the whole request.
-    places: Vec<usize>,
+    positions: Vec<usize>,
 }
 
 impl Part {
-    fn add(&mut self, place: usize, demand: &Demand, spec: Option<&LimitSpec>) {
+    fn add(&mut self, position: usize, demand: &Demand, spec: Option<&LimitSpec>) {
         let index = spec.map(|spec| {
             self.limits.iter().position(|known| known == spec).unwrap_or_else(|| {
                 self.limits.push(spec.clone());
@@ -33,7 +33,7 @@ impl Part {
         // An invalid index stays invalid.
         let limit = index.and_then(|index| u32::try_from(index).ok()).unwrap_or(u32::MAX);
         self.acquire.demands.push(Demand { limit, ..*demand });
-        self.places.push(place);
+        self.positions.push(position);
     }
 
     /// Whether the part has a shaper, which cannot be rolled back because later requests are
@@ -43,8 +43,8 @@ impl Part {
     }
 
     /// The demands, by index, whose decision does not tell what their counter has without the charge.
-    pub(super) fn obscured(&self, acquired: &Acquired) -> Vec<usize> {
-        let is_obscured = |demand: &Demand, decision: &Decision| {
+    pub(super) fn demands_to_reread(&self, acquired: &Acquired) -> Vec<usize> {
+        let needs_reread = |demand: &Demand, decision: &Decision| {
             let operation = demand.operation(&self.limits);
             decision.granted > 0
                 && !operation.is_unconditional()
@@ -52,16 +52,22 @@ impl Part {
         };
         let decided = self.acquire.demands.iter().zip(&acquired.decisions).enumerate();
         decided
-            .filter(|(_, (demand, decision))| is_obscured(demand, decision))
+            .filter(|(_, (demand, decision))| needs_reread(demand, decision))
             .map(|(index, _)| index)
             .collect()
     }
 }
 
 /// Appends the demand that binds an acquire's id to the `digest` of a whole request. See [`Operation::Bind`].
-pub(super) fn bind(limits: &mut Vec<LimitSpec>, acquire: &mut Acquire, marker: Operation, digest: u64) {
+pub(super) fn append_digest(
+    limits: &mut Vec<LimitSpec>,
+    acquire: &mut Acquire,
+    marker: Operation,
+    digest: u64,
+) {
     let (Some(first), Ok(limit)) = (limits.first(), u32::try_from(limits.len())) else { return };
-    limits.push(LimitSpec { limit: first.limit.stored().with_operation(marker), ..*first });
+    let without_request_options = first.limit.stored();
+    limits.push(LimitSpec { limit: without_request_options.with_operation(marker), ..*first });
     let key = Key { high: digest, low: 0 };
     acquire.demands.push(Demand { key, limit, ask: TokenRequest::exactly(1), shadow: false });
 }
@@ -72,11 +78,11 @@ pub(crate) enum Outcome {
     /// The shard decided.
     Decided(Acquired),
     /// The shard's charge, if any, was rolled back because another shard refused.
-    Returned(Acquired),
+    RolledBack(Acquired),
     /// Another shard refused first, so this part was only previewed.
     Previewed(Acquired),
     /// Another shard refused first, and this one gave no decision.
-    Unseen,
+    Unanswered,
 }
 
 /// The one shard that a batch concerns; none when there are several. A batch that names no counter is for the first.
@@ -91,20 +97,20 @@ pub(crate) fn only_shard(batch: &Batch, shards: Shards) -> Option<ShardId> {
 /// Parts with only shadow demands, which never refuse, come last.
 pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Shards) -> Vec<Part> {
     let mut parts = Vec::<Part>::with_capacity(acquire.demands.len());
-    for (place, demand) in acquire.demands.iter().enumerate() {
+    for (position, demand) in acquire.demands.iter().enumerate() {
         let shard = shards.of(demand.key);
         let index = parts.iter().position(|part| part.shard == shard).unwrap_or_else(|| {
             let acquire = Acquire { demands: Vec::with_capacity(1), ..*acquire };
-            parts.push(Part { shard, limits: Vec::with_capacity(1), acquire, places: Vec::new() });
+            parts.push(Part { shard, limits: Vec::with_capacity(1), acquire, positions: Vec::new() });
             parts.len() - 1
         });
-        parts[index].add(place, demand, demand.spec(limits));
+        parts[index].add(position, demand, demand.spec(limits));
     }
-    parts.sort_unstable_by_key(|part| (order(&part.acquire.demands), part.shard));
+    parts.sort_unstable_by_key(|part| (call_rank(&part.acquire.demands), part.shard));
     parts
 }
 
-pub(super) fn order(demands: &[Demand]) -> u8 {
+pub(super) fn call_rank(demands: &[Demand]) -> u8 {
     let enforced = |demand: &Demand| !demand.shadow;
     let takes = |demand: &Demand| !demand.ask.is_peek();
     if demands.iter().any(|demand| enforced(demand) && takes(demand)) {
@@ -122,7 +128,7 @@ pub(super) fn order(demands: &[Demand]) -> u8 {
 
 /// Merges the parts' outcomes into one reply. Its `at` is the timestamp of the last decided part.
 pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
-    let demands = parts.iter().map(|part| part.places.len()).sum();
+    let demands = parts.iter().map(|part| part.positions.len()).sum();
     let mut merged =
         Acquired { admitted: true, at: Stamp::ZERO, decisions: vec![Decision::NOT_EVALUATED; demands] };
     for (part, outcome) in parts.iter().zip(outcomes) {
@@ -132,30 +138,30 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
                 merged.at = acquired.at;
                 acquired
             }
-            Outcome::Returned(acquired) | Outcome::Previewed(acquired) => {
+            Outcome::RolledBack(acquired) | Outcome::Previewed(acquired) => {
                 merged.admitted = false;
                 acquired
             }
-            Outcome::Unseen => {
+            Outcome::Unanswered => {
                 merged.admitted = false;
                 continue;
             }
         };
-        for (&place, &decision) in part.places.iter().zip(&acquired.decisions) {
-            merged.decisions[place] = decision;
+        for (&position, &decision) in part.positions.iter().zip(&acquired.decisions) {
+            merged.decisions[position] = decision;
         }
     }
     let is_denied = |part: &Part| {
-        part.places.iter().zip(&part.acquire.demands).any(|(&place, demand)| {
-            let decision = &merged.decisions[place];
+        part.positions.iter().zip(&part.acquire.demands).any(|(&position, demand)| {
+            let decision = &merged.decisions[position];
             !decision.allowed && !demand.shadow && !is_pending(&part.limits, demand, decision)
         })
     };
     let is_denied = !merged.admitted && parts.iter().any(is_denied);
     for part in parts.iter().filter(|_| !merged.admitted) {
         let mut returned = BTreeMap::<Key, u64>::new();
-        for (&place, demand) in part.places.iter().zip(&part.acquire.demands) {
-            let (decision, operation) = (&mut merged.decisions[place], demand.operation(&part.limits));
+        for (&position, demand) in part.positions.iter().zip(&part.acquire.demands) {
+            let (decision, operation) = (&mut merged.decisions[position], demand.operation(&part.limits));
             if decision.granted > 0 && !operation.is_unconditional() {
                 // Its `remaining` is after the earlier demands on the same counter.
                 let sum = returned.entry(demand.key).or_default();
@@ -163,7 +169,7 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
                 decision.granted = *sum;
             }
             *decision = nothing_granted(*decision, operation);
-            // A limit that has the tokens is not why the request is refused.
+            // A strict limit that has the tokens, and only waits for other regions, is not why the request is refused.
             if is_denied && is_pending(&part.limits, demand, decision) {
                 (decision.allowed, decision.retry_after) = (true, None);
             }
@@ -190,7 +196,7 @@ fn nothing_granted(decision: Decision, operation: Operation) -> Decision {
 }
 
 /// The refund items that roll back an admitted part.
-pub(crate) fn taken(part: &Part, acquired: &Acquired) -> Vec<RefundItem> {
+pub(crate) fn rollback_items(part: &Part, acquired: &Acquired) -> Vec<RefundItem> {
     let granted = part.acquire.demands.iter().zip(&acquired.decisions).filter(|(demand, decision)| {
         acquired.admitted && decision.granted > 0 && !demand.operation(&part.limits).is_unconditional()
     });
@@ -215,12 +221,12 @@ pub(crate) fn split_reset(reset: &Reset, shards: Shards) -> BTreeMap<ShardId, Re
 /// The parts of a refund, by ascending shard, and each item's index in the whole refund.
 pub(crate) fn split_refund(refund: &Refund, shards: Shards) -> BTreeMap<ShardId, (Refund, Vec<usize>)> {
     let mut parts: BTreeMap<ShardId, (Refund, Vec<usize>)> = BTreeMap::new();
-    for (place, &item) in refund.items.iter().enumerate() {
+    for (position, &item) in refund.items.iter().enumerate() {
         let part = parts
             .entry(shards.of(item.key))
             .or_insert_with(|| (Refund { id: refund.id, items: Vec::new() }, Vec::new()));
         part.0.items.push(item);
-        part.1.push(place);
+        part.1.push(position);
     }
     parts
 }

@@ -12,11 +12,11 @@ use tokio::sync::mpsc;
 
 use super::*;
 
-const OWN: u128 = 1;
-const WALLET: u128 = 200;
+const GENERATED_SESSION: u128 = 1;
+const WALLET_SESSION: u128 = 200;
 
 fn pending() -> (PendingRequests, Instant) {
-    (PendingRequests::new(OWN), Instant::now())
+    (PendingRequests::new(GENERATED_SESSION), Instant::now())
 }
 
 fn spec(burst: u64) -> LimitSpec {
@@ -51,16 +51,18 @@ fn reset(keys: usize) -> Option<Operation> {
 }
 
 fn id(seq: u64) -> RequestId {
-    RequestId { session: WALLET, seq }
+    RequestId { session: WALLET_SESSION, seq }
 }
 
-fn pool(id: RequestId) -> (Responder, mpsc::UnboundedReceiver<UpstreamAnswer>) {
+fn lease_responder(id: RequestId) -> (Responder, mpsc::UnboundedReceiver<UpstreamAnswer>) {
     let (answers, received) = mpsc::unbounded_channel();
-    (Responder::Pool { id, answers }, received)
+    (Responder::LeaseChannel { id, answers }, received)
 }
 
 fn put_lease(pending: &mut PendingRequests, seq: u64, deadline: Instant) {
-    pending.put_lease(id(seq), lease(1).unwrap(), (Instant::now(), deadline), pool(id(seq)).0).unwrap();
+    pending
+        .put_lease(id(seq), lease(1).unwrap(), (Instant::now(), deadline), lease_responder(id(seq)).0)
+        .unwrap();
 }
 
 fn put_exact(pending: &mut PendingRequests, deadline: Instant) {
@@ -145,7 +147,7 @@ fn a_duplicate_lease_request_only_extends_the_deadline() {
     put_lease(&mut pending, 1, later(now, 3));
     assert!(pending.next_batch(StreamChoice::Primary, 8, now).is_none());
     assert!(pending.expired(later(now, 2)).is_empty());
-    assert_eq!(pending.open(), 1);
+    assert_eq!(pending.open_count(), 1);
 }
 
 #[test]
@@ -166,7 +168,7 @@ fn a_request_that_may_be_retried_is_not_settled() {
     put_exact(&mut pending, later(now, 5));
     put_exact(&mut pending, later(now, 5));
     let first = pending.next_batch(StreamChoice::Primary, 8, now).unwrap();
-    assert_eq!(first.settled, [Settled { session: OWN, below: 1 }]);
+    assert_eq!(first.settled, [Settled { session: GENERATED_SESSION, below: 1 }]);
     pending.answered(StreamChoice::Primary, answer(first.asks[1].tag), now);
     put_exact(&mut pending, later(now, 5));
     assert_eq!(pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled, [], "the first is open");
@@ -174,7 +176,7 @@ fn a_request_that_may_be_retried_is_not_settled() {
     put_exact(&mut pending, later(now, 5));
     assert_eq!(
         pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled,
-        [Settled { session: OWN, below: 3 }]
+        [Settled { session: GENERATED_SESSION, below: 3 }]
     );
     put_exact(&mut pending, later(now, 5));
     assert_eq!(pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled, [], "told once");
@@ -184,7 +186,7 @@ fn a_request_that_may_be_retried_is_not_settled() {
 fn a_request_sent_to_two_nodes_is_never_settled_but_later_ones_are() {
     let (mut pending, now) = pending();
     put_exact(&mut pending, later(now, 5));
-    let twice = pending.next_batch(StreamChoice::Primary, 8, now).unwrap().asks[0].id;
+    let resent_id = pending.next_batch(StreamChoice::Primary, 8, now).unwrap().asks[0].id;
     pending.lost(StreamChoice::Primary);
     let (mut asked, mut settled) = (Vec::new(), Vec::new());
     for _ in 0..3 {
@@ -194,7 +196,7 @@ fn a_request_sent_to_two_nodes_is_never_settled_but_later_ones_are() {
         settled.extend(sent.settled);
         put_exact(&mut pending, later(now, 5));
     }
-    assert_eq!(asked[0], twice);
+    assert_eq!(asked[0], resent_id);
     let is_settled = |id: &RequestId| {
         settled.iter().any(|reported| reported.session == id.session && id.seq < reported.below)
     };
@@ -204,13 +206,13 @@ fn a_request_sent_to_two_nodes_is_never_settled_but_later_ones_are() {
 #[test]
 fn wallet_watermarks_are_sent_with_the_next_batch() {
     let (mut pending, now) = pending();
-    pending.settle(Settled { session: WALLET, below: 4 });
-    pending.settle(Settled { session: WALLET, below: 3 });
+    pending.settle(Settled { session: WALLET_SESSION, below: 4 });
+    pending.settle(Settled { session: WALLET_SESSION, below: 3 });
     pending.settle(Settled { session: 8, below: 0 });
     put_lease(&mut pending, 5, later(now, 5));
     assert_eq!(
         pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled,
-        [Settled { session: WALLET, below: 4 }]
+        [Settled { session: WALLET_SESSION, below: 4 }]
     );
 }
 
@@ -229,7 +231,7 @@ fn a_full_queue_rejects_requests() {
 fn a_message_keeps_within_what_a_node_reads() {
     let (mut pending, now) = pending();
     for seq in 0..2_000 {
-        let responder = pool(id(seq)).0;
+        let responder = lease_responder(id(seq)).0;
         pending
             .put_lease(id(seq), lease(USAGE_MAX).unwrap(), (Instant::now(), later(now, 5)), responder)
             .unwrap();
@@ -278,14 +280,14 @@ fn each_limit_is_sent_once_a_message() {
     assert_eq!(asks.limits.len(), 3);
     for (ask, burst) in asks.asks.iter().zip([5, 6, 5]) {
         let RequestKind::Preview(demands) = &ask.what else { panic!("{ask:?}") };
-        let place = usize::try_from(demands[0].limit).unwrap();
-        assert_eq!(asks.limits[place].spec, spec(burst));
+        let index = usize::try_from(demands[0].limit).unwrap();
+        assert_eq!(asks.limits[index].spec, spec(burst));
     }
 }
 
 #[test]
 fn a_response_of_the_wrong_type_is_not_a_grant() {
-    let (responder, mut received) = pool(id(3));
+    let (responder, mut received) = lease_responder(id(3));
     responder.respond(Outcome::Reset(1));
     let reported = received.try_recv().unwrap();
     assert_eq!(reported, UpstreamAnswer { id: id(3), outcome: Err(LeaseError::Unreachable) });

@@ -25,7 +25,7 @@ fn set(version: u64, domains: &[&str]) -> RuleSet {
     }
 }
 
-fn active_rules(rules: &watch::Sender<Option<Arc<KnownRules>>>) -> u64 {
+fn active_version(rules: &watch::Sender<Option<Arc<KnownRules>>>) -> u64 {
     rules.borrow().as_ref().map_or(0, |known| known.book.version.0)
 }
 
@@ -35,10 +35,10 @@ fn offer(rules: &watch::Sender<Option<Arc<KnownRules>>>, set: &RuleSet) -> bool 
 
 #[test]
 fn a_set_in_parts_is_whole_when_its_last_part_is_there() {
-    let mut parts = Parts::default();
+    let mut assembler = RuleSetAssembler::default();
     let first = RuleSet { more: true, ..set(4, &[ONE]) };
-    assert_eq!(parts.add(first), Ok(None));
-    let whole = parts.add(set(4, &[TWO])).unwrap().unwrap();
+    assert_eq!(assembler.add(first), Ok(None));
+    let whole = assembler.add(set(4, &[TWO])).unwrap().unwrap();
     assert_eq!(whole.domains, [rules(ONE), rules(TWO)]);
     let known = KnownRules::read(&whole, "eu").unwrap();
     assert_eq!(known.book.domains.len(), 2);
@@ -48,18 +48,18 @@ fn a_set_in_parts_is_whole_when_its_last_part_is_there() {
 
 #[test]
 fn parts_of_different_versions_are_rejected() {
-    let mut parts = Parts::default();
-    parts.add(RuleSet { more: true, ..set(4, &[ONE]) }).unwrap();
-    let mixed = PartsError::Mixed { first: RulesVersion(4), next: RulesVersion(5) };
-    assert_eq!(parts.add(set(5, &[TWO])), Err(mixed));
+    let mut assembler = RuleSetAssembler::default();
+    assembler.add(RuleSet { more: true, ..set(4, &[ONE]) }).unwrap();
+    let mixed = AssemblyError::Mixed { first: RulesVersion(4), next: RulesVersion(5) };
+    assert_eq!(assembler.add(set(5, &[TWO])), Err(mixed));
 }
 
 #[test]
 fn a_set_beyond_the_bound_is_not_taken() {
-    let mut parts = Parts::default();
+    let mut assembler = RuleSetAssembler::default();
     let many = vec![ONE; DOMAINS_MAX];
-    parts.add(RuleSet { more: true, ..set(4, &many) }).unwrap();
-    assert_eq!(parts.add(set(4, &[TWO])), Err(PartsError::TooMany));
+    assembler.add(RuleSet { more: true, ..set(4, &many) }).unwrap();
+    assert_eq!(assembler.add(set(4, &[TWO])), Err(AssemblyError::TooMany));
 }
 
 #[test]
@@ -69,10 +69,10 @@ fn older_rules_never_replace_newer_ones_of_the_same_cluster() {
     assert!(!offer(&rules, &set(3, &[ONE, TWO])));
     assert!(!offer(&rules, &set(4, &[ONE])));
     assert!(offer(&rules, &set(5, &[ONE])));
-    assert_eq!(active_rules(&rules), 5);
-    let another = RuleSet { origin: [2; 16], ..set(1, &[TWO]) };
-    assert!(offer(&rules, &another), "its counters have other names");
-    assert_eq!(active_rules(&rules), 1);
+    assert_eq!(active_version(&rules), 5);
+    let with_other_key_secret = RuleSet { origin: [2; 16], ..set(1, &[TWO]) };
+    assert!(offer(&rules, &with_other_key_secret), "its counters have other names");
+    assert_eq!(active_version(&rules), 1);
 }
 
 #[test]

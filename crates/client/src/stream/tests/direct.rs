@@ -10,20 +10,20 @@ use super::*;
 const LEADER: NodeId = NodeId(9);
 const REPLY: Reply = Reply::Refused(Refusal::Malformed);
 
-struct Both {
+struct TwoStreams {
     stream: NodeStream,
-    primary: Session,
-    direct: Session,
+    primary: ServerStream,
+    direct: ServerStream,
     _nodes: [Node; 2],
 }
 
 /// A sidecar whose primary node names the other one as the leader of the only shard.
-async fn both() -> Both {
+async fn two_streams() -> TwoStreams {
     let (mut first, mut second) = (Node::start().await, Node::start().await);
     let stream = stream(&[&first, &second]);
     let (mut primary, other) = tokio::select! {
-        session = first.streams.recv() => (session.unwrap(), &mut second),
-        session = second.streams.recv() => (session.unwrap(), &mut first),
+        server = first.streams.recv() => (server.unwrap(), &mut second),
+        server = second.streams.recv() => (server.unwrap(), &mut first),
     };
     assert!(matches!(primary.receive().await, StreamRequest::Hello(_)));
     primary.send(welcome(DIRECT_LEVEL, 1 << 10)).await;
@@ -37,8 +37,8 @@ async fn both() -> Both {
                 answered += 1;
             }
         }
-        if let Ok(session) = other.streams.try_recv() {
-            break session;
+        if let Ok(server) = other.streams.try_recv() {
+            break server;
         }
     };
     assert!(
@@ -47,7 +47,7 @@ async fn both() -> Both {
     let StreamResponse::Welcome(welcome) = welcome(DIRECT_LEVEL, 8) else { unreachable!() };
     direct.send(StreamResponse::Welcome(Welcome { node: LEADER, ..welcome })).await;
     eventually(|| stream.direct_streams() == 1 && stream.waiting() == 0).await;
-    Both { stream, primary, direct, _nodes: [first, second] }
+    TwoStreams { stream, primary, direct, _nodes: [first, second] }
 }
 
 fn check(stream: &NodeStream) -> JoinHandle<Result<Reply, ProposeError>> {
@@ -60,17 +60,17 @@ fn check(stream: &NodeStream) -> JoinHandle<Result<Reply, ProposeError>> {
     })
 }
 
-async fn next_ask(session: &mut Session) -> BatchedRequest {
-    session.receive_asks().await.asks.remove(0)
+async fn next_ask(server: &mut ServerStream) -> BatchedRequest {
+    server.receive_asks().await.asks.remove(0)
 }
 
-async fn answer(session: &Session, ask: &BatchedRequest) {
-    session.answer(ask.tag, Outcome::Refused(Refusal::Malformed)).await;
+async fn answer(server: &ServerStream, ask: &BatchedRequest) {
+    server.answer(ask.tag, Outcome::Refused(Refusal::Malformed)).await;
 }
 
 #[tokio::test]
 async fn checks_go_to_the_leader_and_lease_requests_to_the_primary_node() {
-    let Both { stream, mut primary, mut direct, _nodes } = both().await;
+    let TwoStreams { stream, mut primary, mut direct, _nodes } = two_streams().await;
     let checked = check(&stream);
     let asks = direct.receive_asks().await;
     assert_eq!(asks.settled, [Settled { session: asks.asks[0].id.session, below: asks.asks[0].id.seq }]);
@@ -83,7 +83,7 @@ async fn checks_go_to_the_leader_and_lease_requests_to_the_primary_node() {
 #[tokio::test]
 async fn a_check_moves_to_the_primary_stream_under_its_id_when_the_leader_is_lost_or_silent() {
     for is_lost in [true, false] {
-        let Both { stream, mut primary, mut direct, _nodes } = both().await;
+        let TwoStreams { stream, mut primary, mut direct, _nodes } = two_streams().await;
         let checked = check(&stream);
         let first = next_ask(&mut direct).await;
         let _silent = (!is_lost).then_some(direct);
@@ -96,7 +96,7 @@ async fn a_check_moves_to_the_primary_stream_under_its_id_when_the_leader_is_los
 
 #[tokio::test]
 async fn a_leader_that_stops_is_left_without_a_failed_check() {
-    let Both { stream, mut primary, direct, _nodes } = both().await;
+    let TwoStreams { stream, mut primary, direct, _nodes } = two_streams().await;
     direct.send(StreamResponse::GoAway).await;
     eventually(|| stream.direct_streams() == 0).await;
     let checked = check(&stream);
@@ -107,7 +107,7 @@ async fn a_leader_that_stops_is_left_without_a_failed_check() {
 
 #[tokio::test]
 async fn closing_waits_for_the_checks_on_a_direct_stream() {
-    let Both { stream, mut primary, mut direct, _nodes } = both().await;
+    let TwoStreams { stream, mut primary, mut direct, _nodes } = two_streams().await;
     let checked = check(&stream);
     let ask = next_ask(&mut direct).await;
     let nodes = async {

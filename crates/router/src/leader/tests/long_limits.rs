@@ -40,19 +40,19 @@ fn with_id(seq: u64, cost: u64) -> Acquire {
 
 impl Group {
     /// A group at the current feature level whose standing lease covers `spec`.
-    fn covering(spec: &LimitSpec) -> Self {
+    fn with_lease_covering(spec: &LimitSpec) -> Self {
         let mut group = Self { shard: Shard::standalone(Bounds::default()), ..Self::new() };
-        group.cover(spec);
+        group.extend_lease_to(spec);
         group
     }
 
-    fn cover(&mut self, spec: &LimitSpec) {
-        self.check(spec, 1_001, 1);
+    fn extend_lease_to(&mut self, spec: &LimitSpec) {
+        self.check_from_memory(spec, 1_001, 1);
         self.warm_up();
     }
 
-    fn decide(&mut self, spec: &LimitSpec, n: u64, cost: u64) -> Decision {
-        let replies = match self.submit(batch(spec, Command::Acquire(acquire(n, cost)))) {
+    fn decide(&mut self, spec: &LimitSpec, key_id: u64, cost: u64) -> Decision {
+        let replies = match self.submit(batch(spec, Command::Acquire(acquire(key_id, cost)))) {
             Submitted::Done(replies) => replies.unwrap(),
             Submitted::Waiting => self.commit(),
         };
@@ -64,13 +64,17 @@ impl Group {
 #[test]
 fn a_takeover_charges_the_long_limits_in_use_and_no_others() {
     for spec in long_limits() {
-        let mut group = Group::covering(&spec);
+        let mut group = Group::with_lease_covering(&spec);
         group.decide(&spec, 1, 10);
         group.decide(&quota(5_000), 3, 10);
-        assert!(group.check(&spec, 1, 3) && group.check(&spec, 2, 3) && !group.check(&spec, 2, 1));
+        assert!(
+            group.check_from_memory(&spec, 1, 3)
+                && group.check_from_memory(&spec, 2, 3)
+                && !group.check_from_memory(&spec, 2, 1)
+        );
         group.fail_over();
-        assert_eq!([1, 2].map(|n| group.remaining(&spec, n)), [2_987, 2_997], "{spec:?}");
-        assert_eq!([3, 4].map(|n| group.remaining(&quota(5_000), n)), [4_990, 5_000]);
+        assert_eq!([1, 2].map(|key_id| group.remaining(&spec, key_id)), [2_987, 2_997], "{spec:?}");
+        assert_eq!([3, 4].map(|key_id| group.remaining(&quota(5_000), key_id)), [4_990, 5_000]);
         assert_eq!(group.remaining(&LimitSpec { version: RulesVersion(2), ..spec.clone() }, 2), 2_997);
         assert_eq!(group.remaining(&LimitSpec { tenant: TenantId(2), ..spec }, 5), 3_000);
     }
@@ -79,53 +83,53 @@ fn a_takeover_charges_the_long_limits_in_use_and_no_others() {
 #[test]
 fn crashes_cost_at_most_a_hundredth_of_a_window() {
     let (spec, mut from_memory) = (quota(3_000), 0);
-    let mut group = Group::covering(&spec);
+    let mut group = Group::with_lease_covering(&spec);
     for _ in 0..20 {
-        from_memory += u64::from(group.check(&spec, 1, 3));
+        from_memory += u64::from(group.check_from_memory(&spec, 1, 3));
         group.fail_over();
         group.now = group.now.after(Nanos::from_secs(200));
-        group.cover(&spec);
+        group.extend_lease_to(&spec);
     }
     assert_eq!((from_memory, group.remaining(&spec, 1)), (10, 2_970));
     group.now = group.now.after(DAY).after(DAY);
-    group.cover(&spec);
-    assert!(group.check(&spec, 1, 3));
+    group.extend_lease_to(&spec);
+    assert!(group.check_from_memory(&spec, 1, 3));
     assert_eq!(group.remaining(&spec, 1), 2_997);
 }
 
 #[test]
 fn the_elections_of_one_outage_charge_once() {
-    let mut group = Group::covering(&quota(3_000));
+    let mut group = Group::with_lease_covering(&quota(3_000));
     for _ in 0..3 {
         group.fail_over();
-        group.cover(&quota(3_000));
+        group.extend_lease_to(&quota(3_000));
     }
     assert_eq!(group.remaining(&quota(3_000), 1), 2_997);
 }
 
 #[test]
 fn a_long_limit_that_is_no_longer_used_is_not_charged() {
-    let mut group = Group::covering(&quota(3_000));
+    let mut group = Group::with_lease_covering(&quota(3_000));
     group.now = group.now.after(Nanos::from_secs(11));
     group.warm_up();
-    assert!(!group.check(&quota(3_000), 1, 1));
+    assert!(!group.check_from_memory(&quota(3_000), 1, 1));
     group.fail_over();
     assert_eq!(group.remaining(&quota(3_000), 1), 3_000);
 }
 
 #[test]
-fn beside_older_replicas_they_commit_first() {
+fn beside_older_replicas_long_limits_and_lockouts_commit_first() {
     for spec in [quota(3_000), lockout()] {
         let mut group = Group::new();
-        group.cover(&spec);
-        assert!(!group.check(&spec, 1, 1));
+        group.extend_lease_to(&spec);
+        assert!(!group.check_from_memory(&spec, 1, 1));
     }
 }
 
 #[test]
 fn a_retry_is_charged_once_whether_it_was_answered_from_memory_or_queued() {
     let spec = quota(3_000);
-    let mut group = Group::covering(&spec);
+    let mut group = Group::with_lease_covering(&spec);
     let send = |group: &mut Group, acquire| group.submit(batch(&spec, Command::Acquire(acquire)));
     let first = send(&mut group, with_id(1, 3));
     assert!(first != Submitted::Waiting && group.propose());
@@ -144,9 +148,9 @@ fn a_retry_is_charged_once_whether_it_was_answered_from_memory_or_queued() {
 #[test]
 fn a_lockout_commits_first_and_a_takeovers_charge_starts_none() {
     let (spec, locked) = (lockout(), Some(RetryAfter::In(DAY)));
-    let mut group = Group::covering(&spec);
+    let mut group = Group::with_lease_covering(&spec);
     group.decide(&spec, 1, 99);
-    assert!(group.check(&spec, 1, 1) && !group.check(&spec, 1, 1));
+    assert!(group.check_from_memory(&spec, 1, 1) && !group.check_from_memory(&spec, 1, 1));
     group.commit();
     assert_eq!(group.decide(&spec, 1, 1).retry_after, locked);
     group.fail_over();
@@ -156,9 +160,9 @@ fn a_lockout_commits_first_and_a_takeovers_charge_starts_none() {
 #[test]
 fn refusals_that_count_are_answered_from_memory() {
     let spec = with_operation(&quota(10), Operation::Count);
-    let mut group = Group::covering(&spec);
+    let mut group = Group::with_lease_covering(&spec);
     group.decide(&spec, 1, 10);
-    assert!((0..50).all(|_| group.check(&spec, 1, 1)));
+    assert!((0..50).all(|_| group.check_from_memory(&spec, 1, 1)));
     group.commit();
     assert_eq!(group.decide(&with_operation(&spec, Operation::Refund), 1, 53).remaining, 3);
 }
@@ -171,15 +175,15 @@ proptest! {
     ) {
         let others = [lockout(), with_operation(&quota(3_000), Operation::Count), with_operation(&bucket(), Operation::Overdraw)];
         let spec = &[long_limits(), long_limits().map(|spec| with_operation(&spec, Operation::Overdraw)), others].concat()[kind];
-        let (mut group, mut exact) = (Group::covering(spec), Shard::standalone(Bounds::default()));
-        for (n, cost, pause_ms) in (0..2).map(|n| (n, spec.limit.n() - 20, 0)).chain(checks) {
+        let (mut group, mut exact) = (Group::with_lease_covering(spec), Shard::standalone(Bounds::default()));
+        for (key_id, cost, pause_ms) in (0..2).map(|key_id| (key_id, spec.limit.n() - 20, 0)).chain(checks) {
             group.now = group.now.after(Nanos::from_millis(pause_ms));
-            if let Next::Propose(entry) = group.with(Leader::poll) {
+            if let Next::Propose(entry) = group.with_leader(Leader::poll) {
                 group.in_flight = Some(entry);
                 group.apply();
             }
-            let decision = group.decide(spec, n, cost);
-            let expected = exact.apply(&batch(spec, Command::Acquire(acquire(n, cost))), group.now);
+            let decision = group.decide(spec, key_id, cost);
+            let expected = exact.apply(&batch(spec, Command::Acquire(acquire(key_id, cost))), group.now);
             prop_assert!(matches!(&expected[..], [Reply::Acquired(one)] if one.decisions == [decision]), "{expected:?} {decision:?}");
         }
     }
@@ -188,18 +192,18 @@ proptest! {
     #[test]
     fn crashes_never_over_admit(steps in prop::collection::vec((0..2_u64, 0..4_u64, prop_oneof![0..50_u64, 9_900..10_100_u64]), 1..150)) {
         let (spec, mut admitted) = (quota(3_000), [0; 2]);
-        let mut group = Group::covering(&spec);
-        for (n, cost, pause_ms) in steps {
+        let mut group = Group::with_lease_covering(&spec);
+        for (key_id, cost, pause_ms) in steps {
             group.now = group.now.after(Nanos::from_millis(pause_ms));
             if cost == 0 {
                 group.fail_over();
             }
             group.warm_up();
-            admitted[usize::from(n == 1)] += group.decide(&spec, n, cost).granted;
+            admitted[usize::from(key_id == 1)] += group.decide(&spec, key_id, cost).granted;
         }
         group.fail_over();
-        for (n, admitted) in (0..).zip(admitted) {
-            prop_assert!((2_970..=3_000).contains(&(admitted + group.remaining(&spec, n))));
+        for (key_id, admitted) in (0..).zip(admitted) {
+            prop_assert!((2_970..=3_000).contains(&(admitted + group.remaining(&spec, key_id))));
         }
     }
 }

@@ -35,7 +35,7 @@ fn denied() -> Decision {
     Decision { allowed: false, retry_after, next_unit_after: Nanos(9), ..Decision::NOT_EVALUATED }
 }
 
-fn said(at: u64, decisions: Vec<Decision>) -> Acquired {
+fn shard_reply(at: u64, decisions: Vec<Decision>) -> Acquired {
     Acquired { admitted: decisions.iter().all(|decision| decision.allowed), at: Stamp(at), decisions }
 }
 
@@ -51,7 +51,7 @@ fn shards_are_asked_in_ascending_order() {
 }
 
 #[test]
-fn who_only_looks_is_asked_first_and_who_has_only_shadows_last() {
+fn peeks_are_sent_first_and_shadow_only_parts_last() {
     check_order(vec![demand(0, 1, true), demand(3, 0, false), demand(2, 1, false)], &[3, 2, 0]);
     check_order(vec![demand(0, 1, true), demand(0, 1, false), demand(1, 1, false)], &[0, 1]);
     check_order(vec![demand(0, 0, true), demand(1, 1, false)], &[0, 1]);
@@ -70,8 +70,8 @@ fn an_admitted_request_has_every_decision_in_the_order_of_the_demands() {
     let demands = vec![demand(1, 1, false), demand(0, 1, false), demand(1, 1, false)];
     let parts = split_acquire(&[spec(1)], &acquire(demands), shards());
     let outcomes = [
-        Outcome::Decided(said(10, vec![granted(3)])),
-        Outcome::Decided(said(20, vec![granted(2), granted(1)])),
+        Outcome::Decided(shard_reply(10, vec![granted(3)])),
+        Outcome::Decided(shard_reply(20, vec![granted(2), granted(1)])),
     ];
     let decisions = vec![granted(2), granted(3), granted(1)];
     let expected = Acquired { admitted: true, at: Stamp(20), decisions };
@@ -83,23 +83,23 @@ fn what_a_refused_request_had_taken_reads_as_given_back() {
     let parts =
         split_acquire(&[spec(1)], &acquire((0..4).map(|shard| demand(shard, 1, false)).collect()), shards());
     let outcomes = [
-        Outcome::Returned(said(10, vec![granted(3)])),
-        Outcome::Decided(said(20, vec![denied()])),
-        Outcome::Previewed(said(30, vec![granted(7)])),
-        Outcome::Unseen,
+        Outcome::RolledBack(shard_reply(10, vec![granted(3)])),
+        Outcome::Decided(shard_reply(20, vec![denied()])),
+        Outcome::Previewed(shard_reply(30, vec![granted(7)])),
+        Outcome::Unanswered,
     ];
-    let free = |remaining| Decision { granted: 0, remaining, ..Decision::NOT_EVALUATED };
-    let decisions = vec![free(4), denied(), free(8), Decision::NOT_EVALUATED];
+    let uncharged = |remaining| Decision { granted: 0, remaining, ..Decision::NOT_EVALUATED };
+    let decisions = vec![uncharged(4), denied(), uncharged(8), Decision::NOT_EVALUATED];
     let expected = Acquired { admitted: false, at: Stamp(20), decisions };
     assert_eq!(merge_acquired(&parts, &outcomes), expected);
 }
 
 #[test]
-fn what_is_given_back_is_what_was_granted_as_of_when_it_was() {
+fn a_rollback_refunds_each_grant_with_its_timestamp() {
     let demands = vec![demand(1, 1, false), demand(1, 0, false), demand(1, 1, true)];
     let parts = split_acquire(&[spec(1)], &acquire(demands), shards());
-    let let_go = Decision { granted: 0, ..granted(3) };
-    let items = taken(&parts[0], &said(10, vec![granted(3), let_go, granted(2)]));
+    let peeked = Decision { granted: 0, ..granted(3) };
+    let items = rollback_items(&parts[0], &shard_reply(10, vec![granted(3), peeked, granted(2)]));
     let item = RefundItem { key: Key { high: 1, low: 1 }, cost: 1, charged_at: Stamp(10) };
     assert_eq!(items, [item, item]);
 }
@@ -132,14 +132,14 @@ proptest! {
         let mut seen = vec![0; whole.demands.len()];
         for part in &parts {
             prop_assert_eq!((part.acquire.id, part.acquire.remember_denial), (Some(ID), true));
-            prop_assert!(part.places.is_sorted());
-            for (asked, &place) in part.acquire.demands.iter().zip(&part.places) {
-                seen[place] += 1;
-                let meant = whole.demands[place];
+            prop_assert!(part.positions.is_sorted());
+            for (asked, &position) in part.acquire.demands.iter().zip(&part.positions) {
+                seen[position] += 1;
+                let original = whole.demands[position];
                 prop_assert_eq!(shards().of(asked.key), part.shard);
-                prop_assert_eq!(Demand { limit: 0, ..*asked }, Demand { limit: 0, ..meant });
+                prop_assert_eq!(Demand { limit: 0, ..*asked }, Demand { limit: 0, ..original });
                 let limit = |limits: &[LimitSpec], at: u32| limits.get(usize::try_from(at).unwrap()).cloned();
-                prop_assert_eq!(limit(&part.limits, asked.limit), limit(&limits, meant.limit));
+                prop_assert_eq!(limit(&part.limits, asked.limit), limit(&limits, original.limit));
             }
         }
         prop_assert!(seen.iter().all(|&times| times == 1));
