@@ -5,11 +5,11 @@
 use leasehold_limit::{Limit, Operation, State};
 use leasehold_model::{Key, Nanos, RequestId, Stamp, TenantId};
 
-use crate::evaluate::{Evaluation, LimitRef, Touched};
+use crate::evaluate::{Evaluation, LimitRef, TouchedCounter};
 use crate::hash::{fingerprint_acquire, fingerprint_refund};
 use crate::intern::StoredLimit;
 use crate::replication::is_pending;
-use crate::replies::{CachedReply, weight};
+use crate::replies::{CachedReply, cache_slots};
 use crate::table::StateRef;
 use crate::{
     Acquire, Acquired, Command, LimitSpec, Refund, RefundItem, Refusal, Reply, Reset, Shard, Uncommitted,
@@ -23,15 +23,15 @@ const EXPIRE_PER_COMMAND: usize = 16;
 /// than one in this many of its reply slots. It merely gives a retry the same decisions, and a
 /// flood of refusals must not fill a shared limit's shard.
 const REFUSED_ELSEWHERE_DIVISOR: u32 = 8;
-/// The same for an acquire that only claims its id (`Operation::Bind`). Claims go to every shard, so one caller could
-/// otherwise fill them all.
-const CLAIM_DIVISOR: u32 = 2;
+/// The same for an acquire that only binds its id to a request (`Operation::Bind`). Those go to every shard,
+/// so one caller could otherwise fill them all.
+const BIND_DIVISOR: u32 = 2;
 
 /// An acquire that has been evaluated but not applied.
-pub(crate) struct Open {
+pub(crate) struct EvaluatedAcquire {
     pub(crate) evaluation: Evaluation,
     /// The id, fingerprint and tenant under which to cache its reply.
-    remember: Option<(RequestId, u64, TenantId)>,
+    cache_under: Option<(RequestId, u64, TenantId)>,
     /// Whether it settles or renews a reservation, which the evaluation only looks up.
     has_holds: bool,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Open {
 impl Shard {
     pub(crate) fn command(&mut self, limits: &[LimitSpec], command: &Command, at: Stamp) -> Reply {
         self.replies.expire(at, self.bounds.retry_window, EXPIRE_PER_COMMAND);
-        self.end_leases(at, EXPIRE_PER_COMMAND);
+        self.expire_leases(at, EXPIRE_PER_COMMAND);
         let (reply, items) = match command {
             Command::Acquire(acquire) => (self.acquire(limits, acquire, at), acquire.demands.len()),
             Command::Refund(refund) => (self.refund(refund, at), refund.items.len()),
@@ -51,13 +51,13 @@ impl Shard {
     }
 
     /// Evaluates an acquire. `Err` is a final reply that changes nothing.
-    pub(crate) fn consider(
+    pub(crate) fn evaluate_acquire(
         &self,
         limits: &[LimitSpec],
         acquire: &Acquire,
         at: Stamp,
         uncommitted: Option<&Uncommitted>,
-    ) -> Result<Open, Reply> {
+    ) -> Result<EvaluatedAcquire, Reply> {
         let refused = |refusal| Err(Reply::Refused(refusal));
         if self.too_many(acquire.demands.len()) || acquire.demands.iter().any(|d| d.ask.min > d.ask.max) {
             return refused(Refusal::Malformed);
@@ -68,8 +68,8 @@ impl Shard {
             && let Some(reply) = self
                 .replies
                 .cached_reply(id, fingerprint, at, self.bounds.retry_window)
-                .or_else(|| self.imported_reply(limits, acquire, fingerprint, at))
-                .or_else(|| self.void_refund(limits, acquire, at, uncommitted))
+                .or_else(|| self.peer_reply(limits, acquire, fingerprint, at))
+                .or_else(|| self.refund_of_refused_check(limits, acquire, at, uncommitted))
         {
             return if self.is_closed_reservation(limits, acquire, &reply, at) {
                 refused(Refusal::RequestIdReused)
@@ -77,7 +77,7 @@ impl Shard {
                 Err(reply)
             };
         }
-        let mut remember = None;
+        let mut cache_under = None;
         if let Some(id) = acquire.id
             && acquire.demands.iter().any(|demand| !demand.ask.is_peek())
         {
@@ -87,68 +87,68 @@ impl Shard {
             if acquire.remember_denial && self.replies_full(spec.tenant, acquire.demands.len()) {
                 return refused(Refusal::RepliesFull(spec.tenant));
             }
-            let is_claim = spec.limit.operation() == Operation::Bind;
-            let claims_max = self.bounds.replies_per_tenant_max / CLAIM_DIVISOR;
-            if !is_claim || self.replies.of(spec.tenant) < claims_max {
-                remember = Some((id, fingerprint, spec.tenant));
+            let only_binds_id = spec.limit.operation() == Operation::Bind;
+            let binds_max = self.bounds.replies_per_tenant_max / BIND_DIVISOR;
+            if !only_binds_id || self.replies.slots_used_by(spec.tenant) < binds_max {
+                cache_under = Some((id, fingerprint, spec.tenant));
             }
         }
         match self.evaluate(limits, &acquire.demands, at, uncommitted) {
             Ok(evaluation) => {
                 let has_effect = evaluation.acquired.admitted || !evaluation.touched.is_empty();
-                let remember = remember.filter(|&(_, _, tenant)| {
+                let cache_under = cache_under.filter(|&(_, _, tenant)| {
                     has_effect
                         || (!may_pass_on_retry(limits, acquire, &evaluation.acquired)
-                            && self.keeps_denial(limits, acquire, tenant))
+                            && self.caches_denial(limits, acquire, tenant))
                 });
                 let has_holds =
                     acquire.demands.iter().any(|demand| demand.operation(limits).hold().is_some());
-                Ok(Open { evaluation, remember, has_holds })
+                Ok(EvaluatedAcquire { evaluation, cache_under, has_holds })
             }
             Err(refusal) => refused(refusal),
         }
     }
 
-    fn keeps_denial(&self, limits: &[LimitSpec], acquire: &Acquire, tenant: TenantId) -> bool {
+    fn caches_denial(&self, limits: &[LimitSpec], acquire: &Acquire, tenant: TenantId) -> bool {
         let is_refused_by_other_shard =
             acquire.demands.last().is_some_and(|last| last.operation(limits) == Operation::BindRefused);
         let spare = self.bounds.replies_per_tenant_max / REFUSED_ELSEWHERE_DIVISOR;
-        acquire.remember_denial && (!is_refused_by_other_shard || self.replies.of(tenant) < spare)
+        acquire.remember_denial && (!is_refused_by_other_shard || self.replies.slots_used_by(tenant) < spare)
     }
 
     fn acquire(&mut self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {
-        let open = match self.consider(limits, acquire, at, None) {
-            Ok(open) => open,
+        let evaluated = match self.evaluate_acquire(limits, acquire, at, None) {
+            Ok(evaluated) => evaluated,
             Err(reply) => return reply,
         };
-        let effects = self.effects(limits, acquire, &open.evaluation);
-        let Evaluation { acquired, touched, lockouts } = open.evaluation;
+        let effects = self.effects(limits, acquire, &evaluated.evaluation);
+        let Evaluation { acquired, touched, lockouts } = evaluated.evaluation;
         for touched in touched {
             self.commit(limits, touched, at);
         }
         for (key, limit_index) in lockouts {
             self.record_refusal(key, &limits[limit_index], at);
         }
-        for demand in acquire.demands.iter().filter(|_| open.has_holds) {
+        for demand in acquire.demands.iter().filter(|_| evaluated.has_holds) {
             demand.spec(limits).and_then(|spec| self.apply_to_reservation(demand, spec, at));
         }
-        self.start_credit_logs(limits, &acquire.demands, &acquired);
+        self.start_reservation_credit_logs(limits, &acquire.demands, &acquired);
         let reply = Reply::Acquired(acquired);
-        if let Some((id, fingerprint, tenant)) = open.remember {
+        if let Some((id, fingerprint, tenant)) = evaluated.cache_under {
             self.replies.remember(CachedReply { id, at, fingerprint, tenant, reply: reply.clone() });
         }
         self.export_acquire(limits, acquire, effects, at);
         reply
     }
 
-    pub(crate) fn commit(&mut self, limits: &[LimitSpec], touched: Touched, at: Stamp) {
-        let Touched { key, limit_ref, state, taken, carried, .. } = touched;
+    pub(crate) fn commit(&mut self, limits: &[LimitSpec], touched: TouchedCounter, at: Stamp) {
+        let TouchedCounter { key, limit_ref, state, deferred_charge, carried, .. } = touched;
         self.drop_expired_leases(key, at);
         // A *wide* state is too large to copy, and is charged in place.
         let Some(state) = state else {
             let LimitRef::Stored(id) = limit_ref else { return };
             let limit = &self.limits.get(id).spec.limit;
-            return self.table.change_wide(key, |state| limit.charge(state, at, taken));
+            return self.table.change_wide(key, |state| limit.charge(state, at, deferred_charge));
         };
         match limit_ref {
             // Its limit is interned already, and stays so.
@@ -156,8 +156,9 @@ impl Shard {
                 self.table.put(key, id, state);
             }
             LimitRef::InBatch(limit_index) => {
+                // A counter stores its limit without per-request settings, such as the operation.
                 let spec = LimitSpec { limit: limits[limit_index].limit.stored(), ..limits[limit_index] };
-                let id = self.limits.take(&StoredLimit { spec, carried });
+                let id = self.limits.intern(&StoredLimit { spec, carried });
                 if let Some(before) = self.table.put(key, id, state) {
                     self.limits.release(before);
                 }
@@ -180,7 +181,7 @@ impl Shard {
             self.replies.revoke(acquire_id, item.charged_at);
             self.export_revocation(acquire_id, item, at);
         }
-        let tenant = refund.items.iter().find_map(|item| self.tenant_of(item.key, at));
+        let tenant = refund.items.iter().find_map(|item| self.tenant_if_in_use(item.key, at));
         let Some(tenant) =
             tenant.filter(|_| !self.is_charged_elsewhere(acquire_id) && !self.is_rollback_too_late(refund))
         else {
@@ -189,12 +190,13 @@ impl Shard {
         if self.replies_full(tenant, refund.items.len()) {
             return Reply::Refused(Refusal::RepliesFull(tenant));
         }
-        let reply = Reply::Refunded(refund.items.iter().map(|item| self.give_back(item, at)).collect());
+        let reply =
+            Reply::Refunded(refund.items.iter().map(|item| self.roll_back_charge(item, at)).collect());
         self.replies.remember(CachedReply { id: refund.id, at, fingerprint, tenant, reply: reply.clone() });
         reply
     }
 
-    pub(crate) fn give_back(&mut self, item: &RefundItem, at: Stamp) -> u64 {
+    pub(crate) fn roll_back_charge(&mut self, item: &RefundItem, at: Stamp) -> u64 {
         let Some(counter) = self.table.get(item.key) else { return 0 };
         let id = counter.limit;
         let StoredLimit { spec: LimitSpec { limit, since, .. }, carried } = self.limits.get(id);
@@ -204,7 +206,8 @@ impl Shard {
         }
         // A charge under a previous limit would be credited at the wrong refill rate. Older replicas also refuse the
         // charge that introduced the new limit, and must reach the same state.
-        let has_level_10 = self.replication.is_enabled();
+        let has_level_10 = self.replication.has_feature_level_10();
+        // `carried` is when the counter was last carried over, or zero.
         if *carried > Stamp::ZERO
             && item.charged_at <= *carried
             && !(has_level_10 && item.charged_at >= *since)
@@ -227,7 +230,8 @@ impl Shard {
         let mut had_usage: u32 = 0;
         for &key in &reset.keys {
             let locked = self.locked_for(key, Nanos::MAX, at).is_some();
-            had_usage = had_usage.saturating_add(u32::from(locked || self.tenant_of(key, at).is_some()));
+            had_usage =
+                had_usage.saturating_add(u32::from(locked || self.tenant_if_in_use(key, at).is_some()));
             self.export_reset(key, at);
             self.unlock(key);
             let Some(id) = self.table.get(key).map(|counter| counter.limit) else { continue };
@@ -268,7 +272,7 @@ impl Shard {
         state: StateRef<'a>,
         at: Stamp,
     ) -> StateRef<'a> {
-        if !self.ledger.holds(key) {
+        if !self.is_leased(key) {
             return state;
         }
         let mut state = state.into_owned();
@@ -277,7 +281,7 @@ impl Shard {
     }
 
     /// The counter's tenant, unless the counter is absent or fresh.
-    pub(crate) fn tenant_of(&self, key: Key, at: Stamp) -> Option<TenantId> {
+    pub(crate) fn tenant_if_in_use(&self, key: Key, at: Stamp) -> Option<TenantId> {
         let counter = self.table.get(key)?;
         let StoredLimit { spec, .. } = self.limits.get(counter.limit);
         let state = self.after_lease_expiry(key, &spec.limit, counter.state, at);
@@ -294,7 +298,7 @@ impl Shard {
 
     /// Whether a reply with this many decisions would exceed the tenant's cache limit.
     fn replies_full(&self, tenant: TenantId, decisions: usize) -> bool {
-        let held = self.replies.of(tenant).saturating_add(weight(decisions));
+        let held = self.replies.slots_used_by(tenant).saturating_add(cache_slots(decisions));
         held > self.bounds.replies_per_tenant_max
     }
 
@@ -318,16 +322,16 @@ pub(crate) fn may_pass_on_retry(
             .any(|(demand, decision)| is_pending(limits, demand, decision))
 }
 
-/// The reply that [`Shard::consider`] gave, unless it refuses a full tenant: applying that makes the sweep look for room.
-pub(crate) fn unless_full(reply: Reply) -> Option<Reply> {
+/// The reply that [`Shard::evaluate_acquire`] gave, unless it refuses a full tenant: applying that makes the sweep look for room.
+pub(crate) fn unless_tenant_full(reply: Reply) -> Option<Reply> {
     (!matches!(reply, Reply::Refused(Refusal::KeysFull(_) | Refusal::RepliesFull(_)))).then_some(reply)
 }
 
-impl Open {
+impl EvaluatedAcquire {
     pub(crate) fn changes_nothing(&self) -> bool {
         self.evaluation.touched.is_empty()
             && self.evaluation.lockouts.is_empty()
-            && self.remember.is_none()
+            && self.cache_under.is_none()
             && !self.has_holds
     }
 

@@ -25,13 +25,13 @@ use bucket::Bucket;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
     pub(crate) key: Key,
-    /// The counter's packed state, which `high` extends.
-    pub(crate) words: [u64; 2],
+    /// The counter's packed state, which `extra_bytes` extends.
+    pub(crate) state_words: [u64; 2],
     /// The id of its interned limit.
     pub(crate) limit: u32,
-    pub(crate) high: [u8; 3],
+    pub(crate) extra_bytes: [u8; 3],
     /// `None` if the state is too large to pack and is stored separately.
-    pub(crate) shape: Option<crate::pack::Shape>,
+    pub(crate) packed_as: Option<crate::pack::Shape>,
 }
 
 const _: () = assert!(size_of::<Entry>() == 40, "the memory goal counts on 40 bytes an entry");

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use crate::intern::StoredLimit;
 use crate::lockout::locked;
-use crate::replication::{is_pending, pending, tested_units};
+use crate::replication::{is_pending, pending, units_that_must_fit};
 use crate::table::StateRef;
 use crate::{Acquired, Demand, LimitSpec, Refusal, Shard, Uncommitted};
 
@@ -22,29 +22,29 @@ type PerCounter<T> = SmallVec<[T; 1]>;
 pub(crate) struct Evaluation {
     pub(crate) acquired: Acquired,
     /// What to store, one for each distinct counter. Of a refused request, only what its unconditional demands changed.
-    pub(crate) touched: PerCounter<Touched>,
+    pub(crate) touched: PerCounter<TouchedCounter>,
     /// Counters that refused under `block_for`, each with the index of its limit.
     pub(crate) lockouts: Vec<(Key, usize)>,
 }
 
 /// One counter as the acquire would leave it.
 #[derive(Debug)]
-pub(crate) struct Touched {
+pub(crate) struct TouchedCounter {
     pub(crate) key: Key,
     pub(crate) limit_ref: LimitRef,
     /// The state after the charge. `None` means that the stored state is *wide* (too large to
     /// pack), has no outstanding tokens, and is charged in place later.
     pub(crate) state: Option<State>,
     /// Units taken by demands whose charge isn't in `state` yet.
-    pub(crate) taken: u64,
+    pub(crate) deferred_charge: u64,
     /// When the counter was last carried over, that is converted, from a different limit.
     pub(crate) carried: Stamp,
     pub(crate) stored: bool,
     changed: bool,
-    enforced: bool,
+    has_non_shadow_grant: bool,
 }
 
-impl Touched {
+impl TouchedCounter {
     /// A counter in `state`, under the batch's limit at `limit_index`.
     pub(crate) fn new(key: Key, limit_index: usize, state: State, stored: bool) -> Self {
         let (limit_ref, state) = (LimitRef::InBatch(limit_index), Some(state));
@@ -52,17 +52,17 @@ impl Touched {
             key,
             limit_ref,
             state,
-            taken: 0,
+            deferred_charge: 0,
             carried: Stamp::ZERO,
             stored,
             changed: false,
-            enforced: false,
+            has_non_shadow_grant: false,
         }
     }
 
     fn note_grant(&mut self, demand: &Demand, decision: &Decision) {
         self.changed |= decision.granted > 0;
-        self.enforced |= decision.granted > 0 && !demand.shadow;
+        self.has_non_shadow_grant |= decision.granted > 0 && !demand.shadow;
     }
 }
 
@@ -81,7 +81,7 @@ struct Evaluator<'a> {
     uncommitted: Option<&'a Uncommitted>,
     limits: &'a [LimitSpec],
     at: Stamp,
-    touched: PerCounter<Touched>,
+    touched: PerCounter<TouchedCounter>,
     lockouts: Vec<(Key, usize)>,
 }
 
@@ -112,7 +112,7 @@ impl Shard {
         }
         // Even if another shard has left the request waiting for other regions, this shard must
         // claim its tokens for the retry.
-        let admitted = fits && self.fits_guards(limits, demands, &mut decisions, at) && may_admit;
+        let admitted = fits && self.fits_strict_limits(limits, demands, &mut decisions, at) && may_admit;
         if admitted {
             evaluator.charge_all();
             evaluator.fit_bounds(demands, &mut decisions)?;
@@ -125,7 +125,7 @@ impl Shard {
 
     /// Whether the grants of strict counters are safe without hearing from other regions. Unsafe
     /// ones are refused as pending.
-    fn fits_guards(
+    fn fits_strict_limits(
         &self,
         limits: &[LimitSpec],
         demands: &[Demand],
@@ -137,7 +137,7 @@ impl Shard {
             let Some(spec) = demand.spec(limits).filter(|spec| spec.limit.is_strict()) else { continue };
             let same = demands.iter().zip(&decisions[..=index]).filter(|(other, _)| other.key == demand.key);
             let units = same.fold(0_u64, |sum, (other, decision)| {
-                sum.saturating_add(tested_units(other.operation(limits), decision.granted))
+                sum.saturating_add(units_that_must_fit(other.operation(limits), decision.granted))
             });
             let (admissible, peek) = self.admissible(demand.key, spec, at);
             if units > admissible {
@@ -148,50 +148,53 @@ impl Shard {
     }
 
     /// Loads a counter as of `at`, converted to the limit that applies. Expired leases count as spent.
-    pub(crate) fn load(&self, key: Key, limit_index: usize, spec: &LimitSpec, at: Stamp) -> Touched {
-        let fresh = |stored| Touched::new(key, limit_index, self.absent(spec, at), stored);
+    pub(crate) fn load(&self, key: Key, limit_index: usize, spec: &LimitSpec, at: Stamp) -> TouchedCounter {
+        let fresh =
+            |stored| TouchedCounter::new(key, limit_index, self.unused_counter_state(spec, at), stored);
         let Some(counter) = self.table.get(key) else { return fresh(false) };
         let StoredLimit { spec: stored_limit, carried } = self.limits.get(counter.limit);
-        let held = self.after_lease_expiry(key, &stored_limit.limit, counter.state, at);
+        let current = self.after_lease_expiry(key, &stored_limit.limit, counter.state, at);
         let out = self.ledger.outstanding(key, at);
-        if out.units() == 0 && stored_limit.limit.fresh_at(held.get()) <= at {
+        if out.units() == 0 && stored_limit.limit.fresh_at(current.get()) <= at {
             return fresh(true);
         }
-        let stored =
-            Touched { carried: *carried, ..Touched::new(key, limit_index, spec.limit.fresh(), true) };
+        let stored = TouchedCounter {
+            carried: *carried,
+            ..TouchedCounter::new(key, limit_index, spec.limit.fresh(), true)
+        };
         if stored_limit.same_version_and_parameters(spec) || is_older(spec, stored_limit) {
-            let state = match held {
+            let state = match current {
                 StateRef::Narrow(state) => Some(state),
                 StateRef::Wide(_) => None,
             };
-            return Touched { state, limit_ref: LimitRef::Stored(counter.limit), ..stored };
+            return TouchedCounter { state, limit_ref: LimitRef::Stored(counter.limit), ..stored };
         }
-        let mut state = held.into_owned();
+        let mut state = current.into_owned();
         if stored_limit.limit.has_same_parameters(&spec.limit) {
-            return Touched { state: Some(state), ..stored };
+            return TouchedCounter { state: Some(state), ..stored };
         }
         // A caller's rate applies from the counter's last change. Refused requests would otherwise keep the old refill.
         let is_callers_rate = spec.version == stored_limit.version
-            && self.replication.is_enabled()
+            && self.replication.has_feature_level_10()
             && matches!(state, State::Bucket(_) | State::Queue(_))
             && out.units() == 0;
         let since = if is_callers_rate { Stamp::ZERO } else { effective_at(stored_limit, spec, at) };
         spec.limit.carry_over_with_leases(&stored_limit.limit, &mut state, since, out);
-        Touched { state: Some(state), carried: carried_at(at), ..stored }
+        TouchedCounter { state: Some(state), carried: carried_at(at), ..stored }
     }
 
     /// Whether `tenant` may add a counter in addition to the `new` ones.
-    pub(crate) fn has_room(&self, tenant: TenantId, new: &[TenantId]) -> bool {
-        self.has_room_after(tenant, new.iter().filter(|&&other| other == tenant).count(), new.len())
+    pub(crate) fn has_room_for_key(&self, tenant: TenantId, new: &[TenantId]) -> bool {
+        self.has_room_for_key_after(tenant, new.iter().filter(|&&other| other == tenant).count(), new.len())
     }
 
     /// The same, given the number of new counters of this tenant and in total.
-    pub(crate) fn has_room_after(&self, tenant: TenantId, of_tenant: usize, of_all: usize) -> bool {
-        let within = |held: usize, new: usize, max: u32| {
-            held.saturating_add(new) < usize::try_from(max).unwrap_or(usize::MAX)
+    pub(crate) fn has_room_for_key_after(&self, tenant: TenantId, of_tenant: usize, of_all: usize) -> bool {
+        let within = |stored_keys: usize, new: usize, max: u32| {
+            stored_keys.saturating_add(new) < usize::try_from(max).unwrap_or(usize::MAX)
         };
-        let held = usize::try_from(self.limits.keys_of(tenant)).unwrap_or(usize::MAX);
-        within(held, of_tenant, self.bounds.keys_per_tenant_max)
+        let stored_keys = usize::try_from(self.limits.keys_of(tenant)).unwrap_or(usize::MAX);
+        within(stored_keys, of_tenant, self.bounds.keys_per_tenant_max)
             && within(self.table.len(), of_all, self.bounds.keys_max)
     }
 
@@ -224,10 +227,12 @@ impl<'a> Evaluator<'a> {
                 i
             }
             None => {
-                let ahead =
+                let with_uncommitted =
                     self.uncommitted.and_then(|uncommitted| uncommitted.load(demand.key, limit_index, spec));
-                self.touched
-                    .push(ahead.unwrap_or_else(|| self.shard.load(demand.key, limit_index, spec, self.at)));
+                self.touched.push(
+                    with_uncommitted
+                        .unwrap_or_else(|| self.shard.load(demand.key, limit_index, spec, self.at)),
+                );
                 self.touched.len() - 1
             }
         };
@@ -236,6 +241,7 @@ impl<'a> Evaluator<'a> {
         };
         if let Some(left) = self.shard.locked_for(demand.key, block_for, self.at) {
             if operation == Operation::Inspect {
+                // An inspection only reads, and reports the rest of the lockout in this field.
                 return Ok(Decision { next_unit_after: left, ..self.perform(i, demand, operation) });
             }
             // An uncharged demand still gets the retry time of its own cost.
@@ -245,8 +251,9 @@ impl<'a> Evaluator<'a> {
         }
         let decision = self.perform(i, demand, operation);
         // Callers that peek and report failures send no further report once a peek refuses.
-        let is_last_report =
-            operation == Operation::Report && decision.remaining == 0 && self.shard.replication.is_enabled();
+        let is_last_report = operation == Operation::Report
+            && decision.remaining == 0
+            && self.shard.replication.has_feature_level_10();
         if demand.ask.is_peek()
             || !(is_last_report || matches!(decision.retry_after, Some(RetryAfter::In(_))))
         {
@@ -267,10 +274,10 @@ impl<'a> Evaluator<'a> {
         }
         let (limit, at) = (&self.spec(self.touched[i].limit_ref).limit, self.at);
         let out = self.shard.ledger.outstanding(demand.key, at);
-        let decision = limit.perform(operation, self.owned(i), at, demand.ask, out);
+        let decision = limit.perform(operation, self.owned_state(i), at, demand.ask, out);
         let touched = &mut self.touched[i];
         if operation.is_unconditional() {
-            // Never `enforced`: a counter without room must not keep the usage of the others from being recorded.
+            // No grant is noted: a counter without room must not keep the usage of the others from being recorded.
             touched.changed |= !demand.ask.is_peek() && (touched.stored || operation != Operation::Refund);
         } else {
             touched.note_grant(demand, &decision);
@@ -282,7 +289,7 @@ impl<'a> Evaluator<'a> {
     fn check(&mut self, i: usize, demand: &Demand) -> Decision {
         let decision = self.decide(i, demand.ask);
         let touched = &mut self.touched[i];
-        touched.taken = decision.granted;
+        touched.deferred_charge = decision.granted;
         touched.note_grant(demand, &decision);
         decision
     }
@@ -296,7 +303,7 @@ impl<'a> Evaluator<'a> {
         }
         let (old, at) = (stored_limit.limit.clone(), self.at);
         let out = self.shard.ledger.outstanding(self.touched[i].key, at);
-        let state = self.owned(i);
+        let state = self.owned_state(i);
         if !old.has_same_parameters(&spec.limit) {
             spec.limit.carry_over_with_leases(&old, state, at, out);
             self.touched[i].carried = carried_at(at);
@@ -320,14 +327,14 @@ impl<'a> Evaluator<'a> {
 
     /// Applies the deferred charge to a copy of the stored state.
     fn charge(&mut self, i: usize) {
-        let taken = std::mem::take(&mut self.touched[i].taken);
-        if taken > 0 {
+        let deferred_charge = std::mem::take(&mut self.touched[i].deferred_charge);
+        if deferred_charge > 0 {
             let (limit_ref, at) = (self.touched[i].limit_ref, self.at);
             let out = self.shard.ledger.outstanding(self.touched[i].key, at).units();
-            self.owned(i);
+            self.owned_state(i);
             let limit = &self.spec(limit_ref).limit;
             if let Some(state) = &mut self.touched[i].state {
-                limit.charge_with_leases(state, at, taken, out);
+                limit.charge_with_leases(state, at, deferred_charge, out);
             }
         }
     }
@@ -345,16 +352,17 @@ impl<'a> Evaluator<'a> {
     /// Refuses the acquire if a new counter would exceed the key limits. A shadow demand is skipped instead.
     fn fit_bounds(&mut self, demands: &[Demand], decisions: &mut [Decision]) -> Result<(), Refusal> {
         let mut new = PerCounter::<TenantId>::new();
-        for enforced in [true, false] {
+        for has_non_shadow_grant in [true, false] {
             for i in 0..self.touched.len() {
                 let touched = &self.touched[i];
-                if touched.enforced != enforced || !touched.changed || touched.stored {
+                if touched.has_non_shadow_grant != has_non_shadow_grant || !touched.changed || touched.stored
+                {
                     continue;
                 }
                 let tenant = self.spec(touched.limit_ref).tenant;
-                if self.shard.has_room(tenant, &new) {
+                if self.shard.has_room_for_key(tenant, &new) {
                     new.push(tenant);
-                } else if enforced {
+                } else if has_non_shadow_grant {
                     return Err(Refusal::KeysFull(tenant));
                 } else {
                     let key = touched.key;
@@ -391,7 +399,7 @@ impl<'a> Evaluator<'a> {
         self.fit_bounds(&[], &mut [])
     }
 
-    fn owned(&mut self, i: usize) -> &mut State {
+    fn owned_state(&mut self, i: usize) -> &mut State {
         let stored = match self.touched[i].state {
             Some(_) => None,
             None => Some(self.stored(self.touched[i].key).into_owned()),

@@ -127,7 +127,8 @@ pub(crate) fn fingerprint_lease(lease: &LeaseCommand) -> u64 {
 pub(crate) fn state_hash(shard: &View) -> u128 {
     let mut feed = Feed::new();
     feed.u64(shard.head.last.0);
-    feed.key(shard.head.cursor);
+    let sweep_cursor = shard.head.cursor;
+    feed.key(sweep_cursor);
     feed.len(shard.head.limits.len());
     for stored_limit in &shard.head.limits {
         // When its counters were converted from a different limit.
@@ -227,7 +228,8 @@ fn feed_state(feed: &mut Feed, state: &State) {
         }
         State::Queue(queue) => {
             feed.u64(1);
-            feed.u128(queue.ahead);
+            let queued_time = queue.ahead;
+            feed.u128(queued_time);
             feed.u64(queue.at.0);
         }
         State::Window(window) => [2, window.start.0, window.count].into_iter().for_each(|n| feed.u64(n)),
@@ -243,7 +245,8 @@ fn feed_state(feed: &mut Feed, state: &State) {
 }
 
 fn feed_ledger(feed: &mut Feed, record: &LedgerRecord) {
-    feed.u64(record.next);
+    let next_lease_id = record.next;
+    feed.u64(next_lease_id);
     let Totals { granted, spent, returned, lapsed, live, gates } = record.totals;
     [granted, spent, returned, lapsed, live].into_iter().for_each(|n| feed.u128(n));
     feed.u64(gates);

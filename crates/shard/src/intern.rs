@@ -58,7 +58,7 @@ impl Interned {
     }
 
     /// One more counter refers to `stored_limit`; returns its id.
-    pub(crate) fn take(&mut self, stored_limit: &StoredLimit) -> u32 {
+    pub(crate) fn intern(&mut self, stored_limit: &StoredLimit) -> u32 {
         let id = match self.ids.get(stored_limit) {
             Some(&id) => id,
             None => self.add(stored_limit),
@@ -68,7 +68,8 @@ impl Interned {
     }
 
     fn count(&mut self, id: u32, counters: u32) {
-        let slot = self.slots.get_mut(at(id)).and_then(Option::as_mut).expect("an id in `ids` has its slot");
+        let slot =
+            self.slots.get_mut(index_of(id)).and_then(Option::as_mut).expect("an id in `ids` has its slot");
         slot.counters = slot.counters.saturating_add(counters);
         let keys = self.keys.entry(slot.stored_limit.spec.tenant).or_default();
         *keys = keys.saturating_add(counters);
@@ -76,7 +77,7 @@ impl Interned {
 
     /// One counter less refers to `id`.
     pub(crate) fn release(&mut self, id: u32) {
-        let place = self.slots.get_mut(at(id)).expect("a stored counter refers to an interned limit");
+        let place = self.slots.get_mut(index_of(id)).expect("a stored counter refers to an interned limit");
         let slot = place.as_mut().expect("a stored counter refers to an interned limit");
         let tenant = slot.stored_limit.spec.tenant;
         slot.counters = slot.counters.saturating_sub(1);
@@ -125,13 +126,13 @@ impl Interned {
     pub(crate) fn ranks(&self) -> Ranks {
         let mut ranks = vec![0; self.slots.len()];
         for (rank, &id) in (0u32..).zip(self.ids.values()) {
-            ranks[at(id)] = rank;
+            ranks[index_of(id)] = rank;
         }
         Ranks(ranks)
     }
 
     fn slot(&self, id: u32) -> Option<&Slot> {
-        self.slots.get(at(id))?.as_ref()
+        self.slots.get(index_of(id))?.as_ref()
     }
 
     fn add(&mut self, stored_limit: &StoredLimit) -> u32 {
@@ -141,7 +142,7 @@ impl Interned {
                 .expect("no more limits than counters, which are fewer than 2^32")
         });
         let stored_limit = Arc::new(stored_limit.clone());
-        self.slots[at(id)] = Some(Slot { stored_limit: Arc::clone(&stored_limit), counters: 0 });
+        self.slots[index_of(id)] = Some(Slot { stored_limit: Arc::clone(&stored_limit), counters: 0 });
         self.ids.insert(stored_limit, id);
         id
     }
@@ -153,7 +154,7 @@ pub(crate) struct Ranks(Vec<u32>);
 
 impl Ranks {
     pub(crate) fn of(&self, id: u32) -> u32 {
-        self.0[at(id)]
+        self.0[index_of(id)]
     }
 }
 
@@ -163,7 +164,7 @@ pub(crate) struct Selection(Vec<bool>);
 
 impl Selection {
     pub(crate) fn contains(&self, id: u32) -> bool {
-        self.0[at(id)]
+        self.0[index_of(id)]
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -177,7 +178,7 @@ impl FromIterator<bool> for Selection {
     }
 }
 
-fn at(id: u32) -> usize {
+fn index_of(id: u32) -> usize {
     usize::try_from(id).expect("a slot with that id was allocated")
 }
 
@@ -199,7 +200,7 @@ mod tests {
     fn a_limit_lives_as_long_as_a_counter_refers_to_it() {
         let mut interned = Interned::default();
         let (a, b) = (stored_limit(1, 1), stored_limit(2, 2));
-        assert_eq!((interned.take(&a), interned.take(&b), interned.take(&a)), (0, 1, 0));
+        assert_eq!((interned.intern(&a), interned.intern(&b), interned.intern(&a)), (0, 1, 0));
         assert_eq!((interned.keys_of(TenantId(1)), interned.keys_of(TenantId(2))), (2, 1));
         interned.release(0);
         assert_eq!(interned.get(0), &a);
@@ -212,23 +213,23 @@ mod tests {
     fn ids_of_limits_that_are_gone_are_used_again() {
         let mut interned = Interned::default();
         for n in 0..4 {
-            interned.take(&stored_limit(1, n));
+            interned.intern(&stored_limit(1, n));
         }
         interned.release(2);
         interned.release(1);
         for n in 9..11 {
-            interned.take(&stored_limit(1, n));
+            interned.intern(&stored_limit(1, n));
         }
         assert_eq!(interned.slots.len(), 4);
-        assert_eq!(interned.take(&stored_limit(1, 11)), 4);
+        assert_eq!(interned.intern(&stored_limit(1, 11)), 4);
     }
 
     #[test]
     fn ranks_do_not_depend_on_the_order_of_arrival() {
         let (mut up, mut down) = (Interned::default(), Interned::default());
         for n in 0..5 {
-            up.take(&stored_limit(1, n));
-            down.take(&stored_limit(1, 4 - n));
+            up.intern(&stored_limit(1, n));
+            down.intern(&stored_limit(1, 4 - n));
         }
         assert!(up.sorted().eq(down.sorted()));
         assert!((0..5).all(|id| up.ranks().of(id) == down.ranks().of(4 - id)));

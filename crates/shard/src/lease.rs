@@ -7,7 +7,7 @@ use leasehold_lease::LeaseReply;
 use leasehold_lease::ledger::{LeaseRecord, Totals};
 use leasehold_model::{Key, Stamp};
 
-use crate::evaluate::{LimitRef, Touched};
+use crate::evaluate::{LimitRef, TouchedCounter};
 use crate::hash::fingerprint_lease;
 use crate::replies::CachedReply;
 use crate::table::StateRef;
@@ -19,12 +19,12 @@ impl Shard {
         if let Some(reply) = self.cached_lease_reply(command, at) {
             return reply;
         }
-        self.end_leases_of(ask.key, at);
+        self.expire_leases_of(ask.key, at);
         let Some((mut touched, limit_index)) = self.load_lease(limits, command, at) else {
             return Reply::Refused(Refusal::Malformed);
         };
         let spec = &limits[limit_index];
-        if !touched.stored && ask.want.max(ask.need) > 0 && !self.has_room(spec.tenant, &[]) {
+        if !touched.stored && ask.want.max(ask.need) > 0 && !self.has_room_for_key(spec.tenant, &[]) {
             return Reply::Refused(Refusal::KeysFull(spec.tenant));
         }
         let Some(state) = &mut touched.state else { return Reply::Refused(Refusal::Malformed) };
@@ -33,19 +33,19 @@ impl Shard {
             LimitRef::InBatch(limit_index) => &limits[limit_index].limit,
         };
         let (spent_before, since) = (self.ledger.totals().spent, self.ledger.leased_since(ask, at));
-        // A strict limit may give less than was requested. `note_lease` and `complete_lease` also serve such limits.
-        let restricted = self.restrict_lease(spec, ask, at);
+        // A strict limit may give less than was requested.
+        let restricted = self.restrict_strict_lease(spec, ask, at);
         let outcome = self.ledger.ask(limit, state, at, &restricted, self.leases_max());
-        // `counter` says whether the counter's state changed.
-        if outcome.counter {
+        let is_counter_changed = outcome.counter;
+        if is_counter_changed {
             self.commit(limits, touched, at);
         }
         let spent = u64::try_from(self.ledger.totals().spent - spent_before).unwrap_or(u64::MAX);
         // Other regions learn of the reported usage, and of the tokens that were charged immediately (`sync`).
         self.export_spent(ask.key, spec, spent, since.unwrap_or(at), at);
         self.export_admitted(ask.key, spec, outcome.leased.sync, at);
-        self.note_lease(spec, ask, &outcome.leased);
-        let reply = Reply::Leased(self.complete_lease(spec, ask, outcome.leased));
+        self.claim_for_lease(spec, ask, &outcome.leased);
+        let reply = Reply::Leased(self.with_strict_retry_time(spec, ask, outcome.leased));
         if let Some(id) = id.filter(|_| has_tokens(&outcome.leased)) {
             let (fingerprint, tenant) = (fingerprint_lease(command), spec.tenant);
             self.replies.remember(CachedReply { id, at, fingerprint, tenant, reply: reply.clone() });
@@ -66,11 +66,11 @@ impl Shard {
         };
         let limit = self.limit_of(touched.limit_ref, limits);
         let (spec, ask) = (&limits[limit_index], &command.ask);
-        let restricted = self.restrict_lease(spec, ask, at);
-        let leased =
+        let restricted = self.restrict_strict_lease(spec, ask, at);
+        let denial =
             self.ledger.settled(limit, touched.state.as_ref()?, at, &restricted, self.leases_max())?;
-        (leased.remaining == 0 || !self.starts_claim(spec, ask, at))
-            .then(|| Reply::Leased(self.complete_lease(spec, ask, leased)))
+        (denial.remaining == 0 || !self.starts_claim(spec, ask, at))
+            .then(|| Reply::Leased(self.with_strict_retry_time(spec, ask, denial)))
     }
 
     /// All leases by key and expiry, including some that have just expired.
@@ -97,16 +97,21 @@ impl Shard {
         self.ledger.violations()
     }
 
+    /// Whether the counter has leases, including expired ones that are not removed yet.
+    pub(crate) fn is_leased(&self, key: Key) -> bool {
+        self.ledger.holds(key)
+    }
+
     /// Expires the due leases of up to `keys_max` keys.
-    pub(crate) fn end_leases(&mut self, at: Stamp, keys_max: usize) {
+    pub(crate) fn expire_leases(&mut self, at: Stamp, keys_max: usize) {
         for _ in 0..keys_max {
             let Some(key) = self.ledger.next_expired(at) else { return };
-            self.end_leases_of(key, at);
+            self.expire_leases_of(key, at);
         }
     }
 
-    pub(crate) fn end_leases_of(&mut self, key: Key, at: Stamp) {
-        match self.table.get(key).filter(|_| self.ledger.holds(key)) {
+    pub(crate) fn expire_leases_of(&mut self, key: Key, at: Stamp) {
+        match self.table.get(key).filter(|_| self.is_leased(key)) {
             Some(counter) => {
                 let id = counter.limit;
                 let state = self.after_lease_expiry(key, &self.limits.get(id).spec.limit, counter.state, at);
@@ -126,7 +131,7 @@ impl Shard {
         limits: &[LimitSpec],
         command: &LeaseCommand,
         at: Stamp,
-    ) -> Option<(Touched, usize)> {
+    ) -> Option<(TouchedCounter, usize)> {
         let limit_index = usize::try_from(command.limit).ok()?;
         let key = command.ask.key;
         let mut touched = self.load(key, limit_index, limits.get(limit_index)?, at);

@@ -128,8 +128,8 @@ impl Shard {
     /// What `acquire` would be answered at `at`, without taking, recording or moving time.
     #[must_use]
     pub fn preview(&self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {
-        self.consider(&self.with_refill_rate(limits), acquire, self.time.read(at), None)
-            .map_or_else(|reply| reply, apply::Open::into_reply)
+        self.evaluate_acquire(&self.with_refill_rate(limits), acquire, self.time.read(at), None)
+            .map_or_else(|reply| reply, apply::EvaluatedAcquire::into_reply)
     }
 
     /// The reply to an acquire that would change nothing and so needs no log entry: a peek, an uncached denial or a
@@ -138,9 +138,9 @@ impl Shard {
     /// `None` for the refusal of a full tenant: applying that one makes the sweep look for room.
     #[must_use]
     pub fn settled(&self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Option<Reply> {
-        match self.consider(&self.with_refill_rate(limits), acquire, self.time.read(at), None) {
-            Err(reply) => apply::unless_full(reply),
-            Ok(open) => open.changes_nothing().then(|| open.into_reply()),
+        match self.evaluate_acquire(&self.with_refill_rate(limits), acquire, self.time.read(at), None) {
+            Err(reply) => apply::unless_tenant_full(reply),
+            Ok(evaluated) => evaluated.changes_nothing().then(|| evaluated.into_reply()),
         }
     }
 
@@ -159,7 +159,7 @@ impl Shard {
     /// The number of cached replies.
     #[must_use]
     pub fn replies(&self) -> usize {
-        self.replies.held()
+        self.replies.len()
     }
 
     /// The cached reply for a request id.

@@ -35,11 +35,14 @@ impl Shard {
         excused < self.excused_max(spec, at)
     }
 
+    /// The tokens that recent takeovers charged. Such a charge is gone after [`UNCOMMITTED_LOSS_MAX`].
     fn excused_max(&self, spec: &LimitSpec, at: Stamp) -> u64 {
         // Older replicas excuse nothing, and must reach the same state.
-        let is_recent =
-            |&&takeover: &&Stamp| self.replication.is_enabled() && at.since(takeover) <= UNCOMMITTED_LOSS_MAX;
-        self.standing.takeovers.iter().filter(is_recent).map(|_| spec.limit.uncommitted_max()).sum()
+        let is_recent = |&&takeover: &&Stamp| {
+            self.replication.has_feature_level_10() && at.since(takeover) <= UNCOMMITTED_LOSS_MAX
+        };
+        let takeover_charge = |_| spec.limit.uncommitted_max();
+        self.standing.takeovers.iter().filter(is_recent).map(takeover_charge).sum()
     }
 
     /// Starts a lockout, or counts the refusal as excused.
@@ -63,14 +66,15 @@ impl Shard {
     /// Adds a unit to the sliding log at `key`, which belongs to a counter under `spec`.
     fn charge_log(&mut self, key: Key, spec: &LimitSpec, (n, period): (u64, Nanos), at: Stamp) {
         let limit = Limit::new(Algorithm::SlidingLog, n, period).ok();
-        let Some(limit) = limit.filter(|_| self.has_room(spec.tenant, &[])) else { return };
+        let Some(limit) = limit.filter(|_| self.has_room_for_key(spec.tenant, &[])) else { return };
         let limit = spec.limit.region_copy().into_iter().fold(limit, Limit::with_region_copy);
         let stored =
-            self.table.get(key).filter(|_| !self.ledger.holds(key)).map(|counter| counter.state.into_owned());
+            self.table.get(key).filter(|_| !self.is_leased(key)).map(|counter| counter.state.into_owned());
         let mut state =
             stored.filter(|state| matches!(state, State::Log(_))).unwrap_or_else(|| limit.fresh());
         limit.charge(&mut state, at, 1);
-        let id = self.limits.take(&StoredLimit { spec: LimitSpec { limit, ..*spec }, carried: Stamp::ZERO });
+        let id =
+            self.limits.intern(&StoredLimit { spec: LimitSpec { limit, ..*spec }, carried: Stamp::ZERO });
         if let Some(before) = self.table.put(key, id, state) {
             self.limits.release(before);
         }
@@ -79,7 +83,7 @@ impl Shard {
     pub(crate) fn unlock(&mut self, key: Key) {
         let key = lockout_key(key);
         // A snapshot with a lease on a missing counter could not be restored.
-        if !self.ledger.holds(key)
+        if !self.is_leased(key)
             && let Some(id) = self.table.remove(key)
         {
             self.limits.release(id);

@@ -86,9 +86,10 @@ impl LongLimits {
     }
 }
 
-/// `None` unless it is a long limit.
+/// The limit without its version and per-request settings. `None` unless it is a long limit.
 fn unversioned(spec: &LimitSpec) -> Option<LimitSpec> {
-    (spec.limit.uncommitted_max() == 0 && spec.limit.allowance() > 0).then(|| LimitSpec {
+    let is_short_limit = spec.limit.uncommitted_max() > 0;
+    (!is_short_limit && spec.limit.allowance() > 0).then(|| LimitSpec {
         tenant: spec.tenant,
         version: RulesVersion(0),
         since: Stamp::ZERO,

@@ -10,9 +10,9 @@ use leasehold_model::Stamp;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Shape {
-    /// Used token fractions (extended by `high`), timestamp.
+    /// Used token fractions (extended by `extra_bytes`), timestamp.
     Bucket,
-    /// Queued time (extended by `high`), timestamp.
+    /// Queued time (extended by `extra_bytes`), timestamp.
     Queue,
     /// Window start, count.
     Window,
@@ -27,18 +27,20 @@ pub(crate) enum Shape {
 /// A packed state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Packed {
-    pub(crate) words: [u64; 2],
+    pub(crate) state_words: [u64; 2],
     /// Bits above the first word: 2^88 parts of a bucket are 100 billion units a month.
-    pub(crate) high: [u8; 3],
-    pub(crate) shape: Shape,
+    pub(crate) extra_bytes: [u8; 3],
+    pub(crate) packed_as: Shape,
 }
 
 /// Packs `state` unless one of its numbers is too wide.
 pub(crate) fn pack(state: &State) -> Option<Packed> {
-    let packed = |shape, first, second| Some(Packed { words: [first, second], high: [0; 3], shape });
-    let long = |shape, first: u128, second| {
-        let (low, high) = split(first)?;
-        Some(Packed { words: [low, second], high, shape })
+    let packed = |packed_as, first, second| {
+        Some(Packed { state_words: [first, second], extra_bytes: [0; 3], packed_as })
+    };
+    let long = |packed_as, first: u128, second| {
+        let (low, extra_bytes) = split(first)?;
+        Some(Packed { state_words: [low, second], extra_bytes, packed_as })
     };
     match state {
         State::Bucket(bucket) => long(Shape::Bucket, bucket.used, bucket.at.0),
@@ -59,10 +61,14 @@ pub(crate) fn pack(state: &State) -> Option<Packed> {
 
 /// The state that was packed.
 pub(crate) fn unpack(packed: Packed) -> State {
-    let [first, second] = packed.words;
-    match packed.shape {
-        Shape::Bucket => State::Bucket(BucketState { used: join(first, packed.high), at: Stamp(second) }),
-        Shape::Queue => State::Queue(QueueState { ahead: join(first, packed.high), at: Stamp(second) }),
+    let [first, second] = packed.state_words;
+    match packed.packed_as {
+        Shape::Bucket => {
+            State::Bucket(BucketState { used: join(first, packed.extra_bytes), at: Stamp(second) })
+        }
+        Shape::Queue => {
+            State::Queue(QueueState { ahead: join(first, packed.extra_bytes), at: Stamp(second) })
+        }
         Shape::Window => State::Window(WindowState { start: Stamp(first), count: second }),
         Shape::Counter => State::Counter(CounterState {
             window: first,
@@ -81,8 +87,8 @@ fn split(number: u128) -> Option<(u64, [u8; 3])> {
 }
 
 fn join(low: u64, [h0, h1, h2]: [u8; 3]) -> u128 {
-    let high = u32::from_le_bytes([h0, h1, h2, 0]);
-    (u128::from(high) << 64) | u128::from(low)
+    let extra_bytes = u32::from_le_bytes([h0, h1, h2, 0]);
+    (u128::from(extra_bytes) << 64) | u128::from(low)
 }
 
 #[cfg(test)]

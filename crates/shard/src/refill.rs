@@ -115,7 +115,8 @@ impl Shard {
         let (shares, mut fresh) = (self.limits.select(|spec| spec.limit.is_shared_bucket()), Vec::new());
         self.table.update(&shares, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;
-            if self.ledger.holds(key) {
+            let is_leased = self.ledger.holds(key);
+            if is_leased {
                 self.ledger.charge_expired(key, limit, state, at);
             }
             limit.carry_over_with_leases(limit, state, at, self.ledger.outstanding(key, at));

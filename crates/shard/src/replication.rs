@@ -30,14 +30,14 @@ use self::credit::PendingCredit;
 use self::event::Event;
 pub use self::event::{Exchange, Frame};
 use self::guard::Guard;
-pub(crate) use self::import::imported;
+pub(crate) use self::import::peer_reply_id;
 use self::link::Link;
 pub use self::reservation::hold_key;
-use self::reset::Cleared;
+use self::reset::ResetTotal;
 pub use self::streams::Streams;
 use self::strict::PENDING_RETRY;
 pub use self::strict::{is_pending, pending_retry};
-pub(crate) use self::strict::{pending, tested_units};
+pub(crate) use self::strict::{pending, units_that_must_fit};
 use crate::long_limits::LongLimits;
 use crate::{Bounds, Shard};
 
@@ -64,16 +64,16 @@ pub struct Replication {
     /// For each strict counter, its claims and the events that some region may lack.
     guards: BTreeMap<Key, Guard>,
     /// The guards that wait for an acknowledgement or a timeout.
-    active: BTreeSet<Key>,
+    waiting_guards: BTreeSet<Key>,
     /// Refunds that wait for the usage that they credit.
     credits: BTreeMap<Key, Vec<PendingCredit>>,
     /// What resets have removed from each counter.
-    resets: BTreeMap<Key, Cleared>,
+    resets: BTreeMap<Key, ResetTotal>,
     /// Where the sweep continues.
     cursor: u64,
-    /// The events of the entry that is being applied. Empty between entries, as is `changed`.
+    /// The events of the entry that is being applied. Empty between entries, as is `guards_to_update`.
     staged: Vec<Event>,
-    changed: BTreeSet<Key>,
+    guards_to_update: BTreeSet<Key>,
     /// The slowly recovering limits that the standing lease covers. Unrelated to peers, but stored with them because it
     /// came with the same feature level.
     pub(crate) long_limits: LongLimits,
@@ -84,12 +84,12 @@ codec!(Replication {
     topology,
     links,
     guards,
-    active,
+    waiting_guards,
     credits,
     resets,
     cursor,
     staged,
-    changed,
+    guards_to_update,
     long_limits
 });
 
@@ -128,7 +128,7 @@ impl Replication {
     }
 
     /// Whether every replica has feature level 10, which replicates usage.
-    pub(crate) const fn is_enabled(&self) -> bool {
+    pub(crate) const fn has_feature_level_10(&self) -> bool {
         self.topology.is_some()
     }
 
@@ -139,17 +139,17 @@ impl Replication {
             && self.peers().all(|peer| self.is_in_sync(peer))
     }
 
-    fn own(&self) -> usize {
+    fn own_region(&self) -> usize {
         self.topology.map_or(0, |topology| topology.region.into())
     }
 
     fn peers(&self) -> impl Iterator<Item = usize> + use<> {
-        let own = self.own();
+        let own = self.own_region();
         (0..self.links.len()).filter(move |&region| region != own)
     }
 
     fn is_in_sync(&self, peer: usize) -> bool {
-        self.links[peer].len() == 0 && self.links[peer].versions == self.links[self.own()].versions
+        self.links[peer].len() == 0 && self.links[peer].versions == self.links[self.own_region()].versions
     }
 
     fn accepts(&self, topology: Topology) -> bool {
@@ -163,7 +163,7 @@ impl Replication {
 
     /// The version of the staged events.
     fn next_version(&self) -> u64 {
-        self.links[self.own()].versions[self.own()].saturating_add(1)
+        self.links[self.own_region()].versions[self.own_region()].saturating_add(1)
     }
 
     fn is_valid(&self) -> bool {
@@ -178,7 +178,7 @@ impl Replication {
         if self.staged.is_empty() {
             return;
         }
-        let own = self.own();
+        let own = self.own_region();
         self.links[own].versions[own] = self.next_version();
         for event in mem::take(&mut self.staged) {
             for peer in self.peers() {
@@ -195,18 +195,19 @@ impl Replication {
             self.guards.range(from..).nth(most).map(|(key, _)| key),
             self.credits.range(from..).nth(most).map(|(key, _)| key),
         ];
-        let backlogs = self.links.iter().map(|link| link.backlog.range(from..).nth(most).map(|(key, _)| key));
+        let backlogs =
+            self.links.iter().map(|link| link.merged_backlog.range(from..).nth(most).map(|(key, _)| key));
         let end = ends.into_iter().chain(backlogs).flatten().map(|key| key.high).min().unwrap_or(u64::MAX);
         let range = from..=Key { high: end, low: u64::MAX };
         self.cursor = end.wrapping_add(1);
 
-        self.changed.extend(self.guards.range(range.clone()).map(|(key, _)| key));
+        self.guards_to_update.extend(self.guards.range(range.clone()).map(|(key, _)| key));
         self.credits
             .extract_if(range.clone(), |_, credits| credits.iter().all(|credit| credit.has_expired(at)))
             .for_each(drop);
         self.resets.extract_if(range.clone(), |_, cleared| cleared.until <= at).for_each(drop);
         for link in &mut self.links {
-            link.backlog
+            link.merged_backlog
                 .extract_if(range.clone(), |_, events| events.iter().all(|event| event.has_expired(at)))
                 .for_each(drop);
         }
@@ -240,19 +241,19 @@ impl Shard {
 
     /// Ends a batch: updates the guards that it changed, and sends its events.
     pub(crate) fn finish_replication(&mut self, batch: &crate::Batch, at: Stamp) {
-        if !self.replication.is_enabled() {
+        if !self.replication.has_feature_level_10() {
             return;
         }
         let replication = &mut self.replication;
         let is_tick = batch.commands.is_empty() && replication.staged.is_empty();
         replication.sweep(at, if is_tick { SWEEP_MAX } else { 2 * batch.commands.len() });
         if is_tick {
-            replication.changed.extend(&replication.active);
+            replication.guards_to_update.extend(&replication.waiting_guards);
         }
         // A session never retries in another region.
         let is_of_session = |session| batch.settled.iter().any(|settled| settled.session == session);
         replication.staged.retain(|event| !event.reply_id().is_some_and(|id| is_of_session(id.session)));
-        for key in mem::take(&mut replication.changed) {
+        for key in mem::take(&mut replication.guards_to_update) {
             self.update_guard(key, at);
         }
         self.replication.flush();

@@ -28,8 +28,8 @@ pub struct CachedReply {
 }
 
 impl CachedReply {
-    fn weight(&self) -> u32 {
-        weight(match &self.reply {
+    fn cache_slots(&self) -> u32 {
+        cache_slots(match &self.reply {
             Reply::Acquired(acquired) => acquired.decisions.len(),
             Reply::Refunded(units) => units.len(),
             Reply::Reset(_) | Reply::Refused(_) | Reply::Leased(_) => 1,
@@ -38,7 +38,7 @@ impl CachedReply {
 }
 
 /// The number of cache slots for a reply with this many decisions.
-pub(crate) fn weight(decisions: usize) -> u32 {
+pub(crate) fn cache_slots(decisions: usize) -> u32 {
     u32::try_from(decisions.div_ceil(DECISIONS_PER_REPLY).max(1)).unwrap_or(u32::MAX)
 }
 
@@ -54,8 +54,7 @@ pub(crate) struct Replies {
 }
 
 impl Replies {
-    /// The cache slots that a tenant uses.
-    pub(crate) fn of(&self, tenant: TenantId) -> u32 {
+    pub(crate) fn slots_used_by(&self, tenant: TenantId) -> u32 {
         self.tenants.get(&tenant).copied().unwrap_or(0)
     }
 
@@ -80,12 +79,12 @@ impl Replies {
     }
 
     /// Replies held, expired ones among them.
-    pub(crate) fn held(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.positions.len()
     }
 
     /// Whether there is a reply under the id, expired or not.
-    pub(crate) fn holds(&self, id: RequestId) -> bool {
+    pub(crate) fn contains(&self, id: RequestId) -> bool {
         self.positions.contains_key(&id)
     }
 
@@ -95,7 +94,7 @@ impl Replies {
             self.remove(expired);
         }
         let held = self.tenants.entry(remembered.tenant).or_default();
-        *held = held.saturating_add(remembered.weight());
+        *held = held.saturating_add(remembered.cache_slots());
         self.oldest_first.push(self.next, remembered);
         self.next = self.next.wrapping_add(1);
     }
@@ -138,7 +137,7 @@ impl Replies {
     }
 
     /// A cheap copy of all replies held, oldest first.
-    pub(crate) fn share(&self) -> PagedMap<CachedReply> {
+    pub(crate) fn cheap_copy(&self) -> PagedMap<CachedReply> {
         self.oldest_first.clone()
     }
 
@@ -150,7 +149,7 @@ impl Replies {
     fn remove(&mut self, position: u64) {
         let Some(remembered) = self.oldest_first.remove(position) else { return };
         if let Some(held) = self.tenants.get_mut(&remembered.tenant) {
-            *held = held.saturating_sub(remembered.weight());
+            *held = held.saturating_sub(remembered.cache_slots());
             if *held == 0 {
                 self.tenants.remove(&remembered.tenant);
             }
@@ -190,9 +189,9 @@ mod tests {
         );
         assert_eq!(replies.cached_reply(id, 5, Stamp(110), WINDOW), None);
         replies.expire(Stamp(109), WINDOW, 9);
-        assert_eq!(replies.of(TenantId(1)), 1);
+        assert_eq!(replies.slots_used_by(TenantId(1)), 1);
         replies.expire(Stamp(110), WINDOW, 9);
-        assert_eq!((replies.of(TenantId(1)), replies.iter().count()), (0, 0));
+        assert_eq!((replies.slots_used_by(TenantId(1)), replies.iter().count()), (0, 0));
     }
 
     #[test]
@@ -201,7 +200,7 @@ mod tests {
         replies.remember(reply(1, 100));
         replies.remember(reply(2, 101));
         replies.remember(reply(1, 110));
-        assert_eq!(replies.of(TenantId(1)), 1);
+        assert_eq!(replies.slots_used_by(TenantId(1)), 1);
         assert!(replies.iter().eq([&reply(2, 101), &reply(1, 110)]));
         replies.expire(Stamp(115), WINDOW, 9);
         assert!(replies.iter().eq([&reply(1, 110)]));
@@ -218,7 +217,7 @@ mod tests {
         replies.remember(other.clone());
         replies.settle(1, 3);
         assert!(replies.iter().eq([&reply(3, 100), &reply(4, 100), &other]));
-        assert_eq!((replies.of(TenantId(0)), replies.of(TenantId(1))), (1, 2));
+        assert_eq!((replies.slots_used_by(TenantId(0)), replies.slots_used_by(TenantId(1))), (1, 2));
         replies.expire(Stamp(110), WINDOW, 9);
         assert_eq!(replies.iter().count(), 0);
     }

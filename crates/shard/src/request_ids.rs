@@ -5,7 +5,7 @@
 use leasehold_limit::{Operation, TokenRequest};
 use leasehold_model::{RequestId, Stamp};
 
-use crate::replication::imported;
+use crate::replication::peer_reply_id;
 use crate::{Acquire, Demand, LimitSpec, Reply, Shard, Uncommitted};
 
 /// Derives the id of a report from its caller's.
@@ -17,7 +17,7 @@ pub const ROUTED_REFUND_SALT: u128 = u128::from_be_bytes(*b"refund-by-caller");
 
 impl Shard {
     /// The reply to a refund that credits nothing, because the check under its id was refused and no usage was reported.
-    pub(crate) fn void_refund(
+    pub(crate) fn refund_of_refused_check(
         &self,
         limits: &[LimitSpec],
         acquire: &Acquire,
@@ -25,10 +25,10 @@ impl Shard {
         uncommitted: Option<&Uncommitted>,
     ) -> Option<Reply> {
         let is_refund = acquire.demands.first()?.operation(limits) == Operation::Refund;
-        let id = acquire.id.filter(|_| is_refund && self.replication.is_enabled())?;
+        let id = acquire.id.filter(|_| is_refund && self.replication.has_feature_level_10())?;
         let cached = |salt: u128| {
             let id = RequestId { session: id.session ^ salt, ..id };
-            [id, imported(id)]
+            [id, peer_reply_id(id)]
                 .into_iter()
                 .find_map(|id| self.replies.unexpired(id, at, self.bounds.retry_window))
                 .map(|cached| &cached.reply)
@@ -60,7 +60,7 @@ impl Shard {
             && acquire.demands.iter().zip(&acquired.decisions).any(|(demand, decision)| {
                 demand.operation(limits) == Operation::Hold
                     && decision.granted > 0
-                    && self.tenant_of(demand.key, at).is_none()
+                    && self.tenant_if_in_use(demand.key, at).is_none()
             })
     }
 }

@@ -25,7 +25,7 @@ impl Shard {
                 *sum = sum.saturating_add(units);
             }
             // A cached denial would keep the retry time of before the report.
-            deepened(&batch.limits, command, reply).for_each(|key| recalls.refunded(key, at));
+            reported_while_empty(&batch.limits, command, reply).for_each(|key| recalls.refunded(key, at));
             self.review_reply(recalls, &batch.limits, command, reply, at);
             if ignores_leases(&batch.limits, command) {
                 command.keys().for_each(|key| self.recall_outdated(recalls, key, at));
@@ -44,7 +44,7 @@ impl Shard {
 
     /// Recalls a counter's leases if reported usage has taken their tokens, or a credit waits for what was spent of them.
     fn recall_outdated(&self, recalls: &mut Recalls, key: Key, at: Stamp) {
-        if self.ledger.holds(key)
+        if self.is_leased(key)
             && let Some(stored) = self.table.get(key)
             && let Some((counter, _)) = self.counter_at(key, &self.limits.get(stored.limit).spec, at)
             && (counter.left == 0 || self.has_new_pending_credit(key, at))
@@ -99,7 +99,7 @@ impl Shard {
     /// Whether any of an acquire's counters has leases that could be recalled.
     #[must_use]
     pub fn has_leases_of(&self, acquire: &Acquire) -> bool {
-        acquire.demands.iter().any(|demand| self.ledger.holds(demand.key))
+        acquire.demands.iter().any(|demand| self.is_leased(demand.key))
     }
 
     /// [`Shard::preview`], reviewed.
@@ -180,8 +180,8 @@ impl Shard {
         at: Stamp,
     ) -> Option<(Counter<'a>, Decision)> {
         let at = self.time.read(at);
-        let ahead = uncommitted.and_then(|uncommitted| uncommitted.load(key, 0, spec));
-        let loaded = ahead.unwrap_or_else(|| self.load(key, 0, spec, at));
+        let with_uncommitted = uncommitted.and_then(|uncommitted| uncommitted.load(key, 0, spec));
+        let loaded = with_uncommitted.unwrap_or_else(|| self.load(key, 0, spec, at));
         let limit = match loaded.limit_ref {
             LimitRef::Stored(id) => &self.limits.get(id).spec.limit,
             LimitRef::InBatch(_) => &spec.limit,
@@ -198,6 +198,7 @@ impl Shard {
 
 impl Reply {
     /// Whether this denies `acquire` only for lack of tokens that are being recalled, and recorded no usage.
+    /// False if another shard has refused the request (`BindRefused`).
     #[must_use]
     pub fn is_provisional(&self, limits: &[LimitSpec], acquire: &Acquire) -> bool {
         let Self::Acquired(acquired) = self else { return false };
@@ -266,7 +267,7 @@ fn refunds<'a>(
 }
 
 /// The leasable counters that were used up already when a command reported more usage.
-fn deepened(limits: &[LimitSpec], command: &Command, reply: &Reply) -> impl Iterator<Item = Key> {
+fn reported_while_empty(limits: &[LimitSpec], command: &Command, reply: &Reply) -> impl Iterator<Item = Key> {
     let (demands, decisions) = match (command, reply) {
         (Command::Acquire(acquire), Reply::Acquired(acquired)) => {
             (&acquire.demands[..], &acquired.decisions[..])

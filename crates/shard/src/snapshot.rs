@@ -170,7 +170,7 @@ impl Shard {
             head,
             table: self.table.clone(),
             ranks: self.limits.ranks(),
-            replies: self.replies.share(),
+            replies: self.replies.cheap_copy(),
             replication: self.replication.clone(),
         }
     }
@@ -239,7 +239,7 @@ impl Loader {
     /// A loader for about that many counters. It reserves less than two bytes for each.
     #[must_use]
     pub fn new(counters: usize) -> Self {
-        Self { table: Table::within(Directory::for_entries(counters)), last_key: None }
+        Self { table: Table::with_directory(Directory::for_entries(counters)), last_key: None }
     }
 
     /// Adds the next counter.
@@ -327,7 +327,7 @@ fn restore_replies(from: Vec<CachedReply>, last: Stamp) -> Result<Replies, Resto
             return Err(RestoreError::ReplyOrder { index });
         }
         before = remembered.at;
-        if replies.holds(remembered.id) {
+        if replies.contains(remembered.id) {
             return Err(RestoreError::ReplyTwice { index, id: remembered.id });
         }
         replies.remember(remembered);

@@ -81,10 +81,11 @@ pub struct Charge {
 
 impl Shard {
     /// The state of a counter that is not stored, or equals a fresh one.
-    pub(crate) fn absent(&self, spec: &LimitSpec, at: Stamp) -> State {
+    pub(crate) fn unused_counter_state(&self, spec: &LimitSpec, at: Stamp) -> State {
         let (limit, mut state) = (&spec.limit, spec.limit.fresh());
         let takeovers = match limit.uncommitted_max() {
-            // A *long limit*, a slow bucket or a window above a minute, has its own list.
+            // A *long limit*, a slow bucket or a window above a minute, has no `uncommitted_max`,
+            // and keeps its own list.
             0 => self.replication.long_limits.takeovers(spec),
             _ => &self.standing.takeovers,
         };
@@ -104,7 +105,7 @@ impl Shard {
     }
 
     /// Whether a takeover would charge the counters under `spec` for what a leader admits from memory at `at`.
-    pub(crate) fn covers(&self, spec: &LimitSpec, at: Stamp) -> bool {
+    pub(crate) fn standing_lease_covers(&self, spec: &LimitSpec, at: Stamp) -> bool {
         spec.limit.uncommitted_max() > 0 || self.replication.long_limits.covers(spec, at)
     }
 
@@ -156,7 +157,7 @@ impl Shard {
 
     /// Covers the limits of the entry's checks that were answered from memory, or could have been.
     fn cover_long_limits(&mut self, Entry { usage, batch, .. }: &Entry, at: Stamp) {
-        if !self.replication.is_enabled() {
+        if !self.replication.has_feature_level_10() {
             return;
         }
         let demands = batch.commands.iter().flat_map(|command| match command {
@@ -174,17 +175,18 @@ impl Shard {
             return;
         }
         // Older leaders never decide a leased counter from memory, and their replicas must reach the same state.
-        let charges_leased = self.replication.is_enabled();
+        let charges_leased = self.replication.has_feature_level_10();
         if charges_leased {
-            self.end_leases(at, usize::MAX);
+            self.expire_leases(at, usize::MAX);
         }
         self.standing.takeovers.push(at);
-        let with_allowance = self.limits.select(|spec| self.covers(spec, last_entry));
+        let with_allowance = self.limits.select(|spec| self.standing_lease_covers(spec, last_entry));
         self.replication.long_limits.take_over(last_entry, at, now);
         self.table.update(&with_allowance, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;
+            let is_leased = self.ledger.holds(key);
             // A fresh counter counts as absent.
-            let is_charged = if self.ledger.holds(key) { charges_leased } else { limit.fresh_at(state) > at };
+            let is_charged = if is_leased { charges_leased } else { limit.fresh_at(state) > at };
             if is_charged {
                 charge_lost(limit, state, at, self.ledger.outstanding(key, at));
             }
@@ -212,7 +214,7 @@ impl Shard {
                 charge.units,
                 self.ledger.outstanding(charge.key, at).units(),
             ),
-            None => touched.taken = charge.units,
+            None => touched.deferred_charge = charge.units,
         }
         self.commit(limits, touched, at);
         let export = if was_refused { Self::export_refused } else { Self::export_admitted };

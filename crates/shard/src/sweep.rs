@@ -29,7 +29,7 @@ impl Shard {
 
     pub(crate) fn tick(&mut self, at: Stamp) {
         self.replies.expire(at, self.bounds.retry_window, SCAN_PER_TICK);
-        self.end_leases(at, SCAN_PER_TICK);
+        self.expire_leases(at, SCAN_PER_TICK);
         self.sweep(SCAN_PER_TICK, at);
     }
 
@@ -44,7 +44,7 @@ impl Shard {
             let state = self.after_lease_expiry(key, &self.limits.get(id).spec.limit, counter.state, at);
             let fresh = self.is_fresh(key, id, state.get(), at);
             self.cursor = Key::from_u128(key.to_u128().wrapping_add(1));
-            if fresh || (planted::is(Bug::NonFreshEvicted) && !self.ledger.holds(key)) {
+            if fresh || (planted::is(Bug::NonFreshEvicted) && !self.is_leased(key)) {
                 self.drop_expired_leases(key, at);
                 self.drop_counter(key);
             }

@@ -79,11 +79,11 @@ impl StateRef<'_> {
 
 impl Table {
     pub(crate) fn new() -> Self {
-        Self::within(Directory::new())
+        Self::with_directory(Directory::new())
     }
 
     /// An empty table over an empty directory that has its size already.
-    pub(crate) fn within(directory: Directory) -> Self {
+    pub(crate) fn with_directory(directory: Directory) -> Self {
         Self { directory, wide: Wide::default() }
     }
 
@@ -114,7 +114,7 @@ impl Table {
 
     /// Changes a wide state in place, which may make it narrow.
     pub(crate) fn change_wide(&mut self, key: Key, change: impl FnOnce(&mut State)) {
-        if let Some(entry) = self.directory.get_mut(key).filter(|entry| entry.shape.is_none()) {
+        if let Some(entry) = self.directory.get_mut(key).filter(|entry| entry.packed_as.is_none()) {
             self.wide.change(entry, change);
         }
     }
@@ -125,11 +125,11 @@ impl Table {
             return;
         }
         let change = |entry: &mut Entry| {
-            let Entry { key, limit, words, high, shape } = *entry;
-            let Some(shape) = shape else {
+            let Entry { key, limit, state_words, extra_bytes, packed_as } = *entry;
+            let Some(packed_as) = packed_as else {
                 return self.wide.change(entry, |state| change(key, limit, state));
             };
-            let mut state = unpack(Packed { words, high, shape });
+            let mut state = unpack(Packed { state_words, extra_bytes, packed_as });
             change(key, limit, &mut state);
             *entry = self.wide.entry(key, limit, state);
         };
@@ -144,8 +144,12 @@ impl Table {
     }
 
     fn read(&self, entry: &Entry) -> Counter<'_> {
-        let state = match entry.shape {
-            Some(shape) => StateRef::Narrow(unpack(Packed { words: entry.words, high: entry.high, shape })),
+        let state = match entry.packed_as {
+            Some(packed_as) => StateRef::Narrow(unpack(Packed {
+                state_words: entry.state_words,
+                extra_bytes: entry.extra_bytes,
+                packed_as,
+            })),
             None => StateRef::Wide(self.wide.get(entry)),
         };
         Counter { key: entry.key, limit: entry.limit, state }
@@ -156,8 +160,12 @@ impl Wide {
     /// The entry for a state, which is stored here if it does not pack.
     fn entry(&mut self, key: Key, limit: u32, state: State) -> Entry {
         match pack(&state) {
-            Some(Packed { words, high, shape }) => Entry { key, words, limit, high, shape: Some(shape) },
-            None => Entry { key, words: [self.add(state), 0], limit, high: [0; 3], shape: None },
+            Some(Packed { state_words, extra_bytes, packed_as }) => {
+                Entry { key, state_words, limit, extra_bytes, packed_as: Some(packed_as) }
+            }
+            None => {
+                Entry { key, state_words: [self.add(state), 0], limit, extra_bytes: [0; 3], packed_as: None }
+            }
         }
     }
 
@@ -165,9 +173,9 @@ impl Wide {
     fn change(&mut self, entry: &mut Entry, change: impl FnOnce(&mut State)) {
         let state = self.get_mut(entry);
         change(state);
-        if let Some(Packed { words, high, shape }) = pack(state) {
+        if let Some(Packed { state_words, extra_bytes, packed_as }) = pack(state) {
             self.release(entry);
-            *entry = Entry { words, high, shape: Some(shape), ..*entry };
+            *entry = Entry { state_words, extra_bytes, packed_as: Some(packed_as), ..*entry };
         }
     }
 
@@ -201,7 +209,7 @@ impl Wide {
 
     /// Frees the slot of an entry that was replaced or removed, if it had one.
     fn release(&mut self, entry: &Entry) {
-        if entry.shape.is_some() {
+        if entry.packed_as.is_some() {
             return;
         }
         let at = slot_of(entry);
@@ -214,7 +222,7 @@ impl Wide {
 }
 
 fn slot_of(entry: &Entry) -> usize {
-    usize::try_from(entry.words[0]).expect("a slot at that position was allocated")
+    usize::try_from(entry.state_words[0]).expect("a slot at that position was allocated")
 }
 
 #[cfg(test)]
@@ -267,7 +275,7 @@ mod tests {
             assert_eq!(table.get(key(n)).unwrap().state.get(), &used(n, u32::from(n % 3 == 1)));
             assert_eq!(clone.get(key(n)).unwrap().state.get(), &used(n, 0));
         }
-        assert_eq!(table.wide.len, table.directory.iter().filter(|entry| entry.shape.is_none()).count());
+        assert_eq!(table.wide.len, table.directory.iter().filter(|entry| entry.packed_as.is_none()).count());
     }
 
     #[test]

@@ -17,7 +17,7 @@ use leasehold_lease::recall::Recalls;
 use leasehold_limit::{Operation, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use self::key::Tracked;
+use self::key::TrackedShare;
 use self::peer::Link;
 use crate::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 
@@ -51,12 +51,12 @@ impl Transfer {
 /// The transfers that one shard leader has in progress.
 #[derive(Clone, Debug, Default)]
 pub struct Transfers {
-    keys: BTreeMap<Key, Tracked>,
+    keys: BTreeMap<Key, TrackedShare>,
     outbox: Outbox,
     /// Counters with a credit for the next entry.
     due: BTreeSet<Key>,
     /// Counters whose usage a proposed entry lowers. The applied state overstates what is movable until then.
-    lowering: BTreeSet<Key>,
+    credit_in_flight: BTreeSet<Key>,
     pruned_at: Stamp,
 }
 
@@ -124,7 +124,7 @@ impl Transfers {
                 tracked.clear_surplus(at);
             }
             let Some((spec, units)) = tracked.take_credit(at) else { continue };
-            self.lowering.insert(key);
+            self.credit_in_flight.insert(key);
             let index = batch.limits.iter().rposition(|known| *known == spec).unwrap_or_else(|| {
                 batch.limits.push(spec);
                 batch.limits.len() - 1
@@ -137,7 +137,7 @@ impl Transfers {
 
     /// An entry was applied, and so were all earlier ones that ever will be.
     pub fn applied(&mut self) {
-        self.lowering.clear();
+        self.credit_in_flight.clear();
     }
 
     /// The entry with timestamp `at` may be applied without being [observed](Self::observe).
@@ -148,7 +148,12 @@ impl Transfers {
     /// How many credits the counters of an acquire have had. A request that waits can expect more while this grows.
     #[must_use]
     pub fn progress(&self, acquire: &Acquire) -> u64 {
-        acquire.demands.iter().filter_map(|demand| self.keys.get(&demand.key)).map(Tracked::credits).sum()
+        acquire
+            .demands
+            .iter()
+            .filter_map(|demand| self.keys.get(&demand.key))
+            .map(TrackedShare::credits)
+            .sum()
     }
 
     /// Usage that is refunded cannot move as well.
@@ -163,14 +168,14 @@ impl Transfers {
             Command::Reset(reset) => {
                 for key in &reset.keys {
                     self.keys.remove(key);
-                    self.lowering.insert(*key);
+                    self.credit_in_flight.insert(*key);
                 }
                 return;
             }
             Command::Lease(_) => return,
         };
         for (key, units) in refunds {
-            self.lowering.insert(key);
+            self.credit_in_flight.insert(key);
             if let Some(tracked) = self.keys.get_mut(&key) {
                 tracked.refunded(units, at);
             }

@@ -15,8 +15,8 @@ use leasehold_model::planted::write_behind::{self as planted, Bug};
 use leasehold_model::{Key, RequestId, Stamp};
 
 use self::replies::{Handled, RecentReplies};
-use crate::apply::{Open, unless_full};
-use crate::evaluate::{Evaluation, Touched};
+use crate::apply::{EvaluatedAcquire, unless_tenant_full};
+use crate::evaluate::{Evaluation, TouchedCounter};
 use crate::{Acquire, Batch, Charge, Command, Demand, LimitSpec, Reply, Shard, Usage};
 
 /// Charges that wait for an entry. At the bound, checks commit first.
@@ -110,16 +110,15 @@ impl Uncommitted {
         if let Some(Handled::Answered(reply)) = handled {
             return Some(reply.clone());
         }
-        // `Open` is an acquire that is evaluated but not applied.
-        let open = match shard.consider(limits, acquire, at, Some(self)) {
-            Err(reply) => return unless_full(reply),
-            Ok(open) if open.changes_nothing() => return Some(open.into_reply()),
-            Ok(open) => open,
+        let evaluated = match shard.evaluate_acquire(limits, acquire, at, Some(self)) {
+            Err(reply) => return unless_tenant_full(reply),
+            Ok(evaluated) if evaluated.changes_nothing() => return Some(evaluated.into_reply()),
+            Ok(evaluated) => evaluated,
         };
         let is_covered = shard.standing.lease.is_some_and(|lease| {
             Some(lease.holder) == holder && (at < lease.until || planted::is(Bug::StandingLeaseOverrun))
         });
-        let Evaluation { acquired, touched, lockouts } = &open.evaluation;
+        let Evaluation { acquired, touched, lockouts } = &evaluated.evaluation;
         let may_charge = |(demand, decision): (&Demand, &Decision)| {
             let Some(spec) = demand.spec(limits) else { return false };
             let is_charged = touched.iter().any(|touched| touched.key == demand.key);
@@ -127,14 +126,14 @@ impl Uncommitted {
                 && (!is_charged || self.may_charge(shard, spec, acquire, (demand, decision), at))
         };
         let may_answer = is_covered
-            && (shard.replication.is_enabled() || acquire.writes_behind(limits))
+            && (shard.replication.has_feature_level_10() || acquire.writes_behind(limits))
             && acquire.id == acquire.session_id()
             && acquire.demands.len() == acquired.decisions.len()
             && handled.is_none()
             && lockouts.is_empty()
             && self.queued().len() < CHARGES_MAX
             && acquire.demands.iter().zip(&acquired.decisions).all(may_charge);
-        let reply = may_answer.then(|| self.charge(shard, limits, acquire, open, at))?;
+        let reply = may_answer.then(|| self.charge(shard, limits, acquire, evaluated, at))?;
         if let Some(id) = acquire.id {
             self.replies.insert(id, Handled::Answered(reply.clone()), at);
         }
@@ -155,8 +154,8 @@ impl Uncommitted {
     #[must_use]
     pub fn preview(&self, shard: &Shard, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {
         shard
-            .consider(limits, acquire, shard.time.read(at), Some(self))
-            .map_or_else(|reply| reply, Open::into_reply)
+            .evaluate_acquire(limits, acquire, shard.time.read(at), Some(self))
+            .map_or_else(|reply| reply, EvaluatedAcquire::into_reply)
     }
 
     /// [`Shard::review_reply`] for a reply of [`Self::answer`] or [`Self::preview`].
@@ -198,10 +197,10 @@ impl Uncommitted {
     }
 
     /// The counter, if it is ahead of the log under this limit.
-    pub(crate) fn load(&self, key: Key, limit_index: usize, spec: &LimitSpec) -> Option<Touched> {
+    pub(crate) fn load(&self, key: Key, limit_index: usize, spec: &LimitSpec) -> Option<TouchedCounter> {
         let counter =
             self.counters.get(&key).filter(|counter| counter.limit.has_same_parameters(&spec.limit))?;
-        Some(Touched::new(key, limit_index, counter.state.clone(), true))
+        Some(TouchedCounter::new(key, limit_index, counter.state.clone(), true))
     }
 
     /// Whether a takeover would charge the counter at least what it is then ahead by.
@@ -214,11 +213,12 @@ impl Uncommitted {
         at: Stamp,
     ) -> bool {
         // Losing the count of a refused request over-admits nothing.
-        let is_covered = |spec| !decision.allowed || shard.covers(spec, at);
-        let is_leased = shard.ledger.holds(key);
+        let is_covered = |spec| !decision.allowed || shard.standing_lease_covers(spec, at);
+        let is_leased = shard.is_leased(key);
         if acquire.demands.iter().filter(|demand| demand.key == key).count() > 1
             || !is_covered(spec)
-            || (is_leased && !(shard.replication.is_enabled() && spec.limit.operation() == Operation::Check))
+            || (is_leased
+                && !(shard.replication.has_feature_level_10() && spec.limit.operation() == Operation::Check))
             || (self.in_flight.contains(&key) && !planted::is(Bug::InFlightIgnored))
         {
             return false;
@@ -242,7 +242,7 @@ impl Uncommitted {
         }
         // Replicas may have swept a fresh counter by the time they replay this, so it needs room like a new one.
         let unlogged = self.counters.len() + self.in_flight.len() + acquire.demands.len();
-        stored.is_some() || shard.has_room_after(spec.tenant, unlogged, unlogged)
+        stored.is_some() || shard.has_room_for_key_after(spec.tenant, unlogged, unlogged)
     }
 
     fn charge(
@@ -250,17 +250,17 @@ impl Uncommitted {
         shard: &Shard,
         limits: &[LimitSpec],
         acquire: &Acquire,
-        open: Open,
+        evaluated: EvaluatedAcquire,
         at: Stamp,
     ) -> Reply {
-        let (mut touched, acquired) = (open.evaluation.touched, open.evaluation.acquired);
+        let (mut touched, acquired) = (evaluated.evaluation.touched, evaluated.evaluation.acquired);
         for (demand, decision) in acquire.demands.iter().zip(&acquired.decisions) {
             let touched = touched.iter_mut().find(|touched| touched.key == demand.key);
             let Some((touched, spec)) = touched.zip(demand.spec(limits)) else { continue };
             let state = touched.state.take().unwrap_or_else(|| {
                 let stored = shard.table.get(demand.key).expect("a counter without a copy is stored");
                 let mut state = stored.state.into_owned();
-                spec.limit.charge(&mut state, at, touched.taken);
+                spec.limit.charge(&mut state, at, touched.deferred_charge);
                 state
             });
             let (queued, in_flight) =

@@ -4,25 +4,29 @@ use proptest::prelude::*;
 
 use super::*;
 
-const NONE: PreVoteReply = PreVoteReply { leader_for: Nanos::ZERO, behind: false };
+const WOULD_VOTE: PreVoteReply = PreVoteReply { leader_for: Nanos::ZERO, behind: false };
 const BEHIND: PreVoteReply = PreVoteReply { leader_for: Nanos::ZERO, behind: true };
 
-const fn hears(millis: u64) -> PreVoteReply {
+const fn has_leader_for_ms(millis: u64) -> PreVoteReply {
     PreVoteReply { leader_for: Nanos::from_millis(millis), behind: false }
 }
 
-/// Checks the verdict for replica 1, whose own reply defaults to `NONE`.
+/// Checks the verdict for replica 1, whose own reply defaults to `WOULD_VOTE`.
 fn check(voter_sets: &[&[u64]], replies: &[(u64, PreVoteReply)], expected: Verdict) {
     let sets: Vec<BTreeSet<u64>> = voter_sets.iter().map(|set| set.iter().copied().collect()).collect();
-    let replies = std::iter::once((1, NONE)).chain(replies.iter().copied()).collect();
+    let replies = std::iter::once((1, WOULD_VOTE)).chain(replies.iter().copied()).collect();
     assert_eq!(tally(&sets, &replies), expected);
 }
 
 #[test]
 fn the_candidates_own_reply_counts() {
     // This replica alone may be upholding a leader's lease.
-    check(&[&[1, 2, 3]], &[(1, hears(120)), (2, NONE)], Verdict::LeaderHeard(Nanos::from_millis(120)));
-    check(&[&[1, 2, 3]], &[(1, hears(120)), (2, NONE), (3, NONE)], Verdict::Elect);
+    check(
+        &[&[1, 2, 3]],
+        &[(1, has_leader_for_ms(120)), (2, WOULD_VOTE)],
+        Verdict::LeaderHeard(Nanos::from_millis(120)),
+    );
+    check(&[&[1, 2, 3]], &[(1, has_leader_for_ms(120)), (2, WOULD_VOTE), (3, WOULD_VOTE)], Verdict::Elect);
 }
 
 #[test]
@@ -41,7 +45,7 @@ fn timings_that_can_not_work_are_refused() {
 
 #[test]
 fn one_of_two_others_is_a_majority_with_oneself() {
-    check(&[&[1, 2, 3]], &[(2, NONE)], Verdict::Elect);
+    check(&[&[1, 2, 3]], &[(2, WOULD_VOTE)], Verdict::Elect);
 }
 
 #[test]
@@ -56,12 +60,16 @@ fn a_lone_voter_agrees_with_itself() {
 
 #[test]
 fn a_pre_vote_is_retried_when_a_majority_is_free_of_the_lease() {
-    check(&[&[1, 2, 3]], &[(2, hears(200)), (3, hears(90))], Verdict::LeaderHeard(Nanos::from_millis(90)));
+    check(
+        &[&[1, 2, 3]],
+        &[(2, has_leader_for_ms(200)), (3, has_leader_for_ms(90))],
+        Verdict::LeaderHeard(Nanos::from_millis(90)),
+    );
 }
 
 #[test]
 fn a_minority_that_hears_a_leader_does_not_count() {
-    check(&[&[1, 2, 3]], &[(2, hears(200)), (3, NONE)], Verdict::Elect);
+    check(&[&[1, 2, 3]], &[(2, has_leader_for_ms(200)), (3, WOULD_VOTE)], Verdict::Elect);
 }
 
 #[test]
@@ -71,13 +79,13 @@ fn a_log_that_is_behind_a_majority_never_leads() {
 
 #[test]
 fn a_log_that_is_behind_one_of_two_can_lead() {
-    check(&[&[1, 2, 3]], &[(2, BEHIND), (3, NONE)], Verdict::Elect);
+    check(&[&[1, 2, 3]], &[(2, BEHIND), (3, WOULD_VOTE)], Verdict::Elect);
 }
 
 #[test]
 fn both_sets_have_to_agree_during_a_change() {
-    check(&[&[1, 2, 3], &[3, 4, 5]], &[(2, NONE), (3, NONE)], Verdict::NoMajority);
-    check(&[&[1, 2, 3], &[3, 4, 5]], &[(2, NONE), (3, NONE), (4, NONE)], Verdict::Elect);
+    check(&[&[1, 2, 3], &[3, 4, 5]], &[(2, WOULD_VOTE), (3, WOULD_VOTE)], Verdict::NoMajority);
+    check(&[&[1, 2, 3], &[3, 4, 5]], &[(2, WOULD_VOTE), (3, WOULD_VOTE), (4, WOULD_VOTE)], Verdict::Elect);
 }
 
 #[test]

@@ -37,7 +37,7 @@ struct Batch {
     /// Each request holds a clone until it is done, so the channel closes when all are.
     pending: Arc<oneshot::Sender<()>>,
     all_done: oneshot::Receiver<()>,
-    released: CancellationToken,
+    wake_callers: CancellationToken,
 }
 
 /// The task that submits batches while there are any.
@@ -64,7 +64,7 @@ impl Batcher {
             return Err(WriteError::Stopped);
         }
         let batch = state.next.get_or_insert_with(Batch::new);
-        let (pending, released) = (Arc::clone(&batch.pending), batch.released.clone());
+        let (pending, wake_callers) = (Arc::clone(&batch.pending), batch.wake_callers.clone());
         let done = Box::new(move |result| {
             done(result);
             drop(pending);
@@ -75,7 +75,7 @@ impl Batcher {
         if !had_task {
             leasehold_task::spawn(Task { batcher: self.clone(), finished: false }.run());
         }
-        Ok(released)
+        Ok(wake_callers)
     }
 
     /// Blocks until the accepted changes are written and the writer has stopped.
@@ -93,11 +93,11 @@ impl Batcher {
 impl State {
     /// Passes the next batch to the writer. Its callers are released when the guard is dropped.
     fn submit(&mut self) -> Option<(oneshot::Receiver<()>, DropGuard)> {
-        let Batch { requests, all_done, released, .. } = self.next.take()?;
+        let Batch { requests, all_done, wake_callers, .. } = self.next.take()?;
         if let Some(writer) = &self.writer {
             writer.send(requests);
         }
-        Some((all_done, released.drop_guard()))
+        Some((all_done, wake_callers.drop_guard()))
     }
 }
 
@@ -108,7 +108,7 @@ impl Batch {
             requests: Vec::new(),
             pending: Arc::new(pending),
             all_done,
-            released: CancellationToken::new(),
+            wake_callers: CancellationToken::new(),
         }
     }
 }
@@ -118,7 +118,7 @@ impl Task {
         loop {
             // Yield, so that groups that are about to append join this batch.
             tokio::task::yield_now().await;
-            let Some((all_done, _release)) = self.submit() else { return };
+            let Some((all_done, _wake_on_drop)) = self.submit() else { return };
             let _ = all_done.await;
         }
     }

@@ -22,7 +22,7 @@ use super::index::{Effect, Index, Run, SegmentFile};
 use super::read::{Reader, read_run};
 use super::record::{self, Batch, Kind, Location, MARKER_BYTES};
 use super::recover;
-use super::rollback::Rollback;
+use super::rollback::LostWrites;
 use super::segment::{self, Segment};
 use super::{Change, Entry, EntryId, GroupId, LogConfig, OnFatal, OpenError, RECORD_BYTES_MAX, WriteError};
 use crate::clock;
@@ -81,7 +81,7 @@ pub struct Engine {
     /// Publishes `full` after each batch or probe.
     full_sender: watch::Sender<bool>,
     stopped: bool,
-    rollback: Option<Arc<Rollback>>,
+    lost_writes: Option<Arc<LostWrites>>,
 }
 
 impl fmt::Debug for Engine {
@@ -115,16 +115,16 @@ impl Engine {
         Self::open_checked(disk, config, on_fatal, None)
     }
 
-    /// As [`Self::open`], and records each synced position in `rollback`, which detects lost writes.
+    /// As [`Self::open`], and records each synced position in `lost_writes`.
     pub(super) fn open_checked(
         disk: Arc<dyn Disk>,
         config: LogConfig,
         on_fatal: OnFatal,
-        rollback: Option<Arc<Rollback>>,
+        lost_writes: Option<Arc<LostWrites>>,
     ) -> Result<Self, OpenError> {
         let recovered = recover::recover(disk.as_ref())?;
-        if let Some(rollback) = &rollback {
-            rollback.check((recovered.last_sequence, recovered.last_end))?;
+        if let Some(lost_writes) = &lost_writes {
+            lost_writes.check((recovered.last_sequence, recovered.last_end))?;
         }
         let mut index = recovered.index;
         index.tail_bytes_max = config.tail_bytes_max;
@@ -142,10 +142,10 @@ impl Engine {
             full: false,
             full_sender: watch::Sender::new(false),
             stopped: false,
-            rollback,
+            lost_writes,
         };
         // Always start a new segment, so that the remains of a torn write never follow a valid record.
-        match engine.roll(0) {
+        match engine.start_segment(0) {
             Err(error) if is_full(&error) => engine.full = true,
             other => other?,
         }
@@ -216,7 +216,7 @@ impl Engine {
     /// Retries creating a segment if the disk was full.
     pub fn probe(&mut self) {
         if self.full && !self.stopped {
-            match self.roll(0) {
+            match self.start_segment(0) {
                 Err(error) if is_full(&error) => {}
                 Err(error) => self.fail(&error),
                 Ok(()) => self.maintain(),
@@ -348,7 +348,7 @@ impl Engine {
         if self.stopped {
             return Err(WriteError::Stopped);
         }
-        match self.roll(bytes) {
+        match self.start_segment(bytes) {
             Ok(()) => Ok(()),
             Err(error) if is_full(&error) => {
                 self.full = true;
@@ -377,7 +377,7 @@ impl Engine {
     }
 
     /// Starts the next segment. Nothing may be staged.
-    fn roll(&mut self, bytes: u64) -> io::Result<()> {
+    fn start_segment(&mut self, bytes: u64) -> io::Result<()> {
         let free_bytes = bytes + self.config.reserve_bytes + MARKER_BYTES as u64;
         let sequence = self.last_sequence + 1;
         let head = segment::head(sequence, self.last_end, &self.index.lock().groups);
@@ -425,8 +425,8 @@ impl Engine {
         }
         active.end += staged.batch.len();
         self.last_end = active.end;
-        if let Some(rollback) = self.rollback.as_ref().filter(|_| syncs) {
-            rollback.advance(self.position());
+        if let Some(lost_writes) = self.lost_writes.as_ref().filter(|_| syncs) {
+            lost_writes.advance(self.position());
         }
         self.buffer = Some(staged.batch.into_buffer())
             .filter(|buffer| buffer.capacity() <= BUFFER_BYTES_MAX)

@@ -40,8 +40,8 @@ pub struct GroupStore {
     log: Log,
     group: GroupId,
     /// When this replica received each unapplied entry.
-    arrivals: ArrivalTimes,
-    demoted: bool,
+    arrival_times: ArrivalTimes,
+    must_not_resume_leading: bool,
     observer: Option<Arc<dyn AppendObserver>>,
 }
 
@@ -49,20 +49,26 @@ impl GroupStore {
     /// The storage of `group` in `log`.
     #[must_use]
     pub fn new(log: Log, group: GroupId) -> Self {
-        Self { log, group, arrivals: ArrivalTimes::default(), demoted: false, observer: None }
+        Self {
+            log,
+            group,
+            arrival_times: ArrivalTimes::default(),
+            must_not_resume_leading: false,
+            observer: None,
+        }
     }
 
     /// Reports the stored vote as uncommitted, so that openraft does not resume leading in its term.
-    pub(crate) const fn demote(&mut self) {
-        self.demoted = true;
+    pub(crate) const fn forbid_resuming_leadership(&mut self) {
+        self.must_not_resume_leading = true;
     }
 
     pub(crate) fn observe_appends(&mut self, observer: Arc<dyn AppendObserver>) {
         self.observer = Some(observer);
     }
 
-    pub(crate) fn arrivals(&self) -> ArrivalTimes {
-        self.arrivals.clone()
+    pub(crate) fn arrival_times(&self) -> ArrivalTimes {
+        self.arrival_times.clone()
     }
 
     async fn write(&self, change: Change) -> Result<(), WriteError> {
@@ -161,7 +167,7 @@ impl RaftLogStorage<RaftTypes> for GroupStore {
         let vote = self.log.state(self.group).vote;
         Ok(vote.map(|vote| openraft::Vote {
             leader_id: LeaderId::new(vote.term, vote.node),
-            committed: vote.committed && !self.demoted,
+            committed: vote.committed && !self.must_not_resume_leading,
         }))
     }
 
@@ -175,7 +181,7 @@ impl RaftLogStorage<RaftTypes> for GroupStore {
             observer.before_write(&entries);
         }
         let entries: Vec<Entry> = entries.iter().map(codec::encode).collect();
-        self.arrivals.record(&entries, clock::now());
+        self.arrival_times.record(&entries, clock::now());
         let written = self.write(Change::Append(entries)).await;
         callback.log_io_completed(written.map_err(io::Error::other));
         Ok(())

@@ -118,7 +118,7 @@ impl Reader {
     }
 
     /// The last entry that has to be purged so that those up to `upto` take no more than `bytes_max` on the disk.
-    pub(crate) fn last_beyond(&self, group: GroupId, upto: u64, bytes_max: u64) -> Option<u64> {
+    pub(crate) fn purge_index_to_fit(&self, group: GroupId, upto: u64, bytes_max: u64) -> Option<u64> {
         let index = self.index.lock();
         let mut bytes = 0;
         let beyond =

@@ -25,14 +25,14 @@ type Position = (u64, u64);
 
 /// The high-water mark and the data loss flag of one log.
 #[derive(Debug)]
-pub(crate) struct Rollback {
+pub(crate) struct LostWrites {
     disk: Arc<dyn Disk>,
     /// `None` if the disk had no room for it.
     mark: Option<Arc<dyn DiskFile>>,
     detected: AtomicBool,
 }
 
-impl Rollback {
+impl LostWrites {
     pub(super) fn open(disk: Arc<dyn Disk>) -> io::Result<Self> {
         let names = disk.list()?;
         let exists = |wanted| names.iter().any(|name| name == wanted);

@@ -13,7 +13,7 @@ use super::batcher::Batcher;
 use super::engine::Engine;
 use super::read::Reader;
 use super::record::entries_bytes;
-use super::rollback::Rollback;
+use super::rollback::LostWrites;
 #[cfg(feature = "simulated")]
 use super::task::start;
 #[cfg(not(feature = "simulated"))]
@@ -32,8 +32,7 @@ pub struct Log(Arc<Shared>);
 struct Shared {
     reader: Reader,
     batcher: Batcher,
-    /// Detects that the disk has lost synced writes.
-    rollback: Arc<Rollback>,
+    lost_writes: Arc<LostWrites>,
     capacity: Arc<Semaphore>,
     full: watch::Receiver<bool>,
 }
@@ -63,15 +62,16 @@ impl Log {
     /// # Errors
     /// As [`Self::open`].
     pub fn open_on(disk: Arc<dyn Disk>, config: LogConfig, on_fatal: OnFatal) -> Result<Self, OpenError> {
-        let rollback = Arc::new(Rollback::open(Arc::clone(&disk))?);
-        let engine = Engine::open_checked(disk, config, Arc::clone(&on_fatal), Some(Arc::clone(&rollback)))?;
+        let lost_writes = Arc::new(LostWrites::open(Arc::clone(&disk))?);
+        let engine =
+            Engine::open_checked(disk, config, Arc::clone(&on_fatal), Some(Arc::clone(&lost_writes)))?;
         let reader = engine.reader();
         let full = engine.full();
         let writer = start(engine, on_fatal)?;
         Ok(Self(Arc::new(Shared {
             reader,
             batcher: Batcher::new(writer),
-            rollback,
+            lost_writes,
             capacity: Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize)),
             full,
         })))
@@ -99,8 +99,8 @@ impl Log {
         self.0.full.clone()
     }
 
-    pub(crate) fn rollback(&self) -> &Rollback {
-        &self.0.rollback
+    pub(crate) fn lost_writes(&self) -> &LostWrites {
+        &self.0.lost_writes
     }
 
     /// Waits for the changes that were accepted, and ends the writer. Later ones get [`WriteError::Stopped`]. Blocks.

@@ -28,14 +28,14 @@ const LEADER_FOR_MS_MAX: u64 = 10_000;
 /// Runs one pre-vote, acts on the verdict and restarts the election timer.
 pub(super) async fn campaign(group: &Arc<Group>) {
     // The generation changes on contact with a leader, and when this replica yields to another candidate.
-    let known = || (group.contact.generation(), group.vote());
+    let known = || (group.leader_lease.generation(), group.vote());
     let before = known();
     let verdict = pre_vote(group).await;
     tracing::debug!(group = group.id.0, ?verdict, "pre-vote finished");
     // The lock keeps appends from renewing a leader's lease before the election starts.
-    let appends = group.append_term.lock().await;
+    let appends = group.highest_append_term.lock().await;
     if verdict == Verdict::Elect && !group.leads() && known() == before {
-        group.contact.vote(clock::now());
+        group.leader_lease.record_vote(clock::now());
         // `Group::watch` reports a failed replica.
         let _ = group.raft.trigger().elect().await;
     }
@@ -59,7 +59,7 @@ async fn pre_vote(group: &Group) -> Verdict {
     }
     // Count this replica too: it may be the only follower that upholds a leader's lease.
     let own = PreVoteReply {
-        leader_for: group.contact.refuses_votes_for(clock::now(), group.candidate_grace()),
+        leader_for: group.leader_lease.refuses_votes_for(clock::now(), group.candidate_grace()),
         behind: false,
     };
     let mut replies = BTreeMap::from([(group.me, own)]);

@@ -15,7 +15,7 @@ pub(super) const LOG_BYTES_MIN: u64 = 4 << 20;
 /// is sent the snapshot.
 const KEPT_DIVISOR: u64 = 2;
 /// Groups fill at the same rate. Their thresholds differ in this many steps, so that their snapshots don't coincide.
-const SPREAD_STEPS: u32 = 8;
+const STAGGER_STEPS: u32 = 8;
 
 /// The sizes that trigger compaction.
 #[derive(Debug, Default)]
@@ -60,28 +60,29 @@ impl super::Runner {
 }
 
 /// A threshold for snapshots, raised by less than its own size, differently for neighbouring groups.
-pub(super) fn spread(threshold: u64, group: GroupId) -> u64 {
-    threshold.saturating_add(threshold / u64::from(SPREAD_STEPS) * u64::from(group.0 % SPREAD_STEPS))
+pub(super) fn staggered_by_group(threshold: u64, group: GroupId) -> u64 {
+    threshold.saturating_add(threshold / u64::from(STAGGER_STEPS) * u64::from(group.0 % STAGGER_STEPS))
 }
 
 /// Starts a snapshot or a purge if one is due, and drops cached entries that no replica is waiting for.
 pub(super) async fn compact(group: &Group, log: &Log) {
-    let (snapshot, done) = {
+    let (snapshot, needed_by_none) = {
         let progress = group.progress.borrow();
         let matched = progress.replication.iter().flat_map(|matched| matched.values().copied());
         (progress.snapshot, matched.fold(progress.last_applied, Option::min))
     };
-    if let Some(done) = done {
-        log.evict(group.id, done.index);
+    if let Some(needed_by_none) = needed_by_none {
+        log.evict(group.id, needed_by_none.index);
     }
     // A replica that has failed reports that itself, so the results of these triggers are not needed.
     let sizes = group.machine.sizes();
-    if sizes.log_bytes.load(Ordering::Relaxed) >= spread(sizes.threshold_bytes(), group.id) {
+    if sizes.log_bytes.load(Ordering::Relaxed) >= staggered_by_group(sizes.threshold_bytes(), group.id) {
         let _ = group.raft.trigger().snapshot().await;
     }
     if let Some(snapshot) = snapshot
         && sizes.purged_for.swap(snapshot.index, Ordering::Relaxed) != snapshot.index
-        && let Some(upto) = log.last_beyond(group.id, snapshot.index, sizes.threshold_bytes() / KEPT_DIVISOR)
+        && let Some(upto) =
+            log.purge_index_to_fit(group.id, snapshot.index, sizes.threshold_bytes() / KEPT_DIVISOR)
     {
         let _ = group.raft.trigger().purge_log(upto).await;
     }

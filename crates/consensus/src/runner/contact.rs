@@ -23,7 +23,7 @@ pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 
 /// One replica's lease state, as leader and as voter.
 #[derive(Debug)]
-pub(super) struct Contact {
+pub(super) struct LeaderLease {
     lease: Nanos,
     /// No vote is granted before this time, because a lease from before the restart may still be valid.
     no_votes_until: Stamp,
@@ -38,7 +38,7 @@ pub(super) struct Contact {
     accepted: Mutex<BTreeMap<u64, (u64, Stamp)>>,
 }
 
-impl Contact {
+impl LeaderLease {
     /// For a restarted replica that may have followed a leader, `no_votes_until` is one lease from now.
     pub(super) fn new(lease: Nanos, no_votes_until: Stamp) -> Self {
         Self {
@@ -53,7 +53,7 @@ impl Contact {
     }
 
     /// How long a voter refuses candidates after contact with a leader.
-    pub(super) const fn lease(&self) -> Nanos {
+    pub(super) const fn duration(&self) -> Nanos {
         self.lease
     }
 
@@ -67,16 +67,16 @@ impl Contact {
     }
 
     /// Records that this replica has voted, for itself or another.
-    pub(super) fn vote(&self, now: Stamp) {
+    pub(super) fn record_vote(&self, now: Stamp) {
         self.voted.fetch_max(now.0, Ordering::Relaxed);
     }
 
     /// Records a pre-vote granted to a replica with a higher id.
-    pub(super) fn yield_to(&self) {
+    pub(super) fn yield_to_candidate(&self) {
         self.yielded.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Changes on contact with a leader and on [`Self::yield_to`]. Either invalidates a pre-vote in progress.
+    /// Changes on contact with a leader and on [`Self::yield_to_candidate`]. Either invalidates a pre-vote in progress.
     pub(super) fn generation(&self) -> (Stamp, u64) {
         (self.last_leader_contact(), self.yielded.load(Ordering::Relaxed))
     }
@@ -98,7 +98,7 @@ impl Contact {
     }
 
     /// Records that a follower accepted the append that was sent at `sent` in `term`.
-    pub(super) fn accept(&self, follower: u64, term: u64, sent: Stamp) {
+    pub(super) fn record_accepted_append(&self, follower: u64, term: u64, sent: Stamp) {
         let mut accepted = self.accepted.lock();
         let known = accepted.entry(follower).or_insert((term, sent));
         *known = (*known).max((term, sent));

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::contact::has_majority;
 use super::group::Group;
-use super::recovery::set_rolled_back;
+use super::recovery::set_lost_writes;
 use super::{CreateError, Inner, Runner, messages};
 use crate::blocking::blocking;
 use crate::clock;
@@ -104,7 +104,7 @@ pub(super) async fn answer(group: Arc<Group>, _from: NodeId, payload: Bytes) -> 
 }
 
 async fn hash_at(group: &Group, at: LogId<u64>) -> Option<u64> {
-    let (applied, hash) = timeout(HASH_TIMEOUT, group.machine.checkpoint(at.index)).await.ok()?.ok()?;
+    let (applied, hash) = timeout(HASH_TIMEOUT, group.machine.hash_after(at.index)).await.ok()?.ok()?;
     if applied == at { blocking(hash).await.ok() } else { None }
 }
 
@@ -118,12 +118,12 @@ pub(super) fn rebuild(runner: Arc<Inner>, group: GroupId) {
 }
 
 async fn replace(runner: &Arc<Inner>, group: GroupId) -> Result<(), CreateError> {
-    let _changing = runner.changing.lock().await;
+    let _locked = runner.add_remove_lock.lock().await;
     if runner.group(group).is_none() {
         return Ok(());
     }
     tracing::error!(group = group.0, "the replica's state differs from the majority's: discarding it");
-    set_rolled_back(runner, true).await?;
+    set_lost_writes(runner, true).await?;
     runner.remove(group).await?;
     if group == GroupId::CONTROL {
         // The whole node has acted on the wrong state.

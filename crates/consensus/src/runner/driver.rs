@@ -42,7 +42,7 @@ pub(super) async fn drive(runner: Arc<Inner>) {
         let pause = wake.since(now).max(PAUSE_MIN);
         tokio::select! {
             () = tokio::time::sleep(Duration::from_nanos(pause.0)) => {}
-            () = runner.changed.notified() => {}
+            () = runner.wake_driver.notified() => {}
             event = events.recv() => match event {
                 Ok(PeerEvent::Down(node)) => runner.groups().iter().for_each(|group| {
                     if !group.leads() && group.leader() == Some(node) {
@@ -68,7 +68,7 @@ fn tick_election(group: &Arc<Group>, now: Stamp) -> Option<Stamp> {
     let mut election = group.election.lock();
     if group.leads() {
         // A follower has lost entries that it acknowledged, which openraft cannot handle within a term.
-        if let Some(term) = group.followers.take_reverted() {
+        if let Some(term) = group.followers.take_term_of_lost_entries() {
             let group = Arc::clone(group);
             leasehold_task::spawn(async move { step_down(&group, term).await });
         }
@@ -76,7 +76,7 @@ fn tick_election(group: &Arc<Group>, now: Stamp) -> Option<Stamp> {
         election.record_leader_contact(now);
         return None;
     }
-    election.record_leader_contact(group.contact.last_leader_contact());
+    election.record_leader_contact(group.leader_lease.last_leader_contact());
     if election.start_pre_vote(now) {
         let group = Arc::clone(group);
         leasehold_task::spawn(async move { campaign(&group).await });

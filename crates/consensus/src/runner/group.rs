@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::compaction::spread;
-use super::contact::{CANDIDATE_GRACE, Contact, ROUND_TRIP_MAX};
+use super::compaction::staggered_by_group;
+use super::contact::{CANDIDATE_GRACE, LeaderLease, ROUND_TRIP_MAX};
 use super::network::{EarlyAppends, Followers, Network};
 use super::receive::Receiving;
 use super::recovery::{Recovery, Stage};
@@ -50,12 +50,12 @@ pub(super) struct Group {
     pub(super) id: GroupId,
     pub(super) me: u64,
     pub(super) raft: Raft<RaftTypes>,
-    server: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>,
+    server_metrics: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>,
     pub(super) progress: watch::Receiver<RaftDataMetrics<u64>>,
     pub(super) transport: Transport,
     pub(super) machine: StateMachine,
     /// The leader lease, and the last contact with a leader.
-    pub(super) contact: Arc<Contact>,
+    pub(super) leader_lease: Arc<LeaderLease>,
     pub(super) followers: Arc<Followers>,
     /// Keeps the replica from voting while it asks its peers (`Surveying`) whether its disk has lost writes.
     pub(super) recovery: Recovery,
@@ -70,10 +70,10 @@ pub(super) struct Group {
     /// The target of the handover in progress, or [`NO_NODE`].
     successor: AtomicU64,
     /// When this replica last began a handover or was elected.
-    change_began: AtomicU64,
+    leader_change_began: AtomicU64,
     /// The highest term of any append that was passed to openraft. An election holds the lock from its last check until it is
     /// triggered, so that no append renews a leader's lease in between.
-    pub(super) append_term: tokio::sync::Mutex<u64>,
+    pub(super) highest_append_term: tokio::sync::Mutex<u64>,
 }
 
 impl Group {
@@ -90,10 +90,9 @@ impl Group {
         let mut store = GroupStore::new(log.clone(), id);
         let me = config.node.0;
         let snapshots = SnapshotDir::new(dir);
-        // When each unapplied entry was received.
-        let arrivals = store.arrivals();
+        let arrival_times = store.arrival_times();
         let (machine, permits) = ((runner.machines)(id), Arc::clone(&runner.snapshot_permits));
-        let opened = blocking(move || StateMachine::open(machine, snapshots, arrivals, permits));
+        let opened = blocking(move || StateMachine::open(machine, snapshots, arrival_times, permits));
         let mut machine = opened.await.map_err(io::Error::other)??;
         let applied = machine.read(|state| state.applied.map(|applied| applied.index));
         if let Some(purged) = stored.purged.filter(|purged| applied.is_none_or(|at| at < purged.index)) {
@@ -107,22 +106,22 @@ impl Group {
             bootstrap(&mut store, initial_voters).await?;
         }
         if led.is_some() && !was_leaving(me, &mut store, &mut machine).await? {
-            // Keeps openraft from resuming as the leader of that term.
-            store.demote();
+            store.forbid_resuming_leadership();
         }
         let now = clock::now();
-        let lost_writes = log.rollback().is_detected();
+        let lost_writes = log.lost_writes().is_detected();
         let stage = if runner.began_empty && !lost_writes { Stage::Done } else { Stage::Surveying };
         let no_votes_until = if has_voted || lost_writes { now.after(timing.lease) } else { Stamp::ZERO };
-        let contact = Arc::new(Contact::new(timing.lease, no_votes_until));
+        let leader_lease = Arc::new(LeaderLease::new(timing.lease, no_votes_until));
         let followers = Arc::new(Followers::default());
+        // Lets a leader send an entry to its followers while it is still writing it.
         let early = Arc::new(EarlyAppends::new(Arc::clone(&runner.has_early_appends)));
         store.observe_appends(Arc::<EarlyAppends>::clone(&early));
         let network = Network {
             early,
             transport: transport.clone(),
             group: id,
-            contact: Arc::clone(&contact),
+            leader_lease: Arc::clone(&leader_lease),
             followers: Arc::clone(&followers),
         };
         let raft_config = Arc::new(raft_config(config, id));
@@ -133,12 +132,12 @@ impl Group {
         Ok(Arc::new(Self {
             id,
             me,
-            server: raft.server_metrics(),
+            server_metrics: raft.server_metrics(),
             progress: raft.data_metrics(),
             raft,
             transport: transport.clone(),
             machine,
-            contact,
+            leader_lease,
             followers,
             recovery: Recovery::new(stage),
             former_term: led.map(|vote| vote.term),
@@ -148,14 +147,14 @@ impl Group {
             receiving: tokio::sync::Mutex::default(),
             leadership: watch::Sender::default(),
             successor: AtomicU64::new(NO_NODE),
-            change_began: AtomicU64::new(0),
-            append_term: tokio::sync::Mutex::default(),
+            leader_change_began: AtomicU64::new(0),
+            highest_append_term: tokio::sync::Mutex::default(),
         }))
     }
 
     /// Whether openraft says that this replica leads, lease or not.
     pub(super) fn leads(&self) -> bool {
-        self.server.borrow().state == ServerState::Leader
+        self.server_metrics.borrow().state == ServerState::Leader
     }
 
     /// Whether this replica may answer for the group.
@@ -171,14 +170,14 @@ impl Group {
 
     /// Whether a majority upholds this replica's leader lease.
     pub(super) fn has_lease(&self, term: u64, now: Stamp) -> bool {
-        let server = self.server.borrow();
-        let voter_sets = server.membership_config.membership().get_joint_config();
-        self.contact.has_lease(self.me, term, voter_sets, now)
+        let server_metrics = self.server_metrics.borrow();
+        let voter_sets = server_metrics.membership_config.membership().get_joint_config();
+        self.leader_lease.has_lease(self.me, term, voter_sets, now)
     }
 
     /// The voters; two sets while they change.
     pub(super) fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
-        self.server.borrow().membership_config.membership().get_joint_config().clone()
+        self.server_metrics.borrow().membership_config.membership().get_joint_config().clone()
     }
 
     /// How long this replica refuses pre-votes after it has voted.
@@ -192,7 +191,7 @@ impl Group {
 
     /// The newest vote that this replica knows.
     pub(super) fn vote(&self) -> Vote<u64> {
-        self.server.borrow().vote
+        self.server_metrics.borrow().vote
     }
 
     pub(super) fn last_log(&self) -> Option<LogId<u64>> {
@@ -219,7 +218,7 @@ impl Group {
     }
 
     /// The leader to redirect callers to.
-    pub(super) fn hint(&self) -> Option<NodeId> {
+    pub(super) fn leader_hint(&self) -> Option<NodeId> {
         self.leader().filter(|leader| leader.0 != self.me)
     }
 
@@ -228,8 +227,8 @@ impl Group {
         (node != NO_NODE).then_some(NodeId(node))
     }
 
-    pub(super) fn change_began(&self) -> Stamp {
-        Stamp(self.change_began.load(Ordering::Acquire))
+    pub(super) fn leader_change_began(&self) -> Stamp {
+        Stamp(self.leader_change_began.load(Ordering::Acquire))
     }
 
     /// Stops serving in favour of `node`. False when another handover is in progress.
@@ -238,7 +237,7 @@ impl Group {
             return false;
         }
         // Stored first, so that whoever sees the successor also sees when the change began.
-        self.change_began.store(clock::now().0, Ordering::Release);
+        self.leader_change_began.store(clock::now().0, Ordering::Release);
         self.successor.compare_exchange(NO_NODE, node.0, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
@@ -248,27 +247,29 @@ impl Group {
 
     /// Updates [`Self::leadership`] until openraft stops, and returns its fatal error, if any.
     pub(super) async fn watch(&self, mut on_change: impl FnMut(Leadership)) -> Result<(), String> {
-        let mut server = self.server.clone();
+        let mut server_metrics = self.server_metrics.clone();
         let mut applied_term = self.machine.applied_term();
         let mut vote = Vote::default();
         loop {
             let applied = *applied_term.borrow_and_update();
             let now = {
-                let server = server.borrow_and_update();
-                let term = server.vote.leader_id.term;
-                let leads = server.state == ServerState::Leader && server.current_leader == Some(self.me);
-                if std::mem::replace(&mut vote, server.vote) != server.vote && vote.committed {
+                let server_metrics = server_metrics.borrow_and_update();
+                let term = server_metrics.vote.leader_id.term;
+                let leads = server_metrics.state == ServerState::Leader
+                    && server_metrics.current_leader == Some(self.me);
+                if std::mem::replace(&mut vote, server_metrics.vote) != server_metrics.vote && vote.committed
+                {
                     if leads {
-                        self.change_began.store(clock::now().0, Ordering::Release);
+                        self.leader_change_began.store(clock::now().0, Ordering::Release);
                     } else {
                         // A rejection can reveal a leader without direct contact. openraft honours that leader's lease
                         // too.
-                        self.contact.record_leader_contact(clock::now());
+                        self.leader_lease.record_leader_contact(clock::now());
                     }
                 }
                 Leadership {
                     term,
-                    leader: server.current_leader.map(NodeId),
+                    leader: server_metrics.current_leader.map(NodeId),
                     serving: leads && applied == term && Some(term) > self.former_term,
                 }
             };
@@ -276,7 +277,7 @@ impl Group {
                 on_change(now);
             }
             let open = tokio::select! {
-                changed = server.changed() => changed.is_ok(),
+                changed = server_metrics.changed() => changed.is_ok(),
                 changed = applied_term.changed() => changed.is_ok(),
             };
             if !open {
@@ -316,8 +317,7 @@ fn raft_config(config: &RunnerConfig, group: GroupId) -> Config {
         enable_heartbeat: false,
         install_snapshot_timeout: 60_000,
         max_payload_entries: ENTRIES_MAX,
-        // `spread` varies the threshold by group, so that snapshots do not coincide.
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(spread(config.snapshot_every, group)),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(staggered_by_group(config.snapshot_every, group)),
         max_in_snapshot_log_to_keep: config.keep_entries,
         replication_lag_threshold: config.snapshot_every.saturating_mul(2).max(config.keep_entries),
         ..Config::default()

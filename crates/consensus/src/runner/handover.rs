@@ -2,8 +2,6 @@
 //!
 //! Invariant: the old leader stops serving before another can be elected. Voters either wait out its lease, or are released
 //! from it by a resignation, which the old leader sends only after it has durably left its term.
-//!
-//! `group.contact` holds the state of the leader lease.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -80,7 +78,7 @@ impl Runner {
     ) -> Result<(), TransferError> {
         let group = self.0.group(group).ok_or(TransferError::NoGroup)?;
         let Some(term) = group.term_led().filter(|_| group.serves(clock::now())) else {
-            return Err(TransferError::NotLeader { hint: group.hint() });
+            return Err(TransferError::NotLeader { hint: group.leader_hint() });
         };
         if to.0 == group.me || !group.voter_sets().iter().all(|voters| voters.contains(&to.0)) {
             return Err(TransferError::NotVoter);
@@ -117,7 +115,7 @@ fn is_changing_leader(group: &Group, known: &Leadership) -> bool {
 }
 
 fn change_time_left(group: &Group) -> Duration {
-    Duration::from_nanos(group.change_began().after(LEADER_CHANGE_MAX).since(clock::now()).0)
+    Duration::from_nanos(group.leader_change_began().after(LEADER_CHANGE_MAX).since(clock::now()).0)
 }
 
 /// The group has stopped serving and sending heartbeats. Returns the next leader, which may be a voter that campaigned
@@ -130,10 +128,10 @@ async fn complete_handover(group: &Group, term: u64, to: NodeId, release: Releas
         matched >= metrics.last_log
     };
     group.progress.clone().wait_for(has_all).await.ok()?;
-    let lease = Duration::from_nanos(group.contact.lease().0);
+    let lease = Duration::from_nanos(group.leader_lease.duration().0);
     if release == Release::Resignation {
         // openraft reports the end of the term late. Until then, a cancelled handover must not resume serving.
-        group.contact.resign(term);
+        group.leader_lease.resign(term);
         if leave_term(group, term).await {
             announce(group, term, to, lease).await;
         }
@@ -181,13 +179,13 @@ pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, succe
         return leave_term(group, term).await;
     }
     // openraft reports a vote only after syncing it, so a later leader may already count on this replica.
-    let append_term = group.append_term.lock().await;
-    if *append_term > term || !group.recovery.may_elect(group.last_log()) {
+    let highest_append_term = group.highest_append_term.lock().await;
+    if *highest_append_term > term || !group.recovery.may_elect(group.last_log()) {
         return false;
     }
     // No pre-vote: the others would answer that they have just had contact with a leader.
     let now = clock::now();
-    group.contact.vote(now);
+    group.leader_lease.record_vote(now);
     group.election.lock().voted(now);
     group.raft.trigger().elect().await.is_ok()
 }
@@ -203,11 +201,11 @@ async fn leave_term(group: &Group, term: u64) -> bool {
 
 /// Ends this replica's leadership in `term` without a successor.
 pub(super) async fn step_down(group: &Group, term: u64) {
-    let _appends = group.append_term.lock().await;
+    let _appends = group.highest_append_term.lock().await;
     let leads = group.raft.with_raft_state(|state| *state.vote_ref()).await
         == Ok(Vote::new_committed(term, group.me));
     if leads {
-        group.contact.resign(term);
+        group.leader_lease.resign(term);
         leave_term(group, term).await;
     }
 }

@@ -69,7 +69,7 @@ impl Runner {
         if group.serves(clock::now()) {
             Ok(group)
         } else {
-            Err(MemberError::NotLeader { hint: group.hint() })
+            Err(MemberError::NotLeader { hint: group.leader_hint() })
         }
     }
 }

@@ -165,9 +165,9 @@ struct Inner {
     transport: Transport,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
     /// Held while a group is added or removed.
-    changing: tokio::sync::Mutex<()>,
+    add_remove_lock: tokio::sync::Mutex<()>,
     /// Wakes the `driver`, the task that times heartbeats and elections: a group or its leadership has changed.
-    changed: Notify,
+    wake_driver: Notify,
     /// When the driver sends the next heartbeats.
     next_heartbeat: AtomicU64,
     has_early_appends: Arc<AtomicBool>,
@@ -203,8 +203,8 @@ impl Runner {
             machines,
             transport: transport.clone(),
             groups: RwLock::default(),
-            changing: tokio::sync::Mutex::default(),
-            changed: Notify::new(),
+            add_remove_lock: tokio::sync::Mutex::default(),
+            wake_driver: Notify::new(),
             next_heartbeat: AtomicU64::new(0),
             has_early_appends: Arc::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
@@ -221,7 +221,7 @@ impl Runner {
         let (driven, stop) = (Arc::clone(&inner), inner.stop.clone());
         leasehold_task::spawn(async move { stop.run_until_cancelled(driver::drive(driven)).await });
         leasehold_task::spawn(
-            inner.stop.clone().run_until_cancelled_owned(recovery::supervise(Arc::clone(&inner))),
+            inner.stop.clone().run_until_cancelled_owned(recovery::end_rollbacks(Arc::clone(&inner))),
         );
         Ok(Self(inner))
     }
@@ -254,7 +254,7 @@ impl Runner {
     /// # Errors
     /// When the disk fails; the removal is finished at the next start. A group that isn't here is fine.
     pub async fn remove_group(&self, group: GroupId) -> io::Result<()> {
-        let _changing = self.0.changing.lock().await;
+        let _locked = self.0.add_remove_lock.lock().await;
         self.0.remove(group).await
     }
 
@@ -275,7 +275,7 @@ impl Runner {
         // Take the permit first: a handover stops serving, then waits for all permits.
         let permit = group.proposals.try_acquire();
         if !group.serves(clock::now()) {
-            return Err(ProposeError::NotLeader { hint: group.hint() });
+            return Err(ProposeError::NotLeader { hint: group.leader_hint() });
         }
         if permit.is_err() || group.unapplied() >= UNAPPLIED_MAX {
             return Err(ProposeError::Overloaded);
@@ -337,7 +337,7 @@ impl Runner {
     pub fn prefer(&self, group: GroupId, preferred: bool) {
         if let Some(group) = self.0.group(group) {
             group.election.lock().prefer(preferred, clock::now());
-            self.0.changed.notify_one();
+            self.0.wake_driver.notify_one();
         }
     }
 
@@ -362,7 +362,7 @@ impl Runner {
 
     /// Stops all replicas. Others elect among themselves; to have them do so without a pause, [resign](Self::resign) first.
     pub async fn shutdown(&self) {
-        let _changing = self.0.changing.lock().await;
+        let _locked = self.0.add_remove_lock.lock().await;
         self.0.stop.cancel();
         let groups = std::mem::take(&mut *self.0.groups.write());
         for group in groups.into_values() {
@@ -385,14 +385,14 @@ impl Inner {
         group: GroupId,
         initial_voters: Option<&BTreeSet<u64>>,
     ) -> Result<(), CreateError> {
-        let _changing = self.changing.lock().await;
+        let _locked = self.add_remove_lock.lock().await;
         if self.groups.read().contains_key(&group) {
             return Err(CreateError::Exists);
         }
         self.create(group, initial_voters).await
     }
 
-    /// The caller holds `changing`.
+    /// The caller holds `add_remove_lock`.
     async fn remove(&self, group: GroupId) -> io::Result<()> {
         let Some(removed) = self.groups.write().remove(&group) else { return Ok(()) };
         removed.stop().await;
@@ -401,7 +401,7 @@ impl Inner {
         self.finish_removals().await
     }
 
-    /// The caller holds `changing`.
+    /// The caller holds `add_remove_lock`.
     async fn create(
         self: &Arc<Self>,
         group: GroupId,
@@ -441,14 +441,14 @@ impl Inner {
                 tracing::debug!(group = id.0, ?now, "leadership");
                 // There may be no subscriber.
                 let _ = inner.events.send(LeadershipEvent { group: id, now });
-                inner.changed.notify_one();
+                inner.wake_driver.notify_one();
             };
             if let Err(reason) = group.watch(on_change).await {
                 tracing::error!(group = id.0, reason, "the replica can't go on");
                 (inner.config.on_fatal)(id, &reason);
             }
         });
-        self.changed.notify_one();
+        self.wake_driver.notify_one();
         Ok(())
     }
 

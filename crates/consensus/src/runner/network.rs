@@ -29,16 +29,16 @@ use openraft::{AnyError, EmptyNode, LogId, LogIdOptionExt, Snapshot, StorageErro
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::contact::Contact;
+use super::contact::LeaderLease;
 use super::messages;
-use super::snapshots::{Stored, referenced};
+use super::snapshots::{SnapshotFile, snapshot_path};
 use crate::blocking::blocking;
 use crate::clock;
 use crate::transport::{BULK_BYTES, CallError, Kind, PAYLOAD_BYTES_MAX, Refusal, Transport};
 use crate::types::{GroupId, RaftTypes};
 pub(super) use early::EarlyAppends;
 use early::Progress;
-use transfer::Transfer;
+use transfer::AppendTask;
 
 /// Snapshots are sent in chunks of this size, one at a time.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -59,9 +59,9 @@ type RpcError<E = RaftError<u64>> = RPCError<u64, EmptyNode, E>;
 pub(super) struct Network {
     pub(super) transport: Transport,
     pub(super) group: GroupId,
-    /// The state of the leader lease.
-    pub(super) contact: Arc<Contact>,
+    pub(super) leader_lease: Arc<LeaderLease>,
     pub(super) followers: Arc<Followers>,
+    /// Sends an entry to the followers while the leader is still writing it.
     pub(super) early: Arc<EarlyAppends>,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct Network {
 pub(super) struct Followers {
     progress: OnceLock<watch::Receiver<RaftDataMetrics<u64>>>,
     /// The term in which a follower lost entries; 0 for none.
-    reverted_in: AtomicU64,
+    term_of_lost_entries: AtomicU64,
 }
 
 impl Followers {
@@ -85,8 +85,8 @@ impl Followers {
         *self.progress.get()?.borrow().replication.as_ref()?.get(&follower)?
     }
 
-    pub(super) fn take_reverted(&self) -> Option<u64> {
-        Some(self.reverted_in.swap(0, Ordering::Relaxed)).filter(|term| *term != 0)
+    pub(super) fn take_term_of_lost_entries(&self) -> Option<u64> {
+        Some(self.term_of_lost_entries.swap(0, Ordering::Relaxed)).filter(|term| *term != 0)
     }
 }
 
@@ -96,7 +96,7 @@ pub(super) struct Replica {
     followers: Arc<Followers>,
     progress: Arc<Mutex<Progress>>,
     /// The append that openraft waits for, if it has a task of its own.
-    transfer: Option<Transfer>,
+    append_task: Option<AppendTask>,
 }
 
 /// The calls to one other replica.
@@ -104,7 +104,7 @@ pub(super) struct Replica {
 struct Peer {
     transport: Transport,
     group: GroupId,
-    contact: Arc<Contact>,
+    leader_lease: Arc<LeaderLease>,
     node: u64,
 }
 
@@ -142,14 +142,14 @@ impl RaftNetworkFactory<RaftTypes> for Network {
         let peer = Peer {
             transport: self.transport.clone(),
             group: self.group,
-            contact: Arc::clone(&self.contact),
+            leader_lease: Arc::clone(&self.leader_lease),
             node: target,
         };
         Replica {
             progress: self.early.register(&peer),
             peer,
             followers: Arc::clone(&self.followers),
-            transfer: None,
+            append_task: None,
         }
     }
 }
@@ -173,10 +173,10 @@ impl Replica {
         let (vote, sent) = (request.vote, clock::now());
         let last = request.entries.last().map(|entry| entry.log_id);
         if let Some(early) = self.progress.lock().early.take_if(|early| early.is_for(&request)) {
-            self.transfer = Some(early);
+            self.append_task = Some(early);
         }
-        if self.transfer.as_ref().is_some_and(|transfer| transfer.is_for(&request)) {
-            return self.finish_transfer(vote, last).await;
+        if self.append_task.as_ref().is_some_and(|append_task| append_task.is_for(&request)) {
+            return self.finish_append_task(vote, last).await;
         }
         let payload = raft::encode(&messages::append_request(&request));
         if payload.len() > PAYLOAD_BYTES_MAX && request.entries.len() > 1 {
@@ -185,25 +185,25 @@ impl Replica {
         }
         if payload.len() > if last <= request.leader_commit { CATCH_UP_BYTES } else { BULK_BYTES } {
             self.progress.lock().acknowledged = None;
-            self.transfer = Some(Transfer::bulk(self.peer.clone(), &request, payload));
-            return self.finish_transfer(vote, last).await;
+            self.append_task = Some(AppendTask::bulk(self.peer.clone(), &request, payload));
+            return self.finish_append_task(vote, last).await;
         }
-        self.transfer.take_if(|_| last.is_some());
+        self.append_task.take_if(|_| last.is_some());
         let reply =
             self.peer.append(vote, self.peer.call(Kind::APPEND, payload, within)).await.map_err(rpc_error)?;
         self.note_reply(&reply, last.map(|last| Acknowledged { vote, last, sent }));
         Ok(reply)
     }
 
-    /// The transfer stays in place if openraft stops waiting.
-    async fn finish_transfer(
+    /// The task stays in place if openraft stops waiting.
+    async fn finish_append_task(
         &mut self,
         vote: Vote<u64>,
         last: Option<LogId<u64>>,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let transfer = self.transfer.as_mut().expect("a transfer was started");
-        let (sent, reply) = (transfer.started, transfer.reply(last).await);
-        self.transfer = None;
+        let append_task = self.append_task.as_mut().expect("a transfer was started");
+        let (sent, reply) = (append_task.started, append_task.reply(last).await);
+        self.append_task = None;
         reply
             .map_err(rpc_error)
             .inspect(|reply| self.note_reply(reply, last.map(|last| Acknowledged { vote, last, sent })))
@@ -236,7 +236,7 @@ impl Peer {
         let sent = clock::now();
         let reply = messages::to_append_reply(raft::decode(call.await?)?)?;
         if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-            self.contact.accept(self.node, vote.leader_id.term, sent);
+            self.leader_lease.record_accepted_append(self.node, vote.leader_id.term, sent);
         }
         Ok(reply)
     }
@@ -252,8 +252,7 @@ impl Peer {
         vote: Vote<u64>,
         snapshot: Snapshot<RaftTypes>,
     ) -> Result<Vote<u64>, SendError> {
-        // openraft's snapshot data is only a reference: the path of the stored file.
-        let opened = blocking(move || Stored::open(referenced(*snapshot.snapshot)));
+        let opened = blocking(move || SnapshotFile::open(snapshot_path(*snapshot.snapshot)));
         let mut stored = opened.await.map_err(io::Error::other)??;
         let mut offset = 0;
         loop {
@@ -312,7 +311,7 @@ impl RaftNetwork<RaftTypes> for Replica {
                 peer = self.peer.node,
                 "a follower has lost entries that it acknowledged"
             );
-            self.followers.reverted_in.store(vote.leader_id.term, Ordering::Relaxed);
+            self.followers.term_of_lost_entries.store(vote.leader_id.term, Ordering::Relaxed);
             return Err(Unreachable::new(&CallError::Refused(Refusal::Failed)).into());
         }
         Ok(reply)
@@ -343,7 +342,7 @@ impl RaftNetwork<RaftTypes> for Replica {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<RaftTypes, Fatal<u64>>> {
-        self.transfer = None;
+        self.append_task = None;
         tokio::select! {
             closed = cancel => Err(closed.into()),
             sent = self.peer.send_snapshot(vote, snapshot) => match sent {

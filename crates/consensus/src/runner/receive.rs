@@ -9,7 +9,7 @@ use leasehold_wire::raft::{self, RaftMessageError, SnapshotChunk};
 use openraft::{EmptyNode, Snapshot, SnapshotMeta};
 
 use super::messages;
-use super::snapshots::{Draft, SnapshotDir, reference};
+use super::snapshots::{Draft, SnapshotDir, snapshot_from_path};
 use crate::types::RaftTypes;
 
 /// The maximum snapshot size. A larger one is refused: that replica doesn't catch up until its group's state has
@@ -65,8 +65,7 @@ impl Receiving {
         if receiving.draft.checksum() != checksum {
             return Err(RaftMessageError::Malformed.into());
         }
-        // openraft gets only the file's path.
-        Ok(Some(reference(meta, receiving.draft.finish()?)))
+        Ok(Some(snapshot_from_path(meta, receiving.draft.finish()?)))
     }
 }
 

@@ -27,7 +27,7 @@ use crate::blocking::blocking;
 use crate::clock;
 use crate::transport::{CallError, Kind};
 use crate::types::GroupId;
-use report::{Report, is_conclusive};
+use report::{Report, overlaps_every_majority};
 
 /// The pause between two rounds of a survey, and between two checks of the log.
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -90,7 +90,7 @@ impl Runner {
     /// How many replicas are still to be rebuilt from their peers after a loss of data.
     #[must_use]
     pub fn rebuilding(&self) -> usize {
-        if self.0.log.rollback().is_detected() { recovering(&self.0) } else { 0 }
+        if self.0.log.lost_writes().is_detected() { recovering(&self.0) } else { 0 }
     }
 }
 
@@ -102,8 +102,8 @@ fn recovering(runner: &Inner) -> usize {
 pub(super) fn answer(runner: &Inner, id: GroupId, from: NodeId) -> Bytes {
     let group = runner.group(id);
     let serving = group.as_ref().is_some_and(|group| group.serves(clock::now()));
-    let rolled_back = runner.log.rollback().is_detected();
-    let mut report = Report { serving, rolled_back, ..Report::of(runner.log.state(id)) };
+    let has_lost_writes = runner.log.lost_writes().is_detected();
+    let mut report = Report { serving, has_lost_writes, ..Report::of(runner.log.state(id)) };
     if let Some(group) = group {
         if group.leads() && group.vote().leader_id == report.vote.leader_id {
             report.acknowledged = group.followers.matched(from.0).next_index();
@@ -126,7 +126,7 @@ pub(super) async fn recover(runner: &Inner, group: &Group) -> io::Result<()> {
     let _ = group.raft.with_raft_state(|_| ()).await;
     let grace = Nanos(runner.config.timing_of(group.id).election_max.0.saturating_mul(GRACE_ELECTIONS));
     let mut surveys = 0;
-    while surveys < SURVEYS_MAX || runner.log.rollback().is_detected() {
+    while surveys < SURVEYS_MAX || runner.log.lost_writes().is_detected() {
         surveys = surveys.saturating_add(1);
         let reports = survey(runner, group, grace).await?;
         if !group.recovery.may_follow() {
@@ -161,8 +161,7 @@ async fn survey(runner: &Inner, group: &Group, grace: Nanos) -> io::Result<BTree
             });
         }
         loop {
-            // Conclusive: the reports overlap every majority that this replica can have been part of.
-            if is_conclusive(group.me, &voter_sets, &reports) {
+            if overlaps_every_majority(group.me, &voter_sets, &reports) {
                 return Ok(reports);
             }
             let Some(Ok((peer, reply))) = calls.join_next().await else { break };
@@ -179,7 +178,7 @@ async fn survey(runner: &Inner, group: &Group, grace: Nanos) -> io::Result<BTree
         let all_reported = voter_sets.is_empty()
             && !peers.is_empty()
             && peers.iter().all(|(peer, _)| reports.contains_key(&peer.0));
-        if all_reported || (is_last_round && !runner.log.rollback().is_detected()) {
+        if all_reported || (is_last_round && !runner.log.lost_writes().is_detected()) {
             return Ok(reports);
         }
         sleep(POLL_EVERY).await;
@@ -189,18 +188,18 @@ async fn survey(runner: &Inner, group: &Group, grace: Nanos) -> io::Result<BTree
 async fn check_for_loss(runner: &Inner, group: &Group, peer: u64, report: &Report) -> io::Result<()> {
     let own = Report::of(runner.log.state(group.id));
     if group.recovery.may_follow()
-        || runner.log.rollback().is_detected()
+        || runner.log.lost_writes().is_detected()
         || !report.proves_loss(group.me, group.id, &own)
     {
         return Ok(());
     }
     tracing::error!(group = group.id.0, peer, "the log has lost synced writes: a peer remembers them");
-    set_rolled_back(runner, true).await
+    set_lost_writes(runner, true).await
 }
 
-pub(super) async fn set_rolled_back(runner: &Inner, detected: bool) -> io::Result<()> {
+pub(super) async fn set_lost_writes(runner: &Inner, detected: bool) -> io::Result<()> {
     let log = runner.log.clone();
-    blocking(move || log.rollback().set_detected(detected)).await.map_err(io::Error::other)?
+    blocking(move || log.lost_writes().set_detected(detected)).await.map_err(io::Error::other)?
 }
 
 /// Adopts the highest vote that this replica can have given. Its own snapshot may be newer than its log, too.
@@ -222,7 +221,7 @@ async fn restore_vote(group: &Group, reports: &BTreeMap<u64, Report>) {
 async fn catch_up(group: &Group, target: Option<LogId<u64>>, grace: Nanos) -> bool {
     let began = clock::now();
     while group.last_log() < target {
-        if clock::now() >= group.contact.last_leader_contact().max(began).after(grace) {
+        if clock::now() >= group.leader_lease.last_leader_contact().max(began).after(grace) {
             return false;
         }
         sleep(POLL_EVERY).await;
@@ -231,14 +230,14 @@ async fn catch_up(group: &Group, target: Option<LogId<u64>>, grace: Nanos) -> bo
 }
 
 /// Ends each rollback when its replicas are rebuilt. Runs until it is dropped.
-pub(super) async fn supervise(runner: Arc<Inner>) {
+pub(super) async fn end_rollbacks(runner: Arc<Inner>) {
     let mut was_rebuilt = false;
     loop {
         sleep(ROLLBACK_OVER_AFTER).await;
-        let _changing = runner.changing.lock().await;
-        let is_rebuilt = runner.log.rollback().is_detected() && recovering(&runner) == 0;
+        let _locked = runner.add_remove_lock.lock().await;
+        let is_rebuilt = runner.log.lost_writes().is_detected() && recovering(&runner) == 0;
         if std::mem::replace(&mut was_rebuilt, is_rebuilt) && is_rebuilt {
-            match set_rolled_back(&runner, false).await {
+            match set_lost_writes(&runner, false).await {
                 Ok(()) => tracing::info!("every replica has what its peers have again"),
                 Err(error) => tracing::warn!(%error, "the end of the rebuild can't be recorded"),
             }

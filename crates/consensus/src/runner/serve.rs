@@ -3,8 +3,7 @@
 //! Invariant: a call for a group without a local replica is refused. A call that is malformed, or carries another
 //! node's vote, changes nothing.
 //!
-//! `group.contact` holds the state of the leader lease. `group.recovery` holds a starting replica back while
-//! it checks whether its disk has lost writes.
+//! `group.recovery` holds a starting replica back while it checks whether its disk has lost writes.
 
 use std::sync::{Arc, Weak};
 
@@ -18,7 +17,7 @@ use super::campaign::campaign;
 use super::group::Group;
 use super::handover::on_resignation;
 use super::receive::{ReceiveError, Receiving};
-use super::snapshots::{referenced, remove};
+use super::snapshots::{remove, snapshot_path};
 use super::{Inner, corruption, messages, recovery};
 use crate::blocking::blocking;
 use crate::clock;
@@ -108,15 +107,15 @@ async fn append(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     check_sender(from, &request.vote)?;
     if request.vote >= group.vote() {
         // Record the contact first, so that a slow local disk does not trigger an election.
-        group.contact.record_leader_contact(clock::now());
+        group.leader_lease.record_leader_contact(clock::now());
     }
     {
-        let mut append_term = group.append_term.lock().await;
-        *append_term = request.vote.leader_id.term.max(*append_term);
+        let mut highest_append_term = group.highest_append_term.lock().await;
+        *highest_append_term = request.vote.leader_id.term.max(*highest_append_term);
     }
     let reply = group.raft.append_entries(request).await.map_err(|_| Refusal::Failed)?;
     if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-        group.contact.record_leader_contact(clock::now());
+        group.leader_lease.record_leader_contact(clock::now());
     }
     Ok(raft::encode(&messages::append_reply(&reply)))
 }
@@ -124,7 +123,7 @@ async fn append(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
 async fn vote(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     let request = messages::to_vote_request(raft::decode(payload)?)?;
     check_sender(from, &request.vote)?;
-    let reply = if group.contact.restart_delay(clock::now()) > Nanos::ZERO
+    let reply = if group.leader_lease.restart_delay(clock::now()) > Nanos::ZERO
         || !group.recovery.may_elect(request.last_log_id)
     {
         let mine = group.vote();
@@ -134,7 +133,7 @@ async fn vote(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     };
     if reply.vote_granted {
         let now = clock::now();
-        group.contact.vote(now);
+        group.leader_lease.record_vote(now);
         group.election.lock().voted(now);
     }
     Ok(raft::encode(&messages::vote_reply(&reply)))
@@ -148,17 +147,17 @@ fn pre_vote(group: &Group, from: NodeId, payload: Bytes) -> Served {
     let (theirs, ours) = (request.last.map(messages::to_log_id), group.last_log());
     // How much longer this replica refuses all candidates. After a vote, that is `candidate_grace`.
     let mut leader_for = if !group.leads() {
-        group.contact.refuses_votes_for(now, group.candidate_grace())
+        group.leader_lease.refuses_votes_for(now, group.candidate_grace())
     } else if group.serves(now) {
         // This leader is healthy; the caller has only lost contact.
-        group.contact.lease()
+        group.leader_lease.duration()
     } else {
         Nanos::ZERO
     };
     let behind = theirs < ours || !group.recovery.may_elect(theirs);
     if leader_for == Nanos::ZERO && !behind {
         if group.me < from.0 {
-            group.contact.yield_to();
+            group.leader_lease.yield_to_candidate();
         } else if theirs == ours && group.election.lock().in_pre_vote() {
             leader_for = group.candidate_grace();
         }
@@ -193,12 +192,11 @@ async fn snapshot(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     let (taken, partial) = taken.await.map_err(|_| Refusal::Failed)?;
     *receiving = partial;
     let Some(snapshot) = taken? else { return Ok(snapshot_reply(None)) };
-    // openraft's snapshot data is only the path of the file.
-    let received = referenced((*snapshot.snapshot).clone());
+    let received = snapshot_path((*snapshot.snapshot).clone());
     let installed = group.raft.install_full_snapshot(vote, snapshot).await.map_err(|_| Refusal::Failed)?;
     // The file is still there if openraft had no use for it. What can't be removed now goes at the next start.
     let _ = blocking(move || remove(&received)).await;
-    group.contact.record_leader_contact(clock::now());
+    group.leader_lease.record_leader_contact(clock::now());
     Ok(snapshot_reply(Some(&installed.vote)))
 }
 

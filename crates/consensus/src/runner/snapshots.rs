@@ -55,7 +55,7 @@ pub(super) struct Draft {
 }
 
 /// An open snapshot file; gives the state through [`Read`]. Nothing of it can be trusted before [`Self::verify`].
-pub(super) struct Stored {
+pub(super) struct SnapshotFile {
     pub(super) meta: Meta,
     /// The length of the state.
     pub(super) len: u64,
@@ -106,10 +106,10 @@ impl SnapshotDir {
     }
 
     /// The newest snapshot, if there is one.
-    pub(super) fn newest(&self) -> io::Result<Option<Stored>> {
+    pub(super) fn newest(&self) -> io::Result<Option<SnapshotFile>> {
         let mut missing = None;
         while let Some(index) = self.indexes()?.into_iter().max() {
-            match Stored::open(self.path(index)) {
+            match SnapshotFile::open(self.path(index)) {
                 // A newer one has just replaced it.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && missing != Some(index) => {
                     missing = Some(index);
@@ -196,7 +196,7 @@ impl Drop for Draft {
     }
 }
 
-impl Stored {
+impl SnapshotFile {
     /// Reads the header and the checksum.
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
         let mut file = removal::open_to_read(&path)?;
@@ -237,13 +237,13 @@ impl Stored {
         Ok(piece)
     }
 
-    /// See [`reference`].
-    pub(super) fn into_reference(self) -> Snapshot<RaftTypes> {
-        reference(self.meta, self.path)
+    /// See [`snapshot_from_path`].
+    pub(super) fn into_raft_snapshot(self) -> Snapshot<RaftTypes> {
+        snapshot_from_path(self.meta, self.path)
     }
 }
 
-impl Read for Stored {
+impl Read for SnapshotFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.state.read(buffer)?;
         self.checksum_read = crc32c_append(self.checksum_read, &buffer[..read]);
@@ -253,12 +253,12 @@ impl Read for Stored {
 
 /// A snapshot as openraft passes it between the state machine and the network. It never looks at the data, so the data is
 /// the path of the file.
-pub(super) fn reference(meta: Meta, path: PathBuf) -> Snapshot<RaftTypes> {
+pub(super) fn snapshot_from_path(meta: Meta, path: PathBuf) -> Snapshot<RaftTypes> {
     Snapshot { meta, snapshot: Box::new(Cursor::new(path.into_os_string().into_vec())) }
 }
 
-/// The path in the data of a [`reference`].
-pub(super) fn referenced(data: Cursor<Vec<u8>>) -> PathBuf {
+/// The inverse of [`snapshot_from_path`].
+pub(super) fn snapshot_path(data: Cursor<Vec<u8>>) -> PathBuf {
     OsString::from_vec(data.into_inner()).into()
 }
 

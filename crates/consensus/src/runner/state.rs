@@ -4,7 +4,7 @@
 //! in memory; what survives a restart is the newest snapshot and the log after it. Snapshots are encoded and decoded
 //! outside the lock, on blocking threads.
 //!
-//! openraft gets a `reference` to a snapshot, which is the path of its file. A *draft* is an unfinished file.
+//! openraft gets only the path of a snapshot's file. A *draft* is an unfinished file.
 
 use std::io::{self, Cursor, Write};
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::compaction::Sizes;
-use super::snapshots::{SnapshotDir, Stored, reference, referenced};
+use super::snapshots::{SnapshotDir, SnapshotFile, snapshot_from_path, snapshot_path};
 use crate::blocking::blocking;
 use crate::clock;
 use crate::log::{arrivals::ArrivalTimes, codec, is_full};
@@ -44,8 +44,8 @@ pub(super) struct State {
     pub(super) machine: Box<dyn Machine>,
     pub(super) applied: Option<LogId<u64>>,
     membership: StoredMembership<u64, EmptyNode>,
-    /// The index at which a checkpoint is wanted.
-    awaited: Option<(u64, oneshot::Sender<Checkpoint>)>,
+    /// The index at which the state hash is wanted.
+    hash_request: Option<(u64, oneshot::Sender<DeferredHash>)>,
 }
 
 /// Clones share state.
@@ -56,7 +56,7 @@ pub(super) struct StateMachine {
     /// The term of the last entry that was applied: a leader serves when this is its own.
     applied_term: Arc<watch::Sender<u64>>,
     /// When this replica received each unapplied entry.
-    arrivals: ArrivalTimes,
+    arrival_times: ArrivalTimes,
     /// The sizes of the log and the last snapshot, which trigger compaction.
     sizes: Arc<Sizes>,
     /// Shared by the groups of a node.
@@ -65,7 +65,7 @@ pub(super) struct StateMachine {
 }
 
 /// An applied entry, and what computes the hash of the state after it outside the lock.
-pub(super) type Checkpoint = (LogId<u64>, Box<dyn FnOnce() -> u64 + Send>);
+pub(super) type DeferredHash = (LogId<u64>, Box<dyn FnOnce() -> u64 + Send>);
 
 /// Writes the state that was captured.
 pub(super) type Encode = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()>>;
@@ -80,9 +80,9 @@ impl State {
         Box::new(move |out| out.write_all(&bytes))
     }
 
-    fn deliver_checkpoint(&mut self) {
+    fn deliver_hash(&mut self) {
         let Some(applied) = self.applied else { return };
-        let due = self.awaited.take_if(|(index, _)| *index <= applied.index);
+        let due = self.hash_request.take_if(|(index, _)| *index <= applied.index);
         let Some((_, waiting)) = due.filter(|(index, _)| *index == applied.index) else { return };
         let view = self.machine.view().ok_or_else(|| self.machine.state_hash());
         // The receiver may have timed out.
@@ -102,7 +102,7 @@ impl StateMachine {
     pub(super) fn open(
         machine: Box<dyn Machine>,
         snapshots: SnapshotDir,
-        arrivals: ArrivalTimes,
+        arrival_times: ArrivalTimes,
         snapshot_permits: Arc<Semaphore>,
     ) -> io::Result<Self> {
         let opened = Self {
@@ -110,11 +110,11 @@ impl StateMachine {
                 machine,
                 applied: None,
                 membership: StoredMembership::default(),
-                awaited: None,
+                hash_request: None,
             })),
             snapshots,
             applied_term: Arc::default(),
-            arrivals,
+            arrival_times,
             sizes: Arc::default(),
             snapshot_permits,
             stopped: CancellationToken::new(),
@@ -145,11 +145,11 @@ impl StateMachine {
     }
 
     /// Captures the state right after the entry at `index`. Fails if the machine is past it, or on a later request.
-    pub(super) fn checkpoint(&self, index: u64) -> oneshot::Receiver<Checkpoint> {
+    pub(super) fn hash_after(&self, index: u64) -> oneshot::Receiver<DeferredHash> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state.lock();
-        state.awaited = Some((index, sender));
-        state.deliver_checkpoint();
+        state.hash_request = Some((index, sender));
+        state.deliver_hash();
         receiver
     }
 
@@ -164,7 +164,7 @@ impl StateMachine {
     }
 
     fn apply_one(&self, entry: Entry<RaftTypes>) -> Result<Applied, MachineError> {
-        let age = self.arrivals.take(codec::entry_id(entry.log_id), clock::now());
+        let age = self.arrival_times.take(codec::entry_id(entry.log_id), clock::now());
         let arrival = Arrival { age: age.unwrap_or(Nanos::ZERO) };
         let mut state = self.state.lock();
         let answer = match entry.payload {
@@ -180,7 +180,7 @@ impl StateMachine {
         };
         // An entry that wasn't applied must be in no snapshot either.
         state.applied = Some(entry.log_id);
-        state.deliver_checkpoint();
+        state.deliver_hash();
         Ok(answer)
     }
 
@@ -192,18 +192,18 @@ impl StateMachine {
         });
         let (path, len) = self.snapshots.write(&meta, encode)?;
         self.sizes.stored(len);
-        Ok(reference(meta, path))
+        Ok(snapshot_from_path(meta, path))
     }
 
     /// Makes a received snapshot the newest, and loads it. Blocks.
     fn install(&self, received: PathBuf) -> io::Result<()> {
-        let stored = Stored::open(received.clone())?;
+        let stored = SnapshotFile::open(received.clone())?;
         self.snapshots.publish(&received, &stored.meta)?;
         self.load(stored)
     }
 
     /// Replaces the state. Blocks.
-    fn load(&self, mut stored: Stored) -> io::Result<()> {
+    fn load(&self, mut stored: SnapshotFile) -> io::Result<()> {
         let (decode, len) = (self.read(|state| state.machine.decoder()), stored.len);
         let decoded = decode(&mut stored, len);
         // Damage explains a failure to decode, so it is reported first.
@@ -269,7 +269,7 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: Box<Cursor<Vec<u8>>>) -> Result<(), Failure> {
         let machine = self.clone();
         let installed =
-            blocking(move || machine.install(referenced(*snapshot))).await.unwrap_or_else(panicked);
+            blocking(move || machine.install(snapshot_path(*snapshot))).await.unwrap_or_else(panicked);
         installed.map_err(|error| {
             StorageIOError::read_snapshot(Some(meta.signature()), AnyError::new(&error)).into()
         })
@@ -279,7 +279,7 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
         let snapshots = self.snapshots.clone();
         let read = blocking(move || snapshots.newest()).await.unwrap_or_else(panicked);
         let stored = read.map_err(|error| StorageIOError::read_snapshot(None, AnyError::new(&error)))?;
-        Ok(stored.map(Stored::into_reference))
+        Ok(stored.map(SnapshotFile::into_raft_snapshot))
     }
 }
 

@@ -11,7 +11,8 @@ use crate::clock;
 use crate::types::GroupId;
 
 impl Runner {
-    /// The local replica's status; `None` if it is absent or stopped. The caller fills in `hash` and `keys`.
+    /// The local replica's status; `None` if it is absent or stopped. The caller fills in the state
+    /// hash and the number of keys.
     pub async fn status(&self, group: GroupId) -> Option<ReplicaStatus> {
         let group = self.0.group(group)?;
         let state = group.raft.with_raft_state(|state| {

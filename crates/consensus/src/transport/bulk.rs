@@ -15,7 +15,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::link::Session;
+use super::link::Connection;
 use super::{CallError, Kind, PAYLOAD_BYTES_MAX, Refusal};
 use crate::types::GroupId;
 
@@ -51,7 +51,7 @@ impl Sender {
     /// `within` gives the time for the reply, once the payload has arrived.
     pub(super) async fn call(
         &self,
-        session: &Session,
+        connection: &Connection,
         kind: Kind,
         group: GroupId,
         payload: Bytes,
@@ -60,14 +60,14 @@ impl Sender {
         let transfer = self.next_transfer.fetch_add(1, Ordering::Relaxed);
         let timed = |piece| async move {
             let began = Instant::now();
-            session.call(Kind::PIECE, group, piece, PIECE_TIMEOUT).await.map(|_| began.elapsed())
+            connection.call(Kind::PIECE, group, piece, PIECE_TIMEOUT).await.map(|_| began.elapsed())
         };
         let turn = self.piece_bytes.lock().await;
         let round_trip = match timed(piece(transfer, 0, MORE, &[])).await {
             // The peer runs an older release, which does not accept pieces.
             Err(CallError::Refused(Refusal::NotServed)) => {
                 drop(turn);
-                return session.call(kind, group, payload, within()).await;
+                return connection.call(kind, group, payload, within()).await;
             }
             opened => opened?,
         };
@@ -80,7 +80,7 @@ impl Sender {
             *size = next_size(*size, data.len(), took, round_trip);
             offset += data.len();
         }
-        session.call(Kind::PIECE, group, piece(transfer, offset, kind, &[]), within()).await
+        connection.call(Kind::PIECE, group, piece(transfer, offset, kind, &[]), within()).await
     }
 }
 

@@ -89,13 +89,13 @@ fn kib(frame: &Frame) -> u32 {
 
 /// Counts what was written on all connections.
 #[derive(Debug, Default)]
-pub(super) struct Written {
+pub(super) struct TrafficCounters {
     pub(super) frames: AtomicU64,
     pub(super) writes: AtomicU64,
     pub(super) bytes: AtomicU64,
 }
 
-impl Written {
+impl TrafficCounters {
     fn add(&self, frames: usize, bytes: usize) {
         let count = |number| u64::try_from(number).expect("counts fit into 64 bits");
         self.writes.fetch_add(1, Ordering::Relaxed);
@@ -158,7 +158,7 @@ pub(super) async fn write_frames(
     mut queue: mpsc::Receiver<Queued>,
     mut half: WriteHalf,
     keepalive: Option<Keepalive<'_>>,
-    written: &Written,
+    written: &TrafficCounters,
 ) -> Result<(), ConnectionError> {
     let mut batch = Vec::new();
     let mut buffer = BytesMut::new();

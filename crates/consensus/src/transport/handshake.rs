@@ -26,9 +26,9 @@ pub(super) enum HandshakeError {
     #[error("it speaks another protocol level than {PROTOCOL_LEVEL}")]
     OtherLevel,
     #[error("it belongs to no cluster yet")]
-    Unformed,
+    NoClusterYet,
     #[error("the other end is not a peer")]
-    NoPeer,
+    NotAPeer,
     #[error("{0}")]
     Io(#[from] std::io::Error),
 }
@@ -40,12 +40,12 @@ enum Verdict {
     OtherCluster = 1,
     OtherNode = 2,
     OtherLevel = 3,
-    Unformed = 4,
+    NoClusterYet = 4,
 }
 
 impl Verdict {
     fn from_code(code: u8) -> Option<Self> {
-        let all = [Self::Welcome, Self::OtherCluster, Self::OtherNode, Self::OtherLevel, Self::Unformed];
+        let all = [Self::Welcome, Self::OtherCluster, Self::OtherNode, Self::OtherLevel, Self::NoClusterYet];
         all.into_iter().find(|verdict| *verdict as u8 == code)
     }
 
@@ -55,7 +55,7 @@ impl Verdict {
             Self::OtherCluster => Err(HandshakeError::OtherCluster),
             Self::OtherNode => Err(HandshakeError::OtherNode),
             Self::OtherLevel => Err(HandshakeError::OtherLevel),
-            Self::Unformed => Err(HandshakeError::Unformed),
+            Self::NoClusterYet => Err(HandshakeError::NoClusterYet),
         }
     }
 }
@@ -95,7 +95,7 @@ pub(super) async fn accept(
     stream.reader.read_exact(&mut hello).await?;
     let mut hello = &hello[..];
     if hello.get_u32_le() != MAGIC {
-        return Err(HandshakeError::NoPeer);
+        return Err(HandshakeError::NotAPeer);
     }
     let (level, cluster) = (hello.get_u32_le(), ClusterId(hello.get_u128_le()));
     let (from, to) = (hello.get_u64_le(), hello.get_u64_le());
@@ -121,7 +121,7 @@ fn check_hello(me: Option<Identity>, level: u32, cluster: ClusterId, from: u64, 
         return Verdict::Welcome;
     }
     match me {
-        None => Verdict::Unformed,
+        None => Verdict::NoClusterYet,
         Some(me) if me.cluster != cluster => Verdict::OtherCluster,
         Some(me) if me.node.0 != to => Verdict::OtherNode,
         Some(_) => Verdict::Welcome,
@@ -143,12 +143,12 @@ async fn read_reply(reader: &mut ReadHalf) -> Result<Option<Identity>, Handshake
     reader.read_exact(&mut answer).await?;
     let mut answer = &answer[..];
     if answer.get_u32_le() != MAGIC {
-        return Err(HandshakeError::NoPeer);
+        return Err(HandshakeError::NotAPeer);
     }
     if answer.get_u32_le() != PROTOCOL_LEVEL {
         return Err(HandshakeError::OtherLevel);
     }
-    Verdict::from_code(answer.get_u8()).ok_or(HandshakeError::NoPeer)?.check()?;
+    Verdict::from_code(answer.get_u8()).ok_or(HandshakeError::NotAPeer)?.check()?;
     let (cluster, node) = (ClusterId(answer.get_u128_le()), NodeId(answer.get_u64_le()));
     Ok((node.0 != NO_NODE).then_some(Identity { cluster, node }))
 }

@@ -40,12 +40,12 @@ type Waiting = BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>;
 
 pub(super) struct Link {
     address: watch::Sender<String>,
-    session: Mutex<Option<Arc<Session>>>,
+    connection: Mutex<Option<Arc<Connection>>>,
     stop: CancellationToken,
 }
 
 /// One connection's calls.
-pub(super) struct Session {
+pub(super) struct Connection {
     /// Sends large payloads in pieces.
     pub(super) bulk: bulk::Sender,
     queue: Queue,
@@ -59,7 +59,7 @@ impl Link {
     pub(super) fn start(inner: Arc<Inner>, node: NodeId, address: &str) -> Arc<Self> {
         let stop = inner.stop.child_token();
         let address = watch::Sender::new(address.to_owned());
-        let link = Arc::new(Self { address, session: Mutex::default(), stop: stop.clone() });
+        let link = Arc::new(Self { address, connection: Mutex::default(), stop: stop.clone() });
         let running = Arc::clone(&link);
         leasehold_task::spawn(async move { stop.run_until_cancelled(running.run(&inner, node)).await });
         link
@@ -75,22 +75,22 @@ impl Link {
 
     pub(super) fn stop(&self) {
         self.stop.cancel();
-        if let Some(session) = self.session.lock().take() {
-            session.end();
+        if let Some(connection) = self.connection.lock().take() {
+            connection.end();
         }
     }
 
     pub(super) fn is_up(&self) -> bool {
-        self.session.lock().is_some()
+        self.connection.lock().is_some()
     }
 
     /// The smoothed round-trip time; `None` while disconnected or before the first pong.
     pub(super) fn round_trip(&self) -> Option<Duration> {
-        self.session.lock().as_ref()?.pings.round_trip()
+        self.connection.lock().as_ref()?.pings.round_trip()
     }
 
-    pub(super) fn session(&self) -> Option<Arc<Session>> {
-        self.session.lock().clone()
+    pub(super) fn connection(&self) -> Option<Arc<Connection>> {
+        self.connection.lock().clone()
     }
 
     async fn run(&self, inner: &Inner, node: NodeId) {
@@ -107,7 +107,7 @@ impl Link {
                 Ok(stream) => {
                     backoff = BACKOFF_MIN;
                     tracing::debug!(peer = node.0, address = target, "connected");
-                    let error = self.run_session(inner, node, stream, disconnects).await;
+                    let error = self.run_connection(inner, node, stream, disconnects).await;
                     tracing::debug!(peer = node.0, %error, "connection ended");
                 }
                 Err(error) => tracing::debug!(peer = node.0, address = target, %error, "can't connect"),
@@ -122,7 +122,7 @@ impl Link {
     }
 
     /// Carries calls until the connection ends.
-    async fn run_session(
+    async fn run_connection(
         &self,
         inner: &Inner,
         node: NodeId,
@@ -130,16 +130,15 @@ impl Link {
         disconnects: watch::Receiver<u64>,
     ) -> ConnectionError {
         let SecureStream { reader, writer, .. } = stream;
-        // Latency that is injected for testing.
-        let delay = inner.delay(Some(node));
+        let delay = inner.injected_delay(Some(node));
         let (queue, frames) = Queue::new(delay.clone());
-        let session = Arc::new(Session::new(queue));
-        let keepalive = Some(Keepalive { pings: &session.pings, delay });
-        let guard = SessionGuard { link: self, session: &session };
-        *self.session.lock() = Some(Arc::clone(&session));
+        let connection = Arc::new(Connection::new(queue));
+        let keepalive = Some(Keepalive { pings: &connection.pings, delay });
+        let guard = ConnectionGuard { link: self, connection: &connection };
+        *self.connection.lock() = Some(Arc::clone(&connection));
         inner.publish(PeerEvent::Up(node));
         let error = tokio::select! {
-            error = session.receive(reader) => error,
+            error = connection.receive(reader) => error,
             written = write_frames(frames, writer, keepalive, &inner.written) => written.err().unwrap_or(ConnectionError::Closed),
             () = inner.closing(disconnects) => ConnectionError::Closed,
         };
@@ -150,20 +149,20 @@ impl Link {
     }
 }
 
-/// Fails the session's pending calls on drop, including on cancellation.
-struct SessionGuard<'a> {
+/// Fails the connection's pending calls on drop, including on cancellation.
+struct ConnectionGuard<'a> {
     link: &'a Link,
-    session: &'a Session,
+    connection: &'a Connection,
 }
 
-impl Drop for SessionGuard<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
-        self.link.session.lock().take();
-        self.session.end();
+        self.link.connection.lock().take();
+        self.connection.end();
     }
 }
 
-impl Session {
+impl Connection {
     fn new(queue: Queue) -> Self {
         let (next_id, pings) = (AtomicU64::new(1), Pings::default());
         Self { bulk: bulk::Sender::new(), queue, next_id, pings, waiting: Mutex::new(Some(Waiting::new())) }
@@ -179,7 +178,7 @@ impl Session {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, answer) = oneshot::channel();
         self.register(id, sender)?;
-        let _guard = CallGuard { session: self, id };
+        let _guard = CallGuard { connection: self, id };
         let deadline_ms = u32::try_from(within.as_millis()).unwrap_or(u32::MAX);
         self.queue.try_send(Frame::Call { id, kind, group, deadline_ms, payload })?;
         match timeout(within, answer).await {
@@ -229,13 +228,13 @@ impl Session {
 
 /// Removes a call from the pending map on drop.
 struct CallGuard<'a> {
-    session: &'a Session,
+    connection: &'a Connection,
     id: u64,
 }
 
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        if let Some(waiting) = self.session.waiting.lock().as_mut() {
+        if let Some(waiting) = self.connection.waiting.lock().as_mut() {
             waiting.remove(&self.id);
         }
     }
@@ -257,11 +256,11 @@ pub(super) async fn call_address(
     let (responder, SecureStream { reader, writer, .. }) =
         connected.await.map_err(|_| CallError::Unreachable)?.map_err(|_| CallError::Unreachable)?;
     let (queue, frames) = Queue::new(PeerDelay::default());
-    let session = Session::new(queue);
-    let keepalive = Some(Keepalive { pings: &session.pings, delay: PeerDelay::default() });
+    let connection = Connection::new(queue);
+    let keepalive = Some(Keepalive { pings: &connection.pings, delay: PeerDelay::default() });
     let outcome = tokio::select! {
-        outcome = session.call(kind, GroupId::CONTROL, payload, within) => outcome,
-        _ = session.receive(reader) => Err(CallError::Lost),
+        outcome = connection.call(kind, GroupId::CONTROL, payload, within) => outcome,
+        _ = connection.receive(reader) => Err(CallError::Lost),
         _ = write_frames(frames, writer, keepalive, &inner.written) => Err(CallError::Lost),
     };
     Ok((responder, outcome?))

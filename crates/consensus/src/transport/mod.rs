@@ -38,7 +38,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::types::GroupId;
-use connection::Written;
+use connection::TrafficCounters;
 use delay::PeerDelay;
 use link::Link;
 use net::TcpListener;
@@ -277,7 +277,7 @@ struct Inner {
     disconnects: watch::Sender<u64>,
     stop: CancellationToken,
     address: SocketAddr,
-    written: Written,
+    written: TrafficCounters,
     delays: OnceLock<Delays>,
     #[cfg(test)]
     isolated: std::sync::atomic::AtomicBool,
@@ -314,7 +314,7 @@ impl Transport {
             disconnects: watch::Sender::new(0),
             stop: CancellationToken::new(),
             address: listener.local_addr()?,
-            written: Written::default(),
+            written: TrafficCounters::default(),
             delays: OnceLock::new(),
             #[cfg(test)]
             isolated: false.into(),
@@ -425,13 +425,14 @@ impl Transport {
         payload: Bytes,
         within: Duration,
     ) -> Result<Bytes, CallError> {
-        let session = self.session(to, &payload)?;
+        let connection = self.connection(to, &payload)?;
         if payload.len() <= BULK_BYTES {
-            return session.call(kind, group, payload, within).await;
+            return connection.call(kind, group, payload, within).await;
         }
         let began = Instant::now();
-        let call =
-            session.bulk.call(&session, kind, group, payload, || within.saturating_sub(began.elapsed()));
+        let call = connection
+            .bulk
+            .call(&connection, kind, group, payload, || within.saturating_sub(began.elapsed()));
         Box::pin(tokio::time::timeout(within, call)).await.unwrap_or(Err(CallError::Deadline))
     }
 
@@ -444,15 +445,15 @@ impl Transport {
         payload: Bytes,
         within: Duration,
     ) -> Result<Bytes, CallError> {
-        let session = self.session(to, &payload)?;
-        session.bulk.call(&session, kind, group, payload, || within).await
+        let connection = self.connection(to, &payload)?;
+        connection.bulk.call(&connection, kind, group, payload, || within).await
     }
 
-    fn session(&self, to: NodeId, payload: &Bytes) -> Result<Arc<link::Session>, CallError> {
+    fn connection(&self, to: NodeId, payload: &Bytes) -> Result<Arc<link::Connection>, CallError> {
         if payload.len() > PAYLOAD_BYTES_MAX {
             return Err(CallError::TooLarge);
         }
-        self.0.links.lock().get(&to).ok_or(CallError::UnknownPeer)?.session().ok_or(CallError::Unreachable)
+        self.0.links.lock().get(&to).ok_or(CallError::UnknownPeer)?.connection().ok_or(CallError::Unreachable)
     }
 
     /// Calls an address as a non-member on a new connection, for cluster discovery. Returns the responder's identity,
@@ -487,7 +488,7 @@ impl Transport {
 }
 
 impl Inner {
-    fn delay(&self, to: Option<NodeId>) -> PeerDelay {
+    fn injected_delay(&self, to: Option<NodeId>) -> PeerDelay {
         PeerDelay::to(to, self.delays.get().cloned())
     }
 

@@ -103,7 +103,7 @@ async fn serve(inner: Arc<Inner>, stream: TcpStream, handshake_slot: Slot, non_m
             Err(_) => return tracing::warn!("too many peer connections are from non-members"),
         },
     };
-    let (queue, frames) = Queue::new(inner.delay(from));
+    let (queue, frames) = Queue::new(inner.injected_delay(from));
     let error = tokio::select! {
         error = receive(&inner, from, reader, queue) => error,
         written = write_frames(frames, writer, None, &inner.written) => written.err().unwrap_or(ConnectionError::Closed),

@@ -13,7 +13,7 @@ use super::*;
 const CLUSTER: ClusterId = ClusterId(7);
 const ECHO: Kind = Kind::app(1);
 const SLOW: Kind = Kind::app(2);
-const OPEN: Kind = Kind::app(3);
+const OPEN_TO_ANYONE: Kind = Kind::app(3);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn start_as(identity: Option<Identity>, at: &str) -> Transport {
@@ -21,7 +21,7 @@ async fn start_as(identity: Option<Identity>, at: &str) -> Transport {
     let config = TransportConfig { identity, seed: 1, secure: Arc::new(Plain) };
     let transport = Transport::start(listener, config).unwrap();
     transport.register(ECHO, Access::Members, async |call: Incoming| Ok(call.payload));
-    transport.register(OPEN, Access::Anyone, async |call: Incoming| Ok(call.payload));
+    transport.register(OPEN_TO_ANYONE, Access::Anyone, async |call: Incoming| Ok(call.payload));
     transport.register(SLOW, Access::Members, async |call: Incoming| {
         tokio::time::sleep(TIMEOUT).await;
         Ok(call.payload)
@@ -283,7 +283,8 @@ async fn excess_calls_are_refused_and_the_rest_answered() {
 async fn a_non_member_learns_the_servers_identity_and_may_make_only_open_calls() {
     let (joining, member) = (start_as(None, "127.0.0.1:0").await, start(2).await);
     let address = member.address().to_string();
-    let (who, said) = joining.call_address(&address, OPEN, Bytes::from_static(b"?"), TIMEOUT).await.unwrap();
+    let (who, said) =
+        joining.call_address(&address, OPEN_TO_ANYONE, Bytes::from_static(b"?"), TIMEOUT).await.unwrap();
     assert_eq!(who, Some(Identity { cluster: CLUSTER, node: NodeId(2) }));
     assert_eq!(said, Bytes::from_static(b"?"));
     let closed = joining.call_address(&address, ECHO, Bytes::new(), TIMEOUT).await;
@@ -292,9 +293,9 @@ async fn a_non_member_learns_the_servers_identity_and_may_make_only_open_calls()
 
 /// Says that whoever connects has a certificate of this node.
 #[derive(Debug)]
-struct Proves(NodeId);
+struct CertifiedAs(NodeId);
 
-impl StreamSecurity for Proves {
+impl StreamSecurity for CertifiedAs {
     fn connect(&self, stream: TcpStream, to: Option<NodeId>) -> HandshakeFuture<'_> {
         Plain.connect(stream, to)
     }
@@ -311,7 +312,7 @@ async fn a_node_id_that_contradicts_the_certificate_is_refused() {
         let one = start(1).await;
         let identity = Some(Identity { cluster: CLUSTER, node: NodeId(2) });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let config = TransportConfig { identity, seed: 1, secure: Arc::new(Proves(proven)) };
+        let config = TransportConfig { identity, seed: 1, secure: Arc::new(CertifiedAs(proven)) };
         let two = Transport::start(listener, config).unwrap();
         one.set_peer(NodeId(2), &two.address().to_string());
         if up {

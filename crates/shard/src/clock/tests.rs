@@ -29,13 +29,13 @@ fn a_clock_that_agrees_with_wall_time_is_wall_time() {
 #[test]
 fn a_wall_step_forward_gains_at_most_a_thousandth() {
     let hour_ahead: Vec<_> = (1..=10_u64).map(|s| (s, s.cast_signed() + 3_600)).collect();
-    assert_eq!(run(&hour_ahead), 10 * SECOND + 9 * SECOND / SLEW_PER);
+    assert_eq!(run(&hour_ahead), 10 * SECOND + 9 * SECOND / SLEW_DIVISOR);
 }
 
 #[test]
 fn a_wall_step_backward_slows_and_never_reverses() {
     let hour_behind: Vec<_> = (1..=10_u64).map(|s| (s, s.cast_signed() - 3_600)).collect();
-    assert_eq!(run(&hour_behind), 10 * SECOND - 9 * SECOND / SLEW_PER);
+    assert_eq!(run(&hour_behind), 10 * SECOND - 9 * SECOND / SLEW_DIVISOR);
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn a_continued_clock_ignores_the_new_wall_clock() {
         clock.adjust(BootTime(6 * SECOND), WallTime(wall));
         assert_eq!(clock.read(BootTime(6 * SECOND)), Stamp(WALL + SECOND));
         let later = clock.read(BootTime(16 * SECOND)).since(Stamp(WALL)).0;
-        assert!(later.abs_diff(11 * SECOND) <= 10 * SECOND / SLEW_PER, "{later}");
+        assert!(later.abs_diff(11 * SECOND) <= 10 * SECOND / SLEW_DIVISOR, "{later}");
     }
 }
 
@@ -83,7 +83,7 @@ proptest! {
             let now = clock.read(BootTime(boot));
             let moved = now.since(last).0;
             prop_assert!(now >= last);
-            prop_assert!(moved.abs_diff(step) <= step / SLEW_PER + 1, "{moved} in {step}");
+            prop_assert!(moved.abs_diff(step) <= step / SLEW_DIVISOR + 1, "{moved} in {step}");
             last = now;
             clock.adjust(BootTime(boot), WallTime(wall));
             prop_assert_eq!(clock.read(BootTime(boot)), last, "steering moved the stamp");

@@ -15,7 +15,8 @@ const SIZE_CLASSES_PER_DOUBLING: usize = 4;
 /// The smallest capacity, so that a new bucket is not copied for each of its first entries.
 const CAPACITY_MIN: usize = 4;
 
-const UNUSED: Entry = Entry { key: Key::MIN, words: [0; 2], limit: 0, high: [0; 3], shape: None };
+const UNUSED: Entry =
+    Entry { key: Key::MIN, state_words: [0; 2], limit: 0, extra_bytes: [0; 3], packed_as: None };
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bucket {

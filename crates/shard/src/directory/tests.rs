@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn entry(key: Key, word: u64) -> Entry {
-    Entry { key, words: [word, 0], limit: 0, high: [0; 3], shape: None }
+    Entry { key, state_words: [word, 0], limit: 0, extra_bytes: [0; 3], packed_as: None }
 }
 
 /// Spreads small numbers over all 128 bits.
@@ -20,9 +20,9 @@ fn uniform(n: u64) -> Key {
     Key { high: mix(n.wrapping_add(0x9e37_79b9_7f4a_7c15)), low: mix(!n) }
 }
 
-fn same(directory: &Directory, model: &BTreeMap<Key, u64>) {
+fn assert_same(directory: &Directory, model: &BTreeMap<Key, u64>) {
     assert_eq!(directory.len(), model.len());
-    assert!(directory.iter().map(|e| (e.key, e.words[0])).eq(model.iter().map(|(k, v)| (*k, *v))));
+    assert!(directory.iter().map(|e| (e.key, e.state_words[0])).eq(model.iter().map(|(k, v)| (*k, *v))));
 }
 
 #[derive(Clone, Debug)]
@@ -50,11 +50,14 @@ fn check(ops: Vec<Op>) {
         }
         match op {
             Op::Insert(key, word) => {
-                assert_eq!(directory.insert(entry(key, word)).map(|e| e.words[0]), model.insert(key, word));
-                assert_eq!(directory.get(key).map(|e| e.words[0]), Some(word));
+                assert_eq!(
+                    directory.insert(entry(key, word)).map(|e| e.state_words[0]),
+                    model.insert(key, word)
+                );
+                assert_eq!(directory.get(key).map(|e| e.state_words[0]), Some(word));
             }
             Op::Remove(key) => {
-                assert_eq!(directory.remove(key).map(|e| e.words[0]), model.remove(&key));
+                assert_eq!(directory.remove(key).map(|e| e.state_words[0]), model.remove(&key));
                 assert!(directory.get_mut(key).is_none());
             }
             Op::From(key) => {
@@ -63,9 +66,9 @@ fn check(ops: Vec<Op>) {
             }
         }
     }
-    same(&directory, &model);
+    assert_same(&directory, &model);
     for (clone, then) in &clones {
-        same(clone, then);
+        assert_same(clone, then);
     }
 }
 
@@ -103,14 +106,14 @@ fn it_grows_and_shrinks_without_losing_a_key() {
         directory.insert(entry(uniform(n), n));
         model.insert(uniform(n), n);
     }
-    same(&directory, &model);
+    assert_same(&directory, &model);
     let grown = directory.leaves;
     assert!(grown >= 512, "{grown} buckets");
     for n in 0..N - 20 {
-        assert_eq!(directory.remove(uniform(n)).map(|e| e.words[0]), Some(n));
+        assert_eq!(directory.remove(uniform(n)).map(|e| e.state_words[0]), Some(n));
         model.remove(&uniform(n));
     }
-    same(&directory, &model);
+    assert_same(&directory, &model);
     assert!(directory.leaves <= 8, "{} buckets for 20 keys", directory.leaves);
 }
 

@@ -6,8 +6,8 @@
 //! Invariant: a region spends only the part of its claim that is *stable*: known to be applied in
 //! every region. The size of claims decides which region waits, and cannot cause overshoot.
 //!
-//! A [`Guard`] is a region's record of one strict counter. Its `members` are the regions on this side of any partition,
-//! and events are `in_doubt` until they are stable.
+//! A [`Guard`] is a region's record of one strict counter. Its *side* is the regions that it reaches during a
+//! partition, and the others are *excluded*.
 
 use leasehold_model::{Nanos, Stamp};
 
@@ -112,7 +112,7 @@ impl OwnClaim {
     }
 
     /// Sets the cost of a request to one token, because the last admission combined many requests.
-    pub(super) const fn divide_need(&mut self) {
+    pub(super) const fn reset_need_to_one(&mut self) {
         if !self.is_waiting {
             self.need = 1;
         }
@@ -141,7 +141,8 @@ impl Guard {
         if self.usable_for(context) == Nanos::ZERO {
             return 0;
         }
-        self.in_doubt(context).fold(self.own_claim.units, |units, events| units.saturating_sub(events.raised))
+        self.unstable_within_side(context)
+            .fold(self.own_claim.units, |units, events| units.saturating_sub(events.claim_increase))
     }
 
     /// How long the other regions are known to respect this region's claim.
@@ -152,7 +153,7 @@ impl Guard {
 
     /// Takes admitted units out of the claim, and returns how many it did not cover. `context` is after the charge.
     pub(super) fn spend(&mut self, units: u64, context: Context<'_>) -> u64 {
-        let (claimed, members) = (self.usable(context).min(units), self.members());
+        let (claimed, regions_on_side) = (self.usable(context).min(units), self.regions_on_side());
         let (available, own) = (self.available(context), &mut self.own_claim);
         own.note(units, context.at);
         own.units -= claimed;
@@ -161,7 +162,7 @@ impl Guard {
         }
         // Reserve ahead if the same request, or a burst like this one, would have to wait.
         let expected = if own.recent > units { own.recent.saturating_mul(2) } else { units };
-        if expected > available / members {
+        if expected > available / regions_on_side {
             own.claiming_since.get_or_insert(context.at);
         }
         units - claimed
@@ -169,15 +170,15 @@ impl Guard {
 
     /// Whether several regions have competed for the counter for so long that waiting is unlikely to help.
     pub(super) fn is_contended(&self, context: Context<'_>) -> bool {
-        self.rivals(context.own).next().is_some()
+        self.rivals(context.own_region).next().is_some()
             && self.own_claim.claiming_since.is_some_and(|since| context.at.since(since) > KEPT_FOR)
     }
 
     /// Resizes this region's claim, and returns its announcement if the others need one.
-    pub(super) fn resize(&mut self, context: Context<'_>, reset_after: Nanos) -> Option<Change> {
-        let (at, announced) = (context.at, self.claims[context.own]);
-        let is_alone = self.rivals(context.own).next().is_none();
-        let holds_last_units = is_alone && self.own_claim.need == 1 && context.left < self.members();
+    pub(super) fn resize_claim(&mut self, context: Context<'_>, reset_after: Nanos) -> Option<Change> {
+        let (at, announced) = (context.at, self.claims[context.own_region]);
+        let is_alone = self.rivals(context.own_region).next().is_none();
+        let holds_last_units = is_alone && self.own_claim.need == 1 && context.left < self.regions_on_side();
         let is_active = self.own_claim.is_active(at);
         if !is_active && (!holds_last_units || announced.until <= at) {
             self.own_claim.claiming_since = None;
@@ -188,12 +189,12 @@ impl Guard {
 
         let (target, own) = (self.target(context, is_alone), &mut self.own_claim);
         let may_grow = is_active && (own.requested_at == at || own.units < own.need);
-        let raised = if may_grow { target.saturating_sub(own.units) } else { 0 };
+        let claim_increase = if may_grow { target.saturating_sub(own.units) } else { 0 };
         let mut lowered = own.units.saturating_sub(target);
-        own.units = own.units + raised - lowered;
+        own.units = own.units + claim_increase - lowered;
         for events in self.unstable.iter_mut().rev() {
-            let cancelled = lowered.min(events.raised);
-            (events.raised, lowered) = (events.raised - cancelled, lowered - cancelled);
+            let cancelled = lowered.min(events.claim_increase);
+            (events.claim_increase, lowered) = (events.claim_increase - cancelled, lowered - cancelled);
         }
 
         let (need, rank) = if own.claiming_since.is_some() { (own.need, own.rank()) } else { (0, 0) };
@@ -204,7 +205,7 @@ impl Guard {
         };
         let renews =
             own.units > 0 && own.requested_at == at && announced.until.since(at).0 < lifetime.0 / 4 * 3;
-        let lasts = if raised > 0 || renews { lifetime } else { Nanos::ZERO };
+        let lasts = if claim_increase > 0 || renews { lifetime } else { Nanos::ZERO };
         let units = own.units.saturating_add(context.leased);
         if units == 0 {
             // The others may now forget the claim, and its expiry with it.
@@ -214,7 +215,7 @@ impl Guard {
         let claim = Claim { units, need, rank, lasts, excluded: self.excluded() };
         (claim != Claim { lasts: Nanos::ZERO, ..announced.claim }).then_some(Change::Claim {
             claim,
-            raised,
+            claim_increase,
             replaces: announced.claim != Claim::default(),
         })
     }
@@ -227,11 +228,11 @@ impl Guard {
             return 0;
         }
         let mut claimants: Vec<_> =
-            self.rivals(context.own).map(|(region, claim)| (claim.rank, region, claim.need)).collect();
-        claimants.push((own.rank(), context.own, own.need));
+            self.rivals(context.own_region).map(|(region, claim)| (claim.rank, region, claim.need)).collect();
+        claimants.push((own.rank(), context.own_region, own.need));
         claimants.sort_unstable();
         let unreachable =
-            self.other_claims(context.own).filter(|(region, _)| self.excluded() >> region & 1 == 1);
+            self.other_claims(context.own_region).filter(|(region, _)| self.excluded() >> region & 1 == 1);
         let refill = self.spec.limit.refill_in(REFILL_AHEAD).filter(|_| is_alone).unwrap_or(0);
         let mut pool = unreachable
             .fold(self.available(context), |pool, (_, claim)| pool.saturating_sub(claim.units))
@@ -240,11 +241,11 @@ impl Guard {
         for &(_, region, need) in &claimants {
             if need <= pool {
                 pool -= need;
-                base = if region == context.own { need } else { base };
+                base = if region == context.own_region { need } else { base };
             }
         }
         let extra = ((pool - pool / 4) / claimants.len() as u64).min(own.recent.saturating_mul(2));
-        let last_units = if is_alone && own.need == 1 { self.members() - 1 } else { 0 };
+        let last_units = if is_alone && own.need == 1 { self.regions_on_side() - 1 } else { 0 };
         if base > 0 && own.is_active(context.at) { (base + extra).max(last_units) } else { last_units }
     }
 

@@ -198,11 +198,11 @@ impl Codec for State {
             value.write(to);
         }
         match self {
-            Self::Bucket(own) => tagged(0, own, to),
-            Self::Queue(own) => tagged(1, own, to),
-            Self::Window(own) => tagged(2, own, to),
-            Self::Log(own) => tagged(3, own, to),
-            Self::Counter(own) => tagged(4, own, to),
+            Self::Bucket(state) => tagged(0, state, to),
+            Self::Queue(state) => tagged(1, state, to),
+            Self::Window(state) => tagged(2, state, to),
+            Self::Log(state) => tagged(3, state, to),
+            Self::Counter(state) => tagged(4, state, to),
         }
     }
 

@@ -102,7 +102,7 @@ impl Shard {
     /// Credits another region's refund or reset, and keeps the rest for the charges that are still on their way.
     pub(super) fn import_credit(&mut self, event: &Event, units: u64, at: Stamp) {
         let credited = self.credit(event.key, &event.spec, units, at);
-        self.log_credit(event.key, &event.spec, units, at);
+        self.log_credit_for_reservations(event.key, &event.spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
         self.defer_credit(event.key, PendingCredit::remote(rest, event.at, &event.spec), credited, at);
     }
@@ -110,7 +110,7 @@ impl Shard {
     /// Charges units again that two regions have both credited.
     pub(super) fn undo_credit(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) {
         if units > 0 {
-            self.record(key, spec, units, UNDONE, at);
+            self.charge_and_export(key, spec, units, UNDONE, at);
             self.apply_pending_credits(key, spec, units, UNDONE, at);
         }
     }
@@ -119,7 +119,7 @@ impl Shard {
     pub(super) fn defer_rollback(&mut self, item: &RefundItem, spec: &LimitSpec, at: Stamp) {
         let (limit, age) = (&spec.limit, at.since(item.charged_at));
         if limit.charge_expiry(item.cost, item.charged_at) > at && limit.refill_in(age).unwrap_or(0) == 0 {
-            let units = item.cost.saturating_sub(self.charged(item.key, spec, at));
+            let units = item.cost.saturating_sub(self.refundable_usage(item.key, spec, at));
             self.defer_credit(item.key, PendingCredit::remote(units, at, spec), item.cost - units, at);
         }
     }

@@ -8,7 +8,7 @@ use leasehold_model::{Key, RequestId, Stamp};
 use super::Topology;
 use super::claim::Claim;
 use super::codec::codec;
-use super::reset::Cleared;
+use super::reset::ResetTotal;
 use crate::{CachedReply, LimitSpec};
 
 /// One committed change to a counter.
@@ -34,7 +34,7 @@ pub(super) enum Change {
     /// The same for a reset.
     Reset {
         /// What all resets of the counter have removed.
-        cleared: Cleared,
+        cleared: ResetTotal,
         /// How many events of each region's stream the sender had applied.
         received: Vec<u64>,
         /// Whether the total is of this one reset alone.
@@ -52,7 +52,7 @@ pub(super) enum Change {
     Claim {
         claim: Claim,
         /// The units that this announcement adds to the claim.
-        raised: u64,
+        claim_increase: u64,
         /// Whether the receiver has an earlier claim to withdraw.
         replaces: bool,
     },
@@ -72,7 +72,7 @@ pub(super) enum Change {
 pub(super) struct Charge {
     pub(super) units: u64,
     /// Of those, the units that had to fit the limit. Reported usage does not.
-    pub(super) tested: u64,
+    pub(super) had_to_fit: u64,
     /// Of those, the units of a strict limit that no claim covered.
     pub(super) unclaimed: u64,
     /// The earliest time at which any of them may have been spent.
@@ -86,8 +86,8 @@ pub(crate) struct Effect {
     pub(super) spec: Arc<LimitSpec>,
     /// Charged, or credited if the limit's operation is a refund.
     pub(super) units: u64,
-    /// See [`Charge::tested`].
-    pub(super) tested: u64,
+    /// See [`Charge::had_to_fit`].
+    pub(super) had_to_fit: u64,
     /// The part of a refund that found no usage to credit.
     pub(super) uncredited: u64,
 }
@@ -110,7 +110,7 @@ pub struct Frame {
 
 /// A request that a strict limit could not decide yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Want {
+pub(super) struct ClaimRequest {
     pub(super) spec: Arc<LimitSpec>,
     pub(super) units: u64,
 }
@@ -121,7 +121,7 @@ pub struct Exchange {
     /// Present if it has changed.
     pub(super) topology: Option<Topology>,
     pub(super) frames: Vec<Frame>,
-    pub(super) wants: std::collections::BTreeMap<Key, Want>,
+    pub(super) claim_requests: std::collections::BTreeMap<Key, ClaimRequest>,
 }
 
 codec!(Event { key, spec, version, at, change });
@@ -130,25 +130,25 @@ codec!(enum Change {
     1 => Credit { units },
     2 => Rollback { units, charged_at },
     3 => Lockout { is_locked },
-    4 => Claim { claim, raised, replaces },
+    4 => Claim { claim, claim_increase, replaces },
     5 => Reply { reply, effects },
     6 => Revoke { id, charged_at },
     7 => Reset { cleared, received, is_first },
 });
-codec!(Charge { units, tested, unclaimed, since });
-codec!(Effect { key, spec, units, tested, uncredited });
+codec!(Charge { units, had_to_fit, unclaimed, since });
+codec!(Effect { key, spec, units, had_to_fit, uncredited });
 codec!(Frame { epoch, from, sent_at, first, events, received, versions, wants_reply });
-codec!(Want { spec, units });
-codec!(Exchange { topology, frames, wants });
+codec!(ClaimRequest { spec, units });
+codec!(Exchange { topology, frames, claim_requests });
 
 impl Charge {
-    pub(super) const fn new(units: u64, tested: u64, since: Stamp) -> Self {
-        Self { units, tested, unclaimed: 0, since }
+    pub(super) const fn new(units: u64, had_to_fit: u64, since: Stamp) -> Self {
+        Self { units, had_to_fit, unclaimed: 0, since }
     }
 
     pub(super) fn add(&mut self, other: Self) {
         self.units = self.units.saturating_add(other.units);
-        self.tested = self.tested.saturating_add(other.tested);
+        self.had_to_fit = self.had_to_fit.saturating_add(other.had_to_fit);
         self.unclaimed = self.unclaimed.saturating_add(other.unclaimed);
         self.since = self.since.min(other.since);
     }
@@ -157,7 +157,7 @@ impl Charge {
     pub(super) fn remove(&mut self, units: u64) -> u64 {
         let removed = units.min(self.units);
         self.units -= removed;
-        self.tested = self.tested.min(self.units);
+        self.had_to_fit = self.had_to_fit.min(self.units);
         self.unclaimed = self.unclaimed.min(self.units);
         removed
     }
@@ -223,7 +223,7 @@ impl Exchange {
     /// Whether it changes nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.topology.is_none() && self.frames.is_empty() && self.wants.is_empty()
+        self.topology.is_none() && self.frames.is_empty() && self.claim_requests.is_empty()
     }
 
     /// The counters that it may change.

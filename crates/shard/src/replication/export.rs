@@ -7,7 +7,7 @@ use leasehold_model::{Key, RequestId, Stamp};
 
 use super::credit::PendingCredit;
 use super::event::{Change, Charge, Effect, Event};
-use super::{is_pending, tested_units};
+use super::{is_pending, units_that_must_fit};
 use crate::evaluate::Evaluation;
 use crate::{Acquire, Demand, LimitSpec, RefundItem, Shard};
 
@@ -27,14 +27,15 @@ impl Shard {
             let (key, cost, operation) = (demand.key, demand.ask.max, demand.operation(limits));
             let Some(spec) = demand.spec(limits) else { continue };
             let is_refund = operation == Operation::Refund;
-            if !(self.is_exported(key, spec) || (is_refund && self.replication.is_enabled())) {
+            if !(self.is_exported(key, spec) || (is_refund && self.replication.has_feature_level_10())) {
                 continue;
             }
-            let mut effect = Effect { key, spec: Arc::new(spec.clone()), units: 0, tested: 0, uncredited: 0 };
+            let mut effect =
+                Effect { key, spec: Arc::new(spec.clone()), units: 0, had_to_fit: 0, uncredited: 0 };
             if is_refund {
                 let earlier = effects.iter().filter(|earlier| earlier.key == key);
                 let charged =
-                    earlier.fold(self.charged(key, spec, evaluation.acquired.at), |sum, earlier| {
+                    earlier.fold(self.refundable_usage(key, spec, evaluation.acquired.at), |sum, earlier| {
                         if earlier.is_refund() {
                             sum.saturating_sub(earlier.units)
                         } else {
@@ -46,7 +47,7 @@ impl Shard {
                 && !is_pending(limits, demand, decision)
             {
                 effect.units = if operation.is_unconditional() { cost } else { decision.granted };
-                effect.tested = tested_units(operation, decision.granted);
+                effect.had_to_fit = units_that_must_fit(operation, decision.granted);
             }
             effects.push(effect);
         }
@@ -63,19 +64,19 @@ impl Shard {
     ) {
         for effect @ Effect { key, spec, units, .. } in &effects {
             if !effect.is_refund() {
-                self.export_charge(*key, spec, at, Charge::new(*units, effect.tested, at));
+                self.export_charge(*key, spec, at, Charge::new(*units, effect.had_to_fit, at));
                 continue;
             }
             if *units > 0 {
                 self.export(*key, spec, at, Change::Credit { units: *units });
             }
-            self.log_credit(*key, spec, *units, at);
-            if self.is_exported(*key, spec) || self.ledger.holds(*key) {
+            self.log_credit_for_reservations(*key, spec, *units, at);
+            if self.is_exported(*key, spec) || self.is_leased(*key) {
                 self.defer_credit(*key, PendingCredit::local(effect.uncredited, at), *units, at);
             }
         }
         if let Some(Effect { key, spec, .. }) = effects.first().cloned()
-            && is_portable(limits, acquire)
+            && may_retry_in_other_region(limits, acquire)
             && let Some(reply) = acquire.id.and_then(|id| self.cached_reply(id))
         {
             self.export(key, &spec, at, Change::Reply { reply: Arc::new(reply.clone()), effects });
@@ -119,7 +120,7 @@ impl Shard {
 
     /// Call it before the counter is credited.
     pub(crate) fn export_rollback(&mut self, item: &RefundItem, at: Stamp) {
-        if let Some(spec) = self.stored_spec(item.key) {
+        if let Some(spec) = self.spec_if_replicated(item.key) {
             self.defer_rollback(item, &spec, at);
         }
         self.export_stored(item.key, at, Change::Rollback { units: item.cost, charged_at: item.charged_at });
@@ -136,12 +137,12 @@ impl Shard {
     }
 
     fn export_stored(&mut self, key: Key, at: Stamp, change: Change) {
-        if let Some(spec) = self.stored_spec(key) {
+        if let Some(spec) = self.spec_if_replicated(key) {
             self.export(key, &spec, at, change);
         }
     }
 
-    pub(super) fn stored_spec(&self, key: Key) -> Option<Arc<LimitSpec>> {
+    pub(super) fn spec_if_replicated(&self, key: Key) -> Option<Arc<LimitSpec>> {
         self.replication.replicates(key).then(|| self.spec_of(key))?
     }
 
@@ -152,7 +153,7 @@ impl Shard {
 
     fn export_charge(&mut self, key: Key, spec: &Arc<LimitSpec>, at: Stamp, mut charge: Charge) {
         if charge.units > 0 {
-            charge.unclaimed = self.spend_claim(key, spec, charge.tested, at);
+            charge.unclaimed = self.spend_claim(key, spec, charge.had_to_fit, at);
             self.export(key, spec, at, Change::Charge { charge });
         }
     }
@@ -163,7 +164,7 @@ impl Shard {
         }
         let event =
             Event { key, spec: Arc::clone(spec), version: self.replication.next_version(), at, change };
-        self.observe(self.replication.own(), &event);
+        self.record_in_guard(self.replication.own_region(), &event);
         let mut recent = self.replication.staged.iter_mut().rev().take(MERGE_LOOKBACK);
         let same =
             recent.find(|staged| staged.key == key).filter(|staged| staged.at == at && staged.spec == *spec);
@@ -184,7 +185,7 @@ impl Shard {
     }
 
     /// The most that a refund can credit.
-    pub(super) fn charged(&self, key: Key, spec: &LimitSpec, at: Stamp) -> u64 {
+    pub(super) fn refundable_usage(&self, key: Key, spec: &LimitSpec, at: Stamp) -> u64 {
         let (limit, state) = self.read_counter(key, spec, at);
         limit.charged(&state, at, self.ledger.outstanding(key, at).units())
     }
@@ -197,7 +198,7 @@ impl Effect {
 }
 
 /// Whether a caller's retry in another region is the same acquire on a peer of this shard.
-pub(super) fn is_portable(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+pub(super) fn may_retry_in_other_region(limits: &[LimitSpec], acquire: &Acquire) -> bool {
     let is_shared = |demand: &Demand| demand.spec(limits).is_some_and(|spec| spec.limit.is_multi_writer());
     acquire.remember_denial && acquire.demands.iter().all(is_shared)
 }

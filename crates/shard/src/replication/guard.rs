@@ -19,7 +19,7 @@ use leasehold_model::{Nanos, Stamp};
 use super::claim::{Claim, OwnClaim, usable_until};
 use super::codec::codec;
 use super::event::{Change, Charge, Event};
-use super::import::record;
+use super::import::record_peer_charge;
 use super::link::Link;
 use crate::LimitSpec;
 
@@ -61,7 +61,7 @@ pub(super) struct Unstable {
     /// All units that were charged or newly claimed.
     units: u64,
     /// Of this region's own claim: the units added, and its new expiry.
-    pub(super) raised: u64,
+    pub(super) claim_increase: u64,
     pub(super) until: Stamp,
     /// The regions outside a former side that may have treated it as stable.
     excluded: Regions,
@@ -80,14 +80,14 @@ struct Side {
 
 codec!(Guard { spec, claims, own_claim, unstable, side });
 codec!(AnnouncedClaim { claim, until, is_written_off });
-codec!(Unstable { origin, version, applied_at, unclaimed, units, raised, until, excluded });
+codec!(Unstable { origin, version, applied_at, unclaimed, units, claim_increase, until, excluded });
 codec!(Side { excluded, since, counter, remainder, versions });
 
 /// What a guard needs to know of its shard and counter.
 #[derive(Clone, Copy)]
 pub(super) struct Context<'a> {
     pub(super) links: &'a [Link],
-    pub(super) own: usize,
+    pub(super) own_region: usize,
     pub(super) at: Stamp,
     /// What the counter has left.
     pub(super) left: u64,
@@ -106,7 +106,8 @@ pub(super) struct Room {
 impl Context<'_> {
     /// The other regions that are not known to have applied a version.
     fn lacking(&self, origin: usize, version: u64) -> Regions {
-        let lacks = |&(region, link): &(usize, &Link)| region != self.own && link.versions[origin] < version;
+        let lacks =
+            |&(region, link): &(usize, &Link)| region != self.own_region && link.versions[origin] < version;
         self.links.iter().enumerate().filter(lacks).fold(0, |set, (region, _)| set | 1 << region)
     }
 }
@@ -118,61 +119,64 @@ impl Guard {
     }
 
     pub(super) fn room(&self, context: Context<'_>) -> Room {
-        let members = u128::from(self.members());
-        let claims: u128 = self.other_claims(context.own).map(|(_, claim)| u128::from(claim.units)).sum();
-        let unclaimed: u128 = self.in_doubt(context).map(|events| u128::from(events.unclaimed)).sum();
-        let free = u128::from(self.available(context)).saturating_sub(claims + (members - 1) * unclaimed);
+        let regions_on_side = u128::from(self.regions_on_side());
+        let claims: u128 =
+            self.other_claims(context.own_region).map(|(_, claim)| u128::from(claim.units)).sum();
+        let unclaimed: u128 =
+            self.unstable_within_side(context).map(|events| u128::from(events.unclaimed)).sum();
+        let free =
+            u128::from(self.available(context)).saturating_sub(claims + (regions_on_side - 1) * unclaimed);
         let free = u64::try_from(free).unwrap_or(u64::MAX);
         let claimed = self.usable(context).min(free);
-        Room { total: claimed + (free - claimed) / self.members(), claimed }
+        Room { total: claimed + (free - claimed) / self.regions_on_side(), claimed }
     }
 
     /// What the regions of this side have left together.
     pub(super) fn available(&self, context: Context<'_>) -> u64 {
         let Some(side) = &self.side else { return context.left };
         let left = self.spec.limit.decide(&side.counter, context.at, TokenRequest::PEEK).remaining;
-        let parts = (u128::from(left) * u128::from(self.members())).saturating_sub(side.remainder.into());
+        let parts =
+            (u128::from(left) * u128::from(self.regions_on_side())).saturating_sub(side.remainder.into());
         saturate(parts / u128::from(self.regions())).saturating_sub(context.leased).min(context.left)
     }
 
     /// The other regions' claims that still count.
-    pub(super) fn other_claims(&self, own: usize) -> impl Iterator<Item = (usize, &Claim)> {
+    pub(super) fn other_claims(&self, own_region: usize) -> impl Iterator<Item = (usize, &Claim)> {
         let counted = self
             .claims
             .iter()
             .enumerate()
-            .filter(move |(region, held)| *region != own && !held.is_written_off);
-        counted.map(|(region, held)| (region, &held.claim))
+            .filter(move |(region, announced)| *region != own_region && !announced.is_written_off);
+        counted.map(|(region, announced)| (region, &announced.claim))
     }
 
-    /// The events that are not stable within the side.
-    pub(super) fn in_doubt(&self, context: Context<'_>) -> impl Iterator<Item = &Unstable> {
+    pub(super) fn unstable_within_side(&self, context: Context<'_>) -> impl Iterator<Item = &Unstable> {
         self.unstable.iter().filter(move |events| !self.is_stable(events, context))
     }
 
     pub(super) fn is_stable(&self, events: &Unstable, context: Context<'_>) -> bool {
         let lacking = context.lacking(events.origin, events.version);
-        lacking == 0 || (lacking & !self.excluded() == 0 && self.dissenters(context.own) == 0)
+        lacking == 0 || (lacking & !self.excluded() == 0 && self.dissenters(context.own_region) == 0)
     }
 
     /// Notes an event of any region, this one included.
-    pub(super) fn observe(&mut self, (origin, own): (usize, usize), event: &Event, at: Stamp) {
+    pub(super) fn record_event(&mut self, (origin, own_region): (usize, usize), event: &Event, at: Stamp) {
         let mut noted = Unstable { origin, version: event.version, applied_at: at, ..Unstable::default() };
-        let (regions, members, limit) = (self.regions(), self.members(), &self.spec.limit);
+        let (regions, regions_on_side, limit) = (self.regions(), self.regions_on_side(), &self.spec.limit);
         match (&event.change, &mut self.side) {
             (Change::Charge { charge }, _) => {
                 (noted.units, noted.unclaimed) = (charge.units, charge.unclaimed);
                 self.charge_side(*charge, event.at, at);
             }
-            (&Change::Claim { claim, raised, .. }, _) => {
-                let held = &mut self.claims[origin];
-                let until = if claim.units == 0 { at } else { held.until.max(at.after(claim.lasts)) };
-                *held = AnnouncedClaim { claim, until, is_written_off: false };
-                noted.units = raised;
+            (&Change::Claim { claim, claim_increase, .. }, _) => {
+                let announced = &mut self.claims[origin];
+                let until = if claim.units == 0 { at } else { announced.until.max(at.after(claim.lasts)) };
+                *announced = AnnouncedClaim { claim, until, is_written_off: false };
+                noted.units = claim_increase;
                 if claim.lasts == Nanos::ZERO {
                     return;
-                } else if origin == own {
-                    (noted.raised, noted.until) = (raised, usable_until(&claim, at));
+                } else if origin == own_region {
+                    (noted.claim_increase, noted.until) = (claim_increase, usable_until(&claim, at));
                 }
             }
             (&Change::Credit { units }, Some(side)) => {
@@ -186,15 +190,18 @@ impl Guard {
                 return;
             }
             (&Change::Rollback { units, charged_at }, Some(side)) => {
-                let units =
-                    if charged_at > side.since { units.saturating_mul(regions) / members } else { units };
+                let units = if charged_at > side.since {
+                    units.saturating_mul(regions) / regions_on_side
+                } else {
+                    units
+                };
                 limit.refund(&mut side.counter, at, units, charged_at);
                 return;
             }
             _ => return,
         }
         // A claim within the sender's side covers nothing outside it.
-        if origin != own && self.claims[origin].claim.excluded & !self.excluded() != 0 {
+        if origin != own_region && self.claims[origin].claim.excluded & !self.excluded() != 0 {
             noted.unclaimed = noted.units;
         }
         match self
@@ -205,8 +212,8 @@ impl Guard {
             Some(last) => {
                 last.units = last.units.saturating_add(noted.units);
                 last.unclaimed = last.unclaimed.saturating_add(noted.unclaimed);
-                (last.raised, last.until) =
-                    (last.raised.saturating_add(noted.raised), last.until.max(noted.until));
+                (last.claim_increase, last.until) =
+                    (last.claim_increase.saturating_add(noted.claim_increase), last.until.max(noted.until));
             }
             None => self.unstable.push(noted),
         }
@@ -225,7 +232,11 @@ impl Guard {
     }
 
     /// Acts on acknowledgements and timeouts. `counter` reads the counter itself.
-    pub(super) fn settle<'a>(&mut self, context: Context<'_>, counter: impl FnOnce() -> (&'a Limit, State)) {
+    pub(super) fn apply_acks_and_timeouts<'a>(
+        &mut self,
+        context: Context<'_>,
+        counter: impl FnOnce() -> (&'a Limit, State),
+    ) {
         let silent = self.silent(context);
         if silent != 0 {
             self.exclude(silent, context, counter);
@@ -250,8 +261,8 @@ impl Guard {
             self.side = None;
             self.claims
                 .iter_mut()
-                .filter(|held| held.is_written_off)
-                .for_each(|held| *held = AnnouncedClaim::default());
+                .filter(|announced| announced.is_written_off)
+                .for_each(|announced| *announced = AnnouncedClaim::default());
         }
     }
 
@@ -271,8 +282,7 @@ impl Guard {
         self.side.as_ref().map_or(0, |side| side.excluded)
     }
 
-    /// The number of regions on this side.
-    pub(super) fn members(&self) -> u64 {
+    pub(super) fn regions_on_side(&self) -> u64 {
         self.regions() - u64::from(self.excluded().count_ones())
     }
 
@@ -280,7 +290,7 @@ impl Guard {
     pub(super) fn is_empty(&self) -> bool {
         self.side.is_none()
             && self.unstable.is_empty()
-            && self.claims.iter().all(|held| held.claim == Claim::default())
+            && self.claims.iter().all(|announced| announced.claim == Claim::default())
     }
 
     pub(super) fn is_valid(&self, regions: usize) -> bool {
@@ -299,22 +309,20 @@ impl Guard {
     }
 
     /// The members of this side that have announced a different side.
-    fn dissenters(&self, own: usize) -> Regions {
-        let differing = self
-            .claims
-            .iter()
-            .enumerate()
-            .filter(|(region, held)| *region != own && held.claim.excluded != self.excluded());
+    fn dissenters(&self, own_region: usize) -> Regions {
+        let differing = self.claims.iter().enumerate().filter(|(region, announced)| {
+            *region != own_region && announced.claim.excluded != self.excluded()
+        });
         differing.fold(0, |set, (region, _)| set | 1 << region) & !self.excluded()
     }
 
     /// The members that have kept an event unstable for too long.
     fn silent(&self, context: Context<'_>) -> Regions {
-        let Some(oldest) = self.in_doubt(context).next() else { return 0 };
+        let Some(oldest) = self.unstable_within_side(context).next() else { return 0 };
         let since = self.side.as_ref().map_or(Stamp::ZERO, |side| side.since).max(oldest.applied_at);
         match context.lacking(oldest.origin, oldest.version) & !self.excluded() {
             // The others need time to notice the partition too.
-            0 if context.at.since(since).0 >= 2 * ACK_TIMEOUT.0 => self.dissenters(context.own),
+            0 if context.at.since(since).0 >= 2 * ACK_TIMEOUT.0 => self.dissenters(context.own_region),
             lacking if context.at.since(since) >= ACK_TIMEOUT => lacking,
             _ => 0,
         }
@@ -326,11 +334,13 @@ impl Guard {
         context: Context<'_>,
         counter: impl FnOnce() -> (&'a Limit, State),
     ) {
-        let (at, before, limit) = (context.at, self.members(), &self.spec.limit);
-        let unclaimed: u128 = self.in_doubt(context).map(|events| u128::from(events.unclaimed)).sum();
-        let excluded =
-            self.in_doubt(context).fold(self.excluded() | silent, |set, events| set | events.excluded)
-                & !(1 << context.own);
+        let (at, before, limit) = (context.at, self.regions_on_side(), &self.spec.limit);
+        let unclaimed: u128 =
+            self.unstable_within_side(context).map(|events| u128::from(events.unclaimed)).sum();
+        let excluded = self
+            .unstable_within_side(context)
+            .fold(self.excluded() | silent, |set, events| set | events.excluded)
+            & !(1 << context.own_region);
         let mut side = self.side.take().unwrap_or_else(|| {
             let (stored, mut counter) = counter();
             if !limit.has_same_parameters(stored) {
@@ -338,7 +348,7 @@ impl Guard {
             }
             Side { excluded, since: at, counter, remainder: 0, versions: vec![0; self.claims.len()] }
         });
-        // Units in doubt have counted R/before times, and now count R/after times.
+        // Unstable units have counted R/before times, and now count R/after times.
         let after = self.regions() - u64::from(excluded.count_ones());
         let parts = (unclaimed * u128::from(self.regions() * (before - after))
             + u128::from(side.remainder) * u128::from(after))
@@ -353,42 +363,42 @@ impl Guard {
         for events in &mut self.unstable {
             (events.unclaimed, events.excluded) = (events.units, events.excluded | excluded);
         }
-        self.claims.iter_mut().for_each(|held| held.is_written_off = false);
+        self.claims.iter_mut().for_each(|announced| announced.is_written_off = false);
     }
 
     /// Whether nothing that the side admitted or claimed counts any longer.
     fn is_spent(&self, context: Context<'_>) -> bool {
         self.side.as_ref().is_some_and(|side| self.spec.limit.fresh_at(&side.counter) <= context.at)
             && self.unstable.is_empty()
-            && self.claims.iter().all(|held| held.is_written_off || held.claim.units == 0)
+            && self.claims.iter().all(|announced| announced.is_written_off || announced.claim.units == 0)
     }
 
     /// Counts the expired claims of unreachable regions as spent, so that they refill.
     fn write_off_claims(&mut self, at: Stamp) {
         for region in 0..self.claims.len() {
-            let (is_excluded, held) = (self.excluded() >> region & 1 == 1, &mut self.claims[region]);
-            if is_excluded && !held.is_written_off && held.until <= at {
-                held.is_written_off = true;
-                let charge = Charge::new(held.claim.units, 0, at);
+            let (is_excluded, announced) = (self.excluded() >> region & 1 == 1, &mut self.claims[region]);
+            if is_excluded && !announced.is_written_off && announced.until <= at {
+                announced.is_written_off = true;
+                let charge = Charge::new(announced.claim.units, 0, at);
                 self.charge_side(charge, at, at);
             }
         }
     }
 
     fn charge_side(&mut self, charge: Charge, charged_at: Stamp, at: Stamp) {
-        let (regions, members) = (u128::from(self.regions()), u128::from(self.members()));
+        let (regions, regions_on_side) = (u128::from(self.regions()), u128::from(self.regions_on_side()));
         if let Some(side) = &mut self.side {
             let parts = u128::from(charge.units) * regions + u128::from(side.remainder);
-            side.remainder = saturate(parts % members);
-            let (units, tested) = (
-                saturate(parts / members),
-                saturate((u128::from(charge.tested) * regions).div_ceil(members)),
+            side.remainder = saturate(parts % regions_on_side);
+            let (units, had_to_fit) = (
+                saturate(parts / regions_on_side),
+                saturate((u128::from(charge.had_to_fit) * regions).div_ceil(regions_on_side)),
             );
-            record(
+            record_peer_charge(
                 &self.spec.limit,
                 &mut side.counter,
                 Outstanding::NONE,
-                (Charge::new(units, tested, charge.since), charged_at),
+                (Charge::new(units, had_to_fit, charge.since), charged_at),
                 at,
             );
         }

@@ -9,9 +9,9 @@ use leasehold_limit::{Algorithm, Limit, Operation, Outstanding, State, TokenRequ
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
 use super::event::{Change, Charge, Effect, Event};
-use super::export::is_portable;
+use super::export::may_retry_in_other_region;
 use super::{Exchange, Frame, Replication};
-use crate::evaluate::Touched;
+use crate::evaluate::TouchedCounter;
 use crate::{Acquire, CachedReply, LimitSpec, RefundItem, Reply, Shard};
 
 /// A charge that is older than this was delayed by a fault.
@@ -34,10 +34,10 @@ impl Shard {
             self.apply_frame(frame, at);
         }
         if !exchange.frames.is_empty() {
-            self.replication.changed.extend(&self.replication.active);
+            self.replication.guards_to_update.extend(&self.replication.waiting_guards);
         }
-        for (&key, want) in &exchange.wants {
-            self.note_want(key, want, at);
+        for (&key, request) in &exchange.claim_requests {
+            self.note_claim_request(key, request, at);
         }
     }
 
@@ -54,7 +54,7 @@ impl Shard {
                 self.apply_event(frame.from, event, at);
             }
         }
-        let (own, links) = (self.replication.own(), &mut self.replication.links);
+        let (own, links) = (self.replication.own_region(), &mut self.replication.links);
         // Only now, because a reset is compared with the events that its sender had not seen.
         links[frame.from].acknowledge(frame.received);
         for (known, &version) in links[frame.from].versions.iter_mut().zip(frame.versions.iter().flatten()) {
@@ -65,11 +65,11 @@ impl Shard {
 
     fn apply_event(&mut self, from: usize, event: &Event, at: Stamp) {
         let (key, spec) = (event.key, &event.spec);
-        self.observe(from, event);
+        self.record_in_guard(from, event);
         match &event.change {
             Change::Charge { charge } => {
                 let excess = self.change_counter(key, spec, at, |limit, state, out| {
-                    record(limit, state, out, (*charge, event.at), at)
+                    record_peer_charge(limit, state, out, (*charge, event.at), at)
                 });
                 self.overshoot =
                     self.overshoot.saturating_add(if spec.limit.is_strict() { 0 } else { excess });
@@ -106,19 +106,21 @@ impl Shard {
             Change::Lockout { is_locked: false } => self.unlock(key),
             Change::Claim { .. } => {}
             Change::Reply { reply, effects } if at.since(event.at) < self.bounds.retry_window => {
-                if from < self.replication.own() {
+                if from < self.replication.own_region() {
                     self.undo_duplicate(reply, effects, at);
                 }
-                if self.replies.of(reply.tenant) < self.bounds.replies_per_tenant_max / REPLIES_DIVISOR {
+                if self.replies.slots_used_by(reply.tenant)
+                    < self.bounds.replies_per_tenant_max / REPLIES_DIVISOR
+                {
                     self.replies.remember(CachedReply {
-                        id: imported(reply.id),
+                        id: peer_reply_id(reply.id),
                         at,
                         ..CachedReply::clone(reply)
                     });
                 }
             }
             Change::Reply { .. } => {}
-            &Change::Revoke { id, charged_at } => self.replies.revoke(imported(id), charged_at),
+            &Change::Revoke { id, charged_at } => self.replies.revoke(peer_reply_id(id), charged_at),
         }
         self.replies.expire(at, self.bounds.retry_window, 2);
         self.sweep_after_charge(at);
@@ -131,40 +133,41 @@ impl Shard {
             return;
         };
         let (Reply::Acquired(own), Reply::Acquired(other)) = (&own.reply, &theirs.reply) else { return };
-        if own.admitted != other.admitted || self.cached_reply(undone(theirs.id)).is_some() {
+        if own.admitted != other.admitted || self.cached_reply(undone_marker_id(theirs.id)).is_some() {
             return;
         }
         let charged_at = own.at;
-        self.replies.remember(CachedReply { id: undone(theirs.id), at, ..theirs.clone() });
+        self.replies.remember(CachedReply { id: undone_marker_id(theirs.id), at, ..theirs.clone() });
         for effect @ Effect { key, spec, units, .. } in effects.iter().filter(|effect| effect.units > 0) {
             if effect.is_refund() {
                 self.undo_credit(*key, spec, *units, at);
             } else {
-                self.give_back(&RefundItem { key: *key, cost: *units, charged_at }, at);
+                self.roll_back_charge(&RefundItem { key: *key, cost: *units, charged_at }, at);
             }
         }
     }
 
     /// The reply that a peer gave to this acquire.
-    pub(crate) fn imported_reply(
+    pub(crate) fn peer_reply(
         &self,
         limits: &[LimitSpec],
         acquire: &Acquire,
         fingerprint: u64,
         at: Stamp,
     ) -> Option<Reply> {
-        let id = acquire.id.filter(|_| is_portable(limits, acquire))?;
-        let reply = self.replies.cached_reply(imported(id), fingerprint, at, self.bounds.retry_window)?;
+        let id = acquire.id.filter(|_| may_retry_in_other_region(limits, acquire))?;
+        let reply =
+            self.replies.cached_reply(peer_reply_id(id), fingerprint, at, self.bounds.retry_window)?;
         // The digest of a larger request differs between regions if it has regional counters.
-        let is_part =
+        let is_multi_shard =
             matches!(acquire.demands.last()?.operation(limits), Operation::Bind | Operation::BindRefused);
-        (!is_part || matches!(reply, Reply::Acquired(_))).then_some(reply)
+        (!is_multi_shard || matches!(reply, Reply::Acquired(_))).then_some(reply)
     }
 
     /// Whether the charge of the acquire `id` is another region's to roll back.
     pub(crate) fn is_charged_elsewhere(&self, id: RequestId) -> bool {
-        self.cached_reply(undone(id)).is_some()
-            || (self.cached_reply(imported(id)).is_some() && self.cached_reply(id).is_none())
+        self.cached_reply(undone_marker_id(id)).is_some()
+            || (self.cached_reply(peer_reply_id(id)).is_some() && self.cached_reply(id).is_none())
     }
 
     /// Changes a counter under its effective limit, and stores it.
@@ -189,7 +192,7 @@ impl Shard {
         (self.limit_of(touched.limit_ref, slice::from_ref(spec)), state)
     }
 
-    fn load_owned(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (Touched, State) {
+    fn load_owned(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (TouchedCounter, State) {
         let mut touched = self.load(key, 0, spec, at);
         let stored = || self.table.get(key).expect("a counter without a copy is stored").state.into_owned();
         let state = touched.state.take().unwrap_or_else(stored);
@@ -204,8 +207,8 @@ impl Replication {
     }
 }
 
-/// Records a peer's charge, and returns how many of its tested units did not fit.
-pub(super) fn record(
+/// Records a peer's charge, and returns how many of the units that had to fit did not.
+pub(super) fn record_peer_charge(
     limit: &Limit,
     state: &mut State,
     out: Outstanding<'_>,
@@ -222,7 +225,7 @@ pub(super) fn record(
         // After a partition that would turn hours of legal usage into debt.
         let delay = at.since(if limit.is_strict() { charge.since } else { charged_at });
         if delay > DELAYED {
-            let excess = charge.tested.min(units).saturating_sub(left);
+            let excess = charge.had_to_fit.min(units).saturating_sub(left);
             let forgiven = excess.min(limit.refill_in(delay).unwrap_or(0));
             if forgiven > 0 {
                 // This stops at an empty bucket, to the last part of a unit.
@@ -233,15 +236,15 @@ pub(super) fn record(
         }
     }
     limit.record_past(state, at, units, counted_from, out.units());
-    charge.tested.min(units).saturating_sub(left.saturating_add(out.units()))
+    charge.had_to_fit.min(units).saturating_sub(left.saturating_add(out.units()))
 }
 
 /// The id under which a peer's reply is kept.
-pub(crate) const fn imported(id: RequestId) -> RequestId {
+pub(crate) const fn peer_reply_id(id: RequestId) -> RequestId {
     RequestId { session: id.session ^ u128::from_be_bytes(*b"reply-of-a-peer."), ..id }
 }
 
 /// The id that marks a request as undone in favour of a peer's copy.
-const fn undone(id: RequestId) -> RequestId {
+const fn undone_marker_id(id: RequestId) -> RequestId {
     RequestId { session: id.session ^ u128::from_be_bytes(*b"duplicate-undone"), ..id }
 }

@@ -17,17 +17,18 @@ const WINDOW_MAX: usize = 8 << 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Link {
-    /// The stream position of the first event in `window`.
+    /// The stream position of the first event in `send_window`.
     pub(super) acknowledged: u64,
-    pub(super) window: VecDeque<Event>,
-    pub(super) backlog: BTreeMap<Key, Vec<Event>>,
+    pub(super) send_window: VecDeque<Event>,
+    /// The unsent events behind the window.
+    pub(super) merged_backlog: BTreeMap<Key, Vec<Event>>,
     /// How many of the peer's events were applied here.
     pub(super) received: u64,
     /// For each region, the version up to which the peer is known to have applied its events.
     pub(super) versions: Vec<u64>,
 }
 
-codec!(Link { acknowledged, window, backlog, received, versions });
+codec!(Link { acknowledged, send_window, merged_backlog, received, versions });
 
 impl Link {
     pub(super) fn new(regions: usize) -> Self {
@@ -35,25 +36,25 @@ impl Link {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.window.len() + self.backlog.len()
+        self.send_window.len() + self.merged_backlog.len()
     }
 
     /// The stream position after the window.
     pub(super) fn end(&self) -> u64 {
-        self.acknowledged.saturating_add(self.window.len() as u64)
+        self.acknowledged.saturating_add(self.send_window.len() as u64)
     }
 
     pub(super) fn push(&mut self, event: Event) {
         // A revocation must follow its reply, of which the window has at most one for each position.
         let has_room = if matches!(event.change, Change::Revoke { .. }) {
-            self.window.len() < 2 * WINDOW_MAX
+            self.send_window.len() < 2 * WINDOW_MAX
         } else {
-            self.window.len() < WINDOW_MAX && self.backlog.is_empty()
+            self.send_window.len() < WINDOW_MAX && self.merged_backlog.is_empty()
         };
         if has_room {
-            self.window.push_back(event);
+            self.send_window.push_back(event);
         } else if !matches!(event.change, Change::Reply { .. } | Change::Revoke { .. }) {
-            merge(self.backlog.entry(event.key).or_default(), event);
+            merge(self.merged_backlog.entry(event.key).or_default(), event);
         }
     }
 
@@ -67,17 +68,21 @@ impl Link {
                 None
             }
         };
-        self.window.iter().skip(sent).find_map(seen).map_or(self.received, |seen| seen.min(self.received))
+        self.send_window
+            .iter()
+            .skip(sent)
+            .find_map(seen)
+            .map_or(self.received, |seen| seen.min(self.received))
     }
 
     pub(super) fn acknowledge(&mut self, position: u64) {
-        while self.acknowledged < position && self.window.pop_front().is_some() {
+        while self.acknowledged < position && self.send_window.pop_front().is_some() {
             self.acknowledged += 1;
         }
-        while self.window.len() < WINDOW_MAX
-            && let Some((_, events)) = self.backlog.pop_first()
+        while self.send_window.len() < WINDOW_MAX
+            && let Some((_, events)) = self.merged_backlog.pop_first()
         {
-            self.window.extend(events);
+            self.send_window.extend(events);
         }
     }
 }
@@ -112,11 +117,11 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
                 *old = old.saturating_add(std::mem::take(units));
             }
             (
-                Change::Claim { raised: old, replaces: first, .. },
-                Change::Claim { claim, raised, replaces },
+                Change::Claim { claim_increase: old, replaces: first, .. },
+                Change::Claim { claim, claim_increase, replaces },
             ) => {
                 *replaces = *first;
-                *raised = raised.saturating_add(*old).min(claim.units)
+                *claim_increase = claim_increase.saturating_add(*old).min(claim.units)
             }
             _ => {}
         }

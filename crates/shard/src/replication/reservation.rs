@@ -62,7 +62,9 @@ impl Shard {
     pub(crate) fn is_rollback_too_late(&self, refund: &Refund) -> bool {
         let [earlier @ .., RefundItem { key, cost: 0, charged_at }] = &refund.items[..] else { return false };
         let is_unchanged = self.table.get(*key).is_some_and(|hold| matches!(hold.state.get(), State::Log(log) if log.entries().iter().any(|(at, _)| at == charged_at)));
-        self.replication.is_enabled() && earlier.iter().any(|item| item.key == *key) && !is_unchanged
+        self.replication.has_feature_level_10()
+            && earlier.iter().any(|item| item.key == *key)
+            && !is_unchanged
     }
 
     /// Applies a demand that settles or renews. Any other is ignored.
@@ -79,18 +81,19 @@ impl Shard {
         let units = self.credit(hold, &hold_spec, u64::MAX, at);
         self.export(hold, &hold_spec, at, Change::Credit { units });
         if let Operation::Settle { cost, .. } = operation {
-            if !self.ledger.holds(hold) {
+            if !self.is_leased(hold) {
                 self.drop_counter(hold);
             }
+            // `ask.min` is the reserved estimate, and `cost` the true one.
             if cost > demand.ask.min {
-                self.record(key, &spec, cost - demand.ask.min, at, at);
+                self.charge_and_export(key, &spec, cost - demand.ask.min, at, at);
             } else if cost < demand.ask.min && self.still_counts(key, &spec, charged_at, at) {
                 self.release(demand, &spec, demand.ask.min - cost, charged_at, at);
             }
         } else {
             self.release(demand, &spec, 1, charged_at, at);
-            self.record(key, &spec, 1, at, at);
-            self.record(hold, &hold_spec, 1, at, at);
+            self.charge_and_export(key, &spec, 1, at, at);
+            self.charge_and_export(hold, &hold_spec, 1, at, at);
         }
         Some(())
     }
@@ -108,7 +111,14 @@ impl Shard {
     }
 
     /// Charges units even into debt, and exports them as spent at `since` or later.
-    pub(super) fn record(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, since: Stamp, at: Stamp) {
+    pub(super) fn charge_and_export(
+        &mut self,
+        key: Key,
+        spec: &Arc<LimitSpec>,
+        units: u64,
+        since: Stamp,
+        at: Stamp,
+    ) {
         self.change_counter(key, spec, at, |limit, state, out| {
             limit.record_past(state, at, units, at, out.units())
         });
@@ -137,12 +147,12 @@ impl Shard {
             .max(ask.min)
             .saturating_sub(refilled);
         let units = self.credit(key, spec, unused.min(lowest), at);
-        self.log_credit(key, spec, units, at);
+        self.log_credit_for_reservations(key, spec, units, at);
         self.export(key, spec, at, Change::Credit { units });
     }
 
     /// Starts the log of credits for each bucket in which a new reservation waits for earlier usage to refill.
-    pub(crate) fn start_credit_logs(
+    pub(crate) fn start_reservation_credit_logs(
         &mut self,
         limits: &[LimitSpec],
         demands: &[Demand],
@@ -164,7 +174,7 @@ impl Shard {
     }
 
     /// Remembers a settlement's or refund's credit to a bucket that may have open reservations.
-    pub(super) fn log_credit(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) {
+    pub(super) fn log_credit_for_reservations(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) {
         let operation = spec.limit.operation();
         if units > 0
             && (operation.hold().is_some() || operation == Operation::Refund)
@@ -175,7 +185,7 @@ impl Shard {
     }
 
     fn logs_credits(&self, key: Key, at: Stamp) -> bool {
-        self.tenant_of(hold_key(key, CREDITS_SALT), at).is_some()
+        self.tenant_if_in_use(hold_key(key, CREDITS_SALT), at).is_some()
     }
 
     /// An entry lasts twice the time that the bucket takes to refill, so that few reservations have to add one.
@@ -251,7 +261,7 @@ mod tests {
                 },
                 at,
             );
-            assert_eq!(shard.charged(key, &spec, at), used);
+            assert_eq!(shard.refundable_usage(key, &spec, at), used);
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::lockout::lockout_key;
 
 /// The units that all resets of a counter have removed. Concurrent resets remove the same ones, so totals merge by maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Cleared {
+pub(super) struct ResetTotal {
     pub(super) units: u128,
     /// When those units would have stopped counting anyway.
     pub(super) until: Stamp,
@@ -22,7 +22,7 @@ pub(super) struct Cleared {
     pub(super) at: Stamp,
 }
 
-codec!(Cleared { units, until, at });
+codec!(ResetTotal { units, until, at });
 
 /// What this region did to a counter that a peer's reset had not seen.
 #[derive(Debug, Default)]
@@ -38,13 +38,13 @@ struct Unseen {
 impl Shard {
     /// Call it before the counter is reset.
     pub(crate) fn export_reset(&mut self, key: Key, at: Stamp) {
-        if !self.replication.is_enabled() {
+        if !self.replication.has_feature_level_10() {
             return;
         }
-        self.end_leases_of(key, at);
+        self.expire_leases_of(key, at);
         if let Some(spec) = self.spec_of(key) {
-            let units = self.charged(key, &spec, at);
-            let cleared = Cleared {
+            let units = self.refundable_usage(key, &spec, at);
+            let cleared = ResetTotal {
                 units: self.cleared(key, at).saturating_add(units.into()),
                 until: spec.limit.charge_expiry(units, at),
                 at,
@@ -52,8 +52,8 @@ impl Shard {
             self.note_reset(key, cleared, at);
             // Holders have spent an unknown part of their leases, and report it when they are recalled.
             self.defer_credit(key, PendingCredit::local(self.ledger.outstanding(key, at).units(), at), 0, at);
-            self.observe(
-                self.replication.own(),
+            self.record_in_guard(
+                self.replication.own_region(),
                 &Event { key, spec: Arc::clone(&spec), version: 0, at, change: Change::Credit { units } },
             );
             let received = self.replication.links.iter().map(|link| link.received).collect();
@@ -68,7 +68,7 @@ impl Shard {
     }
 
     fn export_unlock(&mut self, key: Key, at: Stamp) {
-        if let Some(spec) = self.stored_spec(lockout_key(key)) {
+        if let Some(spec) = self.spec_if_replicated(lockout_key(key)) {
             self.export(key, &spec, at, Change::Lockout { is_locked: false });
         }
     }
@@ -80,8 +80,11 @@ impl Shard {
         else {
             return 0;
         };
-        let unseen =
-            self.unseen(event, from, received.get(self.replication.own()).copied().unwrap_or(u64::MAX));
+        let unseen = self.unseen(
+            event,
+            from,
+            received.get(self.replication.own_region()).copied().unwrap_or(u64::MAX),
+        );
         // A total of several resets may have this region's charges from a third.
         let added = if is_first { unseen.cleared } else { 0 };
         cleared.units = cleared.units.saturating_add(added.into());
@@ -107,10 +110,10 @@ impl Shard {
         let link = &self.replication.links[peer];
         let seen = usize::try_from(position.saturating_sub(link.acknowledged)).unwrap_or(usize::MAX);
         let events = link
-            .window
+            .send_window
             .iter()
             .skip(seen)
-            .chain(link.backlog.get(&key).into_iter().flatten())
+            .chain(link.merged_backlog.get(&key).into_iter().flatten())
             .chain(&self.replication.staged);
         let (mut unseen, mut charged) = (Unseen::default(), 0_u64);
         for event in events.filter(|event| event.key == key && !event.has_expired(at)) {
@@ -147,10 +150,10 @@ impl Shard {
     }
 
     /// Notes a reset at `at`, and returns the units that it clears beyond those known here.
-    fn note_reset(&mut self, key: Key, mut cleared: Cleared, at: Stamp) -> u64 {
+    fn note_reset(&mut self, key: Key, mut cleared: ResetTotal, at: Stamp) -> u64 {
         let known = self.cleared(key, at);
         cleared.units = cleared.units.max(known);
-        let old = self.replication.resets.get(&key).copied().unwrap_or(Cleared { at, ..cleared });
+        let old = self.replication.resets.get(&key).copied().unwrap_or(ResetTotal { at, ..cleared });
         (cleared.until, cleared.at) = (old.until.max(cleared.until), old.at.max(at));
         self.replication.resets.insert(key, cleared);
         u64::try_from(cleared.units - known).unwrap_or(u64::MAX)

@@ -10,8 +10,8 @@ use leasehold_lease::recall::{PROVISIONAL, Recalls, RefillSpeed};
 use leasehold_limit::RetryAfter;
 use leasehold_model::{Key, Nanos, Stamp};
 
-use super::event::{Change, Want};
-use super::{Exchange, Frame, PENDING_RETRY, Replication, Topology, is_pending, tested_units};
+use super::event::{Change, ClaimRequest};
+use super::{Exchange, Frame, PENDING_RETRY, Replication, Topology, is_pending, units_that_must_fit};
 use crate::{Acquire, Command, LimitSpec, Reply, Shard};
 
 /// The shortest time between two frames to a peer. Each costs the peer a commit.
@@ -32,7 +32,7 @@ const ENTRY_EVENTS_MAX: usize = 4 << 10;
 
 /// Frames and claims that wait for an entry. Further ones are dropped, and their senders repeat them.
 const INBOX_MAX: usize = 256;
-const WANTS_MAX: usize = 1 << 10;
+const CLAIM_REQUESTS_MAX: usize = 1 << 10;
 
 /// A frame from a clock that is at most this far ahead waits for this shard's clock, so that its charges keep their windows.
 const AHEAD_MAX: Nanos = Nanos::from_millis(500);
@@ -52,7 +52,7 @@ pub struct Streams {
     /// Each with the time by which it is to be committed.
     inbox: Vec<(Stamp, Frame)>,
     /// The tokens to claim for requests that a strict limit left *pending*: waiting for other regions.
-    wants: BTreeMap<Key, Want>,
+    claim_requests: BTreeMap<Key, ClaimRequest>,
     outbox: Vec<(u8, Frame)>,
     has_new_input: bool,
 }
@@ -84,8 +84,7 @@ impl Streams {
         if replication.is_from_peer(&frame) {
             let (sender, link) = (&mut self.senders[frame.from], &replication.links[frame.from]);
             (sender.owes_reply, sender.is_probing) = (sender.owes_reply || frame.wants_reply, false);
-            // `active` lists the strict counters that wait for an acknowledgement or a timeout.
-            let may_wait = replication.active.is_empty() && link.backlog.is_empty();
+            let may_wait = replication.waiting_guards.is_empty() && link.merged_backlog.is_empty();
             if frame.first.saturating_add(frame.events.len() as u64) <= link.received {
                 if frame.received <= link.acknowledged
                     && frame.versions.as_ref().is_none_or(|versions| *versions == link.versions)
@@ -112,7 +111,11 @@ impl Streams {
     /// When an entry is needed, if one is.
     #[must_use]
     pub fn entry_due(&self) -> Option<Stamp> {
-        if self.wants.is_empty() { self.inbox.iter().map(|&(due, _)| due).min() } else { Some(Stamp::ZERO) }
+        if self.claim_requests.is_empty() {
+            self.inbox.iter().map(|&(due, _)| due).min()
+        } else {
+            Some(Stamp::ZERO)
+        }
     }
 
     /// What an entry with timestamp `at` carries.
@@ -125,12 +128,12 @@ impl Streams {
             fits
         });
         let frames = ready.map(|(_, frame)| frame).collect();
-        let wants = mem::take(&mut self.wants);
+        let claim_requests = mem::take(&mut self.claim_requests);
         // Without a topology, this node does not know yet that all replicas can read an exchange.
         topology.map_or_else(Exchange::default, |topology| Exchange {
             topology: shard.replication.accepts(topology).then_some(topology),
             frames,
-            wants,
+            claim_requests,
         })
     }
 
@@ -163,7 +166,7 @@ impl Streams {
             {
                 let spec = usize::try_from(lease.limit).ok().and_then(|index| limits.get(index));
                 if let Some(spec) = spec.filter(|spec| spec.limit.is_strict()) {
-                    leased.retry_after = Some(self.want(shard, lease.ask.key, spec, 1, at));
+                    leased.retry_after = Some(self.request_claim(shard, lease.ask.key, spec, 1, at));
                 }
             }
             _ => {}
@@ -186,9 +189,9 @@ impl Streams {
             {
                 let same = acquire.demands.iter().filter(|other| other.key == demand.key);
                 let units = same.fold(0_u64, |sum, other| {
-                    sum.saturating_add(tested_units(other.operation(limits), other.ask.max))
+                    sum.saturating_add(units_that_must_fit(other.operation(limits), other.ask.max))
                 });
-                decision.retry_after = Some(self.want(shard, demand.key, spec, units, at));
+                decision.retry_after = Some(self.request_claim(shard, demand.key, spec, units, at));
             }
         }
     }
@@ -199,7 +202,7 @@ impl Streams {
         for event in exchange.events() {
             let counter = || shard.counter_at(event.key, &event.spec, at).map(|(counter, _)| counter);
             let is_recallable =
-                shard.ledger.holds(event.key) && RefillSpeed::of(&event.spec.limit) == RefillSpeed::Slow;
+                shard.is_leased(event.key) && RefillSpeed::of(&event.spec.limit) == RefillSpeed::Slow;
             let scarce = match event.change {
                 Change::Credit { units } | Change::Rollback { units, .. } => {
                     // Only an empty counter has cached denials. Both amounts are rounded down,
@@ -229,13 +232,23 @@ impl Streams {
 
     /// Queues a claim for a pending request, and returns its retry time. A *guard* is this region's record of a strict
     /// counter.
-    fn want(&mut self, shard: &Shard, key: Key, spec: &LimitSpec, units: u64, at: Stamp) -> RetryAfter {
-        let (guard, (context, _)) = (shard.replication.guards.get(&key), shard.context(key, spec, at));
+    fn request_claim(
+        &mut self,
+        shard: &Shard,
+        key: Key,
+        spec: &LimitSpec,
+        units: u64,
+        at: Stamp,
+    ) -> RetryAfter {
+        let (guard, (context, _)) = (shard.replication.guards.get(&key), shard.guard_context(key, spec, at));
         if !guard.is_some_and(|guard| guard.own_claim.is_waiting_for(units, at))
-            && self.wants.len() < WANTS_MAX
+            && self.claim_requests.len() < CLAIM_REQUESTS_MAX
         {
-            let want = self.wants.entry(key).or_insert_with(|| Want { spec: Arc::new(spec.clone()), units });
-            want.units = want.units.max(units);
+            let request = self
+                .claim_requests
+                .entry(key)
+                .or_insert_with(|| ClaimRequest { spec: Arc::new(spec.clone()), units });
+            request.units = request.units.max(units);
             self.has_new_input = true;
         }
         let is_slow = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow;
@@ -263,7 +276,7 @@ impl Streams {
 
     fn send_to(&mut self, replication: &Replication, peer: usize, at: Stamp) -> Option<Stamp> {
         let (sender, link) = (&mut self.senders[peer], &replication.links[peer]);
-        let versions = &replication.links[replication.own()].versions;
+        let versions = &replication.links[replication.own_region()].versions;
         let unchanged = sender.waiting.filter(|&(acknowledged, _)| acknowledged == link.acknowledged);
         sender.waiting =
             unchanged.or(Some((link.acknowledged, at))).filter(|_| !replication.is_in_sync(peer));
@@ -271,7 +284,7 @@ impl Streams {
         let timed_out = sender.waiting.is_some_and(|(_, since)| at.since(since) >= RESEND_AFTER);
         if timed_out {
             (sender.position, sender.waiting) = (link.acknowledged, Some((link.acknowledged, at)));
-            sender.is_probing = !link.window.is_empty();
+            sender.is_probing = !link.send_window.is_empty();
         }
         let has_more = |sender: &Sender| {
             let has_new_input = sender.position < link.end()
@@ -281,8 +294,10 @@ impl Streams {
         };
         if timed_out || (has_more(sender) && at.since(sender.sent_at) >= SEND_INTERVAL) {
             let (first, mut weight) = (sender.position, 0);
-            let unsent =
-                link.window.iter().skip(usize::try_from(first - link.acknowledged).unwrap_or(usize::MAX));
+            let unsent = link
+                .send_window
+                .iter()
+                .skip(usize::try_from(first - link.acknowledged).unwrap_or(usize::MAX));
             let fitting = unsent.take_while(|event| {
                 let fits = weight < FRAME_EVENTS_MAX;
                 weight += event.weight();
@@ -294,12 +309,12 @@ impl Streams {
             sender.versions.clone_from(versions);
             let frame = Frame {
                 epoch: replication.topology?.epoch,
-                from: replication.own(),
+                from: replication.own_region(),
                 sent_at: at,
                 first,
                 events,
                 received: link.acknowledgement(peer, sender.position),
-                versions: (sender.position == link.end() && link.backlog.is_empty())
+                versions: (sender.position == link.end() && link.merged_backlog.is_empty())
                     .then(|| versions.clone()),
                 wants_reply: timed_out,
             };

@@ -10,7 +10,7 @@ use leasehold_lease::{LeaseReply, LeaseRequest};
 use leasehold_limit::{Decision, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use super::event::{Change, Event, Want};
+use super::event::{Change, ClaimRequest, Event};
 use super::guard::{Context, Guard, Room};
 use crate::{Demand, LimitSpec, Shard};
 
@@ -27,7 +27,7 @@ pub fn pending_retry(retry: RetryAfter) -> RetryAfter {
 }
 
 /// How many of the `units` of an operation have to fit the limit.
-pub(crate) fn tested_units(operation: Operation, units: u64) -> u64 {
+pub(crate) fn units_that_must_fit(operation: Operation, units: u64) -> u64 {
     // `Count` is a check under a ratelimit file. `Overdraw` is a post-paid one, which needs only one token.
     if matches!(operation, Operation::Check | Operation::Count) {
         units
@@ -46,18 +46,18 @@ pub(crate) const fn pending(peek: Decision) -> Decision {
 pub fn is_pending(limits: &[LimitSpec], demand: &Demand, decision: &Decision) -> bool {
     !decision.allowed
         && demand.spec(limits).is_some_and(|spec| spec.limit.is_strict())
-        && (1..=decision.remaining).contains(&tested_units(demand.operation(limits), demand.ask.max))
+        && (1..=decision.remaining).contains(&units_that_must_fit(demand.operation(limits), demand.ask.max))
 }
 
 impl Shard {
     /// The most units of a strict counter that may be admitted now, and a peek at it.
     pub(crate) fn admissible(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (u64, Decision) {
-        let (context, peek) = self.context(key, spec, at);
+        let (context, peek) = self.guard_context(key, spec, at);
         (self.room(key, spec, context).total, peek)
     }
 
     /// A lease request, reduced to what a strict counter may give.
-    pub(crate) fn restrict_lease<'a>(
+    pub(crate) fn restrict_strict_lease<'a>(
         &self,
         spec: &LimitSpec,
         ask: &'a LeaseRequest,
@@ -66,7 +66,7 @@ impl Shard {
         if !spec.limit.is_strict() {
             return Cow::Borrowed(ask);
         }
-        let (context, _) = self.context(ask.key, spec, at);
+        let (context, _) = self.guard_context(ask.key, spec, at);
         let room = self.room(ask.key, spec, context);
         let lasts =
             self.replication.guards.get(&ask.key).map_or(Nanos::ZERO, |guard| guard.usable_for(context));
@@ -76,8 +76,8 @@ impl Shard {
         Cow::Owned(LeaseRequest { need, want, lifetime: ask.lifetime.min(lifetime), ..ask.clone() })
     }
 
-    /// Gives a [restricted](Self::restrict_lease) request the retry time of the units that it was not allowed to ask for.
-    pub(crate) fn complete_lease(
+    /// Gives a [restricted](Self::restrict_strict_lease) request the retry time of the units that it was not allowed to ask for.
+    pub(crate) fn with_strict_retry_time(
         &self,
         spec: &LimitSpec,
         ask: &LeaseRequest,
@@ -85,16 +85,17 @@ impl Shard {
     ) -> LeaseReply {
         // `sync` is the part of `need` that was granted.
         if leased.sync < ask.need && leased.retry_after.is_none() {
-            leased.retry_after = self.context(ask.key, spec, leased.at).1.retry_after.or(Some(PENDING_RETRY));
+            leased.retry_after =
+                self.guard_context(ask.key, spec, leased.at).1.retry_after.or(Some(PENDING_RETRY));
         }
         leased
     }
 
     /// Moves leased units out of this region's claim, and claims more for the next lease.
-    pub(crate) fn note_lease(&mut self, spec: &LimitSpec, ask: &LeaseRequest, leased: &LeaseReply) {
+    pub(crate) fn claim_for_lease(&mut self, spec: &LimitSpec, ask: &LeaseRequest, leased: &LeaseReply) {
         if spec.limit.is_strict() {
             self.with_guard(ask.key, &Arc::new(spec.clone()), leased.at, |guard, _| {
-                guard.own_claim.divide_need();
+                guard.own_claim.reset_need_to_one();
                 if ask.want > ask.need {
                     guard.own_claim.lease(ask.want, leased.granted, leased.at);
                 }
@@ -110,8 +111,8 @@ impl Shard {
     }
 
     /// Records that a pending request waits for a claim.
-    pub(super) fn note_want(&mut self, key: Key, want: &Want, at: Stamp) {
-        self.with_guard(key, &want.spec, at, |guard, _| guard.own_claim.wait_for(want.units, at));
+    pub(super) fn note_claim_request(&mut self, key: Key, request: &ClaimRequest, at: Stamp) {
+        self.with_guard(key, &request.spec, at, |guard, _| guard.own_claim.wait_for(request.units, at));
     }
 
     /// How many of the units that were just admitted no claim covers.
@@ -123,45 +124,48 @@ impl Shard {
     }
 
     /// Records an event in its counter's guard.
-    pub(super) fn observe(&mut self, origin: usize, event: &Event) {
+    pub(super) fn record_in_guard(&mut self, origin: usize, event: &Event) {
         let is_usage =
             !matches!(event.change, Change::Lockout { .. } | Change::Reply { .. } | Change::Revoke { .. });
         let is_guarded = event.spec.limit.is_strict() || self.replication.guards.contains_key(&event.key);
         if is_usage && is_guarded {
             self.with_guard(event.key, &event.spec, self.last(), |guard, context| {
-                guard.observe((origin, context.own), event, context.at)
+                guard.record_event((origin, context.own_region), event, context.at)
             });
         }
     }
 
-    /// Brings a guard up to date, announces its claim, and drops it if nothing is in doubt.
+    /// Brings a guard up to date, announces its claim, and drops it if it is empty.
     pub(super) fn update_guard(&mut self, key: Key, at: Stamp) {
         // Expired leases are exported first, so that the claim never shrinks ahead of their charge.
-        self.end_leases_of(key, at);
-        self.replication.changed.remove(&key);
-        self.replication.active.remove(&key);
+        self.expire_leases_of(key, at);
+        self.replication.guards_to_update.remove(&key);
+        self.replication.waiting_guards.remove(&key);
         let Some(mut guard) = self.replication.guards.remove(&key) else { return };
         let spec = Arc::clone(&guard.spec);
-        let (context, peek) = self.context(key, &spec, at);
-        guard.settle(context, || self.read_counter(key, &spec, at));
-        if let Some(change) = guard.resize(context, peek.reset_after) {
+        let (context, peek) = self.guard_context(key, &spec, at);
+        guard.apply_acks_and_timeouts(context, || self.read_counter(key, &spec, at));
+        if let Some(change) = guard.resize_claim(context, peek.reset_after) {
             let event = Event { key, spec, version: self.replication.next_version(), at, change };
-            guard.observe((context.own, context.own), &event, at);
+            guard.record_event((context.own_region, context.own_region), &event, at);
             self.replication.staged.push(event);
         }
         if !guard.unstable.is_empty() || guard.own_claim.is_active(at) {
-            self.replication.active.insert(key);
+            self.replication.waiting_guards.insert(key);
         }
         if !guard.is_empty() {
             self.replication.guards.insert(key, guard);
         }
     }
 
-    pub(super) fn context(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (Context<'_>, Decision) {
+    pub(super) fn guard_context(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (Context<'_>, Decision) {
         let (_, peek) = self.counter_at(key, spec, at).expect("a counter without a copy is stored");
-        let (links, own, leased) =
-            (&self.replication.links, self.replication.own(), self.ledger.outstanding(key, at).units());
-        (Context { links, own, at, left: peek.remaining, leased }, peek)
+        let (links, own_region, leased) = (
+            &self.replication.links,
+            self.replication.own_region(),
+            self.ledger.outstanding(key, at).units(),
+        );
+        (Context { links, own_region, at, left: peek.remaining, leased }, peek)
     }
 
     fn room(&self, key: Key, spec: &LimitSpec, context: Context<'_>) -> Room {
@@ -187,9 +191,9 @@ impl Shard {
         if spec.limit.is_strict() {
             guard.set_spec(spec, at);
         }
-        let result = change(&mut guard, self.context(key, spec, at).0);
+        let result = change(&mut guard, self.guard_context(key, spec, at).0);
         self.replication.guards.insert(key, guard);
-        self.replication.changed.insert(key);
+        self.replication.guards_to_update.insert(key);
         Some(result)
     }
 }

@@ -12,7 +12,7 @@ fn spec(algorithm: Algorithm) -> LimitSpec {
 }
 
 /// Two counters of two algorithms and two replies.
-fn taken() -> Snapshot {
+fn valid_snapshot() -> Snapshot {
     let mut shard = Shard::new(Bounds::default());
     let acquire = |seq, limit| {
         let key = Key { high: seq << 60, low: seq };
@@ -29,15 +29,15 @@ fn taken() -> Snapshot {
 
 #[track_caller]
 fn check(change: impl FnOnce(&mut Snapshot), expected: RestoreError) {
-    let mut snapshot = taken();
+    let mut snapshot = valid_snapshot();
     change(&mut snapshot);
     assert_eq!(Shard::restore(snapshot, Bounds::default()).expect_err("inconsistent"), expected);
 }
 
 #[test]
 fn an_untouched_snapshot_restores() {
-    let shard = Shard::restore(taken(), Bounds::default()).expect("consistent");
-    assert_eq!((shard.snapshot(), shard.keys()), (taken(), 2));
+    let shard = Shard::restore(valid_snapshot(), Bounds::default()).expect("consistent");
+    assert_eq!((shard.snapshot(), shard.keys()), (valid_snapshot(), 2));
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn two_replies_to_one_request_are_refused() {
 #[test]
 fn a_shard_may_be_restored_beyond_its_bounds_and_then_refuses_newcomers() {
     let bounds = Bounds { keys_max: 1, ..Bounds::default() };
-    let mut shard = Shard::restore(taken(), bounds).expect("consistent");
+    let mut shard = Shard::restore(valid_snapshot(), bounds).expect("consistent");
     let demands =
         vec![Demand { key: Key { high: 5, low: 5 }, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
     let commands = vec![Command::Acquire(Acquire { id: None, demands, remember_denial: true })];
@@ -106,7 +106,7 @@ fn a_shard_may_be_restored_beyond_its_bounds_and_then_refuses_newcomers() {
 #[test]
 fn a_shard_that_begins_anew_goes_on_from_its_snapshots_time_or_later() {
     let began = |at| {
-        let mut snapshot = taken();
+        let mut snapshot = valid_snapshot();
         snapshot.prepare_for_new_cluster(Stamp(at));
         Shard::restore(snapshot, Bounds::default()).expect("consistent").last()
     };

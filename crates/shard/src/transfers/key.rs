@@ -13,7 +13,7 @@ use leasehold_limit::{
 use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use super::peer::{LONG_WAIT, Link, OVERDUE, Peer, PendingTransfer, SOON};
+use super::peer::{ASK_AGAIN_AFTER, LONG_WAIT, Link, OVERDUE, Peer, PendingTransfer};
 use super::{Outbox, PRUNE_INTERVAL, Transfer};
 use crate::{LimitSpec, Reply};
 
@@ -32,7 +32,7 @@ const RETRIES_WITHIN: Nanos = Nanos::from_secs(3);
 
 /// A counter that has used half of its share.
 #[derive(Clone, Debug)]
-pub(super) struct Tracked {
+pub(super) struct TrackedShare {
     /// The limit of this region's share.
     pub(super) spec: LimitSpec,
     peers: Vec<Peer>,
@@ -68,15 +68,16 @@ struct Charged {
 
 /// The counter after a reply.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Level {
+pub(super) struct ShareLevel {
     pub(super) left: u64,
     /// The units that a denied request needs.
     pub(super) need: Option<u64>,
     pub(super) at: Stamp,
 }
 
-impl Tracked {
+impl TrackedShare {
     pub(super) fn new(spec: &LimitSpec, share: RegionShare, assumed_left: u64, at: Stamp) -> Self {
+        // Transfers must not inherit the settings of one request, such as its operation.
         let limit = spec.limit.stored().with_commit_mode(CommitMode::Unspecified);
         let others = share.all().filter(|other| *other != share);
         let peer = |other: RegionShare| {
@@ -104,7 +105,7 @@ impl Tracked {
     }
 
     /// Notes a request.
-    pub(super) fn used(&mut self, level: Level) {
+    pub(super) fn used(&mut self, level: ShareLevel) {
         (self.used_at, self.is_used_here) = (level.at, true);
         if level.need.is_some() {
             let run = self.shortage.filter(|shortage| level.at.since(shortage.last) <= RETRIES_WITHIN);
@@ -116,7 +117,7 @@ impl Tracked {
     pub(super) fn rebalance(
         &mut self,
         key: Key,
-        level: Level,
+        level: ShareLevel,
         outbox: &mut Outbox,
         movable: impl FnOnce() -> Option<TransferableUsage>,
     ) {
@@ -137,7 +138,7 @@ impl Tracked {
     }
 
     /// Notes that another region took tokens. A small share leaves the rest to it, or both would pull them back and forth.
-    pub(super) const fn gave(&mut self) {
+    pub(super) const fn note_tokens_given(&mut self) {
         self.is_used_here = false;
     }
 
@@ -152,7 +153,7 @@ impl Tracked {
     }
 
     /// Whether to fetch a unit for the surplus although the share is full.
-    pub(super) fn wants_reserve(&self, at: Stamp) -> bool {
+    pub(super) fn wants_spare_token(&self, at: Stamp) -> bool {
         self.surplus.is_some() && self.is_used_here && self.was_short(at)
     }
 
@@ -166,14 +167,14 @@ impl Tracked {
     }
 
     /// The shares that seem to have enough to spare, as index and units, the best first.
-    fn givers(&self, Level { left, need, at }: Level, outbox: &Outbox) -> Vec<(usize, u64)> {
+    fn givers(&self, ShareLevel { left, need, at }: ShareLevel, outbox: &Outbox) -> Vec<(usize, u64)> {
         let keep = if need.is_some() { 0 } else { left };
         let ready = self
             .peers
             .iter()
             .enumerate()
             .filter(|(_, peer)| peer.pending.is_none() && outbox.link(peer).is_up(at));
-        let spare = ready.map(|(index, peer)| (index, peer.most(at).saturating_sub(keep)));
+        let spare = ready.map(|(index, peer)| (index, peer.left_at_most(at).saturating_sub(keep)));
         let limit = &self.spec.limit;
         let least = keep.max(1).max(limit.earned_in(GATHER_FOR).min(limit.cap() / TRANSFER_MIN_DIVISOR));
         let mut givers: Vec<_> = spare.filter(|&(_, spare)| spare >= least).collect();
@@ -185,16 +186,16 @@ impl Tracked {
     fn transfer(
         &mut self,
         key: Key,
-        level: Level,
+        level: ShareLevel,
         mut givers: Vec<(usize, u64)>,
         movable: TransferableUsage,
         outbox: &mut Outbox,
     ) {
-        let Level { left, need, at } = level;
+        let ShareLevel { left, need, at } = level;
         let times = givers.iter().map(|&(index, _)| outbox.link(&self.peers[index]).transfer_time());
         let done_at = at.after(times.max().unwrap_or_default());
-        let reserve = u64::from(self.wants_reserve(at));
-        let shortfall = self.surplus.and_then(|surplus| surplus.shortfall(&movable, reserve, done_at));
+        let spare_tokens = u64::from(self.wants_spare_token(at));
+        let shortfall = self.surplus.and_then(|surplus| surplus.shortfall(&movable, spare_tokens, done_at));
         let usage = shortfall.unwrap_or_else(|| {
             let limit = &self.spec.limit;
             // Leased tokens cannot be credited, so more than this would be wasted.
@@ -230,8 +231,9 @@ impl Tracked {
 
     /// The units that a retried request lacks. A small part of a token is not worth a whole one elsewhere, unless the
     /// caller insists and the share is slow to earn it.
-    fn missing_for_retry(&self, Level { left, need, .. }: Level) -> u64 {
-        let is_retried = self.shortage.is_some_and(|Shortage { first, last }| last.since(first) >= SOON);
+    fn missing_for_retry(&self, ShareLevel { left, need, .. }: ShareLevel) -> u64 {
+        let is_retried =
+            self.shortage.is_some_and(|Shortage { first, last }| last.since(first) >= ASK_AGAIN_AFTER);
         let is_slow = self.spec.limit.is_shared_bucket() && self.spec.limit.earned_in(RETRIES_WITHIN) == 0;
         need.filter(|_| is_retried && is_slow).map_or(0, |need| need.saturating_sub(left))
     }
@@ -243,7 +245,7 @@ impl Tracked {
     }
 
     /// Peeks at regions that are down, and at shares on which a long denial rests.
-    fn probe(&mut self, key: Key, Level { need, at, .. }: Level, outbox: &mut Outbox) {
+    fn probe(&mut self, key: Key, ShareLevel { need, at, .. }: ShareLevel, outbox: &mut Outbox) {
         for index in 0..self.peers.len() {
             let (peer, link) = (&self.peers[index], outbox.link(&self.peers[index]));
             let is_due = if link.is_up(at) {
@@ -259,13 +261,14 @@ impl Tracked {
         }
     }
 
+    /// Asks a peer for up to `units`, as far as that leaves it `keep` tokens.
     fn send(&mut self, key: Key, index: usize, (keep, units): (u64, u64), at: Stamp, outbox: &mut Outbox) {
         let peer = &mut self.peers[index];
         outbox.last_id += 1;
         let is_promising = units > 0
-            && peer
-                .last_reply
-                .is_none_or(|(last_reply, _)| last_reply.remaining > 0 || last_reply.next_unit_after > SOON);
+            && peer.last_reply.is_none_or(|(last_reply, _)| {
+                last_reply.remaining > 0 || last_reply.next_unit_after > ASK_AGAIN_AFTER
+            });
         peer.pending = Some(PendingTransfer { id: outbox.last_id, sent: at, units, is_promising });
         outbox.links.entry(peer.region).or_default().sent(at);
         let limit = peer.limit.clone().with_operation(Operation::TransferIn { keep });
@@ -373,7 +376,7 @@ impl Tracked {
     }
 
     /// An estimate of the tokens that reachable regions have left, or have sent here.
-    pub(super) fn elsewhere(&self, outbox: &Outbox, at: Stamp) -> u64 {
+    pub(super) fn tokens_elsewhere(&self, outbox: &Outbox, at: Stamp) -> u64 {
         let left = |peer: &Peer| peer.left(at).unwrap_or(self.assumed_left.min(peer.limit.cap()));
         self.reachable(outbox, at).map(left).fold(
             self.charged().saturating_add(self.surplus.map_or(0, |surplus| surplus.units())),
@@ -395,18 +398,19 @@ impl Tracked {
         let is_moving = is_crediting
             || self.has_credit()
             || reachable().any(|peer| peer.pending.is_some_and(|pending| pending.units > 0));
-        let most = reachable().map(|peer| peer.most(at)).fold(self.charged(), u64::saturating_add);
+        let left_at_most =
+            reachable().map(|peer| peer.left_at_most(at)).fold(self.charged(), u64::saturating_add);
         let is_low = |peer: &Peer| {
             peer.recently_left(OVERDUE, at).is_some_and(|left| left <= peer.limit.cap() / LOW_DIVISOR)
         };
         let is_overloaded = RefillSpeed::of(&self.spec.limit) != RefillSpeed::Slow && reachable().all(is_low);
-        is_moving && (is_crediting || most >= missing) && !is_overloaded
+        is_moving && (is_crediting || left_at_most >= missing) && !is_overloaded
     }
 
     /// When `missing` more units can be had from any region, given that this one has them after `local`.
     pub(super) fn retry_after(&mut self, missing: u64, local: Nanos, outbox: &Outbox, at: Stamp) -> Nanos {
         let limit = &self.spec.limit;
-        let further = missing.saturating_sub(self.elsewhere(outbox, at)).saturating_sub(1);
+        let further = missing.saturating_sub(self.tokens_elsewhere(outbox, at)).saturating_sub(1);
         let from = |peer: &Peer| match (Self::is_reachable(peer, outbox, at), peer.next_unit_after(at)) {
             (false, _) => LONG_WAIT,
             (true, first) => Nanos(

@@ -11,7 +11,7 @@ pub(super) const LONG_WAIT: Nanos = Nanos::from_secs(5);
 /// Tokens that reach a share which has its own again within this time are not worth another request.
 pub(super) const SHORT_WAIT: Nanos = Nanos::from_millis(500);
 /// When an empty share that expects tokens, from leases or transfers, tells other regions to ask again.
-pub(super) const SOON: Nanos = Nanos::from_millis(100);
+pub(super) const ASK_AGAIN_AFTER: Nanos = Nanos::from_millis(100);
 /// Assumed until a transfer was timed.
 const ROUND_TRIP_FIRST: Nanos = Nanos::from_millis(200);
 
@@ -93,7 +93,7 @@ impl Peer {
     }
 
     /// The most that the share may have.
-    pub(super) fn most(&self, at: Stamp) -> u64 {
+    pub(super) fn left_at_most(&self, at: Stamp) -> u64 {
         self.left(at).filter(|_| !self.may_have_gained).unwrap_or(self.limit.cap())
     }
 

@@ -3,23 +3,22 @@
 //!
 //! Invariant: a review changes only `remaining` and the waits in a reply, never a grant.
 //!
-//! A small share's *surplus* is tokens that it had no room for. A key is in `lowering` while a proposed entry lowers
-//! its usage.
+//! A small share's *surplus* is tokens that it had no room for.
 
 use leasehold_lease::LeaseReply;
 use leasehold_lease::recall::{PROVISIONAL, Recalls};
 use leasehold_limit::{Decision, Operation, RetryAfter, TransferableUsage};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use super::key::{Level, Tracked};
-use super::peer::{LONG_WAIT, SHORT_WAIT, SOON};
+use super::key::{ShareLevel, TrackedShare};
+use super::peer::{ASK_AGAIN_AFTER, LONG_WAIT, SHORT_WAIT};
 use super::{TRACKED_MAX, Transfers};
 use crate::{Acquire, Acquired, Batch, Command, LimitSpec, Reply, Shard};
 
 /// The reply of this region's share alone.
 #[derive(Clone, Copy, Debug)]
-struct Local {
-    level: Level,
+struct LocalReply {
+    level: ShareLevel,
     /// Tokens granted.
     granted: u64,
     /// When the share has the needed tokens.
@@ -75,8 +74,9 @@ impl Transfers {
                 let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
                 let may_fit = matches!(decision.retry_after, Some(RetryAfter::In(_))) && !is_recorded;
                 let need = may_fit.then_some(if operation == Operation::Check { need } else { 1 });
-                let level = Level { left: decision.remaining, need, at };
-                let local = Local { level, granted: decision.granted, retry_after: decision.retry_after };
+                let level = ShareLevel { left: decision.remaining, need, at };
+                let local =
+                    LocalReply { level, granted: decision.granted, retry_after: decision.retry_after };
                 (decision.remaining, decision.retry_after) =
                     self.review_share(shard, demand.key, spec, local);
                 decision.next_unit_after = match decision.retry_after {
@@ -128,12 +128,12 @@ impl Transfers {
         let due = self
             .keys
             .iter_mut()
-            .filter(|(key, tracked)| tracked.wants_top_up(at) && !self.lowering.contains(key));
+            .filter(|(key, tracked)| tracked.wants_top_up(at) && !self.credit_in_flight.contains(key));
         for (&key, tracked) in due {
             let spec = tracked.spec.clone();
             if let Some((counter, _)) = shard.counter_at(key, &spec, at) {
-                let left = if tracked.wants_reserve(at) { 0 } else { counter.left };
-                let level = Level { left, need: None, at };
+                let left = if tracked.wants_spare_token(at) { 0 } else { counter.left };
+                let level = ShareLevel { left, need: None, at };
                 tracked.rebalance(key, level, &mut self.outbox, || shard.movable(key, &spec, at));
             }
         }
@@ -143,12 +143,12 @@ impl Transfers {
     fn review_given(&mut self, key: Key, decision: &mut Decision, at: Stamp) {
         if decision.granted > 0 {
             self.credited_elsewhere(key.high, at);
-            self.keys.entry(key).and_modify(Tracked::gave);
+            self.keys.entry(key).and_modify(TrackedShare::note_tokens_given);
         }
-        let expects_tokens = self.lowering.contains(&key)
+        let expects_tokens = self.credit_in_flight.contains(&key)
             || self.keys.get(&key).is_some_and(|tracked| tracked.expects_tokens(at));
         if expects_tokens && decision.next_unit_after > SHORT_WAIT {
-            decision.next_unit_after = SOON;
+            decision.next_unit_after = ASK_AGAIN_AFTER;
         }
     }
 
@@ -162,8 +162,8 @@ impl Transfers {
     ) {
         // With tokens left, a refusal is a holder's fair share being used up.
         let need = (leased.retry_after.is_some() && leased.remaining == 0).then_some(1);
-        let level = Level { left: leased.remaining, need, at };
-        let local = Local {
+        let level = ShareLevel { left: leased.remaining, need, at };
+        let local = LocalReply {
             level,
             granted: leased.granted.saturating_add(leased.sync),
             retry_after: leased.retry_after,
@@ -181,9 +181,9 @@ impl Transfers {
         shard: &Shard,
         key: Key,
         spec: &LimitSpec,
-        local: Local,
+        local: LocalReply,
     ) -> (u64, Option<RetryAfter>) {
-        let Local { level: level @ Level { left, need, at }, granted, retry_after } = local;
+        let LocalReply { level: level @ ShareLevel { left, need, at }, granted, retry_after } = local;
         let Some(share) = spec.limit.region_share().filter(|share| share.regions() > 1) else {
             return (left, retry_after);
         };
@@ -199,7 +199,7 @@ impl Transfers {
             // A share that was already low has received transfers, or was used under an earlier
             // leader. Assume that the other shares are as low.
             let assumed_left = if left.saturating_add(granted) > cap / 2 { whole } else { left };
-            self.keys.entry(key).or_insert_with(|| Tracked::new(spec, share, assumed_left, at));
+            self.keys.entry(key).or_insert_with(|| TrackedShare::new(spec, share, assumed_left, at));
         }
         let Some(tracked) = self.keys.get_mut(&key) else {
             return match need {
@@ -207,17 +207,17 @@ impl Transfers {
                 None => (left.saturating_add(whole - cap), retry_after),
             };
         };
-        let (is_lowering, current) = (self.lowering.contains(&key), tracked.spec.clone());
-        let movable = || if is_lowering { None } else { shard.movable(key, &current, at) };
+        let (has_credit_in_flight, current) = (self.credit_in_flight.contains(&key), tracked.spec.clone());
+        let movable = || if has_credit_in_flight { None } else { shard.movable(key, &current, at) };
         tracked.used(level);
         tracked.rebalance(key, level, &mut self.outbox, movable);
-        let remaining = left.saturating_add(tracked.elsewhere(&self.outbox, at)).min(whole);
+        let remaining = left.saturating_add(tracked.tokens_elsewhere(&self.outbox, at)).min(whole);
         let (Some(need), Some(RetryAfter::In(wait))) = (need, retry_after) else {
             return (remaining, retry_after);
         };
         let missing = need.saturating_sub(left);
         if retry_after == Some(PROVISIONAL)
-            || tracked.is_worth_waiting(missing, is_lowering, &self.outbox, at)
+            || tracked.is_worth_waiting(missing, has_credit_in_flight, &self.outbox, at)
         {
             return (left, Some(PROVISIONAL));
         }
@@ -240,6 +240,7 @@ impl Shard {
     }
 
     /// Tells the other region that leased tokens may come back soon, and recalls them if it has run out.
+    /// It then lets this share `keep` no tokens.
     fn review_transfer(
         &self,
         recalls: &mut Recalls,
@@ -252,7 +253,7 @@ impl Shard {
         if decision.remaining > 0 || self.ledger.outstanding(key, at).units() == 0 {
             return;
         }
-        decision.next_unit_after = decision.next_unit_after.min(SOON);
+        decision.next_unit_after = decision.next_unit_after.min(ASK_AGAIN_AFTER);
         if keep == 0
             && let Some((counter, mut peek)) = self.counter_at(key, spec, at)
         {

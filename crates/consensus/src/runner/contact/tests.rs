@@ -9,10 +9,13 @@ fn ms(millis: u64) -> Stamp {
     START.after(Nanos::from_millis(millis))
 }
 
+/// Whether node 1, the leader of term 5, has its lease after these (follower, term, sent ms) appends.
 fn has_lease(accepted: &[(u64, u64, u64)], at: u64) -> bool {
-    let contact = Contact::new(LEASE, Stamp::ZERO);
-    accepted.iter().for_each(|(follower, term, sent)| contact.accept(*follower, *term, ms(*sent)));
-    contact.has_lease(1, 5, &[BTreeSet::from([1, 2, 3])], ms(at))
+    let leader_lease = LeaderLease::new(LEASE, Stamp::ZERO);
+    accepted
+        .iter()
+        .for_each(|(follower, term, sent)| leader_lease.record_accepted_append(*follower, *term, ms(*sent)));
+    leader_lease.has_lease(1, 5, &[BTreeSet::from([1, 2, 3])], ms(at))
 }
 
 #[test]
@@ -43,37 +46,37 @@ fn a_non_voter_does_not_uphold_the_lease() {
 
 #[test]
 fn a_voter_promises_a_lease_after_it_heard_a_leader() {
-    let contact = Contact::new(LEASE, Stamp::ZERO);
-    assert_eq!(contact.refuses_votes_for(START, CANDIDATE_GRACE), Nanos::ZERO);
-    contact.record_leader_contact(START);
-    assert_eq!(contact.refuses_votes_for(ms(100), CANDIDATE_GRACE), Nanos::from_millis(200));
-    assert_eq!(contact.refuses_votes_for(ms(300), CANDIDATE_GRACE), Nanos::ZERO);
+    let leader_lease = LeaderLease::new(LEASE, Stamp::ZERO);
+    assert_eq!(leader_lease.refuses_votes_for(START, CANDIDATE_GRACE), Nanos::ZERO);
+    leader_lease.record_leader_contact(START);
+    assert_eq!(leader_lease.refuses_votes_for(ms(100), CANDIDATE_GRACE), Nanos::from_millis(200));
+    assert_eq!(leader_lease.refuses_votes_for(ms(300), CANDIDATE_GRACE), Nanos::ZERO);
 }
 
 #[test]
 fn a_restarted_voter_keeps_a_promise_that_it_may_have_made() {
-    let contact = Contact::new(LEASE, ms(300));
-    assert_eq!(contact.refuses_votes_for(ms(100), CANDIDATE_GRACE), Nanos::from_millis(200));
-    assert_eq!(contact.restart_delay(ms(301)), Nanos::ZERO);
+    let leader_lease = LeaderLease::new(LEASE, ms(300));
+    assert_eq!(leader_lease.refuses_votes_for(ms(100), CANDIDATE_GRACE), Nanos::from_millis(200));
+    assert_eq!(leader_lease.restart_delay(ms(301)), Nanos::ZERO);
 }
 
 #[test]
 fn a_candidate_that_has_a_vote_gets_the_time_to_win() {
-    let contact = Contact::new(LEASE, Stamp::ZERO);
-    contact.vote(START);
+    let leader_lease = LeaderLease::new(LEASE, Stamp::ZERO);
+    leader_lease.record_vote(START);
     assert_eq!(
-        contact.refuses_votes_for(ms(50), CANDIDATE_GRACE),
+        leader_lease.refuses_votes_for(ms(50), CANDIDATE_GRACE),
         Nanos(CANDIDATE_GRACE.0 - Nanos::from_millis(50).0)
     );
-    assert_eq!(contact.refuses_votes_for(START.after(CANDIDATE_GRACE), CANDIDATE_GRACE), Nanos::ZERO);
+    assert_eq!(leader_lease.refuses_votes_for(START.after(CANDIDATE_GRACE), CANDIDATE_GRACE), Nanos::ZERO);
 }
 
 #[test]
 fn a_lease_that_was_given_up_is_not_renewed_by_late_replies() {
-    let (contact, voters) = (Contact::new(Nanos(100), Stamp::ZERO), [BTreeSet::from([1, 2, 3])]);
-    contact.resign(4);
-    contact.accept(2, 4, Stamp(10));
-    assert!(!contact.has_lease(1, 4, &voters, Stamp(11)));
-    contact.accept(2, 6, Stamp(10));
-    assert!(contact.has_lease(1, 6, &voters, Stamp(11)));
+    let (leader_lease, voters) = (LeaderLease::new(Nanos(100), Stamp::ZERO), [BTreeSet::from([1, 2, 3])]);
+    leader_lease.resign(4);
+    leader_lease.record_accepted_append(2, 4, Stamp(10));
+    assert!(!leader_lease.has_lease(1, 4, &voters, Stamp(11)));
+    leader_lease.record_accepted_append(2, 6, Stamp(10));
+    assert!(leader_lease.has_lease(1, 6, &voters, Stamp(11)));
 }

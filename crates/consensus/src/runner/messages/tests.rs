@@ -29,14 +29,14 @@ fn request(previous: Option<u64>, indexes: &[u64]) -> AppendEntriesRequest<RaftT
     }
 }
 
-fn sent(request: &AppendEntriesRequest<RaftTypes>) -> Decoded<AppendEntriesRequest<RaftTypes>> {
+fn round_trip(request: &AppendEntriesRequest<RaftTypes>) -> Decoded<AppendEntriesRequest<RaftTypes>> {
     to_append_request(raft::decode(raft::encode(&append_request(request)))?)
 }
 
 #[test]
 fn entries_of_every_kind_arrive_as_they_were_sent() {
     for request in [request(Some(7), &[8, 9, 10]), request(None, &[0, 1]), request(Some(3), &[])] {
-        assert_eq!(format!("{:?}", sent(&request).unwrap()), format!("{request:?}"));
+        assert_eq!(format!("{:?}", round_trip(&request).unwrap()), format!("{request:?}"));
     }
 }
 
@@ -45,7 +45,7 @@ fn entries_that_do_not_follow_each_other_are_refused() {
     for request in
         [request(Some(7), &[9]), request(Some(7), &[8, 10]), request(None, &[1]), request(Some(7), &[8, 8])]
     {
-        assert_eq!(sent(&request).unwrap_err(), RaftMessageError::Malformed);
+        assert_eq!(round_trip(&request).unwrap_err(), RaftMessageError::Malformed);
     }
 }
 

@@ -13,7 +13,7 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::{Entry, EntryPayload, LogId};
 use parking_lot::Mutex;
 
-use super::transfer::Transfer;
+use super::transfer::AppendTask;
 use super::{Acknowledged, Peer};
 use crate::log::openraft_store::AppendObserver;
 use crate::runner::messages;
@@ -33,7 +33,7 @@ pub(super) struct Progress {
     /// The leader's commit index in openraft's last request.
     pub(super) committed: Option<LogId<u64>>,
     /// An append that openraft has yet to ask for.
-    pub(super) early: Option<Transfer>,
+    pub(super) early: Option<AppendTask>,
 }
 
 impl EarlyAppends {
@@ -69,7 +69,7 @@ impl AppendObserver for EarlyAppends {
                     leader_commit: progress.committed,
                 };
                 let payload = raft::encode(&messages::append_request(&request));
-                progress.early = Some(Transfer::early(peer.clone(), &request, payload));
+                progress.early = Some(AppendTask::early(peer.clone(), &request, payload));
             }
         }
     }

@@ -30,7 +30,7 @@ const HEARTBEATS_PER_LEASE: u64 = 4;
 type Reply = Result<AppendEntriesResponse<u64>, Failure>;
 
 /// An append in flight. Dropping it cancels it.
-pub(super) struct Transfer {
+pub(super) struct AppendTask {
     vote: Vote<u64>,
     previous: Option<LogId<u64>>,
     last: Option<LogId<u64>>,
@@ -38,7 +38,7 @@ pub(super) struct Transfer {
     task: JoinSet<Reply>,
 }
 
-impl Transfer {
+impl AppendTask {
     /// `payload` is the encoded request.
     pub(super) fn bulk(peer: Peer, request: &AppendEntriesRequest<RaftTypes>, payload: Bytes) -> Self {
         let (vote, previous) = (request.vote, request.prev_log_id);
@@ -98,7 +98,7 @@ async fn probe(peer: &Peer, vote: Vote<u64>, entry: Option<LogId<u64>>) -> Reply
 }
 
 async fn send_heartbeats(peer: &Peer, vote: Vote<u64>) -> Infallible {
-    let every = Duration::from_nanos(peer.contact.lease().0 / HEARTBEATS_PER_LEASE);
+    let every = Duration::from_nanos(peer.leader_lease.duration().0 / HEARTBEATS_PER_LEASE);
     sleep(every).await;
     loop {
         // The transfer itself reports a broken connection or a newer leader.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::super::snapshots::{Stored, referenced};
+use super::super::snapshots::{SnapshotFile, snapshot_path};
 use super::*;
 
 fn piece(id: &str, offset: u64, data: &'static [u8], whole: &[u8]) -> SnapshotChunk {
@@ -22,7 +22,8 @@ fn piece(id: &str, offset: u64, data: &'static [u8], whole: &[u8]) -> SnapshotCh
 fn check(pieces: &[SnapshotChunk], expected: Result<Option<&[u8]>, RaftMessageError>) {
     let dir = tempfile::tempdir().unwrap();
     let snapshots = SnapshotDir::new(dir.path().to_owned());
-    let read = |whole: Snapshot<RaftTypes>| Stored::open(referenced(*whole.snapshot))?.next_chunk(100);
+    let read =
+        |whole: Snapshot<RaftTypes>| SnapshotFile::open(snapshot_path(*whole.snapshot))?.next_chunk(100);
     let mut slot = None;
     let mut last = Ok(None);
     for piece in pieces {

@@ -15,7 +15,7 @@ use crate::runner::messages;
 use crate::types::GroupId;
 
 const SERVING: u8 = 1;
-const ROLLED_BACK: u8 = 2;
+const HAS_LOST_WRITES: u8 = 2;
 
 /// One node's stored Raft state for a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(super) struct Report {
     /// Whether the reporting node leads and holds the leader lease.
     pub(super) serving: bool,
     /// Whether the reporting node has lost writes itself.
-    pub(super) rolled_back: bool,
+    pub(super) has_lost_writes: bool,
 }
 
 impl Report {
@@ -42,7 +42,7 @@ impl Report {
 
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_u8((u8::from(self.serving) * SERVING) | (u8::from(self.rolled_back) * ROLLED_BACK));
+        out.put_u8((u8::from(self.serving) * SERVING) | (u8::from(self.has_lost_writes) * HAS_LOST_WRITES));
         out.put_u64_le(self.acknowledged);
         out.put(raft::encode(&messages::vote_reply(&VoteResponse::new(self.vote, self.last, false))));
         out.freeze()
@@ -51,8 +51,8 @@ impl Report {
     pub(super) fn decode(mut from: Bytes) -> Option<Self> {
         let (flags, acknowledged) = (from.try_get_u8().ok()?, from.try_get_u64_le().ok()?);
         let reply = messages::to_vote_reply(raft::decode(from).ok()?).ok()?;
-        let (serving, rolled_back) = (flags & SERVING != 0, flags & ROLLED_BACK != 0);
-        Some(Self { vote: reply.vote, last: reply.last_log_id, acknowledged, serving, rolled_back })
+        let (serving, has_lost_writes) = (flags & SERVING != 0, flags & HAS_LOST_WRITES != 0);
+        Some(Self { vote: reply.vote, last: reply.last_log_id, acknowledged, serving, has_lost_writes })
     }
 
     /// Whether this report shows that `me` once synced more than it has in `own`.
@@ -72,10 +72,14 @@ impl Report {
 }
 
 /// Whether the reports include another member of every majority that `me` can have been part of.
-pub(super) fn is_conclusive(me: u64, voter_sets: &[BTreeSet<u64>], reports: &BTreeMap<u64, Report>) -> bool {
+pub(super) fn overlaps_every_majority(
+    me: u64,
+    voter_sets: &[BTreeSet<u64>],
+    reports: &BTreeMap<u64, Report>,
+) -> bool {
     let covered = |voters: &BTreeSet<u64>| {
         let unknown =
-            voters.iter().filter(|voter| reports.get(voter).is_none_or(|report| report.rolled_back));
+            voters.iter().filter(|voter| reports.get(voter).is_none_or(|report| report.has_lost_writes));
         unknown.count() <= voters.len() / 2
             || voters.iter().all(|voter| *voter == me || reports.contains_key(voter))
     };
@@ -120,9 +124,13 @@ mod tests {
     #[test]
     fn a_survey_needs_a_witness_of_every_majority() {
         let check = |voters: u64, reports: &[Report]| {
-            is_conclusive(1, &[(1..=voters).collect()], &(2..).zip(reports.iter().copied()).collect())
+            overlaps_every_majority(
+                1,
+                &[(1..=voters).collect()],
+                &(2..).zip(reports.iter().copied()).collect(),
+            )
         };
-        let (intact, lost) = (Report::default(), Report { rolled_back: true, ..Report::default() });
+        let (intact, lost) = (Report::default(), Report { has_lost_writes: true, ..Report::default() });
         assert!(check(1, &[]) && check(3, &[intact, lost]) && check(5, &[intact; 3]));
         assert!(!check(3, &[intact]) && !check(5, &[intact, intact, lost]));
         assert!(check(5, &[Report { serving: true, ..intact }]));
@@ -130,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_report_survives_the_wire() {
-        let report = Report { acknowledged: 7, rolled_back: true, ..following(3, 2, 8) };
+        let report = Report { acknowledged: 7, has_lost_writes: true, ..following(3, 2, 8) };
         assert_eq!(Report::decode(report.encode()), Some(report));
         assert_eq!(Report::decode(report.encode().slice(..9)), None);
     }

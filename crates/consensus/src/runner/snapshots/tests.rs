@@ -78,7 +78,7 @@ fn a_streamed_file_has_the_documented_layout() {
             [MAGIC, &meta_len.to_le_bytes()[..], &meta, &state_len.to_le_bytes(), state].concat();
         expected.extend(crc32c(&expected).to_le_bytes());
         assert!(fs::read(&path).unwrap() == expected);
-        assert_eq!(Stored::open(path).unwrap().checksum, crc32c(state));
+        assert_eq!(SnapshotFile::open(path).unwrap().checksum, crc32c(state));
     }
 }
 

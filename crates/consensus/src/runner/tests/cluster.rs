@@ -72,7 +72,7 @@ pub(super) struct Cluster {
     /// The nodes whose log is on a simulated disk.
     pub(super) disks: BTreeMap<u64, SimDisk>,
     configure: fn(&mut RunnerConfig),
-    pub(super) fatal: Arc<Mutex<Vec<String>>>,
+    pub(super) fatal_errors: Arc<Mutex<Vec<String>>>,
 }
 
 impl Cluster {
@@ -83,12 +83,12 @@ impl Cluster {
             disks: BTreeMap::new(),
             nodes: BTreeMap::new(),
             configure,
-            fatal: Arc::default(),
+            fatal_errors: Arc::default(),
         }
     }
 
     /// Where a node that doesn't run yet will keep its groups.
-    pub(super) fn groups_of(&mut self, id: u64) -> std::path::PathBuf {
+    pub(super) fn groups_dir(&mut self, id: u64) -> std::path::PathBuf {
         let dir = self.dirs.entry(id).or_insert_with(|| tempfile::tempdir().unwrap());
         let groups = dir.path().join("groups");
         std::fs::create_dir_all(&groups).unwrap();
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// Three nodes that know each other, with these groups, each bootstrapped by all of them.
-    pub(super) async fn of_three(groups: u32, configure: fn(&mut RunnerConfig)) -> Self {
+    pub(super) async fn three_nodes_with_groups(groups: u32, configure: fn(&mut RunnerConfig)) -> Self {
         let mut cluster = Self::empty(configure);
         for node in 1..=3 {
             cluster.start(node).await;
@@ -114,7 +114,7 @@ impl Cluster {
     /// Starts or restarts a node.
     pub(super) async fn start(&mut self, id: u64) {
         let dir = self.dirs.entry(id).or_insert_with(|| tempfile::tempdir().unwrap()).path().to_owned();
-        let node = open(id, &dir, self.disks.get(&id), self.configure, &self.fatal).await;
+        let node = open(id, &dir, self.disks.get(&id), self.configure, &self.fatal_errors).await;
         for (other, known) in &self.nodes {
             known.transport.set_peer(NodeId(id), &node.transport.address().to_string());
             node.transport.set_peer(NodeId(*other), &known.transport.address().to_string());
@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     /// Deletes a directory of a killed node.
-    pub(super) fn lose(&self, id: u64, directory: &str) {
+    pub(super) fn delete_directory(&self, id: u64, directory: &str) {
         std::fs::remove_dir_all(self.dirs[&id].path().join(directory)).unwrap();
     }
 
@@ -171,7 +171,7 @@ impl Cluster {
     }
 
     /// Waits until these nodes have applied the same, and checks that it makes the same state.
-    pub(super) async fn agree(&self, group: GroupId, nodes: &[u64]) {
+    pub(super) async fn await_same_state(&self, group: GroupId, nodes: &[u64]) {
         let mut states = Vec::new();
         until("all applied the same", || {
             states = nodes.iter().map(|id| self.runner(*id).state_hash(group)).collect();
@@ -195,15 +195,15 @@ async fn open(
     dir: &Path,
     disk: Option<&SimDisk>,
     configure: fn(&mut RunnerConfig),
-    fatal: &Arc<Mutex<Vec<String>>>,
+    fatal_errors: &Arc<Mutex<Vec<String>>>,
 ) -> Node {
     let identity = Some(Identity { cluster: ClusterId(1), node: NodeId(id) });
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let transport =
         Transport::start(listener, TransportConfig { identity, seed: id, secure: Arc::new(Plain) }).unwrap();
-    let (reported, told_too) = (Arc::clone(fatal), Arc::clone(fatal));
+    let (reported, disk_errors) = (Arc::clone(fatal_errors), Arc::clone(fatal_errors));
     let log_config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
-    let on_disk_fatal = Arc::new(move |error: &io::Error| told_too.lock().push(error.to_string()));
+    let on_disk_fatal = Arc::new(move |error: &io::Error| disk_errors.lock().push(error.to_string()));
     let log = match disk {
         Some(disk) => Log::open_on(Arc::new(disk.clone()), log_config, on_disk_fatal).unwrap(),
         None => Log::open(&dir.join("log"), log_config, on_disk_fatal).unwrap(),

@@ -21,10 +21,10 @@ fn corrupt(cluster: &Cluster, node: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_corrupt_follower_or_leader_is_rebuilt() {
-    let cluster = Cluster::of_three(2, |_| {}).await;
+    let cluster = Cluster::three_nodes_with_groups(2, |_| {}).await;
     for is_leader in [false, true] {
         cluster.propose(GROUP, "entry").await;
-        cluster.agree(GROUP, &[1, 2, 3]).await;
+        cluster.await_same_state(GROUP, &[1, 2, 3]).await;
         assert_eq!(compare(&cluster).await, Comparison::Equal);
         let leader = cluster.leader(GROUP).await;
         let (divergent, recorded) =
@@ -33,12 +33,12 @@ async fn a_corrupt_follower_or_leader_is_rebuilt() {
         assert_eq!(compare(&cluster).await, Comparison::Outvoted([NodeId(divergent)].into()));
         until("it is rebuilt", || cluster.recorded(divergent, GROUP) == recorded).await;
     }
-    assert_eq!(*cluster.fatal.lock(), [""; 0]);
+    assert_eq!(*cluster.fatal_errors.lock(), [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_busy_group_is_compared_and_nothing_is_discarded_without_a_majority() {
-    let cluster = Cluster::of_three(2, |_| {}).await;
+    let cluster = Cluster::three_nodes_with_groups(2, |_| {}).await;
     let load = async {
         loop {
             cluster.propose(GROUP, "load").await;
@@ -56,5 +56,5 @@ async fn a_busy_group_is_compared_and_nothing_is_discarded_without_a_majority() 
         () = load => {}
         () = comparisons => {}
     }
-    assert!(cluster.nodes.values().all(|node| !node.log.rollback().is_detected()));
+    assert!(cluster.nodes.values().all(|node| !node.log.lost_writes().is_detected()));
 }

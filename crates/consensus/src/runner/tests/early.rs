@@ -17,7 +17,7 @@ async fn a_leader_that_loses_the_entry_it_has_sent_acknowledges_nothing_and_catc
         node.runner.create_group(SHARD, &[1, 2, 3].map(NodeId).into()).await.unwrap();
     }
     cluster.propose(SHARD, "synced").await;
-    cluster.agree(SHARD, &[1, 2, 3]).await;
+    cluster.await_same_state(SHARD, &[1, 2, 3]).await;
     let leader = cluster.leader(SHARD).await;
     cluster.disks[&leader].cut_power_after(0);
     let proposed = cluster.runner(leader).propose(SHARD, "sent".into(), Instant::now() + TIMEOUT).await;
@@ -28,7 +28,7 @@ async fn a_leader_that_loses_the_entry_it_has_sent_acknowledges_nothing_and_catc
     cluster.disks[&leader].crash(0);
     cluster.start(leader).await;
     cluster.propose(SHARD, "later").await;
-    cluster.agree(SHARD, &[1, 2, 3]).await;
+    cluster.await_same_state(SHARD, &[1, 2, 3]).await;
     assert_eq!(cluster.recorded(leader, SHARD), ["synced", "sent", "later"]);
-    assert!(!cluster.nodes[&leader].log.rollback().is_detected());
+    assert!(!cluster.nodes[&leader].log.lost_writes().is_detected());
 }

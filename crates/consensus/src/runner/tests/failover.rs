@@ -12,7 +12,7 @@ fn all() -> impl Iterator<Item = GroupId> {
     (0..GROUPS).map(GroupId)
 }
 
-async fn settled(cluster: &Cluster) -> BTreeMap<GroupId, u64> {
+async fn await_leaders(cluster: &Cluster) -> BTreeMap<GroupId, u64> {
     let mut leaders = BTreeMap::new();
     for group in all() {
         leaders.insert(group, cluster.leader(group).await);
@@ -27,21 +27,21 @@ fn terms(cluster: &Cluster, id: u64) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_group_of_a_killed_leader_is_served_again_within_the_promise() {
     let mut times_ms = Vec::new();
-    let mut cluster = Cluster::of_three(GROUPS, |_| {}).await;
+    let mut cluster = Cluster::three_nodes_with_groups(GROUPS, |_| {}).await;
     for victim in 1..=3 {
-        let leaders = settled(&cluster).await;
-        let mut orphans: Vec<GroupId> = all().filter(|group| leaders[group] == victim).collect();
+        let leaders = await_leaders(&cluster).await;
+        let mut leaderless: Vec<GroupId> = all().filter(|group| leaders[group] == victim).collect();
         let killed = Instant::now();
         cluster.kill(victim).await;
         until("every group has a leader", || {
-            orphans.retain(|group| {
+            leaderless.retain(|group| {
                 let served = cluster.nodes.values().any(|node| node.runner.is_leader(*group));
                 if served {
                     times_ms.push(killed.elapsed().as_millis());
                 }
                 !served
             });
-            orphans.is_empty()
+            leaderless.is_empty()
         })
         .await;
         cluster.start(victim).await;
@@ -62,15 +62,15 @@ async fn every_group_of_a_killed_leader_is_served_again_within_the_promise() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_cut_off_and_comes_back_deposes_no_leader() {
-    let cluster = Cluster::of_three(GROUPS, |_| {}).await;
-    settled(&cluster).await;
+    let cluster = Cluster::three_nodes_with_groups(GROUPS, |_| {}).await;
+    await_leaders(&cluster).await;
     // Its own groups move away first, then it is cut off as a follower of all.
     cluster.nodes[&3].transport.isolate(true);
     until("the others serve all", || {
         all().all(|group| [1, 2].iter().any(|id| cluster.runner(*id).is_leader(group)))
     })
     .await;
-    let before = settled(&cluster).await;
+    let before = await_leaders(&cluster).await;
     let terms_before = terms(&cluster, 1);
     tokio::time::sleep(Duration::from_secs(2)).await;
     cluster.nodes[&3].transport.isolate(false);
@@ -79,13 +79,13 @@ async fn a_node_that_was_cut_off_and_comes_back_deposes_no_leader() {
     })
     .await;
     tokio::time::sleep(Duration::from_millis(700)).await;
-    assert_eq!(settled(&cluster).await, before);
+    assert_eq!(await_leaders(&cluster).await, before);
     assert_eq!(terms(&cluster, 1), terms_before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_cut_off_stops_serving_before_another_starts() {
-    let cluster = Cluster::of_three(1, |_| {}).await;
+    let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let group = GroupId(0);
     for _ in 0..3 {
         let old = cluster.leader(group).await;
@@ -110,7 +110,7 @@ async fn a_leader_that_is_cut_off_stops_serving_before_another_starts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_hands_over_when_asked() {
-    let cluster = Cluster::of_three(1, |_| {}).await;
+    let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let group = GroupId(0);
     cluster.propose(group, "before").await;
     let old = cluster.leader(group).await;
@@ -118,13 +118,13 @@ async fn a_leader_hands_over_when_asked() {
     cluster.runner(old).transfer(group, NodeId(new), Duration::from_secs(5)).await.unwrap();
     until("the other serves", || cluster.runner(new).is_leader(group)).await;
     cluster.propose(group, "after").await;
-    cluster.agree(group, &[1, 2, 3]).await;
+    cluster.await_same_state(group, &[1, 2, 3]).await;
     assert_eq!(cluster.recorded(new, group), ["before", "after"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handover_to_a_node_that_is_gone_ends_and_the_leader_goes_on() {
-    let mut cluster = Cluster::of_three(1, |_| {}).await;
+    let mut cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let group = GroupId(0);
     let old = cluster.leader(group).await;
     let gone = old % 3 + 1;
@@ -139,7 +139,7 @@ async fn a_handover_to_a_node_that_is_gone_ends_and_the_leader_goes_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_leader_with_open_connections_is_replaced() {
-    let cluster = Cluster::of_three(1, |_| {}).await;
+    let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let group = GroupId(0);
     let old = cluster.leader(group).await;
     let silent = Instant::now();
@@ -154,8 +154,8 @@ async fn a_silent_leader_with_open_connections_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_heartbeats_of_all_groups_leave_together() {
-    let cluster = Cluster::of_three(GROUPS, |_| {}).await;
-    settled(&cluster).await;
+    let cluster = Cluster::three_nodes_with_groups(GROUPS, |_| {}).await;
+    await_leaders(&cluster).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     let traffic = || cluster.nodes.values().map(|node| node.transport.traffic()).collect::<Vec<_>>();
     let before = traffic();

@@ -39,7 +39,7 @@ async fn a_successor_serves_without_waiting_for_the_lease() {
         for old in 1..=voters {
             let new = old % voters + 1;
             cluster.propose(GROUP, "entry").await;
-            cluster.agree(GROUP, &ids).await;
+            cluster.await_same_state(GROUP, &ids).await;
             cluster.runner(old).resign(GROUP, NodeId(new), TIMEOUT).await.unwrap();
             assert!(!cluster.runner(old).is_leader(GROUP));
             assert_eq!(cluster.leader(GROUP).await, new);
@@ -83,7 +83,7 @@ async fn a_late_resignation_does_not_end_the_lease_of_a_later_leader() {
     let term = cluster.runner(1).term_led(GROUP).unwrap();
     cluster.runner(1).resign(GROUP, NodeId(2), TIMEOUT).await.unwrap();
     cluster.propose(GROUP, "entry").await;
-    cluster.agree(GROUP, &[1, 2, 3]).await;
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
     let third = cluster.runner(3).0.group(GROUP).unwrap();
     for successor in [2, 3] {
         assert!(!handover::on_resignation(&third, NodeId(1), term, NodeId(successor)).await);
@@ -104,10 +104,10 @@ async fn a_leader_whose_successor_lacks_entries_keeps_its_term() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_successor_that_is_still_syncing_a_later_leaders_append_does_not_stand() {
     let cluster = with_long_lease(3).await;
-    cluster.agree(GROUP, &[1, 2, 3]).await;
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
     let term = cluster.runner(1).term_led(GROUP).unwrap();
     let successor = cluster.runner(2).0.group(GROUP).unwrap();
-    assert_eq!(std::mem::replace(&mut *successor.append_term.lock().await, term + 1), term);
+    assert_eq!(std::mem::replace(&mut *successor.highest_append_term.lock().await, term + 1), term);
     assert!(!handover::on_resignation(&successor, NodeId(1), term, NodeId(2)).await);
 }
 

@@ -14,7 +14,7 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 }
 
 async fn with_learner() -> Cluster {
-    let mut cluster = Cluster::of_three(1, |_| {}).await;
+    let mut cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     cluster.propose(GROUP, "early").await;
     cluster.start(4).await;
     cluster.runner(4).join_group(GROUP).await.unwrap();
@@ -41,18 +41,18 @@ async fn a_learner_catches_up_and_its_progress_is_seen() {
 async fn a_replica_is_replaced_by_another_and_the_group_goes_on() {
     let mut cluster = with_learner().await;
     let leader = cluster.leader(GROUP).await;
-    let out = leader % 3 + 1;
-    let voters: Vec<u64> = (1..=4).filter(|id| *id != out).collect();
+    let follower = leader % 3 + 1;
+    let voters: Vec<u64> = (1..=4).filter(|id| *id != follower).collect();
     cluster.runner(leader).change_voters(GROUP, &nodes(&voters), TIMEOUT).await.unwrap();
     let status = cluster.runner(leader).status(GROUP).await.unwrap();
     assert_eq!((status.voters, status.learners), (vec![nodes(&voters)], nodes(&[])));
-    cluster.runner(out).remove_group(GROUP).await.unwrap();
-    assert!(cluster.runner(out).groups().is_empty());
+    cluster.runner(follower).remove_group(GROUP).await.unwrap();
+    assert!(cluster.runner(follower).groups().is_empty());
     // The new voter counts: without the old leader it makes a majority with the third.
     cluster.kill(leader).await;
     cluster.propose(GROUP, "late").await;
     let left: Vec<u64> = voters.iter().copied().filter(|id| *id != leader).collect();
-    cluster.agree(GROUP, &left).await;
+    cluster.await_same_state(GROUP, &left).await;
     assert_eq!(cluster.recorded(4, GROUP), ["early", "late"]);
 }
 
@@ -65,7 +65,7 @@ async fn a_leader_can_be_replaced_too() {
     until("another serves", || voters.iter().any(|id| cluster.runner(*id).is_leader(GROUP))).await;
     cluster.runner(leader).remove_group(GROUP).await.unwrap();
     cluster.propose(GROUP, "late").await;
-    cluster.agree(GROUP, &voters).await;
+    cluster.await_same_state(GROUP, &voters).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,7 +84,7 @@ async fn a_replica_that_was_removed_can_come_back_empty() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_is_no_learner_yet_is_refused() {
-    let cluster = Cluster::of_three(1, |_| {}).await;
+    let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let leader = cluster.runner(cluster.leader(GROUP).await);
     let refused = leader.change_voters(GROUP, &nodes(&[1, 2, 9]), TIMEOUT).await;
     assert!(matches!(refused, Err(MemberError::Refused(_))), "{refused:?}");
@@ -92,7 +92,7 @@ async fn a_voter_that_is_no_learner_yet_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_leader_changes_members() {
-    let cluster = Cluster::of_three(1, |_| {}).await;
+    let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let leader = cluster.leader(GROUP).await;
     let refused = cluster.runner(leader % 3 + 1).add_learner(GROUP, NodeId(4), TIMEOUT).await;
     assert!(matches!(refused, Err(MemberError::NotLeader { .. })), "{refused:?}");
@@ -100,7 +100,7 @@ async fn only_the_leader_changes_members() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_is_bootstrapped_once_and_only_by_initial_voters() {
-    let cluster = Cluster::of_three(1, |_| {}).await;
+    let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let again = cluster.runner(1).create_group(GROUP, &nodes(&[1, 2, 3])).await;
     assert!(matches!(again, Err(CreateError::Exists)), "{again:?}");
     let stranger = cluster.runner(1).create_group(GroupId(5), &nodes(&[2, 3])).await;

@@ -8,7 +8,7 @@ use super::super::*;
 use super::cluster::{Cluster, TIMEOUT, until};
 
 const GROUP: GroupId = GroupId(0);
-/// Longer than the grace period and an election.
+/// Longer than a starting replica's wait for its peers, plus an election.
 const WOULD_HAVE_ELECTED: Duration = Duration::from_millis(2_500);
 
 #[derive(Clone, Copy, Debug)]
@@ -27,12 +27,12 @@ fn copy(from: &Path, to: &Path) {
 async fn commit_and_lose(cluster: &mut Cluster, victim: u64, loss: Loss) -> Vec<Bytes> {
     let (dir, older) = (cluster.dirs[&victim].path().to_owned(), tempfile::tempdir().unwrap());
     let running: Vec<u64> = cluster.nodes.keys().copied().collect();
-    cluster.agree(GROUP, &running).await;
+    cluster.await_same_state(GROUP, &running).await;
     copy(&dir, older.path());
     for entry in 0..40 {
         cluster.propose(GROUP, &entry.to_string()).await;
     }
-    cluster.agree(GROUP, &running).await;
+    cluster.await_same_state(GROUP, &running).await;
     let committed = cluster.recorded(victim, GROUP);
     cluster.kill(victim).await;
     let segment = dir.join("log/0000000000000001.seg");
@@ -49,17 +49,17 @@ async fn commit_and_lose(cluster: &mut Cluster, victim: u64, loss: Loss) -> Vec<
 
 /// The nodes, with the leader first.
 async fn three() -> (Cluster, [u64; 3]) {
-    let cluster = Cluster::of_three(1, |_| {}).await;
+    let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let leader = cluster.leader(GROUP).await;
     (cluster, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
 }
 
 async fn assert_all_have(cluster: &Cluster, committed: &[Bytes]) {
     assert!(cluster.propose(GROUP, "after").await > committed.len());
-    cluster.agree(GROUP, &[1, 2, 3]).await;
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
     assert!(cluster.recorded(1, GROUP).starts_with(committed));
     until("all are rebuilt", || cluster.nodes.values().all(|node| node.runner.rebuilding() == 0)).await;
-    assert_eq!(*cluster.fatal.lock(), [""; 0]);
+    assert_eq!(*cluster.fatal_errors.lock(), [""; 0]);
 }
 
 async fn assert_nobody_is_elected(cluster: &Cluster) {
@@ -110,7 +110,7 @@ async fn a_noticed_loss_waits_for_the_only_intact_copy_across_restarts() {
         assert_nobody_is_elected(&cluster).await;
         cluster.start(intact).await;
         assert_all_have(&cluster, &committed).await;
-        until("the rollback is over", || !cluster.nodes[&victim].log.rollback().is_detected()).await;
+        until("the rollback is over", || !cluster.nodes[&victim].log.lost_writes().is_detected()).await;
     };
     tokio::join!(
         Box::pin(check(Loss::Truncated)),
@@ -129,14 +129,14 @@ async fn two_intact_nodes_start_without_the_third_in_a_new_term() {
     cluster.start(nodes[0]).await;
     cluster.start(nodes[1]).await;
     assert!(cluster.runner(cluster.leader(GROUP).await).term_led(GROUP) > before);
-    assert!(cluster.nodes.values().all(|node| !node.log.rollback().is_detected()));
+    assert!(cluster.nodes.values().all(|node| !node.log.lost_writes().is_detected()));
 }
 
 /// A restarted node replays old shard maps, which name it as a first voter of groups that it has left since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_first_voters_do_not_create_their_group_a_second_time() {
     let (mut cluster, nodes) = three().await;
-    cluster.agree(GROUP, &nodes).await;
+    cluster.await_same_state(GROUP, &nodes).await;
     cluster.runner(nodes[0]).change_voters(GROUP, &[NodeId(nodes[0])].into(), TIMEOUT).await.unwrap();
     cluster.kill(nodes[0]).await;
     for node in cluster.nodes.values() {

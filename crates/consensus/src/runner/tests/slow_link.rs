@@ -47,7 +47,7 @@ fn sent_bytes(cluster: &Cluster) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_returning_node_is_sent_what_it_missed_once() {
-    let mut cluster = Cluster::of_three(2, |_| {}).await;
+    let mut cluster = Cluster::three_nodes_with_groups(2, |_| {}).await;
     let groups = [GroupId(0), GroupId(1)];
     cluster.kill(3).await;
     for group in groups.repeat(100) {
@@ -63,7 +63,8 @@ async fn a_returning_node_is_sent_what_it_missed_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_that_takes_several_leases_to_send_commits_once_in_the_same_term() {
-    let cluster = Cluster::of_three(1, |config| config.control_timing = Timing::cross_region()).await;
+    let cluster =
+        Cluster::three_nodes_with_groups(1, |config| config.control_timing = Timing::cross_region()).await;
     for node in 1..=3 {
         throttle(&cluster, node).await;
     }

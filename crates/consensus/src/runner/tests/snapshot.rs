@@ -13,7 +13,7 @@ fn eager(config: &mut RunnerConfig) {
 }
 
 async fn with_purged_log(entries: usize, bytes: usize) -> Cluster {
-    let cluster = Cluster::of_three(1, eager).await;
+    let cluster = Cluster::three_nodes_with_groups(1, eager).await;
     let filler = "x".repeat(bytes);
     for number in 0..entries {
         cluster.propose(GROUP, &format!("{number} {filler}")).await;
@@ -40,12 +40,12 @@ async fn a_fresh_replica_of_an_idle_group_with_a_purged_log_catches_up() {
     let mut cluster = with_purged_log(50, 10).await;
     join(&mut cluster, 4).await;
     until("it has all", || cluster.recorded(4, GROUP).len() >= 50).await;
-    cluster.agree(GROUP, &[1, 2, 3, 4]).await;
+    cluster.await_same_state(GROUP, &[1, 2, 3, 4]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fresh_replica_catches_up_though_every_entry_is_purged() {
-    let mut cluster = Cluster::of_three(1, eager).await;
+    let mut cluster = Cluster::three_nodes_with_groups(1, eager).await;
     for number in 0..30 {
         cluster.propose(GROUP, &format!("{number}")).await;
     }
@@ -65,7 +65,7 @@ async fn a_fresh_replica_catches_up_though_every_entry_is_purged() {
     }
     join(&mut cluster, 4).await;
     until("it has all", || cluster.recorded(4, GROUP).len() >= 30).await;
-    cluster.agree(GROUP, &[1, 2, 3, 4]).await;
+    cluster.await_same_state(GROUP, &[1, 2, 3, 4]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -73,7 +73,7 @@ async fn a_snapshot_of_many_pieces_arrives_whole() {
     let mut cluster = with_purged_log(45, 40_000).await;
     join(&mut cluster, 4).await;
     until("it has all", || cluster.recorded(4, GROUP).len() >= 45).await;
-    cluster.agree(GROUP, &[1, 2, 3, 4]).await;
+    cluster.await_same_state(GROUP, &[1, 2, 3, 4]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,26 +88,26 @@ async fn all_nodes_come_back_from_their_snapshots() {
     }
     let leader = cluster.leader(GROUP).await;
     assert_eq!(cluster.recorded(leader, GROUP), before);
-    cluster.agree(GROUP, &[1, 2, 3]).await;
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_missed_more_than_the_log_keeps_is_brought_back_by_a_snapshot() {
     let mut cluster = with_purged_log(30, 10).await;
-    let out = cluster.leader(GROUP).await % 3 + 1;
-    cluster.kill(out).await;
+    let follower = cluster.leader(GROUP).await % 3 + 1;
+    cluster.kill(follower).await;
     for number in 0..80 {
         cluster.propose(GROUP, &format!("missed {number}")).await;
     }
-    cluster.start(out).await;
-    cluster.agree(GROUP, &[1, 2, 3]).await;
-    assert!(cluster.recorded(out, GROUP).len() >= 110);
-    assert!(cluster.fatal.lock().is_empty());
+    cluster.start(follower).await;
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
+    assert!(cluster.recorded(follower, GROUP).len() >= 110);
+    assert!(cluster.fatal_errors.lock().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proposal_of_a_deposed_leader_is_never_answered_by_anothers_entry() {
-    let cluster = Cluster::of_three(1, eager).await;
+    let cluster = Cluster::three_nodes_with_groups(1, eager).await;
     cluster.propose(GROUP, "first").await;
     let old = cluster.leader(GROUP).await;
     let runner = cluster.runner(old).clone();
@@ -123,7 +123,7 @@ async fn a_proposal_of_a_deposed_leader_is_never_answered_by_anothers_entry() {
         cluster.propose(GROUP, &format!("{number}")).await;
     }
     cluster.nodes[&old].transport.isolate(false);
-    cluster.agree(GROUP, &[1, 2, 3]).await;
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
     let outcome = orphan.await.unwrap();
     assert!(matches!(outcome, Err(ProposeError::Unknown { .. })), "{outcome:?}");
     assert!(!cluster.recorded(old, GROUP).contains(&"orphan".into()));
@@ -133,7 +133,7 @@ async fn a_proposal_of_a_deposed_leader_is_never_answered_by_anothers_entry() {
 async fn a_replica_that_lost_its_snapshot_but_not_its_log_does_not_start_with_half_of_the_state() {
     let mut cluster = with_purged_log(50, 10).await;
     cluster.kill(1).await;
-    cluster.lose(1, "groups");
+    cluster.delete_directory(1, "groups");
     cluster.start(1).await;
     let refused = cluster.runner(1).join_group(GROUP).await;
     assert!(matches!(refused, Err(CreateError::SnapshotGone { group: GROUP, .. })), "{refused:?}");
@@ -145,7 +145,7 @@ async fn a_replica_that_lost_its_snapshot_but_not_its_log_does_not_start_with_ha
 async fn an_initial_state_survives_restarts_and_reaches_new_replicas() {
     let mut cluster = Cluster::empty(|_| {});
     let before = Recorder(vec!["before".into(), "it".into()]);
-    let groups = cluster.groups_of(1);
+    let groups = cluster.groups_dir(1);
     store_initial_replica(&groups, GROUP, &BTreeSet::from([NodeId(1)]), &before.snapshot()).unwrap();
     assert!(store_initial_replica(&groups, GROUP, &BTreeSet::new(), b"").is_err(), "there is one already");
     cluster.start(1).await;
@@ -157,15 +157,15 @@ async fn an_initial_state_survives_restarts_and_reaches_new_replicas() {
     until("it has all", || cluster.recorded(2, GROUP).len() == 4).await;
     cluster.runner(1).change_voters(GROUP, &BTreeSet::from([1, 2].map(NodeId)), TIMEOUT).await.unwrap();
     cluster.propose(GROUP, "third").await;
-    cluster.agree(GROUP, &[1, 2]).await;
+    cluster.await_same_state(GROUP, &[1, 2]).await;
     assert_eq!(cluster.recorded(2, GROUP)[..2], before.0);
-    assert!(cluster.fatal.lock().is_empty());
+    assert!(cluster.fatal_errors.lock().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_few_large_entries_are_snapshotted_purged_and_evicted_from_the_cache() {
     const ENTRIES: u64 = 8;
-    let cluster = Cluster::of_three(1, |_| {}).await;
+    let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let entry = "x".repeat(usize::try_from(LOG_BYTES_MIN / ENTRIES).unwrap());
     for _ in 0..ENTRIES {
         cluster.propose(GROUP, &entry).await;
@@ -176,5 +176,5 @@ async fn a_few_large_entries_are_snapshotted_purged_and_evicted_from_the_cache()
         assert!(live < LOG_BYTES_MIN * 3 / 4, "{live} bytes live");
         until("nothing is cached", || node.log.read_cached(GROUP, last..last + 1, u64::MAX).is_none()).await;
     }
-    cluster.agree(GROUP, &[1, 2, 3]).await;
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
 }
