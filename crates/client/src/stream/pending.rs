@@ -317,7 +317,7 @@ impl PendingRequests {
         match open.traced.operation {
             Operation::Lease { .. } => drop(self.leases.remove(&open.id)),
             Operation::Exact { .. } if open.id.session == self.session => {
-                drop(self.generated_ids.remove(&open.id.seq))
+                self.generated_ids.remove(&open.id.seq);
             }
             Operation::Exact { .. } => {}
         }
