@@ -40,6 +40,9 @@ const AHEAD_MAX: Nanos = Nanos::from_millis(500);
 /// A frame that is further ahead, or further behind than this, is taken to have been sent just now.
 const BEHIND_MAX: Nanos = Nanos::from_secs(2);
 
+/// A limit is fast if it earns a token within this time, which is less than a claim takes.
+const CONTENDED_TOKEN_TIME: Nanos = Nanos::from_millis(50);
+
 /// The retry time under a fast limit for which regions compete. Waiting would only move denials between them.
 const CONTENDED_RETRY: RetryAfter = RetryAfter::In(Nanos::from_millis(100));
 
@@ -251,7 +254,7 @@ impl Streams {
             request.units = request.units.max(units);
             self.has_new_input = true;
         }
-        let is_slow = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow;
+        let is_slow = spec.limit.period().0 / spec.limit.n().max(1) > CONTENDED_TOKEN_TIME.0;
         let is_used_up =
             guard.is_some_and(|guard| guard.available(context) < units && !guard.may_rejoin(context));
         match (is_slow, is_used_up) {
