@@ -121,7 +121,7 @@ fn histogram_complaints(name: &str, family: &Family) -> Vec<String> {
 /// The list, with what each page has.
 fn list(node: &Page, edge: &Page) -> String {
     let names: BTreeSet<&String> = node.families.keys().chain(edge.families.keys()).collect();
-    let mut list = String::from("| metric | kind | labels | of | what it is |\n|---|---|---|---|---|\n");
+    let mut list = String::from("| metric | kind | labels | of |\n|---|---|---|---|\n");
     for name in names {
         let (of_node, of_edge) = (node.families.get(name), edge.families.get(name));
         let family = of_node.or(of_edge).expect("one of them has it");
@@ -138,14 +138,7 @@ fn list(node: &Page, edge: &Page) -> String {
         let labels: BTreeSet<&str> =
             [of_node, of_edge].into_iter().flatten().flat_map(Family::labels).collect();
         let labels: Vec<_> = labels.into_iter().collect();
-        let mut helps = vec![family.help.trim_end_matches('.')];
-        if let (Some(node), Some(edge)) = (of_node, of_edge)
-            && node.help != edge.help
-        {
-            helps = vec![node.help.trim_end_matches('.'), edge.help.trim_end_matches('.')];
-        }
-        let help = helps.join("; at a sidecar: ");
-        writeln!(list, "| `{name}{ending}` | {} | {} | {of} | {help} |", family.kind, labels.join(", "))
+        writeln!(list, "| `{name}{ending}` | {} | {} | {of} |", family.kind, labels.join(", "))
             .expect("text takes text");
     }
     list
