@@ -1,6 +1,6 @@
 //! The benchmark of the request path: starts real servers on loopback, loads them, and prints each goal as met or missed.
 //!
-//! `just bench --help` lists the options, and docs/performance.md describes the method. Linux only.
+//! `just bench --help` lists the options, and docs/internals/benchmarks.md has the method. Linux only.
 
 #![expect(clippy::print_stdout, reason = "the report is the purpose")]
 
