@@ -17,7 +17,7 @@ services:
     depends_on: [edge]
 
   edge:
-    # Built from this repository; see docs/install.md.
+    # Built from this repository; see deploy/README.md.
     image: leasehold:latest
     network_mode: "service:service"
     command: [leasehold, edge, --config, /etc/leasehold/edge.yaml]

@@ -1,4 +1,4 @@
-//! The recipes of `docs/proxy-recipes.md`, applied to the examples.
+//! The recipes of `docs/proxies.md`, applied to the examples.
 
 use std::net::Ipv4Addr;
 
@@ -23,7 +23,7 @@ async fn start(recipe: &str, kinds: &[Kind]) -> (TestNode, Vec<Proxy>) {
     let (rules, trusted) =
         (KINDS.map(slow_rules), "addresses: { trusted_proxies: [127.0.0.1, 127.2.0.0/24] }");
     let node = TestNode::start_with_domains(&rules.each_ref().map(String::as_str), trusted);
-    let page = example("../docs/proxy-recipes.md").replace("192.0.2.0", "127.2.0.0");
+    let page = example("../docs/proxies.md").replace("192.0.2.0", "127.2.0.0");
     let section = page.split("\n## ").find(|section| section.starts_with(recipe)).expect("the recipe exists");
     let proxies = kinds.iter().map(|&kind| {
         let part = section.split("\n### ").find(|part| part.starts_with(kind.name()));
