@@ -69,7 +69,7 @@ impl Default for Timing {
 
 /// The preferred replica's maximum delay between losing its connection to the leader and its pre-vote. It gives the
 /// other followers time to notice the loss too.
-const DISCONNECT_DELAY: Nanos = Nanos::from_millis(5);
+const DISCONNECT_DELAY_PREFERRED: Nanos = Nanos::from_millis(5);
 /// The range of that delay for other replicas: after the preferred one, and wide enough to avoid collisions.
 const DISCONNECT_DELAY_OTHERS: (Nanos, Nanos) = (Nanos::from_millis(15), Nanos::from_millis(80));
 
@@ -165,7 +165,7 @@ impl Election {
     /// Shortens the timeout because the connection to the leader broke, as it does when the leader is killed.
     pub fn leader_lost(&mut self, now: Stamp) {
         let pause = if self.preferred {
-            self.between(Nanos::ZERO, DISCONNECT_DELAY)
+            self.between(Nanos::ZERO, DISCONNECT_DELAY_PREFERRED)
         } else {
             self.between(DISCONNECT_DELAY_OTHERS.0, DISCONNECT_DELAY_OTHERS.1)
         };
@@ -197,7 +197,7 @@ impl Election {
         self.in_pre_vote = false;
         let pause = match verdict {
             Verdict::LeaderHeard(wait) => {
-                let max = if self.preferred { DISCONNECT_DELAY } else { DISCONNECT_DELAY_OTHERS.1 };
+                let max = if self.preferred { DISCONNECT_DELAY_PREFERRED } else { DISCONNECT_DELAY_OTHERS.1 };
                 Nanos(wait.0.saturating_add(self.between(Nanos::from_millis(1), max).0))
             }
             Verdict::Behind => self.timing.election_max,

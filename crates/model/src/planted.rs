@@ -52,7 +52,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// Every bug of this family.
+    /// Every variant.
     pub const ALL: [Self; 15] = [
         Self::TtlFromReply,
         Self::NoExpiryCheck,
@@ -115,7 +115,7 @@ impl FromStr for Bug {
 
 switch::switch!();
 
-/// Enables the named bug of any family, and disables all others.
+/// Enables the named bug of this module, [`shares`] or [`write_behind`], and disables all others.
 ///
 /// # Errors
 /// No bug has the name.

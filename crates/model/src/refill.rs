@@ -7,8 +7,8 @@ pub struct RefillRate(u16);
 impl RefillRate {
     /// The rate while all regions are up.
     pub const NORMAL: Self = Self(100);
-    /// The part that is never reassigned, so that a region may use it without a refill lease. With one of
-    /// three regions lost, the others have 93 % of the limit.
+    /// The rate that a region may use without a refill lease. Only the rest goes to the other regions while it is
+    /// unreachable, so two of three regions then refill at 93 % of the limit.
     pub const FLOOR: Self = Self(20);
 
     /// Converts a percentage, raising it to at least [`Self::FLOOR`].

@@ -45,27 +45,29 @@ impl Client {
 
     /// Sends a random request, and schedules the next.
     pub(crate) fn new_request(&mut self, ctx: &mut Ctx) {
-        let pause = ctx.rng.within(40, 400) * MILLI;
+        let pause = ctx.rng.between(40, 400) * MILLI;
         ctx.schedule(ctx.now + pause, Event::NewRequest { client: self.id });
         let flood = ctx.plan.has(FaultKind::Flood)
             && ctx.now < ctx.plan.faults_end_at
             && ctx.rng.chance_per_mille(600);
         if flood {
-            for _ in 0..ctx.rng.within(1, 8) {
+            for _ in 0..ctx.rng.between(1, 8) {
                 let key = Key { high: ctx.rng.below(u64::MAX), low: ctx.rng.below(u64::MAX) };
                 self.start_request(vec![(key, 1)], false, ctx);
             }
             return;
         }
-        // The counters from this index on have dedicated callers.
+        // The last two counters are left to the caller that stays within its limit, and to `Self::probe`.
         let keys = ctx.plan.within_limit_key_index();
-        let wanted: BTreeSet<usize> = (0..ctx.rng.within(1, 3)).map(|_| ctx.rng.index(keys)).collect();
-        let costs =
-            wanted.into_iter().map(|key| (ctx.plan.counter(key, None), ctx.rng.within(1, 3))).collect();
+        let wanted: BTreeSet<usize> = (0..ctx.rng.between(1, 3)).map(|_| ctx.rng.index(keys)).collect();
+        let costs = wanted
+            .into_iter()
+            .map(|key| (ctx.plan.key_in_region(key, None), ctx.rng.between(1, 3)))
+            .collect();
         self.start_request(costs, false, ctx);
     }
 
-    /// Requests one token of the probe counter, whose throughput the `heals` invariant measures.
+    /// Requests one token of the plan's last counter, the *probe*, which must admit its full rate after recovery.
     pub(crate) fn probe(&mut self, ctx: &mut Ctx) {
         let Some(key) = ctx.plan.keys.last().map(|key| key.key) else { return };
         self.start_request(vec![(key, 1)], true, ctx);
@@ -75,7 +77,7 @@ impl Client {
         let id = RequestId { session: self.session, seq: self.next };
         self.next += 1;
         let request_timeout =
-            if ctx.is_recovered() { RECOVERED_TIMEOUT } else { ctx.rng.within(1_000, 14_000) * MILLI };
+            if ctx.is_recovered() { RECOVERED_TIMEOUT } else { ctx.rng.between(1_000, 14_000) * MILLI };
         let deadline = ctx.now + request_timeout;
         let pending =
             Pending { costs: costs.into(), deadline, attempt: 0, probe, begun: ctx.now, is_repeat: false };
@@ -124,13 +126,13 @@ impl Client {
             }
         }
         let groups = groups(&pending.costs, ctx);
-        ctx.checker.answered(id, verdict, groups, ctx.now);
+        ctx.checker.client_answered(id, verdict, groups, ctx.now);
         let Some(pending) = self.pending.remove(&id) else { return };
         if pending.is_repeat {
             return;
         }
         if pending.probe && ctx.is_recovered() {
-            ctx.checker.recovery.probed(verdict == Verdict::Allowed, pending.begun);
+            ctx.checker.recovery.count_probe(verdict == Verdict::Allowed, pending.begun);
         }
         self.count_after_recovery(&pending, true, ctx);
         if ctx.rng.chance_per_mille(100) && ctx.now < ctx.plan.traffic_ends_at {
@@ -138,14 +140,14 @@ impl Client {
             let repeat = Pending { deadline, attempt: pending.attempt + 1, is_repeat: true, ..pending };
             let attempt = repeat.attempt;
             self.pending.insert(id, repeat);
-            let pause = ctx.rng.within(1, 3_000) * MILLI;
+            let pause = ctx.rng.between(1, 3_000) * MILLI;
             ctx.schedule(ctx.now + pause, Event::AttemptTimeout { client: self.id, id, attempt });
         }
     }
 
     fn count_after_recovery(&self, pending: &Pending, decided: bool, ctx: &mut Ctx) {
         if pending.begun >= ctx.plan.recovered_at {
-            ctx.checker.recovery.answered(decided);
+            ctx.checker.recovery.count_request(decided);
         }
     }
 }

@@ -36,7 +36,7 @@ pub enum State {
     UsageLost,
     /// Usage moved between two regions' shares.
     UsageMoved,
-    /// A shard refilled at a part of a lost region's rate.
+    /// A shard's shares refilled faster, because they had taken over part of an unreachable region's rate.
     RefillReassigned,
 }
 

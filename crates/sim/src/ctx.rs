@@ -26,9 +26,12 @@ use crate::traffic::Traffic;
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
     /// A Raft message between replicas.
-    Log { group: usize, raft_message: RaftMessage },
+    Raft {
+        group: usize,
+        raft_message: RaftMessage,
+    },
     /// A router's request to a group's presumed leader.
-    Route {
+    RouterRequest {
         /// The message id, and the sender's incarnation.
         call: (MessageId, u64),
         group: usize,
@@ -36,8 +39,7 @@ pub(crate) enum Message {
         /// How long the sender waits.
         timeout: Duration,
     },
-    /// The response to `Route`.
-    Routed {
+    RouterResponse {
         /// Echoed from the request.
         call: (MessageId, u64),
         response: Response,
@@ -49,8 +51,10 @@ pub(crate) enum Message {
         /// The cost per counter.
         costs: Rc<[(Key, u64)]>,
     },
-    /// The response to `Check`.
-    Checked { id: RequestId, verdict: Verdict },
+    CheckResponse {
+        id: RequestId,
+        verdict: Verdict,
+    },
     /// A sidecar's lease request.
     RequestLease {
         id: RequestId,
@@ -59,8 +63,7 @@ pub(crate) enum Message {
         /// The requests that the sidecar will not retry.
         settled: Settled,
     },
-    /// The response to `RequestLease`.
-    Leased {
+    LeaseResponse {
         id: RequestId,
         /// `None`: the request was refused.
         leased: Option<LeaseReply>,
@@ -82,8 +85,8 @@ pub(crate) enum Message {
         sent: (u64, BootTime),
     },
     /// A sidecar requests the rules.
-    WantRules,
-    /// The response to `WantRules`.
+    RequestRules,
+    /// The response to `RequestRules`.
     Rules(Rules),
 }
 
@@ -106,8 +109,8 @@ pub(crate) struct Rules {
     pub(crate) version: RulesVersion,
     /// When they became active.
     pub(crate) since: Stamp,
-    /// The index of the rule set in the plan.
-    pub(crate) set: usize,
+    /// Which of the plan's alternative sets of limits applies.
+    pub(crate) rule_set_index: usize,
 }
 
 /// A scheduled event. One with an `incarnation` is ignored if its process has restarted since.
@@ -118,11 +121,11 @@ pub(crate) enum Event {
     /// A node's periodic timer fires.
     Tick { node: usize, incarnation: u64 },
     /// A disk sync completes.
-    Synced { node: usize, incarnation: u64 },
+    DiskSynced { node: usize, incarnation: u64 },
     /// A router's timer fires.
-    Router { node: usize, incarnation: u64 },
+    RouterTimer { node: usize, incarnation: u64 },
     /// A router's message times out.
-    Timeout { node: usize, incarnation: u64, id: MessageId },
+    RouterRequestTimeout { node: usize, incarnation: u64, id: MessageId },
     /// A leader has started a transfer to another region's share.
     Transfer { node: usize, incarnation: u64, group: usize, transfer: Box<Transfer> },
     /// A wallet's timer fires.
@@ -143,7 +146,7 @@ pub(crate) enum Event {
         key: usize,
     },
     /// The next request for the probe counter, which measures throughput after recovery.
-    Probe,
+    ThroughputProbe,
     /// The caller that stays within its limit sends a request.
     WithinLimitRequest {
         /// The sidecar that gets the request.
@@ -158,7 +161,7 @@ pub(crate) enum Event {
     /// A fault ends, or takes its next step.
     Recovery(Recovery),
     /// All faults end.
-    Heal,
+    EndAllFaults,
     /// Creates the cluster, unless it exists.
     CreateCluster,
 }
@@ -167,18 +170,19 @@ pub(crate) enum Event {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Recovery {
     /// A node starts.
-    Start(usize),
+    StartNode(usize),
     /// A suspended machine resumes.
     Resume(Endpoint),
     /// A disk is no longer full or slow.
-    Disk(usize),
+    RepairDisk(usize),
     /// Loss, duplication and reordering end.
-    Net,
+    RepairNetwork,
     /// A sidecar starts.
-    Edge(usize),
+    StartEdge(usize),
     /// Group, old and new leader, and attempts left. Leadership moves once the standing lease is closed.
     HandOver(usize, (usize, usize), u64),
-    /// Group, old leader, and polls left. Continues a disrupted election once it has a winner.
+    /// Group, old leader, and polls left. Waits for the old leader's successor, then isolates it and restarts its
+    /// voter, to provoke a second vote in the same term.
     DisruptElection(usize, usize, u64),
 }
 

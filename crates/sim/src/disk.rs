@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use crate::log::{Durable, Entry, LogSnapshot, RaftMessage};
+use crate::log::{DurableState, Entry, LogSnapshot, RaftMessage};
 use crate::rng::Rng;
 
 /// One write by a Raft replica.
@@ -17,7 +17,7 @@ pub(crate) enum Write {
         /// The newest term known.
         term: u64,
         /// Whom this node voted for in it.
-        voted: Option<usize>,
+        voted_for: Option<usize>,
     },
     /// Entries, which replace the log from their first index on.
     Append(Vec<Rc<Entry>>),
@@ -43,7 +43,7 @@ struct Pending {
 /// One node's disk, shared by its replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
-    groups: BTreeMap<usize, Durable>,
+    groups: BTreeMap<usize, DurableState>,
     pending: VecDeque<Pending>,
     /// The number of pending writes that the running sync covers.
     syncing: Option<usize>,
@@ -56,7 +56,7 @@ pub(crate) struct Disk {
 impl Disk {
     /// A group's durable state.
     #[must_use]
-    pub(crate) fn read(&self, group: usize) -> Durable {
+    pub(crate) fn read(&self, group: usize) -> DurableState {
         self.groups.get(&group).cloned().unwrap_or_default()
     }
 

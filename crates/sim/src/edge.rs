@@ -10,7 +10,7 @@ use leasehold_model::{BootTime, Key, RequestId};
 
 use crate::clocks::{Clocks, SECOND, Time};
 use crate::ctx::{Ctx, Event, Message, Rules};
-use crate::holder::{CheckResult, Holder, Output};
+use crate::holder::{CheckResult, Holder, HolderOutput};
 use crate::net::Endpoint;
 use crate::node::spec;
 
@@ -94,30 +94,38 @@ impl Edge {
     }
 
     /// Handles an application's check.
-    pub(crate) fn arrive(&mut self, key: usize, cost: u64, ctx: &mut Ctx) {
-        let (key, now) =
-            (ctx.plan.counter(key, Some(ctx.net.region(Endpoint::Edge(self.id)))), self.boot_time(ctx.now));
+    pub(crate) fn handle_check(&mut self, key: usize, cost: u64, ctx: &mut Ctx) {
+        let (key, now) = (
+            ctx.plan.key_in_region(key, Some(ctx.net.region(Endpoint::Edge(self.id)))),
+            self.boot_time(ctx.now),
+        );
         let spec = Rc::new(spec(key, &self.rules, &ctx.plan));
-        let result = self.holder.request(&spec, key, cost, now, ctx);
+        let result = self.holder.check(&spec, key, cost, now, ctx);
         record_result(key, result, ctx);
-        self.drive(Output::default(), ctx);
+        self.drive(HolderOutput::default(), ctx);
     }
 
     /// Handles the response to a lease request.
-    pub(crate) fn leased(&mut self, from: usize, id: RequestId, leased: Option<&LeaseReply>, ctx: &mut Ctx) {
+    pub(crate) fn handle_lease_reply(
+        &mut self,
+        from: usize,
+        id: RequestId,
+        leased: Option<&LeaseReply>,
+        ctx: &mut Ctx,
+    ) {
         if from == self.node {
             (self.waiting_since, self.is_waiting, self.is_searching) = (ctx.now, false, false);
         }
         let now = self.boot_time(ctx.now);
-        let mut output = Output::default();
-        self.holder.leased(id, leased, now, &mut output, ctx);
+        let mut output = HolderOutput::default();
+        self.holder.handle_lease_reply(id, leased, now, &mut output, ctx);
         self.drive(output, ctx);
     }
 
     /// A notice arrives.
     pub(crate) fn notify(&mut self, notice: Notice, ctx: &mut Ctx) {
-        self.holder.notify(notice, self.boot_time(ctx.now));
-        self.drive(Output::default(), ctx);
+        self.holder.handle_notice(notice, self.boot_time(ctx.now));
+        self.drive(HolderOutput::default(), ctx);
     }
 
     /// The wallet's timer fires.
@@ -127,14 +135,14 @@ impl Edge {
         }
         self.holder.wake_at = None;
         let now = self.boot_time(ctx.now);
-        self.holder.timeout(now);
-        self.drive(Output::default(), ctx);
+        self.holder.run_timers(now);
+        self.drive(HolderOutput::default(), ctx);
     }
 
     /// Requests the rules, and leaves a node that does not respond.
     pub(crate) fn poll(&mut self, ctx: &mut Ctx) {
-        let (held, most) = self.holder.keys();
-        ctx.checker.bounded("keys of a wallet", held, most, ctx.now);
+        let (held, most) = self.holder.key_count_and_max();
+        ctx.checker.check_size("keys of a wallet", held, most, ctx.now);
         if self.is_waiting && ctx.now - self.waiting_since >= NODE_TIMEOUT {
             // Like the product, it tries its own region first.
             self.node = if self.is_searching { ctx.rng.index(ctx.plan.nodes) } else { self.nearest(ctx) };
@@ -142,9 +150,9 @@ impl Edge {
             ctx.trace(|| format!("edge {} turns to node {}", self.id, self.node));
             let now = self.boot_time(ctx.now);
             self.holder.connection_lost(now);
-            self.drive(Output::default(), ctx);
+            self.drive(HolderOutput::default(), ctx);
         }
-        ctx.send(Endpoint::Edge(self.id), Endpoint::Node(self.node), Message::WantRules);
+        ctx.send(Endpoint::Edge(self.id), Endpoint::Node(self.node), Message::RequestRules);
     }
 
     /// Handles the rules that a node has sent.
@@ -156,14 +164,14 @@ impl Edge {
         ctx.checker.rules_activated(Endpoint::Edge(self.id), self.incarnation, rules.version, ctx.now);
         let now = self.boot_time(ctx.now);
         self.holder.rules_changed(now);
-        self.drive(Output::default(), ctx);
+        self.drive(HolderOutput::default(), ctx);
     }
 
-    fn drive(&mut self, mut output: Output, ctx: &mut Ctx) {
+    fn drive(&mut self, mut output: HolderOutput, ctx: &mut Ctx) {
         let now = self.boot_time(ctx.now);
         self.holder.poll(now, &mut output, ctx);
         output.results.iter().for_each(|&(key, result)| record_result(key, result, ctx));
-        for outgoing in output.asks {
+        for outgoing in output.lease_requests {
             if !self.is_waiting {
                 (self.waiting_since, self.is_waiting) = (ctx.now, true);
             }
@@ -195,12 +203,12 @@ impl Edge {
 }
 
 fn record_result(key: Key, result: CheckResult, ctx: &mut Ctx) {
-    ctx.checker.decided(key, result, ctx.now);
-    ctx.traffic.decisions += u64::from(result != CheckResult::Waits);
-    ctx.traffic.refused += u64::from(!matches!(result, CheckResult::Waits | CheckResult::Passed));
+    ctx.checker.sidecar_decided(key, result, ctx.now);
+    ctx.traffic.decisions += u64::from(result != CheckResult::WaitsForOwner);
+    ctx.traffic.refused += u64::from(!matches!(result, CheckResult::WaitsForOwner | CheckResult::Passed));
     match result {
         CheckResult::Passed | CheckResult::Refused(_) | CheckResult::Undecided if ctx.is_recovered() => {
-            ctx.checker.recovery.answered(result != CheckResult::Undecided);
+            ctx.checker.recovery.count_request(result != CheckResult::Undecided);
             if result == CheckResult::Undecided {
                 ctx.trace(|| "an edge has no answer for a request although it is calm".to_owned());
             }
@@ -208,7 +216,7 @@ fn record_result(key: Key, result: CheckResult, ctx: &mut Ctx) {
         CheckResult::Passed
         | CheckResult::Refused(_)
         | CheckResult::Undecided
-        | CheckResult::Waits
+        | CheckResult::WaitsForOwner
         | CheckResult::WalletFull => {}
     }
 }

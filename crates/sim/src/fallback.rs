@@ -79,7 +79,7 @@ pub fn run(seed: u64) -> Measured {
     let mut world = World { rng, now_ns: HOUR_NS, limit: limit_of(LIMIT), shard, used, measured };
     let mut sidecars: Vec<Sidecar> = (0..SIDECARS).map(|_| world.start()).collect();
     while world.now_ns < 25 * HOUR_NS {
-        world.now_ns += world.rng.within(1, 20 * SECOND);
+        world.now_ns += world.rng.between(1, 20 * SECOND);
         let index = world.rng.index(SIDECARS);
         world.step(&mut sidecars[index]);
     }
@@ -92,9 +92,10 @@ pub fn run(seed: u64) -> Measured {
 
 impl World {
     fn start(&mut self) -> Sidecar {
+        let keys_max = 1;
         Sidecar {
             id: EdgeId(self.rng.session_id()),
-            allowances: Allowances::new(1),
+            allowances: Allowances::new(keys_max),
             started_ns: self.now_ns,
             slow_ppm: self.rng.below(1_000),
             cut_off_until_ns: 0,
@@ -139,7 +140,7 @@ impl World {
             let (user, admitted) = self.used.entry(slot).or_insert((sidecar.id, Vec::new()));
             self.measured.handovers += u64::from(std::mem::replace(user, sidecar.id) != sidecar.id);
             self.measured.admitted += units;
-            admitted.push(Admitted { at_ns: self.now_ns, local_ns: self.now_ns, units });
+            admitted.push(Admitted { at_ns: self.now_ns, region_clock_ns: self.now_ns, units });
         }
     }
 

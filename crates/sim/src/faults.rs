@@ -6,6 +6,7 @@
 use crate::clocks::{MILLI, SECOND, Time};
 use crate::ctx::{Ctx, Event, Recovery};
 use crate::net::Endpoint;
+use crate::node::CONTROL_GROUP;
 use crate::plan::FaultKind;
 use crate::world::World;
 
@@ -15,7 +16,7 @@ impl World {
         if self.ctx.now >= self.ctx.plan.faults_end_at {
             return;
         }
-        let next = self.ctx.now + self.ctx.rng.within(150, 2_500) * MILLI;
+        let next = self.ctx.now + self.ctx.rng.between(150, 2_500) * MILLI;
         self.ctx.schedule(next, Event::Fault);
         let fault_kinds: Vec<FaultKind> = self.ctx.plan.fault_kinds.iter().copied().collect();
         if fault_kinds.is_empty() {
@@ -27,28 +28,28 @@ impl World {
 
     fn begin(&mut self, fault_kind: FaultKind) {
         let left = self.ctx.plan.faults_end_at - self.ctx.now;
-        let lasts = (self.ctx.rng.within(50, 8_000) * MILLI).min(left);
+        let lasts = (self.ctx.rng.between(50, 8_000) * MILLI).min(left);
         let until = self.ctx.now + lasts;
         let nodes = self.nodes.len();
         let node = self.ctx.rng.index(nodes);
         let edge = self.ctx.rng.index(self.edges.len());
         match fault_kind {
             FaultKind::Loss => {
-                self.ctx.net.lost_per_mille = self.ctx.rng.within(5, 300);
-                self.ctx.schedule(until, Event::Recovery(Recovery::Net));
+                self.ctx.net.lost_per_mille = self.ctx.rng.between(5, 300);
+                self.ctx.schedule(until, Event::Recovery(Recovery::RepairNetwork));
             }
             FaultKind::Duplication => {
-                self.ctx.net.duplicated_per_mille = self.ctx.rng.within(5, 300);
-                self.ctx.schedule(until, Event::Recovery(Recovery::Net));
+                self.ctx.net.duplicated_per_mille = self.ctx.rng.between(5, 300);
+                self.ctx.schedule(until, Event::Recovery(Recovery::RepairNetwork));
             }
             FaultKind::Reordering => {
-                self.ctx.net.reorder_delay_max = self.ctx.rng.within(1, 300) * MILLI;
-                self.ctx.schedule(until, Event::Recovery(Recovery::Net));
+                self.ctx.net.reorder_delay_max = self.ctx.rng.between(1, 300) * MILLI;
+                self.ctx.schedule(until, Event::Recovery(Recovery::RepairNetwork));
             }
             FaultKind::Cuts | FaultKind::Outages
                 if self.ctx.plan.shares.is_some() && self.ctx.rng.chance_per_mille(100) =>
             {
-                let lasts = (self.ctx.rng.within(10, 60) * SECOND).min(left);
+                let lasts = (self.ctx.rng.between(10, 60) * SECOND).min(left);
                 self.lose_region(node, fault_kind == FaultKind::Outages, self.ctx.now + lasts);
             }
             FaultKind::Cuts => self.cut(node, edge, until),
@@ -75,21 +76,21 @@ impl World {
                     }
                 }
             }
-            // Crashes and clients apply these two.
+            // These have no event of their own: `crash` tears writes, and clients send the flood.
             FaultKind::TornWrites | FaultKind::Flood => {}
             FaultKind::FullDisks => {
                 self.ctx.trace(|| format!("the disk of node {node} is full"));
                 self.nodes[node].set_disk_full(true);
-                self.ctx.schedule(until, Event::Recovery(Recovery::Disk(node)));
+                self.ctx.schedule(until, Event::Recovery(Recovery::RepairDisk(node)));
             }
             FaultKind::SlowDisks => {
-                self.nodes[node].disk.sync_delay_ns = self.ctx.rng.within(5, 400) * MILLI;
-                self.ctx.schedule(until, Event::Recovery(Recovery::Disk(node)));
+                self.nodes[node].disk.sync_delay_ns = self.ctx.rng.between(5, 400) * MILLI;
+                self.ctx.schedule(until, Event::Recovery(Recovery::RepairDisk(node)));
             }
             FaultKind::EdgeDeaths => {
                 if self.edges[edge].up {
                     self.edges[edge].die(&mut self.ctx);
-                    self.ctx.schedule(until, Event::Recovery(Recovery::Edge(edge)));
+                    self.ctx.schedule(until, Event::Recovery(Recovery::StartEdge(edge)));
                 }
             }
             FaultKind::Suspends => {
@@ -100,15 +101,15 @@ impl World {
                 };
                 self.suspend(endpoint, until);
             }
-            FaultKind::WallSteps => self.step(node),
+            FaultKind::WallSteps => self.step_wall_clock(node),
             FaultKind::Drift => self.drift(node, edge, 1_000),
             FaultKind::BrokenClocks => {
-                let slow = i64::try_from(self.ctx.rng.within(10_000, 400_000)).unwrap_or(0);
+                let slow = i64::try_from(self.ctx.rng.between(10_000, 400_000)).unwrap_or(0);
                 self.edges[edge].clocks.drift(self.ctx.now, -slow);
                 self.ctx.trace(|| format!("the clocks of edge {edge} run {slow} ppm too slow"));
             }
             FaultKind::Rules => {
-                let set = self.ctx.rng.index(self.ctx.plan.rule_sets);
+                let set = self.ctx.rng.index(self.ctx.plan.rule_set_count);
                 self.change_rules(set);
             }
             FaultKind::Moves => self.move_leader(node),
@@ -150,7 +151,7 @@ impl World {
         let torn = self.ctx.plan.has(FaultKind::TornWrites);
         self.cancel_suspend(Endpoint::Node(node));
         self.nodes[node].crash(torn, &mut self.ctx);
-        self.ctx.schedule(until, Event::Recovery(Recovery::Start(node)));
+        self.ctx.schedule(until, Event::Recovery(Recovery::StartNode(node)));
     }
 
     /// Provokes a double vote. It kills and isolates a group's leader, so that the other two hold an election on slow disks.
@@ -168,7 +169,7 @@ impl World {
         }
         for &other in self.groups[group].iter().filter(|other| **other != old) {
             self.nodes[other].disk.sync_delay_ns = 400 * MILLI;
-            self.ctx.schedule(now + 4 * SECOND, Event::Recovery(Recovery::Disk(other)));
+            self.ctx.schedule(now + 4 * SECOND, Event::Recovery(Recovery::RepairDisk(other)));
             self.ctx.net.cut(Endpoint::Node(other), Endpoint::Node(old), now + 4 * SECOND);
             self.ctx.net.cut(Endpoint::Node(old), Endpoint::Node(other), now + 4 * SECOND);
         }
@@ -223,8 +224,8 @@ impl World {
     }
 
     /// Steps a node's wall clock by up to two hours.
-    fn step(&mut self, node: usize) {
-        let by = i64::try_from(self.ctx.rng.within(1, 7_200) * SECOND).unwrap_or(0);
+    fn step_wall_clock(&mut self, node: usize) {
+        let by = i64::try_from(self.ctx.rng.between(1, 7_200) * SECOND).unwrap_or(0);
         let by = if self.ctx.rng.chance_per_mille(500) { -by } else { by };
         self.nodes[node].clocks.step(by);
         self.ctx.trace(|| format!("the wall clock of node {node} steps by {} s", by / 1_000_000_000));
@@ -263,9 +264,11 @@ impl World {
         }) else {
             return;
         };
-        if self.ctx.rng.chance_per_mille(500) && group > 0 {
-            let control =
-                self.nodes[leader].hosted_groups.get(&0).and_then(|hosted| hosted.machine.control());
+        if self.ctx.rng.chance_per_mille(500) && group != CONTROL_GROUP {
+            let control = self.nodes[leader]
+                .hosted_groups
+                .get(&CONTROL_GROUP)
+                .and_then(|hosted| hosted.machine.control());
             let Some(mut map) = control.map(|control| control.map().clone()) else { return };
             let Some(placement) = map.shards.get_mut(group - 1) else { return };
             let ids = &placement.replicas;

@@ -51,18 +51,17 @@ pub(crate) enum CheckResult {
     /// No owner answered in time.
     Undecided,
     /// The check is queued for the owner's response.
-    Waits,
+    WaitsForOwner,
     /// The wallet is full. The request would go to the owner directly, which the simulated clients cover.
     WalletFull,
 }
 
 /// The output of one step, for the caller to act on.
 #[derive(Debug, Default)]
-pub(crate) struct Output {
-    /// Lease requests to send.
-    pub(crate) asks: Vec<Outgoing<Rc<LimitSpec>>>,
+pub(crate) struct HolderOutput {
+    pub(crate) lease_requests: Vec<Outgoing<Rc<LimitSpec>>>,
     /// Answers to children, by sidecar.
-    pub(crate) answers: Vec<(usize, RequestId, LeaseReply)>,
+    pub(crate) child_replies: Vec<(usize, RequestId, LeaseReply)>,
     /// The results of requests that waited.
     pub(crate) results: Vec<(Key, CheckResult)>,
 }
@@ -101,7 +100,7 @@ impl Holder {
     }
 
     /// Handles a check of one key.
-    pub(crate) fn request(
+    pub(crate) fn check(
         &mut self,
         spec: &Rc<LimitSpec>,
         key: Key,
@@ -118,6 +117,7 @@ impl Holder {
     fn decide(&mut self, spec: &Rc<LimitSpec>, key: Key, cost: u64, now: BootTime) -> CheckResult {
         if let Some(cell) = self.wallet.cell(key) {
             if let Spend::Taken { low, .. } = cell.spend(cost, now) {
+                // The lease is running out, so the wallet may request the next one.
                 if low {
                     self.wallet.handle_low_water(key, now);
                 }
@@ -132,7 +132,7 @@ impl Holder {
             CheckOutcome::Answered(answer) => self.record_answer(cost, &answer),
             CheckOutcome::Waiting(ticket) => {
                 self.waiting.insert(ticket, (key, cost));
-                CheckResult::Waits
+                CheckResult::WaitsForOwner
             }
             CheckOutcome::NoRoom => CheckResult::WalletFull,
         }
@@ -150,12 +150,12 @@ impl Holder {
     }
 
     /// Handles a lease response from the owner or a broker.
-    pub(crate) fn leased(
+    pub(crate) fn handle_lease_reply(
         &mut self,
         id: RequestId,
         leased: Option<&LeaseReply>,
         now: BootTime,
-        output: &mut Output,
+        output: &mut HolderOutput,
         ctx: &mut Ctx,
     ) {
         let Some(key) = self.requested_keys.get(&id).copied() else { return };
@@ -175,7 +175,7 @@ impl Holder {
             ctx.checker.spent_by_broker(key, consumed.saturating_sub(from_owner), ctx.now);
         } else {
             let spent = self.report(key, &before, ctx);
-            ctx.checker.delivered(key, from_owner, spent, self.passed - passed, ctx.now);
+            ctx.checker.check_waiters_paid_for(key, from_owner, spent, self.passed - passed, ctx.now);
         }
     }
 
@@ -186,7 +186,7 @@ impl Holder {
         ask: &LeaseRequest,
         spec: &Rc<LimitSpec>,
         now: BootTime,
-        output: &mut Output,
+        output: &mut HolderOutput,
         ctx: &mut Ctx,
     ) {
         let deadline = BootTime(now.0 + CHILD_TIMEOUT.0);
@@ -194,7 +194,7 @@ impl Holder {
             SubLeaseOutcome::Answered(leased) => {
                 let consumed = self.record_child_response(ask.key, id, leased, ctx);
                 ctx.checker.spent_by_broker(ask.key, consumed, ctx.now);
-                output.answers.push((edge, id, leased));
+                output.child_replies.push((edge, id, leased));
             }
             SubLeaseOutcome::Waiting => {
                 self.children.insert(id, (ask.key, edge));
@@ -227,7 +227,7 @@ impl Holder {
     }
 
     /// Acts on a notice, and returns those for its children.
-    pub(crate) fn notify(&mut self, notice: Notice, now: BootTime) -> Vec<Notice> {
+    pub(crate) fn handle_notice(&mut self, notice: Notice, now: BootTime) -> Vec<Notice> {
         self.wallet.handle_notice(notice, now)
     }
 
@@ -241,24 +241,24 @@ impl Holder {
     }
 
     /// Runs the wallet's due timers.
-    pub(crate) fn timeout(&mut self, now: BootTime) {
+    pub(crate) fn run_timers(&mut self, now: BootTime) {
         self.wallet.handle_timeout(now);
     }
 
     /// Collects the wallet's output. Call it after every other method.
-    pub(crate) fn poll(&mut self, now: BootTime, output: &mut Output, ctx: &mut Ctx) {
+    pub(crate) fn poll(&mut self, now: BootTime, output: &mut HolderOutput, ctx: &mut Ctx) {
         let consumed = self.drain_events(output, ctx);
         debug_assert_eq!(consumed, 0, "children are answered by answers");
         while let Some(outgoing) = self.wallet.poll_request(now) {
             self.requested_keys.insert(outgoing.id, outgoing.ask.key);
-            output.asks.push(outgoing);
+            output.lease_requests.push(outgoing);
         }
         while self.requested_keys.len() > 4_096 {
             self.requested_keys.pop_first();
         }
     }
 
-    /// When to call [`Self::timeout`] next.
+    /// When to call [`Self::run_timers`] next.
     #[must_use]
     pub(crate) fn next_deadline(&self) -> Option<BootTime> {
         self.wallet.next_deadline()
@@ -266,12 +266,12 @@ impl Holder {
 
     /// The number of keys in the wallet, and its limit on keys.
     #[must_use]
-    pub(crate) fn keys(&self) -> (usize, usize) {
+    pub(crate) fn key_count_and_max(&self) -> (usize, usize) {
         (self.wallet.keys(), Settings::default().keys_max)
     }
 
     /// Handles the wallet's events, and returns the tokens charged for children's waiting requests.
-    fn drain_events(&mut self, output: &mut Output, ctx: &mut Ctx) -> u64 {
+    fn drain_events(&mut self, output: &mut HolderOutput, ctx: &mut Ctx) -> u64 {
         let mut consumed = 0;
         while let Some(event) = self.wallet.poll_event() {
             match event {
@@ -285,7 +285,7 @@ impl Holder {
                     let child = self.children.remove(&id);
                     if let (Some((key, edge)), Some(leased)) = (child, leased) {
                         consumed += self.record_child_response(key, id, leased, ctx);
-                        output.answers.push((edge, id, leased));
+                        output.child_replies.push((edge, id, leased));
                     }
                 }
                 // Fallback slots have their own simulation, in `fallback`.
@@ -305,7 +305,7 @@ impl Holder {
         for after in self.wallet.balances(key) {
             let spent = before.iter().find(|before| before.id == after.id).map_or(0, |before| before.spent);
             if after.spent > spent {
-                ctx.checker.spent(key, after.id, after.spent - spent, ctx.now);
+                ctx.checker.lease_spent(key, after.id, after.spent - spent, ctx.now);
                 sum += after.spent - spent;
             }
         }

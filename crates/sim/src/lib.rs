@@ -5,7 +5,7 @@
 //! Invariant: the seed determines everything, because a world has one RNG, ordered maps and no threads. Decisions, leases,
 //! routing and rollback run the product's code. Raft and the listeners do not; the chaos harness tests those.
 
-mod anonymous;
+mod caller_without_ids;
 mod client;
 mod clocks;
 pub mod coverage;

@@ -9,7 +9,8 @@ use leasehold_model::{BootTime, Stamp};
 use leasehold_shard::{Anchor, Bounds, ClockOrigin, Shard, SlewingClock};
 
 use crate::clocks::{Clocks, Time};
-use crate::log::{Body, Content, Entry, LogSnapshot};
+use crate::log::{Body, Entry, LogSnapshot, SnapshotContent};
+use crate::node::CONTROL_GROUP;
 
 /// The replicated state of one group.
 #[derive(Debug)]
@@ -40,10 +41,10 @@ pub(crate) struct Machine {
     anchor: Option<Anchor>,
     /// The term and arrival time of entries, by index, until they are applied.
     received_at: BTreeMap<u64, (u64, BootTime)>,
-    /// A leader's term and its clock, which slews towards wall time.
+    /// A leader's term and its clock, which approaches wall time gradually (*slews*) instead of jumping.
     shard_clock: Option<(u64, SlewingClock)>,
     /// The index of the snapshot that it was restored from, or 0.
-    pub(crate) restored_at: u64,
+    pub(crate) restored_index: u64,
 }
 
 impl Machine {
@@ -51,11 +52,18 @@ impl Machine {
     #[must_use]
     pub(crate) fn new(group: usize, bounds: Bounds, has_shares: bool) -> Self {
         let state = match group {
-            0 => State::Control(Box::new(Control::new())),
+            CONTROL_GROUP => State::Control(Box::new(Control::new())),
             _ if has_shares => State::Shard(Box::new(Shard::new(bounds))),
             _ => State::Shard(Box::new(Shard::standalone(bounds))),
         };
-        Self { state, bounds, anchor: None, received_at: BTreeMap::new(), shard_clock: None, restored_at: 0 }
+        Self {
+            state,
+            bounds,
+            anchor: None,
+            received_at: BTreeMap::new(),
+            shard_clock: None,
+            restored_index: 0,
+        }
     }
 
     /// Records that an entry arrived at the boot time `boot`.
@@ -125,13 +133,16 @@ impl Machine {
     #[must_use]
     pub(crate) fn snapshot(&self, index: u64, term: u64) -> LogSnapshot {
         let content = match &self.state {
-            // `standing()` is what leaders are permitted: the standing lease and the refill lease.
-            State::Shard(shard) => Content::Shard(
+            // `standing()` is what leaders are permitted: the standing lease and the refill lease. `replication()` is
+            // what the shard stores about other regions.
+            State::Shard(shard) => SnapshotContent::Shard(
                 shard.snapshot(),
                 shard.standing().clone(),
                 Box::new(shard.replication().clone()),
             ),
-            State::Control(control) => Content::Control(control.snapshot(), control.refills().clone()),
+            State::Control(control) => {
+                SnapshotContent::Control(control.snapshot(), control.refills().clone())
+            }
         };
         LogSnapshot { index, term, content }
     }
@@ -142,7 +153,7 @@ impl Machine {
     /// If the snapshot contradicts itself.
     pub(crate) fn restore(&mut self, snapshot: &LogSnapshot, boot: BootTime) {
         self.state = match snapshot.content.clone() {
-            Content::Shard(values, permissions, replication) => {
+            SnapshotContent::Shard(values, permissions, replication) => {
                 let shard = Shard::restore(values, self.bounds);
                 State::Shard(Box::new(
                     shard
@@ -151,13 +162,13 @@ impl Machine {
                         .with_replication(*replication),
                 ))
             }
-            Content::Control(values, refills) => {
+            SnapshotContent::Control(values, refills) => {
                 let control = Control::restore(values).map(|control| control.with_refills(refills));
                 State::Control(Box::new(control.expect("the control state starts from what it wrote")))
             }
         };
         self.received_at.retain(|index, _| *index > snapshot.index);
-        (self.anchor, self.shard_clock, self.restored_at) = (None, None, snapshot.index);
+        (self.anchor, self.shard_clock, self.restored_index) = (None, None, snapshot.index);
         self.update_anchor(boot);
     }
 

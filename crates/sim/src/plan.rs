@@ -82,10 +82,9 @@ impl FaultKind {
 #[derive(Clone, Debug)]
 pub(crate) struct KeyPlan {
     pub(crate) key: Key,
-    /// Its limit in each rule set.
-    pub(crate) limits: Vec<Limit>,
-    /// The request rate at each sidecar, in thousandths per second.
-    pub(crate) milli_rate: u64,
+    pub(crate) limit_by_rule_set: Vec<Limit>,
+    /// The request rate at each sidecar.
+    pub(crate) requests_per_1000s: u64,
     /// The only sidecar that gets its requests. `None`: all do.
     pub(crate) edge: Option<usize>,
     /// Whether each region counts a share of it.
@@ -94,8 +93,8 @@ pub(crate) struct KeyPlan {
 
 impl KeyPlan {
     /// A counter with one owner, which every sidecar requests.
-    const fn new(key: Key, limits: Vec<Limit>, milli_rate: u64) -> Self {
-        Self { key, limits, milli_rate, edge: None, has_regional_shares: false }
+    const fn new(key: Key, limits: Vec<Limit>, requests_per_1000s: u64) -> Self {
+        Self { key, limit_by_rule_set: limits, requests_per_1000s, edge: None, has_regional_shares: false }
     }
 }
 
@@ -115,11 +114,11 @@ pub(crate) struct Plan {
     /// The last one is the probe counter, which only clients use. Its throughput shows whether any refill is lost.
     pub(crate) keys: Vec<KeyPlan>,
     /// Positions in `keys`, by the half of the key that all its shares have in common.
-    indices: BTreeMap<u64, usize>,
+    index_by_key: BTreeMap<u64, usize>,
     /// The location of regional shares, if every region holds shards.
     pub(crate) shares: Option<ShareMap>,
-    /// The number of rule sets.
-    pub(crate) rule_sets: usize,
+    /// How many alternative sets of limits there are. A rule change activates one of them.
+    pub(crate) rule_set_count: usize,
     pub(crate) fault_kinds: BTreeSet<FaultKind>,
     /// A snapshot is taken every so many entries.
     pub(crate) snapshot_every: u64,
@@ -136,11 +135,11 @@ pub(crate) struct Plan {
 }
 
 /// The first counters of a plan are those that checks without an id use.
-pub(crate) const WRITE_BEHIND_KEYS: usize = 16;
+pub(crate) const WRITE_BEHIND_KEY_COUNT: usize = 16;
 /// One seed in this many is a [regional](Plan::regional) world.
 const REGIONAL_EVERY: u64 = 8;
 /// The tenant of the planned keys.
-pub(crate) const TENANT: TenantId = TenantId(1);
+pub(crate) const REGULAR_TENANT: TenantId = TenantId(1);
 /// The tenant of a flood's keys.
 pub(crate) const FLOODED_TENANT: TenantId = TenantId(2);
 
@@ -156,26 +155,29 @@ impl Plan {
     fn without_shares(seed: u64, seconds: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x706c_616e);
         let shards = Shards::new(*rng.pick(&[1, 2, 2, 4])).unwrap_or_else(|_| unreachable!("powers of two"));
-        let rule_sets = 6;
-        let count = rng.within(4, 8);
-        let keys = (0..count).map(|index| key_plan(index, index + 1 == count, rule_sets, &mut rng));
+        let rule_set_count = 6;
+        let count = rng.between(4, 8);
+        let keys = (0..count).map(|index| key_plan(index, index + 1 == count, rule_set_count, &mut rng));
         let mut keys: Vec<_> = keys.collect();
-        keys.splice(..0, (0..WRITE_BEHIND_KEYS).map(|_| write_behind_key_plan(rule_sets, &mut rng)));
-        keys.insert(keys.len() - 1, within_limit_key_plan(rule_sets, &mut Rng::new(!seed)));
+        keys.splice(
+            ..0,
+            (0..WRITE_BEHIND_KEY_COUNT).map(|_| write_behind_key_plan(rule_set_count, &mut rng)),
+        );
+        keys.insert(keys.len() - 1, within_limit_key_plan(rule_set_count, &mut Rng::new(!seed)));
         let end_at = seconds * SECOND;
         let steady_phase = (seconds / 6).max(8) * SECOND;
         Self {
             seed,
             nodes: if rng.chance_per_mille(200) { 5 } else { 3 },
             regions: rng.index(3) + 1,
-            region_latency: rng.within(5, 60) * MILLI,
+            region_latency: rng.between(5, 60) * MILLI,
             shards,
             edges: rng.index(4) + 2,
             clients: rng.index(3) + 1,
-            indices: indices(&keys),
+            index_by_key: index_by_key(&keys),
             shares: None,
             keys,
-            rule_sets,
+            rule_set_count,
             fault_kinds: fault_kinds(&mut rng),
             snapshot_every: *rng.pick(&[8, 30, 100, 300]),
             bounds: Bounds {
@@ -214,11 +216,11 @@ impl Plan {
     /// The index in [`Plan::keys`] of a key or one of its shares.
     #[must_use]
     pub(crate) fn index_of(&self, key: Key) -> Option<usize> {
-        self.indices.get(&key.high).copied()
+        self.index_by_key.get(&key.high).copied()
     }
 }
 
-fn indices(keys: &[KeyPlan]) -> BTreeMap<u64, usize> {
+fn index_by_key(keys: &[KeyPlan]) -> BTreeMap<u64, usize> {
     keys.iter().map(|planned| planned.key.high).zip(0..).collect()
 }
 
@@ -226,20 +228,20 @@ fn fault_kinds(rng: &mut Rng) -> BTreeSet<FaultKind> {
     let enabled_per_mille = match rng.below(16) {
         0 => 0,
         1 => 1_000,
-        _ => rng.within(200, 700),
+        _ => rng.between(200, 700),
     };
     FaultKind::ALL.into_iter().filter(|_| rng.chance_per_mille(enabled_per_mille)).collect()
 }
 
-fn key_plan(index: u64, probe: bool, rule_sets: usize, rng: &mut Rng) -> KeyPlan {
+fn key_plan(index: u64, probe: bool, rule_set_count: usize, rng: &mut Rng) -> KeyPlan {
     let key = Key { high: rng.below(u64::MAX), low: rng.below(u64::MAX) & !0xff | index };
     let kind = if probe { 0 } else { rng.below(10) };
     let mut limits: Vec<Limit> = Vec::new();
-    for _ in 0..rule_sets {
-        let n = rng.within(8, 40);
+    for _ in 0..rule_set_count {
+        let n = rng.between(8, 40);
         let limit = match kind {
             0..=6 => Limit::new(
-                Algorithm::TokenBucket { burst: if probe { n } else { rng.within(n / 2, 3 * n) } },
+                Algorithm::TokenBucket { burst: if probe { n } else { rng.between(n / 2, 3 * n) } },
                 n,
                 Nanos::from_secs(1),
             ),
@@ -248,26 +250,26 @@ fn key_plan(index: u64, probe: bool, rule_sets: usize, rng: &mut Rng) -> KeyPlan
         };
         limits.push(limit.unwrap_or_else(|_| unreachable!("numbers that limits can have")));
     }
-    let milli_rate = if probe { 0 } else { rng.within(1_000, 16_000) };
-    KeyPlan::new(key, limits, milli_rate)
+    let requests_per_1000s = if probe { 0 } else { rng.between(1_000, 16_000) };
+    KeyPlan::new(key, limits, requests_per_1000s)
 }
 
 /// A limit that no rule set changes, slow enough for lost usage to show after a failover. Sidecars lease some of them.
-fn write_behind_key_plan(rule_sets: usize, rng: &mut Rng) -> KeyPlan {
+fn write_behind_key_plan(rule_set_count: usize, rng: &mut Rng) -> KeyPlan {
     let key = Key { high: rng.below(u64::MAX), low: rng.below(u64::MAX) };
     let algorithms =
         [Algorithm::TokenBucket { burst: 30 }, Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog];
-    let limit = Limit::new(rng.pick(&algorithms).clone(), 30, Nanos::from_secs(rng.within(2, 6)));
-    let milli_rate = *rng.pick(&[0, 0, 0, 1_000]);
-    KeyPlan::new(key, vec![limit.expect("a valid limit"); rule_sets], milli_rate)
+    let limit = Limit::new(rng.pick(&algorithms).clone(), 30, Nanos::from_secs(rng.between(2, 6)));
+    let requests_per_1000s = *rng.pick(&[0, 0, 0, 1_000]);
+    KeyPlan::new(key, vec![limit.expect("a valid limit"); rule_set_count], requests_per_1000s)
 }
 
 /// A fast or slow limit that no rule set changes.
-fn within_limit_key_plan(rule_sets: usize, rng: &mut Rng) -> KeyPlan {
+fn within_limit_key_plan(rule_set_count: usize, rng: &mut Rng) -> KeyPlan {
     let key = Key { high: rng.below(u64::MAX), low: rng.below(u64::MAX) | 0xff };
     let n = *rng.pick(&[5, 40, 100, 200]);
     let algorithms =
         [Algorithm::TokenBucket { burst: n }, Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog];
     let limit = Limit::new(rng.pick(&algorithms).clone(), n, Nanos::from_secs(*rng.pick(&[4, 900])));
-    KeyPlan::new(key, vec![limit.expect("a valid limit"); rule_sets], 0)
+    KeyPlan::new(key, vec![limit.expect("a valid limit"); rule_set_count], 0)
 }

@@ -18,7 +18,7 @@ impl Rng {
     }
 
     /// A number in `least..=most`.
-    pub(crate) fn within(&mut self, least: u64, most: u64) -> u64 {
+    pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
         self.0.rand_range(least..most.max(least).saturating_add(1))
     }
 

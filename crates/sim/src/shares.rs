@@ -19,25 +19,25 @@ use leasehold_limit::{Algorithm, Limit};
 pub(crate) struct Admitted {
     pub(crate) at_ns: u64,
     /// The time on the admitting region's clock, which determines the window.
-    pub(crate) local_ns: u64,
+    pub(crate) region_clock_ns: u64,
     pub(crate) units: u64,
 }
 
 /// An exact limiter for one key.
 #[derive(Debug, Default)]
-struct Exact {
+struct ExactLimiter {
     /// A bucket's usage, as tokens × period.
     used: u128,
     at_ns: u64,
     windows: std::collections::BTreeMap<u64, u64>,
 }
 
-impl Exact {
+impl ExactLimiter {
     /// Charges the tokens if they fit. Calls come in the order of `at_ns`.
-    fn admits(&mut self, limit: &Limit, Admitted { at_ns, local_ns, units }: Admitted) -> bool {
+    fn admits(&mut self, limit: &Limit, Admitted { at_ns, region_clock_ns, units }: Admitted) -> bool {
         let period = limit.period().0;
         let Algorithm::TokenBucket { burst } = *limit.algorithm() else {
-            let count = self.windows.entry(local_ns / period).or_default();
+            let count = self.windows.entry(region_clock_ns / period).or_default();
             let fits = *count + units <= limit.n();
             *count += if fits { units } else { 0 };
             return fits;
@@ -54,7 +54,7 @@ impl Exact {
 /// The admitted tokens that an exact limiter would have refused.
 pub(crate) fn overshoot(limit: &Limit, admitted: &mut [Admitted]) -> u64 {
     admitted.sort_unstable();
-    let mut exact = Exact::default();
+    let mut exact = ExactLimiter::default();
     admitted.iter().filter(|&&one| !exact.admits(limit, one)).map(|one| one.units).sum()
 }
 

@@ -22,7 +22,7 @@ pub use crate::renamed::in_standing_model::*;
 const CAPACITY: u64 = 20;
 const ALLOWANCE: u64 = 2;
 const SECOND: u64 = 1_000_000_000;
-/// Two steps outlast a standing lease, and one crosses the end of the first window.
+/// The length of a `Step::Wait`. One crosses the end of the first window, and two outlast a standing lease.
 const WAIT: Nanos = Nanos::from_millis(170);
 const START: Stamp = Stamp(100 * SECOND - 100_000_000);
 const KEY: Key = Key { high: 1, low: 0 };
@@ -181,6 +181,7 @@ impl<'a> World<'a> {
                 let old = &self.current.shard;
                 let shard = Shard::restore(old.snapshot(), Bounds::default())
                     .expect("a shard restores what it wrote");
+                // A snapshot omits the standing lease and what the shard stores about other regions.
                 let mut successor = Node::new(
                     shard.with_standing(old.standing().clone()).with_replication(old.replication().clone()),
                     self.current.term + 1,

@@ -4,6 +4,7 @@ use leasehold_router::Request;
 
 use crate::ctx::Message;
 use crate::log::RaftMessage;
+use crate::node::CONTROL_GROUP;
 
 /// Counts of decisions and messages. Replies are left out, because each request has one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,20 +25,19 @@ impl Traffic {
     pub(crate) fn count(&mut self, message: &Message, crosses_regions: bool) {
         let is_between_nodes = match message {
             Message::RequestLease { .. } => return self.from_sidecars += 1,
-            Message::Route { request, .. } => !matches!(request, Request::Control(_)),
-            // Group 0 is the control group.
-            Message::Log { group, raft_message: RaftMessage::Append { entries, .. } } => {
-                *group > 0 && !entries.is_empty()
+            Message::RouterRequest { request, .. } => !matches!(request, Request::Control(_)),
+            Message::Raft { group, raft_message: RaftMessage::Append { entries, .. } } => {
+                *group != CONTROL_GROUP && !entries.is_empty()
             }
             Message::Notice(_) => true,
-            Message::Log { .. }
-            | Message::Routed { .. }
+            Message::Raft { .. }
+            | Message::RouterResponse { .. }
             | Message::Check { .. }
-            | Message::Checked { .. }
-            | Message::Leased { .. }
+            | Message::CheckResponse { .. }
+            | Message::LeaseResponse { .. }
             | Message::RenewRefill { .. }
             | Message::RefillRenewed { .. }
-            | Message::WantRules
+            | Message::RequestRules
             | Message::Rules(_) => false,
         };
         *if crosses_regions { &mut self.between_regions } else { &mut self.within_regions } +=

@@ -14,7 +14,7 @@ use leasehold_model::NodeId;
 use leasehold_placement::{Layout, Member, NodeState, ShardMap, first_map};
 use leasehold_router::Response;
 
-use crate::anonymous;
+use crate::caller_without_ids;
 use crate::client::Client;
 use crate::clocks::{Clocks, MILLI, SECOND, Time};
 use crate::coverage::{Coverage, State};
@@ -22,11 +22,11 @@ use crate::ctx::{Ctx, Event, Message, Recovery};
 use crate::edge::Edge;
 use crate::invariants::Finding;
 use crate::net::Endpoint;
-use crate::node::{Node, node_id};
+use crate::node::{CONTROL_GROUP, Node, node_id};
 use crate::plan::{FaultKind, Plan};
 use crate::traffic::Traffic;
 
-/// Per node. It is many times a busy world's rate, so exceeding it means an endless loop.
+/// The bound for each node. It is many times a busy world's rate, so exceeding it means an endless loop.
 const EVENTS_PER_SECOND_MAX: u64 = 16_000;
 
 /// All actors of one simulation.
@@ -135,7 +135,7 @@ impl World {
             }
         }
         let plan = Rc::clone(&self.ctx.plan);
-        // A `Plan::fleet` run counts the messages that sidecars cause, so it has no other callers.
+        // Only a run that counts the messages that sidecars cause ties keys to one sidecar. It has no other callers.
         let has_callers = plan.keys.iter().all(|planned| planned.edge.is_none());
         for client in (0..self.clients.len()).filter(|_| has_callers) {
             let first = SECOND + self.ctx.rng.below(SECOND);
@@ -146,11 +146,11 @@ impl World {
             self.ctx.schedule(2 * SECOND, Event::CheckWithoutId { key: 0 });
         }
         self.ctx.schedule(5 * SECOND, Event::Fault);
-        self.ctx.schedule(plan.faults_end_at, Event::Heal);
-        self.ctx.schedule(plan.recovered_at, Event::Probe);
+        self.ctx.schedule(plan.faults_end_at, Event::EndAllFaults);
+        self.ctx.schedule(plan.recovered_at, Event::ThroughputProbe);
         self.ctx.schedule(
             plan.recovered_at,
-            Event::WithinLimitRequest { edge: 0, left: plan.within_limit_key().limits[0].cap() },
+            Event::WithinLimitRequest { edge: 0, left: plan.within_limit_key().limit_by_rule_set[0].cap() },
         );
     }
 
@@ -162,19 +162,21 @@ impl World {
         match event {
             Event::Deliver { from, to, message } => self.deliver(from, to, message),
             Event::Tick { node, incarnation } => if_running(nodes, node, incarnation, |node| node.tick(ctx)),
-            Event::Synced { node, incarnation } => {
+            Event::DiskSynced { node, incarnation } => {
                 if_running(nodes, node, incarnation, |node| node.synced(ctx))
             }
-            Event::Router { node, incarnation } => {
+            Event::RouterTimer { node, incarnation } => {
                 if_running(nodes, node, incarnation, |node| node.wake_router(ctx))
             }
-            Event::Timeout { node, incarnation, id } => {
-                if_running(nodes, node, incarnation, |node| node.respond(id, Response::TimedOut, ctx));
+            Event::RouterRequestTimeout { node, incarnation, id } => {
+                if_running(nodes, node, incarnation, |node| {
+                    node.handle_router_response(id, Response::TimedOut, ctx)
+                });
             }
             Event::Transfer { node, incarnation, group, transfer } => {
                 if_running(nodes, node, incarnation, |node| node.transfer(group, *transfer, ctx));
             }
-            Event::CheckWithoutId { key } => anonymous::send(key, ctx),
+            Event::CheckWithoutId { key } => caller_without_ids::send(key, ctx),
             Event::WalletTimer { endpoint: Endpoint::Node(node), incarnation } => {
                 if_running(nodes, node, incarnation, |node| node.wake_broker(ctx));
             }
@@ -184,7 +186,7 @@ impl World {
                 }
             }
             Event::WalletTimer { endpoint: Endpoint::Client(_), .. } => {}
-            Event::SidecarCheck { edge, key } => self.arrive(edge, key),
+            Event::SidecarCheck { edge, key } => self.sidecar_check(edge, key),
             Event::PollRules { edge } => {
                 ctx.schedule(ctx.now + SECOND / 2, Event::PollRules { edge });
                 if edges[edge].up {
@@ -196,14 +198,14 @@ impl World {
                     self.clients[client].new_request(ctx);
                 }
             }
-            Event::Probe => self.probe(),
+            Event::ThroughputProbe => self.probe(),
             Event::WithinLimitRequest { edge, left } => self.within_limit_request(edge, left),
             Event::AttemptTimeout { client, id, attempt } => {
                 self.clients[client].handle_timeout(id, attempt, ctx)
             }
             Event::Fault => self.fault(),
             Event::Recovery(recovery) => self.recover(recovery),
-            Event::Heal => self.heal(),
+            Event::EndAllFaults => self.heal(),
             Event::CreateCluster => self.create(),
         }
     }
@@ -214,15 +216,15 @@ impl World {
             (Endpoint::Node(to), from, message) => {
                 let Some(node) = self.nodes.get_mut(to).filter(|node| node.up) else { return };
                 match (from, message) {
-                    (Endpoint::Node(from), Message::Log { group, raft_message }) => {
+                    (Endpoint::Node(from), Message::Raft { group, raft_message }) => {
                         node.handle_raft_message(group, from, raft_message, ctx)
                     }
-                    (Endpoint::Node(from), Message::Route { call, group, request, timeout }) => {
+                    (Endpoint::Node(from), Message::RouterRequest { call, group, request, timeout }) => {
                         node.serve(group, request, timeout, (from, call), ctx);
                     }
-                    (Endpoint::Node(_), Message::Routed { call: (id, incarnation), response }) => {
+                    (Endpoint::Node(_), Message::RouterResponse { call: (id, incarnation), response }) => {
                         if incarnation == node.incarnation {
-                            node.respond(id, response, ctx);
+                            node.handle_router_response(id, response, ctx);
                         }
                     }
                     (Endpoint::Client(client), Message::Check { id, costs }) => {
@@ -231,14 +233,14 @@ impl World {
                     (Endpoint::Edge(edge), Message::RequestLease { id, ask, spec, settled }) => {
                         node.handle_lease_request(edge, id, &ask, &spec, settled, ctx);
                     }
-                    (Endpoint::Node(_), Message::Notice(notice)) => node.relay(notice, ctx),
+                    (Endpoint::Node(_), Message::Notice(notice)) => node.relay_notice(notice, ctx),
                     (Endpoint::Node(from), Message::RenewRefill { version, sent }) => {
-                        node.confirm(from, version, sent, ctx)
+                        node.handle_refill_renewal(from, version, sent, ctx)
                     }
                     (Endpoint::Node(_), Message::RefillRenewed { version, sent }) => {
-                        node.confirmed(version, sent)
+                        node.handle_refill_confirmation(version, sent)
                     }
-                    (Endpoint::Edge(_), Message::WantRules) => {
+                    (Endpoint::Edge(_), Message::RequestRules) => {
                         let message = Message::Rules(node.rules);
                         ctx.send(Endpoint::Node(to), from, message);
                     }
@@ -248,21 +250,23 @@ impl World {
             (Endpoint::Edge(to), Endpoint::Node(from), message) => {
                 let Some(edge) = self.edges.get_mut(to).filter(|edge| edge.up) else { return };
                 match message {
-                    Message::Leased { id, leased } => edge.leased(from, id, leased.as_ref(), ctx),
+                    Message::LeaseResponse { id, leased } => {
+                        edge.handle_lease_reply(from, id, leased.as_ref(), ctx)
+                    }
                     Message::Notice(notice) => edge.notify(notice, ctx),
                     Message::Rules(rules) => edge.activate_rules(rules, ctx),
-                    Message::Log { .. }
-                    | Message::Route { .. }
-                    | Message::Routed { .. }
+                    Message::Raft { .. }
+                    | Message::RouterRequest { .. }
+                    | Message::RouterResponse { .. }
                     | Message::Check { .. }
-                    | Message::Checked { .. }
+                    | Message::CheckResponse { .. }
                     | Message::RequestLease { .. }
                     | Message::RenewRefill { .. }
                     | Message::RefillRenewed { .. }
-                    | Message::WantRules => unreachable!("nobody sends that to an edge"),
+                    | Message::RequestRules => unreachable!("nobody sends that to an edge"),
                 }
             }
-            (Endpoint::Client(to), _, Message::Checked { id, verdict }) => {
+            (Endpoint::Client(to), _, Message::CheckResponse { id, verdict }) => {
                 self.clients[to].answered(id, verdict, ctx);
             }
             _ => unreachable!("nobody sends that"),
@@ -270,20 +274,20 @@ impl World {
     }
 
     /// Delivers an application's check to a sidecar, and schedules the next.
-    fn arrive(&mut self, edge: usize, key: usize) {
+    fn sidecar_check(&mut self, edge: usize, key: usize) {
         let ctx = &mut self.ctx;
-        let rate = ctx.plan.keys[key].milli_rate;
+        let rate = ctx.plan.keys[key].requests_per_1000s;
         if rate == 0 || ctx.now >= ctx.plan.traffic_ends_at {
             return;
         }
         // Bursts of half a second, now and then.
         let is_burst = (ctx.now / (SECOND / 2) + u64::try_from(key).unwrap_or(0)) % 7 < 2;
         let mean = SECOND * 1_000 / (rate * if is_burst { 3 } else { 1 });
-        let wait = ctx.rng.within(mean / 5, mean * 9 / 5);
+        let wait = ctx.rng.between(mean / 5, mean * 9 / 5);
         ctx.schedule(ctx.now + wait, Event::SidecarCheck { edge, key });
-        let cost = if ctx.rng.chance_per_mille(100) { ctx.rng.within(2, 3) } else { 1 };
+        let cost = if ctx.rng.chance_per_mille(100) { ctx.rng.between(2, 3) } else { 1 };
         if self.edges[edge].up {
-            self.edges[edge].arrive(key, cost, ctx);
+            self.edges[edge].handle_check(key, cost, ctx);
         }
     }
 
@@ -291,7 +295,7 @@ impl World {
     /// leaves leased tokens behind.
     fn within_limit_request(&mut self, edge: usize, left: u64) {
         let ctx = &mut self.ctx;
-        self.edges[edge].arrive(ctx.plan.within_limit_key_index(), 1, ctx);
+        self.edges[edge].handle_check(ctx.plan.within_limit_key_index(), 1, ctx);
         if left > 1 {
             let edge = if ctx.rng.chance_per_mille(200) { ctx.rng.index(ctx.plan.edges) } else { edge };
             let next = ctx.now + ctx.rng.below(10 * MILLI);
@@ -305,31 +309,31 @@ impl World {
         if ctx.now >= ctx.plan.traffic_ends_at {
             return;
         }
-        let set = self.nodes[0].rules.set;
-        let n = ctx.plan.keys.last().map_or(1, |key| key.limits[set].n());
-        ctx.schedule(ctx.now + SECOND / (2 * n), Event::Probe);
+        let rule_set_index = self.nodes[0].rules.rule_set_index;
+        let n = ctx.plan.keys.last().map_or(1, |key| key.limit_by_rule_set[rule_set_index].n());
+        ctx.schedule(ctx.now + SECOND / (2 * n), Event::ThroughputProbe);
         self.clients[0].probe(ctx);
     }
 
     fn recover(&mut self, recovery: Recovery) {
         match recovery {
-            Recovery::Start(node) => {
+            Recovery::StartNode(node) => {
                 if !self.nodes[node].up {
                     self.nodes[node].start(&mut self.ctx);
                 }
             }
             Recovery::Resume(endpoint) => self.resume(endpoint),
-            Recovery::Disk(node) => {
+            Recovery::RepairDisk(node) => {
                 self.nodes[node].set_disk_full(false);
                 self.nodes[node].disk.sync_delay_ns = 0;
             }
             Recovery::DisruptElection(group, old, rounds) => self.continue_disruption(group, old, rounds),
             Recovery::HandOver(group, nodes, tries) => self.hand_over(group, nodes, tries),
-            Recovery::Net => {
+            Recovery::RepairNetwork => {
                 let net = &mut self.ctx.net;
                 (net.lost_per_mille, net.duplicated_per_mille, net.reorder_delay_max) = (0, 0, 0);
             }
-            Recovery::Edge(edge) => {
+            Recovery::StartEdge(edge) => {
                 if !self.edges[edge].up {
                     self.edges[edge].start(&mut self.ctx);
                 }
@@ -343,11 +347,11 @@ impl World {
         let asleep: Vec<Endpoint> = self.asleep.keys().copied().collect();
         asleep.into_iter().for_each(|endpoint| self.resume(endpoint));
         for node in 0..self.nodes.len() {
-            self.recover(Recovery::Disk(node));
-            self.recover(Recovery::Start(node));
+            self.recover(Recovery::RepairDisk(node));
+            self.recover(Recovery::StartNode(node));
         }
         for edge in 0..self.edges.len() {
-            self.recover(Recovery::Edge(edge));
+            self.recover(Recovery::StartEdge(edge));
         }
     }
 
@@ -355,7 +359,7 @@ impl World {
     fn create(&mut self) {
         let created = self.nodes.iter().any(|node| {
             node.hosted_groups
-                .get(&0)
+                .get(&CONTROL_GROUP)
                 .and_then(|hosted| hosted.machine.control())
                 .is_some_and(|c| c.cluster().is_some())
         });
@@ -423,14 +427,14 @@ impl World {
 
     fn finish(&mut self) {
         let end = self.ctx.plan.end_at;
-        let set = self.nodes[0].rules.set;
+        let rule_set_index = self.nodes[0].rules.rule_set_index;
         let replicas = self.nodes.iter().flat_map(|node| {
             node.hosted_groups.iter().map(|(group, hosted)| {
                 let replica = &hosted.replica;
                 (*group, node.id, replica.applied(), replica.serves(), &hosted.machine)
             })
         });
-        self.ctx.checker.finish(replicas, set, end);
+        self.ctx.checker.finish(replicas, rule_set_index, end);
     }
 }
 
@@ -446,26 +450,26 @@ fn machine_of(event: &Event) -> Option<Endpoint> {
     match event {
         Event::Deliver { to, .. } => Some(*to),
         Event::Tick { node, .. }
-        | Event::Synced { node, .. }
-        | Event::Router { node, .. }
+        | Event::DiskSynced { node, .. }
+        | Event::RouterTimer { node, .. }
         | Event::Transfer { node, .. }
-        | Event::Timeout { node, .. } => Some(Endpoint::Node(*node)),
+        | Event::RouterRequestTimeout { node, .. } => Some(Endpoint::Node(*node)),
         Event::WalletTimer { endpoint, .. } => Some(*endpoint),
         Event::SidecarCheck { edge, .. } | Event::PollRules { edge } => Some(Endpoint::Edge(*edge)),
         Event::NewRequest { .. }
         | Event::CheckWithoutId { .. }
-        | Event::Probe
+        | Event::ThroughputProbe
         | Event::WithinLimitRequest { .. }
         | Event::AttemptTimeout { .. }
         | Event::Fault
         | Event::Recovery(_)
-        | Event::Heal
+        | Event::EndAllFaults
         | Event::CreateCluster => None,
     }
 }
 
 fn clocks(ctx: &mut Ctx) -> Clocks {
-    let boot = ctx.rng.within(1, 1_000_000) * SECOND;
+    let boot = ctx.rng.between(1, 1_000_000) * SECOND;
     let (rate, wall_offset) = if ctx.plan.has(FaultKind::Drift) {
         (i64::try_from(ctx.rng.below(2_001)).unwrap_or(0) - 1_000, ctx.rng.below(200 * MILLI))
     } else {

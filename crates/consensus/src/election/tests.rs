@@ -1,4 +1,7 @@
 //! Pre-vote tallies and the election timer.
+//!
+//! A voter replies for how much longer a leader's lease binds it (`leader_for`), and whether the candidate's log is
+//! `behind` its own. The verdict `LeaderHeard` carries the wait until a majority is free to vote.
 
 use proptest::prelude::*;
 
@@ -116,7 +119,7 @@ fn the_preferred_replica_campaigns_immediately_only_in_a_new_group() {
 
 #[test]
 fn a_broken_connection_shortens_the_timeout() {
-    for (preferred, most) in [(true, DISCONNECT_DELAY), (false, DISCONNECT_DELAY_OTHERS.1)] {
+    for (preferred, most) in [(true, DISCONNECT_DELAY_PREFERRED), (false, DISCONNECT_DELAY_OTHERS.1)] {
         let mut election = Election::new(Timing::default(), 3, preferred, Stamp::ZERO);
         election.record_leader_contact(Stamp(5_000_000_000));
         election.leader_lost(Stamp(5_000_000_000));

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::{Entry, EntryId};
 
-/// At this limit the oldest times are evicted. Applying the later entries supersedes whatever depended on them.
+/// At this limit the oldest times are evicted. That is harmless: a shard clock needs only its newest entry's time.
 const ARRIVALS_MAX: usize = 1024;
 
 /// Clones share state.

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use super::index::{Effect, Index, Run, SegmentFile};
 use super::read::{Reader, read_run};
-use super::record::{self, Batch, Kind, Location, MARKER_BYTES};
+use super::record::{self, Kind, Location, MARKER_BYTES, RecordBatch};
 use super::recover;
 use super::rollback::LostWrites;
 use super::segment::{self, Segment};
@@ -92,7 +92,7 @@ impl fmt::Debug for Engine {
 
 /// The pending write.
 struct Staged {
-    batch: Batch,
+    batch: RecordBatch,
     effects: Vec<(GroupId, Effect)>,
     callbacks: Vec<Done>,
     /// The last entry of each affected group after the write.
@@ -127,7 +127,7 @@ impl Engine {
             lost_writes.check((recovered.last_sequence, recovered.last_end))?;
         }
         let mut index = recovered.index;
-        index.tail_bytes_max = config.tail_bytes_max;
+        index.cache_bytes_max = config.tail_bytes_max;
         let mut engine = Self {
             disk,
             config,
@@ -177,7 +177,7 @@ impl Engine {
     }
 
     /// How long to wait for changes before calling [`Self::probe`]; `None` means indefinitely.
-    pub(super) const fn probe_interval(&self) -> Option<Duration> {
+    pub(super) const fn free_space_poll_interval(&self) -> Option<Duration> {
         if self.full { Some(PROBE_EVERY) } else { None }
     }
 
@@ -233,7 +233,7 @@ impl Engine {
     pub fn close(mut self) {
         self.flush();
         if let Some(active) = self.active.as_ref().filter(|_| !self.stopped) {
-            let mut batch = Batch::new(active.sequence, active.end);
+            let mut batch = RecordBatch::new(active.sequence, active.end);
             batch.marker();
             if active.end + batch.len() <= active.len {
                 let written = active.file.write_at(batch.bytes(), active.end);
@@ -339,7 +339,7 @@ impl Engine {
     }
 
     /// Starts a new segment if the active one lacks space. If the disk is full, records other than entries may use the
-    /// segment's reserve.
+    /// last `reserve_bytes` of the segment, which are kept free for them.
     fn ensure_space(&mut self, bytes: u64, entries: bool) -> Result<(), WriteError> {
         if self.fits(bytes, self.config.reserve_bytes) {
             return Ok(());
@@ -370,7 +370,8 @@ impl Engine {
     fn staged(&mut self) -> Result<&mut Staged, WriteError> {
         let active = self.active.as_ref().ok_or(WriteError::Full)?;
         Ok(self.staged.get_or_insert_with(|| {
-            let mut batch = Batch::in_buffer(std::mem::take(&mut self.buffer), active.sequence, active.end);
+            let mut batch =
+                RecordBatch::in_buffer(std::mem::take(&mut self.buffer), active.sequence, active.end);
             batch.marker();
             Staged { batch, effects: Vec::new(), callbacks: Vec::new(), last_entries: BTreeMap::new() }
         }))

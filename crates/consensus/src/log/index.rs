@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use super::cache::EntryCache;
 use super::record::Location;
-use super::tail::Tail;
 use super::{Entry, EntryId, GroupId, GroupState, Vote};
 use crate::disk::DiskFile;
 
@@ -17,7 +17,7 @@ pub(super) struct Index {
     pub(super) groups: BTreeMap<GroupId, GroupLog>,
     pub(super) live: LiveMap,
     pub(super) files: BTreeMap<u64, SegmentFile>,
-    pub(super) tail_bytes_max: usize,
+    pub(super) cache_bytes_max: usize,
     /// The number and total nanoseconds of the synced writes since they were last taken.
     pub(super) syncs: (u64, u64),
 }
@@ -58,9 +58,9 @@ impl Index {
             Effect::Purge(upto) => log.purge(upto, &mut self.live),
             Effect::Clear => log.clear(&mut self.live),
         }
-        let share = self.tail_bytes_max / self.groups.len().max(1);
+        let share = self.cache_bytes_max / self.groups.len().max(1);
         if let Some(log) = self.groups.get_mut(&group) {
-            log.tail.shrink_to(share);
+            log.cache.shrink_to(share);
         }
     }
 
@@ -155,8 +155,8 @@ pub(super) struct GroupLog {
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<EntryId>,
     pub(super) runs: VecDeque<Run>,
-    /// The cache of the newest entries.
-    pub(super) tail: Tail,
+    /// The newest entries.
+    pub(super) cache: EntryCache,
 }
 
 impl GroupLog {
@@ -191,7 +191,7 @@ impl GroupLog {
     fn append(&mut self, run: Run, entries: Vec<Entry>, live: &mut LiveMap) {
         live.add(&run);
         self.runs.push_back(run);
-        self.tail.push(entries);
+        self.cache.push(entries);
     }
 
     /// What would be the last entry after a truncation.
@@ -214,7 +214,7 @@ impl GroupLog {
                 break;
             }
         }
-        self.tail.truncate(from);
+        self.cache.truncate(from);
     }
 
     fn purge(&mut self, upto: EntryId, live: &mut LiveMap) {
@@ -231,7 +231,7 @@ impl GroupLog {
             }
         }
         self.purged = Some(upto);
-        self.tail.purge(upto.index);
+        self.cache.purge(upto.index);
     }
 
     fn clear(&mut self, live: &mut LiveMap) {
@@ -239,7 +239,7 @@ impl GroupLog {
             live.remove(&run);
         }
         self.purged = None;
-        self.tail = Tail::default();
+        self.cache = EntryCache::default();
     }
 
     /// Updates the location of those moved entries that are still live.

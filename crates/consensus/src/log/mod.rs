@@ -11,6 +11,7 @@
 
 pub(crate) mod arrivals;
 mod batcher;
+mod cache;
 pub mod codec;
 mod engine;
 mod index;
@@ -20,7 +21,6 @@ mod record;
 mod recover;
 mod rollback;
 mod segment;
-mod tail;
 #[cfg(feature = "simulated")]
 mod task;
 #[cfg(not(feature = "simulated"))]

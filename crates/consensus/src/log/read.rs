@@ -3,7 +3,7 @@
 //! Invariant: entries come from the cache or pass their checksum. Files are read outside the index lock, so the writer
 //! never waits for a read.
 //!
-//! A `Run` is consecutive entries in one record. A group's `tail` is the cache. An entry is *live* until it
+//! A `Run` is consecutive entries in one record. An entry is *live* until it
 //! is purged or truncated, and `Moved` if compaction has copied it.
 
 use std::io;
@@ -113,7 +113,7 @@ impl Reader {
     /// Drops the entries up to and including `upto` from the cache. They can still be read from the disk.
     pub(crate) fn evict(&self, group: GroupId, upto: u64) {
         if let Some(log) = self.index.lock().groups.get_mut(&group) {
-            log.tail.purge(upto);
+            log.cache.purge(upto);
         }
     }
 
@@ -139,7 +139,7 @@ impl Reader {
         else {
             return nothing;
         };
-        if let Some(entries) = log.tail.read(low, high, bytes_max) {
+        if let Some(entries) = log.cache.read(low, high, bytes_max) {
             return Plan::Cached(entries);
         }
         let mut bytes = 0_u64;

@@ -125,13 +125,13 @@ impl Entries {
 
 /// Records being encoded for a given offset of a segment.
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(super) struct RecordBatch {
     segment: u64,
     start: u64,
     bytes: Vec<u8>,
 }
 
-impl Batch {
+impl RecordBatch {
     pub(super) fn new(segment: u64, start: u64) -> Self {
         Self::in_buffer(Vec::new(), segment, start)
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::GroupId;
 use super::index::GroupLog;
-use super::record::{Batch, HEAD_BYTES, Head};
+use super::record::{HEAD_BYTES, Head, RecordBatch};
 use crate::disk::{Disk, DiskFile};
 
 /// The temporary name of a new segment.
@@ -45,7 +45,7 @@ pub(super) fn remove_unfinished(disk: &dyn Disk) -> io::Result<()> {
 }
 
 /// Creates a segment of at least `len` bytes, with at least `free_bytes` after its header.
-pub(super) fn create(disk: &dyn Disk, head: &Batch, len: u64, free_bytes: u64) -> io::Result<Segment> {
+pub(super) fn create(disk: &dyn Disk, head: &RecordBatch, len: u64, free_bytes: u64) -> io::Result<Segment> {
     let end = head.len();
     let len = len.max(end.saturating_add(free_bytes)).next_multiple_of(4096);
     let sequence = head.segment();
@@ -54,15 +54,15 @@ pub(super) fn create(disk: &dyn Disk, head: &Batch, len: u64, free_bytes: u64) -
     file.preallocate(len)?;
     file.write_at(head.bytes(), 0)?;
     file.sync_data()?;
-    // The rename may be durable even on error, which seals the previous segment. So hide the error kind: after "disk
-    // full" the caller would keep appending to that segment.
+    // The rename may be durable even on error, and the new header fixes where the previous segment ends. So hide
+    // the error kind: after "disk full" the caller would keep appending to that segment.
     disk.rename(UNFINISHED, &name(sequence)).and_then(|()| disk.sync_dir()).map_err(io::Error::other)?;
     Ok(Segment { file, sequence, len, end })
 }
 
-/// Encodes a segment header with the current state of all groups.
-pub(super) fn head(segment: u64, previous_end: u64, groups: &BTreeMap<GroupId, GroupLog>) -> Batch {
-    let mut states = Batch::new(segment, HEAD_BYTES as u64);
+/// Encodes a segment header with the end offset of the previous segment, and each group's vote and log bounds.
+pub(super) fn head(segment: u64, previous_end: u64, groups: &BTreeMap<GroupId, GroupLog>) -> RecordBatch {
+    let mut states = RecordBatch::new(segment, HEAD_BYTES as u64);
     for (group, log) in groups {
         let state = log.state();
         states.bounds(*group, state.purged, state.last);
@@ -70,7 +70,7 @@ pub(super) fn head(segment: u64, previous_end: u64, groups: &BTreeMap<GroupId, G
             states.vote(*group, vote);
         }
     }
-    let mut head = Batch::new(segment, 0);
+    let mut head = RecordBatch::new(segment, 0);
     let head_bytes = HEAD_BYTES as u64 + states.len();
     head.head(Head { segment, previous_end, head_bytes });
     head.extend(states);

@@ -39,8 +39,8 @@ impl WriterHandle {
 
 async fn run(mut engine: Engine, mut requests: UnboundedReceiver<Vec<Request>>) {
     loop {
-        let next = match engine.probe_interval() {
-            Some(probe_interval) => timeout(probe_interval, requests.recv()).await,
+        let next = match engine.free_space_poll_interval() {
+            Some(interval) => timeout(interval, requests.recv()).await,
             None => Ok(requests.recv().await),
         };
         match next {

@@ -6,7 +6,12 @@ use crate::disk::sim::SimDisk;
 const GROUP: GroupId = GroupId(3);
 
 fn config() -> LogConfig {
-    LogConfig { segment_bytes: 8192, reserve_bytes: 512, tail_bytes_max: 1000 }
+    let (full_disk_headroom_bytes, entry_cache_bytes) = (512, 1000);
+    LogConfig {
+        segment_bytes: 8192,
+        reserve_bytes: full_disk_headroom_bytes,
+        tail_bytes_max: entry_cache_bytes,
+    }
 }
 
 fn open(disk: &SimDisk) -> Log {
@@ -30,7 +35,8 @@ async fn check(changes: Vec<Change>, expected: Result<GroupState, WriteError>) {
     }
     assert_eq!(last.map(|()| log.state(GROUP)), expected);
     log.close();
-    disk.crash(1);
+    let seed = 1;
+    disk.crash(seed);
     if let Ok(state) = expected {
         assert_eq!(open(&disk).state(GROUP), state, "after a restart");
     }
@@ -69,7 +75,8 @@ async fn a_gap_inside_an_append_is_refused() {
 async fn an_append_above_the_bound_is_refused() {
     let data = Bytes::from(vec![0; 1 << 20]);
     let many = (0..65).map(|index| Entry { id: id(index), data: data.clone() }).collect();
-    let refused = WriteError::TooLarge { bytes: 65 * ((1 << 20) + 56) };
+    let entry_overhead_bytes = 56;
+    let refused = WriteError::TooLarge { bytes: 65 * ((1 << 20) + entry_overhead_bytes) };
     check(vec![Change::Append(many)], Err(refused)).await;
 }
 

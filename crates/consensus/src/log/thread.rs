@@ -50,8 +50,8 @@ fn run(mut engine: Engine, requests: &Receiver<Vec<Request>>) {
 }
 
 fn next(engine: &Engine, requests: &Receiver<Vec<Request>>) -> Result<Vec<Request>, RecvTimeoutError> {
-    match engine.probe_interval() {
-        Some(probe_interval) => requests.recv_timeout(probe_interval),
+    match engine.free_space_poll_interval() {
+        Some(interval) => requests.recv_timeout(interval),
         None => requests.recv().map_err(|_| RecvTimeoutError::Disconnected),
     }
 }

@@ -32,6 +32,7 @@ pub struct Log(Arc<Shared>);
 struct Shared {
     reader: Reader,
     batcher: Batcher,
+    /// Detects a disk that has lost synced writes, as when an older copy of it is restored.
     lost_writes: Arc<LostWrites>,
     capacity: Arc<Semaphore>,
     full: watch::Receiver<bool>,

@@ -11,8 +11,8 @@ use leasehold_model::{Nanos, NodeId};
 use leasehold_wire::raft;
 use tokio::task::JoinSet;
 
-use super::contact::ROUND_TRIP_MAX;
 use super::group::Group;
+use super::leader_lease::ROUND_TRIP_MAX;
 use super::messages;
 use crate::clock;
 use crate::election::{PreVoteReply, Verdict, tally};
@@ -59,7 +59,7 @@ async fn pre_vote(group: &Group) -> Verdict {
     }
     // Count this replica too: it may be the only follower that upholds a leader's lease.
     let own = PreVoteReply {
-        leader_for: group.leader_lease.refuses_votes_for(clock::now(), group.candidate_grace()),
+        leader_for: group.leader_lease.refuses_votes_for(clock::now(), group.refusal_after_vote()),
         behind: false,
     };
     let mut replies = BTreeMap::from([(group.me, own)]);

@@ -1,7 +1,8 @@
 //! Keeps a group's log small in bytes, on disk and in memory. openraft itself only counts entries.
 //!
-//! Invariant: the log after a snapshot grows to about the size of that snapshot, or [`LOG_BYTES_MIN`], before the next is
-//! taken. Writing snapshots therefore costs no more than writing the log, and a restart replays about as much as it loads.
+//! Invariant: the log after a snapshot grows to about the size of that snapshot, or [`SNAPSHOT_THRESHOLD_BYTES_MIN`],
+//! before the next is taken. Writing snapshots therefore costs no more than writing the log, and a restart replays
+//! about as much as it loads.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +11,7 @@ use crate::log::Log;
 use crate::types::GroupId;
 
 /// Bytes of entries below which their size never causes a snapshot.
-pub(super) const LOG_BYTES_MIN: u64 = 4 << 20;
+pub(super) const SNAPSHOT_THRESHOLD_BYTES_MIN: u64 = 4 << 20;
 /// The log kept before a snapshot is at most the snapshot threshold divided by this. A follower that is further behind
 /// is sent the snapshot.
 const KEPT_DIVISOR: u64 = 2;
@@ -19,7 +20,7 @@ const STAGGER_STEPS: u32 = 8;
 
 /// The sizes that trigger compaction.
 #[derive(Debug, Default)]
-pub(super) struct Sizes {
+pub(super) struct CompactionSizes {
     /// The size of the entries applied since the state was last captured for a snapshot.
     log_bytes: AtomicU64,
     snapshot_bytes: AtomicU64,
@@ -27,22 +28,22 @@ pub(super) struct Sizes {
     purged_for: AtomicU64,
 }
 
-impl Sizes {
-    pub(super) fn applied(&self, entry_bytes: usize) {
+impl CompactionSizes {
+    pub(super) fn add_log_bytes(&self, entry_bytes: usize) {
         self.log_bytes.fetch_add(entry_bytes as u64, Ordering::Relaxed);
     }
 
     /// All entries so far are in a snapshot, or about to be.
-    pub(super) fn captured(&self) {
+    pub(super) fn reset_log_bytes(&self) {
         self.log_bytes.store(0, Ordering::Relaxed);
     }
 
-    pub(super) fn stored(&self, snapshot_bytes: u64) {
+    pub(super) fn set_snapshot_bytes(&self, snapshot_bytes: u64) {
         self.snapshot_bytes.store(snapshot_bytes, Ordering::Relaxed);
     }
 
     fn threshold_bytes(&self) -> u64 {
-        self.snapshot_bytes.load(Ordering::Relaxed).max(LOG_BYTES_MIN)
+        self.snapshot_bytes.load(Ordering::Relaxed).max(SNAPSHOT_THRESHOLD_BYTES_MIN)
     }
 }
 

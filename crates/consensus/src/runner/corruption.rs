@@ -2,7 +2,7 @@
 //!
 //! Invariant: hashes are compared only at the same entry. A replica is discarded only if a majority of the
 //! voters agree on another hash, and its node is first marked as having lost data, so that the empty replica
-//! goes through [`super::recovery`].
+//! helps elect no leader that lacks committed entries (see [`super::recovery`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use openraft::LogId;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::contact::has_majority;
 use super::group::Group;
+use super::leader_lease::has_majority;
 use super::recovery::set_lost_writes;
 use super::{CreateError, Inner, Runner, messages};
 use crate::blocking::blocking;

@@ -1,7 +1,7 @@
 //! The timer task that drives heartbeats, elections and compaction for all groups of a node.
 //!
 //! Invariant: the heartbeats of all groups are sent together, so an idle node makes one write per peer and interval. A
-//! group sends none during a handover.
+//! group sends none while its leader hands over to a successor.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -21,9 +21,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::compaction::staggered_by_group;
-use super::contact::{CANDIDATE_GRACE, LeaderLease, ROUND_TRIP_MAX};
+use super::leader_lease::{LeaderLease, REFUSAL_AFTER_VOTE, ROUND_TRIP_MAX};
 use super::network::{EarlyAppends, Followers, Network};
-use super::receive::Receiving;
+use super::receive::PartialSnapshot;
 use super::recovery::{Recovery, Stage};
 use super::snapshots::SnapshotDir;
 use super::state::StateMachine;
@@ -39,7 +39,7 @@ use crate::types::{GroupId, RaftTypes};
 /// Pending proposals per group; more are refused as overloaded. At a few thousand commits a second this is about 100 ms
 /// of work, after which callers have timed out anyway.
 pub(super) const PROPOSALS_MAX: u32 = 512;
-/// An append that wasn't answered is sent again after this, unless it is a bulk transfer.
+/// An append that wasn't answered is sent again after this, unless it is large enough to be sent in pieces.
 pub(super) const APPEND_TIMEOUT_MS: u64 = 500;
 /// The maximum number of entries per append. The log limits their size.
 const ENTRIES_MAX: u64 = 512;
@@ -63,9 +63,8 @@ pub(super) struct Group {
     former_term: Option<u64>,
     pub(super) stopped: CancellationToken,
     pub(super) election: Mutex<Election>,
-    pub(super) proposals: Semaphore,
-    /// A partly received snapshot.
-    pub(super) receiving: tokio::sync::Mutex<Option<Receiving>>,
+    pub(super) proposal_permits: Semaphore,
+    pub(super) partial_snapshot: tokio::sync::Mutex<Option<PartialSnapshot>>,
     pub(super) leadership: watch::Sender<Leadership>,
     /// The target of the handover in progress, or [`NO_NODE`].
     successor: AtomicU64,
@@ -143,8 +142,8 @@ impl Group {
             former_term: led.map(|vote| vote.term),
             stopped: CancellationToken::new(),
             election: Mutex::new(Election::new(timing, seed, false, now)),
-            proposals: Semaphore::new(PROPOSALS_MAX as usize),
-            receiving: tokio::sync::Mutex::default(),
+            proposal_permits: Semaphore::new(PROPOSALS_MAX as usize),
+            partial_snapshot: tokio::sync::Mutex::default(),
             leadership: watch::Sender::default(),
             successor: AtomicU64::new(NO_NODE),
             leader_change_began: AtomicU64::new(0),
@@ -181,12 +180,12 @@ impl Group {
     }
 
     /// How long this replica refuses pre-votes after it has voted.
-    pub(super) fn candidate_grace(&self) -> Nanos {
+    pub(super) fn refusal_after_vote(&self) -> Nanos {
         let voters = self.voter_sets().into_iter().flatten().filter(|voter| *voter != self.me);
         let round_trips = voters.filter_map(|voter| self.transport.round_trip(NodeId(voter)));
         let farthest = round_trips.max().unwrap_or_default().min(ROUND_TRIP_MAX);
         let farthest = u64::try_from(farthest.as_nanos()).unwrap_or(u64::MAX);
-        Nanos(CANDIDATE_GRACE.0.saturating_add(farthest))
+        Nanos(REFUSAL_AFTER_VOTE.0.saturating_add(farthest))
     }
 
     /// The newest vote that this replica knows.

@@ -16,8 +16,8 @@ use openraft::{CommittedLeaderId, LogId, Vote};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::contact::has_majority;
 use super::group::{Group, NO_NODE, PROPOSALS_MAX};
+use super::leader_lease::has_majority;
 use super::{Leadership, Runner, TransferError, messages};
 use crate::clock;
 use crate::transport::Kind;
@@ -122,7 +122,7 @@ fn change_time_left(group: &Group) -> Duration {
 /// before `to`.
 async fn complete_handover(group: &Group, term: u64, to: NodeId, release: Release) -> Option<NodeId> {
     // Proposals in flight get their answers first, so that no caller is left with an unknown outcome.
-    let _drained = group.proposals.acquire_many(PROPOSALS_MAX).await;
+    let _drained = group.proposal_permits.acquire_many(PROPOSALS_MAX).await;
     let has_all = |metrics: &RaftDataMetrics<u64>| {
         let matched = metrics.replication.as_ref().and_then(|replication| *replication.get(&to.0)?);
         matched >= metrics.last_log

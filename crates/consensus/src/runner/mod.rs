@@ -3,18 +3,18 @@
 //! Invariant: a successful proposal is durable on a majority and applied locally. An error says whether it may still
 //! commit. A failed replica terminates the process through [`RunnerConfig::on_fatal`].
 //!
-//! openraft does the replication. This crate adds pre-votes ([`crate::election`]), the leader lease (`contact`),
+//! openraft does the replication. This crate adds pre-votes ([`crate::election`]), the leader lease,
 //! storage and networking.
 
 mod bootstrap;
 mod campaign;
 mod compaction;
-mod contact;
 mod corruption;
 mod driver;
 mod error;
 mod group;
 mod handover;
+mod leader_lease;
 mod members;
 mod messages;
 mod network;
@@ -170,6 +170,7 @@ struct Inner {
     wake_driver: Notify,
     /// When the driver sends the next heartbeats.
     next_heartbeat: AtomicU64,
+    /// See [`Runner::enable_early_appends`].
     has_early_appends: Arc<AtomicBool>,
     events: broadcast::Sender<LeadershipEvent>,
     snapshot_permits: Arc<Semaphore>,
@@ -221,7 +222,10 @@ impl Runner {
         let (driven, stop) = (Arc::clone(&inner), inner.stop.clone());
         leasehold_task::spawn(async move { stop.run_until_cancelled(driver::drive(driven)).await });
         leasehold_task::spawn(
-            inner.stop.clone().run_until_cancelled_owned(recovery::end_rollbacks(Arc::clone(&inner))),
+            inner
+                .stop
+                .clone()
+                .run_until_cancelled_owned(recovery::clear_lost_writes_when_rebuilt(Arc::clone(&inner))),
         );
         Ok(Self(inner))
     }
@@ -273,7 +277,7 @@ impl Runner {
             return Err(ProposeError::TooLarge);
         }
         // Take the permit first: a handover stops serving, then waits for all permits.
-        let permit = group.proposals.try_acquire();
+        let permit = group.proposal_permits.try_acquire();
         if !group.serves(clock::now()) {
             return Err(ProposeError::NotLeader { hint: group.leader_hint() });
         }

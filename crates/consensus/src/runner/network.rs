@@ -3,8 +3,8 @@
 //! Invariant: every call has a deadline and reaches only the intended node. An accepted append renews the leader lease
 //! from its send time.
 
+mod append_task;
 mod early;
-mod transfer;
 
 use std::future::Future;
 use std::io;
@@ -29,16 +29,16 @@ use openraft::{AnyError, EmptyNode, LogId, LogIdOptionExt, Snapshot, StorageErro
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::contact::LeaderLease;
+use super::leader_lease::LeaderLease;
 use super::messages;
 use super::snapshots::{SnapshotFile, snapshot_path};
 use crate::blocking::blocking;
 use crate::clock;
 use crate::transport::{BULK_BYTES, CallError, Kind, PAYLOAD_BYTES_MAX, Refusal, Transport};
 use crate::types::{GroupId, RaftTypes};
+use append_task::AppendTask;
 pub(super) use early::EarlyAppends;
 use early::Progress;
-use transfer::AppendTask;
 
 /// Snapshots are sent in chunks of this size, one at a time.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -47,8 +47,9 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 const LAST_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// For this long after an append, messages that only advance the commit index are skipped; the next append or heartbeat
 /// carries it. This is half a heartbeat interval, so the lease and the follower lag by at most 1.5 intervals.
-const COMMIT_NOTICE_DELAY: Nanos = Nanos::from_millis(50);
-/// Entries that are committed already go as a bulk transfer above this size: no request waits for them.
+const COMMIT_INDEX_DELAY: Nanos = Nanos::from_millis(50);
+/// Entries that are committed already are sent in pieces (in *bulk*) above this size, because no request waits
+/// for them. Other entries are sent that way above [`BULK_BYTES`].
 const CATCH_UP_BYTES: usize = 8 << 10;
 /// Pause before a node that couldn't be reached is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(150);
@@ -155,12 +156,12 @@ impl RaftNetworkFactory<RaftTypes> for Network {
 }
 
 impl Acknowledged {
-    /// Whether `request` only advances the commit index, within [`COMMIT_NOTICE_DELAY`] of this append.
+    /// Whether `request` only advances the commit index, within [`COMMIT_INDEX_DELAY`] of this append.
     fn can_skip(&self, request: &AppendEntriesRequest<RaftTypes>, now: Stamp) -> bool {
         request.entries.is_empty()
             && request.vote == self.vote
             && request.prev_log_id <= Some(self.last)
-            && now < self.sent.after(COMMIT_NOTICE_DELAY)
+            && now < self.sent.after(COMMIT_INDEX_DELAY)
     }
 }
 

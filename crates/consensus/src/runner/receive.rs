@@ -17,7 +17,7 @@ use crate::types::RaftTypes;
 const SNAPSHOT_BYTES_MAX: u64 = 2 << 30;
 
 /// A partly received snapshot.
-pub(super) struct Receiving {
+pub(super) struct PartialSnapshot {
     meta: SnapshotMeta<u64, EmptyNode>,
     checksum: u32,
     total: u64,
@@ -34,9 +34,9 @@ pub(super) enum ReceiveError {
     Disk(#[from] io::Error),
 }
 
-impl Receiving {
+impl PartialSnapshot {
     /// Writes a chunk. After the last one, returns the snapshot, still under its temporary name. Blocks.
-    pub(super) fn take(
+    pub(super) fn add_chunk(
         partial: &mut Option<Self>,
         chunk: SnapshotChunk,
         dir: &SnapshotDir,

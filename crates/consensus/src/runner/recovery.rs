@@ -230,7 +230,7 @@ async fn catch_up(group: &Group, target: Option<LogId<u64>>, grace: Nanos) -> bo
 }
 
 /// Ends each rollback when its replicas are rebuilt. Runs until it is dropped.
-pub(super) async fn end_rollbacks(runner: Arc<Inner>) {
+pub(super) async fn clear_lost_writes_when_rebuilt(runner: Arc<Inner>) {
     let mut was_rebuilt = false;
     loop {
         sleep(ROLLBACK_OVER_AFTER).await;

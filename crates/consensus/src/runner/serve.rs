@@ -16,7 +16,7 @@ use openraft::raft::{AppendEntriesResponse, VoteResponse};
 use super::campaign::campaign;
 use super::group::Group;
 use super::handover::on_resignation;
-use super::receive::{ReceiveError, Receiving};
+use super::receive::{PartialSnapshot, ReceiveError};
 use super::snapshots::{remove, snapshot_path};
 use super::{Inner, corruption, messages, recovery};
 use crate::blocking::blocking;
@@ -145,9 +145,9 @@ fn pre_vote(group: &Group, from: NodeId, payload: Bytes) -> Served {
     let request: raft::PreVoteRequest = raft::decode(payload)?;
     let now = clock::now();
     let (theirs, ours) = (request.last.map(messages::to_log_id), group.last_log());
-    // How much longer this replica refuses all candidates. After a vote, that is `candidate_grace`.
+    // How much longer this replica refuses all candidates.
     let mut leader_for = if !group.leads() {
-        group.leader_lease.refuses_votes_for(now, group.candidate_grace())
+        group.leader_lease.refuses_votes_for(now, group.refusal_after_vote())
     } else if group.serves(now) {
         // This leader is healthy; the caller has only lost contact.
         group.leader_lease.duration()
@@ -159,7 +159,7 @@ fn pre_vote(group: &Group, from: NodeId, payload: Bytes) -> Served {
         if group.me < from.0 {
             group.leader_lease.yield_to_candidate();
         } else if theirs == ours && group.election.lock().in_pre_vote() {
-            leader_for = group.candidate_grace();
+            leader_for = group.refusal_after_vote();
         }
     }
     let reply = raft::PreVoteReply { leader_for_ms: leader_for.millis_ceil(), behind };
@@ -186,11 +186,11 @@ async fn snapshot(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     if vote < mine {
         return Ok(snapshot_reply(Some(&mine)));
     }
-    let mut receiving = group.receiving.lock().await;
-    let (mut partial, dir) = (receiving.take(), group.machine.snapshots().clone());
-    let taken = blocking(move || (Receiving::take(&mut partial, chunk, &dir), partial));
+    let mut partial_snapshot = group.partial_snapshot.lock().await;
+    let (mut partial, dir) = (partial_snapshot.take(), group.machine.snapshots().clone());
+    let taken = blocking(move || (PartialSnapshot::add_chunk(&mut partial, chunk, &dir), partial));
     let (taken, partial) = taken.await.map_err(|_| Refusal::Failed)?;
-    *receiving = partial;
+    *partial_snapshot = partial;
     let Some(snapshot) = taken? else { return Ok(snapshot_reply(None)) };
     let received = snapshot_path((*snapshot.snapshot).clone());
     let installed = group.raft.install_full_snapshot(vote, snapshot).await.map_err(|_| Refusal::Failed)?;

@@ -28,10 +28,10 @@ use crate::types::RaftTypes;
 const MAGIC: &[u8; 8] = b"LHSNAP1\n";
 const SUFFIX: &str = ".snap";
 /// Begins the name of a file that is being written or received.
-const UNFINISHED: &str = "unfinished";
+const DRAFT_PREFIX: &str = "unfinished";
 /// A draft is synced whenever it has grown by this much. The log's syncs queue behind it on the same device, and would
 /// otherwise wait for a whole snapshot.
-const SYNC_BYTES: usize = 512 << 10;
+const SYNC_EVERY_BYTES: usize = 512 << 10;
 
 /// Makes the names of drafts unique in this process.
 static DRAFTS: AtomicU64 = AtomicU64::new(0);
@@ -87,7 +87,7 @@ impl SnapshotDir {
         let meta = raft::encode(&messages::snapshot_meta(meta));
         let meta_len = u32::try_from(meta.len()).expect("memberships have few nodes");
         let head = [MAGIC, &meta_len.to_le_bytes()[..], &meta].concat();
-        let path = self.0.join(format!("{UNFINISHED}-{}", DRAFTS.fetch_add(1, Ordering::Relaxed)));
+        let path = self.0.join(format!("{DRAFT_PREFIX}-{}", DRAFTS.fetch_add(1, Ordering::Relaxed)));
         let file = File::create(&path)?;
         let mut draft = Draft { file, path: Some(path), head, len: 0, checksum: 0, unsynced_bytes: 0 };
         draft.file.write_all(&[&draft.head[..], &0_u64.to_le_bytes()].concat())?;
@@ -125,7 +125,7 @@ impl SnapshotDir {
         let names = self.names()?;
         names
             .iter()
-            .filter(|name| name.starts_with(UNFINISHED))
+            .filter(|name| name.starts_with(DRAFT_PREFIX))
             .try_for_each(|name| remove(&self.0.join(name)))
     }
 
@@ -170,10 +170,10 @@ impl Draft {
 
 impl Write for Draft {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.unsynced_bytes >= SYNC_BYTES {
+        if self.unsynced_bytes >= SYNC_EVERY_BYTES {
             self.flush()?;
         }
-        let written = self.file.write(&bytes[..bytes.len().min(SYNC_BYTES)])?;
+        let written = self.file.write(&bytes[..bytes.len().min(SYNC_EVERY_BYTES)])?;
         self.checksum = crc32c_append(self.checksum, &bytes[..written]);
         self.len += written as u64;
         self.unsynced_bytes += written;

@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::compaction::Sizes;
+use super::compaction::CompactionSizes;
 use super::snapshots::{SnapshotDir, SnapshotFile, snapshot_from_path, snapshot_path};
 use crate::blocking::blocking;
 use crate::clock;
@@ -36,7 +36,7 @@ const APPLIED_AT_ONCE: usize = 64;
 /// How often to retry a snapshot on a full disk.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(250);
 
-type Failure = StorageError<u64>;
+type StorageFailure = StorageError<u64>;
 type Meta = SnapshotMeta<u64, EmptyNode>;
 
 /// The state that readers share with openraft.
@@ -58,7 +58,7 @@ pub(super) struct StateMachine {
     /// When this replica received each unapplied entry.
     arrival_times: ArrivalTimes,
     /// The sizes of the log and the last snapshot, which trigger compaction.
-    sizes: Arc<Sizes>,
+    sizes: Arc<CompactionSizes>,
     /// Shared by the groups of a node.
     snapshot_permits: Arc<Semaphore>,
     stopped: CancellationToken,
@@ -71,7 +71,8 @@ pub(super) type DeferredHash = (LogId<u64>, Box<dyn FnOnce() -> u64 + Send>);
 pub(super) type Encode = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()>>;
 
 impl State {
-    /// Captures the state, to be written after the lock is released. A view is written by `write`.
+    /// Captures the state, to be written after the lock is released. If the machine offers a [`View`], a cheap
+    /// frozen copy of its state, `write` encodes that later. Otherwise the state is encoded now.
     pub(super) fn capture(&self, write: fn(&dyn View, &mut dyn Write) -> io::Result<()>) -> Encode {
         if let Some(view) = self.machine.view() {
             return Box::new(move |out| write(&*view, out));
@@ -135,7 +136,7 @@ impl StateMachine {
         &self.snapshots
     }
 
-    pub(super) fn sizes(&self) -> &Sizes {
+    pub(super) fn sizes(&self) -> &CompactionSizes {
         &self.sizes
     }
 
@@ -170,7 +171,7 @@ impl StateMachine {
         let answer = match entry.payload {
             EntryPayload::Blank => Applied::default(),
             EntryPayload::Normal(proposal) => {
-                self.sizes.applied(proposal.0.len());
+                self.sizes.add_log_bytes(proposal.0.len());
                 Applied(state.machine.apply(&proposal.0, arrival)?)
             }
             EntryPayload::Membership(membership) => {
@@ -187,11 +188,11 @@ impl StateMachine {
     /// Captures the state and makes it durable. Blocks.
     fn store(&self) -> io::Result<Snapshot<RaftTypes>> {
         let (meta, encode) = self.read(|state| {
-            self.sizes.captured();
+            self.sizes.reset_log_bytes();
             (state.snapshot_meta(), state.capture(|view, out| view.write_in_background(out)))
         });
         let (path, len) = self.snapshots.write(&meta, encode)?;
-        self.sizes.stored(len);
+        self.sizes.set_snapshot_bytes(len);
         Ok(snapshot_from_path(meta, path))
     }
 
@@ -214,8 +215,8 @@ impl StateMachine {
         state.applied = stored.meta.last_log_id;
         state.membership = stored.meta.last_membership;
         drop(state);
-        self.sizes.captured();
-        self.sizes.stored(len);
+        self.sizes.reset_log_bytes();
+        self.sizes.set_snapshot_bytes(len);
         self.publish_term(stored.meta.last_log_id);
         Ok(())
     }
@@ -231,12 +232,12 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
 
     async fn applied_state(
         &mut self,
-    ) -> Result<(Option<LogId<u64>>, StoredMembership<u64, EmptyNode>), Failure> {
+    ) -> Result<(Option<LogId<u64>>, StoredMembership<u64, EmptyNode>), StorageFailure> {
         let state = self.state.lock();
         Ok((state.applied, state.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, Failure>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageFailure>
     where
         I: IntoIterator<Item = Entry<RaftTypes>> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -262,11 +263,15 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, Failure> {
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageFailure> {
         Ok(Box::default())
     }
 
-    async fn install_snapshot(&mut self, meta: &Meta, snapshot: Box<Cursor<Vec<u8>>>) -> Result<(), Failure> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &Meta,
+        snapshot: Box<Cursor<Vec<u8>>>,
+    ) -> Result<(), StorageFailure> {
         let machine = self.clone();
         let installed =
             blocking(move || machine.install(snapshot_path(*snapshot))).await.unwrap_or_else(panicked);
@@ -275,7 +280,7 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
         })
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RaftTypes>>, Failure> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RaftTypes>>, StorageFailure> {
         let snapshots = self.snapshots.clone();
         let read = blocking(move || snapshots.newest()).await.unwrap_or_else(panicked);
         let stored = read.map_err(|error| StorageIOError::read_snapshot(None, AnyError::new(&error)))?;
@@ -284,7 +289,7 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
 }
 
 impl RaftSnapshotBuilder<RaftTypes> for StateMachine {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<RaftTypes>, Failure> {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<RaftTypes>, StorageFailure> {
         let stored = self.stopped.run_until_cancelled(self.store_in_turn()).await;
         let stored = stored.unwrap_or_else(|| Err(io::Error::other("the replica has stopped")));
         stored.map_err(|error| StorageIOError::write_snapshot(None, AnyError::new(&error)).into())

@@ -61,7 +61,7 @@ impl Runner {
     }
 
     /// The last applied index and a snapshot at that index. Blocks in proportion to the state's size. A machine with a
-    /// [view](crate::machine::Machine::view) keeps applying entries meanwhile.
+    /// [view](crate::machine::Machine::view), a cheap frozen copy of its state, keeps applying entries meanwhile.
     #[must_use]
     pub fn snapshot(&self, group: GroupId) -> Option<(Option<u64>, Vec<u8>)> {
         let group = self.0.group(group)?;

@@ -102,12 +102,12 @@ impl Link {
             let Ok(Some(me)) = identity.wait_for(Option::is_some).await.map(|me| *me) else { return };
             let target = address.borrow_and_update().clone();
             // Subscribe first, so that a forced disconnect during the handshake is not missed.
-            let disconnects = inner.disconnects.subscribe();
+            let forced_disconnects = inner.forced_disconnects.subscribe();
             match connect(inner, me, node, &target).await {
                 Ok(stream) => {
                     backoff = BACKOFF_MIN;
                     tracing::debug!(peer = node.0, address = target, "connected");
-                    let error = self.run_connection(inner, node, stream, disconnects).await;
+                    let error = self.run_connection(inner, node, stream, forced_disconnects).await;
                     tracing::debug!(peer = node.0, %error, "connection ended");
                 }
                 Err(error) => tracing::debug!(peer = node.0, address = target, %error, "can't connect"),
@@ -127,7 +127,7 @@ impl Link {
         inner: &Inner,
         node: NodeId,
         stream: SecureStream,
-        disconnects: watch::Receiver<u64>,
+        forced_disconnects: watch::Receiver<u64>,
     ) -> ConnectionError {
         let SecureStream { reader, writer, .. } = stream;
         let delay = inner.injected_delay(Some(node));
@@ -139,8 +139,8 @@ impl Link {
         inner.publish(PeerEvent::Up(node));
         let error = tokio::select! {
             error = connection.receive(reader) => error,
-            written = write_frames(frames, writer, keepalive, &inner.written) => written.err().unwrap_or(ConnectionError::Closed),
-            () = inner.closing(disconnects) => ConnectionError::Closed,
+            written = write_frames(frames, writer, keepalive, &inner.traffic) => written.err().unwrap_or(ConnectionError::Closed),
+            () = inner.closing(forced_disconnects) => ConnectionError::Closed,
         };
         // Dropped first, so that whoever gets the event no longer finds the peer connected.
         drop(guard);
@@ -261,7 +261,7 @@ pub(super) async fn call_address(
     let outcome = tokio::select! {
         outcome = connection.call(kind, GroupId::CONTROL, payload, within) => outcome,
         _ = connection.receive(reader) => Err(CallError::Lost),
-        _ = write_frames(frames, writer, keepalive, &inner.written) => Err(CallError::Lost),
+        _ = write_frames(frames, writer, keepalive, &inner.traffic) => Err(CallError::Lost),
     };
     Ok((responder, outcome?))
 }

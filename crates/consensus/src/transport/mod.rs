@@ -274,10 +274,10 @@ struct Inner {
     events: broadcast::Sender<PeerEvent>,
     rng: Mutex<SmallRng>,
     /// Incremented to close all connections.
-    disconnects: watch::Sender<u64>,
+    forced_disconnects: watch::Sender<u64>,
     stop: CancellationToken,
     address: SocketAddr,
-    written: TrafficCounters,
+    traffic: TrafficCounters,
     delays: OnceLock<Delays>,
     #[cfg(test)]
     isolated: std::sync::atomic::AtomicBool,
@@ -311,10 +311,10 @@ impl Transport {
             handlers: RwLock::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             rng: Mutex::new(SmallRng::seed_from_u64(config.seed)),
-            disconnects: watch::Sender::new(0),
+            forced_disconnects: watch::Sender::new(0),
             stop: CancellationToken::new(),
             address: listener.local_addr()?,
-            written: TrafficCounters::default(),
+            traffic: TrafficCounters::default(),
             delays: OnceLock::new(),
             #[cfg(test)]
             isolated: false.into(),
@@ -405,7 +405,7 @@ impl Transport {
     /// What was written to peers so far.
     #[must_use]
     pub fn traffic(&self) -> Traffic {
-        let written = &self.0.written;
+        let written = &self.0.traffic;
         Traffic {
             frames: written.frames.load(Ordering::Relaxed),
             writes: written.writes.load(Ordering::Relaxed),
@@ -483,7 +483,7 @@ impl Transport {
     #[cfg(test)]
     pub(crate) fn isolate(&self, isolated: bool) {
         self.0.isolated.store(isolated, std::sync::atomic::Ordering::SeqCst);
-        self.0.disconnects.send_modify(|count| *count += 1);
+        self.0.forced_disconnects.send_modify(|count| *count += 1);
     }
 }
 
@@ -493,10 +493,10 @@ impl Inner {
     }
 
     /// Completes on shutdown or a forced disconnect.
-    async fn closing(&self, mut disconnects: watch::Receiver<u64>) {
+    async fn closing(&self, mut forced_disconnects: watch::Receiver<u64>) {
         tokio::select! {
             () = self.stop.cancelled() => {}
-            _ = disconnects.changed() => {}
+            _ = forced_disconnects.changed() => {}
         }
     }
 

@@ -79,7 +79,7 @@ pub(super) async fn accept(inner: Arc<Inner>, listener: TcpListener, limits: Con
 }
 
 async fn serve(inner: Arc<Inner>, stream: TcpStream, handshake_slot: Slot, non_members: Arc<Semaphore>) {
-    let disconnects = inner.disconnects.subscribe();
+    let forced_disconnects = inner.forced_disconnects.subscribe();
     if inner.is_isolated() {
         return;
     }
@@ -106,8 +106,8 @@ async fn serve(inner: Arc<Inner>, stream: TcpStream, handshake_slot: Slot, non_m
     let (queue, frames) = Queue::new(inner.injected_delay(from));
     let error = tokio::select! {
         error = receive(&inner, from, reader, queue) => error,
-        written = write_frames(frames, writer, None, &inner.written) => written.err().unwrap_or(ConnectionError::Closed),
-        () = inner.closing(disconnects) => ConnectionError::Closed,
+        written = write_frames(frames, writer, None, &inner.traffic) => written.err().unwrap_or(ConnectionError::Closed),
+        () = inner.closing(forced_disconnects) => ConnectionError::Closed,
     };
     if let Some(node) = from {
         tracing::debug!(peer = node.0, %error, "its connection ended");

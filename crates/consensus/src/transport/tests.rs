@@ -356,6 +356,7 @@ async fn a_frame_that_claims_more_than_the_bound_ends_its_connection() {
     let two = start(2).await;
     let mut stream = TcpStream::connect(two.address()).await.unwrap();
     let (mut reader, mut writer) = stream.split();
+    // A valid handshake: magic bytes, protocol version, cluster, calling node and called node.
     let mut hello = Vec::from(*b"LHPR");
     hello.extend(PROTOCOL_LEVEL.to_le_bytes());
     hello.extend(CLUSTER.0.to_le_bytes());

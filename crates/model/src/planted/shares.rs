@@ -6,7 +6,7 @@
 #[non_exhaustive]
 #[repr(u8)]
 pub enum Bug {
-    /// A share is credited all that another was charged, though some of it has refilled meanwhile.
+    /// A transfer credits the whole amount, although part of the usage that it moves has refilled meanwhile.
     CreditInFull = 1,
     /// A share is credited what it requested, not what the other was charged.
     CreditRequested,
@@ -16,11 +16,13 @@ pub enum Bug {
     CreditUnanswered,
     /// A shard keeps its refill rate after the lease for it has expired.
     RefillLeaseOverrun,
-    /// A lost region's refill is reassigned before its lease has expired.
+    /// An unreachable region's refill rate is given to the others before its refill lease has expired.
     ReassignedEarly,
     /// A region that returns gets its refill back while the others may still use it.
     RestoredEarly,
-    /// A share of a few tokens keeps the credit that it saved for later usage, while an undivided bucket would be full.
+    /// A share's *surplus* never expires. A share of one or two tokens is often full, so it saves the refill that
+    /// does not fit, to spend later. That surplus must drain whenever a single bucket for the whole limit would
+    /// be full, because such a bucket would discard the refill too.
     SurplusKept,
     /// A fallback share starts full, although the previous holder of its slot may have just spent it.
     FallbackStartsFull,
@@ -29,7 +31,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// Every bug of this family.
+    /// Every variant.
     pub const ALL: &[Self] = &[
         Self::CreditInFull,
         Self::CreditRequested,

@@ -19,7 +19,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// Every bug of this family.
+    /// Every variant.
     pub const ALL: &[Self] = &[
         Self::NoTakeoverCharge,
         Self::UncommittedUnbounded,

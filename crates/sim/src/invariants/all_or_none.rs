@@ -8,7 +8,7 @@ use leasehold_model::RequestId;
 use leasehold_shard::{Refund, Reply};
 
 use super::Findings;
-use super::lease_once::LeaseOnce;
+use super::lease_once::Idempotency;
 use crate::clocks::Time;
 use crate::ctx::Verdict;
 
@@ -52,16 +52,16 @@ impl AllOrNone {
     }
 
     /// Runs the final check. `records` has each group's committed reply to each request id.
-    pub(crate) fn finish(&self, records: &LeaseOnce, now: Time, findings: &mut Findings) {
+    pub(crate) fn finish(&self, records: &Idempotency, now: Time, findings: &mut Findings) {
         for (id, (verdict, groups)) in &self.replied {
             let charged = |group: &usize| {
-                let record = records.record(*group, *id);
+                let record = records.lookup(*group, *id);
                 record.is_some_and(
                     |record| matches!(&record.reply, Reply::Acquired(acquired) if acquired.admitted),
                 )
             };
             let rollback_id = Refund::rollback_id(*id);
-            let rolled_back = |group: &usize| records.record(*group, rollback_id).is_some();
+            let rolled_back = |group: &usize| records.lookup(*group, rollback_id).is_some();
             let broken = match verdict {
                 Verdict::Allowed => groups.iter().find(|group| !charged(group) || rolled_back(group)),
                 Verdict::OverLimit if !self.excused.contains(id) => {

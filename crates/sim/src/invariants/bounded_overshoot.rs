@@ -15,7 +15,7 @@ use super::Findings;
 use crate::clocks::{SECOND, Time};
 
 /// The fastest rate of a shard's clock, in 1/10,000: 0.1 % drift times 0.1 % slew towards wall time.
-const FASTEST: i128 = 10_021;
+const CLOCK_RATE_MAX: i128 = 10_021;
 /// Leases granted under a previous limit have expired after this long.
 pub(super) const OLD_LEASES_EXPIRE_AFTER: Time = 6 * SECOND;
 
@@ -34,12 +34,12 @@ pub(crate) struct Consumed {
 
 /// A counter changes to another limit.
 #[derive(Clone, Debug)]
-struct Switch {
+struct LimitChange {
     shard_time: Stamp,
     limit: Limit,
     outstanding: u64,
     /// The time of the counter's previous update.
-    touched: Time,
+    updated_at: Time,
 }
 
 /// An event of one counter. Events at the same time keep the order in which they were recorded.
@@ -53,7 +53,7 @@ struct Record {
 #[derive(Debug)]
 enum RecordKind {
     Consumed(Consumed),
-    Switched(Switch),
+    LimitChanged(LimitChange),
     /// The counter's own usage, which is clipped when its limit is lowered.
     Used(u64),
 }
@@ -68,10 +68,10 @@ struct CarriedLimit {
 
 /// One counter's records, with the times of its last update and its last change of limit.
 #[derive(Debug)]
-struct Metered {
+struct CounterHistory {
     limit: Limit,
-    touched: Time,
-    switched: Time,
+    updated_at: Time,
+    limit_changed_at: Time,
     records: Vec<Record>,
     /// The first record of the current entry, if that charged the counter.
     entry_start: Option<u64>,
@@ -84,10 +84,11 @@ struct Metered {
 /// Records every use of every counter, for the final check.
 #[derive(Debug)]
 pub(crate) struct BoundedOvershoot {
-    keys: Vec<Metered>,
+    keys: Vec<CounterHistory>,
     /// The number of records so far.
     recorded: u64,
-    /// The tolerated overshoot, in quarters of the limit. With a broken sidecar clock it is 3, the most that can be leased.
+    /// The tolerated overshoot, in quarters of the limit. If a sidecar's clock may be slower than leases allow for
+    /// (`broken_clocks`), it is 3, the most that can be leased.
     tolerated_quarters: u64,
     /// Largest overshoot of any counter, in thousandths of its capacity.
     pub(crate) per_mille: u64,
@@ -97,16 +98,16 @@ impl BoundedOvershoot {
     /// `limits` are the counters' initial limits.
     #[must_use]
     pub(crate) fn new(limits: Vec<Limit>, broken_clocks: bool) -> Self {
-        let metered = |limit| Metered {
+        let history = |limit| CounterHistory {
             limit,
-            touched: 0,
-            switched: 0,
+            updated_at: 0,
+            limit_changed_at: 0,
             records: Vec::new(),
             entry_start: None,
             entry_charges: 0,
             carried: Vec::new(),
         };
-        let keys = limits.into_iter().map(metered).collect();
+        let keys = limits.into_iter().map(history).collect();
         Self { keys, recorded: 0, tolerated_quarters: if broken_clocks { 3 } else { 0 }, per_mille: 0 }
     }
 
@@ -117,7 +118,7 @@ impl BoundedOvershoot {
     }
 
     /// Records the rollback of tokens that a check without an id used at `shard_time`.
-    pub(crate) fn returned(&mut self, key: usize, shard_time: Stamp, units: u64) {
+    pub(crate) fn rolled_back(&mut self, key: usize, shard_time: Stamp, units: u64) {
         let records = &mut self.keys[key].records;
         let is_charge = |record: &Record| matches!(record.kind, RecordKind::Consumed(consumed) if (consumed.shard_time, consumed.units, consumed.request) == (shard_time, units, None));
         if let Some(position) = records.iter().rposition(is_charge) {
@@ -125,20 +126,20 @@ impl BoundedOvershoot {
         }
     }
 
-    /// Records a command's charge under `limit`, of which `consumed` was used at once. Call [`Self::touched`] after the
+    /// Records a command's charge under `limit`, of which `consumed` was used at once. Call [`Self::end_entry`] after the
     /// entry.
     pub(crate) fn charged(&mut self, key: usize, consumed: Consumed, limit: Option<&Limit>) {
         let seq = self.next();
-        let metered = &mut self.keys[key];
-        metered.entry_start.get_or_insert(seq);
-        if let Some(limit) = limit.filter(|limit| **limit != metered.limit) {
-            metered.carried.push(CarriedLimit {
+        let history = &mut self.keys[key];
+        history.entry_start.get_or_insert(seq);
+        if let Some(limit) = limit.filter(|limit| **limit != history.limit) {
+            history.carried.push(CarriedLimit {
                 seq,
                 limit: limit.clone(),
-                entry_charges: metered.entry_charges,
+                entry_charges: history.entry_charges,
             });
         }
-        metered.entry_charges += consumed.units;
+        history.entry_charges += consumed.units;
         if consumed.units > 0 {
             self.spent(key, consumed);
         }
@@ -146,21 +147,21 @@ impl BoundedOvershoot {
 
     /// Records a pure usage report under `limit`. It may or may not have changed the counter's limit, so the rest of the
     /// entry is checked against the larger one.
-    pub(crate) fn reported(&mut self, key: usize, limit: &Limit) {
+    pub(crate) fn usage_reported(&mut self, key: usize, limit: &Limit) {
         let seq = self.next();
-        let metered = &mut self.keys[key];
-        if limit.cap() > metered.limit.cap() {
-            metered.carried.push(CarriedLimit {
+        let history = &mut self.keys[key];
+        if limit.cap() > history.limit.cap() {
+            history.carried.push(CarriedLimit {
                 seq,
                 limit: limit.clone(),
-                entry_charges: metered.entry_charges,
+                entry_charges: history.entry_charges,
             });
         }
     }
 
     /// Records a counter's limit, outstanding tokens and other usage after an entry. Returns whether the limit was lowered
     /// to the usage or below.
-    pub(crate) fn touched(
+    pub(crate) fn end_entry(
         &mut self,
         key: usize,
         at: (Time, Stamp),
@@ -169,28 +170,28 @@ impl BoundedOvershoot {
         used: u64,
     ) -> bool {
         let (next, last) = (self.next(), self.next());
-        let metered = &mut self.keys[key];
+        let history = &mut self.keys[key];
         let (entry_charges, carried) =
-            (std::mem::take(&mut metered.entry_charges), std::mem::take(&mut metered.carried));
+            (std::mem::take(&mut history.entry_charges), std::mem::take(&mut history.carried));
         // The usage before the entry, or when the limit changed.
-        let mut held = (metered.entry_start.take().unwrap_or(last), used.saturating_sub(entry_charges));
+        let mut held = (history.entry_start.take().unwrap_or(last), used.saturating_sub(entry_charges));
         let mut lowered = false;
-        if metered.limit != *limit {
-            lowered = limit.cap() < metered.limit.cap() && held.1 + outstanding >= limit.cap();
-            let touched = metered.touched;
+        if history.limit != *limit {
+            lowered = limit.cap() < history.limit.cap() && held.1 + outstanding >= limit.cap();
+            let updated_at = history.updated_at;
             // The new limit applies from the first command that carried it.
             let first = carried.iter().find(|carried| carried.limit == *limit);
             let (seq, before) = first.map_or((next, entry_charges), |first| (first.seq, first.entry_charges));
-            let switch = Switch { shard_time: at.1, limit: limit.clone(), outstanding, touched };
-            metered.record(at.0, seq, RecordKind::Switched(switch));
+            let change = LimitChange { shard_time: at.1, limit: limit.clone(), outstanding, updated_at };
+            history.record(at.0, seq, RecordKind::LimitChanged(change));
             held = (seq, used.saturating_sub(entry_charges - before));
-            metered.limit = limit.clone();
-            metered.switched = at.0;
+            history.limit = limit.clone();
+            history.limit_changed_at = at.0;
         }
-        if at.0 < metered.switched + OLD_LEASES_EXPIRE_AFTER && metered.switched > 0 {
-            metered.record(at.0, held.0, RecordKind::Used(held.1));
+        if at.0 < history.limit_changed_at + OLD_LEASES_EXPIRE_AFTER && history.limit_changed_at > 0 {
+            history.record(at.0, held.0, RecordKind::Used(held.1));
         }
-        metered.touched = metered.touched.max(at.0);
+        history.updated_at = history.updated_at.max(at.0);
         lowered
     }
 
@@ -206,14 +207,14 @@ impl BoundedOvershoot {
         was_rolled_back: impl Fn(usize, RequestId) -> bool,
         findings: &mut Findings,
     ) {
-        for (key, metered) in self.keys.iter_mut().enumerate() {
-            metered.sort_and_drop_rollbacks(&was_rolled_back);
+        for (key, history) in self.keys.iter_mut().enumerate() {
+            history.sort_and_drop_rollbacks(&was_rolled_back);
             let worst = match first[key].algorithm() {
                 Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
-                    metered.bucket(&first[key])
+                    history.bucket(&first[key])
                 }
-                Algorithm::FixedWindow(_) | Algorithm::SlidingCounter => metered.windows(&first[key]),
-                Algorithm::SlidingLog => metered.log(&first[key]),
+                Algorithm::FixedWindow(_) | Algorithm::SlidingCounter => history.windows(&first[key]),
+                Algorithm::SlidingLog => history.log(&first[key]),
             };
             let Some((at, excess, cap)) = worst else { continue };
             self.per_mille = self.per_mille.max(excess * 1_000 / cap.max(1));
@@ -235,7 +236,7 @@ fn keep_worst(worst: &mut Worst, at: Time, excess: u64, cap: u64) {
     }
 }
 
-impl Metered {
+impl CounterHistory {
     fn record(&mut self, at: Time, seq: u64, kind: RecordKind) {
         self.records.push(Record { at, seq, kind });
     }
@@ -246,7 +247,7 @@ impl Metered {
             RecordKind::Consumed(consumed) => {
                 !consumed.request.is_some_and(|(group, id)| was_rolled_back(group, id))
             }
-            RecordKind::Switched(_) | RecordKind::Used(_) => true,
+            RecordKind::LimitChanged(_) | RecordKind::Used(_) => true,
         });
         self.records.sort_by_key(|record| (record.at, record.seq));
     }
@@ -254,13 +255,13 @@ impl Metered {
     fn consumed(&self) -> impl Iterator<Item = &Consumed> {
         self.records.iter().filter_map(|record| match &record.kind {
             RecordKind::Consumed(consumed) => Some(consumed),
-            RecordKind::Switched(_) | RecordKind::Used(_) => None,
+            RecordKind::LimitChanged(_) | RecordKind::Used(_) => None,
         })
     }
 
-    fn switches(&self) -> impl DoubleEndedIterator<Item = (Time, &Switch)> {
+    fn limit_changes(&self) -> impl DoubleEndedIterator<Item = (Time, &LimitChange)> {
         self.records.iter().filter_map(|record| match &record.kind {
-            RecordKind::Switched(switch) => Some((record.at, switch)),
+            RecordKind::LimitChanged(change) => Some((record.at, change)),
             RecordKind::Consumed(_) | RecordKind::Used(_) => None,
         })
     }
@@ -271,7 +272,7 @@ impl Metered {
         let (mut grace_until, mut outstanding_at_change) = (0, 0);
         let mut worst = None;
         for Record { at, kind, .. } in &self.records {
-            let drained = i128::from(at.saturating_sub(now)) * i128::from(limit.n()) * FASTEST;
+            let drained = i128::from(at.saturating_sub(now)) * i128::from(limit.n()) * CLOCK_RATE_MAX;
             (used, now) = ((used - drained).max(0), *at);
             match kind {
                 RecordKind::Consumed(consumed) => {
@@ -284,12 +285,13 @@ impl Metered {
                         keep_worst(&mut worst, *at, units, cap);
                     }
                 }
-                RecordKind::Switched(switch) => {
+                RecordKind::LimitChanged(change) => {
                     // The new rate applied from the counter's previous update at the earliest.
-                    let faster = i128::from(switch.limit.n()) - i128::from(limit.n());
-                    let more = i128::from(at.saturating_sub(switch.touched)) * faster.max(0) * FASTEST;
-                    limit = &switch.limit;
-                    (grace_until, outstanding_at_change) = (at + OLD_LEASES_EXPIRE_AFTER, switch.outstanding);
+                    let faster = i128::from(change.limit.n()) - i128::from(limit.n());
+                    let more =
+                        i128::from(at.saturating_sub(change.updated_at)) * faster.max(0) * CLOCK_RATE_MAX;
+                    limit = &change.limit;
+                    (grace_until, outstanding_at_change) = (at + OLD_LEASES_EXPIRE_AFTER, change.outstanding);
                     // Usage above the new capacity was clipped.
                     used =
                         (used - more).max(0).min(i128::from(limit.cap().max(outstanding_at_change)) * unit);
@@ -312,8 +314,8 @@ impl Metered {
             let (begin, end) = (window * period, (window + 1) * period);
             let cap = self.cap_between(
                 first,
-                |_, switch| switch.shard_time.0 < begin,
-                |_, switch| switch.shard_time.0 < end,
+                |_, change| change.shard_time.0 < begin,
+                |_, change| change.shard_time.0 < end,
             );
             keep_worst(&mut worst, at, sum.saturating_sub(cap), cap);
         }
@@ -340,13 +342,13 @@ impl Metered {
     fn cap_between(
         &self,
         first: &Limit,
-        before: impl Fn(Time, &Switch) -> bool,
-        within: impl Fn(Time, &Switch) -> bool,
+        before: impl Fn(Time, &LimitChange) -> bool,
+        within: impl Fn(Time, &LimitChange) -> bool,
     ) -> u64 {
-        let held = self.switches().rev().find(|(at, switch)| before(*at, switch));
-        let held = held.map_or(first, |(_, switch)| &switch.limit);
-        let more = self.switches().filter(|(at, switch)| !before(*at, switch) && within(*at, switch));
-        more.map(|(_, switch)| switch.limit.cap()).max().unwrap_or(0).max(held.cap())
+        let held = self.limit_changes().rev().find(|(at, change)| before(*at, change));
+        let held = held.map_or(first, |(_, change)| &change.limit);
+        let more = self.limit_changes().filter(|(at, change)| !before(*at, change) && within(*at, change));
+        more.map(|(_, change)| change.limit.cap()).max().unwrap_or(0).max(held.cap())
     }
 }
 
@@ -374,8 +376,8 @@ mod tests {
             meter.charged(0, consumed, None);
         }
         let used: u64 = consumed.iter().filter(|(second, _)| *second == 5).map(|(_, units)| units).sum();
-        meter.touched(0, (5 * SECOND, Stamp(5 * SECOND)), &bucket(28), 0, used.min(28));
-        judged(meter, 80)
+        meter.end_entry(0, (5 * SECOND, Stamp(5 * SECOND)), &bucket(28), 0, used.min(28));
+        worst_excess(meter, 80)
     }
 
     #[test]
@@ -397,33 +399,33 @@ mod tests {
         Consumed { at: SECOND, units, shard_time: Stamp(SECOND), request: None }
     }
 
-    fn judged(mut meter: BoundedOvershoot, first: u64) -> Option<u64> {
-        let metered = &mut meter.keys[0];
-        metered.sort_and_drop_rollbacks(|_, _| false);
-        metered.bucket(&bucket(first)).map(|(_, excess, _)| excess)
+    fn worst_excess(mut meter: BoundedOvershoot, first: u64) -> Option<u64> {
+        let history = &mut meter.keys[0];
+        history.sort_and_drop_rollbacks(|_, _| false);
+        history.bucket(&bucket(first)).map(|(_, excess, _)| excess)
     }
 
-    /// Seed 1239.
+    /// A regression test from the world of seed 1239.
     #[test]
     fn a_limit_raised_by_a_usage_report_applies_to_the_rest_of_its_entry() {
         for (taken, excess) in [(36, None), (37, Some(1))] {
             let mut meter = BoundedOvershoot::new(vec![bucket(10)], false);
-            meter.reported(0, &bucket(36));
+            meter.usage_reported(0, &bucket(36));
             meter.charged(0, units(taken), Some(&bucket(10)));
-            meter.touched(0, (SECOND, Stamp(SECOND)), &bucket(36), 0, taken);
-            assert_eq!(judged(meter, 10), excess);
+            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(36), 0, taken);
+            assert_eq!(worst_excess(meter, 10), excess);
         }
     }
 
-    /// Seed 1240.
+    /// A regression test from the world of seed 1240.
     #[test]
     fn outstanding_tokens_stay_spendable_after_an_entry_lowers_the_burst() {
         for (spent, excess) in [(9, None), (10, Some(1))] {
             let mut meter = BoundedOvershoot::new(vec![bucket(94)], false);
             meter.charged(0, units(18), Some(&bucket(94)));
-            meter.touched(0, (SECOND, Stamp(SECOND)), &bucket(17), 9, 8);
+            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(17), 9, 8);
             meter.spent(0, units(spent));
-            assert_eq!(judged(meter, 94), excess);
+            assert_eq!(worst_excess(meter, 94), excess);
         }
     }
 }

@@ -5,7 +5,7 @@ use leasehold_shard::{Bounds, Refusal, Shard};
 
 use super::Findings;
 use crate::clocks::Time;
-use crate::plan::TENANT;
+use crate::plan::REGULAR_TENANT;
 
 /// The longest log: the entries between two snapshots, plus those kept for lagging followers.
 const ENTRIES_MAX: usize = 2_000;
@@ -25,22 +25,29 @@ impl BoundedResources {
         findings: &mut Findings,
     ) {
         let most = |bound: u32| usize::try_from(bound).unwrap_or(usize::MAX);
-        self.bounded("counters", shard.keys(), most(bounds.keys_max), now, findings);
-        self.bounded("replies", shard.replies(), 2 * most(bounds.replies_per_tenant_max), now, findings);
-        self.bounded("leases", shard.leases_held(), most(bounds.leases_max), now, findings);
-        self.bounded("entries of a log", entries, ENTRIES_MAX, now, findings);
+        self.check_size("counters", shard.keys(), most(bounds.keys_max), now, findings);
+        self.check_size("replies", shard.replies(), 2 * most(bounds.replies_per_tenant_max), now, findings);
+        self.check_size("leases", shard.leases_held(), most(bounds.leases_max), now, findings);
+        self.check_size("entries of a log", entries, ENTRIES_MAX, now, findings);
     }
 
     /// Checks a size against its limit.
-    pub(crate) fn bounded(&self, what: &str, held: usize, most: usize, now: Time, findings: &mut Findings) {
+    pub(crate) fn check_size(
+        &self,
+        what: &str,
+        held: usize,
+        most: usize,
+        now: Time,
+        findings: &mut Findings,
+    ) {
         if held > most {
             findings.add("bounded_resources", now, || format!("{held} {what} are held, of {most}"));
         }
     }
 
-    /// Checks a refusal. The few counters of `TENANT`, which is not the flooded one, must always fit.
+    /// Checks a refusal. The regular tenant's few counters must fit even while another tenant is flooded.
     pub(crate) fn refused(&self, refusal: Refusal, tenant: TenantId, now: Time, findings: &mut Findings) {
-        if tenant == TENANT && matches!(refusal, Refusal::KeysFull(_)) {
+        if tenant == REGULAR_TENANT && matches!(refusal, Refusal::KeysFull(_)) {
             findings.add("bounded_resources", now, || {
                 "a flood of another tenant's keys took up all room".to_owned()
             });

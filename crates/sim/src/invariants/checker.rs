@@ -15,12 +15,12 @@ use super::bounded_resources::BoundedResources;
 use super::conservation::Conservation;
 use super::epoch_monotonic::EpochMonotonic;
 use super::equal_prefix_equal_hash::EqualPrefixEqualHash;
-use super::heals::Heals;
-use super::lease_once::{LeaseOnce, Record};
+use super::heals::RecoveryCheck;
+use super::lease_once::{Idempotency, Record};
 use super::no_false_denials::NoFalseDenials;
 use super::one_granter::OneGranter;
 use super::rules_monotonic::RulesMonotonic;
-use super::stops_first::StopsFirst;
+use super::stops_first::LeaseExpiry;
 use super::{Finding, Findings};
 use crate::clocks::Time;
 use crate::coverage::{Coverage, State};
@@ -53,8 +53,8 @@ pub(crate) struct Checker {
     /// Token conservation (P2).
     pub(crate) conservation: Conservation,
     overshoot: BoundedOvershoot,
-    idempotency: LeaseOnce,
-    lease_expiry: StopsFirst,
+    idempotency: Idempotency,
+    lease_expiry: LeaseExpiry,
     epochs: EpochMonotonic,
     granters: OneGranter,
     determinism: EqualPrefixEqualHash,
@@ -64,7 +64,7 @@ pub(crate) struct Checker {
     resources: BoundedResources,
     denials: NoFalseDenials,
     /// Recovery after faults (P5).
-    pub(crate) recovery: Heals,
+    pub(crate) recovery: RecoveryCheck,
     /// The highest index that any replica has applied, per group.
     newest: BTreeMap<usize, u64>,
     /// Each node's current incarnation.
@@ -92,8 +92,8 @@ impl Checker {
             reached: Coverage::default(),
             conservation: Conservation::default(),
             overshoot: BoundedOvershoot::new(limits, broken),
-            idempotency: LeaseOnce::default(),
-            lease_expiry: StopsFirst::default(),
+            idempotency: Idempotency::default(),
+            lease_expiry: LeaseExpiry::default(),
             epochs: EpochMonotonic::default(),
             granters: OneGranter::default(),
             determinism: EqualPrefixEqualHash::default(),
@@ -102,7 +102,7 @@ impl Checker {
             rules: RulesMonotonic::default(),
             resources: BoundedResources,
             denials: NoFalseDenials::default(),
-            recovery: Heals::default(),
+            recovery: RecoveryCheck::default(),
             newest: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             replied: BTreeSet::new(),
@@ -128,43 +128,43 @@ impl Checker {
     }
 
     /// A node starts a new incarnation.
-    pub(crate) fn started(&mut self, node: usize, incarnation: u64) {
+    pub(crate) fn set_incarnation(&mut self, node: usize, incarnation: u64) {
         self.incarnations.insert(node, incarnation);
     }
 
     /// Records that a replica leads a term.
-    pub(crate) fn leads(&mut self, group: usize, term: u64, node: usize, now: Time) {
+    pub(crate) fn leader_elected(&mut self, group: usize, term: u64, node: usize, now: Time) {
         self.granters.leads(group, term, node, now, &mut self.findings);
     }
 
     /// Whether a leader in that term has a successor.
     #[must_use]
     pub(crate) fn is_deposed(&self, group: usize, term: u64) -> bool {
-        self.granters.newest(group) > term
+        self.granters.newest_term(group) > term
     }
 
     /// A leader answers from its own state.
-    pub(crate) fn served(&mut self, group: usize, term: u64, node: usize, now: Time) {
+    pub(crate) fn answered_locally(&mut self, group: usize, term: u64, node: usize, now: Time) {
         self.granters.served(group, term, node, now, &mut self.findings);
     }
 
     /// Records that an entry's replies were sent.
-    pub(crate) fn acked(&mut self, group: usize, index: u64, term: u64) {
+    pub(crate) fn entry_acknowledged(&mut self, group: usize, index: u64, term: u64) {
         self.acked.acked(group, index, term);
     }
 
-    /// A leader sends a reply. `restored_at` is the index of the snapshot that the leader started from.
-    pub(crate) fn replying(
+    /// A leader sends a reply. `restored_index` is the index of the snapshot that the leader started from.
+    pub(crate) fn check_reply(
         &mut self,
         (group, node): (usize, usize),
         id: RequestId,
         reply: &Reply,
-        restored_at: u64,
+        restored_index: u64,
         now: Time,
     ) {
-        let record = self.idempotency.record(group, id);
+        let record = self.idempotency.lookup(group, id);
         let grants = match reply {
-            // Reserving a request id grants no tokens, and neither does a peek at another region's share.
+            // Claiming a request id grants no tokens, and neither does a peek at another region's share.
             Reply::Acquired(acquired) => {
                 acquired.admitted && acquired.decisions.iter().any(|decision| decision.granted > 0)
             }
@@ -181,7 +181,7 @@ impl Checker {
             && self.incarnations.get(&record.proposer.0) != Some(&record.proposer.1)
         {
             self.reached.note(State::KilledBeforeReply);
-            if restored_at >= record.index {
+            if restored_index >= record.index {
                 self.reached.note(State::KilledBeforeReplyThenSnapshot);
             }
         }
@@ -205,7 +205,7 @@ impl Checker {
         self.acked.applied(group, entry.index, entry.term, now, &mut self.findings);
         self.determinism.applied((group, entry.index, node), replies, machine, now, &mut self.findings);
         if let Some(control) = machine.control() {
-            self.epochs.seen((node, incarnation), control, now, &mut self.findings);
+            self.epochs.check((node, incarnation), control, now, &mut self.findings);
         }
         let newest = self.newest.entry(group).or_default();
         if entry.index <= *newest {
@@ -215,7 +215,7 @@ impl Checker {
         if let (Body::Shard(logged), Replies::Shard(replies), Some(shard)) =
             (&entry.body, replies, machine.shard())
         {
-            self.lease_expiry.advanced(group, shard.last(), entry.proposed.0);
+            self.lease_expiry.clock_advanced(group, shard.last(), entry.proposed.true_time);
             self.uncommitted -= u64::try_from(logged.usage.charges.len()).unwrap_or(0);
             self.committed(group, entry, &logged.batch, replies, shard, now);
         }
@@ -260,14 +260,13 @@ impl Checker {
         now: Time,
         touched: &mut BTreeSet<usize>,
     ) {
-        // `proposed` is the simulator's time, the leader's node and its incarnation.
-        let (index, proposer) = (entry.index, (entry.proposed.1, entry.proposed.2));
+        let (index, proposer) = (entry.index, (entry.proposed.node, entry.proposed.incarnation));
         let record = |at| Record { index, at, reply: reply.clone(), proposer };
         let window = self.plan.bounds.retry_window;
         match (command, reply) {
             (Command::Acquire(acquire), Reply::Acquired(acquired)) => {
-                // The reply cache need not keep the reservation of a request id, or a denial repeated from
-                // another shard (`BindRefused`).
+                // The reply cache need not keep a reply without decisions, which only claims a request id,
+                // or a denial repeated from another shard (`BindRefused`).
                 let last_operation =
                     acquire.demands.last().and_then(|last| limit_of(entry, last.limit)).map(Limit::operation);
                 let is_kept = acquire.remember_denial && last_operation != Some(Operation::BindRefused);
@@ -302,7 +301,7 @@ impl Checker {
                 }
             }
             (Command::Refund(refund), Reply::Refunded(_)) => {
-                let first = self.idempotency.record(group, refund.id).is_none();
+                let first = self.idempotency.lookup(group, refund.id).is_none();
                 self.idempotency.answered(
                     (group, refund.id),
                     record(shard.last()),
@@ -313,8 +312,8 @@ impl Checker {
                 for item in &refund.items {
                     if let Some(key) = self.plan.index_of(item.key) {
                         touched.insert(key);
-                        if first && self.idempotency.record(group, Refund::rollback_id(refund.id)).is_none() {
-                            self.overshoot.returned(key, item.charged_at, item.cost);
+                        if first && self.idempotency.lookup(group, Refund::rollback_id(refund.id)).is_none() {
+                            self.overshoot.rolled_back(key, item.charged_at, item.cost);
                         }
                     }
                 }
@@ -327,7 +326,7 @@ impl Checker {
                 touched.insert(key);
                 let Some(id) = lease.id.filter(|_| leased.granted > 0 || leased.sync > 0) else {
                     if let Some(limit) = limit_of(entry, lease.limit) {
-                        self.overshoot.reported(key, limit);
+                        self.overshoot.usage_reported(key, limit);
                     }
                     return;
                 };
@@ -336,7 +335,7 @@ impl Checker {
                     return;
                 }
                 self.consume(key, (leased.sync, lease.limit), entry, None);
-                self.conservation.consumed(lease.ask.key, leased.sync);
+                self.conservation.charged_for_waiters(lease.ask.key, leased.sync);
                 if let Some(id) = leased.lease {
                     // The owner keeps a lease slightly longer than its holder, to allow for clock drift.
                     let expires = leased.at.after(owner_lifetime(leased.lifetime));
@@ -357,7 +356,7 @@ impl Checker {
                     Command::Refund(_) | Command::Reset(_) => false,
                 };
                 if is_planned_tenant {
-                    self.resources.refused(*refusal, crate::plan::TENANT, now, &mut self.findings);
+                    self.resources.refused(*refusal, crate::plan::REGULAR_TENANT, now, &mut self.findings);
                 }
             }
             (Command::Acquire(_) | Command::Refund(_) | Command::Reset(_) | Command::Lease(_), _) => {}
@@ -374,7 +373,7 @@ impl Checker {
         request: Option<(usize, RequestId)>,
     ) {
         self.units += units;
-        let consumed = Consumed { at: entry.proposed.0, units, shard_time: entry.stamp, request };
+        let consumed = Consumed { at: entry.proposed.true_time, units, shard_time: entry.stamp, request };
         self.overshoot.charged(key, consumed, limit_of(entry, limit).map(Limit::stored).as_ref());
     }
 
@@ -397,14 +396,14 @@ impl Checker {
             Counter::Queue(_) | Counter::Window(_) | Counter::Log(_) | Counter::Counter(_) => 0,
         };
         let used = u64::try_from(used).unwrap_or(u64::MAX).saturating_sub(out);
-        let at = (entry.proposed.0, shard.last());
-        if self.overshoot.touched(index, at, &stored_limit.spec.limit, out, used) {
+        let at = (entry.proposed.true_time, shard.last());
+        if self.overshoot.end_entry(index, at, &stored_limit.spec.limit, out, used) {
             self.reached.note(State::LoweredBelowUsage);
         }
     }
 
     /// Records tokens that a sidecar spent from a lease.
-    pub(crate) fn spent(&mut self, key: Key, lease: LeaseId, units: u64, now: Time) {
+    pub(crate) fn lease_spent(&mut self, key: Key, lease: LeaseId, units: u64, now: Time) {
         self.conservation.spent(key, lease, units, now, &mut self.findings);
         let owner_lease = self.lease_expiry.spent(key, lease, now).unwrap_or(lease);
         if self
@@ -421,8 +420,15 @@ impl Checker {
     }
 
     /// Checks that the waiting requests that a response admitted are covered by the owner's charge and by leased tokens.
-    pub(crate) fn delivered(&mut self, key: Key, consumed: u64, spent: u64, passed: u64, now: Time) {
-        self.conservation.delivered(key, consumed);
+    pub(crate) fn check_waiters_paid_for(
+        &mut self,
+        key: Key,
+        consumed: u64,
+        spent: u64,
+        passed: u64,
+        now: Time,
+    ) {
+        self.conservation.given_to_waiters(key, consumed);
         if passed > consumed + spent {
             self.findings.add("conservation", now, || {
                 format!("requests for {passed} units of {key} passed by {consumed} consumed for them and {spent} of leases")
@@ -432,10 +438,10 @@ impl Checker {
 
     /// Records tokens that a broker spent from its own leases for a child.
     pub(crate) fn spent_by_broker(&mut self, key: Key, units: u64, now: Time) {
-        self.conservation.consumed(key, units);
+        self.conservation.charged_for_waiters(key, units);
         // The lease, and so its window, is unknown here, so only buckets are metered.
         let is_bucket = self.plan.index_of(key).filter(|index| {
-            let limit = &self.plan.keys[*index].limits[0];
+            let limit = &self.plan.keys[*index].limit_by_rule_set[0];
             matches!(limit.algorithm(), leasehold_limit::Algorithm::TokenBucket { .. })
         });
         if let Some(index) = is_bucket.filter(|_| units > 0) {
@@ -473,7 +479,13 @@ impl Checker {
     }
 
     /// Records the verdict that a client received.
-    pub(crate) fn answered(&mut self, id: RequestId, verdict: Verdict, groups: BTreeSet<usize>, now: Time) {
+    pub(crate) fn client_answered(
+        &mut self,
+        id: RequestId,
+        verdict: Verdict,
+        groups: BTreeSet<usize>,
+        now: Time,
+    ) {
         self.idempotency.replied(id, verdict, now, &mut self.findings);
         self.all_or_none.replied(id, verdict, groups, (now, self.plan.bounds.retry_window.0));
     }
@@ -484,7 +496,7 @@ impl Checker {
     }
 
     /// Records the outcome of a check at a sidecar.
-    pub(crate) fn decided(&mut self, key: Key, result: CheckResult, now: Time) {
+    pub(crate) fn sidecar_decided(&mut self, key: Key, result: CheckResult, now: Time) {
         if key == self.plan.within_limit_key().key {
             self.denials.observe(result, &self.plan, now, &mut self.findings);
         }
@@ -506,8 +518,8 @@ impl Checker {
     }
 
     /// Checks a size against its limit.
-    pub(crate) fn bounded(&mut self, what: &str, held: usize, most: usize, now: Time) {
-        self.resources.bounded(what, held, most, now, &mut self.findings);
+    pub(crate) fn check_size(&mut self, what: &str, held: usize, most: usize, now: Time) {
+        self.resources.check_size(what, held, most, now, &mut self.findings);
     }
 
     /// Checks the invariants on one replica's state.
@@ -542,7 +554,7 @@ impl Checker {
         let first = first_limits(&self.plan);
         let idempotency = &self.idempotency;
         let was_rolled_back =
-            |group, id: RequestId| idempotency.record(group, Refund::rollback_id(id)).is_some();
+            |group, id: RequestId| idempotency.lookup(group, Refund::rollback_id(id)).is_some();
         self.overshoot.finish(&first, was_rolled_back, &mut self.findings);
         if !self.plan.has(FaultKind::BrokenClocks) {
             self.lease_expiry.finish(&mut self.findings);
@@ -550,10 +562,10 @@ impl Checker {
         self.denials.finish(&self.plan, now, &mut self.findings);
         self.conservation.finish(now, &mut self.findings);
         self.all_or_none.finish(&self.idempotency, now, &mut self.findings);
-        let n = self.plan.keys.last().map_or(0, |key| key.limits[rule_set].n());
+        let n = self.plan.keys.last().map_or(0, |key| key.limit_by_rule_set[rule_set].n());
         self.recovery.finish(n, self.plan.traffic_ends_at, &reached, now, &mut self.findings);
         for (id, groups) in &self.unknown {
-            let committed = groups.iter().any(|group| self.idempotency.record(*group, *id).is_some());
+            let committed = groups.iter().any(|group| self.idempotency.lookup(*group, *id).is_some());
             self.reached.note(if committed { State::UnknownCommitted } else { State::UnknownAbsent });
         }
     }
@@ -565,7 +577,7 @@ fn limit_of(entry: &Entry, index: u32) -> Option<&Limit> {
 }
 
 fn first_limits(plan: &Plan) -> Vec<Limit> {
-    plan.keys.iter().map(|key| key.limits[0].clone()).collect()
+    plan.keys.iter().map(|key| key.limit_by_rule_set[0].clone()).collect()
 }
 
 /// The earliest time at which a counter can have refilled completely. Usage above a lowered limit is dropped.

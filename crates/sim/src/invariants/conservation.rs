@@ -23,12 +23,12 @@ pub(crate) struct Conservation {
 
 impl Conservation {
     /// Records tokens that an owner charged for waiting requests.
-    pub(crate) fn consumed(&mut self, key: Key, units: u64) {
+    pub(crate) fn charged_for_waiters(&mut self, key: Key, units: u64) {
         self.consumed.entry(key).or_default().0 += units;
     }
 
     /// Records that such tokens reached a request.
-    pub(crate) fn delivered(&mut self, key: Key, units: u64) {
+    pub(crate) fn given_to_waiters(&mut self, key: Key, units: u64) {
         self.consumed.entry(key).or_default().1 += units;
     }
 

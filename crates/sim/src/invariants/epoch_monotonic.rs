@@ -18,7 +18,7 @@ pub(crate) struct EpochMonotonic {
 
 impl EpochMonotonic {
     /// Checks a node's control state after it applied an entry.
-    pub(crate) fn seen(
+    pub(crate) fn check(
         &mut self,
         (node, incarnation): (usize, u64),
         control: &Control,

@@ -4,8 +4,8 @@
 use super::Findings;
 use crate::clocks::Time;
 
-/// The fraction of its limit, in thousandths, that the probe counter must admit after recovery. That counter is never
-/// leased, starts full, and has a burst of one second.
+/// The fraction of its limit, in thousandths, that the *probe* counter must admit after recovery. A client requests it
+/// at twice its rate. It is never leased, starts full, and has a burst of one second.
 const ADMITTED_LEAST: u64 = 960;
 
 /// How far a follower may lag at the end, because wallets are still reporting usage.
@@ -13,22 +13,22 @@ const LAG_MAX: u64 = 8;
 
 /// Counts the outcomes of requests after recovery.
 #[derive(Debug, Default)]
-pub(crate) struct Heals {
+pub(crate) struct RecoveryCheck {
     admitted: u64,
     undecided: u64,
     decided: u64,
     first: Option<Time>,
 }
 
-impl Heals {
+impl RecoveryCheck {
     /// Counts a request that finished after recovery.
-    pub(crate) fn answered(&mut self, decided: bool) {
+    pub(crate) fn count_request(&mut self, decided: bool) {
         self.decided += u64::from(decided);
         self.undecided += u64::from(!decided);
     }
 
     /// Counts a request for the probe counter.
-    pub(crate) fn probed(&mut self, admitted: bool, now: Time) {
+    pub(crate) fn count_probe(&mut self, admitted: bool, now: Time) {
         self.first.get_or_insert(now);
         self.admitted += u64::from(admitted);
     }

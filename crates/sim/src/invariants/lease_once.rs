@@ -28,7 +28,7 @@ pub(crate) struct Record {
 
 /// Tracks the reply to each request id.
 #[derive(Debug, Default)]
-pub(crate) struct LeaseOnce {
+pub(crate) struct Idempotency {
     records: BTreeMap<(usize, RequestId), Record>,
     /// Earlier replies to requests that arrived again after they were acknowledged or had expired.
     earlier: BTreeMap<(usize, RequestId), Vec<Reply>>,
@@ -36,14 +36,14 @@ pub(crate) struct LeaseOnce {
     verdicts: BTreeMap<RequestId, Verdict>,
 }
 
-impl LeaseOnce {
+impl Idempotency {
     /// Looks up how a group applied a request id.
     #[must_use]
-    pub(crate) fn record(&self, group: usize, id: RequestId) -> Option<&Record> {
+    pub(crate) fn lookup(&self, group: usize, id: RequestId) -> Option<&Record> {
         self.records.get(&(group, id))
     }
 
-    /// A session has acknowledged its replies.
+    /// A session has acknowledged the replies to all sequence numbers under `settled.below`.
     pub(crate) fn settled(&mut self, group: usize, settled: &Settled) {
         let below = self.settled.entry((group, settled.session)).or_default();
         *below = (*below).max(settled.below);
@@ -69,7 +69,8 @@ impl LeaseOnce {
             return false;
         }
         let settled = self.settled.get(&(group, id.session)).is_some_and(|below| id.seq < *below);
-        // A rollback that finds no counter is not remembered. Its retry can find one if the usage was in other shares.
+        // A shard does not cache the reply to a rollback that finds no counter. The retry may find one, and so get
+        // another reply, if the usage was in other regions' shares at first.
         let was_void =
             matches!(&known.reply, Reply::Refunded(units) if units.iter().all(|&units| units == 0));
         if record.at.since(known.at) < window

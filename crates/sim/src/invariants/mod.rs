@@ -27,15 +27,20 @@ use crate::clocks::Time;
 pub const ALL: [(&str, &str); 13] = [
     ("conservation", "P2"),
     ("bounded_overshoot", "P1"),
+    // A request id is applied once.
     ("lease_once", "P3"),
+    // A holder stops spending a lease before its owner expires it.
     ("stops_first", "P6"),
     ("epoch_monotonic", "P5"),
+    // Only one replica of a shard grants tokens at a time.
     ("one_granter", "P2"),
+    // Replicas that applied the same entries have the same state.
     ("equal_prefix_equal_hash", "P4"),
     ("acked_survives", "P4"),
     ("all_or_none", "P7"),
     ("rules_monotonic", "P1"),
     ("bounded_resources", "P9"),
+    // The cluster recovers once the faults end.
     ("heals", "P5"),
     ("no_false_denials", "P10"),
 ];

@@ -11,7 +11,7 @@ use crate::clocks::Time;
 use crate::holder::CheckResult;
 use crate::plan::Plan;
 
-/// The longest retry time of a denial that only leased tokens cause.
+/// The longest retry time of a request that is denied only because other holders have leased the tokens.
 const RETRY_MAX: RetryAfter = RetryAfter::In(Nanos::from_millis(100));
 
 /// Tracks the *legal* caller, which stays within its limit.
@@ -23,7 +23,7 @@ pub(crate) struct NoFalseDenials {
 impl NoFalseDenials {
     /// Checks the outcome of one of the legal caller's requests.
     pub(crate) fn observe(&mut self, result: CheckResult, plan: &Plan, now: Time, findings: &mut Findings) {
-        self.answered += u64::from(result != CheckResult::Waits);
+        self.answered += u64::from(result != CheckResult::WaitsForOwner);
         if let CheckResult::Refused(retry) = result
             && (plan.regions == 1 || retry > RETRY_MAX)
         {
@@ -31,7 +31,7 @@ impl NoFalseDenials {
                 format!(
                     "request {} under {:?} was refused: retry {retry:?}",
                     self.answered,
-                    plan.within_limit_key().limits[0]
+                    plan.within_limit_key().limit_by_rule_set[0]
                 )
             });
         }
@@ -39,7 +39,7 @@ impl NoFalseDenials {
 
     /// The caller must have used its whole capacity, or the run proves nothing.
     pub(crate) fn finish(&self, plan: &Plan, now: Time, findings: &mut Findings) {
-        let sent = plan.within_limit_key().limits[0].cap();
+        let sent = plan.within_limit_key().limit_by_rule_set[0].cap();
         if self.answered != sent {
             findings.add("no_false_denials", now, || {
                 format!("{} of {sent} legal requests were answered", self.answered)

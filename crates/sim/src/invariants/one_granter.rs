@@ -26,7 +26,7 @@ impl OneGranter {
 
     /// The highest term in which the group has had a leader.
     #[must_use]
-    pub(crate) fn newest(&self, group: usize) -> u64 {
+    pub(crate) fn newest_term(&self, group: usize) -> u64 {
         self.leaders.range((group, 0)..(group + 1, 0)).next_back().map_or(0, |((_, term), _)| *term)
     }
 

@@ -20,7 +20,7 @@ struct LeaseState {
 
 /// Tracks when each lease was spent and when it expired.
 #[derive(Debug, Default)]
-pub(crate) struct StopsFirst {
+pub(crate) struct LeaseExpiry {
     leases: BTreeMap<(Key, LeaseId), LeaseState>,
     /// The parent of each sub-lease.
     parents: BTreeMap<(Key, LeaseId), LeaseId>,
@@ -28,9 +28,9 @@ pub(crate) struct StopsFirst {
     timelines: BTreeMap<usize, Vec<(Stamp, Time)>>,
 }
 
-impl StopsFirst {
+impl LeaseExpiry {
     /// An entry advanced a group's clock.
-    pub(crate) fn advanced(&mut self, group: usize, last: Stamp, proposed: Time) {
+    pub(crate) fn clock_advanced(&mut self, group: usize, last: Stamp, proposed: Time) {
         self.timelines.entry(group).or_default().push((last, proposed));
     }
 

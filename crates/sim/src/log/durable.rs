@@ -7,23 +7,23 @@ use std::rc::Rc;
 use super::{Entry, LogSnapshot};
 use crate::disk::Write;
 
-/// One replica's durable state. Entries follow `base` without a gap.
+/// One replica's durable state. Entries follow `last_purged` without a gap.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Durable {
+pub(crate) struct DurableState {
     pub(super) term: u64,
-    pub(super) voted: Option<usize>,
+    pub(super) voted_for: Option<usize>,
     /// Index and term of the entry before the first.
-    pub(super) base: (u64, u64),
+    pub(super) last_purged: (u64, u64),
     pub(super) entries: VecDeque<Rc<Entry>>,
     /// The newest snapshot.
     pub(crate) snapshot: Option<Rc<LogSnapshot>>,
 }
 
-impl Durable {
+impl DurableState {
     /// Applies a write.
     pub(crate) fn apply(&mut self, write: Write) {
         match write {
-            Write::Vote { term, voted } => (self.term, self.voted) = (term, voted),
+            Write::Vote { term, voted_for } => (self.term, self.voted_for) = (term, voted_for),
             Write::Append(entries) => self.append(&entries),
             Write::Snapshot { snapshot, purged } => {
                 self.compact(&snapshot, purged);
@@ -32,20 +32,23 @@ impl Durable {
         }
     }
 
-    /// Index and term of the last entry.
-    pub(super) fn last(&self) -> (u64, u64) {
-        self.entries.back().map_or(self.base, |entry| (entry.index, entry.term))
+    pub(super) fn last_index(&self) -> u64 {
+        self.last_index_and_term().0
+    }
+
+    pub(super) fn last_index_and_term(&self) -> (u64, u64) {
+        self.entries.back().map_or(self.last_purged, |entry| (entry.index, entry.term))
     }
 
     pub(super) fn term_at(&self, index: u64) -> Option<u64> {
-        if index == self.base.0 {
-            return Some(self.base.1);
+        if index == self.last_purged.0 {
+            return Some(self.last_purged.1);
         }
         self.at(index).map(|entry| entry.term)
     }
 
     pub(super) fn at(&self, index: u64) -> Option<&Rc<Entry>> {
-        let offset = index.checked_sub(self.base.0 + 1)?;
+        let offset = index.checked_sub(self.last_purged.0 + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
@@ -55,7 +58,7 @@ impl Durable {
         while self.entries.back().is_some_and(|entry| entry.index >= first.index) {
             self.entries.pop_back();
         }
-        if self.last().0 + 1 == first.index {
+        if self.last_index() + 1 == first.index {
             self.entries.extend(entries.iter().cloned());
         }
     }
@@ -64,12 +67,12 @@ impl Durable {
     pub(super) fn compact(&mut self, snapshot: &LogSnapshot, purged: u64) {
         if self.term_at(snapshot.index) != Some(snapshot.term) {
             self.entries.clear();
-            self.base = (snapshot.index, snapshot.term);
+            self.last_purged = (snapshot.index, snapshot.term);
             return;
         }
         while self.entries.front().is_some_and(|entry| entry.index <= purged) {
             if let Some(entry) = self.entries.pop_front() {
-                self.base = (entry.index, entry.term);
+                self.last_purged = (entry.index, entry.term);
             }
         }
     }

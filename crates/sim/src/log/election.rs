@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use leasehold_model::{BootTime, Nanos};
 
-use super::replica::{Effects, Leading, Replica, Role};
+use super::replica::{Effects, LeaderState, Replica, Role};
 use super::{HEARTBEAT, LEADER_LEASE, RaftMessage};
 use crate::disk::Write;
 use crate::rng::Rng;
@@ -34,7 +34,7 @@ impl Replica {
     pub(crate) fn hand_over(&mut self, to: usize) -> Effects {
         let mut out = Effects::default();
         let Role::Leader(leading) = &self.role else { return out };
-        if to != self.me && leading.matched.get(&to) == Some(&self.log.last().0) {
+        if to != self.me && leading.matched.get(&to) == Some(&self.log.last_index()) {
             out.messages.push((to, RaftMessage::HandOver { term: self.log.term }));
             self.role = Role::Follower { leader: None };
         }
@@ -42,7 +42,7 @@ impl Replica {
     }
 
     pub(super) fn reset_election_timer(&mut self, now: BootTime, rng: &mut Rng) {
-        self.election_at = BootTime(now.0 + rng.within(ELECTION_TIMEOUT.0, 2 * ELECTION_TIMEOUT.0));
+        self.election_at = BootTime(now.0 + rng.between(ELECTION_TIMEOUT.0, 2 * ELECTION_TIMEOUT.0));
     }
 
     pub(super) fn campaign(
@@ -54,7 +54,7 @@ impl Replica {
         out: &mut Effects,
     ) {
         self.reset_election_timer(now, rng);
-        let last = self.log.last();
+        let last = self.log.last_index_and_term();
         let term = self.log.term + 1;
         self.role = Role::Candidate { is_pre_vote, votes: BTreeSet::from([self.me]) };
         let requests = self.others().into_iter();
@@ -65,8 +65,8 @@ impl Replica {
             out.messages.extend(requests);
             return;
         }
-        (self.log.term, self.log.voted) = (term, Some(self.me));
-        Self::write(Write::Vote { term, voted: Some(self.me) }, requests, out);
+        (self.log.term, self.log.voted_for) = (term, Some(self.me));
+        Self::write(Write::Vote { term, voted_for: Some(self.me) }, requests, out);
     }
 
     pub(super) fn handle_vote_request(
@@ -82,7 +82,7 @@ impl Replica {
             self.last_contact.is_some_and(|last_contact| now.since(last_contact) < LEADER_LEASE)
                 || now.since(self.started) < LEADER_LEASE
                 || self.holds_lease(now);
-        let (own_index, own_term) = self.log.last();
+        let (own_index, own_term) = self.log.last_index_and_term();
         let is_behind = (last.1, last.0) < (own_term, own_index);
         if (is_within_lease && !is_transfer) || term < self.log.term || (is_pre_vote && term == self.log.term)
         {
@@ -97,13 +97,13 @@ impl Replica {
         if term > self.log.term {
             self.step_down(term, out);
         }
-        if is_behind || self.log.voted.is_some_and(|voted| voted != from) || self.is_leader() {
+        if is_behind || self.log.voted_for.is_some_and(|voted_for| voted_for != from) || self.is_leader() {
             return;
         }
-        self.log.voted = Some(from);
+        self.log.voted_for = Some(from);
         self.reset_election_timer(now, rng);
         Self::write(
-            Write::Vote { term, voted: Some(from) },
+            Write::Vote { term, voted_for: Some(from) },
             vec![(from, RaftMessage::Vote { term, is_pre_vote })],
             out,
         );
@@ -135,21 +135,21 @@ impl Replica {
     }
 
     fn request_votes(&mut self, now: BootTime, out: &mut Effects) {
-        let (term, last) = (self.log.term + 1, self.log.last());
+        let (term, last) = (self.log.term + 1, self.log.last_index_and_term());
         self.election_at = BootTime(self.election_at.0.max(now.0 + ELECTION_TIMEOUT.0));
         self.role = Role::Candidate { is_pre_vote: false, votes: BTreeSet::from([self.me]) };
-        (self.log.term, self.log.voted) = (term, Some(self.me));
+        (self.log.term, self.log.voted_for) = (term, Some(self.me));
         let requests = self.others().into_iter();
         let requests = requests.map(|peer| {
             (peer, RaftMessage::RequestVote { term, last, is_pre_vote: false, is_transfer: false })
         });
-        Self::write(Write::Vote { term, voted: Some(self.me) }, requests.collect(), out);
+        Self::write(Write::Vote { term, voted_for: Some(self.me) }, requests.collect(), out);
     }
 
     fn become_leader(&mut self, now: BootTime, out: &mut Effects) {
-        let next = self.log.last().0 + 1;
+        let next = self.log.last_index() + 1;
         let others = self.others();
-        self.role = Role::Leader(Leading {
+        self.role = Role::Leader(LeaderState {
             term_start_index: next,
             next: others.iter().map(|&peer| (peer, next)).collect(),
             matched: others.iter().map(|&peer| (peer, 0)).collect(),

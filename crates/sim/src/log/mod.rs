@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use leasehold_model::{BootTime, Nanos, Stamp};
 
-pub(crate) use durable::Durable;
+pub(crate) use durable::DurableState;
 pub(crate) use replica::{Effects, Replica};
 
 use crate::clocks::Time;
@@ -32,8 +32,15 @@ pub(crate) struct Entry {
     pub(crate) stamp: Stamp,
     /// The payload for the state machine.
     pub(crate) body: Body,
-    /// The true time, node and incarnation of the proposal. Only the checker and latency measurements use it.
-    pub(crate) proposed: (Time, usize, u64),
+    pub(crate) proposed: Proposed,
+}
+
+/// When and by whom an entry was proposed. Only the invariant checker and latency measurements use it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Proposed {
+    pub(crate) true_time: Time,
+    pub(crate) node: usize,
+    pub(crate) incarnation: u64,
 }
 
 /// An entry's payload.
@@ -56,13 +63,13 @@ pub(crate) struct LogSnapshot {
     pub(crate) index: u64,
     /// Its term.
     pub(crate) term: u64,
-    pub(crate) content: Content,
+    pub(crate) content: SnapshotContent,
 }
 
 /// The state in a snapshot.
 #[derive(Clone, Debug)]
-pub(crate) enum Content {
-    /// A shard, with its standing lease and refill lease.
+pub(crate) enum SnapshotContent {
+    /// A shard, with its leaders' standing lease and refill lease, and what it stores about other regions.
     Shard(leasehold_shard::Snapshot, leasehold_shard::LeaderPermissions, Box<leasehold_shard::Replication>),
     /// The control state and its refill leases.
     Control(leasehold_control::Snapshot, leasehold_control::refill::Refills),
@@ -92,7 +99,7 @@ pub(crate) enum RaftMessage {
         /// The leader's term.
         term: u64,
         /// Index and term of the entry before.
-        before: (u64, u64),
+        previous: (u64, u64),
         /// The entries to append.
         entries: Vec<Rc<Entry>>,
         /// The leader's commit index.
@@ -101,7 +108,7 @@ pub(crate) enum RaftMessage {
         sent: BootTime,
     },
     /// The response to `Append`.
-    Appended {
+    AppendResponse {
         /// The follower's term.
         term: u64,
         /// Whether the previous entry matched. If not, `matched` is where to retry from.
@@ -112,7 +119,7 @@ pub(crate) enum RaftMessage {
         sent: BootTime,
     },
     /// A snapshot, for a follower that lags too far behind.
-    Install {
+    InstallSnapshot {
         /// The leader's term.
         term: u64,
         /// The leader's snapshot.

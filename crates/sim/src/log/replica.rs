@@ -6,7 +6,7 @@ use std::rc::Rc;
 use leasehold_model::BootTime;
 use leasehold_model::planted::{self, Bug};
 
-use super::{Durable, Entry, LEADER_LEASE, LogSnapshot, RaftMessage};
+use super::{DurableState, Entry, LEADER_LEASE, LogSnapshot, RaftMessage};
 use crate::disk::{AfterSync, Write};
 use crate::rng::Rng;
 
@@ -25,12 +25,12 @@ pub(crate) struct Effects {
 pub(super) enum Role {
     Follower { leader: Option<usize> },
     Candidate { is_pre_vote: bool, votes: BTreeSet<usize> },
-    Leader(Leading),
+    Leader(LeaderState),
 }
 
 /// A leader's replication state for its followers.
 #[derive(Debug)]
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     /// The index of the no-op entry that began the term.
     pub(super) term_start_index: u64,
     pub(super) next: BTreeMap<usize, u64>,
@@ -47,9 +47,9 @@ pub(super) struct Leading {
 pub(crate) struct Replica {
     pub(super) me: usize,
     pub(super) peers: Vec<usize>,
-    pub(super) log: Durable,
+    pub(super) log: DurableState,
     /// The last durable log index.
-    pub(super) synced: u64,
+    pub(super) synced_index: u64,
     pub(super) commit: u64,
     pub(super) applied: u64,
     pub(super) role: Role,
@@ -62,12 +62,12 @@ pub(crate) struct Replica {
 impl Replica {
     /// Starts from what is on disk. `peers` are all replicas, this one among them.
     #[must_use]
-    pub(crate) fn new(me: usize, peers: Vec<usize>, log: Durable, now: BootTime, rng: &mut Rng) -> Self {
+    pub(crate) fn new(me: usize, peers: Vec<usize>, log: DurableState, now: BootTime, rng: &mut Rng) -> Self {
         let start = log.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
         let mut replica = Self {
             me,
             peers,
-            synced: log.last().0,
+            synced_index: log.last_index(),
             log,
             commit: start,
             applied: start,
@@ -171,35 +171,36 @@ impl Replica {
             RaftMessage::Vote { term, is_pre_vote } => {
                 self.handle_vote(from, term, is_pre_vote, now, &mut out)
             }
-            RaftMessage::Append { term, before, entries, commit, sent } => {
-                if self.follow(from, term, now, rng, &mut out) {
-                    self.append(from, before, entries, commit, sent, &mut out);
+            RaftMessage::Append { term, previous, entries, commit, sent } => {
+                if self.accept_leader(from, term, now, rng, &mut out) {
+                    self.append(from, previous, entries, commit, sent, &mut out);
                 } else {
                     let refusal =
-                        RaftMessage::Appended { term: self.log.term, success: false, matched: 0, sent };
+                        RaftMessage::AppendResponse { term: self.log.term, success: false, matched: 0, sent };
                     out.messages.push((from, refusal));
                 }
             }
-            RaftMessage::Appended { term, success, matched, sent } => {
+            RaftMessage::AppendResponse { term, success, matched, sent } => {
                 if term > self.log.term {
                     self.step_down(term, &mut out);
                 } else if term == self.log.term {
-                    self.appended(from, success, matched, sent, now, &mut out);
+                    self.handle_append_response(from, success, matched, sent, now, &mut out);
                 }
             }
-            RaftMessage::Install { term, snapshot, sent } => {
-                if self.follow(from, term, now, rng, &mut out) {
-                    self.install(from, snapshot, sent, &mut out);
+            RaftMessage::InstallSnapshot { term, snapshot, sent } => {
+                if self.accept_leader(from, term, now, rng, &mut out) {
+                    self.install_snapshot(from, snapshot, sent, &mut out);
                 }
             }
             RaftMessage::HandOver { term } => {
                 if term == self.log.term && !self.is_leader() {
-                    self.campaign(false, true, now, rng, &mut out);
+                    let (is_pre_vote, is_transfer) = (false, true);
+                    self.campaign(is_pre_vote, is_transfer, now, rng, &mut out);
                 }
             }
             RaftMessage::Synced { index, term } => {
                 if self.log.term_at(index) == Some(term) {
-                    self.synced = self.synced.max(index);
+                    self.synced_index = self.synced_index.max(index);
                     self.advance_commit(&mut out, now);
                 }
             }
@@ -232,8 +233,8 @@ impl Replica {
     pub(super) fn step_down(&mut self, term: u64, out: &mut Effects) {
         self.role = Role::Follower { leader: None };
         if term > self.log.term {
-            (self.log.term, self.log.voted) = (term, None);
-            Self::write(Write::Vote { term, voted: None }, Vec::new(), out);
+            (self.log.term, self.log.voted_for) = (term, None);
+            Self::write(Write::Vote { term, voted_for: None }, Vec::new(), out);
         }
     }
 }

@@ -5,8 +5,7 @@ use std::rc::Rc;
 use leasehold_model::{BootTime, Stamp};
 
 use super::replica::{Effects, Replica, Role};
-use super::{Body, Entry, HEARTBEAT, LogSnapshot, RaftMessage};
-use crate::clocks::Time;
+use super::{Body, Entry, HEARTBEAT, LogSnapshot, Proposed, RaftMessage};
 use crate::disk::Write;
 use crate::rng::Rng;
 
@@ -15,19 +14,18 @@ const ENTRIES_MAX: usize = 64;
 
 impl Replica {
     /// Proposes an entry, and returns its index if this replica leads and its disk has room.
-    /// `proposed` is the simulator's time, the node and its incarnation.
     pub(crate) fn propose(
         &mut self,
         body: Body,
         stamp: Stamp,
-        proposed: (Time, usize, u64),
+        proposed: Proposed,
         now: BootTime,
         out: &mut Effects,
     ) -> Option<u64> {
         if !self.is_leader() || self.is_disk_full {
             return None;
         }
-        let (index, term) = (self.log.last().0 + 1, self.log.term);
+        let (index, term) = (self.log.last_index() + 1, self.log.term);
         let entry = Rc::new(Entry { index, term, stamp, body, proposed });
         self.log.append(std::slice::from_ref(&entry));
         let synced = RaftMessage::Synced { index, term };
@@ -39,7 +37,13 @@ impl Replica {
     pub(super) fn begin_term(&mut self, now: BootTime, out: &mut Effects) {
         // The timestamp is zero, because the new leader has no shard clock yet.
         let is_disk_full = std::mem::take(&mut self.is_disk_full);
-        self.propose(Body::TermStart, Stamp::ZERO, (0, self.me, 0), now, out);
+        self.propose(
+            Body::TermStart,
+            Stamp::ZERO,
+            Proposed { true_time: 0, node: self.me, incarnation: 0 },
+            now,
+            out,
+        );
         self.is_disk_full = is_disk_full;
     }
 
@@ -53,13 +57,13 @@ impl Replica {
         let (term, commit) = (self.log.term, self.commit);
         let Role::Leader(leading) = &mut self.role else { return };
         let next = leading.next.get(&peer).copied().unwrap_or(1);
-        let before = next - 1;
-        let Some(before_term) = self.log.term_at(before) else {
+        let previous = next - 1;
+        let Some(previous_term) = self.log.term_at(previous) else {
             let due =
                 leading.snapshot_sent_at.get(&peer).is_none_or(|sent| now.since(*sent).0 >= 3 * HEARTBEAT.0);
             if let Some(snapshot) = self.log.snapshot.clone().filter(|_| due) {
                 leading.snapshot_sent_at.insert(peer, now);
-                out.messages.push((peer, RaftMessage::Install { term, snapshot, sent: now }));
+                out.messages.push((peer, RaftMessage::InstallSnapshot { term, snapshot, sent: now }));
             }
             return;
         };
@@ -68,12 +72,12 @@ impl Replica {
         if let Some(last) = entries.last() {
             leading.next.insert(peer, last.index + 1);
         }
-        let before = (before, before_term);
-        out.messages.push((peer, RaftMessage::Append { term, before, entries, commit, sent: now }));
+        let previous = (previous, previous_term);
+        out.messages.push((peer, RaftMessage::Append { term, previous, entries, commit, sent: now }));
     }
 
     /// Whether `from` leads this replica now.
-    pub(super) fn follow(
+    pub(super) fn accept_leader(
         &mut self,
         from: usize,
         term: u64,
@@ -96,42 +100,42 @@ impl Replica {
     pub(super) fn append(
         &mut self,
         from: usize,
-        before: (u64, u64),
+        previous: (u64, u64),
         mut entries: Vec<Rc<Entry>>,
         commit: u64,
         sent: BootTime,
         out: &mut Effects,
     ) {
         let term = self.log.term;
-        // The index of the last purged entry.
-        let (base, _) = self.log.base;
-        let known = before.0 < base || self.log.term_at(before.0) == Some(before.1);
+        let (last_purged, _) = self.log.last_purged;
+        let known = previous.0 < last_purged || self.log.term_at(previous.0) == Some(previous.1);
         if !known {
-            let matched = self.log.last().0.min(before.0.saturating_sub(1));
-            out.messages.push((from, RaftMessage::Appended { term, success: false, matched, sent }));
+            let matched = self.log.last_index().min(previous.0.saturating_sub(1));
+            out.messages.push((from, RaftMessage::AppendResponse { term, success: false, matched, sent }));
             return;
         }
-        let end = entries.last().map_or(before.0, |entry| entry.index);
-        entries.retain(|entry| entry.index > base && self.log.term_at(entry.index) != Some(entry.term));
+        let end = entries.last().map_or(previous.0, |entry| entry.index);
+        entries
+            .retain(|entry| entry.index > last_purged && self.log.term_at(entry.index) != Some(entry.term));
         if self.is_disk_full && !entries.is_empty() {
             return;
         }
         if let Some(first) = entries.first() {
-            self.synced = self.synced.min(first.index - 1);
+            self.synced_index = self.synced_index.min(first.index - 1);
             self.log.append(&entries);
             let last = (end, self.log.term_at(end).unwrap_or(term));
             let after_sync = vec![
                 (self.me, RaftMessage::Synced { index: last.0, term: last.1 }),
-                (from, RaftMessage::Appended { term, success: true, matched: end, sent }),
+                (from, RaftMessage::AppendResponse { term, success: true, matched: end, sent }),
             ];
             Self::write(Write::Append(entries), after_sync, out);
         }
         self.commit = self.commit.max(commit.min(end));
-        let matched = end.min(self.synced);
-        out.messages.push((from, RaftMessage::Appended { term, success: true, matched, sent }));
+        let matched = end.min(self.synced_index);
+        out.messages.push((from, RaftMessage::AppendResponse { term, success: true, matched, sent }));
     }
 
-    pub(super) fn appended(
+    pub(super) fn handle_append_response(
         &mut self,
         from: usize,
         success: bool,
@@ -158,7 +162,7 @@ impl Replica {
     /// Advances the commit index, and sends it to the followers at once.
     pub(super) fn advance_commit(&mut self, out: &mut Effects, now: BootTime) {
         let Role::Leader(leading) = &self.role else { return };
-        let mut indices: Vec<u64> = leading.matched.values().copied().chain([self.synced]).collect();
+        let mut indices: Vec<u64> = leading.matched.values().copied().chain([self.synced_index]).collect();
         indices.sort_unstable();
         let index = indices[indices.len() - self.majority()];
         if index > self.commit && self.log.term_at(index) == Some(self.log.term) {
@@ -167,7 +171,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn install(
+    pub(super) fn install_snapshot(
         &mut self,
         from: usize,
         snapshot: Rc<LogSnapshot>,
@@ -176,19 +180,19 @@ impl Replica {
     ) {
         let (term, matched) = (self.log.term, snapshot.index);
         if snapshot.index <= self.commit {
-            let matched = matched.min(self.synced);
-            out.messages.push((from, RaftMessage::Appended { term, success: true, matched, sent }));
+            let matched = matched.min(self.synced_index);
+            out.messages.push((from, RaftMessage::AppendResponse { term, success: true, matched, sent }));
             return;
         }
         self.log.compact(&snapshot, snapshot.index);
         self.log.snapshot = Some(Rc::clone(&snapshot));
         (self.commit, self.applied) = (snapshot.index, snapshot.index);
         if self.log.entries.is_empty() {
-            self.synced = 0;
+            self.synced_index = 0;
         }
         let after_sync = vec![
             (self.me, RaftMessage::Synced { index: snapshot.index, term: snapshot.term }),
-            (from, RaftMessage::Appended { term, success: true, matched, sent }),
+            (from, RaftMessage::AppendResponse { term, success: true, matched, sent }),
         ];
         Self::write(Write::Snapshot { snapshot: Rc::clone(&snapshot), purged: matched }, after_sync, out);
         out.restored = Some(snapshot);

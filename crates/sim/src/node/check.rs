@@ -5,7 +5,7 @@ use leasehold_model::{Key, RequestId};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 
 use super::Node;
-use super::route::Purpose;
+use super::route::RoutedRequest;
 use crate::clocks::{MILLI, Time};
 use crate::ctx::{Ctx, Message, Verdict};
 use crate::net::Endpoint;
@@ -22,6 +22,7 @@ impl Node {
         costs: &[(Key, u64)],
         ctx: &mut Ctx,
     ) {
+        // `Unspecified` commits before it answers.
         let mode = if id.is_some() { CommitMode::Unspecified } else { CommitMode::WriteBehind };
         let spec = |&(key, _): &(Key, u64)| {
             let spec = self.spec(key, &ctx.plan);
@@ -35,7 +36,7 @@ impl Node {
         self.route(
             batch,
             CHECK_TIMEOUT,
-            id.map_or(Purpose::CheckWithoutId, |id| Purpose::Check(client, id)),
+            id.map_or(RoutedRequest::CheckWithoutId, |id| RoutedRequest::Check(client, id)),
             ctx,
         );
     }
@@ -43,13 +44,13 @@ impl Node {
     pub(super) fn check_done(&self, client: usize, id: RequestId, reply: Option<Reply>, ctx: &mut Ctx) {
         let verdict = match reply {
             Some(Reply::Acquired(acquired)) if acquired.admitted => Verdict::Allowed,
-            // Nothing is recorded under the id yet, and the client asks again.
+            // The owner has put off its decision and recorded nothing under the id, so the client asks again.
             Some(reply) if reply.is_deferred() => Verdict::Unknown,
             Some(Reply::Acquired(_)) => Verdict::OverLimit,
             // The shard is at a limit on stored keys or replies.
             Some(Reply::Refused(_)) => Verdict::ShardFull,
             Some(_) | None => Verdict::Unknown,
         };
-        ctx.send(Endpoint::Node(self.id), Endpoint::Client(client), Message::Checked { id, verdict });
+        ctx.send(Endpoint::Node(self.id), Endpoint::Client(client), Message::CheckResponse { id, verdict });
     }
 }

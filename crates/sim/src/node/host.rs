@@ -1,4 +1,4 @@
-//! The product's router in a simulated node: its host, and an executor for its tasks.
+//! The product's router in a simulated node: the `Host` that gives it time and randomness, and an executor for its tasks.
 //!
 //! Invariant: tasks run in the order in which they are woken, so the seed still determines the run.
 
@@ -15,10 +15,10 @@ use leasehold_model::{Nanos, NodeId, RequestId, ShardId};
 use leasehold_router::{Count, Group, Host, Leaders, Meters, RequestError, Router, Task, Time, Timer};
 use leasehold_shard::{Command, LimitSpec, Reply, Transfer};
 
-use super::route::{Purpose, group_index};
+use super::route::{RoutedRequest, group_index};
 
 /// The result of a routed request.
-pub(super) type Finished = (Purpose, Result<Vec<Reply>, RequestError>);
+pub(super) type Finished = (RoutedRequest, Result<Vec<Reply>, RequestError>);
 
 /// What the node and the router's tasks share.
 #[derive(Default)]
@@ -49,7 +49,7 @@ pub(super) struct SimHost {
 }
 
 /// A router and its tasks.
-pub(super) struct Runtime {
+pub(super) struct RouterRuntime {
     pub(super) router: Router<SimHost>,
     pub(super) meters: Arc<Meters>,
     tasks: FuturesUnordered<Task>,
@@ -64,14 +64,14 @@ impl Wake for Woken {
     }
 }
 
-impl std::fmt::Debug for Runtime {
+impl std::fmt::Debug for RouterRuntime {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Runtime").field("tasks", &self.tasks.len()).finish_non_exhaustive()
+        f.debug_struct("RouterRuntime").field("tasks", &self.tasks.len()).finish_non_exhaustive()
     }
 }
 
-impl Drop for Runtime {
-    /// Dropped requests spawn their remaining work, which would keep the router alive.
+impl Drop for RouterRuntime {
+    /// A dropped request spawns a task for its remaining work. That task holds the router, so it must be dropped too.
     fn drop(&mut self) {
         self.tasks.clear();
         let spawned = std::mem::take(&mut self.shared().spawned);
@@ -79,7 +79,7 @@ impl Drop for Runtime {
     }
 }
 
-impl Runtime {
+impl RouterRuntime {
     pub(super) fn new(node: NodeId, retry_window: Nanos, seed: u128) -> Self {
         let shared = Mutex::new(Shared { random: seed, ..Shared::default() });
         let meters = Arc::<Meters>::default();
@@ -206,7 +206,7 @@ impl Host for SimHost {
         shared.spawned.push((request, task));
     }
 
-    /// The node polls after every run of the tasks.
+    /// Nothing to do: the node polls the router after every run of the tasks.
     fn wake(&self) {}
 
     fn span(&self, _: ShardId) {}

@@ -9,11 +9,11 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_router::{self as router, AttemptError, Leader, MessageId, Next, Request, Response, Submitted};
 use leasehold_shard::{Batch, Command, Reply};
 
-use super::{Node, node_id};
+use super::{CONTROL_GROUP, Node, node_id};
 use crate::clocks::SECOND;
 use crate::coverage::State;
 use crate::ctx::{Ctx, Event, Message};
-use crate::log::{Body, Effects, Entry, Replica};
+use crate::log::{Body, Effects, Entry, Proposed, Replica};
 use crate::machine::{Machine, Replies};
 use crate::net::Endpoint;
 
@@ -23,12 +23,13 @@ pub(crate) struct HostedGroup {
     pub(crate) replica: Replica,
     /// The state machine that committed entries are applied to.
     pub(crate) machine: Machine,
-    /// Its type parameter is the *ticket* that it returns with a batch's replies.
+    /// The production leader. Each batch is submitted with a *ticket*, here its caller and the batch itself, which
+    /// comes back with the replies.
     leader: Leader<(Caller, Arc<Batch>)>,
     /// Commands for the control group, one for each entry.
     commands: VecDeque<(Caller, Arc<leasehold_control::Command>)>,
     in_flight: Option<InFlight>,
-    pub(super) since_snapshot: u64,
+    pub(super) entries_since_snapshot: u64,
 }
 
 #[derive(Debug)]
@@ -44,7 +45,14 @@ pub(crate) type Caller = (usize, (MessageId, u64));
 
 impl HostedGroup {
     pub(super) fn new(replica: Replica, machine: Machine, leader: Leader<(Caller, Arc<Batch>)>) -> Self {
-        Self { replica, machine, leader, commands: VecDeque::new(), in_flight: None, since_snapshot: 0 }
+        Self {
+            replica,
+            machine,
+            leader,
+            commands: VecDeque::new(),
+            in_flight: None,
+            entries_since_snapshot: 0,
+        }
     }
 }
 
@@ -82,7 +90,7 @@ impl Node {
                 let reply = self.with_leader(group, ctx, |leader, replica| {
                     leader.preview(replica, &preview.0, &preview.1)
                 });
-                ctx.checker.served(group, term, self.id, ctx.now);
+                ctx.checker.answered_locally(group, term, self.id, ctx.now);
                 self.reply(caller, Response::Replies(reply.into_iter().collect()), ctx);
             }
             Request::Commands(batch) => {
@@ -95,7 +103,7 @@ impl Node {
                 let Some((submitted, charges)) = self.with_leader(group, ctx, submit) else { return };
                 charges.iter().for_each(|charge| ctx.checker.admitted_from_memory(charge, ctx.now));
                 if let Submitted::Done(replies) = submitted {
-                    ctx.checker.served(group, term, self.id, ctx.now);
+                    ctx.checker.answered_locally(group, term, self.id, ctx.now);
                     self.finish(group, ticket, replies, ctx);
                 }
             }
@@ -136,8 +144,8 @@ impl Node {
             if let Some((caller, command)) = hosted.commands.pop_front() {
                 return self.propose(group, Body::Control((*command).clone()), Some(caller), ctx);
             }
-            // Group 0 is the control group, whose leader also proposes changes of refill leases.
-            if let Some(change) = self.refill.due.take_if(|_| group == 0) {
+            // The control leader also proposes changes of refill leases.
+            if let Some(change) = self.refill.change_to_propose.take_if(|_| group == CONTROL_GROUP) {
                 return self.propose(group, Body::Refill(change), None, ctx);
             }
             let refill = self.refill_lease(group, ctx);
@@ -175,7 +183,7 @@ impl Node {
         let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
         ctx.checker.check_replica(&hosted.machine, hosted.replica.entries(), ctx.now);
         // Stop before the end, so that the replicas converge.
-        if ctx.now + SECOND < ctx.plan.end_at && group > 0 {
+        if ctx.now + SECOND < ctx.plan.end_at && group != CONTROL_GROUP {
             hosted.leader.tick();
             self.drive_leader(group, ctx);
         }
@@ -198,14 +206,14 @@ impl Node {
         if (in_flight.index, in_flight.term) != (entry.index, entry.term) {
             return hosted.leader.failed(AttemptError::Unknown);
         }
-        ctx.checker.acked(group, entry.index, entry.term);
+        ctx.checker.entry_acknowledged(group, entry.index, entry.term);
         match (replies, hosted.machine.shard(), in_flight.caller) {
             (Replies::Shard(replies), Some(shard), _) => {
                 hosted.leader.applied(
                     shard,
                     level,
                     replies,
-                    leasehold_model::Nanos(ctx.now - entry.proposed.0),
+                    leasehold_model::Nanos(ctx.now - entry.proposed.true_time),
                 );
             }
             (Replies::Control(reply), _, Some(caller)) => self.reply(caller, Response::Control(reply), ctx),
@@ -219,7 +227,8 @@ impl Node {
         let term = hosted.replica.term();
         let stamp = hosted.machine.stamp(term, &self.clocks, ctx.now);
         let mut out = Effects::default();
-        match hosted.replica.propose(body, stamp, (ctx.now, self.id, self.incarnation), now, &mut out) {
+        let proposed = Proposed { true_time: ctx.now, node: self.id, incarnation: self.incarnation };
+        match hosted.replica.propose(body, stamp, proposed, now, &mut out) {
             Some(index) => hosted.in_flight = Some(InFlight { index, term, caller }),
             None => hosted.leader.failed(AttemptError::NotLeader),
         }
@@ -237,7 +246,7 @@ impl Node {
             Ok(replies) => replies,
             Err(error) => return self.fail(group, caller, error, ctx),
         };
-        let restored = self.hosted_groups.get(&group).map_or(0, |hosted| hosted.machine.restored_at);
+        let restored = self.hosted_groups.get(&group).map_or(0, |hosted| hosted.machine.restored_index);
         for (command, reply) in batch.commands.iter().zip(&replies) {
             let id = match command {
                 Command::Acquire(acquire) => acquire.id,
@@ -246,7 +255,7 @@ impl Node {
                 Command::Reset(_) => None,
             };
             id.into_iter()
-                .for_each(|id| ctx.checker.replying((group, self.id), id, reply, restored, ctx.now));
+                .for_each(|id| ctx.checker.check_reply((group, self.id), id, reply, restored, ctx.now));
         }
         self.reply(caller, Response::Replies(replies), ctx);
     }
@@ -261,7 +270,7 @@ impl Node {
     }
 
     fn reply(&self, (node, call): Caller, response: Response, ctx: &mut Ctx) {
-        self.send_to_node(node, Message::Routed { call, response }, ctx);
+        self.send_to_node(node, Message::RouterResponse { call, response }, ctx);
     }
 }
 

@@ -7,11 +7,11 @@ use leasehold_lease::LeaseRequest;
 use leasehold_model::RequestId;
 use leasehold_shard::{Batch, Command, LeaseCommand, LimitSpec, Reply, Settled};
 
-use super::route::Purpose;
+use super::route::RoutedRequest;
 use super::{Node, group_of};
 use crate::clocks::{SECOND, Time};
 use crate::ctx::{Ctx, Event, Message};
-use crate::holder::Output;
+use crate::holder::HolderOutput;
 use crate::net::Endpoint;
 
 /// How long the node tries a request. The sidecar then retries.
@@ -36,14 +36,14 @@ impl Node {
         self.broker.child_settled(settled);
         if is_cross_region {
             let now = self.boot_time(ctx);
-            let mut output = Output::default();
+            let mut output = HolderOutput::default();
             self.broker.handle_child_request((edge, id), ask, spec, now, &mut output, ctx);
             self.poll_broker(output, ctx);
         } else {
             self.route(
                 batch(id, (**ask).clone(), spec, settled),
                 LEASE_TIMEOUT,
-                Purpose::Lease(edge, id),
+                RoutedRequest::Lease(edge, id),
                 ctx,
             );
         }
@@ -56,7 +56,7 @@ impl Node {
             // The outcome is unknown, and the sidecar will retry.
             Some(_) | None => return,
         };
-        ctx.send(Endpoint::Node(self.id), Endpoint::Edge(edge), Message::Leased { id, leased });
+        ctx.send(Endpoint::Node(self.id), Endpoint::Edge(edge), Message::LeaseResponse { id, leased });
     }
 
     /// Handles the response to this node's own lease request as a broker.
@@ -67,8 +67,8 @@ impl Node {
             Some(_) | None => return,
         };
         let now = self.boot_time(ctx);
-        let mut output = Output::default();
-        self.broker.leased(id, leased.as_ref(), now, &mut output, ctx);
+        let mut output = HolderOutput::default();
+        self.broker.handle_lease_reply(id, leased.as_ref(), now, &mut output, ctx);
         self.poll_broker(output, ctx);
     }
 
@@ -79,20 +79,20 @@ impl Node {
         }
         let now = self.boot_time(ctx);
         self.broker.wake_at = None;
-        self.broker.timeout(now);
-        self.poll_broker(Output::default(), ctx);
+        self.broker.run_timers(now);
+        self.poll_broker(HolderOutput::default(), ctx);
     }
 
-    pub(super) fn poll_broker(&mut self, mut output: Output, ctx: &mut Ctx) {
+    pub(super) fn poll_broker(&mut self, mut output: HolderOutput, ctx: &mut Ctx) {
         let now = self.boot_time(ctx);
         self.broker.poll(now, &mut output, ctx);
-        for (edge, id, leased) in output.answers {
-            let message = Message::Leased { id, leased: Some(leased) };
+        for (edge, id, leased) in output.child_replies {
+            let message = Message::LeaseResponse { id, leased: Some(leased) };
             ctx.send(Endpoint::Node(self.id), Endpoint::Edge(edge), message);
         }
-        for outgoing in output.asks {
+        for outgoing in output.lease_requests {
             let batch = batch(outgoing.id, outgoing.ask, &outgoing.limit, self.broker.settled());
-            self.route(batch, LEASE_TIMEOUT, Purpose::BrokerLease(outgoing.id), ctx);
+            self.route(batch, LEASE_TIMEOUT, RoutedRequest::BrokerLease(outgoing.id), ctx);
         }
         self.set_timer(ctx);
     }

@@ -19,26 +19,27 @@ use leasehold_model::{BootTime, Key, Nanos};
 use leasehold_router::{Leader, MessageId};
 use leasehold_shard::LimitSpec;
 
-use host::Runtime;
+use host::RouterRuntime;
 pub(crate) use lead::HostedGroup;
-use refill::Refill;
-use route::Purpose;
+use refill::RefillLeaseState;
+use route::RoutedRequest;
 pub(crate) use route::node_id;
 
 use crate::clocks::{Clocks, MILLI, Time};
 use crate::coverage::State;
 use crate::ctx::{Ctx, Event, Message, Rules};
 use crate::disk::Disk;
-use crate::holder::{Holder, Output};
+use crate::holder::{Holder, HolderOutput};
 use crate::invariants::Applied;
-use crate::log::{Content, Effects, HEARTBEAT, Replica};
+use crate::log::{Effects, HEARTBEAT, Replica, SnapshotContent};
 use crate::machine::Machine;
 use crate::net::Endpoint;
-use crate::plan::{FLOODED_TENANT, Plan, TENANT};
+use crate::plan::{FLOODED_TENANT, Plan, REGULAR_TENANT};
 
+/// The index of the control group. Shard n is group n + 1.
+pub(crate) const CONTROL_GROUP: usize = 0;
 const TICK: Time = 25 * MILLI;
-/// The minimum duration of a sync.
-const SYNC: Time = MILLI;
+const SYNC_TIME_MIN: Time = MILLI;
 /// Entries that followers may lack without needing a snapshot.
 const KEPT_ENTRIES: u64 = 20;
 
@@ -57,13 +58,12 @@ pub(crate) struct Node {
     pub(crate) hosted_groups: BTreeMap<usize, HostedGroup>,
     /// The nodes that replicate each group.
     groups: Rc<Vec<Vec<usize>>>,
-    runtime: Runtime,
+    runtime: RouterRuntime,
     /// When the router's timer fires.
     router_due: Option<Time>,
     /// The router's messages that have no response yet.
     awaited: BTreeSet<MessageId>,
-    /// Lease requests in progress.
-    leasing: BTreeSet<Purpose>,
+    pending_lease_requests: BTreeSet<RoutedRequest>,
     broker: Holder,
     /// The sidecars that have sent it lease requests.
     edges: BTreeMap<EdgeId, usize>,
@@ -71,7 +71,7 @@ pub(crate) struct Node {
     pub(crate) rules: Rules,
     /// The last known leader of each group.
     leader_hints: BTreeMap<usize, usize>,
-    refill: Refill,
+    refill: RefillLeaseState,
     ticks: u64,
 }
 
@@ -87,15 +87,15 @@ impl Node {
             disk: Disk::default(),
             hosted_groups: BTreeMap::new(),
             groups,
-            runtime: Runtime::new(node_id(id), Nanos::ZERO, 0),
+            runtime: RouterRuntime::new(node_id(id), Nanos::ZERO, 0),
             router_due: None,
             awaited: BTreeSet::new(),
-            leasing: BTreeSet::new(),
+            pending_lease_requests: BTreeSet::new(),
             broker: Holder::new(0, Settings::default(), Some(id)),
             rules: Rules::default(),
             edges: BTreeMap::new(),
             leader_hints: BTreeMap::new(),
-            refill: Refill::default(),
+            refill: RefillLeaseState::default(),
             ticks: 0,
         }
     }
@@ -107,8 +107,9 @@ impl Node {
         let now = self.boot_time(ctx);
         self.broker = Holder::new(ctx.rng.session_id(), Settings::default(), Some(self.id));
         self.rules = Rules::default();
-        self.runtime = Runtime::new(node_id(self.id), ctx.plan.bounds.retry_window, ctx.rng.session_id());
-        ctx.checker.started(self.id, self.incarnation);
+        self.runtime =
+            RouterRuntime::new(node_id(self.id), ctx.plan.bounds.retry_window, ctx.rng.session_id());
+        ctx.checker.set_incarnation(self.id, self.incarnation);
         for (group, peers) in self.groups.iter().enumerate() {
             if !peers.contains(&self.id) {
                 continue;
@@ -131,20 +132,20 @@ impl Node {
     }
 
     /// Kills the process, which loses all state that is not on disk.
-    pub(crate) fn crash(&mut self, torn: bool, ctx: &mut Ctx) {
+    pub(crate) fn crash(&mut self, may_tear_write: bool, ctx: &mut Ctx) {
         self.up = false;
         self.hosted_groups.clear();
         self.runtime.running().into_iter().for_each(|id| ctx.checker.lost_rollback(id));
         self.router_due = None;
         self.awaited.clear();
-        self.leasing.clear();
+        self.pending_lease_requests.clear();
         self.leader_hints.clear();
-        self.refill = Refill::default();
+        self.refill = RefillLeaseState::default();
         self.edges.clear();
-        if self.disk.crash(torn, &mut ctx.rng) {
+        if self.disk.crash(may_tear_write, &mut ctx.rng) {
             ctx.checker.reached.note(State::TornTail);
         }
-        ctx.checker.started(self.id, self.incarnation + 1);
+        ctx.checker.set_incarnation(self.id, self.incarnation + 1);
         ctx.trace(|| format!("node {} is killed", self.id));
     }
 
@@ -175,7 +176,7 @@ impl Node {
             }
         }
         if self.ticks.is_multiple_of(40) {
-            self.renew_refill(ctx);
+            self.renew_refill_lease(ctx);
         }
     }
 
@@ -199,7 +200,7 @@ impl Node {
         }
         if hosted.replica.is_leader() && !led {
             let term = hosted.replica.term();
-            ctx.checker.leads(group, term, self.id, ctx.now);
+            ctx.checker.leader_elected(group, term, self.id, ctx.now);
             ctx.trace(|| format!("node {} leads group {group} in term {term}", self.id));
         }
         self.apply_effects(group, out, ctx);
@@ -215,8 +216,8 @@ impl Node {
 
     fn sync(&mut self, ctx: &mut Ctx) {
         if self.disk.begin_sync() {
-            let at = ctx.now + SYNC + ctx.rng.below(SYNC) + self.disk.sync_delay_ns;
-            ctx.schedule(at, Event::Synced { node: self.id, incarnation: self.incarnation });
+            let at = ctx.now + SYNC_TIME_MIN + ctx.rng.below(SYNC_TIME_MIN) + self.disk.sync_delay_ns;
+            ctx.schedule(at, Event::DiskSynced { node: self.id, incarnation: self.incarnation });
         }
     }
 
@@ -225,7 +226,7 @@ impl Node {
             if to == self.id {
                 self.handle_raft_message(group, to, raft_message, ctx);
             } else {
-                ctx.send(Endpoint::Node(self.id), Endpoint::Node(to), Message::Log { group, raft_message });
+                ctx.send(Endpoint::Node(self.id), Endpoint::Node(to), Message::Raft { group, raft_message });
             }
         }
     }
@@ -239,7 +240,7 @@ impl Node {
             ctx.trace(|| {
                 format!("node {} starts group {group} from a snapshot at entry {}", self.id, snapshot.index)
             });
-            if let Content::Control(..) = snapshot.content {
+            if let SnapshotContent::Control(..) = snapshot.content {
                 self.activate_rules(ctx);
             }
         }
@@ -269,7 +270,7 @@ impl Node {
             ctx.checker.applied(&applied, ctx.now);
             ctx.mix_into_hash(entry.index ^ entry.term.rotate_left(20) ^ entry.stamp.0.rotate_left(7));
             self.applied(group, &entry, replies, ctx);
-            if group == 0 {
+            if group == CONTROL_GROUP {
                 self.activate_rules(ctx);
             }
             self.snapshot_if_due(group, ctx);
@@ -279,11 +280,11 @@ impl Node {
     /// Takes a snapshot when it is time.
     fn snapshot_if_due(&mut self, group: usize, ctx: &mut Ctx) {
         let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
-        hosted.since_snapshot += 1;
-        if hosted.since_snapshot < ctx.plan.snapshot_every || self.disk.full {
+        hosted.entries_since_snapshot += 1;
+        if hosted.entries_since_snapshot < ctx.plan.snapshot_every || self.disk.full {
             return;
         }
-        hosted.since_snapshot = 0;
+        hosted.entries_since_snapshot = 0;
         let snapshot = hosted.machine.snapshot(hosted.replica.applied(), hosted.replica.applied_term());
         let out = hosted.replica.compact(Rc::new(snapshot), KEPT_ENTRIES);
         for (write, after_sync) in out.writes {
@@ -294,13 +295,19 @@ impl Node {
 
     /// Activates the rules in its control state.
     fn activate_rules(&mut self, ctx: &mut Ctx) {
-        let Some(control) = self.hosted_groups.get(&0).and_then(|hosted| hosted.machine.control()) else {
+        let Some(control) =
+            self.hosted_groups.get(&CONTROL_GROUP).and_then(|hosted| hosted.machine.control())
+        else {
             return;
         };
         self.runtime.shared().control = Arc::new(control.clone());
-        let text = control.rules().values().next().and_then(|rules| rules.text.parse().ok());
-        let rules =
-            Rules { version: control.rules_version(), since: control.rules_since(), set: text.unwrap_or(0) };
+        // A simulated rule file is just a number, which selects one of the plan's sets of limits.
+        let index = control.rules().values().next().and_then(|rules| rules.text.parse().ok());
+        let rules = Rules {
+            version: control.rules_version(),
+            since: control.rules_since(),
+            rule_set_index: index.unwrap_or(0),
+        };
         if rules == self.rules {
             return;
         }
@@ -308,7 +315,7 @@ impl Node {
         ctx.checker.rules_activated(Endpoint::Node(self.id), self.incarnation, rules.version, ctx.now);
         let now = self.boot_time(ctx);
         self.broker.rules_changed(now);
-        self.poll_broker(Output::default(), ctx);
+        self.poll_broker(HolderOutput::default(), ctx);
     }
 
     /// Transfers a group's leadership to `to`.
@@ -334,14 +341,14 @@ impl Node {
 /// A key's limit under `rules`. A key that is not in the plan belongs to a flood.
 #[must_use]
 pub(crate) fn spec(key: Key, rules: &Rules, plan: &Plan) -> LimitSpec {
-    let (tenant, limit) = match plan.limit(key, rules.set) {
-        Some(limit) => (TENANT, limit),
-        None => (FLOODED_TENANT, plan.keys[0].limits[0].clone()),
+    let (tenant, limit) = match plan.limit(key, rules.rule_set_index) {
+        Some(limit) => (REGULAR_TENANT, limit),
+        None => (FLOODED_TENANT, plan.keys[0].limit_by_rule_set[0].clone()),
     };
     LimitSpec { tenant, version: rules.version, since: rules.since, limit }
 }
 
-/// The group that owns a key. Group 0 is the control group.
+/// The group that owns a key.
 #[must_use]
 pub(crate) fn group_of(key: Key, plan: &Plan) -> usize {
     usize::try_from(plan.shards.of(key).0).unwrap_or(0) + 1

@@ -1,45 +1,49 @@
 //! Refill leases on a simulated node. A node renews its lease by asking the control leader to *confirm* that
-//! its state is current. That leader also reassigns the refill of a lost region.
+//! its state is current. That leader's `Planner` also gives an unreachable region's refill rate to the others.
 
 use leasehold_control::Control;
 use leasehold_control::refill::{Change, Planner};
 use leasehold_model::{BootTime, Nanos, ShardId, Stamp};
 use leasehold_shard::RefillLease;
 
-use super::{Node, node_id};
+use super::{CONTROL_GROUP, Node, node_id};
 use crate::ctx::{Ctx, Message};
 
-/// A node's in-memory state for refill leases.
 #[derive(Debug, Default)]
-pub(super) struct Refill {
+pub(super) struct RefillLeaseState {
     /// The send time of the newest request that the control leader has confirmed.
     confirmed: Option<BootTime>,
     /// The control leader's refill planner, and the Raft term that it belongs to.
     planner: Option<(u64, Planner)>,
     /// The change to propose in the control group's next entry.
-    pub(super) due: Option<Change>,
+    pub(super) change_to_propose: Option<Change>,
 }
 
 impl Node {
     /// Requests a confirmation. On the control leader, also plans the next change.
-    pub(super) fn renew_refill(&mut self, ctx: &mut Ctx) {
+    pub(super) fn renew_refill_lease(&mut self, ctx: &mut Ctx) {
         let control = self.runtime.shared().control.clone();
         // This cluster uses no refill leases.
         if control.leased_shares().is_none() {
             return;
         }
         let (version, sent) = (control.refills().version, (self.incarnation, self.boot_time(ctx)));
-        // Group 0 is the control group.
-        if let Some(leader) = self.leader(0) {
+        if let Some(leader) = self.leader(CONTROL_GROUP) {
             self.send_to_node(leader, Message::RenewRefill { version, sent }, ctx);
         }
-        self.refill.due = self.with_planner(ctx, Planner::next).flatten();
+        self.refill.change_to_propose = self.with_planner(ctx, Planner::next).flatten();
         // Proposes that change if no entry is in flight.
-        self.drive_leader(0, ctx);
+        self.drive_leader(CONTROL_GROUP, ctx);
     }
 
     /// Another node's request arrives.
-    pub(crate) fn confirm(&mut self, from: usize, version: u64, sent: (u64, BootTime), ctx: &mut Ctx) {
+    pub(crate) fn handle_refill_renewal(
+        &mut self,
+        from: usize,
+        version: u64,
+        sent: (u64, BootTime),
+        ctx: &mut Ctx,
+    ) {
         let current = self.with_planner(ctx, |planner, control, now| {
             planner.requested(node_id(from), version, now);
             control.refills().version
@@ -50,7 +54,11 @@ impl Node {
     }
 
     /// The control leader's reply arrives.
-    pub(crate) fn confirmed(&mut self, version: u64, (incarnation, requested): (u64, BootTime)) {
+    pub(crate) fn handle_refill_confirmation(
+        &mut self,
+        version: u64,
+        (incarnation, requested): (u64, BootTime),
+    ) {
         if incarnation == self.incarnation && self.runtime.shared().control.refills().version >= version {
             self.refill.confirmed = self.refill.confirmed.max(Some(requested));
         }
@@ -80,7 +88,8 @@ impl Node {
         work: impl FnOnce(&mut Planner, &Control, BootTime) -> R,
     ) -> Option<R> {
         let now = self.boot_time(ctx);
-        let hosted = self.hosted_groups.get(&0).filter(|hosted| hosted.replica.holds_lease(now))?;
+        let hosted =
+            self.hosted_groups.get(&CONTROL_GROUP).filter(|hosted| hosted.replica.holds_lease(now))?;
         let term = hosted.replica.term();
         self.refill.planner.take_if(|(served, _)| *served != term);
         let (_, planner) = self.refill.planner.get_or_insert_with(|| (term, Planner::new(now)));

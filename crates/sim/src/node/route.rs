@@ -14,9 +14,9 @@ use crate::net::Endpoint;
 /// How long an operator's command is tried.
 const OPERATOR_TIMEOUT: Time = 3 * SECOND;
 
-/// What a routed batch is for.
+/// Identifies a request that was handed to the router, so that its reply reaches the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Purpose {
+pub(super) enum RoutedRequest {
     /// A client's check under its own id.
     Check(usize, RequestId),
     /// A check without an id. Only the checker cares about its answer.
@@ -41,16 +41,16 @@ pub(crate) fn node_id(node: usize) -> NodeId {
 
 impl Node {
     /// Routes a batch. A lease request that is already in progress is not routed again.
-    pub(super) fn route(&mut self, batch: Batch, timeout_ns: Time, purpose: Purpose, ctx: &mut Ctx) {
+    pub(super) fn route(&mut self, batch: Batch, timeout_ns: Time, routed: RoutedRequest, ctx: &mut Ctx) {
         let is_lease = matches!(batch.commands[..], [Command::Lease(_)]);
-        if is_lease && !self.leasing.insert(purpose) {
+        if is_lease && !self.pending_lease_requests.insert(routed) {
             return;
         }
         let (router, deadline) = (self.runtime.router.clone(), self.deadline(timeout_ns, ctx));
-        let request = if let Purpose::Check(_, id) = purpose { Some(id) } else { None };
+        let request = if let RoutedRequest::Check(_, id) = routed { Some(id) } else { None };
         let task = async move {
             let replies = router.propose(batch, deadline).await;
-            router.host().shared().finished.push((purpose, replies));
+            router.host().shared().finished.push((routed, replies));
         };
         self.runtime.spawn(request, Box::pin(task));
         self.drive(ctx);
@@ -75,7 +75,7 @@ impl Node {
     }
 
     /// A response arrives, or a message has timed out.
-    pub(crate) fn respond(&mut self, id: MessageId, response: Response, ctx: &mut Ctx) {
+    pub(crate) fn handle_router_response(&mut self, id: MessageId, response: Response, ctx: &mut Ctx) {
         if self.awaited.remove(&id) {
             self.runtime.shared().now = self.deadline(0, ctx);
             self.runtime.router.respond(id, response);
@@ -112,7 +112,7 @@ impl Node {
             let at = after(ctx.now, due.since(now));
             if self.router_due.is_none_or(|known| at < known) {
                 self.router_due = Some(at);
-                ctx.schedule(at, Event::Router { node: self.id, incarnation: self.incarnation });
+                ctx.schedule(at, Event::RouterTimer { node: self.id, incarnation: self.incarnation });
             }
         }
         let (finished, lost_rollbacks) = {
@@ -127,14 +127,14 @@ impl Node {
             });
             self.drive_leader(group, ctx);
         }
-        for (purpose, replies) in finished {
-            self.leasing.remove(&purpose);
+        for (routed, replies) in finished {
+            self.pending_lease_requests.remove(&routed);
             let reply = replies.ok().and_then(|mut replies| replies.pop());
-            match purpose {
-                Purpose::Check(client, id) => self.check_done(client, id, reply, ctx),
-                Purpose::CheckWithoutId => {}
-                Purpose::Lease(edge, id) => self.lease_done(edge, id, reply, ctx),
-                Purpose::BrokerLease(id) => self.broker_lease_done(id, reply, ctx),
+            match routed {
+                RoutedRequest::Check(client, id) => self.check_done(client, id, reply, ctx),
+                RoutedRequest::CheckWithoutId => {}
+                RoutedRequest::Lease(edge, id) => self.lease_done(edge, id, reply, ctx),
+                RoutedRequest::BrokerLease(id) => self.broker_lease_done(id, reply, ctx),
             }
         }
     }
@@ -159,12 +159,17 @@ impl Node {
         self.awaited.insert(id);
         ctx.schedule(
             after(ctx.now, timeout),
-            Event::Timeout { node: self.id, incarnation: self.incarnation, id },
+            Event::RouterRequestTimeout { node: self.id, incarnation: self.incarnation, id },
         );
         let to = usize::try_from(to.0 - 1).unwrap_or(0);
         self.send_to_node(
             to,
-            Message::Route { call: (id, self.incarnation), group: group_index(group), request, timeout },
+            Message::RouterRequest {
+                call: (id, self.incarnation),
+                group: group_index(group),
+                request,
+                timeout,
+            },
             ctx,
         );
     }

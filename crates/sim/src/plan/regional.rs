@@ -8,31 +8,30 @@ use leasehold_model::{Key, Nanos};
 use leasehold_placement::{Shards, ShareMap};
 use leasehold_shard::Bounds;
 
-use super::{KeyPlan, Plan, WRITE_BEHIND_KEYS, indices};
+use super::{KeyPlan, Plan, WRITE_BEHIND_KEY_COUNT, index_by_key};
 use crate::clocks::MILLI;
 use crate::rng::Rng;
 
-/// The request rates of a sidecar's own users under `100/min`, in thousandths per second. Bursts add half as
-/// much again.
-const USER_MILLI_RATES: [u64; 3] = [900, 100, 100];
-/// The request rate of the tenant that all sidecars share, in the same unit.
-const TENANT_MILLI_RATE: u64 = 2_000;
+/// The request rates of a sidecar's own users under `100/min`. Bursts add half as much again.
+const USER_REQUESTS_PER_1000S: [u64; 3] = [900, 100, 100];
+/// The request rate of the tenant that all sidecars share.
+const TENANT_REQUESTS_PER_1000S: u64 = 2_000;
 
 impl Plan {
-    /// Spreads this plan over two or three regions of three nodes. The counters that no rule set changes are
-    /// divided into regional shares, if their algorithm allows it.
+    /// Spreads this plan over two or three regions of three nodes. The first counters, which test write-behind
+    /// and keep their limit when the rules change, are divided into regional shares if their algorithm allows it.
     pub(super) fn regional(mut self) -> Self {
         let regions = Rng::new(self.seed).pick(&[2, 3, 3]).to_owned();
-        for (index, planned) in self.keys[..WRITE_BEHIND_KEYS].iter_mut().enumerate() {
+        for (index, planned) in self.keys[..WRITE_BEHIND_KEY_COUNT].iter_mut().enumerate() {
             if index % 8 == 1 {
-                // Shares of one or two tokens, which save up credit for later usage (`limit::Surplus`).
+                // Shares of one or two tokens, which are often full and save the refill that does not fit for later.
                 let limit = Limit::new(Algorithm::TokenBucket { burst: 4 }, 4, Nanos::from_secs(8));
-                planned.limits.fill(limit.expect("a valid limit"));
-                planned.milli_rate = 200;
+                planned.limit_by_rule_set.fill(limit.expect("a valid limit"));
+                planned.requests_per_1000s = 200;
             }
-            planned.has_regional_shares = planned.limits[0].divides_among(regions);
+            planned.has_regional_shares = planned.limit_by_rule_set[0].divides_among(regions);
             if planned.has_regional_shares && index % 4 == 0 {
-                planned.milli_rate = 4_000;
+                planned.requests_per_1000s = 4_000;
             }
         }
         Self { edges: self.edges.max(regions.into()), ..self.spread(regions, 3 * usize::from(regions)) }
@@ -42,20 +41,23 @@ impl Plan {
     #[must_use]
     pub(crate) fn fleet(regions: u8, nodes: usize, edges: usize, seconds: u64) -> Self {
         let (mut plan, mut rng) = (Self::without_shares(0, seconds), Rng::new(0));
-        let rule_sets = plan.rule_sets;
-        let mut shared = |n: u64, seconds: u64, milli_rate: u64, edge: Option<usize>| {
+        let rule_set_count = plan.rule_set_count;
+        let mut shared = |n: u64, seconds: u64, requests_per_1000s: u64, edge: Option<usize>| {
             let key = Key { high: rng.below(u64::MAX), low: rng.below(u64::MAX) };
             let limit = Limit::new(Algorithm::TokenBucket { burst: n }, n, Nanos::from_secs(seconds));
-            let limits = vec![limit.expect("a valid limit"); rule_sets];
-            KeyPlan { edge, has_regional_shares: true, ..KeyPlan::new(key, limits, milli_rate) }
+            let limits = vec![limit.expect("a valid limit"); rule_set_count];
+            KeyPlan { edge, has_regional_shares: true, ..KeyPlan::new(key, limits, requests_per_1000s) }
         };
-        let mut keys = vec![shared(10 * edges as u64, 1, TENANT_MILLI_RATE, None)];
+        let mut keys = vec![shared(10 * edges as u64, 1, TENANT_REQUESTS_PER_1000S, None)];
         for edge in 0..edges {
-            keys.extend(USER_MILLI_RATES.map(|milli_rate| shared(100, 60, milli_rate, Some(edge))));
+            keys.extend(
+                USER_REQUESTS_PER_1000S
+                    .map(|requests_per_1000s| shared(100, 60, requests_per_1000s, Some(edge))),
+            );
         }
-        plan.keys.iter_mut().for_each(|planned| planned.milli_rate = 0);
+        plan.keys.iter_mut().for_each(|planned| planned.requests_per_1000s = 0);
         // Replaces the counters that get random traffic from sidecars.
-        plan.keys.splice(WRITE_BEHIND_KEYS..plan.within_limit_key_index(), keys);
+        plan.keys.splice(WRITE_BEHIND_KEY_COUNT..plan.within_limit_key_index(), keys);
         let (fault_kinds, bounds, region_latency) = (BTreeSet::new(), Bounds::default(), 50 * MILLI);
         Self {
             edges,
@@ -78,15 +80,15 @@ impl Plan {
             nodes,
             shards: shards.expect("a small power of two"),
             shares: ShareMap::new(&by_shard),
-            indices: indices(&self.keys),
+            index_by_key: index_by_key(&self.keys),
             ..self
         }
     }
 
     /// The counter that a request from `region` is charged to. A request with an id passes `None`, and goes
-    /// to the key's home region.
+    /// to one fixed region per key, its `home`.
     #[must_use]
-    pub(crate) fn counter(&self, index: usize, region: Option<usize>) -> Key {
+    pub(crate) fn key_in_region(&self, index: usize, region: Option<usize>) -> Key {
         let KeyPlan { key, has_regional_shares, .. } = self.keys[index];
         let region = region.and_then(|region| u8::try_from(region).ok());
         let shares = self.shares.as_ref().filter(|_| has_regional_shares);
@@ -110,7 +112,7 @@ impl Plan {
     #[must_use]
     pub(crate) fn limit(&self, key: Key, rule_set: usize) -> Option<Limit> {
         let planned = &self.keys[self.index_of(key)?];
-        let limit = planned.limits[rule_set].clone();
+        let limit = planned.limit_by_rule_set[rule_set].clone();
         let Some(shares) = self.shares.as_ref().filter(|_| planned.has_regional_shares) else {
             return Some(limit);
         };

@@ -1,5 +1,5 @@
 //! The control group of a regional-share scenario: the production state and refill planner, and each region's
-//! copy of that state.
+//! copy of that state. The planner gives the refill rate of a region that stops renewing its lease to the others.
 
 use leasehold_control::refill::Planner;
 use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord};
@@ -11,7 +11,7 @@ use leasehold_shard::RefillLease;
 pub(super) struct ControlGroup {
     leader: Control,
     planner: Planner,
-    /// Each node's applied state, and when it sent its last request that was confirmed.
+    /// Each node's applied state, and when it sent its last renewal request that the leader answered.
     nodes: Vec<(Control, u64)>,
 }
 
@@ -48,7 +48,7 @@ impl ControlGroup {
     }
 
     /// Delivers a region's request to renew its refill lease. The reply and the log entries may be lost.
-    pub(super) fn request(&mut self, region: usize, now_ns: u64, is_answered: bool) {
+    pub(super) fn renew_refill_lease(&mut self, region: usize, now_ns: u64, is_answered: bool) {
         let (applied, requested_ns) = &mut self.nodes[region];
         self.planner.requested(NodeId(region as u64), applied.refills().version, BootTime(now_ns));
         if is_answered {
@@ -59,18 +59,18 @@ impl ControlGroup {
         }
     }
 
-    pub(super) fn plan(&mut self, now_ns: u64) {
+    pub(super) fn plan_refill_change(&mut self, now_ns: u64) {
         if let Some(change) = self.planner.next(&self.leader, BootTime(now_ns)) {
             self.leader.change_refill(change, Stamp(now_ns));
         }
     }
 
-    pub(super) fn elect(&mut self, now_ns: u64) {
+    pub(super) fn elect_new_leader(&mut self, now_ns: u64) {
         self.planner = Planner::new(BootTime(now_ns));
     }
 
     /// The refill lease for a region's entry with timestamp `at`.
-    pub(super) fn lease(&self, region: usize, now_ns: u64, at: Stamp) -> Option<RefillLease> {
+    pub(super) fn refill_lease(&self, region: usize, now_ns: u64, at: Stamp) -> Option<RefillLease> {
         let (applied, requested_ns) = &self.nodes[region];
         let grant =
             applied.refill_grant(ShardId(u32::try_from(region).ok()?), Nanos(now_ns - requested_ns))?;

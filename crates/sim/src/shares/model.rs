@@ -9,13 +9,13 @@ use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_router::Next;
 use leasehold_shard::{Command, LeaseCommand, Refund, RefundItem, Reply, Transfer};
 
-use super::region::{Region, Ticket, acquire};
+use super::region::{Region, ReplyTo, acquire};
 use super::{Admitted, overshoot};
 use crate::standing_model::SearchResults;
 
 const CAPACITY: u64 = 4;
 const PERIOD: Nanos = Nanos::from_secs(4);
-/// Refills one unit of a share. Two steps end a window.
+/// The length of a `Step::Wait`. One refills a token of a share, and two make a whole window.
 const WAIT_NS: u64 = 2_000_000_000;
 /// At first, region 1 is still in the window that region 0 has just left.
 const START_NS: u64 = 400_100_000_000;
@@ -140,15 +140,15 @@ impl World {
             }
             Step::Deliver => {
                 let Some((from, transfer)) = self.transfers.pop_front() else { return false };
-                self.regions[1 - from].charge(self.now_ns, from, transfer);
+                self.regions[1 - from].charge_transfer(self.now_ns, from, transfer);
             }
             Step::Reply => {
                 let Some((from, transfer, reply)) = self.replies.pop_front() else { return false };
-                self.regions[from].transferred(self.now_ns, &transfer, Some(&reply));
+                self.regions[from].finish_transfer(self.now_ns, &transfer, Some(&reply));
             }
             Step::Lose => {
                 let Some((from, transfer)) = self.transfers.pop_front() else { return false };
-                self.regions[from].transferred(self.now_ns, &transfer, None);
+                self.regions[from].finish_transfer(self.now_ns, &transfer, None);
             }
             Step::Wait => self.now_ns += WAIT_NS,
             Step::NewTerm => self.regions[0].new_term(false),
@@ -159,7 +159,7 @@ impl World {
 
     fn submit(&mut self, region: usize, command: Command) {
         let spec = self.regions[region].spec.clone();
-        self.regions[region].submit(self.now_ns, spec, command, &Ticket::Caller(0));
+        self.regions[region].submit(self.now_ns, spec, command, &ReplyTo::Caller(0));
     }
 
     /// Commits a region's pending entries, and collects its outgoing messages.
@@ -169,13 +169,13 @@ impl World {
             region.commit();
         }
         self.transfers.extend(region.take_transfers().into_iter().map(|transfer| (index, transfer)));
-        for (ticket, reply) in region.take_replies() {
-            let (at, units) = match (ticket, reply) {
-                (Ticket::Region(from, transfer), reply) => {
+        for (reply_to, reply) in region.take_replies() {
+            let (at, units) = match (reply_to, reply) {
+                (ReplyTo::Region(from, transfer), reply) => {
                     self.replies.push_back((from, *transfer, reply));
                     continue;
                 }
-                (Ticket::Caller(_), Reply::Acquired(acquired)) => {
+                (ReplyTo::Caller(_), Reply::Acquired(acquired)) => {
                     let cost = acquired.decisions[0].granted;
                     if index == 0 && cost > 0 {
                         self.last_check = Some((
@@ -186,10 +186,10 @@ impl World {
                     (acquired.at, cost)
                 }
                 // `sync` is the tokens that were charged at once instead of being leased.
-                (Ticket::Caller(_), Reply::Leased(leased)) => (leased.at, leased.granted + leased.sync),
-                (Ticket::Caller(_), _) => continue,
+                (ReplyTo::Caller(_), Reply::Leased(leased)) => (leased.at, leased.granted + leased.sync),
+                (ReplyTo::Caller(_), _) => continue,
             };
-            self.admitted.push(Admitted { at_ns: region.simulated_ns(at), local_ns: at.0, units });
+            self.admitted.push(Admitted { at_ns: region.simulated_ns(at), region_clock_ns: at.0, units });
         }
     }
 }

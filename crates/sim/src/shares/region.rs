@@ -13,7 +13,7 @@ use leasehold_shard::{
 
 /// Who waits for a reply.
 #[derive(Clone, Debug)]
-pub(super) enum Ticket {
+pub(super) enum ReplyTo {
     /// A caller, identified by a number that the simulation chooses.
     Caller(usize),
     /// The leader of the region with this index, which sent the transfer.
@@ -24,11 +24,11 @@ pub(super) struct Region {
     pub(super) spec: LimitSpec,
     /// How far the region's clock is behind simulated time.
     lag_ns: u64,
-    leader: Leader<Ticket>,
+    leader: Leader<ReplyTo>,
     shard: Shard,
     term: u64,
     in_flight: Option<Arc<Entry>>,
-    replies: Vec<(Ticket, Reply)>,
+    replies: Vec<(ReplyTo, Reply)>,
 }
 
 impl Region {
@@ -76,23 +76,23 @@ impl Region {
         self.leader.tick();
     }
 
-    pub(super) fn submit(&mut self, now_ns: u64, spec: LimitSpec, command: Command, ticket: &Ticket) {
+    pub(super) fn submit(&mut self, now_ns: u64, spec: LimitSpec, command: Command, reply_to: &ReplyTo) {
         let batch = Arc::new(Batch { limits: vec![spec], commands: vec![command], ..Batch::default() });
         let submitted = self.with_leader(now_ns, |leader, replica| {
-            leader.submit(replica, batch, Duration::MAX, || ticket.clone())
+            leader.submit(replica, batch, Duration::MAX, || reply_to.clone())
         });
         if let Submitted::Done(Ok(replies)) = submitted {
-            self.replies.extend(replies.into_iter().map(|reply| (ticket.clone(), reply)));
+            self.replies.extend(replies.into_iter().map(|reply| (reply_to.clone(), reply)));
         }
     }
 
     /// Charges the usage that the region `from` transfers to this share.
-    pub(super) fn charge(&mut self, now_ns: u64, from: usize, transfer: Transfer) {
+    pub(super) fn charge_transfer(&mut self, now_ns: u64, from: usize, transfer: Transfer) {
         let (spec, command) = (transfer.spec.clone(), acquire(transfer.key, transfer.ask));
-        self.submit(now_ns, spec, command, &Ticket::Region(from, Box::new(transfer)));
+        self.submit(now_ns, spec, command, &ReplyTo::Region(from, Box::new(transfer)));
     }
 
-    pub(super) fn transferred(&mut self, now_ns: u64, transfer: &Transfer, reply: Option<&Reply>) {
+    pub(super) fn finish_transfer(&mut self, now_ns: u64, transfer: &Transfer, reply: Option<&Reply>) {
         self.with_leader(now_ns, |leader, replica| leader.transferred(replica, transfer, reply));
     }
 
@@ -108,8 +108,8 @@ impl Region {
         let Some(entry) = self.in_flight.take() else { return };
         let replies = self.shard.apply_entry(&entry);
         self.leader.applied(&self.shard, FeatureLevels::SUPPORTED.max, replies, Nanos::ZERO);
-        for (ticket, replies) in self.leader.take_finished() {
-            self.replies.extend(replies.into_iter().flatten().map(|reply| (ticket.clone(), reply)));
+        for (reply_to, replies) in self.leader.take_finished() {
+            self.replies.extend(replies.into_iter().flatten().map(|reply| (reply_to.clone(), reply)));
         }
     }
 
@@ -124,7 +124,7 @@ impl Region {
         self.term += 1;
     }
 
-    pub(super) fn take_replies(&mut self) -> Vec<(Ticket, Reply)> {
+    pub(super) fn take_replies(&mut self) -> Vec<(ReplyTo, Reply)> {
         self.leader.take_notices();
         std::mem::take(&mut self.replies)
     }
@@ -133,7 +133,11 @@ impl Region {
         self.leader.take_transfers()
     }
 
-    fn with_leader<R>(&mut self, now_ns: u64, work: impl FnOnce(&mut Leader<Ticket>, Replica<'_>) -> R) -> R {
+    fn with_leader<R>(
+        &mut self,
+        now_ns: u64,
+        work: impl FnOnce(&mut Leader<ReplyTo>, Replica<'_>) -> R,
+    ) -> R {
         let (at, level) = (self.stamp(now_ns), FeatureLevels::SUPPORTED.max);
         work(
             &mut self.leader,

@@ -8,7 +8,7 @@ use leasehold_limit::{Algorithm, Limit, Window};
 use leasehold_model::Nanos;
 
 use super::world::{MILLI, START_NS, World};
-use super::{Admitted, Exact};
+use super::{Admitted, ExactLimiter};
 use crate::rng::Rng;
 
 /// One request.
@@ -35,8 +35,8 @@ pub struct Outage {
 
 impl Outage {
     fn random(rng: &mut Rng, regions: u8, starts_ms: Range<u64>) -> Self {
-        let start_ms = rng.within(starts_ms.start, starts_ms.end);
-        let during_ms = start_ms..start_ms + rng.within(1_000, 80_000);
+        let start_ms = rng.between(starts_ms.start, starts_ms.end);
+        let during_ms = start_ms..start_ms + rng.between(1_000, 80_000);
         let region = u8::try_from(rng.below(regions.into())).unwrap_or_default();
         Self { region, during_ms, is_stopped: rng.chance_per_mille(500) }
     }
@@ -62,7 +62,7 @@ pub struct Scenario {
 pub struct Measured {
     /// Requests that were admitted.
     pub admitted: u64,
-    /// Requests that an exact limiter admits of the same traffic.
+    /// Requests that an *exact* limiter, one undivided counter per user, admits of the same traffic.
     pub exact: u64,
     /// Admitted requests beyond the limit.
     pub overshoot: u64,
@@ -96,9 +96,9 @@ impl Scenario {
         let mut arrivals = Vec::new();
         for _ in 0..60 {
             let (start_ms, user) = (rng.below(20_000 * seconds), rng.below(2));
-            let (length_ms, first) = (rng.within(1, 1_500), rng.below(regions));
-            let spread = rng.within(1, regions);
-            for _ in 0..rng.within(1, 2 * n) {
+            let (length_ms, first) = (rng.between(1, 1_500), rng.below(regions));
+            let spread = rng.between(1, regions);
+            for _ in 0..rng.between(1, 2 * n) {
                 let region = u8::try_from((first + rng.below(spread)) % regions).unwrap_or_default();
                 arrivals.push(Arrival { at_ms: start_ms + rng.below(length_ms), region, user });
             }
@@ -131,11 +131,11 @@ impl Scenario {
     pub fn random_small(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let regions = *rng.pick(&[2_u8, 3, 3, 5]);
-        let (n, seconds) = (rng.within(regions.into(), 3 * u64::from(regions)), *rng.pick(&[2, 10, 30]));
+        let (n, seconds) = (rng.between(regions.into(), 3 * u64::from(regions)), *rng.pick(&[2, 10, 30]));
         let (token_ms, mut at_ms, mut arrivals) = (seconds * 1_000 / n, 0, Vec::new());
         for _ in 0..20 {
-            let (region, step_ms) = (rng.below(regions.into()), rng.within(token_ms / 2, 2 * token_ms));
-            for _ in 0..rng.within(1, 3 * n) {
+            let (region, step_ms) = (rng.below(regions.into()), rng.between(token_ms / 2, 2 * token_ms));
+            for _ in 0..rng.between(1, 3 * n) {
                 at_ms += step_ms;
                 arrivals.push(Arrival { at_ms, region: u8::try_from(region).unwrap_or_default(), user: 0 });
             }
@@ -162,14 +162,14 @@ impl Scenario {
     fn exact(&self) -> u64 {
         let mut arrivals = self.arrivals.clone();
         arrivals.sort_unstable();
-        let mut limiters = BTreeMap::<u64, Exact>::new();
+        let mut limiters = BTreeMap::<u64, ExactLimiter>::new();
         let admits = |arrival: &Arrival| {
             let at_ns = START_NS + arrival.at_ms * MILLI;
             u64::from(
                 limiters
                     .entry(arrival.user)
                     .or_default()
-                    .admits(&self.limit, Admitted { at_ns, local_ns: at_ns, units: 1 }),
+                    .admits(&self.limit, Admitted { at_ns, region_clock_ns: at_ns, units: 1 }),
             )
         };
         arrivals.iter().map(admits).sum()

@@ -10,7 +10,7 @@ use leasehold_router::Next;
 use leasehold_shard::{Reply, Transfer};
 
 use super::control::ControlGroup;
-use super::region::{Region, Ticket, acquire};
+use super::region::{Region, ReplyTo, acquire};
 use super::{Admitted, Arrival, Measured, Outage, Scenario, overshoot};
 use crate::rng::Rng;
 
@@ -49,7 +49,8 @@ pub(super) struct World<'a> {
 
 impl<'a> World<'a> {
     pub(super) fn new(scenario: &'a Scenario) -> Self {
-        let mut rng = scenario.faults.map(Rng::new);
+        let fault_seed = scenario.faults;
+        let mut rng = fault_seed.map(Rng::new);
         let shares = RegionShare::new(0, scenario.regions).expect("two regions or more").all();
         let region =
             |share| Region::new(&scenario.limit, share, rng.as_mut().map_or(0, |rng| rng.below(300 * MILLI)));
@@ -106,7 +107,7 @@ impl<'a> World<'a> {
                     self.regions[usize::from(region)].spec.clone(),
                     acquire(Key { high: user, low: 0 }, TokenRequest::exactly(1)),
                 );
-                self.regions[usize::from(region)].submit(self.now_ns, spec, check, &Ticket::Caller(index));
+                self.regions[usize::from(region)].submit(self.now_ns, spec, check, &ReplyTo::Caller(index));
                 region.into()
             }
             Event::Poll(region) => {
@@ -119,11 +120,11 @@ impl<'a> World<'a> {
             }
             Event::Charge(from, transfer) => {
                 let to = usize::from(transfer.region);
-                self.regions[to].charge(self.now_ns, from, *transfer);
+                self.regions[to].charge_transfer(self.now_ns, from, *transfer);
                 to
             }
             Event::Answer(region, transfer, reply) => {
-                self.regions[region].transferred(self.now_ns, &transfer, reply.as_ref());
+                self.regions[region].finish_transfer(self.now_ns, &transfer, reply.as_ref());
                 region
             }
             Event::Election(region) => {
@@ -141,12 +142,12 @@ impl<'a> World<'a> {
     fn tick(&mut self, region: usize) {
         if self.outages(region).next().is_none() && !self.fault_occurs(50) {
             let is_answered = !self.fault_occurs(200);
-            self.control.request(region, self.now_ns, is_answered);
+            self.control.renew_refill_lease(region, self.now_ns, is_answered);
         }
         if self.fault_occurs(3) {
-            self.control.elect(self.now_ns);
+            self.control.elect_new_leader(self.now_ns);
         }
-        self.control.plan(self.now_ns);
+        self.control.plan_refill_change(self.now_ns);
         self.regions[region].tick();
         let percent: u64 = self.regions.iter().map(|region| region.refill_percent(self.now_ns)).sum();
         let excess = percent.saturating_sub(100 * u64::from(self.scenario.regions));
@@ -171,7 +172,7 @@ impl<'a> World<'a> {
 
     /// Schedules a region's next poll and its outgoing messages.
     fn drive(&mut self, index: usize) {
-        let lease = self.control.lease(index, self.now_ns, self.regions[index].stamp(self.now_ns));
+        let lease = self.control.refill_lease(index, self.now_ns, self.regions[index].stamp(self.now_ns));
         self.regions[index].set_refill(lease);
         match self.regions[index].poll(self.now_ns) {
             Next::Propose(_) => {
@@ -194,10 +195,10 @@ impl<'a> World<'a> {
                 None => self.schedule(Transfer::TIMEOUT.0, Event::Answer(index, Box::new(transfer), None)),
             }
         }
-        for (ticket, reply) in self.regions[index].take_replies() {
-            match ticket {
-                Ticket::Caller(arrival) => self.record_reply(index, arrival, &reply),
-                Ticket::Region(from, transfer) => match self.delay(index, from) {
+        for (reply_to, reply) in self.regions[index].take_replies() {
+            match reply_to {
+                ReplyTo::Caller(arrival) => self.record_reply(index, arrival, &reply),
+                ReplyTo::Region(from, transfer) => match self.delay(index, from) {
                     Some(delay_ns) => self.schedule(delay_ns, Event::Answer(from, transfer, Some(reply))),
                     None => self.schedule(Transfer::TIMEOUT.0, Event::Answer(from, transfer, None)),
                 },
@@ -214,7 +215,7 @@ impl<'a> World<'a> {
             self.measured.admitted += 1;
             let admitted = Admitted {
                 at_ns: self.regions[region].simulated_ns(acquired.at),
-                local_ns: acquired.at.0,
+                region_clock_ns: acquired.at.0,
                 units: 1,
             };
             self.admitted.entry(self.scenario.arrivals[arrival].user).or_default().push(admitted);

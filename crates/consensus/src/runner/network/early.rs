@@ -13,7 +13,7 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::{Entry, EntryPayload, LogId};
 use parking_lot::Mutex;
 
-use super::transfer::AppendTask;
+use super::append_task::AppendTask;
 use super::{Acknowledged, Peer};
 use crate::log::openraft_store::AppendObserver;
 use crate::runner::messages;

@@ -1,4 +1,5 @@
-//! Which appends are skipped.
+//! Which appends a leader skips: those that only carry the commit index, shortly after one that the follower has
+//! acknowledged.
 
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
 
@@ -24,12 +25,12 @@ fn acknowledged() -> Acknowledged {
 }
 
 #[test]
-fn only_commit_notices_are_skipped_and_only_briefly() {
-    let soon = SENT.after(Nanos(COMMIT_NOTICE_DELAY.0 - 1));
+fn only_commit_index_updates_are_skipped_and_only_briefly() {
+    let soon = SENT.after(Nanos(COMMIT_INDEX_DELAY.0 - 1));
     assert!(acknowledged().can_skip(&request(7, Vec::new()), soon));
     assert!(acknowledged().can_skip(&request(5, Vec::new()), soon));
     // A later heartbeat is sent, to renew the lease.
-    assert!(!acknowledged().can_skip(&request(7, Vec::new()), SENT.after(COMMIT_NOTICE_DELAY)));
+    assert!(!acknowledged().can_skip(&request(7, Vec::new()), SENT.after(COMMIT_INDEX_DELAY)));
     let entry = Entry { log_id: log_id(8), payload: EntryPayload::Blank };
     assert!(!acknowledged().can_skip(&request(7, vec![entry]), soon), "entries travel");
     assert!(!acknowledged().can_skip(&request(8, Vec::new()), soon), "it isn't known to have that one");

@@ -1,4 +1,4 @@
-//! Reassembly and validation of snapshot chunks.
+//! Reassembly and validation of snapshot chunks. A refused snapshot must leave no temporary file (*draft*) behind.
 
 use bytes::Bytes;
 
@@ -24,16 +24,16 @@ fn check(pieces: &[SnapshotChunk], expected: Result<Option<&[u8]>, RaftMessageEr
     let snapshots = SnapshotDir::new(dir.path().to_owned());
     let read =
         |whole: Snapshot<RaftTypes>| SnapshotFile::open(snapshot_path(*whole.snapshot))?.next_chunk(100);
-    let mut slot = None;
+    let mut partial = None;
     let mut last = Ok(None);
     for piece in pieces {
-        last = match Receiving::take(&mut slot, piece.clone(), &snapshots) {
+        last = match PartialSnapshot::add_chunk(&mut partial, piece.clone(), &snapshots) {
             Ok(whole) => Ok(whole.map(|whole| read(whole).unwrap())),
             Err(ReceiveError::Message(error)) => Err(error),
             Err(ReceiveError::Disk(error)) => panic!("{error}"),
         };
     }
-    drop(slot);
+    drop(partial);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), usize::from(last.is_ok()), "no draft is left");
     assert_eq!(last, expected.map(|whole| whole.map(<[u8]>::to_vec)));
 }

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_survey_needs_a_witness_of_every_majority() {
+    fn reports_must_include_a_member_of_every_majority() {
         let check = |voters: u64, reports: &[Report]| {
             overlaps_every_majority(
                 1,

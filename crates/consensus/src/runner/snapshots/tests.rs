@@ -1,4 +1,4 @@
-//! Snapshot files are written atomically and verified on read.
+//! Snapshot files are written atomically and verified on read. A *draft* is a file that is still being written.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ fn the_newest_is_read_back_as_it_was_written_and_older_ones_are_gone() {
 #[test]
 fn what_a_crash_left_unfinished_is_ignored() {
     let (dir, snapshots) = written(&[5]);
-    fs::write(dir.path().join(UNFINISHED), b"half of it").unwrap();
+    fs::write(dir.path().join(DRAFT_PREFIX), b"half of it").unwrap();
     assert_eq!(snapshots.newest().unwrap().unwrap().meta, meta(5));
     snapshots.write(&meta(6), |_| Ok(())).unwrap();
     assert_eq!(snapshots.newest().unwrap().unwrap().meta, meta(6));
@@ -69,7 +69,7 @@ fn any_flipped_or_missing_byte_is_damage_and_not_an_absent_snapshot() {
 #[test]
 fn a_streamed_file_has_the_documented_layout() {
     let (_dir, snapshots) = written(&[]);
-    let state: Vec<u8> = (0..=250).cycle().take(3 * SYNC_BYTES + 17).collect();
+    let state: Vec<u8> = (0..=250).cycle().take(3 * SYNC_EVERY_BYTES + 17).collect();
     for state in [&state[..], &[]] {
         let (path, _) = snapshots.write(&meta(5), |out| out.write_all(state)).unwrap();
         let meta = raft::encode(&messages::snapshot_meta(&meta(5)));

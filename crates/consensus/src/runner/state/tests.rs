@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use openraft::{CommittedLeaderId, Membership};
 
-use super::super::tests::Recorder;
+use super::super::tests::EntryListMachine;
 use super::*;
 use crate::types::Proposal;
 
@@ -20,13 +20,19 @@ fn entry(term: u64, index: u64) -> Entry<RaftTypes> {
 }
 
 fn open(dir: &tempfile::TempDir) -> StateMachine {
-    open_in(dir.path().to_owned())
+    open_state_machine(dir.path().to_owned())
 }
 
-fn open_in(snapshots: PathBuf) -> StateMachine {
+fn open_state_machine(snapshots: PathBuf) -> StateMachine {
     let snapshots = SnapshotDir::new(snapshots);
-    let permits = Arc::new(Semaphore::new(1));
-    StateMachine::open(Box::new(Recorder::default()), snapshots, ArrivalTimes::default(), permits).unwrap()
+    let snapshot_permits = Arc::new(Semaphore::new(1));
+    StateMachine::open(
+        Box::new(EntryListMachine::default()),
+        snapshots,
+        ArrivalTimes::default(),
+        snapshot_permits,
+    )
+    .unwrap()
 }
 
 /// Checks the published term after each entry.

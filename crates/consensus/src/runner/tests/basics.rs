@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold_wire::peer::Role;
 
 use super::super::*;
-use super::cluster::{Cluster, Recorder, TIMEOUT, UNREADABLE, until};
+use super::cluster::{Cluster, EntryListMachine, TIMEOUT, UNDECODABLE_ENTRY, until};
 use crate::machine::{Answer, Arrival, MachineError};
 
 const GROUP: GroupId = GroupId(0);
@@ -17,10 +17,11 @@ fn deadline_in(time: Duration) -> Instant {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proposal_is_answered_by_the_machine_and_reaches_every_replica() {
     let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
+    // The machine answers with the number of entries that it has applied.
     assert_eq!(cluster.propose(GROUP, "one").await, 1);
     assert_eq!(cluster.propose(GROUP, "two").await, 2);
     cluster.await_same_state(GROUP, &[1, 2, 3]).await;
-    assert_eq!(cluster.recorded(3, GROUP), ["one", "two"]);
+    assert_eq!(cluster.applied_entries(3, GROUP), ["one", "two"]);
     assert!(cluster.fatal_errors.lock().is_empty());
 }
 
@@ -29,6 +30,7 @@ async fn the_preferred_replica_usually_leads_a_new_group() {
     let cluster = Cluster::three_nodes_with_groups(12, |_| {}).await;
     let mut preferred = 0;
     for group in (0..12).map(GroupId) {
+        // The test cluster assigns preferred leaders round-robin.
         preferred += u32::from(cluster.leader(group).await == u64::from(group.0 % 3) + 1);
     }
     // Random leaders would give 4 of 12. On a busy machine the preferred replica can lose a few.
@@ -76,7 +78,7 @@ async fn without_a_majority_a_proposal_is_unknown_by_its_deadline_and_then_the_n
     cluster.propose(GROUP, "after").await;
     cluster.await_same_state(GROUP, &[1, 2, 3]).await;
     // The entry is applied at most once, and before later entries.
-    let recorded = cluster.recorded(1, GROUP);
+    let recorded = cluster.applied_entries(1, GROUP);
     assert!(recorded == ["lost?", "after"] || recorded == ["after"], "{recorded:?}");
 }
 
@@ -89,7 +91,7 @@ async fn an_entry_whose_answer_was_lost_may_be_committed_all_the_same() {
     let over = Instant::now() - Duration::from_secs(1);
     let gone = cluster.runner(leader).propose(GROUP, Bytes::from_static(b"there"), over).await;
     assert!(matches!(gone, Err(ProposeError::Unknown { .. })), "{gone:?}");
-    until("it is applied", || cluster.recorded(leader, GROUP) == ["there"]).await;
+    until("it is applied", || cluster.applied_entries(leader, GROUP) == ["there"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,7 +108,7 @@ async fn what_was_answered_survives_the_restart_of_all_nodes() {
     }
     for group in [GroupId(0), GroupId(1)] {
         let leader = cluster.leader(group).await;
-        assert_eq!(cluster.recorded(leader, group).len(), 10);
+        assert_eq!(cluster.applied_entries(leader, group).len(), 10);
         cluster.propose(group, "more").await;
         cluster.await_same_state(group, &[1, 2, 3]).await;
     }
@@ -135,7 +137,7 @@ async fn many_proposals_at_once_are_each_applied_once_and_alike() {
     for group in (0..4).map(GroupId) {
         cluster.await_same_state(group, &[1, 2, 3]).await;
     }
-    let recorded: Vec<Bytes> = (0..4).flat_map(|group| cluster.recorded(2, GroupId(group))).collect();
+    let recorded: Vec<Bytes> = (0..4).flat_map(|group| cluster.applied_entries(2, GroupId(group))).collect();
     let times = |number: &u32| recorded.iter().filter(|entry| entry[..] == number.to_le_bytes()).count();
     let wrong = |numbers: &[u32], right| {
         numbers.iter().filter(|number| times(number) != right).copied().collect::<Vec<_>>()
@@ -173,7 +175,7 @@ async fn a_machine_of_another_type_is_not_shown() {
     }
     let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     assert_eq!(cluster.runner(1).with_machine(GROUP, |_: &Other| ()), None);
-    assert_eq!(cluster.runner(1).with_machine(GROUP, |_: &Recorder| ()), Some(()));
+    assert_eq!(cluster.runner(1).with_machine(GROUP, |_: &EntryListMachine| ()), Some(()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -196,9 +198,11 @@ async fn a_log_failure_is_fatal() {
 async fn an_undecodable_entry_is_fatal_and_stops_apply() {
     let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let leader = cluster.leader(GROUP).await;
-    let before = cluster.recorded(leader, GROUP);
-    let outcome =
-        cluster.runner(leader).propose(GROUP, UNREADABLE, deadline_in(Duration::from_millis(500))).await;
+    let before = cluster.applied_entries(leader, GROUP);
+    let outcome = cluster
+        .runner(leader)
+        .propose(GROUP, UNDECODABLE_ENTRY, deadline_in(Duration::from_millis(500)))
+        .await;
     assert!(matches!(outcome, Err(ProposeError::Unknown { .. })), "{outcome:?}");
     until("it was told", || {
         cluster.fatal_errors.lock().iter().any(|why| why.contains("what language is this?"))
@@ -207,7 +211,7 @@ async fn an_undecodable_entry_is_fatal_and_stops_apply() {
     let outcome =
         cluster.runner(leader).propose(GROUP, Bytes::new(), deadline_in(Duration::from_millis(500))).await;
     assert!(outcome.is_err(), "{outcome:?}");
-    assert_eq!(cluster.recorded(leader, GROUP), before);
+    assert_eq!(cluster.applied_entries(leader, GROUP), before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -226,6 +230,6 @@ async fn excess_proposals_are_refused_and_never_applied() {
         refused.map(|(number, _)| Bytes::copy_from_slice(&number.to_le_bytes())).collect();
     assert!(!refused.is_empty());
     cluster.await_same_state(GROUP, &[1, 2, 3]).await;
-    let recorded = cluster.recorded(leader, GROUP);
+    let recorded = cluster.applied_entries(leader, GROUP);
     assert!(!recorded.is_empty() && refused.iter().all(|entry| !recorded.contains(entry)));
 }

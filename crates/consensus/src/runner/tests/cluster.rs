@@ -20,16 +20,15 @@ use super::super::*;
 /// The timeout for expected events.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An entry that no machine can read.
-pub(super) const UNREADABLE: Bytes = Bytes::from_static(b"unreadable");
+pub(super) const UNDECODABLE_ENTRY: Bytes = Bytes::from_static(b"unreadable");
 
 /// Keeps every entry; answers with how many there are, as a `usize`.
 #[derive(Default)]
-pub(in crate::runner) struct Recorder(pub(super) Vec<Bytes>);
+pub(in crate::runner) struct EntryListMachine(pub(super) Vec<Bytes>);
 
-impl Machine for Recorder {
+impl Machine for EntryListMachine {
     fn apply(&mut self, entry: &[u8], _: Arrival) -> Result<Answer, MachineError> {
-        if entry == UNREADABLE {
+        if entry == UNDECODABLE_ENTRY {
             return Err(MachineError("what language is this?".to_owned()));
         }
         self.0.push(Bytes::copy_from_slice(entry));
@@ -159,15 +158,16 @@ impl Cluster {
             let entry = Bytes::copy_from_slice(entry.as_bytes());
             let within = Instant::now() + Duration::from_secs(2);
             match self.runner(leader).propose(group, entry, within).await {
-                Ok(answer) => return *answer.downcast().expect("a tape's answer"),
+                Ok(answer) => return *answer.downcast().expect("the number of entries"),
                 Err(error) => assert!(Instant::now() < deadline, "{error}"),
             }
         }
     }
 
-    /// Entries that a node's machine has.
-    pub(super) fn recorded(&self, id: u64, group: GroupId) -> Vec<Bytes> {
-        self.runner(id).with_machine(group, |recorded: &Recorder| recorded.0.clone()).unwrap_or_default()
+    pub(super) fn applied_entries(&self, id: u64, group: GroupId) -> Vec<Bytes> {
+        self.runner(id)
+            .with_machine(group, |recorded: &EntryListMachine| recorded.0.clone())
+            .unwrap_or_default()
     }
 
     /// Waits until these nodes have applied the same, and checks that it makes the same state.
@@ -211,7 +211,7 @@ async fn open(
     let on_fatal: OnFatal = Arc::new(move |group, reason| reported.lock().push(format!("{group}: {reason}")));
     let mut config = RunnerConfig::new(NodeId(id), dir.join("groups"), 7, on_fatal);
     configure(&mut config);
-    let machines: MachineFactory = Arc::new(|_| Box::new(Recorder::default()));
+    let machines: MachineFactory = Arc::new(|_| Box::new(EntryListMachine::default()));
     let runner = Runner::open(config, log.clone(), transport.clone(), machines).await.unwrap();
     runner.enable_early_appends();
     Node { transport, runner, log }

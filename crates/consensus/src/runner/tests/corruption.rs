@@ -1,4 +1,5 @@
-//! Replicas whose state differs at the same entry.
+//! Replicas whose state differs at the same entry. One whose state hash differs from that of a majority is
+//! *outvoted*, and is rebuilt from the others.
 
 use super::super::*;
 use super::cluster::{Cluster, TIMEOUT, until};
@@ -28,10 +29,10 @@ async fn a_corrupt_follower_or_leader_is_rebuilt() {
         assert_eq!(compare(&cluster).await, Comparison::Equal);
         let leader = cluster.leader(GROUP).await;
         let (divergent, recorded) =
-            (if is_leader { leader } else { leader % 3 + 1 }, cluster.recorded(leader, GROUP));
+            (if is_leader { leader } else { leader % 3 + 1 }, cluster.applied_entries(leader, GROUP));
         corrupt(&cluster, divergent);
         assert_eq!(compare(&cluster).await, Comparison::Outvoted([NodeId(divergent)].into()));
-        until("it is rebuilt", || cluster.recorded(divergent, GROUP) == recorded).await;
+        until("it is rebuilt", || cluster.applied_entries(divergent, GROUP) == recorded).await;
     }
     assert_eq!(*cluster.fatal_errors.lock(), [""; 0]);
 }

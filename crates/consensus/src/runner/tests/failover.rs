@@ -25,7 +25,7 @@ fn terms(cluster: &Cluster, id: u64) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_group_of_a_killed_leader_is_served_again_within_the_promise() {
+async fn every_group_of_a_killed_leader_is_served_again_within_two_seconds() {
     let mut times_ms = Vec::new();
     let mut cluster = Cluster::three_nodes_with_groups(GROUPS, |_| {}).await;
     for victim in 1..=3 {
@@ -119,7 +119,7 @@ async fn a_leader_hands_over_when_asked() {
     until("the other serves", || cluster.runner(new).is_leader(group)).await;
     cluster.propose(group, "after").await;
     cluster.await_same_state(group, &[1, 2, 3]).await;
-    assert_eq!(cluster.recorded(new, group), ["before", "after"]);
+    assert_eq!(cluster.applied_entries(new, group), ["before", "after"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

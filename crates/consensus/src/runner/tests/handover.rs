@@ -1,4 +1,5 @@
-//! Leaders that resign. The lease outlasts each test, so a successor that waited for it would never serve.
+//! Leaders that *resign*: they give up their leader lease and name a successor. The lease outlasts each test, so a
+//! successor that waited for it to expire would never serve.
 
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ async fn a_successor_serves_without_waiting_for_the_lease() {
             assert!(!cluster.runner(old).is_leader(GROUP));
             assert_eq!(cluster.leader(GROUP).await, new);
         }
-        assert_eq!(cluster.recorded(1, GROUP).len(), ids.len());
+        assert_eq!(cluster.applied_entries(1, GROUP).len(), ids.len());
     }
 }
 
@@ -67,14 +68,14 @@ async fn proposals_around_a_resignation_are_answered_or_refused_but_never_unknow
             })
         })
         .collect();
-    until("entries flow", || cluster.recorded(1, GROUP).len() > 20).await;
+    until("entries flow", || cluster.applied_entries(1, GROUP).len() > 20).await;
     cluster.runner(1).resign(GROUP, NodeId(2), TIMEOUT).await.unwrap();
     let mut committed = 0;
     for proposer in proposers {
         committed += proposer.await.unwrap();
     }
     assert_eq!(cluster.leader(GROUP).await, 2);
-    assert_eq!(cluster.recorded(2, GROUP).len(), committed);
+    assert_eq!(cluster.applied_entries(2, GROUP).len(), committed);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -102,7 +103,7 @@ async fn a_leader_whose_successor_lacks_entries_keeps_its_term() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_successor_that_is_still_syncing_a_later_leaders_append_does_not_stand() {
+async fn a_successor_that_is_still_syncing_a_later_leaders_append_does_not_campaign() {
     let cluster = with_long_lease(3).await;
     cluster.await_same_state(GROUP, &[1, 2, 3]).await;
     let term = cluster.runner(1).term_led(GROUP).unwrap();

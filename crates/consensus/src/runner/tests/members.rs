@@ -26,7 +26,7 @@ async fn with_learner() -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_catches_up_and_its_progress_is_seen() {
     let cluster = with_learner().await;
-    until("it has all", || cluster.recorded(4, GROUP) == ["early"]).await;
+    until("it has all", || cluster.applied_entries(4, GROUP) == ["early"]).await;
     let leader = cluster.runner(cluster.leader(GROUP).await);
     let status = leader.status(GROUP).await.unwrap();
     assert_eq!(status.learners, nodes(&[4]));
@@ -53,7 +53,7 @@ async fn a_replica_is_replaced_by_another_and_the_group_goes_on() {
     cluster.propose(GROUP, "late").await;
     let left: Vec<u64> = voters.iter().copied().filter(|id| *id != leader).collect();
     cluster.await_same_state(GROUP, &left).await;
-    assert_eq!(cluster.recorded(4, GROUP), ["early", "late"]);
+    assert_eq!(cluster.applied_entries(4, GROUP), ["early", "late"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,14 +72,14 @@ async fn a_leader_can_be_replaced_too() {
 async fn a_replica_that_was_removed_can_come_back_empty() {
     let cluster = with_learner().await;
     let leader = cluster.runner(cluster.leader(GROUP).await);
-    until("it has all", || cluster.recorded(4, GROUP) == ["early"]).await;
+    until("it has all", || cluster.applied_entries(4, GROUP) == ["early"]).await;
     leader.remove_learner(GROUP, NodeId(4), TIMEOUT).await.unwrap();
     cluster.runner(4).remove_group(GROUP).await.unwrap();
     cluster.propose(GROUP, "meanwhile").await;
     cluster.runner(4).join_group(GROUP).await.unwrap();
-    assert!(cluster.recorded(4, GROUP).is_empty());
+    assert!(cluster.applied_entries(4, GROUP).is_empty());
     leader.add_learner(GROUP, NodeId(4), TIMEOUT).await.unwrap();
-    until("it has all again", || cluster.recorded(4, GROUP) == ["early", "meanwhile"]).await;
+    until("it has all again", || cluster.applied_entries(4, GROUP) == ["early", "meanwhile"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

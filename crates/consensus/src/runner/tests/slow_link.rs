@@ -56,7 +56,8 @@ async fn a_returning_node_is_sent_what_it_missed_once() {
     let before = sent_bytes(&cluster);
     cluster.start(3).await;
     throttle(&cluster, 3).await;
-    until("it has caught up", || groups.iter().all(|group| cluster.recorded(3, *group).len() >= 100)).await;
+    until("it has caught up", || groups.iter().all(|group| cluster.applied_entries(3, *group).len() >= 100))
+        .await;
     let sent = sent_bytes(&cluster) - before;
     assert!(sent < 2 * 1_600_000, "{sent} bytes");
 }

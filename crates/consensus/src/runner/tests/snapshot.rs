@@ -1,8 +1,8 @@
 //! Purged logs, and replicas that start from a snapshot.
 
-use super::super::compaction::LOG_BYTES_MIN;
+use super::super::compaction::SNAPSHOT_THRESHOLD_BYTES_MIN;
 use super::super::*;
-use super::cluster::{Cluster, Recorder, TIMEOUT, until};
+use super::cluster::{Cluster, EntryListMachine, TIMEOUT, until};
 
 const GROUP: GroupId = GroupId(0);
 
@@ -39,7 +39,7 @@ async fn join(cluster: &mut Cluster, id: u64) {
 async fn a_fresh_replica_of_an_idle_group_with_a_purged_log_catches_up() {
     let mut cluster = with_purged_log(50, 10).await;
     join(&mut cluster, 4).await;
-    until("it has all", || cluster.recorded(4, GROUP).len() >= 50).await;
+    until("it has all", || cluster.applied_entries(4, GROUP).len() >= 50).await;
     cluster.await_same_state(GROUP, &[1, 2, 3, 4]).await;
 }
 
@@ -64,7 +64,7 @@ async fn a_fresh_replica_catches_up_though_every_entry_is_purged() {
         until("all is purged", || metrics.borrow().purged.is_some_and(|at| at.index >= last)).await;
     }
     join(&mut cluster, 4).await;
-    until("it has all", || cluster.recorded(4, GROUP).len() >= 30).await;
+    until("it has all", || cluster.applied_entries(4, GROUP).len() >= 30).await;
     cluster.await_same_state(GROUP, &[1, 2, 3, 4]).await;
 }
 
@@ -72,14 +72,14 @@ async fn a_fresh_replica_catches_up_though_every_entry_is_purged() {
 async fn a_snapshot_of_many_pieces_arrives_whole() {
     let mut cluster = with_purged_log(45, 40_000).await;
     join(&mut cluster, 4).await;
-    until("it has all", || cluster.recorded(4, GROUP).len() >= 45).await;
+    until("it has all", || cluster.applied_entries(4, GROUP).len() >= 45).await;
     cluster.await_same_state(GROUP, &[1, 2, 3, 4]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_come_back_from_their_snapshots() {
     let mut cluster = with_purged_log(50, 10).await;
-    let before = cluster.recorded(cluster.leader(GROUP).await, GROUP);
+    let before = cluster.applied_entries(cluster.leader(GROUP).await, GROUP);
     for id in 1..=3 {
         cluster.kill(id).await;
     }
@@ -87,7 +87,7 @@ async fn all_nodes_come_back_from_their_snapshots() {
         cluster.start(id).await;
     }
     let leader = cluster.leader(GROUP).await;
-    assert_eq!(cluster.recorded(leader, GROUP), before);
+    assert_eq!(cluster.applied_entries(leader, GROUP), before);
     cluster.await_same_state(GROUP, &[1, 2, 3]).await;
 }
 
@@ -101,7 +101,7 @@ async fn a_replica_that_missed_more_than_the_log_keeps_is_brought_back_by_a_snap
     }
     cluster.start(follower).await;
     cluster.await_same_state(GROUP, &[1, 2, 3]).await;
-    assert!(cluster.recorded(follower, GROUP).len() >= 110);
+    assert!(cluster.applied_entries(follower, GROUP).len() >= 110);
     assert!(cluster.fatal_errors.lock().is_empty());
 }
 
@@ -126,7 +126,7 @@ async fn a_proposal_of_a_deposed_leader_is_never_answered_by_anothers_entry() {
     cluster.await_same_state(GROUP, &[1, 2, 3]).await;
     let outcome = orphan.await.unwrap();
     assert!(matches!(outcome, Err(ProposeError::Unknown { .. })), "{outcome:?}");
-    assert!(!cluster.recorded(old, GROUP).contains(&"orphan".into()));
+    assert!(!cluster.applied_entries(old, GROUP).contains(&"orphan".into()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,21 +144,22 @@ async fn a_replica_that_lost_its_snapshot_but_not_its_log_does_not_start_with_ha
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_initial_state_survives_restarts_and_reaches_new_replicas() {
     let mut cluster = Cluster::empty(|_| {});
-    let before = Recorder(vec!["before".into(), "it".into()]);
+    let before = EntryListMachine(vec!["before".into(), "it".into()]);
     let groups = cluster.groups_dir(1);
     store_initial_replica(&groups, GROUP, &BTreeSet::from([NodeId(1)]), &before.snapshot()).unwrap();
     assert!(store_initial_replica(&groups, GROUP, &BTreeSet::new(), b"").is_err(), "there is one already");
     cluster.start(1).await;
+    // The machine answers with its number of entries, which includes the two initial ones.
     assert_eq!(cluster.propose(GROUP, "first").await, 3);
     cluster.kill(1).await;
     cluster.start(1).await;
     assert_eq!(cluster.propose(GROUP, "second").await, 4);
     join(&mut cluster, 2).await;
-    until("it has all", || cluster.recorded(2, GROUP).len() == 4).await;
+    until("it has all", || cluster.applied_entries(2, GROUP).len() == 4).await;
     cluster.runner(1).change_voters(GROUP, &BTreeSet::from([1, 2].map(NodeId)), TIMEOUT).await.unwrap();
     cluster.propose(GROUP, "third").await;
     cluster.await_same_state(GROUP, &[1, 2]).await;
-    assert_eq!(cluster.recorded(2, GROUP)[..2], before.0);
+    assert_eq!(cluster.applied_entries(2, GROUP)[..2], before.0);
     assert!(cluster.fatal_errors.lock().is_empty());
 }
 
@@ -166,14 +167,14 @@ async fn an_initial_state_survives_restarts_and_reaches_new_replicas() {
 async fn a_few_large_entries_are_snapshotted_purged_and_evicted_from_the_cache() {
     const ENTRIES: u64 = 8;
     let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
-    let entry = "x".repeat(usize::try_from(LOG_BYTES_MIN / ENTRIES).unwrap());
+    let entry = "x".repeat(usize::try_from(SNAPSHOT_THRESHOLD_BYTES_MIN / ENTRIES).unwrap());
     for _ in 0..ENTRIES {
         cluster.propose(GROUP, &entry).await;
     }
     for node in cluster.nodes.values() {
         until("half of the log is purged", || node.log.state(GROUP).purged.is_some()).await;
         let (last, live) = (node.log.state(GROUP).last.unwrap().index, node.log.usage().live_bytes);
-        assert!(live < LOG_BYTES_MIN * 3 / 4, "{live} bytes live");
+        assert!(live < SNAPSHOT_THRESHOLD_BYTES_MIN * 3 / 4, "{live} bytes live");
         until("nothing is cached", || node.log.read_cached(GROUP, last..last + 1, u64::MAX).is_none()).await;
     }
     cluster.await_same_state(GROUP, &[1, 2, 3]).await;

@@ -14,13 +14,13 @@ use crate::log::{GroupId, Log, LogConfig};
 
 /// The suite appends where real Raft never does: after a gap, starting at 1 or 2, and over existing or purged entries.
 /// The log refuses these, so this wrapper first purges, truncates or skips as Raft would.
-struct Bridged(GroupStore);
+struct LenientStore(GroupStore);
 
-impl RaftLogReader<RaftTypes> for Bridged {
+impl RaftLogReader<RaftTypes> for LenientStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry<RaftTypes>>, Failure> {
+    ) -> Result<Vec<Entry<RaftTypes>>, StorageFailure> {
         self.0.try_get_log_entries(range).await
     }
 
@@ -28,15 +28,15 @@ impl RaftLogReader<RaftTypes> for Bridged {
         &mut self,
         start: u64,
         end: u64,
-    ) -> Result<Vec<Entry<RaftTypes>>, Failure> {
+    ) -> Result<Vec<Entry<RaftTypes>>, StorageFailure> {
         self.0.limited_get_log_entries(start, end).await
     }
 }
 
-impl RaftLogStorage<RaftTypes> for Bridged {
+impl RaftLogStorage<RaftTypes> for LenientStore {
     type LogReader = GroupStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<RaftTypes>, Failure> {
+    async fn get_log_state(&mut self) -> Result<LogState<RaftTypes>, StorageFailure> {
         self.0.get_log_state().await
     }
 
@@ -44,15 +44,15 @@ impl RaftLogStorage<RaftTypes> for Bridged {
         self.0.get_log_reader().await
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), Failure> {
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageFailure> {
         self.0.save_vote(vote).await
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, Failure> {
+    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageFailure> {
         self.0.read_vote().await
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<RaftTypes>) -> Result<(), Failure>
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<RaftTypes>) -> Result<(), StorageFailure>
     where
         I: IntoIterator<Item = Entry<RaftTypes>> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -70,25 +70,30 @@ impl RaftLogStorage<RaftTypes> for Bridged {
         self.0.append(entries, callback).await
     }
 
-    async fn truncate(&mut self, log_id: LogId<u64>) -> Result<(), Failure> {
+    async fn truncate(&mut self, log_id: LogId<u64>) -> Result<(), StorageFailure> {
         self.0.truncate(log_id).await
     }
 
-    async fn purge(&mut self, log_id: LogId<u64>) -> Result<(), Failure> {
+    async fn purge(&mut self, log_id: LogId<u64>) -> Result<(), StorageFailure> {
         self.0.purge(log_id).await
     }
 }
 
 struct Builder;
 
-impl StoreBuilder<RaftTypes, Bridged, StateMachine, tempfile::TempDir> for Builder {
-    async fn build(&self) -> Result<(tempfile::TempDir, Bridged, StateMachine), Failure> {
+impl StoreBuilder<RaftTypes, LenientStore, StateMachine, tempfile::TempDir> for Builder {
+    async fn build(&self) -> Result<(tempfile::TempDir, LenientStore, StateMachine), StorageFailure> {
         let dir = tempfile::tempdir().unwrap();
         let (log_dir, snapshots) = (dir.path().join("log"), dir.path().join("snapshots"));
         fs::create_dir(&snapshots).unwrap();
-        let config = LogConfig { segment_bytes: 64 << 10, reserve_bytes: 4096, tail_bytes_max: 4096 };
+        let (full_disk_headroom_bytes, entry_cache_bytes) = (4096, 4096);
+        let config = LogConfig {
+            segment_bytes: 64 << 10,
+            reserve_bytes: full_disk_headroom_bytes,
+            tail_bytes_max: entry_cache_bytes,
+        };
         let log = Log::open(&log_dir, config, Arc::new(|error| panic!("fatal: {error}"))).unwrap();
-        Ok((dir, Bridged(GroupStore::new(log, GroupId(7))), open_in(snapshots)))
+        Ok((dir, LenientStore(GroupStore::new(log, GroupId(7))), open_state_machine(snapshots)))
     }
 }
 

@@ -1,5 +1,5 @@
-//! A *transfer*: an append to one follower in a task of its own. It is either [early](super::early), or so large that it
-//! may take longer than openraft's append timeout.
+//! A *transfer*: an append to one follower in a task of its own. It is either *early*, sent while the leader
+//! is still writing the entry, or *bulk*, so large that it may take longer than openraft's append timeout.
 //!
 //! Invariant: its entries cross the link once. A large transfer outlives openraft's timeout, and the retry waits for the same
 //! transfer. openraft sends that follower nothing else meanwhile, so the transfer sends the heartbeats.

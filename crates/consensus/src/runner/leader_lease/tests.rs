@@ -1,4 +1,5 @@
-//! When leader leases start and expire.
+//! When leader leases start and expire. A voter that accepts an append *promises* to refuse other candidates for one
+//! lease, and so *upholds* the leader's. The leader counts on a tenth less, to allow for clock drift.
 
 use super::*;
 
@@ -47,16 +48,17 @@ fn a_non_voter_does_not_uphold_the_lease() {
 #[test]
 fn a_voter_promises_a_lease_after_it_heard_a_leader() {
     let leader_lease = LeaderLease::new(LEASE, Stamp::ZERO);
-    assert_eq!(leader_lease.refuses_votes_for(START, CANDIDATE_GRACE), Nanos::ZERO);
+    assert_eq!(leader_lease.refuses_votes_for(START, REFUSAL_AFTER_VOTE), Nanos::ZERO);
     leader_lease.record_leader_contact(START);
-    assert_eq!(leader_lease.refuses_votes_for(ms(100), CANDIDATE_GRACE), Nanos::from_millis(200));
-    assert_eq!(leader_lease.refuses_votes_for(ms(300), CANDIDATE_GRACE), Nanos::ZERO);
+    assert_eq!(leader_lease.refuses_votes_for(ms(100), REFUSAL_AFTER_VOTE), Nanos::from_millis(200));
+    assert_eq!(leader_lease.refuses_votes_for(ms(300), REFUSAL_AFTER_VOTE), Nanos::ZERO);
 }
 
 #[test]
 fn a_restarted_voter_keeps_a_promise_that_it_may_have_made() {
-    let leader_lease = LeaderLease::new(LEASE, ms(300));
-    assert_eq!(leader_lease.refuses_votes_for(ms(100), CANDIDATE_GRACE), Nanos::from_millis(200));
+    let no_votes_until = ms(300);
+    let leader_lease = LeaderLease::new(LEASE, no_votes_until);
+    assert_eq!(leader_lease.refuses_votes_for(ms(100), REFUSAL_AFTER_VOTE), Nanos::from_millis(200));
     assert_eq!(leader_lease.restart_delay(ms(301)), Nanos::ZERO);
 }
 
@@ -65,10 +67,13 @@ fn a_candidate_that_has_a_vote_gets_the_time_to_win() {
     let leader_lease = LeaderLease::new(LEASE, Stamp::ZERO);
     leader_lease.record_vote(START);
     assert_eq!(
-        leader_lease.refuses_votes_for(ms(50), CANDIDATE_GRACE),
-        Nanos(CANDIDATE_GRACE.0 - Nanos::from_millis(50).0)
+        leader_lease.refuses_votes_for(ms(50), REFUSAL_AFTER_VOTE),
+        Nanos(REFUSAL_AFTER_VOTE.0 - Nanos::from_millis(50).0)
     );
-    assert_eq!(leader_lease.refuses_votes_for(START.after(CANDIDATE_GRACE), CANDIDATE_GRACE), Nanos::ZERO);
+    assert_eq!(
+        leader_lease.refuses_votes_for(START.after(REFUSAL_AFTER_VOTE), REFUSAL_AFTER_VOTE),
+        Nanos::ZERO
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Disks that go back in time.
+//! Recovery from a *rollback*: a disk has lost writes that it had synced.
 
 use std::path::Path;
 use std::process::Command;
@@ -33,7 +33,7 @@ async fn commit_and_lose(cluster: &mut Cluster, victim: u64, loss: Loss) -> Vec<
         cluster.propose(GROUP, &entry.to_string()).await;
     }
     cluster.await_same_state(GROUP, &running).await;
-    let committed = cluster.recorded(victim, GROUP);
+    let committed = cluster.applied_entries(victim, GROUP);
     cluster.kill(victim).await;
     let segment = dir.join("log/0000000000000001.seg");
     let mut bytes = fs::read(&segment).unwrap();
@@ -47,8 +47,7 @@ async fn commit_and_lose(cluster: &mut Cluster, victim: u64, loss: Loss) -> Vec<
     committed
 }
 
-/// The nodes, with the leader first.
-async fn three() -> (Cluster, [u64; 3]) {
+async fn three_nodes_leader_first() -> (Cluster, [u64; 3]) {
     let cluster = Cluster::three_nodes_with_groups(1, |_| {}).await;
     let leader = cluster.leader(GROUP).await;
     (cluster, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
@@ -57,7 +56,7 @@ async fn three() -> (Cluster, [u64; 3]) {
 async fn assert_all_have(cluster: &Cluster, committed: &[Bytes]) {
     assert!(cluster.propose(GROUP, "after").await > committed.len());
     cluster.await_same_state(GROUP, &[1, 2, 3]).await;
-    assert!(cluster.recorded(1, GROUP).starts_with(committed));
+    assert!(cluster.applied_entries(1, GROUP).starts_with(committed));
     until("all are rebuilt", || cluster.nodes.values().all(|node| node.runner.rebuilding() == 0)).await;
     assert_eq!(*cluster.fatal_errors.lock(), [""; 0]);
 }
@@ -73,7 +72,7 @@ async fn a_leader_or_follower_that_lost_entries_gets_them_back() {
     for loss in [Loss::Truncated, Loss::Zeroed, Loss::OlderCopy] {
         for (victim, third_was_down) in [(0, false), (0, true), (1, false), (1, true)] {
             cases.spawn(async move {
-                let (mut cluster, nodes) = three().await;
+                let (mut cluster, nodes) = three_nodes_leader_first().await;
                 if third_was_down {
                     cluster.kill(nodes[2]).await;
                 }
@@ -92,7 +91,7 @@ async fn a_leader_or_follower_that_lost_entries_gets_them_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_noticed_loss_waits_for_the_only_intact_copy_across_restarts() {
     let check = async |loss| {
-        let (mut cluster, [victim, intact, stale]) = three().await;
+        let (mut cluster, [victim, intact, stale]) = three_nodes_leader_first().await;
         cluster.kill(stale).await;
         let committed = commit_and_lose(&mut cluster, victim, loss).await;
         if matches!(loss, Loss::OlderCopy) {
@@ -121,7 +120,7 @@ async fn a_noticed_loss_waits_for_the_only_intact_copy_across_restarts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_intact_nodes_start_without_the_third_in_a_new_term() {
-    let (mut cluster, nodes) = three().await;
+    let (mut cluster, nodes) = three_nodes_leader_first().await;
     let before = cluster.runner(nodes[0]).term_led(GROUP);
     for node in nodes {
         cluster.kill(node).await;
@@ -135,7 +134,7 @@ async fn two_intact_nodes_start_without_the_third_in_a_new_term() {
 /// A restarted node replays old shard maps, which name it as a first voter of groups that it has left since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_first_voters_do_not_create_their_group_a_second_time() {
-    let (mut cluster, nodes) = three().await;
+    let (mut cluster, nodes) = three_nodes_leader_first().await;
     cluster.await_same_state(GROUP, &nodes).await;
     cluster.runner(nodes[0]).change_voters(GROUP, &[NodeId(nodes[0])].into(), TIMEOUT).await.unwrap();
     cluster.kill(nodes[0]).await;

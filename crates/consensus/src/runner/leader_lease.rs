@@ -16,7 +16,7 @@ const MARGIN_DIVISOR: u64 = 10;
 
 /// After voting, a replica refuses pre-votes for this long plus the longest round trip to a voter, to avoid split
 /// votes.
-pub(super) const CANDIDATE_GRACE: Nanos = Nanos::from_millis(150);
+pub(super) const REFUSAL_AFTER_VOTE: Nanos = Nanos::from_millis(150);
 
 /// Caps measured round trips, so that a paused peer cannot delay elections.
 pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
@@ -81,13 +81,13 @@ impl LeaderLease {
         (self.last_leader_contact(), self.yielded.load(Ordering::Relaxed))
     }
 
-    /// How much longer this replica refuses pre-votes: during a leader's lease, for `candidate` after a vote, and after
+    /// How much longer this replica refuses pre-votes: during a leader's lease, for `after_vote` after a vote, and after
     /// a restart.
-    pub(super) fn refuses_votes_for(&self, now: Stamp, candidate: Nanos) -> Nanos {
+    pub(super) fn refuses_votes_for(&self, now: Stamp, after_vote: Nanos) -> Nanos {
         let after = |at: Stamp, time| if at == Stamp::ZERO { at } else { at.after(time) };
         let voted = Stamp(self.voted.load(Ordering::Relaxed));
         after(self.last_leader_contact(), self.lease)
-            .max(after(voted, candidate))
+            .max(after(voted, after_vote))
             .max(self.no_votes_until)
             .since(now)
     }

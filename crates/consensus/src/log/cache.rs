@@ -10,12 +10,12 @@ use super::Entry;
 const ENTRY_BYTES: usize = size_of::<Entry>();
 
 #[derive(Debug, Default)]
-pub(super) struct Tail {
+pub(super) struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
 }
 
-impl Tail {
+impl EntryCache {
     pub(super) fn push(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             self.bytes += ENTRY_BYTES + entry.data.len();
