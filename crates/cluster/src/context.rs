@@ -71,7 +71,7 @@ impl Context {
     }
 
     /// Why this node must not take on leadership, if there is a reason.
-    pub(crate) fn cannot_lead(&self) -> Option<&'static str> {
+    pub(crate) fn reason_not_to_lead(&self) -> Option<&'static str> {
         if self.stopping.load(Ordering::SeqCst) {
             return Some("the node is stopping");
         }

@@ -96,8 +96,7 @@ impl DataDir {
         self.first_start
     }
 
-    /// The directory that holds the replicas.
-    pub(crate) fn groups(&self) -> PathBuf {
+    pub(crate) fn replicas_dir(&self) -> PathBuf {
         self.path.join(GROUPS_DIR)
     }
 
@@ -210,7 +209,7 @@ impl DataDir {
     /// # Errors
     /// An I/O error.
     pub(crate) fn remove_empty_replicas(&self, log: &Log) -> io::Result<()> {
-        let dir = self.groups();
+        let dir = self.replicas_dir();
         fs::create_dir_all(&dir)?;
         for entry in fs::read_dir(&dir)? {
             let entry = entry?;
@@ -241,7 +240,7 @@ impl DataDir {
 ///
 /// # Errors
 /// The error of `work`.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(crate) async fn on_blocking_thread<T: Send + 'static>(
     data: &Arc<DataDir>,
     work: impl FnOnce(&DataDir) -> Result<T, MetaError> + Send + 'static,
 ) -> Result<T, MetaError> {

@@ -113,7 +113,7 @@ impl Machine for ShardMachine {
     }
 
     fn state_hash(&self) -> u64 {
-        fold(self.shard.state_hash())
+        fold_to_u64(self.shard.state_hash())
     }
 
     fn view(&self) -> Option<Box<dyn View>> {
@@ -148,7 +148,7 @@ impl View for ShardView {
     }
 
     fn state_hash(&self) -> u64 {
-        fold(self.0.state_hash())
+        fold_to_u64(self.0.state_hash())
     }
 }
 
@@ -230,7 +230,7 @@ pub fn machines(
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "folds 128 bits into their two halves")]
-const fn fold(hash: u128) -> u64 {
+const fn fold_to_u64(hash: u128) -> u64 {
     (hash >> 64) as u64 ^ hash as u64
 }
 

@@ -117,7 +117,7 @@ struct Inner {
     warnings: Arc<Warnings>,
     alarms: Arc<Alarms>,
     /// The task that bootstraps or joins a cluster.
-    join_task: Mutex<Option<JoinHandle<()>>>,
+    startup_task: Mutex<Option<JoinHandle<()>>>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
@@ -324,7 +324,7 @@ impl Cluster {
         query: MemberQuery,
         answer: impl Fn(Bytes) -> Option<Bytes> + Send + Sync + 'static,
     ) {
-        queries::answer(&self.0.transport, query, answer);
+        queries::register_handler(&self.0.transport, query, answer);
     }
 
     /// Lease statistics for each shard that this node leads.
@@ -388,10 +388,10 @@ impl Inner {
     async fn shutdown(&self) {
         self.stop.cancel();
         self.phase.send_replace(Phase::Waiting("the node is stopping".to_owned()));
-        let join_task = self.join_task.lock().take();
-        if let Some(join_task) = join_task {
+        let startup_task = self.startup_task.lock().take();
+        if let Some(startup_task) = startup_task {
             // The task stops between two steps, so it leaves nothing half done.
-            let _ = timeout(SHUTDOWN_TIMEOUT, join_task).await;
+            let _ = timeout(SHUTDOWN_TIMEOUT, startup_task).await;
         }
         if let Some(services) = self.services.get() {
             services.router.leaders().close_standing_leases().await;
@@ -417,9 +417,9 @@ impl Inner {
     /// Simulates a crash: peers are not notified, and pending work is dropped.
     #[cfg(test)]
     async fn kill(&self) {
-        let join_task = self.join_task.lock().take();
-        if let Some(join_task) = join_task {
-            join_task.abort();
+        let startup_task = self.startup_task.lock().take();
+        if let Some(startup_task) = startup_task {
+            startup_task.abort();
         }
         self.transport.shutdown();
         if let Some(services) = self.services.get() {

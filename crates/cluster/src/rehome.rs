@@ -172,8 +172,8 @@ impl Rehomer {
     ) -> Result<Reply, RehomeError> {
         let migration = Arc::new(Migration::new(control, next, level).ok_or(RequestError::Forming)?);
         tracing::info!(regions = migration.regions(), "copying used quota to the regions' new counters");
-        let copied = Arc::new(self.read(&migration, None).await?);
-        self.write(&migration, &copied, None).await?;
+        let copied = Arc::new(self.read_targets(&migration, None).await?);
+        self.charge_targets(&migration, &copied, None).await?;
         let reply = switch.await;
         // Without a reply the switch may have happened. If not, the second copy is harmless.
         if matches!(reply, Ok(Reply::Refused(_))) {
@@ -181,7 +181,12 @@ impl Rehomer {
         }
         sleep(SWITCH_TIME).await;
         match async {
-            self.write(&migration, &self.read(&migration, Some(&copied)).await?, Some(&copied)).await
+            self.charge_targets(
+                &migration,
+                &self.read_targets(&migration, Some(&copied)).await?,
+                Some(&copied),
+            )
+            .await
         }
         .await
         {

@@ -94,7 +94,13 @@ impl Router {
         let (to_peers, outgoing) = mpsc::channel(frames::FRAMES_MAX);
         let leaders =
             Leaders::new(local, control, notifier, to_transfer, to_peers, Arc::clone(&meters), stop.clone());
-        let host = NodeHost { leaders, transport, hint, timer: TokioTimer::new(), wake: Notify::new() };
+        let host = NodeHost {
+            leaders,
+            transport,
+            gossiped_leader: hint,
+            timer: TokioTimer::new(),
+            wake: Notify::new(),
+        };
         let core = leasehold_router::Router::new(host, meters);
         leasehold_task::spawn(deliver::run(core.clone(), stop.clone()));
         leasehold_task::spawn(stop.clone().run_until_cancelled_owned(frames::run(core.clone(), outgoing)));
@@ -223,9 +229,9 @@ impl Router {
             return Some(local.node);
         }
         local
-            .hint(group)
+            .remote_leader(group)
             // Gossip first: the last response can be of any age.
-            .or_else(|| (self.host().hint)(group))
+            .or_else(|| (self.host().gossiped_leader)(group))
             .or_else(|| self.core.last_leader(Group::Shard(shard)))
     }
 

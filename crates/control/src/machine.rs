@@ -224,7 +224,7 @@ impl Control {
         if let Some(node) = self.node_without(level) {
             return Err(Refusal::MemberBehind(node));
         }
-        self.keeping_rules_current(|control| control.level = level);
+        self.bump_rules_version_if_keys_change(|control| control.level = level);
         self.append_audit(at, by, format!("feature level {level}"));
         Ok(Reply::Done)
     }
@@ -237,13 +237,13 @@ impl Control {
             return Err(Refusal::MapConflict(self.map.epoch));
         }
         let epoch = if planted::is(Bug::EpochNotBumped) { self.map.epoch } else { map.epoch };
-        self.keeping_rules_current(|control| control.map = ShardMap { epoch, ..map });
+        self.bump_rules_version_if_keys_change(|control| control.map = ShardMap { epoch, ..map });
         Ok(Reply::Map(epoch))
     }
 
     /// Makes a change. If the same rules then map to other counter keys, they get a new version, so that
     /// nodes and sidecars load them again.
-    fn keeping_rules_current(&mut self, change: impl FnOnce(&mut Self)) {
+    fn bump_rules_version_if_keys_change(&mut self, change: impl FnOnce(&mut Self)) {
         let (map, shares) = (self.map.clone(), self.share_map());
         change(self);
         if self.share_map() != shares || (shares.is_some() && !self.map.has_homes_of(&map)) {

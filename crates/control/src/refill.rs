@@ -139,8 +139,8 @@ impl Control {
         names.into_iter().nth(region.into()).cloned()
     }
 
-    /// New home regions mean new shares and region indexes. Below the feature level of refill leases, older
-    /// binaries must reach the same state.
+    /// Forgets all phases, because new home regions change the shares and region indexes. Does nothing below
+    /// the feature level of refill leases, where the state must equal that of older binaries.
     pub(crate) fn reset_refills(&mut self) {
         if self.feature_level() >= FeatureLevels::REFILL_LEASES {
             self.refills = Refills { version: self.refills.version.saturating_add(1), ..Refills::default() };

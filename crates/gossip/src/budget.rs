@@ -26,7 +26,7 @@ const SWEEP_EVERY_NANOS: u64 = 100_000_000;
 
 /// Buckets by source. Time is nanoseconds since any fixed point.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct SourceRateLimiter {
     sources: BTreeMap<IpAddr, Bucket>,
     shared: Bucket,
     swept_at: Option<u64>,
@@ -38,7 +38,7 @@ struct Bucket {
     at: u64,
 }
 
-impl Budget {
+impl SourceRateLimiter {
     pub(crate) fn new() -> Self {
         Self { sources: BTreeMap::new(), shared: Bucket::full(0), swept_at: None }
     }

@@ -99,7 +99,7 @@ pub struct Counts {
     pub heard: u64,
     /// Datagrams that were sent.
     pub sent: u64,
-    /// Messages whose delta was truncated to fit a datagram. The rest follows in the next exchange.
+    /// Messages whose state updates were truncated to fit a datagram. The rest follows in the next exchange.
     pub trimmed: u64,
     /// How often the gossip task had to be started again.
     pub restarts: u64,

@@ -27,7 +27,7 @@ use crate::members::{MemberTable, Members};
 use crate::seal::KeyRing;
 use crate::seeds::Seeds;
 use crate::state::{LeaderHint, Load, Profile};
-use crate::transport::{Endpoint, SealedTransport};
+use crate::transport::{EncryptedTransport, Endpoint};
 use supervisor::Supervisor;
 
 /// A running gossip service. Dropping it stops it immediately; [`Gossip::shutdown`] notifies the other nodes first.
@@ -79,8 +79,7 @@ impl Gossip {
         // It rises with every start of the node, so peers do not take the new datagrams for replays.
         let incarnation = config.boot;
         let endpoint = Arc::new(Endpoint::new(config.id, incarnation, socket, keys, Arc::clone(&counters)));
-        // Sealed: datagrams are encrypted and authenticated.
-        let transport = Box::new(SealedTransport(Arc::clone(&endpoint)));
+        let transport = Box::new(EncryptedTransport(Arc::clone(&endpoint)));
         Ok(Self::run(config, address, endpoint, transport, counters))
     }
 

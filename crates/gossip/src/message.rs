@@ -5,7 +5,7 @@
 //! and a delta, for an ACK a delta. A delta is a run of zstd blocks that hold operations: a node, then its values in
 //! the order of their versions. Integers are little-endian. Pinned to the chitchat version in `Cargo.toml`.
 //!
-//! Invariant: a message that passes [`Checker::check`] neither exceeds the decompression limit nor trips an assertion
+//! Invariant: a message that passes [`MessageValidator::check`] neither exceeds the decompression limit nor trips an assertion
 //! in chitchat. A prefix of a delta that ends after a value is a valid delta, so truncation is safe.
 
 mod bytes;
@@ -13,7 +13,7 @@ mod bytes;
 #[cfg(test)]
 mod tests;
 
-use crate::seal::OVERHEAD;
+use crate::seal::OVERHEAD as ENCRYPTION_OVERHEAD;
 use bytes::Bytes;
 
 /// The maximum number of ids, one per node incarnation. Messages with more are dropped, and a node that accumulates
@@ -36,7 +36,7 @@ const NAME_MAX: usize = 64;
 const VERSION_MAX: u64 = 1 << 60;
 
 /// Datagrams are truncated to fit one Ethernet frame, unless the digest leaves too little space for a delta.
-const DATAGRAM_TARGET: usize = 1_400;
+const DATAGRAM_BYTES_TARGET: usize = 1_400;
 
 /// The space that a delta always gets, so that a large digest cannot starve updates. It fits a node id and the longest
 /// value uncompressed.
@@ -67,21 +67,20 @@ pub(crate) struct Malformed(pub(crate) &'static str);
 
 /// Validates and truncates messages, reusing its decompression buffer.
 #[derive(Debug, Default)]
-pub(crate) struct Checker {
+pub(crate) struct MessageValidator {
     /// The decompressed operations of the last delta.
     operations: Vec<u8>,
     /// Where in `operations` a prefix may end.
     truncation_points: Vec<usize>,
 }
 
-/// An outgoing message.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Fitted {
+pub(crate) enum Outgoing {
     Whole(Vec<u8>),
     Truncated(Vec<u8>),
 }
 
-impl Checker {
+impl MessageValidator {
     /// Checks everything that chitchat assumes without checking.
     ///
     /// # Errors
@@ -94,20 +93,21 @@ impl Checker {
     ///
     /// # Errors
     /// [`Malformed`]: receivers would drop it.
-    pub(crate) fn fit(&mut self, message: Vec<u8>) -> Result<Fitted, Malformed> {
-        let Some(delta_at) = self.delta_at(&message)? else { return Ok(Fitted::Whole(message)) };
-        let target = (DATAGRAM_TARGET - OVERHEAD).max(delta_at + DELTA_BYTES_MIN);
+    pub(crate) fn truncate_to_datagram(&mut self, message: Vec<u8>) -> Result<Outgoing, Malformed> {
+        let Some(delta_at) = self.delta_at(&message)? else { return Ok(Outgoing::Whole(message)) };
+        let target = (DATAGRAM_BYTES_TARGET - ENCRYPTION_OVERHEAD).max(delta_at + DELTA_BYTES_MIN);
         if message.len() <= target {
-            return Ok(Fitted::Whole(message));
+            return Ok(Outgoing::Whole(message));
         }
         let room = target - delta_at;
-        let fitting =
-            self.truncation_points.partition_point(|end| blocks(&self.operations[..*end]).len() <= room);
+        let fitting = self
+            .truncation_points
+            .partition_point(|end| compress_blocks(&self.operations[..*end]).len() <= room);
         let end = fitting.checked_sub(1).map_or(0, |last| self.truncation_points[last]);
         let mut cut = message;
         cut.truncate(delta_at);
-        cut.extend(blocks(&self.operations[..end]));
-        Ok(Fitted::Truncated(cut))
+        cut.extend(compress_blocks(&self.operations[..end]));
+        Ok(Outgoing::Truncated(cut))
     }
 
     /// Validates the message and returns the offset of its delta, if any.
@@ -264,7 +264,7 @@ const fn check_version(version: u64) -> Result<(), Malformed> {
 }
 
 /// Encodes operations as compressed blocks.
-fn blocks(operations: &[u8]) -> Vec<u8> {
+fn compress_blocks(operations: &[u8]) -> Vec<u8> {
     let mut written = Vec::with_capacity(operations.len() / 2);
     for block in operations.chunks(BLOCK_LEN) {
         let mut buffer = vec![0; block.len()];

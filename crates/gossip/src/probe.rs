@@ -1,4 +1,5 @@
-//! Tests whether a gossip port responds, using an encrypted request with an empty digest.
+//! Tests whether a gossip port responds, using an encrypted request whose *digest*, the list of known nodes, is
+//! empty.
 //!
 //! Invariant: a probe never changes a node's member table.
 
@@ -12,8 +13,10 @@ use rand::RngCore;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
-use crate::message::Checker;
-use crate::seal::{Incarnation, KeyRing, NONCE_LEN, OVERHEAD, Opener, PLAIN_MAX, Sealer};
+use crate::message::MessageValidator;
+use crate::seal::{
+    Incarnation, KeyRing, NONCE_LEN, OVERHEAD as ENCRYPTION_OVERHEAD, Opener, PLAIN_MAX, Sealer,
+};
 
 /// Attempts within the timeout, since datagrams can be lost.
 const TRIES: u32 = 3;
@@ -60,10 +63,10 @@ pub async fn probe(
 
 /// Whether a datagram of the cluster arrives in time.
 async fn answered(socket: &UdpSocket, keys: &KeyRing, until: Instant) -> io::Result<bool> {
-    let mut datagram = vec![0; PLAIN_MAX + OVERHEAD];
+    let mut datagram = vec![0; PLAIN_MAX + ENCRYPTION_OVERHEAD];
     while let Ok(received) = timeout_at(until, socket.recv(&mut datagram)).await {
         let opened = Opener::default().open(keys, &datagram[..received?]);
-        if opened.is_ok_and(|opened| Checker::default().check(&opened.message).is_ok()) {
+        if opened.is_ok_and(|opened| MessageValidator::default().check(&opened.message).is_ok()) {
             return Ok(true);
         }
     }

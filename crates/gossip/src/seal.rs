@@ -32,8 +32,8 @@ pub const NONCE_LEN: usize = 24;
 /// What sealing adds to a message, in bytes.
 pub const OVERHEAD: usize = HEADER_LEN + TAG_LEN;
 
-/// The maximum plaintext size in bytes, which fits the digest of [`crate::IDS_MAX`] nodes and a delta. Up to about 20
-/// nodes, a message fits one Ethernet frame; larger ones are fragmented by IP.
+/// The maximum plaintext size in bytes, which fits the state versions of [`crate::IDS_MAX`] nodes and some
+/// updates. Up to about 20 nodes, a message fits one Ethernet frame; larger ones are fragmented by IP.
 pub const PLAIN_MAX: usize = 20 * 1024;
 
 /// The maximum number of replay windows. The least recently used is evicted, after which that sender's datagrams can be

@@ -97,8 +97,7 @@ pub struct FieldError {
 pub(crate) struct Decoded {
     /// None until its name and addresses are known.
     pub(crate) profile: Option<Profile>,
-    /// Whether it said that it is leaving.
-    pub(crate) left: bool,
+    pub(crate) is_leaving: bool,
     pub(crate) invalid_values: u64,
 }
 
@@ -148,8 +147,7 @@ impl Profile {
     }
 }
 
-/// The key and text by which a node says that it is leaving.
-pub(crate) const LEAVING: (&str, &str) = (LEFT, "1");
+pub(crate) const LEAVING_KEY_VALUE: (&str, &str) = (LEFT, "1");
 
 /// Decodes the values of `node`, skipping invalid ones.
 pub(crate) fn decode<'a>(node: NodeId, values: impl Iterator<Item = (&'a str, &'a str)>) -> Decoded {
@@ -169,8 +167,8 @@ pub(crate) fn decode<'a>(node: NodeId, values: impl Iterator<Item = (&'a str, &'
             RULES => digits::read(text).map(|version| profile.rules = RulesVersion(version)).is_some(),
             LOAD => read_load(text).map(|load| profile.load = load).is_some(),
             LEFT => {
-                decoded.left = text == LEAVING.1;
-                decoded.left
+                decoded.is_leaving = text == LEAVING_KEY_VALUE.1;
+                decoded.is_leaving
             }
             _ => hints::decode(key, text, node, &mut profile.hints),
         };

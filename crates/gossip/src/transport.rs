@@ -21,13 +21,15 @@ use tokio::net::UdpSocket;
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::budget::Budget;
+use crate::budget::SourceRateLimiter;
 use crate::counters::{Counters, Reason};
-use crate::message::{Checker, Fitted, Malformed};
-use crate::seal::{Incarnation, KeyRing, NONCE_LEN, OVERHEAD, Opener, PLAIN_MAX, Sealer};
+use crate::message::{Malformed, MessageValidator, Outgoing};
+use crate::seal::{
+    Incarnation, KeyRing, NONCE_LEN, OVERHEAD as ENCRYPTION_OVERHEAD, Opener, PLAIN_MAX, Sealer,
+};
 
 /// The longest datagram that is opened.
-const DATAGRAM_MAX: usize = PLAIN_MAX + OVERHEAD;
+const DATAGRAM_MAX: usize = PLAIN_MAX + ENCRYPTION_OVERHEAD;
 
 /// The delay after a receive error, so that a persistent error does not cause a busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
@@ -49,10 +51,9 @@ pub(crate) struct Endpoint {
 
 #[derive(Debug)]
 struct Inbound {
-    /// The rate limit per source address.
-    budget: Budget,
+    limiter: SourceRateLimiter,
     opener: Opener,
-    checker: Checker,
+    validator: MessageValidator,
 }
 
 impl Endpoint {
@@ -63,8 +64,11 @@ impl Endpoint {
         keys: KeyRing,
         counters: Arc<Counters>,
     ) -> Self {
-        let inbound =
-            Inbound { budget: Budget::new(), opener: Opener::default(), checker: Checker::default() };
+        let inbound = Inbound {
+            limiter: SourceRateLimiter::new(),
+            opener: Opener::default(),
+            validator: MessageValidator::default(),
+        };
         Self {
             own,
             socket,
@@ -81,11 +85,11 @@ impl Endpoint {
     }
 
     /// Rate-limits, decrypts, validates and decodes a datagram.
-    fn admit(&self, datagram: &[u8], from: SocketAddr) -> Result<ChitchatMessage, Reason> {
+    fn accept_datagram(&self, datagram: &[u8], from: SocketAddr) -> Result<ChitchatMessage, Reason> {
         let keys = self.keys.read().clone();
         let now = u64::try_from(self.opened_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let mut inbound = self.inbound.lock();
-        if !inbound.budget.take(from.ip(), now) {
+        if !inbound.limiter.take(from.ip(), now) {
             return Err(Reason::Budget);
         }
         let opened = inbound.opener.open(&keys, datagram)?;
@@ -96,13 +100,13 @@ impl Endpoint {
             debug!(sender = %opened.sender, %error, "malformed gossip message");
             Reason::Malformed
         };
-        read(&mut inbound.checker, &opened.message).map_err(|error| malformed(&error))
+        read(&mut inbound.validator, &opened.message).map_err(|error| malformed(&error))
     }
 
-    fn seal(&self, checker: &mut Checker, message: &ChitchatMessage) -> Result<Vec<u8>, Reason> {
-        let message = match checker.fit(message.serialize_to_vec()) {
-            Ok(Fitted::Whole(message)) => message,
-            Ok(Fitted::Truncated(message)) => {
+    fn seal(&self, validator: &mut MessageValidator, message: &ChitchatMessage) -> Result<Vec<u8>, Reason> {
+        let message = match validator.truncate_to_datagram(message.serialize_to_vec()) {
+            Ok(Outgoing::Whole(message)) => message,
+            Ok(Outgoing::Truncated(message)) => {
                 self.counters.count_truncated();
                 message
             }
@@ -122,40 +126,44 @@ impl Endpoint {
 }
 
 /// Validates a message, then lets chitchat decode it.
-fn read(checker: &mut Checker, message: &[u8]) -> Result<ChitchatMessage, Malformed> {
-    checker.check(message)?;
+fn read(validator: &mut MessageValidator, message: &[u8]) -> Result<ChitchatMessage, Malformed> {
+    validator.check(message)?;
     ChitchatMessage::deserialize(&mut &*message).map_err(|_| Malformed("chitchat can't read it"))
 }
 
 /// Whether a decrypted message is valid. For fuzzing.
 #[must_use]
 pub fn inspect(message: &[u8]) -> bool {
-    read(&mut Checker::default(), message).is_ok()
+    read(&mut MessageValidator::default(), message).is_ok()
 }
 
 /// Gives chitchat the same endpoint after each restart.
-pub(crate) struct SealedTransport(pub(crate) Arc<Endpoint>);
+pub(crate) struct EncryptedTransport(pub(crate) Arc<Endpoint>);
 
 #[async_trait]
-impl Transport for SealedTransport {
+impl Transport for EncryptedTransport {
     async fn open(&self, _listen_addr: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let buffer = vec![0; DATAGRAM_MAX + 1].into_boxed_slice();
-        Ok(Box::new(SealedSocket { endpoint: Arc::clone(&self.0), buffer, checker: Checker::default() }))
+        Ok(Box::new(EncryptedSocket {
+            endpoint: Arc::clone(&self.0),
+            buffer,
+            validator: MessageValidator::default(),
+        }))
     }
 }
 
-struct SealedSocket {
+struct EncryptedSocket {
     endpoint: Arc<Endpoint>,
     /// One byte longer than the longest datagram, so that a longer one is seen to be too long.
     buffer: Box<[u8]>,
-    checker: Checker,
+    validator: MessageValidator,
 }
 
 #[async_trait]
-impl Socket for SealedSocket {
+impl Socket for EncryptedSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let endpoint = &self.endpoint;
-        match endpoint.seal(&mut self.checker, &message) {
+        match endpoint.seal(&mut self.validator, &message) {
             Err(reason) => endpoint.counters.dropped(reason),
             Ok(datagram) => match endpoint.socket.send_to(&datagram, to).await {
                 Ok(_) => endpoint.counters.sent(),
@@ -173,7 +181,7 @@ impl Socket for SealedSocket {
         let mut drops = 0_u32;
         loop {
             let reason = match self.endpoint.socket.recv_from(&mut self.buffer).await {
-                Ok((len, from)) => match self.endpoint.admit(&self.buffer[..len], from) {
+                Ok((len, from)) => match self.endpoint.accept_datagram(&self.buffer[..len], from) {
                     Ok(message) => {
                         self.endpoint.counters.count_accepted();
                         return Ok((from, message));

@@ -61,7 +61,7 @@ pub fn assign(layout: &Layout, members: &[Member], before: &ShardMap) -> Result<
     let mut after = before.clone();
     let count = usize::try_from(layout.shards.count()).expect("at most 1,024 shards");
     after.shards.resize(count, Placement::default());
-    for (home, shards) in pools(&after) {
+    for (home, shards) in shards_by_home(&after) {
         let home = home.or_else(|| only_region(&after, &shards, members));
         let in_home_region: Vec<&Member> = eligible
             .iter()
@@ -72,15 +72,14 @@ pub fn assign(layout: &Layout, members: &[Member], before: &ShardMap) -> Result<
         place(&mut after, &shards, pool, layout.replicas);
     }
     let candidates: Vec<&Member> = eligible.into_iter().filter(|member| member.may_lead()).collect();
-    leaders::prefer(&mut after, &candidates, None);
+    leaders::balance_preferred_leaders(&mut after, &candidates, None);
     if after != *before {
         after.epoch = Epoch(before.epoch.0 + 1);
     }
     Ok(after)
 }
 
-/// Shards by home region.
-fn pools(map: &ShardMap) -> BTreeMap<Option<Arc<str>>, Vec<ShardId>> {
+fn shards_by_home(map: &ShardMap) -> BTreeMap<Option<Arc<str>>, Vec<ShardId>> {
     let mut pools: BTreeMap<_, Vec<ShardId>> = BTreeMap::new();
     for (shard, placement) in (0..).map(ShardId).zip(&map.shards) {
         pools.entry(placement.home.clone()).or_default().push(shard);
@@ -113,8 +112,8 @@ fn place(map: &mut ShardMap, shards: &[ShardId], pool: &[&Member], replicas: usi
     let caps = quotas(shards.len(), replicas, pool, &zone, zones.len(), &held);
     let order: Vec<Vec<usize>> = shards.iter().map(|shard| preference(*shard, pool)).collect();
     let mut matching = Matching::new(held, caps, zone, replicas.div_ceil(zones.len()));
-    shed(&mut matching, &order);
-    fill(&mut matching, &order, replicas);
+    remove_excess_replicas(&mut matching, &order);
+    add_missing_replicas(&mut matching, &order, replicas);
     for (row, shard) in shards.iter().enumerate() {
         map.shards[index(*shard)].replicas =
             matching.assigned[row].iter().map(|&node| pool[node].id).collect();
@@ -169,7 +168,7 @@ fn quotas(
 }
 
 /// Removes replicas beyond a zone's limit, then those beyond a node's quota, least preferred first.
-fn shed(matching: &mut Matching, order: &[Vec<usize>]) {
+fn remove_excess_replicas(matching: &mut Matching, order: &[Vec<usize>]) {
     for (shard, preferred) in order.iter().enumerate() {
         for &node in preferred.iter().rev() {
             let zone = matching.zone[node];
@@ -197,7 +196,7 @@ fn shed(matching: &mut Matching, order: &[Vec<usize>]) {
 
 /// Adds missing replicas, relaxing constraints as needed: first move other replicas, then ignore zones, then ignore
 /// quotas.
-fn fill(matching: &mut Matching, order: &[Vec<usize>], replicas: usize) {
+fn add_missing_replicas(matching: &mut Matching, order: &[Vec<usize>], replicas: usize) {
     matching.pinned = matching
         .assigned
         .iter()

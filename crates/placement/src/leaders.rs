@@ -12,7 +12,7 @@ use crate::{Member, ShardMap};
 /// Sets every shard's preferred leader among the replicas whose nodes may lead, as `members` says.
 pub fn prefer_leaders(map: &mut ShardMap, members: &[Member]) {
     let candidates: Vec<&Member> = members.iter().filter(|member| member.may_lead()).collect();
-    prefer(map, &candidates, None);
+    balance_preferred_leaders(map, &candidates, None);
 }
 
 /// Sets one shard's preferred leader and rebalances the others, so that the next rebalance does not undo it. It still
@@ -27,12 +27,12 @@ pub fn prefer_leader(map: &mut ShardMap, members: &[Member], shard: ShardId, to:
         return false;
     }
     placement.leader = Some(to);
-    prefer(map, &candidates, Some(index));
+    balance_preferred_leaders(map, &candidates, Some(index));
     true
 }
 
 /// The leader of shard `pinned` is not changed.
-pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], pinned: Option<usize>) {
+pub(crate) fn balance_preferred_leaders(map: &mut ShardMap, eligible: &[&Member], pinned: Option<usize>) {
     let order: Vec<Vec<usize>> = (0..)
         .map(ShardId)
         .zip(&map.shards)

@@ -7,8 +7,8 @@ use siphasher::sip::SipHasher13;
 
 /// The rendezvous hash of the pair. Higher is preferred.
 ///
-/// Weights act through quotas, not through scores: a score only breaks ties among placements that are equally
-/// fair.
+/// Node weights determine how many replicas each node gets, and do not enter the score. It only breaks ties
+/// among equally balanced placements.
 pub(crate) fn rendezvous_score(shard: ShardId, node: NodeId) -> u64 {
     let mut hasher = SipHasher13::new();
     (shard.0, node.0).hash(&mut hasher);

@@ -23,7 +23,7 @@ pub struct ShareMap {
     /// The [`MARK_BITS`] of its keys: a hash of the map.
     mark: u64,
     /// If replicated, how many shards of each region hold copies: as many as the smallest region has.
-    peer_groups: Option<usize>,
+    copy_shards_per_region: Option<usize>,
     by_shard: Arc<[u8]>,
     by_region: Arc<[Vec<ShardId>]>,
 }
@@ -48,7 +48,7 @@ impl ShareMap {
         (!has_gap).then(|| Self {
             shards,
             mark: hash & MARK_BITS,
-            peer_groups: None,
+            copy_shards_per_region: None,
             by_shard: by_shard.into(),
             by_region: by_region.into(),
         })
@@ -68,25 +68,25 @@ impl ShareMap {
     /// region do so in all.
     #[must_use]
     pub fn replicated(self) -> Self {
-        Self { peer_groups: self.by_region.iter().map(Vec::len).min(), ..self }
+        Self { copy_shards_per_region: self.by_region.iter().map(Vec::len).min(), ..self }
     }
 
     /// The same home regions, with a share in each.
     #[must_use]
     pub fn divided(self) -> Self {
-        Self { peer_groups: None, ..self }
+        Self { copy_shards_per_region: None, ..self }
     }
 
     /// Whether regions hold copies rather than shares.
     #[must_use]
     pub const fn is_replicated(&self) -> bool {
-        self.peer_groups.is_some()
+        self.copy_shards_per_region.is_some()
     }
 
     /// The shard of `region` that holds the copies of the counters on `shard`.
     #[must_use]
     pub fn peer(&self, shard: ShardId, region: u8) -> Option<ShardId> {
-        let own = &self.by_region[usize::from(self.region_of(shard)?)][..self.peer_groups?];
+        let own = &self.by_region[usize::from(self.region_of(shard)?)][..self.copy_shards_per_region?];
         self.by_region.get(usize::from(region))?.get(own.iter().position(|&other| other == shard)?).copied()
     }
 
@@ -128,7 +128,7 @@ impl ShareMap {
     pub fn key(&self, key: Key, region: u8) -> Key {
         let marked = Key { high: key.high, low: (key.low & !MARK_BITS) | self.mark().1 };
         let shards = &self.by_region[usize::from(region)];
-        self.shards.place_among(marked, &shards[..self.peer_groups.unwrap_or(shards.len())])
+        self.shards.place_among(marked, &shards[..self.copy_shards_per_region.unwrap_or(shards.len())])
     }
 
     /// The keys of all shares, by region.

@@ -49,8 +49,7 @@ impl RestoreDir {
         self.node
     }
 
-    /// The directory that holds the replicas.
-    pub(crate) fn groups(&self) -> PathBuf {
+    pub(crate) fn replicas_dir(&self) -> PathBuf {
         self.path.join(GROUPS_DIR)
     }
 

@@ -1,4 +1,5 @@
-//! Builds an archive by fetching each group's state from its leader in turn.
+//! Builds an archive (a backup file) by fetching each group's state from its leader in turn. The leader encodes
+//! the state once, as an *export*, and serves it in *pieces*. It becomes one *part* of the archive.
 //!
 //! Invariant: each group's state comes from a single export. The control group is fetched last, so that its rules are never
 //! older than the counters. A slow reader applies backpressure: memory holds one state on its leader and a few pieces here.
@@ -125,7 +126,7 @@ async fn send_group(
 }
 
 /// One group's whole state, from its leader.
-pub(crate) async fn state(backups: &Backups, group: GroupId) -> Result<Vec<u8>, SaveError> {
+pub(crate) async fn fetch_group_state(backups: &Backups, group: GroupId) -> Result<Vec<u8>, SaveError> {
     let first = first_piece(backups, group).await?;
     let mut state = first.piece.to_vec();
     while let Some(offset) = u64::try_from(state.len()).ok().filter(|&offset| offset < first.bytes) {

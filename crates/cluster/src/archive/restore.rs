@@ -167,7 +167,7 @@ fn write_groups(
     while let Some((part, state)) = reader.next()? {
         let group = GroupId(part.group);
         let state = initial_state(group, &state, into, new)?;
-        store_initial_replica(&data.groups(), group, &voters, &state).map_err(|source| {
+        store_initial_replica(&data.replicas_dir(), group, &voters, &state).map_err(|source| {
             RestoreError::Write { what: Section::Group(group).to_string(), path: into.data.clone(), source }
         })?;
     }

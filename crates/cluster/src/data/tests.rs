@@ -116,12 +116,12 @@ async fn empty_replicas_are_removed() {
     let id = EntryId { term: 0, node: 0, index: 0 };
     log.write(GroupId(2), Change::Append(vec![Entry { id, data: b"x".as_slice().into() }])).await.unwrap();
     for group in ["1", "2", "3", "4.removed"] {
-        std::fs::create_dir_all(data.groups().join(group)).unwrap();
+        std::fs::create_dir_all(data.replicas_dir().join(group)).unwrap();
     }
-    std::fs::write(data.groups().join("3/unfinished"), b"x").unwrap();
+    std::fs::write(data.replicas_dir().join("3/unfinished"), b"x").unwrap();
     data.remove_empty_replicas(&log).unwrap();
     let mut left: Vec<_> =
-        std::fs::read_dir(data.groups()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        std::fs::read_dir(data.replicas_dir()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     left.sort();
     assert_eq!(left, ["2", "3", "4.removed"]);
 }

@@ -44,7 +44,12 @@ pub(crate) async fn gather(context: &Context, tenant: Option<TenantId>, most: u3
     let fan_out = FanOut { kind: calls::LEASES, payload: request.encode(), within: TIMEOUT };
     let own = local_reply(&context.runner, request);
     let replies = fan_out
-        .ask_with_own((context.node, &context.transport), context.reachable_nodes(), own, LeasesReply::decode)
+        .call_including_self(
+            (context.node, &context.transport),
+            context.reachable_nodes(),
+            own,
+            LeasesReply::decode,
+        )
         .await;
     let shards = context.control().map().shards.len();
     merge(replies, shards, usize::try_from(most).unwrap_or(usize::MAX))

@@ -48,7 +48,7 @@ impl MemberQuery {
 }
 
 /// Registers the handler of a query. The handler returns `None` for a malformed payload.
-pub(crate) fn answer(
+pub(crate) fn register_handler(
     transport: &Transport,
     query: MemberQuery,
     answer: impl Fn(Bytes) -> Option<Bytes> + Send + Sync + 'static,
@@ -64,7 +64,7 @@ pub(crate) fn answer(
 pub(crate) async fn ask_all(context: &Context, query: MemberQuery, payload: Bytes) -> Vec<MemberReply> {
     let names = other_member_names(&context.control(), context.node);
     let fan_out = FanOut { kind: query.kind(), payload, within: TIMEOUT };
-    let responses = fan_out.ask(&context.transport, names.keys().copied()).await;
+    let responses = fan_out.call(&context.transport, names.keys().copied()).await;
     let to_reply = |PeerReply { node, answer, .. }| {
         Some(MemberReply { node, name: Arc::clone(names.get(&node)?), answer })
     };

@@ -35,7 +35,12 @@ pub(crate) async fn gather(context: &Context, id: RequestId) -> RequestOutcome {
     let fan_out = FanOut { kind: calls::REPLY_LOOKUP, payload: request.encode(), within: TIMEOUT };
     let own = std::future::ready(local_reply(&context.runner, request));
     let replies = fan_out
-        .ask_with_own((context.node, &context.transport), context.reachable_nodes(), own, LookupReply::decode)
+        .call_including_self(
+            (context.node, &context.transport),
+            context.reachable_nodes(),
+            own,
+            LookupReply::decode,
+        )
         .await;
     merge(replies, context.control().map().shards.len())
 }

@@ -36,7 +36,7 @@ pub(crate) async fn ask_all(
 ) -> Statuses {
     let fan_out = FanOut { kind: calls::STATUS, payload: request.clone().encode(), within };
     fan_out
-        .ask_with_own(
+        .call_including_self(
             (context.node, &context.transport),
             nodes,
             local_reply(context, request),

@@ -1,4 +1,4 @@
-//! Machines as the consensus crate sees them.
+//! The state machines of shards and of the control group, through the interface that Raft uses.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -159,6 +159,7 @@ fn a_standing_lease_its_usage_and_takeovers_survive_the_log_and_a_snapshot() {
     });
     let (mut machine, mut direct) =
         (ShardMachine::new(Bounds::default(), &clock), Shard::new(Bounds::default()));
+    // Two leaders hold the standing lease in turn. The first never closes it, which causes a takeover.
     for holder in [1, 2] {
         let at = Stamp(Nanos::from_secs(holder).0);
         let charge = |limit| Charge {

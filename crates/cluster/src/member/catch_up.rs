@@ -13,7 +13,7 @@ use leasehold_model::{NodeId, ShardId};
 use leasehold_placement::NodeState;
 use tokio::time::{Instant, sleep};
 
-use super::replicas::{ALARM_LASTS, STUCK_AFTER};
+use super::replicas::{REPEATED_ALARM_DURATION, STUCK_AFTER};
 use super::{Inner, contact, each_second};
 use crate::inspect::group_view::GroupView;
 use crate::inspect::status::{self, Statuses};
@@ -53,7 +53,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
                 inner.alarms.raise(
                     Alarm::Lagging,
                     format!("not ready after {} s: {why}", began.elapsed().as_secs()),
-                    ALARM_LASTS,
+                    REPEATED_ALARM_DURATION,
                 );
             }
             inner.readiness.set_caught_up(state);

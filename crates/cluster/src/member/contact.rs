@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::catch_up::is_dead;
 use super::readiness::LeaderContact;
 use super::{Inner, Phase, Services, each_second, replicas};
-use crate::membership::reconcile::is_leaving_empty;
+use crate::membership::reconcile::is_leaving_with_shards_moved;
 use crate::peers::calls::{DISCOVER, JOIN, STATUS};
 use crate::peers::resolve;
 
@@ -89,7 +89,7 @@ async fn poll_leader(inner: &Inner, services: &Services) -> Option<Leader> {
         let Some(node) = candidates.pop() else { break };
         let Some(replica) = control_replica(inner, node).await else { continue };
         if replica.serving {
-            inner.readiness.note_committed(replica.committed);
+            inner.readiness.record_first_commit_index(replica.committed);
             let votes = replica.voters.iter().any(|voters| voters.contains(&me));
             let contact = if votes || replica.learners.contains(&me) {
                 LeaderContact::Member
@@ -116,14 +116,13 @@ fn is_stale(inner: &Inner, control: &Control) -> bool {
     if control.cluster().is_none() || inner.readiness.is_dead() || is_dead(control, inner.data.node()) {
         return true;
     }
-    // This node's discovery request carries its registration.
-    let own = &inner.bootstrap_state.request().record;
+    let own = &inner.bootstrap_state.discovery_request().record;
     let known = control.nodes().get(&own.id);
     known.is_some_and(|known| NodeRecord { standing: own.standing, ..known.clone() } != *own)
 }
 
 async fn register(inner: &Inner, services: &Services, leader: NodeId) {
-    let command = Command::Register(inner.bootstrap_state.request().record.clone());
+    let command = Command::Register(inner.bootstrap_state.discovery_request().record.clone());
     match services.router.command(command, Instant::now() + REGISTER_TIMEOUT).await {
         // `Replaced`: this node was declared dead.
         Ok(Reply::Refused(Refusal::Replaced(_))) if was_leaving(inner) => {
@@ -152,10 +151,10 @@ async fn register(inner: &Inner, services: &Services, leader: NodeId) {
 async fn rejoin(inner: &Inner, services: &Services, leader: NodeId) {
     let request = JoinRequest {
         name: inner.config.name.clone(),
-        record: inner.bootstrap_state.request().record.clone(),
+        record: inner.bootstrap_state.discovery_request().record.clone(),
     };
     let reply = if leader == inner.data.node() {
-        Some(services.joins.admit(request).await)
+        Some(services.join_handler.admit(request).await)
     } else {
         let answer =
             inner.transport.call(leader, JOIN, GroupId::CONTROL, request.encode(), REGISTER_TIMEOUT).await;
@@ -186,7 +185,7 @@ async fn rejoin(inner: &Inner, services: &Services, leader: NodeId) {
 
 /// Whether the local control state shows that this node's decommission has moved all its replicas.
 fn was_leaving(inner: &Inner) -> bool {
-    *inner.decommissioned.borrow() || is_leaving_empty(&inner.control.borrow(), inner.data.node())
+    *inner.decommissioned.borrow() || is_leaving_with_shards_moved(&inner.control.borrow(), inner.data.node())
 }
 
 /// Updates the addresses of disconnected peers from the seeds and from gossip, since they may have changed while this node
@@ -196,11 +195,11 @@ async fn rediscover_peers(inner: &Inner) -> Vec<String> {
     let Some(me) = inner.transport.identity() else { return foreign_seeds };
     let disconnected = |node: NodeId| node != me.node && !inner.transport.peers().contains(&(node, true));
     let mut targets = Vec::new();
-    for seed in &inner.bootstrap_state.request().seeds {
-        targets.extend(resolve::targets(seed).await);
+    for seed in &inner.bootstrap_state.discovery_request().seeds {
+        targets.extend(resolve::addresses_to_dial(seed).await);
     }
     for seed in &targets {
-        let request = inner.bootstrap_state.request().clone().encode();
+        let request = inner.bootstrap_state.discovery_request().clone().encode();
         let answer = inner.transport.call_address(seed, DISCOVER, request, PROBE_TIMEOUT).await;
         match answer {
             Ok((Some(peer), _)) if peer.cluster != me.cluster => foreign_seeds.push(seed.clone()),

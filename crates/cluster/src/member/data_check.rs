@@ -12,18 +12,18 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{Inner, Phase, services};
 use crate::error::StartError;
-use crate::membership::misplaced::{ClusterProbe, describe};
+use crate::membership::misplaced::{ClusterProbe, misplaced_message};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const ISOLATED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the services now, or in the background once the check passes.
-pub(super) async fn start_when_valid(inner: &Arc<Inner>) -> Result<(), StartError> {
+pub(super) async fn start_unless_data_is_foreign(inner: &Arc<Inner>) -> Result<(), StartError> {
     let Some(why) = misplaced(inner).await? else { return services::start(inner, Vec::new()).await };
     let mut last_message = String::new();
     report(inner, &mut last_message, why);
     let waiting = Arc::clone(inner);
-    let join_task = tokio::spawn(async move {
+    let startup_task = tokio::spawn(async move {
         let stop = waiting.stop.clone();
         let belongs = async {
             loop {
@@ -43,8 +43,7 @@ pub(super) async fn start_when_valid(inner: &Arc<Inner>) -> Result<(), StartErro
             waiting.fatal.report(&error.to_string());
         }
     });
-    // Shutdown waits for this startup task.
-    *inner.join_task.lock() = Some(join_task);
+    *inner.startup_task.lock() = Some(startup_task);
     Ok(())
 }
 
@@ -79,7 +78,7 @@ async fn misplaced(inner: &Inner) -> Result<Option<String>, StartError> {
     let Some(cluster) = inner.bootstrap_state.cluster() else { return Ok(None) };
     let initial_members = inner
         .bootstrap_state
-        .own_bootstrap_record()
+        .bootstrap_record_of_joined_cluster()
         .map(|bootstrap_record| bootstrap_record.founders)
         .unwrap_or_default();
     let initial_members =
@@ -87,9 +86,10 @@ async fn misplaced(inner: &Inner) -> Result<Option<String>, StartError> {
     let peers = inner.data.peers()?.into_iter().map(|(_, address)| address.to_string());
     let probe = ClusterProbe {
         me: Identity { cluster: ClusterId(cluster.0), node: inner.data.node() },
-        request: inner.bootstrap_state.request().clone(),
+        request: inner.bootstrap_state.discovery_request().clone(),
         known_peers: initial_members.chain(peers).collect(),
     };
-    let foreign_seeds = probe.ask(&inner.transport).await;
-    Ok(foreign_seeds.map(|foreign_seeds| describe(&inner.config.data, &inner.config.name, &foreign_seeds)))
+    let foreign_seeds = probe.find_foreign_seeds(&inner.transport).await;
+    Ok(foreign_seeds
+        .map(|foreign_seeds| misplaced_message(&inner.config.data, &inner.config.name, &foreign_seeds)))
 }

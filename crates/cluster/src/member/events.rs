@@ -79,26 +79,26 @@ pub(super) async fn watch(
     mut leaders: broadcast::Receiver<LeadershipEvent>,
     mut peers: broadcast::Receiver<PeerEvent>,
 ) {
-    let mut tracker = Tracker::default();
+    let mut detector = ChangeDetector::default();
     for (node, _) in inner.transport.peers().into_iter().filter(|(_, up)| *up) {
-        tracker
-            .peer(node, true, inner.clock.boot())
+        detector
+            .observe_connection(node, true, inner.clock.boot())
             .into_iter()
             .for_each(|event| inner.events.publish(event));
     }
     loop {
         let event = tokio::select! {
             event = leaders.recv() => match event {
-                Ok(LeadershipEvent { group, now }) => tracker.leader(group, now.leader, inner.clock.boot()),
+                Ok(LeadershipEvent { group, now }) => detector.observe_leader(group, now.leader, inner.clock.boot()),
                 Err(RecvError::Lagged(_)) => None,
                 Err(RecvError::Closed) => return,
             },
             event = peers.recv() => match event {
-                Ok(PeerEvent::Up(node)) => tracker.peer(node, true, inner.clock.boot()),
+                Ok(PeerEvent::Up(node)) => detector.observe_connection(node, true, inner.clock.boot()),
                 // The peer is still reachable if only its inbound connection broke.
                 Ok(PeerEvent::Down(node)) => {
                     let up = inner.transport.peers().contains(&(node, true));
-                    tracker.peer(node, up, inner.clock.boot())
+                    detector.observe_connection(node, up, inner.clock.boot())
                 }
                 Err(RecvError::Lagged(_)) => None,
                 Err(RecvError::Closed) => return,
@@ -110,7 +110,7 @@ pub(super) async fn watch(
 
 /// Derives events from successive observations.
 #[derive(Debug, Default)]
-struct Tracker {
+struct ChangeDetector {
     groups: BTreeMap<GroupId, LastLeader>,
     connected: BTreeSet<NodeId>,
     /// When each disconnected peer was lost.
@@ -123,8 +123,13 @@ struct LastLeader {
     leaderless_since: Option<BootTime>,
 }
 
-impl Tracker {
-    fn leader(&mut self, group: GroupId, leader: Option<NodeId>, at: BootTime) -> Option<ClusterEvent> {
+impl ChangeDetector {
+    fn observe_leader(
+        &mut self,
+        group: GroupId,
+        leader: Option<NodeId>,
+        at: BootTime,
+    ) -> Option<ClusterEvent> {
         let Some(now) = leader else {
             if let Some(led) = self.groups.get_mut(&group) {
                 led.leaderless_since.get_or_insert(at);
@@ -141,7 +146,7 @@ impl Tracker {
         Some(ClusterEvent::Led(LeaderChange { shard: group.shard(), before: before.node, now, leaderless }))
     }
 
-    fn peer(&mut self, node: NodeId, up: bool, at: BootTime) -> Option<ClusterEvent> {
+    fn observe_connection(&mut self, node: NodeId, up: bool, at: BootTime) -> Option<ClusterEvent> {
         if up {
             self.lost_at.remove(&node);
             self.connected.insert(node).then_some(ClusterEvent::Reached(node))

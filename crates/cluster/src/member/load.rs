@@ -12,7 +12,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::{Inner, each_second};
 
 /// Runs until the node stops.
-pub(super) async fn run(inner: Arc<Inner>) {
+pub(super) async fn publish_each_second(inner: Arc<Inner>) {
     let mut tick = each_second();
     let mut before = Usage::read(&inner);
     loop {

@@ -47,7 +47,7 @@ fn disk_space(path: &Path) -> io::Result<Disk> {
 }
 
 /// Reads the other nodes' clocks until the node stops.
-pub(super) async fn clocks(inner: Arc<Inner>) {
+pub(super) async fn clock_offsets(inner: Arc<Inner>) {
     let mut tick = interval(CLOCKS_EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -62,7 +62,7 @@ async fn measure_offsets(inner: &Inner) -> Clocks {
     let names = other_member_names(&inner.control.borrow(), inner.data.node());
     let (wall, began) = (inner.clock.wall(), Instant::now());
     let fan_out = FanOut { kind: CLOCK, payload: Bytes::new(), within: CLOCK_READ_TIMEOUT };
-    let replies = fan_out.ask(&inner.transport, names.keys().copied()).await;
+    let replies = fan_out.call(&inner.transport, names.keys().copied()).await;
     // The clock that tracks the wall time which a majority of nodes have reached.
     let majority = inner.services.get().map(|services| &services.router.clock_catch_up().clock);
     // After a restart the members are unknown until the control group has been replayed.
@@ -73,7 +73,7 @@ async fn measure_offsets(inner: &Inner) -> Clocks {
         let theirs = ClockReply::decode(answer?).ok()?.wall;
         if let Some(majority) = majority {
             let since_reply = u64::try_from(asked_at.elapsed().saturating_sub(took).as_nanos()).ok()?;
-            majority.note(node, WallTime(theirs.0.saturating_add(since_reply)));
+            majority.record_peer_time(node, WallTime(theirs.0.saturating_add(since_reply)));
         }
         let since = u64::try_from(asked_at.saturating_duration_since(began).as_nanos()).ok()?;
         let asked = WallTime(wall.0.saturating_add(since));

@@ -121,7 +121,7 @@ impl Cluster {
     pub fn report(&self, hashes: bool) -> BoxFuture<'_, Result<Report, RequestError>> {
         Box::pin(async move {
             let mut report = self.0.services()?.coordinator.report(hashes).await;
-            if !self.0.readiness.rules_settled(report.rules, self.0.clock.boot()) {
+            if !self.0.readiness.gossip_had_time_to_report(report.rules, self.0.clock.boot()) {
                 // Gossip lags behind a change, so a different rules version does not yet mean that the node
                 // is behind.
                 for member in &mut report.members {

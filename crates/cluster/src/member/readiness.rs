@@ -10,7 +10,7 @@ const LEADER_TIMEOUT: Nanos = Nanos::from_secs(4);
 /// A warning is logged when gossip has been down for this long.
 const GOSSIP_DOWN_MAX: Nanos = Nanos::from_secs(10);
 /// How long gossip may take to report that every node has applied a rule change.
-const RULES_SETTLE_WITHIN: Nanos = Nanos::from_secs(10);
+const RULES_GOSSIP_DELAY_MAX: Nanos = Nanos::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Readiness(Mutex<State>);
@@ -96,15 +96,15 @@ impl Readiness {
         changed
     }
 
-    pub(super) fn note_rules(&self, version: RulesVersion, now: BootTime) {
+    pub(super) fn record_rules_version(&self, version: RulesVersion, now: BootTime) {
         let mut current = self.0.lock();
         current.rules = current.rules.filter(|(known, _)| *known == version).or(Some((version, now)));
     }
 
     /// Whether `version` has been in force long enough for gossip to report it from every node.
-    pub(super) fn rules_settled(&self, version: RulesVersion, now: BootTime) -> bool {
+    pub(super) fn gossip_had_time_to_report(&self, version: RulesVersion, now: BootTime) -> bool {
         let rules = self.0.lock().rules;
-        rules.is_some_and(|(known, since)| known == version && now.since(since) > RULES_SETTLE_WITHIN)
+        rules.is_some_and(|(known, since)| known == version && now.since(since) > RULES_GOSSIP_DELAY_MAX)
     }
 
     /// The error message, if the data directory belongs to another cluster.
@@ -122,7 +122,7 @@ impl Readiness {
     }
 
     /// Records the leader's commit index. Only the first value is kept.
-    pub(super) fn note_committed(&self, committed: Option<u64>) {
+    pub(super) fn record_first_commit_index(&self, committed: Option<u64>) {
         let mut current = self.0.lock();
         current.committed = current.committed.or(committed);
     }
@@ -187,12 +187,12 @@ mod tests {
     }
 
     #[test]
-    fn rules_settle_some_time_after_their_version_changes() {
+    fn gossip_gets_time_to_report_a_new_rules_version() {
         let readiness = Readiness::default();
-        readiness.note_rules(RulesVersion(2), second(1));
-        readiness.note_rules(RulesVersion(2), second(9));
-        assert!(!readiness.rules_settled(RulesVersion(2), second(9)));
-        assert!(readiness.rules_settled(RulesVersion(2), second(12)));
-        assert!(!readiness.rules_settled(RulesVersion(3), second(12)));
+        readiness.record_rules_version(RulesVersion(2), second(1));
+        readiness.record_rules_version(RulesVersion(2), second(9));
+        assert!(!readiness.gossip_had_time_to_report(RulesVersion(2), second(9)));
+        assert!(readiness.gossip_had_time_to_report(RulesVersion(2), second(12)));
+        assert!(!readiness.gossip_had_time_to_report(RulesVersion(3), second(12)));
     }
 }

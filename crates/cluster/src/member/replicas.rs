@@ -19,14 +19,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A rebuild can take under a second. The alarm stays long enough to be scraped.
 const CORRUPT_LASTS: Duration = Duration::from_secs(60);
 /// The duration of alarms that are raised again every second.
-pub(super) const ALARM_LASTS: Duration = Duration::from_secs(2);
+pub(super) const REPEATED_ALARM_DURATION: Duration = Duration::from_secs(2);
 /// A follower lags if it lacks what was committed this long ago.
 const LAGGING_AFTER: Duration = Duration::from_secs(5);
 /// A follower is stuck if it is behind and has stored nothing for this long.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// Compares the groups that this node leads in turn, until the node stops.
-pub(super) async fn compare(inner: Arc<Inner>) {
+pub(super) async fn compare_states(inner: Arc<Inner>) {
     let Some(services) = inner.services.get() else { return };
     loop {
         sleep(PAUSE_MIN).await;
@@ -61,13 +61,13 @@ pub(super) fn data_loss_message(runner: &Runner) -> Option<String> {
 }
 
 /// Watches the connected followers until the node stops.
-pub(super) async fn watch(inner: Arc<Inner>) {
+pub(super) async fn watch_follower_lag(inner: Arc<Inner>) {
     let Some(services) = inner.services.get() else { return };
     let (mut tick, mut followers) = (each_second(), BTreeMap::<(GroupId, NodeId), Follower>::new());
     loop {
         tick.tick().await;
         if let Some(why) = data_loss_message(&services.runner) {
-            inner.alarms.raise(Alarm::Rebuild, why, ALARM_LASTS);
+            inner.alarms.raise(Alarm::Rebuild, why, REPEATED_ALARM_DURATION);
         }
         let (mut before, peers, now) =
             (std::mem::take(&mut followers), inner.transport.peers(), Instant::now());
@@ -90,7 +90,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
             inner.alarms.raise(
                 alarm,
                 format!("{}; check its disk and network", each.collect::<Vec<_>>().join(", ")),
-                ALARM_LASTS,
+                REPEATED_ALARM_DURATION,
             );
         }
     }

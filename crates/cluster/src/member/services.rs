@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::{Inner, Phase, catch_up, contact, data_check, drain, events, load, monitor, replicas, slow};
 use crate::context::Context;
 use crate::coordinator::Coordinator;
-use crate::data::blocking;
+use crate::data::on_blocking_thread;
 use crate::error::StartError;
 use crate::machine::machines;
 use crate::membership::join::{self, JoinHandler};
@@ -40,13 +40,13 @@ pub(super) struct Services {
     /// Adds and retires regions.
     pub(super) rehomer: Rehomer,
     /// Join requests are served only while this reference is alive.
-    pub(super) joins: Arc<JoinHandler>,
+    pub(super) join_handler: Arc<JoinHandler>,
 }
 
 /// Starts all services. `peers` are the addresses from the join reply, if there was one.
 pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Result<(), StartError> {
     inner.phase.send_replace(Phase::Waiting(contact::NO_CONTROL_LEADER_MESSAGE.to_owned()));
-    let bootstrap_record = inner.bootstrap_state.own_bootstrap_record();
+    let bootstrap_record = inner.bootstrap_state.bootstrap_record_of_joined_cluster();
     set_initial_peers(inner, bootstrap_record.as_ref(), &peers)?;
     let runner = open_runner(inner).await?;
     join_control(&runner, bootstrap_record.as_ref(), inner.data.node()).await?;
@@ -66,9 +66,9 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
     router.serve();
     let context = context(inner, &runner, &router, bootstrap_record.clone());
     let coordinator = Coordinator::new(Arc::clone(&context));
-    let joins = Arc::new(JoinHandler {
+    let join_handler = Arc::new(JoinHandler {
         name: inner.config.name.clone(),
-        request: inner.bootstrap_state.request().clone(),
+        request: inner.bootstrap_state.discovery_request().clone(),
         runner: runner.clone(),
         transport: inner.transport.clone(),
         router: router.clone(),
@@ -77,7 +77,7 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
         replace_after: inner.config.replace_after,
         name_claims: Mutex::default(),
     });
-    join::serve(&joins);
+    join::serve(&join_handler);
     coordinator.serve();
     let initial_map = bootstrap_record.as_ref().and_then(reconcile::first_map);
     let reconciler = Reconciler {
@@ -99,7 +99,7 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
     coordinator.run(&inner.stop);
     let rehomer = coordinator.rehomer(router.clone(), inner.config.bounds);
     leasehold_task::spawn(inner.stop.clone().run_until_cancelled_owned(rehomer.clone().run()));
-    if inner.services.set(Services { runner, router, coordinator, rehomer, joins }).is_err() {
+    if inner.services.set(Services { runner, router, coordinator, rehomer, join_handler }).is_err() {
         return Ok(());
     }
     run(inner, reconciler);
@@ -157,7 +157,7 @@ fn set_initial_peers(
 
 async fn open_runner(inner: &Arc<Inner>) -> Result<Runner, StartError> {
     let log = inner.log.clone();
-    let cleared = blocking(&inner.data, move |data| Ok(data.remove_empty_replicas(&log)?)).await;
+    let cleared = on_blocking_thread(&inner.data, move |data| Ok(data.remove_empty_replicas(&log)?)).await;
     cleared.map_err(|error| StartError::System {
         what: "scanning the replicas",
         source: io::Error::other(error),
@@ -169,7 +169,7 @@ async fn open_runner(inner: &Arc<Inner>) -> Result<Runner, StartError> {
         keep_entries: inner.config.keep_entries,
         ..RunnerConfig::new(
             inner.data.node(),
-            inner.data.groups(),
+            inner.data.replicas_dir(),
             // The boot counter seeds the election timeouts.
             inner.data.boot_counter(),
             Arc::new(move |group: GroupId, reason: &str| {
@@ -213,7 +213,7 @@ fn run(inner: &Arc<Inner>, reconciler: Reconciler) {
     inner.spawn_until_stopped(follow_control(Arc::clone(inner), reconciler));
     inner.spawn_until_stopped(publish_control(Arc::clone(inner)));
     inner.spawn_until_stopped(watch_disk_full(Arc::clone(inner)));
-    inner.spawn_until_stopped(load::run(Arc::clone(inner)));
+    inner.spawn_until_stopped(load::publish_each_second(Arc::clone(inner)));
     // Polls the control leader, and keeps this node registered.
     inner.spawn_until_stopped(contact::run(Arc::clone(inner)));
     // Delays readiness until the replicas have caught up.
@@ -221,9 +221,9 @@ fn run(inner: &Arc<Inner>, reconciler: Reconciler) {
     // Detects a data directory of another cluster.
     inner.spawn_until_stopped(data_check::watch(Arc::clone(inner)));
     inner.spawn_until_stopped(drain::watch(Arc::clone(inner)));
-    inner.spawn_until_stopped(monitor::clocks(Arc::clone(inner)));
-    inner.spawn_until_stopped(replicas::compare(Arc::clone(inner)));
-    inner.spawn_until_stopped(replicas::watch(Arc::clone(inner)));
+    inner.spawn_until_stopped(monitor::clock_offsets(Arc::clone(inner)));
+    inner.spawn_until_stopped(replicas::compare_states(Arc::clone(inner)));
+    inner.spawn_until_stopped(replicas::watch_follower_lag(Arc::clone(inner)));
     // Gives up leadership while this node is much slower than its peers.
     inner.spawn_until_stopped(slow::watch(Arc::clone(inner)));
     if let Some(leaders) = inner.services.get().map(|services| services.runner.events()) {
@@ -261,7 +261,7 @@ async fn publish_control(inner: Arc<Inner>) {
         let control = Arc::clone(&control.borrow_and_update());
         if control.cluster().is_some() {
             inner.gossip.update_contacts(&control);
-            inner.readiness.note_rules(control.rules_version(), inner.clock.boot());
+            inner.readiness.record_rules_version(control.rules_version(), inner.clock.boot());
             inner.phase.send_replace(Phase::Member(control));
         }
     }

@@ -85,7 +85,7 @@ async fn delays_of_peers(inner: &Inner) -> Vec<Option<Nanos>> {
         .filter(|node| *node.region == *inner.config.region && node.standing != NodeState::Dead);
     let peers: Vec<NodeId> = region.map(|node| node.id).filter(|node| *node != inner.data.node()).collect();
     let fan_out = FanOut { kind: DELAY, payload: Bytes::new(), within: PEER_DELAY_TIMEOUT };
-    let replies = fan_out.ask(&inner.transport, peers).await;
+    let replies = fan_out.call(&inner.transport, peers).await;
     replies.into_iter().map(|reply| reply.answer?.try_get_u64_le().ok().map(Nanos)).collect()
 }
 
@@ -111,7 +111,8 @@ fn start_probe() -> Arc<AtomicU64> {
     stalls_ns
 }
 
-/// Each stall is weighted by its share of a second, so a second's sum is the stall that a random request runs into.
+/// Adds up the stalls, each weighted by the fraction of a second that it lasts. One second's sum is then the
+/// expected length of the stall that a request at a random time hits.
 fn probe(stalls_ns: &Weak<AtomicU64>) {
     while let Some(sum) = stalls_ns.upgrade() {
         let due = SystemClock.boot().0.saturating_add(PROBE_EVERY.0);

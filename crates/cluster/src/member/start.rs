@@ -79,7 +79,7 @@ async fn boot(
         decommissioned: watch::Sender::new(false),
         warnings: Arc::default(),
         alarms: Arc::default(),
-        join_task: Mutex::default(),
+        startup_task: Mutex::default(),
         tasks: TaskTracker::new(),
         stop,
     });
@@ -117,16 +117,15 @@ async fn begin(inner: &Arc<Inner>) -> Result<(), StartError> {
         Arc::new(move |error| reporter.report(&error.to_string())),
     );
     if inner.bootstrap_state.cluster().is_some() {
-        // Valid: the data directory does not belong to a different cluster than the seeds.
-        return data_check::start_when_valid(inner).await;
+        return data_check::start_unless_data_is_foreign(inner).await;
     }
     let joining = Arc::clone(inner);
-    let join_task = tokio::spawn(async move {
+    let startup_task = tokio::spawn(async move {
         if let Err(error) = join(&joining).await {
             joining.fatal.report(&error.to_string());
         }
     });
-    *inner.join_task.lock() = Some(join_task);
+    *inner.startup_task.lock() = Some(startup_task);
     Ok(())
 }
 

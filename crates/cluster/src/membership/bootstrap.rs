@@ -40,8 +40,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::data::{DataDir, blocking};
-use crate::peers::calls::{BOOTSTRAP, DISCOVER, JOIN, RESERVE};
+use crate::data::{DataDir, on_blocking_thread};
+use crate::peers::calls::{BOOTSTRAP, DISCOVER, JOIN, RESERVE_FOR_BOOTSTRAP};
 use crate::peers::resolve;
 use agree::{SeedResponse, Step};
 use discover::Discovered;
@@ -108,7 +108,7 @@ impl BootstrapState {
 
     /// The bootstrap record of this node's cluster. Ignores a record that was accepted while the node joined another
     /// cluster.
-    pub(crate) fn own_bootstrap_record(&self) -> Option<BootstrapRecord> {
+    pub(crate) fn bootstrap_record_of_joined_cluster(&self) -> Option<BootstrapRecord> {
         let state = self.state.read();
         state
             .bootstrap_record
@@ -122,7 +122,7 @@ impl BootstrapState {
     }
 
     /// This node's discovery request, which includes its registration record.
-    pub(crate) const fn request(&self) -> &BootstrapStateRequest {
+    pub(crate) const fn discovery_request(&self) -> &BootstrapStateRequest {
         &self.request
     }
 
@@ -132,7 +132,7 @@ impl BootstrapState {
     /// The directory belongs to another cluster, or I/O fails.
     pub(crate) async fn set_cluster(&self, cluster: ClusterId) -> Result<(), MetaError> {
         let name = self.request.cluster.clone();
-        blocking(&self.data, move |data| data.set_cluster(cluster, &name)).await?;
+        on_blocking_thread(&self.data, move |data| data.set_cluster(cluster, &name)).await?;
         self.state.write().cluster = Some(cluster);
         Ok(())
     }
@@ -142,7 +142,8 @@ impl BootstrapState {
         &self,
         bootstrap_record: BootstrapRecord,
     ) -> Result<BootstrapRecord, MetaError> {
-        let stored = blocking(&self.data, move |data| data.store_record_if_absent(bootstrap_record)).await?;
+        let stored =
+            on_blocking_thread(&self.data, move |data| data.store_record_if_absent(bootstrap_record)).await?;
         self.state.write().bootstrap_record = Some(stored.clone());
         self.accepted.notify_waiters();
         Ok(stored)
@@ -151,7 +152,7 @@ impl BootstrapState {
     /// Answers a discovery request.
     fn answer(&self, sender: &BootstrapStateRequest) -> BootstrapStateReply {
         let state = self.state.read();
-        agree::answer(&self.request, state.bootstrap_record.as_ref(), state.cluster, sender)
+        agree::answer_discovery(&self.request, state.bootstrap_record.as_ref(), state.cluster, sender)
     }
 
     /// False if this node has a cluster, or is reserved for another node.
@@ -174,7 +175,7 @@ impl BootstrapState {
         if let Some(cluster) = self.cluster().filter(|cluster| *cluster != offered) {
             return Ok(BootstrapRecordReply::Other(cluster));
         }
-        if !agree::lists_node(&bootstrap_record, &self.request) {
+        if !agree::lists_as_initial_member(&bootstrap_record, &self.request) {
             return Ok(BootstrapRecordReply::NotMe);
         }
         let stored = self.store_record_if_absent(bootstrap_record).await?.cluster.id;
@@ -189,7 +190,7 @@ pub(crate) fn serve(
     fatal: Arc<dyn Fn(&MetaError) + Send + Sync>,
 ) {
     let weak: Weak<BootstrapState> = Arc::downgrade(local);
-    transport.register(RESERVE, Access::Anyone, move |call: Incoming| {
+    transport.register(RESERVE_FOR_BOOTSTRAP, Access::Anyone, move |call: Incoming| {
         let local = weak.upgrade();
         async move {
             let by = BootstrapStateRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?.record.id;
@@ -313,7 +314,9 @@ async fn reserve_nodes(
     }
     // All nodes reserve in the same order, so one of two competitors gets all the nodes that they share.
     for address in found.nodes.values() {
-        match transport.call_address(&address.to_string(), RESERVE, me.clone().encode(), PROBE_TIMEOUT).await
+        match transport
+            .call_address(&address.to_string(), RESERVE_FOR_BOOTSTRAP, me.clone().encode(), PROBE_TIMEOUT)
+            .await
         {
             // An older release has no reservations.
             Ok(_) | Err(CallError::Refused(Refusal::NotServed)) => {}

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::inspect::removal::was_deliberate;
+use crate::inspect::removal::was_removed_on_purpose;
 use crate::inspect::report;
 use crate::peers::calls::{DISCOVER, JOIN};
 use crate::router::Router;
@@ -32,7 +32,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Subtracted from the caller's timeout when forwarding, so that the reply still arrives in time.
 const MARGIN: Duration = Duration::from_millis(100);
 /// How long an unreachable node keeps its name against a successor at another address. It may only be restarting.
-const TAKEOVER_AFTER: Duration = Duration::from_secs(10);
+const NAME_HELD_FOR: Duration = Duration::from_secs(10);
 /// Gossip cannot carry a longer node name.
 const NAME_BYTES_MAX: usize = 64;
 
@@ -47,7 +47,7 @@ pub(crate) struct JoinHandler {
     pub(crate) router: Router,
     pub(crate) control: watch::Receiver<Arc<Control>>,
     pub(crate) context: Arc<Context>,
-    /// `replace_after_seconds`, which also bounds [`TAKEOVER_AFTER`].
+    /// `replace_after_seconds`, which also bounds [`NAME_HELD_FOR`].
     pub(crate) replace_after: Duration,
     /// By unreachable node: the successor that claims its name, and since when.
     pub(crate) name_claims: Mutex<BTreeMap<NodeId, (NodeId, Instant)>>,
@@ -107,18 +107,18 @@ pub(crate) fn decide_admission(
     }
 }
 
-/// Registers the `JOIN` handler. It serves until `joins` is dropped.
-pub(crate) fn serve(joins: &Arc<JoinHandler>) {
-    let weak: Weak<JoinHandler> = Arc::downgrade(joins);
-    joins.transport.register(JOIN, Access::Anyone, move |call: Incoming| {
-        let joins = weak.upgrade();
+/// Registers the `JOIN` handler. It serves until `join_handler` is dropped.
+pub(crate) fn serve(join_handler: &Arc<JoinHandler>) {
+    let weak: Weak<JoinHandler> = Arc::downgrade(join_handler);
+    join_handler.transport.register(JOIN, Access::Anyone, move |call: Incoming| {
+        let join_handler = weak.upgrade();
         async move {
-            let joins = joins.ok_or(Refused::NotServed)?;
+            let join_handler = join_handler.ok_or(Refused::NotServed)?;
             let request = JoinRequest::decode(call.payload.clone()).map_err(|_| Refused::Malformed)?;
-            if joins.runner.is_leader(GroupId::CONTROL) {
-                return Ok(joins.admit(request).await.encode());
+            if join_handler.runner.is_leader(GroupId::CONTROL) {
+                return Ok(join_handler.admit(request).await.encode());
             }
-            joins.forward(call).await
+            join_handler.forward(call).await
         }
     });
 }
@@ -151,8 +151,8 @@ impl JoinHandler {
             Admission::Refuse(why) => JoinReply::Refused(why),
             Admission::Register => self.register(cluster, record.id, Command::Register(record)).await,
             Admission::Reinstate => {
-                // It was removed on purpose, and every group has a quorum without it.
-                if was_deliberate(&control, record.id)
+                // It stays out only if every group has a quorum without it.
+                if was_removed_on_purpose(&control, record.id)
                     && report::gather(&self.context, false).await.check_removal(record.id).is_ok()
                 {
                     return JoinReply::Refused(format!(
@@ -202,7 +202,7 @@ impl JoinHandler {
             Ok((Some(peer), _)) if peer.node == known.id => taken(),
             Ok(_) => None,
             Err(_) => {
-                let grace = TAKEOVER_AFTER.min(self.replace_after);
+                let grace = NAME_HELD_FOR.min(self.replace_after);
                 (self.claimed_for(known.id, successor) < grace).then(|| {
                     JoinReply::Later(format!(
                         "a node named {:?} (id {}) is registered at {} and is unreachable; this node replaces \

@@ -30,7 +30,7 @@ pub(crate) struct ClusterProbe {
 
 /// The result of probing one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct ProbeResult {
     pub(crate) address: String,
     /// Whether that is a seed.
     pub(crate) seed: bool,
@@ -40,7 +40,7 @@ pub(crate) struct Answer {
 
 impl ClusterProbe {
     /// Probes all addresses concurrently. If the directory is misplaced, returns the seeds that are in another cluster.
-    pub(crate) async fn ask(&self, transport: &Transport) -> Option<Vec<String>> {
+    pub(crate) async fn find_foreign_seeds(&self, transport: &Transport) -> Option<Vec<String>> {
         let mut calls = JoinSet::new();
         let payload = self.request.clone().encode();
         let seeds = &self.request.seeds;
@@ -48,7 +48,7 @@ impl ClusterProbe {
             let (transport, payload, seed) = (transport.clone(), payload.clone(), seeds.contains(&address));
             calls.spawn(async move {
                 let answer = transport.call_address(&address, DISCOVER, payload, PROBE_TIMEOUT).await;
-                Answer { seed, responder: answer.ok().and_then(|(responder, _)| responder), address }
+                ProbeResult { seed, responder: answer.ok().and_then(|(responder, _)| responder), address }
             });
         }
         foreign_seeds_if_misplaced(self.me, calls.join_all().await)
@@ -56,7 +56,7 @@ impl ClusterProbe {
 }
 
 /// The seeds where another cluster answers, if that makes the directory of `me` misplaced.
-pub(crate) fn foreign_seeds_if_misplaced(me: Identity, answers: Vec<Answer>) -> Option<Vec<String>> {
+pub(crate) fn foreign_seeds_if_misplaced(me: Identity, answers: Vec<ProbeResult>) -> Option<Vec<String>> {
     // Ignore this node's own reply.
     let others: Vec<_> = answers.into_iter().filter(|answer| answer.responder != Some(me)).collect();
     if others.iter().filter_map(|answer| answer.responder).any(|responder| responder.cluster == me.cluster) {
@@ -69,7 +69,7 @@ pub(crate) fn foreign_seeds_if_misplaced(me: Identity, answers: Vec<Answer>) -> 
     (foreign_seeds.len() > silent.len()).then_some(foreign_seeds)
 }
 
-pub(crate) fn describe(data: &Path, name: &str, foreign_seeds: &[String]) -> String {
+pub(crate) fn misplaced_message(data: &Path, name: &str, foreign_seeds: &[String]) -> String {
     format!(
         "the data directory {} belongs to another cluster than the nodes at {}, although both are named {name:?}: give this \
          node the directory that it had in their cluster, or an empty one, with which it joins as a new node; if the \

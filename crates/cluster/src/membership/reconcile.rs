@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::clock::Clock;
-use crate::data::{DataDir, blocking};
+use crate::data::{DataDir, on_blocking_thread};
 use crate::error::StartError;
 use crate::peers::calls::STATUS;
 
@@ -38,7 +38,7 @@ pub(crate) enum Action {
     /// Create the group with these voters.
     Create(GroupId, BTreeSet<NodeId>),
     /// Start an empty replica, which waits for the group's leader.
-    Join(GroupId),
+    StartEmpty(GroupId),
     /// Remove the replica, if the group's leader agrees.
     Remove(GroupId),
 }
@@ -86,12 +86,17 @@ pub(crate) fn replica_actions(
         match (local_groups.contains(&group), assigned, incoming) {
             (true, false, false) if !outgoing => Some(Action::Remove(group)),
             (true, _, _) | (false, false, false) => None,
-            (false, _, true) => Some(Action::Join(group)),
-            (false, true, false) => {
-                Some(initial_voters(control, initial_map, shard).map_or(Action::Join(group), |voters| {
-                    if voters.contains(&me) { Action::Create(group, voters) } else { Action::Join(group) }
-                }))
-            }
+            (false, _, true) => Some(Action::StartEmpty(group)),
+            (false, true, false) => Some(initial_voters(control, initial_map, shard).map_or(
+                Action::StartEmpty(group),
+                |voters| {
+                    if voters.contains(&me) {
+                        Action::Create(group, voters)
+                    } else {
+                        Action::StartEmpty(group)
+                    }
+                },
+            )),
         }
     };
     (0..).map(ShardId).zip(&control.map().shards).filter_map(action_for).collect()
@@ -121,7 +126,7 @@ pub(crate) fn may_remove(
 }
 
 /// Whether the node is being decommissioned and its shards have moved, or are about to finish moving.
-pub(crate) fn is_leaving_empty(control: &Control, node: NodeId) -> bool {
+pub(crate) fn is_leaving_with_shards_moved(control: &Control, node: NodeId) -> bool {
     let stays = |(shard, placement): (ShardId, &placement::Placement)| {
         placement.replicas.contains(&node)
             && control.moves().get(&shard).is_none_or(|moving| moving.from != Some(node))
@@ -135,7 +140,7 @@ fn holds_shards(control: &Control, node: NodeId) -> bool {
 }
 
 /// The addresses of all other nodes that are not dead.
-pub(crate) fn addresses(control: &Control, me: NodeId) -> BTreeMap<NodeId, Arc<str>> {
+pub(crate) fn peer_addresses(control: &Control, me: NodeId) -> BTreeMap<NodeId, Arc<str>> {
     let others = control.nodes().values().filter(|node| node.id != me && node.standing != NodeState::Dead);
     others.map(|node| (node.id, Arc::clone(&node.peer_address))).collect()
 }
@@ -201,7 +206,7 @@ impl Reconciler {
             return Err(ReconcileError::Level(StartError::Level { level, supported: self.levels }));
         }
         if level != self.stored_level {
-            match blocking(&self.data, move |data| data.set_level(level)).await {
+            match on_blocking_thread(&self.data, move |data| data.set_level(level)).await {
                 Ok(()) => self.stored_level = level,
                 // The next pass retries. The level is also in the Raft log.
                 Err(error) => tracing::warn!(%error, "the feature level could not be stored"),
@@ -239,20 +244,20 @@ impl Reconciler {
     }
 
     async fn update_addresses(&mut self, control: &Control) {
-        let addresses = addresses(control, self.me);
+        let peer_addresses = peer_addresses(control, self.me);
         let known: BTreeSet<NodeId> = self.transport.peers().into_iter().map(|(node, _)| node).collect();
-        for (node, address) in &addresses {
+        for (node, address) in &peer_addresses {
             if self.known_addresses.get(node) != Some(address) || !known.contains(node) {
                 self.transport.set_peer(*node, address);
             }
         }
-        for gone in known.iter().filter(|node| !addresses.contains_key(node)) {
+        for gone in known.iter().filter(|node| !peer_addresses.contains_key(node)) {
             self.transport.remove_peer(*gone);
         }
-        if self.known_addresses != addresses {
-            let peers: Vec<_> = addresses.iter().map(|(node, at)| (*node, Arc::clone(at))).collect();
-            match blocking(&self.data, move |data| data.set_peers(&peers)).await {
-                Ok(()) => self.known_addresses = addresses,
+        if self.known_addresses != peer_addresses {
+            let peers: Vec<_> = peer_addresses.iter().map(|(node, at)| (*node, Arc::clone(at))).collect();
+            match on_blocking_thread(&self.data, move |data| data.set_peers(&peers)).await {
+                Ok(()) => self.known_addresses = peer_addresses,
                 // The next pass retries. Until then, a restart falls back to the seeds.
                 Err(error) => tracing::warn!(%error, "the peers' addresses could not be stored"),
             }
@@ -263,7 +268,7 @@ impl Reconciler {
         tracing::debug!(?action, epoch = control.epoch().0, "replica");
         let outcome = match action {
             Action::Create(group, voters) => self.runner.create_group(group, &voters).await,
-            Action::Join(group) => self.runner.join_group(group).await,
+            Action::StartEmpty(group) => self.runner.join_group(group).await,
             Action::Remove(group) => {
                 self.remove(control, group).await?;
                 Ok(())

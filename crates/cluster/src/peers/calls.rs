@@ -10,7 +10,7 @@ pub(crate) const DISCOVER: Kind = Kind::app(1);
 /// Offers a bootstrap record to an initial member. Open to non-members.
 pub(crate) const BOOTSTRAP: Kind = Kind::app(2);
 /// Reserves the receiver for a cluster that the sender is about to bootstrap. Open to non-members.
-pub(crate) const RESERVE: Kind = Kind::app(40);
+pub(crate) const RESERVE_FOR_BOOTSTRAP: Kind = Kind::app(40);
 /// How long the receiver's stalls and disk syncs take: nanoseconds, as a little-endian `u64`.
 pub(crate) const DELAY: Kind = Kind::app(41);
 /// A join request. Open to non-members.

@@ -37,7 +37,7 @@ pub(crate) struct PeerReply {
 
 impl FanOut {
     /// Calls `nodes`, and returns the results in order of completion.
-    pub(crate) async fn ask(
+    pub(crate) async fn call(
         &self,
         transport: &Transport,
         nodes: impl IntoIterator<Item = NodeId>,
@@ -55,7 +55,7 @@ impl FanOut {
     }
 
     /// Calls `nodes`, and evaluates `own` as this node's reply. Omits replies that are late or cannot be decoded.
-    pub(crate) async fn ask_with_own<A>(
+    pub(crate) async fn call_including_self<A>(
         &self,
         (me, transport): (NodeId, &Transport),
         nodes: impl IntoIterator<Item = NodeId>,
@@ -63,7 +63,7 @@ impl FanOut {
         decode: impl Fn(Bytes) -> Result<A, PeerError>,
     ) -> BTreeMap<NodeId, A> {
         let others = nodes.into_iter().filter(|node| *node != me);
-        let (own, replies) = tokio::join!(timeout(self.within, own), self.ask(transport, others));
+        let (own, replies) = tokio::join!(timeout(self.within, own), self.call(transport, others));
         let decoded = replies.into_iter().filter_map(|reply| Some((reply.node, decode(reply.answer?).ok()?)));
         decoded.chain(own.ok().map(|own| (me, own))).collect()
     }

@@ -11,22 +11,27 @@ use tokio::time::timeout;
 /// A lookup that times out yields no address.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Names that tests define.
 #[cfg(test)]
-pub(crate) static HOSTS: parking_lot::Mutex<Vec<(String, SocketAddr)>> = parking_lot::Mutex::new(Vec::new());
+pub(crate) static FAKE_DNS_RECORDS: parking_lot::Mutex<Vec<(String, SocketAddr)>> =
+    parking_lot::Mutex::new(Vec::new());
 
 /// Resolves `seed` without caching.
 pub(crate) async fn addresses(seed: &str) -> BTreeSet<SocketAddr> {
     #[cfg(test)]
     if seed.contains(".test:") {
-        return HOSTS.lock().iter().filter(|(name, _)| name == seed).map(|(_, address)| *address).collect();
+        return FAKE_DNS_RECORDS
+            .lock()
+            .iter()
+            .filter(|(name, _)| name == seed)
+            .map(|(_, address)| *address)
+            .collect();
     }
     let found = timeout(LOOKUP_TIMEOUT, lookup_host(seed)).await.ok().and_then(Result::ok);
     found.into_iter().flatten().take(2 * BOOTSTRAP_NODES_MAX).collect()
 }
 
 /// What to dial to reach every node behind `seed`. A name with one address is kept, so that it is looked up on each connect.
-pub(crate) async fn targets(seed: &str) -> Vec<String> {
+pub(crate) async fn addresses_to_dial(seed: &str) -> Vec<String> {
     let found = addresses(seed).await;
     if found.len() == 1 { vec![seed.to_owned()] } else { found.iter().map(ToString::to_string).collect() }
 }

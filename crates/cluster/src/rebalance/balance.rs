@@ -38,12 +38,10 @@ const MAP_TRIES_MAX: usize = 8;
 /// The timers that decide when a transfer is due.
 #[derive(Debug, Default)]
 struct TransferTimers {
-    /// When each peer connected.
-    connected: BTreeMap<NodeId, Instant>,
+    connected_since: BTreeMap<NodeId, Instant>,
     /// When this node became each group's leader.
     led_since: BTreeMap<GroupId, Instant>,
-    /// When a handover was last tried.
-    tried_at: BTreeMap<GroupId, Instant>,
+    transfer_tried_at: BTreeMap<GroupId, Instant>,
 }
 
 /// Returns shards to their preferred leaders, one at a time. Never returns.
@@ -53,11 +51,11 @@ pub(crate) async fn run(context: Arc<Context>) {
         sleep(POLL_INTERVAL).await;
         let now = Instant::now();
         let peers = context.transport.peers().into_iter().filter(|(_, up)| *up).map(|(node, _)| node);
-        track_since(&mut timers.connected, peers.collect(), now);
+        track_since(&mut timers.connected_since, peers.collect(), now);
         let led = context.runner.groups().into_iter().filter(|group| context.runner.is_leader(*group));
         track_since(&mut timers.led_since, led.collect(), now);
-        if let Some((group, to)) = timers.due(&context.control(), now) {
-            timers.tried_at.insert(group, now);
+        if let Some((group, to)) = timers.due_transfer(&context.control(), now) {
+            timers.transfer_tried_at.insert(group, now);
             transfer_to_preferred(&context, group, to).await;
         }
     }
@@ -73,7 +71,7 @@ fn track_since<K: Ord>(since: &mut BTreeMap<K, Instant>, present: BTreeSet<K>, n
 
 impl TransferTimers {
     /// The shard that should be given to its preferred leader now.
-    fn due(&self, control: &Control, now: Instant) -> Option<(GroupId, NodeId)> {
+    fn due_transfer(&self, control: &Control, now: Instant) -> Option<(GroupId, NodeId)> {
         let has_lasted = |since: Option<&Instant>, least: Duration| {
             since.is_some_and(|since| now.saturating_duration_since(*since) >= least)
         };
@@ -81,23 +79,26 @@ impl TransferTimers {
         let due = shards.filter_map(|(shard, placement)| {
             let group = GroupId::of_shard(shard);
             let to = placement.leader?;
-            let may_retry = self.tried_at.get(&group).is_none_or(|at| has_lasted(Some(at), RETRY_AFTER));
+            let may_retry =
+                self.transfer_tried_at.get(&group).is_none_or(|at| has_lasted(Some(at), RETRY_AFTER));
             let due = has_lasted(self.led_since.get(&group), LED_MIN)
-                && has_lasted(self.connected.get(&to), CONNECTED_MIN)
+                && has_lasted(self.connected_since.get(&to), CONNECTED_MIN)
                 && !control.moves().contains_key(&shard)
                 && may_retry;
             due.then_some((group, to))
         });
-        due.min_by_key(|(group, _)| self.tried_at.get(group).copied())
+        due.min_by_key(|(group, _)| self.transfer_tried_at.get(group).copied())
     }
 }
 
 async fn transfer_to_preferred(context: &Context, group: GroupId, to: NodeId) {
     let Some(status) = context.runner.status(group).await else { return };
-    if !ready(context, &status).contains(&to) || change::would_lead(context, group, to).await.is_err() {
+    if !ready(context, &status).contains(&to)
+        || change::check_willing_to_lead(context, group, to).await.is_err()
+    {
         return;
     }
-    match context.leaders.transfer(group, to, TRANSFER_TIMEOUT).await {
+    match context.leaders.transfer_leadership(group, to, TRANSFER_TIMEOUT).await {
         Ok(()) => tracing::debug!(group = group.0, %to, "gave a group to its preferred leader"),
         Err(error) => tracing::debug!(group = group.0, %to, %error, "leadership transfer failed"),
     }
@@ -149,10 +150,10 @@ async fn hand_over_one(context: &Context, group: GroupId) {
         Reverse((stays(*node), preferred(*node), status.matched.get(node).copied().flatten()))
     });
     for to in best {
-        if change::would_lead(context, group, to).await.is_err() {
+        if change::check_willing_to_lead(context, group, to).await.is_err() {
             continue;
         }
-        match context.leaders.transfer(group, to, TRANSFER_TIMEOUT).await {
+        match context.leaders.transfer_leadership(group, to, TRANSFER_TIMEOUT).await {
             Ok(()) => return,
             Err(error) => tracing::debug!(group = group.0, %to, %error, "a group wasn't handed over"),
         }
@@ -174,10 +175,10 @@ pub(crate) async fn move_leader(context: &Context, shard: ShardId, to: NodeId) -
         ));
     }
     let group = GroupId::of_shard(shard);
-    change::would_lead(context, group, to).await?;
+    change::check_willing_to_lead(context, group, to).await?;
     let first = context.runner.leader(group).unwrap_or(to);
     let request = ChangeRequest { group: group.0, change: Change::Transfer(to) };
-    match change::ask(context, first, &request).await {
+    match change::send_to_leader(context, first, &request).await {
         ChangeReply::Done => {}
         ChangeReply::NotLeader { .. } => return Err("the shard has no leader now: try again".to_owned()),
         ChangeReply::Refused(reason) => return Err(reason),

@@ -31,10 +31,10 @@ pub(crate) async fn answer(context: Arc<Context>, call: Incoming) -> Result<Byte
 }
 
 /// Sends a change to `first`, and follows leader hints.
-pub(crate) async fn ask(context: &Context, first: NodeId, request: &ChangeRequest) -> ChangeReply {
+pub(crate) async fn send_to_leader(context: &Context, first: NodeId, request: &ChangeRequest) -> ChangeReply {
     let mut leader = first;
     for _ in 0..HOPS_MAX {
-        let reply = ask_one(context, leader, request).await;
+        let reply = send_to_node(context, leader, request).await;
         match reply {
             ChangeReply::NotLeader { hint: Some(hint) } if hint != leader => leader = hint,
             ChangeReply::Done
@@ -47,16 +47,20 @@ pub(crate) async fn ask(context: &Context, first: NodeId, request: &ChangeReques
 }
 
 /// Checks that `node` is willing to lead, by sending it a transfer to itself. A node that cannot lead refuses.
-pub(crate) async fn would_lead(context: &Context, group: GroupId, node: NodeId) -> Result<(), String> {
+pub(crate) async fn check_willing_to_lead(
+    context: &Context,
+    group: GroupId,
+    node: NodeId,
+) -> Result<(), String> {
     let request = ChangeRequest { group: group.0, change: Change::Transfer(node) };
-    match ask_one(context, node, &request).await {
+    match send_to_node(context, node, &request).await {
         ChangeReply::Done | ChangeReply::NotLeader { .. } => Ok(()),
         ChangeReply::Refused(reason) => Err(reason),
         ChangeReply::Unknown => Err(format!("node {node} doesn't answer")),
     }
 }
 
-async fn ask_one(context: &Context, leader: NodeId, request: &ChangeRequest) -> ChangeReply {
+async fn send_to_node(context: &Context, leader: NodeId, request: &ChangeRequest) -> ChangeReply {
     if leader == context.node {
         return execute(context, request, TIMEOUT).await;
     }
@@ -83,12 +87,12 @@ async fn execute(context: &Context, request: &ChangeRequest, within: Duration) -
     }
 }
 
-/// Answers [`would_lead`]: `Done` if this node leads, `NotLeader` if it is willing, and `Refused` otherwise.
+/// Answers [`check_willing_to_lead`]: `Done` if this node leads, `NotLeader` if it is willing, and `Refused` otherwise.
 fn check_can_lead(context: &Context, group: GroupId) -> ChangeReply {
     if context.runner.is_leader(group) {
         return ChangeReply::Done;
     }
-    match context.cannot_lead() {
+    match context.reason_not_to_lead() {
         Some(reason) => ChangeReply::Refused(reason.to_owned()),
         None => {
             ChangeReply::NotLeader { hint: context.runner.leader(group).filter(|node| *node != context.node) }
@@ -97,7 +101,7 @@ fn check_can_lead(context: &Context, group: GroupId) -> ChangeReply {
 }
 
 async fn transfer(context: &Context, group: GroupId, to: NodeId, within: Duration) -> ChangeReply {
-    match context.leaders.transfer(group, to, within).await {
+    match context.leaders.transfer_leadership(group, to, within).await {
         Ok(()) => ChangeReply::Done,
         Err(TransferError::NotLeader { hint }) => ChangeReply::NotLeader { hint },
         Err(TransferError::NoGroup) => ChangeReply::NotLeader { hint: None },

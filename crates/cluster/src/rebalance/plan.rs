@@ -25,8 +25,8 @@ use crate::inspect::status;
 use crate::rebalance::change;
 
 use decide::decide;
-use memory::Memory;
-use view::{Action, Liveness, View};
+use memory::StateBetweenPasses;
+use view::{Action, Liveness, PlannerInput};
 
 /// The time between two passes, while nothing changes sooner.
 const PASS_EVERY: Duration = Duration::from_millis(500);
@@ -38,8 +38,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Plans while this node leads the control group. Runs for ever.
 pub(crate) async fn run(context: Arc<Context>) {
     let mut control = context.control.clone();
-    // Liveness timers and polling state, which are safe to lose.
-    let mut memory = Memory::default();
+    let mut memory = StateBetweenPasses::default();
     loop {
         tokio::select! {
             () = sleep(PASS_EVERY) => {}
@@ -53,12 +52,12 @@ pub(crate) async fn run(context: Arc<Context>) {
         if context.runner.is_leader(GroupId::CONTROL) {
             pass(&context, &control, &mut memory).await;
         } else {
-            memory = Memory::default();
+            memory = StateBetweenPasses::default();
         }
     }
 }
 
-async fn pass(context: &Arc<Context>, control: &Arc<Control>, memory: &mut Memory) {
+async fn pass(context: &Arc<Context>, control: &Arc<Control>, memory: &mut StateBetweenPasses) {
     let now = Instant::now();
     let liveness = memory.observe(context, control, now);
     let due = memory.poll_is_due(context, control, &liveness, now);
@@ -74,7 +73,7 @@ async fn pass(context: &Arc<Context>, control: &Arc<Control>, memory: &mut Memor
     let may_lead: BTreeSet<NodeId> =
         control.members().iter().filter(|member| member.may_lead()).map(|member| member.id).collect();
     let known = memory.may_lead.get_or_insert_with(|| may_lead.clone());
-    let view = View {
+    let view = PlannerInput {
         control,
         me: context.node,
         groups: &groups,
@@ -99,7 +98,7 @@ async fn execute(context: &Arc<Context>, actions: Vec<Action>) -> bool {
     for action in actions {
         match action {
             Action::Propose(command) => answered &= propose(context, command).await,
-            Action::Ask { group, leader, change } => {
+            Action::RequestChange { group, leader, change } => {
                 by_group.entry(group).or_default().push((leader, change));
             }
         }
@@ -109,7 +108,7 @@ async fn execute(context: &Arc<Context>, actions: Vec<Action>) -> bool {
         let context = Arc::clone(context);
         calls.spawn(async move {
             for (leader, change) in changes {
-                ask(&context, group, leader, change).await;
+                request_change(&context, group, leader, change).await;
             }
         });
     }
@@ -132,9 +131,9 @@ async fn propose(context: &Context, command: Command) -> bool {
     }
 }
 
-async fn ask(context: &Context, group: GroupId, leader: NodeId, change: Change) {
+async fn request_change(context: &Context, group: GroupId, leader: NodeId, change: Change) {
     let request = ChangeRequest { group: group.0, change };
-    match change::ask(context, leader, &request).await {
+    match change::send_to_leader(context, leader, &request).await {
         ChangeReply::Done => tracing::debug!(group = group.0, change = ?request.change, "a group changed"),
         reply @ (ChangeReply::NotLeader { .. } | ChangeReply::Refused(_) | ChangeReply::Unknown) => {
             tracing::debug!(group = group.0, change = ?request.change, ?reply, "a group didn't change");

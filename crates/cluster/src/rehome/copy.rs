@@ -33,7 +33,7 @@ type CounterCounts = BTreeMap<(ShardId, TenantId), u64>;
 impl Rehomer {
     /// Reads all shards and computes the new counters. The first pass excludes leased tokens, which may still be returned.
     /// The second, after the switch, includes them and skips the counters in `copied`.
-    pub(super) async fn read(
+    pub(super) async fn read_targets(
         &self,
         migration: &Arc<Migration>,
         copied: Option<&Arc<Targets>>,
@@ -72,7 +72,8 @@ impl Rehomer {
         }
         if copied.is_none() {
             self.check_room(migration, &targets, counter_counts)?;
-            // The others may be a concurrent migration's copies, which round a bucket's usage up.
+            // Reset only copies that have used more than they would inherit. The rest may come from a
+            // concurrent migration, which rounds a bucket's usage up by one token.
             stale_copies.retain(|&(key, used, at)| {
                 targets.get(&key).is_none_or(|target| target.usage(at) < used.saturating_sub(1))
             });
@@ -81,10 +82,11 @@ impl Rehomer {
         Ok(targets)
     }
 
-    /// Resets outdated counters that have new keys, because a copy only raises usage. `keys` are sorted by shard.
+    /// Resets counters that an earlier migration left at the targets' keys, because copying can only raise
+    /// their usage. `keys` are sorted by shard.
     async fn reset(&self, migration: &Migration, keys: Vec<Key>) -> Result<(), RehomeError> {
         for keys in keys.chunks(CHUNK) {
-            if !migration.is_pending(&self.context.control()) {
+            if !migration.is_before_switch(&self.context.control()) {
                 break;
             }
             let batch =
@@ -97,7 +99,7 @@ impl Rehomer {
 
     async fn state(&self, shard: ShardId) -> Result<Vec<u8>, RehomeError> {
         for _ in 0..READ_ATTEMPTS {
-            if let Ok(state) = gather::state(&self.backups, GroupId::of_shard(shard)).await {
+            if let Ok(state) = gather::fetch_group_state(&self.backups, GroupId::of_shard(shard)).await {
                 return Ok(state);
             }
         }
@@ -128,7 +130,7 @@ impl Rehomer {
     }
 
     /// The first pass raises each new counter to its inherited usage. The second adds the usage since `copied` was read.
-    pub(super) async fn write(
+    pub(super) async fn charge_targets(
         &self,
         migration: &Migration,
         targets: &Targets,

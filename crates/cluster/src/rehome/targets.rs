@@ -83,7 +83,8 @@ impl Migration {
         self.shares.regions()
     }
 
-    /// Whether the counter is an unused copy that the new homes would bring back, because the same homes give the same keys.
+    /// Whether the counter is left over from an earlier time with the same home regions. The same homes give
+    /// the same keys, so the migration would put it back into use.
     pub(super) fn is_stale_copy_at_new_key(&self, key: Key, spec: &LimitSpec) -> bool {
         is_share_or_copy(spec)
             && self.shares.holds(key)
@@ -91,7 +92,7 @@ impl Migration {
     }
 
     /// Whether no other node has changed the homes since.
-    pub(super) fn is_pending(&self, control: &Control) -> bool {
+    pub(super) fn is_before_switch(&self, control: &Control) -> bool {
         control.share_map() == self.old_shares
     }
 

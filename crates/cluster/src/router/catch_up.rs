@@ -59,7 +59,7 @@ impl ClockCatchUp {
 
     /// Advances `clock_origin`, the clock's starting point, to the wall time that a majority of `voters` have
     /// reached. `None` while their clocks are being read.
-    pub(crate) fn resume(
+    pub(crate) fn advance_to_majority_time(
         &self,
         group: GroupId,
         voters: &BTreeSet<NodeId>,
@@ -100,7 +100,7 @@ impl ClockCatchUp {
                 let reply =
                     transport.call(peer, CLOCK, GroupId::CONTROL, Bytes::new(), CLOCK_READ_TIMEOUT).await;
                 if let Ok(Ok(ClockReply { wall })) = reply.map(ClockReply::decode) {
-                    clock.note(peer, wall);
+                    clock.record_peer_time(peer, wall);
                 }
             });
         }

@@ -20,7 +20,7 @@ use crate::router::timer::TokioTimer;
 pub(super) struct NodeHost {
     pub(super) leaders: Arc<Leaders>,
     pub(super) transport: Transport,
-    pub(super) hint: Hint,
+    pub(super) gossiped_leader: Hint,
     pub(super) timer: TokioTimer,
     pub(super) wake: Notify,
 }
@@ -79,7 +79,7 @@ impl Host for NodeHost {
             return Candidates::Here;
         }
         let control = self.control();
-        let mut others: Vec<_> = (self.hint)(id).into_iter().collect();
+        let mut others: Vec<_> = (self.gossiped_leader)(id).into_iter().collect();
         match group {
             Group::Shard(shard) => {
                 if let Some(placed) =
@@ -94,13 +94,19 @@ impl Host for NodeHost {
                 others.extend(control.nodes().keys().copied().chain(connected));
             }
         }
-        Candidates::Elsewhere { followed: local.hint(id), others }
+        Candidates::Elsewhere { followed: local.remote_leader(id), others }
     }
 
     fn answer_locally(&self, shard: ShardId, limits: &[LimitSpec], command: &Command) -> Option<Reply> {
-        let reply = self.leaders.answer(shard, limits, command);
+        let reply = self.leaders.answer_from_memory(shard, limits, command);
         reply.or_else(|| {
-            planted::answer_as_follower(&self.leaders.local_groups, &self.hint, shard, limits, command)
+            planted::answer_as_follower(
+                &self.leaders.local_groups,
+                &self.gossiped_leader,
+                shard,
+                limits,
+                command,
+            )
         })
     }
 

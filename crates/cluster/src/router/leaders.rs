@@ -93,13 +93,15 @@ impl Leaders {
     }
 
     /// The reply to a command that needs no commit first.
-    pub(super) fn answer(
+    pub(super) fn answer_from_memory(
         self: &Arc<Self>,
         shard: ShardId,
         limits: &[LimitSpec],
         command: &Command,
     ) -> Option<Reply> {
-        self.serve(&*self.led(shard)?, |leader, replica| leader.answer(replica, limits, command))?
+        self.with_serving_leader(&*self.led_shard(shard)?, |leader, replica| {
+            leader.answer(replica, limits, command)
+        })?
     }
 
     /// The replies to a batch, after a commit if it needs one.
@@ -120,8 +122,11 @@ impl Leaders {
         acquire: &Acquire,
         timeout: Duration,
     ) -> Result<Reply, AttemptError> {
-        let preview =
-            || self.serve(&*self.led(shard)?, |leader, replica| leader.preview(replica, limits, acquire));
+        let preview = || {
+            self.with_serving_leader(&*self.led_shard(shard)?, |leader, replica| {
+                leader.preview(replica, limits, acquire)
+            })
+        };
         self.across_leader_change(shard, timeout, |_| ready(preview().ok_or(AttemptError::NotLeader))).await
     }
 
@@ -150,7 +155,7 @@ impl Leaders {
         batch: Arc<Batch>,
         timeout: Duration,
     ) -> Result<Vec<Reply>, AttemptError> {
-        let led = self.led(shard).ok_or(AttemptError::NotLeader)?;
+        let led = self.led_shard(shard).ok_or(AttemptError::NotLeader)?;
         let mut replies = None;
         let reply_sender = || {
             let (reply_sender, receiver) = oneshot::channel();
@@ -158,7 +163,9 @@ impl Leaders {
             reply_sender
         };
         match (
-            self.serve(&led, |leader, replica| leader.submit(replica, batch, timeout, reply_sender)),
+            self.with_serving_leader(&led, |leader, replica| {
+                leader.submit(replica, batch, timeout, reply_sender)
+            }),
             replies,
         ) {
             (Some(Submitted::Done(done)), _) => done,
@@ -169,14 +176,16 @@ impl Leaders {
 
     /// Reports the end of a transfer of usage. Waits out a lapse of the Raft lease, because the tokens are
     /// wasted otherwise.
-    pub(super) async fn transferred(
+    pub(super) async fn finish_usage_transfer(
         self: &Arc<Self>,
         shard: ShardId,
         transfer: &Transfer,
         reply: Option<&Reply>,
     ) {
-        let Some(led) = self.led(shard) else { return };
-        while self.serve(&led, |leader, replica| leader.transferred(replica, transfer, reply)).is_none()
+        let Some(led) = self.led_shard(shard) else { return };
+        while self
+            .with_serving_leader(&led, |leader, replica| leader.transferred(replica, transfer, reply))
+            .is_none()
             && self.local_groups.leads(led.group)
             && !self.stop.is_cancelled()
         {
@@ -186,7 +195,7 @@ impl Leaders {
 
     /// Passes a peer's frame to the shard's leader. `None` if this node does not serve the shard.
     pub(super) fn receive(self: &Arc<Self>, shard: ShardId, frame: Frame) -> Option<()> {
-        self.serve(&*self.led(shard)?, |leader, replica| leader.receive(replica, frame))
+        self.with_serving_leader(&*self.led_shard(shard)?, |leader, replica| leader.receive(replica, frame))
     }
 
     /// The metrics of replication between regions, and the number of usage events that this node's leaders
@@ -206,10 +215,10 @@ impl Leaders {
     }
 
     /// Tells every leader that a counter was reset or refunded. `key_high` is the upper half of its key.
-    pub(super) fn credited(&self, key_high: u64) {
+    pub(super) fn notify_reset_or_refund(&self, key_high: u64) {
         let shards: Vec<_> = self.shards.read().values().cloned().collect();
         for led in shards {
-            self.serve(&led, |leader, replica| leader.credited(replica, key_high));
+            self.with_serving_leader(&led, |leader, replica| leader.credited(replica, key_high));
         }
     }
 
@@ -230,9 +239,10 @@ impl Leaders {
     }
 
     pub(super) fn tick(self: &Arc<Self>) {
-        for led in self.local_groups.runner.groups().into_iter().filter_map(|group| self.led(group.shard()?))
+        for led in
+            self.local_groups.runner.groups().into_iter().filter_map(|group| self.led_shard(group.shard()?))
         {
-            self.serve(&led, |leader, replica| {
+            self.with_serving_leader(&led, |leader, replica| {
                 if replica.shard.has_time_dependent_state() {
                     leader.tick();
                 }
@@ -242,7 +252,7 @@ impl Leaders {
 
     /// Transfers a group's leadership to another voter, after committing what this node has answered from
     /// memory.
-    pub(crate) async fn transfer(
+    pub(crate) async fn transfer_leadership(
         &self,
         group: GroupId,
         to: NodeId,
@@ -263,7 +273,7 @@ impl Leaders {
             return;
         };
         let closing = async {
-            while self.serve(&led, Leader::close) == Some(false) {
+            while self.with_serving_leader(&led, Leader::close) == Some(false) {
                 led.work.notify_one();
                 sleep(CLOSE_POLL).await;
             }
@@ -285,7 +295,7 @@ impl Leaders {
     }
 
     /// The shard's leader state, created on first use. `None` if this node has never served the shard.
-    fn led(self: &Arc<Self>, shard: ShardId) -> Option<Arc<LedShard>> {
+    fn led_shard(self: &Arc<Self>, shard: ShardId) -> Option<Arc<LedShard>> {
         if let Some(led) = self.shards.read().get(&shard) {
             return Some(Arc::clone(led));
         }
@@ -307,7 +317,7 @@ impl Leaders {
     }
 
     /// Runs `work` if this node serves the shard.
-    fn serve<R>(
+    fn with_serving_leader<R>(
         &self,
         led: &LedShard,
         work: impl FnOnce(&mut Leader<ReplySender>, Replica<'_>) -> R,
@@ -329,12 +339,12 @@ impl Leaders {
         if led.is_suspended.swap(false, Relaxed) || (!had_work && leader.has_work()) {
             led.work.notify_one();
         }
-        self.release(led, leader);
+        self.unlock_and_send(led, leader);
         result
     }
 
     /// Unlocks a leader, and sends its pending frames, transfers, notices and replies.
-    fn release(&self, led: &LedShard, mut leader: MutexGuard<'_, Leader<ReplySender>>) {
+    fn unlock_and_send(&self, led: &LedShard, mut leader: MutexGuard<'_, Leader<ReplySender>>) {
         let (finished, notices, transfers) =
             (leader.take_finished(), leader.take_notices(), leader.take_transfers());
         for (region, frame) in leader.take_frames() {
@@ -358,7 +368,7 @@ impl Leaders {
         let mut leader = led.leader.lock();
         leader.failed(AttemptError::Unknown);
         leader.step_down();
-        self.release(&led, leader);
+        self.unlock_and_send(&led, leader);
     }
 
     async fn commit_all(&self, led: &LedShard) {
@@ -367,6 +377,7 @@ impl Leaders {
         loop {
             if control.has_changed().unwrap_or(false) {
                 let control = control.borrow_and_update();
+                // Which other regions the shard replicates its usage with.
                 topology = led.group.shard().and_then(|shard| peers::topology(&control, shard));
                 // Sending an entry while it is still being written is unsafe with older releases.
                 if control.feature_level() >= FeatureLevels::EARLY_APPENDS {
@@ -379,6 +390,7 @@ impl Leaders {
             let poll = move |leader: &mut Leader<ReplySender>, replica: Replica<'_>| {
                 leader.set_refill(led.group.shard().and_then(|shard| confirmed.lease(shard, replica.at)));
                 leader.set_topology(topology);
+                // All shards flush in the same round, so that they share messages and disk syncs.
                 let flush_at = replica
                     .at
                     .after(self.local_groups.runner.until_heartbeat())
@@ -386,7 +398,7 @@ impl Leaders {
                 leader.set_round(flush_at);
                 (leader.poll(replica), replica.at)
             };
-            let pause = match self.serve(led, poll) {
+            let pause = match self.with_serving_leader(led, poll) {
                 Some((Next::Propose(entry), _)) => {
                     self.commit(led, &entry).await;
                     continue;
@@ -398,7 +410,7 @@ impl Leaders {
                     leader.step_down();
                     led.is_suspended.store(true, Relaxed);
                     let may_resume = leader.is_writing_behind() && self.local_groups.leads(led.group);
-                    self.release(led, leader);
+                    self.unlock_and_send(led, leader);
                     may_resume.then_some(SUSPENDED_POLL)
                 }
             };
@@ -427,6 +439,6 @@ impl Leaders {
         if let Err(error) = applied {
             leader.failed(error);
         }
-        self.release(led, leader);
+        self.unlock_and_send(led, leader);
     }
 }

@@ -42,7 +42,7 @@ impl LocalGroups {
     }
 
     /// The group's last known leader, unless that is this node.
-    pub(crate) fn hint(&self, group: GroupId) -> Option<NodeId> {
+    pub(crate) fn remote_leader(&self, group: GroupId) -> Option<NodeId> {
         self.runner.leader(group).filter(|leader| *leader != self.node)
     }
 
@@ -80,7 +80,7 @@ impl LocalGroups {
         if has_entry_since_start {
             Some(clock_origin)
         } else {
-            self.catch_up.resume(group, &self.runner.voters(group), clock_origin)
+            self.catch_up.advance_to_majority_time(group, &self.runner.voters(group), clock_origin)
         }
     }
 

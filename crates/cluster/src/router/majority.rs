@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::clock::Clock;
 
 /// Clocks within this of each other agree. It is far above the error from NTP and a round trip.
-pub(crate) const AGREEMENT: Nanos = Nanos::from_millis(250);
+pub(crate) const AGREEMENT_TOLERANCE: Nanos = Nanos::from_millis(250);
 
 /// This node's clock. It reports the majority's wall time if its own disagrees.
 #[derive(Debug)]
@@ -27,11 +27,11 @@ pub(crate) struct MajorityClock {
 
 /// The latest time that a majority of some nodes' clocks have reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Reached {
+pub(crate) struct MajorityTime {
     pub(crate) wall: WallTime,
     /// How far the slowest clock that agrees with `wall` is behind it.
     pub(crate) spread: Nanos,
-    /// Whether missing readings could not raise `wall` by more than [`AGREEMENT`].
+    /// Whether missing readings could not raise `wall` by more than [`AGREEMENT_TOLERANCE`].
     pub(crate) conclusive: bool,
 }
 
@@ -41,7 +41,7 @@ impl MajorityClock {
     }
 
     /// Records that a peer's clock shows at least `wall` now.
-    pub(crate) fn note(&self, peer: NodeId, wall: WallTime) {
+    pub(crate) fn record_peer_time(&self, peer: NodeId, wall: WallTime) {
         self.peers.lock().insert(peer, (wall, self.own.boot()));
     }
 
@@ -51,7 +51,7 @@ impl MajorityClock {
     }
 
     /// `None` until a majority of `voters` have been read.
-    pub(crate) fn reached_by(&self, voters: &BTreeSet<NodeId>) -> Option<Reached> {
+    pub(crate) fn reached_by(&self, voters: &BTreeSet<NodeId>) -> Option<MajorityTime> {
         reached(self.readings(|node| voters.contains(node)), voters.len())
     }
 
@@ -74,21 +74,25 @@ impl Clock for MajorityClock {
         let clocks = readings.len();
         match reached(readings, clocks) {
             // With only two clocks, neither can outvote the other.
-            Some(Reached { wall, .. }) if clocks > 2 && wall.0.abs_diff(own.0) > AGREEMENT.0 => wall,
+            Some(MajorityTime { wall, .. })
+                if clocks > 2 && wall.0.abs_diff(own.0) > AGREEMENT_TOLERANCE.0 =>
+            {
+                wall
+            }
             Some(_) | None => own,
         }
     }
 }
 
 /// The time that a majority of `clocks` clocks have reached, given `readings` of some of them.
-fn reached(mut readings: Vec<WallTime>, clocks: usize) -> Option<Reached> {
+fn reached(mut readings: Vec<WallTime>, clocks: usize) -> Option<MajorityTime> {
     readings.sort_unstable_by_key(|wall| std::cmp::Reverse(wall.0));
     let wall = *readings.get(clocks / 2)?;
     let missing = clocks.saturating_sub(readings.len());
     let if_missing_are_ahead = readings[(clocks / 2).saturating_sub(missing)];
     let behind = readings.iter().map(|reading| Nanos(wall.0.saturating_sub(reading.0)));
-    let spread = behind.filter(|behind| *behind <= AGREEMENT).max()?;
-    Some(Reached { wall, spread, conclusive: if_missing_are_ahead.0 - wall.0 <= AGREEMENT.0 })
+    let spread = behind.filter(|behind| *behind <= AGREEMENT_TOLERANCE).max()?;
+    Some(MajorityTime { wall, spread, conclusive: if_missing_are_ahead.0 - wall.0 <= AGREEMENT_TOLERANCE.0 })
 }
 
 #[cfg(test)]
@@ -98,7 +102,7 @@ mod tests {
     #[track_caller]
     fn check(seconds: &[u64], clocks: usize, expected: Option<(u64, bool)>) {
         let wall = |seconds| WallTime(Nanos::from_secs(seconds).0);
-        let expected = expected.map(|(seconds, conclusive)| Reached {
+        let expected = expected.map(|(seconds, conclusive)| MajorityTime {
             wall: wall(seconds),
             spread: Nanos::ZERO,
             conclusive,

@@ -71,7 +71,7 @@ impl Notifier {
         leasehold_task::spawn(async move {
             for _ in 0..ATTEMPTS_MAX {
                 let next = Instant::now() + RETRY_INTERVAL;
-                let responses = fan_out.ask(&transport, nodes).await;
+                let responses = fan_out.call(&transport, nodes).await;
                 nodes = responses.iter().filter(|peer| peer.answer.is_none()).map(|peer| peer.node).collect();
                 if nodes.is_empty() {
                     break;

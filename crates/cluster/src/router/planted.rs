@@ -15,14 +15,14 @@ use crate::router::local_groups::LocalGroups;
 /// names this node as leader.
 pub(super) fn answer_as_follower(
     local: &LocalGroups,
-    hint: &Hint,
+    gossiped_leader: &Hint,
     shard: ShardId,
     limits: &[LimitSpec],
     command: &Command,
 ) -> Option<Reply> {
     let group = GroupId::of_shard(shard);
     let is_planted = planted::is(Bug::FollowerGrants)
-        || (planted::is(Bug::GossipPicksOwner) && hint(group) == Some(local.node));
+        || (planted::is(Bug::GossipPicksOwner) && gossiped_leader(group) == Some(local.node));
     if !is_planted || local.serves(group) {
         return None;
     }

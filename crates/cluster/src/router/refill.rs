@@ -104,7 +104,7 @@ impl Leaders {
     /// `Some` once this node has applied a state that was current after the call began.
     async fn renew(&self, transport: &Transport) -> Option<()> {
         let own = RefillVersion(self.control.borrow().refills().version);
-        let current = match self.local_groups.hint(GroupId::CONTROL) {
+        let current = match self.local_groups.remote_leader(GroupId::CONTROL) {
             Some(leader) => {
                 let reply = transport.call(leader, calls::REFILL, GroupId::CONTROL, own.encode(), INTERVAL);
                 RefillVersion::decode(reply.await.ok()?).ok()?

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leasehold_consensus::transport::{Access, Incoming, Kind, Refusal, Transport};
 use leasehold_consensus::types::GroupId;
-use leasehold_router::{AttemptError, fits};
+use leasehold_router::{AttemptError, fits as fits_in_message};
 use leasehold_wire::lease::decode_notices;
 use leasehold_wire::peer::{CommandRequest, ForwardedBatch, Payload, PreviewRequest};
 use tokio::time::Instant;
@@ -17,14 +17,14 @@ use crate::peers::calls;
 type Served = Result<Bytes, Refusal>;
 
 pub(super) fn register(transport: &Transport, leaders: &Arc<Leaders>) {
-    on(transport, leaders, calls::SHARD_COMMANDS, commands);
-    on(transport, leaders, calls::PREVIEW, preview);
-    on(transport, leaders, calls::COMMAND, control);
-    on(transport, leaders, calls::REPLICATE, |leaders, call| ready(frame(&leaders, &call)));
-    on(transport, leaders, calls::NOTICES, |leaders, call| ready(notices(&leaders, call)));
+    register_handler(transport, leaders, calls::SHARD_COMMANDS, commands);
+    register_handler(transport, leaders, calls::PREVIEW, preview);
+    register_handler(transport, leaders, calls::COMMAND, control);
+    register_handler(transport, leaders, calls::REPLICATE, |leaders, call| ready(frame(&leaders, &call)));
+    register_handler(transport, leaders, calls::NOTICES, |leaders, call| ready(notices(&leaders, call)));
 }
 
-fn on<F, A>(transport: &Transport, leaders: &Arc<Leaders>, kind: Kind, serve: F)
+fn register_handler<F, A>(transport: &Transport, leaders: &Arc<Leaders>, kind: Kind, serve: F)
 where
     F: Fn(Arc<Leaders>, Incoming) -> A + Copy + Send + Sync + 'static,
     A: Future<Output = Served> + Send + 'static,
@@ -39,8 +39,7 @@ where
 async fn commands(leaders: Arc<Leaders>, call: Incoming) -> Served {
     let ForwardedBatch { batch, traces } =
         ForwardedBatch::decode(call.payload).map_err(|_| Refusal::Malformed)?;
-    // `fits` checks the size limit of a message.
-    let shard = call.group.shard().filter(|_| fits(&batch)).ok_or(Refusal::Malformed)?;
+    let shard = call.group.shard().filter(|_| fits_in_message(&batch)).ok_or(Refusal::Malformed)?;
     let span = |trace| {
         leasehold_observe::follow!(
             Some(trace),
@@ -82,5 +81,5 @@ fn notices(leaders: &Leaders, call: Incoming) -> Served {
 }
 
 fn respond<T: Payload>(leaders: &Leaders, group: GroupId, outcome: Result<T, AttemptError>) -> Bytes {
-    calls::leader_response(outcome, leaders.local_groups.hint(group)).encode()
+    calls::leader_response(outcome, leaders.local_groups.remote_leader(group)).encode()
 }

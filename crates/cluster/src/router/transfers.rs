@@ -23,9 +23,9 @@ pub(super) async fn run(
         tokio::select! {
             Some((shard, transfer)) = started.recv() => drop(leasehold_task::spawn(carry_out(router.clone(), shard, transfer))),
             notice = notices.recv() => {
-                // A counter was reset or refunded; the upper half of its key identifies it in every region.
+                // The upper half of a counter's key identifies it in every region.
                 if let Ok(Notice::Credit { key_high }) = notice {
-                    router.host().leaders.credited(key_high);
+                    router.host().leaders.notify_reset_or_refund(key_high);
                 }
             }
             () = stop.cancelled() => return,
@@ -35,5 +35,5 @@ pub(super) async fn run(
 
 async fn carry_out(router: Router<NodeHost>, shard: ShardId, transfer: Transfer) {
     let reply = router.transfer(&transfer).await;
-    router.host().leaders.transferred(shard, &transfer, reply.as_ref()).await;
+    router.host().leaders.finish_usage_transfer(shard, &transfer, reply.as_ref()).await;
 }

@@ -1,4 +1,7 @@
 //! What the control group promises.
+//!
+//! Of the refusals, `Replaced` means that the node was declared dead, `MemberBehind` that a member does not
+//! support the requested feature level, and `OtherLevel` that a joining node does not support the current one.
 
 use leasehold_placement::assign;
 
@@ -26,7 +29,7 @@ fn cluster() -> Cluster {
     Cluster { id: ClusterId(7), secret: [1; 16], shards: 8, replicas: 3 }
 }
 
-fn created() -> Control {
+fn created_cluster() -> Control {
     let nodes: Vec<NodeRecord> = (1..=3).map(node).collect();
     let members: Vec<Member> = nodes.iter().map(NodeRecord::member).collect();
     let layout = Layout { shards: Shards::new(8).expect("a power of two"), replicas: 3 };
@@ -63,7 +66,7 @@ fn nothing_is_decided_before_the_cluster_is_created() {
 
 #[test]
 fn a_cluster_is_created_once() {
-    let mut control = created();
+    let mut control = created_cluster();
     let again = |id| Command::Create {
         cluster: Cluster { id, ..cluster() },
         nodes: vec![],
@@ -76,7 +79,7 @@ fn a_cluster_is_created_once() {
 
 #[test]
 fn rules_count_up_by_one_at_each_change_and_not_otherwise() {
-    let mut control = created();
+    let mut control = created_cluster();
     check(&mut control, rules("a", Some("x"), None), Reply::Rules(RulesVersion(1)));
     check(&mut control, rules("a", Some("x"), None), Reply::Rules(RulesVersion(1)));
     check(&mut control, rules("b", Some("y"), Some(1)), Reply::Rules(RulesVersion(2)));
@@ -87,7 +90,7 @@ fn rules_count_up_by_one_at_each_change_and_not_otherwise() {
 
 #[test]
 fn rules_are_as_old_as_their_last_change() {
-    let mut control = created();
+    let mut control = created_cluster();
     let mut since = |command, at, expected| {
         control.apply(command, Stamp(at));
         assert_eq!(control.rules_since(), Stamp(expected));
@@ -104,7 +107,7 @@ fn rules_are_as_old_as_their_last_change() {
 
 #[test]
 fn a_change_that_expects_another_version_is_refused() {
-    let mut control = created();
+    let mut control = created_cluster();
     check(
         &mut control,
         rules("a", Some("x"), Some(1)),
@@ -114,7 +117,7 @@ fn a_change_that_expects_another_version_is_refused() {
 
 #[test]
 fn a_dead_node_is_reinstated_at_level_four_unless_its_name_is_taken() {
-    let mut control = created();
+    let mut control = created_cluster();
     let dead = || Command::SetStanding { node: NodeId(2), standing: NodeState::Dead, by: "alice".into() };
     check(&mut control, dead(), Reply::Done);
     assert_eq!([2, 3].map(|id| control.declared_dead_by(NodeId(id))), [Some("alice"), None]);
@@ -129,7 +132,7 @@ fn a_dead_node_is_reinstated_at_level_four_unless_its_name_is_taken() {
 
 #[test]
 fn registering_or_activating_does_not_revive_a_dead_node() {
-    let mut control = created();
+    let mut control = created_cluster();
     let standing = |standing| Command::SetStanding { node: NodeId(2), standing, by: "grace".into() };
     check(&mut control, standing(NodeState::Dead), Reply::Done);
     check(&mut control, standing(NodeState::Active), Reply::Refused(Refusal::Replaced(NodeId(2))));
@@ -142,7 +145,7 @@ fn registering_or_activating_does_not_revive_a_dead_node() {
 
 #[test]
 fn registering_again_changes_addresses_and_keeps_the_state() {
-    let mut control = created();
+    let mut control = created_cluster();
     let drain = Command::SetStanding { node: NodeId(1), standing: NodeState::Draining, by: "me".into() };
     check(&mut control, drain, Reply::Done);
     let moved = NodeRecord { peer_address: "127.0.0.1:9999".into(), ..node(1) };
@@ -154,12 +157,12 @@ fn registering_again_changes_addresses_and_keeps_the_state() {
 #[test]
 fn two_nodes_never_share_a_name() {
     let twin = NodeRecord { name: "n1".into(), ..node(4) };
-    check(&mut created(), Command::Register(twin), Reply::Refused(Refusal::NameTaken(NodeId(1))));
+    check(&mut created_cluster(), Command::Register(twin), Reply::Refused(Refusal::NameTaken(NodeId(1))));
 }
 
 #[test]
 fn a_node_that_holds_replicas_is_not_forgotten() {
-    let mut control = created();
+    let mut control = created_cluster();
     let forget = |id| Command::Forget { node: NodeId(id), by: "me".into() };
     check(&mut control, forget(1), Reply::Refused(Refusal::StillHolds(NodeId(1))));
     check(&mut control, Command::Register(node(4)), Reply::Done);
@@ -169,7 +172,7 @@ fn a_node_that_holds_replicas_is_not_forgotten() {
 
 #[test]
 fn a_map_must_succeed_the_current_one() {
-    let mut control = created();
+    let mut control = created_cluster();
     let mut next = control.map().clone();
     next.epoch = Epoch(2);
     next.shards[0].leader = None;
@@ -190,12 +193,12 @@ fn raise(level: u32) -> Command {
     Command::RaiseLevel { level, by: "me".into() }
 }
 
-/// As [`created`], by nodes whose programs support `max` at most.
+/// As [`created_cluster`], by nodes whose programs support `max` at most.
 fn created_with_max_level(max: u32) -> Control {
     let levels = FeatureLevels { min: 1, max };
     let nodes = (1..=3).map(|id| NodeRecord { levels, ..node(id) }).collect();
     let mut control = Control::new();
-    let map = created().map().clone();
+    let map = created_cluster().map().clone();
     control.apply(Command::Create { cluster: cluster(), nodes, map }, NOW);
     control
 }
@@ -204,7 +207,7 @@ fn created_with_max_level(max: u32) -> Control {
 fn a_cluster_starts_at_the_highest_level_common_to_its_initial_nodes() {
     assert_eq!(created_with_max_level(1).feature_level(), 1);
     assert_eq!(created_with_max_level(7).feature_level(), 7);
-    assert_eq!(created().feature_level(), FeatureLevels::SUPPORTED.max);
+    assert_eq!(created_cluster().feature_level(), FeatureLevels::SUPPORTED.max);
 }
 
 #[test]
@@ -245,7 +248,7 @@ fn what_older_programs_would_not_understand_waits_for_its_level() {
 
 #[test]
 fn a_restored_cluster_has_another_id_one_node_and_the_same_rules_and_secret() {
-    let mut control = created();
+    let mut control = created_cluster();
     control.apply(rules("a", Some("x"), None), NOW);
     let mut snapshot = control.snapshot();
     snapshot.prepare_for_new_cluster(ClusterId(8), node(9), Stamp(5_000), "restored");
@@ -264,7 +267,7 @@ fn a_restored_cluster_has_another_id_one_node_and_the_same_rules_and_secret() {
 
 #[test]
 fn the_audit_keeps_the_latest_and_is_bounded() {
-    let mut control = created();
+    let mut control = created_cluster();
     for round in 0..Control::AUDIT_MAX + 5 {
         control.apply(rules("a", Some(&round.to_string()), None), Stamp(2_000));
     }
@@ -274,14 +277,14 @@ fn the_audit_keeps_the_latest_and_is_bounded() {
 
 #[test]
 fn a_restored_machine_is_the_same() {
-    let mut control = created();
+    let mut control = created_cluster();
     control.apply(rules("a", Some("x"), None), NOW);
     assert_eq!(Control::restore(control.snapshot()), Ok(control));
 }
 
 #[test]
 fn a_snapshot_that_contradicts_itself_is_refused() {
-    let good = created().snapshot();
+    let good = created_cluster().snapshot();
     let twice = crate::Snapshot { nodes: vec![node(1), node(1)], ..good.clone() };
     assert_eq!(Control::restore(twice), Err(crate::RestoreError::Twice(NodeId(1))));
     let short = crate::Snapshot { map: ShardMap::default(), ..good };
@@ -290,12 +293,12 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
 
 #[test]
 fn the_secret_is_not_shown() {
-    assert!(!format!("{:?}", created()).contains("secret"));
+    assert!(!format!("{:?}", created_cluster()).contains("secret"));
 }
 
 #[test]
 fn a_node_of_a_retired_region_is_never_reinstated_or_forgotten() {
-    let mut control = created();
+    let mut control = created_cluster();
     let far = NodeRecord { region: "far".into(), ..node(4) };
     check(&mut control, Command::Register(far.clone()), Reply::Done);
     check(&mut control, Command::Retire { region: "far".into(), by: "somebody".into() }, Reply::Done);
@@ -313,7 +316,7 @@ fn a_node_of_a_retired_region_is_never_reinstated_or_forgotten() {
 
 #[test]
 fn new_homes_give_the_rules_a_new_version_and_other_maps_do_not() {
-    let mut control = created();
+    let mut control = created_cluster();
     for (home, version) in [(None, 0), (Some("a"), 1), (Some("a"), 1), (Some("b"), 2)] {
         let mut map = ShardMap { epoch: Epoch(control.epoch().0 + 1), ..control.map().clone() };
         map.shards.iter_mut().for_each(|shard| shard.home = home.map(Arc::from));

@@ -37,7 +37,8 @@ impl Planner {
         Self { serving: (now, now), requests: BTreeMap::new(), phases: BTreeMap::new() }
     }
 
-    /// Notes that a node has asked for a confirmation. Only nodes that use leases do.
+    /// Records a request for a confirmation, from a node that has applied `version` of the refill state. Only
+    /// nodes that use refill leases send one.
     pub fn requested(&mut self, node: NodeId, version: u64, now: BootTime) {
         self.requests.insert(node, (now, version));
     }

@@ -1,4 +1,7 @@
-//! When a region's refill changes hands, and at what rates.
+//! When a lost region's *refill*, its part of a global limit's rate, is reassigned to the other regions.
+//!
+//! Each node renews its refill lease by requesting a *confirmation* from the control leader, whose `Planner`
+//! notices silent regions. A region without a lease refills at the *floor*, 20 % of its normal rate.
 
 use leasehold_model::{BootTime, Epoch, NodeId};
 use leasehold_placement::{NodeState, Placement, ShardMap};
@@ -64,7 +67,7 @@ impl World {
     }
 }
 
-fn running(regions: u64) -> World {
+fn world_with_leases(regions: u64) -> World {
     let mut world = World::new(regions, FeatureLevels::REPLICATED_USAGE - 1);
     world.run(10, &[]);
     world
@@ -72,7 +75,7 @@ fn running(regions: u64) -> World {
 
 #[test]
 fn a_refill_changes_hands_only_after_the_leases_have_expired() {
-    let mut world = running(3);
+    let mut world = world_with_leases(3);
     assert_eq!(world.run(3, &[0, 1, 2]), [100, 100, 100]);
     assert_eq!(world.run(16, &[0, 1, 2]), [20, 100, 100]);
     assert_eq!(world.run(2, &[0, 1, 2]), [20, 140, 140]);
@@ -87,28 +90,28 @@ fn a_refill_changes_hands_only_after_the_leases_have_expired() {
 
 #[test]
 fn a_region_is_lost_when_its_shards_have_no_quorum() {
-    assert_eq!(running(3).run(60, &[0, 3, 6]), [100, 100, 100]);
-    assert_eq!(running(3).run(60, &[3, 4]), [140, 20, 140]);
-    assert_eq!(running(4).run(60, &[0, 1, 9, 10]), [20, 180, 180, 20]);
+    assert_eq!(world_with_leases(3).run(60, &[0, 3, 6]), [100, 100, 100]);
+    assert_eq!(world_with_leases(3).run(60, &[3, 4]), [140, 20, 140]);
+    assert_eq!(world_with_leases(4).run(60, &[0, 1, 9, 10]), [20, 180, 180, 20]);
 }
 
 #[test]
 fn a_short_outage_costs_no_wait() {
-    let mut world = running(3);
+    let mut world = world_with_leases(3);
     assert_eq!(world.run(10, &[0, 1, 2]), [20, 100, 100]);
     assert_eq!(world.run(1, &[]), [100, 100, 100]);
 }
 
 #[test]
 fn a_pause_of_the_leader_is_not_a_regions_silence() {
-    let mut world = running(3);
+    let mut world = world_with_leases(3);
     world.now = BootTime(world.now.0 + Nanos::from_secs(5).0);
     assert_eq!(world.run(2, &[3, 4, 5, 6, 7, 8]), [100, 100, 100]);
 }
 
 #[test]
 fn a_new_leader_waits_anew() {
-    let mut world = running(3);
+    let mut world = world_with_leases(3);
     world.run(18, &[0, 1, 2]);
     world.planner = Planner::new(world.now);
     assert_eq!(world.run(16, &[0, 1, 2]), [20, 100, 100]);
@@ -124,7 +127,7 @@ fn a_region_keeps_its_refill_until_all_its_nodes_have_used_leases() {
 
 #[test]
 fn nothing_is_leased_in_two_regions_or_below_the_level() {
-    assert!(running(2).run(60, &[0, 1, 2]).is_empty());
+    assert!(world_with_leases(2).run(60, &[0, 1, 2]).is_empty());
     let mut older = World::new(3, FeatureLevels::REFILL_LEASES - 1);
     assert!(older.run(60, &[]).is_empty());
     older.control.apply(Command::SetMap { map: map(2, 2) }, Stamp(1));
@@ -133,7 +136,7 @@ fn nothing_is_leased_in_two_regions_or_below_the_level() {
 
 #[test]
 fn new_homes_start_with_normal_rates() {
-    let mut world = running(4);
+    let mut world = world_with_leases(4);
     assert_eq!(world.run(30, &[9, 10, 11]), [126, 126, 126, 20]);
     world.control.apply(Command::SetMap { map: map(3, 2) }, Stamp(1));
     assert_eq!(world.run(0, &[]), [100, 100, 100]);
@@ -141,7 +144,8 @@ fn new_homes_start_with_normal_rates() {
 
 #[test]
 fn an_old_confirmation_grants_the_floor() {
-    let grant = |seconds| running(3).control.refill_grant(ShardId(0), Nanos::from_secs(seconds)).unwrap();
+    let grant =
+        |seconds| world_with_leases(3).control.refill_grant(ShardId(0), Nanos::from_secs(seconds)).unwrap();
     assert_eq!(grant(14), Grant { regions: 3, rate: RefillRate::NORMAL, lasts: Nanos::from_secs(1) });
     assert_eq!(grant(15).rate, RefillRate::FLOOR);
 }

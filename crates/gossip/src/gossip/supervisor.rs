@@ -24,14 +24,14 @@ use crate::members::{Change, NodeReport};
 use crate::message::IDS_MAX;
 use crate::seal::Incarnation;
 use crate::seeds::Seeds;
-use crate::state::{self, LEAVING};
+use crate::state::{self, LEAVING_KEY_VALUE};
 
 /// A node is dead when it has been silent for this many times its usual interval.
 const SILENT_INTERVALS: f64 = 6.0;
 
 /// The failure detector's sample window. It is so small that the initial estimate of two gossip intervals always has
 /// half the weight, which keeps detection between 6 and 12 intervals at any heartbeat rate.
-const HEARTBEATS: usize = 5;
+const HEARTBEAT_SAMPLES: usize = 5;
 
 /// How long chitchat retains a dead incarnation. It gossips about it for the first half of that time.
 const DEAD_INCARNATION_KEPT: Duration = Duration::from_secs(120);
@@ -57,7 +57,7 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(30);
 const SEED_EVERY: Duration = Duration::from_secs(1);
 
 /// The minimum interval between warnings about refused datagrams.
-const REFUSED_EVERY: Duration = Duration::from_secs(60);
+const REFUSAL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Supervisor {
     id: NodeId,
@@ -159,7 +159,7 @@ impl Supervisor {
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig {
                 phi_threshold: SILENT_INTERVALS,
-                sampling_window_size: HEARTBEATS,
+                sampling_window_size: HEARTBEAT_SAMPLES,
                 max_interval: self.interval.saturating_mul(10),
                 initial_interval: self.interval.saturating_mul(2),
                 dead_node_grace_period: DEAD_INCARNATION_KEPT,
@@ -270,7 +270,7 @@ impl Supervisor {
     }
 
     fn log_refused(&self, now: Instant, progress: &mut Progress) {
-        if now.duration_since(progress.refused_at) < REFUSED_EVERY {
+        if now.duration_since(progress.refused_at) < REFUSAL_WARNING_INTERVAL {
             return;
         }
         let counts = self.shared.counters.read();
@@ -288,7 +288,11 @@ impl Supervisor {
 
     /// Announces that this node is leaving, waits two rounds for that to spread, and stops.
     async fn leave(&self, handle: ChitchatHandle) {
-        handle.with_chitchat(|chitchat| chitchat.self_node_state().set(LEAVING.0, LEAVING.1)).await;
+        handle
+            .with_chitchat(|chitchat| {
+                chitchat.self_node_state().set(LEAVING_KEY_VALUE.0, LEAVING_KEY_VALUE.1)
+            })
+            .await;
         tokio::time::sleep(self.interval.saturating_mul(2)).await;
         if let Err(error) = handle.shutdown().await {
             debug!(%error, "gossip shutdown failed");
@@ -369,7 +373,7 @@ fn read_node(id: &ChitchatId, node_state: &NodeState, live: bool) -> (Option<Nod
         boot: Incarnation(id.generation_id),
         gossip_address: id.gossip_advertise_addr,
         profile,
-        live: live && !decoded.left,
+        live: live && !decoded.is_leaving,
     });
     (node_report, decoded.invalid_values)
 }

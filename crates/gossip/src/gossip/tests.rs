@@ -19,7 +19,7 @@ enum Failure {
 
 /// A transport whose socket fails when told.
 struct Flaky {
-    inner: SealedTransport,
+    inner: EncryptedTransport,
     failures: Arc<tokio::sync::Mutex<mpsc::Receiver<Failure>>>,
 }
 
@@ -83,7 +83,7 @@ async fn flaky(config: GossipConfig) -> (Gossip, mpsc::Sender<Failure>) {
     let endpoint = Endpoint::new(config.id, config.boot, socket, keys, Arc::clone(&counters));
     let (endpoint, (inject_failure, failures)) = (Arc::new(endpoint), mpsc::channel(1));
     let transport = Flaky {
-        inner: SealedTransport(Arc::clone(&endpoint)),
+        inner: EncryptedTransport(Arc::clone(&endpoint)),
         failures: Arc::new(tokio::sync::Mutex::new(failures)),
     };
     (Gossip::run(config, address, endpoint, Box::new(transport), counters), inject_failure)

@@ -1,4 +1,5 @@
-//! Reports second by second, and what changes with them.
+//! How the member table changes with the gossip library's reports of which nodes are live. A node's *profile*
+//! is the state that it advertises.
 
 use super::*;
 

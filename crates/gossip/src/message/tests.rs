@@ -1,4 +1,9 @@
-//! Messages written byte by byte, well and badly, compared with what chitchat itself reads.
+//! Valid and malformed messages, built byte by byte and compared with what chitchat, the gossip library,
+//! decodes.
+//!
+//! A *digest* lists node ids with the versions of their state that the sender has. A *delta* is a list of
+//! *operations*: a node, then its newer values or only a *bare* version. A SYN carries a digest, an ACK a
+//! delta, and a SYN-ACK both. A *frame* is an Ethernet frame.
 
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use proptest::prelude::*;
@@ -57,16 +62,16 @@ fn message(kind: u8, body: &[&[u8]]) -> Vec<u8> {
 }
 
 fn ack(operations: &[Vec<u8>]) -> Vec<u8> {
-    message(ACK, &[&blocks(&operations.concat())])
+    message(ACK, &[&compress_blocks(&operations.concat())])
 }
 
 fn syn_ack(ids: usize, operations: &[Vec<u8>]) -> Vec<u8> {
-    message(SYN_ACK, &[&digest(ids, 1), &blocks(&operations.concat())])
+    message(SYN_ACK, &[&digest(ids, 1), &compress_blocks(&operations.concat())])
 }
 
 #[track_caller]
 fn check(message: &[u8], expected: Result<(), &'static str>) {
-    assert_eq!(Checker::default().check(message), expected.map_err(Malformed));
+    assert_eq!(MessageValidator::default().check(message), expected.map_err(Malformed));
     if expected.is_ok() {
         assert!(ChitchatMessage::deserialize(&mut &message[..]).is_ok(), "chitchat reads it too");
     }
@@ -156,23 +161,25 @@ fn updates(nodes: usize) -> Vec<Vec<u8>> {
     operations
 }
 
-fn fit(message: &[u8]) -> Fitted {
-    Checker::default().fit(message.to_vec()).unwrap()
+fn truncate_to_datagram(message: &[u8]) -> Outgoing {
+    MessageValidator::default().truncate_to_datagram(message.to_vec()).unwrap()
 }
 
 #[test]
 fn a_short_message_is_sent_whole() {
     let short = syn_ack(5, &updates(2));
-    assert_eq!(fit(&short), Fitted::Whole(short));
+    assert_eq!(truncate_to_datagram(&short), Outgoing::Whole(short));
 }
 
 #[test]
 fn a_long_message_is_truncated_to_one_frame_and_keeps_its_first_updates() {
     let long = syn_ack(5, &updates(40));
-    let Fitted::Truncated(cut) = fit(&long) else { panic!("{} bytes were not cut", long.len()) };
-    assert!(cut.len() <= DATAGRAM_TARGET - OVERHEAD && cut.len() > 1_200, "{}", cut.len());
+    let Outgoing::Truncated(cut) = truncate_to_datagram(&long) else {
+        panic!("{} bytes were not cut", long.len())
+    };
+    assert!(cut.len() <= DATAGRAM_BYTES_TARGET - ENCRYPTION_OVERHEAD && cut.len() > 1_200, "{}", cut.len());
     check(&cut, Ok(()));
-    let (mut whole, mut part) = (Checker::default(), Checker::default());
+    let (mut whole, mut part) = (MessageValidator::default(), MessageValidator::default());
     whole.check(&long).unwrap();
     part.check(&cut).unwrap();
     assert!(whole.operations.starts_with(&part.operations) && !part.operations.is_empty());
@@ -180,7 +187,9 @@ fn a_long_message_is_truncated_to_one_frame_and_keeps_its_first_updates() {
 
 #[test]
 fn a_digest_longer_than_a_frame_leaves_space_for_a_delta() {
-    let Fitted::Truncated(cut) = fit(&syn_ack(200, &updates(40))) else { panic!("was not cut") };
+    let Outgoing::Truncated(cut) = truncate_to_datagram(&syn_ack(200, &updates(40))) else {
+        panic!("was not cut")
+    };
     let digest_len = digest(200, 1).len();
     assert!(cut.len() > digest_len + DELTA_BYTES_MIN - 200 && cut.len() <= digest_len + DELTA_BYTES_MIN + 4);
 }
@@ -198,10 +207,12 @@ fn the_longest_value_always_fits() {
     let operations: Vec<Vec<u8>> = (1..9)
         .flat_map(|number| [node(&"n".repeat(16 + number)), value("k", &incompressible(), 1)])
         .collect();
-    let Fitted::Truncated(cut) = fit(&syn_ack(200, &operations)) else { panic!("was not cut") };
-    let mut checker = Checker::default();
-    checker.check(&cut).unwrap();
-    assert!(!checker.truncation_points.is_empty());
+    let Outgoing::Truncated(cut) = truncate_to_datagram(&syn_ack(200, &operations)) else {
+        panic!("was not cut")
+    };
+    let mut validator = MessageValidator::default();
+    validator.check(&cut).unwrap();
+    assert!(!validator.truncation_points.is_empty());
 }
 
 proptest! {
@@ -215,7 +226,7 @@ proptest! {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
-        if Checker::default().check(&bytes).is_ok()
+        if MessageValidator::default().check(&bytes).is_ok()
             && let Ok(message) = ChitchatMessage::deserialize(&mut &bytes[..])
         {
             prop_assert!(message.serialized_len() > 0);
@@ -224,7 +235,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), kind in 0_u8..4) {
-        let _ = Checker::default().check(&bytes);
-        let _ = Checker::default().check(&message(kind, &[&bytes]));
+        let _ = MessageValidator::default().check(&bytes);
+        let _ = MessageValidator::default().check(&message(kind, &[&bytes]));
     }
 }

@@ -1,4 +1,4 @@
-//! Probes of a running node.
+//! Probes, which test whether a node's gossip port answers an encrypted request.
 
 use super::*;
 use crate::gossip::Gossip;

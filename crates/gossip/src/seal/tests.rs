@@ -1,4 +1,5 @@
-//! Only authentic datagrams decrypt, and each only once.
+//! Only authentic datagrams decrypt (*open*), and each only once. A key ring encrypts (*seals*) with its first
+//! key and opens with either. `OVERHEAD` is the size of a datagram's header and authentication tag.
 
 use proptest::prelude::*;
 
@@ -97,6 +98,7 @@ fn a_forged_datagram_moves_no_window() {
     let (ring, mut sealer, mut opener) = (ring(1, None), sealer(1), Opener::default());
     let genuine = sealer.seal(&ring, NONCE, b"x").unwrap();
     let mut forged = genuine.clone();
+    // The highest datagram counter would push the genuine datagram out of the replay window.
     forged[17..25].copy_from_slice(&u64::MAX.to_be_bytes());
     assert_eq!(opener.open(&ring, &forged), Err(Reason::Forged));
     assert!(opener.open(&ring, &genuine).is_ok());

@@ -1,4 +1,7 @@
-//! Round trips of profiles, and invalid values.
+//! Encoding a *profile*, the state that a node advertises, as key/value strings with numbers in base 36.
+//!
+//! The keys are `n` name, `p` peer address, `c` client address, `z` zone, `r` region, `v` protocol level, `u`
+//! rules version, `l` load, `x` leaving, and `h…` for leader hints, each written as `group.term[.leader]`.
 
 use proptest::prelude::*;
 
@@ -78,13 +81,16 @@ fn a_node_is_no_member_until_name_and_addresses_are_sound() {
 
 #[test]
 fn keys_of_a_later_level_are_left_alone() {
-    assert_eq!(with("q", "\u{1b}?"), Decoded { profile: Some(profile()), left: false, invalid_values: 0 });
+    assert_eq!(
+        with("q", "\u{1b}?"),
+        Decoded { profile: Some(profile()), is_leaving: false, invalid_values: 0 }
+    );
 }
 
 #[test]
 fn the_leaving_flag_is_decoded() {
-    assert!(with(LEAVING.0, LEAVING.1).left);
-    assert!(!decoded(&profile().encode(OWN)).left);
+    assert!(with(LEAVING_KEY_VALUE.0, LEAVING_KEY_VALUE.1).is_leaving);
+    assert!(!decoded(&profile().encode(OWN)).is_leaving);
 }
 
 #[test]
@@ -126,7 +132,7 @@ proptest! {
     fn a_profile_comes_back_as_it_was(profile in arbitrary_profile()) {
         let texts = profile.encode(OWN);
         prop_assert!(texts.values().all(|text| text.len() <= VALUE_MAX));
-        prop_assert_eq!(decoded(&texts), Decoded { profile: Some(profile), left: false, invalid_values: 0 });
+        prop_assert_eq!(decoded(&texts), Decoded { profile: Some(profile), is_leaving: false, invalid_values: 0 });
     }
 
     #[test]

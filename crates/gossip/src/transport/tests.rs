@@ -19,6 +19,7 @@ fn sealed(sender: u64, message: &[u8]) -> Vec<u8> {
     Sealer::new(NodeId(sender), Incarnation(1)).seal(&ring(), [0; NONCE_LEN], message).unwrap()
 }
 
+/// The gossip library's simplest message: its reply to a node of another cluster.
 fn valid_message() -> Vec<u8> {
     ChitchatMessage::BadCluster.serialize_to_vec()
 }
@@ -26,25 +27,28 @@ fn valid_message() -> Vec<u8> {
 #[tokio::test]
 async fn a_members_message_is_admitted_once() {
     let (endpoint, datagram) = (endpoint().await, sealed(2, &valid_message()));
-    assert_eq!(endpoint.admit(&datagram, MEMBER.into()), Ok(ChitchatMessage::BadCluster));
-    assert_eq!(endpoint.admit(&datagram, MEMBER.into()), Err(Reason::Replayed));
+    assert_eq!(endpoint.accept_datagram(&datagram, MEMBER.into()), Ok(ChitchatMessage::BadCluster));
+    assert_eq!(endpoint.accept_datagram(&datagram, MEMBER.into()), Err(Reason::Replayed));
 }
 
 #[tokio::test]
-async fn malformed_messages_and_echoes_are_refused() {
+async fn malformed_messages_and_echoes_of_the_own_node_id_are_refused() {
     let endpoint = endpoint().await;
-    assert_eq!(endpoint.admit(&sealed(2, b"not a message"), MEMBER.into()), Err(Reason::Malformed));
-    assert_eq!(endpoint.admit(&sealed(1, &valid_message()), MEMBER.into()), Err(Reason::Echo));
-    assert_eq!(endpoint.admit(&valid_message(), MEMBER.into()), Err(Reason::Short));
+    assert_eq!(endpoint.accept_datagram(&sealed(2, b"not a message"), MEMBER.into()), Err(Reason::Malformed));
+    assert_eq!(endpoint.accept_datagram(&sealed(1, &valid_message()), MEMBER.into()), Err(Reason::Echo));
+    assert_eq!(endpoint.accept_datagram(&valid_message(), MEMBER.into()), Err(Reason::Short));
 }
 
 #[tokio::test]
-async fn a_flood_from_one_address_is_not_opened_and_costs_no_other() {
+async fn a_flood_is_dropped_before_decryption_and_affects_no_other_address() {
     let endpoint = endpoint().await;
     let refusals: Vec<Reason> =
-        (0..10_000).filter_map(|_| endpoint.admit(b"flood", OUTSIDER.into()).err()).collect();
-    let opened = refusals.iter().filter(|reason| **reason == Reason::Short).count();
-    let dropped = refusals.iter().filter(|reason| **reason == Reason::Budget).count();
-    assert!(opened >= 2_000 && dropped > 0 && opened + dropped == 10_000, "{opened} {dropped}");
-    assert!(endpoint.admit(&sealed(2, &valid_message()), MEMBER.into()).is_ok());
+        (0..10_000).filter_map(|_| endpoint.accept_datagram(b"flood", OUTSIDER.into()).err()).collect();
+    let within_rate_limit = refusals.iter().filter(|reason| **reason == Reason::Short).count();
+    let rate_limited = refusals.iter().filter(|reason| **reason == Reason::Budget).count();
+    assert!(
+        within_rate_limit >= 2_000 && rate_limited > 0 && within_rate_limit + rate_limited == 10_000,
+        "{within_rate_limit} {rate_limited}"
+    );
+    assert!(endpoint.accept_datagram(&sealed(2, &valid_message()), MEMBER.into()).is_ok());
 }

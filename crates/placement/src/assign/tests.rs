@@ -1,4 +1,5 @@
-//! Balance, spread and movement over many clusters.
+//! The shard maps that `assign` computes: even load (replicas per node), spread over zones, and few moved
+//! replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -180,19 +181,19 @@ fn check_changes(changes: &[(u64, u64, u32, u8)]) {
         let standing = [NodeState::Active, NodeState::Leaving, NodeState::Dead][usize::from(standing)];
         members.insert(id, Member { weight: weight * 50, standing, ..member(id, zone) });
         let all: Vec<Member> = members.values().cloned().collect();
-        let able: Vec<Member> = all.iter().filter(|member| member.eligible()).cloned().collect();
+        let eligible: Vec<Member> = all.iter().filter(|member| member.eligible()).cloned().collect();
         let Ok(next) = assign(&layout(32), &all, &map) else {
-            assert!(able.is_empty());
+            assert!(eligible.is_empty());
             continue;
         };
-        check_shape(&next, &able, 3);
+        check_shape(&next, &eligible, 3);
         assert_eq!(assign(&layout(32), &all, &next).expect("members"), next, "not settled");
         map = next;
     }
 }
 
 #[test]
-fn a_shard_that_is_moved_twice_on_one_way_stays_spread_over_zones() {
+fn a_shard_that_is_moved_twice_in_one_assignment_stays_spread_over_zones() {
     check_changes(&[(19, 0, 3, 0), (4, 2, 2, 0), (12, 1, 2, 0), (5, 3, 3, 0), (2, 0, 0, 0)]);
 }
 

@@ -1,4 +1,5 @@
-//! Which regions are homes, and that shards stay there.
+//! Which regions become the homes of shards, that replicas stay there, and how `rehome` reassigns homes when
+//! regions come and go.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use leasehold_model::NodeId;
 use super::*;
 use crate::{NodeState, Shards};
 
-/// Members of regions of so many nodes each, told apart by a letter.
+/// Members for the given `(region, node count)` pairs.
 fn members(regions: &[(&str, u64)]) -> Vec<Member> {
     let nodes = regions.iter().flat_map(|(region, nodes)| (0..*nodes).map(move |_| *region));
     let member = |(id, region): (u64, &str)| Member {

@@ -1,4 +1,5 @@
-//! Leaders chosen by an operator.
+//! Leaders chosen by an operator. `prefer_leader` sets one shard's preferred leader, and `prefer_leaders`
+//! rebalances all.
 
 use proptest::prelude::*;
 
@@ -22,7 +23,7 @@ fn initial_map(shards: u32, members: &[Member]) -> ShardMap {
 }
 
 /// Fewest and most shards that a node leads.
-fn spread(map: &ShardMap, members: &[Member]) -> (usize, usize) {
+fn fewest_and_most_led(map: &ShardMap, members: &[Member]) -> (usize, usize) {
     let led = |id| map.shards.iter().filter(|placement| placement.leader == Some(id)).count();
     let led: Vec<usize> = members.iter().map(|member| led(member.id)).collect();
     (led.iter().copied().min().unwrap_or_default(), led.iter().copied().max().unwrap_or_default())
@@ -44,9 +45,9 @@ proptest! {
             prop_assert!(prefer_leader(&mut map, &members, ShardId(u32::try_from(index).unwrap()), to));
             prop_assert_eq!(map.shards[index].leader, Some(to));
             let changed = map.shards.iter().zip(&before.shards).filter(|(is, was)| is.leader != was.leader).count();
-            // At most one of each node: they pass one on.
+            // To restore the balance, each node passes at most one leadership on to another.
             prop_assert!(changed as u64 <= nodes + 1, "{} leaders changed for one", changed);
-            let (least, most) = spread(&map, &members);
+            let (least, most) = fewest_and_most_led(&map, &members);
             prop_assert!(most - least <= 2, "{} to {} led by a node", least, most);
             let mut again = map.clone();
             prefer_leaders(&mut again, &members);
@@ -64,7 +65,7 @@ fn leaders_that_are_moved_one_after_the_other_all_stay() {
         assert!(prefer_leader(&mut map, &members, ShardId(shard), to));
     }
     assert!(map.shards[..3].iter().all(|placement| placement.leader == Some(to)), "{map:?}");
-    assert_eq!(spread(&map, &members), (2, 3));
+    assert_eq!(fewest_and_most_led(&map, &members), (2, 3));
 }
 
 #[test]

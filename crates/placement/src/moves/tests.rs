@@ -1,4 +1,5 @@
-//! Moves carried out step by step until the maps agree.
+//! Replica moves, carried out step by step until the shard map equals its target. A move adds a Raft learner
+//! (`Learning`), swaps it for the old voter, and then deletes the old replica (`Retiring`).
 
 use super::*;
 use crate::{Layout, Member, NodeState, Placement, Shards, assign};

@@ -1,4 +1,5 @@
-//! Archive round trips and corruption checks.
+//! Round trips and corruption checks of a backup file. It has a header (`head`), then one *part* per Raft
+//! group, which holds that group's state in *pieces* of bounded size.
 
 use leasehold_control::ClusterId;
 use leasehold_model::{NodeId, WallTime};

@@ -41,7 +41,8 @@ fn archive_and_destination(file: &[u8]) -> (TempDir, PathBuf, RestoreInto) {
 }
 
 fn restored(archive: &Path, into: &RestoreInto) -> Result<Restored, RestoreError> {
-    restore(archive, into, ElapsedTime::Passed(WALL))
+    let refill_until_now = ElapsedTime::Passed(WALL);
+    restore(archive, into, refill_until_now)
 }
 
 #[test]

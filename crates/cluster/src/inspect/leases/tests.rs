@@ -6,7 +6,7 @@ use super::*;
 
 /// A lease with the given outstanding tokens and a distinguishing key.
 fn lease(key: u64, out: u64) -> ListedLease {
-    // An empty message: every field of it is 0.
+    // Decodes a protobuf reply with one empty lease, to get a lease whose fields are all 0.
     let nothing = LeasesReply::decode(&[0x12, 0][..]).expect("a lease").leases[0].1;
     ListedLease { key: Key { high: key, low: 0 }, granted: out, ..nothing }
 }
@@ -29,12 +29,11 @@ fn a_shard_reported_by_two_nodes_counts_once() {
         (NodeId(1), reply(&[(0, 7)], &[(0, lease(1, 7))])),
         (NodeId(2), reply(&[(0, 9), (1, 4)], &[(0, lease(2, 9)), (1, lease(3, 4))])),
     ]);
-    let report = merge(replies, 3, 10);
+    let (shard_count, leases_max) = (3, 10);
+    let report = merge(replies, shard_count, leases_max);
     assert_eq!(report.leases, [(ShardId(0), lease(1, 7)), (ShardId(1), lease(3, 4))]);
-    assert_eq!(
-        (report.numbers.out, report.numbers.leases, report.unanswered, report.more),
-        (11, 2, 1, false)
-    );
+    let LeaseReport { numbers: totals, unanswered: unanswered_shards, more: is_truncated, .. } = report;
+    assert_eq!((totals.out, totals.leases, unanswered_shards, is_truncated), (11, 2, 1, false));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use leasehold_wire::peer::StatusReply;
 
 use super::*;
 
-const SHARD: u32 = 1;
+const GROUP_OF_SHARD_0: u32 = 1;
 
 fn record(id: u64) -> NodeRecord {
     NodeRecord {
@@ -40,7 +40,7 @@ fn control() -> Control {
 
 fn replica(role: Role, term: u64, hash: u64) -> ReplicaStatus {
     ReplicaStatus {
-        group: SHARD,
+        group: GROUP_OF_SHARD_0,
         role,
         term,
         leader: None,

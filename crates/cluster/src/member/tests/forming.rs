@@ -10,14 +10,15 @@ use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
 use super::support::{
-    NodeSetup, await_control, await_healthy, await_waiting_message, cluster_permit, node_setups, start_all,
-    stop_all,
+    NodeSetup, await_control_state, await_healthy, await_waiting_message, limit_concurrent_clusters,
+    seed_setups, start_all, stop_all,
 };
 use crate::Cluster;
 
 /// The cluster that a node belongs to, once it has its first rules.
 async fn formed(node: &Cluster) -> ClusterId {
-    let control = await_control(node, "a cluster with rules", |control| control.rules().len() == 1).await;
+    let control =
+        await_control_state(node, "a cluster with rules", |control| control.rules().len() == 1).await;
     control.cluster().unwrap().id
 }
 
@@ -31,9 +32,9 @@ async fn all_formed(nodes: &[Cluster]) -> BTreeSet<ClusterId> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_seeds_bootstrap_one_cluster_in_any_start_order() {
-    let _permit = cluster_permit().await;
+    let _permit = limit_concurrent_clusters().await;
     for order in [[0, 1, 2], [2, 0, 1], [1, 2, 0]] {
-        let setups = node_setups(3, 0);
+        let setups = seed_setups(3);
         let mut nodes = Vec::new();
         for index in order {
             nodes.push(setups[index].start().await);
@@ -47,10 +48,10 @@ async fn three_seeds_bootstrap_one_cluster_in_any_start_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_seed_bootstraps_a_single_node_cluster() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(1, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(1);
     let nodes = start_all(&setups).await;
-    let control = await_control(&nodes[0], "a map", |control| control.epoch().0 == 1).await;
+    let control = await_control_state(&nodes[0], "a map", |control| control.epoch().0 == 1).await;
     assert!(control.map().shards.iter().all(|placement| placement.replicas == [nodes[0].node()]));
     await_healthy(&nodes).await;
     stop_all(&nodes).await;
@@ -58,8 +59,8 @@ async fn a_sole_seed_bootstraps_a_single_node_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bootstrap_waits_for_a_missing_seed_and_names_it() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(3);
     let mut nodes = vec![setups[0].start().await, setups[1].start().await];
     let missing = format!("waiting for seed nodes: {} (unreachable)", setups[2].peer_address());
     for node in &nodes {
@@ -72,11 +73,11 @@ async fn bootstrap_waits_for_a_missing_seed_and_names_it() {
 }
 
 /// Checks that a mismatch on the third seed is reported on both sides, and blocks bootstrap until it is fixed.
-async fn check_differs(differ: impl FnOnce(&mut NodeSetup), others_say: &str, it_says: &str) {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(3, 0);
+async fn check_mismatch(misconfigure: impl FnOnce(&mut NodeSetup), others_say: &str, it_says: &str) {
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(3);
     let right = setups[2].config.clone();
-    differ(&mut setups[2]);
+    misconfigure(&mut setups[2]);
     let mut nodes = start_all(&setups).await;
     await_waiting_message(&nodes[0], &format!("{} (says {others_say})", setups[2].peer_address())).await;
     await_waiting_message(&nodes[1], &format!("{} (says {others_say})", setups[2].peer_address())).await;
@@ -90,20 +91,20 @@ async fn check_differs(differ: impl FnOnce(&mut NodeSetup), others_say: &str, it
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn different_cluster_names_block_bootstrap() {
-    let differ = |setup: &mut NodeSetup| setup.config.name = "mian".to_owned();
-    check_differs(differ, "cluster name \"mian\"", "cluster name \"main\"").await;
+    let misconfigure = |setup: &mut NodeSetup| setup.config.name = "mian".to_owned();
+    check_mismatch(misconfigure, "cluster name \"mian\"", "cluster name \"main\"").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn different_layouts_block_bootstrap() {
-    let differ = |setup: &mut NodeSetup| (setup.config.shards, setup.config.replicas) = (8, 1);
-    check_differs(differ, "8 shards and 1 replicas", "4 shards and 3 replicas").await;
+    let misconfigure = |setup: &mut NodeSetup| (setup.config.shards, setup.config.replicas) = (8, 1);
+    check_mismatch(misconfigure, "8 shards and 1 replicas", "4 shards and 3 replicas").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn different_seed_lists_block_bootstrap() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(3);
     setups[2].config.seeds.remove(1);
     let nodes = start_all(&setups).await;
     let two = [setups[0].peer_address(), setups[2].peer_address()].into_iter().collect::<BTreeSet<_>>();
@@ -116,7 +117,7 @@ async fn different_seed_lists_block_bootstrap() {
 /// Kills and restarts seeds at random times during bootstrap.
 async fn check_killed_while_forming(seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let setups = node_setups(3, 0);
+    let setups = seed_setups(3);
     let mut nodes: Vec<Option<Cluster>> = (0..3).map(|_| None).collect();
     let mut order = [0, 1, 2];
     order.shuffle(&mut rng);
@@ -141,7 +142,7 @@ async fn check_killed_while_forming(seed: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bootstrap_survives_random_crashes() {
-    let _permit = cluster_permit().await;
+    let _permit = limit_concurrent_clusters().await;
     let seeds = if option_env!("LEASEHOLD_NIGHTLY").is_none() { 2 } else { 6 };
     for seed in 0..seeds {
         check_killed_while_forming(seed).await;

@@ -10,7 +10,9 @@ use leasehold_control::{Command as ControlCommand, Reply, RulesChange};
 use leasehold_model::ShardId;
 use tokio::time::Instant;
 
-use super::support::{await_control, await_healthy, cluster_permit, node_setups, start_all, stop_all, until};
+use super::support::{
+    await_control_state, await_healthy, limit_concurrent_clusters, seed_setups, start_all, stop_all, until,
+};
 use crate::Cluster;
 
 /// A file system of 64 MiB, unmounted at the end: room for two log segments and a little.
@@ -64,8 +66,8 @@ async fn write_large_rules(node: &Cluster, round: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_disk_is_full_leaves_service_and_leads_again_when_there_is_room() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(3);
     // Make it write snapshots too, and retain few log entries.
     (setups[2].config.snapshot_every, setups[2].config.keep_entries) = (20, 10);
     let Some(disk) = SmallDisk::mount(&setups[2].config.data) else { return };
@@ -88,7 +90,7 @@ async fn a_node_whose_disk_is_full_leaves_service_and_leads_again_when_there_is_
     std::fs::remove_file(disk.ballast()).unwrap();
     until("it is back", async || nodes[2].health().is_ok()).await;
     let latest = format!("domain: extra # {} ", round - 1);
-    await_control(&nodes[2], "what it has missed", |control| {
+    await_control_state(&nodes[2], "what it has missed", |control| {
         control.rules().get("extra").is_some_and(|rules| rules.text.starts_with(&latest))
     })
     .await;

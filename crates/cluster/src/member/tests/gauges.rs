@@ -1,15 +1,15 @@
-//! Reading a node's gauges while its state changes.
+//! Reading a node's gauges while another thread writes its phase (waiting for a cluster, or member of one).
 
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use super::support::{cluster_permit, node_setups, stop_all};
+use super::support::{limit_concurrent_clusters, seed_setups, stop_all};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gauges_do_not_deadlock_with_a_change_of_phase() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(3);
     let node = setups[0].start().await;
     let (done, finished) = mpsc::channel();
     let reader = thread::spawn({

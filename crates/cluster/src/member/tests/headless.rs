@@ -1,4 +1,4 @@
-//! Bootstrap through one name that stands for every node.
+//! Bootstrap through one DNS name that resolves to every node, as that of a headless Kubernetes Service does.
 
 use std::time::Duration;
 
@@ -6,15 +6,15 @@ use bytes::Bytes;
 use leasehold_consensus::transport::{CallError, Refusal};
 
 use super::support::{
-    NodeSetup, await_control, await_healthy, await_waiting_message, cluster_permit, node_setups, start_all,
-    stop_all,
+    NodeSetup, await_control_state, await_healthy, await_waiting_message, limit_concurrent_clusters,
+    seed_setups, start_all, stop_all,
 };
 use crate::Cluster;
-use crate::peers::calls::RESERVE;
-use crate::peers::resolve::HOSTS;
+use crate::peers::calls::RESERVE_FOR_BOOTSTRAP;
+use crate::peers::resolve::FAKE_DNS_RECORDS;
 
 fn setups_behind_name(name: &str, nodes: usize, expected: usize) -> Vec<NodeSetup> {
-    let mut setups = node_setups(nodes, 0);
+    let mut setups = seed_setups(nodes);
     for setup in &mut setups {
         setup.config.seeds = vec![format!("{name}.test:7601"); expected];
     }
@@ -22,14 +22,14 @@ fn setups_behind_name(name: &str, nodes: usize, expected: usize) -> Vec<NodeSetu
 }
 
 fn publish_dns_records(setups: &[NodeSetup]) {
-    HOSTS
+    FAKE_DNS_RECORDS
         .lock()
         .extend(setups.iter().map(|setup| (setup.config.seeds[0].clone(), setup.config.peers_listen)));
 }
 
 async fn assert_one_cluster(nodes: &[Cluster]) {
     for node in nodes {
-        await_control(node, "it knows all nodes", |control| control.nodes().len() == nodes.len()).await;
+        await_control_state(node, "it knows all nodes", |control| control.nodes().len() == nodes.len()).await;
     }
     await_healthy(nodes).await;
     stop_all(nodes).await;
@@ -37,7 +37,7 @@ async fn assert_one_cluster(nodes: &[Cluster]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_expected_nodes_form_one_cluster_however_late_their_addresses_appear() {
-    let _permit = cluster_permit().await;
+    let _permit = limit_concurrent_clusters().await;
     let setups = setups_behind_name("expected", 4, 3);
     let nodes = start_all(&setups).await;
     await_waiting_message(&nodes[0], "its name has no address").await;
@@ -51,7 +51,7 @@ async fn the_expected_nodes_form_one_cluster_however_late_their_addresses_appear
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_an_expected_size_a_node_waits_for_the_other_addresses() {
-    let _permit = cluster_permit().await;
+    let _permit = limit_concurrent_clusters().await;
     let setups = setups_behind_name("unsized", 3, 1);
     publish_dns_records(&setups[..1]);
     let mut nodes = start_all(&setups[..1]).await;
@@ -70,8 +70,11 @@ async fn a_node_is_reserved_for_one_bootstrap_at_a_time() {
         [(1, Ok(Bytes::new())), (2, Err(CallError::Refused(Refusal::Busy))), (1, Ok(Bytes::new()))]
     {
         let (rival, within) = (&nodes[rival].0, Duration::from_secs(10));
-        let request = rival.bootstrap_state.request().clone().encode();
-        let reply = rival.transport.call_address(&setups[0].peer_address(), RESERVE, request, within).await;
+        let request = rival.bootstrap_state.discovery_request().clone().encode();
+        let reply = rival
+            .transport
+            .call_address(&setups[0].peer_address(), RESERVE_FOR_BOOTSTRAP, request, within)
+            .await;
         assert_eq!(reply.map(|(_, reply)| reply), expected);
     }
     stop_all(&nodes).await;

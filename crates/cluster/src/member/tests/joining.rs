@@ -8,14 +8,14 @@ use leasehold_model::{NodeId, ShardId};
 use leasehold_placement::NodeState;
 
 use super::support::{
-    await_control, await_healthy, await_waiting_message, cluster_permit, node_setups, start_all, stop_all,
-    until,
+    await_control_state, await_healthy, await_waiting_message, limit_concurrent_clusters,
+    seed_and_joiner_setups, seed_setups, start_all, stop_all, until,
 };
 use crate::{Cluster, Phase};
 
 async fn await_bootstrap(nodes: &[Cluster]) {
     for node in nodes {
-        await_control(node, "a cluster with rules", |control| control.rules().len() == 1).await;
+        await_control_state(node, "a cluster with rules", |control| control.rules().len() == 1).await;
     }
 }
 
@@ -25,16 +25,16 @@ fn standing(control: &Control, node: NodeId) -> Option<NodeState> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fourth_node_joins_and_gets_rules_and_map() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(3, 1);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_and_joiner_setups(3, 1);
     let mut nodes = start_all(&setups[..3]).await;
     await_bootstrap(&nodes).await;
     let fourth = setups[3].start().await;
-    let control = await_control(&fourth, "rules and map", |control| control.nodes().len() == 4).await;
+    let control = await_control_state(&fourth, "rules and map", |control| control.nodes().len() == 4).await;
     assert_eq!(control.rules().len(), 1);
     assert_eq!(control.map().shards.len(), 4);
     for node in &nodes {
-        await_control(node, "four nodes", |control| control.nodes().contains_key(&fourth.node())).await;
+        await_control_state(node, "four nodes", |control| control.nodes().contains_key(&fourth.node())).await;
     }
     nodes.push(fourth);
     await_healthy(&nodes).await;
@@ -50,13 +50,13 @@ fn assigned_groups(control: &Control, node: NodeId) -> BTreeSet<GroupId> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fourth_node_takes_its_share_and_the_others_give_it_up() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(3, 1);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_and_joiner_setups(3, 1);
     let nodes = start_all(&setups).await;
     await_bootstrap(&nodes).await;
     let fourth = nodes[3].node();
     for node in &nodes {
-        await_control(node, "a settled map in which the fourth node has its share", |control| {
+        await_control_state(node, "a settled map in which the fourth node has its share", |control| {
             control.moves().is_empty() && assigned_groups(control, fourth).len() == 4
         })
         .await;
@@ -72,8 +72,8 @@ async fn a_fourth_node_takes_its_share_and_the_others_give_it_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_no_seed_waits_until_there_is_a_cluster() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(3, 1);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_and_joiner_setups(3, 1);
     let fourth = setups[3].start().await;
     await_waiting_message(&fourth, "waiting for seed nodes").await;
     let mut nodes = start_all(&setups[..3]).await;
@@ -84,8 +84,8 @@ async fn a_node_that_is_no_seed_waits_until_there_is_a_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_keep_their_identity_across_a_full_restart() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(3);
     let nodes = start_all(&setups).await;
     await_bootstrap(&nodes).await;
     let before: Vec<NodeId> = nodes.iter().map(Cluster::node).collect();
@@ -99,8 +99,8 @@ async fn nodes_keep_their_identity_across_a_full_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_member_names_its_unreachable_peers() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(3);
     let nodes = start_all(&setups).await;
     await_bootstrap(&nodes).await;
     stop_all(&nodes).await;
@@ -113,19 +113,19 @@ async fn an_isolated_member_names_its_unreachable_peers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_back_at_another_port_is_found_again() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(3);
     let nodes = start_all(&setups).await;
     await_bootstrap(&nodes).await;
     let id = nodes[2].node();
     nodes[2].0.kill().await;
-    let elsewhere = super::support::node_setups(1, 0).remove(0).config;
+    let elsewhere = seed_setups(1).remove(0).config;
     setups[2].config.peers_listen = elsewhere.peers_listen;
     setups[2].config.gossip_listen = elsewhere.gossip_listen;
     let back = setups[2].start().await;
     let moved = |control: &Control| *control.nodes()[&id].peer_address == *setups[2].peer_address();
     for node in [&nodes[0], &nodes[1], &back] {
-        await_control(node, "the new address", moved).await;
+        await_control_state(node, "the new address", moved).await;
     }
     until("it is healthy", async || back.health().is_ok()).await;
     stop_all(&[nodes[0].clone(), nodes[1].clone(), back]).await;
@@ -133,8 +133,8 @@ async fn a_node_back_at_another_port_is_found_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_node_joins_under_a_new_id_and_the_old_id_is_dead() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(3);
     let nodes = start_all(&setups).await;
     await_bootstrap(&nodes).await;
     let old = nodes[1].node();
@@ -147,22 +147,22 @@ async fn a_wiped_node_joins_under_a_new_id_and_the_old_id_is_dead() {
             && standing(control, back.node()) == Some(NodeState::Active)
     };
     for node in [&nodes[0], &nodes[2], &back] {
-        await_control(node, "the old one dead, the new one in", replaced).await;
+        await_control_state(node, "the old one dead, the new one in", replaced).await;
     }
     stop_all(&[nodes[0].clone(), nodes[2].clone(), back]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replaced_node_exits_with_an_error() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(3);
     let nodes = start_all(&setups).await;
     await_bootstrap(&nodes).await;
     nodes[2].0.kill().await;
     let old = setups[2].config.clone();
     setups[2].wipe_data();
     let successor = setups[2].start().await;
-    await_control(&successor, "its place in the cluster", |control| {
+    await_control_state(&successor, "its place in the cluster", |control| {
         control.nodes().contains_key(&successor.node())
     })
     .await;
@@ -176,8 +176,8 @@ async fn a_replaced_node_exits_with_an_error() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_that_a_living_node_has_is_refused() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(3, 1);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_and_joiner_setups(3, 1);
     let nodes = start_all(&setups[..3]).await;
     await_bootstrap(&nodes).await;
     setups[3].config.node = "n1".to_owned();
@@ -189,8 +189,8 @@ async fn a_name_that_a_living_node_has_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_another_cluster_name_cannot_join() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(3, 1);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_and_joiner_setups(3, 1);
     let nodes = start_all(&setups[..3]).await;
     await_bootstrap(&nodes).await;
     setups[3].config.name = "other".to_owned();
@@ -201,12 +201,12 @@ async fn a_node_with_another_cluster_name_cannot_join() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_misplaced_directory_of_a_single_node_cluster_does_not_serve() {
-    let _permit = cluster_permit().await;
-    let lone = node_setups(1, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let lone = seed_setups(1);
     let nodes = start_all(&lone).await;
     await_healthy(&nodes).await;
     stop_all(&nodes).await;
-    let mut setups = node_setups(3, 0);
+    let mut setups = seed_setups(3);
     let mut nodes = start_all(&setups).await;
     await_bootstrap(&nodes).await;
     nodes.remove(2).0.kill().await;
@@ -232,12 +232,12 @@ async fn a_misplaced_directory_of_a_single_node_cluster_does_not_serve() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_misplaced_directory_is_detected_when_the_seeds_start_later() {
-    let _permit = cluster_permit().await;
-    let lone = node_setups(1, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let lone = seed_setups(1);
     let nodes = start_all(&lone).await;
     await_healthy(&nodes).await;
     stop_all(&nodes).await;
-    let mut setups = node_setups(3, 0);
+    let mut setups = seed_setups(3);
     let nodes = start_all(&setups).await;
     await_bootstrap(&nodes).await;
     stop_all(&nodes).await;
@@ -253,8 +253,8 @@ async fn a_misplaced_directory_is_detected_when_the_seeds_start_later() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_of_another_cluster_is_refused() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(1, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(1);
     let nodes = start_all(&setups).await;
     await_bootstrap(&nodes).await;
     stop_all(&nodes).await;

@@ -10,8 +10,8 @@ use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 use tokio::time::{Instant, sleep};
 
 use super::support::{
-    NodeSetup, TEST_TIMEOUT, await_control, await_healthy, cluster_permit, node_setups, start_all, stop_all,
-    until,
+    NodeSetup, TEST_TIMEOUT, WITHOUT_STATE_HASHES, await_control_state, await_healthy,
+    limit_concurrent_clusters, seed_setups, start_all, stop_all, until,
 };
 use crate::Cluster;
 
@@ -20,7 +20,7 @@ const ONE_WAY: Duration = Duration::from_millis(40);
 
 /// A cluster with the given number of initial members per region.
 fn cross_region(nodes: usize) -> Vec<NodeSetup> {
-    let mut setups = node_setups(REGIONS.len() * nodes, 0);
+    let mut setups = seed_setups(REGIONS.len() * nodes);
     for (index, setup) in setups.iter_mut().enumerate() {
         let region = REGIONS[index % REGIONS.len()];
         setup.config.region = region.to_owned();
@@ -56,7 +56,7 @@ async fn min_latency(node: &Cluster, shard: ShardId) -> Duration {
 
 async fn await_shard_leaders(nodes: &[Cluster]) {
     until("every group is led", async || {
-        let Ok(report) = nodes[0].report(false).await else { return false };
+        let Ok(report) = nodes[0].report(WITHOUT_STATE_HASHES).await else { return false };
         report.shards.len() == 4 && report.shards.iter().all(|shard| shard.leader.is_some())
     })
     .await;
@@ -64,15 +64,15 @@ async fn await_shard_leaders(nodes: &[Cluster]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_check_in_the_home_region_makes_no_cross_region_call() {
-    let _permit = cluster_permit().await;
+    let _permit = limit_concurrent_clusters().await;
     let setups = cross_region(3);
     let nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
     await_shard_leaders(&nodes).await;
-    let control = await_control(&nodes[0], "a map", |control| control.epoch().0 > 0).await;
+    let control = await_control_state(&nodes[0], "a map", |control| control.epoch().0 > 0).await;
     let region: BTreeMap<NodeId, &str> =
         control.nodes().values().map(|record| (record.id, &*record.region)).collect();
-    let report = nodes[0].report(false).await.unwrap();
+    let report = nodes[0].report(WITHOUT_STATE_HASHES).await.unwrap();
     for (placement, shard) in control.map().shards.iter().zip(&report.shards) {
         let home = placement.home.as_deref().unwrap();
         assert!(placement.replicas.len() == 3 && placement.replicas.iter().all(|node| region[node] == home));
@@ -100,7 +100,7 @@ async fn round_trips_are_reported(nodes: &[Cluster]) {
     let own = nodes[0].node();
     let far = |took: &Duration| (2 * ONE_WAY..6 * ONE_WAY).contains(took);
     until("round trips are known", async || {
-        let Ok(report) = nodes[0].report(false).await else { return false };
+        let Ok(report) = nodes[0].report(WITHOUT_STATE_HASHES).await else { return false };
         let others = report.members.iter().filter(|member| member.record.id != own);
         others.clone().count() == 8
             && others.into_iter().all(|member| {
@@ -112,7 +112,7 @@ async fn round_trips_are_reported(nodes: &[Cluster]) {
 
 async fn every_region_votes_in_the_control_group(nodes: &[Cluster]) {
     until("one node of each region votes in the control group", async || {
-        let Ok(report) = nodes[0].report(false).await else { return false };
+        let Ok(report) = nodes[0].report(WITHOUT_STATE_HASHES).await else { return false };
         let voters = report.members.iter().filter(|member| member.votes);
         let regions: BTreeSet<&str> = voters.clone().map(|member| &*member.record.region).collect();
         voters.count() == 3 && regions.len() == 3
@@ -122,12 +122,12 @@ async fn every_region_votes_in_the_control_group(nodes: &[Cluster]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_that_span_regions_have_stable_leaders() {
-    let _permit = cluster_permit().await;
+    let _permit = limit_concurrent_clusters().await;
     let setups = cross_region(1);
     let nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
     await_shard_leaders(&nodes).await;
-    let control = await_control(&nodes[0], "a map", |control| control.epoch().0 > 0).await;
+    let control = await_control_state(&nodes[0], "a map", |control| control.epoch().0 > 0).await;
     assert!(control.map().shards.iter().all(|placement| placement.home.is_none()));
     for shard in (0..4).map(ShardId) {
         assert!(acquire_latency(&nodes[0], shard).await >= 2 * ONE_WAY, "a majority is in two regions");

@@ -9,12 +9,12 @@ use leasehold_placement::NodeState;
 use tokio::time::Instant;
 
 use super::support::{
-    TEST_TIMEOUT, await_control, await_healthy, await_waiting_message, cluster_permit, node_setups,
-    start_all, stop_all, until,
+    TEST_TIMEOUT, WITHOUT_STATE_HASHES, await_control_state, await_healthy, await_waiting_message,
+    limit_concurrent_clusters, seed_and_joiner_setups, seed_setups, start_all, stop_all, until,
 };
 use crate::Cluster;
 
-fn replicas(control: &Control, node: NodeId) -> usize {
+fn replica_count(control: &Control, node: NodeId) -> usize {
     control.map().loads().get(&node).copied().unwrap_or_default()
 }
 
@@ -27,8 +27,8 @@ async fn run(node: &Cluster, command: Command) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_new_disk_and_address_rejoins_and_is_ready_only_when_the_next_may_stop() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(3, 1);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_and_joiner_setups(3, 1);
     setups.iter_mut().for_each(|setup| setup.config.replace_after = Duration::from_secs(1));
     let nodes = start_all(&setups[..3]).await;
     await_healthy(&nodes).await;
@@ -38,7 +38,7 @@ async fn a_node_with_a_new_disk_and_address_rejoins_and_is_ready_only_when_the_n
     await_healthy(&rest).await;
     nodes[1].0.kill().await;
     until("every group has a leader", async || {
-        let report = rest[0].report(false).await.unwrap();
+        let report = rest[0].report(WITHOUT_STATE_HASHES).await.unwrap();
         report.shards.iter().chain([&report.control]).all(|group| group.leader.is_some())
     })
     .await;
@@ -47,24 +47,25 @@ async fn a_node_with_a_new_disk_and_address_rejoins_and_is_ready_only_when_the_n
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_replaced_rejoins_but_one_that_was_removed_while_running_ends() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(4, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(4);
     let mut nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
     let id = nodes[3].node();
     nodes[3].0.kill().await;
     run(&nodes[0], Command::SetStanding { node: id, standing: NodeState::Dead, by: "the planner".into() })
         .await;
-    await_control(&nodes[0], "its replicas are rebuilt", |control| replicas(control, id) == 0).await;
+    await_control_state(&nodes[0], "its replicas are rebuilt", |control| replica_count(control, id) == 0)
+        .await;
     nodes[3] = setups[3].start().await;
-    await_control(&nodes[0], "it has its share", |control| {
-        replicas(control, id) == 3 && control.moves().is_empty()
+    await_control_state(&nodes[0], "it has its share", |control| {
+        replica_count(control, id) == 3 && control.moves().is_empty()
     })
     .await;
     await_healthy(&nodes).await;
     assert_eq!(setups[3].fatal_error(), None);
 
-    let mut report = nodes[0].report(false).await.unwrap();
+    let mut report = nodes[0].report(WITHOUT_STATE_HASHES).await.unwrap();
     report.members.iter_mut().for_each(|member| member.answered = true);
     run(&nodes[0], report.declare_dead(id, "alice")).await;
     until("it ends", async || {
@@ -76,8 +77,8 @@ async fn a_node_that_was_replaced_rejoins_but_one_that_was_removed_while_running
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_copy_of_a_shard_is_not_replaced_and_is_taken_back_after_a_forced_removal() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(2, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(2);
     setups.iter_mut().for_each(|setup| setup.config.replicas = 1);
     let mut nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
@@ -97,12 +98,12 @@ async fn the_last_copy_of_a_shard_is_not_replaced_and_is_taken_back_after_a_forc
     await_waiting_message(&successor, "no quorum for 2 of 4 shards").await;
     successor.shutdown().await;
 
-    run(&survivor, survivor.report(false).await.unwrap().declare_dead(id, "alice")).await;
+    run(&survivor, survivor.report(WITHOUT_STATE_HASHES).await.unwrap().declare_dead(id, "alice")).await;
     setups[lost].config = original;
     nodes[lost] = setups[lost].start().await;
     await_healthy(&nodes).await;
     until("every shard has a leader", async || {
-        survivor.report(false).await.unwrap().shards.iter().all(|shard| shard.leader.is_some())
+        survivor.report(WITHOUT_STATE_HASHES).await.unwrap().shards.iter().all(|shard| shard.leader.is_some())
     })
     .await;
     assert_eq!(setups[lost].fatal_error(), None);
@@ -111,12 +112,12 @@ async fn the_last_copy_of_a_shard_is_not_replaced_and_is_taken_back_after_a_forc
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_above_the_feature_level_never_reaches_the_log_of_an_older_node() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(1, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(1);
     setups[0].config.levels.max = 3;
     let nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
-    let reinstate = Command::Reinstate(nodes[0].0.bootstrap_state.request().record.clone());
+    let reinstate = Command::Reinstate(nodes[0].0.bootstrap_state.discovery_request().record.clone());
     let reply = nodes[0].command(reinstate, Instant::now() + TEST_TIMEOUT).await;
     assert_eq!((reply, setups[0].fatal_error()), (Ok(Reply::Refused(Refusal::NeedsLevel(4))), None));
     stop_all(&nodes).await;

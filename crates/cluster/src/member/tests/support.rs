@@ -18,10 +18,13 @@ use crate::{Cluster, ClusterConfig, FatalHandler, GossipKey, Phase, StartError, 
 /// The timeout for every wait.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The argument of [`Cluster::report`].
+pub(crate) const WITHOUT_STATE_HASHES: bool = false;
+
 /// Clusters at a time: more would starve each other.
 static CLUSTER_PERMITS: Semaphore = Semaphore::const_new(3);
 
-pub(crate) async fn cluster_permit() -> SemaphorePermit<'static> {
+pub(crate) async fn limit_concurrent_clusters() -> SemaphorePermit<'static> {
     CLUSTER_PERMITS.acquire().await.expect("never closed")
 }
 
@@ -41,10 +44,14 @@ pub(crate) struct NodeSetup {
     fatal: Arc<Mutex<Option<String>>>,
 }
 
-/// `founders` nodes that are each other's seeds, then `others` that know them.
-pub(crate) fn node_setups(founders: usize, others: usize) -> Vec<NodeSetup> {
-    let addresses: Vec<_> = (0..founders + others).map(|_| (own_address(), own_address())).collect();
-    let seeds: Vec<String> = addresses[..founders].iter().map(|(peers, _)| peers.to_string()).collect();
+pub(crate) fn seed_setups(count: usize) -> Vec<NodeSetup> {
+    seed_and_joiner_setups(count, 0)
+}
+
+/// First the nodes that are each other's seeds, then those that join through them.
+pub(crate) fn seed_and_joiner_setups(seed_count: usize, joiner_count: usize) -> Vec<NodeSetup> {
+    let addresses: Vec<_> = (0..seed_count + joiner_count).map(|_| (own_address(), own_address())).collect();
+    let seeds: Vec<String> = addresses[..seed_count].iter().map(|(peers, _)| peers.to_string()).collect();
     addresses.iter().enumerate().map(|(index, addresses)| setup(index, *addresses, &seeds)).collect()
 }
 
@@ -118,7 +125,7 @@ pub(crate) async fn start_all(setups: &[NodeSetup]) -> Vec<Cluster> {
 }
 
 /// Waits until the node is a member and its control state meets the condition.
-pub(crate) async fn await_control(
+pub(crate) async fn await_control_state(
     node: &Cluster,
     what: &str,
     holds: impl Fn(&Control) -> bool,

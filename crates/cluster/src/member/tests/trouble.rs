@@ -7,7 +7,8 @@ use leasehold_control::{Command, Reply, RulesChange};
 use tokio::time::{Instant, sleep};
 
 use super::support::{
-    NodeSetup, await_control, await_healthy, cluster_permit, node_setups, start_all, stop_all, until,
+    NodeSetup, WITHOUT_STATE_HASHES, await_control_state, await_healthy, limit_concurrent_clusters,
+    seed_setups, start_all, stop_all, until,
 };
 use crate::{Cluster, GossipKey};
 
@@ -31,11 +32,11 @@ async fn check_serves(nodes: &[Cluster]) {
             let has = |control: &leasehold_control::Control| {
                 control.rules().get("extra").is_some_and(|rules| *rules.text == *text)
             };
-            await_control(other, "the new rules", has).await;
+            await_control_state(other, "the new rules", has).await;
         }
     }
     until("all shards are led", async || {
-        let report = nodes[0].report(false).await.unwrap();
+        let report = nodes[0].report(WITHOUT_STATE_HASHES).await.unwrap();
         report.shards.iter().all(|shard| shard.leader.is_some())
     })
     .await;
@@ -43,8 +44,8 @@ async fn check_serves(nodes: &[Cluster]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_bootstraps_and_serves_without_gossip() {
-    let _permit = cluster_permit().await;
-    let mut setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(3);
     for (index, setup) in setups.iter_mut().enumerate() {
         // Each node has a different key, so none can decrypt the others' gossip.
         setup.config.gossip_key = GossipKey::from_bytes([u8::try_from(index).unwrap(); 32]);
@@ -52,14 +53,15 @@ async fn a_cluster_bootstraps_and_serves_without_gossip() {
     let nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
     check_serves(&nodes).await;
-    assert!(nodes.iter().all(|node| node.gossip_counts().heard == 0));
+    let accepted_datagrams = |node: &Cluster| node.gossip_counts().heard;
+    assert!(nodes.iter().all(|node| accepted_datagrams(node) == 0));
     stop_all(&nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forged_and_random_datagrams_change_nothing() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(3);
     let nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
     let flood = tokio::task::spawn_blocking({
@@ -88,8 +90,8 @@ fn flood(targets: &[std::net::SocketAddr]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_node_is_unready_until_its_peers_return() {
-    let _permit = cluster_permit().await;
-    let setups = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(3);
     let nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
     nodes[1].0.kill().await;
@@ -107,8 +109,8 @@ async fn an_isolated_node_is_unready_until_its_peers_return() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_killing_all_nodes() {
-    let _permit = cluster_permit().await;
-    let setups: Vec<NodeSetup> = node_setups(3, 0);
+    let _permit = limit_concurrent_clusters().await;
+    let setups: Vec<NodeSetup> = seed_setups(3);
     let nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
     check_serves(&nodes).await;
@@ -118,7 +120,7 @@ async fn acknowledged_writes_survive_killing_all_nodes() {
     sleep(Duration::from_millis(50)).await;
     let nodes = start_all(&setups).await;
     for node in &nodes {
-        await_control(node, "the last rules", |control| {
+        await_control_state(node, "the last rules", |control| {
             control.rules().get("extra").is_some_and(|rules| *rules.text == *"domain: extra # 2\n")
         })
         .await;

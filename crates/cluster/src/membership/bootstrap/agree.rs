@@ -35,7 +35,10 @@ pub(crate) enum Step {
 }
 
 /// The next step for `me`. Seeds without a response have not been queried yet.
-pub(crate) fn next(me: &BootstrapStateRequest, responses: &BTreeMap<String, SeedResponse>) -> Step {
+pub(crate) fn next_bootstrap_step(
+    me: &BootstrapStateRequest,
+    responses: &BTreeMap<String, SeedResponse>,
+) -> Step {
     if let Some(bootstrap_record) = record_naming(me, responses) {
         return Step::Accept(bootstrap_record);
     }
@@ -56,7 +59,7 @@ fn record_naming(
 ) -> Option<BootstrapRecord> {
     responses.values().find_map(|response| match response {
         SeedResponse::Reply(BootstrapStateReply::Founding(bootstrap_record))
-            if lists_node(bootstrap_record, me) =>
+            if lists_as_initial_member(bootstrap_record, me) =>
         {
             Some(bootstrap_record.clone())
         }
@@ -70,20 +73,23 @@ fn record_naming(
 }
 
 /// Whether the record has the cluster name of `me`, and lists it as an initial member.
-pub(crate) fn lists_node(bootstrap_record: &BootstrapRecord, me: &BootstrapStateRequest) -> bool {
+pub(crate) fn lists_as_initial_member(
+    bootstrap_record: &BootstrapRecord,
+    me: &BootstrapStateRequest,
+) -> bool {
     bootstrap_record.name == me.cluster
         && bootstrap_record.founders.iter().any(|initial_member| initial_member.id == me.record.id)
 }
 
 /// Answers a discovery request. The bootstrap record is sent only to the nodes that it names.
-pub(crate) fn answer(
+pub(crate) fn answer_discovery(
     own: &BootstrapStateRequest,
     bootstrap_record: Option<&BootstrapRecord>,
     cluster: Option<ClusterId>,
     sender: &BootstrapStateRequest,
 ) -> BootstrapStateReply {
     match (bootstrap_record, cluster) {
-        (Some(bootstrap_record), _) if lists_node(bootstrap_record, sender) => {
+        (Some(bootstrap_record), _) if lists_as_initial_member(bootstrap_record, sender) => {
             BootstrapStateReply::Founding(bootstrap_record.clone())
         }
         (_, Some(cluster)) => BootstrapStateReply::Formed(cluster),
@@ -122,7 +128,7 @@ fn forming(me: &BootstrapStateRequest, responses: &BTreeMap<String, SeedResponse
                     others.insert(seed, other);
                 }
             },
-            // Handled by `next`.
+            // Handled by `next_bootstrap_step`.
             Some(SeedResponse::Reply(BootstrapStateReply::Formed(_) | BootstrapStateReply::Founding(_))) => {}
         }
     }

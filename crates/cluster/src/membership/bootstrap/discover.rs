@@ -72,7 +72,7 @@ impl Discovered {
 
     /// What `me` does next, if a new cluster needs `expected` nodes.
     pub(super) fn next(&self, me: &BootstrapStateRequest, expected: usize) -> Step {
-        let step = agree::next(me, &self.by_seed);
+        let step = agree::next_bootstrap_step(me, &self.by_seed);
         let all_forming = self
             .by_seed
             .values()

@@ -2,7 +2,7 @@
 
 use leasehold_model::WallTime;
 
-use super::agree::tests::request;
+use super::agree::tests::discovery_request;
 use super::*;
 
 fn bootstrap_record(id: u128) -> BootstrapRecord {
@@ -18,11 +18,11 @@ async fn a_bootstrap_record_applies_only_to_its_own_cluster() {
             DataDir::open(dir.path(), "main", leasehold_control::FeatureLevels::SUPPORTED, WallTime(1))
                 .unwrap(),
         );
-        let state = BootstrapState::read(data, request(0, 1, 3)).unwrap();
+        let state = BootstrapState::read(data, discovery_request(0, 1, 3)).unwrap();
         state.store_record_if_absent(bootstrap_record(1)).await.unwrap();
-        assert_eq!(state.own_bootstrap_record(), None, "it belongs to nobody yet");
+        assert_eq!(state.bootstrap_record_of_joined_cluster(), None, "it belongs to nobody yet");
         state.set_cluster(ClusterId(joined_cluster)).await.unwrap();
-        assert_eq!(state.own_bootstrap_record(), applies.then(|| bootstrap_record(1)));
+        assert_eq!(state.bootstrap_record_of_joined_cluster(), applies.then(|| bootstrap_record(1)));
         assert_eq!(state.bootstrap_record(), Some(bootstrap_record(1)));
     }
 }

@@ -1,4 +1,4 @@
-//! Decisions on join requests.
+//! Decisions on join requests. To *reinstate* a node is to make it active again after it was declared dead.
 
 use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord};
 use leasehold_model::{NodeId, Stamp};
@@ -31,45 +31,45 @@ fn control() -> Control {
     control
 }
 
-fn considered(name: &str, record: &NodeRecord) -> Admission {
+fn admission(name: &str, record: &NodeRecord) -> Admission {
     decide_admission("main", &control(), name, record)
 }
 
 #[test]
 fn a_new_name_is_registered() {
-    assert_eq!(considered("main", &record(3, "c")), Admission::Register);
+    assert_eq!(admission("main", &record(3, "c")), Admission::Register);
 }
 
 #[test]
 fn a_node_that_asks_again_is_registered_again() {
-    assert_eq!(considered("main", &record(1, "a")), Admission::Register);
+    assert_eq!(admission("main", &record(1, "a")), Admission::Register);
 }
 
 #[test]
 fn the_name_of_a_dead_node_is_free() {
-    assert_eq!(considered("main", &record(3, "b")), Admission::Register);
+    assert_eq!(admission("main", &record(3, "b")), Admission::Register);
 }
 
 #[test]
 fn a_node_with_the_same_name_is_probed_first() {
-    assert_eq!(considered("main", &record(3, "a")), Admission::NameInUse(record(1, "a")));
+    assert_eq!(admission("main", &record(3, "a")), Admission::NameInUse(record(1, "a")));
 }
 
 #[test]
 fn another_cluster_name_is_refused() {
     let expected = "this cluster is named \"main\", not \"other\"";
-    assert_eq!(considered("other", &record(3, "c")), Admission::Refuse(expected.to_owned()));
+    assert_eq!(admission("other", &record(3, "c")), Admission::Refuse(expected.to_owned()));
 }
 
 #[test]
 fn an_invalid_node_name_is_refused() {
     for name in ["", "a\nb", &"x".repeat(65)] {
-        assert!(matches!(considered("main", &record(3, name)), Admission::Refuse(_)), "{name:?}");
+        assert!(matches!(admission("main", &record(3, name)), Admission::Refuse(_)), "{name:?}");
     }
 }
 
 #[test]
 fn a_dead_node_is_reinstated_but_never_displaces_a_living_one() {
-    assert_eq!(considered("main", &record(2, "b")), Admission::Reinstate);
-    assert!(matches!(considered("main", &record(2, "a")), Admission::Refuse(_)));
+    assert_eq!(admission("main", &record(2, "b")), Admission::Reinstate);
+    assert!(matches!(admission("main", &record(2, "a")), Admission::Refuse(_)));
 }

@@ -7,8 +7,9 @@ use super::*;
 
 const ME: Identity = Identity { cluster: ClusterId(1), node: NodeId(1) };
 
-/// One character per reply: `.` none, `m` this node, `f` a member of its cluster, `s` a member of another. The seeds come
-/// first, then the known peers that are not seeds.
+/// One character per reply: `.` none, `m` this node, `f` a member of its cluster, `s` a member of another.
+/// `known` are the stored peers that are not seeds. A directory is `misplaced` if it belongs to another cluster
+/// than the seeds.
 fn check(seeds: &str, known: &str, misplaced: bool) {
     let responder = |who: char| match who {
         'm' => Some(ME),
@@ -17,7 +18,7 @@ fn check(seeds: &str, known: &str, misplaced: bool) {
         _ => None,
     };
     let answer = |seed| {
-        move |(index, who): (usize, char)| Answer {
+        move |(index, who): (usize, char)| ProbeResult {
             address: format!("{seed}-{index}"),
             seed,
             responder: responder(who),
@@ -59,8 +60,11 @@ fn foreign_nodes_that_are_not_seeds_are_ignored() {
 
 #[test]
 fn the_error_names_the_directory_the_seeds_and_the_fix() {
-    let message =
-        describe(Path::new("/var/lib/leasehold"), "main", &["a:7601".to_owned(), "b:7601".to_owned()]);
+    let message = misplaced_message(
+        Path::new("/var/lib/leasehold"),
+        "main",
+        &["a:7601".to_owned(), "b:7601".to_owned()],
+    );
     for part in ["/var/lib/leasehold", "a:7601, b:7601", "\"main\"", "an empty one", "`cluster.seeds`"] {
         assert!(message.contains(part), "no {part:?} in {message}");
     }

@@ -1,4 +1,7 @@
-//! Which replicas a node creates, joins and removes.
+//! Which replicas a node creates, starts empty and removes. Group 0 is the control group, and group `n + 1` is
+//! shard `n`.
+//!
+//! A move is `Learning` while the new replica catches up, and `Retiring` once the old one no longer votes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +12,7 @@ use leasehold_model::{Epoch, Nanos, NodeId, ShardId, Stamp};
 use leasehold_placement::{Move, NodeState, Phase, ShardMap};
 use leasehold_wire::peer::BootstrapRecord;
 
-use super::{Action, addresses, first_map, may_remove, replica_actions};
+use super::{Action, first_map, may_remove, peer_addresses, replica_actions};
 
 fn record(id: u64) -> NodeRecord {
     NodeRecord {
@@ -88,7 +91,7 @@ fn an_unassigned_node_holds_no_replica() {
 fn a_move_target_starts_empty_and_its_source_stays_until_the_end() {
     let mut control = control();
     apply(&mut control, moving(Phase::Learning));
-    check(&control, 4, &[0], &[Action::Join(GroupId(1))]);
+    check(&control, 4, &[0], &[Action::StartEmpty(GroupId(1))]);
     check(&control, 4, &[0, 1], &[]);
     apply(&mut control, moving(Phase::Retiring));
     moved(&mut control);
@@ -117,7 +120,7 @@ fn a_late_initial_member_creates_its_groups_under_a_newer_map() {
     moved(&mut control);
     check(&control, 1, &[0], &[create(1), create(2)]);
     check(&control, 3, &[0], &[create(2)]);
-    check(&control, 4, &[0], &[Action::Join(GroupId(1))]);
+    check(&control, 4, &[0], &[Action::StartEmpty(GroupId(1))]);
 }
 
 #[test]
@@ -125,7 +128,7 @@ fn without_the_bootstrap_record_a_replica_starts_empty_under_a_newer_map() {
     let mut control = control();
     moved(&mut control);
     let local_groups = BTreeSet::new();
-    let expected = [Action::Join(GroupId(1)), Action::Join(GroupId(2))];
+    let expected = [Action::StartEmpty(GroupId(1)), Action::StartEmpty(GroupId(2))];
     assert_eq!(replica_actions(&control, None, NodeId(1), &local_groups), expected);
 }
 
@@ -134,7 +137,7 @@ fn peers_are_all_other_nodes_that_are_not_dead() {
     let mut control = control();
     let (node, standing) = (NodeId(3), NodeState::Dead);
     apply(&mut control, Command::SetStanding { node, standing, by: "x".into() });
-    let known = addresses(&control, NodeId(1));
+    let known = peer_addresses(&control, NodeId(1));
     let expected = [(NodeId(2), Arc::from("h2:1")), (NodeId(4), Arc::from("h4:1"))];
     assert_eq!(known, expected.into());
 }

@@ -26,14 +26,14 @@ impl Case {
         control.apply(Command::Create { cluster, nodes: Vec::new(), map }, Stamp(1));
         let start = Instant::now();
         let mut timers = TransferTimers::default();
-        timers.connected.insert(OTHER, start);
+        timers.connected_since.insert(OTHER, start);
         timers.led_since.insert(GroupId::of_shard(SHARD), start);
         Self { control, timers, now: start + Duration::from_secs(60) }
     }
 
     fn check(&self, due: bool) {
         let expected = due.then_some((GroupId::of_shard(SHARD), OTHER));
-        assert_eq!(self.timers.due(&self.control, self.now), expected);
+        assert_eq!(self.timers.due_transfer(&self.control, self.now), expected);
     }
 }
 
@@ -45,9 +45,9 @@ fn a_shard_goes_to_the_leader_that_the_map_prefers() {
 #[test]
 fn a_newly_connected_node_gets_no_leadership() {
     let mut case = Case::new();
-    case.timers.connected.insert(OTHER, case.now - Duration::from_secs(4));
+    case.timers.connected_since.insert(OTHER, case.now - Duration::from_secs(4));
     case.check(false);
-    case.timers.connected.clear();
+    case.timers.connected_since.clear();
     case.check(false);
 }
 
@@ -69,8 +69,8 @@ fn a_shard_that_moves_keeps_its_leader() {
 #[test]
 fn a_failed_transfer_backs_off() {
     let mut case = Case::new();
-    case.timers.tried_at.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(9));
+    case.timers.transfer_tried_at.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(9));
     case.check(false);
-    case.timers.tried_at.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(10));
+    case.timers.transfer_tried_at.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(10));
     case.check(true);
 }

@@ -10,22 +10,22 @@ use leasehold_wire::peer::{BootstrapRecord, Change};
 
 use crate::membership::reconcile::first_map;
 
-use super::view::{Action, View};
+use super::view::{Action, PlannerInput};
 use super::{members, moves};
 
 /// The planner's name in the audit log.
 pub(super) const PLANNER_AUTHOR: &str = "the planner";
 
 /// Returns no action if the cluster has converged or the planner has to wait.
-pub(crate) fn decide(view: &View<'_>) -> Vec<Action> {
+pub(crate) fn decide(view: &PlannerInput<'_>) -> Vec<Action> {
     if view.control.cluster().is_none() {
         return view.bootstrap_record.and_then(create).map(Action::Propose).into_iter().collect();
     }
     let mut actions: Vec<Action> = initial_rules(view).into_iter().map(Action::Propose).collect();
     actions.extend(members::declare_unreachable_dead(view).map(Action::Propose));
     actions.extend(members::finish_decommissions(view).into_iter().map(Action::Propose));
-    actions.extend(members::control_group(view));
-    actions.extend(moves::shards(view));
+    actions.extend(members::control_group_changes(view));
+    actions.extend(moves::shard_actions(view));
     actions
 }
 
@@ -39,7 +39,7 @@ fn create(bootstrap_record: &BootstrapRecord) -> Option<Command> {
 }
 
 /// Installs the configured initial rules that are still missing, unless the rules have been changed in any other way.
-fn initial_rules(view: &View<'_>) -> Vec<Command> {
+fn initial_rules(view: &PlannerInput<'_>) -> Vec<Command> {
     let RulesVersion(version) = view.control.rules_version();
     let known = view.control.rules();
     let configured_text =
@@ -63,7 +63,6 @@ fn initial_rules(view: &View<'_>) -> Vec<Command> {
     (version..).zip(missing).map(change).collect()
 }
 
-/// An action for the leader of a group.
-pub(super) fn ask(view: &View<'_>, group: GroupId, change: Change) -> Option<Action> {
-    Some(Action::Ask { group, leader: view.groups.get(&group)?.leader, change })
+pub(super) fn request_to_leader(view: &PlannerInput<'_>, group: GroupId, change: Change) -> Option<Action> {
+    Some(Action::RequestChange { group, leader: view.groups.get(&group)?.leader, change })
 }

@@ -12,12 +12,12 @@ use leasehold_model::NodeId;
 use leasehold_placement::{Layout, NodeState, Placement, ShardMap, Shards, assign};
 use leasehold_wire::peer::Change;
 
-use super::decide::{PLANNER_AUTHOR, ask};
-use super::view::{Action, GroupView, View};
+use super::decide::{PLANNER_AUTHOR, request_to_leader};
+use super::view::{Action, GroupView, PlannerInput};
 use crate::inspect::removal::DECOMMISSION_AUTHOR;
 
 /// The next changes of the control group.
-pub(super) fn control_group(view: &View<'_>) -> Vec<Action> {
+pub(super) fn control_group_changes(view: &PlannerInput<'_>) -> Vec<Action> {
     let Some(group) = view.groups.get(&GroupId::CONTROL) else { return Vec::new() };
     // A joint consensus must finish first; until then there are no stable voters. Other voter changes need
     // a connected majority of nodes.
@@ -27,14 +27,17 @@ pub(super) fn control_group(view: &View<'_>) -> Vec<Action> {
         None => None,
     };
     if group.stable_voters().is_none() {
-        return change.and_then(|change| ask(view, GroupId::CONTROL, change)).into_iter().collect();
+        return change
+            .and_then(|change| request_to_leader(view, GroupId::CONTROL, change))
+            .into_iter()
+            .collect();
     }
     let changes = learners(view, group).into_iter().chain(change);
-    changes.filter_map(|change| ask(view, GroupId::CONTROL, change)).collect()
+    changes.filter_map(|change| request_to_leader(view, GroupId::CONTROL, change)).collect()
 }
 
 /// Adds new nodes as learners, and removes dead ones.
-fn learners(view: &View<'_>, group: &GroupView) -> Vec<Change> {
+fn learners(view: &PlannerInput<'_>, group: &GroupView) -> Vec<Change> {
     let votes = |node: &NodeId| group.voters.iter().any(|voters| voters.contains(node));
     let gone = group.learners.iter().copied().filter(|node| !view.is_alive(*node));
     let new = view.control.nodes().keys().copied();
@@ -43,7 +46,7 @@ fn learners(view: &View<'_>, group: &GroupView) -> Vec<Change> {
 }
 
 /// The next step towards the desired voters. It adds at most one and removes at most one.
-fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
+fn voters(view: &PlannerInput<'_>, group: &GroupView) -> Option<Change> {
     let voters = group.stable_voters()?;
     let wanted = wanted_voters(view, voters)?;
     let ready = |node: &&NodeId| {
@@ -67,8 +70,8 @@ fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
 
 /// With refill leases, the control group must survive the loss of any one region, even if shards have a
 /// single replica.
-fn voter_count(view: &View<'_>) -> usize {
-    view.replicas().max(
+fn voter_count(view: &PlannerInput<'_>) -> usize {
+    view.replication_factor().max(
         if view.control.feature_level() >= leasehold_control::FeatureLevels::REFILL_LEASES
             && view.control.share_map().is_some_and(|map| map.regions() >= 3)
         {
@@ -81,7 +84,7 @@ fn voter_count(view: &View<'_>) -> usize {
 
 /// Places the control group like a single shard without a home region. With several regions, they take the place of zones,
 /// so that the voters are spread over them.
-fn wanted_voters(view: &View<'_>, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+fn wanted_voters(view: &PlannerInput<'_>, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     let layout = Layout { shards: Shards::new(1).ok()?, replicas: voter_count(view) };
     let now = Placement { home: None, replicas: voters.iter().copied().collect(), leader: None };
     let before = ShardMap { shards: vec![now], ..ShardMap::default() };
@@ -96,7 +99,7 @@ fn wanted_voters(view: &View<'_>, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<
 }
 
 /// Declares dead the node that has been unreachable longest, if that exceeds `replace_after` and it can be replaced.
-pub(super) fn declare_unreachable_dead(view: &View<'_>) -> Option<Command> {
+pub(super) fn declare_unreachable_dead(view: &PlannerInput<'_>) -> Option<Command> {
     let nodes = view.control.nodes();
     let rebuilding = nodes.keys().any(|node| !view.is_alive(*node) && has_replicas(view, *node));
     if rebuilding || !view.majority_connected() || !view.all_shards_have_leaders() {
@@ -110,7 +113,7 @@ pub(super) fn declare_unreachable_dead(view: &View<'_>) -> Option<Command> {
 }
 
 /// Finishes the decommission of nodes that have no replicas left, by declaring them dead.
-pub(super) fn finish_decommissions(view: &View<'_>) -> Vec<Command> {
+pub(super) fn finish_decommissions(view: &PlannerInput<'_>) -> Vec<Command> {
     if !view.all_shards_have_leaders() {
         return Vec::new();
     }
@@ -125,7 +128,7 @@ pub(super) fn finish_decommissions(view: &View<'_>) -> Vec<Command> {
 }
 
 /// Whether the node is in the shard map, in a move or among any group's voters.
-fn has_replicas(view: &View<'_>, node: NodeId) -> bool {
+fn has_replicas(view: &PlannerInput<'_>, node: NodeId) -> bool {
     let control = view.control;
     control.map().shards.iter().any(|placement| placement.replicas.contains(&node))
         || control.moves().values().any(|moving| moving.to == Some(node) || moving.from == Some(node))
@@ -133,7 +136,7 @@ fn has_replicas(view: &View<'_>, node: NodeId) -> bool {
 }
 
 /// Whether enough other nodes are connected, and every group in which it votes keeps a quorum without it.
-fn replaceable(view: &View<'_>, node: NodeId) -> bool {
+fn replaceable(view: &PlannerInput<'_>, node: NodeId) -> bool {
     let others = view
         .control
         .nodes()
@@ -147,5 +150,5 @@ fn replaceable(view: &View<'_>, node: NodeId) -> bool {
             voters.iter().filter(ready).count() * 2 > voters.len()
         })
     };
-    others.count() >= view.replicas() && view.groups.values().all(keeps_quorum)
+    others.count() >= view.replication_factor() && view.groups.values().all(keeps_quorum)
 }

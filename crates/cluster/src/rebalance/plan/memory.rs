@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reset when this node stops leading the control group.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct StateBetweenPasses {
     /// When each node was last connected or alive in gossip. Starts at the first pass that sees the node.
     last_alive: BTreeMap<NodeId, Instant>,
     /// The nodes that were connected in the last pass.
@@ -34,7 +34,7 @@ pub(super) struct Memory {
     pub(super) had_actions: bool,
 }
 
-impl Memory {
+impl StateBetweenPasses {
     /// Updates and returns the liveness of every registered node.
     pub(super) fn observe(
         &mut self,

@@ -15,8 +15,8 @@ use leasehold_placement::{
 };
 use leasehold_wire::peer::Change;
 
-use super::decide::ask;
-use super::view::{Action, GroupView, View};
+use super::decide::request_to_leader;
+use super::view::{Action, GroupView, PlannerInput};
 
 /// A move is cancelled if its target is unreachable for this long, because the number of concurrent moves is limited.
 const TARGET_SILENT_MAX: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ enum Need {
 }
 
 /// The next actions for all shards.
-pub(super) fn shards(view: &View<'_>) -> Vec<Action> {
+pub(super) fn shard_actions(view: &PlannerInput<'_>) -> Vec<Action> {
     let Some(layout) = view.control.layout() else { return Vec::new() };
     if !view.majority_connected() {
         return Vec::new();
@@ -43,7 +43,7 @@ pub(super) fn shards(view: &View<'_>) -> Vec<Action> {
         let Some(group) = view.shard(shard) else { continue };
         match need(view, shard, group) {
             Need::Nothing => {}
-            Need::Change(change) => actions.extend(ask(view, GroupId::of_shard(shard), change)),
+            Need::Change(change) => actions.extend(request_to_leader(view, GroupId::of_shard(shard), change)),
             Need::Propose(command) => actions.push(Action::Propose(command)),
             Need::Map(voters) => drop(replicas.insert(shard, voters)),
         }
@@ -58,7 +58,7 @@ pub(super) fn shards(view: &View<'_>) -> Vec<Action> {
     actions
 }
 
-fn need(view: &View<'_>, shard: ShardId, group: &GroupView) -> Need {
+fn need(view: &PlannerInput<'_>, shard: ShardId, group: &GroupView) -> Need {
     // There are no stable voters during joint consensus, which must finish first.
     let Some(voters) = group.stable_voters() else {
         return view.leave_joint_consensus(group).map_or(Need::Nothing, Need::Change);
@@ -76,7 +76,7 @@ fn need(view: &View<'_>, shard: ShardId, group: &GroupView) -> Need {
 }
 
 fn advance_move(
-    view: &View<'_>,
+    view: &PlannerInput<'_>,
     shard: ShardId,
     moving: &Move,
     group: &GroupView,
@@ -114,7 +114,7 @@ fn advance_move(
 
 /// Updates the map with the actual replicas. Preferred leaders are rebalanced if the map or the set of possible leaders has
 /// changed.
-fn next_map(view: &View<'_>, replicas: &BTreeMap<ShardId, BTreeSet<NodeId>>) -> Option<ShardMap> {
+fn next_map(view: &PlannerInput<'_>, replicas: &BTreeMap<ShardId, BTreeSet<NodeId>>) -> Option<ShardMap> {
     let now = view.control.map();
     let mut map = now.clone();
     for (shard, voters) in replicas {
@@ -134,7 +134,7 @@ fn next_map(view: &View<'_>, replicas: &BTreeMap<ShardId, BTreeSet<NodeId>>) -> 
 }
 
 /// Moves that may start now.
-fn start(view: &View<'_>) -> Vec<Action> {
+fn start(view: &PlannerInput<'_>) -> Vec<Action> {
     let Some(layout) = view.control.layout() else { return Vec::new() };
     let current = map_after_moves(view);
     let Ok(mut target) = assign(&layout, &view.control.members(), &current) else { return Vec::new() };
@@ -155,7 +155,7 @@ fn start(view: &View<'_>) -> Vec<Action> {
 }
 
 /// The map after all current moves have finished. Planning from it avoids undoing them.
-fn map_after_moves(view: &View<'_>) -> ShardMap {
+fn map_after_moves(view: &PlannerInput<'_>) -> ShardMap {
     let mut map = view.control.map().clone();
     for (shard, moving) in view.control.moves() {
         let Some(placement) = map.shards.get_mut(index(*shard)) else { continue };
@@ -168,18 +168,18 @@ fn map_after_moves(view: &View<'_>) -> ShardMap {
 }
 
 /// Adjusts a shard's target so that it adds no disconnected node, and drops no replica merely because nodes are scarce.
-fn restrict_to_feasible(view: &View<'_>, desired: &mut Vec<NodeId>, actual: &[NodeId]) {
+fn restrict_to_feasible(view: &PlannerInput<'_>, desired: &mut Vec<NodeId>, actual: &[NodeId]) {
     if desired.iter().any(|node| !actual.contains(node) && !view.connected(*node)) {
         *desired = actual.to_vec();
     }
     let mut kept: Vec<NodeId> = actual.iter().copied().filter(|node| !desired.contains(node)).collect();
     kept.sort_by_key(|node| (!view.is_alive(*node), !view.connected(*node)));
-    let missing = actual.len().min(view.replicas()).saturating_sub(desired.len());
+    let missing = actual.len().min(view.replication_factor()).saturating_sub(desired.len());
     desired.extend(kept.into_iter().take(missing));
     desired.sort_unstable();
 }
 
-fn new_move(view: &View<'_>, step: Step, actual: &[NodeId], desired: &[NodeId]) -> Option<Move> {
+fn new_move(view: &PlannerInput<'_>, step: Step, actual: &[NodeId], desired: &[NodeId]) -> Option<Move> {
     match step {
         Step::AddLearner { to } => {
             let leaving = actual.iter().copied().filter(|node| !desired.contains(node));

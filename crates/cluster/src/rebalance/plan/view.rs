@@ -21,7 +21,7 @@ pub(crate) struct Liveness {
 
 /// The input of one pass.
 #[derive(Debug)]
-pub(crate) struct View<'a> {
+pub(crate) struct PlannerInput<'a> {
     pub(crate) control: &'a Control,
     /// The node that plans: it leads the control group.
     pub(crate) me: NodeId,
@@ -45,10 +45,10 @@ pub(crate) enum Action {
     /// A command for the control group.
     Propose(Command),
     /// A change to send to a group's leader.
-    Ask { group: GroupId, leader: NodeId, change: Change },
+    RequestChange { group: GroupId, leader: NodeId, change: Change },
 }
 
-impl View<'_> {
+impl PlannerInput<'_> {
     pub(crate) fn shard(&self, shard: ShardId) -> Option<&GroupView> {
         self.groups.get(&GroupId::of_shard(shard))
     }
@@ -78,8 +78,7 @@ impl View<'_> {
         self.control.nodes().get(&node).is_some_and(|record| record.member().may_lead())
     }
 
-    /// The replication factor.
-    pub(crate) fn replicas(&self) -> usize {
+    pub(crate) fn replication_factor(&self) -> usize {
         self.control.layout().map_or(0, |layout| layout.replicas)
     }
 

@@ -34,7 +34,8 @@ fn clocks(wall: u64) -> (Arc<ManualClock>, GroupClocks) {
     (Arc::clone(&manual), GroupClocks::new(manual))
 }
 
-/// The last entry was received 7 s ago, at 1000 s on the group's clock.
+/// The last entry was received 7 s ago, at 1000 s on the group's clock. An `empty` shard has no state that
+/// depends on time.
 fn clock_origin(empty: bool) -> ClockOrigin {
     let anchor = Anchor { boot: BootTime(93 * SECOND), stamp: Stamp(1000 * SECOND) };
     ClockOrigin { anchor: Some(anchor), empty }

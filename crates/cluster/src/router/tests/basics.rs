@@ -17,29 +17,29 @@ use crate::peers::calls;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_answers_and_all_together_admit_exactly_the_limit() {
-    let nodes = Nodes::with_shards(4).await;
-    let limit = quota(100);
+    let nodes = TestCluster::with_shards(4).await;
+    let limit = hourly_limit(100);
     let mut asks = JoinSet::new();
     for (n, router) in nodes.routers().into_iter().cycle().take(600).enumerate() {
-        let batch = batch_under_limit(None, &limit, &[key(u32::try_from(n / 3 % 4).unwrap(), 1)]);
+        let batch = one_token_per_key(None, &limit, &[key_on_shard(u32::try_from(n / 3 % 4).unwrap(), 1)]);
         asks.spawn(async move { u64::from(acquire(&router, batch).await.admitted) });
     }
     assert_eq!(asks.join_all().await.into_iter().sum::<u64>(), 400);
     for shard in 0..4 {
-        assert_eq!(remaining(&nodes.router(1), &limit, key(shard, 1)).await, 0);
+        assert_eq!(remaining(&nodes.router(1), &limit, key_on_shard(shard, 1)).await, 0);
         nodes.await_equal_replicas(shard).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn denials_under_ids_of_the_node_make_no_entries() {
-    let nodes = Nodes::with_shards(1).await;
-    let limit = quota(1);
-    assert!(acquire(&nodes.router(1), batch_under_limit(None, &limit, &[key(0, 1)])).await.admitted);
+async fn denials_without_a_callers_request_id_write_no_log_entries() {
+    let nodes = TestCluster::with_shards(1).await;
+    let limit = hourly_limit(1);
+    assert!(acquire(&nodes.router(1), one_token_per_key(None, &limit, &[key_on_shard(0, 1)])).await.admitted);
     let before = nodes.logged_entries_and_commands();
     for router in nodes.routers() {
         for _ in 0..50 {
-            assert!(!acquire(&router, batch_under_limit(None, &limit, &[key(0, 1)])).await.admitted);
+            assert!(!acquire(&router, one_token_per_key(None, &limit, &[key_on_shard(0, 1)])).await.admitted);
         }
     }
     assert_eq!(nodes.logged_entries_and_commands(), before);
@@ -49,9 +49,9 @@ async fn denials_under_ids_of_the_node_make_no_entries() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retry_under_its_id_is_charged_once_and_answered_the_same_by_any_node() {
-    let nodes = Nodes::with_shards(1).await;
-    let limit = quota(2);
-    let ask = |seq| batch_under_limit(Some(RequestId { session: 9, seq }), &limit, &[key(0, 1)]);
+    let nodes = TestCluster::with_shards(1).await;
+    let limit = hourly_limit(2);
+    let ask = |seq| one_token_per_key(Some(RequestId { session: 9, seq }), &limit, &[key_on_shard(0, 1)]);
     let mut answers = Vec::new();
     for seq in [1, 2, 3] {
         let first = acquire(&nodes.router(1), ask(seq)).await;
@@ -62,7 +62,7 @@ async fn a_retry_under_its_id_is_charged_once_and_answered_the_same_by_any_node(
     }
     assert_eq!(answers, [true, true, false]);
     // The denial was remembered: it stays one although there is room again.
-    let reset = Command::Reset(Reset { keys: vec![key(0, 1)] });
+    let reset = Command::Reset(Reset { keys: vec![key_on_shard(0, 1)] });
     let batch = Batch { commands: vec![reset], ..Batch::default() };
     let done = nodes.router(2).propose(batch, Instant::now() + TEST_TIMEOUT).await;
     assert_eq!(done, Ok(vec![Reply::Reset(1)]));
@@ -72,16 +72,16 @@ async fn a_retry_under_its_id_is_charged_once_and_answered_the_same_by_any_node(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_that_nobody_will_ask_for_again_are_not_kept() {
-    // A tenth of the requests would be refused for want of room for their replies.
+    // The reply cache holds only a fraction of the 100,000 replies, so keeping them would refuse requests.
     let bounds = Bounds { replies_per_tenant_max: 5_000, ..Bounds::default() };
-    let nodes = Nodes::with_bounds_and_clocks(1, bounds, |_, _| {}).await;
+    let nodes = TestCluster::with_bounds_and_clocks(1, bounds, |_, _| {}).await;
     let limit = spec(Algorithm::TokenBucket { burst: 1_000_000 }, 1, Nanos::from_secs(3600));
     let most = std::sync::atomic::AtomicUsize::new(0);
     let rounds = 100;
     for _ in 0..rounds {
         let mut asks = JoinSet::new();
         for router in nodes.routers().into_iter().cycle().take(10) {
-            let mut batch = batch_under_limit(None, &limit, &[key(0, 1)]);
+            let mut batch = one_token_per_key(None, &limit, &[key_on_shard(0, 1)]);
             batch.commands = vec![batch.commands[0].clone(); 100];
             asks.spawn(async move { router.propose(batch, Instant::now() + TEST_TIMEOUT).await.unwrap() });
         }
@@ -92,17 +92,17 @@ async fn replies_that_nobody_will_ask_for_again_are_not_kept() {
     }
     let (stored, most) = (nodes.key_and_reply_counts(1, 0), most.into_inner());
     assert!(most <= 3_000 && stored.0 == 1, "at most {most} replies, {stored:?} in the end");
-    let left = remaining(&nodes.router(1), &limit, key(0, 1)).await;
+    let left = remaining(&nodes.router(1), &limit, key_on_shard(0, 1)).await;
     assert_eq!(left, 1_000_000 - rounds * 1_000);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deposed_leader_answers_who_leads() {
-    let nodes = Nodes::with_shards(1).await;
+    let nodes = TestCluster::with_shards(1).await;
     let group = GroupId::of_shard(ShardId(0));
     nodes.nodes[&1].runner.transfer(group, NodeId(3), TEST_TIMEOUT).await.unwrap();
-    assert_eq!(nodes.leader(0).await, 3);
-    let batch = batch_under_limit(None, &quota(1), &[key(0, 1)]);
+    assert_eq!(nodes.leader_of_shard(0).await, 3);
+    let batch = one_token_per_key(None, &hourly_limit(1), &[key_on_shard(0, 1)]);
     let ask = ForwardedBatch { batch, traces: Vec::new() }.encode();
     let transport = &nodes.nodes[&2].router.host().transport;
     let answer = transport.call(NodeId(1), calls::SHARD_COMMANDS, group, ask, TEST_TIMEOUT).await.unwrap();
@@ -114,11 +114,11 @@ async fn a_deposed_leader_answers_who_leads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_shard_forgets_what_is_fresh_and_an_empty_one_gets_no_entries() {
     let bounds = Bounds { retry_window: Nanos::from_millis(50), ..Bounds::default() };
-    let nodes = Nodes::with_bounds_and_clocks(2, bounds, |_, _| {}).await;
+    let nodes = TestCluster::with_bounds_and_clocks(2, bounds, |_, _| {}).await;
     let limit = spec(Algorithm::TokenBucket { burst: 1 }, 20, Nanos::from_secs(1));
     // Shard 1 records this id, to detect its reuse.
     let id = Some(RequestId { session: 1, seq: 2 });
-    assert!(acquire(&nodes.router(1), batch_under_limit(id, &limit, &[key(0, 1)])).await.admitted);
+    assert!(acquire(&nodes.router(1), one_token_per_key(id, &limit, &[key_on_shard(0, 1)])).await.admitted);
     assert_eq!(nodes.key_and_reply_counts(1, 0), (1, 1));
     until("it is empty", || {
         nodes.routers().iter().for_each(Router::tick);
@@ -138,8 +138,8 @@ async fn an_idle_shard_forgets_what_is_fresh_and_an_empty_one_gets_no_entries() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_that_conflict_with_themselves_are_in_force() {
-    let nodes = Nodes::with_shards(1).await;
+async fn a_retried_rule_change_that_conflicts_with_its_first_attempt_succeeds() {
+    let nodes = TestCluster::with_shards(1).await;
     let rules = |text: &str| {
         ControlCommand::Rules(leasehold_control::RulesChange {
             domain: "api".into(),

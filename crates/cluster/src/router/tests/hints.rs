@@ -1,4 +1,4 @@
-//! Nodes that are told wrongly, or not at all, who leads.
+//! Routing with wrong or missing *hints*: gossip's guesses at a group's leader.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,7 +13,7 @@ fn rules() -> ControlCommand {
     ControlCommand::Rules(RulesChange { domain: "api".into(), text, expected: None, by: "a test".into() })
 }
 
-/// Names another node each time: each that is there, the one that asks, and one that nobody knows.
+/// Hints that cycle through the three replicas, the requesting node itself and an unknown node.
 fn rotating_hints() -> impl Fn(GroupId) -> Option<NodeId> {
     let asked = AtomicU64::new(0);
     move |_| {
@@ -25,8 +25,8 @@ fn rotating_hints() -> impl Fn(GroupId) -> Option<NodeId> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_knows_nothing_of_its_cluster_finds_the_control_leader_over_its_connections() {
-    let mut nodes = Nodes::with_shards(1).await;
+async fn a_node_without_control_state_finds_the_control_leader_among_its_connections() {
+    let mut nodes = TestCluster::with_shards(1).await;
     let router = nodes.router_without_replicas(watch::channel(Arc::default()).1, |_| None).await;
     let reply = router.command(rules(), Instant::now() + TEST_TIMEOUT).await;
     assert_eq!(reply, Ok(ControlReply::Rules(RulesVersion(1))));
@@ -34,21 +34,21 @@ async fn who_knows_nothing_of_its_cluster_finds_the_control_leader_over_its_conn
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hint_at_a_node_that_does_not_lead_costs_a_detour_to_the_one_that_does() {
-    let mut nodes = Nodes::with_shards(1).await;
-    let leader = nodes.leader(0).await;
+    let mut nodes = TestCluster::with_shards(1).await;
+    let leader = nodes.leader_of_shard(0).await;
     let router = nodes.router_without_replicas(nodes.control(1), move |_| Some(NodeId(leader % 3 + 1))).await;
-    let batch = batch_under_limit(None, &quota(1), &[key(0, 1)]);
+    let batch = one_token_per_key(None, &hourly_limit(1), &[key_on_shard(0, 1)]);
     assert!(acquire(&router, batch.clone()).await.admitted);
     assert!(!acquire(&router, batch).await.admitted);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_hints_say_each_ask_is_answered_and_charged_once() {
-    let mut nodes = Nodes::with_shards(2).await;
+    let mut nodes = TestCluster::with_shards(2).await;
     let router = nodes.router_without_replicas(nodes.control(1), rotating_hints()).await;
     let mut admitted = 0;
     for n in 0..60 {
-        let batch = batch_under_limit(None, &quota(20), &[key(n % 2, 1)]);
+        let batch = one_token_per_key(None, &hourly_limit(20), &[key_on_shard(n % 2, 1)]);
         admitted += u64::from(acquire(&router, batch).await.admitted);
     }
     assert_eq!(admitted, 40);

@@ -15,22 +15,22 @@ use tokio::time::{Sleep, sleep};
 
 /// Silences all connections of one node while it is set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Silence(Arc<AtomicBool>);
+pub(super) struct NetworkStall(Arc<AtomicBool>);
 
-impl Silence {
+impl NetworkStall {
     pub(super) fn set(&self, silent: bool) {
         self.0.store(silent, Ordering::SeqCst);
     }
 
     fn wrap(&self, stream: SecureStream) -> SecureStream {
         let SecureStream { reader, writer, proven } = stream;
-        let reader = Box::new(Half { inner: reader, silence: self.clone(), wait: None });
-        let writer = Box::new(Half { inner: writer, silence: self.clone(), wait: None });
+        let reader = Box::new(StallingStream { inner: reader, network_stall: self.clone(), wait: None });
+        let writer = Box::new(StallingStream { inner: writer, network_stall: self.clone(), wait: None });
         SecureStream { reader, writer, proven }
     }
 }
 
-impl StreamSecurity for Silence {
+impl StreamSecurity for NetworkStall {
     fn connect(&self, stream: TcpStream, to: Option<NodeId>) -> HandshakeFuture<'_> {
         Box::pin(async move { Ok(self.wrap(Plain.connect(stream, to).await?)) })
     }
@@ -40,15 +40,15 @@ impl StreamSecurity for Silence {
     }
 }
 
-struct Half<T> {
+struct StallingStream<T> {
     inner: T,
-    silence: Silence,
+    network_stall: NetworkStall,
     wait: Option<Pin<Box<Sleep>>>,
 }
 
-impl<T> Half<T> {
-    fn poll_unsilenced(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while self.silence.0.load(Ordering::SeqCst) {
+impl<T> StallingStream<T> {
+    fn poll_stall_ended(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.network_stall.0.load(Ordering::SeqCst) {
             let wait = self.wait.get_or_insert_with(|| Box::pin(sleep(Duration::from_millis(5))));
             ready!(wait.as_mut().poll(cx));
             self.wait = None;
@@ -57,20 +57,20 @@ impl<T> Half<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Half<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for StallingStream<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.poll_unsilenced(cx));
+        ready!(self.poll_stall_ended(cx));
         Pin::new(&mut self.inner).poll_read(cx, buf)
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Half<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for StallingStream<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_unsilenced(cx));
+        ready!(self.poll_stall_ended(cx));
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }
 

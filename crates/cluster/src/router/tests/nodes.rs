@@ -1,4 +1,4 @@
-//! Nodes to start, kill and silence, and what they are asked.
+//! A test cluster whose nodes can be started, killed and cut off, and helpers that build requests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 use super::super::*;
-use super::net::Silence;
+use super::net::NetworkStall;
 use crate::machine::ShardMachine;
 use crate::{Count, SystemClock, machines};
 
@@ -38,7 +38,7 @@ pub(super) struct TestClock {
 }
 
 impl TestClock {
-    pub(super) fn set(&self, wall_offset_nanos: i64, fast_ppm: i64) {
+    pub(super) fn set_offset_and_drift_ppm(&self, wall_offset_nanos: i64, fast_ppm: i64) {
         self.wall_offset_nanos.store(wall_offset_nanos, Ordering::SeqCst);
         self.fast_ppm.store(fast_ppm, Ordering::SeqCst);
     }
@@ -59,21 +59,21 @@ impl Clock for TestClock {
 pub(super) struct Node {
     pub(super) router: Router,
     pub(super) runner: Runner,
-    pub(super) silence: Silence,
+    pub(super) network_stall: NetworkStall,
     pub(super) clock: Arc<TestClock>,
     control: watch::Receiver<Arc<Control>>,
     transport: Transport,
     log: Log,
 }
 
-pub(super) struct Nodes {
+pub(super) struct TestCluster {
     dirs: BTreeMap<u64, TempDir>,
     pub(super) nodes: BTreeMap<u64, Node>,
     shards: u32,
     bounds: Bounds,
 }
 
-impl Nodes {
+impl TestCluster {
     /// Three nodes that hold every shard. Shard `s` wants to be led by node `s % 3 + 1`.
     pub(super) async fn with_shards(shards: u32) -> Self {
         Self::with_bounds_and_clocks(shards, Bounds::default(), |_, _| {}).await
@@ -117,7 +117,7 @@ impl Nodes {
                 node.runner.create_group(group, &voters).await.unwrap();
             }
         }
-        cluster.prefer();
+        cluster.set_preferred_leaders();
         cluster.create().await;
         cluster
     }
@@ -136,7 +136,8 @@ impl Nodes {
         assert_eq!(self.nodes[&2].router.command(create, deadline).await, Ok(ControlReply::Done));
         self.await_control_state().await;
         for shard in 0..self.shards {
-            let (leader, group) = (self.router(self.leader(shard).await), GroupId::of_shard(ShardId(shard)));
+            let (leader, group) =
+                (self.router(self.leader_of_shard(shard).await), GroupId::of_shard(ShardId(shard)));
             let local = &leader.leaders().local_groups;
             until("the shard clock runs", || local.term_and_stamp(group).is_some() || !local.serves(group))
                 .await;
@@ -151,7 +152,7 @@ impl Nodes {
         }
     }
 
-    fn prefer(&self) {
+    fn set_preferred_leaders(&self) {
         for (id, node) in &self.nodes {
             for group in node.runner.groups() {
                 node.runner.prefer(group, u64::from(group.0.wrapping_sub(1) % 3) + 1 == *id);
@@ -159,7 +160,7 @@ impl Nodes {
         }
     }
 
-    /// Starts a node, on what it left behind if it was here before.
+    /// Starts a node, with its old data directory if it has run before.
     pub(super) async fn start(&mut self, id: u64, clock: Arc<TestClock>) {
         let dir = self.dirs.entry(id).or_insert_with(|| tempfile::tempdir().unwrap()).path().to_owned();
         let node = open(id, &dir, self.bounds, clock).await;
@@ -168,7 +169,7 @@ impl Nodes {
             node.transport.set_peer(NodeId(*other), &known.transport.address().to_string());
         }
         self.nodes.insert(id, node);
-        self.prefer();
+        self.set_preferred_leaders();
     }
 
     /// A router of a node that has connections to all and no replicas, which sees this control state and these hints.
@@ -212,12 +213,12 @@ impl Nodes {
         self.nodes.values().map(|node| node.router.clone()).collect()
     }
 
-    /// The node that serves a shard, once there is one that isn't silent.
-    pub(super) async fn leader(&self, shard: u32) -> u64 {
+    /// Waits until a node serves the shard, and returns its id.
+    pub(super) async fn leader_of_shard(&self, shard: u32) -> u64 {
         self.leader_other_than(shard, 0).await
     }
 
-    /// The node that serves a shard, once there is another than `not`.
+    /// Waits until a node other than `not` serves the shard, and returns its id.
     pub(super) async fn leader_other_than(&self, shard: u32, not: u64) -> u64 {
         let group = GroupId::of_shard(ShardId(shard));
         let mut found = 0;
@@ -266,8 +267,8 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 async fn open(id: u64, dir: &Path, bounds: Bounds, clock: Arc<TestClock>) -> Node {
     let identity = Some(Identity { cluster: ClusterId(1), node: NodeId(id) });
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let silence = Silence::default();
-    let config = TransportConfig { identity, seed: id, secure: Arc::new(silence.clone()) };
+    let network_stall = NetworkStall::default();
+    let config = TransportConfig { identity, seed: id, secure: Arc::new(network_stall.clone()) };
     let transport = Transport::start(listener, config).unwrap();
     let on_disk_fatal = Arc::new(|error: &io::Error| panic!("{error}"));
     let log = Log::open(&dir.join("log"), LogConfig::default(), on_disk_fatal).unwrap();
@@ -286,16 +287,16 @@ async fn open(id: u64, dir: &Path, bounds: Bounds, clock: Arc<TestClock>) -> Nod
         hint: Arc::new(|_| None),
     });
     router.serve();
-    Node { router, runner, silence, clock, control, transport, log }
+    Node { router, runner, network_stall, clock, control, transport, log }
 }
 
 /// The `n`th counter of a shard.
-pub(super) fn key(shard: u32, n: u64) -> Key {
+pub(super) fn key_on_shard(shard: u32, n: u64) -> Key {
     Key { high: n.wrapping_mul(0x9e37_79b9_7f4a_7c15), low: (n << 32) | u64::from(shard) }
 }
 
-/// So many units in a window that lasts longer than any test.
-pub(super) fn quota(n: u64) -> LimitSpec {
+/// `n` tokens per hour, so that nothing refills during a test.
+pub(super) fn hourly_limit(n: u64) -> LimitSpec {
     spec(Algorithm::SlidingLog, n, Nanos::from_secs(3600))
 }
 
@@ -309,7 +310,7 @@ pub(super) fn demand(key: Key, limit: u32, cost: u64) -> Demand {
 }
 
 /// One unit of each counter, all under one limit.
-pub(super) fn batch_under_limit(id: Option<RequestId>, limit: &LimitSpec, keys: &[Key]) -> Batch {
+pub(super) fn one_token_per_key(id: Option<RequestId>, limit: &LimitSpec, keys: &[Key]) -> Batch {
     let demands = keys.iter().map(|key| demand(*key, 0, 1)).collect();
     let acquire = Acquire { id, remember_denial: false, demands };
     Batch { limits: vec![limit.clone()], commands: vec![Command::Acquire(acquire)], ..Batch::default() }

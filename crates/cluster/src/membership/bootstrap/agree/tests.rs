@@ -11,10 +11,10 @@ use leasehold_model::NodeId;
 use leasehold_placement::NodeState;
 use leasehold_wire::peer::{BootstrapRecord, BootstrapStateReply, BootstrapStateRequest};
 
-use super::{SeedResponse, Step, next};
+use super::{SeedResponse, Step, next_bootstrap_step};
 
 /// The discovery request of the seed at `index`, with the id `id`.
-pub(in crate::membership::bootstrap) fn request(
+pub(in crate::membership::bootstrap) fn discovery_request(
     index: usize,
     id: u64,
     founders: usize,
@@ -22,7 +22,7 @@ pub(in crate::membership::bootstrap) fn request(
     let record = NodeRecord {
         id: NodeId(id),
         name: format!("n{index}").into(),
-        peer_address: seed(index).into(),
+        peer_address: seed_address(index).into(),
         gossip_address: format!("h{index}:2").into(),
         client_address: format!("h{index}:3").into(),
         zone: "".into(),
@@ -33,7 +33,7 @@ pub(in crate::membership::bootstrap) fn request(
     };
     BootstrapStateRequest {
         cluster: "main".to_owned(),
-        seeds: (0..founders).map(seed).collect(),
+        seeds: (0..founders).map(seed_address).collect(),
         shards: 8,
         replicas: 3,
         record,
@@ -41,7 +41,7 @@ pub(in crate::membership::bootstrap) fn request(
     }
 }
 
-pub(super) fn seed(index: usize) -> String {
+pub(super) fn seed_address(index: usize) -> String {
     format!("h{index}:1")
 }
 
@@ -55,13 +55,17 @@ fn next_step(index: usize, change: impl FnOnce(&mut BTreeMap<String, SeedRespons
     let mut responses: BTreeMap<String, SeedResponse> = (0..3)
         .map(|other| {
             (
-                seed(other),
-                SeedResponse::Reply(BootstrapStateReply::Forming(request(other, other as u64 + 1, 3))),
+                seed_address(other),
+                SeedResponse::Reply(BootstrapStateReply::Forming(discovery_request(
+                    other,
+                    other as u64 + 1,
+                    3,
+                ))),
             )
         })
         .collect();
     change(&mut responses);
-    next(&request(index, index as u64 + 1, 3), &responses)
+    next_bootstrap_step(&discovery_request(index, index as u64 + 1, 3), &responses)
 }
 
 fn check_waits(index: usize, change: impl FnOnce(&mut BTreeMap<String, SeedResponse>), expected: &str) {
@@ -72,10 +76,10 @@ fn check_waits(index: usize, change: impl FnOnce(&mut BTreeMap<String, SeedRespo
 fn change_third_seed(
     change: impl FnOnce(&mut BootstrapStateRequest),
 ) -> impl FnOnce(&mut BTreeMap<String, SeedResponse>) {
-    let mut other = request(2, 3, 3);
+    let mut other = discovery_request(2, 3, 3);
     change(&mut other);
     move |responses| {
-        responses.insert(seed(2), SeedResponse::Reply(BootstrapStateReply::Forming(other)));
+        responses.insert(seed_address(2), SeedResponse::Reply(BootstrapStateReply::Forming(other)));
     }
 }
 
@@ -84,13 +88,13 @@ fn seed_replies(
     reply: BootstrapStateReply,
 ) -> impl FnOnce(&mut BTreeMap<String, SeedResponse>) {
     move |responses| {
-        responses.insert(seed(index), SeedResponse::Reply(reply));
+        responses.insert(seed_address(index), SeedResponse::Reply(reply));
     }
 }
 
 #[test]
 fn the_smallest_seed_bootstraps_when_all_agree() {
-    let records = (0..3).map(|index| request(index, index as u64 + 1, 3).record).collect();
+    let records = (0..3).map(|index| discovery_request(index, index as u64 + 1, 3).record).collect();
     assert_eq!(next_step(0, |_| {}), Step::Bootstrap(records));
 }
 
@@ -102,8 +106,8 @@ fn other_seeds_wait_for_the_smallest() {
 #[test]
 fn missing_seeds_are_reported() {
     let missing = |responses: &mut BTreeMap<String, SeedResponse>| {
-        responses.insert(seed(1), SeedResponse::Failed("unreachable".to_owned()));
-        responses.remove(&seed(2));
+        responses.insert(seed_address(1), SeedResponse::Failed("unreachable".to_owned()));
+        responses.remove(&seed_address(2));
     };
     check_waits(0, missing, "waiting for seed nodes: h1:1 (unreachable), h2:1 (not contacted yet)");
 }
@@ -130,7 +134,7 @@ fn other_shard_and_replica_counts_are_reported() {
 
 #[test]
 fn one_node_behind_two_seeds_blocks_bootstrap() {
-    let change = seed_replies(2, BootstrapStateReply::Forming(request(1, 2, 3)));
+    let change = seed_replies(2, BootstrapStateReply::Forming(discovery_request(1, 2, 3)));
     let expected = "waiting: h1:1 and h2:1 are the same node; name each seed once in `cluster.seeds`";
     check_waits(0, change, expected);
 }
@@ -159,33 +163,37 @@ fn duplicate_addresses_block_bootstrap() {
 
 #[test]
 fn a_non_seed_waits_for_the_seeds() {
-    let me = BootstrapStateRequest { nonce: 9, ..request(3, 9, 3) };
+    let me = BootstrapStateRequest { nonce: 9, ..discovery_request(3, 9, 3) };
     let responses = (0..3)
         .map(|index| {
             (
-                seed(index),
-                SeedResponse::Reply(BootstrapStateReply::Forming(request(index, index as u64 + 1, 3))),
+                seed_address(index),
+                SeedResponse::Reply(BootstrapStateReply::Forming(discovery_request(
+                    index,
+                    index as u64 + 1,
+                    3,
+                ))),
             )
         })
         .collect();
     let expected = "waiting for the seeds to form the cluster; this node isn't one of them and joins it then";
-    assert_eq!(next(&me, &responses), Step::Wait(expected.to_owned()));
+    assert_eq!(next_bootstrap_step(&me, &responses), Step::Wait(expected.to_owned()));
 }
 
 #[test]
 fn an_existing_cluster_is_joined_despite_missing_seeds() {
     let change = |responses: &mut BTreeMap<String, SeedResponse>| {
         responses.clear();
-        responses.insert(seed(1), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(5))));
+        responses.insert(seed_address(1), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(5))));
     };
-    assert_eq!(next_step(0, change), Step::Join { seed: seed(1), cluster: ClusterId(5) });
+    assert_eq!(next_step(0, change), Step::Join { seed: seed_address(1), cluster: ClusterId(5) });
 }
 
 #[test]
 fn seeds_in_two_clusters_are_reported() {
     let change = |responses: &mut BTreeMap<String, SeedResponse>| {
-        responses.insert(seed(1), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(5))));
-        responses.insert(seed(2), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(6))));
+        responses.insert(seed_address(1), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(5))));
+        responses.insert(seed_address(2), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(6))));
     };
     let expected = "waiting: the seeds belong to different clusters: \
                     h1:1 (00000000000000000000000000000005), h2:1 (00000000000000000000000000000006); \
@@ -195,18 +203,22 @@ fn seeds_in_two_clusters_are_reported() {
 
 #[test]
 fn a_bootstrap_record_naming_the_node_takes_precedence() {
-    let bootstrap_record = bootstrap_record(5, vec![request(0, 1, 3).record]);
+    let bootstrap_record = bootstrap_record(5, vec![discovery_request(0, 1, 3).record]);
     let change = |responses: &mut BTreeMap<String, SeedResponse>| {
-        responses.insert(seed(1), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(6))));
-        responses
-            .insert(seed(2), SeedResponse::Reply(BootstrapStateReply::Founding(bootstrap_record.clone())));
+        responses.insert(seed_address(1), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(6))));
+        responses.insert(
+            seed_address(2),
+            SeedResponse::Reply(BootstrapStateReply::Founding(bootstrap_record.clone())),
+        );
     };
     assert_eq!(next_step(0, change), Step::Accept(bootstrap_record.clone()));
 }
 
 #[test]
 fn a_node_missing_from_the_bootstrap_record_joins() {
-    let change =
-        seed_replies(2, BootstrapStateReply::Founding(bootstrap_record(5, vec![request(0, 77, 3).record])));
-    assert_eq!(next_step(0, change), Step::Join { seed: seed(2), cluster: ClusterId(5) });
+    let change = seed_replies(
+        2,
+        BootstrapStateReply::Founding(bootstrap_record(5, vec![discovery_request(0, 77, 3).record])),
+    );
+    assert_eq!(next_step(0, change), Step::Join { seed: seed_address(2), cluster: ClusterId(5) });
 }

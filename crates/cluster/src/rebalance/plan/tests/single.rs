@@ -1,4 +1,7 @@
 //! Individual planner decisions, on four nodes and two shards.
+//!
+//! A move is `Learning` while the new replica catches up as a learner, then `Changing` while the voters change.
+//! `Command::Moved` ends it, whether it completed or was cancelled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,12 +49,12 @@ impl Case {
         for (group, placement) in (1..).map(GroupId).zip(&control.map().shards) {
             groups.insert(group, view(placement.replicas.iter().copied().collect(), BTreeSet::new()));
         }
-        let well = Liveness { connected: true, silent: Duration::ZERO };
-        Self { control, groups, liveness: (1..=4).map(|node| (NodeId(node), well)).collect() }
+        let reachable = Liveness { connected: true, silent: Duration::ZERO };
+        Self { control, groups, liveness: (1..=4).map(|node| (NodeId(node), reachable)).collect() }
     }
 
     fn decide(&self) -> Vec<Action> {
-        decide(&View {
+        decide(&PlannerInput {
             control: &self.control,
             me: ME,
             groups: &self.groups,
@@ -91,7 +94,7 @@ impl Case {
 
     fn request_to_leader(&self, change: Change) -> Action {
         let group = GroupId::of_shard(SHARD);
-        Action::Ask { group, leader: self.groups[&group].leader, change }
+        Action::RequestChange { group, leader: self.groups[&group].leader, change }
     }
 }
 
@@ -212,7 +215,7 @@ fn a_node_that_drains_is_preferred_nowhere() {
     let decided = case.decide();
     let map = decided.iter().find_map(|action| match action {
         Action::Propose(Command::SetMap { map }) => Some(map),
-        Action::Propose(_) | Action::Ask { .. } => None,
+        Action::Propose(_) | Action::RequestChange { .. } => None,
     });
     let map = map.unwrap_or_else(|| panic!("{decided:?}"));
     assert!(map.shards.iter().all(|placement| placement.leader.is_some_and(|leader| leader != node)));
@@ -226,7 +229,7 @@ fn nothing_moves_while_a_shard_has_no_leader() {
     let starts = |case: &Case| {
         case.decide().iter().any(|action| matches!(action, Action::Propose(Command::Moving { .. })))
     };
-    // Its leaders go first.
+    // Moves start only after a new map has stopped preferring that node as leader.
     for action in case.decide() {
         if let Action::Propose(command @ Command::SetMap { .. }) = action {
             case.control.apply(command, Stamp(1));

@@ -36,7 +36,7 @@ pub(super) struct World {
     pub(super) seed: u64,
     pub(super) control: Control,
     /// The percentage of actions that are lost, and of planners that stop after an action.
-    pub(super) loss_percent: u32,
+    pub(super) lost_actions_percent: u32,
     groups: BTreeMap<GroupId, Group>,
     nodes: BTreeSet<NodeId>,
     up: BTreeSet<NodeId>,
@@ -85,7 +85,7 @@ impl World {
         Self {
             seed,
             control: Control::new(),
-            loss_percent: 0,
+            lost_actions_percent: 0,
             groups: BTreeMap::from([(GroupId::CONTROL, group)]),
             up: nodes.clone(),
             silent: BTreeMap::new(),
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    pub(super) fn run(&mut self, ticks: usize) {
+    pub(super) fn run_passes(&mut self, ticks: usize) {
         for _ in 0..ticks {
             self.tick();
         }
@@ -131,11 +131,11 @@ impl World {
         let actions = self.plan();
         let wanted = actions.len();
         for action in actions {
-            if self.rng.random_ratio(self.loss_percent, 100) {
+            if self.rng.random_ratio(self.lost_actions_percent, 100) {
                 continue;
             }
             self.execute(action);
-            if self.rng.random_ratio(self.loss_percent, 400) {
+            if self.rng.random_ratio(self.lost_actions_percent, 400) {
                 self.depose(GroupId::CONTROL);
                 break;
             }
@@ -155,7 +155,7 @@ impl World {
         let standings = self.control.nodes().iter().map(|(id, node)| (*id, node.standing)).collect();
         let leader_candidates_changed = standings != self.standings;
         self.standings = standings;
-        decide(&View {
+        decide(&PlannerInput {
             control: &self.control,
             me,
             groups: &groups,
@@ -172,11 +172,11 @@ impl World {
         match action {
             Action::Propose(command) => {
                 let reply = self.control.apply(command.clone(), Stamp(1));
-                // Of several rules in a row one may have been lost.
+                // A rule change expects the version of the one before it, which may have been lost.
                 let refused = matches!(reply, Reply::Refused(_)) && !matches!(command, Command::Rules(_));
                 assert!(!refused, "seed {seed}: {command:?} is {reply:?}");
             }
-            Action::Ask { group: id, leader, change } => {
+            Action::RequestChange { group: id, leader, change } => {
                 let group = self.groups.get_mut(&id).unwrap();
                 if group.leader == Some(leader) {
                     group.change(change, &self.up, &format!("seed {seed}: group {id}"));
@@ -309,7 +309,7 @@ impl World {
 
     pub(super) fn join(&mut self, id: u64) {
         let node = NodeId(id);
-        self.run(1);
+        self.run_passes(1);
         self.control.apply(Command::Register(record(node, self.zones)), Stamp(1));
         self.nodes.insert(node);
         self.up.insert(node);
@@ -328,19 +328,19 @@ impl World {
         assert_eq!(self.control.apply(command, Stamp(1)), Reply::Done, "seed {}", self.seed);
     }
 
-    pub(super) fn forget(&mut self, id: u64) {
+    pub(super) fn remove_from_member_list(&mut self, id: u64) {
         let reply = self.control.apply(Command::Forget { node: NodeId(id), by: "a test".into() }, Stamp(1));
         assert_eq!(reply, Reply::Done, "seed {}", self.seed);
     }
 
-    pub(super) fn down(&mut self, id: u64) {
+    pub(super) fn stop_node(&mut self, id: u64) {
         self.up.remove(&NodeId(id));
         for group in self.groups.values_mut() {
             group.caught_up.remove(&NodeId(id));
         }
     }
 
-    pub(super) fn up(&mut self, id: u64) {
+    pub(super) fn restart_node(&mut self, id: u64) {
         self.up.insert(NodeId(id));
     }
 
@@ -357,7 +357,7 @@ impl World {
         };
         let node = self.nodes.iter().copied().choose(&mut self.rng).unwrap();
         match self.rng.random_range(0..30) {
-            0 | 1 if self.up.contains(&node) && survives_loss_of(self, node) => self.down(node.0),
+            0 | 1 if self.up.contains(&node) && survives_loss_of(self, node) => self.stop_node(node.0),
             2..8 if self.control.nodes().get(&node).is_some_and(|it| it.standing != NodeState::Dead) => {
                 self.up.insert(node);
             }

@@ -2,6 +2,9 @@
 //!
 //! Invariant: at most one bootstrap record is ever stored by a majority of its members, provided that only a minority of
 //! disks is lost. Once all nodes are up with their disks, all have the same record.
+//!
+//! A node replies `Forming` without a cluster, `Founding` with a bootstrap record, or `Formed` with a cluster
+//! id.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +13,8 @@ use leasehold_wire::peer::{BootstrapRecord, BootstrapStateReply, BootstrapStateR
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::super::{SeedResponse, Step, answer, lists_node, next};
-use super::{bootstrap_record, request, seed};
+use super::super::{SeedResponse, Step, answer_discovery, lists_as_initial_member, next_bootstrap_step};
+use super::{bootstrap_record, discovery_request, seed_address};
 
 type ChooseStep = fn(&BootstrapStateRequest, &BTreeMap<String, SeedResponse>) -> Step;
 
@@ -26,7 +29,7 @@ struct Node {
 
 struct World {
     nodes: Vec<Node>,
-    /// Offers in flight, with their destinations.
+    /// Bootstrap records that their creator has sent and that have not arrived yet, with their destinations.
     offers: Vec<(usize, BootstrapRecord)>,
     disk_losses_left: usize,
     next_id: u64,
@@ -39,7 +42,7 @@ struct World {
 impl World {
     fn new(founders: usize, losses: usize, choose_step: ChooseStep, seed: u64) -> Self {
         let node = |index| Node {
-            request: request(index, index as u64 + 1, founders),
+            request: discovery_request(index, index as u64 + 1, founders),
             stored: None,
             responses: Some(BTreeMap::new()),
         };
@@ -80,13 +83,16 @@ impl World {
         let asker = self.nodes[one].request.clone();
         let answerer = &self.nodes[other];
         let responses = match &answerer.responses {
-            Some(_) if !lost => {
-                SeedResponse::Reply(answer(&answerer.request, answerer.stored.as_ref(), None, &asker))
-            }
+            Some(_) if !lost => SeedResponse::Reply(answer_discovery(
+                &answerer.request,
+                answerer.stored.as_ref(),
+                None,
+                &asker,
+            )),
             _ => SeedResponse::Failed("unreachable".to_owned()),
         };
         if let Some(known) = &mut self.nodes[one].responses {
-            known.insert(seed(other), responses);
+            known.insert(seed_address(other), responses);
         }
     }
 
@@ -118,7 +124,10 @@ impl World {
         let at = self.rng.random_range(0..self.offers.len());
         let (to, bootstrap_record) = self.offers.swap_remove(at);
         let node = &mut self.nodes[to];
-        if node.responses.is_some() && node.stored.is_none() && lists_node(&bootstrap_record, &node.request) {
+        if node.responses.is_some()
+            && node.stored.is_none()
+            && lists_as_initial_member(&bootstrap_record, &node.request)
+        {
             node.stored = Some(bootstrap_record);
         }
     }
@@ -134,7 +143,7 @@ impl World {
         }
         self.disk_losses_left -= 1;
         self.next_id += 1;
-        let request = request(one, self.next_id, self.nodes.len());
+        let request = discovery_request(one, self.next_id, self.nodes.len());
         self.nodes[one] = Node { request, stored: None, responses: None };
     }
 
@@ -142,7 +151,8 @@ impl World {
     fn record_majorities(&mut self) {
         for bootstrap_record in self.nodes.iter().filter_map(|node| node.stored.as_ref()) {
             let has_stored = |node: &&Node| {
-                node.stored.as_ref() == Some(bootstrap_record) && lists_node(bootstrap_record, &node.request)
+                node.stored.as_ref() == Some(bootstrap_record)
+                    && lists_as_initial_member(bootstrap_record, &node.request)
             };
             if self.nodes.iter().filter(has_stored).count() * 2 > bootstrap_record.founders.len() {
                 self.reached_majority.insert(bootstrap_record.cluster.id);
@@ -176,7 +186,7 @@ fn two_bootstrap_records_never_both_reach_a_majority() {
     let mut lost = 0;
     for (founders, losses) in [(3, 0), (3, 1), (5, 2), (4, 1)] {
         for seed in 0..2_000 {
-            let mut world = run(founders, losses, next, seed);
+            let mut world = run(founders, losses, next_bootstrap_step, seed);
             world.run_without_faults();
             assert!(
                 world.reached_majority.len() <= 1,
@@ -193,7 +203,7 @@ fn two_bootstrap_records_never_both_reach_a_majority() {
 fn without_disk_loss_all_nodes_agree_on_one_record() {
     for founders in [1, 2, 3, 5] {
         for seed in 0..500 {
-            let mut world = run(founders, 0, next, seed);
+            let mut world = run(founders, 0, next_bootstrap_step, seed);
             world.run_without_faults();
             let stored: BTreeSet<Option<ClusterId>> =
                 world.nodes.iter().map(|node| Some(node.stored.as_ref()?.cluster.id)).collect();
@@ -204,7 +214,7 @@ fn without_disk_loss_all_nodes_agree_on_one_record() {
     }
 }
 
-/// Like [`next`], with a planted bug: it waits only for a majority of the seeds.
+/// Like [`next_bootstrap_step`], with a planted bug: it waits only for a majority of the seeds.
 fn next_without_all_seeds(me: &BootstrapStateRequest, responses: &BTreeMap<String, SeedResponse>) -> Step {
     let forming: Vec<&BootstrapStateRequest> = responses
         .values()
@@ -214,7 +224,7 @@ fn next_without_all_seeds(me: &BootstrapStateRequest, responses: &BTreeMap<Strin
             | SeedResponse::Failed(_) => None,
         })
         .collect();
-    match next(me, responses) {
+    match next_bootstrap_step(me, responses) {
         Step::Wait(_) if forming.len() * 2 > me.seeds.len() && me.seeds.first() == Some(&seed_of(me)) => {
             Step::Bootstrap(forming.into_iter().map(|other| other.record.clone()).collect())
         }
