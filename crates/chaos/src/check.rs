@@ -166,7 +166,7 @@ pub(crate) const INVARIANTS: &[Invariant] = &[
 
 /// The results of all checks.
 #[derive(Clone, Debug)]
-pub(crate) struct Checked {
+pub(crate) struct CheckResults {
     /// In the order of [`INVARIANTS`].
     pub(crate) findings: Vec<(Invariant, Vec<Finding>)>,
     /// The scenario's expectations that were not met.
@@ -175,11 +175,11 @@ pub(crate) struct Checked {
     pub(crate) missed: Vec<String>,
 }
 
-impl Checked {
+impl CheckResults {
     /// Checks a history, and the per-rule statistics derived from it.
     pub(crate) fn of(history: &History, rules: &[RuleStats]) -> Self {
         let applies = |invariant: &&Invariant| match history.run.mode {
-            Mode::Scenario => true,
+            Mode::ScenarioLoads => true,
             // These two need request ids, and counters that are read back.
             Mode::UserRules => !matches!(invariant.name, "lease_once" | "all_or_none"),
             // The others need to see the processes, the faults and all traffic.

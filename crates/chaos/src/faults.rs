@@ -27,14 +27,17 @@ use tokio::task::AbortHandle;
 
 use crate::history::{Event, Fault, FaultPhase};
 use crate::net::Host;
-use crate::record::Record;
+use crate::recorder::HistoryRecorder;
 use crate::scenario::{FaultKind, FaultSpec, OneWay, Planned, Target};
-use crate::world::{World, name};
+use crate::testbed::{Testbed, name};
 
 pub(crate) use rules::version as rules_version;
 
 /// How long to wait for a leader to target.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// What the start or end of a fault did, for the report's table of faults.
+type ReportNote = String;
 
 /// A fault in progress.
 #[derive(Debug, Default)]
@@ -45,16 +48,16 @@ struct ActiveFault {
 }
 
 #[derive(Debug)]
-pub(crate) struct Driver<'a> {
-    world: &'a mut World,
-    record: Record,
+pub(crate) struct FaultInjector<'a> {
+    testbed: &'a mut Testbed,
+    recorder: HistoryRecorder,
     /// Shards whose leader has been a target.
     targeted_shards: BTreeSet<u32>,
 }
 
-impl<'a> Driver<'a> {
-    pub(crate) const fn new(world: &'a mut World, record: Record) -> Self {
-        Self { world, record, targeted_shards: BTreeSet::new() }
+impl<'a> FaultInjector<'a> {
+    pub(crate) const fn new(testbed: &'a mut Testbed, recorder: HistoryRecorder) -> Self {
+        Self { testbed, recorder, targeted_shards: BTreeSet::new() }
     }
 
     /// Executes a plan, whose times count from now.
@@ -65,7 +68,7 @@ impl<'a> Driver<'a> {
         let began = Deadline::after(Duration::ZERO);
         let mut steps: Vec<(Duration, bool, usize)> = Vec::new();
         for (number, one) in planned.iter().enumerate() {
-            let spec = &self.world.scenario.faults[one.fault];
+            let spec = &self.testbed.scenario.faults[one.fault];
             steps.push((one.at, false, number));
             if !spec.kind.ends_by_itself() {
                 steps.push((one.at + one.length, true, number));
@@ -76,7 +79,7 @@ impl<'a> Driver<'a> {
         for (at, is_end, number) in steps {
             tokio::time::sleep(at.saturating_sub(began.elapsed())).await;
             let one = &planned[number];
-            let spec = self.world.scenario.faults[one.fault].clone();
+            let spec = self.testbed.scenario.faults[one.fault].clone();
             let mut rng = SmallRng::seed_from_u64(one.seed);
             if is_end {
                 if let Some(done) = begun[number].take() {
@@ -101,7 +104,7 @@ impl<'a> Driver<'a> {
         if targets.is_empty() && spec.kind.has_target() {
             return Ok(None);
         }
-        let at = self.record.now_ns();
+        let at = self.recorder.now_ns();
         let (note, task) = self.inject(spec, &targets, planned, rng).await?;
         let once = spec.kind.ends_by_itself();
         let phase = if once { FaultPhase::Once } else { FaultPhase::Begin };
@@ -116,44 +119,45 @@ impl<'a> Driver<'a> {
         targets: &[Host],
         planned: &Planned,
         rng: &mut SmallRng,
-    ) -> io::Result<(String, Option<AbortHandle>)> {
+    ) -> io::Result<(ReportNote, Option<AbortHandle>)> {
         let mut task = None;
         let note = match spec.kind {
-            FaultKind::Kill | FaultKind::Replace => processes::kill(self.world, targets),
-            FaultKind::Stop => processes::suspend(self.world, targets),
-            FaultKind::RollingRestart => processes::rolling_restart(self.world, &self.record).await,
+            FaultKind::Kill | FaultKind::Replace => processes::kill(self.testbed, targets),
+            FaultKind::Stop => processes::suspend(self.testbed, targets),
+            FaultKind::RollingRestart => processes::rolling_restart(self.testbed, &self.recorder).await,
             // Removing decommissions running nodes. Retiring gives up killed ones, with their data.
-            FaultKind::RemoveRegion => regions::remove(self.world, &self.record, targets).await?,
-            FaultKind::RetireRegion => regions::retire(self.world, &self.record, targets).await?,
-            FaultKind::Cut => network::cut(self.world, targets, spec.one_way),
-            FaultKind::BadNetwork => network::degrade(self.world, spec, rng),
-            FaultKind::ClockStep => clocks::step(self.world, targets, spec, rng),
-            FaultKind::ClockDrift => clocks::drift(self.world, targets, spec, rng),
-            FaultKind::DiskFull => disks::fill(self.world, &self.record, targets).await,
-            FaultKind::SyncFails => disks::fail_syncs(self.world, targets)?,
-            FaultKind::SlowDisk => disks::delay_syncs(self.world, targets, spec, rng)?,
-            FaultKind::PowerLoss => disks::lose_power(self.world, targets)?,
-            FaultKind::FlipByte => disks::flip_byte(self.world, targets).await,
-            FaultKind::TruncateLog => rollback::truncate_log(self.world, targets)?,
-            FaultKind::RestoreVolume => rollback::copy_volume(self.world, targets).await?,
+            FaultKind::RemoveRegion => regions::remove(self.testbed, &self.recorder, targets).await?,
+            FaultKind::RetireRegion => regions::retire(self.testbed, &self.recorder, targets).await?,
+            FaultKind::Cut => network::cut(self.testbed, targets, spec.one_way),
+            FaultKind::BadNetwork => network::degrade(self.testbed, spec, rng),
+            FaultKind::ClockStep => clocks::step(self.testbed, targets, spec, rng),
+            FaultKind::ClockDrift => clocks::drift(self.testbed, targets, spec, rng),
+            FaultKind::DiskFull => disks::fill(self.testbed, &self.recorder, targets).await,
+            FaultKind::SyncFails => disks::fail_syncs(self.testbed, targets)?,
+            FaultKind::SlowDisk => disks::delay_syncs(self.testbed, targets, spec, rng)?,
+            FaultKind::PowerLoss => disks::lose_power(self.testbed, targets)?,
+            FaultKind::FlipByte => disks::flip_byte(self.testbed, targets).await,
+            FaultKind::TruncateLog => rollback::truncate_log(self.testbed, targets)?,
+            FaultKind::RestoreVolume => rollback::copy_volume(self.testbed, targets).await?,
             FaultKind::SlowLink => {
                 let kbit_per_s = spec.kbit_per_s.map_or(0, |rate| rate.sample_integer(rng));
-                network::limit_bandwidth(self.world, targets, kbit_per_s)
+                network::limit_bandwidth(self.testbed, targets, kbit_per_s)
             }
             FaultKind::Throttle => {
                 let stopped = Duration::from_millis(spec.stopped_ms.map_or(0, |ms| ms.sample_integer(rng)));
-                let (note, throttle) = throttle::begin(self.world, targets, stopped);
+                let (note, throttle) = throttle::begin(self.testbed, targets, stopped);
                 task = Some(throttle);
                 note
             }
-            FaultKind::PushRules => rules::push(self.world, &self.record, true, rng).await,
+            FaultKind::PushRules => rules::push(self.testbed, &self.recorder, true, rng).await,
             FaultKind::Flood => {
-                let (note, flood) = flood::begin(self.world, &self.record, spec, planned.length, rng).await;
+                let (note, flood) =
+                    flood::begin(self.testbed, &self.recorder, spec, planned.length, rng).await;
                 task = Some(flood);
                 note
             }
             FaultKind::GossipAttack => {
-                let (note, attack) = gossip::begin(self.world, spec, planned.length, rng)?;
+                let (note, attack) = gossip::begin(self.testbed, spec, planned.length, rng)?;
                 task = Some(attack);
                 note
             }
@@ -168,30 +172,30 @@ impl<'a> Driver<'a> {
         }
         let note = match spec.kind {
             FaultKind::Kill | FaultKind::PowerLoss | FaultKind::TruncateLog => {
-                processes::start(self.world, targets)
+                processes::start(self.testbed, targets)
             }
-            FaultKind::Stop => processes::resume(self.world, targets),
-            FaultKind::Replace => processes::replace(self.world, targets),
+            FaultKind::Stop => processes::resume(self.testbed, targets),
+            FaultKind::Replace => processes::replace(self.testbed, targets),
             FaultKind::RemoveRegion | FaultKind::RetireRegion => {
                 self.write_replaced(spec, targets);
-                regions::add(self.world, &self.record, targets).await?
+                regions::add(self.testbed, &self.recorder, targets).await?
             }
-            FaultKind::Cut => network::end_partitions(self.world),
-            FaultKind::BadNetwork => network::end_degradation(self.world),
-            FaultKind::ClockStep => clocks::step_back(self.world, targets),
-            FaultKind::ClockDrift => clocks::stop_drift(self.world, targets),
-            FaultKind::DiskFull => disks::free_space(self.world, targets),
-            FaultKind::SyncFails => disks::recover(self.world, targets).await?,
-            FaultKind::SlowDisk => disks::restore_syncs(self.world, targets)?,
-            FaultKind::FlipByte => disks::rejoin(self.world, targets)?,
-            FaultKind::PushRules => rules::push(self.world, &self.record, false, rng).await,
+            FaultKind::Cut => network::end_partitions(self.testbed),
+            FaultKind::BadNetwork => network::end_degradation(self.testbed),
+            FaultKind::ClockStep => clocks::step_back(self.testbed, targets),
+            FaultKind::ClockDrift => clocks::stop_drift(self.testbed, targets),
+            FaultKind::DiskFull => disks::free_space(self.testbed, targets),
+            FaultKind::SyncFails => disks::recover(self.testbed, targets).await?,
+            FaultKind::SlowDisk => disks::restore_syncs(self.testbed, targets)?,
+            FaultKind::FlipByte => disks::rejoin(self.testbed, targets)?,
+            FaultKind::PushRules => rules::push(self.testbed, &self.recorder, false, rng).await,
             FaultKind::Flood => flood::end(),
-            FaultKind::GossipAttack => gossip::end(self.world).await,
-            FaultKind::RestoreVolume => rollback::restore_volume(self.world, targets)?,
-            FaultKind::SlowLink => network::limit_bandwidth(self.world, targets, 0),
+            FaultKind::GossipAttack => gossip::end(self.testbed).await,
+            FaultKind::RestoreVolume => rollback::restore_volume(self.testbed, targets)?,
+            FaultKind::SlowLink => network::limit_bandwidth(self.testbed, targets, 0),
             FaultKind::Throttle | FaultKind::RollingRestart => String::new(),
         };
-        self.write(spec, targets, self.record.now_ns(), FaultPhase::End, None, &note);
+        self.write(spec, targets, self.recorder.now_ns(), FaultPhase::End, None, &note);
         if spec.kind == FaultKind::FlipByte {
             self.write_replaced(spec, targets);
         }
@@ -201,7 +205,7 @@ impl<'a> Driver<'a> {
     /// Tells the checks that these nodes have lost their state.
     fn write_replaced(&self, spec: &FaultSpec, targets: &[Host]) {
         let replaced = FaultSpec { kind: FaultKind::Replace, ..spec.clone() };
-        self.write(&replaced, targets, self.record.now_ns(), FaultPhase::Once, None, "joins as a new node");
+        self.write(&replaced, targets, self.recorder.now_ns(), FaultPhase::Once, None, "joins as a new node");
     }
 
     fn write(
@@ -226,18 +230,18 @@ impl<'a> Driver<'a> {
             })
         };
         if targets.is_empty() {
-            self.record.write(&fault("all".to_owned(), false, false));
+            self.recorder.write(&fault("all".to_owned(), false, false));
         }
         for host in targets {
             let is_isolated = nodes <= 1 && spec.kind == FaultKind::Cut && spec.one_way.is_none();
             let targets_owner = matches!(host, Host::Node(node) if Some(*node) == leader);
-            self.record.write(&fault(name(*host), is_isolated, targets_owner));
+            self.recorder.write(&fault(name(*host), is_isolated, targets_owner));
         }
     }
 
     /// The node that leads the most shards which have not failed over yet, so that repeated faults reach every counter.
     async fn busiest(&mut self, is_target: bool) -> Option<usize> {
-        let status = self.world.cluster.status().await?;
+        let status = self.testbed.cluster.status().await?;
         if status.shards.iter().all(|shard| self.targeted_shards.contains(&shard.shard)) {
             self.targeted_shards.clear();
         }
@@ -249,7 +253,7 @@ impl<'a> Driver<'a> {
             (node, shards.filter(|shard| !self.targeted_shards.contains(shard)).collect::<Vec<_>>())
         };
         let (node, shards) =
-            self.world.cluster.running().into_iter().map(led_by).max_by_key(|(_, shards)| shards.len())?;
+            self.testbed.cluster.running().into_iter().map(led_by).max_by_key(|(_, shards)| shards.len())?;
         self.targeted_shards.extend(shards.into_iter().filter(|_| is_target));
         Some(node)
     }
@@ -257,16 +261,16 @@ impl<'a> Driver<'a> {
     /// The node that the target `leader` means now, if the fault has a target.
     async fn leader(&mut self, spec: &FaultSpec) -> Option<usize> {
         let target = spec.target.as_ref()?;
-        // Only a scenario's own loads have a first counter.
-        let Some(first_counter_shard) = self.world.first_counter_shard else {
+        // That is the owner of the first counter that the scenario's loads charge. A user's traffic has no such counter.
+        let Some(first_counter_shard) = self.testbed.first_counter_shard else {
             return self.busiest(*target == Target::Leader).await;
         };
         let deadline = Deadline::after(LEADER_TIMEOUT);
         // Without a majority there is no leader, and waiting would only delay the restarts.
-        let can_lead = self.world.cluster.running().len() * 2 > self.world.scenario.topology.nodes;
+        let can_lead = self.testbed.cluster.running().len() * 2 > self.testbed.scenario.topology.nodes;
         while can_lead && !deadline.passed() {
-            let leader = self.world.cluster.leader_of(first_counter_shard).await;
-            if let Some(leader) = leader.filter(|leader| self.world.cluster.running().contains(leader)) {
+            let leader = self.testbed.cluster.leader_of(first_counter_shard).await;
+            if let Some(leader) = leader.filter(|leader| self.testbed.cluster.running().contains(leader)) {
                 return Some(leader);
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -277,9 +281,9 @@ impl<'a> Driver<'a> {
     /// Chooses a fault's targets among the running processes.
     fn targets(&self, spec: &FaultSpec, leader: Option<usize>, rng: &mut SmallRng) -> Vec<Host> {
         let Some(target) = &spec.target else { return Vec::new() };
-        let nodes = self.world.cluster.running();
+        let nodes = self.testbed.cluster.running();
         let edges: Vec<usize> =
-            (0..self.world.edges.len()).filter(|edge| self.world.edge(*edge).is_some()).collect();
+            (0..self.testbed.edges.len()).filter(|edge| self.testbed.edge(*edge).is_some()).collect();
         let one =
             |from: &[usize], rng: &mut SmallRng| from.choose(rng).copied().into_iter().collect::<Vec<_>>();
         let others: Vec<usize> = nodes.iter().copied().filter(|node| Some(*node) != leader).collect();
@@ -295,8 +299,8 @@ impl<'a> Driver<'a> {
             Target::AllEdges => as_edges(edges),
             Target::Region(region) => {
                 let hosts =
-                    if spec.kind.applies_to_sidecars() { self.world.hosts() } else { as_nodes(nodes) };
-                hosts.into_iter().filter(|host| self.world.region(*host) == Some(region)).collect()
+                    if spec.kind.applies_to_sidecars() { self.testbed.hosts() } else { as_nodes(nodes) };
+                hosts.into_iter().filter(|host| self.testbed.region(*host) == Some(region)).collect()
             }
         }
     }
@@ -308,7 +312,7 @@ fn directions(one_way: Option<OneWay>) -> (bool, bool) {
 }
 
 /// The nodes among targets.
-fn nodes(targets: &[Host]) -> impl Iterator<Item = usize> {
+fn node_indexes(targets: &[Host]) -> impl Iterator<Item = usize> {
     targets.iter().filter_map(|host| match host {
         Host::Node(node) => Some(*node),
         Host::Harness | Host::Edge(_) => None,

@@ -5,10 +5,10 @@
 
 mod busy;
 mod event;
+#[cfg(test)]
+pub(crate) mod fixtures;
 mod names;
 mod reader;
-#[cfg(test)]
-pub(crate) mod sample;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,9 +21,9 @@ use thiserror::Error;
 pub(crate) use busy::BusyPeriods;
 pub(crate) use event::{
     Algorithm, Busy, Check, Event, Fault, FaultPhase, LeaseTotals, Limit, Mode, OnUnavailable, Outcome,
-    Phase, PhaseName, Reached, Resolved, Rules, Run, Shard, Source, State, Thresholds,
+    OutcomeLookup, Phase, PhaseName, Reached, Rules, Run, Shard, Source, State, Thresholds,
 };
-pub(crate) use names::{Name, Names};
+pub(crate) use names::{Interned, Interner};
 pub(crate) use reader::{ReadError, Reader};
 pub(crate) use writer::Writer;
 
@@ -36,20 +36,20 @@ pub(crate) struct History {
     /// In the order of the file.
     pub(crate) calls: Vec<Call>,
     /// The outcomes of unanswered requests that were looked up afterwards, by request id.
-    pub(crate) resolved: BTreeMap<Name, ResolvedCall>,
+    pub(crate) looked_up_outcomes: BTreeMap<Interned, LookedUpOutcome>,
     pub(crate) faults: Vec<Fault>,
-    pub(crate) states: Vec<State>,
+    pub(crate) process_states: Vec<State>,
     pub(crate) phases: Vec<Phase>,
     /// The coverage states that the harness observed.
     pub(crate) reached: Vec<Reached>,
     /// When the machine kept the run waiting for a CPU or for the disk.
     pub(crate) busy: BusyPeriods,
     /// The highest cost of a request for each key.
-    costs_max: BTreeMap<Name, u64>,
-    names: Names,
+    costs_max: BTreeMap<Interned, u64>,
+    names: Interner,
     /// The distinct sets of keys that requests had.
-    key_sets: Vec<Vec<Name>>,
-    key_set_of: BTreeMap<Vec<Name>, KeySet>,
+    key_sets: Vec<Vec<Interned>>,
+    key_set_of: BTreeMap<Vec<Interned>, KeySet>,
     /// `domain/limit` of all versions.
     limits: BTreeSet<(String, String)>,
 }
@@ -63,37 +63,37 @@ pub(crate) struct KeySet(usize);
 pub(crate) struct Call {
     pub(crate) invoked: u64,
     pub(crate) returned: Option<u64>,
-    pub(crate) endpoint: Name,
+    pub(crate) endpoint: Interned,
     pub(crate) keys: KeySet,
     pub(crate) cost: u64,
-    pub(crate) id: Option<Name>,
+    pub(crate) id: Option<Interned>,
     pub(crate) outcome: Outcome,
     pub(crate) degraded: bool,
     pub(crate) source: Option<Source>,
     pub(crate) remaining: Option<u64>,
     pub(crate) retry_after_ns: Option<u64>,
     /// Whether the caller gave up early on purpose.
-    pub(crate) abandoned: bool,
-    /// Admitted from `max_overshoot`, as rarely used keys are in a healthy cluster too. It says nothing
-    /// about the owner.
-    pub(crate) from_overshoot: bool,
+    pub(crate) gave_up_early: bool,
+    /// Whether it was admitted from the `max_overshoot` reserve. That happens to rarely used keys in a healthy cluster too, so
+    /// it does not show that the owner was unavailable.
+    pub(crate) from_max_overshoot: bool,
 }
 
 impl Call {
     /// Whether it got a failure mode's answer, or none.
-    pub(crate) const fn is_undecided(&self) -> bool {
-        (self.degraded && !self.from_overshoot)
+    pub(crate) const fn is_degraded_or_unanswered(&self) -> bool {
+        (self.degraded && !self.from_max_overshoot)
             || matches!(self.outcome, Outcome::Unavailable | Outcome::Unknown)
     }
 }
 
-/// A [`Resolved`] with interned strings.
+/// An [`OutcomeLookup`] with interned strings.
 #[derive(Clone, Debug)]
-pub(crate) struct ResolvedCall {
+pub(crate) struct LookedUpOutcome {
     /// When it was looked up. Any charge happened before.
     pub(crate) at: u64,
     /// The keys that it was charged to.
-    pub(crate) charged: Vec<Name>,
+    pub(crate) charged: Vec<Interned>,
     pub(crate) refused: bool,
 }
 
@@ -165,14 +165,14 @@ impl History {
                 let call = self.call(&check)?;
                 self.calls.push(call);
             }
-            Event::Resolved(resolved) => {
-                let charged = self.key_names(&resolved.charged, "log.charged")?;
-                let id = self.names.intern(&resolved.id);
-                self.resolved
-                    .insert(id, ResolvedCall { at: resolved.at, charged, refused: resolved.refused });
+            Event::OutcomeLookup(lookup) => {
+                let charged = self.key_names(&lookup.charged, "log.charged")?;
+                let id = self.names.intern(&lookup.id);
+                self.looked_up_outcomes
+                    .insert(id, LookedUpOutcome { at: lookup.at, charged, refused: lookup.refused });
             }
             Event::Fault(fault) => self.faults.push(fault),
-            Event::State(state) => self.states.push(state),
+            Event::State(state) => self.process_states.push(state),
             Event::Phase(phase) => self.phases.push(phase),
             Event::Reached(reached) => self.reached.push(reached),
             Event::Busy(Busy { from, to }) if to < from => {
@@ -197,13 +197,13 @@ impl History {
             let cost_max = self.costs_max.entry(*key).or_default();
             *cost_max = check.cost.max(*cost_max);
         }
-        let may_overshoot = |key: &Name| {
+        let may_overshoot = |key: &Interned| {
             self.rules
                 .iter()
                 .filter_map(|rules| self.limit(*key, rules))
                 .any(|limit| limit.max_overshoot > 0.0)
         };
-        let from_overshoot = check.outcome == Outcome::Allowed
+        let from_max_overshoot = check.outcome == Outcome::Allowed
             && matches!(check.source, Some(Source::Fallback | Source::BestEffort))
             && keys.iter().all(may_overshoot);
         let next = KeySet(self.key_sets.len());
@@ -223,12 +223,12 @@ impl History {
             source: check.source,
             remaining: check.remaining,
             retry_after_ns: check.retry_after_ns,
-            abandoned: check.abandoned,
-            from_overshoot,
+            gave_up_early: check.gave_up_early,
+            from_max_overshoot,
         })
     }
 
-    fn key_names(&mut self, keys: &[String], field: &'static str) -> Result<Vec<Name>, Invalid> {
+    fn key_names(&mut self, keys: &[String], field: &'static str) -> Result<Vec<Interned>, Invalid> {
         let name = |key: &String| {
             if let Some(known) = self.names.find(key) {
                 return Ok(known);
@@ -245,43 +245,43 @@ impl History {
         keys.iter().map(name).collect()
     }
 
-    pub(crate) fn text(&self, name: Name) -> &str {
+    pub(crate) fn text(&self, name: Interned) -> &str {
         self.names.text(name)
     }
 
     /// The interned form of `text`, if the history has it.
-    pub(crate) fn name(&self, text: &str) -> Option<Name> {
+    pub(crate) fn interned(&self, text: &str) -> Option<Interned> {
         self.names.find(text)
     }
 
-    pub(crate) fn keys(&self, set: KeySet) -> &[Name] {
+    pub(crate) fn keys(&self, set: KeySet) -> &[Interned] {
         &self.key_sets[set.0]
     }
 
     /// The limit of a key under `rules`.
-    pub(crate) fn limit<'a>(&self, key: Name, rules: &'a Rules) -> Option<&'a Limit> {
+    pub(crate) fn limit<'a>(&self, key: Interned, rules: &'a Rules) -> Option<&'a Limit> {
         let (limit, _) = self.text(key).split_once('=').unwrap_or((self.text(key), ""));
         let (domain, name) = limit.rsplit_once('/')?;
         rules.limits.iter().find(|limit| limit.domain == domain && limit.name == name)
     }
 
     /// The highest cost of a request for a key.
-    pub(crate) fn cost_max(&self, key: Name) -> u64 {
+    pub(crate) fn cost_max(&self, key: Interned) -> u64 {
         self.costs_max.get(&key).copied().unwrap_or(0)
     }
 
     /// The calls that waited for their response. Only these measure availability.
-    pub(crate) fn unabandoned_calls(&self) -> impl Iterator<Item = &Call> {
-        self.calls.iter().filter(|call| !call.abandoned)
+    pub(crate) fn awaited_calls(&self) -> impl Iterator<Item = &Call> {
+        self.calls.iter().filter(|call| !call.gave_up_early)
     }
 
     /// When a phase began, if it did.
-    pub(crate) fn began(&self, phase: PhaseName) -> Option<u64> {
+    pub(crate) fn phase_start(&self, phase: PhaseName) -> Option<u64> {
         self.phases.iter().filter(|begun| begun.name == phase).map(|begun| begun.at).min()
     }
 
     /// When a fault ended. One that never did lasts to the end of the run.
-    pub(crate) fn ended(&self, fault: &Fault) -> u64 {
+    pub(crate) fn fault_end(&self, fault: &Fault) -> u64 {
         if fault.phase != FaultPhase::Begin {
             return fault.at;
         }
@@ -295,13 +295,15 @@ impl History {
 
     /// When the load stopped.
     pub(crate) fn load_end(&self) -> u64 {
-        self.began(PhaseName::Lookups).or_else(|| self.began(PhaseName::End)).unwrap_or_else(|| self.end())
+        self.phase_start(PhaseName::OutcomeLookups)
+            .or_else(|| self.phase_start(PhaseName::End))
+            .unwrap_or_else(|| self.end())
     }
 
     /// The time of the last call, state or phase.
     pub(crate) fn end(&self) -> u64 {
         let calls = self.calls.iter().map(|call| call.returned.unwrap_or(call.invoked)).max();
-        let states = self.states.iter().map(|state| state.at).max();
+        let states = self.process_states.iter().map(|state| state.at).max();
         let phases = self.phases.iter().map(|phase| phase.at).max();
         calls.max(states).max(phases).unwrap_or(0)
     }

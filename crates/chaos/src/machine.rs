@@ -12,7 +12,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::history::{Busy, Event};
-use crate::record::Record;
+use crate::recorder::HistoryRecorder;
 
 const SAMPLE_EVERY_NS: u64 = 200_000_000;
 
@@ -20,40 +20,40 @@ const SAMPLE_EVERY_NS: u64 = 200_000_000;
 const WAIT_NS_MAX: u64 = 50_000_000;
 
 /// Samples the machine until it is dropped.
-pub(crate) struct Monitor {
+pub(crate) struct OverloadMonitor {
     stop: mpsc::Sender<()>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Monitor {
+impl OverloadMonitor {
     /// Watches this process and its descendants, and the disk that holds `folder`.
-    pub(crate) fn start(record: Record, folder: &Path) -> io::Result<Self> {
+    pub(crate) fn start(recorder: HistoryRecorder, folder: &Path) -> io::Result<Self> {
         let (file, (stop, stopped)) = (tempfile::tempfile_in(folder)?, mpsc::channel());
-        let thread = thread::Builder::new().spawn(move || sample(&record, &file, &stopped))?;
+        let thread = thread::Builder::new().spawn(move || sample(&recorder, &file, &stopped))?;
         Ok(Self { stop, thread: Some(thread) })
     }
 }
 
-impl Drop for Monitor {
+impl Drop for OverloadMonitor {
     fn drop(&mut self) {
         let _ = self.stop.send(());
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
-fn sample(record: &Record, file: &File, stopped: &mpsc::Receiver<()>) {
-    let (mut from, mut before) = (record.now_ns(), run_queue_waits_ns());
+fn sample(recorder: &HistoryRecorder, file: &File, stopped: &mpsc::Receiver<()>) {
+    let (mut from, mut before) = (recorder.now_ns(), run_queue_waits_ns());
     while stopped.recv_timeout(Duration::from_nanos(SAMPLE_EVERY_NS)) == Err(RecvTimeoutError::Timeout) {
         // Only the time matters. A disk that fails shows in the nodes' logs.
         let _ = file.write_all_at(&[0], 0).and_then(|()| file.sync_data());
-        let late_ns = record.now_ns().saturating_sub(from + SAMPLE_EVERY_NS);
+        let late_ns = recorder.now_ns().saturating_sub(from + SAMPLE_EVERY_NS);
         let after = run_queue_waits_ns();
         let waits =
             after.iter().map(|(thread, ns)| ns.saturating_sub(before.get(thread).copied().unwrap_or(0)));
-        let (waited_ns, to) = (waits.fold(late_ns, u64::max), record.now_ns());
+        let (waited_ns, to) = (waits.fold(late_ns, u64::max), recorder.now_ns());
         if waited_ns >= WAIT_NS_MAX {
             // The kernel adds a wait when it ends, so it can have begun before this sample.
-            record.write(&Event::Busy(Busy { from: from.min(to.saturating_sub(waited_ns)), to }));
+            recorder.write(&Event::Busy(Busy { from: from.min(to.saturating_sub(waited_ns)), to }));
         }
         (from, before) = (to, after);
     }

@@ -15,7 +15,7 @@ use serde::Serialize;
 use crate::check::charges::{charges, is_charged};
 use crate::check::overshoot;
 use crate::check::undershoot::calls_by_key;
-use crate::history::{BusyPeriods, Call, History, Limit, Name, Outcome};
+use crate::history::{BusyPeriods, Call, History, Interned, Limit, Outcome};
 use crate::kit::bound::Operation;
 
 /// One rule's statistics for a run.
@@ -55,7 +55,7 @@ pub struct RuleStats {
 }
 
 /// The counters of one rule, each with its calls in the order they were sent.
-pub(crate) type Counters<'a> = Vec<(Name, &'a Limit, Vec<&'a Call>)>;
+pub(crate) type Counters<'a> = Vec<(Interned, &'a Limit, Vec<&'a Call>)>;
 
 /// The counters of each rule, by domain and rule.
 pub(crate) fn counters(history: &History) -> BTreeMap<(&str, &str), Counters<'_>> {
@@ -117,7 +117,13 @@ pub(crate) fn by_rule_without(history: &History, excused: &BusyPeriods) -> Vec<R
 }
 
 impl RuleStats {
-    fn add_overshoot(&mut self, history: &History, key: Name, mut admitted: Vec<Operation>, calls: &[&Call]) {
+    fn add_overshoot(
+        &mut self,
+        history: &History,
+        key: Interned,
+        mut admitted: Vec<Operation>,
+        calls: &[&Call],
+    ) {
         self.overshoot_granted = self.overshoot_granted.max(overshoot(history, key, &admitted));
         admitted.extend(calls.iter().filter(|call| failed_open(call)).filter_map(|call| {
             Some(Operation { invoked: call.invoked, returned: call.returned?, cost: call.cost })

@@ -59,7 +59,7 @@ pub(crate) enum Net {
 impl Net {
     /// Cuts one direction between two processes. `peers` are the proxies between nodes, if there are any.
     pub(crate) fn cut(&self, peers: Option<&Links>, from: Host, to: Host) {
-        if let Some(switch) = self.switch() {
+        if let Some(switch) = self.packet_switch() {
             switch.change(from, to, |link| link.cut = true);
         } else if let Some((links, from, to)) = self.proxies(peers, from, to) {
             links.cut_one_way(from, to);
@@ -68,7 +68,7 @@ impl Net {
 
     /// Delays one direction between two processes.
     pub(crate) fn delay(&self, peers: Option<&Links>, from: Host, to: Host, delay: Duration) {
-        if let Some(switch) = self.switch() {
+        if let Some(switch) = self.packet_switch() {
             switch.change(from, to, |link| link.delay = delay);
         } else if let Some((links, from, to)) = self.proxies(peers, from, to) {
             links.delay(from, to, delay);
@@ -98,6 +98,7 @@ impl Net {
             Self::Namespaces(switch) => switch.change_all(|link| link.cut = false),
             Self::Loopback { proxies, .. } => {
                 for links in [Some(proxies), peers].into_iter().flatten() {
+                    // Close the connections that were cut, so that the data they held back is lost.
                     links.drop_cut();
                     links.heal();
                 }
@@ -106,7 +107,7 @@ impl Net {
     }
 
     /// The switch, where there is one.
-    pub(crate) fn switch(&self) -> Option<&Switch> {
+    pub(crate) fn packet_switch(&self) -> Option<&Switch> {
         match self {
             Self::Namespaces(switch) => Some(switch),
             Self::Loopback { .. } => None,

@@ -16,13 +16,17 @@ const CAUGHT_BY: &[(Bug, &str)] = &[
     (Bug::RetryUnderNewId, "partitions"),
     (Bug::LeaderUsesWallClock, "clock-steps"),
     (Bug::AckBeforeSync, "kill-all"),
+    // A replica that does not lead grants tokens from its own state.
     (Bug::FollowerGrants, "partitions"),
     (Bug::GossipPicksOwner, "partitions"),
     (Bug::EpochNotBumped, "replaced-node"),
     (Bug::RulesOutOfOrder, "late-rules"),
     (Bug::ReplyCacheNotInSnapshot, "kill-all"),
+    // Part of the refill is lost. `quiet` has no faults.
     (Bug::RefillDropped, "quiet"),
+    // A bucket's refill ignores outstanding leased tokens.
     (Bug::UncoupledRefill, "surges"),
+    // An owner makes an expired lease's unreported tokens available again.
     (Bug::CreditAtExpiry, "lapsed-leases"),
 ];
 

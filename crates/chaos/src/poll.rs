@@ -13,7 +13,7 @@ use http::Method;
 
 use crate::check::reached::{DIRECT_STREAM_OPEN, SLOW_NODE_DRAINED};
 use crate::history::{Event, LeaseTotals, Shard, State};
-use crate::record::Record;
+use crate::recorder::HistoryRecorder;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1_500);
 
@@ -22,29 +22,29 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The name and admin address of each process.
 #[derive(Clone, Debug)]
-pub(crate) struct Poller {
+pub(crate) struct StatePoller {
     pub(crate) nodes: Vec<(String, SocketAddr)>,
     pub(crate) edges: Vec<(String, SocketAddr)>,
 }
 
-impl Poller {
+impl StatePoller {
     /// Polls until the future is dropped.
-    pub(crate) async fn watch(self, record: Record) {
+    pub(crate) async fn watch(self, recorder: HistoryRecorder) {
         loop {
-            self.poll(&record).await;
+            self.poll(&recorder).await;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Records one sample of every process.
-    pub(crate) async fn poll(&self, record: &Record) {
+    pub(crate) async fn poll(&self, recorder: &HistoryRecorder) {
         let mut replicas = self.replicas().await;
         for (index, (name, admin)) in self.nodes.iter().enumerate() {
             let Some(page) = get(*admin, "/metrics").await else { continue };
             if metric(&page, "leasehold_cluster_alarm", "kind=\"slow\"") == Some(1)
                 && metric(&page, "leasehold_cluster_shards_led", "") == Some(0)
             {
-                record.reached(SLOW_NODE_DRAINED, name.clone());
+                recorder.reached(SLOW_NODE_DRAINED, name.clone());
             }
             let shards = replicas.remove(&index).unwrap_or_default();
             // Each node routes by its own copy of the map, so each is queried.
@@ -52,19 +52,19 @@ impl Poller {
                 status(*admin, "/v1/cluster").await.map(|status| map(&status)).unzip();
             let (replicas_by_node, lease_totals) =
                 (replicas_by_node.unwrap_or_default(), Some(lease_totals(&page)));
-            record.write(&Event::State(State {
+            recorder.write(&Event::State(State {
                 epoch,
                 replicas_by_node,
                 shards,
                 lease_totals,
-                ..state(record, name, &page)
+                ..state(recorder, name, &page)
             }));
         }
         for (name, admin) in &self.edges {
             if let Some(page) = get(*admin, "/metrics").await {
-                record.write(&Event::State(state(record, name, &page)));
+                recorder.write(&Event::State(state(recorder, name, &page)));
                 if metric(&page, "leasehold_upstream_direct_streams", "") > Some(0) {
-                    record.reached(DIRECT_STREAM_OPEN, name.clone());
+                    recorder.reached(DIRECT_STREAM_OPEN, name.clone());
                 }
             }
         }
@@ -119,16 +119,16 @@ pub(crate) async fn get(endpoint: SocketAddr, path: &str) -> Option<String> {
     (reply.status == 200).then(|| reply.text())
 }
 
-fn state(record: &Record, name: &str, page: &str) -> State {
+fn state(recorder: &HistoryRecorder, name: &str, page: &str) -> State {
     State {
-        at: record.now_ns(),
+        at: recorder.now_ns(),
         node: name.to_owned(),
         // 0: it has none yet.
         rules_version: metric(page, "leasehold_rules_version", "").filter(|version| *version > 0),
         // Calls to owners.
         hops: metric(page, "leasehold_wallet_hops_total", ""),
         memory: metric(page, "process_resident_memory_bytes", ""),
-        descriptors: metric(page, "process_open_fds", ""),
+        open_fds: metric(page, "process_open_fds", ""),
         ..State::default()
     }
 }

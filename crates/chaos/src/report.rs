@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use serde::Serialize;
 
-use crate::check::Checked;
+use crate::check::CheckResults;
 use crate::history::{History, Mode, PhaseName};
 use crate::meter::{self, RuleStats};
 
@@ -96,7 +96,7 @@ impl Report {
 
     fn of(history: &History) -> Self {
         let rules = meter::by_rule(history);
-        let checked = Checked::of(history, &rules);
+        let checked = CheckResults::of(history, &rules);
         let mut reasons = Vec::new();
         for (invariant, findings) in &checked.findings {
             reasons.extend(
@@ -119,7 +119,7 @@ impl Report {
         reasons.extend(checked.missed.iter().map(|missed| format!("never happened: {missed}")));
         let first =
             checked.findings.iter().flat_map(|(_, findings)| findings).filter_map(|finding| finding.at).min();
-        let began = history.began(PhaseName::Faults).unwrap_or(0);
+        let began = history.phase_start(PhaseName::Faults).unwrap_or(0);
         Self {
             scenario: history.run.scenario.clone(),
             seed: history.run.seed,
@@ -150,7 +150,7 @@ impl Report {
 fn warnings(history: &History, rules: &[RuleStats]) -> Vec<String> {
     let about = |why: &str, applies: fn(&RuleStats) -> bool| {
         let names: Vec<_> = rules.iter().filter(|rule| applies(rule)).map(|rule| &*rule.rule).collect();
-        (!names.is_empty() && history.run.mode != Mode::Scenario)
+        (!names.is_empty() && history.run.mode != Mode::ScenarioLoads)
             .then(|| format!("{why}, so their overshoot proves little: {}", names.join(", ")))
     };
     let idle = about("never reached their limit", |rule| rule.denied == 0);

@@ -17,20 +17,20 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::check::RECOVERY_TIMED_OUT;
-use crate::faults::{Driver, rules_version};
+use crate::faults::{FaultInjector, rules_version};
 use crate::history::{Event, Limit, Mode, PhaseName, Rules, Run, Thresholds};
 use crate::isolate;
 use crate::kit::Deadline;
 use crate::kit::clock::unix_ms;
 use crate::kit::tools::{find_faketime, on_path};
-use crate::machine::Monitor;
-use crate::record::{Progress, Record};
+use crate::machine::OverloadMonitor;
+use crate::recorder::{HistoryRecorder, Progress};
 use crate::report::{Report, Verdict};
-use crate::scenario::{FaultKind, LimitSpec, Need, Scenario, Settings, millis, plan, yaml};
+use crate::scenario::{Capability, FaultKind, LimitSpec, Scenario, Settings, millis, plan, rules_yaml};
+use crate::testbed::Testbed;
 use crate::traffic::Traffic;
-use crate::traffic::player::{Endpoint, Player};
+use crate::traffic::player::{Endpoint, WorkloadSender};
 use crate::workload::Workload;
-use crate::world::World;
 
 /// The name of the history file in a run's folder.
 const HISTORY: &str = "history.jsonl";
@@ -49,7 +49,7 @@ const ROUND_TRIPS_MAX: u64 = 4;
 
 /// What a process may use unless the scenario says otherwise.
 const MEMORY_MAX_MIB: u64 = 512;
-const DESCRIPTORS_MAX: u64 = 300;
+const OPEN_FDS_MAX: u64 = 300;
 
 /// Boxed, so that the harness is compiled here once. An `async fn` is compiled again in every crate that awaits it.
 type Running<'a> = Pin<Box<dyn Future<Output = anyhow::Result<Report>> + 'a>>;
@@ -159,7 +159,7 @@ impl Runner {
         ensure!(!endpoints.is_empty(), "there is no endpoint to measure");
         let temporary = tempfile::tempdir().context("cannot create a temporary folder")?;
         let history = self.folder("measure", temporary.path())?.join(HISTORY);
-        let record = Record::create(&history, self.progress.clone())?;
+        let recorder = HistoryRecorder::create(&history, self.progress.clone())?;
         let expectations = Thresholds {
             false_denials_max: settings.false_denials_max,
             fail_open_max: settings.fail_open_max,
@@ -169,18 +169,20 @@ impl Runner {
         let run = Run {
             topology: format!("{} endpoints, measure only", endpoints.len()),
             mode: Mode::MeasureOnly,
-            warnings: workload.untested().into_iter().collect(),
+            warnings: workload.untested_rules_warning().into_iter().collect(),
             expectations,
-            ..self.run_header("measure", &record, settings.round_trip.unwrap_or_default())
+            ..self.run_header("measure", &recorder, settings.round_trip.unwrap_or_default())
         };
-        begin(&record, run, 1, workload.limits());
-        record.print_line(&format!("sending requests for {} s; inject your faults now", length.as_secs()));
+        begin(&recorder, run, 1, workload.limits());
+        recorder.print_line(&format!("sending requests for {} s; inject your faults now", length.as_secs()));
         let wait = async {
             sleep(length).await;
             Ok(())
         };
-        Player { workload, endpoints, record: record.clone(), seed: self.seed }.during(wait).await?;
-        record.phase(PhaseName::End);
+        WorkloadSender { workload, endpoints, recorder: recorder.clone(), seed: self.seed }
+            .during(wait)
+            .await?;
+        recorder.phase(PhaseName::End);
         Report::read(&history)
     }
 
@@ -197,44 +199,49 @@ impl Runner {
         folder: &Path,
     ) -> io::Result<()> {
         self.progress.print_line(&format!("starting {}", topology(scenario)));
-        let rules = workload.as_ref().map_or_else(|| yaml(&scenario.limits), |workload| workload.rule_file());
+        let rules =
+            workload.as_ref().map_or_else(|| rules_yaml(&scenario.limits), |workload| workload.rule_file());
         let program = self.program.clone().map_or_else(std::env::current_exe, Ok)?;
-        let mut world = World::start(program, scenario, rules, self.seed, self.planted).await?;
-        let record = Record::create(&folder.join(HISTORY), self.progress.clone())?;
+        let mut testbed = Testbed::start(program, scenario, rules, self.seed, self.planted).await?;
+        let recorder = HistoryRecorder::create(&folder.join(HISTORY), self.progress.clone())?;
         let (run, version) =
-            (self.scenario_header(scenario, &record), rules_version(&world).await.unwrap_or(1));
+            (self.scenario_header(scenario, &recorder), rules_version(&testbed).await.unwrap_or(1));
         // Records when the machine is short of CPU or its disk is slow.
-        let monitor = Monitor::start(record.clone(), world.cluster.folder())?;
+        let monitor = OverloadMonitor::start(recorder.clone(), testbed.cluster.folder())?;
         let mut watching = JoinSet::new();
         let ran = if let Some(workload) = workload {
             let expectations = Thresholds {
                 failover_max_ms: scenario.expectations.failover_max_ms,
                 ..run.expectations.clone()
             };
-            let warnings = workload.untested().into_iter().collect();
+            let warnings = workload.untested_rules_warning().into_iter().collect();
             begin(
-                &record,
+                &recorder,
                 Run { mode: Mode::UserRules, expectations, warnings, ..run },
                 version,
                 workload.limits(),
             );
-            watching.spawn(world.poller().watch(record.clone()));
-            let player =
-                Player { workload, endpoints: world.endpoints(), record: record.clone(), seed: self.seed };
-            player.during(phases(scenario, self.seed, &mut world, &record)).await
+            watching.spawn(testbed.poller().watch(recorder.clone()));
+            let player = WorkloadSender {
+                workload,
+                endpoints: testbed.endpoints(),
+                recorder: recorder.clone(),
+                seed: self.seed,
+            };
+            player.during(phases(scenario, self.seed, &mut testbed, &recorder)).await
         } else {
-            begin(&record, run, version, scenario.limits.iter().map(LimitSpec::describe).collect());
-            watching.spawn(world.poller().watch(record.clone()));
-            with_loads(scenario, self.seed, &mut world, &record).await
+            begin(&recorder, run, version, scenario.limits.iter().map(LimitSpec::history_limit).collect());
+            watching.spawn(testbed.poller().watch(recorder.clone()));
+            with_loads(scenario, self.seed, &mut testbed, &recorder).await
         };
         drop(monitor);
         watching.shutdown().await;
-        world.poller().poll(&record).await;
-        record.phase(PhaseName::End);
-        world.write_logs(&folder.join("logs")).and(ran)
+        testbed.poller().poll(&recorder).await;
+        recorder.phase(PhaseName::End);
+        testbed.write_logs(&folder.join("logs")).and(ran)
     }
 
-    fn run_header(&self, name: &str, record: &Record, round_trip: Duration) -> Run {
+    fn run_header(&self, name: &str, recorder: &HistoryRecorder, round_trip: Duration) -> Run {
         let defaults = Run::default();
         let date = Command::new("date").args(["-u", "+%Y-%m-%dT%H:%M:%SZ"]).output();
         let started = date.map(|date| String::from_utf8_lossy(&date.stdout).trim().to_owned());
@@ -243,7 +250,7 @@ impl Runner {
             seed: self.seed,
             product_version: self.version.clone(),
             started: started.unwrap_or_default(),
-            began_unix_ns: (unix_ms() * 1_000_000).checked_sub(record.now_ns()),
+            began_unix_ns: (unix_ms() * 1_000_000).checked_sub(recorder.now_ns()),
             machine: machine(),
             healthy_latency_ns_max: millis(round_trip)
                 .saturating_mul(ROUND_TRIPS_MAX * 1_000_000)
@@ -252,20 +259,20 @@ impl Runner {
         }
     }
 
-    fn scenario_header(&self, scenario: &Scenario, record: &Record) -> Run {
+    fn scenario_header(&self, scenario: &Scenario, recorder: &HistoryRecorder) -> Run {
         let (expectations, run) =
-            (&scenario.expectations, self.run_header(&scenario.name, record, scenario.round_trip()));
+            (&scenario.expectations, self.run_header(&scenario.name, recorder, scenario.round_trip()));
         let sets_clocks = scenario.has(FaultKind::ClockStep) || scenario.has(FaultKind::ClockDrift);
         let faults: BTreeSet<FaultKind> = scenario.faults.iter().map(|fault| fault.kind).collect();
         let stall = expectations.stall_max_ms.zip(scenario.loads.first());
         Run {
             topology: topology(scenario),
             began_unix_ns: run.began_unix_ns.filter(|_| !sets_clocks),
-            clock_ppm: expectations.clock_ppm.unwrap_or(run.clock_ppm),
+            clock_drift_ppm: expectations.clock_drift_ppm.unwrap_or(run.clock_drift_ppm),
             failover_max_ns: expectations.failover_max_ms.map_or(run.failover_max_ns, |ms| ms * 1_000_000),
             failover_p50_ns: expectations.failover_p50_ms.map(|ms| ms * 1_000_000),
             memory_max: Some(expectations.memory_max_mib.unwrap_or(MEMORY_MAX_MIB) << 20),
-            descriptors_max: Some(expectations.descriptors_max.unwrap_or(DESCRIPTORS_MAX)),
+            open_fds_max: Some(expectations.open_fds_max.unwrap_or(OPEN_FDS_MAX)),
             expectations: Thresholds {
                 stall_max: stall.map(|(ms, load)| (load.limits[0].clone(), ms * 1_000_000)),
                 undershoot_max_percent: expectations.undershoot_max_percent,
@@ -280,53 +287,63 @@ impl Runner {
     }
 }
 
-fn begin(record: &Record, run: Run, version: u64, limits: Vec<Limit>) {
-    record.write(&Event::Run(run));
-    record.write(&Event::Rules(Rules { version, pushed: 0, in_force: Some(0), limits }));
+fn begin(recorder: &HistoryRecorder, run: Run, version: u64, limits: Vec<Limit>) {
+    recorder.write(&Event::Run(run));
+    recorder.write(&Event::Rules(Rules { version, sent_at: 0, in_force_at: Some(0), limits }));
 }
 
 /// Faults, recovery and the steady phase. The caller sends the load.
-async fn phases(scenario: &Scenario, seed: u64, world: &mut World, record: &Record) -> io::Result<()> {
-    record.print_line(&format!("sending requests for about {} s", scenario.length().as_secs()));
+async fn phases(
+    scenario: &Scenario,
+    seed: u64,
+    testbed: &mut Testbed,
+    recorder: &HistoryRecorder,
+) -> io::Result<()> {
+    recorder.print_line(&format!("sending requests for about {} s", scenario.length().as_secs()));
     sleep(WARM_UP).await;
 
-    record.phase(PhaseName::Faults);
+    recorder.phase(PhaseName::Faults);
     let fault_phase = Deadline::after(scenario.fault_phase());
-    Driver::new(world, record.clone()).run(&plan(scenario, seed, scenario.fault_phase())).await?;
+    FaultInjector::new(testbed, recorder.clone()).run(&plan(scenario, seed, scenario.fault_phase())).await?;
     sleep(fault_phase.left()).await;
 
-    record.phase(PhaseName::Recovery);
-    record.print_line("waiting for recovery");
-    let health_problems = world.heal(Duration::from_secs(scenario.phases.recovery_s)).await;
+    recorder.phase(PhaseName::Recovery);
+    recorder.print_line("waiting for recovery");
+    let health_problems = testbed.heal(Duration::from_secs(scenario.phases.recovery_s)).await;
     if !health_problems.is_empty() {
-        record.reached(RECOVERY_TIMED_OUT, health_problems.join("; "));
+        recorder.reached(RECOVERY_TIMED_OUT, health_problems.join("; "));
     }
     sleep(scenario.lease_expiry_wait()).await;
 
-    record.phase(PhaseName::Steady);
-    record.print_line("measuring the steady state");
+    recorder.phase(PhaseName::Steady);
+    recorder.print_line("measuring the steady state");
     sleep(Duration::from_secs(scenario.phases.steady_s)).await;
     Ok(())
 }
 
 /// Runs the phases under the scenario's own loads, then looks up which requests were charged.
-async fn with_loads(scenario: &Scenario, seed: u64, world: &mut World, record: &Record) -> io::Result<()> {
-    let admins = world.poller().nodes.into_iter().map(|(_, admin)| admin).collect();
-    let (nodes, edges) = (world.node_listeners(), world.edge_listeners());
-    let mut traffic = Traffic::new(record.clone(), nodes, edges, admins, &scenario.limits, seed);
+async fn with_loads(
+    scenario: &Scenario,
+    seed: u64,
+    testbed: &mut Testbed,
+    recorder: &HistoryRecorder,
+) -> io::Result<()> {
+    let admins = testbed.poller().nodes.into_iter().map(|(_, admin)| admin).collect();
+    let (nodes, edges) = (testbed.node_listeners(), testbed.edge_listeners());
+    let mut traffic = Traffic::new(recorder.clone(), nodes, edges, admins, &scenario.limits, seed);
     // Faults that target `leader` go to this counter's owner.
     traffic.charge_first_counter(&scenario.loads[0]).await;
-    world.find_first_counter_shard().await;
+    testbed.find_first_counter_shard().await;
     for (number, load) in scenario.loads.iter().enumerate() {
         traffic.start(number, load);
     }
     // Retries a sample of answered checks, to test idempotency.
     traffic.retry_answered();
-    phases(scenario, seed, world, record).await?;
+    phases(scenario, seed, testbed, recorder).await?;
     traffic.stop().await;
-    record.phase(PhaseName::Lookups);
+    recorder.phase(PhaseName::OutcomeLookups);
     let (unknown, answered) = traffic.resolve_and_retry().await;
-    record.print_line(&format!(
+    recorder.print_line(&format!(
         "{} checks; {unknown} without a response looked up, {answered} retried",
         traffic.checks_started()
     ));
@@ -360,13 +377,13 @@ fn machine() -> String {
     )
 }
 
-fn is_available(need: Need) -> bool {
+fn is_available(need: Capability) -> bool {
     cfg!(target_os = "linux")
         && match need {
             // A mount outside a namespace would outlive a killed harness.
-            Need::Namespaces | Need::Mount => isolate::is_isolated(),
-            Need::Libfaketime => find_faketime().is_some(),
-            Need::CCompiler => on_path("cc").is_some(),
-            Need::Linux => true,
+            Capability::Namespaces | Capability::Mount => isolate::is_isolated(),
+            Capability::Libfaketime => find_faketime().is_some(),
+            Capability::CCompiler => on_path("cc").is_some(),
+            Capability::Linux => true,
         }
 }

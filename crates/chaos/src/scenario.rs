@@ -18,9 +18,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use thiserror::Error;
 
-pub(crate) use fault::{FaultKind, FaultSpec, OneWay, Parameter, Target};
+pub(crate) use fault::{FaultKind, FaultSpec, NumberOrRange, OneWay, Target};
 pub(crate) use plan::{Planned, plan};
-pub(crate) use rules::{DOMAIN, LimitSpec, yaml};
+pub(crate) use rules::{DOMAIN, LimitSpec, rules_yaml};
 pub use settings::Settings;
 pub(crate) use settings::millis;
 
@@ -66,7 +66,7 @@ const FILES: &[(&str, &str)] = &[
 ];
 
 /// The scenarios that `short` selects.
-const SHORT: &[&str] = &["kill-leaders", "cut-edges", "partitions", "clock-steps", "disk-fails"];
+const SHORT_SUITE: &[&str] = &["kill-leaders", "cut-edges", "partitions", "clock-steps", "disk-fails"];
 
 /// A topology, its load and its faults.
 #[derive(Clone, Debug, Deserialize)]
@@ -223,7 +223,8 @@ pub(crate) struct Expectations {
     #[serde(alias = "silence_max_ms")]
     pub(crate) stall_max_ms: Option<u64>,
     /// How fast clocks may run, in millionths. The default covers slewing and hardware drift.
-    pub(crate) clock_ppm: Option<u64>,
+    #[serde(rename = "clock_ppm")]
+    pub(crate) clock_drift_ppm: Option<u64>,
     /// The longest allowed failover, 2 s by default.
     #[serde(alias = "regrant_ms")]
     pub(crate) failover_max_ms: Option<u64>,
@@ -235,7 +236,8 @@ pub(crate) struct Expectations {
     /// Resident memory per process. The default is four times what a run of minutes needs.
     pub(crate) memory_max_mib: Option<u64>,
     /// Open file descriptors per process. The default is twice what any scenario needs.
-    pub(crate) descriptors_max: Option<u64>,
+    #[serde(rename = "descriptors_max")]
+    pub(crate) open_fds_max: Option<u64>,
     /// The most false denials per rule, in a healthy cluster.
     pub(crate) false_denials_max: Option<u64>,
     /// The most fail-open admissions per rule.
@@ -247,7 +249,7 @@ pub(crate) struct Expectations {
 
 /// A capability that a scenario needs and a machine may lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Need {
+pub(crate) enum Capability {
     Namespaces,
     Mount,
     Libfaketime,
@@ -255,7 +257,7 @@ pub(crate) enum Need {
     Linux,
 }
 
-impl Need {
+impl Capability {
     /// The capability's name in messages.
     pub(crate) const fn name(self) -> &'static str {
         match self {
@@ -342,7 +344,7 @@ impl Scenario {
     pub fn expand(word: &str) -> Vec<&str> {
         match word {
             "all" => FILES.iter().map(|(name, _)| *name).collect(),
-            "short" => SHORT.to_vec(),
+            "short" => SHORT_SUITE.to_vec(),
             one => vec![one],
         }
     }
@@ -362,7 +364,7 @@ impl Scenario {
     /// The capabilities that the scenario needs and a machine may lack.
     #[must_use]
     pub fn requirements(&self) -> Vec<&'static str> {
-        self.needs().into_iter().map(Need::name).collect()
+        self.needs().into_iter().map(Capability::name).collect()
     }
 
     /// The names of its regions.
@@ -377,10 +379,11 @@ impl Scenario {
         Duration::from_millis(2 * self.topology.between_regions_ms)
     }
 
-    pub(crate) fn needs(&self) -> BTreeSet<Need> {
-        let mut needs: BTreeSet<Need> = self.faults.iter().filter_map(|fault| fault.kind.need()).collect();
+    pub(crate) fn needs(&self) -> BTreeSet<Capability> {
+        let mut needs: BTreeSet<Capability> =
+            self.faults.iter().filter_map(|fault| fault.kind.required_capability()).collect();
         if self.topology.between_regions_ms > 0 {
-            needs.insert(Need::Linux);
+            needs.insert(Capability::Linux);
         }
         needs
     }

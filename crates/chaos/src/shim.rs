@@ -16,12 +16,12 @@ const ZEROS: usize = 64 << 10;
 
 /// The compiled library and its control files.
 #[derive(Debug)]
-pub(crate) struct Shim {
+pub(crate) struct DiskShim {
     folder: TempDir,
     library: PathBuf,
 }
 
-impl Shim {
+impl DiskShim {
     /// Compiles the library in a temporary folder within `parent_folder`.
     ///
     /// # Errors
@@ -134,7 +134,7 @@ int main(int count, char **arguments) {
     #[test]
     fn only_unsynced_writes_are_lost() {
         let folder = tempfile::tempdir().unwrap();
-        let shim = Shim::build(folder.path()).unwrap();
+        let shim = DiskShim::build(folder.path()).unwrap();
         let [source, writer, segment] = ["writer.c", "writer", "a.seg"].map(|name| folder.path().join(name));
         fs::write(&source, WRITER).unwrap();
         let mut compile = Command::new("cc");

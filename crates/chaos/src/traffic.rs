@@ -14,9 +14,9 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::history::{Check, Event, Outcome, Resolved};
+use crate::history::{Check, Event, Outcome, OutcomeLookup};
 use crate::poll::get;
-use crate::record::Record;
+use crate::recorder::HistoryRecorder;
 use crate::scenario::{DOMAIN, EndpointKind, LimitSpec, LoadSpec};
 
 pub(crate) use send::Client;
@@ -105,7 +105,7 @@ pub(crate) struct Traffic {
 
 #[derive(Debug)]
 struct Shared {
-    record: Record,
+    recorder: HistoryRecorder,
     nodes: Vec<Listener>,
     edges: Vec<Listener>,
     /// The nodes' admin addresses.
@@ -120,7 +120,7 @@ struct Shared {
 
 impl Traffic {
     pub(crate) fn new(
-        record: Record,
+        recorder: HistoryRecorder,
         nodes: Vec<Listener>,
         edges: Vec<Listener>,
         admins: Vec<SocketAddr>,
@@ -128,7 +128,7 @@ impl Traffic {
         seed: u64,
     ) -> Self {
         let shared = Shared {
-            record,
+            recorder,
             nodes,
             edges,
             admins,
@@ -189,29 +189,31 @@ impl Traffic {
         if !unknown.is_empty() {
             tokio::time::sleep(APPLIED_WITHIN).await;
         }
-        for (rotation, (request, check)) in unknown.iter().enumerate() {
-            self.resolve(&mut client, request, check, rotation).await;
+        for (round_robin_index, (request, check)) in unknown.iter().enumerate() {
+            self.resolve(&mut client, request, check, round_robin_index).await;
         }
-        for (rotation, (request, check)) in answered.iter().enumerate() {
-            let again = self.shared.send_to_nodes(&mut client, request, check, rotation).await;
-            self.shared.record.write(&Event::Check(again));
+        for (round_robin_index, (request, check)) in answered.iter().enumerate() {
+            let again = self.shared.send_to_nodes(&mut client, request, check, round_robin_index).await;
+            self.shared.recorder.write(&Event::Check(again));
         }
         (unknown.len(), answered.len())
     }
 
     /// Looks up an unanswered check, which charges nothing. Only a check that reached some but not all of its shards is
     /// retried, as a client should, so that it ends up charged to all or none.
-    async fn resolve(&self, client: &mut Client, request: &Request, check: &Check, rotation: usize) {
+    async fn resolve(&self, client: &mut Client, request: &Request, check: &Check, round_robin_index: usize) {
         let id = request.id.clone().unwrap_or_default();
         let (charged, refused) = match self.look_up(&id, check.keys.len()).await {
             Some(Lookup::Charged) => (check.keys.clone(), false),
             Some(Lookup::Refused) => (Vec::new(), true),
             Some(Lookup::Absent) => (Vec::new(), false),
-            Some(Lookup::InPart) => return self.complete(client, request, check, rotation).await,
+            Some(Lookup::PartlyCharged) => {
+                return self.complete(client, request, check, round_robin_index).await;
+            }
             None => return,
         };
-        self.shared.record.write(&Event::Resolved(Resolved {
-            at: self.shared.record.now_ns(),
+        self.shared.recorder.write(&Event::OutcomeLookup(OutcomeLookup {
+            at: self.shared.recorder.now_ns(),
             id,
             charged,
             refused,
@@ -231,17 +233,23 @@ impl Traffic {
     }
 
     /// Retries a check that reached only some of its shards, and records its outcome.
-    async fn complete(&self, client: &mut Client, request: &Request, check: &Check, rotation: usize) {
-        let again = self.shared.send_to_nodes(client, request, check, rotation).await;
+    async fn complete(
+        &self,
+        client: &mut Client,
+        request: &Request,
+        check: &Check,
+        round_robin_index: usize,
+    ) {
+        let again = self.shared.send_to_nodes(client, request, check, round_robin_index).await;
         let charged = match again.outcome {
             Outcome::Allowed if !again.degraded => check.keys.clone(),
-            Outcome::OverLimit | Outcome::DeniedByOther => Vec::new(),
+            Outcome::OverLimit | Outcome::DeniedByOtherRule => Vec::new(),
             // The outcome stays unknown.
             Outcome::Allowed | Outcome::Unavailable | Outcome::Unknown => return,
         };
-        let (at, id) = (self.shared.record.now_ns(), request.id.clone().unwrap_or_default());
+        let (at, id) = (self.shared.recorder.now_ns(), request.id.clone().unwrap_or_default());
         let refused = charged.is_empty();
-        self.shared.record.write(&Event::Resolved(Resolved { at, id, charged, refused }));
+        self.shared.recorder.write(&Event::OutcomeLookup(OutcomeLookup { at, id, charged, refused }));
     }
 
     /// Peeks at every counter of these limits.
@@ -260,7 +268,7 @@ impl Traffic {
                 let check =
                     Check { keys: vec![limit.key(&value)], client: "peek".to_owned(), ..Check::default() };
                 let check = self.shared.send_to_nodes(&mut client, &request, &check, 0).await;
-                self.shared.record.write(&Event::Check(check));
+                self.shared.recorder.write(&Event::Check(check));
             }
         }
     }
@@ -281,13 +289,13 @@ impl Shared {
 
     /// Records a check, and keeps it if it is to be looked up or retried.
     fn record_check(&self, request: Request, check: Check) {
-        self.record.write(&Event::Check(check.clone()));
+        self.recorder.write(&Event::Check(check.clone()));
         if request.id.is_none() {
             return;
         }
         let list = match check.outcome {
             Outcome::Unknown | Outcome::Unavailable => &self.unknown,
-            Outcome::Allowed | Outcome::OverLimit | Outcome::DeniedByOther => &self.answered,
+            Outcome::Allowed | Outcome::OverLimit | Outcome::DeniedByOtherRule => &self.answered,
         };
         let kept = self.checks_started.load(Ordering::Relaxed).is_multiple_of(KEEP_ONE_IN);
         if kept || matches!(check.outcome, Outcome::Unknown | Outcome::Unavailable) {
@@ -301,11 +309,18 @@ impl Shared {
         client: &mut Client,
         request: &Request,
         template: &Check,
-        rotation: usize,
+        round_robin_index: usize,
     ) -> Check {
         let template = Check { client: format!("{}-again", template.client), tries: 0, ..template.clone() };
-        self.send_to_endpoints(client, &self.nodes, request, template, rotation, RetryPolicy::UntilAnswered)
-            .await
+        self.send_to_endpoints(
+            client,
+            &self.nodes,
+            request,
+            template,
+            round_robin_index,
+            RetryPolicy::UntilAnswered,
+        )
+        .await
     }
 
     /// Sends a request to one endpoint, or to each in turn if it may be retried.
@@ -315,24 +330,24 @@ impl Shared {
         endpoints: &[Listener],
         request: &Request,
         mut check: Check,
-        rotation: usize,
+        round_robin_index: usize,
         policy: RetryPolicy,
     ) -> Check {
         let again = matches!(policy, RetryPolicy::UntilAnswered);
-        check.abandoned = matches!(policy, RetryPolicy::AbandonAfter(_));
+        check.gave_up_early = matches!(policy, RetryPolicy::AbandonAfter(_));
         check.cost = request.cost;
         check.id = request.id.clone();
-        check.invoked = self.record.now_ns();
+        check.invoked = self.recorder.now_ns();
         let give_up_at = check.invoked.saturating_add(nanos(GIVE_UP_WITHIN));
         loop {
             let endpoint =
-                &endpoints[(rotation + usize::try_from(check.tries).unwrap_or(0)) % endpoints.len()];
+                &endpoints[(round_robin_index + usize::try_from(check.tries).unwrap_or(0)) % endpoints.len()];
             check.tries += 1;
             check.endpoint.clone_from(&endpoint.name);
             let reply = client.send(endpoint.address, request, policy.within()).await;
             let decided = matches!(reply.outcome, Outcome::Allowed | Outcome::OverLimit) && !reply.degraded;
-            if decided || !again || self.record.now_ns() >= give_up_at {
-                return answered(check, reply, self.record.now_ns());
+            if decided || !again || self.recorder.now_ns() >= give_up_at {
+                return answered(check, reply, self.recorder.now_ns());
             }
             tokio::time::sleep(BETWEEN_TRIES).await;
         }
@@ -345,7 +360,7 @@ enum Lookup {
     /// Charged to all its counters.
     Charged,
     /// Charged on some shards. It never reached the others.
-    InPart,
+    PartlyCharged,
     Refused,
     Absent,
 }
@@ -361,7 +376,7 @@ fn parse_lookup(page: &str, counters: usize) -> Option<Lookup> {
     Some(match parts.as_slice() {
         [] => Lookup::Absent,
         parts if parts.iter().any(|part| part["admitted"] != true) => Lookup::Refused,
-        _ if usize::try_from(charged).is_ok_and(|charged| charged < counters) => Lookup::InPart,
+        _ if usize::try_from(charged).is_ok_and(|charged| charged < counters) => Lookup::PartlyCharged,
         _ => Lookup::Charged,
     })
 }
@@ -371,7 +386,7 @@ async fn retry_answered(shared: Arc<Shared>) {
     let (mut client, mut next) = (Client::default(), 0);
     while !shared.stopped.load(Ordering::Relaxed) {
         tokio::time::sleep(BETWEEN_REPEATS).await;
-        let until = shared.record.now_ns().saturating_sub(nanos(REPEATED_AFTER));
+        let until = shared.recorder.now_ns().saturating_sub(nanos(REPEATED_AFTER));
         let due = {
             let answered = shared.answered.lock().unwrap_or_else(PoisonError::into_inner);
             answered.get(next).filter(|(_, check)| check.returned.is_some_and(|at| at <= until)).cloned()
@@ -379,7 +394,7 @@ async fn retry_answered(shared: Arc<Shared>) {
         if let Some((request, check)) = due {
             next += 1;
             let again = shared.send_to_nodes(&mut client, &request, &check, next).await;
-            shared.record.write(&Event::Check(again));
+            shared.recorder.write(&Event::Check(again));
         }
     }
 }
@@ -411,7 +426,7 @@ impl Worker {
         tokio::time::sleep(between * self.worker / self.load.workers).await;
         let mut ticks = tokio::time::interval(between);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut rotation = usize::try_from(self.worker).unwrap_or(0);
+        let mut round_robin_index = usize::try_from(self.worker).unwrap_or(0);
         while !self.shared.stopped.load(Ordering::Relaxed) {
             ticks.tick().await;
             // A load with surges sends only for part of each period.
@@ -422,16 +437,16 @@ impl Worker {
             if number >= CHECKS_MAX {
                 return;
             }
-            let (request, check) = self.decide(&mut client, number, rotation).await;
+            let (request, check) = self.decide(&mut client, number, round_robin_index).await;
             self.shared.record_check(request, check);
-            rotation += 1;
+            round_robin_index += 1;
         }
     }
 
-    async fn decide(&self, client: &mut Client, number: u64, rotation: usize) -> (Request, Check) {
+    async fn decide(&self, client: &mut Client, number: u64, round_robin_index: usize) -> (Request, Check) {
         // Keys rotate more slowly than endpoints, so that every endpoint sees every key.
         let endpoints = self.shared.endpoints(self.load.endpoints);
-        let value = format!("v{}", rotation / endpoints.len() % self.load.key_count);
+        let value = format!("v{}", round_robin_index / endpoints.len() % self.load.key_count);
         let limits = self.load.limits.iter();
         let specs =
             limits.clone().filter_map(|name| self.shared.limits.iter().find(|limit| limit.name == *name));
@@ -447,7 +462,14 @@ impl Worker {
         };
         let check = self
             .shared
-            .send_to_endpoints(client, endpoints, &request, check, rotation, RetryPolicy::of(&self.load))
+            .send_to_endpoints(
+                client,
+                endpoints,
+                &request,
+                check,
+                round_robin_index,
+                RetryPolicy::of(&self.load),
+            )
             .await;
         (request, check)
     }
@@ -466,7 +488,7 @@ mod tests {
         let (charged, refused) = (part(true), part(false));
         for (parts, expected) in [
             (String::new(), Lookup::Absent),
-            (charged.clone(), Lookup::InPart),
+            (charged.clone(), Lookup::PartlyCharged),
             (format!("{charged}, {charged}"), Lookup::Charged),
             (format!("{charged}, {refused}"), Lookup::Refused),
         ] {

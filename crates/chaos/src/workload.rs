@@ -138,7 +138,7 @@ impl Workload {
                 } else {
                     format!("{}#{number}", rule.name)
                 };
-                Limit { name, ..describe(matched) }
+                Limit { name, ..history_limit(matched) }
             });
         Some(format!("{}/{}=key-{key}", limit.domain, limit.name))
     }
@@ -159,7 +159,7 @@ impl Workload {
     }
 
     /// Names the rules that no request matches, if there are any.
-    pub(crate) fn untested(&self) -> Option<String> {
+    pub(crate) fn untested_rules_warning(&self) -> Option<String> {
         let tested: BTreeSet<_> = self.limits.keys().map(|(domain, rule, _)| (domain, rule)).collect();
         let untested = self.rules().filter(|rule| !tested.contains(&(&rule.domain, &rule.name)));
         let mut names: Vec<_> = untested.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect();
@@ -173,7 +173,7 @@ impl Workload {
 }
 
 /// Describes a limit's configured parameters for the history.
-fn describe(Matched { rule, limit, escrow, .. }: &Matched) -> Limit {
+fn history_limit(Matched { rule, limit, escrow, .. }: &Matched) -> Limit {
     let (algorithm, burst) = match limit.algorithm() {
         Algorithm::TokenBucket { burst } => (history::Algorithm::TokenBucket, *burst),
         Algorithm::LeakyBucket { burst } => (history::Algorithm::LeakyBucket, *burst),

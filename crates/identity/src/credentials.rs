@@ -16,7 +16,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::failure::{HandshakeFailure, Observer};
+use crate::failure::{FailureCallback, HandshakeFailure};
 use crate::handshake::{Callee, ListenerKind};
 use crate::verify::{CertificateInfo, ExpectedPeer, RoleVerifier, parse_certificate, parse_with_roles};
 use crate::{Name, Role, RoleMap};
@@ -64,7 +64,7 @@ pub struct PemError {
 pub struct Credentials {
     loaded: Arc<ArcSwap<Loaded>>,
     /// The callback for failed handshakes.
-    pub(crate) observer: Arc<OnceLock<Observer>>,
+    pub(crate) observer: Arc<OnceLock<FailureCallback>>,
     pub(crate) roles: Arc<RoleMap>,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Loaded {
     roots: Arc<RootCertStore>,
     ca_not_after: u64,
     acceptors: Option<[TlsAcceptor; 3]>,
-    /// By [`Callee`], the kind of server that is expected.
+    /// By [`Callee`], the expected server: a node's peer listener, its client listener, or any node or sidecar.
     connectors: [TlsConnector; 3],
 }
 
@@ -248,7 +248,7 @@ fn acceptor(
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain.clone(), key.clone_key())
         .map_err(key_error)?;
-    config.alpn_protocols = listener.protocols();
+    config.alpn_protocols = listener.alpn_protocols();
     // A resumed session would skip certificate verification.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -271,7 +271,7 @@ fn connector(
             config.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(key_error)?
         }
     };
-    config.alpn_protocols = callee.protocols();
+    config.alpn_protocols = callee.alpn_protocols();
     config.resumption = rustls::client::Resumption::disabled();
     // Servers are identified by role, not by host name.
     config.enable_sni = false;

@@ -47,7 +47,7 @@ pub struct HandshakeFailure<'a> {
     pub error: Option<&'a HandshakeError>,
 }
 
-pub(crate) type Observer = Box<dyn Fn(&HandshakeFailure<'_>) + Send + Sync>;
+pub(crate) type FailureCallback = Box<dyn Fn(&HandshakeFailure<'_>) + Send + Sync>;
 
 impl FailureCause {
     /// Every cause.
@@ -127,13 +127,13 @@ impl FailureCause {
 }
 
 /// A handshake in progress. Dropping it unfinished reports [`FailureCause::Incomplete`].
-pub(crate) struct Attempt<'a> {
-    pub(crate) observer: Option<&'a Observer>,
+pub(crate) struct PendingHandshake<'a> {
+    pub(crate) observer: Option<&'a FailureCallback>,
     pub(crate) listener: ListenerKind,
     pub(crate) peer: Option<SocketAddr>,
 }
 
-impl Attempt<'_> {
+impl PendingHandshake<'_> {
     pub(crate) fn finish<T>(mut self, result: &Result<T, HandshakeError>) {
         match result {
             Ok(_) => self.observer = None,
@@ -149,7 +149,7 @@ impl Attempt<'_> {
     }
 }
 
-impl Drop for Attempt<'_> {
+impl Drop for PendingHandshake<'_> {
     fn drop(&mut self) {
         self.report(None);
     }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{client, server};
 
 use crate::credentials::{Credentials, NODE_ROLES, SERVER_ROLES};
-use crate::failure::Attempt;
+use crate::failure::PendingHandshake;
 use crate::verify::{CertificateInfo, ExpectedPeer, parse_certificate, parse_with_roles};
 use crate::{Name, Role};
 
@@ -58,7 +58,7 @@ impl ListenerKind {
         }
     }
 
-    pub(crate) fn protocols(self) -> Vec<Vec<u8>> {
+    pub(crate) fn alpn_protocols(self) -> Vec<Vec<u8>> {
         match self {
             Self::Peers => vec![PEER_PROTOCOL.to_vec()],
             Self::Operators | Self::Clients => vec![HTTP2.to_vec(), HTTP1.to_vec()],
@@ -75,7 +75,7 @@ impl Callee {
         }
     }
 
-    pub(crate) fn protocols(self) -> Vec<Vec<u8>> {
+    pub(crate) fn alpn_protocols(self) -> Vec<Vec<u8>> {
         match self {
             Self::Peer => vec![PEER_PROTOCOL.to_vec()],
             Self::Node | Self::Server => vec![HTTP2.to_vec()],
@@ -154,7 +154,7 @@ impl Credentials {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         // Reports to the observer if the handshake fails or is dropped.
-        let attempt = Attempt { observer: self.observer.get(), listener, peer };
+        let attempt = PendingHandshake { observer: self.observer.get(), listener, peer };
         let result = self.handshake(listener, stream).await;
         attempt.finish(&result);
         result

@@ -23,7 +23,7 @@ use tower_service::Service;
 
 use crate::connector::{Connecting, dial, host};
 use crate::credentials::{certificates, chain, key, key_error, pem_error};
-use crate::failure::{Attempt, Observer};
+use crate::failure::{FailureCallback, PendingHandshake};
 use crate::{
     Callee, ClientStream, HandshakeError, HandshakeFailure, ListenerKind, Part, Pem, PemError, ServerStream,
 };
@@ -35,7 +35,7 @@ const CAS_MAX: usize = 1024;
 pub struct HostAcceptor {
     config: ArcSwap<ServerConfig>,
     client_name: Option<String>,
-    observer: Observer,
+    observer: FailureCallback,
 }
 
 /// A TLS connector for tonic's channels that verifies the server's host name.
@@ -76,8 +76,11 @@ impl HostAcceptor {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         // Reports to the observer if the handshake fails or is dropped.
-        let attempt =
-            Attempt { observer: Some(&self.observer), listener: ListenerKind::Clients, peer: Some(peer) };
+        let attempt = PendingHandshake {
+            observer: Some(&self.observer),
+            listener: ListenerKind::Clients,
+            peer: Some(peer),
+        };
         let accepted = TlsAcceptor::from(self.config.load_full()).accept(stream).await;
         let result = accepted.map_err(HandshakeError::Io).and_then(|stream| match &self.client_name {
             Some(name) if verify_client_name(&stream, name).is_none() => {
@@ -110,7 +113,7 @@ fn server_config(pem: &Pem) -> Result<Arc<ServerConfig>, PemError> {
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain(&pem.certificate)?, key(&pem.key)?)
         .map_err(key_error)?;
-    config.alpn_protocols = Callee::Server.protocols();
+    config.alpn_protocols = Callee::Server.alpn_protocols();
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
@@ -138,7 +141,7 @@ impl HostConnector {
         } else {
             builder.with_client_auth_cert(chain(&pem.certificate)?, key(&pem.key)?).map_err(key_error)?
         };
-        config.alpn_protocols = Callee::Server.protocols();
+        config.alpn_protocols = Callee::Server.alpn_protocols();
         Ok(Self { connector: Arc::new(config).into(), server_name })
     }
 }

@@ -161,8 +161,8 @@ impl NewKey {
         let id = to_hex(id);
         let key = format!("{PREFIX}{id}_{}", URL_SAFE_NO_PAD.encode(secret));
         let sha256 = to_hex(digest(&SHA256, key.as_bytes()).as_ref());
-        let domains = domains.words().map(str::to_owned).collect();
-        Ok(Self { key, record: KeyRecord { id, name: name.to_owned(), sha256, domains } })
+        let domain_names = domains.words().map(str::to_owned).collect();
+        Ok(Self { key, record: KeyRecord { id, name: name.to_owned(), sha256, domains: domain_names } })
     }
 
     /// The former name of [`Self::generate`].

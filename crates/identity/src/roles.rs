@@ -66,6 +66,7 @@ impl RoleMap {
             (true, true) => return Err(RoleMapError::NoDomains),
             (true, false) => Domains::of(domains.iter().map(String::as_str))?,
             (false, true) => Domains::All,
+            // Only an edge can be restricted to domains.
             (false, false) => return Err(NameError::DomainsOfOther.into()),
         };
         self.entries.push(Entry { pattern: pattern.to_owned(), role, domains });

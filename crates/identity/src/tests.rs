@@ -39,6 +39,9 @@ fn anonymous(ca: &Issued) -> Credentials {
 }
 
 /// Returns the certificate that the listener saw, or the handshake error.
+///
+/// `callee` is what the client expects: `Peer` a node's peer listener, `Node` its client listener, and `Server` the client
+/// or admin (`Operators`) listener of a node or sidecar.
 async fn handshake(
     (client, callee): (&Credentials, Callee),
     (server, listener): (&Credentials, ListenerKind),
@@ -198,9 +201,9 @@ async fn bad_credentials_replace_nothing() {
     let ca = make_ca();
     let (node, edge) = (credentials_for(&ca, NODE), credentials_for(&ca, EDGE));
     let good = issued(&ca, EDGE);
-    let check = |pem: Pem, part: Part, words: &str| {
+    let check = |pem: Pem, invalid_file: Part, words: &str| {
         let refused = edge.replace(&pem, now()).unwrap_err();
-        assert_eq!(refused.part, part, "{refused}");
+        assert_eq!(refused.part, invalid_file, "{refused}");
         assert!(refused.message.contains(words), "{refused}");
     };
     check(Pem { key: issued(&ca, EDGE).key, ..good.clone() }, Part::Key, "not the key of the certificate");

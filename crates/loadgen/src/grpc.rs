@@ -11,7 +11,7 @@ use leasehold_wire::proto::leasehold::v1 as pb;
 use tokio::net::TcpStream;
 
 use super::plan::{Plan, Protocol};
-use super::tally::{CallError, Counts};
+use super::tally::{CallError, VerdictCounts};
 use super::worker::Caller;
 
 /// The flow control window of a stream, large enough never to block the server.
@@ -20,7 +20,7 @@ const WINDOW_BYTES: u32 = 1024 * 1024;
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Counts the verdicts in a response. `None` if it is malformed.
-type Read = fn(&[u8]) -> Option<Counts>;
+type Read = fn(&[u8]) -> Option<VerdictCounts>;
 
 /// Sends one call at a time on a shared connection.
 #[derive(Clone)]
@@ -61,7 +61,7 @@ pub(super) async fn connect(plan: &Plan) -> Result<Vec<GrpcCaller>> {
 }
 
 impl Caller for GrpcCaller {
-    async fn call(&mut self, body: Bytes) -> Result<Counts, CallError> {
+    async fn call(&mut self, body: Bytes) -> Result<VerdictCounts, CallError> {
         // Keep the clone that became ready, or it loses its position in the queue.
         self.send = self.send.clone().ready().await.map_err(transport_error)?;
         let (response, mut stream) =
@@ -106,22 +106,23 @@ fn check_grpc_status(headers: &HeaderMap) -> Result<(), CallError> {
 }
 
 fn failed(kind: String) -> CallError {
-    CallError { kind, fatal: false }
+    CallError { kind, connection_unusable: false }
 }
 
 fn transport_error(error: h2::Error) -> CallError {
     match error.reason() {
         Some(reason) if error.is_reset() => failed(format!("stream reset: {reason:?}")),
-        _ => CallError { kind: "connection lost".to_owned(), fatal: true },
+        _ => CallError { kind: "connection lost".to_owned(), connection_unusable: true },
     }
 }
 
-fn read_check(payload: &[u8]) -> Option<Counts> {
+fn read_check(payload: &[u8]) -> Option<VerdictCounts> {
     Some(count_check(&pb::CheckResponse::decode(payload).ok()?))
 }
 
-fn count_check(answer: &pb::CheckResponse) -> Counts {
-    let mut counts = Counts { unmatched: u64::from(answer.matched.is_empty()), ..Counts::default() };
+fn count_check(answer: &pb::CheckResponse) -> VerdictCounts {
+    let mut counts =
+        VerdictCounts { unmatched: u64::from(answer.matched.is_empty()), ..VerdictCounts::default() };
     match answer.verdict() {
         pb::Verdict::Allowed => counts.allowed = 1,
         pb::Verdict::OverLimit => counts.denied = 1,
@@ -130,8 +131,8 @@ fn count_check(answer: &pb::CheckResponse) -> Counts {
     counts
 }
 
-fn read_batch(payload: &[u8]) -> Option<Counts> {
-    let mut counts = Counts::default();
+fn read_batch(payload: &[u8]) -> Option<VerdictCounts> {
+    let mut counts = VerdictCounts::default();
     for result in pb::CheckBatchResponse::decode(payload).ok()?.results {
         match result.result? {
             pb::batch_result::Result::Response(answer) => counts.add(count_check(&answer)),
@@ -141,9 +142,9 @@ fn read_batch(payload: &[u8]) -> Option<Counts> {
     Some(counts)
 }
 
-fn read_rls(payload: &[u8]) -> Option<Counts> {
+fn read_rls(payload: &[u8]) -> Option<VerdictCounts> {
     let answer = RateLimitResponse::decode(payload).ok()?;
-    let mut counts = Counts::default();
+    let mut counts = VerdictCounts::default();
     for status in &answer.statuses {
         match status.code() {
             Code::Ok => counts.allowed += 1,

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::plan::Plan;
-use super::tally::{CallError, Counts};
+use super::tally::{CallError, VerdictCounts};
 use super::worker::Caller;
 
 /// A longer response, including its headers, is an error.
@@ -35,7 +35,7 @@ pub(super) fn head(authority: &str, length: usize) -> String {
 }
 
 impl Caller for HttpCaller {
-    async fn call(&mut self, request: Bytes) -> Result<Counts, CallError> {
+    async fn call(&mut self, request: Bytes) -> Result<VerdictCounts, CallError> {
         let lost = |_| fatal("connection lost");
         self.stream.write_all(&request).await.map_err(lost)?;
         self.answer.clear();
@@ -73,19 +73,19 @@ fn complete(answer: &[u8]) -> Result<Option<(u16, &[u8])>, CallError> {
     }
 }
 
-fn count(status: u16, body: &[u8]) -> Result<Counts, CallError> {
+fn count(status: u16, body: &[u8]) -> Result<VerdictCounts, CallError> {
     match status {
         200 => {
             let unmatched = body.windows(NO_RULE.len()).any(|window| window == NO_RULE);
-            Ok(Counts { allowed: 1, unmatched: u64::from(unmatched), ..Counts::default() })
+            Ok(VerdictCounts { allowed: 1, unmatched: u64::from(unmatched), ..VerdictCounts::default() })
         }
-        429 => Ok(Counts { denied: 1, ..Counts::default() }),
-        other => Err(CallError { kind: format!("HTTP status {other}"), fatal: false }),
+        429 => Ok(VerdictCounts { denied: 1, ..VerdictCounts::default() }),
+        other => Err(CallError { kind: format!("HTTP status {other}"), connection_unusable: false }),
     }
 }
 
 fn fatal(kind: &str) -> CallError {
-    CallError { kind: kind.to_owned(), fatal: true }
+    CallError { kind: kind.to_owned(), connection_unusable: true }
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub(super) struct DueRequest {
 }
 
 /// Tells one worker's streams when to send each request.
-pub(super) struct Pace {
+pub(super) struct Pacer {
     schedule: Schedule,
     mode: Mode,
     /// The measured requests left for all workers. `None` if the run ends by time.
@@ -49,7 +49,7 @@ enum Mode {
     },
 }
 
-impl Pace {
+impl Pacer {
     /// A pace of `rate` requests a second, or, without one, as fast as answers come.
     pub(super) fn new(
         schedule: Schedule,
@@ -93,7 +93,7 @@ impl Pace {
     }
 
     /// Releases requests as they fall due, until the end. Runs on a thread of its own; returns at once for a closed loop.
-    pub(super) fn release(&self) {
+    pub(super) fn release_due_requests(&self) {
         let Mode::Open { rate, due, .. } = &self.mode else { return };
         let mut released = 0_u64;
         loop {

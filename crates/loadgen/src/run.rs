@@ -142,7 +142,7 @@ fn lock(tally: &Mutex<Tally>) -> std::sync::MutexGuard<'_, Tally> {
 /// The measured time, until the last response. A timed run counts at least its planned length.
 fn elapsed(plan: &Plan, tally: &Tally, schedule: Schedule) -> Duration {
     let until_last = tally
-        .last
+        .last_response_at
         .map_or(Duration::ZERO, |last: Instant| last.saturating_duration_since(schedule.measure_from));
     match plan.end {
         End::After(length) => length.max(until_last),

@@ -14,7 +14,7 @@ const ERROR_KINDS_MAX: usize = 16;
 
 /// The verdicts in one response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Counts {
+pub(super) struct VerdictCounts {
     /// Checks admitted.
     pub(super) allowed: u64,
     /// Checks over their limit.
@@ -30,8 +30,7 @@ pub(super) struct Counts {
 pub(super) struct CallError {
     /// A label with few distinct values, so without addresses or keys.
     pub(super) kind: String,
-    /// Whether the connection is unusable.
-    pub(super) fatal: bool,
+    pub(super) connection_unusable: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,12 +47,12 @@ pub(super) struct Times {
 #[derive(Clone, Debug)]
 pub(super) struct Tally {
     pub(super) requests: u64,
-    pub(super) counts: Counts,
+    pub(super) counts: VerdictCounts,
     pub(super) errors: BTreeMap<String, u64>,
     pub(super) latency_since_due: Histogram<u64>,
     pub(super) latency_since_sent: Histogram<u64>,
     /// When the last answer came.
-    pub(super) last: Option<Instant>,
+    pub(super) last_response_at: Option<Instant>,
 }
 
 impl Default for Tally {
@@ -63,20 +62,20 @@ impl Default for Tally {
         };
         Self {
             requests: 0,
-            counts: Counts::default(),
+            counts: VerdictCounts::default(),
             errors: BTreeMap::new(),
             latency_since_due: histogram(),
             latency_since_sent: histogram(),
-            last: None,
+            last_response_at: None,
         }
     }
 }
 
 impl Tally {
     /// Counts one request.
-    pub(super) fn record(&mut self, times: Times, result: &Result<Counts, CallError>) {
+    pub(super) fn record(&mut self, times: Times, result: &Result<VerdictCounts, CallError>) {
         self.requests += 1;
-        self.last = self.last.max(Some(times.done));
+        self.last_response_at = self.last_response_at.max(Some(times.done));
         match result {
             Ok(counts) => {
                 self.counts.add(*counts);
@@ -101,7 +100,7 @@ impl Tally {
         self.counts.add(other.counts);
         self.latency_since_due.add(&other.latency_since_due).expect("equal bounds");
         self.latency_since_sent.add(&other.latency_since_sent).expect("equal bounds");
-        self.last = self.last.max(other.last);
+        self.last_response_at = self.last_response_at.max(other.last_response_at);
         for (kind, count) in &other.errors {
             self.count_error(kind, *count);
         }
@@ -113,7 +112,7 @@ impl Tally {
     }
 }
 
-impl Counts {
+impl VerdictCounts {
     pub(super) fn add(&mut self, other: Self) {
         self.allowed += other.allowed;
         self.denied += other.denied;

@@ -229,12 +229,12 @@ fn report(plan: Plan) -> Value {
 fn an_open_loop_counts_a_stall_for_every_delayed_request() {
     let (address, _) = server("200 OK", 100, Duration::from_millis(300));
     let report = report(Plan { address, rate: Some(1_000), ..plan(Protocol::Http) });
-    let latency = &report["latency_us"];
-    let service = &report["service_us"];
+    let since_due = &report["latency_us"];
+    let since_sent = &report["service_us"];
     // 300 of about 600 requests were due during the stall, but only one was in flight.
-    assert!(latency["p90"].as_f64().unwrap() > 100_000.0, "{report}");
-    assert!(service["p90"].as_f64().unwrap() < 50_000.0, "{report}");
-    assert!(service["max"].as_f64().unwrap() > 250_000.0, "{report}");
+    assert!(since_due["p90"].as_f64().unwrap() > 100_000.0, "{report}");
+    assert!(since_sent["p90"].as_f64().unwrap() < 50_000.0, "{report}");
+    assert!(since_sent["max"].as_f64().unwrap() > 250_000.0, "{report}");
     assert!(report["requests"].as_u64().unwrap() + report["unsent"].as_u64().unwrap() >= 590, "{report}");
 }
 

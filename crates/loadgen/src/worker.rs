@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 
 use super::clock::now;
 use super::keys::Sampler;
-use super::pace::{Pace, Schedule};
+use super::pace::{Pacer, Schedule};
 use super::plan::{Plan, Protocol};
-use super::tally::{CallError, Counts, Tally, Times};
+use super::tally::{CallError, Tally, Times, VerdictCounts};
 use super::template::Template;
 use super::{grpc, http};
 
@@ -24,7 +24,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 
 /// Sends one request and reads its answer.
 pub(super) trait Caller: Send + 'static {
-    fn call(&mut self, body: Bytes) -> impl Future<Output = Result<Counts, CallError>> + Send;
+    fn call(&mut self, body: Bytes) -> impl Future<Output = Result<VerdictCounts, CallError>> + Send;
 }
 
 /// A worker's part of the run.
@@ -44,11 +44,13 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Connects, reports that on `ready`, and runs the schedule from `go`. Returns how many due requests were not sent.
-    pub(super) fn run(self, ready: &Sender<Result<()>>, go: &Receiver<Schedule>) -> u64 {
+    /// Connects, reports that on `ready`, and runs the schedule that it receives. Returns how many due requests were not sent.
+    pub(super) fn run(self, ready: &Sender<Result<()>>, schedules: &Receiver<Schedule>) -> u64 {
         match self.plan.protocol {
-            Protocol::Http => self.run_with(http::connect, ready, go),
-            Protocol::Grpc | Protocol::GrpcBatch | Protocol::Rls => self.run_with(grpc::connect, ready, go),
+            Protocol::Http => self.run_with(http::connect, ready, schedules),
+            Protocol::Grpc | Protocol::GrpcBatch | Protocol::Rls => {
+                self.run_with(grpc::connect, ready, schedules)
+            }
         }
     }
 
@@ -56,7 +58,7 @@ impl Worker {
         self,
         connect: impl AsyncFn(&Plan) -> Result<Vec<C>>,
         ready: &Sender<Result<()>>,
-        go: &Receiver<Schedule>,
+        schedules: &Receiver<Schedule>,
     ) -> u64 {
         let opened = runtime().and_then(|runtime| {
             let mut callers = Vec::new();
@@ -72,17 +74,17 @@ impl Worker {
         };
         // A closed channel means that the run was abandoned.
         let reported = ready.send(connected).is_ok();
-        match (opened, go.recv()) {
+        match (opened, schedules.recv()) {
             (Some((runtime, callers)), Ok(schedule)) if reported => self.drive(&runtime, callers, schedule),
             _ => 0,
         }
     }
 
     fn drive<C: Caller>(self, runtime: &Runtime, callers: Vec<C>, schedule: Schedule) -> u64 {
-        let pace = Pace::new(schedule, self.rate, self.requests_left.clone());
+        let pace = Pacer::new(schedule, self.rate, self.requests_left.clone());
         let releasing = std::thread::spawn({
             let pace = pace.clone();
-            move || pace.release()
+            move || pace.release_due_requests()
         });
         let unsent = runtime.block_on(async {
             let mut streams = JoinSet::new();
@@ -93,9 +95,9 @@ impl Worker {
             }
             let until_end = schedule.end.saturating_duration_since(now());
             let all_done = async { while streams.join_next().await.is_some() {} };
-            let early = tokio::time::timeout(until_end, all_done).await.is_ok();
+            let finished_before_end = tokio::time::timeout(until_end, all_done).await.is_ok();
             let unsent = pace.close();
-            if !early {
+            if !finished_before_end {
                 let rest = async { while streams.join_next().await.is_some() {} };
                 let _late = tokio::time::timeout(DRAIN, rest).await;
                 let missing = u64::try_from(streams.len()).unwrap_or(u64::MAX);
@@ -115,7 +117,7 @@ impl Worker {
 /// Sends one request at a time, each when it is due.
 async fn stream<C: Caller>(
     mut caller: C,
-    pace: Arc<Pace>,
+    pace: Arc<Pacer>,
     template: Arc<Template>,
     mut keys: Sampler,
     tally: Arc<Mutex<Tally>>,
@@ -129,7 +131,7 @@ async fn stream<C: Caller>(
         if request.measured {
             tally.lock().unwrap_or_else(PoisonError::into_inner).record(times, &result);
         }
-        if result.is_err_and(|error| error.fatal) {
+        if result.is_err_and(|error| error.connection_unusable) {
             return;
         }
     }

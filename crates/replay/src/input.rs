@@ -38,8 +38,7 @@ pub struct Logs {
     /// The sort buffer, ordered by time, file and line, so that equal times keep their order.
     buffer: BTreeMap<(Stamp, usize, u64), Record>,
     buffer_max: usize,
-    /// The first and the latest time replayed.
-    span: Option<(Stamp, Stamp)>,
+    first_and_latest_time: Option<(Stamp, Stamp)>,
     input: Input,
 }
 
@@ -66,7 +65,14 @@ impl Logs {
             Source::open(path, &bar).with_context(|| format!("cannot read {}", path.display()))
         };
         let sources = paths.iter().map(open).collect::<Result<_>>()?;
-        Ok(Self { sources, fields, buffer: BTreeMap::new(), buffer_max, span: None, input: Input::default() })
+        Ok(Self {
+            sources,
+            fields,
+            buffer: BTreeMap::new(),
+            buffer_max,
+            first_and_latest_time: None,
+            input: Input::default(),
+        })
     }
 
     /// How lines become attributes.
@@ -93,7 +99,7 @@ impl Logs {
             self.read_line(furthest_behind)?;
         }
         let Some(((at, file, line), mut record)) = self.buffer.pop_first() else { return Ok(None) };
-        let (_, latest) = self.span.get_or_insert((at, at));
+        let (_, latest) = self.first_and_latest_time.get_or_insert((at, at));
         self.input.requests += 1;
         self.input.out_of_order += u64::from(at < *latest);
         *latest = at.max(*latest);
@@ -124,7 +130,7 @@ impl Logs {
 
     /// What was read. It is an error if that is nothing, or lacks a field that `--map` names.
     pub fn finish(self) -> Result<Input> {
-        let Some((first, last)) = self.span else {
+        let Some((first, last)) = self.first_and_latest_time else {
             match self.input.first_unreadable {
                 Some(first) => bail!("no line could be read: {first}"),
                 None => bail!("the log has no requests"),

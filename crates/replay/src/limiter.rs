@@ -26,8 +26,10 @@ pub struct Limiter {
     engine: Engine<Counters, Rules>,
 }
 
+/// The shard that decides, and the log's current time.
 struct Counters(Mutex<(Shard, Stamp)>);
 
+/// The active rule set. As the engine's [`Host`], it takes the place of a server process and records no metrics.
 struct Rules(Arc<Active<()>>);
 
 impl Limiter {
@@ -41,7 +43,8 @@ impl Limiter {
         let rules = Rules(Arc::new(Active { book: Arc::new(book), meters: (), region: None }));
         let bounds = Bounds { keys_max: u32::MAX, keys_per_tenant_max: u32::MAX, ..Bounds::default() };
         let counters = Arc::new(Counters(Mutex::new((Shard::new(bounds), Stamp::ZERO))));
-        let engine = Engine::new(rules, counters, usize::try_from(bounds.items_max).unwrap_or(usize::MAX));
+        let demands_per_request_max = usize::try_from(bounds.items_max).unwrap_or(usize::MAX);
+        let engine = Engine::new(rules, counters, demands_per_request_max);
         Self { file, domain, descriptor_keys, engine }
     }
 
@@ -71,6 +74,7 @@ impl Limiter {
     }
 }
 
+/// The attributes in a rule's key, plain conditions, predicates (routes, wildcards and regular expressions) and `unless`.
 pub(super) fn attributes_of(rule: &Rule) -> impl Iterator<Item = &str> {
     let predicates = rule.predicates().iter().chain(rule.exemptions().flatten());
     let conditions = rule.when.iter().map(|condition| &*condition.attribute);

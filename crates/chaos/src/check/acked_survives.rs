@@ -15,9 +15,9 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 /// The last state that each process reported in or after the steady phase, which follows recovery.
 fn last_states(history: &History) -> Vec<&State> {
-    let Some(steady) = history.began(PhaseName::Steady) else { return Vec::new() };
+    let Some(steady) = history.phase_start(PhaseName::Steady) else { return Vec::new() };
     let mut last: BTreeMap<&str, &State> = BTreeMap::new();
-    for state in history.states.iter().filter(|state| state.at >= steady) {
+    for state in history.process_states.iter().filter(|state| state.at >= steady) {
         let latest = last.entry(&state.node).or_insert(state);
         if latest.at <= state.at {
             *latest = state;
@@ -27,7 +27,7 @@ fn last_states(history: &History) -> Vec<&State> {
 }
 
 fn lost_rules(history: &History) -> Vec<Finding> {
-    let acknowledged = history.rules.iter().filter(|rules| rules.in_force.is_some());
+    let acknowledged = history.rules.iter().filter(|rules| rules.in_force_at.is_some());
     let newest = acknowledged.map(|rules| rules.version).max().unwrap_or(0);
     let older = |state: &&State| state.rules_version.is_some_and(|version| version < newest);
     let at_end = last_states(history).into_iter().filter(older);
@@ -52,7 +52,8 @@ fn lost_entries(history: &History) -> Vec<Finding> {
     };
     // Retiring a region empties its shards' logs, which starts a new generation.
     let last = generation(history, u64::MAX);
-    let ever = highest(&mut history.states.iter().filter(|state| generation(history, state.at) == last));
+    let ever =
+        highest(&mut history.process_states.iter().filter(|state| generation(history, state.at) == last));
     let at_end = highest(&mut last_states(history).into_iter());
     let lost = at_end.iter().filter_map(|(shard, now)| {
         let before = ever.get(shard)?;
@@ -69,7 +70,7 @@ fn lost_entries(history: &History) -> Vec<Finding> {
 mod tests {
     use super::super::assert_findings;
     use super::*;
-    use crate::history::sample::{history, limit, phase};
+    use crate::history::fixtures::{history_10_per_second, per_second_limit, phase};
     use crate::history::{Event, Rules, Shard};
 
     fn reported(at: u64, rules: u64, applied: u64) -> Event {
@@ -78,15 +79,15 @@ mod tests {
         Event::State(State { at, node: "n1".to_owned(), rules_version, shards, ..State::default() })
     }
 
-    fn pushed(version: u64, in_force: Option<u64>) -> Event {
-        Event::Rules(Rules { version, pushed: 5, in_force, limits: vec![limit("a", 10)] })
+    fn rules_event(version: u64, in_force_at: Option<u64>) -> Event {
+        Event::Rules(Rules { version, sent_at: 5, in_force_at, limits: vec![per_second_limit("a", 10)] })
     }
 
     #[test]
     fn rules_that_were_acknowledged_are_in_force_at_the_end() {
-        let ended = |in_force, rules| {
-            history()
-                .with(pushed(2, in_force))
+        let ended = |in_force_at, rules| {
+            history_10_per_second()
+                .with(rules_event(2, in_force_at))
                 .with(phase(50, PhaseName::Steady))
                 .with(reported(60, rules, 1))
         };
@@ -98,7 +99,7 @@ mod tests {
     #[test]
     fn entries_that_were_applied_are_there_at_the_end() {
         let ended = |applied| {
-            history()
+            history_10_per_second()
                 .with(reported(5, 1, 7))
                 .with(phase(50, PhaseName::Steady))
                 .with(reported(55, 1, 1))
@@ -110,6 +111,10 @@ mod tests {
 
     #[test]
     fn a_run_without_a_steady_phase_is_not_checked() {
-        assert_findings(&findings(&history().with(reported(5, 1, 7)).with(reported(60, 1, 3))), 0, "");
+        assert_findings(
+            &findings(&history_10_per_second().with(reported(5, 1, 7)).with(reported(60, 1, 3))),
+            0,
+            "",
+        );
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Finding;
 use super::quota::{Quota, non_refilling_quotas};
-use crate::history::{History, KeySet, Name};
+use crate::history::{History, Interned, KeySet};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = partly_charged(history);
@@ -22,8 +22,8 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 /// Finds requests that the owners recorded as charged to only some of their counters.
 fn partly_charged(history: &History) -> Vec<Finding> {
-    let resolved = |call: &crate::history::Call| {
-        let found = history.resolved.get(&call.id?)?;
+    let lookup = |call: &crate::history::Call| {
+        let found = history.looked_up_outcomes.get(&call.id?)?;
         let keys = history.keys(call.keys);
         let charged = keys.iter().filter(|key| found.charged.contains(key)).count();
         (charged > 0 && charged < keys.len()).then(|| {
@@ -31,12 +31,12 @@ fn partly_charged(history: &History) -> Vec<Finding> {
             Finding::at(call.invoked, format!("{id}: charged to {charged} of {} counters", keys.len()))
         })
     };
-    history.calls.iter().filter_map(resolved).collect()
+    history.calls.iter().filter_map(lookup).collect()
 }
 
 /// Finds counters that are always charged together, but whose usage differs.
 fn unequal(history: &History, quotas: &[Quota]) -> Vec<Finding> {
-    let mut requests: BTreeMap<Name, Vec<KeySet>> = BTreeMap::new();
+    let mut requests: BTreeMap<Interned, Vec<KeySet>> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| call.cost > 0) {
         for key in history.keys(call.keys) {
             requests.entry(*key).or_default().push(call.keys);
@@ -69,14 +69,16 @@ fn unequal(history: &History, quotas: &[Quota]) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::super::assert_findings;
-    use super::super::quota::tests::peek;
+    use super::super::quota::tests::peek_with_remaining;
     use super::*;
-    use crate::history::sample::{SECOND, allowed, limit, over_limit, unanswered_check, with_limits};
-    use crate::history::{Check, Event, Limit, Resolved};
+    use crate::history::fixtures::{
+        SECOND, allowed, history_with_limits, over_limit, per_second_limit, unanswered_check,
+    };
+    use crate::history::{Check, Event, Limit, OutcomeLookup};
 
     fn two_quotas() -> History {
-        let daily = |name| Limit { period_ns: 86_400 * SECOND, leased: false, ..limit(name, 100) };
-        with_limits(vec![daily("a"), daily("b"), limit("c", 5)])
+        let daily = |name| Limit { period_ns: 86_400 * SECOND, leased: false, ..per_second_limit(name, 100) };
+        history_with_limits(vec![daily("a"), daily("b"), per_second_limit("c", 5)])
     }
 
     fn with_keys(keys: &[&str], check: Check) -> Check {
@@ -84,7 +86,7 @@ mod tests {
     }
 
     fn peeks(a: u64, b: u64) -> [Check; 2] {
-        [with_keys(&["a"], peek(SECOND, a)), with_keys(&["b"], peek(SECOND, b))]
+        [with_keys(&["a"], peek_with_remaining(SECOND, a)), with_keys(&["b"], peek_with_remaining(SECOND, b))]
     }
 
     #[test]
@@ -122,9 +124,13 @@ mod tests {
     fn a_request_is_recorded_for_all_counters_or_none() {
         let asked = |charged: &[&str]| {
             let charged = charged.iter().map(|key| format!("shop/{key}")).collect();
-            let resolved =
-                Event::Resolved(Resolved { at: 9, id: "r".to_owned(), charged, ..Resolved::default() });
-            two_quotas().with_checks([with_keys(&["a", "b"], unanswered_check(5, 1, "r"))]).with(resolved)
+            let lookup = Event::OutcomeLookup(OutcomeLookup {
+                at: 9,
+                id: "r".to_owned(),
+                charged,
+                ..OutcomeLookup::default()
+            });
+            two_quotas().with_checks([with_keys(&["a", "b"], unanswered_check(5, 1, "r"))]).with(lookup)
         };
         assert_findings(&findings(&asked(&[])), 0, "");
         assert_findings(&findings(&asked(&["a", "b"])), 0, "");

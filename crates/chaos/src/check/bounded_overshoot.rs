@@ -12,14 +12,14 @@ use crate::kit::bound::{Bound, Excess, Operation, worst_excess, worst_span};
 
 use super::charges::charges;
 use super::region_changes::{Groups, split_at_region_changes};
-use super::spans::{Span, millionths, spans};
+use super::spans::{Span, constant_bound_spans, millionths};
 use super::{Finding, seconds};
-use crate::history::{History, Limit, Name, OnUnavailable, Source};
+use crate::history::{History, Interned, Limit, OnUnavailable, Source};
 
 /// How close a counter came to its bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PeakUsage {
-    pub(crate) key: Name,
+    pub(crate) key: Interned,
     /// Tokens admitted.
     pub(crate) admitted: u64,
     /// The most tokens that any interval admitted beyond its refill.
@@ -32,8 +32,8 @@ pub(crate) struct PeakUsage {
 
 /// The peak usage of every counter that admitted anything.
 pub(crate) fn peak_usage(history: &History) -> Vec<PeakUsage> {
-    let of_key = |(key, operations): (Name, Vec<Operation>)| {
-        let spans = spans(history, key);
+    let of_key = |(key, operations): (Interned, Vec<Operation>)| {
+        let spans = constant_bound_spans(history, key);
         let worst = |of: &dyn Fn(&Span, &[Operation]) -> u64| {
             spans.iter().map(|span| of(span, &within(&operations, span))).max().unwrap_or(0)
         };
@@ -52,9 +52,10 @@ pub(crate) fn peak_usage(history: &History) -> Vec<PeakUsage> {
 }
 
 /// By how many tokens these admissions of one counter exceed its bound, in the worst interval or window.
-pub(crate) fn overshoot(history: &History, key: Name, operations: &[Operation]) -> u64 {
-    let intervals =
-        spans(history, key).into_iter().filter_map(|span| excess(&within(operations, &span), &span));
+pub(crate) fn overshoot(history: &History, key: Interned, operations: &[Operation]) -> u64 {
+    let intervals = constant_bound_spans(history, key)
+        .into_iter()
+        .filter_map(|span| excess(&within(operations, &span), &span));
     let windows = super::windows::overfull(history, key, operations).into_iter();
     intervals.map(|excess| excess.beyond).chain(windows.map(|one| one.admitted - one.most)).max().unwrap_or(0)
 }
@@ -69,7 +70,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     for (key, operations) in charges(history) {
         // During a change of regions, the old and the new counter both decide.
         let Groups { outside_changes, during_changes } = split_at_region_changes(history, &operations);
-        for span in spans(history, key) {
+        for span in constant_bound_spans(history, key) {
             let bound = Bound { burst: span.bound.burst.saturating_mul(2), ..span.bound };
             let of_two_counters = Span { bound, sliding_log_bound: None, ..span };
             let outside_changes = outside_changes.iter().map(|group| (group, &span));
@@ -117,7 +118,7 @@ fn exceeded_fallback_shares(history: &History) -> Vec<Finding> {
         .filter(|fault| ["kill", "replace", "restart"].iter().any(|word| fault.name.contains(word)))
         .map(|fault| fault.target.as_str())
         .collect();
-    let mut by_edge: BTreeMap<(Name, Name), Vec<Operation>> = BTreeMap::new();
+    let mut by_edge: BTreeMap<(Interned, Interned), Vec<Operation>> = BTreeMap::new();
     for call in &history.calls {
         let (Some(Source::Fallback), Some(returned)) = (call.source, call.returned) else { continue };
         let is_charge = super::charges::is_charged(call) && call.cost > 0;
@@ -131,7 +132,8 @@ fn exceeded_fallback_shares(history: &History) -> Vec<Finding> {
     for ((key, endpoint), operations) in by_edge {
         // The share is constant only if the rules never change.
         let [rules] = history.rules.as_slice() else { continue };
-        let Some(bound) = history.limit(key, rules).and_then(|limit| share(limit, history.run.clock_ppm))
+        let Some(bound) =
+            history.limit(key, rules).and_then(|limit| share(limit, history.run.clock_drift_ppm))
         else {
             continue;
         };
@@ -145,7 +147,7 @@ fn exceeded_fallback_shares(history: &History) -> Vec<Finding> {
 }
 
 /// The bound on one sidecar's share. Windowed limits give a share per window, and an interval can touch two windows.
-fn share(limit: &Limit, clock_ppm: u64) -> Option<Bound> {
+fn share(limit: &Limit, clock_drift_ppm: u64) -> Option<Bound> {
     let local = if limit.on_unavailable == OnUnavailable::Local { millionths(limit.local_share) } else { 0 };
     let ppm = local + millionths(limit.max_overshoot);
     let edges = limit.edges.filter(|edges| *edges > 0)?;
@@ -156,7 +158,7 @@ fn share(limit: &Limit, clock_ppm: u64) -> Option<Bound> {
         units: limit.amount.checked_mul(ppm)?,
         period: Duration::from_nanos(limit.period_ns.checked_mul(edges)?).checked_mul(1_000_000)?,
         // Allow for fast clocks. `max_overshoot` is already part of the share.
-        fast_ppm: clock_ppm,
+        fast_ppm: clock_drift_ppm,
         over_ppm: 0,
     })
 }
@@ -175,10 +177,11 @@ fn largest_burst(limit: &Limit) -> u64 {
 mod tests {
     use super::super::assert_findings;
     use super::*;
-    use crate::history::sample::{
-        SECOND, allowed, fault, history, limit, over_limit, unanswered_check, with_limits,
+    use crate::history::fixtures::{
+        SECOND, allowed, fault, history_10_per_second, history_with_limits, over_limit, per_second_limit,
+        unanswered_check,
     };
-    use crate::history::{Algorithm, Check, Event, FaultPhase, Resolved, Rules};
+    use crate::history::{Algorithm, Check, Event, FaultPhase, OutcomeLookup, Rules};
 
     /// Ten at once and one each tenth of a second, for two seconds: exactly the bound.
     fn at_the_bound() -> Vec<Check> {
@@ -187,7 +190,7 @@ mod tests {
     }
 
     fn findings_of(checks: Vec<Check>) -> Vec<Finding> {
-        findings(&history().with_checks(checks))
+        findings(&history_10_per_second().with_checks(checks))
     }
 
     #[test]
@@ -223,13 +226,13 @@ mod tests {
         let mut checks = at_the_bound();
         checks.push(unanswered_check(0, 1, "lost"));
         let charged = vec!["shop/a=x".to_owned()];
-        let resolved = Event::Resolved(Resolved {
+        let lookup = Event::OutcomeLookup(OutcomeLookup {
             at: 19 * SECOND / 10,
             id: "lost".to_owned(),
             charged,
-            ..Resolved::default()
+            ..OutcomeLookup::default()
         });
-        assert_findings(&findings(&history().with_checks(checks).with(resolved)), 1, "1 beyond");
+        assert_findings(&findings(&history_10_per_second().with_checks(checks).with(lookup)), 1, "1 beyond");
     }
 
     #[test]
@@ -241,11 +244,11 @@ mod tests {
 
     #[test]
     fn a_lower_limit_binds_once_it_is_in_force_and_not_before() {
-        let lowered = |in_force| {
-            let limits = vec![limit("a", 5)];
-            let rules = Rules { version: 2, pushed: 100, in_force: Some(in_force), limits };
+        let lowered = |in_force_at| {
+            let limits = vec![per_second_limit("a", 5)];
+            let rules = Rules { version: 2, sent_at: 100, in_force_at: Some(in_force_at), limits };
             let burst = |at| (0..8).map(move |_| allowed(at, 1));
-            history().with(Event::Rules(rules)).with_checks(burst(SECOND))
+            history_10_per_second().with(Event::Rules(rules)).with_checks(burst(SECOND))
         };
         assert_findings(&findings(&lowered(2 * SECOND)), 0, "");
         assert_findings(&findings(&lowered(200)), 1, "3 beyond");
@@ -255,7 +258,7 @@ mod tests {
     fn usage_from_before_a_region_change_counts_unless_the_region_was_retired() {
         let changed = |kind: &str, checks: &[(u64, u64)]| {
             let change = |at, phase| fault(at, "region-change", "region-eu", phase);
-            let history = history().with(fault(100, kind, "node-1", FaultPhase::Begin));
+            let history = history_10_per_second().with(fault(100, kind, "node-1", FaultPhase::Begin));
             let history = history.with(change(100, FaultPhase::Begin)).with(change(200, FaultPhase::End));
             findings(&history.with_checks(checks.iter().map(|&(at, cost)| allowed(at, cost))))
         };
@@ -268,14 +271,19 @@ mod tests {
 
     #[test]
     fn max_overshoot_widens_the_bound() {
-        let wide = || with_limits(vec![Limit { max_overshoot: 0.2, ..limit("a", 10) }]);
+        let wide = || history_with_limits(vec![Limit { max_overshoot: 0.2, ..per_second_limit("a", 10) }]);
         assert_findings(&findings(&wide().with_checks([allowed(0, 12)])), 0, "");
         assert_findings(&findings(&wide().with_checks([allowed(0, 13)])), 1, "1 beyond");
     }
 
     #[test]
     fn two_full_windows_may_touch_and_three_may_not() {
-        let windowed = || with_limits(vec![Limit { algorithm: Algorithm::FixedWindow, ..limit("a", 10) }]);
+        let windowed = || {
+            history_with_limits(vec![Limit {
+                algorithm: Algorithm::FixedWindow,
+                ..per_second_limit("a", 10)
+            }])
+        };
         let full = |at| allowed(at, 10);
         assert_findings(&findings(&windowed().with_checks([full(999), full(1_001)])), 0, "");
         assert_findings(
@@ -287,7 +295,9 @@ mod tests {
 
     #[test]
     fn a_sliding_log_entry_counts_for_a_whole_period() {
-        let log = || with_limits(vec![Limit { algorithm: Algorithm::SlidingLog, ..limit("a", 10) }]);
+        let log = || {
+            history_with_limits(vec![Limit { algorithm: Algorithm::SlidingLog, ..per_second_limit("a", 10) }])
+        };
         let pair = |apart| [allowed(0, 10), allowed(apart, 10)];
         assert_findings(&findings(&log().with_checks(pair(SECOND))), 0, "");
         assert_findings(&findings(&log().with_checks(pair(SECOND - 1))), 1, "10 beyond");
@@ -297,8 +307,8 @@ mod tests {
     fn a_cut_off_sidecar_admits_at_most_its_share() {
         let shared = || {
             let on_unavailable = OnUnavailable::Local;
-            let limit = limit("a", 10);
-            with_limits(vec![Limit { on_unavailable, local_share: 0.4, edges: Some(2), ..limit }])
+            let limit = per_second_limit("a", 10);
+            history_with_limits(vec![Limit { on_unavailable, local_share: 0.4, edges: Some(2), ..limit }])
         };
         let from_reserve = |cost| Check {
             degraded: true,
@@ -318,8 +328,8 @@ mod tests {
 
     #[test]
     fn peak_usage_is_reported_without_a_violation() {
-        let history = history().with_checks([allowed(0, 7), allowed(SECOND / 2, 5)]);
-        let key = history.name("shop/a=x").expect("it was asked for");
+        let history = history_10_per_second().with_checks([allowed(0, 7), allowed(SECOND / 2, 5)]);
+        let key = history.interned("shop/a=x").expect("it was asked for");
         let expected = PeakUsage { key, admitted: 12, largest_burst: 7, burst_allowed: 10, overshoot: 0 };
         assert_eq!(peak_usage(&history), [expected]);
     }

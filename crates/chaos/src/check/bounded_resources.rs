@@ -8,7 +8,7 @@ use crate::history::{History, State};
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let run = &history.run;
     let mut found = above(history, "bytes resident", run.memory_max, |state| state.memory);
-    found.extend(above(history, "open descriptors", run.descriptors_max, |state| state.descriptors));
+    found.extend(above(history, "open descriptors", run.open_fds_max, |state| state.open_fds));
     found
 }
 
@@ -20,7 +20,7 @@ fn above(
     number: fn(&State) -> Option<u64>,
 ) -> Vec<Finding> {
     let mut worst: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for state in &history.states {
+    for state in &history.process_states {
         let (Some(most), Some(now)) = (most, number(state)) else { continue };
         if now > most && worst.get(state.node.as_str()).is_none_or(|(_, before)| now > *before) {
             worst.insert(&state.node, (state.at, now));
@@ -37,20 +37,20 @@ mod tests {
     use super::super::assert_findings;
     use super::*;
     use crate::history::Event;
-    use crate::history::sample::history;
+    use crate::history::fixtures::history_10_per_second;
 
     #[test]
     fn a_process_over_a_bound_is_reported_once_with_its_peak() {
-        let reported = |at, memory, descriptors| {
-            let (memory, descriptors) = (Some(memory), Some(descriptors));
-            Event::State(State { at, node: "n1".to_owned(), memory, descriptors, ..State::default() })
+        let reported = |at, memory, open_fds| {
+            let (memory, open_fds) = (Some(memory), Some(open_fds));
+            Event::State(State { at, node: "n1".to_owned(), memory, open_fds, ..State::default() })
         };
-        let mut sound = history().with(reported(1, 100, 10));
-        assert_findings(&findings(&sound), 0, "");
-        sound.run.memory_max = Some(100);
-        sound.run.descriptors_max = Some(10);
-        assert_findings(&findings(&sound), 0, "");
-        let flooded = sound.with(reported(2, 150, 5)).with(reported(3, 170, 5)).with(reported(4, 160, 5));
+        let mut valid = history_10_per_second().with(reported(1, 100, 10));
+        assert_findings(&findings(&valid), 0, "");
+        valid.run.memory_max = Some(100);
+        valid.run.open_fds_max = Some(10);
+        assert_findings(&findings(&valid), 0, "");
+        let flooded = valid.with(reported(2, 150, 5)).with(reported(3, 170, 5)).with(reported(4, 160, 5));
         assert_findings(&findings(&flooded), 1, "at 0.000 s: n1: 170 bytes resident, and the maximum is 100");
     }
 }

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use crate::kit::bound::Operation;
 
-use crate::history::{Call, History, Name, Outcome, Source};
+use crate::history::{Call, History, Interned, Outcome, Source};
 
 /// The operations on each counter, in the order they were first sent.
-pub(crate) fn charges(history: &History) -> BTreeMap<Name, Vec<Operation>> {
-    let mut charged: BTreeMap<Name, Vec<Operation>> = BTreeMap::new();
-    let mut under_id: BTreeMap<(Name, Name), Operation> = BTreeMap::new();
+pub(crate) fn charges(history: &History) -> BTreeMap<Interned, Vec<Operation>> {
+    let mut charged: BTreeMap<Interned, Vec<Operation>> = BTreeMap::new();
+    let mut under_id: BTreeMap<(Interned, Interned), Operation> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| call.cost > 0) {
         for key in history.keys(call.keys) {
             let Some(operation) = operation(history, call, *key) else { continue };
@@ -43,12 +43,12 @@ pub(crate) fn charges(history: &History) -> BTreeMap<Name, Vec<Operation>> {
 }
 
 /// The charge that a call certainly made to a counter, if any.
-fn operation(history: &History, call: &Call, key: Name) -> Option<Operation> {
+fn operation(history: &History, call: &Call, key: Interned) -> Option<Operation> {
     let returned = match call.outcome {
         Outcome::Allowed if is_charged(call) => call.returned,
-        Outcome::Allowed | Outcome::OverLimit | Outcome::DeniedByOther => None,
+        Outcome::Allowed | Outcome::OverLimit | Outcome::DeniedByOtherRule => None,
         Outcome::Unavailable | Outcome::Unknown => {
-            let found = history.resolved.get(&call.id?)?;
+            let found = history.looked_up_outcomes.get(&call.id?)?;
             found.charged.contains(&key).then_some(found.at.max(call.invoked))
         }
     };
@@ -64,18 +64,18 @@ pub(crate) fn is_charged(call: &Call) -> bool {
 pub(crate) fn is_charge_unknown(history: &History, call: &Call) -> bool {
     let unknown = matches!(call.outcome, Outcome::Unavailable | Outcome::Unknown)
         || call.outcome == Outcome::Allowed && !is_charged(call);
-    unknown && call.id.is_none_or(|id| !history.resolved.contains_key(&id))
+    unknown && call.id.is_none_or(|id| !history.looked_up_outcomes.contains_key(&id))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::{allowed, history, over_limit, unanswered_check};
-    use crate::history::{Check, Event, Resolved};
+    use crate::history::fixtures::{allowed, history_10_per_second, over_limit, unanswered_check};
+    use crate::history::{Check, Event, OutcomeLookup};
 
     #[track_caller]
     fn check(history: &History, expected: &[(u64, u64, u64)]) {
-        let key = history.name("shop/a=x").expect("it was asked for");
+        let key = history.interned("shop/a=x").expect("it was asked for");
         let found: Vec<(u64, u64, u64)> = charges(history)
             .remove(&key)
             .unwrap_or_default()
@@ -85,36 +85,41 @@ mod tests {
         assert_eq!(found, expected);
     }
 
-    fn resolved(charged: &[&str]) -> Event {
+    fn lookup(charged: &[&str]) -> Event {
         let charged = charged.iter().map(|key| (*key).to_owned()).collect();
-        Event::Resolved(Resolved { at: 90, id: "r".to_owned(), charged, ..Resolved::default() })
+        Event::OutcomeLookup(OutcomeLookup {
+            at: 90,
+            id: "r".to_owned(),
+            charged,
+            ..OutcomeLookup::default()
+        })
     }
 
     #[test]
     fn only_what_was_admitted_is_charged() {
         let checks = [allowed(5, 2), over_limit(6, 1), unanswered_check(7, 1, "r"), allowed(8, 0)];
-        check(&history().with_checks(checks), &[(5, 5, 2)]);
+        check(&history_10_per_second().with_checks(checks), &[(5, 5, 2)]);
     }
 
     #[test]
     fn an_unknown_outcome_is_charged_when_the_log_says_so() {
-        let asked = || history().with_checks([unanswered_check(7, 3, "r")]);
+        let asked = || history_10_per_second().with_checks([unanswered_check(7, 3, "r")]);
         check(&asked(), &[]);
-        check(&asked().with(resolved(&[])), &[]);
-        check(&asked().with(resolved(&["shop/a=x"])), &[(7, 90, 3)]);
+        check(&asked().with(lookup(&[])), &[]);
+        check(&asked().with(lookup(&["shop/a=x"])), &[(7, 90, 3)]);
     }
 
     #[test]
     fn retries_with_one_id_are_one_charge_from_the_first_call() {
         let again = |at| Check { id: Some("r".to_owned()), ..allowed(at, 3) };
-        let asked = history().with_checks([unanswered_check(7, 3, "r"), again(20), again(30)]);
-        check(&asked.with(resolved(&["shop/a=x"])), &[(7, 20, 3)]);
+        let asked = history_10_per_second().with_checks([unanswered_check(7, 3, "r"), again(20), again(30)]);
+        check(&asked.with(lookup(&["shop/a=x"])), &[(7, 20, 3)]);
     }
 
     #[test]
     fn failing_open_is_no_charge_but_the_fallback_reserve_is() {
-        let passed = Check { degraded: true, source: None, ..allowed(5, 1) };
+        let failed_open = Check { degraded: true, source: None, ..allowed(5, 1) };
         let share = Check { degraded: true, source: Some(Source::Fallback), ..allowed(6, 1) };
-        check(&history().with_checks([passed, share]), &[(6, 6, 1)]);
+        check(&history_10_per_second().with_checks([failed_open, share]), &[(6, 6, 1)]);
     }
 }

@@ -5,7 +5,7 @@ use super::quota::non_refilling_quotas;
 use crate::history::History;
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
-    let lease_totals = history.states.iter().filter_map(|state| Some((state, state.lease_totals?)));
+    let lease_totals = history.process_states.iter().filter_map(|state| Some((state, state.lease_totals?)));
     let unequal = lease_totals.clone().filter_map(|(state, lease_totals)| {
         let known =
             [lease_totals.spent, lease_totals.returned, lease_totals.wasted, lease_totals.outstanding];
@@ -38,14 +38,14 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::super::assert_findings;
-    use super::super::quota::tests::{peek, quota_history};
+    use super::super::quota::tests::{history_100_per_day, peek_with_remaining};
     use super::*;
-    use crate::history::sample::{SECOND, allowed, history};
+    use crate::history::fixtures::{SECOND, allowed, history_10_per_second};
     use crate::history::{Event, LeaseTotals, State};
 
     fn lease_totals(lease_totals: LeaseTotals) -> History {
         let lease_totals = Some(lease_totals);
-        history().with(Event::State(State {
+        history_10_per_second().with(Event::State(State {
             at: 5,
             node: "node-1".to_owned(),
             lease_totals,
@@ -77,11 +77,11 @@ mod tests {
 
     #[test]
     fn admitted_tokens_count_as_used() {
-        let admitted = || quota_history().with_checks([allowed(5, 40), allowed(6, 2)]);
-        assert_findings(&findings(&admitted().with_checks([peek(SECOND, 58)])), 0, "");
-        assert_findings(&findings(&admitted().with_checks([peek(SECOND, 57)])), 0, "");
+        let admitted = || history_100_per_day().with_checks([allowed(5, 40), allowed(6, 2)]);
+        assert_findings(&findings(&admitted().with_checks([peek_with_remaining(SECOND, 58)])), 0, "");
+        assert_findings(&findings(&admitted().with_checks([peek_with_remaining(SECOND, 57)])), 0, "");
         assert_findings(
-            &findings(&admitted().with_checks([peek(SECOND, 59)])),
+            &findings(&admitted().with_checks([peek_with_remaining(SECOND, 59)])),
             1,
             "42 tokens were admitted, 41 are used",
         );

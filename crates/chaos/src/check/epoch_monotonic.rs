@@ -16,7 +16,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 /// One finding for each epoch that was reported with two different placements.
 fn conflicting_maps(history: &History) -> Vec<Finding> {
     let mut states: Vec<&State> =
-        history.states.iter().filter(|state| !state.replicas_by_node.is_empty()).collect();
+        history.process_states.iter().filter(|state| !state.replicas_by_node.is_empty()).collect();
     states.sort_by_key(|state| state.at);
     let mut first: BTreeMap<u64, &State> = BTreeMap::new();
     let mut others: BTreeMap<u64, Finding> = BTreeMap::new();
@@ -46,7 +46,7 @@ mod tests {
     use super::super::assert_findings;
     use super::*;
     use crate::history::Event;
-    use crate::history::sample::history;
+    use crate::history::fixtures::history_10_per_second;
 
     fn reported(at: u64, node: &str, epoch: u64, replicas_by_node: &[(u64, u64)]) -> Event {
         let (node, replicas_by_node) = (node.to_owned(), replicas_by_node.to_vec());
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn no_process_returns_to_an_older_map() {
-        let first = || history().with(reported(1, "n1", 3, &[]));
+        let first = || history_10_per_second().with(reported(1, "n1", 3, &[]));
         assert_findings(&findings(&first().with(reported(2, "n1", 7, &[]))), 0, "");
         assert_findings(&findings(&first().with(reported(2, "n1", 2, &[]))), 1, "n1: shard map 2 after 3");
     }
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn different_maps_have_different_epochs_across_nodes() {
         let moved = |epoch| {
-            let first = history().with(reported(1, "n1", 3, &[(10, 8), (11, 8)]));
+            let first = history_10_per_second().with(reported(1, "n1", 3, &[(10, 8), (11, 8)]));
             first.with(reported(2, "n2", 3, &[(10, 8), (11, 8)])).with(reported(
                 3,
                 "n2",

@@ -9,7 +9,7 @@ use crate::history::History;
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut first: BTreeMap<(usize, u32, u64), (&str, &str)> = BTreeMap::new();
     let mut found = Vec::new();
-    for state in &history.states {
+    for state in &history.process_states {
         // Retiring a region empties its shards' logs, which starts a new generation.
         let Some(generation) = generation(history, state.at) else { continue };
         for shard in &state.shards {
@@ -32,7 +32,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 mod tests {
     use super::super::assert_findings;
     use super::*;
-    use crate::history::sample::history;
+    use crate::history::fixtures::history_10_per_second;
     use crate::history::{Event, Shard, State};
 
     fn reported(node: &str, applied: u64, hash: Option<&str>) -> Event {
@@ -42,14 +42,16 @@ mod tests {
 
     #[test]
     fn only_the_same_entries_of_the_same_shard_are_compared() {
-        let sound = || history().with(reported("n1", 7, Some("aa"))).with(reported("n2", 8, Some("bb")));
+        let valid = || {
+            history_10_per_second().with(reported("n1", 7, Some("aa"))).with(reported("n2", 8, Some("bb")))
+        };
         assert_findings(
-            &findings(&sound().with(reported("n2", 7, Some("aa"))).with(reported("n3", 7, None))),
+            &findings(&valid().with(reported("n2", 7, Some("aa"))).with(reported("n3", 7, None))),
             0,
             "",
         );
         assert_findings(
-            &findings(&sound().with(reported("n3", 8, Some("cc")))),
+            &findings(&valid().with(reported("n3", 8, Some("cc")))),
             1,
             "entry 8: bb at n2, cc at n3",
         );

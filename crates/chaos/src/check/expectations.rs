@@ -70,7 +70,9 @@ fn longest_stall(history: &History, limit: &str, excused: &BusyPeriods) -> Durat
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::{SECOND, allowed, history, over_limit, phase, unanswered_check};
+    use crate::history::fixtures::{
+        SECOND, allowed, history_10_per_second, over_limit, phase, unanswered_check,
+    };
     use crate::history::{Check, PhaseName};
 
     #[track_caller]
@@ -91,30 +93,37 @@ mod tests {
             ]
         };
         let most = |ns| Thresholds { stall_max: Some(("a".to_owned(), ns)), ..Thresholds::default() };
-        check(most(3 * SECOND), history().with_checks(calls()), &[]);
-        let said = "a stalled for 3.00s, and the maximum is 2.00s";
-        check(most(2 * SECOND), history().with_checks(calls()), &[said]);
+        check(most(3 * SECOND), history_10_per_second().with_checks(calls()), &[]);
+        let message = "a stalled for 3.00s, and the maximum is 2.00s";
+        check(most(2 * SECOND), history_10_per_second().with_checks(calls()), &[message]);
         // Time after the load has stopped does not count.
-        let stopped = phase(2 * SECOND, PhaseName::Lookups);
-        check(most(2 * SECOND), history().with_checks(calls()).with(stopped), &[]);
+        let stopped = phase(2 * SECOND, PhaseName::OutcomeLookups);
+        check(most(2 * SECOND), history_10_per_second().with_checks(calls()).with(stopped), &[]);
     }
 
     #[test]
     fn a_rule_may_reach_its_threshold_and_not_exceed_it() {
-        let passed = || history().with_checks([Check { degraded: true, source: None, ..allowed(5, 1) }]);
+        let failed_open =
+            || history_10_per_second().with_checks([Check { degraded: true, source: None, ..allowed(5, 1) }]);
         let most = |count| Thresholds { fail_open_max: Some(count), ..Thresholds::default() };
-        check(most(1), passed(), &[]);
-        check(most(0), passed(), &["shop/a: 1 fail-open admissions, and the maximum is 0"]);
+        check(most(1), failed_open(), &[]);
+        check(most(0), failed_open(), &["shop/a: 1 fail-open admissions, and the maximum is 0"]);
     }
 
     #[test]
     fn undershoot_above_the_threshold_is_reported() {
-        let refused = || history().with_checks((0..8).map(|_| allowed(5, 1))).with_checks([over_limit(6, 2)]);
+        let refused = || {
+            history_10_per_second().with_checks((0..8).map(|_| allowed(5, 1))).with_checks([over_limit(6, 2)])
+        };
         let most = |percent| Thresholds { undershoot_max_percent: Some(percent), ..Thresholds::default() };
         check(most(20.0), refused(), &[]);
-        let said =
+        let message =
             "2 of 10 tokens that an exact limiter admits were refused: 20.00 %, and the maximum is 19.9 %";
-        check(most(19.9), refused(), &[said]);
-        check(most(50.0), history(), &["no load has a single bucket, so undershoot cannot be computed"]);
+        check(most(19.9), refused(), &[message]);
+        check(
+            most(50.0),
+            history_10_per_second(),
+            &["no load has a single bucket, so undershoot cannot be computed"],
+        );
     }
 }

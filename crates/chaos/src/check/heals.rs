@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::spans::spans;
+use super::spans::constant_bound_spans;
 use super::{Finding, seconds};
 use crate::history::{
-    Algorithm, BusyPeriods, Call, FaultPhase, History, Limit, Mode, Name, Outcome, PhaseName, Source,
+    Algorithm, BusyPeriods, Call, FaultPhase, History, Interned, Limit, Mode, Outcome, PhaseName, Source,
 };
 
 /// The state that a run records when the recovery phase times out. Its note names the processes that are not ready.
@@ -23,10 +23,10 @@ const REQUEST_GAP_NS_MAX: u64 = 200_000_000;
 pub(crate) struct Failover {
     /// When its owner was killed.
     pub(crate) at: u64,
-    pub(crate) key: Name,
+    pub(crate) key: Interned,
     /// The time until a check showed that the key had an owner again, less the time in which no caller waited or was
     /// refused. `None` if no check did.
-    pub(crate) after: Option<u64>,
+    pub(crate) took_ns: Option<u64>,
     /// How long callers waited or were refused.
     pub(crate) waited: u64,
     /// Whether no other fault was active until the failover ended or was overdue.
@@ -39,7 +39,7 @@ pub(crate) fn failovers(history: &History) -> Vec<Failover> {
     let kills = history.faults.iter().filter(|fault| fault.targets_owner && fault.phase != FaultPhase::End);
     let kills: Vec<u64> = kills.map(|kill| kill.at).collect();
     // This needs a steady load on each key. For other traffic, see `meter::outages`.
-    if kills.is_empty() || history.run.mode != Mode::Scenario {
+    if kills.is_empty() || history.run.mode != Mode::ScenarioLoads {
         return Vec::new();
     }
     let mut calls: Vec<&Call> = history.calls.iter().collect();
@@ -61,7 +61,7 @@ struct Tracker {
     /// Whether the latest call was degraded, or refused without a known reason.
     unserved: bool,
     /// The time until an owner decided a check again.
-    after: Option<u64>,
+    took_ns: Option<u64>,
     /// Whether a correct refusal can last long, as until the end of a window.
     has_long_refusals: bool,
     /// Tokens that leases from before the kill may still hold.
@@ -71,9 +71,9 @@ struct Tracker {
 }
 
 impl Tracker {
-    fn new(history: &History, key: Name, kill: u64) -> Self {
-        // Outstanding tokens never exceed the capacity. A span is a period in which the key's limit is constant.
-        let so_far = spans(history, key).into_iter().filter(|span| span.from <= kill);
+    fn new(history: &History, key: Interned, kill: u64) -> Self {
+        // Outstanding tokens never exceed the capacity.
+        let so_far = constant_bound_spans(history, key).into_iter().filter(|span| span.from <= kill);
         let leased_before = so_far.map(|span| span.bound.burst).max().unwrap_or(u64::MAX);
         let refills_soon = |limit: &Limit| {
             matches!(limit.algorithm, Algorithm::TokenBucket | Algorithm::LeakyBucket)
@@ -94,8 +94,8 @@ impl Tracker {
         self.unserved = call.degraded || !(call.outcome == Outcome::Allowed || justified);
         self.until = self.until.max(call.returned.unwrap_or(call.invoked));
         if let Some(shown) = self.shows_an_owner(call) {
-            let after = (shown - kill).saturating_sub(self.idle);
-            self.after = Some(self.after.map_or(after, |first| first.min(after)));
+            let took_ns = (shown - kill).saturating_sub(self.idle);
+            self.took_ns = Some(self.took_ns.map_or(took_ns, |first| first.min(took_ns)));
         }
     }
 
@@ -116,35 +116,35 @@ impl Tracker {
 
 /// `later` has all calls since the kill, in the order they were sent.
 fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Failover> {
-    let mut keys: BTreeMap<Name, Tracker> = BTreeMap::new();
-    let mut open = 0;
+    let mut keys: BTreeMap<Interned, Tracker> = BTreeMap::new();
+    let mut keys_without_owner = 0;
     for call in later {
         let soon = call.invoked <= kill.saturating_add(REQUEST_GAP_NS_MAX);
-        if !soon && open == 0 {
+        if !soon && keys_without_owner == 0 {
             break;
         }
         for key in history.keys(call.keys) {
             if soon && !keys.contains_key(key) {
                 keys.insert(*key, Tracker::new(history, *key, kill));
-                open += 1;
+                keys_without_owner += 1;
             }
             let Some(tracker) = keys.get_mut(key) else { continue };
-            if tracker.after.is_some_and(|after| kill + after <= call.invoked) {
+            if tracker.took_ns.is_some_and(|took_ns| kill + took_ns <= call.invoked) {
                 continue;
             }
-            let was_open = tracker.after.is_none();
+            let had_no_owner = tracker.took_ns.is_none();
             tracker.add(call, kill);
-            open -= usize::from(was_open && tracker.after.is_some());
+            keys_without_owner -= usize::from(had_no_owner && tracker.took_ns.is_some());
         }
     }
-    let failover = |(key, tracker): (Name, Tracker)| {
-        let allowed = tracker.after.unwrap_or(u64::MAX).min(history.run.failover_max_ns);
+    let failover = |(key, tracker): (Interned, Tracker)| {
+        let allowed = tracker.took_ns.unwrap_or(u64::MAX).min(history.run.failover_max_ns);
         let to = (kill + tracker.idle).saturating_add(allowed);
         let waited = (tracker.until - kill).saturating_sub(tracker.idle);
         Failover {
             at: kill,
             key,
-            after: tracker.after,
+            took_ns: tracker.took_ns,
             waited,
             is_only_fault: !has_other_fault(history, kill, to),
         }
@@ -172,19 +172,20 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 /// The findings that remain if the `excused` periods, in which the machine was overloaded, do not count.
 pub(super) fn findings_without(history: &History, excused: &BusyPeriods) -> Vec<Finding> {
     let mut failovers = failovers(history);
-    for Failover { at, after, waited, .. } in &mut failovers {
-        (*after, *waited) = (after.map(|after| excused.deduct(*at, after)), excused.deduct(*at, *waited));
+    for Failover { at, took_ns, waited, .. } in &mut failovers {
+        (*took_ns, *waited) =
+            (took_ns.map(|took_ns| excused.deduct(*at, took_ns)), excused.deduct(*at, *waited));
     }
     let slow = slow_median(history, &failovers);
     let late = failovers.into_iter().filter(|failover| {
         // The deadline does not apply to overlapping faults.
-        failover.is_only_fault && failover.after.unwrap_or(failover.waited) > history.run.failover_max_ns
+        failover.is_only_fault && failover.took_ns.unwrap_or(failover.waited) > history.run.failover_max_ns
     });
     let mut found: Vec<Finding> = late
         .map(|failover| {
             let (key, waited) =
-                (history.text(failover.key), seconds(failover.after.unwrap_or(failover.waited)));
-            let when = if failover.after.is_some() { "after" } else { "not within" };
+                (history.text(failover.key), seconds(failover.took_ns.unwrap_or(failover.waited)));
+            let when = if failover.took_ns.is_some() { "after" } else { "not within" };
             Finding::at(failover.at, format!("{key}: granted again {when} {waited} after its owner failed"))
         })
         .collect();
@@ -202,7 +203,7 @@ fn slow_median(history: &History, failovers: &[Failover]) -> Option<Finding> {
     let mut slowest: BTreeMap<u64, u64> = BTreeMap::new();
     for failover in failovers.iter().filter(|failover| failover.is_only_fault) {
         let of_kill = slowest.entry(failover.at).or_default();
-        *of_kill = failover.after.unwrap_or(failover.waited).max(*of_kill);
+        *of_kill = failover.took_ns.unwrap_or(failover.waited).max(*of_kill);
     }
     let mut kills: Vec<u64> = slowest.into_values().collect();
     kills.sort_unstable();
@@ -217,7 +218,7 @@ fn slow_median(history: &History, failovers: &[Failover]) -> Option<Finding> {
 /// Finds processes that did not recover, even if they got no requests.
 fn unrecovered(history: &History, excused: &BusyPeriods) -> impl Iterator<Item = Finding> {
     let notes = history.reached.iter().filter(|reached| reached.name == RECOVERY_TIMED_OUT);
-    let began = history.began(PhaseName::Recovery).unwrap_or(0);
+    let began = history.phase_start(PhaseName::Recovery).unwrap_or(0);
     let mostly_busy = move |until: u64| excused.within_ns(began, until) > until.saturating_sub(began) / 2;
     notes
         .filter(move |late| late.note.contains(EXITED) || !mostly_busy(late.at))
@@ -247,9 +248,9 @@ struct Availability {
 /// state may have. The machine or the user's timeout is then the cause, and the steady state says nothing about recovery.
 pub(super) fn overloaded(history: &History) -> Option<usize> {
     let first_fault = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
-    let before =
-        || history.unabandoned_calls().filter(|call| call.returned.is_some_and(|at| at < first_fault));
-    let (undecided, all) = (before().filter(|call| call.is_undecided()).count(), before().count());
+    let before = || history.awaited_calls().filter(|call| call.returned.is_some_and(|at| at < first_fault));
+    let (undecided, all) =
+        (before().filter(|call| call.is_degraded_or_unanswered()).count(), before().count());
     (history.run.mode == Mode::UserRules && undecided * UNSERVED_ONE_IN > all).then(|| undecided * 100 / all)
 }
 
@@ -283,12 +284,14 @@ pub(crate) fn undecided_when_steady(history: &History) -> (usize, usize) {
 
 /// By key; under a user's rules by limit, because each of their keys has only a few requests.
 fn steady<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, Availability> {
-    let Some(steady) = history.began(PhaseName::Steady) else { return BTreeMap::new() };
-    let end = history.began(PhaseName::End).unwrap_or_else(|| history.end());
+    let Some(steady) = history.phase_start(PhaseName::Steady) else { return BTreeMap::new() };
+    let end = history.phase_start(PhaseName::End).unwrap_or_else(|| history.end());
     let mut calls: Vec<&Call> =
-        history.unabandoned_calls().filter(|call| (steady..end).contains(&call.invoked)).collect();
+        history.awaited_calls().filter(|call| (steady..end).contains(&call.invoked)).collect();
     // An admission from the rule's `max_overshoot` says nothing about the owner.
-    calls.retain(|call| !(call.from_overshoot || (call.is_undecided() && excused.affects(call))));
+    calls.retain(|call| {
+        !(call.from_max_overshoot || (call.is_degraded_or_unanswered() && excused.affects(call)))
+    });
     calls.sort_by_key(|call| call.returned.unwrap_or(call.invoked));
     let mut keys: BTreeMap<&str, Availability> = BTreeMap::new();
     for call in calls {
@@ -296,10 +299,10 @@ fn steady<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, 
         if call.returned.is_none() && call.invoked >= end.saturating_sub(REQUEST_GAP_NS_MAX) {
             continue;
         }
-        let unserved = call.is_undecided();
+        let unserved = call.is_degraded_or_unanswered();
         for key in history.keys(call.keys) {
             let key = history.text(*key);
-            let limit = key.split_once('=').filter(|_| history.run.mode != Mode::Scenario);
+            let limit = key.split_once('=').filter(|_| history.run.mode != Mode::ScenarioLoads);
             keys.entry(limit.map_or(key, |(limit, _)| limit)).or_default().add(call, unserved);
         }
     }
@@ -339,7 +342,9 @@ impl Availability {
 mod tests {
     use super::super::assert_findings;
     use super::*;
-    use crate::history::sample::{MS, SECOND, allowed, fault, history, over_limit, phase, unanswered_check};
+    use crate::history::fixtures::{
+        MS, SECOND, allowed, fault, history_10_per_second, over_limit, phase, unanswered_check,
+    };
     use crate::history::{Check, Event, Fault, Reached};
 
     fn killed(at: u64) -> Event {
@@ -361,11 +366,12 @@ mod tests {
 
     #[test]
     fn the_keys_of_a_killed_owner_are_granted_again_in_time() {
-        let kill = |after| history().with(killed(SECOND)).with_checks([granted_after(after)]);
+        let kill =
+            |took_ns| history_10_per_second().with(killed(SECOND)).with_checks([granted_after(took_ns)]);
         assert_findings(&findings(&kill(2 * SECOND)), 0, "");
         assert_findings(&findings(&kill(2 * SECOND + MS)), 1, "shop/a=x: granted again after 2.001 s");
         let given_up = |ns| Check { returned: Some(SECOND + ns), ..unanswered_check(SECOND, 1, "r") };
-        let never = |waited| history().with(killed(SECOND)).with_checks([given_up(waited)]);
+        let never = |waited| history_10_per_second().with(killed(SECOND)).with_checks([given_up(waited)]);
         assert_findings(&findings(&never(3 * SECOND)), 1, "not within 3.000 s");
         assert_findings(&findings(&never(SECOND)), 0, "");
     }
@@ -373,13 +379,13 @@ mod tests {
     #[test]
     fn the_median_failover_has_its_own_deadline() {
         let kills = |slower: &[u64]| {
-            let mut run = history();
+            let mut run = history_10_per_second();
             run.run.failover_p50_ns = Some(SECOND);
-            for (number, after) in (1..).zip(slower) {
+            for (number, took_ns) in (1..).zip(slower) {
                 let at = 10 * number * SECOND;
                 run = run
                     .with(killed(at))
-                    .with_checks([Check { returned: Some(at + after), ..allowed(at, 1) }]);
+                    .with_checks([Check { returned: Some(at + took_ns), ..allowed(at, 1) }]);
             }
             findings(&run)
         };
@@ -399,7 +405,7 @@ mod tests {
             name: RECOVERY_TIMED_OUT.to_owned(),
             note: "node-2 isn't ready".to_owned(),
         };
-        let served = || history().with_checks([allowed(5, 1)]);
+        let served = || history_10_per_second().with_checks([allowed(5, 1)]);
         assert_findings(&findings(&served()), 0, "");
         let unrecovered = served().with(Event::Reached(late));
         assert_findings(&findings(&unrecovered), 1, "at 1.000 s: not recovered in time: node-2 isn't ready");
@@ -409,9 +415,9 @@ mod tests {
     fn a_refusal_by_the_new_owner_is_a_decision_and_a_lease_is_none() {
         let refused = Check { returned: Some(2 * SECOND), ..over_limit(SECOND, 1) };
         let from_lease = Check { source: Some(Source::Lease), ..granted_after(MS) };
-        let history = history().with(killed(SECOND)).with_checks([from_lease, refused]);
-        let after: Vec<_> = failovers(&history).iter().map(|failover| failover.after).collect();
-        assert_eq!(after, [Some(SECOND)]);
+        let history = history_10_per_second().with(killed(SECOND)).with_checks([from_lease, refused]);
+        let took_ns: Vec<_> = failovers(&history).iter().map(|failover| failover.took_ns).collect();
+        assert_eq!(took_ns, [Some(SECOND)]);
     }
 
     /// Spends from leases that follow each other closely, 50 ms each.
@@ -425,9 +431,9 @@ mod tests {
 
     #[test]
     fn renewed_leases_prove_a_new_owner() {
-        let history = history().with(killed(SECOND)).with_checks(spends(SECOND, 100));
+        let history = history_10_per_second().with(killed(SECOND)).with_checks(spends(SECOND, 100));
         assert_findings(&findings(&history), 0, "");
-        assert_eq!(failovers(&history)[0].after, Some(550 * MS), "the eleventh unit of a burst of ten");
+        assert_eq!(failovers(&history)[0].took_ns, Some(550 * MS), "the eleventh unit of a burst of ten");
     }
 
     #[test]
@@ -435,7 +441,7 @@ mod tests {
         let refused =
             (150..400).map(|at| Check { source: Some(Source::DenyCache), ..over_limit(at * 10 * MS, 1) });
         let checks = spends(SECOND, 10).chain(refused).chain(spends(4 * SECOND, 10));
-        let mut history = history().with(killed(SECOND)).with_checks(checks);
+        let mut history = history_10_per_second().with(killed(SECOND)).with_checks(checks);
         assert_findings(&findings(&history), 1, "after 3.050 s");
         // A full window refuses until its end, with an owner or without.
         history.rules[0].limits[0].algorithm = Algorithm::FixedWindow;
@@ -446,12 +452,16 @@ mod tests {
     fn an_awaited_token_counts_at_its_response() {
         let waited = Check { source: Some(Source::Lease), ..granted_after(5 * SECOND) };
         let checks = spends(SECOND + MS, 10).chain([waited]);
-        assert_findings(&findings(&history().with(killed(SECOND)).with_checks(checks)), 1, "after 5.000 s");
+        assert_findings(
+            &findings(&history_10_per_second().with(killed(SECOND)).with_checks(checks)),
+            1,
+            "after 5.000 s",
+        );
     }
 
     #[test]
     fn a_fault_that_begins_when_a_key_is_late_already_is_no_excuse() {
-        let late = history().with(killed(SECOND)).with_checks([granted_after(7 * SECOND)]);
+        let late = history_10_per_second().with(killed(SECOND)).with_checks([granted_after(7 * SECOND)]);
         let next = fault(5 * SECOND, "cut", "node-2", FaultPhase::Begin);
         assert_findings(&findings(&late.with(next)), 1, "after 7.000 s");
     }
@@ -461,15 +471,15 @@ mod tests {
         let given_up =
             Check { returned: Some(SECOND + 500 * MS), outcome: Outcome::Unavailable, ..allowed(SECOND, 1) };
         let later = Check { returned: Some(8 * SECOND + 30 * MS), ..allowed(8 * SECOND, 1) };
-        let history = history().with(killed(SECOND)).with_checks([later, given_up]);
-        let after: Vec<_> = failovers(&history).iter().map(|failover| failover.after).collect();
-        assert_eq!(after, [Some(530 * MS)]);
+        let history = history_10_per_second().with(killed(SECOND)).with_checks([later, given_up]);
+        let took_ns: Vec<_> = failovers(&history).iter().map(|failover| failover.took_ns).collect();
+        assert_eq!(took_ns, [Some(530 * MS)]);
     }
 
     #[test]
     fn a_key_without_requests_after_the_kill_is_not_measured() {
         assert_findings(
-            &findings(&history().with(killed(SECOND)).with_checks([allowed(9 * SECOND, 1)])),
+            &findings(&history_10_per_second().with(killed(SECOND)).with_checks([allowed(9 * SECOND, 1)])),
             0,
             "",
         );
@@ -478,7 +488,7 @@ mod tests {
     #[test]
     fn the_deadline_does_not_apply_to_overlapping_faults() {
         let cut = |at, phase| fault(at, "cut", "node-2", phase);
-        let late = || history().with(killed(SECOND)).with_checks([granted_after(3 * SECOND)]);
+        let late = || history_10_per_second().with(killed(SECOND)).with_checks([granted_after(3 * SECOND)]);
         assert_findings(&findings(&late().with(cut(2 * SECOND, FaultPhase::Begin))), 0, "");
         assert_findings(&findings(&late().with(cut(5, FaultPhase::Begin))), 0, "");
         let before = late().with(cut(5, FaultPhase::Begin)).with(cut(9, FaultPhase::End));
@@ -488,11 +498,14 @@ mod tests {
 
     #[test]
     fn requests_are_decided_in_the_steady_phase() {
-        let steady =
-            || history().with(phase(5 * SECOND, PhaseName::Steady)).with(phase(9 * SECOND, PhaseName::End));
-        let sound = [unanswered_check(4 * SECOND, 1, "r"), over_limit(6 * SECOND, 1), allowed(7 * SECOND, 1)];
+        let steady = || {
+            history_10_per_second()
+                .with(phase(5 * SECOND, PhaseName::Steady))
+                .with(phase(9 * SECOND, PhaseName::End))
+        };
+        let valid = [unanswered_check(4 * SECOND, 1, "r"), over_limit(6 * SECOND, 1), allowed(7 * SECOND, 1)];
         let cut_short = unanswered_check(9 * SECOND - MS, 1, "last");
-        assert_findings(&findings(&steady().with_checks(sound).with_checks([cut_short])), 0, "");
+        assert_findings(&findings(&steady().with_checks(valid).with_checks([cut_short])), 0, "");
         let degraded = Check { degraded: true, ..allowed(6 * SECOND, 1) };
         let unavailable = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND + MS, 1) };
         let again = steady().with_checks([degraded.clone(), unavailable.clone(), allowed(7 * SECOND, 1)]);
@@ -510,7 +523,7 @@ mod tests {
     fn user_rules_that_time_out_before_any_fault_make_a_run_inconclusive() {
         let late = |at| Check { outcome: Outcome::Unavailable, ..allowed(at, 1) };
         let run = |first: Check| {
-            let mut history = history()
+            let mut history = history_10_per_second()
                 .with(fault(SECOND, "kill", "node-1", FaultPhase::Once))
                 .with(phase(5 * SECOND, PhaseName::Steady))
                 .with_checks([first, late(6 * SECOND), allowed(7 * SECOND, 1), allowed(8 * SECOND, 1)]);
@@ -522,8 +535,9 @@ mod tests {
 
     #[test]
     fn an_idle_key_has_no_outage() {
-        let steady =
-            history().with(phase(5 * SECOND, PhaseName::Steady)).with(phase(60 * SECOND, PhaseName::End));
+        let steady = history_10_per_second()
+            .with(phase(5 * SECOND, PhaseName::Steady))
+            .with(phase(60 * SECOND, PhaseName::End));
         let late = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND, 1) };
         let served = (0..30).map(|second| over_limit((20 + second) * SECOND, 1));
         assert_findings(&findings(&steady.with_checks([late]).with_checks(served)), 0, "");
@@ -531,8 +545,11 @@ mod tests {
 
     #[test]
     fn a_busy_machine_may_cost_one_check_of_many() {
-        let steady =
-            || history().with(phase(5 * SECOND, PhaseName::Steady)).with(phase(9 * SECOND, PhaseName::End));
+        let steady = || {
+            history_10_per_second()
+                .with(phase(5 * SECOND, PhaseName::Steady))
+                .with(phase(9 * SECOND, PhaseName::End))
+        };
         let late = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND, 1) };
         let served = (0..30).map(|tenth| over_limit(5 * SECOND + tenth * 100 * MS, 1));
         let history = steady().with_checks(served).with_checks([late]);

@@ -1,10 +1,10 @@
 //! Finds the periods in which a process was cut off from all nodes.
 
-use crate::history::{FaultPhase, History, Name};
+use crate::history::{FaultPhase, History, Interned};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Isolation {
-    pub(super) endpoint: Name,
+    pub(super) endpoint: Interned,
     pub(super) from: u64,
     pub(super) to: u64,
 }
@@ -21,14 +21,14 @@ pub(super) fn isolations(history: &History) -> Vec<Isolation> {
                     && end.at >= fault.at
             });
             let to = ends.map(|end| end.at).min().unwrap_or_else(|| history.end());
-            Some(Isolation { endpoint: history.name(&fault.target)?, from: fault.at, to })
+            Some(Isolation { endpoint: history.interned(&fault.target)?, from: fault.at, to })
         })
         .collect()
 }
 
 /// The start or end of a partition that isolates `target`.
 #[cfg(test)]
-pub(super) fn cut(at: u64, target: &str, phase: FaultPhase) -> crate::history::Event {
+pub(super) fn isolating_partition(at: u64, target: &str, phase: FaultPhase) -> crate::history::Event {
     let (name, target) = ("cut".to_owned(), target.to_owned());
     let fault = crate::history::Fault { at, name, target, phase, isolates: true, ..Default::default() };
     crate::history::Event::Fault(fault)

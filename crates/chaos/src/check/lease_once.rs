@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Finding;
 use super::quota::non_refilling_quotas;
-use crate::history::{Call, History, Name, Outcome};
+use crate::history::{Call, History, Interned, Outcome};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = differing(history);
@@ -24,7 +24,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 /// Finds request ids that got different answers.
 fn differing(history: &History) -> Vec<Finding> {
-    let mut first: BTreeMap<Name, &Call> = BTreeMap::new();
+    let mut first: BTreeMap<Interned, &Call> = BTreeMap::new();
     let mut found = Vec::new();
     for call in history.calls.iter().filter(|call| is_decided(call)) {
         let Some(id) = call.id else { continue };
@@ -51,10 +51,10 @@ fn is_decided(call: &Call) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::assert_findings;
-    use super::super::quota::tests::{peek, quota_history};
+    use super::super::quota::tests::{history_100_per_day, peek_with_remaining};
     use super::*;
     use crate::history::Check;
-    use crate::history::sample::{SECOND, allowed, history, over_limit, unanswered_check};
+    use crate::history::fixtures::{SECOND, allowed, history_10_per_second, over_limit, unanswered_check};
 
     fn with_id(id: &str, check: Check) -> Check {
         Check { id: Some(id.to_owned()), ..check }
@@ -62,12 +62,14 @@ mod tests {
 
     #[test]
     fn the_same_answer_comes_under_the_same_id() {
-        let twice = |second| history().with_checks([with_id("r", allowed(5, 1)), with_id("r", second)]);
+        let twice =
+            |second| history_10_per_second().with_checks([with_id("r", allowed(5, 1)), with_id("r", second)]);
         assert_findings(&findings(&twice(allowed(9, 1))), 0, "");
         assert_findings(&findings(&twice(over_limit(9, 1))), 1, "r: Allowed by node-1, OverLimit by node-1");
         assert_findings(&findings(&twice(unanswered_check(9, 1, "r"))), 0, "");
-        let passed = Check { degraded: true, source: None, ..allowed(9, 1) };
-        let refused = history().with_checks([with_id("r", over_limit(5, 1)), with_id("r", passed)]);
+        let failed_open = Check { degraded: true, source: None, ..allowed(9, 1) };
+        let refused =
+            history_10_per_second().with_checks([with_id("r", over_limit(5, 1)), with_id("r", failed_open)]);
         assert_findings(&findings(&refused), 0, "");
     }
 
@@ -75,7 +77,11 @@ mod tests {
     fn a_retry_is_charged_once() {
         let asked = |left| {
             let retried = with_id("r", Check { tries: 3, ..allowed(5, 10) });
-            quota_history().with_checks([retried, with_id("r", allowed(9, 10)), peek(SECOND, left)])
+            history_100_per_day().with_checks([
+                retried,
+                with_id("r", allowed(9, 10)),
+                peek_with_remaining(SECOND, left),
+            ])
         };
         assert_findings(&findings(&asked(90)), 0, "");
         assert_findings(&findings(&asked(80)), 1, "20 tokens are used, 10 at most");
@@ -83,7 +89,10 @@ mod tests {
 
     #[test]
     fn an_unknown_outcome_may_have_been_charged() {
-        let asked = |left| quota_history().with_checks([unanswered_check(5, 10, "r"), peek(SECOND, left)]);
+        let asked = |left| {
+            history_100_per_day()
+                .with_checks([unanswered_check(5, 10, "r"), peek_with_remaining(SECOND, left)])
+        };
         assert_findings(&findings(&asked(100)), 0, "");
         assert_findings(&findings(&asked(90)), 0, "");
         assert_findings(&findings(&asked(89)), 1, "11 tokens are used");

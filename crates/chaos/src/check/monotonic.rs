@@ -14,7 +14,7 @@ pub(super) fn decreases(
     what: &str,
     version_of: fn(&State) -> Option<u64>,
 ) -> Vec<Finding> {
-    let mut states: Vec<&State> = history.states.iter().collect();
+    let mut states: Vec<&State> = history.process_states.iter().collect();
     states.sort_by_key(|state| state.at);
     let mut last: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     let mut found = Vec::new();
@@ -42,7 +42,7 @@ fn is_replaced(history: &History, node: &str, from: u64, to: u64) -> bool {
 mod tests {
     use super::super::assert_findings;
     use super::*;
-    use crate::history::sample::{fault, history};
+    use crate::history::fixtures::{fault, history_10_per_second};
     use crate::history::{Event, FaultPhase};
 
     fn reported(at: u64, node: &str, epoch: u64) -> Event {
@@ -56,20 +56,28 @@ mod tests {
 
     #[test]
     fn versions_are_compared_per_process() {
-        let risen =
-            || history().with(reported(1, "n1", 3)).with(reported(2, "n2", 2)).with(reported(3, "n1", 3));
+        let risen = || {
+            history_10_per_second()
+                .with(reported(1, "n1", 3))
+                .with(reported(2, "n2", 2))
+                .with(reported(3, "n1", 3))
+        };
         assert_findings(&found(&risen().with(reported(4, "n1", 7))), 0, "");
         assert_findings(&found(&risen().with(reported(4, "n1", 2))), 1, "n1: shard map 2 after 3");
     }
 
     #[test]
     fn reports_are_compared_in_time_order() {
-        assert_findings(&found(&history().with(reported(4, "n1", 7)).with(reported(3, "n1", 3))), 0, "");
+        assert_findings(
+            &found(&history_10_per_second().with(reported(4, "n1", 7)).with(reported(3, "n1", 3))),
+            0,
+            "",
+        );
     }
 
     #[test]
     fn version_zero_is_ignored() {
-        let started = || history().with(reported(1, "n1", 3)).with(reported(2, "n1", 0));
+        let started = || history_10_per_second().with(reported(1, "n1", 3)).with(reported(2, "n1", 0));
         assert_findings(&found(&started().with(reported(3, "n1", 3))), 0, "");
         assert_findings(&found(&started().with(reported(3, "n1", 2))), 1, "2 after 3");
     }
@@ -78,7 +86,9 @@ mod tests {
     fn a_process_that_was_replaced_begins_anew() {
         let replaced = fault(2, "replace", "n1", FaultPhase::Once);
         assert_findings(
-            &found(&history().with(reported(1, "n1", 3)).with(replaced).with(reported(3, "n1", 1))),
+            &found(
+                &history_10_per_second().with(reported(1, "n1", 3)).with(replaced).with(reported(3, "n1", 1)),
+            ),
             0,
             "",
         );

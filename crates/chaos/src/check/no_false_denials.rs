@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::undershoot::calls_by_key;
 use super::{Finding, seconds};
-use crate::history::{Algorithm, Call, History, Limit, Name, OnUnavailable, Outcome, PhaseName};
+use crate::history::{Algorithm, Call, History, Interned, Limit, OnUnavailable, Outcome, PhaseName};
 
 /// The longest retry time of a denial that only leased tokens cause.
 const RETRY_AT_ONCE_NS: u64 = 500_000_000;
@@ -21,18 +21,20 @@ struct Counter {
     capacity: u64,
     /// How long a charge can count against it.
     charge_lifetime_ns: u64,
-    /// The most expensive request can lock a key out for all others.
+    /// With `block_for`, the highest cost of any request: its refusal locks the key out for cheaper ones too. Otherwise 0.
     lockout_cost: u64,
     costs_by_send_time: CumulativeCosts,
     costs_by_response_time: CumulativeCosts,
-    /// Its leases end with their window, where they can expire unreported without a fault, and count in the next.
+    /// A sliding counter's leases end with their window. They can then expire unreported even without a fault, and their
+    /// tokens still count in the next window.
     is_sliding_counter: bool,
 }
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let expired = expired(history);
     let is_stalled = |call: &&Call| {
-        call.is_undecided() || call.returned.is_none_or(|at| at - call.invoked > history.run.lease_ns / 4)
+        call.is_degraded_or_unanswered()
+            || call.returned.is_none_or(|at| at - call.invoked > history.run.lease_lifetime_ns / 4)
     };
     let stalled = CumulativeCosts::by(&history.calls.iter().filter(is_stalled).collect::<Vec<_>>(), |call| {
         call.invoked
@@ -42,7 +44,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
         .filter_map(|(key, calls)| Some((key, Counter::new(history, key, &calls)?)))
         .collect();
     let faults_from = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
-    let steady_from = history.began(PhaseName::Steady).unwrap_or(u64::MAX);
+    let steady_from = history.phase_start(PhaseName::Steady).unwrap_or(u64::MAX);
     let finding = |denial: &Call| {
         let (keys, to) = (history.keys(denial.keys), denial.returned.unwrap_or(u64::MAX));
         let with_room = keys.iter().map(|key| {
@@ -58,7 +60,8 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
             let own = if may_charge(history, denial) { denial.cost } else { 0 };
             let charged =
                 costs_by_send_time.before(to.saturating_add(1)) - costs_by_response_time.before(from) - own;
-            // Owners count expired tokens per shard. They are this key's only with a cause, and as far as it leased.
+            // Owners count expired tokens per shard, not per key. They count against this key only if something can have
+            // made its leases expire, and only up to the tokens that it can have leased.
             let may_have_expired = *is_sliding_counter || stalled.before(to) > stalled.before(from);
             let used_max = charged
                 + if may_have_expired { expired.min(charged.saturating_mul(LEASED_PER_COST)) } else { 0 };
@@ -75,7 +78,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 impl Counter {
     /// Any version of the rules may have decided, so it has the smallest of their capacities.
-    fn new(history: &History, key: Name, calls: &[&Call]) -> Option<Self> {
+    fn new(history: &History, key: Interned, calls: &[&Call]) -> Option<Self> {
         let cost_max = history.cost_max(key);
         let limits: Vec<_> = history.rules.iter().filter_map(|rules| history.limit(key, rules)).collect();
         let sizes: Vec<_> = limits.iter().map(|limit| capacity(limit, cost_max)).collect::<Option<_>>()?;
@@ -92,7 +95,7 @@ impl Counter {
             // A charge may be reported a lease's lifetime late, and a lease request may be as late again.
             charge_lifetime_ns: refill_ns
                 .saturating_add(block_for_ns)
-                .saturating_add(2 * history.run.lease_ns),
+                .saturating_add(2 * history.run.lease_lifetime_ns),
             lockout_cost: if block_for_ns > 0 { cost_max } else { 0 },
             costs_by_send_time: CumulativeCosts::by(&charges, |call| call.invoked),
             costs_by_response_time: CumulativeCosts::by(&charges, |call| call.returned.unwrap_or(u64::MAX)),
@@ -132,7 +135,7 @@ fn capacity(limit: &Limit, cost_max: u64) -> Option<(u64, u64)> {
 /// The tokens of all leases that expired unreported.
 fn expired(history: &History) -> u64 {
     let mut by_node = BTreeMap::<&str, u64>::new();
-    for state in &history.states {
+    for state in &history.process_states {
         let most = by_node.entry(&state.node).or_default();
         *most = state.lease_totals.map_or(0, |lease_totals| lease_totals.wasted).max(*most);
     }
@@ -161,8 +164,9 @@ impl CumulativeCosts {
 mod tests {
     use super::super::assert_findings;
     use super::*;
-    use crate::history::sample::{
-        MS, SECOND, allowed, fault, history, limit, over_limit, phase, unanswered_check, with_limits,
+    use crate::history::fixtures::{
+        MS, SECOND, allowed, fault, history_10_per_second, history_with_limits, over_limit, per_second_limit,
+        phase, unanswered_check,
     };
     use crate::history::{Check, Event, FaultPhase, LeaseTotals, Rules, State};
 
@@ -172,7 +176,8 @@ mod tests {
 
     #[test]
     fn a_denial_is_false_while_its_cost_fits_or_fits_again() {
-        let after = |used, at| findings(&history().with_checks([allowed(1, used), denied(at, SECOND)]));
+        let after =
+            |used, at| findings(&history_10_per_second().with_checks([allowed(1, used), denied(at, SECOND)]));
         assert_findings(&after(9, 5), 1, "at most 9 of 10 used");
         assert_findings(&after(10, 5), 0, "");
         assert_findings(&after(10, 12 * SECOND), 1, "at most 0 of 10 used");
@@ -183,7 +188,8 @@ mod tests {
         let both = || Check { keys: vec!["shop/a=x".into(), "shop/b=x".into()], ..denied(5, SECOND) };
         let after = |used| {
             findings(
-                &with_limits(vec![limit("a", 10), limit("b", 1)]).with_checks([allowed(1, used), both()]),
+                &history_with_limits(vec![per_second_limit("a", 10), per_second_limit("b", 1)])
+                    .with_checks([allowed(1, used), both()]),
             )
         };
         assert_findings(&after(9), 1, "9 of 10 used and shop/b=x");
@@ -192,10 +198,19 @@ mod tests {
 
     #[test]
     fn a_denial_is_false_if_every_version_of_the_rules_has_room() {
-        let lowered =
-            || Event::Rules(Rules { version: 2, pushed: 2, in_force: Some(3), limits: vec![limit("a", 5)] });
-        let after =
-            |used| findings(&history().with(lowered()).with_checks([allowed(1, used), denied(5, SECOND)]));
+        let lowered = || {
+            Event::Rules(Rules {
+                version: 2,
+                sent_at: 2,
+                in_force_at: Some(3),
+                limits: vec![per_second_limit("a", 5)],
+            })
+        };
+        let after = |used| {
+            findings(
+                &history_10_per_second().with(lowered()).with_checks([allowed(1, used), denied(5, SECOND)]),
+            )
+        };
         assert_findings(&after(4), 1, "at most 4 of 5 used");
         assert_findings(&after(5), 0, "");
     }
@@ -203,7 +218,8 @@ mod tests {
     #[test]
     fn expired_tokens_of_other_keys_or_times_excuse_nothing() {
         let lease_totals = Some(LeaseTotals { wasted: 100, ..LeaseTotals::default() });
-        let expired = || history().with(Event::State(State { lease_totals, ..State::default() }));
+        let expired =
+            || history_10_per_second().with(Event::State(State { lease_totals, ..State::default() }));
         assert_findings(&findings(&expired().with_checks([denied(5, SECOND)])), 1, "at most 0 of 10 used");
         assert_findings(
             &findings(&expired().with_checks([allowed(1, 1), denied(5, SECOND)])),
@@ -216,7 +232,7 @@ mod tests {
     fn what_a_slow_machine_causes_is_no_finding() {
         for slow in [unanswered_check(2, 1, "r"), denied(2, 100 * MS)] {
             assert_findings(
-                &findings(&history().with_checks([allowed(1, 9), slow, denied(5, SECOND)])),
+                &findings(&history_10_per_second().with_checks([allowed(1, 9), slow, denied(5, SECOND)])),
                 0,
                 "",
             );
@@ -225,7 +241,7 @@ mod tests {
 
     #[test]
     fn a_fault_excuses_denials_until_the_counter_has_refilled() {
-        let faulty = history()
+        let faulty = history_10_per_second()
             .with(fault(1, "kill", "edge-1", FaultPhase::Once))
             .with(phase(SECOND, PhaseName::Steady));
         assert_findings(

@@ -34,24 +34,33 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::super::assert_findings;
-    use super::super::isolation::cut;
+    use super::super::isolation::isolating_partition;
     use super::*;
-    use crate::history::sample::{SECOND, allowed, history};
+    use crate::history::fixtures::{SECOND, allowed, history_10_per_second};
     use crate::history::{Check, FaultPhase};
 
     #[test]
     fn an_isolated_leader_stops_granting_within_its_lease() {
         let cut_off = || {
-            history()
+            history_10_per_second()
                 .with_checks([allowed(0, 1)])
-                .with(cut(10 * SECOND, "node-1", FaultPhase::Begin))
-                .with(cut(20 * SECOND, "node-1", FaultPhase::End))
+                .with(isolating_partition(10 * SECOND, "node-1", FaultPhase::Begin))
+                .with(isolating_partition(20 * SECOND, "node-1", FaultPhase::End))
         };
-        let still = allowed(11 * SECOND, 1);
+        let within_leader_lease = allowed(11 * SECOND, 1);
         let elsewhere = Check { endpoint: "node-2".to_owned(), ..allowed(15 * SECOND, 1) };
-        let across = Check { returned: Some(20 * SECOND), ..allowed(19 * SECOND, 1) };
+        let answered_after_partition = Check { returned: Some(20 * SECOND), ..allowed(19 * SECOND, 1) };
         let from_lease = Check { source: Some(Source::Lease), ..allowed(13 * SECOND, 1) };
-        assert_findings(&findings(&cut_off().with_checks([still, elsewhere, across, from_lease])), 0, "");
+        assert_findings(
+            &findings(&cut_off().with_checks([
+                within_leader_lease,
+                elsewhere,
+                answered_after_partition,
+                from_lease,
+            ])),
+            0,
+            "",
+        );
         assert_findings(
             &findings(&cut_off().with_checks([allowed(13 * SECOND, 1)])),
             1,

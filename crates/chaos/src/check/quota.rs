@@ -9,13 +9,13 @@ use crate::kit::bound::Operation;
 
 use super::charges::{charges, is_charge_unknown};
 use super::region_changes::retirements;
-use super::spans::spans;
-use crate::history::{Algorithm, History, Limit, Name, OnUnavailable, Source};
+use super::spans::constant_bound_spans;
+use crate::history::{Algorithm, History, Interned, Limit, OnUnavailable, Source};
 
 /// The usage of such a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Quota {
-    pub(super) key: Name,
+    pub(super) key: Interned,
     /// When it was last peeked at.
     pub(super) at: u64,
     /// Tokens used at that time, including outstanding leases.
@@ -33,7 +33,7 @@ pub(super) struct Quota {
 pub(super) fn non_refilling_quotas(history: &History) -> Vec<Quota> {
     let charged = charges(history);
     let peeks = peeks(history);
-    let of_peek = |(key, peek): (&Name, &Peek)| {
+    let of_peek = |(key, peek): (&Interned, &Peek)| {
         let (limit, units_max) = unrefilled(history, *key)?;
         let operations = charged.get(key).map_or(&[][..], Vec::as_slice);
         let units = |wanted: &dyn Fn(&Operation) -> bool| -> u64 {
@@ -63,8 +63,8 @@ struct Peek {
 }
 
 /// The last peek at each counter that its owner answered.
-fn peeks(history: &History) -> BTreeMap<Name, Peek> {
-    let mut peeks: BTreeMap<Name, Peek> = BTreeMap::new();
+fn peeks(history: &History) -> BTreeMap<Interned, Peek> {
+    let mut peeks: BTreeMap<Interned, Peek> = BTreeMap::new();
     for call in &history.calls {
         let by_owner = call.cost == 0 && call.source == Some(Source::Owner) && !call.degraded;
         let ([key], Some(returned), Some(remaining)) =
@@ -80,7 +80,7 @@ fn peeks(history: &History) -> BTreeMap<Name, Peek> {
 }
 
 /// A counter's limit and capacity, if it does not refill during the run.
-fn unrefilled(history: &History, key: Name) -> Option<(&Limit, u64)> {
+fn unrefilled(history: &History, key: Interned) -> Option<(&Limit, u64)> {
     let limit = history.limit(key, history.rules.first()?)?;
     let has_no_reserve = limit.on_unavailable != OnUnavailable::Local && limit.max_overshoot <= 0.0;
     let (refill, units) = match limit.algorithm {
@@ -94,35 +94,40 @@ fn unrefilled(history: &History, key: Name) -> Option<(&Limit, u64)> {
     };
     let never_refills = refill < u128::from(limit.period_ns);
     // Retiring a region loses usage, and a second span means that the rule changed.
-    (has_no_reserve && never_refills && retirements(history, u64::MAX) == 0 && spans(history, key).len() == 1)
+    (has_no_reserve
+        && never_refills
+        && retirements(history, u64::MAX) == 0
+        && constant_bound_spans(history, key).len() == 1)
         .then_some((limit, units))
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::history::sample::{SECOND, allowed, limit, unanswered_check, with_limits};
+    use crate::history::fixtures::{
+        SECOND, allowed, history_with_limits, per_second_limit, unanswered_check,
+    };
     use crate::history::{Check, Outcome};
 
     /// A history under `100/day` without leases.
-    pub(in super::super) fn quota_history() -> History {
+    pub(in super::super) fn history_100_per_day() -> History {
         let day = 86_400 * SECOND;
-        with_limits(vec![Limit { period_ns: day, leased: false, ..limit("a", 100) }])
+        history_with_limits(vec![Limit { period_ns: day, leased: false, ..per_second_limit("a", 100) }])
     }
 
     /// A peek at `shop/a=x` that its owner answered.
-    pub(in super::super) fn peek(at: u64, remaining: u64) -> Check {
+    pub(in super::super) fn peek_with_remaining(at: u64, remaining: u64) -> Check {
         Check { remaining: Some(remaining), outcome: Outcome::Allowed, ..allowed(at, 0) }
     }
 
     #[test]
     fn the_last_peek_counts_and_may_include_concurrent_calls() {
         let under_way = Check { invoked: 90, returned: Some(110), ..allowed(0, 3) };
-        let history = quota_history().with_checks([
+        let history = history_100_per_day().with_checks([
             allowed(5, 2),
-            peek(50, 98),
+            peek_with_remaining(50, 98),
             under_way,
-            peek(100, 94),
+            peek_with_remaining(100, 94),
             unanswered_check(60, 4, "lost"),
         ]);
         let found = non_refilling_quotas(&history);
@@ -137,16 +142,18 @@ pub(super) mod tests {
             algorithm: Algorithm::SlidingLog,
             burst: 0,
             period_ns: 86_400 * SECOND,
-            ..limit("a", 100)
+            ..per_second_limit("a", 100)
         };
-        let history = with_limits(vec![log]).with_checks([allowed(5, 2), peek(SECOND, 98)]);
+        let history =
+            history_with_limits(vec![log]).with_checks([allowed(5, 2), peek_with_remaining(SECOND, 98)]);
         assert_eq!(non_refilling_quotas(&history).first().map(|quota| quota.used), Some(2));
     }
 
     #[test]
     fn counters_that_refill_or_have_no_peek_are_skipped() {
-        let quick = with_limits(vec![limit("a", 100)]).with_checks([allowed(5, 2), peek(SECOND, 98)]);
+        let quick = history_with_limits(vec![per_second_limit("a", 100)])
+            .with_checks([allowed(5, 2), peek_with_remaining(SECOND, 98)]);
         assert_eq!(non_refilling_quotas(&quick), []);
-        assert_eq!(non_refilling_quotas(&quota_history().with_checks([allowed(5, 2)])), []);
+        assert_eq!(non_refilling_quotas(&history_100_per_day().with_checks([allowed(5, 2)])), []);
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::charges::{charges, is_charged};
 use super::isolation::isolations;
-use crate::history::{Fault, FaultPhase, History, Mode, Name, Outcome, PhaseName, Source};
+use crate::history::{Fault, FaultPhase, History, Interned, Mode, Outcome, PhaseName, Source};
 
 /// An unanswered request was later found to be charged.
 pub(crate) const UNKNOWN_FOUND_COMMITTED: &str = "unknown_found_committed";
@@ -49,10 +49,10 @@ pub(crate) const STATES: [&str; 11] = [
 
 pub(crate) fn reached(history: &History) -> BTreeSet<String> {
     let seen = [
-        (UNKNOWN_FOUND_COMMITTED, history.resolved.values().any(|found| !found.charged.is_empty())),
+        (UNKNOWN_FOUND_COMMITTED, history.looked_up_outcomes.values().any(|found| !found.charged.is_empty())),
         (
             UNKNOWN_FOUND_ABSENT,
-            history.resolved.values().any(|found| found.charged.is_empty() && !found.refused),
+            history.looked_up_outcomes.values().any(|found| found.charged.is_empty() && !found.refused),
         ),
         (RETRY_ANSWERED_FROM_CACHE, has_repeated_answer(history)),
         (RULE_LOWERED_WITH_USAGE, has_lowered_rule(history)),
@@ -73,8 +73,8 @@ pub(crate) fn missed(history: &History) -> Vec<String> {
     let missed = history.run.must_reach.iter().filter(|name| !reached.contains(*name)).cloned();
     let is_done = |name: &&String| history.faults.iter().any(|fault| fault.name == **name);
     let not_injected = history.run.faults.iter().filter(|name| !is_done(name));
-    let undecided = history.run.mode != Mode::Scenario
-        && history.calls.iter().all(|call| call.is_undecided() || call.from_overshoot);
+    let undecided = history.run.mode != Mode::ScenarioLoads
+        && history.calls.iter().all(|call| call.is_degraded_or_unanswered() || call.from_max_overshoot);
     let undecided = undecided.then(|| "a decision by a counter's owner".to_owned());
     let overloaded = super::heals::overloaded(history).map(|percent| {
         format!("a healthy start; {percent} % of the requests timed out before any fault, so lower --rate or raise --timeout")
@@ -93,8 +93,8 @@ fn has_repeated_answer(history: &History) -> bool {
         .filter(|fault| fault.targets_owner && fault.phase != FaultPhase::End)
         .map(|death| death.at)
         .collect();
-    let recovery_start = history.began(PhaseName::Recovery).unwrap_or(u64::MAX);
-    let mut first: BTreeMap<Name, u64> = BTreeMap::new();
+    let recovery_start = history.phase_start(PhaseName::Recovery).unwrap_or(u64::MAX);
+    let mut first: BTreeMap<Interned, u64> = BTreeMap::new();
     history.calls.iter().filter(|call| is_charged(call)).any(|call| {
         let (Some(id), Some(returned)) = (call.id, call.returned) else { return false };
         let answered = *first.entry(id).or_insert(returned);
@@ -111,7 +111,7 @@ fn has_lowered_rule(history: &History) -> bool {
                 return false;
             };
             let lower = after.amount < before.amount || after.burst < before.burst;
-            lower && operations.iter().any(|operation| operation.returned < pair[1].pushed)
+            lower && operations.iter().any(|operation| operation.returned < pair[1].sent_at)
         })
     })
 }
@@ -140,10 +140,10 @@ fn has_resumed_late(history: &History) -> bool {
         fault.phase == FaultPhase::Begin && fault.name == "stop" && fault.target.starts_with("edge")
     });
     stops.into_iter().any(|stop| {
-        let Some(resumed) = resumes(stop).filter(|at| at - stop.at >= history.run.lease_ns) else {
+        let Some(resumed) = resumes(stop).filter(|at| at - stop.at >= history.run.lease_lifetime_ns) else {
             return false;
         };
-        let endpoint = history.name(&stop.target);
+        let endpoint = history.interned(&stop.target);
         history.calls.iter().any(|call| {
             Some(call.endpoint) == endpoint && call.invoked >= resumed && call.outcome != Outcome::Unknown
         })
@@ -153,8 +153,10 @@ fn has_resumed_late(history: &History) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::{SECOND, allowed, fault, history, limit, phase, unanswered_check};
-    use crate::history::{Check, Event, Reached, Resolved, Rules};
+    use crate::history::fixtures::{
+        SECOND, allowed, fault, history_10_per_second, per_second_limit, phase, unanswered_check,
+    };
+    use crate::history::{Check, Event, OutcomeLookup, Reached, Rules};
 
     #[track_caller]
     fn check(history: &History, expected: &[&str]) {
@@ -167,28 +169,38 @@ mod tests {
 
     #[test]
     fn an_uneventful_run_reached_nothing() {
-        check(&history().with_checks([with_id("r", allowed(5, 1)), with_id("s", allowed(6, 1))]), &[]);
+        check(
+            &history_10_per_second().with_checks([with_id("r", allowed(5, 1)), with_id("s", allowed(6, 1))]),
+            &[],
+        );
     }
 
     #[test]
     fn a_request_is_admitted_from_a_lease() {
         check(
-            &history().with_checks([Check { source: Some(Source::Lease), ..allowed(5, 1) }]),
+            &history_10_per_second().with_checks([Check { source: Some(Source::Lease), ..allowed(5, 1) }]),
             &[LEASE_SPENT],
         );
     }
 
     #[test]
     fn unknown_outcomes_are_found_in_the_log_or_not() {
-        let resolved = |id: &str, charged: &[&str]| {
+        let lookup = |id: &str, charged: &[&str]| {
             let charged = charged.iter().map(|key| (*key).to_owned()).collect();
-            Event::Resolved(Resolved { at: 9, id: id.to_owned(), charged, ..Resolved::default() })
+            Event::OutcomeLookup(OutcomeLookup {
+                at: 9,
+                id: id.to_owned(),
+                charged,
+                ..OutcomeLookup::default()
+            })
         };
-        let asked = || history().with_checks([unanswered_check(5, 1, "r"), unanswered_check(6, 1, "s")]);
-        check(&asked().with(resolved("r", &["shop/a=x"])), &[UNKNOWN_FOUND_COMMITTED]);
-        check(&asked().with(resolved("s", &[])), &[UNKNOWN_FOUND_ABSENT]);
-        let refused = Resolved { id: "s".to_owned(), refused: true, ..Resolved::default() };
-        check(&asked().with(Event::Resolved(refused)), &[]);
+        let asked = || {
+            history_10_per_second().with_checks([unanswered_check(5, 1, "r"), unanswered_check(6, 1, "s")])
+        };
+        check(&asked().with(lookup("r", &["shop/a=x"])), &[UNKNOWN_FOUND_COMMITTED]);
+        check(&asked().with(lookup("s", &[])), &[UNKNOWN_FOUND_ABSENT]);
+        let refused = OutcomeLookup { id: "s".to_owned(), refused: true, ..OutcomeLookup::default() };
+        check(&asked().with(Event::OutcomeLookup(refused)), &[]);
     }
 
     #[test]
@@ -196,7 +208,7 @@ mod tests {
         let died = |at| {
             let twice = [with_id("r", allowed(5, 1)), with_id("r", allowed(20, 1))];
             let death = Fault { at, name: "kill".to_owned(), targets_owner: true, ..Fault::default() };
-            history().with_checks(twice).with(Event::Fault(death))
+            history_10_per_second().with_checks(twice).with(Event::Fault(death))
         };
         check(&died(9), &[RETRY_ANSWERED_FROM_CACHE]);
         check(&died(9).with(phase(30, PhaseName::Recovery)), &[RETRY_ANSWERED_FROM_CACHE]);
@@ -208,10 +220,10 @@ mod tests {
 
     #[test]
     fn a_lowered_rule_counts_only_with_earlier_usage() {
-        let lowered = |pushed| {
-            let limits = vec![limit("a", 5)];
-            let rules = Rules { version: 2, pushed, in_force: None, limits };
-            history().with_checks([allowed(50, 1)]).with(Event::Rules(rules))
+        let lowered = |sent_at| {
+            let limits = vec![per_second_limit("a", 5)];
+            let rules = Rules { version: 2, sent_at, in_force_at: None, limits };
+            history_10_per_second().with_checks([allowed(50, 1)]).with(Event::Rules(rules))
         };
         check(&lowered(60), &[RULE_LOWERED_WITH_USAGE]);
         check(&lowered(40), &[]);
@@ -220,10 +232,10 @@ mod tests {
     #[test]
     fn an_isolated_node_gets_a_request_after_its_lease() {
         let isolation = |at| {
-            history()
+            history_10_per_second()
                 .with_checks([allowed(at, 1)])
-                .with(super::super::isolation::cut(SECOND, "node-1", FaultPhase::Begin))
-                .with(super::super::isolation::cut(9 * SECOND, "node-1", FaultPhase::End))
+                .with(super::super::isolation::isolating_partition(SECOND, "node-1", FaultPhase::Begin))
+                .with(super::super::isolation::isolating_partition(9 * SECOND, "node-1", FaultPhase::End))
         };
         check(&isolation(4 * SECOND), &[DEPOSED_LEADER_ASKED]);
         check(&isolation(2 * SECOND), &[]);
@@ -233,7 +245,7 @@ mod tests {
     fn a_sidecar_resumes_after_its_lease_expired() {
         let resumed = |at| {
             let asked = Check { endpoint: "edge-1".to_owned(), ..allowed(at + 1, 1) };
-            history()
+            history_10_per_second()
                 .with(fault(SECOND, "stop", "edge-1", FaultPhase::Begin))
                 .with(fault(at, "stop", "edge-1", FaultPhase::End))
                 .with_checks([asked])
@@ -244,14 +256,14 @@ mod tests {
 
     #[test]
     fn a_run_without_its_faults_proves_nothing() {
-        let mut run = history();
+        let mut run = history_10_per_second();
         run.run.faults = vec!["kill".to_owned(), "cut".to_owned()];
         assert_eq!(missed(&run.with(fault(1, "cut", "node-1", FaultPhase::Begin))), ["fault kill"]);
     }
 
     #[test]
     fn missed_states_are_reported() {
-        let mut run = history();
+        let mut run = history_10_per_second();
         run.run.must_reach = vec!["split_brain".to_owned(), UNKNOWN_FOUND_ABSENT.to_owned()];
         let name = "split_brain".to_owned();
         let run = run.with(Event::Reached(Reached { at: 1, name, ..Reached::default() }));

@@ -48,7 +48,7 @@ pub(super) fn retirements(history: &History, until: u64) -> usize {
 }
 
 fn changes(history: &History) -> impl Iterator<Item = (u64, u64)> {
-    begun(history, REGION_CHANGE).map(|fault| (fault.at, history.ended(fault)))
+    begun(history, REGION_CHANGE).map(|fault| (fault.at, history.fault_end(fault)))
 }
 
 fn begun<'a>(history: &'a History, name: &'a str) -> impl Iterator<Item = &'a Fault> {

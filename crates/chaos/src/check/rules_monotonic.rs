@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::Finding;
 use super::monotonic::decreases;
-use crate::history::{Algorithm, Call, History, Limit, Name, Rules, Source};
+use crate::history::{Algorithm, Call, History, Interned, Limit, Rules, Source};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = decreases(history, "rules", |state| state.rules_version);
@@ -37,9 +37,9 @@ impl<'a> Lowered<'a> {
     /// Finds the first answer under the old limit that follows one under the new limit on the same counter.
     fn undone(&self, history: &History) -> Option<Finding> {
         let next = history.rules.iter().filter(|rules| rules.version > self.rules.version);
-        let until = next.map(|rules| rules.pushed).min().unwrap_or(u64::MAX);
+        let until = next.map(|rules| rules.sent_at).min().unwrap_or(u64::MAX);
         let calls = first_answers(history, self.limit);
-        let keys: BTreeSet<Name> = calls.iter().map(|(key, ..)| *key).collect();
+        let keys: BTreeSet<Interned> = calls.iter().map(|(key, ..)| *key).collect();
         keys.into_iter().find_map(|key| {
             let of_key = || calls.iter().filter(|(of, ..)| *of == key);
             let requested_by = |at: u64| -> u64 {
@@ -52,12 +52,12 @@ impl<'a> Lowered<'a> {
             }
             let by_new = |left: u64| left <= self.limit.burst;
             let since = of_key()
-                .filter(|(_, call, left)| call.invoked >= self.rules.pushed && by_new(*left))
+                .filter(|(_, call, left)| call.invoked >= self.rules.sent_at && by_new(*left))
                 .filter_map(|(_, call, _)| call.returned)
                 .min()?;
             // An earlier request was decided later if it shows more usage than had been requested by then.
             let requested = requested_by(since);
-            let late = |(_, call, left): &&(Name, &Call, u64)| {
+            let late = |(_, call, left): &&(Interned, &Call, u64)| {
                 let decided_later = call.invoked > since || self.before.saturating_sub(*left) > requested;
                 decided_later && call.returned.is_some_and(|at| at < until) && !by_new(*left)
             };
@@ -75,7 +75,7 @@ impl<'a> Lowered<'a> {
 }
 
 /// The `remaining` that owners reported for a limit's counters. Retries are skipped, because they get a cached reply.
-fn first_answers<'a>(history: &'a History, limit: &Limit) -> Vec<(Name, &'a Call, u64)> {
+fn first_answers<'a>(history: &'a History, limit: &Limit) -> Vec<(Interned, &'a Call, u64)> {
     let mut seen = BTreeSet::new();
     let first = |call: &&Call| call.id.is_none_or(|id| seen.insert(id));
     let answer = |call: &'a Call| {
@@ -92,7 +92,7 @@ fn first_answers<'a>(history: &'a History, limit: &Limit) -> Vec<(Name, &'a Call
 mod tests {
     use super::super::assert_findings;
     use super::*;
-    use crate::history::sample::{allowed, limit, with_limits};
+    use crate::history::fixtures::{allowed, history_with_limits, per_second_limit};
     use crate::history::{Check, Event, State};
 
     #[test]
@@ -100,7 +100,7 @@ mod tests {
         let reported = |at, number| {
             Event::State(State { at, node: "n1".to_owned(), rules_version: Some(number), ..State::default() })
         };
-        let history = || with_limits(vec![limit("a", 10)]);
+        let history = || history_with_limits(vec![per_second_limit("a", 10)]);
         assert_findings(&findings(&history().with(reported(1, 3)).with(reported(2, 7))), 0, "");
         assert_findings(
             &findings(&history().with(reported(1, 3)).with(reported(2, 2))),
@@ -111,14 +111,15 @@ mod tests {
 
     /// The burst drops from 1,000 to 500 at time 50. `answers` has the reported `remaining`.
     fn findings_after_lowering(answers: &[(u64, u64, &str)]) -> Vec<Finding> {
-        let rules = Rules { version: 2, pushed: 50, in_force: None, limits: vec![limit("a", 500)] };
+        let rules =
+            Rules { version: 2, sent_at: 50, in_force_at: None, limits: vec![per_second_limit("a", 500)] };
         let answer = |&(at, left, id): &(u64, u64, &str)| Check {
             remaining: Some(left),
             id: Some(id.to_owned()),
             ..allowed(at, 1)
         };
         findings(
-            &with_limits(vec![limit("a", 1_000)])
+            &history_with_limits(vec![per_second_limit("a", 1_000)])
                 .with(Event::Rules(rules))
                 .with_checks(answers.iter().map(answer)),
         )
@@ -143,11 +144,20 @@ mod tests {
     #[test]
     fn usage_shows_that_a_request_at_a_suspended_node_was_decided_late() {
         let waited = |left| {
-            let rules = Rules { version: 2, pushed: 50, in_force: None, limits: vec![limit("a", 500)] };
+            let rules = Rules {
+                version: 2,
+                sent_at: 50,
+                in_force_at: None,
+                limits: vec![per_second_limit("a", 500)],
+            };
             let answer = |at, left| Check { remaining: Some(left), ..allowed(at, 1) };
             let late = Check { returned: Some(90), ..answer(40, left) };
             let answers = [answer(5, 999), late, answer(60, 498), answer(70, 497)];
-            findings(&with_limits(vec![limit("a", 1_000)]).with(Event::Rules(rules)).with_checks(answers))
+            findings(
+                &history_with_limits(vec![per_second_limit("a", 1_000)])
+                    .with(Event::Rules(rules))
+                    .with_checks(answers),
+            )
         };
         assert_findings(&waited(996), 1, "996 tokens left of 500");
         // It may have been decided at once, and its answer late.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::kit::bound::Bound;
 
-use crate::history::{Algorithm, History, Limit, Name};
+use crate::history::{Algorithm, History, Interned, Limit};
 
 const MILLION: u64 = 1_000_000;
 
@@ -22,11 +22,11 @@ pub(crate) struct Span {
 }
 
 /// The spans of one counter. Periods in which some node may have lacked its rule are left out.
-pub(crate) fn spans(history: &History, key: Name) -> Vec<Span> {
+pub(crate) fn constant_bound_spans(history: &History, key: Interned) -> Vec<Span> {
     let mut changes: Vec<u64> = history
         .rules
         .iter()
-        .flat_map(|rules| [Some(rules.pushed), rules.in_force])
+        .flat_map(|rules| [Some(rules.sent_at), rules.in_force_at])
         .flatten()
         .chain([0, u64::MAX])
         .collect();
@@ -54,20 +54,22 @@ pub(crate) fn spans(history: &History, key: Name) -> Vec<Span> {
 /// The loosest bound of all rules that may have been in force between two moments at which no rules changed.
 fn bound_between(
     history: &History,
-    key: Name,
+    key: Interned,
     from: u64,
     to: u64,
 ) -> Option<(Bound, Option<(u64, Duration)>)> {
     let superseded = history
         .rules
         .iter()
-        .filter(|rules| rules.in_force.is_some_and(|in_force| in_force <= from))
+        .filter(|rules| rules.in_force_at.is_some_and(|in_force_at| in_force_at <= from))
         .map(|rules| rules.version)
         .max()
         .unwrap_or(0);
     let mut possible =
-        history.rules.iter().filter(|rules| rules.version >= superseded && rules.pushed < to).map(|rules| {
-            history.limit(key, rules).map(|limit| bound(limit, history.cost_max(key), history.run.clock_ppm))
+        history.rules.iter().filter(|rules| rules.version >= superseded && rules.sent_at < to).map(|rules| {
+            history
+                .limit(key, rules)
+                .map(|limit| bound(limit, history.cost_max(key), history.run.clock_drift_ppm))
         });
     let first = possible.next()??;
     possible.try_fold(first, |(bound, sliding_log_bound), other| {
@@ -77,7 +79,7 @@ fn bound_between(
 }
 
 /// A limit's [`Span::bound`] and [`Span::sliding_log_bound`].
-fn bound(limit: &Limit, cost_max: u64, clock_ppm: u64) -> (Bound, Option<(u64, Duration)>) {
+fn bound(limit: &Limit, cost_max: u64, clock_drift_ppm: u64) -> (Bound, Option<(u64, Duration)>) {
     let over_ppm = millionths(limit.max_overshoot);
     let over = |units: u64| {
         let units = u128::from(units) * u128::from(MILLION + over_ppm) / u128::from(MILLION);
@@ -100,10 +102,11 @@ fn bound(limit: &Limit, cost_max: u64, clock_ppm: u64) -> (Bound, Option<(u64, D
         burst,
         units: amount,
         period: Duration::from_nanos(limit.period_ns),
-        fast_ppm: clock_ppm,
+        // A fast clock at the owner refills more.
+        fast_ppm: clock_drift_ppm,
         over_ppm,
     };
-    let slow = u128::from(limit.period_ns) * u128::from(MILLION) / u128::from(MILLION + clock_ppm);
+    let slow = u128::from(limit.period_ns) * u128::from(MILLION) / u128::from(MILLION + clock_drift_ppm);
     let shorter = Duration::from_nanos(u64::try_from(slow).unwrap_or(u64::MAX));
     let sliding_log_bound = (limit.algorithm == Algorithm::SlidingLog).then(|| (over(amount), shorter));
     (bound, sliding_log_bound)
@@ -122,51 +125,58 @@ pub(crate) fn millionths(share: f64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::{SECOND, allowed, limit, with_limits};
+    use crate::history::fixtures::{SECOND, allowed, history_with_limits, per_second_limit};
     use crate::history::{Event, Rules};
 
-    fn pushed(version: u64, pushed: u64, in_force: Option<u64>, limits: Vec<Limit>) -> Event {
-        Event::Rules(Rules { version, pushed, in_force, limits })
+    fn rules_event(version: u64, sent_at: u64, in_force_at: Option<u64>, limits: Vec<Limit>) -> Event {
+        Event::Rules(Rules { version, sent_at, in_force_at, limits })
     }
 
     fn span_bursts(history: History) -> Vec<(u64, u64, u64)> {
         let history = history.with_checks([allowed(0, 1)]);
-        let key = history.name("shop/a=x").expect("it was asked for");
-        spans(&history, key).iter().map(|span| (span.from, span.to, span.bound.burst)).collect()
+        let key = history.interned("shop/a=x").expect("it was asked for");
+        constant_bound_spans(&history, key)
+            .iter()
+            .map(|span| (span.from, span.to, span.bound.burst))
+            .collect()
     }
 
     #[test]
     fn a_limit_that_never_changes_has_one_span() {
-        let same = pushed(2, 50, Some(60), vec![limit("a", 10), limit("b", 1)]);
-        assert_eq!(span_bursts(with_limits(vec![limit("a", 10)]).with(same)), [(0, u64::MAX, 10)]);
+        let same = rules_event(2, 50, Some(60), vec![per_second_limit("a", 10), per_second_limit("b", 1)]);
+        assert_eq!(
+            span_bursts(history_with_limits(vec![per_second_limit("a", 10)]).with(same)),
+            [(0, u64::MAX, 10)]
+        );
     }
 
     #[test]
     fn the_looser_limit_applies_while_a_change_propagates() {
-        let lower = pushed(2, 50, Some(60), vec![limit("a", 4)]);
-        let higher = pushed(3, 80, Some(90), vec![limit("a", 20)]);
-        let history = with_limits(vec![limit("a", 10)]).with(lower).with(higher);
+        let lower = rules_event(2, 50, Some(60), vec![per_second_limit("a", 4)]);
+        let higher = rules_event(3, 80, Some(90), vec![per_second_limit("a", 20)]);
+        let history = history_with_limits(vec![per_second_limit("a", 10)]).with(lower).with(higher);
         assert_eq!(span_bursts(history), [(0, 60, 10), (60, 80, 4), (80, u64::MAX, 20)]);
     }
 
     #[test]
     fn an_unconfirmed_change_propagates_until_the_end() {
-        let lost = pushed(2, 50, None, vec![limit("a", 4)]);
-        let next = pushed(3, 80, Some(90), vec![limit("a", 5)]);
-        let history = with_limits(vec![limit("a", 10)]).with(lost).with(next);
+        let lost = rules_event(2, 50, None, vec![per_second_limit("a", 4)]);
+        let next = rules_event(3, 80, Some(90), vec![per_second_limit("a", 5)]);
+        let history = history_with_limits(vec![per_second_limit("a", 10)]).with(lost).with(next);
         assert_eq!(span_bursts(history), [(0, 90, 10), (90, u64::MAX, 5)]);
     }
 
     #[test]
     fn there_is_no_bound_while_a_node_may_have_had_no_such_limit() {
-        let history = with_limits(vec![limit("a", 10)]).with(pushed(2, 50, Some(60), vec![]));
+        let history =
+            history_with_limits(vec![per_second_limit("a", 10)]).with(rules_event(2, 50, Some(60), vec![]));
         assert_eq!(span_bursts(history), [(0, 50, 10)]);
     }
 
     #[test]
     fn each_algorithm_has_its_own_bound() {
         let of = |algorithm| {
-            let limit = Limit { algorithm, burst: 3, ..limit("a", 10) };
+            let limit = Limit { algorithm, burst: 3, ..per_second_limit("a", 10) };
             let (bound, sliding_log_bound) = bound(&limit, 1, 0);
             (bound.burst, sliding_log_bound)
         };

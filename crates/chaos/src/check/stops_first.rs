@@ -9,7 +9,7 @@ use crate::history::{History, Source};
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
     for isolation in isolations(history) {
-        let until = isolation.from.saturating_add(history.run.lease_ns);
+        let until = isolation.from.saturating_add(history.run.lease_lifetime_ns);
         let spent = history.calls.iter().filter(|call| {
             call.endpoint == isolation.endpoint
                 && call.cost > 0
@@ -30,9 +30,9 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::super::assert_findings;
-    use super::super::isolation::cut;
+    use super::super::isolation::isolating_partition;
     use super::*;
-    use crate::history::sample::{SECOND, allowed, history};
+    use crate::history::fixtures::{SECOND, allowed, history_10_per_second};
     use crate::history::{Check, FaultPhase};
 
     fn from_lease(at: u64) -> Check {
@@ -40,20 +40,25 @@ mod tests {
     }
 
     fn cut_off() -> History {
-        history().with_checks([from_lease(0)]).with(cut(10 * SECOND, "edge-1", FaultPhase::Begin)).with(cut(
-            30 * SECOND,
-            "edge-1",
-            FaultPhase::End,
-        ))
+        history_10_per_second()
+            .with_checks([from_lease(0)])
+            .with(isolating_partition(10 * SECOND, "edge-1", FaultPhase::Begin))
+            .with(isolating_partition(30 * SECOND, "edge-1", FaultPhase::End))
     }
 
     #[test]
     fn a_cut_off_sidecar_stops_spending_when_its_lease_expires() {
-        let own = Check { source: Some(Source::Fallback), degraded: true, ..from_lease(20 * SECOND) };
-        let others = Check { endpoint: "edge-2".to_owned(), ..from_lease(20 * SECOND) };
-        let back = Check { returned: Some(30 * SECOND + 1), ..from_lease(29 * SECOND) };
+        let from_reserve =
+            Check { source: Some(Source::Fallback), degraded: true, ..from_lease(20 * SECOND) };
+        let at_other_sidecar = Check { endpoint: "edge-2".to_owned(), ..from_lease(20 * SECOND) };
+        let answered_after_partition = Check { returned: Some(30 * SECOND + 1), ..from_lease(29 * SECOND) };
         assert_findings(
-            &findings(&cut_off().with_checks([from_lease(15 * SECOND), own, others, back])),
+            &findings(&cut_off().with_checks([
+                from_lease(15 * SECOND),
+                from_reserve,
+                at_other_sidecar,
+                answered_after_partition,
+            ])),
             0,
             "",
         );

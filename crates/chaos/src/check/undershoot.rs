@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::charges::{charges, is_charged};
-use crate::history::{Algorithm, Call, History, Limit, Name, Outcome};
+use crate::history::{Algorithm, Call, History, Interned, Limit, Outcome};
 
 /// The calls on each key, in the order they were sent.
-pub(crate) fn calls_by_key(history: &History) -> BTreeMap<Name, Vec<&Call>> {
-    let mut keys: BTreeMap<Name, Vec<&Call>> = BTreeMap::new();
+pub(crate) fn calls_by_key(history: &History) -> BTreeMap<Interned, Vec<&Call>> {
+    let mut keys: BTreeMap<Interned, Vec<&Call>> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| call.cost > 0) {
         for key in history.keys(call.keys) {
             keys.entry(*key).or_default().push(call);
@@ -49,7 +49,7 @@ fn admitted_by_exact_bucket(limit: &Limit, calls: &[&Call]) -> u64 {
     let mut ids = BTreeSet::new();
     for call in calls
         .iter()
-        .filter(|call| call.outcome != Outcome::DeniedByOther && call.id.is_none_or(|id| ids.insert(id)))
+        .filter(|call| call.outcome != Outcome::DeniedByOtherRule && call.id.is_none_or(|id| ids.insert(id)))
     {
         used = used.saturating_sub(u128::from(call.invoked - at) * u128::from(limit.amount));
         at = call.invoked;
@@ -65,12 +65,12 @@ fn admitted_by_exact_bucket(limit: &Limit, calls: &[&Call]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::{allowed, history, over_limit};
+    use crate::history::fixtures::{allowed, history_10_per_second, over_limit};
 
     #[test]
     fn undershoot_is_the_shortfall_from_an_exact_limiter() {
         let refused = (0..4).map(|_| over_limit(5, 1));
-        let history = history().with_checks((0..8).map(|_| allowed(5, 1))).with_checks(refused);
+        let history = history_10_per_second().with_checks((0..8).map(|_| allowed(5, 1))).with_checks(refused);
         assert_eq!(undershoot(&history), (10, 2));
     }
 }

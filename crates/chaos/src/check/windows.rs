@@ -11,7 +11,7 @@ use super::Finding;
 use super::charges::charges;
 use super::region_changes::split_at_region_changes;
 use super::spans::millionths;
-use crate::history::{Algorithm, History, Name};
+use crate::history::{Algorithm, History, Interned};
 
 /// A charge this close to a window boundary may be in either window, and counts for neither.
 pub(crate) const CLOCK_SKEW_NS_MAX: u64 = 100_000_000;
@@ -38,7 +38,7 @@ pub(super) struct Overfull {
 }
 
 /// The overfull windows of one counter. Needs the run's start on the wall clock, and rules that did not change.
-pub(super) fn overfull(history: &History, key: Name, operations: &[Operation]) -> Vec<Overfull> {
+pub(super) fn overfull(history: &History, key: Interned, operations: &[Operation]) -> Vec<Overfull> {
     let (Some(began), [rules]) = (history.run.began_unix_ns, history.rules.as_slice()) else {
         return Vec::new();
     };
@@ -48,7 +48,7 @@ pub(super) fn overfull(history: &History, key: Name, operations: &[Operation]) -
     };
     let amount = limit.amount.saturating_add(limit.debt_max(history.cost_max(key)));
     let most = u128::from(amount) * u128::from(1_000_000 + millionths(limit.max_overshoot)) / 1_000_000;
-    let (most, grid) = (u64::try_from(most).unwrap_or(u64::MAX), limit.window_grid_ns());
+    let (most, grid) = (u64::try_from(most).unwrap_or(u64::MAX), limit.window_alignment_ns());
     let windows = by_window(operations, began, grid).into_iter().filter(|(_, admitted)| *admitted > most);
     let start = |window: u64| window.saturating_mul(grid).saturating_sub(began);
     windows.map(|(window, admitted)| Overfull { at: start(window), admitted, most }).collect()
@@ -72,11 +72,14 @@ mod tests {
     use super::super::assert_findings;
     use super::*;
     use crate::history::Limit;
-    use crate::history::sample::{MS, SECOND, allowed, limit, with_limits};
+    use crate::history::fixtures::{MS, SECOND, allowed, history_with_limits, per_second_limit};
 
     /// Ten a second; the run began 400 ms into a window.
     fn windowed(calls: &[(u64, u64)]) -> Vec<Finding> {
-        let mut history = with_limits(vec![Limit { algorithm: Algorithm::FixedWindow, ..limit("a", 10) }]);
+        let mut history = history_with_limits(vec![Limit {
+            algorithm: Algorithm::FixedWindow,
+            ..per_second_limit("a", 10)
+        }]);
         history.run.began_unix_ns = Some(7 * SECOND + 400 * MS);
         findings(&history.with_checks(calls.iter().map(|(at, cost)| allowed(*at, *cost))))
     }

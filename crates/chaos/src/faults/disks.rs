@@ -10,13 +10,13 @@ use http::Method;
 use rand::rngs::SmallRng;
 use std::time::Duration;
 
-use super::nodes;
+use super::{ReportNote, node_indexes};
 use crate::check::reached::DISK_REPORTED_FULL;
 use crate::net::Host;
-use crate::record::Record;
+use crate::recorder::HistoryRecorder;
 use crate::scenario::FaultSpec;
-use crate::shim::Shim;
-use crate::world::World;
+use crate::shim::DiskShim;
+use crate::testbed::Testbed;
 
 /// The size of each rule change that is written to fill a log.
 const RULES_BYTES: usize = 60_000;
@@ -25,93 +25,93 @@ const RULES_BYTES: usize = 60_000;
 const FULL_WITHIN: Duration = Duration::from_secs(25);
 
 /// Fills the disk, then writes entries until the log's preallocated space is used up.
-pub(super) async fn fill(world: &World, record: &Record, targets: &[Host]) -> String {
+pub(super) async fn fill(testbed: &Testbed, recorder: &HistoryRecorder, targets: &[Host]) -> ReportNote {
     let mut notes = Vec::new();
-    for node in nodes(targets) {
-        if let Some(disk) = world.disks.get(&node) {
+    for node in node_indexes(targets) {
+        if let Some(disk) = testbed.disks.get(&node) {
             disk.fill();
         }
         let deadline = Deadline::after(FULL_WITHIN);
-        let other = world.cluster.running().into_iter().find(|other| *other != node).unwrap_or(node);
+        let other = testbed.cluster.running().into_iter().find(|other| *other != node).unwrap_or(node);
         let mut entries = 0;
-        while !reports_full(world, node).await && !deadline.passed() {
+        while !reports_full(testbed, node).await && !deadline.passed() {
             let text = format!("domain: extra # {entries} {}\nlimits: []\n", "x".repeat(RULES_BYTES));
-            let http = world.cluster.admin_http(other);
+            let http = testbed.cluster.admin_http(other);
             let put = http.try_send(Method::PUT, "/v1/rules/extra", &[], Bytes::from(text));
             // The loop retries after a failure.
             let _ = tokio::time::timeout(Duration::from_secs(2), put).await;
             entries += 1;
         }
-        let full = reports_full(world, node).await;
+        let full = reports_full(testbed, node).await;
         if full {
-            record.reached(DISK_REPORTED_FULL, format!("node-{node}"));
+            recorder.reached(DISK_REPORTED_FULL, format!("node-{node}"));
         }
         notes.push(format!("reports a full disk: {full}, after {entries} entries of {RULES_BYTES} bytes"));
     }
     notes.join("; ")
 }
 
-async fn reports_full(world: &World, node: usize) -> bool {
-    let readiness = world.cluster.readiness(node).await;
+async fn reports_full(testbed: &Testbed, node: usize) -> bool {
+    let readiness = testbed.cluster.readiness(node).await;
     readiness.is_some_and(|reply| reply.status == 503 && reply.text().contains("the disk is full"))
 }
 
-pub(super) fn free_space(world: &World, targets: &[Host]) -> String {
-    for disk in nodes(targets).filter_map(|node| world.disks.get(&node)) {
+pub(super) fn free_space(testbed: &Testbed, targets: &[Host]) -> ReportNote {
+    for disk in node_indexes(targets).filter_map(|node| testbed.disks.get(&node)) {
         disk.empty();
     }
     "there is room".to_owned()
 }
 
 /// Makes every sync fail, on which a node must exit.
-pub(super) fn fail_syncs(world: &World, targets: &[Host]) -> io::Result<String> {
-    for node in nodes(targets) {
-        shim(world)?.fail(node)?;
+pub(super) fn fail_syncs(testbed: &Testbed, targets: &[Host]) -> io::Result<ReportNote> {
+    for node in node_indexes(targets) {
+        shim(testbed)?.fail(node)?;
     }
     Ok("every sync fails with EIO".to_owned())
 }
 
 /// Repairs the disk and restarts the node.
-pub(super) async fn recover(world: &mut World, targets: &[Host]) -> io::Result<String> {
+pub(super) async fn recover(testbed: &mut Testbed, targets: &[Host]) -> io::Result<ReportNote> {
     let mut notes = Vec::new();
-    for node in nodes(targets) {
+    for node in node_indexes(targets) {
         // The node must exit by itself, or it could acknowledge lost writes.
-        let status = world.cluster.wait_until_ended(node).await;
+        let status = testbed.cluster.wait_until_ended(node).await;
         notes.push(format!("it exited: {status}"));
-        shim(world)?.restore_syncs(node)?;
-        world.cluster.restart(node);
+        shim(testbed)?.restore_syncs(node)?;
+        testbed.cluster.restart(node);
     }
     Ok(notes.join("; "))
 }
 
 pub(super) fn delay_syncs(
-    world: &World,
+    testbed: &Testbed,
     targets: &[Host],
     spec: &FaultSpec,
     rng: &mut SmallRng,
-) -> io::Result<String> {
+) -> io::Result<ReportNote> {
     let ms = spec.sync_ms.map_or(0, |ms| ms.sample_integer(rng));
-    for node in nodes(targets) {
-        shim(world)?.slow(node, ms)?;
+    for node in node_indexes(targets) {
+        shim(testbed)?.slow(node, ms)?;
     }
     Ok(format!("every sync takes {ms} ms longer"))
 }
 
-pub(super) fn restore_syncs(world: &World, targets: &[Host]) -> io::Result<String> {
-    for node in nodes(targets) {
-        shim(world)?.restore_syncs(node)?;
+pub(super) fn restore_syncs(testbed: &Testbed, targets: &[Host]) -> io::Result<ReportNote> {
+    for node in node_indexes(targets) {
+        shim(testbed)?.restore_syncs(node)?;
     }
     Ok("syncs are normal again".to_owned())
 }
 
 /// Kills all targets, then discards their unsynced writes.
-pub(super) fn lose_power(world: &mut World, targets: &[Host]) -> io::Result<String> {
-    for node in nodes(targets) {
-        world.cluster.kill(node);
+pub(super) fn lose_power(testbed: &mut Testbed, targets: &[Host]) -> io::Result<ReportNote> {
+    for node in node_indexes(targets) {
+        testbed.cluster.kill(node);
     }
     let mut lost = 0;
-    for node in nodes(targets) {
-        lost += shim(world)?.lose_unsynced(node)?;
+    for node in node_indexes(targets) {
+        lost += shim(testbed)?.lose_unsynced(node)?;
     }
     Ok(format!("kill -9, and {lost} unsynced bytes of the log are lost"))
 }
@@ -120,13 +120,13 @@ pub(super) fn lose_power(world: &mut World, targets: &[Host]) -> io::Result<Stri
 ///
 /// # Panics
 /// When the node accepts the corrupt log.
-pub(super) async fn flip_byte(world: &mut World, targets: &[Host]) -> String {
+pub(super) async fn flip_byte(testbed: &mut Testbed, targets: &[Host]) -> ReportNote {
     let mut notes = Vec::new();
-    for node in nodes(targets) {
-        world.cluster.kill(node);
-        damage(&newest_segment(&world.cluster.data(node)));
-        world.cluster.restart(node);
-        let status = world.cluster.wait_until_ended(node).await;
+    for node in node_indexes(targets) {
+        testbed.cluster.kill(node);
+        damage(&newest_segment(&testbed.cluster.data(node)));
+        testbed.cluster.restart(node);
+        let status = testbed.cluster.wait_until_ended(node).await;
         assert!(!status.success(), "node-{node} started with a damaged log, and exited with success");
         notes.push(format!("a bit of its log is flipped; it refuses to start: {status}"));
     }
@@ -134,20 +134,20 @@ pub(super) async fn flip_byte(world: &mut World, targets: &[Host]) -> String {
 }
 
 /// Moves the corrupt data away, as the node's error advises, and restarts it.
-pub(super) fn rejoin(world: &mut World, targets: &[Host]) -> io::Result<String> {
-    for node in nodes(targets) {
-        let data = world.cluster.data(node);
+pub(super) fn rejoin(testbed: &mut Testbed, targets: &[Host]) -> io::Result<ReportNote> {
+    for node in node_indexes(targets) {
+        let data = testbed.cluster.data(node);
         let mut moved_to = data.with_extension("damaged");
         while moved_to.exists() {
             moved_to.set_extension("damaged-before");
         }
         fs::rename(&data, moved_to)?;
-        world.cluster.restart(node);
+        testbed.cluster.restart(node);
     }
     Ok("its data is moved away, and it joins as a new node".to_owned())
 }
 
 /// The library that is preloaded into nodes to intercept their writes and syncs.
-fn shim(world: &World) -> io::Result<&Shim> {
-    world.shim.as_ref().ok_or_else(|| io::Error::other("the run has no disk shim"))
+fn shim(testbed: &Testbed) -> io::Result<&DiskShim> {
+    testbed.shim.as_ref().ok_or_else(|| io::Error::other("the run has no disk shim"))
 }

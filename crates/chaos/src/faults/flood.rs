@@ -10,10 +10,11 @@ use rand::rngs::SmallRng;
 use serde_json::json;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::ReportNote;
 use crate::check::reached::FLOOD_HAS_RULES;
-use crate::record::Record;
+use crate::recorder::HistoryRecorder;
 use crate::scenario::FaultSpec;
-use crate::world::World;
+use crate::testbed::Testbed;
 
 const RULES: &str =
     "domain: flood\nlimits:\n  - { name: each, per: [each], limit: 1/3600s, on_unavailable: deny }\n";
@@ -23,22 +24,22 @@ const SENDERS: u32 = 4;
 
 /// Starts a task that sends new keys at the fault's rate, until it is aborted or the fault's time is up.
 pub(super) async fn begin(
-    world: &World,
-    record: &Record,
+    testbed: &Testbed,
+    recorder: &HistoryRecorder,
     spec: &FaultSpec,
     length: Duration,
     rng: &mut SmallRng,
-) -> (String, AbortHandle) {
-    let admin = world.cluster.admin_http(world.cluster.running().first().copied().unwrap_or(0));
+) -> (ReportNote, AbortHandle) {
+    let admin = testbed.cluster.admin_http(testbed.cluster.running().first().copied().unwrap_or(0));
     let put = admin.try_send(Method::PUT, "/v1/rules/flood", &[], Bytes::from(RULES));
     let put = tokio::time::timeout(Duration::from_secs(2), put).await;
     let has_rules = matches!(put, Ok(Ok(reply)) if reply.status == 200);
     if has_rules {
-        record.reached(FLOOD_HAS_RULES, String::new());
+        recorder.reached(FLOOD_HAS_RULES, String::new());
     }
     let rate = spec.rate.map_or(1, |rate| rate.sample_integer(rng)).max(1);
     let between = Duration::from_secs(1) * SENDERS / u32::try_from(rate).unwrap_or(u32::MAX);
-    let (endpoints, key_prefix): (_, u32) = (world.cluster.all_clients(), rng.random());
+    let (endpoints, key_prefix): (_, u32) = (testbed.cluster.all_clients(), rng.random());
     let flood = tokio::spawn(async move {
         let mut senders = JoinSet::new();
         for sender in 0..SENDERS {
@@ -66,6 +67,6 @@ pub(super) async fn begin(
     )
 }
 
-pub(super) const fn end() -> String {
+pub(super) const fn end() -> ReportNote {
     String::new()
 }

@@ -10,33 +10,35 @@ use rand::{SeedableRng, seq::IndexedRandom};
 use tokio::net::UdpSocket;
 use tokio::task::AbortHandle;
 
-use crate::net::switch::{Forger, gossip_payload_offset};
+use super::ReportNote;
+use crate::net::switch::{PacketInjector, gossip_payload_offset};
 use crate::poll::{get, metric};
 use crate::scenario::FaultSpec;
-use crate::world::World;
+use crate::testbed::Testbed;
 
 const GARBAGE_BYTES_MAX: usize = 1_400;
 
 /// Starts a task that sends datagrams at the fault's rate, until it is aborted or the fault's time is up.
 pub(super) fn begin(
-    world: &World,
+    testbed: &Testbed,
     spec: &FaultSpec,
     length: Duration,
     rng: &mut SmallRng,
-) -> io::Result<(String, AbortHandle)> {
-    let switch = world.net.switch().ok_or_else(|| io::Error::other("the run has no network namespaces"))?;
+) -> io::Result<(ReportNote, AbortHandle)> {
+    let switch =
+        testbed.net.packet_switch().ok_or_else(|| io::Error::other("the run has no network namespaces"))?;
     let rate = spec.rate.map_or(1, |rate| rate.sample_integer(rng)).max(1);
     let between = Duration::from_secs(1) / u32::try_from(rate).unwrap_or(u32::MAX);
     let endpoints: Vec<SocketAddr> =
-        world.cluster.running().into_iter().map(|node| world.cluster.gossip(node)).collect();
-    let (forger, mut rng) = (switch.forger(), SmallRng::from_rng(rng));
+        testbed.cluster.running().into_iter().map(|node| testbed.cluster.gossip(node)).collect();
+    let (packet_injector, mut rng) = (switch.packet_injector(), SmallRng::from_rng(rng));
     let attack = tokio::spawn(async move {
         let attack = async {
             let socket = UdpSocket::bind("0.0.0.0:0").await?;
             let mut ticks = tokio::time::interval(between);
             loop {
                 ticks.tick().await;
-                if !send_one(&socket, &forger, &endpoints, &mut rng).await {
+                if !send_one(&socket, &packet_injector, &endpoints, &mut rng).await {
                     return io::Result::Ok(());
                 }
             }
@@ -47,12 +49,17 @@ pub(super) fn begin(
 }
 
 /// Returns false if there is no node to send to.
-async fn send_one(socket: &UdpSocket, forger: &Forger, endpoints: &[SocketAddr], rng: &mut SmallRng) -> bool {
+async fn send_one(
+    socket: &UdpSocket,
+    packet_injector: &PacketInjector,
+    endpoints: &[SocketAddr],
+    rng: &mut SmallRng,
+) -> bool {
     let Some(endpoint) = endpoints.choose(rng) else { return false };
-    let captured = forger.captured_gossip();
+    let captured = packet_injector.captured_gossip();
     match (rng.random_range(0..3), captured.choose(rng)) {
-        (0, Some(packet)) => forger.inject(packet).await,
-        (1, Some(packet)) => forger.inject(&forge(packet, rng)).await,
+        (0, Some(packet)) => packet_injector.inject(packet).await,
+        (1, Some(packet)) => packet_injector.inject(&forge(packet, rng)).await,
         _ => {
             let mut garbage = vec![0; rng.random_range(0..GARBAGE_BYTES_MAX)];
             rng.fill(garbage.as_mut_slice());
@@ -78,9 +85,9 @@ fn forge(packet: &[u8], rng: &mut SmallRng) -> Vec<u8> {
 }
 
 /// Reports how many datagrams the nodes rejected.
-pub(super) async fn end(world: &World) -> String {
+pub(super) async fn end(testbed: &Testbed) -> ReportNote {
     let mut dropped = 0;
-    for (_, admin) in world.poller().nodes {
+    for (_, admin) in testbed.poller().nodes {
         let page = get(admin, "/metrics").await.unwrap_or_default();
         dropped += metric(&page, "leasehold_cluster_gossip_dropped_total", "").unwrap_or(0);
     }

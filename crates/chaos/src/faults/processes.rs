@@ -2,18 +2,18 @@
 
 use rustix::process::Signal;
 
-use super::nodes;
+use super::{ReportNote, node_indexes};
 use crate::history::{Event, Fault, FaultPhase};
 use crate::net::Host;
-use crate::record::Record;
-use crate::world::{World, name};
+use crate::recorder::HistoryRecorder;
+use crate::testbed::{Testbed, name};
 
 /// Kills all targets with SIGKILL.
-pub(super) fn kill(world: &mut World, targets: &[Host]) -> String {
+pub(super) fn kill(testbed: &mut Testbed, targets: &[Host]) -> ReportNote {
     for host in targets {
         match host {
-            Host::Node(node) => world.cluster.kill(*node),
-            Host::Edge(edge) => world.kill_edge(*edge),
+            Host::Node(node) => testbed.cluster.kill(*node),
+            Host::Edge(edge) => testbed.kill_edge(*edge),
             Host::Harness => {}
         }
     }
@@ -21,11 +21,11 @@ pub(super) fn kill(world: &mut World, targets: &[Host]) -> String {
 }
 
 /// Starts the targets that are not running.
-pub(super) fn start(world: &mut World, targets: &[Host]) -> String {
+pub(super) fn start(testbed: &mut Testbed, targets: &[Host]) -> ReportNote {
     for host in targets {
         match host {
-            Host::Node(node) if !world.cluster.running().contains(node) => world.cluster.restart(*node),
-            Host::Edge(edge) if world.edge(*edge).is_none() => world.start_edge(*edge),
+            Host::Node(node) if !testbed.cluster.running().contains(node) => testbed.cluster.restart(*node),
+            Host::Edge(edge) if testbed.edge(*edge).is_none() => testbed.start_edge(*edge),
             Host::Node(_) | Host::Edge(_) | Host::Harness => {}
         }
     }
@@ -33,12 +33,12 @@ pub(super) fn start(world: &mut World, targets: &[Host]) -> String {
 }
 
 /// Suspends the targets with SIGSTOP.
-pub(super) fn suspend(world: &mut World, targets: &[Host]) -> String {
+pub(super) fn suspend(testbed: &mut Testbed, targets: &[Host]) -> ReportNote {
     for host in targets {
         match host {
-            Host::Node(node) => world.cluster.pause(*node),
+            Host::Node(node) => testbed.cluster.pause(*node),
             Host::Edge(edge) => {
-                if let Some(edge) = world.edge(*edge) {
+                if let Some(edge) = testbed.edge(*edge) {
                     edge.pause();
                 }
             }
@@ -48,12 +48,12 @@ pub(super) fn suspend(world: &mut World, targets: &[Host]) -> String {
     "SIGSTOP".to_owned()
 }
 
-pub(super) fn resume(world: &mut World, targets: &[Host]) -> String {
+pub(super) fn resume(testbed: &mut Testbed, targets: &[Host]) -> ReportNote {
     for host in targets {
         match host {
-            Host::Node(node) => world.cluster.resume(*node),
+            Host::Node(node) => testbed.cluster.resume(*node),
             Host::Edge(edge) => {
-                if let Some(edge) = world.edge(*edge) {
+                if let Some(edge) = testbed.edge(*edge) {
                     edge.signal(Signal::CONT);
                 }
             }
@@ -64,22 +64,22 @@ pub(super) fn resume(world: &mut World, targets: &[Host]) -> String {
 }
 
 /// Starts killed nodes with empty directories: they join as new ones.
-pub(super) fn replace(world: &mut World, targets: &[Host]) -> String {
-    for node in nodes(targets) {
-        world.cluster.wipe(node);
-        world.cluster.restart(node);
+pub(super) fn replace(testbed: &mut Testbed, targets: &[Host]) -> ReportNote {
+    for node in node_indexes(targets) {
+        testbed.cluster.wipe(node);
+        testbed.cluster.restart(node);
     }
     "with an empty directory".to_owned()
 }
 
 /// Restarts each node gracefully, and waits until it is ready before it restarts the next.
-pub(super) async fn rolling_restart(world: &mut World, record: &Record) -> String {
+pub(super) async fn rolling_restart(testbed: &mut Testbed, recorder: &HistoryRecorder) -> ReportNote {
     let mut unclean = Vec::new();
-    for node in world.cluster.running() {
+    for node in testbed.cluster.running() {
         let write = |phase, note: String| {
             let (name, target) = ("restart".to_owned(), name(Host::Node(node)));
-            record.write(&Event::Fault(Fault {
-                at: record.now_ns(),
+            recorder.write(&Event::Fault(Fault {
+                at: recorder.now_ns(),
                 name,
                 target,
                 phase,
@@ -88,12 +88,12 @@ pub(super) async fn rolling_restart(world: &mut World, record: &Record) -> Strin
             }));
         };
         write(FaultPhase::Begin, "SIGTERM".to_owned());
-        let status = world.cluster.stop(node).await;
+        let status = testbed.cluster.stop(node).await;
         if !status.success() {
             unclean.push(format!("node-{node}: {status}"));
         }
-        world.cluster.restart(node);
-        world.cluster.wait_until_ready(node).await;
+        testbed.cluster.restart(node);
+        testbed.cluster.wait_until_ready(node).await;
         write(FaultPhase::End, String::new());
     }
     if unclean.is_empty() { "all exited cleanly".to_owned() } else { unclean.join("; ") }

@@ -5,53 +5,65 @@
 use std::io;
 use std::time::Duration;
 
-use super::{nodes, processes};
+use super::{ReportNote, node_indexes, processes};
 use crate::check::region_changes::REGION_CHANGE;
 use crate::history::{Event, Fault, FaultPhase};
 use crate::kit::Deadline;
 use crate::net::Host;
-use crate::record::Record;
-use crate::world::World;
+use crate::recorder::HistoryRecorder;
+use crate::testbed::Testbed;
 
 /// How long a command is repeated, and how long the change may take afterwards.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Decommissions the nodes one after the other.
-pub(super) async fn remove(world: &mut World, record: &Record, targets: &[Host]) -> io::Result<String> {
-    let change = Change::begin(world, record, targets);
-    for node in nodes(targets) {
-        run_cli(world, targets, &["decommission", &format!("n{node}")]).await?;
-        world.cluster.kill(node);
+pub(super) async fn remove(
+    testbed: &mut Testbed,
+    recorder: &HistoryRecorder,
+    targets: &[Host],
+) -> io::Result<ReportNote> {
+    let change = Change::begin(testbed, recorder, targets);
+    for node in node_indexes(targets) {
+        run_cli(testbed, targets, &["decommission", &format!("n{node}")]).await?;
+        testbed.cluster.kill(node);
     }
-    change.end(world, record).await?;
+    change.end(testbed, recorder).await?;
     Ok("decommissioned".to_owned())
 }
 
 /// Kills the nodes, and gives up their data.
-pub(super) async fn retire(world: &mut World, record: &Record, targets: &[Host]) -> io::Result<String> {
-    let change = Change::begin(world, record, targets);
-    processes::kill(world, targets);
-    run_cli(world, targets, &["members", "retire-region", &change.region, "--yes"]).await?;
-    change.end(world, record).await?;
+pub(super) async fn retire(
+    testbed: &mut Testbed,
+    recorder: &HistoryRecorder,
+    targets: &[Host],
+) -> io::Result<ReportNote> {
+    let change = Change::begin(testbed, recorder, targets);
+    processes::kill(testbed, targets);
+    run_cli(testbed, targets, &["members", "retire-region", &change.region, "--yes"]).await?;
+    change.end(testbed, recorder).await?;
     Ok("kill -9, then retired".to_owned())
 }
 
 /// Starts the nodes with empty directories.
-pub(super) async fn add(world: &mut World, record: &Record, targets: &[Host]) -> io::Result<String> {
-    let change = Change::begin(world, record, targets);
-    processes::replace(world, targets);
-    change.end(world, record).await?;
+pub(super) async fn add(
+    testbed: &mut Testbed,
+    recorder: &HistoryRecorder,
+    targets: &[Host],
+) -> io::Result<ReportNote> {
+    let change = Change::begin(testbed, recorder, targets);
+    processes::replace(testbed, targets);
+    change.end(testbed, recorder).await?;
     Ok("added again with new nodes".to_owned())
 }
 
 /// Repeats a command at a node of another region until it succeeds.
-async fn run_cli(world: &World, targets: &[Host], arguments: &[&str]) -> io::Result<()> {
-    let node = world.cluster.running().into_iter().find(|node| !targets.contains(&Host::Node(*node)));
+async fn run_cli(testbed: &Testbed, targets: &[Host], arguments: &[&str]) -> io::Result<()> {
+    let node = testbed.cluster.running().into_iter().find(|node| !targets.contains(&Host::Node(*node)));
     let node = node.ok_or_else(|| io::Error::other("no node of another region is running"))?;
     let deadline = Deadline::after(TIMEOUT);
     loop {
-        let mut cli_command = world.cluster.operation(node, arguments);
+        let mut cli_command = testbed.cluster.operation(node, arguments);
         let output = tokio::task::spawn_blocking(move || cli_command.output()).await??;
         if output.status.success() {
             return Ok(());
@@ -70,16 +82,16 @@ struct Change {
 }
 
 impl Change {
-    fn begin(world: &World, record: &Record, targets: &[Host]) -> Self {
-        let region = targets.first().and_then(|host| world.region(*host)).unwrap_or_default().to_owned();
-        let change = Self { region, completed_before: completed_changes(world) };
-        change.write(record, FaultPhase::Begin);
+    fn begin(testbed: &Testbed, recorder: &HistoryRecorder, targets: &[Host]) -> Self {
+        let region = targets.first().and_then(|host| testbed.region(*host)).unwrap_or_default().to_owned();
+        let change = Self { region, completed_before: completed_changes(testbed) };
+        change.write(recorder, FaultPhase::Begin);
         change
     }
 
-    async fn end(self, world: &World, record: &Record) -> io::Result<()> {
+    async fn end(self, testbed: &Testbed, recorder: &HistoryRecorder) -> io::Result<()> {
         let deadline = Deadline::after(TIMEOUT);
-        while completed_changes(world) == self.completed_before {
+        while completed_changes(testbed) == self.completed_before {
             if deadline.passed() {
                 let region = &self.region;
                 return Err(io::Error::other(format!(
@@ -88,16 +100,22 @@ impl Change {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.write(record, FaultPhase::End);
+        self.write(recorder, FaultPhase::End);
         Ok(())
     }
 
-    fn write(&self, record: &Record, phase: FaultPhase) {
+    fn write(&self, recorder: &HistoryRecorder, phase: FaultPhase) {
         let (name, target) = (REGION_CHANGE.to_owned(), format!("region-{}", self.region));
-        record.write(&Event::Fault(Fault { at: record.now_ns(), name, target, phase, ..Fault::default() }));
+        recorder.write(&Event::Fault(Fault {
+            at: recorder.now_ns(),
+            name,
+            target,
+            phase,
+            ..Fault::default()
+        }));
     }
 }
 
-fn completed_changes(world: &World) -> usize {
-    (0..world.scenario.topology.nodes).map(|node| world.cluster.carry_overs(node)).sum()
+fn completed_changes(testbed: &Testbed) -> usize {
+    (0..testbed.scenario.topology.nodes).map(|node| testbed.cluster.carry_overs(node)).sum()
 }

@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::nodes;
+use super::{ReportNote, node_indexes};
 use crate::kit::disk::newest_segment;
 use crate::net::Host;
-use crate::world::World;
+use crate::testbed::Testbed;
 
 /// Time for a stopped node's system calls to finish.
 const QUIESCE: Duration = Duration::from_millis(50);
@@ -16,11 +16,11 @@ const QUIESCE: Duration = Duration::from_millis(50);
 const HEADER_BYTES_MAX: usize = 512;
 
 /// Kills the nodes and cuts their newest log segments to half of what was written.
-pub(super) fn truncate_log(world: &mut World, targets: &[Host]) -> io::Result<String> {
+pub(super) fn truncate_log(testbed: &mut Testbed, targets: &[Host]) -> io::Result<ReportNote> {
     let mut lost = 0;
-    for node in nodes(targets) {
-        world.cluster.kill(node);
-        let segment = newest_segment(&world.cluster.data(node));
+    for node in node_indexes(targets) {
+        testbed.cluster.kill(node);
+        let segment = newest_segment(&testbed.cluster.data(node));
         let bytes = fs::read(&segment)?;
         // Segments are preallocated with zeros.
         let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
@@ -32,33 +32,33 @@ pub(super) fn truncate_log(world: &mut World, targets: &[Host]) -> io::Result<St
 }
 
 /// Copies the nodes' data directories at one instant, as a volume snapshot does.
-pub(super) async fn copy_volume(world: &mut World, targets: &[Host]) -> io::Result<String> {
-    for node in nodes(targets) {
-        world.cluster.pause(node);
+pub(super) async fn copy_volume(testbed: &mut Testbed, targets: &[Host]) -> io::Result<ReportNote> {
+    for node in node_indexes(targets) {
+        testbed.cluster.pause(node);
         tokio::time::sleep(QUIESCE).await;
-        mirror(&world.cluster.data(node), &copy_of(world, node))?;
-        world.cluster.resume(node);
+        mirror(&testbed.cluster.data(node), &copy_of(testbed, node))?;
+        testbed.cluster.resume(node);
     }
     Ok("its volume is copied".to_owned())
 }
 
 /// Kills the nodes and starts them on the copies. A node that another fault has killed stays down.
-pub(super) fn restore_volume(world: &mut World, targets: &[Host]) -> io::Result<String> {
-    for node in nodes(targets) {
-        let was_running = world.cluster.running().contains(&node);
+pub(super) fn restore_volume(testbed: &mut Testbed, targets: &[Host]) -> io::Result<ReportNote> {
+    for node in node_indexes(targets) {
+        let was_running = testbed.cluster.running().contains(&node);
         if was_running {
-            world.cluster.kill(node);
+            testbed.cluster.kill(node);
         }
-        mirror(&copy_of(world, node), &world.cluster.data(node))?;
+        mirror(&copy_of(testbed, node), &testbed.cluster.data(node))?;
         if was_running {
-            world.cluster.restart(node);
+            testbed.cluster.restart(node);
         }
     }
     Ok("kill -9, and a start on the copy".to_owned())
 }
 
-fn copy_of(world: &World, node: usize) -> PathBuf {
-    world.cluster.data(node).with_extension("copy")
+fn copy_of(testbed: &Testbed, node: usize) -> PathBuf {
+    testbed.cluster.data(node).with_extension("copy")
 }
 
 /// Replaces the contents of `to`, which may be a mount point, with those of `from`.

@@ -6,9 +6,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use super::nodes;
+use super::{ReportNote, node_indexes};
 use crate::net::Host;
-use crate::world::World;
+use crate::testbed::Testbed;
 
 /// The default period of a cgroup's CPU quota.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -17,9 +17,9 @@ const PERIOD: Duration = Duration::from_millis(100);
 struct Throttled(Vec<Pid>);
 
 /// Throttles the nodes until the task is aborted. A node that is restarted meanwhile runs freely.
-pub(super) fn begin(world: &World, targets: &[Host], stopped: Duration) -> (String, AbortHandle) {
-    let pid = |node| Pid::from_raw(world.cluster.process_id(node)?.try_into().ok()?);
-    let mut throttled = Throttled(nodes(targets).filter_map(pid).collect());
+pub(super) fn begin(testbed: &Testbed, targets: &[Host], stopped: Duration) -> (ReportNote, AbortHandle) {
+    let pid = |node| Pid::from_raw(testbed.cluster.process_id(node)?.try_into().ok()?);
+    let mut throttled = Throttled(node_indexes(targets).filter_map(pid).collect());
     let task = tokio::spawn(async move {
         while !throttled.0.is_empty() {
             throttled.signal(Signal::STOP);

@@ -12,9 +12,8 @@ pub(crate) enum Event {
     Run(Run),
     Rules(Rules),
     Check(Check),
-    /// An outcome that was looked up afterwards.
     #[serde(rename = "log")]
-    Resolved(Resolved),
+    OutcomeLookup(OutcomeLookup),
     Fault(Fault),
     State(State),
     Phase(Phase),
@@ -41,11 +40,11 @@ pub(crate) struct Run {
     #[serde(default)]
     pub(crate) machine: String,
     /// By how many millionths the owners' clocks may run faster than the load generator's, the slew to wall time included.
-    #[serde(default = "clock_ppm")]
-    pub(crate) clock_ppm: u64,
+    #[serde(default = "clock_drift_ppm", rename = "clock_ppm")]
+    pub(crate) clock_drift_ppm: u64,
     /// How long a holder may still spend leased tokens after it is cut off.
-    #[serde(default = "lease_ns")]
-    pub(crate) lease_ns: u64,
+    #[serde(default = "lease_lifetime_ns", rename = "lease_ns")]
+    pub(crate) lease_lifetime_ns: u64,
     /// How long a leader may still grant after it loses its quorum.
     #[serde(default = "leader_lease_ns")]
     pub(crate) leader_lease_ns: u64,
@@ -59,8 +58,8 @@ pub(crate) struct Run {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) memory_max: Option<u64>,
     /// The bound on a process's open file descriptors. `None`: not checked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) descriptors_max: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "descriptors_max")]
+    pub(crate) open_fds_max: Option<u64>,
     #[serde(default, rename = "hold")]
     pub(crate) expectations: Thresholds,
     /// The kinds of fault that must occur, or the run is inconclusive.
@@ -85,7 +84,8 @@ pub(crate) struct Run {
 pub(crate) enum Mode {
     /// The scenario's limits and steady loads on a few keys.
     #[default]
-    Scenario,
+    #[serde(rename = "scenario")]
+    ScenarioLoads,
     /// The user's rules, with many short-lived keys. A request has one line for each rule that it matches.
     UserRules,
     /// The same, against endpoints whose processes and faults the harness cannot see.
@@ -102,17 +102,17 @@ impl Default for Run {
             started: String::new(),
             began_unix_ns: None,
             machine: String::new(),
-            clock_ppm: clock_ppm(),
-            lease_ns: lease_ns(),
+            clock_drift_ppm: clock_drift_ppm(),
+            lease_lifetime_ns: lease_lifetime_ns(),
             leader_lease_ns: leader_lease_ns(),
             failover_max_ns: failover_max_ns(),
             failover_p50_ns: None,
             memory_max: None,
-            descriptors_max: None,
+            open_fds_max: None,
             expectations: Thresholds::default(),
             faults: Vec::new(),
             must_reach: Vec::new(),
-            mode: Mode::Scenario,
+            mode: Mode::ScenarioLoads,
             healthy_latency_ns_max: healthy_latency_ns_max(),
             warnings: Vec::new(),
         }
@@ -143,12 +143,12 @@ const fn healthy_latency_ns_max() -> u64 {
 }
 
 /// A slew of 0.1 %, plus the drift of two hardware clocks.
-const fn clock_ppm() -> u64 {
+const fn clock_drift_ppm() -> u64 {
     1_200
 }
 
 /// A lease's five seconds, plus the margin for clocks.
-const fn lease_ns() -> u64 {
+const fn lease_lifetime_ns() -> u64 {
     5_500_000_000
 }
 
@@ -166,11 +166,11 @@ const fn failover_max_ns() -> u64 {
 pub(crate) struct Rules {
     pub(crate) version: u64,
     /// Just before they were sent: the earliest time at which a node can have used them.
-    #[serde(default)]
-    pub(crate) pushed: u64,
+    #[serde(default, rename = "pushed")]
+    pub(crate) sent_at: u64,
     /// When every process was known to use them, if ever.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) in_force: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "in_force")]
+    pub(crate) in_force_at: Option<u64>,
     pub(crate) limits: Vec<Limit>,
 }
 
@@ -239,7 +239,7 @@ impl Limit {
     }
 
     /// No fixed window starts between two multiples of this since 1970.
-    pub(crate) fn window_grid_ns(&self) -> u64 {
+    pub(crate) fn window_alignment_ns(&self) -> u64 {
         if self.calendar { self.period_ns.min(CALENDAR_GRID_NS) } else { self.period_ns }
     }
 }
@@ -308,7 +308,7 @@ pub(crate) struct Check {
     pub(crate) tries: u32,
     /// Whether the caller gave up early on purpose. A missing response then says nothing about the server.
     #[serde(default, skip_serializing_if = "is_false", rename = "hasty")]
-    pub(crate) abandoned: bool,
+    pub(crate) gave_up_early: bool,
 }
 
 const fn once() -> u32 {
@@ -327,7 +327,8 @@ pub(crate) enum Outcome {
     Allowed,
     OverLimit,
     /// Another rule refused the request, so this counter was not charged, or was refunded.
-    DeniedByOther,
+    #[serde(rename = "denied_by_other")]
+    DeniedByOtherRule,
     /// The server could not decide. The request may have been charged.
     Unavailable,
     /// No answer. It may have been charged.
@@ -350,7 +351,7 @@ pub(crate) enum Source {
 /// The true outcome of an unanswered or undecided check, from the owners' reply caches. A check without such a line is not
 /// counted as a charge.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Resolved {
+pub(crate) struct OutcomeLookup {
     /// When it was looked up. Any charge happened before.
     pub(crate) at: u64,
     /// The request id.
@@ -417,8 +418,8 @@ pub(crate) struct State {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) memory: Option<u64>,
     /// Open descriptors: its connections and some files.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) descriptors: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "descriptors")]
+    pub(crate) open_fds: Option<u64>,
 }
 
 /// A replica.
@@ -472,7 +473,7 @@ pub(crate) enum PhaseName {
     Steady,
     /// The load has stopped, and unknown outcomes are looked up.
     #[serde(rename = "quiet")]
-    Lookups,
+    OutcomeLookups,
     End,
 }
 

@@ -4,31 +4,32 @@ use std::collections::HashMap;
 
 /// An interned string, valid only in the history that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Name(u32);
+pub(crate) struct Interned(u32);
 
 #[derive(Debug, Default)]
-pub(crate) struct Names {
+pub(crate) struct Interner {
     texts: Vec<Box<str>>,
-    found: HashMap<Box<str>, Name>,
+    found: HashMap<Box<str>, Interned>,
 }
 
-impl Names {
-    pub(super) fn intern(&mut self, text: &str) -> Name {
+impl Interner {
+    pub(super) fn intern(&mut self, text: &str) -> Interned {
         if let Some(known) = self.find(text) {
             return known;
         }
-        let name =
-            Name(u32::try_from(self.texts.len()).expect("a run has fewer names than checks fit in memory"));
+        let name = Interned(
+            u32::try_from(self.texts.len()).expect("a run has fewer names than checks fit in memory"),
+        );
         self.texts.push(text.into());
         self.found.insert(text.into(), name);
         name
     }
 
-    pub(super) fn find(&self, text: &str) -> Option<Name> {
+    pub(super) fn find(&self, text: &str) -> Option<Interned> {
         self.found.get(text).copied()
     }
 
-    pub(super) fn text(&self, name: Name) -> &str {
+    pub(super) fn text(&self, name: Interned) -> &str {
         usize::try_from(name.0).ok().and_then(|index| self.texts.get(index)).map_or("", AsRef::as_ref)
     }
 }

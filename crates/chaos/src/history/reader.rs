@@ -93,7 +93,7 @@ fn event(text: &str, line: u64) -> Result<Event, ReadError> {
         "run" => fields(text, line, name).map(Event::Run),
         "rules" => fields(text, line, name).map(Event::Rules),
         "check" => fields(text, line, name).map(Event::Check),
-        "log" => fields(text, line, name).map(Event::Resolved),
+        "log" => fields(text, line, name).map(Event::OutcomeLookup),
         "fault" => fields(text, line, name).map(Event::Fault),
         "state" => fields(text, line, name).map(Event::State),
         "phase" => fields(text, line, name).map(Event::Phase),

@@ -1,25 +1,26 @@
 //! Histories round-trip, and errors name their location.
 
-use super::sample::{SECOND, allowed, fault, limit, phase, unanswered_check};
+use super::fixtures::{SECOND, allowed, fault, per_second_limit, phase, unanswered_check};
 use super::*;
 
+/// In the file, the steady phase is spelled `calm` and an endpoint `door`.
 fn every_event() -> Vec<Event> {
     vec![
         Event::Run(Run { scenario: "kill".to_owned(), must_reach: vec!["x".to_owned()], ..Run::default() }),
         Event::Rules(Rules {
             version: 1,
-            in_force: Some(0),
-            limits: vec![limit("a", 10)],
+            in_force_at: Some(0),
+            limits: vec![per_second_limit("a", 10)],
             ..Rules::default()
         }),
         phase(0, PhaseName::Faults),
         Event::Check(allowed(5, 1)),
         Event::Check(unanswered_check(6, 1, "r1")),
-        Event::Resolved(Resolved {
+        Event::OutcomeLookup(OutcomeLookup {
             at: 9,
             id: "r1".to_owned(),
             charged: vec!["shop/a=x".to_owned()],
-            ..Resolved::default()
+            ..OutcomeLookup::default()
         }),
         fault(7, "kill", "node-1", FaultPhase::Once),
         Event::State(State {
@@ -84,11 +85,14 @@ fn a_history_in_memory_knows_every_name() {
     let keys: Vec<&str> = history.keys(call.keys).iter().map(|key| history.text(*key)).collect();
     assert_eq!(keys, ["shop/a=x"]);
     assert_eq!(history.text(call.endpoint), "node-1");
-    let found = &history.resolved[&call.id.expect("it has an id")];
+    let found = &history.looked_up_outcomes[&call.id.expect("it has an id")];
     assert_eq!((found.at, found.charged.as_slice()), (9, history.keys(call.keys)));
     let limit = history.limit(history.keys(call.keys)[0], &history.rules[0]).expect("its limit");
     assert_eq!((limit.amount, limit.period_ns), (10, SECOND));
-    assert_eq!((history.began(PhaseName::Faults), history.began(PhaseName::Steady)), (Some(0), None));
+    assert_eq!(
+        (history.phase_start(PhaseName::Faults), history.phase_start(PhaseName::Steady)),
+        (Some(0), None)
+    );
     assert_eq!(history.end(), 8);
 }
 
@@ -97,7 +101,7 @@ fn unknown_fields_and_empty_lines_are_ignored() {
     let lines =
         with_third_line("\n{\"later\":1,\"event\":\"phase\",\"at\":3,\"name\":\"calm\",\"why\":[]}\n\n");
     let history = History::read_from(lines.as_bytes(), "h").expect("a good history");
-    assert_eq!(history.began(PhaseName::Steady), Some(3));
+    assert_eq!(history.phase_start(PhaseName::Steady), Some(3));
 }
 
 #[test]

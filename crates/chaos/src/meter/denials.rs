@@ -70,7 +70,7 @@ pub(super) fn false_denials(
 }
 
 fn latest_charge_time(call: &Call) -> u64 {
-    let late = if call.is_undecided() { LATE_CHARGE_NS } else { 0 };
+    let late = if call.is_degraded_or_unanswered() { LATE_CHARGE_NS } else { 0 };
     call.returned.unwrap_or(call.invoked).saturating_add(late)
 }
 
@@ -127,7 +127,7 @@ impl<'a> Usage<'a> {
             return u64::try_from(self.level.0.div_ceil(u128::from(period))).unwrap_or(u64::MAX);
         }
         // How long ago the owner's current window can have begun at most.
-        let aligned = !self.limit.calendar || self.limit.window_grid_ns() == period;
+        let aligned = !self.limit.calendar || self.limit.window_alignment_ns() == period;
         let began = self.began_unix_ns.filter(|_| aligned);
         let into_window =
             began.map(|began| began.saturating_add(now).saturating_sub(CLOCK_SKEW_NS_MAX) % period);

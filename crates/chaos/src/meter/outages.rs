@@ -21,11 +21,14 @@ pub(super) fn faults(history: &History) -> Vec<Period> {
         outages(history, history.calls.iter())
     } else {
         let begun = history.faults.iter().filter(|fault| fault.phase != FaultPhase::End);
-        begun.map(|fault| fault.at..=history.ended(fault)).collect()
+        begun.map(|fault| fault.at..=history.fault_end(fault)).collect()
     };
     faults.sort_by_key(|fault| *fault.start());
     faults.dedup_by_key(|fault| *fault.start());
-    faults.iter().map(|fault| *fault.start()..=fault.end().saturating_add(history.run.lease_ns)).collect()
+    faults
+        .iter()
+        .map(|fault| *fault.start()..=fault.end().saturating_add(history.run.lease_lifetime_ns))
+        .collect()
 }
 
 /// The longest outage of these calls after each fault that caused one. An outage counts for the last fault that overlaps it.
@@ -47,9 +50,9 @@ pub(super) fn failovers_ms(
 }
 
 fn outages<'a>(history: &History, calls: impl Iterator<Item = &'a Call>) -> Vec<Period> {
-    let affected = calls.filter(|call| !call.abandoned).filter_map(|call| {
+    let affected = calls.filter(|call| !call.gave_up_early).filter_map(|call| {
         let end = call.returned.unwrap_or(call.invoked);
-        (call.is_undecided() || end - call.invoked > history.run.healthy_latency_ns_max)
+        (call.is_degraded_or_unanswered() || end - call.invoked > history.run.healthy_latency_ns_max)
             .then_some((call.invoked, end))
     });
     let mut affected: Vec<(u64, u64)> = affected.collect();

@@ -142,8 +142,8 @@ impl Switch {
     }
 
     /// A handle for replaying captured packets.
-    pub(crate) fn forger(&self) -> Forger {
-        Forger(Arc::clone(&self.shared))
+    pub(crate) fn packet_injector(&self) -> PacketInjector {
+        PacketInjector(Arc::clone(&self.shared))
     }
 
     fn plug(&mut self, host: Host, address: Ipv4Addr, device: Arc<Tun>) {
@@ -157,9 +157,9 @@ impl Switch {
 
 /// Injects packets with any source address.
 #[derive(Clone, Debug)]
-pub(crate) struct Forger(Arc<Shared>);
+pub(crate) struct PacketInjector(Arc<Shared>);
 
-impl Forger {
+impl PacketInjector {
     /// Recently captured gossip packets, oldest first.
     pub(crate) fn captured_gossip(&self) -> Vec<Vec<u8>> {
         self.0.captured_gossip.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()

@@ -1,9 +1,11 @@
 //! Plots the cumulative distribution of failover times.
+//!
+//! The CSS class `bound` is a dashed threshold line, `warn` red text and `end` right-aligned text.
 
 use leasehold_plot::{begin, finish, nice_step, put};
 
-use super::measure::Measures;
-use super::panel::{Panel, Scale, Time, duration, to_f64};
+use super::measure::RunStats;
+use super::panel::{Panel, Scale, TimeAxis, duration, to_f64};
 use crate::history::History;
 
 const SIZE: (f64, f64) = (640.0, 300.0);
@@ -12,11 +14,11 @@ const LABEL_WIDTH: f64 = 180.0;
 const MS: u64 = 1_000_000;
 
 /// Draws the distribution; `None` when no owner was killed.
-pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
-    let kills = measures.failovers.len() + measures.unfinished_failovers;
-    let slowest = *measures.failovers.last()?;
+pub(super) fn draw(history: &History, run_stats: &RunStats) -> Option<String> {
+    let kills = run_stats.failovers.len() + run_stats.unfinished_failovers;
+    let slowest = *run_stats.failovers.last()?;
     let length = slowest.max(history.run.failover_max_ns).saturating_mul(11) / 10;
-    let time = Time { left: 64.0, right: SIZE.0 - 40.0, length };
+    let time = TimeAxis { left: 64.0, right: SIZE.0 - 40.0, length };
     let panel = Panel { time, top: 84.0, height: 150.0, scale: Scale::Linear(100.0) };
     let title = "Failover time";
     let mut svg = begin(title, SIZE, "");
@@ -34,8 +36,8 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
         put(&mut svg, format_args!("<text class=\"warn end\" x=\"{:.1}\" y=\"229\">{what}</text>", x - 5.0));
     }
     // The CSS classes `l1` and `s1` give the line and its markers the same colour.
-    panel.line(&mut svg, "l1", &steps(measures, kills, time));
-    let median = measures.failover_p50().unwrap_or(slowest);
+    panel.line(&mut svg, "l1", &steps(run_stats, kills, time));
+    let median = run_stats.failover_p50().unwrap_or(slowest);
     for (at, share, what) in [(median, 50.0, "p50"), (slowest, 100.0, "max")] {
         let (x, y) = (time.x(at), panel.y(share));
         put(&mut svg, format_args!("<circle class=\"s1\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\"/>"));
@@ -52,17 +54,17 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
 }
 
 /// The points of a step curve with one step per kill.
-fn steps(measures: &Measures, kills: usize, time: Time) -> Vec<(f64, f64)> {
+fn steps(run_stats: &RunStats, kills: usize, time: TimeAxis) -> Vec<(f64, f64)> {
     let share = |over: usize| 100.0 * to_f64(over as u64) / to_f64(kills as u64);
     let mut points = vec![(time.x(0), 0.0)];
-    for (before, ns) in measures.failovers.iter().enumerate() {
+    for (before, ns) in run_stats.failovers.iter().enumerate() {
         points.extend([(time.x(*ns), share(before)), (time.x(*ns), share(before + 1))]);
     }
-    points.push((time.right, share(measures.failovers.len())));
+    points.push((time.right, share(run_stats.failovers.len())));
     points
 }
 
-fn axis(svg: &mut String, time: Time, y: f64) {
+fn axis(svg: &mut String, time: TimeAxis, y: f64) {
     let step = nice_step(time.length / MS, 8);
     for ms in (0..=time.length / MS / step).map(|tick| tick * step) {
         let x = time.x(ms * MS);

@@ -20,7 +20,7 @@ struct Row<'a> {
 pub(super) fn rows(history: &History) -> Vec<Vec<String>> {
     let all = grouped(history);
     let cells = |Row { fault, targets, ended }: &Row<'_>| {
-        let lasted = match history.ended(fault).saturating_sub(fault.at) {
+        let lasted = match history.fault_end(fault).saturating_sub(fault.at) {
             0 => "–".to_owned(),
             lasted => duration(lasted),
         };
@@ -59,7 +59,7 @@ fn grouped(history: &History) -> Vec<Row<'_>> {
 mod tests {
     use super::*;
     use crate::history::Event;
-    use crate::history::sample::{SECOND, history};
+    use crate::history::fixtures::{SECOND, history_10_per_second};
 
     #[test]
     fn a_fault_on_several_targets_is_one_row_with_its_end_note() {
@@ -67,7 +67,7 @@ mod tests {
             let (name, target, note) = ("cut".to_owned(), target.to_owned(), note.to_owned());
             Event::Fault(Fault { at, name, target, phase, note, ..Fault::default() })
         };
-        let mut cut = history();
+        let mut cut = history_10_per_second();
         for target in ["node-0", "node-1"] {
             cut = cut.with(cut_event(SECOND, target, FaultPhase::Begin, "both ways"));
             cut = cut.with(cut_event(3 * SECOND, target, FaultPhase::End, "5 packets were lost"));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::undershoot::{calls_by_key, undershoot};
 use crate::check::{PeakUsage, failovers, peak_usage, undecided_when_steady};
-use crate::history::{Call, History, Mode, Name, Outcome, PhaseName, Source, State};
+use crate::history::{Call, History, Interned, Mode, Outcome, PhaseName, Source, State};
 
 /// The source of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,13 +76,13 @@ impl Unanswered {
     fn of(history: &History) -> Self {
         let mut found = Self::default();
         let unanswered = |call: &&Call| matches!(call.outcome, Outcome::Unavailable | Outcome::Unknown);
-        let ids: BTreeSet<Name> =
+        let ids: BTreeSet<Interned> =
             history.calls.iter().filter(unanswered).filter_map(|call| call.id).collect();
         for id in ids {
-            let count = match history.resolved.get(&id) {
+            let count = match history.looked_up_outcomes.get(&id) {
                 None => &mut found.unknown,
-                Some(resolved) if resolved.refused => &mut found.refused,
-                Some(resolved) if resolved.charged.is_empty() => &mut found.absent,
+                Some(lookup) if lookup.refused => &mut found.refused,
+                Some(lookup) if lookup.charged.is_empty() => &mut found.absent,
                 Some(_) => &mut found.charged,
             };
             *count += 1;
@@ -93,7 +93,7 @@ impl Unanswered {
 
 /// Times are in nanoseconds.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Measures {
+pub(crate) struct RunStats {
     pub(crate) checks: usize,
     pub(crate) allowed: usize,
     pub(crate) over_limit: usize,
@@ -123,11 +123,11 @@ pub(crate) struct Measures {
     pub(crate) latency: [Option<Latency>; 3],
 }
 
-impl Measures {
+impl RunStats {
     pub(crate) fn of(history: &History) -> Self {
         let count = |outcome| history.calls.iter().filter(|call| call.outcome == outcome).count();
         let mut by = BTreeMap::new();
-        for call in history.unabandoned_calls() {
+        for call in history.awaited_calls() {
             *by.entry(DecidedBy::of(call)).or_default() += 1;
         }
         let peak_usage = peak_usage(history);
@@ -150,7 +150,7 @@ impl Measures {
             fullest,
             failovers,
             unfinished_failovers,
-            stall: if history.run.mode == Mode::Scenario { longest_stall(history) } else { 0 },
+            stall: if history.run.mode == Mode::ScenarioLoads { longest_stall(history) } else { 0 },
             exact,
             undershoot,
             leased: at_end(history, |state| state.lease_totals.map(|lease_totals| lease_totals.granted))
@@ -175,7 +175,7 @@ impl Measures {
 /// Sums the last value that each process reported.
 fn at_end(history: &History, number: fn(&State) -> Option<u64>) -> Option<u64> {
     let mut last: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for state in &history.states {
+    for state in &history.process_states {
         let Some(now) = number(state) else { continue };
         let known = last.entry(&state.node).or_insert((state.at, now));
         if state.at >= known.0 {
@@ -189,7 +189,7 @@ fn failovers_by_kill(history: &History) -> (Vec<u64>, usize) {
     let mut kills: BTreeMap<u64, Option<u64>> = BTreeMap::new();
     for failover in failovers(history) {
         let slowest = kills.entry(failover.at).or_insert(Some(0));
-        *slowest = slowest.zip(failover.after).map(|(before, after)| before.max(after));
+        *slowest = slowest.zip(failover.took_ns).map(|(before, after)| before.max(after));
     }
     let mut times: Vec<u64> = kills.values().flatten().copied().collect();
     times.sort_unstable();
@@ -198,9 +198,9 @@ fn failovers_by_kill(history: &History) -> (Vec<u64>, usize) {
 
 fn latency(history: &History) -> [Option<Latency>; 3] {
     let first_fault = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
-    let steady = history.began(PhaseName::Steady).unwrap_or(u64::MAX);
+    let steady = history.phase_start(PhaseName::Steady).unwrap_or(u64::MAX);
     let between = |from: u64, to: u64| {
-        let inside = history.unabandoned_calls().filter(|call| (from..to).contains(&call.invoked));
+        let inside = history.awaited_calls().filter(|call| (from..to).contains(&call.invoked));
         Latency::of(inside.filter_map(|call| Some(call.returned? - call.invoked)).collect())
     };
     [between(0, first_fault.min(steady)), between(first_fault, steady), between(steady, u64::MAX)]
@@ -223,7 +223,7 @@ fn longest_stall(history: &History) -> u64 {
                     || call.returned.is_some_and(|returned| returned > pair[0]);
                 // An unanswered call has no known end, so it counts only if it was sent during the stall.
                 let until = call.returned.unwrap_or(call.invoked);
-                open && !call.abandoned && call.invoked < pair[1] && until > pair[0]
+                open && !call.gave_up_early && call.invoked < pair[1] && until > pair[0]
             };
             let first = calls.iter().filter(waited).map(|call| call.invoked.max(pair[0])).min();
             longest = longest.max(pair[1] - first.unwrap_or(pair[1]));
@@ -235,25 +235,39 @@ fn longest_stall(history: &History) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::{MS, SECOND, allowed, fault, history, phase, unanswered_check};
-    use crate::history::{Check, Event, Fault, FaultPhase, LeaseTotals, Resolved};
+    use crate::history::fixtures::{
+        MS, SECOND, allowed, fault, history_10_per_second, phase, unanswered_check,
+    };
+    use crate::history::{Check, Event, Fault, FaultPhase, LeaseTotals, OutcomeLookup};
 
     #[test]
     fn a_key_stalls_while_it_has_requests_but_no_decision() {
-        let idle = history().with_checks([allowed(0, 1), allowed(9 * SECOND, 1)]);
-        assert_eq!(Measures::of(&idle).stall, 0);
+        let idle = history_10_per_second().with_checks([allowed(0, 1), allowed(9 * SECOND, 1)]);
+        assert_eq!(RunStats::of(&idle).stall, 0);
         let waited = Check { returned: Some(3 * SECOND), ..allowed(SECOND, 1) };
-        assert_eq!(Measures::of(&history().with_checks([allowed(0, 1), waited])).stall, 2 * SECOND);
-        let lost =
-            history().with_checks([allowed(0, 1), unanswered_check(SECOND, 1, "r"), allowed(5 * SECOND, 1)]);
-        assert_eq!(Measures::of(&lost).stall, 4 * SECOND);
+        assert_eq!(
+            RunStats::of(&history_10_per_second().with_checks([allowed(0, 1), waited])).stall,
+            2 * SECOND
+        );
+        let lost = history_10_per_second().with_checks([
+            allowed(0, 1),
+            unanswered_check(SECOND, 1, "r"),
+            allowed(5 * SECOND, 1),
+        ]);
+        assert_eq!(RunStats::of(&lost).stall, 4 * SECOND);
         // Neither an earlier unanswered call nor the time after the load extends a stall.
-        let idle =
-            history().with_checks([unanswered_check(0, 1, "r"), allowed(SECOND, 1), allowed(5 * SECOND, 1)]);
-        assert_eq!(Measures::of(&idle).stall, 0);
-        let stopped =
-            history().with_checks([allowed(0, 1), unanswered_check(SECOND, 1, "r"), allowed(9 * SECOND, 1)]);
-        assert_eq!(Measures::of(&stopped.with(phase(2 * SECOND, PhaseName::Lookups))).stall, 0);
+        let idle = history_10_per_second().with_checks([
+            unanswered_check(0, 1, "r"),
+            allowed(SECOND, 1),
+            allowed(5 * SECOND, 1),
+        ]);
+        assert_eq!(RunStats::of(&idle).stall, 0);
+        let stopped = history_10_per_second().with_checks([
+            allowed(0, 1),
+            unanswered_check(SECOND, 1, "r"),
+            allowed(9 * SECOND, 1),
+        ]);
+        assert_eq!(RunStats::of(&stopped.with(phase(2 * SECOND, PhaseName::OutcomeLookups))).stall, 0);
     }
 
     #[test]
@@ -264,20 +278,22 @@ mod tests {
             returned: Some(SECOND + after),
             ..allowed(SECOND, 1)
         };
-        let history = history().with(Event::Fault(kill)).with_checks([on("x", 5 * MS), on("y", 700 * MS)]);
-        let measures = Measures::of(&history);
-        assert_eq!((measures.failovers.as_slice(), measures.unfinished_failovers), (&[700 * MS][..], 0));
-        assert_eq!(measures.failover_p50(), Some(700 * MS));
+        let history = history_10_per_second()
+            .with(Event::Fault(kill))
+            .with_checks([on("x", 5 * MS), on("y", 700 * MS)]);
+        let run_stats = RunStats::of(&history);
+        assert_eq!((run_stats.failovers.as_slice(), run_stats.unfinished_failovers), (&[700 * MS][..], 0));
+        assert_eq!(run_stats.failover_p50(), Some(700 * MS));
     }
 
     #[test]
     fn unanswered_requests_are_counted_by_their_true_outcome() {
         let found = |id: &str, charged: &[&str], refused| {
             let charged = charged.iter().map(|key| (*key).to_owned()).collect();
-            Event::Resolved(Resolved { at: 9, id: id.to_owned(), charged, refused })
+            Event::OutcomeLookup(OutcomeLookup { at: 9, id: id.to_owned(), charged, refused })
         };
         let ids = ["charged", "refused", "absent", "unknown", "unknown too"];
-        let asked = history().with_checks(ids.map(|id| unanswered_check(5, 1, id)));
+        let asked = history_10_per_second().with_checks(ids.map(|id| unanswered_check(5, 1, id)));
         // A successful retry does not remove the request from the count.
         let again = Check { id: Some("charged".to_owned()), ..allowed(8, 1) };
         let history = asked
@@ -286,24 +302,24 @@ mod tests {
             .with(found("refused", &[], true))
             .with(found("absent", &[], false));
         let expected = Unanswered { charged: 1, refused: 1, absent: 1, unknown: 2 };
-        assert_eq!(Measures::of(&history).unanswered, expected);
+        assert_eq!(RunStats::of(&history).unanswered, expected);
     }
 
     #[test]
     fn abandoned_calls_do_not_affect_availability() {
-        let abandoned = Check { abandoned: true, ..unanswered_check(5, 1, "r") };
-        let measures = Measures::of(&history().with_checks([abandoned, allowed(6, 1)]));
-        assert_eq!((measures.count(DecidedBy::Undecided), measures.count(DecidedBy::Owner)), (0, 1));
+        let gave_up_early = Check { gave_up_early: true, ..unanswered_check(5, 1, "r") };
+        let run_stats = RunStats::of(&history_10_per_second().with_checks([gave_up_early, allowed(6, 1)]));
+        assert_eq!((run_stats.count(DecidedBy::Undecided), run_stats.count(DecidedBy::Owner)), (0, 1));
     }
 
     #[test]
     fn latency_is_split_by_phase() {
         let took = |at, ns| Check { returned: Some(at + ns), ..allowed(at, 1) };
-        let history = history()
+        let history = history_10_per_second()
             .with(fault(10, "kill", "n", FaultPhase::Once))
             .with(phase(20, PhaseName::Steady))
             .with_checks([took(5, 1), took(12, 7), took(13, 9), took(30, 2)]);
-        let latency = Measures::of(&history).latency.map(|latency| latency.map(|latency| latency.max));
+        let latency = RunStats::of(&history).latency.map(|latency| latency.map(|latency| latency.max));
         assert_eq!(latency, [Some(1), Some(9), Some(2)]);
     }
 
@@ -313,11 +329,11 @@ mod tests {
             let lease_totals = Some(LeaseTotals { granted, wasted: 1, ..LeaseTotals::default() });
             Event::State(State { at, node: node.to_owned(), lease_totals, ..State::default() })
         };
-        let history = history()
+        let history = history_10_per_second()
             .with(lease_totals(1, "n1", 5))
             .with(lease_totals(2, "n1", 7))
             .with(lease_totals(2, "n2", 1));
-        let measures = Measures::of(&history.with_checks([allowed(1, 1)]));
-        assert_eq!((measures.leased, measures.wasted, measures.hops), (8, 2, None));
+        let run_stats = RunStats::of(&history.with_checks([allowed(1, 1)]));
+        assert_eq!((run_stats.leased, run_stats.wasted, run_stats.hops), (8, 2, None));
     }
 }

@@ -3,10 +3,10 @@
 use leasehold_plot::escape;
 
 use super::html::{HEAD, element, table};
-use super::measure::{Latency, Measures, SOURCES, Unanswered};
+use super::measure::{Latency, RunStats, SOURCES, Unanswered};
 use super::panel::duration;
 use super::{Report, failover, faults, rules, timeline};
-use crate::check::{Checked, reached};
+use crate::check::{CheckResults, reached};
 use crate::history::{History, Mode};
 use crate::meter::RuleStats;
 
@@ -74,8 +74,8 @@ fn millis(ms: Option<u64>) -> String {
 }
 
 /// The HTML that follows a run's verdict.
-pub(super) fn details(history: &History, rule_stats: &[RuleStats], checked: &Checked) -> String {
-    let (run, measures) = (&history.run, Measures::of(history));
+pub(super) fn details(history: &History, rule_stats: &[RuleStats], checked: &CheckResults) -> String {
+    let (run, run_stats) = (&history.run, RunStats::of(history));
     let about = format!(
         "{}. Started {}, {} long. Leasehold {}; {}.",
         run.topology,
@@ -102,7 +102,7 @@ pub(super) fn details(history: &History, rule_stats: &[RuleStats], checked: &Che
     page += &format!("<dl>\n{legend}</dl>\n");
     page += &rules::draw(history);
     page += &timeline::draw(history);
-    page += &failover::draw(history, &measures).unwrap_or_default();
+    page += &failover::draw(history, &run_stats).unwrap_or_default();
     if !history.faults.is_empty() {
         page += &(element("h3", "Faults")
             + &table(&["at", "fault", "target", "for", "effect"], 5, faults::rows(history)));
@@ -112,13 +112,13 @@ pub(super) fn details(history: &History, rule_stats: &[RuleStats], checked: &Che
     });
     page += &(element("h3", "Invariants") + &table(&["name", "statement", "violations"], 2, invariants));
     let phases = ["before the first fault", "during faults and recovery", "steady state"];
-    let latencies = phases.into_iter().zip(measures.latency).filter_map(|(phase, latency)| {
+    let latencies = phases.into_iter().zip(run_stats.latency).filter_map(|(phase, latency)| {
         let Latency { p50, p99, max } = latency?;
         let phase = if history.faults.is_empty() && phase == phases[0] { "from the start" } else { phase };
         Some(vec![phase.to_owned(), duration(p50), duration(p99), duration(max)])
     });
     page += &(element("h3", "Latency") + &table(&["phase", "p50", "p99", "max"], 1, latencies));
-    page + &element("h3", "Totals") + &table(&["figure", "value"], 1, totals(history, &measures))
+    page + &element("h3", "Totals") + &table(&["figure", "value"], 1, totals(history, &run_stats))
 }
 
 fn rule_row(rule: &RuleStats) -> Vec<String> {
@@ -135,44 +135,44 @@ fn rule_row(rule: &RuleStats) -> Vec<String> {
     ]
 }
 
-fn totals(history: &History, measures: &Measures) -> Vec<Vec<String>> {
+fn totals(history: &History, run_stats: &RunStats) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     let mut row = |name: &str, value: String| rows.push(vec![name.to_owned(), value]);
-    let checks = measures.checks as u64;
+    let checks = run_stats.checks as u64;
     row(
         "decisions: all, allowed, over the limit",
-        format!("{checks}, {}, {}", measures.allowed, measures.over_limit),
+        format!("{checks}, {}, {}", run_stats.allowed, run_stats.over_limit),
     );
-    row("overshoot without fail-open admissions, in tokens", measures.overshoot.to_string());
-    if let Some((peak_usage, key)) = &measures.fullest {
+    row("overshoot without fail-open admissions, in tokens", run_stats.overshoot.to_string());
+    if let Some((peak_usage, key)) = &run_stats.fullest {
         row(
             "closest to its bound, in tokens at once",
             format!("{} of {} ({key})", peak_usage.largest_burst, peak_usage.burst_allowed),
         );
     }
-    row("undershoot: refused, of what exact buckets admit", share(measures.undershoot, measures.exact));
-    if history.run.mode == Mode::Scenario {
-        row("failover of the slowest key: p50, max", failovers(measures));
-        row("longest stall of a key", duration(measures.stall));
+    row("undershoot: refused, of what exact buckets admit", share(run_stats.undershoot, run_stats.exact));
+    if history.run.mode == Mode::ScenarioLoads {
+        row("failover of the slowest key: p50, max", failovers(run_stats));
+        row("longest stall of a key", duration(run_stats.stall));
     }
-    row("leased tokens wasted", share(measures.wasted, measures.leased));
-    let (undecided, steady) = measures.undecided_when_steady;
+    row("leased tokens wasted", share(run_stats.wasted, run_stats.leased));
+    let (undecided, steady) = run_stats.undecided_when_steady;
     row("undecided in the steady state", share(undecided as u64, steady as u64));
-    if let Some(hops) = measures.hops {
+    if let Some(hops) = run_stats.hops {
         row(
             "calls from lease holders to owners, per 1,000 decisions",
             or_dash(hops.saturating_mul(1_000).checked_div(checks)),
         );
     }
-    if measures.unanswered != Unanswered::default() {
-        let Unanswered { charged, refused, absent, unknown } = measures.unanswered;
+    if run_stats.unanswered != Unanswered::default() {
+        let Unanswered { charged, refused, absent, unknown } = run_stats.unanswered;
         row(
             "no response, then looked up: charged, refused, absent, unknown",
             format!("{charged}, {refused}, {absent}, {unknown}"),
         );
     }
     for by in SOURCES {
-        row(&format!("decided by: {}", by.name()), share(measures.count(by) as u64, checks));
+        row(&format!("decided by: {}", by.name()), share(run_stats.count(by) as u64, checks));
     }
     let states: Vec<String> = reached::reached(history).into_iter().collect();
     if !states.is_empty() {
@@ -181,8 +181,8 @@ fn totals(history: &History, measures: &Measures) -> Vec<Vec<String>> {
     rows
 }
 
-fn failovers(measures: &Measures) -> String {
-    match (measures.failover_p50(), measures.failovers.last(), measures.unfinished_failovers) {
+fn failovers(run_stats: &RunStats) -> String {
+    match (run_stats.failover_p50(), run_stats.failovers.last(), run_stats.unfinished_failovers) {
         (Some(p50), Some(max), 0) => format!("{}, {}", duration(p50), duration(*max)),
         (Some(p50), ..) => format!("{}, never", duration(p50)),
         (None, _, 0) => "–".to_owned(),

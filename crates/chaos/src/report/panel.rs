@@ -1,4 +1,6 @@
 //! One panel of a time plot: its coordinates, frame and ticks.
+//!
+//! The CSS class `lane` is a panel's background, `name` its title and `left` a label to its left.
 
 use leasehold_plot::{nice_step, put};
 
@@ -8,14 +10,14 @@ const TICKS_MAX: u64 = 12;
 
 /// The horizontal time axis.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Time {
+pub(super) struct TimeAxis {
     pub(super) left: f64,
     pub(super) right: f64,
     /// The length of the run in nanoseconds.
     pub(super) length: u64,
 }
 
-impl Time {
+impl TimeAxis {
     pub(super) fn x(&self, at: u64) -> f64 {
         let share = at.min(self.length) as f64 / self.length.max(1) as f64;
         self.left + share * (self.right - self.left)
@@ -57,7 +59,7 @@ pub(super) enum Scale {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Panel {
-    pub(super) time: Time,
+    pub(super) time: TimeAxis,
     pub(super) top: f64,
     pub(super) height: f64,
     pub(super) scale: Scale,
@@ -74,7 +76,7 @@ impl Panel {
 
     /// Draws the background, the title and labelled grid lines.
     pub(super) fn frame(&self, svg: &mut String, name: &str, ticks: &[(f64, String)]) {
-        let Self { time: Time { left, right, .. }, top, height, .. } = *self;
+        let Self { time: TimeAxis { left, right, .. }, top, height, .. } = *self;
         let width = right - left;
         put(
             svg,

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use leasehold_plot::{begin, escape, finish, put};
 
-use super::panel::{Time, to_f64};
+use super::panel::{TimeAxis, to_f64};
 use super::timeline::{TIME_AXIS_X_RANGE, WIDTH, merge_intervals, stacked_bars};
 use crate::history::{Call, FaultPhase, History, Outcome};
 use crate::meter::{counters, failed_open};
@@ -29,17 +29,18 @@ fn series(call: &Call) -> usize {
     match call.outcome {
         Outcome::Allowed if failed_open(call) => 2,
         Outcome::Allowed => 0,
-        Outcome::OverLimit | Outcome::DeniedByOther => 1,
+        Outcome::OverLimit | Outcome::DeniedByOtherRule => 1,
         Outcome::Unavailable => 3,
         Outcome::Unknown => 4,
     }
 }
 
 pub(super) fn draw(history: &History) -> String {
-    let time = Time { left: TIME_AXIS_X_RANGE.0, right: TIME_AXIS_X_RANGE.1, length: history.end().max(1) };
+    let time =
+        TimeAxis { left: TIME_AXIS_X_RANGE.0, right: TIME_AXIS_X_RANGE.1, length: history.end().max(1) };
     let mut rules: Vec<(String, Vec<(&Call, usize)>)> = Vec::new();
     for ((domain, rule), counters) in counters(history) {
-        let calls = counters.into_iter().flat_map(|(.., calls)| calls).filter(|call| !call.abandoned);
+        let calls = counters.into_iter().flat_map(|(.., calls)| calls).filter(|call| !call.gave_up_early);
         rules.push((escape(&format!("{domain}/{rule}")), calls.map(|call| (call, series(call))).collect()));
     }
     if rules.len() > PANELS_MAX {
@@ -48,7 +49,7 @@ pub(super) fn draw(history: &History) -> String {
     }
     let begun = history.faults.iter().filter(|fault| fault.phase != FaultPhase::End);
     let shades =
-        merge_intervals(begun.map(|fault| (time.x(fault.at), time.x(history.ended(fault)))).collect());
+        merge_intervals(begun.map(|fault| (time.x(fault.at), time.x(history.fault_end(fault)))).collect());
     let top = |index: usize| TOP + to_f64(index as u64) * (HEIGHT + GAP);
     let bottom = top(rules.len()) - GAP;
     let title =

@@ -1,7 +1,9 @@
 //! Tests reports of normal, unusual and broken histories.
 
 use super::*;
-use crate::history::sample::{SECOND, allowed, fault, limit, over_limit, phase, unanswered_check};
+use crate::history::fixtures::{
+    SECOND, allowed, fault, over_limit, per_second_limit, phase, unanswered_check,
+};
 use crate::history::{Check, Event, Fault, FaultPhase, PhaseName, Rules, Run, Source};
 
 fn run(scenario: &str, seed: u64) -> Vec<Event> {
@@ -9,15 +11,15 @@ fn run(scenario: &str, seed: u64) -> Vec<Event> {
         scenario: scenario.to_owned(),
         seed,
         product_version: "abc".to_owned(),
-        clock_ppm: 0,
+        clock_drift_ppm: 0,
         ..Run::default()
     };
     vec![
         Event::Run(run),
         Event::Rules(Rules {
             version: 1,
-            in_force: Some(0),
-            limits: vec![limit("a", 10)],
+            in_force_at: Some(0),
+            limits: vec![per_second_limit("a", 10)],
             ..Rules::default()
         }),
     ]

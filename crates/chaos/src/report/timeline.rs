@@ -1,14 +1,15 @@
 //! Plots a run over time: faults, usage against the bound, decision sources and latency.
 //!
-//! `s1` to `s5` and `l1` to `l4` are the CSS classes of series and their lines.
+//! `s1` to `s5` and `l1` to `l4` are the CSS classes of series and their lines. `window` and `bound` are dashed lines, `soft` is
+//! grey and `warn` red.
 
 use crate::kit::bound::burst_levels;
 use leasehold_plot::{begin, escape, finish, put};
 
 use super::measure::{DecidedBy, Latency, SOURCES};
-use super::panel::{Panel, Scale, Time, linear_ticks, to_f64};
+use super::panel::{Panel, Scale, TimeAxis, linear_ticks, to_f64};
 use crate::check::charges::charges;
-use crate::check::spans::spans;
+use crate::check::spans::constant_bound_spans;
 use crate::history::{Call, FaultPhase, History, PhaseName};
 
 pub(super) const WIDTH: f64 = 960.0;
@@ -27,7 +28,8 @@ const BAR: f64 = 8.0;
 
 /// Draws a run.
 pub(super) fn draw(history: &History) -> String {
-    let time = Time { left: TIME_AXIS_X_RANGE.0, right: TIME_AXIS_X_RANGE.1, length: history.end().max(1) };
+    let time =
+        TimeAxis { left: TIME_AXIS_X_RANGE.0, right: TIME_AXIS_X_RANGE.1, length: history.end().max(1) };
     let rows = rows(history);
     let first = TOP + to_f64(rows.len() as u64) * ROW + GAP;
     let tops = [first, first + HEIGHT + GAP, first + 2.0 * (HEIGHT + GAP)];
@@ -69,7 +71,7 @@ fn rows(history: &History) -> Vec<String> {
 }
 
 /// Draws a row for each kind of fault, and shades all panels while any fault is active.
-fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bottom: f64) {
+fn faults(svg: &mut String, history: &History, time: TimeAxis, rows: &[String], bottom: f64) {
     let row_y = |index: usize| TOP + to_f64(index as u64) * ROW;
     let (left, right) = (time.left, time.right);
     for (index, row) in rows.iter().enumerate() {
@@ -82,7 +84,7 @@ fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bott
     for fault in history.faults.iter().filter(|fault| fault.phase != FaultPhase::End) {
         let index = rows.iter().position(|row| *row == fault.name).unwrap_or(rows.len().saturating_sub(1));
         let (y, x) = (row_y(index), time.x(fault.at));
-        let width = (time.x(history.ended(fault)) - x).max(2.0);
+        let width = (time.x(history.fault_end(fault)) - x).max(2.0);
         let what = escape(format!("{} {} {}", fault.name, fault.target, fault.note).trim());
         let size = format!("x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"10\" rx=\"1\"");
         put(svg, format_args!("<rect class=\"warn\" {size}><title>{what}</title></rect>"));
@@ -109,15 +111,15 @@ pub(super) fn merge_intervals(mut intervals: Vec<(f64, f64)>) -> Vec<(f64, f64)>
     merged
 }
 
-fn phases(svg: &mut String, history: &History, time: Time, bottom: f64) {
+fn phases(svg: &mut String, history: &History, time: TimeAxis, bottom: f64) {
     let names = [
         (PhaseName::Faults, "faults"),
         (PhaseName::Recovery, "recovery"),
         (PhaseName::Steady, "steady"),
-        (PhaseName::Lookups, "look-ups"),
+        (PhaseName::OutcomeLookups, "look-ups"),
     ];
     for (phase, name) in names {
-        let Some(at) = history.began(phase) else { continue };
+        let Some(at) = history.phase_start(phase) else { continue };
         let x = time.x(at);
         put(
             svg,
@@ -135,7 +137,7 @@ struct Bins {
 }
 
 impl Bins {
-    fn of(time: Time, width: f64) -> Self {
+    fn of(time: TimeAxis, width: f64) -> Self {
         let mut count = 1;
         while to_f64(count) * width < time.right - time.left {
             count += 1;
@@ -159,14 +161,15 @@ impl Bins {
 }
 
 /// Plots the usage of the fullest counter as a share of its bound.
-fn usage_plot(history: &History, time: Time, top: f64) -> Plot {
+fn usage_plot(history: &History, time: TimeAxis, top: f64) -> Plot {
     let bins = Bins::of(time, POINT);
     let mut fullest = vec![0.0_f64; bins.count];
     for (key, operations) in charges(history) {
-        // A span is a period with a constant bound. A burst level is the tokens admitted beyond the refill.
-        for span in spans(history, key) {
+        // A burst level is the tokens admitted beyond the refill.
+        for span in constant_bound_spans(history, key) {
             let inside = operations.iter().filter(|op| span.from <= op.invoked && op.returned <= span.to);
-            let most = to_f64(span.bound.burst) * (1.0 + to_f64(span.bound.over_ppm) / 1e6);
+            let max_overshoot = to_f64(span.bound.over_ppm) / 1e6;
+            let most = to_f64(span.bound.burst) * (1.0 + max_overshoot);
             for (at, units) in burst_levels(&inside.copied().collect::<Vec<_>>(), span.bound) {
                 let share = 100.0 * to_f64(units) / most.max(1.0);
                 let highest = &mut fullest[bins.bin(at)];
@@ -195,11 +198,11 @@ fn usage_plot(history: &History, time: Time, top: f64) -> Plot {
 }
 
 /// Decisions per second by their source.
-fn sources_plot(history: &History, time: Time, top: f64) -> Plot {
+fn sources_plot(history: &History, time: TimeAxis, top: f64) -> Plot {
     let series: Vec<_> =
         ["s1", "s2", "s3", "s4", "s5"].into_iter().zip(SOURCES.map(DecidedBy::name)).collect();
     let calls = history
-        .unabandoned_calls()
+        .awaited_calls()
         .map(|call| (call, SOURCES.iter().position(|by| *by == DecidedBy::of(call)).unwrap_or(0)));
     let (panel, ticks, svg) = stacked_bars(time, (top, HEIGHT), &series, &calls.collect::<Vec<_>>());
     (panel, "Decisions per second, by source", ticks, svg)
@@ -207,7 +210,7 @@ fn sources_plot(history: &History, time: Time, top: f64) -> Plot {
 
 /// Calls per second as stacked bars with a legend. Each call comes with its index in `series`, which has classes and names.
 pub(super) fn stacked_bars(
-    time: Time,
+    time: TimeAxis,
     (top, height): (f64, f64),
     series: &[(&str, &str)],
     calls: &[(&Call, usize)],
@@ -246,10 +249,10 @@ pub(super) fn stacked_bars(
 }
 
 /// Plots the p50, p99 and maximum latency of each bin.
-fn latencies(history: &History, time: Time, top: f64) -> Plot {
+fn latencies(history: &History, time: TimeAxis, top: f64) -> Plot {
     let bins = Bins::of(time, BAR);
     let mut answers: Vec<Vec<u64>> = vec![Vec::new(); bins.count];
-    for call in history.unabandoned_calls() {
+    for call in history.awaited_calls() {
         if let Some(returned) = call.returned {
             answers[bins.bin(call.invoked)].push(returned - call.invoked);
         }

@@ -5,8 +5,8 @@ use leasehold_limit::rules::parse;
 
 use super::settings::NODES_PER_REGION;
 use super::{
-    EndpointKind, FaultKind, FaultSpec, LimitSpec, LoadSpec, Parameter, Phases, Scenario, Target, Topology,
-    yaml,
+    EndpointKind, FaultKind, FaultSpec, LimitSpec, LoadSpec, NumberOrRange, Phases, Scenario, Target,
+    Topology, rules_yaml,
 };
 use crate::check::reached::STATES;
 use crate::workload::RATE_MAX;
@@ -105,7 +105,7 @@ fn check_limit(limits: &[LimitSpec]) -> Result<(), FieldError> {
     if limit.burst.is_some() && !limit.has_burst() {
         return mistake(field("burst"), "only buckets have a burst", "leave it out");
     }
-    let errors = parse("rules", &yaml(limits), &KeySecret::new([0; 16])).err().unwrap_or_default();
+    let errors = parse("rules", &rules_yaml(limits), &KeySecret::new([0; 16])).err().unwrap_or_default();
     errors.into_iter().next().map_or(Ok(()), |error| {
         mistake(field(error.field.rsplit('.').next().unwrap_or_default()), error.message, error.fix)
     })
@@ -165,7 +165,7 @@ fn check_expectations(scenario: &Scenario) -> Result<(), FieldError> {
         ("failover_p50_ms", expectations.failover_p50_ms, true),
         ("failover_max_ms", expectations.failover_max_ms, false),
         ("memory_max_mib", expectations.memory_max_mib, false),
-        ("clock_ppm", expectations.clock_ppm, false),
+        ("clock_ppm", expectations.clock_drift_ppm, false),
     ];
     for (name, value, needs_load) in bounded {
         in_range(format!("expect.{name}"), value.unwrap_or(0), 0, 1_000_000)?;
@@ -292,12 +292,12 @@ fn check_region_change(
 
 fn check_numbers(number: usize, fault: &FaultSpec) -> Result<(), FieldError> {
     let field = |name: &str| format!("fault[{number}].{name}");
-    let within = |name: &str, parameter: Option<Parameter>, least: f64, most: f64| {
-        let (from, to) = parameter.map_or((least, most), Parameter::bounds);
+    let within = |name: &str, parameter: Option<NumberOrRange>, least: f64, most: f64| {
+        let (from, to) = parameter.map_or((least, most), NumberOrRange::bounds);
         if !(least <= from && from <= to && to <= most) {
             return mistake(
                 field(name),
-                format!("{:?} is out of range", Parameter::Between([from, to])),
+                format!("{:?} is out of range", NumberOrRange::Between([from, to])),
                 format!("write {least} to {most}, as one number or as [min, max]"),
             );
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::Rng;
 use serde::{Deserialize, Deserializer};
 
-use super::Need;
+use super::Capability;
 
 /// A fault that is injected once or repeatedly.
 #[derive(Clone, Debug, Deserialize)]
@@ -16,35 +16,35 @@ pub(crate) struct FaultSpec {
     /// Resolved to processes each time the fault starts.
     pub(crate) target: Option<Target>,
     /// When the fault first starts, counted from the start of the fault phase.
-    pub(crate) at_s: Parameter,
+    pub(crate) at_s: NumberOrRange,
     /// The interval between starts. `None`: the fault is injected once.
-    pub(crate) every_s: Option<Parameter>,
+    pub(crate) every_s: Option<NumberOrRange>,
     /// How long it lasts.
-    pub(crate) for_s: Option<Parameter>,
+    pub(crate) for_s: Option<NumberOrRange>,
     /// For `cut`: the direction, seen from the target. `None`: both.
     pub(crate) one_way: Option<OneWay>,
     /// For `clock-step`: the size of the step.
-    pub(crate) seconds: Option<Parameter>,
+    pub(crate) seconds: Option<NumberOrRange>,
     /// For `clock-drift`: the rate error.
-    pub(crate) percent: Option<Parameter>,
+    pub(crate) percent: Option<NumberOrRange>,
     /// For `slow-disk`: the delay added to each sync.
-    pub(crate) sync_ms: Option<Parameter>,
+    pub(crate) sync_ms: Option<NumberOrRange>,
     /// For `slow-link`: the bandwidth.
-    pub(crate) kbit_per_s: Option<Parameter>,
+    pub(crate) kbit_per_s: Option<NumberOrRange>,
     /// For `throttle`: how much of every 100 ms the node is stopped.
-    pub(crate) stopped_ms: Option<Parameter>,
+    pub(crate) stopped_ms: Option<NumberOrRange>,
     /// For `flood` and `gossip-attack`: requests or datagrams per second.
-    pub(crate) rate: Option<Parameter>,
+    pub(crate) rate: Option<NumberOrRange>,
     /// For `bad-network`: the share of packets that are lost.
-    pub(crate) loss_percent: Option<Parameter>,
+    pub(crate) loss_percent: Option<NumberOrRange>,
     /// The share that arrive twice.
-    pub(crate) duplicate_percent: Option<Parameter>,
+    pub(crate) duplicate_percent: Option<NumberOrRange>,
     /// The share that later packets overtake.
-    pub(crate) reorder_percent: Option<Parameter>,
+    pub(crate) reorder_percent: Option<NumberOrRange>,
     /// The one-way delay.
-    pub(crate) delay_ms: Option<Parameter>,
+    pub(crate) delay_ms: Option<NumberOrRange>,
     /// The maximum random extra delay.
-    pub(crate) jitter_ms: Option<Parameter>,
+    pub(crate) jitter_ms: Option<NumberOrRange>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -127,13 +127,13 @@ impl FaultKind {
     }
 
     /// What the machine must provide for it.
-    pub(crate) const fn need(self) -> Option<Need> {
+    pub(crate) const fn required_capability(self) -> Option<Capability> {
         match self {
-            Self::BadNetwork | Self::SlowLink | Self::GossipAttack => Some(Need::Namespaces),
-            Self::ClockStep | Self::ClockDrift => Some(Need::Libfaketime),
-            Self::DiskFull => Some(Need::Mount),
-            Self::SyncFails | Self::SlowDisk | Self::PowerLoss => Some(Need::CCompiler),
-            Self::Cut => Some(Need::Linux),
+            Self::BadNetwork | Self::SlowLink | Self::GossipAttack => Some(Capability::Namespaces),
+            Self::ClockStep | Self::ClockDrift => Some(Capability::Libfaketime),
+            Self::DiskFull => Some(Capability::Mount),
+            Self::SyncFails | Self::SlowDisk | Self::PowerLoss => Some(Capability::CCompiler),
+            Self::Cut => Some(Capability::Linux),
             Self::Kill
             | Self::Stop
             | Self::FlipByte
@@ -252,14 +252,14 @@ pub(crate) enum OneWay {
 /// A fixed number, or a range to sample from.
 #[derive(Clone, Copy, PartialEq, Deserialize)]
 #[serde(untagged, expecting = "expected a number, or [min, max]")]
-pub(crate) enum Parameter {
+pub(crate) enum NumberOrRange {
     Whole(i64),
     Exact(f64),
     /// An inclusive range.
     Between([f64; 2]),
 }
 
-impl Parameter {
+impl NumberOrRange {
     /// The minimum and the maximum.
     #[expect(clippy::cast_precision_loss, reason = "a scenario's numbers are small")]
     pub(crate) const fn bounds(self) -> (f64, f64) {
@@ -292,7 +292,7 @@ impl Parameter {
     }
 }
 
-impl fmt::Debug for Parameter {
+impl fmt::Debug for NumberOrRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (least, most) = self.bounds();
         if least.total_cmp(&most).is_ne() { write!(f, "[{least}, {most}]") } else { write!(f, "{least}") }

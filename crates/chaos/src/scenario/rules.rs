@@ -49,12 +49,12 @@ impl LimitSpec {
     }
 
     /// This limit with the amount that the `push-rules` fault gives it.
-    pub(crate) fn with_other_amount(&self) -> Self {
+    pub(crate) fn with_changed_amount(&self) -> Self {
         Self { amount: self.other_amount.unwrap_or(self.amount), ..self.clone() }
     }
 
     /// Its description in the history.
-    pub(crate) fn describe(&self) -> Limit {
+    pub(crate) fn history_limit(&self) -> Limit {
         Limit {
             domain: DOMAIN.to_owned(),
             name: self.name.clone(),
@@ -79,7 +79,7 @@ impl LimitSpec {
 }
 
 /// The rule file of these limits.
-pub(crate) fn yaml(limits: &[LimitSpec]) -> String {
+pub(crate) fn rules_yaml(limits: &[LimitSpec]) -> String {
     let mut text = format!("domain: {DOMAIN}\nlimits:\n");
     for limit in limits {
         let LimitSpec { name, amount, period_s, algorithm, on_unavailable, .. } = limit;

@@ -75,9 +75,9 @@ impl Scenario {
         self.phases.faults_s = settings.duration.map_or(self.phases.faults_s, |length| length.as_secs());
         if settings.user_rules && !self.loads.is_empty() {
             // The other expectations apply to the loads that are replaced.
-            let Expectations { clock_ppm, memory_max_mib, descriptors_max, .. } = self.expectations;
+            let Expectations { clock_drift_ppm, memory_max_mib, open_fds_max, .. } = self.expectations;
             self.expectations =
-                Expectations { clock_ppm, memory_max_mib, descriptors_max, ..Expectations::default() };
+                Expectations { clock_drift_ppm, memory_max_mib, open_fds_max, ..Expectations::default() };
             (self.limits, self.loads) = (Vec::new(), Vec::new());
         }
         self.expectations.false_denials_max =

@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// Uses former field names, which must still parse: `trouble_s` for `faults_s`, `doors` for `endpoints`.
 const SMALL: &str = r#"
 about = "One node is killed."
 topology = { nodes = 3, edges = 1 }
@@ -128,16 +129,16 @@ fn every_scenario_that_comes_with_the_harness_can_be_read_and_has_a_history_of_i
         let happens = |fault: usize| planned.iter().any(|one| one.fault == fault);
         assert!((0..scenario.faults.len()).all(happens), "{name}: a fault never comes: {planned:?}");
     }
-    assert!(SHORT.iter().all(|name| Scenario::named(name).is_ok()));
+    assert!(SHORT_SUITE.iter().all(|name| Scenario::named(name).is_ok()));
 }
 
 #[test]
 fn every_scenario_has_valid_rules() {
     for name in Scenario::expand("all") {
         let scenario = Scenario::named(name).unwrap_or_else(|error| panic!("{error}"));
-        let pushed: Vec<LimitSpec> = scenario.limits.iter().map(LimitSpec::with_other_amount).collect();
-        for limits in [&scenario.limits, &pushed] {
-            let text = yaml(limits);
+        let changed: Vec<LimitSpec> = scenario.limits.iter().map(LimitSpec::with_changed_amount).collect();
+        for limits in [&scenario.limits, &changed] {
+            let text = rules_yaml(limits);
             let parsed =
                 leasehold_limit::rules::parse("rules.yaml", &text, &leasehold_limit::KeySecret::new([7; 16]));
             assert!(parsed.is_ok(), "{name}: {parsed:?}\n{text}");

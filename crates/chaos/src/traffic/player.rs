@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use crate::history::{Check, Event, Outcome, Source};
 use crate::kit::{Http, Timeline};
-use crate::record::Record;
+use crate::recorder::HistoryRecorder;
 use crate::workload::{RATE_MAX, Request, Workload};
 
 /// Requests in flight. At the bound, further ones are sent late.
@@ -63,15 +63,15 @@ impl Endpoint {
     }
 }
 
-pub(crate) struct Player {
+pub(crate) struct WorkloadSender {
     pub(crate) workload: Arc<Workload>,
     /// There is at least one endpoint.
     pub(crate) endpoints: Vec<Endpoint>,
-    pub(crate) record: Record,
+    pub(crate) recorder: HistoryRecorder,
     pub(crate) seed: u64,
 }
 
-impl Player {
+impl WorkloadSender {
     /// Sends requests until `work` is done, and waits for their responses.
     ///
     /// # Errors
@@ -126,7 +126,7 @@ impl Player {
         let headers = [("content-type", "application/json"), ("x-request-timeout-ms", &*timeout_ms)];
         for attempt in 0..self.endpoints.len() {
             let endpoint = &self.endpoints[(first + attempt) % self.endpoints.len()];
-            let invoked = self.record.now_ns();
+            let invoked = self.recorder.now_ns();
             let sent = tokio::time::timeout(
                 timeout + GRACE,
                 endpoint.transport.check(&headers, request.body.clone()),
@@ -135,16 +135,16 @@ impl Player {
             let retried = matches!(sent, Ok(Err(_))) && attempt + 1 < self.endpoints.len();
             let line = Check {
                 invoked,
-                returned: Some(self.record.now_ns()),
+                returned: Some(self.recorder.now_ns()),
                 endpoint: endpoint.name.clone(),
                 cost: request.cost,
                 tries: 1,
-                abandoned: retried,
+                gave_up_early: retried,
                 ..Check::default()
             };
             let lines = lines(request, endpoint, &line, sent.ok().and_then(Result::ok));
             let lines = lines.map_err(|problem| io::Error::other(format!("{} {problem}", endpoint.name)))?;
-            lines.into_iter().for_each(|line| self.record.write(&Event::Check(line)));
+            lines.into_iter().for_each(|line| self.recorder.write(&Event::Check(line)));
             if !retried {
                 break;
             }
@@ -207,10 +207,10 @@ fn answered(line: Check, rule: &Rule, answer: &RuleAnswer, passed: bool) -> Chec
     let unavailable = answer.outcome.as_deref() == Some("unavailable");
     let degraded = unavailable || answer.source == Some(Source::Fallback);
     let outcome = match answer.allowed {
-        _ if answer.outcome.as_deref() == Some("not_asked") => Outcome::DeniedByOther,
+        _ if answer.outcome.as_deref() == Some("not_asked") => Outcome::DeniedByOtherRule,
         // The limits of an envoyproxy/ratelimit file are charged independently.
         true if passed || rule.ratelimit().is_some() => Outcome::Allowed,
-        true => Outcome::DeniedByOther,
+        true => Outcome::DeniedByOtherRule,
         false if unavailable => Outcome::Unavailable,
         false => Outcome::OverLimit,
     };
@@ -251,7 +251,10 @@ mod tests {
         assert_eq!(found, expected);
         let refused =
             read(503, fallback, r#""rule": "s", "allowed": false, "outcome": "unavailable""#).unwrap();
-        assert_eq!([refused[0].outcome, refused[1].outcome], [Outcome::DeniedByOther, Outcome::Unavailable]);
+        assert_eq!(
+            [refused[0].outcome, refused[1].outcome],
+            [Outcome::DeniedByOtherRule, Outcome::Unavailable]
+        );
     }
 
     #[test]

@@ -12,7 +12,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
-use super::{Attributes, REQUESTS_MAX, Workload, describe, sample};
+use super::{Attributes, REQUESTS_MAX, Workload, history_limit, sample};
 
 /// Requests per second for each rule. With fewer, an outage can fall between two of them; further rules get no traffic.
 const RULE_RATE_MIN: u32 = 20;
@@ -93,7 +93,7 @@ impl Workload {
             rule.overrides.values().next().and_then(|one| self.request(&rule, &one.values, random));
         let (hot, matched) = self.request(&rule, &[], random).or_else(|| overridden.clone())?;
         let (capacity, overridden) =
-            (describe(&matched).capacity(), overridden.map(|(attributes, _)| attributes));
+            (history_limit(&matched).capacity(), overridden.map(|(attributes, _)| attributes));
         Some(Stream { rule, capacity, hot, overridden, callers: Default::default() })
     }
 
@@ -106,7 +106,8 @@ impl Workload {
     ) -> Option<(Attributes, Matched)> {
         (0..ATTEMPTS).find_map(|_| {
             let mut attributes = sample::attributes(rule, values, random);
-            // Without these, another rule would refuse every request or count all of them together.
+            // Add the key attributes of other matching rules. Unless such a rule skips requests that lack one, it would
+            // refuse them or count all of them together.
             for other in self.matching(&rule.domain, &attributes) {
                 let needed = other.rule.per.iter().filter(|dimension| dimension.absent != Absent::Skip);
                 needed.for_each(|dimension| sample::fill(&mut attributes, &dimension.attribute, random));
@@ -121,7 +122,8 @@ impl Workload {
 
     /// The cost at which `rate` requests a second exceed the limit. It stays small against every limit that they match.
     fn hot_cost(&self, stream: &Stream, rate: u32) -> u64 {
-        let limits: Vec<_> = self.matching(&stream.rule.domain, &stream.hot).iter().map(describe).collect();
+        let limits: Vec<_> =
+            self.matching(&stream.rule.domain, &stream.hot).iter().map(history_limit).collect();
         let own = limits.iter().find(|limit| *limit.name == *stream.rule.name);
         let refill = own.map_or(0, |own| u128::from(own.amount) * 1_000_000_000 / u128::from(own.period_ns));
         let needed =

@@ -20,7 +20,8 @@ const REPEATS: u32 = 6;
 /// Attributes for a new key of this rule. `values` are used for the key's attributes (`per`).
 pub(super) fn attributes(rule: &Rule, values: &[Box<[u8]>], random: &mut SmallRng) -> Attributes {
     let mut attributes = Attributes::new();
-    if rule.ratelimit().is_some() {
+    let is_from_envoy_ratelimit_file = rule.ratelimit().is_some();
+    if is_from_envoy_ratelimit_file {
         // A descriptor's entries are ordered, and a star in a value is a wildcard.
         for dimension in &rule.per {
             let condition = rule.when.iter().find(|condition| condition.attribute == dimension.attribute);
@@ -87,6 +88,7 @@ fn of_pattern(pattern: &Pattern, random: &mut SmallRng) -> String {
     .unwrap_or_default()
 }
 
+/// A value for a condition that is a route, a wildcard or a regular expression.
 fn of_predicate(predicate: &Predicate, random: &mut SmallRng) -> String {
     if let Some(regex) = predicate.regex() {
         let mut value = Vec::new();
@@ -95,7 +97,8 @@ fn of_predicate(predicate: &Predicate, random: &mut SmallRng) -> String {
         }
         return text(&value);
     }
-    // The example has `1` for a parameter and `x` for a star. A literal that looks the same fails the match and stays.
+    // The example is a matching value with `1` for each route parameter and `x` for each star. Each is replaced by a random
+    // word, unless that breaks the match, as it does for a literal `1` or `x`.
     let mut value = predicate.example().unwrap_or_default();
     for at in (0..value.len()).rev() {
         if matches!(value[at], b'1' | b'x') {

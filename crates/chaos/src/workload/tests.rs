@@ -65,7 +65,9 @@ fn a_hot_key_costs_enough_to_exceed_a_large_limit() {
 fn rules_without_traffic_are_named() {
     let rule = |name| format!("  - {{ name: {name}, when: {{ path: /{name} }}, limit: 5/min }}\n");
     let text = format!("domain: a\nlimits:\n{}{}", rule("r"), rule("s"));
-    assert_eq!(generated(&text, None).untested(), None);
-    assert!(generated(&text, Some(20)).untested().is_some_and(|warning| warning.contains(": a/")));
+    assert_eq!(generated(&text, None).untested_rules_warning(), None);
+    assert!(
+        generated(&text, Some(20)).untested_rules_warning().is_some_and(|warning| warning.contains(": a/"))
+    );
     assert!(generated("domain: a\nlimits: []", None).finish(Duration::ZERO).is_err());
 }

@@ -18,7 +18,7 @@ pub(super) fn split(line: &str) -> Result<Vec<(String, String)>, String> {
         if wrapped.is_none() {
             return Err("the container's output in `log` is not an access log line".to_owned());
         }
-        // As a nested name, Docker's time counts only if the line has none.
+        // Docker's time should count only if the wrapped line has none. A nested name has that lower priority.
         fields.iter_mut().filter(|(name, _)| name == "time").for_each(|(name, _)| name.insert_str(0, "log."));
     }
     fields.extend(wrapped.into_iter().flatten());

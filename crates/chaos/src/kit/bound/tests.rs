@@ -1,4 +1,4 @@
-//! Tests the checker against a brute-force search, and against faulty servers.
+//! Tests the search for intervals that admit more than a burst plus its refill, against brute force and faulty servers.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -7,7 +7,7 @@ use super::*;
 
 const SECOND: u64 = 1_000_000_000;
 
-fn op(invoked: u64, returned: u64, cost: u64) -> Operation {
+fn admission(invoked: u64, returned: u64, cost: u64) -> Operation {
     Operation { invoked, returned, cost }
 }
 
@@ -40,7 +40,11 @@ fn served(rng: &mut SmallRng, units: u64, checks: u64, forgotten: u64) -> Vec<Op
         }
         level += cost * per_unit;
         // The server charges at `now`. The tester sees only the request and the response.
-        operations.push(op(now - rng.random_range(0..3_000_000), now + rng.random_range(0..3_000_000), cost));
+        operations.push(admission(
+            now - rng.random_range(0..3_000_000),
+            now + rng.random_range(0..3_000_000),
+            cost,
+        ));
     }
     operations
 }
@@ -54,26 +58,30 @@ fn check(operations: &[Operation], bound: Bound, beyond: Option<u64>) {
 fn exactly_the_bound_is_no_excess_and_one_more_is() {
     let bound = Bound::bucket(10, Duration::from_secs(1));
     check(&[], bound, None);
-    check(&[op(5, 5, 10)], bound, None);
-    check(&[op(5, 5, 11)], bound, Some(1));
-    check(&[op(5, 5, 10), op(5 + SECOND, 5 + SECOND, 10)], bound, None);
-    check(&[op(5, 5, 10), op(5 + SECOND - 1, 5 + SECOND - 1, 10)], bound, Some(1));
+    check(&[admission(5, 5, 10)], bound, None);
+    check(&[admission(5, 5, 11)], bound, Some(1));
+    check(&[admission(5, 5, 10), admission(5 + SECOND, 5 + SECOND, 10)], bound, None);
+    check(&[admission(5, 5, 10), admission(5 + SECOND - 1, 5 + SECOND - 1, 10)], bound, Some(1));
+    // A server clock that is one millionth fast makes up for the missing nanosecond.
     let drifting = Bound { fast_ppm: 1, ..bound };
-    check(&[op(5, 5, 10), op(5 + SECOND - 1, 5 + SECOND - 1, 10)], drifting, None);
+    check(&[admission(5, 5, 10), admission(5 + SECOND - 1, 5 + SECOND - 1, 10)], drifting, None);
 }
 
 #[test]
 fn a_charge_that_may_lie_outside_an_interval_does_not_count() {
     let bound = Bound::bucket(10, Duration::from_secs(1));
-    check(&[op(0, 2 * SECOND, 10), op(SECOND, SECOND, 10)], bound, None);
-    check(&[op(SECOND - 1, SECOND + 1, 10), op(SECOND, SECOND, 10)], bound, Some(10));
+    check(&[admission(0, 2 * SECOND, 10), admission(SECOND, SECOND, 10)], bound, None);
+    check(&[admission(SECOND - 1, SECOND + 1, 10), admission(SECOND, SECOND, 10)], bound, Some(10));
 }
 
 #[test]
 fn the_worst_interval_is_named() {
     let bound = Bound::bucket(2, Duration::from_secs(1));
-    let operations =
-        [op(0, 1, 2), op(10 * SECOND, 10 * SECOND + 5, 2), op(10 * SECOND + 2, 10 * SECOND + 9, 3)];
+    let operations = [
+        admission(0, 1, 2),
+        admission(10 * SECOND, 10 * SECOND + 5, 2),
+        admission(10 * SECOND + 2, 10 * SECOND + 9, 3),
+    ];
     let excess = worst_excess(&operations, bound).expect("5 units in 9 ns");
     assert_eq!((excess.from, excess.to, excess.admitted), (10 * SECOND, 10 * SECOND + 9, 5));
     assert_eq!(excess.beyond, 3);
@@ -81,7 +89,7 @@ fn the_worst_interval_is_named() {
 }
 
 #[test]
-fn the_sweep_agrees_with_brute_force() {
+fn the_interval_search_agrees_with_brute_force() {
     for seed in 0..400 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let bound = Bound {
@@ -95,7 +103,7 @@ fn the_sweep_agrees_with_brute_force() {
         let operations: Vec<Operation> = (0..rng.random_range(0..60))
             .map(|_| {
                 let invoked = rng.random_range(0..200);
-                op(invoked, invoked + rng.random_range(0..40), rng.random_range(0..5))
+                admission(invoked, invoked + rng.random_range(0..40), rng.random_range(0..5))
             })
             .collect();
         let without_refill = Ticks { per_unit: 1, burst: i128::from(bound.burst), per_ns: 0 };
@@ -117,14 +125,15 @@ fn the_sweep_agrees_with_brute_force() {
 
 #[test]
 fn declared_overshoot_is_no_excess() {
-    let bound = Bound { over_ppm: 250_000, ..Bound::bucket(10, Duration::from_secs(1)) };
-    check(&[op(5, 5, 12), op(5 + SECOND / 25, 5 + SECOND / 25, 1)], bound, None);
-    check(&[op(5, 5, 12), op(5 + SECOND / 25 - 1, 5 + SECOND / 25 - 1, 1)], bound, Some(1));
+    let max_overshoot_ppm = 250_000;
+    let bound = Bound { over_ppm: max_overshoot_ppm, ..Bound::bucket(10, Duration::from_secs(1)) };
+    check(&[admission(5, 5, 12), admission(5 + SECOND / 25, 5 + SECOND / 25, 1)], bound, None);
+    check(&[admission(5, 5, 12), admission(5 + SECOND / 25 - 1, 5 + SECOND / 25 - 1, 1)], bound, Some(1));
 }
 
 #[test]
-fn a_span_ends_before_its_length_is_over() {
-    let twice = |apart| [op(0, 0, 10), op(apart, apart, 1)];
+fn worst_span_bounds_only_intervals_shorter_than_its_length() {
+    let twice = |apart| [admission(0, 0, 10), admission(apart, apart, 1)];
     assert_eq!(worst_span(&twice(SECOND), 10, Duration::from_secs(1)), None);
     let excess =
         worst_span(&twice(SECOND - 1), 10, Duration::from_secs(1)).expect("11 in less than a second");
@@ -134,7 +143,8 @@ fn a_span_ends_before_its_length_is_over() {
 #[test]
 fn usage_is_reported_for_each_response() {
     let bound = Bound::bucket(10, Duration::from_secs(1));
-    let operations = [op(0, 0, 7), op(SECOND / 2, SECOND / 2, 5), op(9 * SECOND, 9 * SECOND, 1)];
+    let operations =
+        [admission(0, 0, 7), admission(SECOND / 2, SECOND / 2, 5), admission(9 * SECOND, 9 * SECOND, 1)];
     assert_eq!(burst_levels(&operations, bound), [(0, 7), (SECOND / 2, 7), (9 * SECOND, 1)]);
 }
 

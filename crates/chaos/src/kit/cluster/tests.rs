@@ -55,6 +55,7 @@ async fn every_configuration_has_the_initial_nodes_as_seeds() {
     let plan = Plan {
         config: "drain_seconds: 3".to_owned(),
         cluster_config: "  zone: z\n  replace_after_seconds: 5".to_owned(),
+        // Puts a proxy in front of each peer listener.
         links: true,
         ..Plan::of_three("domain: a\nlimits: []\n")
     };

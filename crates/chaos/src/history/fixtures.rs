@@ -9,26 +9,26 @@ pub(crate) const SECOND: u64 = 1_000_000_000;
 pub(crate) const MS: u64 = 1_000_000;
 
 /// A run under one rule, `shop/a`: 10 a second. More is added with [`History::add`].
-pub(crate) fn history() -> History {
-    with_limits(vec![limit("a", 10)])
+pub(crate) fn history_10_per_second() -> History {
+    history_with_limits(vec![per_second_limit("a", 10)])
 }
 
 /// A run under these rules.
-pub(crate) fn with_limits(limits: Vec<Limit>) -> History {
+pub(crate) fn history_with_limits(limits: Vec<Limit>) -> History {
     let run = Run {
         scenario: "by-hand".to_owned(),
-        clock_ppm: 0,
-        lease_ns: 5 * SECOND,
+        clock_drift_ppm: 0,
+        lease_lifetime_ns: 5 * SECOND,
         leader_lease_ns: 2 * SECOND,
         failover_max_ns: 2 * SECOND,
         ..Run::default()
     };
-    let rules = Rules { version: 1, in_force: Some(0), limits, ..Rules::default() };
+    let rules = Rules { version: 1, in_force_at: Some(0), limits, ..Rules::default() };
     History::default().with(Event::Run(run)).with(Event::Rules(rules))
 }
 
 /// A bucket of `amount` a second in the domain `shop`.
-pub(crate) fn limit(name: &str, amount: u64) -> Limit {
+pub(crate) fn per_second_limit(name: &str, amount: u64) -> Limit {
     Limit {
         domain: "shop".to_owned(),
         name: name.to_owned(),

@@ -32,14 +32,14 @@ impl std::fmt::Debug for Progress {
 
 /// Clones write to the same file.
 #[derive(Clone, Debug)]
-pub(crate) struct Record {
+pub(crate) struct HistoryRecorder {
     progress: Progress,
     writer: Arc<Mutex<Writer<BufWriter<File>>>>,
     clock: Timeline,
     path: PathBuf,
 }
 
-impl Record {
+impl HistoryRecorder {
     /// Creates the history file and starts its clock.
     ///
     /// # Errors
@@ -75,7 +75,7 @@ impl Record {
     /// Records the start of a phase, and flushes the file.
     ///
     /// # Panics
-    /// As [`Record::write`].
+    /// As [`HistoryRecorder::write`].
     pub(crate) fn phase(&self, name: PhaseName) {
         self.write(&Event::Phase(Phase { at: self.now_ns(), name }));
         let flushed = self.writer.lock().unwrap_or_else(PoisonError::into_inner).flush();

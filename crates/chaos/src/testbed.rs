@@ -1,6 +1,6 @@
 //! The processes, network, clocks and disks of a run.
 //!
-//! A [`Host`] identifies a process, which the history calls `node-0` or `edge-1`. After the faults, [`World::heal`]
+//! A [`Host`] identifies a process, which the history calls `node-0` or `edge-1`. After the faults, [`Testbed::heal`]
 //! restarts stopped processes and waits until all are ready.
 
 use std::collections::BTreeMap;
@@ -20,9 +20,9 @@ use crate::check::EXITED;
 use crate::isolate;
 use crate::net::switch::Switch;
 use crate::net::{Host, Net};
-use crate::poll::Poller;
+use crate::poll::StatePoller;
 use crate::scenario::{FaultKind, Scenario};
-use crate::shim::Shim;
+use crate::shim::DiskShim;
 use crate::traffic::Listener;
 use crate::traffic::player::Endpoint;
 
@@ -40,14 +40,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const NODE_CONFIG: &str = "counters: { retry_window_seconds: 3600 }";
 
 #[derive(Debug)]
-pub(crate) struct World {
+pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     pub(crate) edges: Vec<Edge>,
     pub(crate) net: Net,
     pub(crate) clocks: Option<Clocks>,
     pub(crate) disks: BTreeMap<usize, SmallDisk>,
     /// The preloaded library that injects disk faults.
-    pub(crate) shim: Option<Shim>,
+    pub(crate) shim: Option<DiskShim>,
     pub(crate) scenario: Scenario,
     /// The `leasehold` binary.
     program: PathBuf,
@@ -67,7 +67,7 @@ pub(crate) struct Edge {
     earlier_output: String,
 }
 
-impl World {
+impl Testbed {
     /// Starts a scenario's processes and waits until they are ready.
     ///
     /// # Errors
@@ -95,6 +95,7 @@ impl World {
             rules,
             config: format!("{}\n{}", node_config(&topology.node_config), topology.node_config),
             cluster_config: topology.cluster_config.clone(),
+            // On loopback, peers connect through proxies that can be cut.
             links: !is_isolated,
             seats: setups,
         };
@@ -103,7 +104,7 @@ impl World {
             Some(switch) => Net::Namespaces(switch),
             None => loopback(&cluster, topology.nodes).await,
         };
-        let mut world = Self {
+        let mut testbed = Self {
             cluster,
             edges: Vec::new(),
             net,
@@ -115,16 +116,16 @@ impl World {
             first_counter_shard: None,
             program,
         };
-        world.environment.extend(planted.map(|bug| ("LEASEHOLD_PLANT".to_owned(), bug.name().to_owned())));
-        world.prepare_faults()?;
+        testbed.environment.extend(planted.map(|bug| ("LEASEHOLD_PLANT".to_owned(), bug.name().to_owned())));
+        testbed.prepare_faults()?;
         for node in 0..topology.nodes {
-            world.cluster.restart(node);
+            testbed.cluster.restart(node);
         }
-        world.apply_region_delays();
-        world.wait_until_started().await?;
-        world.start_edges(topology.edges).await?;
-        world.wait_until_started().await?;
-        Ok(world)
+        testbed.apply_region_delays();
+        testbed.wait_until_started().await?;
+        testbed.start_edges(topology.edges).await?;
+        testbed.wait_until_started().await?;
+        Ok(testbed)
     }
 
     /// Waits until every process serves. The error quotes the end of the log of one that exited.
@@ -162,7 +163,7 @@ impl World {
             || scenario.has(FaultKind::SlowDisk)
             || scenario.has(FaultKind::PowerLoss)
         {
-            let shim = Shim::build(self.cluster.folder())?;
+            let shim = DiskShim::build(self.cluster.folder())?;
             preloads.push(shim.library().display().to_string());
             self.shim = Some(shim);
         }
@@ -373,10 +374,10 @@ impl World {
     }
 
     /// The admin listeners of all processes.
-    pub(crate) fn poller(&self) -> Poller {
+    pub(crate) fn poller(&self) -> StatePoller {
         let nodes = 0..self.scenario.topology.nodes;
         let edges = self.edges.iter().enumerate();
-        Poller {
+        StatePoller {
             nodes: nodes.map(|node| (name(Host::Node(node)), self.cluster.admin(node))).collect(),
             edges: edges.map(|(index, edge)| (name(Host::Edge(index)), edge.setup.admin)).collect(),
         }
