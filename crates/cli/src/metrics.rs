@@ -14,9 +14,9 @@ pub(crate) struct Sample {
 
 /// All samples of a page.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Page(Vec<Sample>);
+pub(crate) struct MetricsPage(Vec<Sample>);
 
-impl Page {
+impl MetricsPage {
     pub(crate) fn read(text: &str) -> Self {
         Self(text.lines().filter(|line| !line.starts_with('#')).filter_map(sample).collect())
     }
@@ -61,7 +61,7 @@ broken
 
     #[test]
     fn a_page_is_read_by_name_and_label_and_summed() {
-        let page = Page::read(PAGE);
+        let page = MetricsPage::read(PAGE);
         assert_eq!(page.value("leasehold_keys"), Some(12.0));
         assert_eq!(page.value("leasehold_decisions_total"), Some(7.0));
         assert_eq!(page.value("broken"), None);

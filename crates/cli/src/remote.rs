@@ -97,15 +97,15 @@ impl AdminServer {
     }
 
     /// Connects and makes one blocking call.
-    pub(crate) fn ask<T, R>(
+    pub(crate) fn call<T, R>(
         &self,
         message: T,
-        ask: impl AsyncFnOnce(&mut AdminClient<Channel>, Request<T>) -> Result<Response<R>, Status>,
+        rpc: impl AsyncFnOnce(&mut AdminClient<Channel>, Request<T>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
         block_on(async {
             let remote = self.connect().await?;
             let mut client = AdminClient::new(remote.channel.clone());
-            let answered = ask(&mut client, remote.request(message)).await;
+            let answered = rpc(&mut client, remote.request(message)).await;
             answered.map(Response::into_inner).map_err(|status| remote.failure_from(&status))
         })
     }

@@ -16,7 +16,7 @@ use leasehold_service::top_keys;
 use tokio::sync::watch;
 
 use crate::clock;
-use crate::core::Core;
+use crate::core::SharedState;
 
 fn node_only() -> AdminError {
     AdminError::ReadOnly(
@@ -24,7 +24,7 @@ fn node_only() -> AdminError {
     )
 }
 
-impl Admin for Core {
+impl Admin for SharedState {
     fn rules_get(&self, domain: &str) -> Option<(String, RulesVersion)> {
         let book = self.book()?;
         let without_overrides = book.domains.get(domain)?.written_source();
@@ -131,7 +131,8 @@ impl Admin for Core {
     }
 
     fn metrics(&self) -> String {
-        self.metrics.page(self.authority.counts().keys, 0)
+        let evicted_keys = 0;
+        self.metrics.page(self.authority.counts().keys, evicted_keys)
     }
 
     async fn cluster(&self, _: bool) -> Result<ClusterStatus, AdminError> {

@@ -180,7 +180,7 @@ impl Config {
         if let Some(listen) = admin {
             self.admin = ListenerConfig { listen, plaintext };
         }
-        if let Some(node) = self.needs_certificates() {
+        if let Some(node) = self.tls_upstream_without_certificates() {
             return Err(format!("{node}: https takes certificates; give --ca, --cert and --key"));
         }
         if self.clients.listen.is_some_and(|clients| addresses_conflict(clients, self.admin.listen)) {
@@ -195,7 +195,7 @@ impl Config {
 
 impl Config {
     /// The first TLS upstream, if no certificates are configured.
-    fn needs_certificates(&self) -> Option<&Address> {
+    fn tls_upstream_without_certificates(&self) -> Option<&Address> {
         let is_tls = |address: &&Address| matches!(address, Address::Tls(_));
         self.upstreams.iter().find(is_tls).filter(|_| self.tls.is_none())
     }

@@ -32,11 +32,11 @@ const FIRST_RULES_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the connection is checked meanwhile.
 const STARTUP_POLL: Duration = Duration::from_millis(10);
 
-type Active = leasehold_decide::Active<RuleMeters>;
+type ActiveRules = leasehold_decide::Active<RuleMeters>;
 
 /// The state shared by a sidecar's client and admin APIs.
 #[derive(Debug)]
-pub(crate) struct Core {
+pub(crate) struct SharedState {
     pub(crate) stream: NodeStream,
     pub(crate) authority: Arc<LeaseAuthority<NodeStream>>,
     pub(crate) metrics: Arc<Metrics>,
@@ -54,7 +54,7 @@ pub(crate) struct Core {
 /// Supplies the engine with rules and readiness, and records its decisions.
 #[derive(Debug)]
 struct EngineHost {
-    active: ArcSwapOption<Active>,
+    active_rules: ArcSwapOption<ActiveRules>,
     metrics: Arc<Metrics>,
     readiness_gate: Arc<ReadinessGate>,
     key_limit_log: KeyLimitLog,
@@ -64,10 +64,10 @@ struct EngineHost {
     /// The sidecar's own rules from before it reached a node. Their counter keys are not the cluster's.
     own_rules_without_cluster_keys: ArcSwapOption<RuleBook>,
     /// The startup rules, for proxies that ask before any rules are in force.
-    last_known: Option<Arc<Active>>,
+    last_known: Option<Arc<ActiveRules>>,
 }
 
-impl Core {
+impl SharedState {
     /// Starts without active rules.
     pub(crate) fn new(
         stream: NodeStream,
@@ -77,16 +77,17 @@ impl Core {
         startup: Option<StartupRules>,
     ) -> Self {
         let readiness_gate = Arc::new(ReadinessGate::closed("starting"));
-        let top_keys = Arc::new(TopKeys::new(false));
+        let keep_attribute_values = false;
+        let top_keys = Arc::new(TopKeys::new(keep_attribute_values));
         let host = EngineHost {
-            active: ArcSwapOption::empty(),
+            active_rules: ArcSwapOption::empty(),
             metrics: Arc::clone(&metrics),
             readiness_gate: Arc::clone(&readiness_gate),
             key_limit_log: KeyLimitLog::default(),
             top_keys: Arc::clone(&top_keys),
             stream: stream.clone(),
             last_known: startup.as_ref().map(|StartupRules { book, region, .. }| {
-                Arc::new(Active {
+                Arc::new(ActiveRules {
                     book: Arc::clone(book),
                     meters: metrics.meters(book),
                     region: region.clone(),
@@ -208,8 +209,8 @@ impl Core {
         let book = Arc::clone(book);
         let meters = self.metrics.meters(&book);
         let (version, domains) = (book.version, book.domains.len());
-        let next = Arc::new(Active { book, meters, region });
-        let old = host.active.swap(Some(Arc::clone(&next)));
+        let next = Arc::new(ActiveRules { book, meters, region });
+        let old = host.active_rules.swap(Some(Arc::clone(&next)));
         // Leases and cached denials do not apply under the new rules.
         self.authority.rules_changed();
         if let Some(old) = old.or_else(|| host.last_known()) {
@@ -238,17 +239,17 @@ impl Core {
 impl Host for EngineHost {
     type Meters = RuleMeters;
 
-    fn active(&self) -> Option<Arc<Active>> {
-        self.active.load_full()
+    fn active(&self) -> Option<Arc<ActiveRules>> {
+        self.active_rules.load_full()
     }
 
-    fn last_known(&self) -> Option<Arc<Active>> {
+    fn last_known(&self) -> Option<Arc<ActiveRules>> {
         self.last_known.clone()
     }
 
     fn readiness(&self) -> Readiness {
         match self.readiness_gate.get() {
-            Readiness::Ready if self.active.load().is_none() => {
+            Readiness::Ready if self.active_rules.load().is_none() => {
                 let why = self.stream.away().map_or_else(String::new, |away| format!(": {away}"));
                 Readiness::NotReady(format!("waiting for a node to hand out its rules{why}"))
             }
@@ -273,7 +274,7 @@ impl Host for EngineHost {
     }
 
     /// Samples a decided request for the list of hottest keys.
-    fn asked(&self, active: &Active, request: &Request<'_>, answer: &Answer) {
+    fn asked(&self, active: &ActiveRules, request: &Request<'_>, answer: &Answer) {
         if self.top_keys.should_sample() {
             let region = active.region.as_ref();
             self.top_keys.record(SystemClock.boot(), region, request, answer);
@@ -293,7 +294,7 @@ impl Host for EngineHost {
     }
 }
 
-impl Decider for Core {
+impl Decider for SharedState {
     async fn check<'a>(
         &'a self,
         request: &'a Request<'a>,

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::config::Config;
-use crate::core::Core;
+use crate::core::SharedState;
 use crate::events::record_events;
 use crate::metrics::metrics;
 use crate::startup_rules::StartupRules;
@@ -79,7 +79,7 @@ pub struct StartOptions {
 /// A sidecar that serves until it is [drained](Self::drain). Dropping it stops it at once, and leaves its leases to expire.
 #[derive(Debug)]
 pub struct Edge {
-    core: Arc<Core>,
+    core: Arc<SharedState>,
     clients: Option<RunningListener>,
     socket: Option<RunningListener<PathBuf>>,
     admin: RunningListener,
@@ -144,7 +144,8 @@ impl Edge {
         let metrics = Arc::new(metrics(&authority));
         let credentials_watcher =
             Watch::new(security.clone(), metrics.certificates(), Arc::new(clock::epoch_seconds));
-        let core = Core::new(stream, Arc::clone(&authority), metrics, security.credentials.clone(), startup);
+        let core =
+            SharedState::new(stream, Arc::clone(&authority), metrics, security.credentials.clone(), startup);
         let core = Arc::new(core);
         core.readiness_gate.set(Readiness::Ready);
         let stop = CancellationToken::new();

@@ -13,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::core::Core;
+use crate::core::SharedState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -28,7 +28,7 @@ struct LastState {
 }
 
 /// Records until stopped.
-pub(crate) async fn record_events(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn record_events(core: Arc<SharedState>, stop: CancellationToken) {
     let text = format!("leasehold {} started as a sidecar", env!("CARGO_PKG_VERSION"));
     core.events.record(clock::wall(), NewEvent::new(EventKind::Started, text));
     let mut last = LastState::default();

@@ -77,6 +77,7 @@ fn read_files(paths: &[PathBuf]) -> Result<Option<RuleBook>, FileError> {
             domains.extend(parsed.into_iter().map(|domain| (name.clone(), domain)));
         }
     }
+    // Several envoyproxy/ratelimit files can make up one domain.
     let book = merge_ratelimit(domains, &secret).and_then(|domains| RuleBook::new(RulesVersion(0), domains));
     book.map(Some).map_err(|errors| invalid(last, &errors))
 }

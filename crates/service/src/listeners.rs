@@ -87,7 +87,7 @@ pub async fn bind(addr: SocketAddr) -> std::io::Result<(TcpListener, SocketAddr)
     Ok((listener, bound))
 }
 
-/// The limits of the client listener.
+/// The limits of the client listener, from the configuration's `intake` section.
 #[must_use]
 pub fn client_limits(intake: &IntakeConfig, drain_seconds: u64) -> ServerLimits {
     let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
@@ -149,6 +149,7 @@ pub fn http_config(
             deny_status: authorize.deny_status.and_then(|status| StatusCode::from_u16(status).ok()),
             timeout: Some(Duration::from_millis(authorize.timeout_ms)),
             headers: headers.collect(),
+            // Which headers describe the original request. With `Own`, its own method and target do.
             forwarded_by: match authorize.forwarded_by {
                 ForwardedBy::Either => front::ForwardedBy::Either,
                 ForwardedBy::XForwarded => front::ForwardedBy::XForwarded,

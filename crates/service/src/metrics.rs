@@ -113,7 +113,7 @@ impl Metrics {
             help: "Time from a validated request to its response",
             durations: Arc::clone(&duration),
         }));
-        registry.register_collector(Box::new(spans::Spans));
+        registry.register_collector(Box::new(spans::SpanCollector));
         registry.register_collector(Box::new(http2::Errors));
         registry.register_collector(Box::new(process::Process));
         let reloads = Family::<ReloadLabels, Counter>::default();

@@ -49,7 +49,7 @@ pub struct Security {
     pub credentials: Option<Credentials>,
     keys: Option<SharedKeys>,
     anonymous: bool,
-    files: Files,
+    files: ConfiguredPaths,
     startup_contents: Texts,
 }
 
@@ -66,9 +66,8 @@ impl std::fmt::Debug for Texts {
     }
 }
 
-/// The configured paths.
 #[derive(Clone, Debug, Default)]
-struct Files {
+struct ConfiguredPaths {
     tls: Option<TlsConfig>,
     keys: Option<PathBuf>,
 }
@@ -82,7 +81,7 @@ impl Security {
         let (pem, credentials) = tls.map(credentials).transpose()?.unzip();
         let (text, keys) = access.api_keys.as_deref().map(api_keys).transpose()?.unzip();
         let keys = keys.map(|keys| Arc::new(ArcSwap::from_pointee(keys)));
-        let files = Files { tls: tls.cloned(), keys: access.api_keys.clone() };
+        let files = ConfiguredPaths { tls: tls.cloned(), keys: access.api_keys.clone() };
         Ok(Self {
             credentials,
             keys,
@@ -127,14 +126,14 @@ impl Security {
 fn credentials(tls: &TlsConfig) -> Result<(Pem, Credentials), FileError> {
     let pem = read_pem(tls)?;
     let credentials = Credentials::with_roles(&pem, role_map()?).map_err(|error| {
-        let (field, path) = tls.part(error.part);
+        let (field, path) = tls.field_and_path(error.part);
         FileError { field, path: path.to_owned(), message: error.message }
     })?;
     Ok((pem, credentials))
 }
 
 impl TlsConfig {
-    fn part(&self, part: Part) -> (&'static str, &Path) {
+    fn field_and_path(&self, part: Part) -> (&'static str, &Path) {
         match part {
             Part::Ca => ("tls.ca", &self.ca),
             Part::Certificate => ("tls.certificate", &self.certificate),
@@ -145,7 +144,7 @@ impl TlsConfig {
 
 fn read_pem(tls: &TlsConfig) -> Result<Pem, FileError> {
     let read = |part| {
-        let (field, path) = tls.part(part);
+        let (field, path) = tls.field_and_path(part);
         read_file(field, path, PEM_BYTES_MAX)
     };
     Ok(Pem { ca: read(Part::Ca)?, certificate: read(Part::Certificate)?, key: read(Part::Key)? })

@@ -34,12 +34,12 @@ impl Supervisor {
     #[must_use]
     pub fn find() -> Option<Self> {
         let path = env::var_os(SOCKET)?;
-        let watchdog = watchdog(
+        let watchdog = watchdog_timeout(
             env::var(WATCHDOG).ok().as_deref(),
             env::var(WATCHDOG_PROCESS).ok().as_deref(),
             std::process::id(),
         );
-        match Self::at(&path, watchdog) {
+        match Self::with_socket(&path, watchdog) {
             Ok(supervisor) => Some(supervisor),
             Err(error) => {
                 tracing::warn!(%error, "{SOCKET} names no socket: the service manager is not notified");
@@ -48,7 +48,7 @@ impl Supervisor {
         }
     }
 
-    fn at(path: &OsStr, watchdog: Option<Duration>) -> io::Result<Self> {
+    fn with_socket(path: &OsStr, watchdog: Option<Duration>) -> io::Result<Self> {
         let addr = match path.as_bytes() {
             [b'@', name @ ..] => leasehold_platform::abstract_socket(name)?,
             _ => SocketAddr::from_pathname(path)?,
@@ -88,7 +88,7 @@ impl Supervisor {
 }
 
 /// The watchdog timeout, if it applies to process `own_pid`.
-fn watchdog(every: Option<&str>, watched_pid: Option<&str>, own_pid: u32) -> Option<Duration> {
+fn watchdog_timeout(every: Option<&str>, watched_pid: Option<&str>, own_pid: u32) -> Option<Duration> {
     let is_ours = watched_pid.is_none_or(|process| process.parse() == Ok(own_pid));
     let every = every.and_then(|every| every.parse().ok()).filter(|&every| is_ours && every > 0);
     every.map(Duration::from_micros)

@@ -23,8 +23,8 @@ use tokio::runtime::Runtime;
 
 use crate::config::TracesConfig;
 use bridge::OpenTelemetry;
-pub(crate) use exporter::Counts;
-use exporter::{Counting, Exporter};
+pub(crate) use exporter::SpanCounts;
+use exporter::{CountingExporter, CountingProcessor};
 
 /// Spans of one message to the collector.
 const BATCH_MAX: usize = 512;
@@ -38,7 +38,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTRIBUTES_MAX: u32 = 32;
 
 /// Export statistics. Unset if tracing is off.
-static COUNTS: OnceLock<Arc<Counts>> = OnceLock::new();
+static COUNTS: OnceLock<Arc<SpanCounts>> = OnceLock::new();
 
 /// Why tracing could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -95,10 +95,10 @@ impl Traces {
             .with_max_export_batch_size(BATCH_MAX.min(usize::try_from(config.queue_max).unwrap_or(BATCH_MAX)))
             .with_scheduled_delay(BATCH_EVERY)
             .build();
-        let exporter = Exporter::new(exporter, Arc::clone(&counts));
+        let exporter = CountingExporter::new(exporter, Arc::clone(&counts));
         let queue = BatchSpanProcessor::builder(exporter).with_batch_config(batch).build();
         let provider = SdkTracerProvider::builder()
-            .with_span_processor(Counting::new(queue, counts))
+            .with_span_processor(CountingProcessor::new(queue, counts))
             // The sampling decision was made when the request arrived.
             .with_sampler(Sampler::AlwaysOn)
             .with_span_limits(limits())
@@ -127,7 +127,7 @@ impl Traces {
 }
 
 /// Export statistics, or `None` if tracing is off.
-pub(crate) fn counts() -> Option<&'static Counts> {
+pub(crate) fn counts() -> Option<&'static SpanCounts> {
     COUNTS.get().map(|counts| &**counts)
 }
 

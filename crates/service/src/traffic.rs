@@ -1,4 +1,4 @@
-//! A time series of each rule's verdicts over the last minutes, sampled from its monotonic counters.
+//! A time series of each rule's verdicts in *steps* of 5 s, sampled from its running totals (its *tally*).
 //!
 //! Invariant: memory is bounded by [`RULES_KEPT`] rules with [`TRAFFIC_STEPS`] steps each. No key or attribute value is
 //! stored.

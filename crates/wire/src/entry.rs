@@ -116,6 +116,7 @@ pub fn decode_log_entry(from: impl Buf) -> Result<Entry, EntryError> {
     let entry = Entry { at, refill, batch: batch_from_proto(proto)?, ..Entry::default() };
     let Some(standing_lease) = standing_lease else { return Ok(entry) };
     let usage = write_behind::usage_from_proto(at, &standing_lease)?;
+    // `holder` identifies the leader, and `renew` says whether it has the standing lease after this entry.
     Ok(Entry { usage, holder: Some(standing_lease.holder), renew: standing_lease.renew, ..entry })
 }
 
@@ -197,7 +198,7 @@ fn batch_from_proto(proto: storage::Batch) -> Result<Batch, EntryError> {
     })
 }
 
-/// A shard's resource limits.
+/// A shard's resource limits. `items_max` bounds the demands, refund items or keys of one command.
 fn bounds_to_proto(bounds: &Bounds) -> storage::Bounds {
     storage::Bounds {
         keys_per_tenant_max: bounds.keys_per_tenant_max,
@@ -236,7 +237,7 @@ pub(crate) fn limits_from_proto(limits: &[storage::LimitSpec]) -> Result<Vec<Lim
     let spec = |(index, proto): (usize, &storage::LimitSpec)| {
         let absent = EntryError::Absent { list: "limits", index, field: "limit" };
         let limit = proto.limit.as_ref().ok_or(absent)?;
-        let limit = Limit::try_from(limit).and_then(|limit| options::apply(limit, proto.options));
+        let limit = Limit::try_from(limit).and_then(|limit| options::apply_to_limit(limit, proto.options));
         let limit = limit.map_err(|error| EntryError::Limit { index, error })?;
         let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.version));
         Ok(LimitSpec { tenant, version, since: Stamp(proto.since), limit })

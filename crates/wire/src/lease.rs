@@ -95,7 +95,7 @@ pub enum StreamResponse {
     GoAway,
     /// Recalls of leases, and counters whose cached denials are void.
     Notices(Vec<Notice>),
-    /// Where the regional shares are under the rules that follow.
+    /// Each shard's region. It applies to the rules that follow this message.
     ShareMap(ShareMap),
     /// For each shard, the other node of this region that leads it.
     ShardLeaders(Vec<Option<NodeId>>),
@@ -160,11 +160,11 @@ impl TryFrom<proto::LeaseRequest> for StreamRequest {
             Some(Message::Asks(asks)) => Self::Asks(asks.try_into()?),
             Some(Message::Bye(_)) => Self::Bye,
             Some(Message::Decisions(decisions)) => {
-                bounded(&decisions.rules, BATCH_REQUESTS_MAX, "decisions.rules")?;
+                check_length(&decisions.rules, BATCH_REQUESTS_MAX, "decisions.rules")?;
                 Self::Decisions(decisions.into())
             }
             Some(Message::Asked(samples)) => {
-                bounded(&samples.keys, BATCH_REQUESTS_MAX, "asked.keys")?;
+                check_length(&samples.keys, BATCH_REQUESTS_MAX, "asked.keys")?;
                 Self::Asked(samples.keys.into_iter().map(KeySample::from).collect())
             }
             None => Self::Later,
@@ -223,7 +223,7 @@ impl TryFrom<proto::LeaseResponse> for StreamResponse {
                 .ok_or_else(|| PartError::absent("share_map.regions"))?,
             ),
             Some(Message::ShardLeaders(proto::ShardLeaders { nodes })) => {
-                bounded(&nodes, SHARDS_MAX, "shard_leaders.nodes")?;
+                check_length(&nodes, SHARDS_MAX, "shard_leaders.nodes")?;
                 Self::ShardLeaders(nodes.into_iter().map(|node| (node > 0).then_some(NodeId(node))).collect())
             }
             None => Self::Later,
@@ -232,7 +232,7 @@ impl TryFrom<proto::LeaseResponse> for StreamResponse {
 }
 
 /// Rejects a list longer than `max`.
-fn bounded<T>(list: &[T], max: usize, path: &str) -> Result<(), PartError> {
+fn check_length<T>(list: &[T], max: usize, path: &str) -> Result<(), PartError> {
     if list.len() <= max {
         return Ok(());
     }

@@ -86,6 +86,7 @@ impl TryFrom<&v1::Limit> for Limit {
     }
 }
 
+/// Without a calendar, windows are aligned to the Unix epoch.
 fn window_from_proto(calendar: Option<&v1::Calendar>) -> Result<Window, LimitProtoError> {
     let Some(calendar) = calendar else {
         return Ok(Window::Epoch);

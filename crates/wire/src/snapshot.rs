@@ -110,8 +110,8 @@ fn decode_body(body: storage::Snapshot) -> Result<Snapshot, SnapshotError> {
     Ok(at_normal_refill(&snapshot, standing).unwrap_or(snapshot))
 }
 
-/// A [`Snapshot`] has no refill lease, so its shares must read correctly without one. `None`: they do, or the snapshot is
-/// inconsistent, which restoring it will report.
+/// A [`Snapshot`] cannot hold a refill lease, so this credits the shares with what the lease has refilled so far.
+/// `None` if they refill at the normal rate anyway, or if the snapshot is inconsistent, which restoring reports.
 fn at_normal_refill(snapshot: &Snapshot, permissions: LeaderPermissions) -> Option<Snapshot> {
     permissions.refill.filter(|lease| lease.rate != RefillRate::NORMAL)?;
     let mut shard = Shard::restore(snapshot.clone(), Bounds::default()).ok()?.with_standing(permissions);

@@ -10,8 +10,8 @@ use leasehold_limit::rules::{self, Rule};
 use leasehold_limit::{Algorithm, Decision, KeySecret, Limit, RetryAfter, Window};
 use leasehold_model::{Nanos, RulesVersion};
 
-/// `n` in epoch windows of `period`.
-pub(crate) fn window(n: u64, period: Nanos) -> Limit {
+/// `n` tokens per `period`, in windows that are aligned to the Unix epoch.
+pub(crate) fn fixed_window(n: u64, period: Nanos) -> Limit {
     Limit::new(Algorithm::FixedWindow(Window::Epoch), n, period).unwrap()
 }
 
@@ -27,8 +27,7 @@ pub(crate) fn rule_answer(rule: Rule, outcome: Outcome) -> RuleAnswer {
     RuleAnswer { limit: Arc::clone(&rule.limit), rule: Arc::new(rule), outcome, source: Source::Owner }
 }
 
-/// An allowed decision.
-pub(crate) fn passed(remaining: u64) -> Outcome {
+pub(crate) fn allowed_with_remaining(remaining: u64) -> Outcome {
     Outcome::Decided(Decision {
         allowed: true,
         granted: 1,
@@ -40,8 +39,7 @@ pub(crate) fn passed(remaining: u64) -> Outcome {
     })
 }
 
-/// A denied decision.
-pub(crate) fn refused(retry_after: RetryAfter) -> Outcome {
+pub(crate) fn denied(retry_after: RetryAfter) -> Outcome {
     Outcome::Decided(Decision {
         allowed: false,
         granted: 0,

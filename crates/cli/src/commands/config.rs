@@ -33,12 +33,12 @@ pub(crate) struct PrintArgs {
     file: Option<PathBuf>,
     /// The kind of configuration, if it cannot be detected.
     #[arg(long = "as", value_name = "PROCESS")]
-    kind: Option<Kind>,
+    kind: Option<ProcessKind>,
 }
 
 /// The kind of process that a configuration is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Kind {
+pub(super) enum ProcessKind {
     Node,
     Edge,
 }
@@ -58,7 +58,7 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
     let Command::Print(args) = command;
     let config = match &args.file {
         Some(file) => read(file, args.kind)?,
-        None => ProcessConfig::default_of(args.kind.unwrap_or(Kind::Node)),
+        None => ProcessConfig::default_of(args.kind.unwrap_or(ProcessKind::Node)),
     };
     match format {
         Format::Json => output::json(&config.to_json()),
@@ -77,7 +77,7 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
 }
 
 /// Reads a configuration of a node or a sidecar.
-pub(super) fn read(file: &Path, kind: Option<Kind>) -> Result<ProcessConfig, Failure> {
+pub(super) fn read(file: &Path, kind: Option<ProcessKind>) -> Result<ProcessConfig, Failure> {
     let name = file.display().to_string();
     let text = read_text(file, CONFIG_BYTES_MAX).with_context(|| format!("cannot read {name}")).map_err(
         |error| {
@@ -85,29 +85,28 @@ pub(super) fn read(file: &Path, kind: Option<Kind>) -> Result<ProcessConfig, Fai
                 .with_next_step("print one to start from: leasehold node --print-default-config")
         },
     )?;
-    from_text(&name, &text, kind).map_err(|error| Failure::usage(anyhow!(error)))
+    parse_config(&name, &text, kind).map_err(|error| Failure::usage(anyhow!(error)))
 }
 
-/// Reads the text of a configuration.
-pub(super) fn from_text(
+pub(super) fn parse_config(
     name: &str,
     text: &str,
-    kind: Option<Kind>,
+    kind: Option<ProcessKind>,
 ) -> Result<ProcessConfig, leasehold_service::config::ConfigError> {
     Ok(match kind.unwrap_or_else(|| kind_of(text)) {
-        Kind::Node => ProcessConfig::Node(Box::new(leasehold_node::Config::from_yaml(name, text)?)),
-        Kind::Edge => ProcessConfig::Edge(Box::new(leasehold_edge::Config::from_yaml(name, text)?)),
+        ProcessKind::Node => ProcessConfig::Node(Box::new(leasehold_node::Config::from_yaml(name, text)?)),
+        ProcessKind::Edge => ProcessConfig::Edge(Box::new(leasehold_edge::Config::from_yaml(name, text)?)),
     })
 }
 
 /// Detects the kind of a configuration from its fields.
-fn kind_of(text: &str) -> Kind {
+fn kind_of(text: &str) -> ProcessKind {
     // Only the top-level field names are needed.
     let fields: serde_json::Map<String, Value> = leasehold_service::config::read::locations(text);
     // A file with a syntax error has no fields, so its lines decide.
     let begins_line = |field: &str| text.lines().any(|line| line.split(':').next() == Some(field));
     let has = |field: &&str| fields.contains_key(*field) || begins_line(field);
-    if SIDECAR_FIELDS.iter().any(has) { Kind::Edge } else { Kind::Node }
+    if SIDECAR_FIELDS.iter().any(has) { ProcessKind::Edge } else { ProcessKind::Node }
 }
 
 fn heading(config: &ProcessConfig, file: Option<&Path>) -> String {
@@ -120,10 +119,10 @@ fn heading(config: &ProcessConfig, file: Option<&Path>) -> String {
 }
 
 impl ProcessConfig {
-    pub(super) fn default_of(kind: Kind) -> Self {
+    pub(super) fn default_of(kind: ProcessKind) -> Self {
         match kind {
-            Kind::Node => Self::Node(Box::default()),
-            Kind::Edge => Self::Edge(Box::default()),
+            ProcessKind::Node => Self::Node(Box::default()),
+            ProcessKind::Edge => Self::Edge(Box::default()),
         }
     }
 

@@ -106,7 +106,7 @@ fn banner(node: &Node) -> String {
          Ctrl-C ends it.\n",
         version = env!("CARGO_PKG_VERSION"),
         rules = rules_table(&book),
-        curl = example(&book, clients),
+        curl = example_curl(&book, clients),
     )
 }
 
@@ -134,7 +134,7 @@ fn rules_table(book: &RuleBook) -> String {
 }
 
 /// A request that the first rule applies to, as a command that can be pasted.
-fn example(book: &RuleBook, clients: SocketAddr) -> String {
+fn example_curl(book: &RuleBook, clients: SocketAddr) -> String {
     let Some(rule) = book.domains.values().find_map(|domain| domain.rules.first()) else {
         return "  (there are no rules yet)".to_owned();
     };

@@ -19,7 +19,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use leasehold_node::ClusterConfig;
 
-use super::config::{self, Kind, ProcessConfig};
+use super::config::{self, ProcessConfig, ProcessKind};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
 use crate::remote::{block_on, parse_duration};
@@ -40,7 +40,7 @@ pub(crate) struct Args {
     file: Option<PathBuf>,
     /// The kind of configuration, if it cannot be detected.
     #[arg(long = "as", value_name = "PROCESS")]
-    kind: Option<Kind>,
+    kind: Option<ProcessKind>,
     /// The node's name, as for `leasehold node`.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
@@ -89,7 +89,7 @@ pub(super) fn findings_of(process_config: &ProcessConfig) -> String {
 fn read(args: &Args) -> Result<ProcessConfig, Failure> {
     let process_config = match &args.file {
         Some(file) => config::read(file, args.kind)?,
-        None => ProcessConfig::default_of(args.kind.unwrap_or(Kind::Node)),
+        None => ProcessConfig::default_of(args.kind.unwrap_or(ProcessKind::Node)),
     };
     Ok(match process_config {
         ProcessConfig::Node(node) => {
@@ -122,11 +122,11 @@ fn examine(
     if let ProcessConfig::Node(node) = process_config {
         files::rules(node, findings);
         if let Some(path) = &node.data {
-            data::directory(path, findings);
+            data::check_directory(path, findings);
         }
         if let Some(cluster) = &node.cluster {
             files::gossip_key(cluster, findings);
-            data::directory(&cluster.data, findings);
+            data::check_directory(&cluster.data, findings);
         }
     }
     block_on(async {

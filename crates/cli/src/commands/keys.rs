@@ -50,7 +50,7 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
         show_values: args.show_values,
         this_node: args.this_node,
     };
-    let response = args.server.ask(request, async |client, request| client.top_keys(request).await)?;
+    let response = args.server.call(request, async |client, request| client.top_keys(request).await)?;
     match format {
         Format::Json => output::json(&as_json(&response, args.show_values)),
         Format::Table | Format::Svg => output::raw(&as_text(&response, args.show_values)),
@@ -98,7 +98,7 @@ fn as_text(response: &pb::TopKeysResponse, show_values: bool) -> String {
             key.domain.clone(),
             key.rule.clone(),
             if show_values { values(key) } else { key.key.chars().take(DIGITS).collect() },
-            // A key that was sampled only a few times may have had a single request for each.
+            // If the margin of `error` is as large as the estimate, only an upper bound is meaningful.
             if key.error < key.requests {
                 count(key.requests)
             } else {

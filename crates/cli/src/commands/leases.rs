@@ -36,7 +36,7 @@ pub(crate) struct LsArgs {
 pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure> {
     let Command::Ls(args) = command;
     let request = pb::LeasesRequest { domain: args.domain.clone().unwrap_or_default(), limit: args.limit };
-    let response = args.server.ask(request, async |client, request| client.leases(request).await)?;
+    let response = args.server.call(request, async |client, request| client.leases(request).await)?;
     match format {
         Format::Json => output::json(&as_json(&response)),
         Format::Table | Format::Svg => output::raw(&as_text(&response)),

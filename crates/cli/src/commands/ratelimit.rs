@@ -27,7 +27,7 @@ use crate::failure::{Failure, Outcome};
 const STARTUP_POLL: Duration = Duration::from_millis(20);
 
 /// The name and text of each rule file.
-type Files = Vec<(String, String)>;
+type RuleFiles = Vec<(String, String)>;
 
 /// Arguments of `leasehold ratelimit`.
 #[derive(Debug, clap::Args)]
@@ -131,7 +131,7 @@ async fn start_node(args: &Args, config: Config, settings: &Settings) -> Result<
     }
     let mut options = StartOptions::default();
     options.follow_rules = args.follow_rules;
-    // `Tree` reads a folder with its subfolders.
+    // `Pushed` rules arrive through `replace_rules`. `Tree` reads a folder with its subfolders.
     options.rule_source = if settings.xds.is_some() { RuleSource::Pushed } else { RuleSource::Tree };
     let node = Node::start_with(config, options).await.map_err(node::start_failure)?;
     if is_standalone && settings.xds.is_none() && node.rules().domains.is_empty() {
@@ -159,7 +159,7 @@ impl Server {
     }
 
     /// Returns only the first rule error.
-    async fn replace_rules(&self, files: Files) -> Result<(), String> {
+    async fn replace_rules(&self, files: RuleFiles) -> Result<(), String> {
         let replaced = match self {
             Self::Node(node) => node.replace_rules(files).await,
             Self::Replica(replica) => replica.replace_rules(files).map_err(AdminError::Invalid),

@@ -1,6 +1,6 @@
 //! `leasehold simulate`: replays logs against rules, or events against one counter under one or all six algorithms.
 //!
-//! A *policy* is one limit's algorithm and parameters, and a [`Lane`] is its answers to all events.
+//! A *policy* is one limit's algorithm and parameters.
 
 pub(super) mod logs;
 
@@ -14,8 +14,8 @@ use serde::Serialize;
 
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, number, text};
-use crate::simulate::answer::{Answer, Step};
-use crate::simulate::compare::{Lane, Totals};
+use crate::simulate::answer::{Answer, AnsweredEvent};
+use crate::simulate::compare::{Replay, Totals};
 use crate::simulate::events::{self, Event};
 use crate::simulate::policy::{PolicyFile, Rate};
 use crate::simulate::svg;
@@ -59,7 +59,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     }
     match (&args.compare, &args.policy, &args.events) {
         (Some(events), _, _) => compare(&read_events(events)?, &args.limit, format)?,
-        (None, Some(policy), Some(events)) => replay(policy, &read_events(events)?, format)?,
+        (None, Some(policy), Some(events)) => replay_policy(policy, &read_events(events)?, format)?,
         (None, _, _) => return Err(Failure::usage(anyhow::anyhow!("give POLICY.json and EVENTS.jsonl"))),
     }
     Ok(Outcome::Done)
@@ -80,22 +80,22 @@ fn read_events(path: &Path) -> Result<Vec<Event>> {
         .with_context(|| format!("{name}: not a list of events (logs, CSV and keys need --rules)"))
 }
 
-fn replay(policy: &Path, events: &[Event], format: Format) -> Result<()> {
+fn replay_policy(policy: &Path, events: &[Event], format: Format) -> Result<()> {
     let limit =
         read_policy(policy)?.limit().with_context(|| format!("{}: not a policy", policy.display()))?;
-    let lane = Lane::new(&limit, events);
+    let replay = Replay::new(&limit, events);
     match format {
-        Format::Json => lane.steps.iter().for_each(|step| output::line(step.to_json())),
-        Format::Table => output::raw(&steps_table(&lane)),
+        Format::Json => replay.steps.iter().for_each(|step| output::line(step.to_json())),
+        Format::Table => output::raw(&steps_table(&replay)),
         Format::Svg => {
-            let title = format!("{}, {}", lane.title, describe(&limit));
-            output::raw(&svg::draw(&title, &[lane], None));
+            let title = format!("{}, {}", replay.title, describe(&limit));
+            output::raw(&svg::draw(&title, &[replay], None));
         }
     }
     Ok(())
 }
 
-fn steps_table(lane: &Lane) -> String {
+fn steps_table(replay: &Replay) -> String {
     let columns = [
         number("time"),
         number("cost"),
@@ -105,15 +105,15 @@ fn steps_table(lane: &Lane) -> String {
         number("reset after"),
         number("wait"),
     ];
-    let shaper = lane.totals.algorithm == "shaper";
+    let shaper = replay.totals.algorithm == "shaper";
     let shown = if shaper { 7 } else { 6 };
-    let rows = lane.steps.iter().map(|step| step_row(step).into_iter().take(shown).collect());
-    let totals = &lane.totals;
+    let rows = replay.steps.iter().map(|step| step_row(step).into_iter().take(shown).collect());
+    let totals = &replay.totals;
     output::table(&columns[..shown], rows)
         + &format!("\n{} allowed, {} denied\n", output::count(totals.allowed), output::count(totals.denied))
 }
 
-fn step_row(step: &Step) -> Vec<String> {
+fn step_row(step: &AnsweredEvent) -> Vec<String> {
     let time = seconds(step.at.0);
     match step.answer {
         Answer::Decided { cost, decision, .. } => vec![
@@ -147,22 +147,22 @@ struct Comparison<'a> {
 
 fn compare(events: &[Event], rate: &Rate, format: Format) -> Result<()> {
     let limits = rate.under_every_algorithm()?;
-    let lanes: Vec<_> = limits.iter().map(|limit| Lane::new(limit, events)).collect();
+    let replays: Vec<_> = limits.iter().map(|limit| Replay::new(limit, events)).collect();
     match format {
         Format::Json => output::json(&Comparison {
             limit: &rate.text,
-            algorithms: lanes.iter().map(|lane| &lane.totals).collect(),
+            algorithms: replays.iter().map(|replay| &replay.totals).collect(),
         }),
-        Format::Table => output::raw(&totals_table(rate, &lanes)),
+        Format::Table => output::raw(&totals_table(rate, &replays)),
         Format::Svg => {
             let title = format!("The same requests under a limit of {}", rate.text);
-            output::raw(&svg::draw(&title, &lanes, Some(rate.period().0)));
+            output::raw(&svg::draw(&title, &replays, Some(rate.period().0)));
         }
     }
     Ok(())
 }
 
-fn totals_table(rate: &Rate, lanes: &[Lane]) -> String {
+fn totals_table(rate: &Rate, replays: &[Replay]) -> String {
     let columns = [
         text("algorithm"),
         number("allowed"),
@@ -170,7 +170,7 @@ fn totals_table(rate: &Rate, lanes: &[Lane]) -> String {
         number("tokens allowed"),
         number("longest wait"),
     ];
-    let rows = lanes.iter().map(|Lane { totals, .. }| {
+    let rows = replays.iter().map(|Replay { totals, .. }| {
         vec![
             totals.algorithm.clone(),
             output::count(totals.allowed),

@@ -160,11 +160,12 @@ fn summary_json(summary: &ArchiveSummary) -> Value {
             Some(_) => (Some(part.entries), Some(part.others)),
             None => (None, None),
         };
+        let last_timestamp = part.last;
         json!({
             "shard": part.shard.map(|shard| shard.0),
             "node": part.node.0,
             "bytes": part.bytes,
-            "at_unix_ms": part.last.0 / 1_000_000,
+            "at_unix_ms": last_timestamp.0 / 1_000_000,
             "counters": counters,
             "leases": leases,
         })

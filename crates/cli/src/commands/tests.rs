@@ -73,7 +73,7 @@ fn leaves(command: &clap::Command, named: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_command_has_a_documented_shape_or_is_said_to_have_none() {
+fn every_command_with_json_output_has_a_documented_schema() {
     const WITHOUT_JSON_OUTPUT: [&str; 5] =
         ["leasehold dev", "leasehold ratelimit", "leasehold node", "leasehold edge", "leasehold completions"];
     let documented: Vec<_> = include_str!("../../OUTPUT.md")

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 /// One event's time and result.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Step {
+pub(crate) struct AnsweredEvent {
     /// The event's timestamp. An out-of-order event is decided at the latest earlier event's time.
     pub(crate) at: Stamp,
     pub(crate) answer: Answer,
@@ -55,7 +55,7 @@ impl Answer {
     }
 }
 
-impl Step {
+impl AnsweredEvent {
     /// As one JSON object. Times are integers in nanoseconds.
     pub(crate) fn to_json(self) -> Value {
         match self.answer {

@@ -3,15 +3,15 @@
 use leasehold_limit::Limit;
 use serde::Serialize;
 
-use super::answer::Step;
+use super::answer::AnsweredEvent;
 use super::events::Event;
 use super::replay;
 
-/// One limit's answers to all events. The chart draws it as a horizontal lane.
-pub(crate) struct Lane {
+/// One limit's answers to all events.
+pub(crate) struct Replay {
     pub(crate) title: String,
     /// One per event.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<AnsweredEvent>,
     pub(crate) totals: Totals,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct Totals {
     pub(crate) wait_ns_max: u64,
 }
 
-impl Lane {
+impl Replay {
     /// Replays `events` under `limit`.
     pub(crate) fn new(limit: &Limit, events: &[Event]) -> Self {
         let steps = replay(limit, events);
@@ -41,7 +41,7 @@ impl Lane {
     }
 }
 
-fn count(algorithm: &str, steps: &[Step]) -> Totals {
+fn count(algorithm: &str, steps: &[AnsweredEvent]) -> Totals {
     let mut totals = Totals { algorithm: algorithm.to_owned(), ..Totals::default() };
     for step in steps {
         if let Some(units) = step.answer.allowed_tokens() {

@@ -28,7 +28,7 @@ pub(crate) struct Event {
 pub(crate) enum Action {
     /// A request with this cost. 0 is a peek, and a negative cost gets an error.
     Take(i128),
-    /// The limit's parameters change.
+    /// The limit's algorithm and parameters, its *policy*, change.
     SetPolicy(Limit),
 }
 

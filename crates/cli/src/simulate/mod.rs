@@ -1,6 +1,6 @@
 //! Simulates one counter in virtual time, with the production algorithms. Nothing here reads a clock.
 //!
-//! The same inputs give the same answers to the nanosecond, so a policy can be tried before it is put in force.
+//! The same inputs give the same answers to the nanosecond, so a limit (a *policy*) can be tried out first.
 
 pub(crate) mod answer;
 pub(crate) mod compare;
@@ -11,7 +11,7 @@ pub(crate) mod svg;
 use leasehold_limit::{Limit, State, TokenRequest};
 use leasehold_model::{MonotonicTime, Stamp};
 
-use answer::{Answer, Step};
+use answer::{Answer, AnsweredEvent};
 use events::{Action, Event};
 
 #[cfg(test)]
@@ -20,7 +20,7 @@ mod tests;
 /// Replays `events` in order against a new counter, and returns one step per event.
 ///
 /// Time never runs backwards: an event stamped before the latest one is decided at the latest.
-pub(crate) fn replay(limit: &Limit, events: &[Event]) -> Vec<Step> {
+pub(crate) fn replay(limit: &Limit, events: &[Event]) -> Vec<AnsweredEvent> {
     let mut counter = Counter { limit: limit.clone(), state: limit.fresh(), clock: MonotonicTime::default() };
     events.iter().map(|event| counter.step(event)).collect()
 }
@@ -33,12 +33,12 @@ struct Counter {
 }
 
 impl Counter {
-    fn step(&mut self, event: &Event) -> Step {
+    fn step(&mut self, event: &Event) -> AnsweredEvent {
         let answer = match &event.action {
             Action::Take(cost) => self.take(event.at, *cost),
             Action::SetPolicy(limit) => self.set_policy(event.at, limit),
         };
-        Step { at: event.at, answer }
+        AnsweredEvent { at: event.at, answer }
     }
 
     fn take(&mut self, at: Stamp, cost: i128) -> Answer {

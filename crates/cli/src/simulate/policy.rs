@@ -15,9 +15,9 @@ pub(crate) struct PolicyFile {
     n: u64,
     /// Period in nanoseconds; left out for calendar windows.
     p: Option<u64>,
-    /// Buckets; `n` when left out.
+    /// A bucket's capacity; `n` when left out.
     burst: Option<u64>,
-    /// Shaper; `n` when left out.
+    /// The capacity of a shaper's queue; `n` when left out.
     queue: Option<u64>,
     /// Fixed windows: the calendar unit, in place of `p`. Without one, windows align to the Unix epoch.
     unit: Option<Unit>,

@@ -1,4 +1,4 @@
-//! Charts replays as SVG: one lane each, with allowed and denied tokens as stacked bars over time.
+//! Charts replays as SVG: one horizontal lane each, with allowed and denied tokens as stacked bars over time.
 //!
 //! The SVG needs no script or external font, supports light and dark themes, and does not rely on
 //! colour alone. Coordinates are floats; no decision comes from here.
@@ -8,7 +8,7 @@ mod bars;
 
 use leasehold_plot::{escape, put};
 
-use super::compare::Lane;
+use super::compare::Replay;
 use crate::output;
 use axis::Axis;
 use bars::{Bar, Bars};
@@ -35,21 +35,21 @@ const DEFS: &str = "\
 <pattern id=\"denied\" width=\"6\" height=\"6\" patternUnits=\"userSpaceOnUse\" patternTransform=\"rotate(45)\">\
 <rect class=\"no\" width=\"6\" height=\"6\"/><line class=\"stripe\" x1=\"0\" x2=\"0\" y1=\"0\" y2=\"6\"/></pattern>";
 
-/// Draws `lanes`, which replayed the same events. With a period, dashed lines show where its windows begin.
-pub(crate) fn draw(title: &str, lanes: &[Lane], period_nanos: Option<u64>) -> String {
-    let axis = Axis::over(lanes.iter().flat_map(|lane| &lane.steps), LEFT, WIDTH - RIGHT);
-    let bars = Bars::of(lanes, &axis);
-    let lane_height = if lanes.len() == 1 { 150.0 } else { 66.0 };
-    let bottom = lanes.iter().fold(TOP - GAP, |y, _| y + GAP + lane_height);
+/// Draws `replays` of the same events. With a period, dashed lines show where its windows begin.
+pub(crate) fn draw(title: &str, replays: &[Replay], period_nanos: Option<u64>) -> String {
+    let axis = Axis::over(replays.iter().flat_map(|replay| &replay.steps), LEFT, WIDTH - RIGHT);
+    let bars = Bars::of(replays, &axis);
+    let lane_height = if replays.len() == 1 { 150.0 } else { 66.0 };
+    let bottom = replays.iter().fold(TOP - GAP, |y, _| y + GAP + lane_height);
     let mut svg = leasehold_plot::begin(title, (WIDTH, bottom + BOTTOM), DEFS);
     let boundaries = period_nanos.map(|period| axis.multiples_of(period)).unwrap_or_default();
     legend(&mut svg, !boundaries.is_empty(), bars.tokens_max);
-    let baselines = (0..lanes.len()).scan(TOP - GAP, |y, _| {
+    let baselines = (0..replays.len()).scan(TOP - GAP, |y, _| {
         *y += GAP + lane_height;
         Some(*y)
     });
     let baselines: Vec<f64> = baselines.collect();
-    for (lane, baseline) in lanes.iter().zip(&baselines) {
+    for (replay, baseline) in replays.iter().zip(&baselines) {
         let (y, width) = (baseline - lane_height, WIDTH - RIGHT - LEFT);
         put(
             &mut svg,
@@ -57,7 +57,7 @@ pub(crate) fn draw(title: &str, lanes: &[Lane], period_nanos: Option<u64>) -> St
                 "<rect class=\"lane\" x=\"{LEFT}\" y=\"{y}\" width=\"{width}\" height=\"{lane_height}\" rx=\"4\"/>"
             ),
         );
-        draw_lane_labels(&mut svg, lane, y + lane_height / 2.0);
+        draw_lane_labels(&mut svg, replay, y + lane_height / 2.0);
     }
     for x in boundaries {
         put(
@@ -66,7 +66,7 @@ pub(crate) fn draw(title: &str, lanes: &[Lane], period_nanos: Option<u64>) -> St
         );
     }
     let scale = (lane_height - HEADROOM) / bars::tokens_as_f64(bars.tokens_max);
-    for (bars_of_lane, baseline) in bars.lanes.iter().zip(&baselines) {
+    for (bars_of_lane, baseline) in bars.by_replay.iter().zip(&baselines) {
         for bar in bars_of_lane {
             draw_bar(&mut svg, bar, bars.width, *baseline, scale);
         }
@@ -105,11 +105,11 @@ fn legend(svg: &mut String, windows: bool, tokens_max: u64) {
     put(svg, format_args!("<text class=\"soft\" x=\"{x}\" y=\"{text_y}\">{tallest}</text>"));
 }
 
-fn draw_lane_labels(svg: &mut String, lane: &Lane, middle: f64) {
-    let totals = &lane.totals;
+fn draw_lane_labels(svg: &mut String, replay: &Replay, middle: f64) {
+    let totals = &replay.totals;
     let waits = totals.wait_ns_max > 0;
     let first = if waits { middle - 13.0 } else { middle - 4.0 };
-    put(svg, format_args!("<text class=\"name\" x=\"24\" y=\"{first:.1}\">{}</text>", escape(&lane.title)));
+    put(svg, format_args!("<text class=\"name\" x=\"24\" y=\"{first:.1}\">{}</text>", escape(&replay.title)));
     let sums = format!(
         "{} allowed, {} denied",
         output::count(totals.allowed_units),

@@ -1,4 +1,6 @@
-//! Every golden case through the path that `simulate --output json` takes: file formats in, field names out.
+//! Runs the cases in `tests/golden` through the parsers and the JSON output of `simulate`.
+//!
+//! A *policy* is one limit as JSON: its algorithm, and `n` tokens per period of `p` nanoseconds.
 
 use serde_json::Value;
 
@@ -62,7 +64,7 @@ fn check_totals(example: &str, expected: [u64; 5]) {
     let path = format!("{}/examples/{example}", env!("CARGO_MANIFEST_DIR"));
     let events = events::read(std::fs::read(path).unwrap().as_slice()).unwrap();
     let limits = "5/min".parse::<policy::Rate>().unwrap().under_every_algorithm().unwrap();
-    let totals: Vec<_> = limits.iter().map(|limit| compare::Lane::new(limit, &events).totals).collect();
+    let totals: Vec<_> = limits.iter().map(|limit| compare::Replay::new(limit, &events).totals).collect();
     let names: Vec<_> = totals.iter().map(|totals| totals.algorithm.as_str()).collect();
     assert_eq!(
         names,

@@ -28,7 +28,7 @@ fn check(config: &Config, clients: Option<Location>, admin: Option<Location>) ->
     let listens = &config.clients;
     let tls = config.tls.is_some();
     check_listener("admin.listen", admin, config.admin.listen, config.admin.plaintext, tls)?;
-    if let Some(node) = config.needs_certificates() {
+    if let Some(node) = config.tls_upstream_without_certificates() {
         return Err(FieldError {
             field: "upstreams",
             place: None,

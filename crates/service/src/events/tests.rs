@@ -5,6 +5,7 @@ use super::*;
 /// A millisecond.
 const MS: u64 = 1_000_000;
 
+/// Sequence numbers continue from the start time in milliseconds, so the first is 1,001.
 fn log() -> EventLog {
     EventLog::new(WallTime(1_000 * MS))
 }

@@ -1,4 +1,4 @@
-//! Rate limiting of the warning.
+//! The warning that a domain is at its limit on counters is due at most once a minute.
 
 use super::*;
 

@@ -35,8 +35,9 @@ pub fn encode_durations(
     times: &DurationsSnapshot,
 ) -> fmt::Result {
     let seconds = |nanos: u64| nanos as f64 / 1e9;
-    let end = |end: Option<leasehold_model::Nanos>| end.map_or(f64::INFINITY, |end| seconds(end.0));
-    let buckets: Vec<_> = times.buckets.iter().map(|&(ends, count)| (end(ends), count)).collect();
+    let upper_bound =
+        |bound: Option<leasehold_model::Nanos>| bound.map_or(f64::INFINITY, |bound| seconds(bound.0));
+    let buckets: Vec<_> = times.buckets.iter().map(|&(bound, count)| (upper_bound(bound), count)).collect();
     let count = buckets.iter().map(|(_, count)| count).sum();
     encoder
         .encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Histogram)?

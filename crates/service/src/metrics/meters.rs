@@ -11,7 +11,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
 /// The `rule` label of limits that come with a request. It cannot clash, because rule names begin with a letter.
-pub(super) const OVERRIDE_LABEL: &str = "(override)";
+pub(super) const REQUEST_SUPPLIED_LIMIT_LABEL: &str = "(override)";
 
 /// The sources that decide by counting tokens, in the order of a [`RuleMeter`]'s arrays.
 const SOURCES: [SourceLabel; 4] =
@@ -276,7 +276,12 @@ impl Labels {
 
     fn of_overrides(domain: &Arc<str>) -> Self {
         let mode = ModeLabel::allow;
-        Self { domain: Arc::clone(domain), rule: Arc::from(OVERRIDE_LABEL), shadow: false, mode }
+        Self {
+            domain: Arc::clone(domain),
+            rule: Arc::from(REQUEST_SUPPLIED_LIMIT_LABEL),
+            shadow: false,
+            mode,
+        }
     }
 
     fn decisions(&self) -> impl Iterator<Item = DecisionLabels> + use<> {

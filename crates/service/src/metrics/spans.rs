@@ -12,9 +12,9 @@ use crate::traces;
 
 /// Writes nothing if tracing is off.
 #[derive(Debug)]
-pub(super) struct Spans;
+pub(super) struct SpanCollector;
 
-impl Collector for Spans {
+impl Collector for SpanCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Some(counts) = traces::counts() else { return Ok(()) };
         let ended = "Spans ended; those neither sent nor failed are queued or were dropped from a full queue";

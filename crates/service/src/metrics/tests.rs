@@ -22,6 +22,8 @@ fn series(metrics: &Metrics, rule: &str) -> Vec<String> {
     lines
 }
 
+/// The source `declared` is a rule's configured answer, given without a counter. An `unidentified` request
+/// lacks an attribute of the rule's key.
 #[test]
 fn every_rule_has_its_series_from_the_start() {
     let metrics = Metrics::new(Registry::default(), "Counters held");
@@ -42,7 +44,7 @@ fn every_rule_has_its_series_from_the_start() {
             r#"leasehold_degraded_total{domain="d",rule="a",mode="deny"} 0"#,
         ]
     );
-    assert_eq!(series(&metrics, meters::OVERRIDE_LABEL).len(), 11);
+    assert_eq!(series(&metrics, meters::REQUEST_SUPPLIED_LIMIT_LABEL).len(), 11);
 }
 
 #[test]
@@ -90,7 +92,8 @@ fn the_page_has_build_process_and_key_metrics() {
     metrics.rules_version(RulesVersion(3));
     metrics.reload_accepted();
     metrics.duration.observe(Nanos(300));
-    let page = metrics.page(12, 34);
+    let (keys, evicted) = (12, 34);
+    let page = metrics.page(keys, evicted);
     let version = env!("CARGO_PKG_VERSION");
     for line in [
         &format!("leasehold_build_info{{version=\"{version}\"}} 1"),
@@ -114,9 +117,9 @@ fn the_page_has_build_process_and_key_metrics() {
 #[test]
 fn a_domain_spelled_wrongly_is_counted() {
     let metrics = Metrics::new(Registry::default(), "Counters held");
-    metrics.unmatched(false);
-    metrics.unmatched(false);
-    metrics.unmatched(true);
+    for domain_known in [false, false, true] {
+        metrics.unmatched(domain_known);
+    }
     let page = metrics.page(0, 0);
     for line in [
         r#"leasehold_unmatched_requests_total{reason="no_such_domain"} 2"#,

@@ -1,4 +1,4 @@
-//! Files of certificates and keys, good, bad and changed.
+//! Loading certificates and API keys, and reloading changed files with the `Watch` task.
 
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -167,14 +167,15 @@ async fn a_key_removed_from_the_file_is_rejected() {
 }
 
 #[test]
-fn listeners_require_the_configured_credentials() {
+fn the_client_and_admin_listeners_require_the_configured_credentials() {
+    let plaintext = true;
     let folder = Folder::new();
     let security = folder.load().unwrap();
-    assert!(security.clients(false).tls.is_some() && !security.clients(false).anonymous);
-    assert!(security.clients(true).tls.is_none() && security.clients(true).anonymous);
-    assert!(security.operators(false).tls.is_some() && security.operators(true).tls.is_none());
+    assert!(security.clients(!plaintext).tls.is_some() && !security.clients(!plaintext).anonymous);
+    assert!(security.clients(plaintext).tls.is_none() && security.clients(plaintext).anonymous);
+    assert!(security.operators(!plaintext).tls.is_some() && security.operators(plaintext).tls.is_none());
     folder.write("keys.yaml", &format!("keys:\n{}", key_entry(&generate_key("one").record)));
     let keyed = Security::load(None, &folder.keys()).unwrap();
-    assert!(keyed.clients(true).keys.is_some() && !keyed.clients(true).anonymous);
-    assert!(keyed.operators(true).keys.is_none());
+    assert!(keyed.clients(plaintext).keys.is_some() && !keyed.clients(plaintext).anonymous);
+    assert!(keyed.operators(plaintext).keys.is_none());
 }

@@ -11,7 +11,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::handshakes::FailureLog;
-use super::{Files, Security, api_keys, read_pem};
+use super::{ConfiguredPaths, Security, api_keys, read_pem};
 use crate::metrics::{Certificate, CertificateMeters};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -91,7 +91,7 @@ impl Watch {
 
     /// Polls until `stop`. Returns at once if no files are configured.
     pub async fn run(mut self, stop: CancellationToken) {
-        let Files { tls, keys } = self.security.files.clone();
+        let ConfiguredPaths { tls, keys } = self.security.files.clone();
         if tls.is_none() && keys.is_none() {
             return;
         }
@@ -126,7 +126,7 @@ impl Watch {
         }
         let replaced = content.and_then(|pem| {
             credentials.replace(&pem, (self.unix_clock)()).map_err(|error| {
-                let files = self.security.files.tls.as_ref().map(|tls| tls.part(error.part));
+                let files = self.security.files.tls.as_ref().map(|tls| tls.field_and_path(error.part));
                 let (field, path) =
                     files.map_or(("tls", String::new()), |(field, path)| (field, path.display().to_string()));
                 format!("{field} {path}: {error}")

@@ -1,4 +1,4 @@
-//! Notifications to a fake service manager.
+//! The systemd notifications (`sd_notify`) that `Supervisor` sends, received by a fake service manager.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn manager() -> (tempfile::TempDir, UnixDatagram, std::path::PathBuf) {
 #[test]
 fn the_manager_is_notified_of_readiness_and_shutdown() {
     let (_folder, socket, path) = manager();
-    let supervisor = Supervisor::at(path.as_os_str(), None).expect("a socket");
+    let supervisor = Supervisor::with_socket(path.as_os_str(), None).expect("a socket");
     supervisor.ready();
     assert!(receive(&socket).starts_with("READY=1\n"));
     supervisor.stopping();
@@ -29,7 +29,8 @@ fn the_manager_is_notified_of_readiness_and_shutdown() {
 #[tokio::test]
 async fn watchdog_pings_arrive_in_time() {
     let (_folder, socket, path) = manager();
-    let supervisor = Supervisor::at(path.as_os_str(), Some(Duration::from_millis(30))).expect("a socket");
+    let supervisor =
+        Supervisor::with_socket(path.as_os_str(), Some(Duration::from_millis(30))).expect("a socket");
     let _ = tokio::time::timeout(Duration::from_millis(200), supervisor.keep_alive()).await;
     for _ in 0..3 {
         assert_eq!(receive(&socket), "WATCHDOG=1");
@@ -42,24 +43,25 @@ fn an_abstract_socket_is_notified_too() {
     let name = format!("leasehold-test-{}", std::process::id());
     let addr = leasehold_platform::abstract_socket(name.as_bytes()).expect("a name");
     let socket = UnixDatagram::bind_addr(&addr).expect("it can be bound");
-    Supervisor::at(OsStr::new(&format!("@{name}")), None).expect("a socket").ready();
+    Supervisor::with_socket(OsStr::new(&format!("@{name}")), None).expect("a socket").ready();
     assert!(receive(&socket).starts_with("READY=1\n"));
 }
 
 #[test]
 fn a_missing_manager_is_ignored() {
     let (_folder, socket, path) = manager();
-    let supervisor = Supervisor::at(path.as_os_str(), None).expect("a socket");
+    let supervisor = Supervisor::with_socket(path.as_os_str(), None).expect("a socket");
     drop(socket);
     supervisor.ready();
 }
 
+/// The arguments are `WATCHDOG_USEC`, `WATCHDOG_PID` and the process's own id.
 #[test]
 fn the_watchdog_applies_only_to_the_named_process() {
-    assert_eq!(watchdog(Some("20000000"), Some("7"), 7), Some(Duration::from_secs(20)));
-    assert_eq!(watchdog(Some("20000000"), None, 7), Some(Duration::from_secs(20)));
-    assert_eq!(watchdog(Some("20000000"), Some("8"), 7), None);
-    assert_eq!(watchdog(Some("0"), None, 7), None);
-    assert_eq!(watchdog(Some("soon"), None, 7), None);
-    assert_eq!(watchdog(None, None, 7), None);
+    assert_eq!(watchdog_timeout(Some("20000000"), Some("7"), 7), Some(Duration::from_secs(20)));
+    assert_eq!(watchdog_timeout(Some("20000000"), None, 7), Some(Duration::from_secs(20)));
+    assert_eq!(watchdog_timeout(Some("20000000"), Some("8"), 7), None);
+    assert_eq!(watchdog_timeout(Some("0"), None, 7), None);
+    assert_eq!(watchdog_timeout(Some("soon"), None, 7), None);
+    assert_eq!(watchdog_timeout(None, None, 7), None);
 }

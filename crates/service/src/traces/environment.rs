@@ -6,7 +6,7 @@
 use serde::Deserialize as _;
 use serde::de::value::{Error, F64Deserializer};
 
-use crate::config::{Share, TracesConfig};
+use crate::config::{Share as SamplingRatio, TracesConfig};
 
 /// The configuration with the variables applied, and why any were ignored.
 pub(crate) fn apply(
@@ -37,14 +37,14 @@ pub(crate) fn apply(
             Some("OTEL_EXPORTER_OTLP_PROTOCOL; set it to grpc, and name the collector's gRPC port"),
         );
     }
-    let share = |ratio| Share::deserialize(F64Deserializer::<Error>::new(ratio)).ok();
+    let sampling_ratio = |ratio| SamplingRatio::deserialize(F64Deserializer::<Error>::new(ratio)).ok();
     let sample = match &*word("TRACES_SAMPLER") {
         "" => Some(config.sample),
         "always_off" => return (off, None),
-        "parentbased_always_off" => share(0.0),
-        "always_on" | "parentbased_always_on" => share(1.0),
+        "parentbased_always_off" => sampling_ratio(0.0),
+        "always_on" | "parentbased_always_on" => sampling_ratio(1.0),
         "traceidratio" | "parentbased_traceidratio" => {
-            get("TRACES_SAMPLER_ARG").map_or(Some(1.0), |ratio| ratio.parse().ok()).and_then(share)
+            get("TRACES_SAMPLER_ARG").map_or(Some(1.0), |ratio| ratio.parse().ok()).and_then(sampling_ratio)
         }
         _ => None,
     };

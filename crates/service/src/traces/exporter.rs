@@ -11,7 +11,7 @@ use opentelemetry_sdk::trace::{Span, SpanData, SpanExporter, SpanProcessor};
 
 /// Spans since startup. One that has ended but is neither sent nor failed is queued, or was dropped from a full queue.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct SpanCounts {
     pub(crate) ended: AtomicU64,
     pub(crate) sent: AtomicU64,
     pub(crate) failed: AtomicU64,
@@ -19,18 +19,18 @@ pub(crate) struct Counts {
 
 /// Counts the spans offered to the queue.
 #[derive(Debug)]
-pub(super) struct Counting<Q> {
+pub(super) struct CountingProcessor<Q> {
     queue: Q,
-    counts: Arc<Counts>,
+    counts: Arc<SpanCounts>,
 }
 
-impl<Q> Counting<Q> {
-    pub(super) const fn new(queue: Q, counts: Arc<Counts>) -> Self {
+impl<Q> CountingProcessor<Q> {
+    pub(super) const fn new(queue: Q, counts: Arc<SpanCounts>) -> Self {
         Self { queue, counts }
     }
 }
 
-impl<Q: SpanProcessor> SpanProcessor for Counting<Q> {
+impl<Q: SpanProcessor> SpanProcessor for CountingProcessor<Q> {
     fn on_start(&self, span: &mut Span, context: &Context) {
         self.queue.on_start(span, context);
     }
@@ -55,14 +55,14 @@ impl<Q: SpanProcessor> SpanProcessor for Counting<Q> {
 
 /// Counts exported spans, and logs the first failure and the recovery.
 #[derive(Debug)]
-pub(super) struct Exporter<E> {
+pub(super) struct CountingExporter<E> {
     collector: E,
-    counts: Arc<Counts>,
+    counts: Arc<SpanCounts>,
     failing: AtomicBool,
 }
 
-impl<E> Exporter<E> {
-    pub(super) const fn new(collector: E, counts: Arc<Counts>) -> Self {
+impl<E> CountingExporter<E> {
+    pub(super) const fn new(collector: E, counts: Arc<SpanCounts>) -> Self {
         Self { collector, counts, failing: AtomicBool::new(false) }
     }
 
@@ -85,7 +85,7 @@ impl<E> Exporter<E> {
     }
 }
 
-impl<E: SpanExporter> SpanExporter for Exporter<E> {
+impl<E: SpanExporter> SpanExporter for CountingExporter<E> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let spans = batch.len();
         let sent = self.collector.export(batch).await;

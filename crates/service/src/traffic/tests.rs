@@ -1,4 +1,4 @@
-//! Sampling monotonic counters into time series.
+//! `TrafficLog::note` samples each rule's running totals (its *tally*) into a time series of 5 s *steps*.
 
 use super::*;
 

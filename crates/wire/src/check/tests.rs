@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::*;
-use crate::testing::{answer, passed, refused, rule, rule_answer};
+use crate::testing::{allowed_with_remaining, answer, denied, rule, rule_answer};
 
 #[test]
 fn an_absent_cost_is_one_and_zero_is_a_peek() {
@@ -23,12 +23,13 @@ fn attributes_keep_their_order_and_their_bytes() {
     assert_eq!(got, sent);
 }
 
+/// The fixtures have rules version 7, and each rule allows 10 a minute.
 #[test]
 fn an_answer_names_every_rule_with_its_numbers() {
     let answer = answer(vec![vec![
-        rule_answer(rule("first"), passed(0)),
-        rule_answer(rule("second"), refused(RetryAfter::In(Nanos::from_millis(1_500)))),
-        rule_answer(rule("third"), refused(RetryAfter::Never)),
+        rule_answer(rule("first"), allowed_with_remaining(0)),
+        rule_answer(rule("second"), denied(RetryAfter::In(Nanos::from_millis(1_500)))),
+        rule_answer(rule("third"), denied(RetryAfter::Never)),
         rule_answer(rule("fourth"), Outcome::Unavailable),
         // The request lacks an attribute that the rule counts by.
         rule_answer(rule("fifth"), Outcome::Unidentified),

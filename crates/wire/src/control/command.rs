@@ -28,6 +28,7 @@ pub(crate) fn to_proto(command: &Command) -> storage::ControlCommand {
             standing: standing_to_proto(*standing).into(),
             by: by.to_string(),
         }),
+        // Removes a node from the member list.
         Command::Forget { node, by } => {
             Proto::Forget(storage::ForgetNode { node: node.0, by: by.to_string() })
         }

@@ -22,25 +22,27 @@ fn snapshot() -> impl Strategy<Value = Snapshot> {
     });
     (
         any::<(u64, u64, u64, u32)>(),
-        option::of(arbitrary::cluster()),
-        vec(arbitrary::record(), 0..4),
+        option::of(arbitrary::cluster_constants()),
+        vec(arbitrary::node_record(), 0..4),
         vec(rules, 0..4),
-        arbitrary::map(),
-        vec(arbitrary::moving(), 0..4),
+        arbitrary::shard_map(),
+        vec(arbitrary::replica_move(), 0..4),
         vec(audit, 0..4),
     )
         .prop_map(
-            |((last_applied_at, version, since, level), cluster, nodes, rules, map, moves, audit)| Snapshot {
-                last: Stamp(last_applied_at),
-                cluster,
-                nodes,
-                rules,
-                rules_version: RulesVersion(version),
-                rules_since: Stamp(since),
-                map,
-                moves,
-                level,
-                audit,
+            |((last_applied_at, version, since, feature_level), cluster, nodes, rules, map, moves, audit)| {
+                Snapshot {
+                    last: Stamp(last_applied_at),
+                    cluster,
+                    nodes,
+                    rules,
+                    rules_version: RulesVersion(version),
+                    rules_since: Stamp(since),
+                    map,
+                    moves,
+                    level: feature_level,
+                    audit,
+                }
             },
         )
 }
@@ -53,12 +55,12 @@ fn check_refused(command: storage::control_command::Command, expected: &str) {
     assert!(error.contains(expected), "{error:?} lacks {expected:?}");
 }
 
-fn record(standing: i32) -> storage::NodeRecord {
+fn node_record(standing: i32) -> storage::NodeRecord {
     storage::NodeRecord { id: 1, standing, ..storage::NodeRecord::default() }
 }
 
 #[test]
-fn parts_that_are_absent_or_unknown_are_named() {
+fn fields_that_are_absent_or_unknown_are_named() {
     use storage::control_command::Command as Proto;
     let cluster = |secret: &[u8]| {
         let secret = secret.to_vec().into();
@@ -70,10 +72,10 @@ fn parts_that_are_absent_or_unknown_are_named() {
     check_refused(Proto::Create(short), "create.cluster.secret: it has 15 bytes, not 16");
     let no_map = storage::CreateCluster { cluster: cluster(&[1; 16]), ..create() };
     check_refused(Proto::Create(no_map.clone()), "create.map: it is absent");
-    let nodes = vec![record(1), record(5)];
+    let nodes = vec![node_record(1), node_record(5)];
     let unknown = storage::CreateCluster { nodes, ..no_map };
     check_refused(Proto::Create(unknown), "create.nodes[1].standing: 5 is unknown");
-    check_refused(Proto::Register(record(0)), "register.standing: 0 is unknown");
+    check_refused(Proto::Register(node_record(0)), "register.standing: 0 is unknown");
     check_refused(Proto::SetStanding(storage::SetStanding::default()), "set_standing.standing: 0 is unknown");
     check_refused(Proto::Moving(storage::ShardMove::default()), "moving.phase: 0 is unknown");
 }
@@ -162,6 +164,8 @@ proptest! {
     }
 }
 
+/// A region's part of a global refill rate is `Held` by it or `Reassigned` to the others. Nobody has it in
+/// the two phases between.
 #[test]
 fn refills_and_their_changes_survive_a_round_trip() {
     use leasehold_control::refill::{Phase, Refills};

@@ -29,7 +29,7 @@ fn an_entry_has_a_timestamp_and_a_forwarded_batch_has_none() {
 }
 
 #[test]
-fn parts_that_are_absent_are_named() {
+fn fields_that_are_absent_are_named() {
     check_refused(
         &storage::Batch { commands: vec![storage::Command::default(); 2], ..storage::Batch::default() },
         "commands[0].command: it is absent",
@@ -78,7 +78,7 @@ fn a_request_for_one_counter_takes_few_bytes() {
         let id = Some(RequestId { session: u128::MAX, seq });
         Command::Acquire(Acquire { id, remember_denial: false, demands })
     };
-    let sized = |asks: u64| {
+    let entry_bytes = |asks: u64| {
         let commands = (0..asks).map(command).collect();
         encode_entry(
             Stamp(1 << 60),
@@ -86,7 +86,11 @@ fn a_request_for_one_counter_takes_few_bytes() {
         )
         .len()
     };
-    assert!(sized(101) - sized(1) <= 100 * 56, "{} bytes an ask", (sized(101) - sized(1)) / 100);
+    assert!(
+        entry_bytes(101) - entry_bytes(1) <= 100 * 56,
+        "{} bytes an ask",
+        (entry_bytes(101) - entry_bytes(1)) / 100
+    );
 }
 
 proptest! {

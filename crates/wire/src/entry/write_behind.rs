@@ -1,4 +1,5 @@
-//! The part of a log entry that belongs to the standing lease.
+//! The part of a log entry that belongs to the standing lease. `holder` is a random id of the leader, and
+//! `usage` is what it admitted from memory since its previous entry.
 
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::{Charge, Entry, Usage};

@@ -6,7 +6,7 @@ use leasehold_lease::EdgeId;
 use leasehold_limit::DomainSecret;
 use leasehold_model::{Key, NodeId, RulesVersion, ShardId, Stamp};
 
-use super::{DOMAINS_MAX, SHARDS_MAX, bounded, bounded_name, positive};
+use super::{DOMAINS_MAX, SHARDS_MAX, bounded_name, check_length, positive};
 use crate::part::{PartError, Problem};
 use crate::proto::leasehold::v1 as proto;
 
@@ -143,8 +143,8 @@ impl TryFrom<proto::RuleSet> for RuleSet {
     type Error = PartError;
 
     fn try_from(proto: proto::RuleSet) -> Result<Self, PartError> {
-        bounded(&proto.domains, DOMAINS_MAX, "rules.domains")?;
-        bounded(&proto.home_shards, SHARDS_MAX, "rules.home_shards")?;
+        check_length(&proto.domains, DOMAINS_MAX, "rules.domains")?;
+        check_length(&proto.home_shards, SHARDS_MAX, "rules.home_shards")?;
         let read = |(at, one): (usize, proto::DomainRules)| {
             let secret = secret(&one.secret, || format!("rules.domains[{at}].secret"))?;
             Ok(DomainRules { secret: DomainSecret::new(secret), text: one.text })

@@ -36,7 +36,8 @@ pub(super) fn to_proto(notices: &[Notice]) -> proto::Notices {
                     edge_low,
                 });
             }
-            // A counter was reset or refunded, so holders drop their cached denials.
+            // A counter was reset or refunded, so holders drop their cached denials. Only the upper half
+            // of its key is sent.
             Notice::Credit { key_high } => message.credited_key_high.push(key_high),
         }
     }

@@ -8,7 +8,7 @@ use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId, TraceContext};
 use leasehold_shard::{Demand, LimitSpec, RefundItem, Settled};
 
-use super::{BATCH_REQUESTS_MAX, ITEMS_MAX, LeaseProtoError, USAGE_MAX, bounded, limit_from_proto};
+use super::{BATCH_REQUESTS_MAX, ITEMS_MAX, LeaseProtoError, USAGE_MAX, check_length, limit_from_proto};
 use crate::limit::options;
 use crate::part::{PartError, Problem, convert_each};
 use crate::proto::leasehold::v1 as proto;
@@ -130,9 +130,9 @@ impl TryFrom<proto::Asks> for RequestBatch {
     type Error = LeaseProtoError;
 
     fn try_from(proto: proto::Asks) -> Result<Self, LeaseProtoError> {
-        bounded(&proto.limits, BATCH_REQUESTS_MAX, "asks.limits")?;
-        bounded(&proto.sessions, BATCH_REQUESTS_MAX, "asks.sessions")?;
-        bounded(&proto.asks, BATCH_REQUESTS_MAX, "asks.asks")?;
+        check_length(&proto.limits, BATCH_REQUESTS_MAX, "asks.limits")?;
+        check_length(&proto.sessions, BATCH_REQUESTS_MAX, "asks.sessions")?;
+        check_length(&proto.asks, BATCH_REQUESTS_MAX, "asks.asks")?;
         let limits: Vec<_> = (0..)
             .zip(&proto.limits)
             .map(|(index, limit)| requested_limit(index, limit))
@@ -186,8 +186,8 @@ impl From<&RequestedLimit> for proto::AskedLimit {
 
 fn requested_limit(index: usize, proto: &proto::AskedLimit) -> Result<RequestedLimit, LeaseProtoError> {
     let limit = limit_from_proto(index, proto.limit.as_ref())?;
-    let limit =
-        options::apply(limit, proto.options).map_err(|error| LeaseProtoError::Limit { index, error })?;
+    let limit = options::apply_to_limit(limit, proto.options)
+        .map_err(|error| LeaseProtoError::Limit { index, error })?;
     let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.rules_version));
     let scope = if proto.regional { Scope::Region } else { Scope::Global };
     Ok(RequestedLimit { spec: LimitSpec { tenant, version, since: Stamp(proto.since), limit }, scope })
@@ -238,7 +238,7 @@ fn ask_from_proto(
     sessions: &[u128],
     limit_count: usize,
 ) -> Result<BatchedRequest, PartError> {
-    let session = at(proto.session, sessions, "session")?;
+    let session = element_at(proto.session, sessions, "session")?;
     let what = match proto.ask {
         None => RequestKind::Later,
         Some(Proto::Lease(lease)) => RequestKind::Lease(lease_from_proto(&lease, limit_count)?),
@@ -282,7 +282,7 @@ fn lease_to_proto(lease: &RequestedLease) -> proto::LeaseAsk {
 }
 
 fn lease_from_proto(proto: &proto::LeaseAsk, limit_count: usize) -> Result<RequestedLease, PartError> {
-    bounded(&proto.usage, USAGE_MAX, "lease.usage")?;
+    check_length(&proto.usage, USAGE_MAX, "lease.usage")?;
     let usage = |usage: &proto::LeaseUsage| Usage {
         lease: LeaseId(usage.lease),
         spent_total: usage.spent,
@@ -346,7 +346,7 @@ fn check_items<T>(list: &[T], path: &str) -> Result<(), PartError> {
     if list.is_empty() {
         return Err(PartError { path: path.to_owned(), problem: Problem::Empty });
     }
-    bounded(list, ITEMS_MAX, path)
+    check_length(list, ITEMS_MAX, path)
 }
 
 /// Rejects an index that is out of range.
@@ -358,7 +358,7 @@ fn position(position: u32, length: usize, path: &str) -> Result<u32, PartError> 
 }
 
 /// The element at a checked index.
-fn at<T: Copy>(at: u32, list: &[T], path: &str) -> Result<T, PartError> {
+fn element_at<T: Copy>(at: u32, list: &[T], path: &str) -> Result<T, PartError> {
     let found = usize::try_from(position(at, list.len(), path)?).ok().and_then(|at| list.get(at));
     found.copied().ok_or_else(|| PartError::absent(path))
 }

@@ -1,6 +1,6 @@
-//! Round trips, forward compatibility and invalid input for the stream's messages.
+//! Round trips, forward compatibility and invalid input for the messages between a sidecar and a node.
 //!
-//! `Later` stands for a kind of message that only a later version knows.
+//! `Later` stands for a kind of message that only a later version knows. A `tag` pairs a response with its request.
 
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, MilliRate, Usage};
 use leasehold_limit::rules::Scope;

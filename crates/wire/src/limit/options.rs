@@ -13,13 +13,14 @@ use leasehold_model::{Nanos, Stamp};
 use super::LimitProtoError;
 use crate::proto::leasehold::v1::{self, CounterOperation, LimitOptions, QuotaOperation};
 
-/// Numbered from 1 in the second byte of `regions`.
+/// How regions coordinate their copies of a counter. Numbered from 1 in the second byte of `regions`.
 const CONSISTENCIES: [Consistency; 3] =
     [Consistency::Eventual, Consistency::Strict, Consistency::SingleOwner];
 
 pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
     let (operation, wait_max) = match limit.operation() {
         Operation::Check => (CounterOperation::Unspecified.into(), 0),
+        // A check that a shaper refuses if it would wait longer.
         Operation::CheckWithin(wait_max) => (CounterOperation::CheckWithin.into(), wait_max.0),
         // A check that may go into debt.
         Operation::Overdraw => (CounterOperation::Overdraw.into(), 0),
@@ -31,13 +32,14 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
         Operation::Bind => (CounterOperation::Bind.into(), 0),
         Operation::BindRefused => (CounterOperation::BindRefused.into(), 0),
         Operation::TransferIn { .. } => (CounterOperation::TransferIn.into(), 0),
-        Operation::TransferOut(refilled) => (CounterOperation::TransferOut.into(), refilled.0),
+        Operation::TransferOut(refill_time) => (CounterOperation::TransferOut.into(), refill_time.0),
         // Copies usage from another counter.
         Operation::Import(charged_at) => (CounterOperation::TransferIn.into(), charged_at.0.max(1)),
         Operation::Hold => (QuotaOperation::Hold.into(), 0),
         Operation::Settle { hold, .. } => (QuotaOperation::Settle.into(), hold),
         // Restarts the expiry of a concurrency slot.
         Operation::Renew { hold } => (QuotaOperation::Renew.into(), hold),
+        // Only reads the usage.
         Operation::Inspect => (QuotaOperation::Inspect.into(), 0),
         other => unreachable!("{other:?} was added without a wire format"),
     };
@@ -66,7 +68,7 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
 }
 
 /// `limit` with the options that accompanied it.
-pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit, LimitProtoError> {
+pub(crate) fn apply_to_limit(limit: Limit, options: Option<LimitOptions>) -> Result<Limit, LimitProtoError> {
     let Some(options) = options else { return Ok(limit) };
     let operation = operation(&options).ok_or(LimitProtoError::Operation(options.operation))?;
     // A mode of a later version reads as unspecified, which is always safe.

@@ -1,4 +1,4 @@
-//! Round trips and invalid input for limits.
+//! Round trips and invalid input for limits. `Window::Epoch` aligns fixed windows to the Unix epoch.
 
 use proptest::prelude::*;
 
@@ -39,15 +39,15 @@ fn every_kind_of_limit_survives_a_round_trip() {
 #[test]
 fn an_invalid_limit_is_refused_with_its_field() {
     let minute = Some(prost_types::Duration { seconds: 60, nanos: 0 });
-    let window = v1::Limit { algorithm: 4, n: 5, period: minute, ..v1::Limit::default() };
+    let fixed_window = v1::Limit { algorithm: 4, n: 5, period: minute, ..v1::Limit::default() };
     check_refused(v1::Limit::default(), "algorithm: 0 is not valid");
-    check_refused(v1::Limit { algorithm: 99, ..window.clone() }, "algorithm: 99 is not valid");
-    check_refused(v1::Limit { period: None, ..window.clone() }, "period: it is absent");
-    check_refused(v1::Limit { algorithm: 1, ..window.clone() }, "burst is 0");
+    check_refused(v1::Limit { algorithm: 99, ..fixed_window.clone() }, "algorithm: 99 is not valid");
+    check_refused(v1::Limit { period: None, ..fixed_window.clone() }, "period: it is absent");
+    check_refused(v1::Limit { algorithm: 1, ..fixed_window.clone() }, "burst is 0");
     let calendar = Some(v1::Calendar { unit: 3, zone: "Mars/Base".to_owned() });
-    check_refused(v1::Limit { calendar, ..window.clone() }, "unknown time zone");
+    check_refused(v1::Limit { calendar, ..fixed_window.clone() }, "unknown time zone");
     let calendar = Some(v1::Calendar { unit: 0, zone: "UTC".to_owned() });
-    check_refused(v1::Limit { calendar, ..window }, "calendar.unit: 0 is not valid");
+    check_refused(v1::Limit { calendar, ..fixed_window }, "calendar.unit: 0 is not valid");
 }
 
 proptest! {
@@ -66,29 +66,32 @@ proptest! {
 
 #[test]
 fn options_are_absent_by_default_and_invalid_ones_are_named() {
-    let limit = crate::testing::window(5, Nanos::from_secs(60));
+    let limit = crate::testing::fixed_window(5, Nanos::from_secs(60));
     assert_eq!(options::to_proto(&limit), None);
     for (operation, billing_day, message) in
         [(99, 0, "options.operation: 99"), (0, 5, "options.billing_day: 5")]
     {
         let invalid = v1::LimitOptions { operation, billing_day, ..v1::LimitOptions::default() };
-        let error = options::apply(limit.clone(), Some(invalid)).unwrap_err().to_string();
+        let error = options::apply_to_limit(limit.clone(), Some(invalid)).unwrap_err().to_string();
         assert!(error.starts_with(message), "{error}");
     }
 }
 
+/// An older node would ignore the operation of a plain acquire and miscount. It refuses the newer kind of
+/// request.
 #[test]
-fn a_sidecar_sends_what_an_older_node_would_miscount_as_a_kind_that_it_refuses() {
+fn reports_and_refunds_are_not_sent_as_plain_acquires() {
     use leasehold_limit::Operation::{Check, CheckWithin, Refund, Report};
     use leasehold_model::{Key, RequestId, RulesVersion, Stamp, TenantId};
     use leasehold_shard::{Demand, LimitSpec};
 
     use crate::lease::{BatchedRequest, RequestBatch, RequestKind, RequestedLimit};
 
-    for (operation, older_kind) in
-        [(Check, true), (CheckWithin(Nanos(5)), true), (Report, false), (Refund, false)]
+    let shaper_wait_max = Nanos(5);
+    for (operation, is_plain_acquire) in
+        [(Check, true), (CheckWithin(shaper_wait_max), true), (Report, false), (Refund, false)]
     {
-        let limit = crate::testing::window(5, Nanos::from_secs(60)).with_operation(operation);
+        let limit = crate::testing::fixed_window(5, Nanos::from_secs(60)).with_operation(operation);
         let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
         let demand =
             Demand { key: Key::MIN, limit: 0, ask: leasehold_limit::TokenRequest::exactly(1), shadow: false };
@@ -96,6 +99,10 @@ fn a_sidecar_sends_what_an_older_node_would_miscount_as_a_kind_that_it_refuses()
         let asks = vec![BatchedRequest { tag: 1, id, budget: None, trace: None, what }];
         let limits = vec![RequestedLimit { spec, scope: leasehold_limit::rules::Scope::Global }];
         let sent = v1::Asks::from(RequestBatch { limits, asks, ..RequestBatch::default() });
-        assert_eq!(matches!(sent.asks[0].ask, Some(v1::ask::Ask::Acquire(_))), older_kind, "{operation:?}");
+        assert_eq!(
+            matches!(sent.asks[0].ask, Some(v1::ask::Ask::Acquire(_))),
+            is_plain_acquire,
+            "{operation:?}"
+        );
     }
 }

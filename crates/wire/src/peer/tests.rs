@@ -29,7 +29,7 @@ fn cluster_id() -> impl Strategy<Value = ClusterId> {
 }
 
 fn bootstrap_state_request() -> impl Strategy<Value = BootstrapStateRequest> {
-    (text(), btree_set(text(), 0..4), any::<(u32, u32, u128)>(), arbitrary_control::record()).prop_map(
+    (text(), btree_set(text(), 0..4), any::<(u32, u32, u128)>(), arbitrary_control::node_record()).prop_map(
         |(cluster, seeds, (shards, replicas, nonce), record)| BootstrapStateRequest {
             cluster,
             seeds,
@@ -42,7 +42,7 @@ fn bootstrap_state_request() -> impl Strategy<Value = BootstrapStateRequest> {
 }
 
 fn bootstrap_record() -> impl Strategy<Value = BootstrapRecord> {
-    (arbitrary_control::cluster(), text(), vec(arbitrary_control::record(), 0..4))
+    (arbitrary_control::cluster_constants(), text(), vec(arbitrary_control::node_record(), 0..4))
         .prop_map(|(cluster, name, founders)| BootstrapRecord { cluster, name, founders })
 }
 
@@ -142,15 +142,17 @@ survives! {
     a_bootstrap_record_round_trips: BootstrapRecord = bootstrap_record();
     a_bootstrap_record_reply_survives: BootstrapRecordReply = prop_oneof![
         Just(BootstrapRecordReply::Stored),
+        // Refusals: the node belongs to another cluster, or the record does not list it.
         cluster_id().prop_map(BootstrapRecordReply::Other),
         Just(BootstrapRecordReply::NotMe),
     ];
-    a_join_request_survives: JoinRequest = (text(), arbitrary_control::record())
+    a_join_request_survives: JoinRequest = (text(), arbitrary_control::node_record())
         .prop_map(|(name, record)| JoinRequest { name, record });
     a_join_reply_survives: JoinReply = prop_oneof![
         (cluster_id(), vec((node(), text()), 0..4))
             .prop_map(|(cluster, peers)| JoinReply::Welcome { cluster, peers }),
         text().prop_map(JoinReply::Refused),
+        // Retry later, for this reason.
         text().prop_map(JoinReply::Later),
     ];
     a_command_request_survives: CommandRequest = arbitrary_control::command().prop_map(CommandRequest);
@@ -166,7 +168,7 @@ survives! {
     a_status_reply_survives: StatusReply = vec(replica(), 0..4)
         .prop_map(|replicas| StatusReply { replicas, warnings: vec!["little room".to_owned()] });
     a_leases_request_survives: LeasesRequest = any::<(u32, Option<u64>)>()
-        .prop_map(|(most, tenant)| LeasesRequest { most, tenant: tenant.map(TenantId) });
+        .prop_map(|(leases_max, tenant)| LeasesRequest { most: leases_max, tenant: tenant.map(TenantId) });
     a_leases_reply_survives: LeasesReply = (vec(lease_stats(), 0..4), vec(listed_lease(), 0..4), any::<bool>())
         .prop_map(|(shards, leases, more)| LeasesReply { shards, leases, more });
     an_edge_names_request_survives: EdgeNamesRequest = vec(any::<u128>().prop_map(EdgeId), 0..4)
@@ -189,12 +191,14 @@ survives! {
     ];
 }
 
+/// What a shard's reply cache holds for a request id.
 fn cached_part() -> impl Strategy<Value = (ShardId, CachedPart)> {
     any::<(u32, bool, u32, u64)>().prop_map(|(shard, admitted, counters, ago)| {
         (ShardId(shard), CachedPart { admitted, counters, ago: Nanos(ago) })
     })
 }
 
+/// `flow` is a node's statistics as a lease holder, and `steps` a rule's time series.
 fn stats_reply() -> impl Strategy<Value = StatsReply> {
     let flow = any::<[u64; 8]>().prop_map(|numbers| {
         let [decisions, held_keys, granted, returned, lent, stranded, asks, far_messages] = numbers;
@@ -227,6 +231,8 @@ fn stats_reply() -> impl Strategy<Value = StatsReply> {
     })
 }
 
+/// `entries` counts leases plus holders' demand records, and `violations` accounting errors. `excess_max` is
+/// the most by which a counter's tokens exceeded its capacity.
 fn lease_stats() -> impl Strategy<Value = (ShardId, LeaseStats)> {
     any::<(u32, [u64; 11])>().prop_map(|(shard, numbers)| {
         let [leases, entries, out, grants, granted, spent, returned, lapsed, gates, violations, excess_max] =
@@ -250,9 +256,9 @@ fn lease_stats() -> impl Strategy<Value = (ShardId, LeaseStats)> {
 
 fn listed_lease() -> impl Strategy<Value = (ShardId, ListedLease)> {
     any::<(u32, u128, u64, u128, [u64; 4])>().prop_map(|(shard, key, tenant, edge, units)| {
-        let [granted, spent, returned, ends] = units;
+        let [granted, spent, returned, expires_in_ns] = units;
         let (key, tenant, edge) = (Key::from_u128(key), TenantId(tenant), EdgeId(edge));
-        let expires_in = Nanos(ends);
+        let expires_in = Nanos(expires_in_ns);
         (ShardId(shard), ListedLease { key, tenant, edge, granted, spent, returned, expires_in })
     })
 }
@@ -267,7 +273,7 @@ fn bytes(message: &impl prost::Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-fn record(change: impl FnOnce(&mut storage::NodeRecord)) -> Option<storage::NodeRecord> {
+fn node_record(change: impl FnOnce(&mut storage::NodeRecord)) -> Option<storage::NodeRecord> {
     let mut record = storage::NodeRecord { id: 1, standing: 1, ..storage::NodeRecord::default() };
     change(&mut record);
     Some(record)
@@ -276,7 +282,7 @@ fn record(change: impl FnOnce(&mut storage::NodeRecord)) -> Option<storage::Node
 fn decode_state_request(
     change: impl FnOnce(&mut proto::FormRequest),
 ) -> Result<BootstrapStateRequest, PeerError> {
-    let mut request = proto::FormRequest { record: record(|_| {}), ..proto::FormRequest::default() };
+    let mut request = proto::FormRequest { record: node_record(|_| {}), ..proto::FormRequest::default() };
     change(&mut request);
     BootstrapStateRequest::decode(bytes(&request))
 }
@@ -308,7 +314,7 @@ fn an_answer_without_the_reply_it_promises_is_refused() {
 fn wrong_enums_are_refused() {
     for number in [0, 9, -1] {
         check_refused(
-            decode_state_request(|request| request.record = record(|record| record.standing = number)),
+            decode_state_request(|request| request.record = node_record(|record| record.standing = number)),
             &format!("record.standing: {number} is unknown"),
         );
         let replicas = vec![proto::ReplicaStatus { role: number, ..proto::ReplicaStatus::default() }];
@@ -337,7 +343,7 @@ fn lists_and_texts_from_non_members_are_bounded() {
         "seeds[0].address: it has 301 bytes",
     );
     check_refused(
-        decode_state_request(|request| request.record = record(|record| record.zone.clone_from(&long))),
+        decode_state_request(|request| request.record = node_record(|record| record.zone.clone_from(&long))),
         "record.zone: it has 301 bytes, 300 are the most",
     );
     let founders = vec![storage::NodeRecord::default(); BOOTSTRAP_NODES_MAX + 1];

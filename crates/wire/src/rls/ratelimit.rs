@@ -53,7 +53,8 @@ impl ResponseOptions {
         let limited = limits.clone().zip(&statuses).filter_map(|(limit, status)| Some((limit?, status)));
         let is_quota = |limit: &RuleAnswer| self.quota_mode || limit.rule.quota_mode();
         let refusing = limited.clone().rfind(|(limit, _)| limit.violated() && !is_quota(limit));
-        // An unlimited descriptor is no quota. With `quota_mode` on for all, one without a limit is a quota that passes.
+        // Explicitly unlimited descriptors are skipped. If `quota_mode` is on globally, a descriptor that matches
+        // no rule counts as a quota that allows the request.
         let mut quotas = limits
             .filter(|limit| {
                 limit.map_or(self.quota_mode, |limit| is_quota(limit) && !is_unlimited(&limit.limit))
@@ -90,6 +91,7 @@ impl ResponseOptions {
     }
 }
 
+/// Whether the counter is unavailable and its file sets no `on_unavailable`, so that the proxy must decide.
 fn is_undecided(limit: &RuleAnswer) -> bool {
     limit.outcome == Outcome::Unavailable
         && limit.rule.ratelimit().is_some_and(|settings| !settings.declares_failure_mode())

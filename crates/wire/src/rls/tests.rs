@@ -13,7 +13,7 @@ use super::*;
 use crate::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::Entry;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::DescriptorStatus;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::rate_limit::Unit;
-use crate::testing::{answer, passed, refused, rule, rule_answer, window};
+use crate::testing::{allowed_with_remaining, answer, denied, fixed_window, rule, rule_answer};
 
 fn message(descriptors: Vec<RateLimitDescriptor>) -> RateLimitRequest {
     RateLimitRequest { domain: "api".into(), descriptors, hits_addend: 0 }
@@ -56,6 +56,8 @@ fn status(matched: Vec<RuleAnswer>) -> DescriptorStatus {
 }
 
 /// Code, name of the binding (most restrictive) rule, remaining, whole seconds until reset.
+/// In the fixtures, a counter is full again in 42 s. An empty one gets its next token in 6 s if it allowed
+/// the request, and in 3 s if it denied it.
 fn check_status(matched: Vec<RuleAnswer>, expected: (Code, Option<&str>, u32, Option<i64>)) {
     let status = status(matched);
     let name = status.current_limit.as_ref().map(|limit| limit.name.as_str());
@@ -82,10 +84,10 @@ fn a_descriptors_own_hits_count_even_when_zero() {
 
 #[test]
 fn an_override_is_a_fixed_window_of_its_unit() {
-    check_override((5, 2, None), window(5, Nanos::from_secs(60)));
-    check_override((5, 1, Some(90)), window(5, Nanos::from_secs(90)));
-    check_override((0, 6, None), window(0, Nanos::from_secs(31_536_000)));
-    check_override((1, 6, Some(u32::MAX)), window(1, Nanos::MAX));
+    check_override((5, 2, None), fixed_window(5, Nanos::from_secs(60)));
+    check_override((5, 1, Some(90)), fixed_window(5, Nanos::from_secs(90)));
+    check_override((0, 6, None), fixed_window(0, Nanos::from_secs(31_536_000)));
+    check_override((1, 6, Some(u32::MAX)), fixed_window(1, Nanos::MAX));
 }
 
 #[test]
@@ -130,35 +132,35 @@ fn a_descriptor_that_nothing_matches_is_ok_without_a_limit() {
 #[test]
 fn the_limit_with_the_least_left_binds() {
     let matched = vec![
-        rule_answer(rule("a"), passed(5)),
-        rule_answer(rule("b"), passed(2)),
-        rule_answer(rule("c"), passed(2)),
+        rule_answer(rule("a"), allowed_with_remaining(5)),
+        rule_answer(rule("b"), allowed_with_remaining(2)),
+        rule_answer(rule("c"), allowed_with_remaining(2)),
     ];
     check_status(matched, (Code::Ok, Some("b"), 2, Some(42)));
 }
 
 #[test]
 fn a_limit_with_nothing_left_resets_when_it_has_a_unit_again() {
-    check_status(vec![rule_answer(rule("a"), passed(0))], (Code::Ok, Some("a"), 0, Some(6)));
+    check_status(vec![rule_answer(rule("a"), allowed_with_remaining(0))], (Code::Ok, Some("a"), 0, Some(6)));
 }
 
 #[test]
 fn a_violated_limit_binds_and_of_several_the_slowest() {
-    let secs = |secs| refused(RetryAfter::In(Nanos::from_secs(secs)));
+    let secs = |secs| denied(RetryAfter::In(Nanos::from_secs(secs)));
     let matched = vec![
-        rule_answer(rule("a"), passed(0)),
+        rule_answer(rule("a"), allowed_with_remaining(0)),
         rule_answer(rule("b"), secs(3)),
         rule_answer(rule("c"), secs(9)),
     ];
     check_status(matched, (Code::OverLimit, Some("c"), 0, Some(9)));
-    let matched = vec![rule_answer(rule("a"), secs(9)), rule_answer(rule("b"), refused(RetryAfter::Never))];
+    let matched = vec![rule_answer(rule("a"), secs(9)), rule_answer(rule("b"), denied(RetryAfter::Never))];
     check_status(matched, (Code::OverLimit, Some("b"), 0, Some(3)));
 }
 
 #[test]
 fn a_shadow_rule_is_never_shown() {
     let shadow = Rule { shadow: true, ..rule("shadow") };
-    check_status(vec![rule_answer(shadow, refused(RetryAfter::Never))], (Code::Ok, None, 0, None));
+    check_status(vec![rule_answer(shadow, denied(RetryAfter::Never))], (Code::Ok, None, 0, None));
 }
 
 #[test]
@@ -175,9 +177,9 @@ fn an_unavailable_counter_follows_its_failure_mode() {
 
 #[test]
 fn a_denied_request_keeps_each_descriptors_own_code() {
-    let over = rule_answer(rule("over"), refused(RetryAfter::In(Nanos(1))));
+    let over = rule_answer(rule("over"), denied(RetryAfter::In(Nanos(1))));
     let response = RateLimitResponse::from(&answer(vec![
-        vec![rule_answer(rule("fits"), passed(3))],
+        vec![rule_answer(rule("fits"), allowed_with_remaining(3))],
         vec![over],
         vec![],
     ]));
@@ -192,7 +194,8 @@ fn a_denied_request_keeps_each_descriptors_own_code() {
 #[test]
 fn what_remains_of_a_burst_never_exceeds_the_limit_shown() {
     let limit = Limit::new(Algorithm::TokenBucket { burst: 10 }, 2, Nanos::from_secs(1)).unwrap();
-    let status = status(vec![rule_answer(Rule { limit: Arc::new(limit), ..rule("a") }, passed(9))]);
+    let status =
+        status(vec![rule_answer(Rule { limit: Arc::new(limit), ..rule("a") }, allowed_with_remaining(9))]);
     let shown = status.current_limit.unwrap();
     assert_eq!((status.limit_remaining, shown.requests_per_unit), (9, 10));
     assert_eq!((shown.unit(), shown.unit_multiplier), (Unit::Second, Some(5)));
@@ -206,8 +209,8 @@ fn a_limit_that_was_not_asked_shows_no_numbers() {
 
 #[test]
 fn numbers_past_32_bits_saturate() {
-    let wide = Rule { limit: Arc::new(window(u64::MAX, Nanos::from_secs(90))), ..rule("wide") };
-    let status = status(vec![rule_answer(wide, passed(u64::MAX - 1))]);
+    let wide = Rule { limit: Arc::new(fixed_window(u64::MAX, Nanos::from_secs(90))), ..rule("wide") };
+    let status = status(vec![rule_answer(wide, allowed_with_remaining(u64::MAX - 1))]);
     let limit = status.current_limit.unwrap();
     assert_eq!((status.limit_remaining, limit.requests_per_unit), (u32::MAX, u32::MAX));
     assert_eq!((limit.unit(), limit.unit_multiplier), (Unit::Second, Some(90)));

@@ -1,4 +1,5 @@
-//! Converts a shard snapshot's counters to and from protobuf.
+//! Converts a shard snapshot's counters to and from protobuf. A counter's `limit` is an index into the
+//! snapshot's limits.
 
 use leasehold_limit::{BucketState, CounterState, QueueState, State, WindowState};
 use leasehold_model::{Key, Stamp};
@@ -29,12 +30,12 @@ pub(super) fn from_proto(index: usize, proto: storage::Counter) -> Result<Snapsh
 fn state_to_proto(state: &State) -> Proto {
     match state {
         State::Bucket(bucket) => {
-            let (used_high, used_low) = halves(bucket.used);
+            let (used_high, used_low) = split_u128(bucket.used);
             Proto::Bucket(storage::Bucket { used_low, used_high, at: bucket.at.0 })
         }
         // A shaper. `ahead` measures the time until its next free turn.
         State::Queue(queue) => {
-            let (ahead_high, ahead_low) = halves(queue.ahead);
+            let (ahead_high, ahead_low) = split_u128(queue.ahead);
             Proto::Queue(storage::Queue { ahead_low, ahead_high, at: queue.at.0 })
         }
         State::Window(window) => {
@@ -54,12 +55,14 @@ fn state_to_proto(state: &State) -> Proto {
 
 fn state_from_proto(index: usize, proto: Proto) -> Result<State, SnapshotError> {
     Ok(match proto {
-        Proto::Bucket(bucket) => {
-            State::Bucket(BucketState { used: join(bucket.used_high, bucket.used_low), at: Stamp(bucket.at) })
-        }
-        Proto::Queue(queue) => {
-            State::Queue(QueueState { ahead: join(queue.ahead_high, queue.ahead_low), at: Stamp(queue.at) })
-        }
+        Proto::Bucket(bucket) => State::Bucket(BucketState {
+            used: join_u128(bucket.used_high, bucket.used_low),
+            at: Stamp(bucket.at),
+        }),
+        Proto::Queue(queue) => State::Queue(QueueState {
+            ahead: join_u128(queue.ahead_high, queue.ahead_low),
+            at: Stamp(queue.at),
+        }),
         Proto::Window(window) => {
             State::Window(WindowState { start: Stamp(window.start), count: window.count })
         }
@@ -78,11 +81,11 @@ fn state_from_proto(index: usize, proto: Proto) -> Result<State, SnapshotError> 
     })
 }
 
-pub(super) fn halves(number: u128) -> (u64, u64) {
+pub(super) fn split_u128(number: u128) -> (u64, u64) {
     let Key { high, low } = Key::from_u128(number);
     (high, low)
 }
 
-pub(super) fn join(high: u64, low: u64) -> u128 {
+pub(super) fn join_u128(high: u64, low: u64) -> u128 {
     Key { high, low }.to_u128()
 }

@@ -77,7 +77,7 @@ fn stored_limit_to_proto(stored: &StoredLimit) -> storage::Under {
 fn stored_limit_from_proto(index: usize, proto: &storage::Under) -> Result<StoredLimit, SnapshotError> {
     let absent = SnapshotError::Absent { list: "limits", index, field: "limit" };
     let limit = proto.limit.as_ref().ok_or(absent)?;
-    let limit = Limit::try_from(limit).and_then(|limit| options::apply(limit, proto.options));
+    let limit = Limit::try_from(limit).and_then(|limit| options::apply_to_limit(limit, proto.options));
     let limit = limit.map_err(|error| SnapshotError::Limit { index, error })?;
     let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.version));
     let spec = LimitSpec { tenant, version, since: Stamp(proto.since), limit };

@@ -5,11 +5,11 @@ use leasehold_lease::{EdgeId, LeaseId, MilliRate};
 use leasehold_model::{Key, Stamp};
 
 use super::SnapshotError;
-use super::counter::{halves, join};
+use super::counter::{join_u128, split_u128};
 use crate::proto::leasehold::storage::v1 as storage;
 
 pub(super) fn lease_to_proto(lease: &LeaseRecord) -> storage::LiveLease {
-    let (edge_high, edge_low) = halves(lease.edge.0);
+    let (edge_high, edge_low) = split_u128(lease.edge.0);
     storage::LiveLease {
         key_high: lease.key.high,
         key_low: lease.key.low,
@@ -28,7 +28,7 @@ pub(super) fn lease_from_proto(proto: &storage::LiveLease) -> LeaseRecord {
     LeaseRecord {
         key: Key { high: proto.key_high, low: proto.key_low },
         id: LeaseId(proto.lease),
-        edge: EdgeId(join(proto.edge_high, proto.edge_low)),
+        edge: EdgeId(join_u128(proto.edge_high, proto.edge_low)),
         granted: proto.granted,
         spent: proto.spent,
         returned: proto.returned,
@@ -38,7 +38,7 @@ pub(super) fn lease_from_proto(proto: &storage::LiveLease) -> LeaseRecord {
 }
 
 pub(super) fn holder_to_proto(holder: &HolderRecord) -> storage::LeaseHolder {
-    let (edge_high, edge_low) = halves(holder.edge.0);
+    let (edge_high, edge_low) = split_u128(holder.edge.0);
     storage::LeaseHolder {
         key_high: holder.key.high,
         key_low: holder.key.low,
@@ -52,28 +52,32 @@ pub(super) fn holder_to_proto(holder: &HolderRecord) -> storage::LeaseHolder {
 pub(super) fn holder_from_proto(proto: &storage::LeaseHolder) -> HolderRecord {
     HolderRecord {
         key: Key { high: proto.key_high, low: proto.key_low },
-        edge: EdgeId(join(proto.edge_high, proto.edge_low)),
+        edge: EdgeId(join_u128(proto.edge_high, proto.edge_low)),
         rate: MilliRate(proto.rate),
         until: Stamp(proto.until),
     }
 }
 
 pub(super) fn slot_to_proto(slot: &SlotRecord) -> storage::EdgeSlot {
-    let (edge_high, edge_low) = halves(slot.edge.0);
+    let (edge_high, edge_low) = split_u128(slot.edge.0);
     storage::EdgeSlot { edge_high, edge_low, slot: u32::from(slot.slot), until: slot.until.0 }
 }
 
 pub(super) fn slot_from_proto(index: usize, proto: &storage::EdgeSlot) -> Result<SlotRecord, SnapshotError> {
     let slot = u16::try_from(proto.slot).map_err(|_| SnapshotError::Slot { list: "slots", index })?;
-    Ok(SlotRecord { edge: EdgeId(join(proto.edge_high, proto.edge_low)), slot, until: Stamp(proto.until) })
+    Ok(SlotRecord {
+        edge: EdgeId(join_u128(proto.edge_high, proto.edge_low)),
+        slot,
+        until: Stamp(proto.until),
+    })
 }
 
 pub(super) fn totals_to_proto(totals: &Totals) -> storage::LeaseTotals {
-    let (granted_high, granted_low) = halves(totals.granted);
-    let (spent_high, spent_low) = halves(totals.spent);
-    let (returned_high, returned_low) = halves(totals.returned);
-    let (lapsed_high, lapsed_low) = halves(totals.lapsed);
-    let (live_high, live_low) = halves(totals.live);
+    let (granted_high, granted_low) = split_u128(totals.granted);
+    let (spent_high, spent_low) = split_u128(totals.spent);
+    let (returned_high, returned_low) = split_u128(totals.returned);
+    let (lapsed_high, lapsed_low) = split_u128(totals.lapsed);
+    let (live_high, live_low) = split_u128(totals.live);
     storage::LeaseTotals {
         granted_low,
         granted_high,
@@ -91,11 +95,11 @@ pub(super) fn totals_to_proto(totals: &Totals) -> storage::LeaseTotals {
 
 pub(super) fn totals_from_proto(proto: &storage::LeaseTotals) -> Totals {
     Totals {
-        granted: join(proto.granted_high, proto.granted_low),
-        spent: join(proto.spent_high, proto.spent_low),
-        returned: join(proto.returned_high, proto.returned_low),
-        lapsed: join(proto.lapsed_high, proto.lapsed_low),
-        live: join(proto.live_high, proto.live_low),
+        granted: join_u128(proto.granted_high, proto.granted_low),
+        spent: join_u128(proto.spent_high, proto.spent_low),
+        returned: join_u128(proto.returned_high, proto.returned_low),
+        lapsed: join_u128(proto.lapsed_high, proto.lapsed_low),
+        live: join_u128(proto.live_high, proto.live_low),
         gates: proto.gates,
     }
 }

@@ -24,7 +24,7 @@ fn spec(algorithm: Algorithm) -> LimitSpec {
     LimitSpec { tenant: TenantId(7), version: RulesVersion(3), since: Stamp(5), limit }
 }
 
-fn command(seq: u64, limit: u32, cost: u64) -> Command {
+fn acquire(seq: u64, limit: u32, cost: u64) -> Command {
     let key = Key { high: seq.wrapping_mul(0x9e37_79b9_7f4a_7c15), low: seq };
     let demands = vec![Demand { key, limit, ask: TokenRequest::exactly(cost), shadow: false }];
     Command::Acquire(Acquire {
@@ -69,12 +69,12 @@ fn populated_shard() -> Shard {
     let mut shard = Shard::new(Bounds::default());
     for second in 0..3 {
         let at = START.after(Nanos::from_secs(second));
-        let commands = (0..7).map(|limit| command(u64::from(limit), limit, 2)).collect();
+        let commands = (0..7).map(|limit| acquire(u64::from(limit), limit, 2)).collect();
         shard.apply(&Batch { limits: limits.clone(), commands, ..Batch::default() }, at);
         let commands = (0..7).map(|limit| lease(second * 7 + u64::from(limit), limit)).collect();
         shard.apply(&Batch { limits: limits.clone(), commands, ..Batch::default() }, at);
         let commands =
-            (0..7).map(|limit| command(100 * (second + 1) + u64::from(limit), limit, 1 + second * 8));
+            (0..7).map(|limit| acquire(100 * (second + 1) + u64::from(limit), limit, 1 + second * 8));
         shard.apply(&Batch { limits: limits.clone(), commands: commands.collect(), ..Batch::default() }, at);
         let key = Key { high: 0, low: 0 };
         let items = vec![RefundItem { key, cost: 1, charged_at: START }];
@@ -91,7 +91,7 @@ fn sealed(body: &storage::Snapshot) -> Vec<u8> {
         .encode_to_vec()
 }
 
-fn streamed(mut bytes: &[u8]) -> Result<Shard, ReadError> {
+fn read_streaming(mut bytes: &[u8]) -> Result<Shard, ReadError> {
     let len = bytes.len() as u64;
     read_shard(&mut bytes, len, Bounds::default())
 }
@@ -100,7 +100,7 @@ fn streamed(mut bytes: &[u8]) -> Result<Shard, ReadError> {
 fn check_refused(bytes: &[u8], expected: &str) {
     let error = decode_snapshot(bytes).expect_err("it should be refused").to_string();
     assert!(error.contains(expected), "{error:?} lacks {expected:?}");
-    let error = streamed(bytes).expect_err("it should be refused").to_string();
+    let error = read_streaming(bytes).expect_err("it should be refused").to_string();
     assert!(error.contains(expected), "streamed: {error:?} lacks {expected:?}");
 }
 
@@ -118,7 +118,7 @@ fn a_shard_survives_a_round_trip_with_equal_hash_and_equal_answers() {
     assert_eq!(restored.state_hash(), shard.state_hash());
     let batch = Batch {
         limits: vec![spec(Algorithm::SlidingLog)],
-        commands: vec![command(205, 0, 9)],
+        commands: vec![acquire(205, 0, 9)],
         ..Batch::default()
     };
     assert_eq!(restored.apply(&batch, START), shard.apply(&batch, START), "a retry is answered from memory");
@@ -151,7 +151,7 @@ fn what_a_shard_rarely_holds_survives_too() {
         Reply::Refused(Refusal::RequestIdReused),
         Reply::Refused(Refusal::Malformed),
     ];
-    let remembered = |(seq, reply)| CachedReply {
+    let cached = |(seq, reply)| CachedReply {
         id: RequestId { session: u128::MAX - 1, seq },
         at: Stamp(seq),
         fingerprint: u64::MAX,
@@ -159,22 +159,24 @@ fn what_a_shard_rarely_holds_survives_too() {
         reply,
     };
     let mut snapshot = populated_shard().snapshot();
-    snapshot.replies = (0..).zip(replies).map(remembered).collect();
-    snapshot.limits[0].carried = Stamp(u64::MAX);
+    snapshot.replies = (0..).zip(replies).map(cached).collect();
+    let carried_over_at = Stamp(u64::MAX);
+    snapshot.limits[0].carried = carried_over_at;
     snapshot.counters[0].state = State::Bucket(BucketState { used: u128::MAX - 1, at: Stamp(0) });
     snapshot.counters[1].state = State::Log(LogState::default());
     assert_eq!(decode_snapshot(&encode_snapshot(&snapshot)), Ok(snapshot));
 }
 
 #[test]
-fn a_refill_lease_survives_streaming_and_is_settled_in_plain_values() {
+fn a_refill_lease_survives_streaming_and_is_folded_into_the_counters_of_a_decoded_snapshot() {
     use leasehold_shard::{Entry, RefillLease};
 
     let whole = spec(Algorithm::TokenBucket { burst: 30 });
     let share = leasehold_limit::RegionShare::new(0, 3).unwrap();
     let limits = vec![LimitSpec { limit: whole.limit.clone().with_region_share(share).unwrap(), ..whole }];
-    let refill = Some(RefillLease { regions: 3, rate: RefillRate::FLOOR, until: START });
-    let batch = Batch { limits: limits.clone(), commands: vec![command(1, 0, 10)], ..Batch::default() };
+    let fifth_of_normal_rate = RefillRate::FLOOR;
+    let refill = Some(RefillLease { regions: 3, rate: fifth_of_normal_rate, until: START });
+    let batch = Batch { limits: limits.clone(), commands: vec![acquire(1, 0, 10)], ..Batch::default() };
     let (mut shard, later) = (Shard::new(Bounds::default()), START.after(Nanos::from_secs(180)));
     for entry in [
         Entry { at: START, batch, refill, ..Entry::default() },
@@ -184,11 +186,11 @@ fn a_refill_lease_survives_streaming_and_is_settled_in_plain_values() {
     }
     let mut bytes = Vec::new();
     write_shard(&shard.view(), &mut bytes).unwrap();
-    assert_eq!(streamed(&bytes).unwrap().state_hash(), shard.state_hash());
+    assert_eq!(read_streaming(&bytes).unwrap().state_hash(), shard.state_hash());
 
     let copy = Shard::restore(decode_snapshot(&bytes).unwrap(), Bounds::default()).unwrap();
-    let Command::Acquire(peek) = command(1, 0, 0) else { unreachable!() };
-    for shard in [shard, copy, streamed(&bytes).unwrap()] {
+    let Command::Acquire(peek) = acquire(1, 0, 0) else { unreachable!() };
+    for shard in [shard, copy, read_streaming(&bytes).unwrap()] {
         let Reply::Acquired(left) = shard.preview(&limits, &Acquire { id: None, ..peek.clone() }, later)
         else {
             panic!()
@@ -201,28 +203,28 @@ fn a_refill_lease_survives_streaming_and_is_settled_in_plain_values() {
 fn more_than_one_chunk_stays_in_order() {
     let mut shard = Shard::new(Bounds::default());
     let limits = vec![spec(Algorithm::SlidingCounter)];
-    let commands = (0..3_000).map(|seq| command(seq, 0, 1)).collect();
+    let commands = (0..3_000).map(|seq| acquire(seq, 0, 1)).collect();
     shard.apply(&Batch { limits, commands, ..Batch::default() }, START);
     let decoded = decode_snapshot(&encode_snapshot(&shard.snapshot())).unwrap();
     assert_eq!(decoded, shard.snapshot());
     let mut bytes = Vec::new();
     write_shard(&shard.view(), &mut bytes).unwrap();
     assert!(bytes.len() > 2 * BUFFER_BYTES);
-    assert_eq!(streamed(&bytes).unwrap().snapshot(), decoded);
+    assert_eq!(read_streaming(&bytes).unwrap().snapshot(), decoded);
 }
 
 #[test]
-fn a_view_is_written_as_the_shard_was_whatever_happens_to_the_shard_meanwhile() {
+fn a_point_in_time_view_is_written_without_later_changes_to_the_shard() {
     let mut shard = populated_shard();
     let (view, snapshot, hash) = (shard.view(), shard.snapshot(), shard.state_hash());
     let later = START.after(Nanos::from_secs(61));
-    let commands = (0..500).map(|seq| command(seq, 0, 1)).collect();
+    let commands = (0..500).map(|seq| acquire(seq, 0, 1)).collect();
     shard.apply(&Batch { limits: vec![spec(Algorithm::SlidingLog)], commands, ..Batch::default() }, later);
     assert_ne!(shard.state_hash(), hash);
     let mut bytes = Vec::new();
     write_shard(&view, &mut bytes).unwrap();
     assert_eq!(bytes, encode_snapshot(&snapshot));
-    assert_eq!((view.state_hash(), streamed(&bytes).unwrap().state_hash()), (hash, hash));
+    assert_eq!((view.state_hash(), read_streaming(&bytes).unwrap().state_hash()), (hash, hash));
 }
 
 #[test]
@@ -230,7 +232,7 @@ fn a_snapshot_from_before_there_were_leases_is_read() {
     let mut shard = Shard::new(Bounds::default());
     let batch = Batch {
         limits: vec![spec(Algorithm::SlidingLog)],
-        commands: vec![command(1, 0, 1)],
+        commands: vec![acquire(1, 0, 1)],
         ..Batch::default()
     };
     shard.apply(&batch, START);
@@ -257,7 +259,7 @@ fn any_flipped_bit_is_noticed() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1 << bit;
             assert!(decode_snapshot(&damaged).is_err(), "bit {bit} of byte {at}");
-            assert!(bit != at % 8 || streamed(&damaged).is_err(), "streamed: bit {bit} of byte {at}");
+            assert!(bit != at % 8 || read_streaming(&damaged).is_err(), "streamed: bit {bit} of byte {at}");
         }
     }
 }
@@ -267,13 +269,13 @@ fn any_cut_is_noticed() {
     let bytes = encode_snapshot(&populated_shard().snapshot());
     for len in 0..bytes.len() {
         assert!(decode_snapshot(&bytes[..len]).is_err(), "{len} bytes");
-        assert!(streamed(&bytes[..len]).is_err(), "streamed: {len} bytes");
+        assert!(read_streaming(&bytes[..len]).is_err(), "streamed: {len} bytes");
     }
 }
 
 /// In protobuf, a stored limit is `Under` and a cached reply is `Remembered`.
 #[test]
-fn parts_that_are_absent_or_unknown_are_named() {
+fn fields_that_are_absent_or_unknown_are_named() {
     let with = |change: fn(&mut storage::Snapshot)| {
         let mut body = storage::Snapshot::default();
         change(&mut body);
@@ -316,7 +318,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-        let _ = (decode_snapshot(&bytes), streamed(&bytes));
+        let _ = (decode_snapshot(&bytes), read_streaming(&bytes));
     }
 
     /// With a valid checksum, as from a faulty peer. Whatever decodes is also restored or refused without a panic.
@@ -336,12 +338,12 @@ proptest! {
         }
         let checksum = checksum(&body);
         let envelope = storage::SnapshotEnvelope { format: SNAPSHOT_FORMAT, checksum, body: body.into() };
-        let _ = streamed(&envelope.encode_to_vec());
+        let _ = read_streaming(&envelope.encode_to_vec());
         if let Ok(snapshot) = decode_snapshot(&envelope.encode_to_vec())
             && let Ok(mut shard) = Shard::restore(snapshot, Bounds::default())
         {
             let limits = vec![spec(Algorithm::SlidingLog)];
-            let commands = (0..7).map(|seq| command(seq, 0, 1)).collect();
+            let commands = (0..7).map(|seq| acquire(seq, 0, 1)).collect();
             prop_assert_eq!(shard.apply(&Batch { limits, commands, ..Batch::default() }, START).len(), 7);
             let _ = shard.state_hash();
         }

@@ -22,8 +22,8 @@ use crate::proto::leasehold::storage::v1 as storage;
 /// Counters or replies between two pauses: about 0.2 ms of work.
 const PAUSE_EVERY: usize = 512;
 
-/// Writes the snapshot of a shard. The envelope has the body's checksum and length in front of it, so the body is encoded
-/// twice instead of being kept.
+/// Writes a point-in-time `view` of a shard. The envelope has the body's checksum and length in front of it, so
+/// the body is encoded twice instead of being kept.
 ///
 /// # Errors
 /// Those of `out`.

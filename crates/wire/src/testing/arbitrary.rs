@@ -41,7 +41,9 @@ fn limit() -> impl Strategy<Value = Limit> {
 
 fn limit_with_options() -> impl Strategy<Value = Limit> {
     use Operation::{Bind, BindRefused, Check, CheckWithin, Count, Overdraw, Refund, Report};
-    let operations = vec![Check, CheckWithin(Nanos(7)), Overdraw, Report, Count, Refund, Bind, BindRefused];
+    let shaper_wait_max = Nanos(7);
+    let operations =
+        vec![Check, CheckWithin(shaper_wait_max), Overdraw, Report, Count, Refund, Bind, BindRefused];
     (limit(), prop::sample::select(operations), 0..3u64, 1..=31u8).prop_map(
         |(limit, operation, block_for, day)| {
             let limit = limit.with_operation(operation).with_block_for(Nanos(block_for));
@@ -77,12 +79,12 @@ pub(crate) fn acquire() -> impl Strategy<Value = Acquire> {
 }
 
 pub(crate) fn fallback_slot_request() -> impl Strategy<Value = FallbackSlotRequest> {
-    let below = any::<u16>().prop_map(FallbackSlotRequest::Below);
+    let index_below = any::<u16>().prop_map(FallbackSlotRequest::Below);
     prop_oneof![
         Just(FallbackSlotRequest::ANY),
         Just(FallbackSlotRequest::NONE),
         Just(FallbackSlotRequest::Release),
-        below
+        index_below
     ]
 }
 
@@ -125,7 +127,7 @@ pub(crate) fn trace() -> impl Strategy<Value = TraceContext> {
 }
 
 pub(crate) fn batch() -> impl Strategy<Value = Batch> {
-    let settled = any::<(u128, u64)>().prop_map(|(session, below)| Settled { session, below });
+    let settled = any::<(u128, u64)>().prop_map(|(session, seq)| Settled { session, below: seq });
     (vec(spec(), 0..4), vec(command(), 0..6), vec(settled, 0..3)).prop_map(|(limits, commands, settled)| {
         Batch {
             // Some batches carry bounds.

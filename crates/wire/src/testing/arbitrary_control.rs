@@ -1,6 +1,4 @@
 //! Random values of the control group, for round trips.
-//!
-//! The variants are documented on [`Command`] and [`Refusal`]. `by` is the caller, for the audit log.
 
 use std::sync::Arc;
 
@@ -23,7 +21,7 @@ pub(crate) fn node() -> impl Strategy<Value = NodeId> {
     any::<u64>().prop_map(NodeId)
 }
 
-pub(crate) fn cluster() -> impl Strategy<Value = Cluster> {
+pub(crate) fn cluster_constants() -> impl Strategy<Value = Cluster> {
     any::<(u128, [u8; 16], u32, u32)>().prop_map(|(id, secret, shards, replicas)| Cluster {
         id: ClusterId(id),
         secret,
@@ -36,7 +34,7 @@ fn standing() -> impl Strategy<Value = NodeState> {
     select(vec![NodeState::Active, NodeState::Draining, NodeState::Leaving, NodeState::Dead])
 }
 
-pub(crate) fn record() -> impl Strategy<Value = NodeRecord> {
+pub(crate) fn node_record() -> impl Strategy<Value = NodeRecord> {
     let texts = [text(), text(), text(), text(), text(), text()];
     // Levels start at 1, because 0 means absent on the wire.
     let levels = (1..9_u32, any::<u32>()).prop_map(|(min, max)| FeatureLevels { min, max });
@@ -57,31 +55,30 @@ pub(crate) fn record() -> impl Strategy<Value = NodeRecord> {
     })
 }
 
-pub(crate) fn map() -> impl Strategy<Value = ShardMap> {
+pub(crate) fn shard_map() -> impl Strategy<Value = ShardMap> {
     let placement = (option::of(text()), vec(node(), 0..4), option::of(node()))
         .prop_map(|(home, replicas, leader)| Placement { home, replicas, leader });
     (any::<u64>(), vec(placement, 0..5)).prop_map(|(epoch, shards)| ShardMap { epoch: Epoch(epoch), shards })
 }
 
-pub(crate) fn moving() -> impl Strategy<Value = (ShardId, Move)> {
+/// In any phase: the learner catches up, the voters change, or the old replica is deleted.
+pub(crate) fn replica_move() -> impl Strategy<Value = (ShardId, Move)> {
     let phase = select(vec![Phase::Learning, Phase::Changing, Phase::Retiring]);
     (any::<u32>(), option::of(node()), option::of(node()), phase)
         .prop_map(|(shard, to, from, phase)| (ShardId(shard), Move { to, from, phase }))
 }
 
+/// `Reinstate` revives a dead node, `Retire` declares a region dead for good, and `Forget` removes a member.
 pub(crate) fn command() -> impl Strategy<Value = Command> {
     let change = (text(), option::of(text()), any::<Option<u64>>(), text()).prop_map(
         |(domain, text, expected, by)| RulesChange { domain, text, expected: expected.map(RulesVersion), by },
     );
     prop_oneof![
-        (cluster(), vec(record(), 0..4), map()).prop_map(|(cluster, nodes, map)| Command::Create {
-            cluster,
-            nodes,
-            map
-        }),
-        record().prop_map(Command::Register),
-        record().prop_map(Command::Reinstate),
-        record().prop_map(|record| Command::Retire { region: record.region, by: record.name }),
+        (cluster_constants(), vec(node_record(), 0..4), shard_map())
+            .prop_map(|(cluster, nodes, map)| Command::Create { cluster, nodes, map }),
+        node_record().prop_map(Command::Register),
+        node_record().prop_map(Command::Reinstate),
+        node_record().prop_map(|record| Command::Retire { region: record.region, by: record.name }),
         (node(), standing(), text()).prop_map(|(node, standing, by)| Command::SetStanding {
             node,
             standing,
@@ -89,13 +86,15 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         }),
         (node(), text()).prop_map(|(node, by)| Command::Forget { node, by }),
         change.prop_map(Command::Rules),
-        moving().prop_map(|(shard, moving)| Command::Moving { shard, moving }),
+        replica_move().prop_map(|(shard, moving)| Command::Moving { shard, moving }),
         any::<u32>().prop_map(|shard| Command::Moved { shard: ShardId(shard) }),
         (any::<u32>(), text()).prop_map(|(level, by)| Command::RaiseLevel { level, by }),
-        map().prop_map(|map| Command::SetMap { map }),
+        shard_map().prop_map(|map| Command::SetMap { map }),
     ]
 }
 
+/// A `Replaced` node was declared dead, and one that `StillHolds` has replicas. `MemberBehind` and the three
+/// after it are mismatches of feature levels.
 pub(crate) fn reply() -> impl Strategy<Value = Reply> {
     let refusal = prop_oneof![
         Just(Refusal::Exists),

@@ -1,4 +1,5 @@
-//! Writes a `RateLimitConfig` as the equivalent YAML file, so that one parser validates rules from every source.
+//! Writes envoyproxy/ratelimit's `RateLimitConfig` as the equivalent YAML file, so that one parser validates
+//! rules from every source. Fields keep that project's names, and are not interpreted here.
 
 use prost::{DecodeError, Message};
 use prost_types::value::Kind;

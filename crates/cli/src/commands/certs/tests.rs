@@ -83,7 +83,8 @@ fn keys_are_added_to_their_file_and_their_secrets_are_not() {
     let records = key_records("keys.yaml", &text(dir, "keys.yaml")).unwrap();
     let names: Vec<_> = records.iter().map(|record| (&*record.name, &*record.domains[0])).collect();
     assert_eq!(names, [("shop", "api"), ("back", "*")]);
-    assert!(ApiKeys::new(&records).is_ok() && !text(dir, "keys.yaml").contains("lhk_"));
+    let api_key_prefix = "lhk_";
+    assert!(ApiKeys::new(&records).is_ok() && !text(dir, "keys.yaml").contains(api_key_prefix));
     assert_eq!(fs::metadata(dir.join("keys.yaml")).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(key::with_key_added("k", "keys: []\n", &text(dir, "keys.yaml")[6..]).is_err());
 }

@@ -29,6 +29,7 @@ pub(super) fn list(format: Format) -> Result<Outcome, Failure> {
         vec![one.name().to_owned(), format!("{}{needs}", one.about())]
     });
     output::raw(&output::table(&[text("scenario"), text("faults")], rows));
+    // Like `all`, `short` is a name for a set of scenarios.
     output::raw(&output::wrapped("short: ", &Scenario::expand("short").join(", ")));
     Ok(Outcome::Done)
 }

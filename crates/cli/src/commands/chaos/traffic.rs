@@ -7,7 +7,7 @@ use std::time::Duration;
 use leasehold_chaos::{Attributes, RATE_MAX, REQUESTS_MAX, Workload};
 use leasehold_limit::check::{Attribute, Descriptor};
 
-use crate::commands::simulate::logs::{LogFormat, domains, limiter};
+use crate::commands::simulate::logs::{LogFormat, load_domains, load_limiter};
 use crate::failure::Failure;
 use crate::output;
 use crate::remote::parse_duration;
@@ -68,7 +68,7 @@ impl Args {
         let Some(rules) = &self.rules else { return Ok(None) };
         let timeout = self.timeout.unwrap_or(TIMEOUT + 4 * round_trip).min(TIMEOUT_MAX);
         let (workload, next) = if self.traffic.is_empty() {
-            let mut workload = Workload::new(domains(rules, self.log.domain.as_deref())?, timeout);
+            let mut workload = Workload::new(load_domains(rules, self.log.domain.as_deref())?, timeout);
             workload.generate(&self.only, self.rate, length, seed).map_err(Failure::usage)?;
             (workload, "add a rule with a limit, or give requests with --traffic")
         } else {
@@ -87,7 +87,7 @@ impl Args {
 
     /// Reads as much of the logs as `length` takes. Requests that match no rule are left out.
     fn read(&self, rules: &Path, length: Duration, timeout: Duration) -> Result<Workload, Failure> {
-        let limiter = limiter(rules, self.log.domain.as_deref())?;
+        let limiter = load_limiter(rules, self.log.domain.as_deref())?;
         let mut logs = self.log.open(&self.traffic, std::slice::from_ref(&limiter))?;
         let (mut workload, mut first) = (Workload::new(vec![limiter.domain.clone()], timeout), None);
         while let Some(entry) = logs.next_entry()? {

@@ -16,16 +16,16 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use checks::find_own_problems;
-pub(in crate::commands) use checks::{Level, Reason, find_problems};
-use survival::Survival;
+pub(in crate::commands) use checks::{Problem, Severity, find_problems};
+use survival::FaultTolerance;
 pub(super) use survival::lacks_quorum;
 
 use super::is_standalone;
-use super::names::Names;
+use super::names::NodeNames;
 use super::show::non_dead_members;
-use super::watch::{Rendered, Watch};
+use super::watch::{Rendered, RepeatFlags};
 use crate::failure::{Failure, Outcome};
-use crate::metrics::Page;
+use crate::metrics::MetricsPage;
 use crate::output::{self, Format, plural};
 use crate::remote::{AdminServer, Remote, block_on};
 
@@ -43,7 +43,7 @@ pub(crate) struct Args {
     #[arg(long)]
     this_node: bool,
     #[command(flatten)]
-    watch: Watch,
+    watch: RepeatFlags,
     #[command(flatten)]
     server: AdminServer,
 }
@@ -55,7 +55,7 @@ pub(in crate::commands) struct ServerReport {
     /// `None` for a standalone node, a sidecar, or a node that has not joined yet.
     pub(in crate::commands) cluster: Option<pb::ClusterResponse>,
     /// The metrics of the queried process only.
-    pub(in crate::commands) metrics: Page,
+    pub(in crate::commands) metrics: MetricsPage,
 }
 
 /// The fields of `GET /v1/overview` that the CLI uses.
@@ -103,16 +103,16 @@ impl Overview {
 pub(in crate::commands) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     args.watch.run(|| {
         let report = block_on(async { fetch(&args.server.connect().await?).await })?;
-        let reasons = if args.this_node { find_own_problems(&report) } else { find_problems(&report) };
+        let problems = if args.this_node { find_own_problems(&report) } else { find_problems(&report) };
         let text = match format {
-            Format::Json => output::json_text(&to_json(&report, &reasons)),
+            Format::Json => output::json_text(&to_json(&report, &problems)),
             Format::Table | Format::Svg => {
                 let with_quorum = report.cluster.as_ref().filter(|cluster| !lacks_quorum(cluster));
-                let survives = with_quorum.map(|cluster| Survival::of(cluster).to_text());
-                to_text(&report, &reasons) + &survives.unwrap_or_default()
+                let survives = with_quorum.map(|cluster| FaultTolerance::of(cluster).to_text());
+                to_text(&report, &problems) + &survives.unwrap_or_default()
             }
         };
-        Ok(Rendered { text, healthy: is_healthy(&reasons), why: verdict_with_reason(&reasons) })
+        Ok(Rendered { text, healthy: is_healthy(&problems), why: verdict_with_reason(&problems) })
     })
 }
 
@@ -121,7 +121,7 @@ pub(in crate::commands) async fn fetch(remote: &Remote) -> Result<ServerReport, 
     let overview = overview(remote).await?;
     let cluster = if overview.role == EDGE { None } else { cluster(remote, overview.ready).await? };
     let page = remote.get("/metrics").await?;
-    Ok(ServerReport { overview, cluster, metrics: Page::read(&String::from_utf8_lossy(&page)) })
+    Ok(ServerReport { overview, cluster, metrics: MetricsPage::read(&String::from_utf8_lossy(&page)) })
 }
 
 /// Fetches the overview, which does not scan counters.
@@ -142,30 +142,30 @@ async fn cluster(remote: &Remote, ready: bool) -> Result<Option<pb::ClusterRespo
     }
 }
 
-/// Whether none of the reasons is more than a warning.
-pub(in crate::commands) fn is_healthy(reasons: &[Reason]) -> bool {
-    reasons.iter().all(|reason| reason.level == Level::Warning)
+/// Whether none of the problems is more than a warning.
+pub(in crate::commands) fn is_healthy(problems: &[Problem]) -> bool {
+    problems.iter().all(|problem| problem.severity == Severity::Warning)
 }
 
 /// The verdict, with a pointer to `leasehold health` if there are problems.
-pub(in crate::commands) fn summary(reasons: &[Reason]) -> String {
-    match verdict(reasons) {
-        verdict if reasons.is_empty() => verdict,
+pub(in crate::commands) fn summary(problems: &[Problem]) -> String {
+    match verdict(problems) {
+        verdict if problems.is_empty() => verdict,
         verdict => format!("{verdict}: leasehold health"),
     }
 }
 
 /// The verdict and the first reason for it.
-pub(in crate::commands) fn verdict_with_reason(reasons: &[Reason]) -> String {
-    let first = reasons.iter().find(|reason| reason.level == Level::Failure);
-    let message = first.map_or_else(String::new, |reason| format!(": {}", reason.message));
-    format!("{}{message}", verdict(reasons))
+pub(in crate::commands) fn verdict_with_reason(problems: &[Problem]) -> String {
+    let first = problems.iter().find(|problem| problem.severity == Severity::Failure);
+    let message = first.map_or_else(String::new, |problem| format!(": {}", problem.message));
+    format!("{}{message}", verdict(problems))
 }
 
 /// `unhealthy, 2 reasons and 1 warning`.
-pub(in crate::commands) fn verdict(reasons: &[Reason]) -> String {
-    let failures = reasons.iter().filter(|reason| reason.level == Level::Failure).count();
-    match (failures, reasons.len() - failures) {
+pub(in crate::commands) fn verdict(problems: &[Problem]) -> String {
+    let failures = problems.iter().filter(|problem| problem.severity == Severity::Failure).count();
+    match (failures, problems.len() - failures) {
         (0, 0) => "healthy".to_owned(),
         (0, warnings) => format!("healthy, {}", plural(warnings, "warning")),
         (_, 0) => format!("unhealthy, {}", plural(failures, "reason")),
@@ -175,23 +175,23 @@ pub(in crate::commands) fn verdict(reasons: &[Reason]) -> String {
     }
 }
 
-pub(in crate::commands) fn to_text(report: &ServerReport, reasons: &[Reason]) -> String {
-    let mut text = headline(report, reasons);
-    for reason in reasons {
-        let level = match reason.level {
-            Level::Failure => "FAIL",
-            Level::Warning => "warn",
+pub(in crate::commands) fn to_text(report: &ServerReport, problems: &[Problem]) -> String {
+    let mut text = headline(report, problems);
+    for problem in problems {
+        let severity = match problem.severity {
+            Severity::Failure => "FAIL",
+            Severity::Warning => "warn",
         };
-        text.push_str(&output::wrapped(&format!("{level}  {:<9}", reason.check), &reason.message));
-        if !reason.next.is_empty() {
-            text.push_str(&output::wrapped("               next: ", &reason.next));
+        text.push_str(&output::wrapped(&format!("{severity}  {:<9}", problem.check), &problem.message));
+        if !problem.next_step.is_empty() {
+            text.push_str(&output::wrapped("               next: ", &problem.next_step));
         }
     }
     text
 }
 
-fn headline(report: &ServerReport, reasons: &[Reason]) -> String {
-    let verdict = verdict(reasons);
+fn headline(report: &ServerReport, problems: &[Problem]) -> String {
+    let verdict = verdict(problems);
     let Some(cluster) = &report.cluster else {
         return match (report.overview.ready, &*report.overview.role) {
             (true, EDGE) => format!("{verdict}: a sidecar\n"),
@@ -204,7 +204,7 @@ fn headline(report: &ServerReport, reasons: &[Reason]) -> String {
     output::visible(&format!(
         "{verdict}: {}, as {} sees it\n{}, {led} of {} led\n",
         cluster.name,
-        Names::of(cluster).name_or_dash(cluster.node),
+        NodeNames::of(cluster).name_or_dash(cluster.node),
         nodes(responding, non_dead_members(cluster).count()),
         plural(cluster.shards.len(), "shard"),
     ))
@@ -214,24 +214,24 @@ fn nodes(responding: usize, all: usize) -> String {
     format!("{responding} of {} answer", plural(all, "node"))
 }
 
-pub(in crate::commands) fn to_json(report: &ServerReport, reasons: &[Reason]) -> Value {
-    let reasons_json = reasons.iter().map(|reason| {
+pub(in crate::commands) fn to_json(report: &ServerReport, problems: &[Problem]) -> Value {
+    let problems_json = problems.iter().map(|problem| {
         json!({
-            "level": match reason.level {
-                Level::Failure => "fail",
-                Level::Warning => "warn",
+            "level": match problem.severity {
+                Severity::Failure => "fail",
+                Severity::Warning => "warn",
             },
-            "check": reason.check,
-            "says": reason.message,
-            "next": (!reason.next.is_empty()).then_some(&reason.next),
+            "check": problem.check,
+            "says": problem.message,
+            "next": (!problem.next_step.is_empty()).then_some(&problem.next_step),
         })
     });
     json!({
-        "healthy": is_healthy(reasons),
+        "healthy": is_healthy(problems),
         "ready": report.overview.ready,
         "cluster": report.cluster.as_ref().map(|cluster| &cluster.name),
         "node": report.cluster.as_ref().map(|cluster| cluster.node),
-        "survives": report.cluster.as_ref().map(Survival::of),
-        "reasons": reasons_json.collect::<Vec<_>>(),
+        "survives": report.cluster.as_ref().map(FaultTolerance::of),
+        "reasons": problems_json.collect::<Vec<_>>(),
     })
 }

@@ -144,7 +144,7 @@ pub(in crate::commands) fn feature_level(command: &LevelCommand, format: Format)
         LevelCommand::Raise { to, server } => {
             let request = pb::RaiseFeatureLevelRequest { level: to.unwrap_or_default() };
             let raised =
-                server.ask(request, async |client, request| client.raise_feature_level(request).await)?;
+                server.call(request, async |client, request| client.raise_feature_level(request).await)?;
             match format {
                 Format::Json => output::json(&serde_json::json!({ "feature_level": raised.level })),
                 Format::Table | Format::Svg => {

@@ -16,7 +16,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
 use crate::remote::{AdminServer, block_on};
 use health::{find_problems, is_healthy};
-use watch::{Rendered, Watch, print_or_watch};
+use watch::{Rendered, RepeatFlags, print_or_watch};
 
 pub(super) use lifecycle::{DecommissionArgs, DrainArgs, LevelCommand, decommission, drain, feature_level};
 
@@ -25,7 +25,7 @@ pub(super) use lifecycle::{DecommissionArgs, DrainArgs, LevelCommand, decommissi
 #[command(after_help = "Exits 10 when not healthy; `leasehold health` says why.")]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
-    watch: Watch,
+    watch: RepeatFlags,
     #[command(flatten)]
     server: AdminServer,
 }
@@ -112,16 +112,16 @@ pub(crate) enum ShardsChange {
 pub(super) fn status(args: &StatusArgs, format: Format) -> Result<Outcome, Failure> {
     args.watch.run(|| {
         let report = block_on(async { health::fetch(&args.server.connect().await?).await })?;
-        let reasons = find_problems(&report);
-        let healthy = is_healthy(&reasons);
+        let problems = find_problems(&report);
+        let healthy = is_healthy(&problems);
         let cluster = report.cluster.as_ref();
         let text = match format {
             Format::Json => output::json_text(&show::status_json(&report.overview, cluster, healthy)),
             Format::Table | Format::Svg => {
-                show::status_text(&report.overview, cluster, &health::summary(&reasons))
+                show::status_text(&report.overview, cluster, &health::summary(&problems))
             }
         };
-        Ok(Rendered { text, healthy, why: health::verdict_with_reason(&reasons) })
+        Ok(Rendered { text, healthy, why: health::verdict_with_reason(&problems) })
     })
 }
 
@@ -143,7 +143,7 @@ pub(super) fn members(args: &MembersArgs, format: Format) -> Result<Outcome, Fai
         Some(MembersChange::RetireRegion(args)) => retire::retire(args, format),
         Some(MembersChange::Forget(member)) => {
             let request = pb::ForgetRequest { member: member.node.clone() };
-            member.server.ask(request, async |client, request| client.forget(request).await)?;
+            member.server.call(request, async |client, request| client.forget(request).await)?;
             Ok(print_done(format, &member.node, "is forgotten"))
         }
     }
@@ -161,7 +161,7 @@ pub(super) fn shards(args: &ShardsArgs, format: Format) -> Result<Outcome, Failu
         }),
         Some(ShardsChange::MoveLeader { shard, node, server }) => {
             let request = pb::MoveLeaderRequest { shard: *shard, to: node.clone() };
-            server.ask(request, async |client, request| client.move_leader(request).await)?;
+            server.call(request, async |client, request| client.move_leader(request).await)?;
             Ok(print_done(format, node, &format!("leads shard {shard}")))
         }
     }
@@ -169,7 +169,7 @@ pub(super) fn shards(args: &ShardsArgs, format: Format) -> Result<Outcome, Failu
 
 fn set_node_state(member: &MemberArgs, standing: pb::Standing) -> Result<(), Failure> {
     let request = pb::SetStandingRequest { member: member.node.clone(), standing: standing.into() };
-    member.server.ask(request, async |client, request| client.set_standing(request).await).map(drop)
+    member.server.call(request, async |client, request| client.set_standing(request).await).map(drop)
 }
 
 fn declare_dead(args: &DeadArgs, format: Format) -> Result<Outcome, Failure> {
@@ -180,7 +180,7 @@ fn declare_dead(args: &DeadArgs, format: Format) -> Result<Outcome, Failure> {
     }
     if args.force {
         let request = pb::ForceDeadRequest { member: member.node.clone() };
-        member.server.ask(request, async |client, request| client.force_dead(request).await)?;
+        member.server.call(request, async |client, request| client.force_dead(request).await)?;
     } else {
         set_node_state(member, pb::Standing::Dead)?;
     }
@@ -219,7 +219,7 @@ fn fetch_cluster(server: &AdminServer) -> Result<pb::ClusterResponse, Failure> {
 }
 
 fn request_cluster(server: &AdminServer, hashes: bool) -> Result<pb::ClusterResponse, Failure> {
-    server.ask(pb::ClusterRequest { hashes }, async |client, request| client.cluster(request).await)
+    server.call(pb::ClusterRequest { hashes }, async |client, request| client.cluster(request).await)
 }
 
 /// Whether the server refused because it is not part of a cluster.

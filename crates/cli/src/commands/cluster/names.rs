@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use leasehold_wire::proto::leasehold::v1 as pb;
 
 /// Names by id.
-pub(in crate::commands) struct Names(BTreeMap<u64, String>);
+pub(in crate::commands) struct NodeNames(BTreeMap<u64, String>);
 
-impl Names {
+impl NodeNames {
     /// A dead node's name can be reused, so it is shown with its id.
     pub(in crate::commands) fn of(cluster: &pb::ClusterResponse) -> Self {
         let name = |member: &pb::Member| match member.standing() {

@@ -20,7 +20,7 @@ pub(crate) struct RetireArgs {
 
 pub(super) fn retire(args: &RetireArgs, format: Format) -> Result<Outcome, Failure> {
     let request = pb::RetireRegionRequest { region: args.region.clone(), confirm: args.yes };
-    let lost = args.server.ask(request, async |client, request| client.retire_region(request).await)?;
+    let lost = args.server.call(request, async |client, request| client.retire_region(request).await)?;
     if format == Format::Json {
         output::json(&serde_json::json!({
             "region": args.region, "nodes": lost.nodes, "lost_shards": lost.lost_shards, "done": args.yes,

@@ -6,7 +6,7 @@ use leasehold_wire::proto::leasehold::v1 as pb;
 use serde_json::{Value, json};
 
 use super::health::Overview;
-use super::names::Names;
+use super::names::NodeNames;
 use crate::output::{count, number, plural, table, text};
 
 /// The placeholder for an unknown value.
@@ -44,7 +44,7 @@ pub(in crate::commands) fn status_text(
 }
 
 fn cluster_lines(cluster: &pb::ClusterResponse) -> Vec<(&'static str, String)> {
-    let names = Names::of(cluster);
+    let names = NodeNames::of(cluster);
     let mut states: BTreeMap<&str, usize> = BTreeMap::new();
     for member in &cluster.members {
         *states.entry(state(member).name()).or_default() += 1;
@@ -90,7 +90,7 @@ fn cluster_lines(cluster: &pb::ClusterResponse) -> Vec<(&'static str, String)> {
 /// The problem and its fix, if a decommission is stuck because too few other nodes can take the replicas.
 pub(in crate::commands) fn stalled_decommission(
     cluster: &pb::ClusterResponse,
-    names: &Names,
+    names: &NodeNames,
 ) -> Option<[String; 2]> {
     let leaving = cluster
         .members
@@ -154,7 +154,7 @@ pub(in crate::commands) fn non_dead_members(
 }
 
 pub(in crate::commands) fn members_text(cluster: &pb::ClusterResponse) -> String {
-    let names = Names::of(cluster);
+    let names = NodeNames::of(cluster);
     // Without regions, round trips are negligible and not worth two columns.
     let regions = cluster.members.iter().any(|member| !member.region.is_empty());
     let mut columns = vec![text("node"), text("state"), text("zone")];
@@ -192,7 +192,7 @@ fn round_trip(micros: Option<u64>) -> String {
 }
 
 pub(in crate::commands) fn shards_text(cluster: &pb::ClusterResponse, hashes: bool) -> String {
-    let names = Names::of(cluster);
+    let names = NodeNames::of(cluster);
     let has_home_regions = cluster.shards.iter().any(|shard| !shard.home.is_empty());
     let mut columns = vec![number("shard")];
     if has_home_regions {
@@ -227,7 +227,7 @@ pub(in crate::commands) fn shards_text(cluster: &pb::ClusterResponse, hashes: bo
     rendered
 }
 
-fn shard_row(shard: &pb::ShardStatus, names: &Names) -> Vec<String> {
+fn shard_row(shard: &pb::ShardStatus, names: &NodeNames) -> Vec<String> {
     let mut replicas: Vec<_> = shard.replicas.iter().map(|replica| replica_text(replica, names)).collect();
     replicas.sort();
     let entries_behind = shard.replicas.iter().filter_map(|replica| replica.behind).max();
@@ -244,7 +244,7 @@ fn shard_row(shard: &pb::ShardStatus, names: &Names) -> Vec<String> {
 }
 
 /// `a` for a voter, `a+` for a learner, and `a?` if the node did not report its role.
-fn replica_text(replica: &pb::ReplicaStatus, names: &Names) -> String {
+fn replica_text(replica: &pb::ReplicaStatus, names: &NodeNames) -> String {
     let mark = match replica.role() {
         pb::Role::Unspecified => "?",
         pb::Role::Learner => "+",
@@ -253,7 +253,7 @@ fn replica_text(replica: &pb::ReplicaStatus, names: &Names) -> String {
     format!("{}{mark}", names.name_or_dash(replica.node))
 }
 
-fn move_text(moving: &pb::ReplicaMove, names: &Names) -> String {
+fn move_text(moving: &pb::ReplicaMove, names: &NodeNames) -> String {
     match (names.get(moving.from), names.get(moving.to)) {
         (Some(from), Some(to)) => format!("{from} to {to}, {}", moving.phase),
         (None, Some(to)) => format!("to {to}, {}", moving.phase),

@@ -21,7 +21,8 @@ fn member(id: u64, name: &str, standing: pb::Standing, answers: bool) -> pb::Mem
 
 fn replica(node: u64, role: pb::Role, hash: u64) -> pb::ReplicaStatus {
     let hash = Some(pb::StateHash { applied: Some(9), hash });
-    pb::ReplicaStatus { node, role: role.into(), behind: Some(node % 10), hash, ..Default::default() }
+    let log_entries_behind = Some(node % 10);
+    pb::ReplicaStatus { node, role: role.into(), behind: log_entries_behind, hash, ..Default::default() }
 }
 
 /// Three nodes, one of them unreachable, plus a dead one. One shard is moving and one has no leader.
@@ -42,7 +43,7 @@ fn cluster() -> pb::ClusterResponse {
         r#move: Some(moving),
         home: String::new(),
     };
-    let unled = pb::ShardStatus {
+    let leaderless = pb::ShardStatus {
         shard: 1,
         preferred: 101,
         replicas: vec![replica(101, Role::Follower, 7), replica(102, Role::Follower, 8)],
@@ -67,7 +68,7 @@ fn cluster() -> pb::ClusterResponse {
             member(103, "node-3", Standing::Active, false),
             member(104, "node-3", Standing::Dead, false),
         ],
-        shards: vec![led, unled],
+        shards: vec![led, leaderless],
     }
 }
 
@@ -109,6 +110,7 @@ add nodes, or end it: leasehold members activate NODE
     );
 }
 
+/// `+` marks a learner, and `?` a replica whose node did not report its role.
 #[test]
 fn shards_are_listed_with_leader_replicas_and_moves() {
     assert_eq!(

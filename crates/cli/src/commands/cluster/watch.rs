@@ -22,7 +22,7 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 
 /// The flags that repeat a command.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Watch {
+pub(crate) struct RepeatFlags {
     /// Refresh every second until Ctrl-C.
     #[arg(long)]
     watch: bool,
@@ -48,11 +48,11 @@ pub(super) fn print_or_watch(
     repeat: bool,
     poll: impl Fn() -> Result<String, Failure>,
 ) -> Result<Outcome, Failure> {
-    let watch = Watch { watch: repeat, exit_when_healthy: false, within: None };
+    let watch = RepeatFlags { watch: repeat, exit_when_healthy: false, within: None };
     watch.run(|| poll().map(|text| Rendered { text, healthy: true, why: String::new() }))
 }
 
-impl Watch {
+impl RepeatFlags {
     /// Prints the result of `poll` once or repeatedly, according to the flags.
     pub(super) fn run(&self, poll: impl Fn() -> Result<Rendered, Failure>) -> Result<Outcome, Failure> {
         if !self.watch && !self.exit_when_healthy {

@@ -4,11 +4,11 @@ use super::*;
 
 /// What is printed reads back as the same configuration.
 #[track_caller]
-fn check_reads_back(yaml: &str, kind: Kind) {
-    let read = from_text("given.yaml", yaml, Some(kind)).expect("a valid configuration");
+fn check_reads_back(yaml: &str, kind: ProcessKind) {
+    let read = parse_config("given.yaml", yaml, Some(kind)).expect("a valid configuration");
     let printed = read.to_yaml();
-    let again =
-        from_text("printed.yaml", &printed, Some(kind)).unwrap_or_else(|error| panic!("{error}\n{printed}"));
+    let again = parse_config("printed.yaml", &printed, Some(kind))
+        .unwrap_or_else(|error| panic!("{error}\n{printed}"));
     match (read, again) {
         (ProcessConfig::Node(given), ProcessConfig::Node(again)) => assert_eq!(given, again, "{printed}"),
         (ProcessConfig::Edge(given), ProcessConfig::Edge(again)) => assert_eq!(given, again, "{printed}"),
@@ -32,18 +32,18 @@ cluster:
 
 #[test]
 fn what_is_printed_reads_back_as_the_same() {
-    check_reads_back("", Kind::Node);
-    check_reads_back(CLUSTER, Kind::Node);
-    check_reads_back("", Kind::Edge);
+    check_reads_back("", ProcessKind::Node);
+    check_reads_back(CLUSTER, ProcessKind::Node);
+    check_reads_back("", ProcessKind::Edge);
     check_reads_back(
         "upstreams: [http://10.0.0.1:7600, unix:/run/a.sock]\nclients: { listen: null, unix: /run/e.sock, unix_mode: '0600' }\n",
-        Kind::Edge,
+        ProcessKind::Edge,
     );
 }
 
 #[test]
 fn defaults_are_printed_and_files_with_secrets_are_named() {
-    let read = from_text("given.yaml", CLUSTER, None).expect("valid");
+    let read = parse_config("given.yaml", CLUSTER, None).expect("valid");
     let yaml = read.to_yaml();
     for expected_text in ["drain_seconds: 10\n", "/etc/leasehold/gossip.key\n", "x-secret: ", "api_key"] {
         assert!(yaml.contains(expected_text), "{expected_text:?} in\n{yaml}");
@@ -55,12 +55,14 @@ fn defaults_are_printed_and_files_with_secrets_are_named() {
 
 #[test]
 fn the_kind_of_a_configuration_is_detected_from_its_fields() {
-    for (text, kind) in
-        [("", Kind::Node), ("cluster:\n  name: a\n", Kind::Node), ("wallet: {}\n", Kind::Edge)]
-    {
+    for (text, kind) in [
+        ("", ProcessKind::Node),
+        ("cluster:\n  name: a\n", ProcessKind::Node),
+        ("wallet: {}\n", ProcessKind::Edge),
+    ] {
         assert_eq!(kind_of(text), kind, "{text:?}");
     }
-    let error = from_text("given.yaml", "wallets: {}\n", None).expect_err("unknown");
+    let error = parse_config("given.yaml", "wallets: {}\n", None).expect_err("unknown");
     assert!(error.to_string().contains("wallets"), "{error}");
 }
 

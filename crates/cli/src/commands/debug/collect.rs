@@ -10,7 +10,7 @@ use tonic::transport::Channel;
 
 use super::archive::Bundle;
 use crate::commands::cluster::health;
-use crate::commands::cluster::names::Names;
+use crate::commands::cluster::names::NodeNames;
 use crate::commands::cluster::show;
 use crate::commands::rules::fields::{Values, rule_fields};
 use crate::commands::rules::lint::DUMMY_KEY_SECRET;
@@ -48,18 +48,18 @@ pub(super) async fn server(
     let remote = server.connect().await?;
     let report = health::fetch(&remote).await?;
     let folder = folder(server, &report);
-    let reasons = health::find_problems(&report);
-    let healthy = health::is_healthy(&reasons);
+    let problems = health::find_problems(&report);
+    let healthy = health::is_healthy(&problems);
     let cluster = report.cluster.as_ref();
     let mut add = |name: &str, bytes: Vec<u8>| bundle.add(format!("{folder}/{name}"), bytes);
     add("status.json", output::json_text(&show::status_json(&report.overview, cluster, healthy)).into());
-    add("health.txt", health::to_text(&report, &reasons).into());
+    add("health.txt", health::to_text(&report, &problems).into());
     if let Some(cluster) = cluster {
         add("members.txt", show::members_text(cluster).into());
         add("shards.txt", show::shards_text(cluster, false).into());
         let unreachable: Vec<_> = show::non_dead_members(cluster).filter(|member| !member.answers).collect();
         if !unreachable.is_empty() {
-            let names = Names::of(cluster);
+            let names = NodeNames::of(cluster);
             let unreachable: Vec<_> =
                 unreachable.iter().map(|member| names.name_or_dash(member.id)).collect();
             bundle.note(format!("{folder} has no answer from {}", unreachable.join(", ")));
@@ -87,7 +87,7 @@ fn folder(server: &AdminServer, report: &health::ServerReport) -> String {
     let name = report
         .cluster
         .as_ref()
-        .map_or_else(|| "node".to_owned(), |cluster| Names::of(cluster).name_or_dash(cluster.node));
+        .map_or_else(|| "node".to_owned(), |cluster| NodeNames::of(cluster).name_or_dash(cluster.node));
     let sanitize = |text: &str| -> String {
         text.chars().map(|c| if c.is_ascii_alphanumeric() || ".-_".contains(c) { c } else { '-' }).collect()
     };
@@ -127,7 +127,10 @@ async fn rules_of(
         }
         match rules::parse(&domain.name, &text, &DUMMY_KEY_SECRET) {
             Ok(read) => {
-                bundle.add(format!("{folder}/rules/{file}.json"), output::json_text(&without_values(&read)));
+                bundle.add(
+                    format!("{folder}/rules/{file}.json"),
+                    output::json_text(&rules_without_values(&read)),
+                );
             }
             Err(_) => {
                 bundle.note(format!("{folder}: the rules of {} can't be read by this program", domain.name))
@@ -138,7 +141,7 @@ async fn rules_of(
 }
 
 /// The parsed rules, without attribute values and comments.
-pub(super) fn without_values(domain: &Domain) -> Value {
+pub(super) fn rules_without_values(domain: &Domain) -> Value {
     let rules = domain.rules.iter().map(|rule| {
         let redacted = rule_fields(rule, Values::Hidden)
             .into_iter()

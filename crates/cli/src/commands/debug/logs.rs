@@ -18,7 +18,7 @@ const LEVELS: [&str; 3] = ["INFO", "WARN", "ERROR"];
 pub(super) fn add(file: &Path, bundle: &mut Bundle) {
     match end_of(file) {
         Ok(text) => {
-            let kept: Vec<&str> = text.lines().filter(|line| is_kept(line)).collect();
+            let kept: Vec<&str> = text.lines().filter(|line| is_safe_to_share(line)).collect();
             bundle.add("log.txt", kept.join("\n") + "\n");
         }
         Err(error) => bundle.note(format!("{} could not be read: {error}", file.display())),
@@ -38,7 +38,7 @@ fn end_of(file: &Path) -> io::Result<String> {
 }
 
 /// Whether a line has one of [`LEVELS`]. Continuation lines and truncated lines have none, and are dropped.
-pub(super) fn is_kept(line: &str) -> bool {
+pub(super) fn is_safe_to_share(line: &str) -> bool {
     if line.starts_with('{') {
         let event: Option<Value> = serde_json::from_str(line).ok();
         return event

@@ -41,7 +41,7 @@ overrides:
   - { limit: a, values: [secret5], set: { limit: 9/min } }
 ";
     let domain = rules::parse("f", text, &DUMMY_KEY_SECRET).expect("valid rules");
-    let actual = collect::without_values(&domain).to_string();
+    let actual = collect::rules_without_values(&domain).to_string();
     assert!(!actual.contains("secret") && !actual.contains("10.9.8"), "{actual}");
     for kept in ["\"name\":\"a\"", "plan: (value)", "5/min", "9/min", "\"per\":\"user\""] {
         assert!(actual.contains(kept), "{kept} in {actual}");
@@ -61,8 +61,8 @@ fn log_lines_that_may_hold_keys_are_left_out() {
         "    user=ann",
         "",
     ];
-    assert!(kept.iter().all(|line| logs::is_kept(line)));
-    assert!(left_out.iter().all(|line| !logs::is_kept(line)));
+    assert!(kept.iter().all(|line| logs::is_safe_to_share(line)));
+    assert!(left_out.iter().all(|line| !logs::is_safe_to_share(line)));
 }
 
 #[test]

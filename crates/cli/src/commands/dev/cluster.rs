@@ -16,7 +16,7 @@ use super::load::{Latencies, Load, RULES_YAML};
 use super::regions::Regions;
 use super::sidecars::{self, Addresses, Sidecar};
 use super::watch::watch;
-use super::{Args, example, rules_table};
+use super::{Args, example_curl, rules_table};
 use crate::commands::node::{NodeToStart, drain, start};
 use crate::commands::serving::until_stopped_with;
 use crate::failure::{Failure, Outcome};
@@ -49,7 +49,7 @@ pub(super) struct NodeSpec {
 }
 
 /// The nodes to start, grouped by region.
-fn specs(args: &Args, regions: Option<&Regions>) -> Result<Vec<NodeSpec>, Failure> {
+fn node_specs(args: &Args, regions: Option<&Regions>) -> Result<Vec<NodeSpec>, Failure> {
     let Some(regions) = regions else {
         let spec = |number| NodeSpec { name: format!("node-{number}"), region: None };
         return Ok((1..=args.nodes.unwrap_or(1)).map(spec).collect());
@@ -102,9 +102,9 @@ impl DataDir {
 
 /// Runs the cluster.
 pub(super) fn run(args: &Args, regions: Option<&Regions>, level: &str) -> Result<Outcome, Failure> {
-    let specs = specs(args, regions)?;
+    let specs = node_specs(args, regions)?;
     let data = DataDir::at(args.data.as_deref())?;
-    let mut planned = plan(args, &specs, regions, data.path())?;
+    let mut planned = plan_nodes(args, &specs, regions, data.path())?;
     for node in &mut planned {
         level.clone_into(&mut node.config.log.level);
     }
@@ -164,7 +164,7 @@ impl Running {
     }
 }
 
-fn plan(
+fn plan_nodes(
     args: &Args,
     specs: &[NodeSpec],
     regions: Option<&Regions>,
@@ -192,7 +192,7 @@ fn plan(
         cluster.node = Some(spec.name.clone());
         if let (Some(regions), Some(region)) = (regions, &spec.region) {
             cluster.region.clone_from(region);
-            cluster.delays = regions.delays(region);
+            cluster.delays = regions.one_way_delays(region);
             cluster.shards = MULTI_REGION_SHARDS;
         }
         cluster.peers.listen.set_port(peers);
@@ -278,7 +278,7 @@ fn not_ready_reasons(nodes: &[Node]) -> Vec<String> {
 fn banner(running: &Running, specs: &[NodeSpec], regions: Option<&Regions>, data: &DataDir) -> String {
     let Running { nodes, sidecars } = running;
     let (first, last) = (nodes.first(), nodes.last());
-    let clients = first.map_or_else(String::new, |node| example(&node.rules(), node.client_addr()));
+    let clients = first.map_or_else(String::new, |node| example_curl(&node.rules(), node.client_addr()));
     let rules = first.map_or_else(String::new, |node| rules_table(&node.rules()));
     let other = last.map_or_else(String::new, |node| format!("http://{}", node.client_addr()));
     let admin = first.map_or_else(String::new, |node| format!("http://{}", node.admin_addr()));

@@ -46,7 +46,7 @@ impl Regions {
     }
 
     /// The one-way delay from a region to each other one: half the round trip.
-    pub(super) fn delays(&self, from: &str) -> BTreeMap<String, Duration> {
+    pub(super) fn one_way_delays(&self, from: &str) -> BTreeMap<String, Duration> {
         let Some(own) = self.names.iter().position(|name| name == from) else { return BTreeMap::new() };
         let delay =
             |(other, name): (usize, &String)| (name.clone(), self.round_trips.between(own, other) / 2);

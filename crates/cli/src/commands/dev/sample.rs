@@ -4,19 +4,20 @@ use std::collections::BTreeMap;
 
 use leasehold_limit::rules::{Pattern, Rule};
 
-/// Attributes that satisfy the rule's conditions. Of its remaining key attributes, `ip` gets the value `ip`, and the rest
-/// `other`.
-pub(super) fn attributes(rule: &Rule, ip: &str, other: &str) -> BTreeMap<String, String> {
+/// Attributes that satisfy the rule's conditions. Key attributes without a condition get `ip_value` if they
+/// are named `ip`, and otherwise `other_value`.
+pub(super) fn attributes(rule: &Rule, ip_value: &str, other_value: &str) -> BTreeMap<String, String> {
     let mut attributes = BTreeMap::new();
     for condition in &rule.when {
         attributes.insert(condition.attribute.to_string(), accepted(&condition.pattern));
     }
+    // Predicates are the conditions with a route, wildcard or regular expression.
     for predicate in rule.predicates() {
         let example = predicate.example().unwrap_or_default();
         attributes.insert(predicate.attribute().to_owned(), String::from_utf8_lossy(&example).into_owned());
     }
     for dimension in &rule.per {
-        let value = if &*dimension.attribute == "ip" { ip } else { other };
+        let value = if &*dimension.attribute == "ip" { ip_value } else { other_value };
         attributes.entry(dimension.attribute.to_string()).or_insert_with(|| value.to_owned());
     }
     attributes

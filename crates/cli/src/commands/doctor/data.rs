@@ -41,8 +41,7 @@ const UNSAFE_FILE_SYSTEMS: [(u64, &str, &str); 4] = [
 pub(super) struct Disk {
     pub(super) free_bytes: u64,
     pub(super) total_bytes: u64,
-    /// The file system's magic number.
-    pub(super) kind: u64,
+    pub(super) file_system_magic: u64,
 }
 
 /// The latency of a write plus fsync.
@@ -53,7 +52,7 @@ pub(super) struct SyncTimes {
 }
 
 /// Checks the directory, or its nearest existing ancestor.
-pub(super) fn directory(path: &Path, findings: &mut Findings) {
+pub(super) fn check_directory(path: &Path, findings: &mut Findings) {
     let working = path.is_relative().then_some(Path::new("."));
     let Some(existing) = path.ancestors().chain(working).find(|ancestor| ancestor.exists()) else {
         let message = format!("{}: neither it nor a folder above it is there", path.display());
@@ -69,8 +68,8 @@ pub(super) fn directory(path: &Path, findings: &mut Findings) {
         Err(error) => {
             let message =
                 format!("{}{will_be_made}: {} can't be written: {error}", path.display(), existing.display());
-            let next = format!("as root: install -d -o USER -m 750 {}", path.display());
-            findings.fail("data", message, next);
+            let next_step = format!("as root: install -d -o USER -m 750 {}", path.display());
+            findings.fail("data", message, next_step);
         }
     }
     match disk(existing) {
@@ -114,7 +113,7 @@ fn disk(folder: &Path) -> io::Result<Disk> {
     Ok(Disk {
         free_bytes: stat.f_bavail.saturating_mul(block),
         total_bytes: stat.f_blocks.saturating_mul(block),
-        kind: u64::try_from(stat.f_type).unwrap_or(0),
+        file_system_magic: u64::try_from(stat.f_type).unwrap_or(0),
     })
 }
 
@@ -140,17 +139,20 @@ fn duration_text(time: Duration) -> String {
 
 pub(super) fn check_disk(disk: Disk, findings: &mut Findings) {
     let message = format!("{} of {} free", gib(disk.free_bytes), gib(disk.total_bytes));
-    let next = "free or add space: a node with a full disk cannot accept writes";
+    let next_step = "free or add space: a node with a full disk cannot accept writes";
     if disk.free_bytes < FREE_BYTES_MIN {
-        findings.fail("disk", message, next);
+        findings.fail("disk", message, next_step);
     } else if disk.free_bytes < FREE_BYTES_WARN {
-        findings.warn("disk", message, next);
+        findings.warn("disk", message, next_step);
     } else {
         findings.ok("disk", message);
     }
-    if let Some((_, name, why)) = UNSAFE_FILE_SYSTEMS.iter().find(|(kind, ..)| *kind == disk.kind) {
-        let next = "keep a node's data on a local disk of its own: a volume, not the container's layer";
-        findings.warn("disk", format!("its file system is {name}: {why}"), next);
+    if let Some((_, name, why)) = UNSAFE_FILE_SYSTEMS
+        .iter()
+        .find(|(file_system_magic, ..)| *file_system_magic == disk.file_system_magic)
+    {
+        let next_step = "keep a node's data on a local disk of its own: a volume, not the container's layer";
+        findings.warn("disk", format!("its file system is {name}: {why}"), next_step);
     }
 }
 

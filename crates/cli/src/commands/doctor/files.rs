@@ -27,7 +27,7 @@ pub(super) fn rules(config: &Config, findings: &mut Findings) {
     let name = path.display();
     let files = lint::rule_files(std::slice::from_ref(path));
     let read = files.and_then(|files| Ok((files.len(), lint::read(&files)?)));
-    let next = format!("leasehold rules lint {name}");
+    let next_step = format!("leasehold rules lint {name}");
     match read {
         Err(error) => findings.fail("rules", format!("{name}: {error:#}"), "fix rules in the configuration"),
         Ok((0, _)) => findings.fail("rules", format!("{name}: there is no *.yaml file in it"), "add one"),
@@ -40,7 +40,7 @@ pub(super) fn rules(config: &Config, findings: &mut Findings) {
             );
         }
         Ok((_, (_, mistakes))) => {
-            findings.fail("rules", format!("{name}: {}", plural(mistakes.len(), "mistake")), next);
+            findings.fail("rules", format!("{name}: {}", plural(mistakes.len(), "mistake")), next_step);
         }
     }
 }

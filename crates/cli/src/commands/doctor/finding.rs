@@ -4,9 +4,8 @@ use serde_json::{Value, json};
 
 use crate::output::{self, plural};
 
-/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Grade {
+pub(super) enum Severity {
     Ok,
     /// The process can run, but something needs attention.
     Warn,
@@ -19,17 +18,17 @@ pub(super) enum Grade {
 pub(super) struct Finding {
     /// The name of the check.
     pub(super) check: &'static str,
-    pub(super) grade: Grade,
+    pub(super) severity: Severity,
     pub(super) message: String,
-    /// The next step. Empty if there is none, or the message includes it.
-    pub(super) next: String,
+    /// Empty if there is none, or the message includes it.
+    pub(super) next_step: String,
 }
 
 /// All findings, in the order of the checks.
 #[derive(Debug, Default)]
 pub(super) struct Findings(pub(super) Vec<Finding>);
 
-impl Grade {
+impl Severity {
     const fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -50,50 +49,60 @@ impl Grade {
 
 impl Findings {
     pub(super) fn ok(&mut self, check: &'static str, message: impl Into<String>) {
-        self.add(check, Grade::Ok, message, "");
+        self.add(check, Severity::Ok, message, "");
     }
 
-    pub(super) fn warn(&mut self, check: &'static str, message: impl Into<String>, next: impl Into<String>) {
-        self.add(check, Grade::Warn, message, next);
+    pub(super) fn warn(
+        &mut self,
+        check: &'static str,
+        message: impl Into<String>,
+        next_step: impl Into<String>,
+    ) {
+        self.add(check, Severity::Warn, message, next_step);
     }
 
-    pub(super) fn fail(&mut self, check: &'static str, message: impl Into<String>, next: impl Into<String>) {
-        self.add(check, Grade::Fail, message, next);
+    pub(super) fn fail(
+        &mut self,
+        check: &'static str,
+        message: impl Into<String>,
+        next_step: impl Into<String>,
+    ) {
+        self.add(check, Severity::Fail, message, next_step);
     }
 
     fn add(
         &mut self,
         check: &'static str,
-        grade: Grade,
+        severity: Severity,
         message: impl Into<String>,
-        next: impl Into<String>,
+        next_step: impl Into<String>,
     ) {
-        self.0.push(Finding { check, grade, message: message.into(), next: next.into() });
+        self.0.push(Finding { check, severity, message: message.into(), next_step: next_step.into() });
     }
 
     /// Whether nothing is wrong.
     pub(super) fn is_ok(&self) -> bool {
-        self.count(Grade::Fail) == 0
+        self.count(Severity::Fail) == 0
     }
 
-    fn count(&self, grade: Grade) -> usize {
-        self.0.iter().filter(|finding| finding.grade == grade).count()
+    fn count(&self, severity: Severity) -> usize {
+        self.0.iter().filter(|finding| finding.severity == severity).count()
     }
 
     pub(super) fn to_text(&self) -> String {
         let mut text = String::new();
         for finding in &self.0 {
-            let first = format!("{:<6}{:<9}", finding.grade.label(), finding.check);
+            let first = format!("{:<6}{:<9}", finding.severity.label(), finding.check);
             text.push_str(&output::wrapped(&first, &finding.message));
-            if !finding.next.is_empty() {
-                text.push_str(&output::wrapped(&format!("{:15}next: ", ""), &finding.next));
+            if !finding.next_step.is_empty() {
+                text.push_str(&output::wrapped(&format!("{:15}next: ", ""), &finding.next_step));
             }
         }
         text.push_str(&format!(
             "{} ok, {}, {} wrong\n",
-            self.count(Grade::Ok),
-            plural(self.count(Grade::Warn), "warning"),
-            self.count(Grade::Fail)
+            self.count(Severity::Ok),
+            plural(self.count(Severity::Warn), "warning"),
+            self.count(Severity::Fail)
         ));
         text
     }
@@ -103,9 +112,9 @@ impl Findings {
         let checks = self.0.iter().map(|finding| {
             json!({
                 "check": finding.check,
-                "result": finding.grade.name(),
+                "result": finding.severity.name(),
                 "says": finding.message,
-                "next": (!finding.next.is_empty()).then_some(&finding.next),
+                "next": (!finding.next_step.is_empty()).then_some(&finding.next_step),
             })
         });
         json!({ "ok": self.is_ok(), "process": process, "checks": checks.collect::<Vec<_>>() })

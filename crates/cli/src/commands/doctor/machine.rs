@@ -68,8 +68,8 @@ pub(super) fn check_file_descriptors(
     let message = format!(
         "{limit} files may be open, and {connections} connections plus other files need {needed}: further connections are closed immediately"
     );
-    let next = format!(
+    let next_step = format!(
         "LimitNOFILE={needed} in its unit, ulimit -Hn {needed} in a shell, or lower intake.connections_max"
     );
-    findings.warn("files", message, next);
+    findings.warn("files", message, next_step);
 }

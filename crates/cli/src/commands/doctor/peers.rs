@@ -203,11 +203,11 @@ async fn upstream(
     timeout: Duration,
     findings: &mut Findings,
 ) {
-    let next = "start that node, or name others with upstreams";
+    let next_step = "start that node, or name others with upstreams";
     match address {
         Address::Unix(path) => match UnixStream::connect(path).await {
             Ok(_) => findings.ok("nodes", format!("{address} can be connected to")),
-            Err(error) => findings.fail("nodes", format!("{address}: {error}"), next),
+            Err(error) => findings.fail("nodes", format!("{address}: {error}"), next_step),
         },
         Address::Tls(_) | Address::Tcp(_) => {
             let readiness = async {
@@ -218,7 +218,7 @@ async fn upstream(
             };
             match readiness.await {
                 Ok(_) => findings.ok("nodes", format!("{address} answers and is ready")),
-                Err(failure) => findings.fail("nodes", output::in_one_line(&failure.error), next),
+                Err(failure) => findings.fail("nodes", output::in_one_line(&failure.error), next_step),
             }
         }
     }
@@ -226,18 +226,20 @@ async fn upstream(
 
 /// Reports cluster health and clock skew, as the running node sees them.
 async fn check_cluster(running: &RunningProcess, peer_timeout: Duration, findings: &mut Findings) {
-    let next = format!("leasehold health --admin {}", running.admin);
+    let next_step = format!("leasehold health --admin {}", running.admin);
     let report = async { health::fetch(&running.connect(peer_timeout).await?).await };
     let report = match report.await {
         Ok(report) => report,
-        Err(Failure { error, .. }) => return findings.warn("cluster", output::in_one_line(&error), next),
+        Err(Failure { error, .. }) => {
+            return findings.warn("cluster", output::in_one_line(&error), next_step);
+        }
     };
-    let reasons = find_problems(&report);
-    let message = format!("{}, as this node sees it", health::verdict(&reasons));
-    match (is_healthy(&reasons), reasons.is_empty()) {
+    let problems = find_problems(&report);
+    let message = format!("{}, as this node sees it", health::verdict(&problems));
+    match (is_healthy(&problems), problems.is_empty()) {
         (true, true) => findings.ok("cluster", message),
-        (true, false) => findings.warn("cluster", message, next),
-        (false, _) => findings.fail("cluster", message, next),
+        (true, false) => findings.warn("cluster", message, next_step),
+        (false, _) => findings.fail("cluster", message, next_step),
     }
     for node in &report.overview.nodes {
         if let (Some(offset), Some(error)) = (node.clock_offset_us, node.clock_error_us)

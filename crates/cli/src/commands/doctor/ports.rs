@@ -162,18 +162,22 @@ fn report_bind(
     if kind == io::ErrorKind::AddrInUse {
         let flag = if *protocol == Protocol::Tcp { "t" } else { "u" };
         let port = address.port();
-        let next =
+        let next_step =
             format!("find the process: ss -ln{flag}p 'sport = :{port}'; or choose another with {field}");
-        return findings.fail("ports", format!("{address} is in use by another process ({field})"), next);
+        return findings.fail(
+            "ports",
+            format!("{address} is in use by another process ({field})"),
+            next_step,
+        );
     }
-    let next = if kind == io::ErrorKind::AddrNotAvailable {
+    let next_step = if kind == io::ErrorKind::AddrNotAvailable {
         format!("this machine has no such address (ip addr); choose one with {field}")
     } else if kind == io::ErrorKind::PermissionDenied {
         format!("use a port from 1024 up with {field}, or give CAP_NET_BIND_SERVICE")
     } else {
         format!("choose another address with {field}")
     };
-    findings.fail("ports", format!("{address} cannot be bound ({field}): {error}"), next);
+    findings.fail("ports", format!("{address} cannot be bound ({field}): {error}"), next_step);
 }
 
 /// Checks a sidecar's Unix socket.

@@ -1,4 +1,4 @@
-//! The grade of each `doctor` check.
+//! The severity that each `doctor` check reports. A *finding* is the result of one check.
 
 use std::io;
 use std::net::{TcpListener, UdpSocket};
@@ -9,26 +9,26 @@ use leasehold_identity::issue::{self, Issued, Validity};
 use leasehold_identity::{Name, Role};
 
 use super::data::{Disk, SyncTimes};
-use super::finding::{Finding, Grade};
+use super::finding::{Finding, Severity};
 use super::*;
-use crate::commands::config::from_text;
+use crate::commands::config::parse_config;
 
-/// What was found, as lines of `grade check`.
+/// What was found, as lines of `severity check`.
 fn lines(run: impl FnOnce(&mut Findings)) -> Vec<String> {
     let mut findings = Findings::default();
     run(&mut findings);
     for line in findings.to_text().lines() {
         assert!(line.chars().count() <= 80, "{line}");
     }
-    for Finding { grade, next, message, .. } in &findings.0 {
-        assert!(*grade == Grade::Ok || !next.is_empty(), "{message}: and what is to be done?");
+    for Finding { severity, next_step, message, .. } in &findings.0 {
+        assert!(*severity == Severity::Ok || !next_step.is_empty(), "{message}: and what is to be done?");
     }
-    findings.0.iter().map(|finding| format!("{:?} {}", finding.grade, finding.check)).collect()
+    findings.0.iter().map(|finding| format!("{:?} {}", finding.severity, finding.check)).collect()
 }
 
 /// The findings of the port checks for a configuration.
 async fn ports(yaml: &str) -> Findings {
-    let read = from_text("given.yaml", yaml, None).expect("a valid configuration");
+    let read = parse_config("given.yaml", yaml, None).expect("a valid configuration");
     let mut findings = Findings::default();
     ports::examine(&read, Duration::from_millis(300), &mut findings).await;
     findings
@@ -40,11 +40,11 @@ fn a_slow_or_full_disk_is_reported_with_figures() {
     for (millis, expected) in [(2, "Ok fsync"), (10, "Warn fsync"), (100, "Fail fsync")] {
         assert_eq!(lines(|findings| data::check_fsync(sync(millis), findings)), [expected]);
     }
-    let disk = |free_bytes| Disk { free_bytes, total_bytes: 100 << 30, kind: 0xef53 };
+    let disk = |free_bytes| Disk { free_bytes, total_bytes: 100 << 30, file_system_magic: 0xef53 };
     for (free, expected) in [(10 << 30, "Ok disk"), (1 << 30, "Warn disk"), (1 << 20, "Fail disk")] {
         assert_eq!(lines(|findings| data::check_disk(disk(free), findings)), [expected]);
     }
-    let tmpfs = Disk { kind: 0x0102_1994, ..disk(10 << 30) };
+    let tmpfs = Disk { file_system_magic: 0x0102_1994, ..disk(10 << 30) };
     assert_eq!(lines(|findings| data::check_disk(tmpfs, findings)), ["Ok disk", "Warn disk"]);
 }
 
@@ -54,23 +54,29 @@ fn slow_unset_and_skewed_clocks_are_reported() {
     assert_eq!(lines(|findings| machine::check_clock(Some("tsc"), now, findings)), ["Ok clock"]);
     assert_eq!(lines(|findings| machine::check_clock(Some("hpet"), now, findings)), ["Warn clock"]);
     assert_eq!(lines(|findings| machine::check_clock(None, 12, findings)), ["Fail clock", "Ok clock"]);
+    let measurement_error_us = 310;
     for (ahead_us, expected) in [(500_300, "Ok clock"), (501_000, "Warn clock"), (-60_000_000, "Warn clock")]
     {
-        assert_eq!(lines(|findings| peers::check_clock_skew("b", ahead_us, 310, findings)), [expected]);
+        assert_eq!(
+            lines(|findings| peers::check_clock_skew("b", ahead_us, measurement_error_us, findings)),
+            [expected]
+        );
     }
 }
 
 #[test]
-fn descriptors_must_suffice_for_the_connections_that_are_let_in() {
-    let grades = |limit| lines(|findings| machine::check_file_descriptors(limit, 8_192, 8_448, findings));
-    assert_eq!(grades(Some(1_024)), ["Warn files"]);
-    assert_eq!([grades(Some(8_448)), grades(None)].concat(), ["Ok files", "Ok files"]);
+fn file_descriptors_must_suffice_for_the_connection_limit() {
+    let (connections, needed) = (8_192, 8_448);
+    let severities =
+        |limit| lines(|findings| machine::check_file_descriptors(limit, connections, needed, findings));
+    assert_eq!(severities(Some(1_024)), ["Warn files"]);
+    assert_eq!([severities(Some(needed)), severities(None)].concat(), ["Ok files", "Ok files"]);
 }
 
 #[test]
 fn a_data_directory_or_its_nearest_ancestor_is_checked() {
     let folder = tempfile::tempdir().unwrap();
-    let found = lines(|findings| data::directory(&folder.path().join("not/yet"), findings));
+    let found = lines(|findings| data::check_directory(&folder.path().join("not/yet"), findings));
     assert_eq!(found[0], "Ok data");
     assert!(
         found.iter().any(|line| line.ends_with("fsync")) && found.iter().any(|line| line.ends_with("disk"))
@@ -89,9 +95,9 @@ async fn a_port_is_free_or_in_use_by_another_process() {
         datagrams.local_addr().unwrap()
     );
     let findings = ports(&yaml).await;
-    let grades: Vec<_> = findings.0.iter().map(|finding| finding.grade).collect();
-    assert_eq!(grades, [Grade::Ok, Grade::Fail, Grade::Ok, Grade::Fail], "{findings:?}");
-    assert!(findings.0[3].next.contains("ss -lnup"), "{findings:?}");
+    let severities: Vec<_> = findings.0.iter().map(|finding| finding.severity).collect();
+    assert_eq!(severities, [Severity::Ok, Severity::Fail, Severity::Ok, Severity::Fail], "{findings:?}");
+    assert!(findings.0[3].next_step.contains("ss -lnup"), "{findings:?}");
     assert!(!findings.is_ok() && findings.to_text().ends_with("2 ok, 0 warnings, 2 wrong\n"));
 }
 
@@ -99,16 +105,16 @@ async fn a_port_is_free_or_in_use_by_another_process() {
 async fn another_program_on_the_admin_port_is_a_conflict() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let findings = ports(&format!("admin: {{ listen: {} }}\n", taken.local_addr().unwrap())).await;
-    assert_eq!((findings.0[0].grade, findings.0[0].check), (Grade::Fail, "ports"), "{findings:?}");
+    assert_eq!((findings.0[0].severity, findings.0[0].check), (Severity::Fail, "ports"), "{findings:?}");
 }
 
 #[test]
 fn gossip_that_is_silent_or_refused_is_a_warning_with_what_to_look_at() {
     let to = "127.0.0.1:7603".parse().unwrap();
-    let grades = |probed| lines(|findings| peers::report_gossip(to, probed, findings));
-    assert_eq!(grades(Ok(ProbeResult::Answered(Duration::from_millis(1)))), ["Ok gossip"]);
-    assert_eq!(grades(Ok(ProbeResult::Silent)), ["Warn gossip"]);
-    assert_eq!(grades(Err(io::ErrorKind::ConnectionRefused.into())), ["Warn gossip"]);
+    let severities = |probed| lines(|findings| peers::report_gossip(to, probed, findings));
+    assert_eq!(severities(Ok(ProbeResult::Answered(Duration::from_millis(1)))), ["Ok gossip"]);
+    assert_eq!(severities(Ok(ProbeResult::Silent)), ["Warn gossip"]);
+    assert_eq!(severities(Err(io::ErrorKind::ConnectionRefused.into())), ["Warn gossip"]);
 }
 
 #[test]
@@ -175,12 +181,12 @@ fn with_tls(
     )
 }
 
-/// The certificate findings, as lines of `grade message`.
+/// The certificate findings, as lines of `severity message`.
 async fn certificates(yaml: &str) -> Vec<String> {
-    let read = from_text("given.yaml", yaml, None).expect("a valid configuration");
+    let read = parse_config("given.yaml", yaml, None).expect("a valid configuration");
     let mut findings = Findings::default();
     certificates::examine(&read, &mut findings).await;
-    findings.0.iter().map(|finding| format!("{:?} {}", finding.grade, finding.message)).collect()
+    findings.0.iter().map(|finding| format!("{:?} {}", finding.severity, finding.message)).collect()
 }
 
 #[tokio::test]

@@ -17,8 +17,8 @@ use leasehold_wire::xds::DiscoveryRequest;
 use tonic::metadata::{AsciiMetadataKey, MetadataMap};
 use tonic::transport::Endpoint;
 
-use super::replica::Upstream;
-use super::tls::Tls;
+use super::replica::UpstreamCluster;
+use super::tls::TlsFiles;
 use super::xds::Xds;
 
 /// Prefixes of the variables that configure a store.
@@ -51,18 +51,19 @@ const LOG_LEVELS: [(&str, &str); 8] = [
 ];
 
 pub(super) struct Settings {
-    pub(super) upstream: Option<Upstream>,
+    pub(super) upstream: Option<UpstreamCluster>,
     pub(super) xds: Option<Xds>,
     pub(super) rules: PathBuf,
     pub(super) http: SocketAddr,
     pub(super) grpc: SocketAddr,
     /// Replaces the gRPC port.
     pub(super) grpc_socket: Option<PathBuf>,
-    pub(super) tls: Option<Tls>,
+    pub(super) tls: Option<TlsFiles>,
     pub(super) connection_age_max: Duration,
     pub(super) debug_port: Option<u16>,
     /// Address and path of the metrics page.
     pub(super) prometheus: Option<(SocketAddr, String)>,
+    /// Usage beyond this fraction of a limit counts in the `near_limit` metric.
     pub(super) near_limit_ratio: f32,
     pub(super) responses: ResponseOptions,
     pub(super) log_level: Option<&'static str>,
@@ -155,7 +156,7 @@ impl Variables {
         self.0.get(name).map(PathBuf::from)
     }
 
-    fn upstream(&self, nodes: &str) -> Result<Upstream> {
+    fn upstream(&self, nodes: &str) -> Result<UpstreamCluster> {
         let tls = self.path("LEASEHOLD_UPSTREAM_TLS").map(|folder| TlsConfig {
             ca: folder.join("ca.crt"),
             certificate: folder.join("tls.crt"),
@@ -170,14 +171,17 @@ impl Variables {
         );
         let flags =
             Flags { upstreams, tls, region: self.0.get("LEASEHOLD_REGION").cloned(), ..Flags::default() };
-        Ok(Upstream { flags, key_prefix: self.text("CACHE_KEY_PREFIX", "").to_owned() })
+        Ok(UpstreamCluster { flags, key_prefix: self.text("CACHE_KEY_PREFIX", "").to_owned() })
     }
 
-    fn tls(&self, files: [&'static str; 3], peer_name: &str) -> Tls {
-        Tls { files: files.map(|name| (name, self.path(name))), peer_name: self.0.get(peer_name).cloned() }
+    fn tls(&self, files: [&'static str; 3], peer_name: &str) -> TlsFiles {
+        TlsFiles {
+            files: files.map(|name| (name, self.path(name))),
+            peer_name: self.0.get(peer_name).cloned(),
+        }
     }
 
-    fn server_tls(&self) -> Result<Tls> {
+    fn server_tls(&self) -> Result<TlsFiles> {
         let (ca, name) = ("GRPC_CLIENT_TLS_CACERT", "GRPC_CLIENT_TLS_SAN");
         ensure!(
             self.0.contains_key(ca) || !self.0.contains_key(name),
@@ -195,7 +199,7 @@ impl Variables {
         let tls = self
             .flag("CONFIG_GRPC_XDS_SERVER_USE_TLS")?
             .then(|| self.tls(files, "CONFIG_GRPC_XDS_SERVER_TLS_SAN"));
-        tls.as_ref().map(Tls::connector).transpose()?;
+        tls.as_ref().map(TlsFiles::connector).transpose()?;
         let server = self.text("CONFIG_GRPC_XDS_SERVER_URL", "localhost:18000").trim_start_matches("dns:///");
         let endpoint =
             Endpoint::from_shared(format!("{}://{server}", if tls.is_some() { "https" } else { "http" }));

@@ -29,6 +29,7 @@ impl Listeners {
         limits: ServerLimits,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, Failure> {
+        // Serves envoyproxy/ratelimit's APIs from `backend`, a node or a sidecar.
         let emulation = backend.emulate(settings.responses.clone(), settings.near_limit_ratio);
         let (mut all, close_within) = (Vec::new(), limits.drain_timeout + CLOSE_GRACE);
         if let Some((address, path)) = settings.prometheus.clone() {

@@ -19,7 +19,7 @@ use leasehold_node::{StartError, parse_rule_files, read_rule_tree};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 
-use super::Files;
+use super::RuleFiles;
 use crate::commands::{edge, node};
 use crate::failure::Failure;
 
@@ -27,7 +27,7 @@ use crate::failure::Failure;
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
 /// The cluster that holds the counters.
-pub(super) struct Upstream {
+pub(super) struct UpstreamCluster {
     pub(super) flags: Flags,
     pub(super) key_prefix: String,
 }
@@ -52,7 +52,7 @@ struct LoadStats {
 }
 
 impl Replica {
-    pub(super) async fn start(upstream: &Upstream, admin: SocketAddr) -> Result<Self, Failure> {
+    pub(super) async fn start(upstream: &UpstreamCluster, admin: SocketAddr) -> Result<Self, Failure> {
         let config = Config::default().with(upstream.flags.clone());
         let mut config = config.map_err(|message| Failure::usage(anyhow!("LEASEHOLD_REGION: {message}")))?;
         (config.clients.listen, config.admin.listen, config.admin.plaintext) = (None, admin, true);
@@ -67,7 +67,7 @@ impl Replica {
         self.edge.ratelimit_backend(Box::new(move || loader.status()))
     }
 
-    pub(super) fn replace_rules(&self, files: Files) -> Result<(), Vec<RuleError>> {
+    pub(super) fn replace_rules(&self, files: RuleFiles) -> Result<(), Vec<RuleError>> {
         self.loader.load(&Ok(files))
     }
 
@@ -93,7 +93,7 @@ impl Replica {
 }
 
 impl Loader {
-    fn load(&self, files: &Result<Files, RuleError>) -> Result<(), Vec<RuleError>> {
+    fn load(&self, files: &Result<RuleFiles, RuleError>) -> Result<(), Vec<RuleError>> {
         let files = files.as_ref().map_err(|mistake| vec![mistake.clone()]);
         let book = files.and_then(|files| block_in_place(|| parse(files)));
         self.stats.send_modify(|stats| {
@@ -126,7 +126,7 @@ impl Loader {
     }
 }
 
-fn parse(files: &Files) -> Result<RuleBook, Vec<RuleError>> {
+fn parse(files: &RuleFiles) -> Result<RuleBook, Vec<RuleError>> {
     let texts = files.iter().map(|(name, text)| (name.clone(), &**text));
     let (domains, mut mistakes) = parse_rule_files(texts, &KeySecret::new(rand::random()));
     // Leases rely on every holder having the cluster's version of a limit.

@@ -18,15 +18,15 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 type File = (&'static str, Option<PathBuf>);
 
 #[derive(Clone, Debug)]
-pub(super) struct Tls {
+pub(super) struct TlsFiles {
     /// The CA, the certificate and the key.
     pub(super) files: [File; 3],
     /// The name that the other side's certificate must have.
     pub(super) peer_name: Option<String>,
 }
 
-impl Tls {
-    /// Blocks on the disk.
+impl TlsFiles {
+    /// A connector that verifies the server's host name instead of a Leasehold role. Blocks on the disk.
     pub(super) fn connector(&self) -> Result<HostConnector> {
         HostConnector::new(&self.read()?, self.peer_name.clone()).map_err(|error| self.explain(&error))
     }

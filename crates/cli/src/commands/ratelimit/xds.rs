@@ -15,7 +15,7 @@ use tonic::transport::Endpoint;
 use tonic::{Extensions, Request};
 
 use super::Server;
-use super::tls::Tls;
+use super::tls::TlsFiles;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
@@ -32,7 +32,7 @@ pub(super) struct Xds {
     pub(super) endpoint: Endpoint,
     pub(super) subscription: DiscoveryRequest,
     pub(super) headers: MetadataMap,
-    pub(super) tls: Option<Tls>,
+    pub(super) tls: Option<TlsFiles>,
     /// The listeners open before the first rules arrive.
     pub(super) starts_without_rules: bool,
 }

@@ -95,7 +95,7 @@ async fn domain_of(remote: &Remote, name: &str) -> Result<Option<Domain>, Failur
         Err(status) => return Err(remote.failure_from(&status)),
     };
     rules::parse("the server's rules", &text, &DUMMY_KEY_SECRET).map(Some).map_err(|mistakes| {
-        let errors_text = lint::describe(&mistakes, |_| text.clone());
+        let errors_text = lint::render_all(&mistakes, |_| text.clone());
         Failure::error(anyhow!("the server's rules for {name} can't be read by this program:\n{errors_text}"))
             .with_next_step("use the same version of leasehold as the server")
     })
@@ -155,6 +155,7 @@ fn domain_text(domain: &DomainDiff) -> String {
                 text.push_str(&format!("  ~ {rule}\n"));
                 for field in fields {
                     text.push_str(&format!("      {}: {} -> {}\n", field.name, field.from, field.to));
+                    // `shard_with` stores a rule's counters on another rule's shards.
                     if field.name == "shard_with" {
                         text.push_str("      it starts with new counters\n");
                     } else if field.name == "scope" {

@@ -48,6 +48,7 @@ pub(in crate::commands) fn rule_fields(rule: &Rule, values: Values) -> Vec<NameA
     ]
 }
 
+/// All conditions of the rule. Its *predicates* are those with a route, wildcard or regular expression.
 fn when(rule: &Rule, values: Values) -> String {
     let mut conditions: Vec<_> = rule
         .when
@@ -72,6 +73,7 @@ fn predicate(predicate: &Predicate, values: Values) -> String {
     format!("{}: {}", predicate.attribute(), shown(predicate.written().as_bytes(), values))
 }
 
+/// The attributes of the rule's key. Requests that lack one skip the rule, share one counter, or are denied.
 fn per(rule: &Rule) -> String {
     let dimensions: Vec<_> = rule
         .per

@@ -41,9 +41,9 @@ pub(in crate::commands) type FileAndDomain = (String, Domain);
 /// Runs the command.
 pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     let files = if args.recursive {
-        tree_files(&args.paths)?
+        rule_files_recursive(&args.paths)?
     } else {
-        if let Some(file) = first_skipped(&args.paths) {
+        if let Some(file) = first_skipped_without_recursive(&args.paths) {
             output::note(format!("note: {} is not checked; add --recursive to include it", file.display()));
         }
         rule_files(&args.paths)?
@@ -83,7 +83,7 @@ pub(in crate::commands) fn rule_files(paths: &[PathBuf]) -> Result<Vec<PathBuf>>
 }
 
 /// The rule files that `paths` name, subfolders included.
-fn tree_files(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
+fn rule_files_recursive(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for path in paths {
         if !path.is_dir() {
@@ -97,10 +97,9 @@ fn tree_files(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// A file that only `--recursive` reads.
-fn first_skipped(paths: &[PathBuf]) -> Option<PathBuf> {
+fn first_skipped_without_recursive(paths: &[PathBuf]) -> Option<PathBuf> {
     let checked = rule_files(paths).unwrap_or_default();
-    tree_files(paths).ok()?.into_iter().find(|file| !checked.contains(file))
+    rule_files_recursive(paths).ok()?.into_iter().find(|file| !checked.contains(file))
 }
 
 /// Reads a rule file.
@@ -116,7 +115,7 @@ fn report(files: usize, domains: &[FileAndDomain], mistakes: &[RuleError]) -> St
         };
         return domains.iter().map(line).collect();
     }
-    let mut text = describe(mistakes, local_text);
+    let mut text = render_all(mistakes, local_text);
     text.push_str(&format!("{} in {}\n", plural(mistakes.len(), "mistake"), plural(files, "file")));
     text
 }
@@ -181,11 +180,11 @@ pub(super) fn mistake_json(mistake: &RuleError) -> Value {
 
 /// Prints errors in local files to stderr, with their source lines if the files are readable.
 pub(in crate::commands) fn show_mistakes(mistakes: &[RuleError]) {
-    note(&describe(mistakes, local_text));
+    print_rendered(&render_all(mistakes, local_text));
 }
 
-/// Prints the result of [`describe`] to stderr.
-pub(super) fn note(described: &str) {
+/// Prints the result of [`render_all`] to stderr.
+pub(super) fn print_rendered(described: &str) {
     output::note(described.trim_end());
     output::note("");
 }
@@ -197,7 +196,7 @@ fn local_text(file: &str) -> String {
 
 /// Renders errors, with source lines from `text_of`. A server's paths do not refer to local files, so for its errors
 /// `text_of` returns an empty string.
-pub(super) fn describe(mistakes: &[RuleError], text_of: impl Fn(&str) -> String) -> String {
+pub(super) fn render_all(mistakes: &[RuleError], text_of: impl Fn(&str) -> String) -> String {
     let mut text = String::new();
     let mut source: Option<(&str, String)> = None;
     for mistake in mistakes {
@@ -223,7 +222,7 @@ fn render_as(severity: &str, mistake: &RuleError, source: &str) -> String {
     let field = if field.is_empty() { String::new() } else { format!("{field}: ") };
     let mut text = format!("{severity}: {field}{message}\n{margin}--> {file}:{line}:{column}\n");
     if let Some(shown) = line.checked_sub(1).and_then(|index| source.lines().nth(index)) {
-        let (shown, indent) = clip(shown, *column);
+        let (shown, indent) = excerpt_and_caret_indent(shown, *column);
         text.push_str(&format!("{margin} |\n{number} | {shown}\n{margin} | {indent}^\n"));
     }
     if !fix.is_empty() {
@@ -233,7 +232,7 @@ fn render_as(severity: &str, mistake: &RuleError, source: &str) -> String {
 }
 
 /// The part of a line that is shown, and the blanks that put a caret below `column` (from 1, in characters).
-fn clip(line: &str, column: usize) -> (String, String) {
+fn excerpt_and_caret_indent(line: &str, column: usize) -> (String, String) {
     let before = column.saturating_sub(1);
     let skipped = if before < SOURCE_COLUMNS_MAX { 0 } else { before - SOURCE_COLUMNS_MAX / 2 };
     let shown: String = line.chars().skip(skipped).take(SOURCE_COLUMNS_MAX).collect();

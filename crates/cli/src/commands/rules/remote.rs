@@ -10,7 +10,7 @@ use leasehold_wire::status::rule_errors;
 use pb::admin_client::AdminClient;
 use serde_json::json;
 
-use super::lint::{self, describe, mistake_json, note, read_file};
+use super::lint::{self, mistake_json, print_rendered, read_file, render_all};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, number, text as text_column};
 use crate::remote::{AdminServer, Remote, block_on};
@@ -60,7 +60,7 @@ pub(crate) struct RemoveArgs {
 pub(super) fn status(args: &StatusArgs, format: Format) -> Result<Outcome, Failure> {
     let status = args
         .server
-        .ask(pb::RulesStatusRequest {}, async |client, request| client.rules_status(request).await)?;
+        .call(pb::RulesStatusRequest {}, async |client, request| client.rules_status(request).await)?;
     let mistakes: Vec<_> = status.errors.iter().map(mistake).collect();
     match format {
         Format::Json => output::json(&json!({
@@ -92,7 +92,7 @@ fn status_text(status: &pb::RulesStatusResponse, mistakes: &[RuleError]) -> Stri
         text.push_str(
             "\nThe last reload was refused; the rules above stay in force until this is fixed:\n\n",
         );
-        text.push_str(&describe(mistakes, |_| String::new()));
+        text.push_str(&render_all(mistakes, |_| String::new()));
     }
     text
 }
@@ -100,7 +100,7 @@ fn status_text(status: &pb::RulesStatusResponse, mistakes: &[RuleError]) -> Stri
 /// Prints one domain's rules.
 pub(super) fn get(args: &GetArgs, format: Format) -> Result<Outcome, Failure> {
     let request = pb::GetRulesRequest { domain: args.domain.clone() };
-    let rules = args.server.ask(request, async |client, request| client.get_rules(request).await)?;
+    let rules = args.server.call(request, async |client, request| client.get_rules(request).await)?;
     match format {
         Format::Json => output::json(&json!({ "version": rules.version, "text": rules.text })),
         Format::Table | Format::Svg => {
@@ -164,7 +164,7 @@ async fn warn_of_round_trips(remote: &Remote, texts: &[(String, String)]) {
 fn texts_to_apply(path: &Path) -> Result<Vec<(String, String)>, Failure> {
     let (domains, mistakes) = lint::read(&lint::rule_files(&[path.to_owned()])?)?;
     for (_, domain) in domains.iter().filter(|(_, domain)| !domain.warnings().is_empty()) {
-        note(&lint::warnings(domain));
+        print_rendered(&lint::warnings(domain));
     }
     if !path.is_dir() {
         let text = read_file(path)?;
@@ -185,7 +185,7 @@ fn texts_to_apply(path: &Path) -> Result<Vec<(String, String)>, Failure> {
 
 pub(super) fn remove(args: &RemoveArgs, format: Format) -> Result<Outcome, Failure> {
     let request = pb::RemoveRulesRequest { domain: args.domain.clone(), expected_version: args.expect };
-    let removed = args.server.ask(request, async |client, request| client.remove_rules(request).await)?;
+    let removed = args.server.call(request, async |client, request| client.remove_rules(request).await)?;
     match format {
         Format::Json => output::json(&json!({ "domain": args.domain, "version": removed.version })),
         Format::Table | Format::Svg => output::line(format!(
@@ -204,7 +204,10 @@ fn not_applied(remote: &Remote, file: &str, text: &str, status: &tonic::Status) 
     if mistakes.is_empty() {
         return remote.failure_from(status);
     }
-    note(&describe(&mistakes, |named| if named == file { text.to_owned() } else { String::new() }));
+    print_rendered(&render_all(
+        &mistakes,
+        |named| if named == file { text.to_owned() } else { String::new() },
+    ));
     let ours = mistakes.iter().filter(|mistake| mistake.file == file).count();
     let others = match mistakes.len() - ours {
         0 => String::new(),

@@ -89,7 +89,7 @@ pub(super) fn run(args: &LogArgs, paths: &[PathBuf], format: Format) -> Result<O
             .with_next_step("name a log file, or - for standard input"));
     }
     let limiters =
-        args.rules.iter().chain(&args.against).map(|path| limiter(path, args.format.domain.as_deref()));
+        args.rules.iter().chain(&args.against).map(|path| load_limiter(path, args.format.domain.as_deref()));
     let limiters = limiters.collect::<Result<Vec<_>, _>>()?;
     let logs = args.format.open(paths, &limiters)?;
     let print = |line: &str| {
@@ -110,7 +110,7 @@ pub(super) fn run(args: &LogArgs, paths: &[PathBuf], format: Format) -> Result<O
 }
 
 /// The domains in a file or folder: all of them, or the `wanted` one.
-pub(in crate::commands) fn domains(path: &Path, wanted: Option<&str>) -> Result<Vec<Domain>, Failure> {
+pub(in crate::commands) fn load_domains(path: &Path, wanted: Option<&str>) -> Result<Vec<Domain>, Failure> {
     let (domains, mistakes) = lint::read(&lint::rule_files(&[path.to_owned()])?)?;
     if !mistakes.is_empty() {
         lint::show_mistakes(&mistakes);
@@ -123,9 +123,10 @@ pub(in crate::commands) fn domains(path: &Path, wanted: Option<&str>) -> Result<
     if chosen.is_empty() { Err(choose_one(path, &others)) } else { Ok(chosen) }
 }
 
-pub(in crate::commands) fn limiter(path: &Path, wanted: Option<&str>) -> Result<Limiter, Failure> {
+/// Loads one domain's rules, to decide the requests of a log offline.
+pub(in crate::commands) fn load_limiter(path: &Path, wanted: Option<&str>) -> Result<Limiter, Failure> {
     let [domain] =
-        <[_; 1]>::try_from(domains(path, wanted)?).map_err(|several| choose_one(path, &several))?;
+        <[_; 1]>::try_from(load_domains(path, wanted)?).map_err(|several| choose_one(path, &several))?;
     for rule in domain.rules.iter().filter(|rule| rule.is_concurrency()) {
         output::note(format_args!(
             "warning: {} is not simulated, because it limits requests in flight",

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use leasehold_wire::proto::leasehold::v1 as pb;
 
-use crate::commands::cluster::health::{Overview, Reason, ServerReport, find_problems};
+use crate::commands::cluster::health::{Overview, Problem, ServerReport, find_problems};
 use crate::commands::events::Event;
 
 /// The number of rates kept for the sparkline.
@@ -61,16 +61,15 @@ pub(super) struct Model {
     /// The admin address.
     pub(super) server: String,
     pub(super) show_values: bool,
-    pub(super) last: Option<Sample>,
-    pub(super) reasons: Vec<Reason>,
+    pub(super) last_sample: Option<Sample>,
+    pub(super) problems: Vec<Problem>,
     /// The sum over all nodes. `None` before the second sample.
     pub(super) rates: Option<Rates>,
-    /// By node.
     pub(super) by_node: Vec<(String, Option<Rates>)>,
     /// Decisions per second, oldest first.
-    pub(super) history: VecDeque<u64>,
+    pub(super) rate_history: VecDeque<u64>,
     /// The error of the last poll, if it failed.
-    pub(super) failed: Option<String>,
+    pub(super) poll_error: Option<String>,
 }
 
 impl Model {
@@ -78,31 +77,31 @@ impl Model {
         Self {
             server: server.to_owned(),
             show_values,
-            last: None,
-            reasons: Vec::new(),
+            last_sample: None,
+            problems: Vec::new(),
             rates: None,
             by_node: Vec::new(),
-            history: VecDeque::new(),
-            failed: None,
+            rate_history: VecDeque::new(),
+            poll_error: None,
         }
     }
 
     pub(super) fn awaits_second_sample(&self) -> bool {
-        self.rates.is_none() && self.failed.is_none()
+        self.rates.is_none() && self.poll_error.is_none()
     }
 
     pub(super) fn apply(&mut self, update: Update) {
         match update {
             Update::Sample(sample) => self.sample(*sample),
-            Update::Failed(why) => self.failed = Some(why),
+            Update::Failed(why) => self.poll_error = Some(why),
             Update::Stop => {}
         }
     }
 
     fn sample(&mut self, sample: Sample) {
-        self.failed = None;
-        self.reasons = find_problems(&sample.report);
-        if let Some(before) = &self.last {
+        self.poll_error = None;
+        self.problems = find_problems(&sample.report);
+        if let Some(before) = &self.last_sample {
             let took = sample.taken_at.saturating_duration_since(before.taken_at);
             let rate = |(node, now): &(String, Option<Overview>)| {
                 let then = before
@@ -116,12 +115,12 @@ impl Model {
             let total =
                 self.by_node.iter().filter_map(|(_, rates)| *rates).fold(Rates::default(), Rates::plus);
             self.rates = Some(total);
-            if self.history.len() == HISTORY {
-                self.history.pop_front();
+            if self.rate_history.len() == HISTORY {
+                self.rate_history.pop_front();
             }
-            self.history.push_back(total.total());
+            self.rate_history.push_back(total.total());
         }
-        self.last = Some(sample);
+        self.last_sample = Some(sample);
     }
 }
 

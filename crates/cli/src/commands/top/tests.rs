@@ -12,14 +12,14 @@ use super::*;
 use crate::commands::cluster::health::{Overview, ServerReport};
 use crate::commands::cluster::tests::three_nodes;
 use crate::commands::events::tests::event;
-use crate::metrics::Page;
+use crate::metrics::MetricsPage;
 use leasehold_loadgen::clock::now;
 
-fn status(allowed: u64, over_limit: u64) -> Overview {
+fn overview(allowed: u64, over_limit: u64) -> Overview {
     Overview { ready: true, allowed, over_limit, uptime_ms: 90_700, keys: 1_234, ..Default::default() }
 }
 
-fn sample(status: Overview, seconds: u64) -> Sample {
+fn sample(overview: Overview, seconds: u64) -> Sample {
     let key = pb::TopKey {
         domain: "checkout".to_owned(),
         rule: "per-user".to_owned(),
@@ -28,10 +28,10 @@ fn sample(status: Overview, seconds: u64) -> Sample {
         refused: 1_280,
         ..Default::default()
     };
-    let decisions_by_node = vec![("http://127.0.0.1:7602".to_owned(), Some(status.clone()))];
+    let decisions_by_node = vec![("http://127.0.0.1:7602".to_owned(), Some(overview.clone()))];
     Sample {
         taken_at: now() + Duration::from_secs(seconds),
-        report: ServerReport { overview: status, cluster: Some(three_nodes()), metrics: Page::default() },
+        report: ServerReport { overview, cluster: Some(three_nodes()), metrics: MetricsPage::default() },
         decisions_by_node,
         keys: Ok(pb::TopKeysResponse { keys: vec![key], ..Default::default() }),
         leases: Some(pb::LeaseTotals { leases: 3, out: 9_100, ..Default::default() }),
@@ -42,16 +42,16 @@ fn sample(status: Overview, seconds: u64) -> Sample {
 /// A model with two samples, ten seconds apart.
 fn model() -> Model {
     let mut model = Model::new("http://127.0.0.1:7602", false);
-    let first = sample(status(1_000, 50), 0);
+    let first = sample(overview(1_000, 50), 0);
     let second =
-        Sample { taken_at: first.taken_at + Duration::from_secs(10), ..sample(status(6_000, 60), 0) };
+        Sample { taken_at: first.taken_at + Duration::from_secs(10), ..sample(overview(6_000, 60), 0) };
     model.apply(Update::Sample(Box::new(first)));
     assert!(model.awaits_second_sample());
     model.apply(Update::Sample(Box::new(second)));
     model
 }
 
-/// The screen as text.
+/// The screen as text, and whether any of it is coloured.
 fn rendered(model: &Model, width: u16, height: u16, colours: bool) -> (String, bool) {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| view::draw(frame, model, view::Colours(colours))).unwrap();
@@ -65,16 +65,16 @@ fn rendered(model: &Model, width: u16, height: u16, colours: bool) -> (String, b
 fn rates_are_the_growth_of_totals_per_second() {
     let model = model();
     assert_eq!(model.rates, Some(Rates { allowed: 500, over_limit: 1, unavailable: 0 }));
-    assert_eq!(model.history, [501]);
+    assert_eq!(model.rate_history, [501]);
 }
 
 #[test]
 fn a_restarted_node_counts_from_zero() {
     let mut model = model();
-    let at = model.last.as_ref().unwrap().taken_at;
+    let at = model.last_sample.as_ref().unwrap().taken_at;
     model.apply(Update::Sample(Box::new(Sample {
         taken_at: at + Duration::from_secs(1),
-        ..sample(status(7, 0), 0)
+        ..sample(overview(7, 0), 0)
     })));
     assert_eq!(model.rates.unwrap().allowed, 7);
 }
@@ -102,7 +102,7 @@ fn a_screen_of_80_by_24_shows_decisions_nodes_keys_and_events() {
 #[test]
 fn problems_are_shown_at_the_top() {
     let mut model = model();
-    let mut unhealthy = sample(status(1, 1), 20);
+    let mut unhealthy = sample(overview(1, 1), 20);
     unhealthy.report.cluster.as_mut().unwrap().members[2].answers = false;
     model.apply(Update::Sample(Box::new(unhealthy)));
     let (screen, _) = rendered(&model, 80, 24, false);

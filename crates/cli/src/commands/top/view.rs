@@ -12,8 +12,8 @@ use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table};
 use serde_json::{Value, json};
 
 use super::model::{Model, Sample};
-use crate::commands::cluster::health::{Level, is_healthy};
-use crate::commands::cluster::{names::Names, show};
+use crate::commands::cluster::health::{Severity, is_healthy};
+use crate::commands::cluster::{names::NodeNames, show};
 use crate::commands::events;
 use crate::output::{self, count, visible};
 
@@ -38,7 +38,7 @@ impl Colours {
 }
 
 pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, colours: Colours) {
-    let nodes = model.last.as_ref().and_then(|sample| sample.report.cluster.as_ref());
+    let nodes = model.last_sample.as_ref().and_then(|sample| sample.report.cluster.as_ref());
     let nodes = nodes.map_or(1, |cluster| cluster.members.len()).clamp(1, 8);
     let nodes_height = u16::try_from(nodes).unwrap_or(1) + 2;
     let [top, decisions, nodes, keys, events, bottom] = Layout::vertical([
@@ -52,7 +52,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, colours: Colours) {
     .areas(frame.area());
     draw_top(frame, top, model, colours);
     draw_decisions(frame, decisions, model, colours);
-    let Some(sample) = &model.last else { return draw_bottom(frame, bottom, colours) };
+    let Some(sample) = &model.last_sample else { return draw_bottom(frame, bottom, colours) };
     draw_nodes(frame, nodes, sample, colours);
     draw_keys(frame, keys, model, sample);
     draw_events(frame, events, sample, colours);
@@ -62,10 +62,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, colours: Colours) {
 fn draw_top(frame: &mut Frame<'_>, area: Rect, model: &Model, colours: Colours) {
     let bold = Style::new().add_modifier(Modifier::BOLD);
     let first = Line::from(vec![Span::styled("leasehold top  ", bold), Span::raw(title(model))]);
-    let second = match (&model.failed, is_healthy(&model.reasons)) {
+    let second = match (&model.poll_error, is_healthy(&model.problems)) {
         (Some(why), _) => Line::styled(format!("not up to date: {why}"), colours.of(Color::Red)),
         (None, healthy) => {
-            let colour = match (healthy, model.reasons.is_empty()) {
+            let colour = match (healthy, model.problems.is_empty()) {
                 (true, true) => Color::Green,
                 (true, false) => Color::Yellow,
                 (false, _) => Color::Red,
@@ -78,10 +78,10 @@ fn draw_top(frame: &mut Frame<'_>, area: Rect, model: &Model, colours: Colours) 
 
 /// Names the server and its cluster.
 fn title(model: &Model) -> String {
-    let Some(sample) = &model.last else { return format!("{} ...", model.server) };
+    let Some(sample) = &model.last_sample else { return format!("{} ...", model.server) };
     let subject = match &sample.report.cluster {
         Some(cluster) => {
-            format!("{} as {} sees it", cluster.name, Names::of(cluster).name_or_dash(cluster.node))
+            format!("{} as {} sees it", cluster.name, NodeNames::of(cluster).name_or_dash(cluster.node))
         }
         None if sample.report.overview.role == "edge" => "a sidecar".to_owned(),
         None => "a standalone node".to_owned(),
@@ -89,14 +89,14 @@ fn title(model: &Model) -> String {
     visible(&format!("{subject}, {}, up {}", model.server, sample.report.overview.uptime()))
 }
 
-/// In one line: the worst reason, and how many more there are.
+/// In one line: the worst problem, and how many more there are.
 fn health(model: &Model) -> String {
-    let Some(first) = model.reasons.first() else { return "healthy".to_owned() };
-    let verdict = match first.level {
-        Level::Failure => "UNHEALTHY",
-        Level::Warning => "healthy, warning",
+    let Some(first) = model.problems.first() else { return "healthy".to_owned() };
+    let verdict = match first.severity {
+        Severity::Failure => "UNHEALTHY",
+        Severity::Warning => "healthy, warning",
     };
-    let more = match model.reasons.len() - 1 {
+    let more = match model.problems.len() - 1 {
         0 => String::new(),
         more => format!(" (and {more} more)"),
     };
@@ -114,7 +114,7 @@ fn draw_decisions(frame: &mut Frame<'_>, area: Rect, model: &Model, colours: Col
     let [words, curve] = Layout::vertical([Constraint::Length(2), Constraint::Min(1)]).areas(inner);
     frame.render_widget(Paragraph::new(decisions(model).join("\n")), words);
     let width = usize::from(curve.width);
-    let data: Vec<u64> = model.history.iter().rev().take(width).rev().copied().collect();
+    let data: Vec<u64> = model.rate_history.iter().rev().take(width).rev().copied().collect();
     frame.render_widget(Sparkline::default().data(&data).style(colours.of(Color::Cyan)), curve);
 }
 
@@ -141,7 +141,7 @@ fn decisions(model: &Model) -> Vec<String> {
             first.push_str(&by_node);
         }
     }
-    vec![first, model.last.as_ref().map_or_else(String::new, counters_and_leases)]
+    vec![first, model.last_sample.as_ref().map_or_else(String::new, counters_and_leases)]
 }
 
 /// `1 lease`, `1,234 leases`.
@@ -179,7 +179,7 @@ fn draw_nodes(frame: &mut Frame<'_>, area: Rect, sample: &Sample, colours: Colou
         let text = Paragraph::new("no cluster").block(titled(" nodes "));
         return frame.render_widget(text, area);
     };
-    let names = Names::of(cluster);
+    let names = NodeNames::of(cluster);
     let led = cluster.shards.iter().filter(|shard| shard.leader != 0).count();
     let control = cluster.control.as_ref().map_or(0, |control| control.leader);
     let title = format!(
@@ -270,10 +270,10 @@ fn draw_bottom(frame: &mut Frame<'_>, area: Rect, colours: Colours) {
 
 /// The model as plain lines.
 pub(super) fn plain(model: &Model) -> String {
-    if let Some(why) = &model.failed {
+    if let Some(why) = &model.poll_error {
         return output::wrapped("not up to date: ", why);
     }
-    let Some(sample) = &model.last else { return String::new() };
+    let Some(sample) = &model.last_sample else { return String::new() };
     let mut text = format!("{}\n{}\n", title(model), health(model));
     for line in decisions(model) {
         text.push_str(&format!("{line}\n"));
@@ -304,8 +304,8 @@ pub(super) fn plain(model: &Model) -> String {
 
 /// The model as one JSON object.
 pub(super) fn json(model: &Model) -> Value {
-    let Some(sample) = model.last.as_ref().filter(|_| model.failed.is_none()) else {
-        return json!({ "error": model.failed });
+    let Some(sample) = model.last_sample.as_ref().filter(|_| model.poll_error.is_none()) else {
+        return json!({ "error": model.poll_error });
     };
     let rates = model.rates.unwrap_or_default();
     let cluster = sample.report.cluster.as_ref();
@@ -314,7 +314,7 @@ pub(super) fn json(model: &Model) -> Value {
     });
     json!({
         "error": null,
-        "healthy": is_healthy(&model.reasons),
+        "healthy": is_healthy(&model.problems),
         "per_second": {
             "allowed": rates.allowed, "over_limit": rates.over_limit, "unavailable": rates.unavailable,
         },

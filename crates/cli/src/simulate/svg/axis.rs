@@ -2,7 +2,7 @@
 
 use leasehold_plot::nice_step;
 
-use super::super::answer::Step;
+use super::super::answer::AnsweredEvent;
 
 /// Most ticks on the axis; more would run into each other.
 const TICKS_MAX: u64 = 10;
@@ -22,12 +22,12 @@ pub(super) struct Axis {
 }
 
 impl Axis {
-    /// Spans all steps with a margin on both sides, between two coordinates.
-    pub(super) fn over<'a>(steps: impl Iterator<Item = &'a Step>, left: f64, right: f64) -> Self {
+    /// Spans all events with a margin on both sides, between two coordinates.
+    pub(super) fn over<'a>(events: impl Iterator<Item = &'a AnsweredEvent>, left: f64, right: f64) -> Self {
         let (mut first, mut last) = (u64::MAX, 0);
-        for step in steps {
-            first = first.min(step.at.0);
-            last = last.max(step.at.0);
+        for event in events {
+            first = first.min(event.at.0);
+            last = last.max(event.at.0);
         }
         let first = first.min(last);
         let margin = ((last - first) / 14).max(if first == last { SECOND } else { 1 });

@@ -1,8 +1,9 @@
-//! Groups steps into bars: one per timestamp if they are far enough apart, and otherwise one per time slice.
+//! Groups the answers to a replay's events (its `steps`) into bars: one per timestamp if they are far enough
+//! apart, and otherwise one per time slice.
 
 use std::collections::BTreeMap;
 
-use super::super::compare::Lane;
+use super::super::compare::Replay;
 use super::axis::Axis;
 
 /// If two timestamps are fewer pixels apart, all are grouped into slices.
@@ -23,10 +24,9 @@ pub(super) struct Bar {
     pub(super) denied: u64,
 }
 
-/// The bars of all lanes on one scale.
+/// The bars of all replays on one scale.
 pub(super) struct Bars {
-    /// The bars of each lane.
-    pub(super) lanes: Vec<Vec<Bar>>,
+    pub(super) by_replay: Vec<Vec<Bar>>,
     /// The width of every bar.
     pub(super) width: f64,
     /// Tokens in the tallest bar, at least 1.
@@ -38,28 +38,29 @@ pub(super) fn tokens_as_f64(units: u64) -> f64 {
 }
 
 impl Bars {
-    /// Gathers the steps of `lanes`, which replayed the same events.
-    pub(super) fn of(lanes: &[Lane], axis: &Axis) -> Self {
-        let apart = least_distance(lanes, axis);
+    /// Gathers the steps of `replays` of the same events.
+    pub(super) fn of(replays: &[Replay], axis: &Axis) -> Self {
+        let apart = least_distance(replays, axis);
         let bar_per_timestamp = apart >= APART_MIN;
         let width = if bar_per_timestamp { (apart * 0.6).min(WIDTH_MAX) } else { SLICE - 2.0 };
-        let lanes: Vec<_> = lanes.iter().map(|lane| gather(lane, axis, bar_per_timestamp)).collect();
-        let tallest = lanes.iter().flatten().map(|bar| bar.allowed.saturating_add(bar.denied)).max();
-        Self { lanes, width, tokens_max: tallest.unwrap_or(1).max(1) }
+        let by_replay: Vec<_> =
+            replays.iter().map(|replay| gather(replay, axis, bar_per_timestamp)).collect();
+        let tallest = by_replay.iter().flatten().map(|bar| bar.allowed.saturating_add(bar.denied)).max();
+        Self { by_replay, width, tokens_max: tallest.unwrap_or(1).max(1) }
     }
 }
 
 /// Pixels between the two closest timestamps.
-fn least_distance(lanes: &[Lane], axis: &Axis) -> f64 {
-    let mut moments: Vec<_> = lanes.iter().flat_map(|lane| &lane.steps).map(|step| step.at.0).collect();
+fn least_distance(replays: &[Replay], axis: &Axis) -> f64 {
+    let mut moments: Vec<_> = replays.iter().flat_map(|replay| &replay.steps).map(|step| step.at.0).collect();
     moments.sort_unstable();
     moments.dedup();
     moments.windows(2).map(|pair| axis.x(pair[1]) - axis.x(pair[0])).fold(f64::INFINITY, f64::min)
 }
 
-fn gather(lane: &Lane, axis: &Axis, bar_per_timestamp: bool) -> Vec<Bar> {
+fn gather(replay: &Replay, axis: &Axis, bar_per_timestamp: bool) -> Vec<Bar> {
     let mut bars: BTreeMap<u64, Bar> = BTreeMap::new();
-    for step in &lane.steps {
+    for step in &replay.steps {
         let (allowed, denied) =
             (step.answer.allowed_tokens().unwrap_or(0), step.answer.denied_tokens().unwrap_or(0));
         if allowed == 0 && denied == 0 {

@@ -7,9 +7,9 @@ use crate::simulate::policy::Rate;
 fn drawing(events_text: &str) -> String {
     let events = events::read(events_text.as_bytes()).unwrap();
     let rate: Rate = "5/min".parse().unwrap();
-    let lanes: Vec<_> =
-        rate.under_every_algorithm().unwrap().iter().map(|limit| Lane::new(limit, &events)).collect();
-    draw("a < b & \"c\"", &lanes, Some(rate.period().0))
+    let replays: Vec<_> =
+        rate.under_every_algorithm().unwrap().iter().map(|limit| Replay::new(limit, &events)).collect();
+    draw("a < b & \"c\"", &replays, Some(rate.period().0))
 }
 
 #[track_caller]
@@ -18,7 +18,7 @@ fn check_well_formed(svg: &str) {
 }
 
 #[test]
-fn a_drawing_has_a_lane_and_totals_for_every_algorithm() {
+fn a_drawing_has_a_row_and_totals_for_every_algorithm() {
     let burst = "{\"t_ns\": 59000000000, \"cost\": 6}\n".to_owned()
         + &"{\"t_ns\": 60000000000, \"cost\": 1}\n".repeat(6);
     let svg = drawing(&burst);
@@ -44,7 +44,7 @@ fn odd_event_lists_are_drawn_too() {
 }
 
 #[test]
-fn many_moments_are_gathered_into_slices_that_lose_no_unit() {
+fn grouping_many_timestamps_into_bars_loses_no_tokens() {
     let events: String =
         (0..5_000).map(|i| format!("{{\"t_ns\": {}, \"cost\": 1}}\n", i * 70_000_000_u64)).collect();
     let svg = drawing(&events);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use leasehold_wire::proto::leasehold::v1 as pb;
 
 use super::{ServerReport, lacks_quorum};
-use crate::commands::cluster::names::Names;
+use crate::commands::cluster::names::NodeNames;
 use crate::commands::cluster::show::{State, stalled_decommission, state};
 use crate::output::plural;
 
@@ -18,73 +18,77 @@ const LISTED_NAMES_MAX: usize = 4;
 const CLOCK_SKEW_US_MAX: u64 = 500_000;
 
 /// A member's warning that begins with one of these words and a colon is an alarm.
-const ALARMS: [(&str, Level); 6] = [
-    ("corrupt", Level::Failure),
-    ("rebuild", Level::Failure),
-    ("stuck", Level::Failure),
-    ("keys", Level::Failure),
-    ("lagging", Level::Warning),
-    ("slow", Level::Warning),
+const ALARMS: [(&str, Severity); 6] = [
+    ("corrupt", Severity::Failure),
+    ("rebuild", Severity::Failure),
+    ("stuck", Severity::Failure),
+    ("keys", Severity::Failure),
+    ("lagging", Severity::Warning),
+    ("slow", Severity::Warning),
 ];
 
-/// The severity of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::commands) enum Level {
+pub(in crate::commands) enum Severity {
     /// Needs action, and gives exit code 10.
     Failure,
     /// Reported, but the cluster still counts as healthy.
     Warning,
 }
 
-/// One problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::commands) struct Reason {
-    pub(in crate::commands) level: Level,
+pub(in crate::commands) struct Problem {
+    pub(in crate::commands) severity: Severity,
     /// The name of the check that found it.
     pub(in crate::commands) check: &'static str,
     pub(in crate::commands) message: String,
-    /// The next step. Empty if the message includes it.
-    pub(in crate::commands) next: String,
+    /// Empty if the message includes it.
+    pub(in crate::commands) next_step: String,
 }
 
-impl Reason {
-    fn new(level: Level, check: &'static str, message: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { level, check, message: message.into(), next: next.into() }
+impl Problem {
+    fn new(
+        severity: Severity,
+        check: &'static str,
+        message: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Self {
+        Self { severity, check, message: message.into(), next_step: next_step.into() }
     }
 }
 
 /// All problems, the most severe first.
-pub(in crate::commands) fn find_problems(report: &ServerReport) -> Vec<Reason> {
-    let mut reasons = Vec::new();
-    reasons.extend(ready(report, Level::Failure));
-    reasons.extend(counters(report, Level::Failure));
-    reasons.extend(disk(report));
-    reasons.extend(clocks(report));
-    reasons.extend(refill(report));
+pub(in crate::commands) fn find_problems(report: &ServerReport) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    problems.extend(ready(report, Severity::Failure));
+    problems.extend(counters(report, Severity::Failure));
+    problems.extend(disk(report));
+    problems.extend(clocks(report));
+    problems.extend(refill(report));
     if let Some(cluster) = &report.cluster {
-        let names = Names::of(cluster);
-        reasons.extend(nodes(cluster, &names));
-        reasons.extend(control(cluster));
-        reasons.extend(shards(cluster));
-        reasons.extend(rules(cluster, &names));
-        reasons.extend(leaving(cluster, &names));
-        reasons.extend(warnings(cluster, &names));
+        let names = NodeNames::of(cluster);
+        problems.extend(nodes(cluster, &names));
+        problems.extend(control(cluster));
+        problems.extend(shards(cluster));
+        problems.extend(rules(cluster, &names));
+        problems.extend(leaving(cluster, &names));
+        problems.extend(warnings(cluster, &names));
     }
-    reasons.sort_by_key(|reason| reason.level);
-    reasons
+    problems.sort_by_key(|problem| problem.severity);
+    problems
 }
 
 /// The problems of the queried process alone, the most severe first. Failures of other nodes and a deliberate drain are
 /// only warnings, because a restart would not fix them. A node that has not joined yet fails, so that a rolling upgrade
 /// waits for it.
-pub(in crate::commands) fn find_own_problems(report: &ServerReport) -> Vec<Reason> {
-    let level = if is_drained(report) || is_in_minority(report) { Level::Warning } else { Level::Failure };
-    let mut reasons = Vec::new();
-    reasons.extend(ready(report, level));
-    reasons.extend(counters(report, Level::Warning));
-    reasons.extend(disk(report));
-    reasons.sort_by_key(|reason| reason.level);
-    reasons
+pub(in crate::commands) fn find_own_problems(report: &ServerReport) -> Vec<Problem> {
+    let severity =
+        if is_drained(report) || is_in_minority(report) { Severity::Warning } else { Severity::Failure };
+    let mut problems = Vec::new();
+    problems.extend(ready(report, severity));
+    problems.extend(counters(report, Severity::Warning));
+    problems.extend(disk(report));
+    problems.sort_by_key(|problem| problem.severity);
+    problems
 }
 
 /// Whether the queried node is draining or being decommissioned.
@@ -102,22 +106,22 @@ fn is_in_minority(report: &ServerReport) -> bool {
     !nodes.is_empty() && responding <= nodes.len() / 2
 }
 
-fn ready(report: &ServerReport, level: Level) -> Option<Reason> {
+fn ready(report: &ServerReport, severity: Severity) -> Option<Problem> {
     let why = report.overview.reason.as_deref().unwrap_or("it doesn't say why");
-    (!report.overview.ready).then(|| Reason::new(level, "ready", format!("it is not ready: {why}"), ""))
+    (!report.overview.ready).then(|| Problem::new(severity, "ready", format!("it is not ready: {why}"), ""))
 }
 
 /// Counters whose owner is unavailable.
-fn counters(report: &ServerReport, level: Level) -> Option<Reason> {
+fn counters(report: &ServerReport, severity: Severity) -> Option<Problem> {
     let why = report.overview.degraded.as_ref()?;
     let message = format!("failure modes decide for some counters: {why}");
     // A standalone node reaches all its counters, and its reason names the fix.
-    let next = if report.overview.role == "alone" { "" } else { "check which nodes it cannot reach" };
-    Some(Reason::new(level, "counters", message, next))
+    let next_step = if report.overview.role == "alone" { "" } else { "check which nodes it cannot reach" };
+    Some(Problem::new(severity, "counters", message, next_step))
 }
 
 /// Members that do not respond.
-fn nodes(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
+fn nodes(cluster: &pb::ClusterResponse, names: &NodeNames) -> Option<Problem> {
     let unreachable = cluster.members.iter().filter(|member| state(member) == State::Unreachable);
     let unreachable: Vec<_> = unreachable.map(|member| names.name_or_dash(member.id)).collect();
     let [first, ..] = unreachable.as_slice() else { return None };
@@ -128,27 +132,32 @@ fn nodes(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
     let it = if unreachable.len() == 1 { "it" } else { "them" };
     let active =
         cluster.members.iter().filter(|member| member.answers && member.standing() == pb::Standing::Active);
-    let next = if lacks_quorum(cluster) {
+    let next_step = if lacks_quorum(cluster) {
         format!("start {it} again with the same data: a quorum depends on it")
     } else if active.count() < usize::try_from(cluster.replicas).unwrap_or(usize::MAX) {
         format!("start {it} again; a node that lost its disk rejoins under the same name")
     } else {
         format!("start {it} again; if a node is gone for good: leasehold members dead {first}")
     };
-    Some(Reason::new(Level::Failure, "nodes", message, next))
+    Some(Problem::new(Severity::Failure, "nodes", message, next_step))
 }
 
 /// A control group without a leader, which blocks changes to rules, members and the shard map.
-fn control(cluster: &pb::ClusterResponse) -> Option<Reason> {
+fn control(cluster: &pb::ClusterResponse) -> Option<Problem> {
     let led = cluster.control.as_ref().is_some_and(|control| control.leader != 0);
     (!led).then(|| {
         let message = "the control group has no reachable leader: rules and members cannot be changed";
-        Reason::new(Level::Failure, "control", message, "start a majority of its voters (leasehold members)")
+        Problem::new(
+            Severity::Failure,
+            "control",
+            message,
+            "start a majority of its voters (leasehold members)",
+        )
     })
 }
 
 /// Shards that are unavailable, or one failure away from it.
-fn shards(cluster: &pb::ClusterResponse) -> Vec<Reason> {
+fn shards(cluster: &pb::ClusterResponse) -> Vec<Problem> {
     let answering: BTreeSet<_> =
         cluster.members.iter().filter(|member| member.answers).map(|member| member.id).collect();
     let mut by_state: BTreeMap<ShardProblem, Vec<String>> = BTreeMap::new();
@@ -157,31 +166,31 @@ fn shards(cluster: &pb::ClusterResponse) -> Vec<Reason> {
             by_state.entry(problem).or_default().push(shard.shard.to_string());
         }
     }
-    let reason = |(problem, shards): (ShardProblem, Vec<String>)| {
+    let describe = |(problem, shards): (ShardProblem, Vec<String>)| {
         let count = plural(shards.len(), "shard");
         let name_list = name_list(&shards);
         match problem {
-            ShardProblem::QuorumLost => Reason::new(
-                Level::Failure,
+            ShardProblem::QuorumLost => Problem::new(
+                Severity::Failure,
                 "shards",
                 format!("{count} without a quorum, nothing is granted there: {name_list}"),
                 "bring back the nodes that hold them (leasehold shards)",
             ),
-            ShardProblem::Leaderless => Reason::new(
-                Level::Failure,
+            ShardProblem::Leaderless => Problem::new(
+                Severity::Failure,
                 "shards",
                 format!("{count} without a leader that answers: {name_list}"),
                 "usually over within 2 s; if not, look at the nodes that hold them",
             ),
-            ShardProblem::NoSpareVoter => Reason::new(
-                Level::Warning,
+            ShardProblem::NoSpareVoter => Problem::new(
+                Severity::Warning,
                 "shards",
                 format!("{count} would lose the quorum with one more node: {name_list}"),
                 "",
             ),
         }
     };
-    by_state.into_iter().map(reason).collect()
+    by_state.into_iter().map(describe).collect()
 }
 
 /// In descending order of severity.
@@ -214,7 +223,7 @@ fn shard_problem(shard: &pb::ShardStatus, answering: &BTreeSet<u64>, replicas: u
 }
 
 /// Nodes with outdated rules.
-fn rules(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
+fn rules(cluster: &pb::ClusterResponse, names: &NodeNames) -> Option<Problem> {
     let differing = cluster.members.iter().filter(|member| {
         member.answers && member.rules_version.is_some_and(|version| version < cluster.rules_version)
     });
@@ -224,46 +233,46 @@ fn rules(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
         })
         .collect();
     let message = format!("version {} is in force, {}", cluster.rules_version, name_list(&differing));
-    let next = "run `leasehold rules status` on that node";
-    (!differing.is_empty()).then(|| Reason::new(Level::Failure, "rules", message, next))
+    let next_step = "run `leasehold rules status` on that node";
+    (!differing.is_empty()).then(|| Problem::new(Severity::Failure, "rules", message, next_step))
 }
 
 /// Decommissions that cannot finish.
-fn leaving(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
-    let [message, next] = stalled_decommission(cluster, names)?;
-    Some(Reason::new(Level::Warning, "leaving", message, next))
+fn leaving(cluster: &pb::ClusterResponse, names: &NodeNames) -> Option<Problem> {
+    let [message, next_step] = stalled_decommission(cluster, names)?;
+    Some(Problem::new(Severity::Warning, "leaving", message, next_step))
 }
 
 /// The warnings that the nodes report about themselves.
-fn warnings(cluster: &pb::ClusterResponse, names: &Names) -> Vec<Reason> {
-    let reasons = cluster.members.iter().flat_map(|member| {
+fn warnings(cluster: &pb::ClusterResponse, names: &NodeNames) -> Vec<Problem> {
+    let problems = cluster.members.iter().flat_map(|member| {
         member.warnings.iter().map(|warning| {
-            let alarm = ALARMS.iter().find_map(|&(check, level)| {
-                Some((level, check, warning.strip_prefix(check)?.strip_prefix(": ")?))
+            let alarm = ALARMS.iter().find_map(|&(check, severity)| {
+                Some((severity, check, warning.strip_prefix(check)?.strip_prefix(": ")?))
             });
-            let (level, check, text) = alarm.unwrap_or((Level::Warning, "warning", warning));
-            Reason::new(level, check, format!("{}: {text}", names.name_or_dash(member.id)), "")
+            let (severity, check, text) = alarm.unwrap_or((Severity::Warning, "warning", warning));
+            Problem::new(severity, check, format!("{}: {text}", names.name_or_dash(member.id)), "")
         })
     });
-    reasons.collect()
+    problems.collect()
 }
 
 /// A full or nearly full disk on the queried node.
-fn disk(report: &ServerReport) -> Option<Reason> {
+fn disk(report: &ServerReport) -> Option<Problem> {
     let is_set = |name| report.metrics.value(name).is_some_and(|value| value > 0.0);
-    let next = "free or add space under its data directory";
+    let next_step = "free or add space under its data directory";
     if is_set("leasehold_cluster_log_full") {
         let message = "the disk of this node's log is full: it cannot accept writes";
-        return Some(Reason::new(Level::Failure, "disk", message, next));
+        return Some(Problem::new(Severity::Failure, "disk", message, next_step));
     }
     let message = "free space for this node's data is below the configured minimum";
-    is_set("leasehold_disk_low").then(|| Reason::new(Level::Warning, "disk", message, next))
+    is_set("leasehold_disk_low").then(|| Problem::new(Severity::Warning, "disk", message, next_step))
 }
 
 /// An unusual refill rate of global limits in the queried node's region.
-fn refill(report: &ServerReport) -> Option<Reason> {
+fn refill(report: &ServerReport) -> Option<Problem> {
     let percent = (report.metrics.value("leasehold_cluster_refill_ratio")? * 100.0).round();
-    let (why, next) = match percent.total_cmp(&100.0) {
+    let (why, next_step) = match percent.total_cmp(&100.0) {
         Ordering::Equal => return None,
         Ordering::Less => {
             ("it is cut off, or has just returned", "restore the connection to the control group's leader")
@@ -273,11 +282,11 @@ fn refill(report: &ServerReport) -> Option<Reason> {
         }
     };
     let message = format!("this region refills global buckets at {percent} % of its share: {why}");
-    Some(Reason::new(Level::Warning, "refill", message, next))
+    Some(Problem::new(Severity::Warning, "refill", message, next_step))
 }
 
 /// Nodes whose wall clock is skewed against the queried node's.
-fn clocks(report: &ServerReport) -> Option<Reason> {
+fn clocks(report: &ServerReport) -> Option<Problem> {
     let differing = report.overview.nodes.iter().filter_map(|node| {
         let offset = node.clock_offset_us?;
         let skew_us_min = offset.unsigned_abs().saturating_sub(node.clock_error_us.unwrap_or_default());
@@ -286,8 +295,9 @@ fn clocks(report: &ServerReport) -> Option<Reason> {
         (skew_us_min > CLOCK_SKEW_US_MAX).then(|| format!("{} is {by} {which}", node.name))
     });
     let differing: Vec<_> = differing.collect();
-    let next = "synchronize them with NTP; calendar windows follow these clocks";
-    (!differing.is_empty()).then(|| Reason::new(Level::Warning, "clocks", name_list(&differing), next))
+    let next_step = "synchronize them with NTP; calendar windows follow these clocks";
+    (!differing.is_empty())
+        .then(|| Problem::new(Severity::Warning, "clocks", name_list(&differing), next_step))
 }
 
 /// The first few, and how many more.

@@ -11,7 +11,7 @@ use crate::output::{self, plural};
 
 /// The failures that a cluster survives.
 #[derive(Debug, Serialize)]
-pub(super) struct Survival {
+pub(super) struct FaultTolerance {
     /// How many nodes may fail, whichever they are.
     nodes: usize,
     /// By zone: whether it may fail.
@@ -20,7 +20,7 @@ pub(super) struct Survival {
     regions: BTreeMap<String, bool>,
 }
 
-impl Survival {
+impl FaultTolerance {
     pub(super) fn of(cluster: &pb::ClusterResponse) -> Self {
         let by = |label: fn(&pb::Member) -> &String| {
             let names: BTreeSet<_> =

@@ -7,29 +7,30 @@ fn report(change: impl FnOnce(&mut ServerReport)) -> ServerReport {
     let overview = Overview { ready: true, role: "node".to_owned(), ..Default::default() };
     let mut cluster = three_nodes();
     cluster.members.iter_mut().for_each(|member| member.warnings.clear());
-    let mut report = ServerReport { overview, cluster: Some(cluster), metrics: Page::default() };
+    let mut report = ServerReport { overview, cluster: Some(cluster), metrics: MetricsPage::default() };
     change(&mut report);
     report
 }
 
-/// Applies `change` to a healthy cluster, and asserts the problems as lines of `LEVEL check message`.
+/// Applies `change` to a healthy cluster, and asserts the problems as lines of `Severity check message`.
 #[track_caller]
 fn check(change: impl FnOnce(&mut pb::ClusterResponse), expected: &[&str]) {
     let report = report(|report| change(report.cluster.as_mut().unwrap()));
-    let reasons = find_problems(&report);
-    let lines: Vec<_> = reasons
+    let problems = find_problems(&report);
+    let lines: Vec<_> = problems
         .iter()
-        .map(|reason| format!("{:?} {}: {}", reason.level, reason.check, reason.message))
+        .map(|problem| format!("{:?} {}: {}", problem.severity, problem.check, problem.message))
         .collect();
     assert_eq!(lines, expected);
     let unhealthy = expected.iter().any(|line| line.starts_with("Failure"));
-    assert_eq!(is_healthy(&reasons), !unhealthy);
-    assert_eq!(to_json(&report, &reasons)["healthy"], !unhealthy);
-    for line in to_text(&report, &reasons).lines() {
+    assert_eq!(is_healthy(&problems), !unhealthy);
+    assert_eq!(to_json(&report, &problems)["healthy"], !unhealthy);
+    for line in to_text(&report, &problems).lines() {
         assert!(line.chars().count() <= 80, "{line}");
     }
 }
 
+/// The members at these indices stop responding. Their shards get leader 0, which means none.
 fn make_unreachable(cluster: &mut pb::ClusterResponse, nodes: &[usize]) {
     for node in nodes {
         cluster.members[*node].answers = false;
@@ -140,12 +141,14 @@ fn warnings_are_reported_with_the_nodes_name() {
 
 #[test]
 fn a_refill_rate_other_than_the_usual_one_is_a_warning() {
+    // A region refills its share of a global limit more slowly while it is cut off, and faster while it makes
+    // up for a lost region.
     for (percent, why) in [(20, Some("cut off")), (100, None), (140, Some("another region is lost"))] {
         let report = report(|report| {
             report.metrics =
-                Page::read(&format!("leasehold_cluster_refill_ratio {}\n", f64::from(percent) / 100.0))
+                MetricsPage::read(&format!("leasehold_cluster_refill_ratio {}\n", f64::from(percent) / 100.0))
         });
-        let text: String = find_problems(&report).into_iter().map(|reason| reason.message).collect();
+        let text: String = find_problems(&report).into_iter().map(|problem| problem.message).collect();
         assert_eq!(text.contains("refill"), why.is_some(), "{text}");
         assert!(
             why.is_none_or(|why| text.contains(why) && text.contains(&format!("at {percent} %"))),
@@ -160,7 +163,7 @@ fn a_node_that_is_not_ready_or_has_a_full_disk_is_unhealthy() {
         report.overview.ready = false;
         report.overview.reason = Some("waiting for node-2".to_owned());
         report.cluster = None;
-        report.metrics = Page::read("leasehold_cluster_log_full 1\n");
+        report.metrics = MetricsPage::read("leasehold_cluster_log_full 1\n");
     });
     let text = to_text(&unhealthy, &find_problems(&unhealthy));
     assert!(text.starts_with("unhealthy, 2 reasons\n"), "{text}");
@@ -179,11 +182,11 @@ fn clock_skew_and_low_disk_space_are_warnings() {
     let warned = report(|report| {
         report.overview.nodes =
             vec![summary("b", -2_000_000, 310), summary("c", 600_000, 200_000), summary("d", 120, 310)];
-        report.metrics = Page::read("leasehold_disk_low 1\n");
+        report.metrics = MetricsPage::read("leasehold_disk_low 1\n");
     });
-    let reasons = find_problems(&warned);
-    assert!(is_healthy(&reasons));
-    let text = to_text(&warned, &reasons);
+    let problems = find_problems(&warned);
+    assert!(is_healthy(&problems));
+    let text = to_text(&warned, &problems);
     assert!(text.starts_with("healthy, 2 warnings: example"), "{text}");
     assert!(
         text.contains("warn  clocks   b is 2s behind\n") && text.contains("warn  disk     free space"),
@@ -211,8 +214,9 @@ fn check_this_node(change: impl FnOnce(&mut ServerReport), expected: &[&str]) {
         change(report);
     });
     assert!(!is_healthy(&find_problems(&report)), "the cluster isn't healthy in any case");
-    let reasons = find_own_problems(&report);
-    let lines: Vec<_> = reasons.iter().map(|reason| format!("{:?} {}", reason.level, reason.check)).collect();
+    let problems = find_own_problems(&report);
+    let lines: Vec<_> =
+        problems.iter().map(|problem| format!("{:?} {}", problem.severity, problem.check)).collect();
     assert_eq!(lines, expected);
 }
 
@@ -222,7 +226,7 @@ fn this_node_fails_only_for_problems_that_a_restart_may_fix() {
     check_this_node(|_| {}, &[]);
     check_this_node(not_ready, &["Failure ready"]);
     check_this_node(
-        |report| report.metrics = Page::read("leasehold_cluster_log_full 1\n"),
+        |report| report.metrics = MetricsPage::read("leasehold_cluster_log_full 1\n"),
         &["Failure disk"],
     );
     let in_minority = |report: &mut ServerReport| {
@@ -256,7 +260,7 @@ fn many_names_are_counted() {
     );
 }
 
-/// Three voters in three zones, two of them in one region.
+/// Three control group voters in three zones, two of them in one region.
 fn three_zones() -> pb::ClusterResponse {
     let mut cluster = three_nodes();
     for (member, (zone, region)) in cluster.members.iter_mut().zip([("a", "eu"), ("b", "eu"), ("c", "us")]) {
@@ -269,13 +273,13 @@ fn three_zones() -> pb::ClusterResponse {
 fn health_lists_the_failures_that_the_placement_survives() {
     let mut cluster = three_zones();
     assert_eq!(
-        Survival::of(&cluster).to_text(),
+        FaultTolerance::of(&cluster).to_text(),
         "survives the loss of: any 1 node, or any 1 zone, or region us\n\
          can lose a quorum with the loss of: 2 nodes, or region eu\n"
     );
     make_unreachable(&mut cluster, &[2]);
     let expected = json!({ "nodes": 0, "zones": { "a": false, "b": false }, "regions": { "eu": false } });
-    assert_eq!(json!(Survival::of(&cluster)), expected);
+    assert_eq!(json!(FaultTolerance::of(&cluster)), expected);
 }
 
 #[test]
@@ -288,7 +292,7 @@ fn declaring_a_node_dead_is_advised_only_if_its_replicas_can_be_rebuilt() {
         make_unreachable(&mut cluster, down);
         find_problems(&report(|report| report.cluster = Some(cluster)))
             .iter()
-            .any(|reason| reason.next.contains("members dead"))
+            .any(|problem| problem.next_step.contains("members dead"))
     };
     assert!(advised(&[2], 1));
     assert!(!advised(&[2], 0));

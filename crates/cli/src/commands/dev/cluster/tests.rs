@@ -19,8 +19,8 @@ fn args(http: &str, nodes: u16) -> Args {
 }
 
 fn planned(args: &Args, regions: Option<&Regions>, data: &Path) -> Vec<NodeToStart> {
-    let specs = specs(args, regions).unwrap_or_else(|failure| panic!("{failure:?}"));
-    plan(args, &specs, regions, data).unwrap_or_else(|failure| panic!("{failure:?}"))
+    let specs = node_specs(args, regions).unwrap_or_else(|failure| panic!("{failure:?}"));
+    plan_nodes(args, &specs, regions, data).unwrap_or_else(|failure| panic!("{failure:?}"))
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn seed_ports_stay_bound_until_the_nodes_take_them_over() {
 }
 
 #[test]
-fn named_ports_are_counted_from_the_first_nodes() {
+fn fixed_ports_are_offset_from_those_of_the_first_node() {
     let folder = tempfile::tempdir().unwrap();
     let planned = planned(&args("127.0.0.1:7600", 2), None, folder.path());
     let cluster = planned[1].config.cluster.as_ref().unwrap();
@@ -66,14 +66,14 @@ fn each_region_has_its_nodes_and_knows_how_far_the_others_are() {
         ("us-3", "us", 7651),
     ];
     assert_eq!(actual, expected);
-    let delays = &planned[0].config.cluster.as_ref().unwrap().delays;
-    assert_eq!(*delays, [("us".to_owned(), Duration::from_millis(40))].into());
+    let one_way_delays = &planned[0].config.cluster.as_ref().unwrap().delays;
+    assert_eq!(*one_way_delays, [("us".to_owned(), Duration::from_millis(40))].into());
 }
 
 #[test]
 fn more_nodes_than_a_process_should_run_are_refused() {
     let names = ["a", "b", "c"].map(str::to_owned);
     let regions = Regions::read(&names, &[]).unwrap_or_else(|failure| panic!("{failure:?}"));
-    let failure = specs(&args("127.0.0.1:0", 6), regions.as_ref()).expect_err("18 nodes");
+    let failure = node_specs(&args("127.0.0.1:0", 6), regions.as_ref()).expect_err("18 nodes");
     assert_eq!(failure.error.to_string(), "--nodes: 6 in each region are 18 nodes");
 }

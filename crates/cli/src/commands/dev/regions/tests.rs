@@ -26,8 +26,8 @@ fn ms(millis: u64) -> Duration {
 fn the_delay_is_half_the_round_trip_and_zero_for_an_unlisted_pair() {
     let regions = regions("eu,us,ap", "eu-us=80ms,ap-us=120ms");
     let expected = [("ap", 60), ("eu", 40)].map(|(name, millis)| (name.to_owned(), ms(millis)));
-    assert_eq!(regions.delays("us"), expected.into());
-    assert_eq!(regions.delays("ap"), [("us".to_owned(), ms(60))].into());
+    assert_eq!(regions.one_way_delays("us"), expected.into());
+    assert_eq!(regions.one_way_delays("ap"), [("us".to_owned(), ms(60))].into());
     assert_eq!(regions.describe(), "eu-us 80 ms, eu-ap 0 ms, us-ap 120 ms");
 }
 
@@ -35,7 +35,7 @@ fn the_delay_is_half_the_round_trip_and_zero_for_an_unlisted_pair() {
 fn a_time_without_a_pair_is_for_all_other_pairs() {
     let regions = regions("eu,us,ap", "us-eu=80ms, 40ms");
     assert_eq!(regions.describe(), "eu-us 80 ms, eu-ap 40 ms, us-ap 40 ms");
-    assert_eq!(regions.delays("eu"), [("ap".to_owned(), ms(20)), ("us".to_owned(), ms(40))].into());
+    assert_eq!(regions.one_way_delays("eu"), [("ap".to_owned(), ms(20)), ("us".to_owned(), ms(40))].into());
 }
 
 #[test]

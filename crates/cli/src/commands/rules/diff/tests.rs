@@ -86,7 +86,7 @@ fn a_domain_on_only_one_side_is_reported() {
 }
 
 #[test]
-fn a_rule_that_changes_its_shards_is_said_to_start_again() {
+fn moving_a_rule_to_the_shards_of_another_warns_of_new_counters() {
     let new = OLD.replace("limit: 1/s }", "limit: 1/s, shard_with: all }\n  - { name: all, limit: 9/day }");
     assert!(to_text(&compared(&new), true).contains("-> all\n      it starts with new counters\n"));
 }

@@ -45,16 +45,16 @@ fn a_folder_is_read_as_a_server_would_read_it() {
 
 #[test]
 fn source_lines_are_shown_only_for_available_files() {
-    let text = describe(&[mistake(1, 1)], |_| String::new());
+    let text = render_all(&[mistake(1, 1)], |_| String::new());
     assert!(text.contains("--> api.yaml:1:1") && !text.contains('^'), "{text}");
-    let text = describe(&[mistake(1, 1)], |file| format!("text of {file}"));
+    let text = render_all(&[mistake(1, 1)], |file| format!("text of {file}"));
     assert!(text.contains("1 | text of api.yaml"), "{text}");
 }
 
 #[test]
 fn a_column_beyond_the_line_or_far_along_it_still_gets_its_caret_in_view() {
-    assert_eq!(clip("ab", 5), ("ab".to_owned(), "    ".to_owned()));
-    let (shown, indent) = clip(&"x".repeat(10_000), 9_000);
+    assert_eq!(excerpt_and_caret_indent("ab", 5), ("ab".to_owned(), "    ".to_owned()));
+    let (shown, indent) = excerpt_and_caret_indent(&"x".repeat(10_000), 9_000);
     assert!(shown.len() <= SOURCE_COLUMNS_MAX && indent.len() < SOURCE_COLUMNS_MAX);
 }
 
@@ -70,9 +70,9 @@ fn a_file_in_a_subfolder_is_checked_recursively_or_named_as_skipped() {
     let paths = [folder.path().to_owned()];
     let (top, nested) = (folder.path().join("a.yaml"), folder.path().join("team/b.yaml"));
     fs::write(&top, "").unwrap();
-    assert_eq!(first_skipped(&paths), None);
+    assert_eq!(first_skipped_without_recursive(&paths), None);
     fs::create_dir(folder.path().join("team")).unwrap();
     fs::write(&nested, "").unwrap();
-    assert_eq!(first_skipped(&paths).as_ref(), Some(&nested));
-    assert_eq!(tree_files(&paths).unwrap(), [top, nested]);
+    assert_eq!(first_skipped_without_recursive(&paths).as_ref(), Some(&nested));
+    assert_eq!(rule_files_recursive(&paths).unwrap(), [top, nested]);
 }
