@@ -59,14 +59,14 @@ impl fmt::Display for Roles {
 }
 
 const ANYONE: Roles = Roles::ANYONE;
-const AUTHENTICATED: Roles = Roles::CLIENT.and(Roles::EDGE).and(READERS);
+const AUTHENTICATED: Roles = Roles::CLIENT.and(Roles::EDGE).and(READING_ROLES);
 /// Roles that may consume tokens.
-const SPENDERS: Roles = Roles::CLIENT.and(Roles::EDGE).and(Roles::ADMIN);
+const SPENDING_ROLES: Roles = Roles::CLIENT.and(Roles::EDGE).and(Roles::ADMIN);
 /// Roles that may reset counters, which restores spent tokens.
-pub(crate) const RESETTERS: Roles = Roles::EDGE.and(Roles::ADMIN);
+pub(crate) const RESETTING_ROLES: Roles = Roles::EDGE.and(Roles::ADMIN);
 const EDGES: Roles = Roles::EDGE;
 /// Roles with read-only access. Includes nodes, because probes and diagnostics on a node's machine use its certificate.
-const READERS: Roles = Roles::ADMIN.and(Roles::OBSERVER).and(Roles::NODE);
+const READING_ROLES: Roles = Roles::ADMIN.and(Roles::OBSERVER).and(Roles::NODE);
 const ADMINS: Roles = Roles::ADMIN;
 
 /// The roles that may call one route.
@@ -109,34 +109,34 @@ const fn rpc(path: &'static str, roles: Roles) -> Row {
 }
 
 /// Searched in order, so the most frequent calls come first.
-const ROWS: &[Row] = &[
-    rpc("/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", SPENDERS),
-    rpc("/leasehold.v1.Limiter/Check", SPENDERS),
-    rpc("/leasehold.v1.Limiter/CheckBatch", SPENDERS),
-    post("/v1/check", SPENDERS),
-    any("/v1/authorize", SPENDERS),
-    any("/v1/authorize/{*rest}", SPENDERS),
-    any("/v1/authorize/", SPENDERS),
-    any("/json", SPENDERS),
-    post("/v1/reserve", SPENDERS),
-    post("/v1/settle", SPENDERS),
-    post("/v1/renew", SPENDERS),
-    rpc("/leasehold.v1.Quotas/Check", SPENDERS),
-    rpc("/leasehold.v1.Quotas/Reserve", SPENDERS),
-    rpc("/leasehold.v1.Quotas/Settle", SPENDERS),
-    rpc("/leasehold.v1.Quotas/Renew", SPENDERS),
-    rpc("/leasehold.v1.Quotas/Report", SPENDERS),
-    rpc("/leasehold.v1.Quotas/Refund", SPENDERS),
+const ACCESS_TABLE: &[Row] = &[
+    rpc("/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", SPENDING_ROLES),
+    rpc("/leasehold.v1.Limiter/Check", SPENDING_ROLES),
+    rpc("/leasehold.v1.Limiter/CheckBatch", SPENDING_ROLES),
+    post("/v1/check", SPENDING_ROLES),
+    any("/v1/authorize", SPENDING_ROLES),
+    any("/v1/authorize/{*rest}", SPENDING_ROLES),
+    any("/v1/authorize/", SPENDING_ROLES),
+    any("/json", SPENDING_ROLES),
+    post("/v1/reserve", SPENDING_ROLES),
+    post("/v1/settle", SPENDING_ROLES),
+    post("/v1/renew", SPENDING_ROLES),
+    rpc("/leasehold.v1.Quotas/Check", SPENDING_ROLES),
+    rpc("/leasehold.v1.Quotas/Reserve", SPENDING_ROLES),
+    rpc("/leasehold.v1.Quotas/Settle", SPENDING_ROLES),
+    rpc("/leasehold.v1.Quotas/Renew", SPENDING_ROLES),
+    rpc("/leasehold.v1.Quotas/Report", SPENDING_ROLES),
+    rpc("/leasehold.v1.Quotas/Refund", SPENDING_ROLES),
     rpc("/leasehold.v1.Quotas/GetUsage", AUTHENTICATED),
     post("/v1/usage", AUTHENTICATED),
-    rpc("/leasehold.v1.Limiter/Report", SPENDERS),
-    post("/v1/report", SPENDERS),
-    rpc("/leasehold.v1.Limiter/Refund", SPENDERS),
-    post("/v1/refund", SPENDERS),
+    rpc("/leasehold.v1.Limiter/Report", SPENDING_ROLES),
+    post("/v1/report", SPENDING_ROLES),
+    rpc("/leasehold.v1.Limiter/Refund", SPENDING_ROLES),
+    post("/v1/refund", SPENDING_ROLES),
     rpc("/leasehold.v1.Limiter/Peek", AUTHENTICATED),
     post("/v1/peek", AUTHENTICATED),
-    rpc("/leasehold.v1.Limiter/Reset", RESETTERS),
-    post("/v1/reset", RESETTERS),
+    rpc("/leasehold.v1.Limiter/Reset", RESETTING_ROLES),
+    post("/v1/reset", RESETTING_ROLES),
     rpc("/leasehold.v1.LeaseService/Lease", EDGES),
     get("/", AUTHENTICATED),
     get("/livez", ANYONE),
@@ -145,45 +145,45 @@ const ROWS: &[Row] = &[
     rpc("/grpc.health.v1.Health/Check", ANYONE),
     rpc("/grpc.health.v1.Health/Watch", AUTHENTICATED),
     rpc("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", AUTHENTICATED),
-    get("/page/{file}", READERS),
-    get("/metrics", READERS),
-    get("/v1/admin", READERS),
-    get("/v1/overview", READERS),
-    get("/v1/live", READERS),
-    get("/v1/events", READERS),
-    get("/v1/events/stream", READERS),
-    get("/v1/traffic", READERS),
-    get("/v1/regions", READERS),
-    get("/v1/status", READERS),
-    get("/v1/rules", READERS),
-    get("/v1/rules/{domain}", READERS),
+    get("/page/{file}", READING_ROLES),
+    get("/metrics", READING_ROLES),
+    get("/v1/admin", READING_ROLES),
+    get("/v1/overview", READING_ROLES),
+    get("/v1/live", READING_ROLES),
+    get("/v1/events", READING_ROLES),
+    get("/v1/events/stream", READING_ROLES),
+    get("/v1/traffic", READING_ROLES),
+    get("/v1/regions", READING_ROLES),
+    get("/v1/status", READING_ROLES),
+    get("/v1/rules", READING_ROLES),
+    get("/v1/rules/{domain}", READING_ROLES),
     row(Methods::Put, "/v1/rules/{domain}", ADMINS),
     row(Methods::Delete, "/v1/rules/{domain}", ADMINS),
-    post("/v1/rules:validate", READERS),
+    post("/v1/rules:validate", READING_ROLES),
     post("/v1/overrides/set", ADMINS),
     post("/v1/overrides/remove", ADMINS),
     post("/v1/overrides/list", ADMINS),
     rpc("/leasehold.v1.Overrides/SetOverride", ADMINS),
     rpc("/leasehold.v1.Overrides/RemoveOverride", ADMINS),
     rpc("/leasehold.v1.Overrides/ListOverrides", ADMINS),
-    get("/v1/leases", READERS),
-    get("/v1/keys/top", READERS),
-    get("/v1/cluster", READERS),
-    get("/v1/audit", READERS),
-    get("/v1/requests/{id}", READERS),
+    get("/v1/leases", READING_ROLES),
+    get("/v1/keys/top", READING_ROLES),
+    get("/v1/cluster", READING_ROLES),
+    get("/v1/audit", READING_ROLES),
+    get("/v1/requests/{id}", READING_ROLES),
     post("/v1/shards/{shard}/leader", ADMINS),
     post("/v1/members/{member}", ADMINS),
     row(Methods::Delete, "/v1/members/{member}", ADMINS),
-    rpc("/leasehold.v1.Admin/GetRules", READERS),
+    rpc("/leasehold.v1.Admin/GetRules", READING_ROLES),
     rpc("/leasehold.v1.Admin/PutRules", ADMINS),
-    rpc("/leasehold.v1.Admin/ValidateRules", READERS),
-    rpc("/leasehold.v1.Admin/RulesStatus", READERS),
+    rpc("/leasehold.v1.Admin/ValidateRules", READING_ROLES),
+    rpc("/leasehold.v1.Admin/RulesStatus", READING_ROLES),
     rpc("/leasehold.v1.Admin/RemoveRules", ADMINS),
-    rpc("/leasehold.v1.Admin/Status", READERS),
-    rpc("/leasehold.v1.Admin/Leases", READERS),
-    rpc("/leasehold.v1.Admin/TopKeys", READERS),
-    rpc("/leasehold.v1.Admin/Cluster", READERS),
-    rpc("/leasehold.v1.Admin/Audit", READERS),
+    rpc("/leasehold.v1.Admin/Status", READING_ROLES),
+    rpc("/leasehold.v1.Admin/Leases", READING_ROLES),
+    rpc("/leasehold.v1.Admin/TopKeys", READING_ROLES),
+    rpc("/leasehold.v1.Admin/Cluster", READING_ROLES),
+    rpc("/leasehold.v1.Admin/Audit", READING_ROLES),
     rpc("/leasehold.v1.Admin/MoveLeader", ADMINS),
     rpc("/leasehold.v1.Admin/SetStanding", ADMINS),
     rpc("/leasehold.v1.Admin/ForceDead", ADMINS),
@@ -199,21 +199,21 @@ pub(crate) enum Access {
     /// The caller needs one of these roles.
     Requires(Roles),
     /// The path has rows for other methods.
-    OtherMethod,
+    MethodNotAllowed,
     /// The path has no row.
-    None,
+    Unlisted,
 }
 
 pub(crate) fn lookup(method: &Method, path: &str) -> Access {
-    let mut lookup = Access::None;
-    for row in ROWS {
+    let mut lookup = Access::Unlisted;
+    for row in ACCESS_TABLE {
         if !matches(row.path, path) {
             continue;
         }
         if row.methods.contains(method) {
             return Access::Requires(row.roles);
         }
-        lookup = Access::OtherMethod;
+        lookup = Access::MethodNotAllowed;
     }
     lookup
 }

@@ -84,7 +84,7 @@ impl<D: Decider> RlsService<D> {
         }
         let hits: SmallVec<[_; 16]> = sent.iter().map(hits).collect();
         // envoyproxy/ratelimit's option to charge no other limit of a request that exceeds one.
-        if sent.len() > 1 && crate::emulation::stops_increment(extensions) {
+        if sent.len() > 1 && emulation::stops_increment_when_over_limit(extensions) {
             let started = Instant::now();
             Box::pin(self.spare_other_limits(&mut request, &hits, budget.map(|budget| budget / 2))).await;
             budget = budget.map(|budget| budget.saturating_sub(started.elapsed()));

@@ -84,7 +84,7 @@ async fn accept(
     let (middleware, limits) = (Arc::new(middleware), Arc::new(limits));
     let tracker = TaskTracker::new();
     let cut_off = Arc::new(AtomicUsize::new(0));
-    let mut refusals = Refusals::of(&limits);
+    let mut refusals = RefusedConnectionLog::of(&limits);
     loop {
         let accepted = tokio::select! {
             biased;
@@ -128,7 +128,7 @@ async fn accept(
 }
 
 /// Counts connections refused at a cap, and logs them at most once per [`REFUSAL_LOG_PERIOD`].
-struct Refusals {
+struct RefusedConnectionLog {
     connections_max: usize,
     connections_per_source_max: usize,
     unlogged: u64,
@@ -137,7 +137,7 @@ struct Refusals {
     logged_at: Option<Instant>,
 }
 
-impl Refusals {
+impl RefusedConnectionLog {
     fn of(limits: &ServerLimits) -> Self {
         let &ServerLimits { connections_max, connections_per_source_max, .. } = limits;
         Self { connections_max, connections_per_source_max, unlogged: 0, of_one_source: 0, logged_at: None }

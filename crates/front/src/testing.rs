@@ -26,12 +26,11 @@ pub(crate) struct FakeProcess {
     pub(crate) delay: Duration,
     pub(crate) readiness: Mutex<Readiness>,
     pub(crate) rules_change_result: Result<RulesVersion, AdminError>,
-    pub(crate) received: Mutex<Vec<ReceivedCheck>>,
+    pub(crate) received_checks: Mutex<Vec<ReceivedCheck>>,
     pub(crate) cluster: Result<ClusterStatus, AdminError>,
     /// Whether top keys can show attribute values.
-    pub(crate) keeps_values: bool,
-    /// The admin calls that it received.
-    pub(crate) calls: Mutex<Vec<String>>,
+    pub(crate) keeps_key_values: bool,
+    pub(crate) admin_calls: Mutex<Vec<String>>,
 }
 
 /// A check that the fake received.
@@ -50,15 +49,15 @@ impl FakeProcess {
             delay: Duration::ZERO,
             readiness: Mutex::new(Readiness::Ready),
             rules_change_result: Ok(RulesVersion(8)),
-            received: Mutex::default(),
+            received_checks: Mutex::default(),
             cluster: Err(AdminError::Alone),
-            keeps_values: false,
-            calls: Mutex::default(),
+            keeps_key_values: false,
+            admin_calls: Mutex::default(),
         }
     }
 
     pub(crate) fn allowing() -> Self {
-        Self::answering(Ok(answer(Verdict::Allowed, passed())))
+        Self::answering(Ok(one_rule_answer(Verdict::Allowed, allowed_outcome())))
     }
 }
 
@@ -68,7 +67,7 @@ impl Decider for FakeProcess {
         request: &'a Request<'a>,
         budget: Option<Duration>,
     ) -> Result<Answer, CheckError> {
-        self.received.lock().push(ReceivedCheck {
+        self.received_checks.lock().push(ReceivedCheck {
             domain: request.domain.to_owned(),
             costs: request.descriptors.iter().map(|descriptor| descriptor.cost).collect(),
             request_id: request.request_id,
@@ -114,7 +113,7 @@ impl Admin for FakeProcess {
         _expected: Option<RulesVersion>,
         actor: &'a str,
     ) -> Result<RulesVersion, AdminError> {
-        self.calls.lock().push(format!("{domain} removed by {actor}"));
+        self.admin_calls.lock().push(format!("{domain} removed by {actor}"));
         self.rules_change_result.clone()
     }
 
@@ -148,13 +147,13 @@ impl Admin for FakeProcess {
     }
 
     async fn leases(&self, domain: Option<&str>, limit: u32) -> Result<LeasesStatus, AdminError> {
-        self.calls.lock().push(format!("{limit} leases of {domain:?}"));
+        self.admin_calls.lock().push(format!("{limit} leases of {domain:?}"));
         Ok(LeasesStatus { shards_unanswered: 2, ..LeasesStatus::default() })
     }
 
     async fn top_keys<'a>(&'a self, query: TopKeysQuery<'a>) -> Result<TopKeysStatus, AdminError> {
-        self.calls.lock().push(format!("{query:?}"));
-        if query.show_values && !self.keeps_values {
+        self.admin_calls.lock().push(format!("{query:?}"));
+        if query.show_values && !self.keeps_key_values {
             return Err(AdminError::Refused("values are not kept".to_owned()));
         }
         Ok(TopKeysStatus { sampled_one_in: 64, ..TopKeysStatus::default() })
@@ -173,7 +172,7 @@ impl Admin for FakeProcess {
     }
 
     async fn traffic(&self, limit: u32, this_node: bool) -> TrafficStatus {
-        self.calls.lock().push(format!("traffic of {limit} rules, {this_node}"));
+        self.admin_calls.lock().push(format!("traffic of {limit} rules, {this_node}"));
         TrafficStatus::default()
     }
 
@@ -182,7 +181,7 @@ impl Admin for FakeProcess {
     }
 
     fn events(&self, after: u64, limit: u32) -> EventsStatus {
-        self.calls.lock().push(format!("{limit} events after {after}"));
+        self.admin_calls.lock().push(format!("{limit} events after {after}"));
         EventsStatus::default()
     }
 
@@ -204,17 +203,17 @@ impl Admin for FakeProcess {
     }
 
     async fn move_leader(&self, shard: ShardId, to: &str) -> Result<(), AdminError> {
-        self.calls.lock().push(format!("shard {} to {to}", shard.0));
+        self.admin_calls.lock().push(format!("shard {} to {to}", shard.0));
         self.cluster.clone().map(drop)
     }
 
     async fn set_standing(&self, member: &str, standing: NodeState, actor: &str) -> Result<(), AdminError> {
-        self.calls.lock().push(format!("{member} {} by {actor}", standing.name()));
+        self.admin_calls.lock().push(format!("{member} {} by {actor}", standing.name()));
         self.cluster.clone().map(drop)
     }
 
     async fn forget(&self, member: &str, actor: &str) -> Result<(), AdminError> {
-        self.calls.lock().push(format!("{member} forgotten by {actor}"));
+        self.admin_calls.lock().push(format!("{member} forgotten by {actor}"));
         self.cluster.clone().map(drop)
     }
 }
@@ -226,7 +225,7 @@ pub(crate) fn rule_error() -> RuleError {
 }
 
 /// An answer to one descriptor that rule `login` (10 a minute) matched.
-pub(crate) fn answer(verdict: Verdict, outcome: Outcome) -> Answer {
+pub(crate) fn one_rule_answer(verdict: Verdict, outcome: Outcome) -> Answer {
     let text = "domain: api\nlimits: [{ name: login, limit: 10/60s, algorithm: fixed_window, on_unavailable: deny }]\n";
     let mut domain = rules::parse("rules", text, &KeySecret::new([1; 16])).unwrap();
     let rule = domain.rules.remove(0);
@@ -242,7 +241,7 @@ pub(crate) fn answer(verdict: Verdict, outcome: Outcome) -> Answer {
 }
 
 /// An allowed decision with nine tokens remaining.
-pub(crate) fn passed() -> Outcome {
+pub(crate) fn allowed_outcome() -> Outcome {
     Outcome::Decided(Decision {
         allowed: true,
         granted: 1,
@@ -255,7 +254,7 @@ pub(crate) fn passed() -> Outcome {
 }
 
 /// A denied decision.
-pub(crate) fn refused(retry_after: RetryAfter) -> Outcome {
+pub(crate) fn denied_outcome(retry_after: RetryAfter) -> Outcome {
     Outcome::Decided(Decision {
         allowed: false,
         granted: 0,

@@ -20,7 +20,7 @@ use crate::{SLOT_LIFETIME, edge_lifetime};
 const LOG_INTERVALS: u64 = 64;
 
 /// The limit that enforces a share locally.
-fn local_limit(limit: &Limit, share: Share) -> Option<Limit> {
+fn limit_for_share(limit: &Limit, share: Share) -> Option<Limit> {
     let scaled = share.scale(limit)?;
     let spans = match scaled.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => return Some(scaled),
@@ -152,7 +152,7 @@ impl Allowance {
         before: Option<&Self>,
         now: BootTime,
     ) -> Option<Self> {
-        let scaled = local_limit(limit, share)?;
+        let scaled = limit_for_share(limit, share)?;
         let mut allowance =
             Self { derived_from: (limit.clone(), share), state: scaled.fresh(), limit: scaled };
         if !planted::is(Bug::FallbackStartsFull) {

@@ -121,7 +121,7 @@ impl Cell {
     }
 
     /// Assigns a vacant cell to a key.
-    pub(crate) fn open(&self, key: Key) {
+    pub(crate) fn assign(&self, key: Key) {
         debug_assert_eq!(self.key(), VACANT, "a cell is vacated before it is reassigned");
         for number in [&self.deadline, &self.denied_until, &self.beside, &self.reset_at] {
             number.store(0, Ordering::Release);
@@ -271,7 +271,7 @@ impl<'a> KeyCell<'a> {
         let word = self.cell.word.load(Ordering::Relaxed);
         debug_assert_eq!(word & TOKENS_MAX, 0, "a cell is withdrawn from before it is filled");
         debug_assert!(tokens <= TOKENS_MAX, "a cell is filled with as many as fit");
-        self.set_low(low);
+        self.set_low_water(low);
         self.cell.deadline.store(deadline.0, Ordering::Release);
         self.cell.word.store(word | tokens, Ordering::Release);
         self.generation(word)
@@ -282,12 +282,11 @@ impl<'a> KeyCell<'a> {
     }
 
     /// Sets the low-water mark; 0 disables it.
-    pub(crate) fn set_low(self, low: u64) {
+    pub(crate) fn set_low_water(self, low: u64) {
         self.cell.low.store(u32::try_from(low).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
-    /// Caches a denial.
-    pub(crate) fn deny(self, until: BootTime) {
+    pub(crate) fn cache_denial(self, until: BootTime) {
         self.cell.denied_until.store(until.0, Ordering::Release);
     }
 
@@ -298,7 +297,7 @@ impl<'a> KeyCell<'a> {
     }
 
     /// Tokens denied since the last call.
-    pub(crate) fn take_refused(self) -> u64 {
+    pub(crate) fn take_denied_tokens(self) -> u64 {
         u64::from(self.cell.refused.swap(0, Ordering::Relaxed))
     }
 }

@@ -48,7 +48,7 @@ pub struct CellHandle {
 
 /// The write side of the table, which allocates cells under the wallet's lock.
 #[derive(Debug)]
-pub(crate) struct Slab {
+pub(crate) struct CellAllocator {
     cells: Arc<Cells>,
     /// Vacated slots.
     free: Vec<u32>,
@@ -137,7 +137,7 @@ impl Cells {
     }
 }
 
-impl Slab {
+impl CellAllocator {
     pub(crate) fn new() -> Self {
         Self { cells: Arc::new(Cells::new()), free: Vec::new(), unused: 0 }
     }
@@ -147,16 +147,16 @@ impl Slab {
     }
 
     /// Allocates a cell for a new key. `None` if the table is full.
-    pub(crate) fn open(&mut self, key: Key) -> Option<CellHandle> {
+    pub(crate) fn allocate(&mut self, key: Key) -> Option<CellHandle> {
         let slot = self.free.pop().or_else(|| self.next_slot())?;
-        self.known_cell(slot).open(key);
+        self.known_cell(slot).assign(key);
         let index = self.cells.index().expect("an index of every size that is in use");
         insert(index, key, slot);
         self.cells.handle_for(key, slot)
     }
 
     /// Frees a key's cell.
-    pub(crate) fn close(&mut self, held: &CellHandle) {
+    pub(crate) fn release(&mut self, held: &CellHandle) {
         let left = self.known_cell(held.slot).vacate();
         debug_assert_eq!(left, 0, "what a cell holds is withdrawn before it is left");
         self.remove(held.key, held.slot);
@@ -256,7 +256,7 @@ fn to_usize(number: u32) -> usize {
 
 /// A deep copy, for the model checker.
 #[cfg(test)]
-impl Clone for Slab {
+impl Clone for CellAllocator {
     fn clone(&self) -> Self {
         let copied = |number: &AtomicU32| AtomicU32::new(number.load(Ordering::Relaxed));
         let Cells { segments, indexes, level } = &*self.cells;

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use leasehold_limit::{Limit, Outstanding, State};
 use leasehold_model::{Key, Stamp};
 
-use self::entry::{Allotment, Counter, KeyEntry, Outcome};
+use self::entry::{Counter, GrantResources, KeyEntry, Outcome};
 use self::slots::{Slot, Slots};
 use crate::{LeaseId, LeaseReply, LeaseRequest};
 
@@ -91,7 +91,7 @@ impl Ledger {
     }
 
     /// Handles a lease request: applies its usage reports, charges what is available of `need`, and leases what it may
-    /// of `want`. `held_max` bounds the entries of the whole ledger.
+    /// of `want`. `entries_max` bounds the entries of the whole ledger.
     ///
     /// The caller must store `state` if it changed.
     pub fn ask(
@@ -100,18 +100,18 @@ impl Ledger {
         state: &mut State,
         at: Stamp,
         ask: &LeaseRequest,
-        held_max: usize,
+        entries_max: usize,
     ) -> LedgerOutcome {
         self.settle(ask.key, limit, state, at);
         let slot_due = self.slots.peek(ask.edge, ask.slot, at) == Slot::NeedsWrite;
-        let allotment = Allotment {
+        let resources = GrantResources {
             id: LeaseId(self.next),
-            slot: self.slots.take(ask.edge, ask.slot, at),
-            room: held_max.saturating_sub(self.entries),
+            slot: self.slots.update(ask.edge, ask.slot, at),
+            room: entries_max.saturating_sub(self.entries),
         };
         let mut counter = Counter { limit, state, at };
         let Outcome { leased, counter, changed } =
-            self.change(ask.key, |entry, totals| entry.ask(&mut counter, ask, allotment, totals));
+            self.change(ask.key, |entry, totals| entry.ask(&mut counter, ask, resources, totals));
         self.next += u64::from(leased.lease.is_some());
         self.check_invariants(ask.key, limit, &leased);
         LedgerOutcome { leased, counter, changed: changed || slot_due }
@@ -126,10 +126,10 @@ impl Ledger {
         state: &State,
         at: Stamp,
         ask: &LeaseRequest,
-        held_max: usize,
+        entries_max: usize,
     ) -> Option<LeaseReply> {
         let slot = match self.slots.peek(ask.edge, ask.slot, at) {
-            Slot::Kept(slot) => Some(slot),
+            Slot::Unchanged(slot) => Some(slot),
             Slot::None => None,
             Slot::NeedsWrite => return None,
         };
@@ -146,10 +146,10 @@ impl Ledger {
         let mut totals = self.totals;
         entry.drop_expired(at, &mut totals);
         let dropped = self.keys.get(&ask.key).map_or(0, KeyEntry::len) - entry.len();
-        let room = held_max.saturating_sub(self.entries - dropped);
-        let allotment = Allotment { id: LeaseId(self.next), slot, room };
+        let room = entries_max.saturating_sub(self.entries - dropped);
+        let resources = GrantResources { id: LeaseId(self.next), slot, room };
         let mut state = state.clone();
-        let outcome = entry.ask(&mut Counter { limit, state: &mut state, at }, ask, allotment, &mut totals);
+        let outcome = entry.ask(&mut Counter { limit, state: &mut state, at }, ask, resources, &mut totals);
         (!outcome.changed).then_some(outcome.leased)
     }
 
@@ -250,10 +250,10 @@ impl Ledger {
     fn check_invariants(&mut self, key: Key, limit: &Limit, leased: &LeaseReply) {
         let entry = self.keys.get(&key);
         let out = entry.map_or(0, |entry| entry.outstanding().units());
-        let excess = excess(limit, leased.remaining, out);
+        let excess = excess_over_capacity(limit, leased.remaining, out);
         self.excess_max = self.excess_max.max(excess);
         let is_within_capacity = excess == 0;
-        let conserved = self.totals.conserved() && entry.is_none_or(KeyEntry::conserves);
+        let conserved = self.totals.conserved() && entry.is_none_or(KeyEntry::conserves_tokens);
         debug_assert!(conserved, "granted = spent + returned + lapsed + live: {:?}", self.totals);
         debug_assert!(is_within_capacity, "{} left and {out} out of {}", leased.remaining, limit.cap());
         self.violations += u64::from(!(is_within_capacity && conserved));
@@ -264,6 +264,6 @@ impl Ledger {
 ///
 /// Two cases are exempt: a lowered capacity, which leaves nothing remaining, and a limit without leases that replaced
 /// one with them.
-fn excess(limit: &Limit, left: u64, out: u64) -> u64 {
+fn excess_over_capacity(limit: &Limit, left: u64, out: u64) -> u64 {
     if left == 0 || !limit.is_leasable() { 0 } else { left.saturating_add(out).saturating_sub(limit.cap()) }
 }

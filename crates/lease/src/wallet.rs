@@ -7,8 +7,8 @@
 //! multi-threaded caller stripes keys by `key.high` over several locked wallets, each with its own session, and reads
 //! their [`Cells`] without the lock. To decide a request:
 //!
-//! - Call `cells.find(key)`, then `cell.spend(cost, now)`. `Taken` admits it. If `low` is set, try the wallet's lock
-//!   and call [`Wallet::handle_low_water`].
+//! - Call `cells.find(key)`, then `cell.spend(cost, now)`. `Taken` admits it. If the cell is running `low`, try
+//!   the wallet's lock and call [`Wallet::handle_low_water`].
 //! - Otherwise call `cell.refuse(cost, now)`. `Some` denies it.
 //! - Otherwise, or without a cell, lock the wallet and call [`Wallet::handle_check`]. On `Waiting`, unlock and await
 //!   the ticket's [`Event::Answered`], or cancel with [`Wallet::give_up`].
@@ -44,14 +44,14 @@ use leasehold_model::{BootTime, Key, RequestId};
 pub use self::answer::{
     Answer, CheckOutcome, Event, LeaseBalance, Outgoing, SubLeaseOutcome, TokenSource, Totals,
 };
-use self::entry::{Entry, Next, Shared};
+use self::entry::{Entry, NextStep, Shared};
 use self::replies::Replies;
 pub use self::sizing::Settings;
 pub use self::waiters::Ticket;
 
 use self::waiters::{Requester, Waiter};
 use crate::cell::{Generation, KeyCell};
-use crate::cells::{Cells, Slab};
+use crate::cells::{CellAllocator, Cells};
 use crate::recall::RefillSpeed;
 pub use crate::renamed::in_wallet::*;
 use crate::{EdgeId, LeaseId, LeaseReply, LeaseRequest};
@@ -60,7 +60,7 @@ use crate::{EdgeId, LeaseId, LeaseReply, LeaseRequest};
 #[derive(Debug)]
 pub struct Wallet<L> {
     shared: Shared,
-    cell_allocator: Slab,
+    cell_allocator: CellAllocator,
     session: u128,
     next_seq: u64,
     next_ticket: u64,
@@ -94,7 +94,7 @@ impl<L: Clone> Wallet<L> {
         };
         Self {
             shared,
-            cell_allocator: Slab::new(),
+            cell_allocator: CellAllocator::new(),
             session,
             next_seq: 0,
             next_ticket: 0,
@@ -123,7 +123,7 @@ impl<L: Clone> Wallet<L> {
     }
 
     /// Handles a request that the key's cell could not serve. It may be queued until `deadline`. A cost of 0 only
-    /// peeks.
+    /// peeks. On [`CheckOutcome::NoRoom`], the caller must make an exact check instead.
     pub fn handle_check(
         &mut self,
         key: Key,
@@ -132,7 +132,7 @@ impl<L: Clone> Wallet<L> {
         deadline: BootTime,
         now: BootTime,
     ) -> CheckOutcome {
-        if self.shared.draining || !self.open(key, limit, now) {
+        if self.shared.draining || !self.ensure_entry(key, limit, now) {
             return CheckOutcome::NoRoom;
         }
         let ticket = Ticket(self.next_ticket);
@@ -157,7 +157,7 @@ impl<L: Clone> Wallet<L> {
                 tokens_to_lease: 0,
                 charges_directly: cost <= 1,
                 deadline,
-                is_in_request: false,
+                is_in_sent_request: false,
                 recall: None,
             });
             CheckOutcome::Waiting(ticket)
@@ -179,7 +179,7 @@ impl<L: Clone> Wallet<L> {
     }
 
     /// Puts back tokens that [`KeyCell::put_back`] rejected. Returns `false` if they may have been reported, and so
-    /// stay spent.
+    /// stay spent. `from` identifies the filling of the cell that they were taken from.
     pub fn handle_put_back(&mut self, key: Key, units: u64, from: Generation, now: BootTime) -> bool {
         let back = self.keys.get_mut(&key).is_some_and(|entry| {
             entry.count_demand_and_expire(&mut self.shared, now);
@@ -203,7 +203,7 @@ impl<L: Clone> Wallet<L> {
         decision: &Decision,
         now: BootTime,
     ) {
-        if self.shared.draining || !self.open(key, limit, now) {
+        if self.shared.draining || !self.ensure_entry(key, limit, now) {
             return;
         }
         let entry = self.keys.get_mut(&key).expect("the key was opened");
@@ -234,7 +234,7 @@ impl<L: Clone> Wallet<L> {
                 charges_directly: true,
                 deadline,
                 // It waits only for the request that is already in flight.
-                is_in_request: true,
+                is_in_sent_request: true,
                 recall: None,
             });
             CheckOutcome::Waiting(ticket)
@@ -343,7 +343,7 @@ impl<L: Clone> Wallet<L> {
         if let Some(leased) = self.replies.get(id) {
             return SubLeaseOutcome::Answered(leased);
         }
-        if !self.open(ask.key, limit, now) {
+        if !self.ensure_entry(ask.key, limit, now) {
             return SubLeaseOutcome::NoRoom;
         }
         let outcome = self.sub_lease(id, ask, deadline, now);
@@ -385,7 +385,7 @@ impl<L: Clone> Wallet<L> {
             tokens_to_lease: want - need,
             charges_directly: true,
             deadline,
-            is_in_request: false,
+            is_in_sent_request: false,
             recall: None,
         });
         SubLeaseOutcome::Waiting
@@ -404,7 +404,7 @@ impl<L: Clone> Wallet<L> {
             }
             self.run_due_work(key, now);
         }
-        self.replies.forget(now);
+        self.replies.drop_expired(now);
     }
 
     /// When to call [`Wallet::handle_timeout`] next.
@@ -495,7 +495,7 @@ impl<L: Clone> Wallet<L> {
     }
 
     /// Creates the key's entry, or updates its limit. Returns `false` if the wallet is full.
-    fn open(&mut self, key: Key, limit: &L, now: BootTime) -> bool {
+    fn ensure_entry(&mut self, key: Key, limit: &L, now: BootTime) -> bool {
         let refill_speed = (self.refill_speed)(limit);
         let refills_slowly = refill_speed == RefillSpeed::Slow;
         if let Some(entry) = self.keys.get_mut(&key) {
@@ -507,7 +507,7 @@ impl<L: Clone> Wallet<L> {
         if self.keys.len() >= self.shared.settings.keys_max {
             return false;
         }
-        let Some(held) = self.cell_allocator.open(key) else { return false };
+        let Some(held) = self.cell_allocator.allocate(key) else { return false };
         let mut entry = Entry::new(limit.clone(), held, now);
         entry.refills_slowly = refills_slowly;
         if refill_speed == RefillSpeed::Medium {
@@ -525,7 +525,7 @@ impl<L: Clone> Wallet<L> {
     fn run_due_work(&mut self, key: Key, now: BootTime) {
         let Some(entry) = self.keys.get_mut(&key) else { return };
         let was = entry.in_flight.as_ref().map(|in_flight| in_flight.id.seq);
-        let Next { ask, due, remove } = entry.run_due_work(&mut self.shared, now);
+        let NextStep { ask, due, remove } = entry.run_due_work(&mut self.shared, now);
         // This comes first, because one run can both abandon the request and remove the key.
         if entry.in_flight.is_none()
             && let Some(seq) = was
@@ -540,7 +540,7 @@ impl<L: Clone> Wallet<L> {
             self.timers.remove(&(timer, key));
         }
         if remove {
-            self.cell_allocator.close(entry.leases.cell_handle());
+            self.cell_allocator.release(entry.leases.cell_handle());
             self.keys.remove(&key);
             return;
         }

@@ -21,7 +21,7 @@ use leasehold_model::{BootTime, Key, Nanos};
 use loom::thread;
 
 use cell::{KeyCell, Spend};
-use cells::{CellHandle, Cells, Slab};
+use cells::{CellAllocator, CellHandle, Cells};
 
 /// Ends of a first and of a second lease.
 const FIRST: BootTime = BootTime(10);
@@ -31,10 +31,10 @@ const KEY: Key = Key { high: 0, low: 1 };
 const OTHER: Key = Key { high: 0, low: 1 << 40 | 1 };
 
 /// A key's cell, as its wallet has it.
-fn opened() -> (Slab, CellHandle) {
-    let mut slab = Slab::new();
-    let held = slab.open(KEY).expect("room");
-    (slab, held)
+fn opened() -> (CellAllocator, CellHandle) {
+    let mut allocator = CellAllocator::new();
+    let held = allocator.allocate(KEY).expect("room");
+    (allocator, held)
 }
 
 /// Units that one attempt got.
@@ -59,7 +59,7 @@ fn searcher(cells: &Arc<Cells>, key: Key, tries: usize) -> thread::JoinHandle<u6
 #[test]
 fn no_token_is_spent_twice() {
     loom::model(|| {
-        let (_slab, held) = opened();
+        let (_allocator, held) = opened();
         let cell = held.cell();
         cell.fill(3, FIRST, 0);
         let (one, two) = (spender(&held, &[1, 1], 5), spender(&held, &[2], 5));
@@ -72,7 +72,7 @@ fn no_token_is_spent_twice() {
 #[test]
 fn a_withdrawn_token_is_never_spent() {
     loom::model(|| {
-        let (_slab, held) = opened();
+        let (_allocator, held) = opened();
         let cell = held.cell();
         cell.fill(3, FIRST, 0);
         let spender = spender(&held, &[1, 1], 5);
@@ -88,7 +88,7 @@ fn no_token_of_a_lease_is_spent_by_the_deadline_of_another() {
     // The first lease, in the cell at the start, lasts longer than the one that replaces it: by the first's deadline a
     // spender at 15 is in time, by the second's it is late.
     loom::model(|| {
-        let (_slab, held) = opened();
+        let (_allocator, held) = opened();
         let cell = held.cell();
         cell.fill(1, SECOND, 0);
         let spender = spender(&held, &[1, 1], 15);
@@ -104,7 +104,7 @@ fn no_token_of_a_lease_is_spent_by_the_deadline_of_another() {
 fn a_lease_that_was_over_is_not_revived_by_the_deadline_of_the_next() {
     // The other way round: a spender at 15 is late for what was there and in time for what comes.
     loom::model(|| {
-        let (_slab, held) = opened();
+        let (_allocator, held) = opened();
         let cell = held.cell();
         cell.fill(1, FIRST, 0);
         let spender = spender(&held, &[1, 1], 15);
@@ -119,7 +119,7 @@ fn a_lease_that_was_over_is_not_revived_by_the_deadline_of_the_next() {
 #[test]
 fn units_put_back_are_there_once_or_stay_spent() {
     loom::model(|| {
-        let (_slab, held) = opened();
+        let (_allocator, held) = opened();
         let cell = held.cell();
         cell.fill(2, FIRST, 0);
         let other = {
@@ -143,17 +143,17 @@ fn units_put_back_are_there_once_or_stay_spent() {
 #[test]
 fn a_refusal_is_read_without_taking_anything() {
     loom::model(|| {
-        let (_slab, held) = opened();
+        let (_allocator, held) = opened();
         let cell = held.cell();
         cell.fill(1, FIRST, 0);
         let reader = {
             let held = held.clone();
             thread::spawn(move || held.cell().refuse(1, BootTime(5)).map(|denial| denial.retry_after))
         };
-        cell.deny(BootTime(7));
+        cell.cache_denial(BootTime(7));
         let seen = reader.join().expect("a reader");
         assert!(seen.is_none() || seen == Some(Nanos(2)));
-        assert_eq!((cell.tokens(), cell.take_refused()), (1, u64::from(seen.is_some())));
+        assert_eq!((cell.tokens(), cell.take_denied_tokens()), (1, u64::from(seen.is_some())));
     });
 }
 
@@ -165,19 +165,19 @@ fn with_interruptions(most: usize, model: impl Fn() + Sync + Send + 'static) {
 }
 
 /// Gives a key's cell, of which everything is withdrawn, to another key.
-fn give_to_other(slab: &mut Slab, held: &CellHandle) -> CellHandle {
-    slab.close(held);
-    slab.open(OTHER).expect("room")
+fn give_to_other(allocator: &mut CellAllocator, held: &CellHandle) -> CellHandle {
+    allocator.release(held);
+    allocator.allocate(OTHER).expect("room")
 }
 
 #[test]
 fn a_key_spends_nothing_of_the_key_that_gets_its_cell() {
     with_interruptions(3, || {
-        let (mut slab, held) = opened();
+        let (mut allocator, held) = opened();
         held.cell().fill(1, FIRST, 0);
         let spender = spender(&held, &[1], 5);
         let own = 1 - held.cell().withdraw();
-        let other = give_to_other(&mut slab, &held);
+        let other = give_to_other(&mut allocator, &held);
         other.cell().fill(1, FIRST, 0);
         assert_eq!(other.cell().withdraw(), 1, "spent by a key that it isn't of");
         assert_eq!(spender.join().expect("a spender"), own);
@@ -187,11 +187,11 @@ fn a_key_spends_nothing_of_the_key_that_gets_its_cell() {
 #[test]
 fn a_key_spends_nothing_of_the_key_that_had_its_cell() {
     loom::model(|| {
-        let (mut slab, held) = opened();
+        let (mut allocator, held) = opened();
         held.cell().fill(1, FIRST, 0);
-        let searcher = searcher(slab.cells(), OTHER, 2);
+        let searcher = searcher(allocator.cells(), OTHER, 2);
         assert_eq!(held.cell().withdraw(), 1, "spent by a key that it isn't of");
-        let other = give_to_other(&mut slab, &held);
+        let other = give_to_other(&mut allocator, &held);
         other.cell().fill(1, FIRST, 0);
         let own = 1 - other.cell().withdraw();
         assert_eq!(searcher.join().expect("a searcher"), own);
@@ -201,12 +201,12 @@ fn a_key_spends_nothing_of_the_key_that_had_its_cell() {
 #[test]
 fn a_peek_at_one_key_sees_no_token_of_another() {
     loom::model(|| {
-        let (mut slab, held) = opened();
+        let (mut allocator, held) = opened();
         let looker = {
             let held = held.clone();
             thread::spawn(move || matches!(held.cell().spend(0, BootTime(5)), Spend::Taken { .. }))
         };
-        let other = give_to_other(&mut slab, &held);
+        let other = give_to_other(&mut allocator, &held);
         other.cell().fill(1, FIRST, 0);
         assert!(!looker.join().expect("a looker"), "another's");
     });
@@ -215,7 +215,7 @@ fn a_peek_at_one_key_sees_no_token_of_another() {
 #[test]
 fn tokens_put_back_late_go_to_no_key() {
     loom::model(|| {
-        let (mut slab, held) = opened();
+        let (mut allocator, held) = opened();
         held.cell().fill(1, FIRST, 0);
         let Spend::Taken { generation, .. } = held.cell().spend(1, BootTime(5)) else {
             panic!("it is there")
@@ -225,7 +225,7 @@ fn tokens_put_back_late_go_to_no_key() {
             thread::spawn(move || held.cell().put_back(1, generation))
         };
         let back = held.cell().withdraw();
-        let other = give_to_other(&mut slab, &held);
+        let other = give_to_other(&mut allocator, &held);
         other.cell().fill(1, FIRST, 0);
         assert_eq!(other.cell().withdraw(), 1, "put back into another's");
         assert_eq!(u64::from(putter.join().expect("one who puts back")), back);
@@ -235,11 +235,11 @@ fn tokens_put_back_late_go_to_no_key() {
 /// Reads a key's refusal while its cell goes from one key, which is refused, to another that is refused as well.
 fn refusal_read_meanwhile(key: Key, own: Nanos) {
     with_interruptions(2, move || {
-        let (mut slab, held) = opened();
-        held.cell().deny(BootTime(7));
-        let cells = Arc::clone(slab.cells());
+        let (mut allocator, held) = opened();
+        held.cell().cache_denial(BootTime(7));
+        let cells = Arc::clone(allocator.cells());
         let reader = thread::spawn(move || Some(cells.find(key)?.refuse(1, BootTime(5))?.retry_after));
-        give_to_other(&mut slab, &held).cell().deny(BootTime(9));
+        give_to_other(&mut allocator, &held).cell().cache_denial(BootTime(9));
         assert!(reader.join().expect("a reader").is_none_or(|wait| wait == own), "another's");
     });
 }
@@ -257,13 +257,13 @@ fn a_key_never_reads_the_denial_of_its_cells_previous_key() {
 #[test]
 fn a_key_is_spent_from_once_while_others_come_and_cells_are_added() {
     loom::model(|| {
-        let (mut slab, held) = opened();
-        slab.open(Key { high: 0, low: 2 }).expect("room");
+        let (mut allocator, held) = opened();
+        allocator.allocate(Key { high: 0, low: 2 }).expect("room");
         held.cell().fill(2, FIRST, 0);
-        let searcher = searcher(slab.cells(), KEY, 2);
+        let searcher = searcher(allocator.cells(), KEY, 2);
         // The first two cells are in use: this one is of a new segment, found by a new index.
-        slab.open(OTHER).expect("room");
-        let left = slab.cells().find(KEY).expect("it stays").withdraw();
+        allocator.allocate(OTHER).expect("room");
+        let left = allocator.cells().find(KEY).expect("it stays").withdraw();
         assert_eq!(searcher.join().expect("a searcher"), 2 - left);
     });
 }
@@ -271,12 +271,12 @@ fn a_key_is_spent_from_once_while_others_come_and_cells_are_added() {
 #[test]
 fn a_lookup_during_a_removal_finds_the_key_or_falls_back() {
     loom::model(|| {
-        let (mut slab, held) = opened();
-        let other = slab.open(OTHER).expect("room");
+        let (mut allocator, held) = opened();
+        let other = allocator.allocate(OTHER).expect("room");
         other.cell().fill(2, FIRST, 0);
-        let searcher = searcher(slab.cells(), OTHER, 2);
-        slab.close(&held);
-        let left = slab.cells().find(OTHER).expect("it stays").withdraw();
+        let searcher = searcher(allocator.cells(), OTHER, 2);
+        allocator.release(&held);
+        let left = allocator.cells().find(OTHER).expect("it stays").withdraw();
         assert_eq!(searcher.join().expect("a searcher"), 2 - left);
     });
 }

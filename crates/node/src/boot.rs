@@ -108,11 +108,11 @@ pub(crate) fn security(config: &Config) -> Result<Security, StartError> {
 }
 
 /// Reads the secret and rules, and assembles an in-memory standalone node. Blocks on the disk.
-pub(crate) fn core(
+pub(crate) fn build_standalone_core(
     config: &Config,
     options: StartOptions,
 ) -> Result<(Core<LocalAuthority>, Arc<FileRules>), StartError> {
-    let secret = secret(config.key_secret_file.as_deref())?;
+    let secret = load_key_secret(config.key_secret_file.as_deref())?;
     let metrics = Arc::new(Metrics::new());
     let source = options.source(config);
     let bounds = shard_bounds(&config.counters);
@@ -145,7 +145,7 @@ impl From<LoadError> for StartError {
 }
 
 /// The configured secret, or a new one.
-fn secret(path: Option<&Path>) -> Result<KeySecret, StartError> {
+fn load_key_secret(path: Option<&Path>) -> Result<KeySecret, StartError> {
     let Some(path) = path else { return random_secret() };
     let wrong = |message| StartError::Secret { field: "key_secret_file", path: path.to_owned(), message };
     let text = read_text(path, SECRET_FILE_BYTES_MAX).map_err(|error| wrong(error.to_string()))?;

@@ -20,7 +20,7 @@ use crate::authority::NodeAuthority;
 use crate::clock;
 use crate::lease_service::EdgeNames;
 use crate::metrics::{Metrics, RuleMeters};
-use crate::rules::{Active, RuleStore, RulesInForce};
+use crate::rules::{ActiveRules, RuleStore, RulesInForce};
 use key_bound::KeyBoundAlarm;
 
 /// The state shared by a node's client and admin APIs.
@@ -38,7 +38,7 @@ pub(crate) struct Core<A> {
     /// Recent verdicts per rule.
     pub(crate) traffic: TrafficLog,
     pub(crate) peer_stats: StatsCache,
-    pub(crate) key_bound: Arc<KeyBoundAlarm>,
+    pub(crate) key_bound_alarm: Arc<KeyBoundAlarm>,
     engine: Engine<A, EngineHost>,
 }
 
@@ -50,7 +50,7 @@ struct EngineHost {
     readiness_gate: Arc<ReadinessGate>,
     top_keys: Arc<TopKeys>,
     key_limit_log: KeyLimitLog,
-    key_bound: Arc<KeyBoundAlarm>,
+    key_bound_alarm: Arc<KeyBoundAlarm>,
 }
 
 impl<A: NodeAuthority> Core<A> {
@@ -66,14 +66,14 @@ impl<A: NodeAuthority> Core<A> {
         let authority = Arc::new(authority);
         let readiness_gate = Arc::new(ReadinessGate::closed("starting"));
         let top_keys = Arc::new(top_keys);
-        let key_bound = Arc::new(KeyBoundAlarm::new(&rule_store));
+        let key_bound_alarm = Arc::new(KeyBoundAlarm::new(&rule_store));
         let host = EngineHost {
             rules: Arc::clone(&rules),
             metrics: Arc::clone(&metrics),
             readiness_gate: Arc::clone(&readiness_gate),
             top_keys: Arc::clone(&top_keys),
             key_limit_log: KeyLimitLog::default(),
-            key_bound: Arc::clone(&key_bound),
+            key_bound_alarm: Arc::clone(&key_bound_alarm),
         };
         let engine = Engine::new(host, Arc::clone(&authority), demands_max);
         let (started, edge_names) = (clock::boot(), Arc::default());
@@ -91,7 +91,7 @@ impl<A: NodeAuthority> Core<A> {
             events,
             traffic,
             peer_stats,
-            key_bound,
+            key_bound_alarm,
             engine,
         }
     }
@@ -100,12 +100,12 @@ impl<A: NodeAuthority> Core<A> {
 impl Host for EngineHost {
     type Meters = RuleMeters;
 
-    fn active(&self) -> Option<Arc<Active>> {
+    fn active(&self) -> Option<Arc<ActiveRules>> {
         self.rules.active()
     }
 
     /// The rules saved before a restart, which answer proxies until any are active.
-    fn last_known(&self) -> Option<Arc<Active>> {
+    fn last_known(&self) -> Option<Arc<ActiveRules>> {
         self.rules.cached.get().cloned()
     }
 
@@ -123,7 +123,7 @@ impl Host for EngineHost {
     }
 
     /// Samples a decided request for the list of hottest keys.
-    fn asked(&self, active: &Active, request: &Request<'_>, answer: &Answer) {
+    fn asked(&self, active: &ActiveRules, request: &Request<'_>, answer: &Answer) {
         if self.top_keys.should_sample() {
             self.top_keys.record(clock::boot(), active.region.as_ref(), request, answer);
         }
@@ -136,7 +136,7 @@ impl Host for EngineHost {
     /// Records that a new key was refused, because the domain is at its limit on counters.
     fn full(&self, domain: &str) {
         self.metrics.keys_refused.inc();
-        self.key_bound.refused(domain, clock::boot());
+        self.key_bound_alarm.refused(domain, clock::boot());
         self.key_limit_log.note(domain, clock::boot());
     }
 }

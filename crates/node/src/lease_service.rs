@@ -35,7 +35,7 @@ use allowed_domains::AllowedDomains;
 pub(crate) use broker::Broker;
 use handshake::Handshake;
 pub(crate) use meters::SidecarStreamMeters;
-pub(crate) use names::{EdgeNames, printable};
+pub(crate) use names::{EdgeNames, printable_name};
 pub(crate) use owners::{HomeShards, Owners};
 use relay::Relay;
 pub(crate) use sub_leaser::{NoSubLeases, SubLeaseRequest, SubLeaser};

@@ -51,8 +51,7 @@ pub struct Node {
     rule_store: RuleStore,
     /// The stored counters of a standalone node with `data:`.
     store: Option<Cluster>,
-    /// See [`Self::ratelimit_backend`].
-    backend: Backend,
+    ratelimit_backend: Backend,
     readiness_gate: Arc<ReadinessGate>,
     events: Arc<EventLog>,
     /// The leases that this node holds.
@@ -125,7 +124,7 @@ impl Node {
         let (config, security) = read_files(config, boot::security).await?;
         let Some(data) = config.data.clone() else {
             let (config, (core, rules)) =
-                read_files(config, move |config| boot::core(config, options)).await?;
+                read_files(config, move |config| boot::build_standalone_core(config, options)).await?;
             let core = Arc::new(core);
             tracing::warn!(
                 target: "leasehold_node::durability",
@@ -181,15 +180,15 @@ impl Node {
         cluster_config: ClusterConfig,
         peers: Option<std::net::TcpListener>,
     ) -> Result<Self, StartError> {
-        let prepare = {
+        let read_startup_inputs = {
             let cluster_config = cluster_config.clone();
-            move |config: &Config| boot::cluster::prepare(config, &cluster_config, options)
+            move |config: &Config| boot::cluster::read_startup_inputs(config, &cluster_config, options)
         };
         let (config, security) = read_files(config, boot::security).await?;
-        let (config, prepared) = read_files(config, prepare).await?;
+        let (config, inputs) = read_files(config, read_startup_inputs).await?;
         let ports = Ports::bind(&config).await?;
         let mut member_config =
-            boot::cluster::member_config(&config, &cluster_config, &prepared, ports.clients.1);
+            boot::cluster::member_config(&config, &cluster_config, &inputs, ports.clients.1);
         member_config.credentials = security.credentials.clone().filter(|_| !cluster_config.peers.plaintext);
         if member_config.credentials.is_none() && !member_config.peers_listen.ip().is_loopback() {
             let addr = member_config.peers_listen;
@@ -200,21 +199,21 @@ impl Node {
             Some(peers) => Cluster::start_on(peers, member_config, clock, fatal).await?,
             None => Cluster::start(member_config, clock, fatal).await?,
         };
-        let (core, rules) = boot::cluster::core(&config, &cluster_config.name, &prepared, cluster.clone());
+        let (core, rules) = boot::cluster::core(&config, &cluster_config.name, &inputs, cluster.clone());
         let core = Arc::new(core);
         usage::register_query_handler(&cluster, &core);
-        let node_info = boot::cluster::node_info(&config, &cluster_config, &prepared, &cluster);
+        let node_info = boot::cluster::node_info(&config, &cluster_config, &inputs, &cluster);
         let control_watcher = ControlWatcher::new(
             cluster.clone(),
             rules,
             Arc::clone(&core.readiness_gate),
-            prepared.initial_rules,
+            inputs.initial_rules,
         );
         let broker = Broker::new(&core.authority, cluster_config.region.clone());
         let mut node = Self::serve(&config, options, ports, &core, &security, (node_info, broker));
         spawn_tracked(&node.background, control_watcher.run(node.stop.clone()));
         spawn_tracked(&node.background, EventRecorder::new(&core).run(node.stop.clone()));
-        if let Some(rule_file_sync) = prepared.rule_file_sync {
+        if let Some(rule_file_sync) = inputs.rule_file_sync {
             let (syncing, stop) =
                 (rule_file_sync.run(cluster.clone(), Arc::clone(&core.rules)), node.stop.clone());
             spawn_tracked(&node.background, async move {
@@ -231,7 +230,7 @@ impl Node {
         let (clients, admin, addresses) = (node.clients.addr, node.admin.addr, cluster.addresses());
         tracing::info!(
             %clients, %admin, peers = %addresses.peers, gossip = %addresses.gossip, cluster = cluster_config.name,
-            node = prepared.node, id = %cluster.node(), "serving, and joining the cluster"
+            node = inputs.node, id = %cluster.node(), "serving, and joining the cluster"
         );
         Ok(node)
     }
@@ -278,7 +277,7 @@ impl Node {
         spawn_tracked(&background, watch.run(stop.clone()));
         let rules = Arc::clone(&core.rules);
         Self {
-            backend: Backend::new(Arc::clone(core), move || rules.status()),
+            ratelimit_backend: Backend::new(Arc::clone(core), move || rules.status()),
             rule_store: core.rule_store.clone(),
             readiness_gate: Arc::clone(&core.readiness_gate),
             events: Arc::clone(&core.events),
@@ -303,7 +302,7 @@ impl Node {
     /// This node as a backend for the listeners of envoyproxy/ratelimit.
     #[must_use]
     pub fn ratelimit_backend(&self) -> Backend {
-        self.backend.clone()
+        self.ratelimit_backend.clone()
     }
 
     /// The bound address of the admin listener.

@@ -52,16 +52,16 @@ pub(crate) struct RulesInForce {
     metrics: Arc<Metrics>,
     /// The domain of requests that name none. Without rules they all pass, so the log warns of that.
     default_domain: Option<String>,
-    active: ArcSwapOption<Active>,
+    active: ArcSwapOption<ActiveRules>,
     /// What the [`RuleCache`] held at start. Its counter keys are not the cluster's.
-    pub(crate) cached: OnceLock<Arc<Active>>,
+    pub(crate) cached: OnceLock<Arc<ActiveRules>>,
     /// Publishes the version after each swap.
     changes: watch::Sender<RulesVersion>,
     reload_history: Mutex<ReloadHistory>,
 }
 
 /// One rule set, with its per-rule metrics.
-pub(crate) type Active = leasehold_decide::Active<RuleMeters>;
+pub(crate) type ActiveRules = leasehold_decide::Active<RuleMeters>;
 
 type DomainFileNames = Vec<(Arc<str>, String)>;
 
@@ -95,7 +95,7 @@ impl RulesInForce {
     }
 
     /// The rule set in force. `None`: it isn't known yet.
-    pub(crate) fn active(&self) -> Option<Arc<Active>> {
+    pub(crate) fn active(&self) -> Option<Arc<ActiveRules>> {
         self.active.load_full()
     }
 
@@ -158,23 +158,23 @@ impl RulesInForce {
         effective_since: Stamp,
         texts: impl Iterator<Item = (String, &'t str)>,
     ) -> Result<(RuleBook, DomainFileNames), Vec<RuleError>> {
-        let domains = domains(texts, &self.secret())?;
+        let domains = parse_domains(texts, &self.secret())?;
         let names = domains.iter().map(|(file, domain)| (Arc::clone(&domain.name), file.clone())).collect();
         Ok((RuleBook { since: effective_since, ..RuleBook::new(version, domains)? }, names))
     }
 
     /// Registers the metrics of a set that is about to be activated.
-    fn with_meters(&self, book: RuleBook, region: Option<Region>) -> Active {
-        Active { meters: self.metrics.meters(&book), book: Arc::new(book), region }
+    fn with_meters(&self, book: RuleBook, region: Option<Region>) -> ActiveRules {
+        ActiveRules { meters: self.metrics.meters(&book), book: Arc::new(book), region }
     }
 
     /// Activates the initial set, which does not count as a reload.
-    fn activate_initial(&self, first: Active) {
+    fn activate_initial(&self, first: ActiveRules) {
         self.swap(first);
     }
 
     /// Puts a changed set in force.
-    fn accept(&self, next: Active) -> RulesVersion {
+    fn accept(&self, next: ActiveRules) -> RulesVersion {
         let version = self.swap(next);
         self.metrics.reload_accepted();
         let mut reload_history = self.reload_history.lock();
@@ -184,7 +184,7 @@ impl RulesInForce {
         version
     }
 
-    fn swap(&self, next: Active) -> RulesVersion {
+    fn swap(&self, next: ActiveRules) -> RulesVersion {
         let version = next.book.version;
         let next = Arc::new(next);
         let old = self.active.swap(Some(Arc::clone(&next)));
@@ -261,7 +261,7 @@ pub fn parse_rule_files<'t>(
 }
 
 /// As [`parse_rule_files`], all or nothing.
-fn domains<'t>(
+fn parse_domains<'t>(
     texts: impl Iterator<Item = (String, &'t str)>,
     secret: &KeySecret,
 ) -> Result<Vec<(String, Domain)>, Vec<RuleError>> {

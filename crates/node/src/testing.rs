@@ -6,10 +6,10 @@ use leasehold_control::{FeatureLevels, NodeRecord};
 use leasehold_model::NodeId;
 use leasehold_placement::NodeState;
 
-pub(crate) use log::Log;
+pub(crate) use log::CapturedLog;
 
 /// An active node without a region.
-pub(crate) fn record(id: u64, name: &str) -> NodeRecord {
+pub(crate) fn active_node(id: u64, name: &str) -> NodeRecord {
     NodeRecord {
         id: NodeId(id),
         name: name.into(),

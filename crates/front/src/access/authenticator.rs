@@ -68,11 +68,11 @@ impl Authenticator {
                 status: StatusCode::FORBIDDEN,
                 message: format!("{} is not authorized; this needs {roles}", caller.display_name()),
             }),
-            Access::OtherMethod => Err(Rejection {
+            Access::MethodNotAllowed => Err(Rejection {
                 status: StatusCode::METHOD_NOT_ALLOWED,
                 message: "this method is not allowed here".to_owned(),
             }),
-            Access::None => Err(Rejection {
+            Access::Unlisted => Err(Rejection {
                 status: StatusCode::NOT_FOUND,
                 message: "nothing is served here; GET / lists what is".to_owned(),
             }),
@@ -104,6 +104,7 @@ impl Authenticator {
             return Ok(Caller::Anonymous);
         }
         let why = match certificate {
+            // The certificate is from a trusted CA, but has no role in this cluster.
             PeerCertificate::Other(why) => format!("{why}; "),
             PeerCertificate::Nothing | PeerCertificate::Name(_) => String::new(),
         };

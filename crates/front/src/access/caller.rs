@@ -9,7 +9,7 @@ use http::Extensions;
 use leasehold_identity::{ApiKey, Domains, Name, Role};
 
 use crate::CheckError;
-use crate::access::{RESETTERS, Roles};
+use crate::access::{RESETTING_ROLES, Roles};
 
 /// The identity of an accepted caller.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ pub(crate) fn may_see_values(caller: Option<&Caller>) -> Result<(), CheckError> 
 
 /// Whether the caller's role allows resetting counters.
 pub(crate) fn may_reset(extensions: &Extensions) -> bool {
-    extensions.get::<Caller>().is_none_or(|caller| caller.roles().intersects(RESETTERS))
+    extensions.get::<Caller>().is_none_or(|caller| caller.roles().intersects(RESETTING_ROLES))
 }
 
 /// Checks that the caller may use a domain.

@@ -53,7 +53,10 @@ fn every_route_has_a_row() {
     let routes = routes(&folder);
     assert!(routes.len() > 15, "{routes:?}");
     for route in routes {
-        assert!(ROWS.iter().any(|row| row.path == route), "{route} has no row in the table of access.rs");
+        assert!(
+            ACCESS_TABLE.iter().any(|row| row.path == route),
+            "{route} has no row in the table of access.rs"
+        );
     }
 }
 
@@ -61,27 +64,27 @@ fn every_route_has_a_row() {
 fn every_row_matches_a_route_or_method() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/http");
     let served: Vec<_> = routes(&folder).into_iter().chain(rpcs()).collect();
-    for row in ROWS {
+    for row in ACCESS_TABLE {
         assert!(served.iter().any(|path| path == row.path), "nothing is served at {}", row.path);
     }
 }
 
 #[test]
 fn a_path_without_a_row_is_refused() {
-    check("GET", "/nothing", Access::None);
-    check("GET", "/v1/rules/a/b", Access::None);
-    check("GET", "/v1/rules/", Access::None);
-    check("POST", "/leasehold.v1.Admin/Invented", Access::None);
-    check("POST", "/v1/status", Access::OtherMethod);
-    check("PATCH", "/v1/rules/api", Access::OtherMethod);
-    check("GET", "/v1/rules%3Avalidate", Access::None);
-    check("GET", "//metrics", Access::None);
+    check("GET", "/nothing", Access::Unlisted);
+    check("GET", "/v1/rules/a/b", Access::Unlisted);
+    check("GET", "/v1/rules/", Access::Unlisted);
+    check("POST", "/leasehold.v1.Admin/Invented", Access::Unlisted);
+    check("POST", "/v1/status", Access::MethodNotAllowed);
+    check("PATCH", "/v1/rules/api", Access::MethodNotAllowed);
+    check("GET", "/v1/rules%3Avalidate", Access::Unlisted);
+    check("GET", "//metrics", Access::Unlisted);
 }
 
 #[test]
 fn read_only_roles_cannot_change_anything() {
-    check("GET", "/v1/rules/api", Access::Requires(READERS));
-    check("HEAD", "/metrics", Access::Requires(READERS));
+    check("GET", "/v1/rules/api", Access::Requires(READING_ROLES));
+    check("HEAD", "/metrics", Access::Requires(READING_ROLES));
     check("PUT", "/v1/rules/api", Access::Requires(ADMINS));
     check("DELETE", "/v1/members/3", Access::Requires(ADMINS));
     check("POST", "/v1/shards/3/leader", Access::Requires(ADMINS));
@@ -104,7 +107,7 @@ fn only_sidecars_may_lease() {
 
 #[test]
 fn any_path_below_authorize_matches_its_row() {
-    check("DELETE", "/v1/authorize/a/b?c", Access::Requires(SPENDERS));
-    check("GET", "/v1/authorize/", Access::Requires(SPENDERS));
-    check("GET", "/v1/authorized", Access::None);
+    check("DELETE", "/v1/authorize/a/b?c", Access::Requires(SPENDING_ROLES));
+    check("GET", "/v1/authorize/", Access::Requires(SPENDING_ROLES));
+    check("GET", "/v1/authorized", Access::Unlisted);
 }

@@ -48,7 +48,8 @@ pub struct TopKey {
     pub values: Vec<(String, String)>,
     /// Requests.
     pub requests: u64,
-    /// The margin of `requests`: the sampling error at 95 % confidence, plus what may be another key's.
+    /// The margin of `requests`: the sampling error at 95 % confidence, plus requests of other keys that
+    /// may have been counted for this one.
     pub error: u64,
     /// Of the requests, those that the rule refused.
     pub refused: u64,

@@ -61,7 +61,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         check_rules_size(&message.text)?;
         let expected = message.expected_version.map(RulesVersion);
         let put = self.admin.rules_put(&message.text, expected, &actor).await;
-        let version = put.map_err(|error| admin_status(&error))?;
+        let version = put.map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(v1::PutRulesResponse { version: version.0 }))
     }
 
@@ -73,7 +73,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         let v1::RemoveRulesRequest { domain, expected_version } = request.into_inner();
         bounds::native_or_ratelimit_domain(&domain).map_err(|error| check_status(&error))?;
         let removed = self.admin.rules_remove(&domain, expected_version.map(RulesVersion), &actor).await;
-        let version = removed.map_err(|error| admin_status(&error))?;
+        let version = removed.map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(v1::RemoveRulesResponse { version: version.0 }))
     }
 
@@ -84,7 +84,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         let v1::LeasesRequest { domain, limit } = request.into_inner();
         let domain = usage::domain(&domain)?;
         let limit = usage::limit(limit, LEASES_DEFAULT, LEASES_MAX)?;
-        let result = self.admin.leases(domain, limit).await.map_err(|error| admin_status(&error))?;
+        let result = self.admin.leases(domain, limit).await.map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(usage::leases(result)))
     }
 
@@ -100,7 +100,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         let domain = usage::domain(&domain)?;
         let limit = usage::limit(limit, TOP_KEYS_DEFAULT, TOP_KEYS_MAX)?;
         let result = self.admin.top_keys(TopKeysQuery { domain, most: limit, show_values, this_node }).await;
-        Ok(Response::new(result.map_err(|error| admin_status(&error))?.into()))
+        Ok(Response::new(result.map_err(|error| admin_error_status(&error))?.into()))
     }
 
     async fn validate_rules(
@@ -161,8 +161,11 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         &self,
         request: tonic::Request<v1::ClusterRequest>,
     ) -> Result<Response<v1::ClusterResponse>, Status> {
-        let status =
-            self.admin.cluster(request.into_inner().hashes).await.map_err(|error| admin_status(&error))?;
+        let status = self
+            .admin
+            .cluster(request.into_inner().hashes)
+            .await
+            .map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(cluster::response(status)))
     }
 
@@ -170,7 +173,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         &self,
         _request: tonic::Request<v1::AuditRequest>,
     ) -> Result<Response<v1::AuditResponse>, Status> {
-        let entries = self.admin.audit().map_err(|error| admin_status(&error))?;
+        let entries = self.admin.audit().map_err(|error| admin_error_status(&error))?;
         let entries = entries.into_iter().map(cluster::audit_entry).collect();
         Ok(Response::new(v1::AuditResponse { entries }))
     }
@@ -181,7 +184,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
     ) -> Result<Response<v1::MoveLeaderResponse>, Status> {
         let v1::MoveLeaderRequest { shard, to } = request.into_inner();
         let moved = self.admin.move_leader(ShardId(shard), &to).await;
-        moved.map_err(|error| admin_status(&error))?;
+        moved.map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(v1::MoveLeaderResponse {}))
     }
 
@@ -194,7 +197,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         let standing = cluster::standing(message.standing())
             .ok_or_else(|| status::invalid("standing", "name active, draining, leaving or dead"))?;
         let set = self.admin.set_standing(&message.member, standing, &actor).await;
-        set.map_err(|error| admin_status(&error))?;
+        set.map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(v1::SetStandingResponse {}))
     }
 
@@ -204,7 +207,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
     ) -> Result<Response<v1::ForceDeadResponse>, Status> {
         let actor = actor(&request);
         let declared = self.admin.force_dead(&request.into_inner().member, &actor).await;
-        declared.map_err(|error| admin_status(&error))?;
+        declared.map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(v1::ForceDeadResponse {}))
     }
 
@@ -214,7 +217,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
     ) -> Result<Response<v1::ForgetResponse>, Status> {
         let actor = actor(&request);
         let forgotten = self.admin.forget(&request.into_inner().member, &actor).await;
-        forgotten.map_err(|error| admin_status(&error))?;
+        forgotten.map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(v1::ForgetResponse {}))
     }
 
@@ -224,7 +227,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
     ) -> Result<Response<v1::RetireRegionResponse>, Status> {
         let (actor, message) = (actor(&request), request.into_inner());
         let retired = self.admin.retire_region(&message.region, message.confirm.then_some(&*actor)).await;
-        let retired = retired.map_err(|error| admin_status(&error))?;
+        let retired = retired.map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(v1::RetireRegionResponse {
             nodes: retired.nodes.iter().map(ToString::to_string).collect(),
             lost_shards: retired.lost_shards.iter().map(|shard| shard.0).collect(),
@@ -239,7 +242,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         let actor = actor(&request);
         let level = request.into_inner().level;
         let raised = self.admin.raise_feature_level((level != 0).then_some(level), &actor).await;
-        let level = raised.map_err(|error| admin_status(&error))?;
+        let level = raised.map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(v1::RaiseFeatureLevelResponse { level }))
     }
 
@@ -249,10 +252,10 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         &self,
         _request: tonic::Request<v1::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
-        let stream = self.admin.save_snapshot().map_err(|error| admin_status(&error))?;
+        let stream = self.admin.save_snapshot().map_err(|error| admin_error_status(&error))?;
         let result = stream.map(|result| match result {
             Ok(data) => Ok(v1::SaveSnapshotResponse { data }),
-            Err(error) => Err(admin_status(&error)),
+            Err(error) => Err(admin_error_status(&error)),
         });
         Ok(Response::new(Box::pin(result)))
     }
@@ -268,7 +271,7 @@ fn check_rules_size(text: &str) -> Result<(), Status> {
         .map_err(|error| check_status(&error))
 }
 
-fn admin_status(error: &AdminError) -> Status {
+fn admin_error_status(error: &AdminError) -> Status {
     match error {
         AdminError::Invalid(errors) => status::invalid_rules(errors),
         AdminError::Conflict { .. } => Status::aborted(format!("expected_version: {error}")),

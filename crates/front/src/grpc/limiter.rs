@@ -20,7 +20,7 @@ use leasehold_wire::{Message as _, status};
 use tokio::time::Instant;
 use tonic::{Code, Extensions, Response, Status};
 
-use super::metadata::{budget, wants_status_errors};
+use super::metadata::{budget, wants_denials_as_errors};
 use super::{check_status, unary};
 use crate::access::caller::{may_reset, may_use_domain};
 use crate::http::RESET_DISABLED_MESSAGE;
@@ -48,7 +48,7 @@ impl<D: Decider> Limiter for LimiterService<D> {
     ) -> Result<Response<v1::CheckResponse>, Status> {
         let (metadata, extensions, message) = request.into_parts();
         let headers = metadata.into_headers();
-        self.check_one(&message, &extensions, budget(&headers), wants_status_errors(&headers))
+        self.check_one(&message, &extensions, budget(&headers), wants_denials_as_errors(&headers))
             .await
             .map(Response::new)
     }
@@ -68,7 +68,7 @@ impl<D: Decider> Limiter for LimiterService<D> {
         let (metadata, extensions, message) = request.into_parts();
         let headers = metadata.into_headers();
         let validated = self.request(&message.domain, &extensions, peek_descriptor(&message), "");
-        self.decide(validated, budget(&headers), wants_status_errors(&headers)).await.map(Response::new)
+        self.decide(validated, budget(&headers), wants_denials_as_errors(&headers)).await.map(Response::new)
     }
 
     async fn reset(
@@ -121,7 +121,7 @@ impl<D: Decider> LimiterService<D> {
             let Parts { headers, extensions, .. } = &parts;
             let message =
                 v1::CheckRequest::decode(unary::read(headers, body).await?).map_err(unary::undecodable)?;
-            self.check_one(&message, extensions, budget(headers), wants_status_errors(headers)).await
+            self.check_one(&message, extensions, budget(headers), wants_denials_as_errors(headers)).await
         }
         .await;
         unary::respond(parts.headers, result)
@@ -154,10 +154,10 @@ impl<D: Decider> LimiterService<D> {
         message: &v1::CheckRequest,
         extensions: &Extensions,
         budget: Option<Duration>,
-        status_errors: bool,
+        denials_as_errors: bool,
     ) -> Result<v1::CheckResponse, Status> {
         let validated = self.request(&message.domain, extensions, descriptor(message), &message.request_id);
-        self.decide(validated, budget, status_errors).await
+        self.decide(validated, budget, denials_as_errors).await
     }
 
     async fn batch(
@@ -171,11 +171,11 @@ impl<D: Decider> LimiterService<D> {
         }
         bounds::at_most("checks", checks.len(), bounds::BATCH_MAX, "checks")
             .map_err(|error| check_status(&error))?;
-        let status_errors = wants_status_errors(headers);
+        let denials_as_errors = wants_denials_as_errors(headers);
         let deadline = budget(headers).and_then(|budget| Instant::now().checked_add(budget));
         let items = checks.iter().map(|check| async move {
             let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            self.check_one(check, extensions, left, status_errors).await
+            self.check_one(check, extensions, left, denials_as_errors).await
         });
         let count_matched_limits = |decided: &Result<v1::CheckResponse, Status>| {
             decided.as_ref().map_or(0, |response| response.matched.len())
@@ -221,19 +221,19 @@ impl<D: Decider> LimiterService<D> {
         &self,
         validated: Result<Request<'_>, CheckError>,
         budget: Option<Duration>,
-        status_errors: bool,
+        denials_as_errors: bool,
     ) -> Result<v1::CheckResponse, Status> {
         let request = validated.map_err(|error| check_status(&error))?;
         let answer = self.decider.check(&request, budget).await.map_err(|error| check_status(&error))?;
-        match refusal(&answer) {
-            Some(refusal) if status_errors => Err(refusal),
+        match denial_status(&answer) {
+            Some(denial_status) if denials_as_errors => Err(denial_status),
             Some(_) | None => Ok(self.response(&request, &answer)),
         }
     }
 }
 
 /// A refusal as a status, for callers that asked for it.
-fn refusal(answer: &Answer) -> Option<Status> {
+fn denial_status(answer: &Answer) -> Option<Status> {
     let (code, what) = match answer.verdict {
         Verdict::Allowed => return None,
         Verdict::OverLimit => (Code::ResourceExhausted, "over the limit"),

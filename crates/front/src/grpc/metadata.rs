@@ -32,7 +32,7 @@ pub fn budget(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Whether the caller wants a status when it is over the limit.
-pub(super) fn wants_status_errors(headers: &HeaderMap) -> bool {
+pub(super) fn wants_denials_as_errors(headers: &HeaderMap) -> bool {
     headers.get(STATUS_ERRORS).is_some_and(|value| value == "true")
 }
 

@@ -21,7 +21,7 @@ use crate::bounds::MESSAGE_BYTES_MAX;
 use crate::request::chunks::Chunks;
 
 /// A message starts with a compression flag and its length.
-const PREFIX_BYTES: usize = 5;
+const LENGTH_PREFIX_BYTES: usize = 5;
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const OK: HeaderValue = HeaderValue::from_static("0");
@@ -57,18 +57,18 @@ where
     };
     let mut message = chunks.into_bytes();
     message.truncate(end);
-    message.advance(PREFIX_BYTES);
+    message.advance(LENGTH_PREFIX_BYTES);
     Ok(message)
 }
 
 /// Where the first message ends, once its prefix has arrived.
 fn message_end(received: &[u8]) -> Result<Option<usize>, Status> {
-    let Some(&[flag, length @ ..]) = received.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
+    let Some(&[flag, length @ ..]) = received.first_chunk::<LENGTH_PREFIX_BYTES>() else { return Ok(None) };
     if flag != 0 {
         return Err(Status::internal("the message is marked as compressed, but the call names no encoding"));
     }
     match usize::try_from(u32::from_be_bytes(length)) {
-        Ok(length) if length <= MESSAGE_BYTES_MAX => Ok(Some(PREFIX_BYTES + length)),
+        Ok(length) if length <= MESSAGE_BYTES_MAX => Ok(Some(LENGTH_PREFIX_BYTES + length)),
         Ok(_) | Err(_) => Err(Status::out_of_range(format!(
             "the message is larger than {MESSAGE_BYTES_MAX} bytes; send less at once"
         ))),
@@ -90,7 +90,7 @@ pub(crate) fn respond(
         Err(status) => return status.into_http(),
     };
     let length = message.encoded_len();
-    let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
+    let mut framed = Vec::with_capacity(LENGTH_PREFIX_BYTES + length);
     framed.push(0);
     framed.extend(u32::try_from(length).expect("bounds keep a response far below 4 GiB").to_be_bytes());
     message.encode(&mut framed).expect("a vector grows");

@@ -176,7 +176,7 @@ impl<'a> DecisionBody<'a> {
         if self.unknown_domain {
             map.member("unknown_domain", &true);
         }
-        matched(map, answer);
+        write_matched_rules(map, answer);
         map.member("shadow_denied", &RuleNames { answer, of: |m| m.rule.shadow && m.refused() });
         map.member("degraded", &answer.degraded);
         map.member("rules_version", &answer.rules_version.0);
@@ -214,7 +214,7 @@ impl Serialize for RuleNames<'_> {
 }
 
 /// Adds `matched`: every rule that applied.
-pub(super) fn matched(map: &mut Object<'_>, answer: &Answer) {
+pub(super) fn write_matched_rules(map: &mut Object<'_>, answer: &Answer) {
     let several = answer.descriptors.len() > 1;
     let rules = answer.descriptors.iter().enumerate().flat_map(|(index, descriptor)| {
         descriptor.matched.iter().map(move |matched| Rule { matched, descriptor: several.then_some(index) })

@@ -72,7 +72,7 @@ pub(super) async fn authorize<D: Decider>(State(api): ApiState<D>, request: Requ
 }
 
 /// Any method below `/v1/authorize/`.
-pub(super) async fn authorize_below<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
+pub(super) async fn authorize_subpath<D: Decider>(State(api): ApiState<D>, request: Request) -> Response {
     let (parts, _) = request.into_parts();
     let work = async {
         let parameters = Parameters::from_config(&api.config.authorize);

@@ -23,8 +23,8 @@ impl<B: hyper::body::Body<Data = Bytes, Error: Send> + Unpin + Send> Body for B 
 /// get their failure mode. The default is the server's timeout. `/v1/authorize` ignores it: there
 /// it would be the client's.
 pub(super) const BUDGET: HeaderName = HeaderName::from_static("x-request-timeout-ms");
-/// The correlation id. It is added to the tracing span and echoed in the response.
-pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+/// Added to the tracing span and echoed in the response.
+pub(super) const CORRELATION_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// A retry under the same value is charged once, as `request_id` in the body.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -32,7 +32,7 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const BUDGET_MAX: Duration = Duration::from_secs(3600);
 
 /// A longer `x-request-id` is ignored.
-const REQUEST_ID_BYTES_MAX: usize = 128;
+const CORRELATION_ID_BYTES_MAX: usize = 128;
 
 /// How long a body may take to arrive. Longer: 408, so that slow senders hold no memory.
 const BODY_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -133,10 +133,11 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Probl
 }
 
 /// `x-request-id`, if it is safe to log: short and visible ASCII.
-pub(super) fn request_id(headers: &HeaderMap) -> Option<&HeaderValue> {
-    let value = headers.get(REQUEST_ID)?;
+pub(super) fn correlation_id(headers: &HeaderMap) -> Option<&HeaderValue> {
+    let value = headers.get(CORRELATION_ID)?;
     let bytes = value.as_bytes();
-    let fits = (1..=REQUEST_ID_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic);
+    let fits =
+        (1..=CORRELATION_ID_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic);
     fits.then_some(value)
 }
 

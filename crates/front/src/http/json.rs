@@ -67,7 +67,7 @@ impl<'a> Json<'a> {
     /// Requires a string.
     pub(super) fn text(self, at: &Path<'_>) -> Result<Cow<'a, str>, CheckError> {
         let kind = self.kind();
-        let Self::Text(text) = self else { return Err(at.wrong("a string", kind)) };
+        let Self::Text(text) = self else { return Err(at.wrong_value_error("a string", kind)) };
         Ok(text)
     }
 
@@ -79,7 +79,7 @@ impl<'a> Json<'a> {
             Self::Unsigned(number) => Ok(number.to_string().into()),
             Self::Negative(number) => Ok(number.to_string().into()),
             Self::Null | Self::Fraction | Self::TooLarge | Self::List(_) | Self::Object(_) => {
-                Err(at.wrong("a string, an integer or a boolean", self.kind()))
+                Err(at.wrong_value_error("a string, an integer or a boolean", self.kind()))
             }
         }
     }
@@ -87,7 +87,7 @@ impl<'a> Json<'a> {
     /// Requires a list of at most `max` items.
     pub(super) fn list(self, at: &Path<'_>, max: usize, unit: &str) -> Result<Vec<Self>, CheckError> {
         let kind = self.kind();
-        let Self::List(items) = self else { return Err(at.wrong("a list", kind)) };
+        let Self::List(items) = self else { return Err(at.wrong_value_error("a list", kind)) };
         if items.len() > max {
             bounds::at_most(at.to_string(), items.len(), max, unit)?;
         }
@@ -97,7 +97,7 @@ impl<'a> Json<'a> {
     /// Requires an object of at most `max` members with any names, and returns those that are not `null`.
     pub(super) fn members(self, at: &Path<'_>, max: usize) -> Result<Vec<(Cow<'a, str>, Self)>, CheckError> {
         let kind = self.kind();
-        let Self::Object(mut members) = self else { return Err(at.wrong("an object", kind)) };
+        let Self::Object(mut members) = self else { return Err(at.wrong_value_error("an object", kind)) };
         bounds::at_most(at.to_string(), members.len(), max, "members")?;
         members.retain(|(_, value)| !matches!(value, Self::Null));
         Ok(members)
@@ -113,7 +113,7 @@ impl<'a> Json<'a> {
     pub(super) fn unsigned(self, at: &Path<'_>) -> Result<u64, CheckError> {
         let kind = self.kind();
         let Self::Unsigned(number) = self else {
-            return Err(at.wrong("a whole number from 0 to 18446744073709551615", kind));
+            return Err(at.wrong_value_error("a whole number from 0 to 18446744073709551615", kind));
         };
         Ok(number)
     }
@@ -128,7 +128,7 @@ impl<'a> Json<'a> {
         known: [&'static str; N],
     ) -> Result<[Option<Self>; N], CheckError> {
         let kind = self.kind();
-        let Self::Object(fields) = self else { return Err(at.wrong("an object", kind)) };
+        let Self::Object(fields) = self else { return Err(at.wrong_value_error("an object", kind)) };
         let mut found = [const { None }; N];
         let mut seen = [false; N];
         for (name, value) in fields {
@@ -176,12 +176,12 @@ impl<'p> Path<'p> {
     }
 
     /// An error that says what belongs here and what was found.
-    pub(super) fn wrong(&self, wanted: &str, found: &str) -> CheckError {
+    pub(super) fn wrong_value_error(&self, wanted: &str, found: &str) -> CheckError {
         bounds::invalid(self.to_string(), format!("it is {found}; send {wanted}"))
     }
 
     /// An error that says what is missing here.
-    pub(super) fn missing(&self, wanted: &str) -> CheckError {
+    pub(super) fn missing_error(&self, wanted: &str) -> CheckError {
         bounds::invalid(self.to_string(), format!("it is missing; send {wanted}"))
     }
 }

@@ -31,7 +31,7 @@ use http::{HeaderMap, HeaderValue, Uri};
 use super::routes::{get_only, not_found};
 
 /// What a browser may do with the page: load its own files and talk to its own server, nothing else.
-const POLICY: HeaderValue = HeaderValue::from_static(
+const SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; object-src 'none'",
 );
 const HTML: &str = "text/html; charset=utf-8";
@@ -42,9 +42,9 @@ const SVG: &str = "image/svg+xml";
 /// A file of the page: its name below `/page/`, its type, its text.
 type File = (&'static str, &'static str, &'static str);
 
-const INDEX: &str = include_str!("page/index.html");
+const INDEX_HTML: &str = include_str!("page/index.html");
 
-const FILES: [File; 12] = [
+const ASSETS: [File; 12] = [
     ("page.css", CSS, include_str!("page/page.css")),
     ("icon.svg", SVG, include_str!("page/icon.svg")),
     ("main.js", SCRIPT, include_str!("page/main.js")),
@@ -66,7 +66,7 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
 
 /// `GET /`: the page for a browser, `text` for everybody else.
 pub(super) fn index(headers: &HeaderMap, text: impl FnOnce() -> String) -> Response {
-    let mut response = if wants_html(headers) { served(HTML, INDEX) } else { text().into_response() };
+    let mut response = if wants_html(headers) { served(HTML, INDEX_HTML) } else { text().into_response() };
     response.headers_mut().insert(VARY, HeaderValue::from_static("accept"));
     response
 }
@@ -77,7 +77,7 @@ fn wants_html(headers: &HeaderMap) -> bool {
 }
 
 fn file(Path(name): Path<String>, uri: Uri) -> Ready<Response> {
-    let found = FILES.iter().find(|(known, ..)| *known == name);
+    let found = ASSETS.iter().find(|(known, ..)| *known == name);
     match found {
         Some((_, kind, text)) => future::ready(served(kind, text)),
         None => future::ready(not_found(uri).into_inner().into_response()),
@@ -87,7 +87,7 @@ fn file(Path(name): Path<String>, uri: Uri) -> Ready<Response> {
 fn served(kind: &'static str, text: &'static str) -> Response {
     let headers = [
         (CONTENT_TYPE, HeaderValue::from_static(kind)),
-        (CONTENT_SECURITY_POLICY, POLICY),
+        (CONTENT_SECURITY_POLICY, SECURITY_POLICY),
         (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
         (REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
         // A cached page from another version might not understand this server's responses.

@@ -20,6 +20,7 @@ pub(super) async fn reserve<D: Decider>(State(api): ApiState<D>, request: Reques
     let (parts, body) = request.into_parts();
     let work = async {
         let bytes = body::read_json(&parts.headers, body, api.config.check_bytes_max).await?;
+        // With `slots_only`, only concurrency rules are reserved, and the others are checked as usual.
         let (mut check, slots_only) = Check::parse_reservation(&bytes)?;
         if let Some(key) = body::idempotency_key(&parts.headers)? {
             check.set_request_id(key)?;
@@ -99,7 +100,7 @@ pub(super) async fn usage<D: Decider>(State(api): ApiState<D>, request: Request)
 fn reservation_of(json: Option<Json<'_>>, extensions: &Extensions) -> Result<Reservation, CheckError> {
     let at = Path::Root.field("reservation");
     let reservation: Reservation =
-        json.ok_or_else(|| at.missing("the id that /v1/reserve returned"))?.text(&at)?.parse()?;
+        json.ok_or_else(|| at.missing_error("the id that /v1/reserve returned"))?.text(&at)?.parse()?;
     may_use_domain(extensions, reservation.domain())?;
     Ok(reservation)
 }

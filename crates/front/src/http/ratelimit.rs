@@ -73,7 +73,9 @@ fn descriptor(json: Json<'_>, at: &Path<'_>) -> Result<RateLimitDescriptor, Chec
         is_negative_hits: match negative.or(negative_alias) {
             None => false,
             Some(Json::Bool(negative)) => negative,
-            Some(other) => return Err(at.field("isNegativeHits").wrong("true or false", other.kind())),
+            Some(other) => {
+                return Err(at.field("isNegativeHits").wrong_value_error("true or false", other.kind()));
+            }
         },
     })
 }
@@ -90,8 +92,9 @@ fn limit_override(json: Json<'_>, at: &Path<'_>) -> Result<RateLimitOverride, Ch
     let unit = RateLimitUnit::from_str_name(&unit).map(i32::from).or_else(|| unit.parse().ok());
     Ok(RateLimitOverride {
         requests_per_unit: number(requests.or(requests_alias), &at.field("requestsPerUnit"))?.unwrap_or(0),
-        unit: unit
-            .ok_or_else(|| at.field("unit").wrong("SECOND, MINUTE, HOUR, DAY, MONTH or YEAR", "no unit"))?,
+        unit: unit.ok_or_else(|| {
+            at.field("unit").wrong_value_error("SECOND, MINUTE, HOUR, DAY, MONTH or YEAR", "no unit")
+        })?,
         unit_multiplier: number(multiplier.or(multiplier_alias), &at.field("unitMultiplier"))?,
     })
 }
@@ -103,7 +106,8 @@ fn text(json: Option<Json<'_>>, at: &Path<'_>) -> Result<String, CheckError> {
 /// Proto3 JSON takes numbers in quotes too.
 fn number<T: std::str::FromStr>(json: Option<Json<'_>>, at: &Path<'_>) -> Result<Option<T>, CheckError> {
     let wanted = || format!("an unsigned integer of {} bits", 8 * size_of::<T>());
-    json.map(|json| json.scalar(at)?.parse().map_err(|_| at.wrong(&wanted(), "out of range"))).transpose()
+    json.map(|json| json.scalar(at)?.parse().map_err(|_| at.wrong_value_error(&wanted(), "out of range")))
+        .transpose()
 }
 
 fn list<T>(

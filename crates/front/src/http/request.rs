@@ -76,7 +76,7 @@ pub(super) fn parse(body: &[u8], mode: Mode) -> Result<Body<'_>, CheckError> {
     }
     let [checks] = json.fields(&Path::Root, ["checks"])?;
     let at = Path::Root.field("checks");
-    let checks = checks.ok_or_else(|| at.missing("a list of checks"))?;
+    let checks = checks.ok_or_else(|| at.missing_error("a list of checks"))?;
     let checks = checks.list(&at, bounds::BATCH_MAX, "checks")?;
     if checks.is_empty() {
         return Err(bounds::invalid("checks", "it is empty; send at least one check"));
@@ -113,7 +113,9 @@ impl<'a> Check<'a> {
         let slots_only = match slots_only {
             None => false,
             Some(Json::Bool(flag)) => flag,
-            Some(other) => return Err(Path::Root.field("slots_only").wrong("true or false", other.kind())),
+            Some(other) => {
+                return Err(Path::Root.field("slots_only").wrong_value_error("true or false", other.kind()));
+            }
         };
         Ok((Self::of(check, Mode::Check)?, slots_only))
     }
@@ -258,7 +260,8 @@ fn limits_of(json: Json<'_>) -> Result<Vec<CallerLimit<'_>>, CheckError> {
         } else {
             [Some(value), None]
         };
-        let limit = limit.ok_or_else(|| at.field("limit").missing("a rate such as 500/min"))?.scalar(&at)?;
+        let limit =
+            limit.ok_or_else(|| at.field("limit").missing_error("a rate such as 500/min"))?.scalar(&at)?;
         let burst = burst.map(|burst| burst.unsigned(&at.field("burst"))).transpose()?;
         limits.push(CallerLimit::new(rule, limit, burst));
     }
@@ -267,7 +270,7 @@ fn limits_of(json: Json<'_>) -> Result<Vec<CallerLimit<'_>>, CheckError> {
 
 pub(super) fn domain_of(json: Option<Json<'_>>) -> Result<Cow<'_, str>, CheckError> {
     let at = Path::Root.field("domain");
-    let domain = json.ok_or_else(|| at.missing("the domain of the rules to apply"))?.text(&at)?;
+    let domain = json.ok_or_else(|| at.missing_error("the domain of the rules to apply"))?.text(&at)?;
     bounds::domain(&domain)?;
     Ok(domain)
 }
@@ -291,7 +294,7 @@ fn descriptors_of<'a>(
 }
 
 fn attributes_of<'a>(json: Option<Json<'a>>, at: &Path<'_>) -> Result<Attributes<'a>, CheckError> {
-    let json = json.ok_or_else(|| at.missing("an object of names and values"))?;
+    let json = json.ok_or_else(|| at.missing_error("an object of names and values"))?;
     let kind = json.kind();
     if json.is_empty() {
         return Err(bounds::invalid(at.to_string(), "it is empty; send at least one name and value"));
@@ -305,7 +308,7 @@ fn attributes_of<'a>(json: Option<Json<'a>>, at: &Path<'_>) -> Result<Attributes
         let item = |(index, item)| attribute_of(item, &at.index(index));
         items.into_iter().enumerate().map(item).filter_map(Result::transpose).collect()
     } else {
-        Err(at.wrong("an object of names and values, or a list of pairs", kind))
+        Err(at.wrong_value_error("an object of names and values, or a list of pairs", kind))
     }
 }
 
@@ -321,12 +324,12 @@ fn attribute_of<'a>(item: Json<'a>, at: &Path<'_>) -> Result<Option<Pair<'a>>, C
             let name = name.text(&at.index(0))?;
             return Ok(value_of(value, &at.index(1))?.map(|value| (name, value)));
         }
-        Err(item @ Json::List(_)) => return Err(at.wrong("a pair [name, value]", item.kind())),
+        Err(item @ Json::List(_)) => return Err(at.wrong_value_error("a pair [name, value]", item.kind())),
         Err(item) => item,
     };
     let [name, value, encoded] = item.fields(at, ["name", "value", "value_base64"])?;
     let at_name = at.field("name");
-    let name = name.ok_or_else(|| at_name.missing("the attribute's name"))?.text(&at_name)?;
+    let name = name.ok_or_else(|| at_name.missing_error("the attribute's name"))?.text(&at_name)?;
     let at_encoded = at.field("value_base64");
     let value = match (value, encoded) {
         (Some(value), None) => bytes_of(value.scalar(&at.field("value"))?),
@@ -338,7 +341,9 @@ fn attribute_of<'a>(item: Json<'a>, at: &Path<'_>) -> Result<Option<Pair<'a>>, C
             ));
         }
         (None, None) if has_value => return Ok(None),
-        (None, None) => return Err(at.field("value").missing("a string, or raw bytes as value_base64")),
+        (None, None) => {
+            return Err(at.field("value").missing_error("a string, or raw bytes as value_base64"));
+        }
     };
     Ok(Some((name, value)))
 }

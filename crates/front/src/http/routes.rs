@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::answer::{self, DecisionBody};
-use super::authorize::{authorize, authorize_below};
+use super::authorize::{authorize, authorize_subpath};
 use super::config::{HttpConfig, RESET_DISABLED_MESSAGE};
 use super::json::sanitize_for_error;
 use super::object::{Object, write_value};
@@ -68,8 +68,8 @@ pub fn client_routes<D: Decider>(decider: Arc<D>, config: HttpConfig) -> Router 
         // It accepts any content type, so a browser can call it cross-site without a preflight.
         .route("/json", any(ratelimit::should_rate_limit::<D>).layer(from_fn(refuse_cross_site)))
         .route("/v1/authorize", any(authorize::<D>))
-        .route("/v1/authorize/", any(authorize_below::<D>))
-        .route("/v1/authorize/{*rest}", any(authorize_below::<D>))
+        .route("/v1/authorize/", any(authorize_subpath::<D>))
+        .route("/v1/authorize/{*rest}", any(authorize_subpath::<D>))
         .fallback(not_found)
         .with_state(Arc::new(JsonApi { decider, config }))
 }
@@ -106,10 +106,10 @@ pub(super) async fn with_correlation_id(
     headers: &HeaderMap,
     work: impl Future<Output = Result<Response, Problem>>,
 ) -> Response {
-    let Some(id) = body::request_id(headers) else { return work.await.into_response() };
+    let Some(id) = body::correlation_id(headers) else { return work.await.into_response() };
     let span = tracing::debug_span!("request", id = id.to_str().unwrap_or_default());
     let mut response = work.instrument(span).await.into_response();
-    response.headers_mut().insert(body::REQUEST_ID, id.clone());
+    response.headers_mut().insert(body::CORRELATION_ID, id.clone());
     response
 }
 

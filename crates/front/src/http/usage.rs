@@ -38,7 +38,7 @@ async fn record<D: Decider>(api: &JsonApi<D>, usage: Usage, request: Request) ->
         let options = check.options(budget).recording(usage, rule.as_deref()).may_reset(may_reset);
         let answer = api.decider.check_with(&request, options).await?;
         Ok(json_object(|map| {
-            answer::matched(map, &answer);
+            answer::write_matched_rules(map, &answer);
             map.member("degraded", &answer.degraded);
             map.member("rules_version", &answer.rules_version.0);
             if is_unknown_domain(&*api.decider, request.domain, &answer) {

@@ -28,10 +28,10 @@ pub(crate) async fn decide<T, F: Future<Output = T>>(
     count_matched_limits: impl Fn(&T) -> usize,
     batch_full_error: impl Fn() -> T,
 ) -> Vec<T> {
-    decide_within(&PERMITS, items, count_matched_limits, batch_full_error).await
+    decide_with_permits(&PERMITS, items, count_matched_limits, batch_full_error).await
 }
 
-async fn decide_within<T, F: Future<Output = T>>(
+async fn decide_with_permits<T, F: Future<Output = T>>(
     permits: &Semaphore,
     items: impl ExactSizeIterator<Item = F>,
     count_matched_limits: impl Fn(&T) -> usize,

@@ -30,7 +30,7 @@ pub(crate) fn capped(timeout: Duration) -> Duration {
 pub(crate) fn for_proxy<'a>(timeout: Option<Duration>) -> leasehold_decide::CheckOptions<'a> {
     let shaper_delay_max = capped(timeout.unwrap_or_else(|| ServerLimits::default().request_timeout));
     let options = leasehold_decide::CheckOptions::within(timeout.map(capped)).for_proxy(shaper_delay_max);
-    // Answers that a shaper delays count as in flight, and must leave room for other checks.
+    // Answers that are held back for a shaper count as in flight, and must leave room for other checks.
     LISTENER_LIMITS
         .try_with(|listener| options.holding_at_most(listener.in_flight_max / 2))
         .unwrap_or(options)

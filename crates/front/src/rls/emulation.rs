@@ -120,7 +120,7 @@ impl Emulation {
 }
 
 /// Whether the call's listener has [`ResponseOptions::stop_increment_when_over_limit`].
-pub(crate) fn stops_increment(extensions: &Extensions) -> bool {
+pub(crate) fn stops_increment_when_over_limit(extensions: &Extensions) -> bool {
     extensions.get::<Arc<Shared>>().is_some_and(|shared| shared.options.stop_increment_when_over_limit)
 }
 

@@ -12,7 +12,9 @@ use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::C
 use proptest::prelude::*;
 
 use super::*;
-use crate::testing::{FakeProcess, answer, passed, refused};
+use crate::testing::{FakeProcess, allowed_outcome, denied_outcome, one_rule_answer};
+
+const ALLOWS_RESET: bool = true;
 
 fn descriptor(value: &str) -> RateLimitDescriptor {
     let entries = vec![Entry { key: "ip".into(), value: value.into() }];
@@ -27,7 +29,7 @@ async fn call_service(
     given: Result<Answer, CheckError>,
     message: RateLimitRequest,
 ) -> Result<RateLimitResponse, Status> {
-    let service = RlsService::new(Arc::new(FakeProcess::answering(given)), true);
+    let service = RlsService::new(Arc::new(FakeProcess::answering(given)), ALLOWS_RESET);
     service.should_rate_limit(tonic::Request::new(message)).await.map(Response::into_inner)
 }
 
@@ -39,7 +41,7 @@ async fn check_code(given: Answer, expected: Code) {
 }
 
 async fn check_invalid(message: RateLimitRequest, expected: &str) {
-    let status = call_service(Ok(answer(Verdict::Allowed, passed())), message)
+    let status = call_service(Ok(one_rule_answer(Verdict::Allowed, allowed_outcome())), message)
         .await
         .expect_err("it should be refused");
     assert_eq!(status.code(), tonic::Code::InvalidArgument);
@@ -48,9 +50,13 @@ async fn check_invalid(message: RateLimitRequest, expected: &str) {
 
 #[tokio::test]
 async fn the_verdict_is_the_overall_code() {
-    check_code(answer(Verdict::Allowed, passed()), Code::Ok).await;
-    check_code(answer(Verdict::OverLimit, refused(RetryAfter::In(Nanos(1)))), Code::OverLimit).await;
-    check_code(answer(Verdict::Unavailable, Outcome::Unavailable), Code::OverLimit).await;
+    check_code(one_rule_answer(Verdict::Allowed, allowed_outcome()), Code::Ok).await;
+    check_code(
+        one_rule_answer(Verdict::OverLimit, denied_outcome(RetryAfter::In(Nanos(1)))),
+        Code::OverLimit,
+    )
+    .await;
+    check_code(one_rule_answer(Verdict::Unavailable, Outcome::Unavailable), Code::OverLimit).await;
 }
 
 #[tokio::test]
@@ -69,11 +75,11 @@ async fn overload_is_left_to_envoys_failure_mode() {
 
 #[tokio::test]
 async fn envoys_deadline_is_the_budget() {
-    let service = RlsService::new(Arc::new(FakeProcess::allowing()), true);
+    let service = RlsService::new(Arc::new(FakeProcess::allowing()), ALLOWS_RESET);
     let mut request = tonic::Request::new(message(vec![descriptor("a"), descriptor("b")]));
     request.set_timeout(Duration::from_millis(20));
     service.should_rate_limit(request).await.unwrap();
-    let received = service.decider.received.lock().clone();
+    let received = service.decider.received_checks.lock().clone();
     assert_eq!(
         (received[0].budget, received[0].costs.as_slice()),
         (Some(Duration::from_millis(20)), &[1, 1][..])
@@ -132,6 +138,7 @@ fn arbitrary_message() -> impl Strategy<Value = RateLimitRequest> {
 
 /// A message either reaches the decider unchanged, or is refused with one of its fields.
 fn check_any(message: &RateLimitRequest) -> Result<(), TestCaseError> {
+    // A `Call` is a decoded message that may also have values that are not UTF-8.
     let call = Call::decode(message.encode_to_vec().as_slice()).unwrap();
     prop_assert_eq!(call.message(), message);
     match validated_request(&call) {

@@ -91,7 +91,7 @@ pub(super) async fn run(
                 )
             }
             (Some((credentials, kind)), _) => {
-                // The credentials report failures and timeouts to their observer.
+                // `accept_from` itself reports failed and timed-out handshakes.
                 let accepting = async {
                     credentials.accept_from(kind, Some(peer), with_write_timeout(stream)).await.ok()
                 };

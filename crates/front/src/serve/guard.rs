@@ -147,7 +147,8 @@ fn refuse(is_grpc: bool, code: Code, message: &'static str) -> Response<Response
     if is_grpc {
         return tonic::Status::new(code, message).into_http().map(Either::Left);
     }
-    Problem::overloaded(message, RETRY_UNDECIDED).into_response().map(Either::Right)
+    let retry_after = RETRY_UNDECIDED;
+    Problem::overloaded(message, retry_after).into_response().map(Either::Right)
 }
 
 fn reject(is_grpc: bool, rejection: Rejection) -> Response<ResponseBody> {

@@ -15,7 +15,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use self::errors::SentFrames;
+use self::errors::ErrorCodeScanner;
 use super::connection::PREFACE;
 
 const FRAME_HEADER_BYTES: usize = 9;
@@ -51,7 +51,7 @@ pub(super) struct Http2Stream<S> {
     /// Bytes that h2 has not read yet. It may read the first `scanned_bytes` of them.
     held: Vec<u8>,
     scanned_bytes: usize,
-    sent: SentFrames,
+    sent: ErrorCodeScanner,
 }
 
 impl<S> Http2Stream<S> {
@@ -62,7 +62,7 @@ impl<S> Http2Stream<S> {
             skip_bytes: PREFACE.len(),
             held: Vec::new(),
             scanned_bytes: 0,
-            sent: SentFrames::default(),
+            sent: ErrorCodeScanner::default(),
         }
     }
 }

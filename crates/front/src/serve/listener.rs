@@ -33,7 +33,8 @@ pub trait Listener: Send + Sync + 'static {
 pub struct ListenerOptions {
     /// After this long, give or take a tenth, a client is told to reconnect. Its calls in flight are not interrupted.
     pub connection_age_max: Option<Duration>,
-    /// TLS for a gRPC listener without roles. It speaks HTTP/2 whether or not the client uses ALPN.
+    /// TLS for a gRPC listener with ordinary host certificates, which name no Leasehold role. It speaks HTTP/2 whether or
+    /// not the client uses ALPN.
     pub tls: Option<Arc<HostAcceptor>>,
 }
 

@@ -1,10 +1,12 @@
-//! A holder's share of a fallback reserve is never exceeded, and fills from empty.
+//! A holder's share of a fallback reserve, its *allowance*, is never exceeded, and fills from empty.
 
 use leasehold_limit::Zone;
 
 use super::*;
 
 const KEY: Key = Key { high: 1, low: 2 };
+/// The rule's number of shares. Only a slot whose index is below it has one.
+const SHARES: u32 = 8;
 
 fn bucket(burst: u64, n: u64, period: Nanos) -> Limit {
     Limit::new(Algorithm::TokenBucket { burst }, n, period).expect("numbers that make a limit")
@@ -18,17 +20,19 @@ fn secs(secs: u64) -> BootTime {
     BootTime(secs * 1_000_000_000)
 }
 
-/// Holds fallback slot 3 since second 0.
-fn allowances() -> Allowances {
-    let mut allowances = Allowances::new(2);
-    allowances.handle_slot(3, secs(0), secs(0));
+fn holding_slot_3() -> Allowances {
+    let keys_max = 2;
+    let mut allowances = Allowances::new(keys_max);
+    let (slot, requested_at, granted_at) = (3, secs(0), secs(0));
+    allowances.handle_slot(slot, requested_at, granted_at);
     allowances
 }
 
 /// How many of `tries` single units are admitted at second `at`.
 fn admitted(allowances: &mut Allowances, limit: &Limit, share: Share, tries: u64, at: u64) -> u64 {
-    let mut once =
-        || allowances.acquire(KEY, limit, share, 8, 1, secs(at)).is_some_and(|decision| decision.allowed);
+    let mut once = || {
+        allowances.acquire(KEY, limit, share, SHARES, 1, secs(at)).is_some_and(|decision| decision.allowed)
+    };
     (0..tries).map(|_| u64::from(once())).sum()
 }
 
@@ -36,7 +40,7 @@ fn admitted(allowances: &mut Allowances, limit: &Limit, share: Share, tries: u64
 fn a_share_begins_empty_and_fills_at_its_own_rate() {
     // Eight holders share 800,000 ppm, so each has a tenth: one token a second, up to 10.
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
-    let mut allowances = allowances();
+    let mut allowances = holding_slot_3();
     assert_eq!(admitted(&mut allowances, &limit, share, 20, 0), 0);
     assert_eq!(admitted(&mut allowances, &limit, share, 20, 4), 4);
     assert_eq!(admitted(&mut allowances, &limit, share, 20, 100), 10);
@@ -46,7 +50,7 @@ fn a_share_begins_empty_and_fills_at_its_own_rate() {
 #[test]
 fn a_windows_share_holds_in_every_span_as_long_as_a_window() {
     let share = Share::each(800_000, 8);
-    let mut allowances = allowances();
+    let mut allowances = holding_slot_3();
     let mut spent = Vec::new();
     for at in 0..600 {
         let units = admitted(&mut allowances, &window(100), share, 3, at);
@@ -54,7 +58,8 @@ fn a_windows_share_holds_in_every_span_as_long_as_a_window() {
         let span = spent.iter().rev().take(60).sum::<u64>();
         assert!(span <= 10, "{span} within a minute, at second {at}");
     }
-    // Less than 100: the log is a 64th longer than a window, and rounds the times of spends up.
+    // Less than 100, because the share is counted in a sliding log that is a 64th longer than a window and rounds the
+    // times of spends up.
     assert!(spent.iter().sum::<u64>() >= 80, "{}", spent.iter().sum::<u64>());
 }
 
@@ -62,7 +67,7 @@ fn a_windows_share_holds_in_every_span_as_long_as_a_window() {
 fn a_calendar_windows_share_assumes_the_longest_window() {
     let day = Window::Calendar { unit: CalendarUnit::Day, zone: Zone::utc() };
     let limit = Limit::new(Algorithm::FixedWindow(day), 100, Nanos::ZERO).expect("a day");
-    let local = local_limit(&limit, Share::WHOLE).expect("all of it");
+    let local = limit_for_share(&limit, Share::WHOLE).expect("all of it");
     assert_eq!(local.algorithm(), &Algorithm::SlidingLog);
     assert!(local.period() > Nanos::from_secs(2 * 86_400));
 }
@@ -71,19 +76,19 @@ fn a_calendar_windows_share_assumes_the_longest_window() {
 fn only_a_live_slot_below_the_bound_has_a_share() {
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(500_000, 8));
     let mut allowances = Allowances::new(1);
-    assert_eq!(allowances.acquire(KEY, &limit, share, 8, 1, secs(9)), None);
+    assert_eq!(allowances.acquire(KEY, &limit, share, SHARES, 1, secs(9)), None);
     allowances.handle_slot(3, secs(0), secs(0));
     assert!(allowances.acquire(KEY, &limit, share, 4, 1, secs(9)).is_some());
     assert_eq!(allowances.acquire(KEY, &limit, share, 3, 1, secs(9)), None);
-    assert_eq!(allowances.acquire(KEY, &limit, share, 8, 1, secs(3_600)), None, "its hour is over");
+    assert_eq!(allowances.acquire(KEY, &limit, share, SHARES, 1, secs(3_600)), None, "its hour is over");
     allowances.handle_slot(3, secs(3_000), secs(3_000));
-    assert!(allowances.acquire(KEY, &limit, share, 8, 1, secs(6_000)).is_some());
+    assert!(allowances.acquire(KEY, &limit, share, SHARES, 1, secs(6_000)).is_some());
 }
 
 #[test]
 fn a_renewed_slot_keeps_its_share_and_a_new_one_starts_empty() {
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
-    let mut allowances = allowances();
+    let mut allowances = holding_slot_3();
     allowances.handle_slot(3, secs(50), secs(50));
     assert_eq!(admitted(&mut allowances, &limit, share, 20, 50), 10);
     allowances.handle_slot(4, secs(60), secs(60));
@@ -96,12 +101,12 @@ fn a_renewed_slot_keeps_its_share_and_a_new_one_starts_empty() {
 fn at_the_bound_only_allowances_that_are_full_make_room() {
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
     let key = |low| Key { high: 0, low };
-    let mut allowances = allowances();
+    let mut allowances = holding_slot_3();
     for low in 0..2 {
-        assert!(allowances.acquire(key(low), &limit, share, 8, 1, secs(100)).is_some());
+        assert!(allowances.acquire(key(low), &limit, share, SHARES, 1, secs(100)).is_some());
     }
-    assert_eq!(allowances.acquire(key(2), &limit, share, 8, 1, secs(100)), None);
-    assert!(allowances.acquire(key(2), &limit, share, 8, 1, secs(102)).is_some());
+    assert_eq!(allowances.acquire(key(2), &limit, share, SHARES, 1, secs(100)), None);
+    assert!(allowances.acquire(key(2), &limit, share, SHARES, 1, secs(102)).is_some());
 }
 
 #[test]

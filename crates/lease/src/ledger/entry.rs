@@ -57,7 +57,7 @@ pub(super) struct Counter<'a> {
 
 /// The lease id, fallback slot and ledger space available to a request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Allotment {
+pub(super) struct GrantResources {
     pub(super) id: LeaseId,
     pub(super) slot: Option<u16>,
     /// Leases and holders that there is room for.
@@ -150,7 +150,7 @@ impl KeyEntry {
         &mut self,
         counter: &mut Counter<'_>,
         ask: &LeaseRequest,
-        allotment: Allotment,
+        resources: GrantResources,
         totals: &mut Totals,
     ) -> Outcome {
         let mut counter_changed = false;
@@ -160,31 +160,31 @@ impl KeyEntry {
         let demand = Wanted::of(ask);
         let wants_lease = demand.want > demand.need;
         let index = self.holders.iter().position(|holder| holder.edge == ask.edge);
-        let known = index.is_some() || (self.holders.len() < HOLDERS_PER_KEY_MAX && allotment.room > 0);
+        let is_tracked = index.is_some() || (self.holders.len() < HOLDERS_PER_KEY_MAX && resources.room > 0);
         let lifetime = lifetime(counter.limit, counter.at, ask.lifetime);
         let edges = self.holders.len() + usize::from(index.is_none());
         let is_worth_leasing = sizing::is_worth_leasing(counter.limit, edges);
         let may_lease = wants_lease
-            && known
+            && is_tracked
             && is_worth_leasing
             && lifetime.is_some()
             && counter.limit.is_leasable()
-            && self.fits(allotment.room);
-        let fair = self.fair_rate(counter.limit, ask);
-        let size = self.grant_size(counter, demand, fair, may_lease);
+            && self.fits(resources.room);
+        let fair_share = self.fair_rate(counter.limit, ask);
+        let size = self.grant_size(counter, demand, fair_share, may_lease);
         let lifetime = lifetime.unwrap_or(LIFETIME_MIN);
-        let lease = self.grant(counter, ask.edge, size, lifetime, allotment.id, totals);
+        let lease = self.grant(counter, ask.edge, size, lifetime, resources.id, totals);
         let after = counter.limit.decide_with_leases(
             counter.state,
             counter.at,
             TokenRequest::PEEK,
             self.outstanding(),
         );
-        let gate = gate(counter.limit, demand, size, fair, (wants_lease && !is_worth_leasing, &after));
+        let gate = gate(counter.limit, demand, size, fair_share, (wants_lease && !is_worth_leasing, &after));
         let taken = size.sync > 0 || size.granted > 0;
         counter_changed |= taken;
         let mut changed = counter_changed;
-        if wants_lease && known {
+        if wants_lease && is_tracked {
             let until = counter.at.after(owner_lifetime(lifetime)).after(gate.unwrap_or(Nanos::ZERO));
             changed |= self.record_demand(
                 index,
@@ -207,7 +207,7 @@ impl KeyEntry {
             retry_after,
             remaining: after.remaining,
             reset_after: after.reset_after,
-            slot: allotment.slot,
+            slot: resources.slot,
             at: counter.at,
         };
         Outcome { leased, counter: counter_changed, changed }
@@ -249,15 +249,16 @@ impl KeyEntry {
         &self,
         counter: &Counter<'_>,
         wanted: Wanted,
-        fair: MilliRate,
+        fair_share: MilliRate,
         may_lease: bool,
     ) -> GrantSize {
         let out = self.outstanding();
         let decision = counter.limit.decide_with_leases(counter.state, counter.at, TokenRequest::PEEK, out);
         let supply = Supply { left: decision.remaining, out: out.units() };
         let others = self.holders.iter().filter(|holder| holder.edge != wanted.edge);
-        let total = others.map(|holder| u128::from(holder.rate.0)).sum::<u128>() + u128::from(wanted.rate.0);
-        let demand = Demand { need: wanted.need, want: wanted.want, fair, total };
+        let total_demand =
+            others.map(|holder| u128::from(holder.rate.0)).sum::<u128>() + u128::from(wanted.rate.0);
+        let demand = Demand { need: wanted.need, want: wanted.want, fair_share, total_demand };
         sizing::grant_size(counter.limit, supply, demand, may_lease)
     }
 
@@ -322,7 +323,7 @@ impl KeyEntry {
     }
 
     /// Whether every leased token is accounted for.
-    pub(super) fn conserves(&self) -> bool {
+    pub(super) fn conserves_tokens(&self) -> bool {
         let whole = |(lease, due): (&Lease, &OutstandingLease)| {
             due.units > 0
                 && u128::from(lease.granted)
@@ -364,9 +365,9 @@ impl KeyEntry {
     }
 
     pub(super) fn restore_holder(&mut self, HolderRecord { edge, rate, until, .. }: HolderRecord) -> bool {
-        let known = self.holders.iter().any(|holder| holder.edge == edge);
+        let is_tracked = self.holders.iter().any(|holder| holder.edge == edge);
         self.holders.push(Holder { edge, rate, until });
-        !known
+        !is_tracked
     }
 }
 
@@ -398,12 +399,12 @@ fn gate(
     limit: &Limit,
     wanted: Wanted,
     size: GrantSize,
-    fair: MilliRate,
+    fair_share: MilliRate,
     (too_small_to_lease, after): (bool, &Decision),
 ) -> Option<Nanos> {
     if too_small_to_lease {
         let waits = size.sync < wanted.need && after.next_unit_after < Nanos::MAX;
         return waits.then_some(after.next_unit_after);
     }
-    size.is_cut_by_scarcity.then(|| sizing::gate(limit, fair, after.next_unit_after))
+    size.is_cut_by_scarcity.then(|| sizing::gate(limit, fair_share, after.next_unit_after))
 }

@@ -11,11 +11,11 @@ use crate::fair::max_min;
 
 /// The fraction of a counter's capacity that may be leased. The rest serves exact checks and new holders, and stays
 /// exact even if a holder's clock is broken.
-const OUT_MAX: (u64, u64) = (3, 4);
+const OUTSTANDING_MAX: (u64, u64) = (3, 4);
 /// Tokens are scarce when fewer remain than all holders spend in 1/n seconds.
 const SHORT_PER_SECOND: u128 = 10;
-/// Under scarcity, a holder gets `SHARE_TIMES * fair rate / limit rate` of the remaining tokens.
-const SHARE_TIMES: u128 = 4;
+/// Under scarcity, a holder gets `SHARE_MULTIPLIER * fair rate / limit rate` of the remaining tokens.
+const SHARE_MULTIPLIER: u128 = 4;
 /// A gated holder retries once its fair share has accrued this many tokens.
 const GATE_UNITS: u128 = 2;
 /// With a shorter gate, holders would send a request for every token.
@@ -43,9 +43,9 @@ pub(super) struct Demand {
     /// `need` plus the tokens to lease.
     pub(super) want: u64,
     /// The holder's fair share of the rate.
-    pub(super) fair: MilliRate,
+    pub(super) fair_share: MilliRate,
     /// The demand of all holders including this one, in thousandths of a token per second.
-    pub(super) total: u128,
+    pub(super) total_demand: u128,
 }
 
 /// What one lease request gets.
@@ -65,12 +65,12 @@ pub(super) fn grant_size(limit: &Limit, supply: Supply, demand: Demand, may_leas
         return GrantSize { sync: need.min(supply.left), granted: 0, is_cut_by_scarcity: false };
     }
     let is_supply_short =
-        supply.left == 0 || u128::from(supply.left) * MILLI * SHORT_PER_SECOND < demand.total;
-    let most = if is_supply_short { fair_part(limit, supply.left, demand.fair) } else { supply.left };
+        supply.left == 0 || u128::from(supply.left) * MILLI * SHORT_PER_SECOND < demand.total_demand;
+    let most = if is_supply_short { fair_part(limit, supply.left, demand.fair_share) } else { supply.left };
     let sync = need.min(most);
     let room = out_max(limit).saturating_sub(supply.out);
     let granted = (want - sync).min(most - sync).min(room);
-    // A holder that only hit `OUT_MAX` is not gated, because the other tokens are still available to waiting requests.
+    // A holder that only hit `OUTSTANDING_MAX` is not gated, because waiting requests can still get the other tokens.
     GrantSize {
         sync,
         granted,
@@ -91,7 +91,7 @@ pub(super) fn fair_rate(limit: &Limit, own: MilliRate, others: impl Iterator<Ite
 
 /// The gate after a reduced grant. A bucket refills gradually, so the holder waits for its share. A window refills all
 /// at once, so it waits at most until `next_unit_after`.
-pub(super) fn gate(limit: &Limit, fair: MilliRate, next_unit_after: Nanos) -> Nanos {
+pub(super) fn gate(limit: &Limit, fair_share: MilliRate, next_unit_after: Nanos) -> Nanos {
     let fill = u128::from(limit.cap()) * u128::from(limit.period().0) / u128::from(limit.n().max(1));
     let longest = match limit.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => {
@@ -102,24 +102,26 @@ pub(super) fn gate(limit: &Limit, fair: MilliRate, next_unit_after: Nanos) -> Na
         | Algorithm::SlidingLog
         | Algorithm::SlidingCounter => saturating_nanos(fill / GATE_PER_FILL).min(next_unit_after),
     };
-    let share = match fair {
+    let share = match fair_share {
         MilliRate(0) => Nanos::MAX,
-        MilliRate(fair) => saturating_nanos(GATE_UNITS * MILLI * NANOS_PER_SECOND / u128::from(fair)),
+        MilliRate(fair_share) => {
+            saturating_nanos(GATE_UNITS * MILLI * NANOS_PER_SECOND / u128::from(fair_share))
+        }
     };
     share.min(longest).max(GATE_MIN)
 }
 
 /// A holder's part of `left` under scarcity: at least one token, if any remain.
-fn fair_part(limit: &Limit, left: u64, fair: MilliRate) -> u64 {
+fn fair_part(limit: &Limit, left: u64, fair_share: MilliRate) -> u64 {
     // A rate below 0.001 tokens per second rounds to zero and cannot be shared, so the first request gets
     // what is left.
-    let (times, whole) = (SHARE_TIMES * u128::from(fair.0), rate(limit));
+    let (times, whole) = (SHARE_MULTIPLIER * u128::from(fair_share.0), rate(limit));
     let part = if times >= whole { u128::from(left) } else { u128::from(left) * times / whole };
     u64::try_from(part).unwrap_or(left).max(1).min(left)
 }
 
 fn out_max(limit: &Limit) -> u64 {
-    let (part, of) = OUT_MAX;
+    let (part, of) = OUTSTANDING_MAX;
     let most = u128::from(limit.cap()) * u128::from(part) / u128::from(of);
     u64::try_from(most).unwrap_or(u64::MAX)
 }
@@ -137,14 +139,14 @@ fn saturating_nanos(nanos: u128) -> Nanos {
 mod tests {
     use super::*;
 
-    /// 100 a second, 100 at once.
-    fn hundred() -> Limit {
+    /// 100 a second, with a burst of 100.
+    fn bucket_of_100() -> Limit {
         Limit::new(Algorithm::TokenBucket { burst: 100 }, 100, Nanos::from_secs(1)).expect("valid")
     }
 
     fn fair_of(own: u64, others: &[u64]) -> u64 {
         let units = |rate: u64| MilliRate(rate * 1_000);
-        fair_rate(&hundred(), units(own), others.iter().map(|&rate| units(rate))).0 / 1_000
+        fair_rate(&bucket_of_100(), units(own), others.iter().map(|&rate| units(rate))).0 / 1_000
     }
 
     #[test]
@@ -158,10 +160,10 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(left: u64, out: u64, need: u64, want: u64, total: u64, expected: (u64, u64, bool)) {
-        let fair = MilliRate(10_000);
-        let demand = Demand { need, want, fair, total: u128::from(total) * 1_000 };
-        let share = grant_size(&hundred(), Supply { left, out }, demand, true);
+    fn check(left: u64, out: u64, need: u64, want: u64, total_demand: u64, expected: (u64, u64, bool)) {
+        let fair_share = MilliRate(10_000);
+        let demand = Demand { need, want, fair_share, total_demand: u128::from(total_demand) * 1_000 };
+        let share = grant_size(&bucket_of_100(), Supply { left, out }, demand, true);
         assert_eq!((share.sync, share.granted, share.is_cut_by_scarcity), expected);
     }
 
@@ -186,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_gate_waits_for_two_units_of_the_share_within_its_bounds() {
-        let milli = |rate| gate(&hundred(), MilliRate(rate), Nanos::ZERO).0 / 1_000_000;
+        let milli = |rate| gate(&bucket_of_100(), MilliRate(rate), Nanos::ZERO).0 / 1_000_000;
         assert_eq!((milli(12_500), milli(1), milli(0), milli(1_000_000)), (160, 200, 200, 100));
         let window =
             Limit::new(Algorithm::FixedWindow(leasehold_limit::Window::Epoch), 100, Nanos::from_secs(60));

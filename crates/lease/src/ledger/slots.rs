@@ -5,6 +5,9 @@
 //! [`SLOT_LIFETIME`] after any answered request. The owner reserves it for twice that, and renews it only when less
 //! than one lifetime remains, so most requests need no write. A holder that is moved to a lower slot may miss the
 //! response, so its old slot stays reserved until it expires. [`owner_lifetime`] adds a margin for clock drift.
+//!
+//! A holder asks for a slot `Below` some index. `ANY` accepts every slot, and `NONE` neither requests nor renews
+//! one.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +39,7 @@ pub(super) struct Slots {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
     /// The holder's slot needs no renewal yet.
-    Kept(u16),
+    Unchanged(u16),
     /// The holder gets no slot.
     None,
     /// A slot must be assigned, renewed or released.
@@ -53,7 +56,7 @@ impl Slots {
             (Some((slot, until)), FallbackSlotRequest::Below(_))
                 if until.since(at) >= owner_lifetime(SLOT_LIFETIME) =>
             {
-                Slot::Kept(slot)
+                Slot::Unchanged(slot)
             }
             (Some(_), _) => Slot::NeedsWrite,
             (None, _) => Slot::None,
@@ -61,9 +64,9 @@ impl Slots {
     }
 
     /// Assigns, renews or releases the holder's slot.
-    pub(super) fn take(&mut self, edge: EdgeId, ask: FallbackSlotRequest, at: Stamp) -> Option<u16> {
+    pub(super) fn update(&mut self, edge: EdgeId, ask: FallbackSlotRequest, at: Stamp) -> Option<u16> {
         match self.peek(edge, ask, at) {
-            Slot::Kept(slot) => return Some(slot),
+            Slot::Unchanged(slot) => return Some(slot),
             Slot::None => return None,
             Slot::NeedsWrite => {}
         }
@@ -121,28 +124,28 @@ mod tests {
         let mut slots = Slots::default();
         for edge in 0..u128::from(SLOTS_MAX) {
             assert_eq!(
-                slots.take(EdgeId(edge), FallbackSlotRequest::ANY, Stamp(5)),
+                slots.update(EdgeId(edge), FallbackSlotRequest::ANY, Stamp(5)),
                 u16::try_from(edge).ok()
             );
         }
-        assert_eq!(slots.take(EdgeId(9_999), FallbackSlotRequest::ANY, Stamp(5)), None);
+        assert_eq!(slots.update(EdgeId(9_999), FallbackSlotRequest::ANY, Stamp(5)), None);
         // The last moment at which holder 7 needs no renewal.
         let last = Stamp(5).after(SLOT_LIFETIME);
-        assert_eq!(slots.peek(EdgeId(7), FallbackSlotRequest::ANY, last), Slot::Kept(7));
+        assert_eq!(slots.peek(EdgeId(7), FallbackSlotRequest::ANY, last), Slot::Unchanged(7));
         assert_eq!(slots.peek(EdgeId(7), FallbackSlotRequest::ANY, last.after(Nanos(1))), Slot::NeedsWrite);
         let over = last.after(owner_lifetime(SLOT_LIFETIME));
-        assert_eq!(slots.take(EdgeId(9_999), FallbackSlotRequest::ANY, over.before(Nanos(1))), None);
-        assert_eq!(slots.take(EdgeId(9_999), FallbackSlotRequest::ANY, over), Some(0));
+        assert_eq!(slots.update(EdgeId(9_999), FallbackSlotRequest::ANY, over.before(Nanos(1))), None);
+        assert_eq!(slots.update(EdgeId(9_999), FallbackSlotRequest::ANY, over), Some(0));
     }
 
     #[test]
     fn a_holder_keeps_its_slot_while_it_sends_requests() {
         let mut slots = Slots::default();
-        slots.take(EdgeId(1), FallbackSlotRequest::ANY, Stamp(0));
-        slots.take(EdgeId(2), FallbackSlotRequest::ANY, Stamp(0));
+        slots.update(EdgeId(1), FallbackSlotRequest::ANY, Stamp(0));
+        slots.update(EdgeId(2), FallbackSlotRequest::ANY, Stamp(0));
         for hours in 1..9 {
             assert_eq!(
-                slots.take(
+                slots.update(
                     EdgeId(2),
                     FallbackSlotRequest::ANY,
                     Stamp::ZERO.after(Nanos::from_secs(hours * 3_600))
@@ -155,26 +158,26 @@ mod tests {
     #[test]
     fn a_holder_gets_no_slot_that_it_cannot_use() {
         let mut slots = Slots::default();
-        assert_eq!(slots.take(EdgeId(1), FallbackSlotRequest::NONE, Stamp(0)), None);
-        assert_eq!(slots.take(EdgeId(2), FallbackSlotRequest::Below(1), Stamp(0)), Some(0));
-        assert_eq!(slots.take(EdgeId(3), FallbackSlotRequest::Below(1), Stamp(0)), None);
-        assert_eq!(slots.take(EdgeId(2), FallbackSlotRequest::NONE, Stamp(0)), None, "nor is one renewed");
+        assert_eq!(slots.update(EdgeId(1), FallbackSlotRequest::NONE, Stamp(0)), None);
+        assert_eq!(slots.update(EdgeId(2), FallbackSlotRequest::Below(1), Stamp(0)), Some(0));
+        assert_eq!(slots.update(EdgeId(3), FallbackSlotRequest::Below(1), Stamp(0)), None);
+        assert_eq!(slots.update(EdgeId(2), FallbackSlotRequest::NONE, Stamp(0)), None, "nor is one renewed");
         assert_eq!(slots.iter().count(), 1);
     }
 
     #[test]
     fn a_holder_moves_to_a_released_slot_and_its_old_one_stays_reserved() {
         let mut slots = Slots::default();
-        slots.take(EdgeId(1), FallbackSlotRequest::ANY, Stamp(0));
-        slots.take(EdgeId(2), FallbackSlotRequest::ANY, Stamp(0));
-        assert_eq!(slots.peek(EdgeId(2), FallbackSlotRequest::Below(1), Stamp(1)), Slot::Kept(1));
-        assert_eq!(slots.take(EdgeId(1), FallbackSlotRequest::Release, Stamp(1)), None);
-        assert_eq!(slots.take(EdgeId(2), FallbackSlotRequest::Below(1), Stamp(1)), Some(0));
+        slots.update(EdgeId(1), FallbackSlotRequest::ANY, Stamp(0));
+        slots.update(EdgeId(2), FallbackSlotRequest::ANY, Stamp(0));
+        assert_eq!(slots.peek(EdgeId(2), FallbackSlotRequest::Below(1), Stamp(1)), Slot::Unchanged(1));
+        assert_eq!(slots.update(EdgeId(1), FallbackSlotRequest::Release, Stamp(1)), None);
+        assert_eq!(slots.update(EdgeId(2), FallbackSlotRequest::Below(1), Stamp(1)), Some(0));
 
         let mut restored = Slots::default();
         assert!(slots.iter().all(|record| restored.restore(record)));
         let over = Stamp(0).after(SLOT_LIFETIME).after(owner_lifetime(SLOT_LIFETIME));
-        assert_eq!(restored.take(EdgeId(3), FallbackSlotRequest::Below(2), over.before(Nanos(1))), None);
-        assert_eq!(restored.take(EdgeId(3), FallbackSlotRequest::Below(2), over), Some(1));
+        assert_eq!(restored.update(EdgeId(3), FallbackSlotRequest::Below(2), over.before(Nanos(1))), None);
+        assert_eq!(restored.update(EdgeId(3), FallbackSlotRequest::Below(2), over), Some(1));
     }
 }

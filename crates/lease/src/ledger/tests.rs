@@ -1,4 +1,6 @@
 //! The ledger's guarantees, case by case. Random schedules are in `tests/it/bounds.rs`.
+//!
+//! A *record* is a snapshot of the ledger. In its totals, `live` tokens are the outstanding ones.
 
 use leasehold_limit::{Algorithm, Limit, RetryAfter, State, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, Stamp};
@@ -14,7 +16,7 @@ fn limit(algorithm: Algorithm) -> Limit {
     Limit::new(algorithm, 10, Nanos::from_secs(10)).expect("valid")
 }
 
-/// 1 a second, 100 at once.
+/// 1 a second, with a burst of 100.
 fn bucket() -> Limit {
     limit(Algorithm::TokenBucket { burst: 100 })
 }
@@ -44,7 +46,7 @@ impl Owner {
         Self { limit, state, ledger: Ledger::default(), at: Stamp(100 * SECOND) }
     }
 
-    fn wait(&mut self, length: Nanos) -> &mut Self {
+    fn advance(&mut self, length: Nanos) -> &mut Self {
         self.at = self.at.after(length);
         self
     }
@@ -53,7 +55,7 @@ impl Owner {
         self.ledger.ask(&self.limit, &mut self.state, self.at, ask, LEDGER_ENTRIES_MAX).leased
     }
 
-    /// Leases `units` to edge 1; there must be as many.
+    /// Leases `units` tokens to holder 1, and asserts that all were granted.
     fn grant_lease(&mut self, units: u64) -> LeaseId {
         let leased = self.ask(&lease_request(1, 0, units));
         assert_eq!(leased.granted, units);
@@ -64,7 +66,7 @@ impl Owner {
         self.ask(&usage_report(lease, spent, returned))
     }
 
-    fn left(&mut self) -> u64 {
+    fn remaining(&mut self) -> u64 {
         let out = self.ledger.charge_expired(KEY, &self.limit, &mut self.state, self.at);
         let left = self.limit.decide_with_leases(&self.state, self.at, TokenRequest::PEEK, out).remaining;
         self.ledger.drop_expired(KEY, self.at);
@@ -95,24 +97,24 @@ fn an_expired_lease_credits_nothing() {
     for limit in leasable_limits() {
         let mut owner = Owner::of(limit);
         owner.grant_lease(7);
-        owner.wait(owner_lifetime(LIFETIME_DEFAULT));
-        // A bucket has refilled the three that were left already, and none of the seven.
-        let left = owner.left();
+        owner.advance(owner_lifetime(LIFETIME_DEFAULT));
+        // The seven count as spent at expiry, so even a bucket has refilled none of them yet.
+        let left = owner.remaining();
         assert_eq!(left, 3, "{:?}", owner.limit);
         assert_eq!((owner.ledger.totals().lapsed, owner.ledger.totals().live), (7, 0));
     }
 }
 
 #[test]
-fn what_is_out_does_not_refill() {
+fn outstanding_tokens_do_not_refill() {
     let mut owner = Owner::of(bucket());
     owner.grant_lease(75);
-    owner.wait(Nanos::from_secs(5));
-    assert_eq!(owner.left(), 25);
+    owner.advance(Nanos::from_secs(5));
+    assert_eq!(owner.remaining(), 25);
     let lease = owner.ledger.leases().next().expect("live").id;
     owner.report(lease, 75, 0);
-    owner.wait(Nanos::from_secs(5));
-    assert_eq!(owner.left(), 30, "known to be spent, they refill");
+    owner.advance(Nanos::from_secs(5));
+    assert_eq!(owner.remaining(), 30, "known to be spent, they refill");
 }
 
 #[test]
@@ -136,7 +138,7 @@ fn no_report_lifts_a_lease_above_what_was_granted() {
     owner.report(lease, 7, u64::MAX);
     let totals = owner.ledger.totals();
     assert_eq!((totals.spent, totals.returned, totals.live), (7, 3, 0));
-    assert_eq!(owner.left(), 93);
+    assert_eq!(owner.remaining(), 93);
 }
 
 #[test]
@@ -144,9 +146,9 @@ fn returned_tokens_are_available_immediately() {
     for limit in leasable_limits() {
         let mut owner = Owner::of(limit);
         let lease = owner.grant_lease(7);
-        owner.wait(Nanos::from_secs(2));
+        owner.advance(Nanos::from_secs(2));
         owner.report(lease, 0, 7);
-        assert_eq!(owner.left(), 10, "{:?}", owner.limit);
+        assert_eq!(owner.remaining(), 10, "{:?}", owner.limit);
     }
 }
 
@@ -154,8 +156,8 @@ fn returned_tokens_are_available_immediately() {
 fn a_report_of_an_ended_lease_changes_nothing() {
     let mut owner = Owner::of(bucket());
     let lease = owner.grant_lease(10);
-    owner.wait(Nanos::from_secs(6)).report(lease, 3, 7);
-    assert_eq!(owner.left(), 90);
+    owner.advance(Nanos::from_secs(6)).report(lease, 3, 7);
+    assert_eq!(owner.remaining(), 90);
 }
 
 #[test]
@@ -168,10 +170,10 @@ fn a_report_on_another_holders_or_keys_lease_is_ignored() {
 }
 
 #[test]
-fn a_new_lease_lies_beside_the_old_one() {
+fn a_new_lease_does_not_replace_the_old_one() {
     let mut owner = Owner::of(bucket());
     let first = owner.grant_lease(10);
-    let second = owner.wait(Nanos::from_secs(1)).grant_lease(10);
+    let second = owner.advance(Nanos::from_secs(1)).grant_lease(10);
     assert_eq!((owner.ledger.totals().live, owner.ledger.leases().count()), (20, 2));
     owner.report(first, 10, 0);
     assert_eq!(owner.ledger.leases().map(|lease| lease.id).collect::<Vec<_>>(), [second]);
@@ -180,18 +182,21 @@ fn a_new_lease_lies_beside_the_old_one() {
 #[test]
 fn no_order_of_expiries_changes_the_state() {
     for limit in leasable_limits() {
-        let mut late = Owner::of(limit);
+        let mut expired_at_once = Owner::of(limit);
         for (edge, wait) in [(1, 300), (2, 700), (3, 0)] {
-            late.ask(&lease_request(edge, 0, 2));
-            late.wait(Nanos::from_millis(wait));
+            expired_at_once.ask(&lease_request(edge, 0, 2));
+            expired_at_once.advance(Nanos::from_millis(wait));
         }
-        let mut early = late.clone();
-        late.wait(Nanos::from_secs(7));
+        let mut expired_gradually = expired_at_once.clone();
+        expired_at_once.advance(Nanos::from_secs(7));
         for _ in 0..70 {
-            early.wait(Nanos::from_millis(100)).left();
+            expired_gradually.advance(Nanos::from_millis(100)).remaining();
         }
-        assert_eq!((late.left(), &late.state), (early.left(), &early.state));
-        assert_eq!(late.ledger.record(), early.ledger.record());
+        assert_eq!(
+            (expired_at_once.remaining(), &expired_at_once.state),
+            (expired_gradually.remaining(), &expired_gradually.state)
+        );
+        assert_eq!(expired_at_once.ledger.record(), expired_gradually.ledger.record());
     }
 }
 
@@ -202,17 +207,17 @@ fn tokens_needed_immediately_are_charged_and_never_outstanding() {
     assert_eq!((leased.sync, leased.granted, leased.lease), (5, 0, None));
     let leased = owner.ask(&lease_request(1, 5, 20));
     assert_eq!((leased.sync, leased.granted), (5, 15));
-    assert_eq!((owner.ledger.totals().live, owner.left()), (15, 75));
+    assert_eq!((owner.ledger.totals().live, owner.remaining()), (15, 75));
 }
 
 #[test]
 fn a_lease_ends_in_its_window() {
     for kind in [Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingCounter] {
         let mut owner = Owner::of(limit(kind));
-        let leased = owner.wait(Nanos::from_secs(8)).ask(&lease_request(1, 0, 5));
+        let leased = owner.advance(Nanos::from_secs(8)).ask(&lease_request(1, 0, 5));
         assert!(owner_lifetime(leased.lifetime) < Nanos::from_secs(2));
         assert_eq!(leased.granted, 5);
-        let leased = owner.wait(Nanos::from_millis(1_950)).ask(&lease_request(2, 1, 3));
+        let leased = owner.advance(Nanos::from_millis(1_950)).ask(&lease_request(2, 1, 3));
         assert_eq!((leased.sync, leased.granted), (1, 0), "too little is left of the window");
     }
 }
@@ -269,16 +274,17 @@ fn a_repeated_denial_changes_nothing() {
             .ask(&owner.limit, &mut owner.state, owner.at, &lease_request(1, 1, 9), LEDGER_ENTRIES_MAX)
             .changed
     );
-    owner.wait(Nanos::from_millis(500));
+    owner.advance(Nanos::from_millis(500));
     let ask = lease_request(1, 1, 9);
-    owner.left();
+    owner.remaining();
+    // `settled` replies only to a request that would change nothing.
     let read_only_reply =
         owner.ledger.settled(&owner.limit, &owner.state, owner.at, &ask, LEDGER_ENTRIES_MAX);
     let record = owner.ledger.record();
     let asked = owner.ledger.ask(&owner.limit, &mut owner.state, owner.at, &ask, LEDGER_ENTRIES_MAX);
     assert_eq!((read_only_reply, asked.changed), (Some(asked.leased), false));
     assert_eq!(owner.ledger.record(), record);
-    owner.wait(Nanos::from_secs(1));
+    owner.advance(Nanos::from_secs(1));
     assert_eq!(
         owner.ledger.settled(&owner.limit, &owner.state, owner.at, &ask, LEDGER_ENTRIES_MAX),
         None,
@@ -287,14 +293,14 @@ fn a_repeated_denial_changes_nothing() {
 }
 
 #[test]
-fn edges_that_are_gone_count_no_more() {
+fn expired_leases_and_holders_leave_the_ledger() {
     let mut owner = Owner::of(bucket());
     owner.grant_lease(5);
     // Two entries: the lease, and its holder's demand.
     assert!(owner.ledger.held() == 2 && owner.ledger.next_expired(owner.at).is_none());
-    owner.wait(Nanos::from_secs(60));
+    owner.advance(Nanos::from_secs(60));
     assert_eq!(owner.ledger.next_expired(owner.at), Some(KEY));
-    owner.left();
+    owner.remaining();
     assert_eq!((owner.ledger.held(), owner.ledger.next_expired(owner.at)), (0, None));
 }
 
@@ -302,7 +308,7 @@ fn edges_that_are_gone_count_no_more() {
 fn a_restored_ledger_is_equal_and_reuses_no_lease_id() {
     let mut owner = Owner::of(bucket());
     let first = owner.grant_lease(10);
-    owner.wait(Nanos::from_secs(1)).grant_lease(5);
+    owner.advance(Nanos::from_secs(1)).grant_lease(5);
     owner.report(first, 3, 2);
     let record = owner.ledger.record();
     owner.ledger = Ledger::restore(&record).expect("consistent");
@@ -314,7 +320,7 @@ fn a_restored_ledger_is_equal_and_reuses_no_lease_id() {
 fn check_record(change: impl FnOnce(&mut LedgerRecord), expected: LedgerError) {
     let mut owner = Owner::of(bucket());
     owner.grant_lease(10);
-    owner.wait(Nanos::from_secs(1)).grant_lease(5);
+    owner.advance(Nanos::from_secs(1)).grant_lease(5);
     let mut record = owner.ledger.record();
     change(&mut record);
     assert_eq!(Ledger::restore(&record).expect_err("inconsistent"), expected);
@@ -343,8 +349,8 @@ fn a_voided_lease_stays_counted_and_its_edge_can_neither_report_nor_return_it() 
     let reported = Usage { lease, spent_total: 10, returned_total: 50 };
     let leased = owner.ask(&LeaseRequest { usage: vec![reported], ..lease_request(1, 0, 0) });
     assert_eq!((leased.remaining, owner.ledger.totals().live), (40, 60));
-    // Nothing refills what may still be spent; what ends is spent.
-    owner.wait(owner_lifetime(LIFETIME_DEFAULT));
+    // The outstanding tokens do not refill, and count as spent at expiry.
+    owner.advance(owner_lifetime(LIFETIME_DEFAULT));
     let leased = owner.ask(&lease_request(1, 0, 0));
     let refilled = owner_lifetime(LIFETIME_DEFAULT).0 / SECOND;
     assert!(leased.remaining <= 40 + refilled, "{} of 40 and {refilled}", leased.remaining);
@@ -364,18 +370,23 @@ fn a_voided_ledger_skips_ids_issued_after_its_record() {
 
 #[test]
 fn excess_over_the_capacity_is_measured_in_tokens() {
+    // The two amounts are the remaining and the outstanding tokens.
     let (bucket, capacity) = (bucket(), 100);
     assert_eq!(bucket.cap(), capacity);
-    assert_eq!(excess(&bucket, 40, 60), 0);
-    assert_eq!(excess(&bucket, 40, 67), 7);
-    assert_eq!(excess(&bucket, 0, 250), 0, "it was lowered: nothing is left until enough has come back");
+    assert_eq!(excess_over_capacity(&bucket, 40, 60), 0);
+    assert_eq!(excess_over_capacity(&bucket, 40, 67), 7);
+    assert_eq!(
+        excess_over_capacity(&bucket, 0, 250),
+        0,
+        "it was lowered: nothing is left until enough has come back"
+    );
 }
 
 #[test]
 fn leasing_spending_and_leasing_again_causes_no_excess() {
     let mut owner = Owner::of(bucket());
     for _ in 0..20 {
-        owner.wait(Nanos::from_secs(3)).ask(&lease_request(1, 0, 30));
+        owner.advance(Nanos::from_secs(3)).ask(&lease_request(1, 0, 30));
         owner.ask(&lease_request(2, 1, 30));
     }
     assert!(owner.ledger.totals().granted > 100);

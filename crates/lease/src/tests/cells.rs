@@ -1,4 +1,4 @@
-//! Keys that come and go: each is found as long as it is held, in a cell of its own.
+//! Allocating and releasing cells: a key is found until it is released, and never sees another key's state.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use leasehold_model::{BootTime, Key};
 use proptest::prelude::*;
 
 use crate::cell::Cell;
-use crate::cells::{CellHandle, Slab};
+use crate::cells::{CellAllocator, CellHandle};
 use crate::{CounterEstimate, Spend};
 
 /// Maps many keys to few buckets, to force collisions.
@@ -21,15 +21,15 @@ fn is_taken(spend: Spend) -> bool {
 proptest! {
     #[test]
     fn keys_are_found_as_long_as_they_are_held(steps in prop::collection::vec(0..40_u64, 1..200)) {
-        let mut slab = Slab::new();
+        let mut allocator = CellAllocator::new();
         let mut held: BTreeMap<u64, CellHandle> = BTreeMap::new();
         for number in steps {
             match held.remove(&number) {
-                Some(held) => slab.close(&held),
-                None => drop(held.insert(number, slab.open(key(number)).expect("room"))),
+                Some(held) => allocator.release(&held),
+                None => drop(held.insert(number, allocator.allocate(key(number)).expect("room"))),
             }
             for number in 0..40 {
-                let found = slab.cells().hold(key(number));
+                let found: Option<CellHandle> = allocator.cells().hold(key(number));
                 prop_assert_eq!(found.is_some(), held.contains_key(&number));
                 prop_assert!(found.iter().all(|found| found.is_same(&held[&number])));
             }
@@ -44,30 +44,34 @@ fn a_cell_is_one_line_of_the_cache() {
 
 #[test]
 fn a_reused_cell_keeps_no_state_of_its_previous_key() {
-    let mut slab = Slab::new();
+    let mut allocator = CellAllocator::new();
     let (one, two) = (key(1), key(2));
     let now = BootTime(5);
-    let held = slab.open(one).expect("room");
-    held.cell().fill(3, BootTime(10), 1);
-    held.cell().set_estimate(7, BootTime(9));
-    held.cell().deny(BootTime(8));
-    assert!(held.cell().refuse(1, now).is_some());
+    let held = allocator.allocate(one).expect("room");
+    let (tokens, expires_at, low_water) = (3, BootTime(10), 1);
+    held.cell().fill(tokens, expires_at, low_water);
+    let (tokens_at_owner, reset_at) = (7, BootTime(9));
+    held.cell().set_estimate(tokens_at_owner, reset_at);
+    held.cell().cache_denial(BootTime(8));
+    let cached_denial = held.cell().refuse(1, now);
+    assert!(cached_denial.is_some());
     held.cell().withdraw();
-    slab.close(&held);
-    let next = slab.open(two).expect("room");
+    allocator.release(&held);
+    let next = allocator.allocate(two).expect("room");
     assert_eq!((next.cell().refuse(1, now), next.cell().estimate(now)), (None, CounterEstimate::default()));
-    assert_eq!(next.cell().take_refused(), 0);
+    assert_eq!(next.cell().take_denied_tokens(), 0);
     assert!(!is_taken(next.cell().spend(1, now)));
 }
 
 #[test]
 fn a_stale_reference_spends_nothing_from_a_reassigned_cell() {
-    let mut slab = Slab::new();
+    let mut allocator = CellAllocator::new();
     let (one, two) = (key(1), key(2));
     let now = BootTime(5);
-    let kept = slab.open(one).expect("room");
-    slab.close(&kept);
-    slab.open(two).expect("room").cell().fill(3, BootTime(10), 0);
-    assert_eq!((kept.cell().spend(1, now), kept.cell().refuse(1, now)), (Spend::Over, None));
-    assert!(is_taken(slab.cells().find(two).expect("held").spend(1, now)));
+    let stale = allocator.allocate(one).expect("room");
+    allocator.release(&stale);
+    allocator.allocate(two).expect("room").cell().fill(3, BootTime(10), 0);
+    // The stale handle behaves as if its lease were over, and finds no cached denial.
+    assert_eq!((stale.cell().spend(1, now), stale.cell().refuse(1, now)), (Spend::Over, None));
+    assert!(is_taken(allocator.cells().find(two).expect("held").spend(1, now)));
 }

@@ -1,7 +1,7 @@
 //! Model checks the real ledger and wallet: every order of grants, spends, reports, returns and expiries in small
 //! setups, with lost, repeated and reordered messages, crashes and a broker. A *world* is one state of the model.
 //!
-//! `just lease-model` runs larger setups. The exact meter must find no overshoot. To test the meter, each known bug is
+//! `just lease-model` runs larger setups. No world may have overshoot. To test the model itself, each known bug is
 //! injected in turn and must be found.
 
 mod bugs;
@@ -16,23 +16,23 @@ use leasehold_model::Nanos;
 
 use bugs::Bug;
 use search::search;
-use world::{ActionCounts, STEP, Setup};
+use world::{ActionCounts, Setup, TICK};
 
 /// A search that would look at more is larger than it was meant to be: make the setup smaller.
 const WORLDS_MAX: usize = 300_000;
 /// For `just lease-model`.
 const WORLDS_MAX_LARGE: usize = 50_000_000;
 
-fn limit(algorithm: Algorithm, n: u64, steps: u64) -> Limit {
-    Limit::new(algorithm, n, Nanos(steps * STEP.0)).expect("numbers that make a limit")
+fn limit(algorithm: Algorithm, n: u64, ticks: u64) -> Limit {
+    Limit::new(algorithm, n, Nanos(ticks * TICK.0)).expect("numbers that make a limit")
 }
 
-/// Four at once, one more a step.
+/// Holds four tokens, and refills one per tick.
 fn bucket() -> Limit {
     limit(Algorithm::TokenBucket { burst: 4 }, 1, 1)
 }
 
-/// Four in each window of three steps.
+/// Four tokens in each window of three ticks.
 fn window() -> Limit {
     limit(Algorithm::FixedWindow(Window::Epoch), 4, 3)
 }
@@ -52,18 +52,18 @@ fn large() -> bool {
 
 /// Each holder's broker, or `None` if it leases from the owner.
 const TWO_HOLDERS: &[Option<usize>] = &[None, None];
-/// Node 0 is the broker of node 1.
+/// Holder 0 is the broker of holder 1.
 const BROKER_AND_CHILD: &[Option<usize>] = &[None, Some(0)];
 
-fn setup(limit: Limit, parents: &[Option<usize>], actions_left: ActionCounts) -> Setup {
+fn setup(limit: Limit, broker_of: &[Option<usize>], actions_left: ActionCounts) -> Setup {
     Setup {
         limit,
-        parents: parents.to_vec(),
-        lifetime: Nanos(2 * STEP.0),
-        idle: Nanos(2 * STEP.0),
+        broker_of: broker_of.to_vec(),
+        lifetime: Nanos(2 * TICK.0),
+        return_idle_after: Nanos(2 * TICK.0),
         actions_left,
-        drifts: vec![0; parents.len()],
-        shard_drift: 0,
+        holder_drifts_per_mille: vec![0; broker_of.len()],
+        shard_drift_per_mille: 0,
         bug: None,
     }
 }
@@ -72,11 +72,11 @@ fn setup(limit: Limit, parents: &[Option<usize>], actions_left: ActionCounts) ->
 const ONE_HOLDER: &[Option<usize>] = &[None];
 
 fn many_actions() -> ActionCounts {
-    ActionCounts { bursts: 2, requests: 1, exact_checks: 1, ticks: 3, ..ActionCounts::default() }
+    ActionCounts { request_pairs: 2, requests: 1, exact_checks: 1, ticks: 3, ..ActionCounts::default() }
 }
 
 fn few_actions() -> ActionCounts {
-    ActionCounts { bursts: 1, requests: 1, exact_checks: 1, ticks: 2, ..ActionCounts::default() }
+    ActionCounts { request_pairs: 1, requests: 1, exact_checks: 1, ticks: 2, ..ActionCounts::default() }
 }
 
 /// Explores every state of a setup, and asserts that none has a violation.
@@ -103,9 +103,9 @@ fn an_edge_of_a_bucket_never_overshoots() {
 #[test]
 fn no_burst_and_no_lifetime_of_leases_overshoots() {
     for burst in 1..=4 {
-        for steps in 1..=3 {
+        for ticks in 1..=3 {
             let limit = limit(Algorithm::TokenBucket { burst }, 1, 1);
-            check(Setup { lifetime: Nanos(steps * STEP.0), ..setup(limit, ONE_HOLDER, few_actions()) });
+            check(Setup { lifetime: Nanos(ticks * TICK.0), ..setup(limit, ONE_HOLDER, few_actions()) });
         }
     }
 }
@@ -145,12 +145,16 @@ fn a_fault_at_one_holder_does_not_let_the_other_over_admit() {
 
 #[test]
 fn lost_and_repeated_messages_never_over_admit() {
-    check(setup(bucket(), ONE_HOLDER, ActionCounts { losses: 1, duplicates: 1, bursts: 2, ..few_actions() }));
+    check(setup(
+        bucket(),
+        ONE_HOLDER,
+        ActionCounts { losses: 1, duplicates: 1, request_pairs: 2, ..few_actions() },
+    ));
 }
 
 #[test]
 fn a_holder_crash_never_over_admits() {
-    check(setup(bucket(), ONE_HOLDER, ActionCounts { crashes: 1, bursts: 2, ..few_actions() }));
+    check(setup(bucket(), ONE_HOLDER, ActionCounts { crashes: 1, request_pairs: 2, ..few_actions() }));
 }
 
 #[test]
@@ -186,22 +190,22 @@ fn lost_and_repeated_messages_around_a_broker_never_over_admit() {
     ));
 }
 
-/// Four at once, and full again a tenth of a millisecond after it is empty: whatever ends too late is seen. A lease ends
-/// at its owner just before the second step.
-fn drift_setup(drifts: &[i64], shard_drift: i64) -> Setup {
+/// A bucket of four that refills in 0.1 ms, so that even a slightly late spend shows as overshoot. A lease expires at
+/// its owner just before the second tick.
+fn drift_setup(holder_drifts_per_mille: &[i64], shard_drift_per_mille: i64) -> Setup {
     let limit = limit(Algorithm::TokenBucket { burst: 4 }, 4_000, 1);
     let actions_left =
-        ActionCounts { bursts: 1, requests: 1, exact_checks: 4, ticks: 2, ..ActionCounts::default() };
-    let until_owner_ends = Nanos(2 * STEP.0 - 200_000);
+        ActionCounts { request_pairs: 1, requests: 1, exact_checks: 4, ticks: 2, ..ActionCounts::default() };
+    let until_owner_ends = Nanos(2 * TICK.0 - 200_000);
     // Subtracts the owner's margin for clock drift.
     let lifetime = Nanos(until_owner_ends.0 - (owner_lifetime(until_owner_ends).0 - until_owner_ends.0));
-    let idle = Nanos(10 * STEP.0);
+    let return_idle_after = Nanos(10 * TICK.0);
     Setup {
         lifetime,
-        idle,
-        drifts: drifts.to_vec(),
-        shard_drift,
-        ..setup(limit, &TWO_HOLDERS[..drifts.len()], actions_left)
+        return_idle_after,
+        holder_drifts_per_mille: holder_drifts_per_mille.to_vec(),
+        shard_drift_per_mille,
+        ..setup(limit, &TWO_HOLDERS[..holder_drifts_per_mille.len()], actions_left)
     }
 }
 
@@ -216,8 +220,8 @@ fn clock_drift_within_the_bound_never_over_admits() {
 #[test]
 fn clock_drift_between_child_and_broker_never_over_admits() {
     let drift = i64::try_from(DRIFT_PER_MILLE).expect("small");
-    let parents = BROKER_AND_CHILD.to_vec();
-    check(Setup { parents, actions_left: few_actions(), ..drift_setup(&[drift, -drift], drift) });
+    let broker_of = BROKER_AND_CHILD.to_vec();
+    check(Setup { broker_of, actions_left: few_actions(), ..drift_setup(&[drift, -drift], drift) });
 }
 
 #[test]
@@ -243,14 +247,18 @@ fn catches(bug: Bug, without_bug: Setup) {
     println!("{violation} after {} worlds: {path:?}", found.worlds);
 }
 
-/// Four at once and `refill` more a step; leases last for `steps`, and nothing goes back for being idle.
-fn bug_setup(refill: u64, steps: u64, actions_left: ActionCounts) -> Setup {
+/// A bucket of four that gains `refill` tokens per tick. Leases last for `ticks`, and idle tokens are not returned.
+fn bug_setup(refill: u64, ticks: u64, actions_left: ActionCounts) -> Setup {
     let limit = limit(Algorithm::TokenBucket { burst: 4 }, refill, 1);
-    Setup { lifetime: Nanos(steps * STEP.0), idle: Nanos(10 * STEP.0), ..setup(limit, &[None], actions_left) }
+    Setup {
+        lifetime: Nanos(ticks * TICK.0),
+        return_idle_after: Nanos(10 * TICK.0),
+        ..setup(limit, &[None], actions_left)
+    }
 }
 
 fn many_exact_checks() -> ActionCounts {
-    ActionCounts { bursts: 1, requests: 2, exact_checks: 4, ticks: 2, ..ActionCounts::default() }
+    ActionCounts { request_pairs: 1, requests: 2, exact_checks: 4, ticks: 2, ..ActionCounts::default() }
 }
 
 #[test]
@@ -260,7 +268,7 @@ fn the_model_catches_a_credit_at_expiry() {
 
 #[test]
 fn the_model_catches_units_kept_after_their_return() {
-    catches(Bug::KeepAfterReturn, Setup { idle: STEP, ..bug_setup(2, 3, many_exact_checks()) });
+    catches(Bug::KeepAfterReturn, Setup { return_idle_after: TICK, ..bug_setup(2, 3, many_exact_checks()) });
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use leasehold_limit::RetryAfter;
 use leasehold_model::{BootTime, Nanos};
 
-use super::children::sub_lifetime;
+use super::children::sub_lease_lifetime;
 use super::entry::{Entry, Shared};
 use super::waiters::{Requester, Waiter};
 use crate::{EdgeId, LIFETIME_MAX, LeaseId, LeaseReply, LeaseRequest};
@@ -17,7 +17,7 @@ impl<L> Entry<L> {
     pub(super) fn apply_child_report(&mut self, ask: &LeaseRequest, shared: &mut Shared, now: BootTime) {
         self.count_demand_and_expire(shared, now);
         self.empty_cell(now);
-        let _moved = self.children.report(ask.edge, &ask.usage, &mut self.leases);
+        let _newly_reported = self.children.apply_usage(ask.edge, &ask.usage, &mut self.leases);
         self.children.record_demand(ask.edge, ask.rate, now);
         if ask.want > 0 || ask.need > 0 {
             self.used_at = now;
@@ -63,10 +63,10 @@ impl<L> Entry<L> {
         now: BootTime,
     ) -> Option<LeaseReply> {
         let Requester::Child { edge, lifetime, .. } = waiter.requester else { return None };
-        if !waiter.is_in_request && self.leases.held(now) < waiter.need.max(1) {
+        if !waiter.is_in_sent_request && self.leases.held(now) < waiter.need.max(1) {
             return None;
         }
-        let consumed = if waiter.is_in_request { waiter.need.min(*sync) } else { 0 };
+        let consumed = if waiter.is_in_sent_request { waiter.need.min(*sync) } else { 0 };
         *sync -= consumed;
         let more = (waiter.need - consumed).min(self.leases.held(now));
         self.leases.spend(more, now);
@@ -95,7 +95,7 @@ impl<L> Entry<L> {
         };
         let asked = child.lifetime.min(LIFETIME_MAX);
         // It must expire `guard` before its parent.
-        let Some(lifetime) = sub_lifetime(asked, ends.since(now), shared.settings.guard) else {
+        let Some(lifetime) = sub_lease_lifetime(asked, ends.since(now), shared.settings.guard) else {
             self.leases.sub_lease_returned(parent, units);
             return nothing;
         };
@@ -112,7 +112,7 @@ impl<L> Entry<L> {
             return child.tokens_to_lease;
         }
         let demand_period = shared.settings.horizon;
-        let share = self.children.share(child.edge, self.leases.held(now), demand_period, now);
+        let share = self.children.fair_share(child.edge, self.leases.held(now), demand_period, now);
         child.tokens_to_lease.min(share)
     }
 

@@ -70,11 +70,11 @@ impl Children {
     /// How many of the scarce `held` tokens a child may get: its max-min fair share of those and all sub-leased tokens,
     /// less what it has. Each child wants its demand over `span`. The result is at least 1, so that a new child can
     /// start.
-    pub(super) fn share(&self, edge: EdgeId, held: u64, span: Nanos, now: BootTime) -> u64 {
+    pub(super) fn fair_share(&self, edge: EdgeId, held: u64, span: Nanos, now: BootTime) -> u64 {
         let fresh = self.rates.iter().filter(|(_, (_, reported_at))| now.since(*reported_at) < RATE_TTL);
         let (mut own, mut others) = (1, Vec::new());
         for (child, (rate, _)) in fresh {
-            let wanted = demand::units(*rate, span);
+            let wanted = demand::tokens_during(*rate, span);
             if *child == edge { own = wanted.max(1) } else { others.push(wanted) }
         }
         let (mut all, mut has) = (u128::from(held), 0);
@@ -111,7 +111,7 @@ impl Children {
     }
 
     /// Applies a child's cumulative usage reports. Ignores duplicates, unknown leases and those of other children.
-    pub(super) fn report(&mut self, edge: EdgeId, usage: &[Usage], leases: &mut Leases) -> Moved {
+    pub(super) fn apply_usage(&mut self, edge: EdgeId, usage: &[Usage], leases: &mut Leases) -> Moved {
         let mut moved = Moved::default();
         for report in usage {
             let Some(sub) = self.all.get_mut(&report.lease).filter(|sub| sub.edge == edge) else { continue };
@@ -156,7 +156,7 @@ impl Children {
 
 /// The lifetime of a sub-lease that must expire `guard` before its parent, which has `left` to run. `None` if too short
 /// to use.
-pub(super) fn sub_lifetime(asked: Nanos, left: Nanos, guard: Nanos) -> Option<Nanos> {
+pub(super) fn sub_lease_lifetime(asked: Nanos, left: Nanos, guard: Nanos) -> Option<Nanos> {
     /// A shorter sub-lease would spend most of its life in transit.
     const SUB_LIFETIME_MIN: Nanos = Nanos::from_millis(20);
     let whole = left.0.saturating_sub(guard.0);

@@ -63,7 +63,7 @@ pub(super) fn rate_increase(units: u64) -> MilliRate {
 }
 
 /// The tokens requested at `rate` during `over`, rounded down.
-pub(super) fn units(rate: MilliRate, over: Nanos) -> u64 {
+pub(super) fn tokens_during(rate: MilliRate, over: Nanos) -> u64 {
     let units = u128::from(rate.0) * u128::from(over.0) / MILLIS_PER_UNIT_NANO;
     u64::try_from(units).unwrap_or(u64::MAX)
 }
@@ -113,6 +113,6 @@ mod tests {
             demand.add(u64::MAX, BootTime(turn));
         }
         assert_eq!(demand.rate(BootTime(3)), MilliRate(u64::MAX));
-        assert_eq!(units(MilliRate(u64::MAX), Nanos::MAX), u64::MAX);
+        assert_eq!(tokens_during(MilliRate(u64::MAX), Nanos::MAX), u64::MAX);
     }
 }

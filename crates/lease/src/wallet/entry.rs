@@ -13,7 +13,7 @@ use super::demand::{self, Demand, TIME_CONSTANT};
 use super::in_flight::InFlight;
 use super::leases::Leases;
 use super::serve::after;
-use super::sizing::{LEASES_MAX, SCARCE_DIVISOR, SCARCE_FOR, Settings};
+use super::sizing::{HELD_LEASES_MAX, SCARCE_LEASE_DIVISOR, SCARCITY_DURATION, Settings};
 use super::waiters::{Requester, Waiter, Waiters};
 use crate::cells::CellHandle;
 use crate::recall::PROVISIONAL;
@@ -35,7 +35,7 @@ pub(super) struct Shared {
     /// Averaged over all keys. A new key starts with this estimate.
     pub(super) round_trip: Option<Nanos>,
     pub(super) draining: bool,
-    /// See [`Wallet::without_partial_charges`](super::Wallet::without_partial_charges).
+    /// Whether the owner may be asked to charge a multi-token request, which wastes tokens if it has only some.
     pub(super) allows_partial_charges: bool,
     pub(super) child_replies_to_cache: Vec<(RequestId, LeaseReply)>,
     pub(super) sub_leases: u64,
@@ -63,7 +63,7 @@ pub(super) struct OwnerState {
 
 /// What a key needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Next {
+pub(super) struct NextStep {
     /// Whether to send a lease request.
     pub(super) ask: bool,
     pub(super) due: Option<BootTime>,
@@ -89,7 +89,7 @@ pub(super) struct Entry<L> {
     pub(super) refills_slowly: bool,
     /// The rules have changed since `limit` was set. No tokens are held, so the next check misses and brings the new one.
     pub(super) is_limit_outdated: bool,
-    /// Until when the tokens of any other limit are scarce.
+    /// Until when tokens count as scarce, even if the limit does not refill slowly.
     pub(super) scarce_until: BootTime,
     /// No new lease until then, so that recalled tokens go to the request that waits for them.
     pub(super) no_lease_until: BootTime,
@@ -166,7 +166,7 @@ impl<L> Entry<L> {
     }
 
     pub(super) fn expect_scarcity(&mut self, now: BootTime) {
-        self.scarce_until = after(now, SCARCE_FOR);
+        self.scarce_until = after(now, SCARCITY_DURATION);
     }
 
     /// Demand of this process's requests and of all children.
@@ -188,7 +188,7 @@ impl<L> Entry<L> {
 
     /// Adds the cell's lock-free spends and denials to the demand estimate, and expires leases and sub-leases.
     pub(super) fn count_demand_and_expire(&mut self, shared: &mut Shared, now: BootTime) {
-        let new_demand = self.leases.new_spends().saturating_add(self.leases.cell().take_refused());
+        let new_demand = self.leases.new_spends().saturating_add(self.leases.cell().take_denied_tokens());
         self.count(new_demand, now);
         self.refreshed_at = now;
         shared.totals.stranded += self.children.expire(&mut self.leases, now);
@@ -196,7 +196,7 @@ impl<L> Entry<L> {
             self.empty_cell(now);
             shared.totals.returned += self.leases.expire(now);
             let report_cutoff = BootTime(now.0.saturating_sub(REPORT_EXPIRED_FOR.0));
-            self.leases.forget(report_cutoff);
+            self.leases.drop_expired_before(report_cutoff);
         }
     }
 
@@ -216,7 +216,7 @@ impl<L> Entry<L> {
     }
 
     /// Runs the key's due work, and returns its next step.
-    pub(super) fn run_due_work(&mut self, shared: &mut Shared, now: BootTime) -> Next {
+    pub(super) fn run_due_work(&mut self, shared: &mut Shared, now: BootTime) -> NextStep {
         self.count_demand_and_expire(shared, now);
         self.end_waits(shared, now);
         if self.in_flight.as_ref().is_some_and(|in_flight| in_flight.is_stale(now)) {
@@ -230,7 +230,7 @@ impl<L> Entry<L> {
         self.update_cell(shared, now);
         let remove = self.is_idle(now) && !ask;
         let due = self.next_due(shared, now).map(|due| BootTime(due.0.max(now.0.saturating_add(1))));
-        Next { ask, due, remove }
+        NextStep { ask, due, remove }
     }
 
     fn end_waits(&mut self, shared: &mut Shared, now: BootTime) {
@@ -286,7 +286,7 @@ impl<L> Entry<L> {
         let shortfall = self.shortfall(shared, now);
         if !self.waiters.is_empty() {
             let (need, to_lease) = self.waiters.wanted(self.leases.held(now));
-            let room = !shared.draining && !self.is_limit_outdated && self.leases.len() < LEASES_MAX;
+            let room = !shared.draining && !self.is_limit_outdated && self.leases.len() < HELD_LEASES_MAX;
             return Some((need, need.saturating_add(if room { shortfall.max(to_lease) } else { 0 })));
         }
         if shortfall > 0 && self.may_prefetch(shared, now) {
@@ -294,9 +294,9 @@ impl<L> Entry<L> {
         }
         // Spent tokens refill only once they are reported, so the end of a burst does not wait for the next interval.
         let ended = self.used_at > self.reported_at && now.since(self.used_at) >= shared.settings.idle;
-        // A used-up lease counts towards `LEASES_MAX` until it is reported.
-        let needs_room = self.leases.len() >= LEASES_MAX && self.leases.has_used_up();
-        let report = ended || needs_room || now.since(self.reported_at) >= self.report_every(shared);
+        // A used-up lease counts towards `HELD_LEASES_MAX` until it is reported.
+        let needs_room = self.leases.len() >= HELD_LEASES_MAX && self.leases.has_used_up();
+        let report = ended || needs_room || now.since(self.reported_at) >= self.report_interval(shared);
         let must_report =
             self.leases.has_urgent_report() || (report && self.leases.has_unacknowledged_usage());
         // Only one request can be in flight, so a report also requests the tokens that are wanted.
@@ -304,8 +304,8 @@ impl<L> Entry<L> {
         must_report.then_some((0, if may_piggyback { shortfall } else { 0 }))
     }
 
-    fn report_every(&self, shared: &Shared) -> Nanos {
-        shared.settings.report_every(self.is_supply_short, self.round_trip(shared))
+    fn report_interval(&self, shared: &Shared) -> Nanos {
+        shared.settings.report_interval(self.is_supply_short, self.round_trip(shared))
     }
 
     /// How many tokens to hold at this demand.
@@ -315,7 +315,7 @@ impl<L> Entry<L> {
         }
         let target = shared.settings.target(rate, self.round_trip(shared), !self.children.is_empty());
         let scarce = self.refills_slowly || now < self.scarce_until;
-        if scarce { target.min(self.owner_state.remaining / SCARCE_DIVISOR) } else { target }
+        if scarce { target.min(self.owner_state.remaining / SCARCE_LEASE_DIVISOR) } else { target }
     }
 
     /// Tokens needed to reach the target, not counting those that expire before a response could arrive. The first
@@ -351,7 +351,7 @@ impl<L> Entry<L> {
         !shared.draining
             && !self.is_limit_outdated
             && self.is_leasable
-            && self.leases.len() < LEASES_MAX
+            && self.leases.len() < HELD_LEASES_MAX
             && now >= self.earliest_prefetch(shared)
     }
 
@@ -375,12 +375,12 @@ impl<L> Entry<L> {
         self.leases.load_cell(now, low);
         let inside = self.leases.cell().tokens();
         let held = self.leases.held(now);
-        self.leases.cell().set_low(low(held.saturating_sub(inside), inside));
+        self.leases.cell().set_low_water(low(held.saturating_sub(inside), inside));
         let outside_cell = self.owner_state.remaining.saturating_add(held.saturating_sub(inside));
         self.leases.cell().set_estimate(outside_cell, self.owner_state.reset_at);
         // The cell stores only one time. It gets the retry time to report, and a timer clears it at
         // `denied_until`.
-        self.leases.cell().deny(if held == 0 && self.has_cached_denial(now) {
+        self.leases.cell().cache_denial(if held == 0 && self.has_cached_denial(now) {
             self.denial_retry_at()
         } else {
             BootTime(0)
@@ -410,7 +410,7 @@ impl<L> Entry<L> {
             slot: FallbackSlotRequest::NONE,
         };
         if self.gate_ends_at.is_some() && need == 0 {
-            self.refuse_until_answered(shared, now);
+            self.deny_until_answered(shared, now);
         }
         self.waiters.mark_in_request();
         self.gate_ends_at = None;
@@ -474,7 +474,10 @@ impl<L> Entry<L> {
             expires,
             self.waiters.paused_until(now),
             held.then(|| {
-                later(self.refreshed_at, shared.settings.idle_check_interval().min(self.report_every(shared)))
+                later(
+                    self.refreshed_at,
+                    shared.settings.idle_check_interval().min(self.report_interval(shared)),
+                )
             }),
         ]
         .into_iter()

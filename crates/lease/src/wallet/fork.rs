@@ -28,7 +28,8 @@ impl<L: Clone> Clone for Wallet<L> {
         let cell_allocator = cell_allocator.clone();
         let copied = |(&key, entry): (&Key, &Entry<L>)| {
             let mut entry = entry.clone();
-            entry.leases.set_cell_handle(cell_allocator.cells().hold(key).expect("every key has a cell"));
+            let copied_cell = cell_allocator.cells().hold(key).expect("every key has a cell");
+            entry.leases.set_cell_handle(copied_cell);
             (key, entry)
         };
         Self {

@@ -2,7 +2,8 @@
 //! cell.
 //!
 //! Invariant: for each lease, granted = spent + returned + sub-leased + held. Tokens loaded into the cell count as held
-//! until it is withdrawn. Totals only rise, except when tokens are put back before they were reported.
+//! until it is emptied (*withdrawn*). Totals only rise, except when tokens are put back before they were
+//! reported.
 
 use leasehold_model::BootTime;
 
@@ -309,7 +310,7 @@ impl Leases {
     }
 
     /// Removes leases that expired before `then`. Their owner has expired them too, reported or not.
-    pub(super) fn forget(&mut self, then: BootTime) {
+    pub(super) fn drop_expired_before(&mut self, then: BootTime) {
         let in_cell = self.in_cell.map(|(id, _)| id);
         self.all.retain(|lease| lease.deadline > then || Some(lease.id) == in_cell || lease.sub_leased > 0);
     }

@@ -8,8 +8,8 @@ use super::Wallet;
 use crate::{Generation, LeaseId};
 
 impl<L: Clone> Wallet<L> {
-    /// Pins tokens that were just taken from a cell, and returns their lease. `None`: they were reported
-    /// already.
+    /// Pins tokens that were just taken from a cell, and returns their lease. `from` identifies the filling of the
+    /// cell that they came from. `None`: they were reported already.
     pub fn pin(&mut self, key: Key, units: u64, from: Generation, now: BootTime) -> Option<LeaseId> {
         let entry = self.keys.get_mut(&key)?;
         entry.count_demand_and_expire(&mut self.shared, now);

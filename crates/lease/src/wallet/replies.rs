@@ -1,6 +1,6 @@
 //! A broker's reply cache, which makes its children's retries idempotent.
 //!
-//! Invariant: eviction is always safe; see [`broker`](super::broker).
+//! Invariant: eviction never over-admits. A retry then gets new tokens, and the first ones count as spent at expiry.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,14 +9,13 @@ use leasehold_model::{BootTime, Nanos, RequestId};
 use crate::{LIFETIME_MAX, LeaseReply};
 
 /// No request is retried for longer, because its lease would have expired.
-const KEPT: Nanos = LIFETIME_MAX;
+const REPLY_TTL: Nanos = LIFETIME_MAX;
 
 #[cfg_attr(test, derive(Clone, Hash))]
 #[derive(Debug, Default)]
 pub(super) struct Replies {
     by_id: BTreeMap<(u128, u64), LeaseReply>,
-    /// Insertion order, for eviction.
-    given: VecDeque<(BootTime, RequestId)>,
+    insertion_order: VecDeque<(BootTime, RequestId)>,
 }
 
 impl Replies {
@@ -29,8 +28,8 @@ impl Replies {
         if self.by_id.insert((id.session, id.seq), leased).is_some() {
             return;
         }
-        self.given.push_back((now, id));
-        while self.given.len() > max.max(1) {
+        self.insertion_order.push_back((now, id));
+        while self.insertion_order.len() > max.max(1) {
             self.forget_oldest();
         }
     }
@@ -44,14 +43,14 @@ impl Replies {
     }
 
     /// Drops expired responses.
-    pub(super) fn forget(&mut self, now: BootTime) {
-        while self.given.front().is_some_and(|&(given, _)| now.since(given) >= KEPT) {
+    pub(super) fn drop_expired(&mut self, now: BootTime) {
+        while self.insertion_order.front().is_some_and(|&(cached_at, _)| now.since(cached_at) >= REPLY_TTL) {
             self.forget_oldest();
         }
     }
 
     fn forget_oldest(&mut self) {
-        if let Some((_, id)) = self.given.pop_front() {
+        if let Some((_, id)) = self.insertion_order.pop_front() {
             self.by_id.remove(&(id.session, id.seq));
         }
     }

@@ -114,7 +114,7 @@ impl<L> Entry<L> {
         self.gate_ends_at = leased.gate.and(wait).map(|wait| after(decided_at, wait));
         if self.gate_ends_at.is_some() && self.earliest_prefetch(shared) <= now {
             // The round trip is so long that the next request must be sent now.
-            self.refuse_until_answered(shared, now);
+            self.deny_until_answered(shared, now);
         }
         self.prefetch_after = match refused {
             // The gate sets the time of the next request.
@@ -127,26 +127,28 @@ impl<L> Entry<L> {
     /// The earliest time for a prefetch. Under a gate, the request is timed to reach the owner as the gate ends.
     pub(super) fn earliest_prefetch(&self, shared: &Shared) -> BootTime {
         let one_way = self.round_trip(shared).0 / 2;
-        self.gate_ends_at.map_or(self.denied_until, |share| BootTime(share.0.saturating_sub(one_way)))
+        self.gate_ends_at.map_or(self.denied_until, |ends| BootTime(ends.0.saturating_sub(one_way)))
     }
 
     /// Keeps denying while the request for this holder's share is in flight. New checks would otherwise wait for tokens
     /// that are already promised.
-    pub(super) fn refuse_until_answered(&mut self, shared: &Shared, now: BootTime) {
+    pub(super) fn deny_until_answered(&mut self, shared: &Shared, now: BootTime) {
         let answered = now.0.saturating_add(self.round_trip(shared).0.saturating_mul(9) / 8);
         self.denied_until = BootTime(self.denied_until.0.max(answered));
     }
 
     fn serve(&mut self, leased: &LeaseReply, shared: &mut Shared, now: BootTime) {
         let mut sync = leased.sync;
-        let mut blocked = false;
+        let mut earlier_still_waits = false;
         self.empty_cell(now);
         for mut waiter in self.waiters.take_all() {
             let served = match waiter.requester {
                 Requester::Request(ticket) => {
-                    let answer = self.answer(&waiter, leased, &mut sync, blocked, now);
-                    let gives_up =
-                        waiter.is_in_request && !waiter.charges_directly && !shared.allows_partial_charges;
+                    let answer = self.answer(&waiter, leased, &mut sync, earlier_still_waits, now);
+                    // A multi-token request first tries for a lease, and only then has the owner charge it directly.
+                    let gives_up = waiter.is_in_sent_request
+                        && !waiter.charges_directly
+                        && !shared.allows_partial_charges;
                     let answer = answer.or_else(|| gives_up.then(|| self.denied(leased, now)));
                     // Only single-token requests retry, because each attempt of a larger one could waste a
                     // partial charge.
@@ -165,9 +167,9 @@ impl<L> Entry<L> {
                 }
             };
             if served.is_none() {
-                blocked = true;
-                waiter.charges_directly |= waiter.is_in_request;
-                waiter.is_in_request = false;
+                earlier_still_waits = true;
+                waiter.charges_directly |= waiter.is_in_sent_request;
+                waiter.is_in_sent_request = false;
                 self.waiters.push(waiter);
             }
         }
@@ -180,14 +182,14 @@ impl<L> Entry<L> {
         waiter: &Waiter,
         leased: &LeaseReply,
         sync: &mut u64,
-        blocked: bool,
+        earlier_still_waits: bool,
         now: BootTime,
     ) -> Option<Answer> {
-        if waiter.is_in_request && waiter.need == 0 {
+        if waiter.is_in_sent_request && waiter.need == 0 {
             let any = leased.remaining > 0 || self.leases.held(now) > 0;
             return Some(if any { self.admitted(TokenSource::Owner, now) } else { self.denied(leased, now) });
         }
-        if waiter.is_in_request && !waiter.charges_directly {
+        if waiter.is_in_sent_request && !waiter.charges_directly {
             if self.leases.spend(waiter.need, now) {
                 return Some(self.admitted(TokenSource::Lease, now));
             }
@@ -195,7 +197,7 @@ impl<L> Entry<L> {
             let enough = leased.remaining.saturating_add(self.leases.held(now)) >= waiter.need;
             return (!enough || leased.gate.is_some()).then(|| self.denied(leased, now));
         }
-        if waiter.is_in_request {
+        if waiter.is_in_sent_request {
             let part = waiter.need.min(*sync);
             if part == waiter.need || self.leases.spend(waiter.need - part, now) {
                 *sync -= part;
@@ -205,7 +207,7 @@ impl<L> Entry<L> {
             }
             return Some(self.denied(leased, now));
         }
-        if !blocked && self.spend(waiter.need, now) {
+        if !earlier_still_waits && self.spend(waiter.need, now) {
             return Some(self.admitted(TokenSource::Lease, now));
         }
         (self.has_cached_denial(now) && self.leases.held(now) == 0).then(|| self.cached_denial(now))
@@ -224,7 +226,7 @@ impl<L> Entry<L> {
         Answer::Denied { retry_after, reset_after: self.owner_state.reset_at.since(now), asked: true }
     }
 
-    /// The cached denial.
+    /// A denial for which the owner was not asked.
     pub(super) fn cached_denial(&self, now: BootTime) -> Answer {
         let retry_after = self.denial_retry_at().since(now);
         let reset_after = self.owner_state.reset_at.since(now).max(retry_after);
@@ -246,7 +248,7 @@ impl<L> Entry<L> {
             self.empty_cell(now);
             shared.totals.returned += self.leases.return_to_owner(remainder, now);
         }
-        // Topping up after every such request would use up `LEASES_MAX` on tiny leases.
+        // Topping up after every such request would use up `HELD_LEASES_MAX` on tiny leases.
         self.wants_prefetch = decision.allowed && self.shortfall(shared, now) > self.leases.held(now);
         // One refused large cost must not make the next check lease much of the limit.
         self.demand.add(if decision.allowed { cost } else { 1 }, now);

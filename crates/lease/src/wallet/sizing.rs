@@ -47,11 +47,11 @@ impl Default for Settings {
 }
 
 /// The most leases per key. At the bound, the holder requests only the tokens that it needs immediately.
-pub(super) const LEASES_MAX: usize = 8;
+pub(super) const HELD_LEASES_MAX: usize = 8;
 /// While tokens are scarce, a holder keeps at most this fraction (1/n) of what the owner has left.
-pub(super) const SCARCE_DIVISOR: u64 = 8;
+pub(super) const SCARCE_LEASE_DIVISOR: u64 = 8;
 /// How long tokens count as scarce after a sign of it.
-pub(super) const SCARCE_FOR: Nanos = Nanos::from_millis(250);
+pub(super) const SCARCITY_DURATION: Nanos = Nanos::from_millis(250);
 /// The longest period whose demand is leased ahead.
 const HORIZON_MAX: Nanos = Nanos::from_secs(1);
 /// The minimum delay before the first retry. It doubles with each further one.
@@ -72,12 +72,12 @@ impl Settings {
     /// The target balance right after a response: the demand over the horizon plus one round trip.
     pub(super) fn target(&self, rate: MilliRate, round_trip: Nanos, broker: bool) -> u64 {
         let horizon = self.horizon(round_trip, broker);
-        demand::units(rate, Nanos(horizon.0.saturating_add(round_trip.0)))
+        demand::tokens_during(rate, Nanos(horizon.0.saturating_add(round_trip.0)))
     }
 
     /// The balance at which more must be requested, for the response to arrive in time.
     pub(super) fn low_water(&self, rate: MilliRate, round_trip: Nanos) -> u64 {
-        demand::units(rate, Nanos(round_trip.0.saturating_mul(5) / 2))
+        demand::tokens_during(rate, Nanos(round_trip.0.saturating_mul(5) / 2))
     }
 
     /// The balance above which the excess over the target is returned.
@@ -92,7 +92,7 @@ impl Settings {
 
     /// How long a usage report may wait to be piggybacked on a request. Under scarcity that is only a few round trips,
     /// because tokens refill only once they are reported.
-    pub(super) fn report_every(&self, is_supply_short: bool, round_trip: Nanos) -> Nanos {
+    pub(super) fn report_interval(&self, is_supply_short: bool, round_trip: Nanos) -> Nanos {
         let half = |length: Nanos| (length.0 / 2).max(1);
         if !is_supply_short {
             return Nanos(half(self.lifetime));

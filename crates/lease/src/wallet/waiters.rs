@@ -34,7 +34,7 @@ pub(super) struct Waiter {
     pub(super) charges_directly: bool,
     pub(super) deadline: BootTime,
     /// Whether the request in flight includes it.
-    pub(super) is_in_request: bool,
+    pub(super) is_in_sent_request: bool,
     /// Set by its first provisional denial.
     pub(super) recall: Option<RecallWait>,
 }
@@ -113,7 +113,7 @@ impl Waiters {
     /// Marks all waiters as included in the request being sent.
     pub(super) fn mark_in_request(&mut self) {
         for waiter in &mut self.queue {
-            waiter.is_in_request = true;
+            waiter.is_in_sent_request = true;
         }
     }
 

@@ -233,7 +233,7 @@ mod tests {
     use crate::testing;
 
     fn record(id: u64, name: &str, standing: placement::NodeState) -> NodeRecord {
-        NodeRecord { standing, ..testing::record(id, name) }
+        NodeRecord { standing, ..testing::active_node(id, name) }
     }
 
     /// Asserts the node that a name resolves to, or the error.

@@ -31,7 +31,7 @@ pub(crate) struct EventRecorder<A> {
     core: Arc<Core<A>>,
     cluster: Option<ClusterWatch>,
     rules: watch::Receiver<RulesVersion>,
-    last: LastState,
+    detector: ChangeDetector,
 }
 
 /// A cluster node's subscriptions, and the last control state that it saw.
@@ -44,12 +44,13 @@ struct ClusterWatch {
 
 /// The state at the previous poll. Each method updates one part, and returns the events for the change.
 #[derive(Default)]
-struct LastState {
+struct ChangeDetector {
     ready: bool,
     reason: String,
     reloads_refused: u64,
     disk_full: bool,
     warnings: Vec<Warning>,
+    /// Detects when checks begin or cease to be answered by their failure mode.
     fallback: FallbackWatch,
 }
 
@@ -66,7 +67,7 @@ impl<A: NodeAuthority> EventRecorder<A> {
         };
         let mut rules = core.rules.changes();
         rules.mark_changed();
-        Self { core: Arc::clone(core), cluster, rules, last: LastState::default() }
+        Self { core: Arc::clone(core), cluster, rules, detector: ChangeDetector::default() }
     }
 
     /// Records until stopped.
@@ -118,24 +119,24 @@ impl<A: NodeAuthority> EventRecorder<A> {
     fn poll(&mut self) {
         if let Some(active) = self.core.rules.active() {
             self.core.traffic.note(clock::boot(), || {
-                let own = active.meters.tallies(&active.book);
-                self.core.metrics.sidecar_streams().reported_decisions.lock().added_to(own)
+                let own_verdicts_by_rule = active.meters.tallies(&active.book);
+                self.core.metrics.sidecar_streams().reported_decisions.lock().added_to(own_verdicts_by_rule)
             });
         }
         let readiness = self.core.readiness();
         let disk_full =
             self.cluster.as_ref().is_some_and(|cluster_watch| cluster_watch.cluster.gauges().log_full);
         let refused = self.core.metrics.reloads_refused();
-        let fallback = self.last.fallback.poll(self.core.metrics.degraded(), clock::boot());
+        let fallback = self.detector.fallback.poll(self.core.metrics.degraded(), clock::boot());
         let events = [
-            self.last.readiness(readiness),
-            self.last.disk(disk_full),
-            self.last.refused_reloads(refused),
+            self.detector.on_readiness(readiness),
+            self.detector.on_disk_full(disk_full),
+            self.detector.on_refused_reloads(refused),
             fallback,
         ];
         let warnings =
             self.cluster.as_ref().map(|cluster_watch| cluster_watch.cluster.warnings()).unwrap_or_default();
-        let new_warnings = self.last.new_warnings(warnings);
+        let new_warnings = self.detector.new_warnings(warnings);
         events.into_iter().flatten().chain(new_warnings).for_each(|event| self.record(event));
     }
 }
@@ -155,7 +156,7 @@ fn kind(warning: &Warning) -> EventKind {
     }
 }
 
-impl LastState {
+impl ChangeDetector {
     /// Returns an event for each new warning. The end of a warning is only logged.
     fn new_warnings(&mut self, current: Vec<Warning>) -> Vec<NewEvent> {
         let is_known = |warning: &&Warning| {
@@ -175,7 +176,7 @@ impl LastState {
         events
     }
 
-    fn readiness(&mut self, readiness: Readiness) -> Option<NewEvent> {
+    fn on_readiness(&mut self, readiness: Readiness) -> Option<NewEvent> {
         let (ready, reason) = match readiness {
             Readiness::Ready => (true, String::new()),
             Readiness::NotReady(reason) => (false, reason),
@@ -196,7 +197,7 @@ impl LastState {
         }
     }
 
-    fn disk(&mut self, full: bool) -> Option<NewEvent> {
+    fn on_disk_full(&mut self, full: bool) -> Option<NewEvent> {
         let was_full = std::mem::replace(&mut self.disk_full, full);
         match (was_full, full) {
             (false, true) => {
@@ -210,7 +211,7 @@ impl LastState {
         }
     }
 
-    fn refused_reloads(&mut self, refused: u64) -> Option<NewEvent> {
+    fn on_refused_reloads(&mut self, refused: u64) -> Option<NewEvent> {
         let before = std::mem::replace(&mut self.reloads_refused, refused);
         (refused > before).then(|| {
             let text = "rules were refused here; the old ones stay in force: GET /v1/rules says why";

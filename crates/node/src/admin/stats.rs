@@ -157,7 +157,7 @@ impl<A: NodeAuthority> Core<A> {
             over_limit,
             unavailable,
             state_hash: None,
-            degraded: self.key_bound.degraded(clock::boot()),
+            degraded: self.key_bound_alarm.degraded(clock::boot()),
         }
     }
 

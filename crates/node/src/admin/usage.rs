@@ -21,8 +21,8 @@ use leasehold_wire::proto::leasehold::v1 as pb;
 use crate::authority::NodeAuthority;
 use crate::clock;
 use crate::core::Core;
-use crate::lease_service::printable;
-use crate::rules::Active;
+use crate::lease_service::printable_name;
+use crate::rules::ActiveRules;
 use merge::merge_top_keys;
 
 impl<A: NodeAuthority> Core<A> {
@@ -52,7 +52,7 @@ impl<A: NodeAuthority> Core<A> {
             let reply =
                 response.answer.and_then(|answer| EdgeNamesReply::decode(answer).ok()).unwrap_or_default();
             for (edge, name) in reply.0 {
-                known.entry(edge).or_insert_with(|| printable(&name));
+                known.entry(edge).or_insert_with(|| printable_name(&name));
             }
         }
         known
@@ -115,7 +115,7 @@ pub(crate) fn register_query_handler<A: NodeAuthority>(cluster: &Cluster, core: 
     });
 }
 
-fn domain_names(active: &Active) -> BTreeMap<TenantId, String> {
+fn domain_names(active: &ActiveRules) -> BTreeMap<TenantId, String> {
     let domains = active.book.domains.values();
     domains.map(|domain| (domain.secret.tenant(), domain.name.to_string())).collect()
 }

@@ -111,7 +111,7 @@ impl Upstream for NodeUpstream {
                 let ids: Vec<_> = requests.iter().map(|ask| ask.id).collect();
                 let sent = clock::boot();
                 let replies =
-                    cluster.propose(batch(requests, settled), deadline).await.map_err(to_propose_error);
+                    cluster.propose(shard_batch(requests, settled), deadline).await.map_err(to_propose_error);
                 if replies.is_ok() {
                     shared.record_round_trip(clock::boot().since(sent));
                 }
@@ -189,7 +189,7 @@ impl Shared {
 }
 
 /// Builds the batch for one shard's requests.
-fn batch(requests: Vec<UpstreamRequest>, settled: Settled) -> Batch {
+fn shard_batch(requests: Vec<UpstreamRequest>, settled: Settled) -> Batch {
     let mut batch = Batch { settled: vec![settled], ..Batch::default() };
     for UpstreamRequest { id, spec, ask, .. } in requests {
         let limit = batch.limits.iter().position(|known| *known == *spec).unwrap_or_else(|| {

@@ -34,7 +34,7 @@ const EXIT_FATAL: i32 = 70;
 const KEEP_ENTRIES_DIVISOR: u64 = 4;
 
 /// Everything that is read or generated before a port opens.
-pub(crate) struct Prepared {
+pub(crate) struct StartupInputs {
     pub(crate) initial_rules: ConfiguredRules,
     /// With `--follow-rules`, the task that proposes changes of the rule files.
     pub(crate) rule_file_sync: Option<Arc<RuleFileSync>>,
@@ -49,11 +49,11 @@ pub(crate) struct Prepared {
 }
 
 /// Reads what a node of a cluster needs. Blocks on the disk.
-pub(crate) fn prepare(
+pub(crate) fn read_startup_inputs(
     config: &Config,
     cluster: &ClusterConfig,
     options: StartOptions,
-) -> Result<Prepared, StartError> {
+) -> Result<StartupInputs, StartError> {
     let secret = random_secret()?;
     let (source, rule_cache) = (options.source(config), RuleCache::in_directory(&cluster.data));
     if options.follow_rules && config.rules.is_none() {
@@ -76,7 +76,7 @@ pub(crate) fn prepare(
     }
     let edge = EdgeId(u128::from_be_bytes(random("generating a sidecar id")?));
     let cached_rules = rule_cache.read(&secret).map(Arc::new);
-    Ok(Prepared {
+    Ok(StartupInputs {
         initial_rules,
         rule_file_sync,
         node,
@@ -93,32 +93,32 @@ pub(crate) fn prepare(
 pub(crate) fn member_config(
     config: &Config,
     cluster: &ClusterConfig,
-    prepared: &Prepared,
+    inputs: &StartupInputs,
     clients: SocketAddr,
 ) -> leasehold_cluster::ClusterConfig {
     leasehold_cluster::ClusterConfig {
         name: cluster.name.clone(),
-        node: prepared.node.clone(),
+        node: inputs.node.clone(),
         data: cluster.data.clone(),
         seeds: cluster.seeds.clone(),
         peers_listen: cluster.peers.listen,
         peers_advertise: cluster.peers.advertise.clone(),
         gossip_listen: cluster.gossip.listen,
         gossip_advertise: cluster.gossip.advertise,
-        clients_advertise: clients_advertise(cluster, &prepared.node, clients),
+        clients_advertise: clients_advertise(cluster, &inputs.node, clients),
         credentials: None,
-        gossip_key: prepared.gossip_key.clone(),
-        gossip_key_other: prepared.gossip_key_other.clone(),
+        gossip_key: inputs.gossip_key.clone(),
+        gossip_key_other: inputs.gossip_key_other.clone(),
         zone: cluster.zone.clone(),
         region: cluster.region.clone(),
         delays: cluster.delays.clone(),
         weight: cluster.weight,
         shards: cluster.shards,
         replicas: cluster.replicas,
-        rules: if prepared.rule_file_sync.is_some() {
+        rules: if inputs.rule_file_sync.is_some() {
             Vec::new()
         } else {
-            prepared.initial_rules.texts().to_vec()
+            inputs.initial_rules.texts().to_vec()
         },
         replace_after: Duration::from_secs(cluster.replace_after_seconds),
         bounds: shard_bounds(&config.counters),
@@ -134,27 +134,27 @@ pub(crate) fn member_config(
 pub(crate) fn core(
     config: &Config,
     name: &str,
-    prepared: &Prepared,
+    inputs: &StartupInputs,
     cluster: leasehold_cluster::Cluster,
 ) -> (Core<ClusterAuthority>, Arc<ClusterRules>) {
     let request_timeout = Duration::from_millis(config.intake.request_timeout_ms);
     let authority = ClusterAuthority::new(cluster.clone(), request_timeout);
     let leases = config.cluster.as_ref().is_some_and(|cluster| cluster.leases);
-    let authority = if leases { authority.with_leases(prepared.edge) } else { authority };
+    let authority = if leases { authority.with_leases(inputs.edge) } else { authority };
     let metrics = Arc::new(Metrics::for_cluster(cluster.clone(), authority.leases().cloned()));
     let default_domain = config.authorize.domain.clone();
-    let secret = prepared.secret.clone();
+    let secret = inputs.secret.clone();
     let region = config.cluster.as_ref().map(|cluster| cluster.region.clone()).unwrap_or_default();
     let rules = ClusterRules::new(name, secret, Arc::clone(&metrics), default_domain, region);
-    let rules = Arc::new(rules.with_cache(prepared.rule_cache.clone(), prepared.cached_rules.clone()));
-    if let Some(rule_file_sync) = &prepared.rule_file_sync {
+    let rules = Arc::new(rules.with_cache(inputs.rule_cache.clone(), inputs.cached_rules.clone()));
+    if let Some(rule_file_sync) = &inputs.rule_file_sync {
         rules.rule_file_sync.get_or_init(|| Arc::clone(rule_file_sync));
     }
     let rule_store = RuleStore::Cluster { rules: Arc::clone(&rules), cluster };
     let demands_max = demands_max(shard_bounds(&config.counters));
     let top_keys = TopKeys::new(config.admin.show_key_values);
     let core = Core::new(rule_store, authority, metrics, top_keys, demands_max);
-    core.edge_names.insert(prepared.edge, &format!("node {}", prepared.node));
+    core.edge_names.insert(inputs.edge, &format!("node {}", inputs.node));
     (core, rules)
 }
 
@@ -162,12 +162,12 @@ pub(crate) fn core(
 pub(crate) fn node_info(
     config: &Config,
     section: &ClusterConfig,
-    prepared: &Prepared,
+    inputs: &StartupInputs,
     cluster: &leasehold_cluster::Cluster,
 ) -> NodeInfo {
     NodeInfo {
         node: cluster.node().0,
-        name: prepared.node.clone(),
+        name: inputs.node.clone(),
         region: section.region.clone(),
         allows_reset: config.http.reset,
     }

@@ -14,7 +14,7 @@ use leasehold_limit::KeySecret;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::exit_on_fatal_error;
-use super::{StartError, demands_max, random, secret, shard_bounds};
+use super::{StartError, demands_max, load_key_secret, random, shard_bounds};
 use crate::authority::ClusterAuthority;
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
@@ -111,10 +111,12 @@ pub(crate) fn core(
     store: Cluster,
     stored_secret: KeySecret,
 ) -> Result<(Core<ClusterAuthority>, Arc<FileRules>), StartError> {
-    let secret = config.key_secret_file.as_deref().map_or(Ok(stored_secret), |path| secret(Some(path)))?;
+    let secret =
+        config.key_secret_file.as_deref().map_or(Ok(stored_secret), |path| load_key_secret(Some(path)))?;
     let metrics = Arc::new(Metrics::for_cluster(store.clone(), None));
     let domain = config.authorize.domain.clone();
-    let rules = Arc::new(FileRules::resume(source, secret, Arc::clone(&metrics), domain, Some(data))?);
+    let rules =
+        Arc::new(FileRules::load_with_data_dir(source, secret, Arc::clone(&metrics), domain, Some(data))?);
     let authority = ClusterAuthority::new(store, Duration::from_millis(config.intake.request_timeout_ms));
     let (rule_store, top_keys) =
         (RuleStore::Files(Arc::clone(&rules)), TopKeys::new(config.admin.show_key_values));

@@ -33,9 +33,9 @@ pub enum RuleSource {
 impl StartOptions {
     /// Blocks on the disk.
     pub(crate) fn source(&self, config: &Config) -> Source {
-        match (self.rule_source, Source::at(config.rules.as_deref())) {
+        match (self.rule_source, Source::path_or_built_in(config.rules.as_deref())) {
             (RuleSource::Pushed, _) => Source::Pushed,
-            (RuleSource::Tree, Source::Folder(folder)) => Source::Tree(folder),
+            (RuleSource::Tree, Source::Folder(folder)) => Source::RecursiveFolder(folder),
             (_, source) => source,
         }
     }

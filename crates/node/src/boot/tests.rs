@@ -7,7 +7,7 @@ fn check(text: &str, expected: Result<(), &str>) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("secret");
     std::fs::write(&path, text).expect("written");
-    match (secret(Some(&path)), expected) {
+    match (load_key_secret(Some(&path)), expected) {
         (Ok(_), Ok(())) => {}
         (Err(StartError::Secret { message, .. }), Err(expected)) => {
             assert!(message.contains(expected), "{text:?}: {message}");
@@ -31,7 +31,7 @@ fn keys_are_stable_across_restarts_only_with_a_configured_secret() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("secret");
     std::fs::write(&path, "00112233445566778899aabbccddeeff").expect("written");
-    let tenant = |path| secret(path).expect("a secret").tenant("d");
+    let tenant = |path| load_key_secret(path).expect("a secret").tenant("d");
     assert_eq!(tenant(Some(&path)), tenant(Some(&path)));
     assert_ne!(tenant(None), tenant(None));
 }
@@ -56,18 +56,18 @@ fn the_default_configuration_matches_the_default_listener_limits() {
 #[test]
 fn a_missing_rule_file_is_named_in_the_error() {
     let config = Config { rules: Some("no/such/rules.yaml".into()), ..Config::default() };
-    let error = core(&config, StartOptions::default()).expect_err("no rules").to_string();
+    let error = build_standalone_core(&config, StartOptions::default()).expect_err("no rules").to_string();
     assert!(error.starts_with("reading rules from no/such/rules.yaml: "), "{error}");
 }
 
 #[test]
 fn a_secret_is_read_only_from_a_regular_file() {
-    let error = secret(Some(Path::new("/dev/zero"))).expect_err("a device").to_string();
+    let error = load_key_secret(Some(Path::new("/dev/zero"))).expect_err("a device").to_string();
     assert!(error.contains("/dev/zero") && error.contains("not a regular file"), "{error}");
 }
 
 #[test]
 fn a_request_may_charge_every_rule_of_the_largest_domain() {
-    let items_max = usize::try_from(shard_bounds(&CountersConfig::default()).items_max).expect("small");
-    assert!(leasehold_limit::rules::RULES_MAX <= items_max);
+    let demands_max = usize::try_from(shard_bounds(&CountersConfig::default()).items_max).expect("small");
+    assert!(leasehold_limit::rules::RULES_MAX <= demands_max);
 }

@@ -1,8 +1,8 @@
 //! Parses and validates a configuration. An error has the line, the field and a fix.
 
 use leasehold_service::config::read::{
-    FieldError, ListenerLocation, Located, Location, addresses_conflict, check_listener, expand, location,
-    locations, parse,
+    FieldError, ListenerLocation, Located, Location, addresses_conflict, check_listener,
+    expand as expand_env_vars, location, locations, parse,
 };
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -12,8 +12,9 @@ use super::{ClusterConfig, Config, ConfigError, CountersConfig};
 /// Inline, so that the deserializers are compiled in the calling crate, which is not optimised. They are a megabyte of code.
 #[inline]
 pub(super) fn config(file: &str, text: &str) -> Result<Config, ConfigError> {
-    let text = &expand(file, text)?;
-    let mut config = parse(file, text, "rules: rules.yaml")?;
+    let text = &expand_env_vars(file, text)?;
+    let example_field = "rules: rules.yaml";
+    let mut config = parse(file, text, example_field)?;
     let locations = Locations::find(text);
     check(&config, &locations).map_err(|error| error.in_file(file))?;
     if let Some(cluster) = &config.cluster {

@@ -8,10 +8,12 @@ use super::*;
 use crate::authority::LocalAuthority;
 use crate::metrics::Totals;
 use crate::rules::{FileRules, Source};
-use crate::testing::Log;
+use crate::testing::CapturedLog;
+
+const DEMANDS_MAX: usize = 256;
 
 /// A node with room for this many counters.
-fn core(keys: u32, rules: &str) -> Core<LocalAuthority> {
+fn standalone_core(keys: u32, rules: &str) -> Core<LocalAuthority> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("rules.yaml");
     std::fs::write(&path, rules).expect("written");
@@ -24,7 +26,7 @@ fn core(keys: u32, rules: &str) -> Core<LocalAuthority> {
         LocalAuthority::new(bounds),
         metrics,
         TopKeys::new(true),
-        256,
+        DEMANDS_MAX,
     )
 }
 
@@ -39,7 +41,8 @@ async fn check(core: &Core<LocalAuthority>, request: &Request<'_>) -> Verdict {
 }
 
 fn assert_metric(core: &Core<LocalAuthority>, line: &str) {
-    let page = core.metrics.page(0, 0);
+    let (stored_keys, evicted_keys) = (0, 0);
+    let page = core.metrics.page(stored_keys, evicted_keys);
     assert!(page.contains(line), "{line} is not in {page}");
 }
 
@@ -47,7 +50,7 @@ const ONE_PER_USER_A_DAY: &str = "{domain: d, limits: [{name: a, per: [user], li
 
 #[tokio::test]
 async fn checks_are_counted_and_peeks_are_not() {
-    let core = core(10, ONE_PER_USER_A_DAY);
+    let core = standalone_core(10, ONE_PER_USER_A_DAY);
     for (cost, verdict) in [(0, Verdict::Allowed), (1, Verdict::Allowed), (1, Verdict::OverLimit)] {
         assert_eq!(check(&core, &request(&[("user", "u")], cost)).await, verdict);
     }
@@ -61,7 +64,8 @@ async fn a_failure_mode_answer_is_counted_as_degraded() {
         let rules = format!(
             "{{domain: d, limits: [{{name: a, per: [user], limit: 10/day, on_unavailable: {on_unavailable}}}]}}"
         );
-        let core = core(1, &rules);
+        // The second user's counter exceeds the key bound, so the failure mode decides.
+        let core = standalone_core(1, &rules);
         for user in ["first", "second"] {
             check(&core, &request(&[("user", user)], 1)).await;
         }
@@ -74,7 +78,7 @@ async fn a_failure_mode_answer_is_counted_as_degraded() {
 
 #[tokio::test]
 async fn shadow_denials_are_counted() {
-    let core = core(10, "{domain: d, limits: [{name: a, limit: 1/day, shadow: true}]}");
+    let core = standalone_core(10, "{domain: d, limits: [{name: a, limit: 1/day, shadow: true}]}");
     for _ in 0..3 {
         assert_eq!(check(&core, &request(&[], 1)).await, Verdict::Allowed);
     }
@@ -86,7 +90,7 @@ async fn shadow_denials_are_counted() {
 
 #[tokio::test]
 async fn a_rule_named_override_is_counted_apart_from_overrides() {
-    let core = core(10, "{domain: d, limits: [{name: override, limit: 10/day}]}");
+    let core = standalone_core(10, "{domain: d, limits: [{name: override, limit: 10/day}]}");
     let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 2, Nanos::from_secs(86_400));
     let mut overridden = request(&[], 1);
     overridden.descriptors[0].limit_override = Some(limit.expect("valid"));
@@ -108,18 +112,24 @@ async fn a_node_without_rules_reports_the_reason() {
         Arc::new(RulesInForce::without_rules("nowhere".to_owned(), secret, Arc::clone(&metrics), None));
     let readiness_gate = Arc::new(ReadinessGate::closed("waiting for the seed nodes"));
     let (top_keys, key_limit_log) = (Arc::new(TopKeys::new(false)), KeyLimitLog::default());
-    let host =
-        EngineHost { rules, metrics, readiness_gate, top_keys, key_limit_log, key_bound: Arc::default() };
+    let host = EngineHost {
+        rules,
+        metrics,
+        readiness_gate,
+        top_keys,
+        key_limit_log,
+        key_bound_alarm: Arc::default(),
+    };
     let authority = Arc::new(LocalAuthority::new(Bounds::default()));
-    let answered = Engine::new(host, authority, 256).check(&request(&[], 1), None).await;
+    let answered = Engine::new(host, authority, DEMANDS_MAX).check(&request(&[], 1), None).await;
     let Err(CheckError::Overloaded { reason, .. }) = answered else { panic!("{answered:?}") };
     assert_eq!(reason, "waiting for the seed nodes");
 }
 
 #[tokio::test]
 async fn a_request_leaves_a_trace_without_its_attributes_values() {
-    let log = Log::capture();
-    let core = core(10, ONE_PER_USER_A_DAY);
+    let log = CapturedLog::capture();
+    let core = standalone_core(10, ONE_PER_USER_A_DAY);
     check(&core, &request(&[("user", "secret")], 1)).await;
     let text = log.text();
     for part in ["TRACE", "decided", "domain=\"d\"", "verdict=Allowed", "matched=1"] {

@@ -14,7 +14,7 @@ use leasehold_model::TenantId;
 use leasehold_wire::lease::RequestBatch;
 use tonic::Status;
 
-use crate::rules::Active;
+use crate::rules::ActiveRules;
 
 /// The domains that one sidecar stream may use.
 #[derive(Clone, Debug, Default)]
@@ -48,7 +48,11 @@ impl AllowedDomains {
     ///
     /// # Errors
     /// The status that ends the stream. It lists the allowed domains.
-    pub(super) fn check(&self, requests: &RequestBatch, active: Option<&Arc<Active>>) -> Result<(), Status> {
+    pub(super) fn check(
+        &self,
+        requests: &RequestBatch,
+        active: Option<&Arc<ActiveRules>>,
+    ) -> Result<(), Status> {
         let Some(caller) = &self.caller else { return Ok(()) };
         let other = requests.limits.iter().position(|limit| !self.tenants.contains(&limit.spec.tenant));
         let Some(index) = other else { return Ok(()) };

@@ -86,7 +86,7 @@ impl SubLeaser for Broker {
         self.leases.as_ref().map_or_else(Vec::new, |leases| leases.notify(notice))
     }
 
-    fn settled(&self, settled: Settled) {
+    fn acknowledge(&self, settled: Settled) {
         if let Some(leases) = &self.leases {
             leases.child_settled(settled);
         }

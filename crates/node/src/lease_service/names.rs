@@ -40,7 +40,7 @@ impl EdgeNames {
     pub(crate) fn insert(&self, edge: EdgeId, name: &str) {
         let mut names = self.0.lock();
         let entry = names.entry(edge).or_insert_with(|| Entry { name: String::new(), streams: 0 });
-        entry.name = printable(name);
+        entry.name = printable_name(name);
         entry.streams += 1;
     }
 
@@ -62,7 +62,7 @@ impl Drop for Registration {
 }
 
 /// Truncates an untrusted name, and replaces everything but printable ASCII with `?`.
-pub(crate) fn printable(name: &str) -> String {
+pub(crate) fn printable_name(name: &str) -> String {
     let shown = |c: char| if c.is_ascii_graphic() || c == ' ' { c } else { '?' };
     name.trim().chars().take(CHARS_MAX).map(shown).collect()
 }
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_name_is_sanitized_and_truncated() {
-        assert_eq!(printable(" a\x1b[2J\u{202e}b\n "), "a?[2J?b");
-        assert_eq!(printable(&"x".repeat(300)).len(), CHARS_MAX);
+        assert_eq!(printable_name(" a\x1b[2J\u{202e}b\n "), "a?[2J?b");
+        assert_eq!(printable_name(&"x".repeat(300)).len(), CHARS_MAX);
     }
 }

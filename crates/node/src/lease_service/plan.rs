@@ -46,7 +46,7 @@ impl Work {
 }
 
 /// The inputs of planning other than the message.
-pub(super) struct Context<'a> {
+pub(super) struct PlanContext<'a> {
     pub(super) edge: EdgeId,
     pub(super) shards: Option<Shards>,
     /// Whether sidecars may reset counters.
@@ -58,9 +58,9 @@ pub(super) struct Context<'a> {
 
 /// For each session, the sequence number below which the sidecar will retry nothing.
 #[derive(Debug, Default)]
-pub(super) struct Sessions(BTreeMap<u128, u64>);
+pub(super) struct SettledSessions(BTreeMap<u128, u64>);
 
-impl Sessions {
+impl SettledSessions {
     pub(super) fn acknowledge(&mut self, settled: Settled) {
         if self.0.len() >= SESSIONS_MAX && !self.0.contains_key(&settled.session) {
             self.0.clear();
@@ -74,11 +74,11 @@ impl Sessions {
     }
 }
 
-/// The arguments of [`Owners::check_locally`](super::Owners::check_locally), if that may decide the request.
+/// The limit and demand of a check on one counter, if this node may try to answer it from memory.
 pub(super) fn as_single_counter_check<'a>(
     ask: &BatchedRequest,
     limits: &'a [RequestedLimit],
-    sessions: &Sessions,
+    sessions: &SettledSessions,
 ) -> Option<(&'a LimitSpec, Demand)> {
     let RequestKind::Acquire(demands) = &ask.what else { return None };
     let [demand] = demands[..] else { return None };
@@ -91,8 +91,8 @@ pub(super) fn as_single_counter_check<'a>(
 /// Returns the work items of a message, and the responses that need no work.
 pub(super) fn plan(
     asks: RequestBatch,
-    sessions: &Sessions,
-    context: &Context<'_>,
+    sessions: &SettledSessions,
+    context: &PlanContext<'_>,
 ) -> (Vec<Work>, Vec<Answer>) {
     let RequestBatch { limits, asks, settled: _ } = asks;
     let mut planner = Planner { limits: &limits, sessions, context, leases: BTreeMap::new() };
@@ -115,8 +115,8 @@ type Planned = Result<Option<Work>, Refusal>;
 
 struct Planner<'a> {
     limits: &'a [RequestedLimit],
-    sessions: &'a Sessions,
-    context: &'a Context<'a>,
+    sessions: &'a SettledSessions,
+    context: &'a PlanContext<'a>,
     leases: BTreeMap<ShardId, ShardBatch>,
 }
 

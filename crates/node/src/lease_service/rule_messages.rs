@@ -10,12 +10,12 @@ use leasehold_wire::lease::{DomainRules, RULES_PER_MESSAGE_BYTES_MAX, RuleSet, S
 
 use super::HomeShards;
 use super::allowed_domains::AllowedDomains;
-use crate::rules::Active;
+use crate::rules::ActiveRules;
 
 /// A cursor over the messages of one rule set.
 #[derive(Debug)]
 pub(super) struct RuleMessages {
-    active: Arc<Active>,
+    active: Arc<ActiveRules>,
     /// Identifies the root secret that the domains' secrets are derived from.
     origin: [u8; 16],
     home: HomeShards,
@@ -29,7 +29,7 @@ pub(super) struct RuleMessages {
 
 impl RuleMessages {
     pub(super) fn new(
-        active: Arc<Active>,
+        active: Arc<ActiveRules>,
         secret: &KeySecret,
         home: HomeShards,
         allowed_domains: AllowedDomains,

@@ -30,7 +30,7 @@ use tracing::Instrument as _;
 use crate::clock;
 
 use super::allowed_domains::AllowedDomains;
-use super::plan::{Context, Sessions, Work, as_single_counter_check, plan};
+use super::plan::{PlanContext, SettledSessions, Work, as_single_counter_check, plan};
 use super::redirector::Redirector;
 use super::relay::NOTICES_MAX;
 use super::rule_messages::RuleMessages;
@@ -39,7 +39,7 @@ use super::{IN_FLIGHT_PER_STREAM_MAX, Owners, Shared, SubLeaser, TIMEOUT_MAX};
 
 /// How long a stream stays open after shutdown begins, so that its requests are answered.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The total [`weight`] of one message of responses, far below a sidecar's limit on message size.
+/// The responses plus their per-counter results in one message. It stays far below a sidecar's limit on message size.
 const MESSAGE_WEIGHT_MAX: usize = 8 << 10;
 
 /// Caps a key's sample count in one report: more than any sidecar can serve, and low enough that sums do not overflow.
@@ -74,7 +74,7 @@ pub(super) struct SidecarStream<O, L> {
     shared: Arc<Shared<O, L>>,
     allowed_domains: AllowedDomains,
     edge: EdgeId,
-    sessions: Sessions,
+    sessions: SettledSessions,
     /// Rewrites requests for a global counter to a region's copy or share of it.
     redirector: Redirector,
     /// The sidecar's protocol version. Each `*_LEVEL` is the first version with that feature.
@@ -113,7 +113,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
             shared,
             allowed_domains,
             edge: hello.edge,
-            sessions: Sessions::default(),
+            sessions: SettledSessions::default(),
             redirector: Redirector::default(),
             level: hello.feature_level,
             role,
@@ -244,7 +244,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         }
         for settled in &asks.settled {
             self.sessions.acknowledge(*settled);
-            self.shared.sub_leaser.settled(*settled);
+            self.shared.sub_leaser.acknowledge(*settled);
         }
         let count = asks.asks.len();
         if self.pending + count > IN_FLIGHT_PER_STREAM_MAX {
@@ -282,7 +282,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
 
     fn start_work(&mut self, asks: RequestBatch, permits: Arc<OwnedSemaphorePermit>) {
         let shared = Arc::clone(&self.shared);
-        let context = Context {
+        let context = PlanContext {
             edge: self.edge,
             shards: shared.owners.shards(),
             allows_reset: shared.node_info.allows_reset,

@@ -19,7 +19,7 @@ pub(crate) trait SubLeaser: Send + Sync + 'static {
     fn sub_lease(&self, ask: SubLeaseRequest, deadline: Instant) -> impl Future<Output = Outcome> + Send;
 
     /// Records that a session will retry no request below a sequence number.
-    fn settled(&self, settled: Settled);
+    fn acknowledge(&self, settled: Settled);
 
     /// Applies a notice to the node's own leases, and returns the recalls of their sub-leases.
     fn notify(&self, notice: Notice) -> Vec<Notice>;
@@ -47,7 +47,7 @@ impl SubLeaser for NoSubLeases {
         Outcome::Unanswered(leasehold_wire::lease::UndecidedReason::Unreachable)
     }
 
-    fn settled(&self, _: Settled) {}
+    fn acknowledge(&self, _: Settled) {}
 
     fn notify(&self, _: Notice) -> Vec<Notice> {
         Vec::new()

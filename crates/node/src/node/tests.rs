@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use super::*;
 use crate::config::DevOptions;
-use crate::testing::Log;
+use crate::testing::CapturedLog;
 
 /// The built-in examples on ports of their own.
 async fn start_dev_node() -> Node {
@@ -56,7 +56,7 @@ async fn the_example_rules_let_five_logins_a_minute_pass() {
 
 #[tokio::test]
 async fn a_non_loopback_plaintext_listener_logs_a_warning() {
-    let log = Log::capture();
+    let log = CapturedLog::capture();
     let at = |address| Some(SocketAddr::from((address, 0)));
     let options = DevOptions { rules: None, clients: at([0, 0, 0, 0]), admin: at([127, 0, 0, 1]) };
     let node = Node::start(Config::dev(options)).await.expect("it starts");
@@ -110,7 +110,7 @@ async fn a_hung_request_does_not_block_shutdown() {
     let request = "POST /v1/check HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\ncontent-length: 10\r\n\r\n";
     stuck.write_all(request.as_bytes()).await.expect("it reads");
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let log = Log::capture();
+    let log = CapturedLog::capture();
     assert!(!node.drain().await, "cut off, and said to have finished");
     assert!(log.text().contains("cut_off=1"), "{}", log.text());
     let mut rest = Vec::new();
@@ -163,8 +163,11 @@ async fn every_decision_in_process_is_taken() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("rules.yaml");
     std::fs::write(&path, text).expect("written");
-    let (core, _) = boot::core(&Config { rules: Some(path), ..Config::default() }, StartOptions::default())
-        .expect("valid");
+    let (core, _) = boot::build_standalone_core(
+        &Config { rules: Some(path), ..Config::default() },
+        StartOptions::default(),
+    )
+    .expect("valid");
     let users: Vec<_> = (0..10_000).map(|user| format!("user-{user}")).collect();
     let (rounds, allowed) =
         (if option_env!("LEASEHOLD_NIGHTLY").is_none() { 1 } else { 100 }, AtomicUsize::new(0));

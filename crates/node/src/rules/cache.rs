@@ -11,7 +11,7 @@ use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleBook, join_documents};
 use leasehold_model::RulesVersion;
 
-use super::{atomic_file, domains};
+use super::{atomic_file, parse_domains};
 use crate::files::read_text;
 
 /// The same size limit as for a sidecar's rules. A larger file is ignored.
@@ -39,7 +39,7 @@ impl RuleCache {
             Ok(text) if text.is_empty() => return None,
             read => read.ok(),
         };
-        let domains = text.and_then(|text| domains([(name.clone(), &*text)].into_iter(), secret).ok());
+        let domains = text.and_then(|text| parse_domains([(name.clone(), &*text)].into_iter(), secret).ok());
         let book = domains.and_then(|domains| RuleBook::new(RulesVersion(0), domains).ok());
         if book.is_none() {
             tracing::warn!(path = name, "ignoring the unreadable rule cache");

@@ -13,7 +13,7 @@ use leasehold_model::RulesVersion;
 use tokio::sync::watch;
 
 use super::source::{RuleFile, Source};
-use super::{Active, LoadError, RuleCache, RuleFileSync, RulesInForce, domains};
+use super::{ActiveRules, LoadError, RuleCache, RuleFileSync, RulesInForce, parse_domains};
 use crate::metrics::Metrics;
 
 /// The rules of a node in a cluster.
@@ -61,7 +61,7 @@ impl ClusterRules {
     pub(crate) fn with_cache(self, cache: RuleCache, cached: Option<Arc<RuleBook>>) -> Self {
         if let Some(book) = cached {
             let meters = self.in_force.metrics.meters(&book);
-            self.in_force.cached.get_or_init(|| Arc::new(Active { book, meters, region: None }));
+            self.in_force.cached.get_or_init(|| Arc::new(ActiveRules { book, meters, region: None }));
         }
         Self { cache: Some(cache), ..self }
     }
@@ -124,7 +124,7 @@ impl ConfiguredRules {
 
     pub(super) fn parse(files: &[RuleFile], secret: &KeySecret) -> Result<Self, Vec<RuleError>> {
         let texts = files.iter().map(|file| (file.path.display().to_string(), &*file.text));
-        let book = domains(texts, secret).and_then(|domains| RuleBook::new(RulesVersion(0), domains));
+        let book = parse_domains(texts, secret).and_then(|domains| RuleBook::new(RulesVersion(0), domains));
         let domains = book?.domains;
         Ok(Self(
             domains
@@ -153,7 +153,7 @@ impl ConfiguredRules {
 
     /// The changes that add the missing domains. Each is conditional on the version, so it never follows an operator's
     /// change.
-    pub(crate) fn missing(&self, control: &Control) -> Vec<RulesChange> {
+    pub(crate) fn changes_for_missing_domains(&self, control: &Control) -> Vec<RulesChange> {
         if self.unsupported_by(control).is_some() {
             return Vec::new();
         }

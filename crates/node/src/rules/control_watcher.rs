@@ -78,7 +78,7 @@ impl ControlWatcher {
         }
         let missing = match &*self.cluster.phase().borrow() {
             Phase::Member(control) if self.initial.are_still_being_added(control) => {
-                self.initial.missing(control)
+                self.initial.changes_for_missing_domains(control)
             }
             Phase::Member(_) | Phase::Waiting(_) => Vec::new(),
         };
@@ -132,6 +132,7 @@ impl ControlWatcher {
         }
         // Parsing all rules is slow. A panic in the task is logged.
         drop(leasehold_task::spawn_blocking(move || rules.activate_from(&control)).await);
+        // Gossip tells the other nodes which version this one uses.
         self.cluster.set_rules(self.rules.in_force().version());
     }
 

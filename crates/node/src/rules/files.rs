@@ -71,11 +71,11 @@ impl FileRules {
         metrics: Arc<Metrics>,
         default_domain: Option<String>,
     ) -> Result<Self, LoadError> {
-        Self::resume(source, secret, metrics, default_domain, None)
+        Self::load_with_data_dir(source, secret, metrics, default_domain, None)
     }
 
     /// Like [`Self::load`], continuing the versions that a data directory has seen.
-    pub(crate) fn resume(
+    pub(crate) fn load_with_data_dir(
         source: Source,
         secret: KeySecret,
         metrics: Arc<Metrics>,
@@ -247,7 +247,7 @@ impl FileRules {
         let path = self.source.path_to_remove(domain, &state.domain_files)?;
         let last_read = self.current_files(state.last_read.as_deref())?;
         let files: Vec<_> = last_read.iter().filter(|file| file.path != path).cloned().collect();
-        if files.is_empty() && !matches!(self.source, Source::Tree(_)) {
+        if files.is_empty() && !matches!(self.source, Source::RecursiveFolder(_)) {
             return Err(AdminError::ReadOnly(format!(
                 "{} is the last rule file of its folder: an empty folder is treated as unmounted",
                 path.display()
@@ -265,7 +265,7 @@ impl FileRules {
         match (last_read, &self.source) {
             (Some(files), _) => Ok(files),
             (None, Source::File(_) | Source::BuiltIn | Source::Pushed) => Ok(&[]),
-            (None, Source::Folder(_) | Source::Tree(_)) => {
+            (None, Source::Folder(_) | Source::RecursiveFolder(_)) => {
                 let reload_history = self.in_force.reload_history.lock();
                 let why = reload_history.mistakes.first().map(ToString::to_string).unwrap_or_default();
                 Err(AdminError::Failed(format!("the other rules cannot be read: {why}")))

@@ -142,6 +142,7 @@ impl RuleFileSync {
 
 fn digest(rules: &ConfiguredRules) -> RuleFilesDigest {
     let text = join_documents(rules.texts().iter().map(|(_, text)| &**text));
+    // Deriving a domain's secret hashes its name, so it serves as a hash function here.
     RuleFilesDigest::new(NO_SECRET.domain(&text).to_bytes())
 }
 

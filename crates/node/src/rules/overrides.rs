@@ -11,7 +11,7 @@ use leasehold_wire::proto::leasehold::v1::{ListedOverride, RemoveOverrideRequest
 use tokio::time::{sleep, timeout};
 
 use super::RuleStore;
-use super::rule_store::{blocking, control_of, rewrite};
+use super::rule_store::{control_state, rewrite_domain_text, run_blocking};
 use crate::clock;
 
 /// The pause after a failed attempt to remove expired overrides.
@@ -58,7 +58,7 @@ impl RuleStore {
 
     pub(crate) async fn overrides(&self, domain: &str) -> Result<Vec<ListedOverride>, AdminError> {
         let domain = self.in_force().require_domain(domain)?;
-        blocking(move || {
+        run_blocking(move || {
             let listed = |one: &StoredOverride| {
                 let StoredOverride { rule, attributes, limit, burst, expires_at_ms, .. } = one.clone();
                 ListedOverride {
@@ -81,7 +81,7 @@ impl RuleStore {
         loop {
             changes.mark_unchanged();
             let store = self.clone();
-            let next = blocking(move || Ok(store.next_expiry())).await.ok().flatten();
+            let next = run_blocking(move || Ok(store.next_expiry())).await.ok().flatten();
             let wait = next
                 .as_ref()
                 .map_or(EXPIRY_WAIT_MAX, |(at_ms, _)| Duration::from_millis(at_ms.saturating_sub(now_ms())));
@@ -130,12 +130,12 @@ impl RuleStore {
         match self {
             Self::Files(files) => {
                 let (files, domain) = (Arc::clone(files), domain.to_owned());
-                blocking(move || files.edit_overrides(&domain, edit)).await
+                run_blocking(move || files.edit_overrides(&domain, edit)).await
             }
-            Self::Cluster { cluster, .. } if control_of(cluster)?.feature_level() < FeatureLevels::QUOTAS => Err(AdminError::Refused(
+            Self::Cluster { cluster, .. } if control_state(cluster)?.feature_level() < FeatureLevels::QUOTAS => Err(AdminError::Refused(
                 "overrides need feature level 10; upgrade all nodes and sidecars, then run `leasehold feature-level raise`".into(),
             )),
-            Self::Cluster { rules, cluster } => rewrite(rules, cluster, domain, None, &format!("{actor} (overrides)"), Arc::new(edit)).await,
+            Self::Cluster { rules, cluster } => rewrite_domain_text(rules, cluster, domain, None, &format!("{actor} (overrides)"), Arc::new(edit)).await,
         }
     }
 }

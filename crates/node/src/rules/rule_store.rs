@@ -55,8 +55,8 @@ impl RuleStore {
             Self::Cluster { rules, cluster } => {
                 let (in_force, text) = (Arc::clone(rules.in_force()), text.to_owned());
                 // The largest file takes far longer to parse than a check may wait for this thread.
-                let parsed = blocking(move || in_force.parse(&text).map_err(AdminError::Invalid)).await?;
-                if let Some(mistake) = parsed.unsupported_at(control_of(cluster)?.feature_level()) {
+                let parsed = run_blocking(move || in_force.parse(&text).map_err(AdminError::Invalid)).await?;
+                if let Some(mistake) = parsed.unsupported_at(control_state(cluster)?.feature_level()) {
                     return Err(AdminError::Invalid(vec![mistake.clone()]));
                 }
                 let Domain { name, source, .. } = parsed;
@@ -66,16 +66,16 @@ impl RuleStore {
                         .append_to(&source)
                         .map_err(AdminError::Refused)
                 };
-                rewrite(rules, cluster, &name, expected, actor, Arc::new(keep_overrides)).await
+                rewrite_domain_text(rules, cluster, &name, expected, actor, Arc::new(keep_overrides)).await
             }
         }
     }
 
-    /// Replaces all rules of a standalone node whose rules are pushed.
+    /// Replaces all rules of a standalone node that has them pushed by a control plane, instead of reading files.
     pub(crate) async fn replace(&self, texts: Vec<(String, String)>) -> Result<(), AdminError> {
         match self.clone() {
             Self::Files(files) if *files.source() == Source::Pushed => {
-                blocking(move || files.replace(texts)).await
+                run_blocking(move || files.replace(texts)).await
             }
             Self::Files(_) | Self::Cluster { .. } => Err(AdminError::ReadOnly(
                 "only a standalone node that was started for it takes pushed rules".to_owned(),
@@ -109,10 +109,10 @@ async fn change_files(
     files: Arc<FileRules>,
     change: impl FnOnce(&FileRules) -> Result<RulesVersion, AdminError> + Send + 'static,
 ) -> Result<RulesVersion, AdminError> {
-    blocking(move || change(&files)).await
+    run_blocking(move || change(&files)).await
 }
 
-pub(super) async fn blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, AdminError> + Send + 'static,
 ) -> Result<T, AdminError> {
     let changed = leasehold_task::spawn_blocking(work).await;
@@ -121,7 +121,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 /// This node's replica of the control group, which may be behind.
-pub(super) fn control_of(cluster: &Cluster) -> Result<Arc<Control>, AdminError> {
+pub(super) fn control_state(cluster: &Cluster) -> Result<Arc<Control>, AdminError> {
     match &*cluster.phase().borrow() {
         Phase::Member(control) => Ok(Arc::clone(control)),
         Phase::Waiting(why) => Err(AdminError::Unavailable(format!("{why}; nothing was changed"))),
@@ -137,7 +137,7 @@ fn refuse_if_synced_from_files(rules: &ClusterRules) -> Result<(), AdminError> {
 type Rewrite = dyn Fn(Option<&str>) -> Result<String, AdminError> + Send + Sync;
 
 /// Changes a domain's text by compare-and-swap. Without `expected`, it starts again after a concurrent change.
-pub(super) async fn rewrite(
+pub(super) async fn rewrite_domain_text(
     rules: &ClusterRules,
     cluster: &Cluster,
     domain: &str,
@@ -151,14 +151,14 @@ pub(super) async fn rewrite(
         await_version(rules, expected).await;
     }
     while Instant::now() < deadline {
-        let control = control_of(cluster)?;
+        let control = control_state(cluster)?;
         let (current, old) =
             (control.rules_version(), control.rules().get(domain).map(|rules| Arc::clone(&rules.text)));
         if let Some(expected) = expected.filter(|&expected| expected > current) {
             return Err(AdminError::Conflict { expected, current });
         }
         let (edit, input) = (Arc::clone(&edit), old.clone());
-        let edited = blocking(move || edit(input.as_deref())).await;
+        let edited = run_blocking(move || edit(input.as_deref())).await;
         // A failed edit proposes no change, which confirms that it saw the current text.
         let text = edited.as_deref().ok().map(Arc::from).or(old);
         let change = RulesChange {

@@ -32,7 +32,7 @@ pub(crate) enum Source {
     /// Every `*.yaml` and `*.yml` in it that isn't hidden.
     Folder(PathBuf),
     /// A folder with its subfolders. It may be empty.
-    Tree(PathBuf),
+    RecursiveFolder(PathBuf),
     /// Whole sets passed to [`Node::replace_rules`](crate::Node::replace_rules).
     Pushed,
 }
@@ -53,7 +53,7 @@ pub(crate) struct ReadError {
 
 impl Source {
     /// Treats the path as a folder if it is one now, and otherwise as a file.
-    pub(crate) fn at(path: Option<&Path>) -> Self {
+    pub(crate) fn path_or_built_in(path: Option<&Path>) -> Self {
         match path {
             None => Self::BuiltIn,
             Some(path) if path.is_dir() => Self::Folder(path.to_owned()),
@@ -81,8 +81,8 @@ impl Source {
             }
             Self::File(path) => Ok(vec![read_file(path)?]),
             Self::Pushed => Ok(Vec::new()),
-            Self::Folder(folder) | Self::Tree(folder) => {
-                let listed = if matches!(self, Self::Tree(_)) {
+            Self::Folder(folder) | Self::RecursiveFolder(folder) => {
+                let listed = if matches!(self, Self::RecursiveFolder(_)) {
                     super::tree::list(folder)
                 } else {
                     rule_files(folder)
@@ -110,14 +110,14 @@ impl Source {
                     "the rules come from a control plane; change them there".to_owned(),
                 ));
             }
-            (Self::File(_) | Self::Folder(_) | Self::Tree(_), Some(path)) => path.clone(),
+            (Self::File(_) | Self::Folder(_) | Self::RecursiveFolder(_), Some(path)) => path.clone(),
             (Self::File(path), None) => {
                 return Err(AdminError::ReadOnly(format!(
                     "{} does not hold the domain {domain:?}; add it there, or start with rules: FOLDER to hold several",
                     path.display()
                 )));
             }
-            (Self::Folder(folder) | Self::Tree(folder), None) => new_file(folder, domain)?,
+            (Self::Folder(folder) | Self::RecursiveFolder(folder), None) => new_file(folder, domain)?,
         };
         if path.is_symlink() {
             return Err(AdminError::ReadOnly(format!(
@@ -147,7 +147,7 @@ impl Source {
     pub(crate) fn folders(&self) -> Vec<PathBuf> {
         match self {
             Self::BuiltIn | Self::Pushed => Vec::new(),
-            Self::Folder(folder) | Self::Tree(folder) => vec![folder.clone()],
+            Self::Folder(folder) | Self::RecursiveFolder(folder) => vec![folder.clone()],
             Self::File(path) => {
                 let target = path.canonicalize().ok();
                 let mut folders: Vec<_> =
@@ -196,7 +196,7 @@ pub fn rule_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
 /// # Errors
 /// The folder or one of the files cannot be read.
 pub fn read_rule_tree(folder: &Path) -> Result<Vec<(String, String)>, RuleError> {
-    let files = Source::Tree(folder.to_owned()).read().map_err(ReadError::into_rule_error)?;
+    let files = Source::RecursiveFolder(folder.to_owned()).read().map_err(ReadError::into_rule_error)?;
     Ok(files.into_iter().map(|file| (file.path.display().to_string(), file.text)).collect())
 }
 
@@ -245,7 +245,7 @@ impl fmt::Display for Source {
         match self {
             Self::BuiltIn => f.write_str("built in"),
             Self::Pushed => f.write_str("control plane"),
-            Self::File(path) | Self::Folder(path) | Self::Tree(path) => path.display().fmt(f),
+            Self::File(path) | Self::Folder(path) | Self::RecursiveFolder(path) => path.display().fmt(f),
         }
     }
 }

@@ -1,4 +1,7 @@
 //! Rule files that change while they are in force.
+//!
+//! A *put* is an upload through the admin API, which is written to the domain's file. It may name the version that
+//! it expects to replace.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -14,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 use super::files::Reload;
 use super::*;
 use crate::authority::LocalAuthority;
-use crate::testing::Log;
+use crate::testing::CapturedLog;
 
-/// An event or a poll comes within this, on a busy machine too.
+/// The watcher notices a changed file within this time, even on a busy machine.
 const NOTICED_WITHIN: Nanos = Nanos::from_secs(15);
 
-fn rules(domain: &str, n: u64) -> String {
+fn rule_yaml(domain: &str, n: u64) -> String {
     format!("domain: {domain}\nlimits:\n  - {{ name: a, limit: {n}/min }}\n")
 }
 
@@ -46,7 +49,7 @@ fn one_file(text: &str) -> (TempDir, PathBuf, FileRules) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("rules.yaml");
     fs::write(&path, text).expect("written");
-    let rules = load(Source::at(Some(&path)));
+    let rules = load(Source::path_or_built_in(Some(&path)));
     (folder, path, rules)
 }
 
@@ -66,134 +69,136 @@ fn rename_over(path: &Path, text: &str) {
 
 #[test]
 fn the_built_in_examples_are_valid_and_read_only() {
-    let rules = load(Source::at(None));
+    let rules = load(Source::path_or_built_in(None));
     assert_eq!(rules.in_force().status().source, "built in");
     assert!(book(&rules).domains.contains_key("api"));
-    assert!(matches!(rules.put(&rules_of(&rules, "api"), None), Err(AdminError::ReadOnly(_))));
+    assert!(matches!(rules.put(&rule_text(&rules, "api"), None), Err(AdminError::ReadOnly(_))));
 }
 
-fn rules_of(rules: &FileRules, domain: &str) -> String {
+fn rule_text(rules: &FileRules, domain: &str) -> String {
     book(rules).domains[domain].source.to_string()
 }
 
 #[test]
 fn the_version_counts_up_at_each_change_and_at_nothing_else() {
-    let (_folder, path, in_force) = one_file(&rules("d", 1));
-    assert_eq!((version(&in_force), in_force.reload()), (1, Reload::Unchanged));
-    rename_over(&path, &rules("d", 1));
-    assert_eq!(in_force.reload(), Reload::Unchanged);
-    rename_over(&path, &rules("d", 2));
-    assert_eq!(in_force.reload(), Reload::Accepted(RulesVersion(2)));
-    assert_eq!((version(&in_force), tokens_per_minute(&in_force, "d")), (2, 2));
+    let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
+    assert_eq!((version(&file_rules), file_rules.reload()), (1, Reload::Unchanged));
+    rename_over(&path, &rule_yaml("d", 1));
+    assert_eq!(file_rules.reload(), Reload::Unchanged);
+    rename_over(&path, &rule_yaml("d", 2));
+    assert_eq!(file_rules.reload(), Reload::Accepted(RulesVersion(2)));
+    assert_eq!((version(&file_rules), tokens_per_minute(&file_rules, "d")), (2, 2));
 }
 
 #[test]
 fn a_bad_file_leaves_the_old_rules_in_force_and_says_where_it_is_wrong() {
-    let (_folder, path, in_force) = one_file(&rules("d", 1));
+    let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
     fs::write(&path, invalid_rules()).expect("written");
-    assert_eq!(in_force.reload(), Reload::Refused);
-    assert_eq!(in_force.reload(), Reload::Unchanged);
-    assert_eq!((version(&in_force), tokens_per_minute(&in_force, "d")), (1, 1));
-    let status = in_force.in_force().status();
+    assert_eq!(file_rules.reload(), Reload::Refused);
+    assert_eq!(file_rules.reload(), Reload::Unchanged);
+    assert_eq!((version(&file_rules), tokens_per_minute(&file_rules, "d")), (1, 1));
+    let status = file_rules.in_force().status();
     assert_eq!((status.reloads_accepted, status.reloads_refused), (0, 1));
     assert_eq!((status.errors.len(), status.errors[0].line), (1, 3));
-    let page = in_force.in_force().metrics.page(0, 0);
+    let page = file_rules.in_force().metrics.page(0, 0);
     assert!(page.contains(r#"leasehold_rules_reloads_total{result="refused"} 1"#), "{page}");
 
-    fs::write(&path, rules("d", 2)).expect("written");
-    assert_eq!(in_force.reload(), Reload::Accepted(RulesVersion(2)));
-    assert_eq!(in_force.in_force().status().errors, []);
+    fs::write(&path, rule_yaml("d", 2)).expect("written");
+    assert_eq!(file_rules.reload(), Reload::Accepted(RulesVersion(2)));
+    assert_eq!(file_rules.in_force().status().errors, []);
 }
 
 #[test]
 fn reverting_a_file_clears_the_errors_and_keeps_the_version() {
-    let (_folder, path, in_force) = one_file(&rules("d", 1));
+    let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
     fs::write(&path, invalid_rules()).expect("written");
-    in_force.reload();
-    fs::write(&path, rules("d", 1)).expect("written");
-    assert_eq!(in_force.reload(), Reload::Unchanged);
-    assert_eq!((in_force.in_force().status().errors, version(&in_force)), (vec![], 1));
+    file_rules.reload();
+    fs::write(&path, rule_yaml("d", 1)).expect("written");
+    assert_eq!(file_rules.reload(), Reload::Unchanged);
+    assert_eq!((file_rules.in_force().status().errors, version(&file_rules)), (vec![], 1));
 
     fs::remove_file(&path).expect("removed");
-    assert_eq!((in_force.reload(), in_force.in_force().status().errors.len()), (Reload::Refused, 1));
-    fs::write(&path, rules("d", 1)).expect("written");
-    assert_eq!(in_force.reload(), Reload::Unchanged);
-    assert_eq!((in_force.in_force().status().errors, version(&in_force)), (vec![], 1));
+    assert_eq!((file_rules.reload(), file_rules.in_force().status().errors.len()), (Reload::Refused, 1));
+    fs::write(&path, rule_yaml("d", 1)).expect("written");
+    assert_eq!(file_rules.reload(), Reload::Unchanged);
+    assert_eq!((file_rules.in_force().status().errors, version(&file_rules)), (vec![], 1));
 }
 
 #[test]
 fn a_folder_is_read_as_one_set_without_hidden_files() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
-    file("a.yaml", &rules("a", 1));
-    file("b.yml", &rules("b", 2));
+    file("a.yaml", &rule_yaml("a", 1));
+    file("b.yml", &rule_yaml("b", 2));
     file(".c.yaml.swp", "editor's");
     file(".d.yaml", "hidden");
     file("README.md", "not rules");
-    let in_force = load(Source::at(Some(folder.path())));
-    assert_eq!((tokens_per_minute(&in_force, "a"), tokens_per_minute(&in_force, "b")), (1, 2));
-    assert_eq!(book(&in_force).domains.len(), 2);
+    let file_rules = load(Source::path_or_built_in(Some(folder.path())));
+    assert_eq!((tokens_per_minute(&file_rules, "a"), tokens_per_minute(&file_rules, "b")), (1, 2));
+    assert_eq!(book(&file_rules).domains.len(), 2);
 
-    file("c.yaml", &rules("a", 3));
-    assert_eq!(in_force.reload(), Reload::Refused);
-    assert_eq!(tokens_per_minute(&in_force, "a"), 1);
+    file("c.yaml", &rule_yaml("a", 3));
+    assert_eq!(file_rules.reload(), Reload::Refused);
+    assert_eq!(tokens_per_minute(&file_rules, "a"), 1);
     fs::remove_file(folder.path().join("c.yaml")).expect("removed");
     fs::remove_file(folder.path().join("b.yml")).expect("removed");
-    assert_eq!(in_force.reload(), Reload::Accepted(RulesVersion(2)));
-    assert_eq!(book(&in_force).domains.len(), 1);
+    assert_eq!(file_rules.reload(), Reload::Accepted(RulesVersion(2)));
+    assert_eq!(book(&file_rules).domains.len(), 1);
 }
 
 #[test]
 fn an_emptied_folder_is_an_error_and_keeps_the_limits() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    fs::write(folder.path().join("a.yaml"), rules("a", 1)).expect("written");
-    let in_force = load(Source::at(Some(folder.path())));
+    fs::write(folder.path().join("a.yaml"), rule_yaml("a", 1)).expect("written");
+    let file_rules = load(Source::path_or_built_in(Some(folder.path())));
     fs::remove_file(folder.path().join("a.yaml")).expect("removed");
-    assert_eq!(in_force.reload(), Reload::Refused);
-    assert_eq!(tokens_per_minute(&in_force, "a"), 1);
+    assert_eq!(file_rules.reload(), Reload::Refused);
+    assert_eq!(tokens_per_minute(&file_rules, "a"), 1);
 }
 
 #[test]
 fn a_put_is_written_and_not_reloaded_as_an_edit() {
-    let (_folder, path, in_force) = one_file(&rules("d", 1));
-    assert_eq!(in_force.put(&rules("d", 2), Some(RulesVersion(1))), Ok(RulesVersion(2)));
-    assert_eq!(fs::read_to_string(&path).expect("there"), rules("d", 2));
-    assert_eq!((in_force.reload(), tokens_per_minute(&in_force, "d")), (Reload::Unchanged, 2));
-    assert_eq!(in_force.put(&rules("d", 2), None), Ok(RulesVersion(2)), "the same rules are no change");
+    let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
+    assert_eq!(file_rules.put(&rule_yaml("d", 2), Some(RulesVersion(1))), Ok(RulesVersion(2)));
+    assert_eq!(fs::read_to_string(&path).expect("there"), rule_yaml("d", 2));
+    assert_eq!((file_rules.reload(), tokens_per_minute(&file_rules, "d")), (Reload::Unchanged, 2));
+    assert_eq!(file_rules.put(&rule_yaml("d", 2), None), Ok(RulesVersion(2)), "the same rules are no change");
     let left: Vec<_> = fs::read_dir(path.parent().expect("a folder")).expect("read").collect();
     assert_eq!(left.len(), 1, "{left:?}");
 }
 
 #[test]
 fn a_put_on_a_stale_version_conflicts() {
-    let (_folder, path, in_force) = one_file(&rules("d", 1));
+    let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
     // The file is edited, and no reload has run yet.
-    fs::write(&path, rules("d", 7)).expect("written");
+    fs::write(&path, rule_yaml("d", 7)).expect("written");
     let conflict = AdminError::Conflict { expected: RulesVersion(1), current: RulesVersion(2) };
-    assert_eq!(in_force.put(&rules("d", 2), Some(RulesVersion(1))), Err(conflict));
-    assert_eq!(fs::read_to_string(&path).expect("there"), rules("d", 7));
+    assert_eq!(file_rules.put(&rule_yaml("d", 2), Some(RulesVersion(1))), Err(conflict));
+    assert_eq!(fs::read_to_string(&path).expect("there"), rule_yaml("d", 7));
 }
 
 #[test]
 fn a_bad_put_changes_neither_file_nor_rules() {
-    let (_folder, path, in_force) = one_file(&rules("d", 1));
-    let Err(AdminError::Invalid(mistakes)) = in_force.put(invalid_rules(), None) else { panic!("accepted") };
+    let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
+    let Err(AdminError::Invalid(mistakes)) = file_rules.put(invalid_rules(), None) else {
+        panic!("accepted")
+    };
     assert_eq!((mistakes.len(), mistakes[0].line), (1, 3));
-    assert_eq!(fs::read_to_string(&path).expect("there"), rules("d", 1));
-    assert_eq!(version(&in_force), 1);
+    assert_eq!(fs::read_to_string(&path).expect("there"), rule_yaml("d", 1));
+    assert_eq!(version(&file_rules), 1);
 }
 
 #[test]
 fn a_new_domain_gets_a_file_of_its_own_in_a_folder_and_none_beside_a_file() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    fs::write(folder.path().join("a.yaml"), rules("a", 1)).expect("written");
-    let in_force = load(Source::at(Some(folder.path())));
-    assert_eq!(in_force.put(&rules("b", 2), None), Ok(RulesVersion(2)));
-    assert_eq!(fs::read_to_string(folder.path().join("b.yaml")).expect("there"), rules("b", 2));
-    assert_eq!((tokens_per_minute(&in_force, "a"), tokens_per_minute(&in_force, "b")), (1, 2));
+    fs::write(folder.path().join("a.yaml"), rule_yaml("a", 1)).expect("written");
+    let file_rules = load(Source::path_or_built_in(Some(folder.path())));
+    assert_eq!(file_rules.put(&rule_yaml("b", 2), None), Ok(RulesVersion(2)));
+    assert_eq!(fs::read_to_string(folder.path().join("b.yaml")).expect("there"), rule_yaml("b", 2));
+    assert_eq!((tokens_per_minute(&file_rules, "a"), tokens_per_minute(&file_rules, "b")), (1, 2));
 
-    let (_folder, _, in_force) = one_file(&rules("d", 1));
-    assert!(matches!(in_force.put(&rules("other", 1), None), Err(AdminError::ReadOnly(_))));
+    let (_folder, _, file_rules) = one_file(&rule_yaml("d", 1));
+    assert!(matches!(file_rules.put(&rule_yaml("other", 1), None), Err(AdminError::ReadOnly(_))));
 }
 
 #[test]
@@ -209,56 +214,59 @@ fn a_put_next_to_an_unreadable_file_keeps_other_domains_limits() {
     for spoil in unreadable {
         let folder = tempfile::tempdir().expect("a temporary folder");
         for domain in ["a", "b", "c"] {
-            fs::write(folder.path().join(domain).with_extension("yaml"), rules(domain, 1)).expect("written");
+            fs::write(folder.path().join(domain).with_extension("yaml"), rule_yaml(domain, 1))
+                .expect("written");
         }
-        let in_force = load(Source::at(Some(folder.path())));
+        let file_rules = load(Source::path_or_built_in(Some(folder.path())));
         spoil(&folder.path().join("c.yaml"));
-        let Err(AdminError::Failed(why)) = in_force.put(&rules("a", 2), None) else { panic!("accepted") };
+        let Err(AdminError::Failed(why)) = file_rules.put(&rule_yaml("a", 2), None) else {
+            panic!("accepted")
+        };
         assert!(why.contains("c.yaml"), "{why}");
-        assert_eq!((version(&in_force), book(&in_force).domains.len()), (1, 3));
-        assert_eq!(fs::read_to_string(folder.path().join("a.yaml")).expect("there"), rules("a", 1));
+        assert_eq!((version(&file_rules), book(&file_rules).domains.len()), (1, 3));
+        assert_eq!(fs::read_to_string(folder.path().join("a.yaml")).expect("there"), rule_yaml("a", 1));
 
         fs::remove_file(folder.path().join("c.yaml")).expect("removed");
-        fs::write(folder.path().join("c.yaml"), rules("c", 3)).expect("written");
-        assert_eq!(in_force.put(&rules("a", 2), None), Ok(RulesVersion(3)));
-        assert_eq!(["a", "b", "c"].map(|domain| tokens_per_minute(&in_force, domain)), [2, 1, 3]);
+        fs::write(folder.path().join("c.yaml"), rule_yaml("c", 3)).expect("written");
+        assert_eq!(file_rules.put(&rule_yaml("a", 2), None), Ok(RulesVersion(3)));
+        assert_eq!(["a", "b", "c"].map(|domain| tokens_per_minute(&file_rules, domain)), [2, 1, 3]);
     }
 }
 
 #[test]
 fn a_put_repairs_an_unreadable_file() {
-    let (_folder, path, in_force) = one_file(&rules("d", 1));
+    let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
     fs::write(&path, b"domain: \xff\xfe").expect("written");
-    assert_eq!(in_force.put(&rules("d", 2), None), Ok(RulesVersion(2)));
-    assert_eq!((tokens_per_minute(&in_force, "d"), in_force.in_force().status().errors), (2, vec![]));
+    assert_eq!(file_rules.put(&rule_yaml("d", 2), None), Ok(RulesVersion(2)));
+    assert_eq!((tokens_per_minute(&file_rules, "d"), file_rules.in_force().status().errors), (2, vec![]));
 }
 
 #[test]
 fn a_put_repairs_an_invalid_file() {
-    let (_folder, path, in_force) = one_file(&rules("d", 1));
+    let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
     fs::write(&path, invalid_rules()).expect("written");
-    assert_eq!(in_force.put(&rules("d", 2), None), Ok(RulesVersion(2)));
-    assert_eq!(fs::read_to_string(&path).expect("there"), rules("d", 2));
-    assert_eq!(in_force.in_force().status().errors, []);
+    assert_eq!(file_rules.put(&rule_yaml("d", 2), None), Ok(RulesVersion(2)));
+    assert_eq!(fs::read_to_string(&path).expect("there"), rule_yaml("d", 2));
+    assert_eq!(file_rules.in_force().status().errors, []);
 }
 
 #[test]
 fn a_put_to_an_unwritable_file_fails_as_read_only() {
-    let (_folder, path, in_force) = one_file(&rules("d", 1));
+    let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
     let mut permissions = fs::metadata(&path).expect("there").permissions();
     permissions.set_readonly(true);
     fs::set_permissions(&path, permissions).expect("changed");
-    assert!(matches!(in_force.put(&rules("d", 2), None), Err(AdminError::ReadOnly(_))));
-    assert_eq!((version(&in_force), tokens_per_minute(&in_force, "d")), (1, 1));
+    assert!(matches!(file_rules.put(&rule_yaml("d", 2), None), Err(AdminError::ReadOnly(_))));
+    assert_eq!((version(&file_rules), tokens_per_minute(&file_rules, "d")), (1, 1));
 }
 
 /// A folder with a file for each of these domains.
 fn folder_of(domains: &[&str]) -> (TempDir, FileRules) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for domain in domains {
-        fs::write(folder.path().join(format!("{domain}.yaml")), rules(domain, 1)).expect("written");
+        fs::write(folder.path().join(format!("{domain}.yaml")), rule_yaml(domain, 1)).expect("written");
     }
-    let rules = load(Source::at(Some(folder.path())));
+    let rules = load(Source::path_or_built_in(Some(folder.path())));
     (folder, rules)
 }
 
@@ -278,16 +286,16 @@ fn removing_a_domain_deletes_its_file_without_a_second_reload() {
 #[test]
 fn a_failed_removal_keeps_the_rules_and_gives_the_reason() {
     let (folder, last) = folder_of(&["a"]);
-    let (_file, path, only) = one_file(&rules("d", 1));
+    let (_file, path, only) = one_file(&rule_yaml("d", 1));
     let (linked, links) = (tempfile::tempdir().expect("a temporary folder"), folder_of(&["b"]).0);
-    config_map(linked.path(), "..1", &rules("d", 1));
+    config_map(linked.path(), "..1", &rule_yaml("d", 1));
     fs::copy(links.path().join("b.yaml"), linked.path().join("b.yaml")).expect("copied");
-    let linked_rules = load(Source::at(Some(linked.path())));
+    let linked_rules = load(Source::path_or_built_in(Some(linked.path())));
     for (rules, domain, why) in [
         (&last, "a", "the last rule file"),
         (&only, "d", "all the rules there are"),
         (&linked_rules, "d", "a symbolic link"),
-        (&load(Source::at(None)), "api", "built-in examples"),
+        (&load(Source::path_or_built_in(None)), "api", "built-in examples"),
     ] {
         let refused = rules.remove(domain, None).expect_err("it is refused");
         assert!(matches!(&refused, AdminError::ReadOnly(message) if message.contains(why)), "{refused}");
@@ -321,77 +329,82 @@ fn config_map(folder: &Path, generation: &str, text: &str) {
 #[test]
 fn a_linked_file_is_not_replaced_by_a_put() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    config_map(folder.path(), "..1", &rules("d", 1));
-    let in_force = load(Source::at(Some(folder.path())));
-    assert!(matches!(in_force.put(&rules("d", 2), None), Err(AdminError::ReadOnly(_))));
+    config_map(folder.path(), "..1", &rule_yaml("d", 1));
+    let file_rules = load(Source::path_or_built_in(Some(folder.path())));
+    assert!(matches!(file_rules.put(&rule_yaml("d", 2), None), Err(AdminError::ReadOnly(_))));
     assert!(folder.path().join("rules.yaml").is_symlink());
 }
 
 /// Watches, makes a change, and waits until it is in force.
 async fn assert_watcher_reloads(source: Source, change: impl FnOnce()) {
-    let in_force = Arc::new(load(source));
+    let file_rules = Arc::new(load(source));
     let stop = CancellationToken::new();
-    let watching = tokio::spawn(RuleFileWatcher::new(Arc::clone(&in_force)).run(stop.clone()));
+    let watching = tokio::spawn(RuleFileWatcher::new(Arc::clone(&file_rules)).run(stop.clone()));
     change();
     let started = crate::clock::boot();
-    while tokens_per_minute(&in_force, "d") != 2 {
+    while tokens_per_minute(&file_rules, "d") != 2 {
         let waited = crate::clock::boot().since(started);
         assert!(waited < NOTICED_WITHIN, "not noticed in {waited}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(version(&in_force), 2);
+    assert_eq!(version(&file_rules), 2);
     stop.cancel();
     watching.await.expect("the watcher ends");
 }
 
 #[tokio::test]
 async fn a_file_renamed_over_is_noticed() {
-    let (_folder, path, _) = one_file(&rules("d", 1));
-    assert_watcher_reloads(Source::at(Some(&path)), || rename_over(&path, &rules("d", 2))).await;
+    let (_folder, path, _) = one_file(&rule_yaml("d", 1));
+    assert_watcher_reloads(Source::path_or_built_in(Some(&path)), || rename_over(&path, &rule_yaml("d", 2)))
+        .await;
 }
 
 #[tokio::test]
 async fn a_file_written_in_place_is_noticed() {
-    let (_folder, path, _) = one_file(&rules("d", 1));
-    assert_watcher_reloads(Source::at(Some(&path)), || fs::write(&path, rules("d", 2)).expect("written"))
-        .await;
+    let (_folder, path, _) = one_file(&rule_yaml("d", 1));
+    assert_watcher_reloads(Source::path_or_built_in(Some(&path)), || {
+        fs::write(&path, rule_yaml("d", 2)).expect("written")
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn a_config_map_that_is_swapped_is_noticed_as_a_folder_and_as_a_file() {
     for as_file in [false, true] {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        config_map(folder.path(), "..1", &rules("d", 1));
+        config_map(folder.path(), "..1", &rule_yaml("d", 1));
         let path = if as_file { folder.path().join("rules.yaml") } else { folder.path().to_owned() };
-        assert_watcher_reloads(Source::at(Some(&path)), || config_map(folder.path(), "..2", &rules("d", 2)))
-            .await;
+        assert_watcher_reloads(Source::path_or_built_in(Some(&path)), || {
+            config_map(folder.path(), "..2", &rule_yaml("d", 2))
+        })
+        .await;
     }
 }
 
 #[tokio::test]
 async fn puts_and_the_watcher_dont_race() {
-    let (_folder, path, _) = one_file(&rules("d", 1));
-    let in_force = Arc::new(load(Source::at(Some(&path))));
+    let (_folder, path, _) = one_file(&rule_yaml("d", 1));
+    let file_rules = Arc::new(load(Source::path_or_built_in(Some(&path))));
     let stop = CancellationToken::new();
-    let watching = tokio::spawn(RuleFileWatcher::new(Arc::clone(&in_force)).run(stop.clone()));
+    let watching = tokio::spawn(RuleFileWatcher::new(Arc::clone(&file_rules)).run(stop.clone()));
     for n in 2..30 {
-        let (in_force, text) = (Arc::clone(&in_force), rules("d", n));
-        let put = tokio::task::spawn_blocking(move || in_force.put(&text, Some(RulesVersion(n - 1))));
+        let (file_rules, text) = (Arc::clone(&file_rules), rule_yaml("d", n));
+        let put = tokio::task::spawn_blocking(move || file_rules.put(&text, Some(RulesVersion(n - 1))));
         assert_eq!(put.await.expect("no panic"), Ok(RulesVersion(n)));
     }
     stop.cancel();
     watching.await.expect("the watcher ends");
-    assert_eq!((in_force.reload(), version(&in_force)), (Reload::Unchanged, 29));
+    assert_eq!((file_rules.reload(), version(&file_rules)), (Reload::Unchanged, 29));
 }
 
 #[test]
 fn initial_rules_date_from_zero_and_later_ones_from_their_activation() {
-    let (_folder, path, rules) = one_file(&rules("d", 1));
+    let (_folder, path, rules) = one_file(&rule_yaml("d", 1));
     let shard_clock = LocalAuthority::new(Bounds::default()).shard_clock();
     let rules = rules.with_clock(shard_clock.clone());
     assert_eq!(book(&rules).since, Stamp::ZERO);
     let before = shard_clock.now();
-    fs::write(&path, self::rules("d", 2)).expect("written");
+    fs::write(&path, rule_yaml("d", 2)).expect("written");
     assert_eq!(rules.reload(), Reload::Accepted(RulesVersion(2)));
     let since = book(&rules).since;
     assert!(before <= since && since <= shard_clock.now(), "{since}");
@@ -400,8 +413,8 @@ fn initial_rules_date_from_zero_and_later_ones_from_their_activation() {
 #[test]
 fn a_special_file_among_the_rules_is_an_error_and_does_not_block() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    fs::write(folder.path().join("a.yaml"), rules("a", 1)).expect("written");
-    let rules = load(Source::at(Some(folder.path())));
+    fs::write(folder.path().join("a.yaml"), rule_yaml("a", 1)).expect("written");
+    let rules = load(Source::path_or_built_in(Some(folder.path())));
     let pipe = folder.path().join("b.yaml");
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo").success());
     assert_eq!(rules.reload(), Reload::Refused);
@@ -414,10 +427,10 @@ fn a_special_file_among_the_rules_is_an_error_and_does_not_block() {
 fn an_emptied_domain_or_a_default_domain_without_rules_logs_a_warning() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for name in ["a", "b"] {
-        fs::write(folder.path().join(format!("{name}.yaml")), rules(name, 1)).expect("written");
+        fs::write(folder.path().join(format!("{name}.yaml")), rule_yaml(name, 1)).expect("written");
     }
-    let log = Log::capture();
-    let rules = load_for(Source::at(Some(folder.path())), Some("b"));
+    let log = CapturedLog::capture();
+    let rules = load_for(Source::path_or_built_in(Some(folder.path())), Some("b"));
     assert!(!log.text().contains("WARN"), "{}", log.text());
     fs::remove_file(folder.path().join("b.yaml")).expect("removed");
     rules.reload();
@@ -429,16 +442,20 @@ fn an_emptied_domain_or_a_default_domain_without_rules_logs_a_warning() {
     assert!(text.contains("authorize.domain has no rules"), "{text}");
     assert!(!text.contains("domain=\"a\""), "{text}");
 
-    let log = Log::capture();
-    let _rules = load_for(Source::at(Some(folder.path())), Some("aa"));
+    let log = CapturedLog::capture();
+    let _rules = load_for(Source::path_or_built_in(Some(folder.path())), Some("aa"));
     assert!(log.text().contains("authorize.domain has no rules"), "{}", log.text());
 }
 
 #[test]
 fn changing_one_document_of_a_file_keeps_the_others() {
-    let (_folder, path, in_force) = one_file(&[rules("a", 1), rules("b", 2), rules("c", 3)].join("---\n"));
-    in_force.put(rules("b", 5).trim_end(), None).expect("accepted");
-    assert_eq!(["a", "b", "c"].map(|domain| tokens_per_minute(&in_force, domain)), [1, 5, 3]);
-    in_force.remove("b", None).expect("removed");
-    assert_eq!(fs::read_to_string(path).expect("there"), [rules("a", 1), rules("c", 3)].join("---\n"));
+    let (_folder, path, file_rules) =
+        one_file(&[rule_yaml("a", 1), rule_yaml("b", 2), rule_yaml("c", 3)].join("---\n"));
+    file_rules.put(rule_yaml("b", 5).trim_end(), None).expect("accepted");
+    assert_eq!(["a", "b", "c"].map(|domain| tokens_per_minute(&file_rules, domain)), [1, 5, 3]);
+    file_rules.remove("b", None).expect("removed");
+    assert_eq!(
+        fs::read_to_string(path).expect("there"),
+        [rule_yaml("a", 1), rule_yaml("c", 3)].join("---\n")
+    );
 }

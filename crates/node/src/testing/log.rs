@@ -13,14 +13,14 @@ static SECOND_SUBSCRIBER: LazyLock<Dispatch> =
     LazyLock::new(|| Dispatch::new(tracing_subscriber::registry()));
 
 /// Captures log output until it is dropped.
-pub(crate) struct Log {
+pub(crate) struct CapturedLog {
     lines: Arc<Mutex<Vec<u8>>>,
     _guard: DefaultGuard,
 }
 
 struct Lines(Arc<Mutex<Vec<u8>>>);
 
-impl Log {
+impl CapturedLog {
     pub(crate) fn capture() -> Self {
         LazyLock::force(&SECOND_SUBSCRIBER);
         let lines = Arc::new(Mutex::new(Vec::new()));

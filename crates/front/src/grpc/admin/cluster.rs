@@ -101,11 +101,12 @@ fn replica(replica: &ReplicaStatus) -> v1::ReplicaStatus {
         Some(Role::Candidate) => v1::Role::Candidate,
         Some(Role::Leader) => v1::Role::Leader,
     };
+    let entries_behind_leader = replica.behind;
     v1::ReplicaStatus {
         node: replica.node.0,
         role: role.into(),
         applied: replica.applied,
-        behind: replica.behind,
+        behind: entries_behind_leader,
         hash: replica.hash.map(|StateHash { applied, hash }| v1::StateHash { applied, hash }),
     }
 }

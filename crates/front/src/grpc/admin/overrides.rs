@@ -8,7 +8,7 @@ use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::proto::leasehold::v1::overrides_server::{Overrides, OverridesServer};
 use tonic::{Request, Response, Status};
 
-use super::{AdminService, actor, admin_status, check_status};
+use super::{AdminService, actor, admin_error_status, check_status};
 use crate::{Admin, AdminError, bounds};
 
 pub(in crate::grpc) fn overrides_server<A: Admin>(admin: Arc<A>) -> OverridesServer<AdminService<A>> {
@@ -37,15 +37,18 @@ impl<A: Admin> Overrides for AdminService<A> {
         &self,
         request: Request<v1::ListOverridesRequest>,
     ) -> Result<Response<v1::ListOverridesResponse>, Status> {
-        let overrides =
-            self.admin.overrides(&request.get_ref().domain).await.map_err(|error| admin_status(&error))?;
+        let overrides = self
+            .admin
+            .overrides(&request.get_ref().domain)
+            .await
+            .map_err(|error| admin_error_status(&error))?;
         Ok(Response::new(v1::ListOverridesResponse { overrides }))
     }
 }
 
 fn respond(result: Result<RulesVersion, AdminError>) -> Result<Response<v1::OverrideResponse>, Status> {
     let version = result.map_err(|error| {
-        error.invalid_field().map_or_else(|| admin_status(&error), |invalid| check_status(&invalid))
+        error.invalid_field().map_or_else(|| admin_error_status(&error), |invalid| check_status(&invalid))
     })?;
     Ok(Response::new(v1::OverrideResponse { rules_version: version.0 }))
 }

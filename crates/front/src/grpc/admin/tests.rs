@@ -1,4 +1,6 @@
 //! The responses and error statuses of the gRPC admin service.
+//!
+//! `FakeProcess` is a standalone node with canned results, such as the domain `api` at rules version 7.
 
 use std::net::SocketAddr;
 
@@ -83,22 +85,22 @@ async fn a_standalone_node_refuses_cluster_operations() {
     let moved = v1::MoveLeaderRequest { shard: 3, to: "b".into() };
     let moved = service.move_leader(tonic::Request::new(moved)).await;
     assert_eq!(moved.expect_err("alone").code(), Code::FailedPrecondition);
-    assert_eq!(*service.admin.calls.lock(), ["shard 3 to b"]);
+    assert_eq!(*service.admin.admin_calls.lock(), ["shard 3 to b"]);
 }
 
 #[tokio::test]
 async fn a_node_state_change_needs_a_state_and_records_the_caller() {
     let service = service(Ok(RulesVersion(8)));
-    let set = |standing: v1::Standing| {
+    let state_change = |standing: v1::Standing| {
         let message = v1::SetStandingRequest { member: "b".into(), standing: standing.into() };
         let mut request = tonic::Request::new(message);
         request.extensions_mut().insert(ConnectInfo(SocketAddr::from(([127, 0, 0, 1], 9))));
         request
     };
-    let unnamed = service.set_standing(set(v1::Standing::Unspecified)).await;
+    let unnamed = service.set_standing(state_change(v1::Standing::Unspecified)).await;
     assert_eq!(unnamed.expect_err("no standing").code(), Code::InvalidArgument);
-    drop(service.set_standing(set(v1::Standing::Draining)).await);
-    assert_eq!(*service.admin.calls.lock(), ["b draining by operator at 127.0.0.1"]);
+    drop(service.set_standing(state_change(v1::Standing::Draining)).await);
+    assert_eq!(*service.admin.admin_calls.lock(), ["b draining by operator at 127.0.0.1"]);
 }
 
 #[tokio::test]
@@ -109,7 +111,7 @@ async fn rules_are_removed_by_domain_and_version_and_each_refusal_has_its_status
     };
     let removing = service(Ok(RulesVersion(8)));
     assert_eq!(removing.remove_rules(remove("api")).await.unwrap().get_ref().version, 8);
-    assert_eq!(*removing.admin.calls.lock(), ["api removed by operator"]);
+    assert_eq!(*removing.admin.admin_calls.lock(), ["api removed by operator"]);
     assert_eq!(removing.remove_rules(remove("")).await.unwrap_err().code(), Code::InvalidArgument);
     for (error, code) in [
         (AdminError::NotFound("no such domain".into()), Code::NotFound),
@@ -121,13 +123,13 @@ async fn rules_are_removed_by_domain_and_version_and_each_refusal_has_its_status
 }
 
 #[tokio::test]
-async fn usage_queries_are_bounded_and_show_values_only_if_recorded() {
+async fn usage_queries_are_bounded_and_show_attribute_values_only_if_kept() {
     let service = service(Ok(RulesVersion(8)));
     let leases =
         |domain: &str, limit| tonic::Request::new(v1::LeasesRequest { domain: domain.to_owned(), limit });
     assert_eq!(service.leases(leases("", 0)).await.unwrap().get_ref().shards_unanswered, 2);
     drop(service.leases(leases("api", 7)).await.unwrap());
-    assert_eq!(*service.admin.calls.lock(), ["50 leases of None", r#"7 leases of Some("api")"#]);
+    assert_eq!(*service.admin.admin_calls.lock(), ["50 leases of None", r#"7 leases of Some("api")"#]);
     let beyond = service.leases(leases("", 1_001)).await;
     assert_eq!(beyond.expect_err("too many").code(), Code::InvalidArgument);
     let top = |show_values| {

@@ -12,7 +12,9 @@ use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::proto::leasehold::v1::quotas_server::{Quotas, QuotasServer};
 use tonic::{Request, Response, Status};
 
-use super::{LimiterService, budget, check_status, may_reset, may_use_domain, refusal, wants_status_errors};
+use super::{
+    LimiterService, budget, check_status, denial_status, may_reset, may_use_domain, wants_denials_as_errors,
+};
 use crate::{CheckError, Decider, bounds};
 
 /// The server over the same decider as `leasehold.v1.Limiter`.
@@ -43,7 +45,7 @@ impl Call<'_> {
 impl<D: Decider> Quotas for QuotasService<D> {
     async fn check(&self, request: Request<v1::QuotaRequest>) -> Result<Response<v1::CheckResponse>, Status> {
         let call = self.call(&request)?;
-        let answer = self.0.decider.check_with(&call.request, call.options()).await.map_err(status)?;
+        let answer = self.0.decider.check_with(&call.request, call.options()).await.map_err(error_status)?;
         self.decision(&call, &answer).map(Response::new)
     }
 
@@ -66,9 +68,10 @@ impl<D: Decider> Quotas for QuotasService<D> {
         request: Request<v1::QuotaRequest>,
     ) -> Result<Response<v1::ReserveResponse>, Status> {
         let call = self.call(&request)?;
+        // With `slots_only`, only concurrency rules are reserved, and the others are checked as usual.
         let options = call.options().slots_only(request.get_ref().slots_only);
         let Reserved { answer, reservation, .. } =
-            self.0.decider.reserve(&call.request, options).await.map_err(status)?;
+            self.0.decider.reserve(&call.request, options).await.map_err(error_status)?;
         Ok(Response::new(v1::ReserveResponse {
             decision: Some(self.decision(&call, &answer)?),
             expires_in: reservation.as_ref().and_then(Reservation::slot_ttl).map(to_proto),
@@ -81,7 +84,7 @@ impl<D: Decider> Quotas for QuotasService<D> {
         request: Request<v1::SettleRequest>,
     ) -> Result<Response<v1::SettleResponse>, Status> {
         let v1::SettleRequest { reservation, cost, costs } = request.get_ref();
-        bounds::at_most("costs", costs.len(), RULES_MAX, "rules").map_err(status)?;
+        bounds::at_most("costs", costs.len(), RULES_MAX, "rules").map_err(error_status)?;
         let by_rule: Vec<_> = costs.iter().map(|(rule, cost)| (&**rule, *cost)).collect();
         let (reservation, budget) = (authorized(&request, reservation)?, budget(request.metadata().as_ref()));
         let settled = self
@@ -89,14 +92,18 @@ impl<D: Decider> Quotas for QuotasService<D> {
             .decider
             .settle(&reservation, Settlement::new(*cost, &by_rule), budget)
             .await
-            .map_err(status)?;
+            .map_err(error_status)?;
         Ok(Response::new(v1::SettleResponse { settled }))
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
         let reservation = authorized(&request, &request.get_ref().reservation)?;
-        let renewed =
-            self.0.decider.renew(&reservation, budget(request.metadata().as_ref())).await.map_err(status)?;
+        let renewed = self
+            .0
+            .decider
+            .renew(&reservation, budget(request.metadata().as_ref()))
+            .await
+            .map_err(error_status)?;
         Ok(Response::new(v1::RenewResponse { renewed }))
     }
 
@@ -105,7 +112,7 @@ impl<D: Decider> Quotas for QuotasService<D> {
         request: Request<v1::QuotaRequest>,
     ) -> Result<Response<v1::GetUsageResponse>, Status> {
         let call = self.call(&request)?;
-        let usage = self.0.decider.usage(&call.request, call.options()).await.map_err(status)?;
+        let usage = self.0.decider.usage(&call.request, call.options()).await.map_err(error_status)?;
         let usage = usage.iter().map(|usage| v1::RuleUsage {
             rule: usage.rule.name.to_string(),
             limit: usage.rule.describe(&usage.limit),
@@ -121,7 +128,7 @@ impl<D: Decider> Quotas for QuotasService<D> {
 impl<D: Decider> QuotasService<D> {
     fn call<'a>(&self, request: &'a Request<v1::QuotaRequest>) -> Result<Call<'a>, Status> {
         let message = request.get_ref();
-        bounds::at_most("limits", message.limits.len(), RULES_MAX, "limits").map_err(status)?;
+        bounds::at_most("limits", message.limits.len(), RULES_MAX, "limits").map_err(error_status)?;
         let descriptor = Descriptor {
             attributes: attributes(&message.attributes),
             cost: message.cost.unwrap_or(1),
@@ -131,7 +138,7 @@ impl<D: Decider> QuotasService<D> {
             request: self
                 .0
                 .request(&message.domain, request.extensions(), descriptor, &message.request_id)
-                .map_err(status)?,
+                .map_err(error_status)?,
             limits: message
                 .limits
                 .iter()
@@ -142,8 +149,8 @@ impl<D: Decider> QuotasService<D> {
     }
 
     fn decision(&self, call: &Call<'_>, answer: &Answer) -> Result<v1::CheckResponse, Status> {
-        refusal(answer)
-            .filter(|_| wants_status_errors(call.headers))
+        denial_status(answer)
+            .filter(|_| wants_denials_as_errors(call.headers))
             .map_or_else(|| Ok(self.0.response(&call.request, answer)), Err)
     }
 
@@ -158,17 +165,17 @@ impl<D: Decider> QuotasService<D> {
             .options()
             .recording(usage, rule)
             .may_reset(self.0.allows_reset && may_reset(request.extensions()));
-        let answer = self.0.decider.check_with(&call.request, options).await.map_err(status)?;
+        let answer = self.0.decider.check_with(&call.request, options).await.map_err(error_status)?;
         Ok(Response::new(self.0.response(&call.request, &answer).into()))
     }
 }
 
 fn authorized<T>(request: &Request<T>, id: &str) -> Result<Reservation, Status> {
-    let reservation: Reservation = id.parse().map_err(status)?;
-    may_use_domain(request.extensions(), reservation.domain()).map_err(status)?;
+    let reservation: Reservation = id.parse().map_err(error_status)?;
+    may_use_domain(request.extensions(), reservation.domain()).map_err(error_status)?;
     Ok(reservation)
 }
 
-fn status(error: CheckError) -> Status {
+fn error_status(error: CheckError) -> Status {
     check_status(&error)
 }

@@ -1,11 +1,11 @@
-//! Each row of the status table in `grpc`, and the requests that reach the decider.
+//! The gRPC response or status for each result of a check, and the requests that reach the decider.
 
 use leasehold_limit::check::{Outcome, RETRY_UNDECIDED};
 use leasehold_model::Nanos;
 use tonic::metadata::MetadataValue;
 
 use super::*;
-use crate::testing::{FakeProcess, answer, passed, refused};
+use crate::testing::{FakeProcess, allowed_outcome, denied_outcome, one_rule_answer};
 
 fn service(fake: FakeProcess) -> LimiterService<FakeProcess> {
     LimiterService { decider: Arc::new(fake), allows_reset: true }
@@ -16,7 +16,8 @@ fn message() -> v1::CheckRequest {
     v1::CheckRequest { domain: "api".into(), attributes, ..v1::CheckRequest::default() }
 }
 
-/// Asserts the status code or verdict that the decider's result is turned into.
+/// The verdict, or the error code and retry time, that the decider's result becomes. With `status_errors` set to
+/// `true`, the caller asks to get denials as gRPC errors.
 async fn check(
     given: Result<Answer, CheckError>,
     status_errors: &'static str,
@@ -34,22 +35,25 @@ async fn check_invalid(message: v1::CheckRequest, expected: &str) {
     let status = service.check(tonic::Request::new(message)).await.expect_err("it should be refused");
     assert_eq!(status.code(), Code::InvalidArgument);
     assert!(status.message().contains(expected), "{:?} lacks {expected:?}", status.message());
-    assert!(service.decider.received.lock().is_empty());
+    assert!(service.decider.received_checks.lock().is_empty());
 }
 
 #[tokio::test]
 async fn over_the_limit_is_a_response_unless_asked_otherwise() {
-    let over = |retry| Ok(answer(Verdict::OverLimit, refused(retry)));
+    let over = |retry| Ok(one_rule_answer(Verdict::OverLimit, denied_outcome(retry)));
     let soon = RetryAfter::In(Nanos(5));
     assert_eq!(check(over(soon), "false").await, Ok(v1::Verdict::OverLimit));
     assert_eq!(check(over(soon), "true").await, Err((Code::ResourceExhausted, Some(Nanos(5)))));
     assert_eq!(check(over(RetryAfter::Never), "true").await, Err((Code::ResourceExhausted, None)));
-    assert_eq!(check(Ok(answer(Verdict::Allowed, passed())), "true").await, Ok(v1::Verdict::Allowed));
+    assert_eq!(
+        check(Ok(one_rule_answer(Verdict::Allowed, allowed_outcome())), "true").await,
+        Ok(v1::Verdict::Allowed)
+    );
 }
 
 #[tokio::test]
 async fn an_unavailable_owner_is_a_response_unless_status_errors_are_on() {
-    let unavailable = || Ok(answer(Verdict::Unavailable, Outcome::Unavailable));
+    let unavailable = || Ok(one_rule_answer(Verdict::Unavailable, Outcome::Unavailable));
     assert_eq!(check(unavailable(), "").await, Ok(v1::Verdict::Unavailable));
     assert_eq!(check(unavailable(), "true").await, Err((Code::Unavailable, Some(RETRY_UNDECIDED))));
 }
@@ -89,7 +93,7 @@ async fn the_deadline_is_passed_on_and_the_request_id_is_scoped_to_its_domain() 
         .peek(tonic::Request::new(v1::PeekRequest { domain: "api".into(), attributes: message().attributes }))
         .await
         .unwrap();
-    let received = service.decider.received.lock().clone();
+    let received = service.decider.received_checks.lock().clone();
     assert_eq!(received[0].budget, Some(Duration::from_millis(20)));
     assert_eq!(received[0].request_id, Some(service.decider.request_id("api", "abc")));
     assert_eq!((received[0].costs.as_slice(), received[1].costs.as_slice()), (&[1][..], &[0][..]));
@@ -109,8 +113,8 @@ async fn one_bad_check_does_not_spoil_its_batch() {
 }
 
 #[tokio::test]
-async fn checks_past_a_full_answer_are_refused_undecided() {
-    let mut many = answer(Verdict::Allowed, passed());
+async fn a_batch_stops_deciding_when_its_response_lists_too_many_limits() {
+    let mut many = one_rule_answer(Verdict::Allowed, allowed_outcome());
     let matched = many.descriptors[0].matched[0].clone();
     many.descriptors[0].matched = vec![matched; bounds::BATCH_RESPONSE_LIMITS_MAX];
     let service = service(FakeProcess::answering(Ok(many)));
@@ -120,7 +124,7 @@ async fn checks_past_a_full_answer_are_refused_undecided() {
         panic!("the second is answered");
     };
     assert_eq!(refused.code, i32::from(Code::OutOfRange));
-    assert_eq!(service.decider.received.lock().len(), 1);
+    assert_eq!(service.decider.received_checks.lock().len(), 1);
 }
 
 #[tokio::test]
@@ -136,6 +140,7 @@ async fn an_empty_or_overlong_batch_is_refused() {
 
 #[tokio::test]
 async fn a_reset_names_one_rule_or_none() {
+    // The fake reports two counters as reset, or one if a rule is named.
     for (rule, expected) in [("", 2), ("login", 1)] {
         let message =
             v1::ResetRequest { domain: "api".into(), attributes: message().attributes, rule: rule.into() };

@@ -1,4 +1,4 @@
-//! The framing answers every request as tonic's generated server does.
+//! This crate's own framing of unary gRPC calls answers every request as tonic's generated server does.
 
 use std::sync::Arc;
 
@@ -40,11 +40,11 @@ fn check(bytes: &[u8], chunk_bytes: usize, encoding: &'static str) -> Code {
             .body(body)
             .unwrap()
     };
-    let decider = Arc::new(FakeProcess::allowing());
+    let (decider, allows_reset) = (Arc::new(FakeProcess::allowing()), true);
     let both = async {
         let (parts, body) = request().into_parts();
-        let ours = LimiterService::new(Arc::clone(&decider), true).serve_check(parts, body).await;
-        let tonics = limiter_server(decider, true).oneshot(request()).await.unwrap();
+        let ours = LimiterService::new(Arc::clone(&decider), allows_reset).serve_check(parts, body).await;
+        let tonics = limiter_server(decider, allows_reset).oneshot(request()).await.unwrap();
         (outcome(ours).await, outcome(tonics).await)
     };
     let (ours, tonics) = both.now_or_never().expect("nothing waits");
@@ -76,7 +76,7 @@ fn compression_and_excess_length_are_refused() {
 
 proptest! {
     #[test]
-    fn a_damaged_message_gets_tonics_answer(at in PREFIX_BYTES..framed().len(), byte: u8, chunk_bytes in 1..32_usize) {
+    fn a_damaged_message_gets_tonics_answer(at in LENGTH_PREFIX_BYTES..framed().len(), byte: u8, chunk_bytes in 1..32_usize) {
         let mut bytes = framed();
         bytes[at] = byte;
         check(&bytes, chunk_bytes, "identity");

@@ -24,6 +24,7 @@
 //! With `?hashes=true` a replica also has `"hash": { "applied": 4711, "hash": "16 hexadecimal digits" }`; that reads all
 //! counters. `standing` is the node's state; `role` is learner, follower, candidate or leader. `answers` says whether
 //! a node responded, `live` whether gossip considers it alive, and `votes` whether it votes in the control group.
+//! `leads` counts the shards that a node leads, and `behind` the log entries by which a replica lags its leader.
 //!
 //! This response refers to nodes by id, because a dead node's name can be reused. Unknown values are `null`. Requests
 //! accept an id or a name.

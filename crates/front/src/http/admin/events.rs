@@ -93,7 +93,7 @@ fn follow<D: Admin>(
 ) -> Result<Response, Problem> {
     let Query(FollowQuery { after }) = query.map_err(|_| Problem::field("query", "it takes after=NUMBER"))?;
     let after = last_event_id(headers).or(after).unwrap_or_else(|| admin.events(0, 0).newest);
-    Ok(stream(streams, feed(admin, after))?.into_response())
+    Ok(stream(streams, event_feed(admin, after))?.into_response())
 }
 
 /// The last event that a reconnecting client received.
@@ -102,7 +102,7 @@ pub(super) fn last_event_id(headers: &HeaderMap) -> Option<u64> {
 }
 
 /// Streams all past and future events with a sequence number above `after`.
-pub(super) fn feed<D: Admin>(
+pub(super) fn event_feed<D: Admin>(
     admin: Arc<D>,
     after: u64,
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> + Send + use<D> {

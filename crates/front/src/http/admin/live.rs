@@ -27,7 +27,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::super::problem::Problem;
 use super::super::routes::get_only;
-use super::events::{feed, last_event_id};
+use super::events::{event_feed, last_event_id};
 use super::limits::LimitTextCache;
 use super::stream::{StreamPermits, stream};
 use super::{cluster, panels, usage};
@@ -76,7 +76,7 @@ fn live<D: Admin>(
 ) -> Result<Response, Problem> {
     let newest = admin.events(0, 0).newest;
     let after = last_event_id(headers).unwrap_or_else(|| newest.saturating_sub(EVENTS_DEFAULT.into()));
-    let events: Messages = Box::pin(feed(Arc::clone(admin), after));
+    let events: Messages = Box::pin(event_feed(Arc::clone(admin), after));
     let panels = (0..PANELS.len())
         .map(|index| -> Messages { Box::pin(watch(Arc::clone(admin), Arc::clone(cache), index)) });
     let all = stream::select_all(panels.chain([events]));

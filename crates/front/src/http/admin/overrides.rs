@@ -1,4 +1,6 @@
 //! `/v1/overrides/set`, `/v1/overrides/remove` and `/v1/overrides/list`: the service `leasehold.v1.Overrides` as JSON.
+//!
+//! A listed override is `active` if it is valid under the current rules.
 
 use std::sync::Arc;
 
@@ -72,7 +74,7 @@ fn target_of([domain, rule, attributes]: [Option<Json<'_>>; 3]) -> Result<Remove
         Path::Root.field("attributes"),
     );
     let members = attributes
-        .ok_or_else(|| at.missing("those in the rule's per"))?
+        .ok_or_else(|| at.missing_error("those in the rule's per"))?
         .members(&at, bounds::ATTRIBUTES_MAX)?;
     let attributes = members
         .into_iter()
@@ -82,7 +84,7 @@ fn target_of([domain, rule, attributes]: [Option<Json<'_>>; 3]) -> Result<Remove
 
 fn required(json: Option<Json<'_>>, name: &str, what: &str) -> Result<String, CheckError> {
     let at = Path::Root.field(name);
-    Ok(json.ok_or_else(|| at.missing(what))?.scalar(&at)?.into_owned())
+    Ok(json.ok_or_else(|| at.missing_error(what))?.scalar(&at)?.into_owned())
 }
 
 fn problem(error: AdminError) -> Problem {

@@ -40,7 +40,8 @@ where
 {
     let permit = Arc::clone(&streams.0).try_acquire_owned().map_err(|_| {
         let detail = "too many streams are open: close a status page, or a command that follows events";
-        Problem::overloaded(detail, RETRY_UNDECIDED)
+        let retry_after = RETRY_UNDECIDED;
+        Problem::overloaded(detail, retry_after)
     })?;
     let events = WithPermit { events: Box::pin(events), _permit: permit };
     Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))

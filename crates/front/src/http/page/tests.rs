@@ -26,14 +26,14 @@ fn index_for(accept: &str) -> Response {
 
 #[test]
 fn the_page_is_smaller_than_150_kilobytes_in_all() {
-    let files: usize = FILES.iter().map(|(_, _, text)| text.len()).sum();
-    let bytes = files + INDEX.len();
+    let files: usize = ASSETS.iter().map(|(_, _, text)| text.len()).sum();
+    let bytes = files + INDEX_HTML.len();
     println!("{bytes} bytes");
     assert!(bytes < BYTES_MAX, "{bytes}");
 }
 
 #[test]
-fn a_browser_gets_the_page_and_everybody_else_the_list() {
+fn a_browser_gets_the_page_and_other_clients_the_list_of_routes() {
     for (accept, kind) in [
         ("text/html,application/xhtml+xml,*/*;q=0.8", HTML),
         ("*/*", "text/plain; charset=utf-8"),
@@ -49,14 +49,14 @@ fn a_browser_gets_the_page_and_everybody_else_the_list() {
 
 #[tokio::test]
 async fn every_file_has_its_type_and_the_policy() {
-    for (name, kind, text) in FILES {
+    for (name, kind, text) in ASSETS {
         let (response, body) = get(&format!("/page/{name}")).await;
         let headers = response.headers();
         assert_eq!(
             (response.status().as_u16(), &headers[CONTENT_TYPE]),
             (200, &HeaderValue::from_static(kind))
         );
-        assert_eq!(headers[CONTENT_SECURITY_POLICY], POLICY);
+        assert_eq!(headers[CONTENT_SECURITY_POLICY], SECURITY_POLICY);
         assert_eq!(headers[X_CONTENT_TYPE_OPTIONS], "nosniff");
         assert_eq!(body, text);
     }
@@ -67,7 +67,7 @@ async fn every_file_has_its_type_and_the_policy() {
 /// A policy violation would otherwise show only in a browser.
 #[test]
 fn nothing_is_inline_and_nothing_comes_from_elsewhere() {
-    let all: String = FILES.iter().map(|(_, _, text)| *text).chain([INDEX]).collect();
+    let all: String = ASSETS.iter().map(|(_, _, text)| *text).chain([INDEX_HTML]).collect();
     for refused in
         [" style=", "<style", "onclick=", "javascript:", "innerHTML", "eval(", "https://", "@import", "url("]
     {
@@ -77,18 +77,18 @@ fn nothing_is_inline_and_nothing_comes_from_elsewhere() {
     let urls = all.matches("http://").count();
     assert_eq!(urls, all.matches("http://www.w3.org/2000/svg").count());
     assert!(
-        INDEX
+        INDEX_HTML
             .matches("<script")
-            .all(|_| INDEX.contains("<script type=\"module\" src=\"/page/main.js\"></script>"))
+            .all(|_| INDEX_HTML.contains("<script type=\"module\" src=\"/page/main.js\"></script>"))
     );
-    assert_eq!(INDEX.matches("<script").count(), 1);
+    assert_eq!(INDEX_HTML.matches("<script").count(), 1);
 }
 
 #[test]
 fn exactly_the_referenced_files_are_embedded() {
-    let names: BTreeSet<&str> = FILES.iter().map(|(name, ..)| *name).collect();
+    let names: BTreeSet<&str> = ASSETS.iter().map(|(name, ..)| *name).collect();
     let mut referenced = BTreeSet::new();
-    for text in FILES.iter().map(|(_, _, text)| *text).chain([INDEX]) {
+    for text in ASSETS.iter().map(|(_, _, text)| *text).chain([INDEX_HTML]) {
         for begin in ["\"/page/", "from \"./"] {
             referenced.extend(text.split(begin).skip(1).filter_map(|rest| rest.split('"').next()));
         }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::*;
 
-fn no_limits(_: &usize) -> usize {
+/// A batch's response is full once its results list `BATCH_RESPONSE_LIMITS_MAX` matched limits. These list none.
+fn no_matched_limits(_: &usize) -> usize {
     0
 }
 
@@ -22,7 +23,7 @@ async fn items_begin_in_order_and_wait_at_the_same_time() {
         }
     };
     let start = tokio::time::Instant::now();
-    let results = decide((0..50).map(item), no_limits, || unreachable!("it is never full")).await;
+    let results = decide((0..50).map(item), no_matched_limits, || unreachable!("it is never full")).await;
     assert!(results.iter().copied().eq(0..50));
     assert!(begun.borrow().iter().copied().eq(0..50));
     // One after the other they would take almost four seconds.
@@ -46,7 +47,7 @@ impl Waiting {
 
 async fn decide_in(permits: &Semaphore, waiting: &Waiting) -> Vec<usize> {
     let items = (0..1_000).map(|index| waiting.wait(index));
-    decide_within(permits, items, no_limits, || unreachable!("it is never full")).await
+    decide_with_permits(permits, items, no_matched_limits, || unreachable!("it is never full")).await
 }
 
 #[tokio::test]
@@ -69,8 +70,13 @@ async fn batches_share_the_permits_and_all_finish() {
 #[tokio::test]
 async fn an_item_that_is_ready_at_once_holds_no_permit() {
     let permits = Semaphore::new(1);
-    let results =
-        decide_within(&permits, (0..1_000).map(std::future::ready), no_limits, || unreachable!()).await;
+    let results = decide_with_permits(
+        &permits,
+        (0..1_000).map(std::future::ready),
+        no_matched_limits,
+        || unreachable!(),
+    )
+    .await;
     assert!(results.into_iter().eq(0..1_000));
 }
 
@@ -84,7 +90,8 @@ async fn items_after_a_full_response_are_not_started() {
             BATCH_RESPONSE_LIMITS_MAX / 2
         }
     };
-    let results = decide((0..5).map(item), |count| *count, || 7).await;
+    let result_when_full = || 7;
+    let results = decide((0..5).map(item), |matched_limits| *matched_limits, result_when_full).await;
     assert_eq!(results, [BATCH_RESPONSE_LIMITS_MAX / 2, BATCH_RESPONSE_LIMITS_MAX / 2, 7, 7, 7]);
     assert_eq!(*begun.borrow(), 2);
 }

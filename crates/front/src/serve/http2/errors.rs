@@ -71,14 +71,14 @@ fn count(row: usize) -> bool {
 
 /// Follows the frames that one connection sends.
 #[derive(Default)]
-pub(super) struct SentFrames {
+pub(super) struct ErrorCodeScanner {
     /// The beginning of the current frame, up to the end of its header or of its error code.
     head: Vec<u8>,
     /// Bytes until the next frame begins.
     skip_bytes: usize,
 }
 
-impl SentFrames {
+impl ErrorCodeScanner {
     /// Calls `on_code` for each error code that ends in `bytes`.
     pub(super) fn scan(&mut self, mut bytes: &[u8], mut on_code: impl FnMut(u32)) {
         while !bytes.is_empty() {

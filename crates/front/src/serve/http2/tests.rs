@@ -1,4 +1,5 @@
-//! The repair and the error scan hold for any encoding, and however the bytes are split.
+//! `Http2Stream` replaces an invalid `:authority` with a valid one of the same length, and finds the error codes in
+//! the frames that the server sends. Both work for any encoding, and however the bytes are split.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -89,7 +90,7 @@ fn error_codes_are_found_however_the_writes_are_split() {
     let go_away = frame(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 11, b'x']);
     let sent = [frame(SETTINGS, 1, 0, &[]), frame(DATA, 0, 1, &reset), go_away, reset].concat();
     for piece_bytes in 1..=sent.len() {
-        let (mut frames, mut codes) = (SentFrames::default(), Vec::new());
+        let (mut frames, mut codes) = (ErrorCodeScanner::default(), Vec::new());
         sent.chunks(piece_bytes).for_each(|piece| frames.scan(piece, |code| codes.push(code)));
         assert_eq!(codes, [11, 1]);
     }

@@ -1,4 +1,7 @@
 //! Authentication by certificate and API key, over real sockets.
+//!
+//! A certificate's URI is `leasehold://CLUSTER/ROLE/NAME`. The `observer` role may only read.
+//! `ListenerKind::Operators` is the admin listener.
 
 use arc_swap::ArcSwap;
 use leasehold_identity::issue::{Issued, Validity, ca, issue};
@@ -54,7 +57,7 @@ impl TlsServer {
         let keys = ApiKeys::new(std::slice::from_ref(&key.record)).unwrap();
         let keys = (kind == ListenerKind::Clients).then(|| Arc::new(ArcSwap::from_pointee(keys)));
         let authenticator = Authenticator { tls, keys, anonymous: false };
-        let fake = Arc::new(FakeProcess { keeps_values: true, ..FakeProcess::allowing() });
+        let fake = Arc::new(FakeProcess { keeps_key_values: true, ..FakeProcess::allowing() });
         let server = match kind {
             ListenerKind::Clients => {
                 Server::authenticating(authenticator, ClientHandler::new(fake, HttpConfig::default())).await
@@ -67,7 +70,7 @@ impl TlsServer {
     }
 
     /// `None` if the handshake failed.
-    async fn channel(&self, presented: ClientCertificate) -> Option<Channel> {
+    async fn grpc_channel(&self, presented: ClientCertificate) -> Option<Channel> {
         let ca = &self.ca;
         let client_credentials = match presented {
             ClientCertificate::Nothing => {
@@ -88,16 +91,17 @@ impl TlsServer {
         domain: &str,
         header: Option<(&'static str, &str)>,
     ) -> Option<Code> {
-        let mut request = tonic::Request::new(v1::CheckRequest { domain: domain.into(), ..message() });
+        let mut request =
+            tonic::Request::new(v1::CheckRequest { domain: domain.into(), ..grpc_check_request() });
         if let Some((name, value)) = header {
             request.metadata_mut().insert(name, value.parse().unwrap());
         }
-        status_code(LimiterClient::new(self.channel(presented).await?).check(request).await.map(drop))
+        status_code(LimiterClient::new(self.grpc_channel(presented).await?).check(request).await.map(drop))
     }
 
     /// The status codes of an admin read and an admin write.
     async fn admin_read_and_write(&self, presented: ClientCertificate) -> Option<(Code, Code)> {
-        let mut client = AdminClient::new(self.channel(presented).await?);
+        let mut client = AdminClient::new(self.grpc_channel(presented).await?);
         let read_code = status_code(client.status(v1::StatusRequest {}).await.map(drop))?;
         let change = v1::RemoveRulesRequest { domain: "api".into(), expected_version: None };
         Some((read_code, status_code(client.remove_rules(change).await.map(drop))?))
@@ -105,7 +109,7 @@ impl TlsServer {
 
     /// The gRPC and HTTP statuses of a top keys query.
     async fn top_keys(&self, uri: &'static str, show_values: bool) -> (Code, u16) {
-        let channel = self.channel(ClientCertificate::Good(uri)).await.unwrap();
+        let channel = self.grpc_channel(ClientCertificate::Good(uri)).await.unwrap();
         let request = v1::TopKeysRequest { show_values, ..v1::TopKeysRequest::default() };
         let by_grpc =
             status_code(AdminClient::new(channel.clone()).top_keys(request).await.map(drop)).unwrap();
@@ -154,7 +158,7 @@ async fn each_role_has_exactly_its_permissions() {
         assert_eq!(clients.check(ClientCertificate::Good(uri), "api", None).await, Some(expected), "{uri}");
     }
     for uri in [ADMIN, OBSERVER, NODE] {
-        let channel = clients.channel(ClientCertificate::Good(uri)).await.unwrap();
+        let channel = clients.grpc_channel(ClientCertificate::Good(uri)).await.unwrap();
         let refused = LeaseServiceClient::new(channel).lease(tokio_stream::iter([])).await;
         assert_eq!(refused.map(drop).map_err(|status| status.code()), Err(DENIED), "{uri}");
     }
@@ -186,8 +190,8 @@ async fn edges_and_keys_are_held_to_their_domains() {
     }
     let unknown = Some(("x-leasehold-key", &*wrong));
     assert_eq!(clients.check(nothing, "api", unknown).await, Some(Code::Unauthenticated));
-    let mut limiter = LimiterClient::new(clients.channel(ClientCertificate::Good(EDGE)).await.unwrap());
-    let other = v1::CheckRequest { domain: "web".into(), ..message() };
+    let mut limiter = LimiterClient::new(clients.grpc_channel(ClientCertificate::Good(EDGE)).await.unwrap());
+    let other = v1::CheckRequest { domain: "web".into(), ..grpc_check_request() };
     let refused = limiter.check(other).await.unwrap_err();
     assert_eq!(refused.message(), "domain: edge gateway may use domain api, not \"web\"");
 }
@@ -195,7 +199,7 @@ async fn edges_and_keys_are_held_to_their_domains() {
 #[tokio::test]
 async fn a_probe_needs_no_certificate() {
     let clients = TlsServer::at(ListenerKind::Clients).await;
-    let channel = clients.channel(ClientCertificate::Nothing).await.unwrap();
+    let channel = clients.grpc_channel(ClientCertificate::Nothing).await.unwrap();
     let request = tonic_health::pb::HealthCheckRequest { service: String::new() };
     let answer = tonic_health::pb::health_client::HealthClient::new(channel).check(request).await.unwrap();
     assert_eq!(answer.get_ref().status, 1);
@@ -209,15 +213,18 @@ async fn a_plaintext_listener_accepts_keys_and_names_missing_credentials() {
         Authenticator { tls: None, keys: Some(Arc::new(ArcSwap::from_pointee(keys))), anonymous: false };
     let handler = ClientHandler::new(Arc::new(FakeProcess::allowing()), HttpConfig::default());
     let server = Server::authenticating(authenticator, handler).await;
-    let ask = |header: &str| check_request(&format!("connection: close\r\n{header}"));
-    let answer = server.exchange(&ask("")).await;
-    assert_eq!(status(&answer), "401");
+    let ask = |header: &str| http_check_request(&format!("connection: close\r\n{header}"));
+    let answer = server.send_and_read_to_end(&ask("")).await;
+    assert_eq!(http_status(&answer), "401");
     assert!(answer.contains("www-authenticate: Bearer") && answer.contains("x-leasehold-key"), "{answer}");
-    let answer = server.exchange(&ask("x-leasehold-key: lhk_0\r\n")).await;
-    assert!(status(&answer) == "401" && !answer.contains("lhk_0"), "{answer}");
-    assert_eq!(status(&server.exchange(&ask(&format!("x-leasehold-key: {}\r\n", key.key))).await), "200");
-    assert_eq!(status(&server.exchange(&get_request("/readyz")).await), "200");
-    assert_eq!(status(&server.exchange(&get_request("/nothing")).await), "401");
+    let answer = server.send_and_read_to_end(&ask("x-leasehold-key: lhk_0\r\n")).await;
+    assert!(http_status(&answer) == "401" && !answer.contains("lhk_0"), "{answer}");
+    assert_eq!(
+        http_status(&server.send_and_read_to_end(&ask(&format!("x-leasehold-key: {}\r\n", key.key))).await),
+        "200"
+    );
+    assert_eq!(http_status(&server.send_and_read_to_end(&get_request("/readyz")).await), "200");
+    assert_eq!(http_status(&server.send_and_read_to_end(&get_request("/nothing")).await), "401");
 }
 
 #[tokio::test]
@@ -233,7 +240,7 @@ async fn a_connection_does_not_outlive_its_certificate() {
 }
 
 #[tokio::test]
-async fn an_end_users_authorization_header_is_no_api_key_at_authorize() {
+async fn forward_auth_does_not_take_an_end_users_bearer_token_for_an_api_key() {
     let key = NewKey::generate("checkout", &Domains::of(["api"]).unwrap()).unwrap();
     for (anonymous, bearer, expected) in
         [(true, "end-user", "200"), (false, "end-user", "401"), (false, &key.key, "200")]
@@ -248,6 +255,6 @@ async fn an_end_users_authorization_header_is_no_api_key_at_authorize() {
         .await;
         let request = get_request("/v1/authorize?domain=api")
             .replace("host:", &format!("authorization: Bearer {bearer}\r\nhost:"));
-        assert_eq!(status(&server.exchange(&request).await), expected);
+        assert_eq!(http_status(&server.send_and_read_to_end(&request).await), expected);
     }
 }

@@ -17,6 +17,8 @@ use crate::grpc::LimiterService;
 use crate::http::JsonApi;
 use crate::rls::RlsService;
 
+const ALLOWS_RESET: bool = true;
+
 /// A listener or connection that counts writes.
 struct Counting<T>(T, Arc<AtomicUsize>);
 
@@ -71,14 +73,14 @@ async fn requests_that_arrive_together_are_answered_in_few_writes() {
     let writes = Arc::new(AtomicUsize::new(0));
     let handler = ClientHandler::new(Arc::new(FakeProcess::allowing()), HttpConfig::default());
     let listener = Counting(listener, Arc::clone(&writes));
-    let ended = tokio::spawn(serve(
+    let serve_task = tokio::spawn(serve(
         listener,
         handler,
         Authenticator::open(),
         ServerLimits::default(),
         shutdown.clone(),
     ));
-    let server = Server { address, shutdown, ended };
+    let server = Server { address, shutdown, serve_task };
 
     let (requests, connection) = h2::client::handshake(server.connect().await).await.unwrap();
     tokio::spawn(connection);
@@ -133,31 +135,31 @@ where
     let request = http::Request::post("/").header("content-type", "application/json").body(()).unwrap();
     let future = serve(request.into_parts().0, Full::new(body));
     let future_bytes = size_of_val(&future);
-    fake.received.lock().reserve(2);
+    fake.received_checks.lock().reserve(2);
     let served = allocation_counter::measure(|| {
         let mut response = future.now_or_never().expect("it does not wait");
         while let Some(frame) = response.body_mut().frame().now_or_never().expect("it does not wait") {
             frame.unwrap();
         }
     });
-    assert_eq!(fake.received.lock().len(), 1, "the request was decided");
+    assert_eq!(fake.received_checks.lock().len(), 1, "the request was decided");
     let descriptors = vec![Descriptor { attributes: Vec::new(), cost: 1, limit_override: None }];
     let request = Request { domain: "api", descriptors, request_id: None };
     let decided = allocation_counter::measure(|| drop(fake.check(&request, None).now_or_never()));
-    fake.received.lock().clear();
+    fake.received_checks.lock().clear();
     (served.count_total - decided.count_total, future_bytes)
 }
 
 #[test]
 fn a_check_of_one_attribute_takes_few_allocations_and_a_small_future() {
     let fake = Arc::new(FakeProcess::allowing());
-    let rls = RlsService::new(Arc::clone(&fake), true);
-    let limiter = LimiterService::new(Arc::clone(&fake), true);
+    let rls = RlsService::new(Arc::clone(&fake), ALLOWS_RESET);
+    let limiter = LimiterService::new(Arc::clone(&fake), ALLOWS_RESET);
     let json = JsonApi::new(Arc::clone(&fake), HttpConfig::default());
     let text = Bytes::from_static(br#"{"domain":"api","attributes":{"ip":"a"}}"#);
     let costs = [
         cost(&fake, framed(&rls_message()), |parts, body| rls.serve(parts, body)),
-        cost(&fake, framed(&message()), |parts, body| limiter.serve_check(parts, body)),
+        cost(&fake, framed(&grpc_check_request()), |parts, body| limiter.serve_check(parts, body)),
         cost(&fake, text, async |parts, body| json.check(&parts, body).await),
     ];
     assert_eq!(costs.map(|(allocations, _)| allocations), [15, 11, 16], "over RLS, gRPC and HTTP");

@@ -9,7 +9,7 @@ use super::*;
 const FRAME: &str = "\0\0\0\0\0";
 
 async fn admin() -> Server {
-    Server::of(admin_router(Arc::new(FakeProcess::allowing())), ServerLimits::default()).await
+    Server::with_handler(admin_router(Arc::new(FakeProcess::allowing())), ServerLimits::default()).await
 }
 
 fn request_of(line: &str, headers: &str, body: &str) -> String {
@@ -19,11 +19,11 @@ fn request_of(line: &str, headers: &str, body: &str) -> String {
     )
 }
 
-/// The answer of both ports to this over HTTP/1.1.
+/// Asserts the status that both the admin and the client listener give this HTTP/1.1 request.
 async fn check_http1(line: &str, headers: &str, expected: &str) {
     for server in [admin().await, Server::start(ServerLimits::default()).await] {
-        let answer = server.exchange(&request_of(line, headers, FRAME)).await;
-        assert_eq!(status(&answer), expected, "{answer}");
+        let answer = server.send_and_read_to_end(&request_of(line, headers, FRAME)).await;
+        assert_eq!(http_status(&answer), expected, "{answer}");
     }
 }
 
@@ -58,24 +58,26 @@ async fn grpc_requires_its_content_type() {
     for kind in [None, Some("text/plain"), Some("application/grpc-web"), Some("application/grpcx")] {
         check_http2(&server, kind, 415).await;
     }
-    assert!(AdminClient::new(server.channel().await).status(v1::StatusRequest {}).await.is_ok());
+    assert!(AdminClient::new(server.grpc_channel().await).status(v1::StatusRequest {}).await.is_ok());
 }
 
 #[tokio::test]
 async fn the_admin_listener_refuses_cross_site_requests() {
     let server = admin().await;
     for line in ["PUT /v1/rules/api", "POST /v1/rules:validate", "GET /v1/status"] {
-        let answer = server.exchange(&request_of(line, "origin: https://evil.example\r\n", "")).await;
-        assert_eq!(status(&answer), "403", "{line}: {answer}");
+        let answer =
+            server.send_and_read_to_end(&request_of(line, "origin: https://evil.example\r\n", "")).await;
+        assert_eq!(http_status(&answer), "403", "{line}: {answer}");
     }
-    assert_eq!(status(&server.exchange(&request_of("GET /v1/status", "", "")).await), "200");
+    assert_eq!(http_status(&server.send_and_read_to_end(&request_of("GET /v1/status", "", "")).await), "200");
 }
 
 #[tokio::test]
 async fn a_forwarded_content_type_does_not_hide_the_client_address_from_authorize() {
     let router = axum::Router::new()
         .route("/", get(async |ConnectInfo(peer): ConnectInfo<SocketAddr>| peer.ip().to_string()));
-    let server = Server::of(router, ServerLimits::default()).await;
-    let answer = server.exchange(&request_of("GET /", "content-type: application/grpc\r\n", "")).await;
+    let server = Server::with_handler(router, ServerLimits::default()).await;
+    let answer =
+        server.send_and_read_to_end(&request_of("GET /", "content-type: application/grpc\r\n", "")).await;
     assert!(answer.ends_with("127.0.0.1"), "{answer}");
 }

@@ -1,4 +1,4 @@
-//! Which connections a drain waits for, and which it reports as cut off.
+//! Which connections a drain (a graceful shutdown) waits for, and which it reports as cut off.
 
 use super::*;
 
@@ -9,17 +9,17 @@ async fn connections_cut_off(task: JoinHandle<usize>) -> usize {
 #[tokio::test]
 async fn a_drain_lets_what_is_in_flight_finish() {
     let server = Server::with_check_delay(Duration::from_millis(200), ServerLimits::default()).await;
-    let mut client = LimiterClient::new(server.channel().await);
+    let mut client = LimiterClient::new(server.grpc_channel().await);
     let mut http = server.connect().await;
     let mut idle = server.connect().await;
-    http.write_all(check_request("").as_bytes()).await.unwrap();
-    let check = tokio::spawn(async move { client.check(message()).await });
+    http.write_all(http_check_request("").as_bytes()).await.unwrap();
+    let check = tokio::spawn(async move { client.check(grpc_check_request()).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     server.shutdown.cancel();
     assert_eq!(read_until_closed(&mut idle).await, "");
     assert_eq!(check.await.unwrap().unwrap().get_ref().verdict(), v1::Verdict::Allowed);
-    assert_eq!(status(&read_until_closed(&mut http).await), "200");
-    assert_eq!(connections_cut_off(server.ended).await, 0);
+    assert_eq!(http_status(&read_until_closed(&mut http).await), "200");
+    assert_eq!(connections_cut_off(server.serve_task).await, 0);
     assert!(TcpStream::connect(server.address).await.is_err());
 }
 
@@ -28,10 +28,10 @@ async fn a_drain_ends_at_its_timeout_and_says_that_it_cut_something() {
     let limits = ServerLimits { drain_timeout: Duration::from_millis(50), ..ServerLimits::default() };
     let server = Server::with_check_delay(TIMEOUT * 2, limits).await;
     let mut http = server.connect().await;
-    http.write_all(check_request("").as_bytes()).await.unwrap();
+    http.write_all(http_check_request("").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
     server.shutdown.cancel();
-    assert_eq!(connections_cut_off(server.ended).await, 1, "a request was cut off");
+    assert_eq!(connections_cut_off(server.serve_task).await, 1, "a request was cut off");
     assert_eq!(read_until_closed(&mut http).await, "");
 }
 
@@ -43,9 +43,9 @@ async fn check_not_waited_for(sent: &[u8]) {
     stream.write_all(sent).await.unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
     server.shutdown.cancel();
-    let said = String::from_utf8_lossy(sent);
-    let cut_off = tokio::time::timeout(TIMEOUT / 2, server.ended).await.expect(&said).unwrap();
-    assert_eq!(cut_off, 0, "{said}");
+    let sent_text = String::from_utf8_lossy(sent);
+    let cut_off = tokio::time::timeout(TIMEOUT / 2, server.serve_task).await.expect(&sent_text).unwrap();
+    assert_eq!(cut_off, 0, "{sent_text}");
 }
 
 #[tokio::test]
@@ -60,10 +60,10 @@ async fn a_connection_with_nothing_in_flight_does_not_hold_a_drain() {
 #[tokio::test]
 async fn a_drain_that_leaves_a_response_unread_is_not_clean() {
     let limits = ServerLimits { drain_timeout: Duration::from_millis(50), ..ServerLimits::default() };
-    let server = with_large_response(limits).await;
+    let server = server_with_large_response(limits).await;
     let mut stream = server.connect().await;
     stream.write_all(get_request("/").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(200)).await;
     server.shutdown.cancel();
-    assert_eq!(connections_cut_off(server.ended).await, 1);
+    assert_eq!(connections_cut_off(server.serve_task).await, 1);
 }

@@ -1,4 +1,6 @@
 //! The limits on an HTTP/2 peer, and robustness against arbitrary bytes.
+//!
+//! A request needs one of the listener's `in_flight_max` *permits*, and is shed with 503 if none is free.
 
 use h2::client::{self, SendRequest};
 use proptest::prelude::*;
@@ -73,7 +75,10 @@ async fn pending_bodies_hold_no_permit_and_a_late_one_is_answered() {
         stalled.push(requests.send_request(request.body(()).unwrap(), false).unwrap());
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(status(&server.exchange(&check_request("connection: close\r\n")).await), "200");
+    assert_eq!(
+        http_status(&server.send_and_read_to_end(&http_check_request("connection: close\r\n")).await),
+        "200"
+    );
     let (answer, mut body) = stalled.pop().unwrap();
     body.send_data(Bytes::from_static(br#"{"domain":"api","attributes":{"ip":"a"}}"#), true).unwrap();
     assert_eq!(answer.await.unwrap().status(), 200);
@@ -83,19 +88,20 @@ async fn pending_bodies_hold_no_permit_and_a_late_one_is_answered() {
 async fn a_body_that_arrives_without_a_free_permit_is_shed() {
     let fake = Arc::new(FakeProcess { delay: Duration::from_millis(300), ..FakeProcess::allowing() });
     let limits = ServerLimits { in_flight_max: 1, ..ServerLimits::default() };
-    let server = Server::of(ClientHandler::new(Arc::clone(&fake), HttpConfig::default()), limits).await;
+    let server =
+        Server::with_handler(ClientHandler::new(Arc::clone(&fake), HttpConfig::default()), limits).await;
     let (mut requests, _connection) = connect(&server).await;
     let request = http::Request::post("http://a/v1/check").header("content-type", "application/json");
     let (answer, mut body) = requests.send_request(request.body(()).unwrap(), false).unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
     let mut held = server.connect().await;
-    held.write_all(check_request("connection: close\r\n").as_bytes()).await.unwrap();
+    held.write_all(http_check_request("connection: close\r\n").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
     body.send_data(Bytes::from_static(br#"{"domain":"api","attributes":{"ip":"a"}}"#), true).unwrap();
     assert_eq!(answer.await.unwrap().status(), 503);
     assert_eq!(livez(&requests).await, 200, "probes need no permit");
-    assert_eq!(status(&read_until_closed(&mut held).await), "200");
-    assert_eq!(fake.received.lock().len(), 1);
+    assert_eq!(http_status(&read_until_closed(&mut held).await), "200");
+    assert_eq!(fake.received_checks.lock().len(), 1);
 }
 
 #[tokio::test]
@@ -109,7 +115,7 @@ async fn headers_far_past_their_bound_end_their_connection_only() {
     let ended = tokio::time::timeout(TIMEOUT, connection).await.unwrap().unwrap();
     // Its reason may be lost to a reset of the connection, because the peer is still sending.
     assert!(ended.is_err());
-    assert_eq!(status(&server.exchange(&get_request("/livez")).await), "200");
+    assert_eq!(http_status(&server.send_and_read_to_end(&get_request("/livez")).await), "200");
 }
 
 fn send_bytes(bytes: &[u8]) {
@@ -121,7 +127,7 @@ fn send_bytes(bytes: &[u8]) {
         let _ = stream.write_all(bytes).await;
         let _ = stream.shutdown().await;
         read_until_closed(&mut stream).await;
-        assert_eq!(status(&server.exchange(&get_request("/livez")).await), "200");
+        assert_eq!(http_status(&server.send_and_read_to_end(&get_request("/livez")).await), "200");
     });
 }
 
@@ -132,6 +138,6 @@ proptest! {
     fn no_bytes_keep_a_server_from_serving(bytes in proptest::collection::vec(any::<u8>(), 1..400)) {
         send_bytes(&bytes);
         send_bytes(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(), &bytes].concat());
-        send_bytes(&[CHECK_HEAD.as_bytes(), b"content-length: 40\r\n\r\n", &bytes].concat());
+        send_bytes(&[CHECK_REQUEST_HEAD.as_bytes(), b"content-length: 40\r\n\r\n", &bytes].concat());
     }
 }

@@ -2,13 +2,13 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Bug {
-    /// The owner credits what nobody reported of a lease that ended: spent and unspent look the same.
+    /// The owner credits the unreported tokens of an expired lease, although they may have been spent.
     CreditAtExpiry,
     /// The holder keeps spending tokens that it returned.
     KeepAfterReturn,
     /// The owner treats cumulative totals as increments, even in duplicate messages.
     TotalsAsIncrements,
-    /// The owner refills a bucket while units of it are out.
+    /// The owner refills a bucket even for its outstanding tokens.
     RefillWhileLeased,
     /// The owner credits, at a report, the refill that was withheld since the grant, as if the units were spent then.
     RefillCreditedFromGrant,

@@ -9,11 +9,10 @@ use std::hash::{Hash as _, Hasher};
 use leasehold_limit::{Algorithm, Limit, State, TokenRequest};
 use leasehold_model::Stamp;
 
-/// One limit, metered.
 #[derive(Clone, Debug)]
-pub(super) struct Meter {
+pub(super) struct OvershootMeter {
     limit: Limit,
-    /// For buckets: the same bucket, asked directly.
+    /// For buckets: a bucket without leases, which is charged for each spend.
     bucket: State,
     /// For windows and logs: units by when they were spent.
     spent: BTreeMap<Stamp, u64>,
@@ -21,7 +20,7 @@ pub(super) struct Meter {
     pub(super) overshoot: u64,
 }
 
-impl Meter {
+impl OvershootMeter {
     pub(super) fn new(limit: &Limit) -> Self {
         Self { limit: limit.clone(), bucket: limit.fresh(), spent: BTreeMap::new(), overshoot: 0 }
     }
@@ -42,16 +41,16 @@ impl Meter {
             }
             Algorithm::FixedWindow(_) => {
                 let start = Stamp(shard_time.0 - shard_time.0 % period);
-                self.note(units, shard_time);
+                self.record(units, shard_time);
                 self.sum(start, shard_time).saturating_sub(n)
             }
             Algorithm::SlidingLog => {
-                self.note(units, now);
+                self.record(units, now);
                 self.sum(Stamp((now.0 + 1).saturating_sub(period)), now).saturating_sub(n)
             }
             Algorithm::SlidingCounter => {
                 let (start, elapsed) = (shard_time.0 - shard_time.0 % period, shard_time.0 % period);
-                self.note(units, shard_time);
+                self.record(units, shard_time);
                 let before = self.sum(Stamp(start - period), Stamp(start - 1));
                 let weighted = u128::from(before) * u128::from(period - elapsed) / u128::from(period);
                 let estimate = u64::try_from(weighted).expect("small") + self.sum(Stamp(start), shard_time);
@@ -61,7 +60,7 @@ impl Meter {
         self.overshoot = self.overshoot.max(beyond);
     }
 
-    fn note(&mut self, units: u64, at: Stamp) {
+    fn record(&mut self, units: u64, at: Stamp) {
         *self.spent.entry(at).or_default() += units;
     }
 

@@ -26,8 +26,8 @@ pub(super) struct Owner {
     /// The replica as it was before the last thing that it answered; only a planted bug goes back to it.
     before: Option<Box<Replica>>,
     /// How far the shard's clock lags true time. A failover may increase it.
-    behind: i64,
-    last: Stamp,
+    clock_lag_ns: i64,
+    last_stamp: Stamp,
 }
 
 impl Replica {
@@ -46,13 +46,13 @@ impl Replica {
 impl Owner {
     pub(super) fn new(limit: &Limit) -> Self {
         let replica = Replica { ledger: Ledger::default(), state: limit.fresh(), replies: BTreeMap::new() };
-        Self { replica, before: None, behind: 0, last: Stamp::ZERO }
+        Self { replica, before: None, clock_lag_ns: 0, last_stamp: Stamp::ZERO }
     }
 
     /// The shard's clock at a true time.
     pub(super) fn shard_time(&self, now: Stamp) -> Stamp {
-        let shard_time = now.0.checked_add_signed(-self.behind).expect("far from either end");
-        Stamp(shard_time).max(self.last)
+        let shard_time = now.0.checked_add_signed(-self.clock_lag_ns).expect("far from either end");
+        Stamp(shard_time).max(self.last_stamp)
     }
 
     /// Handles a lease request idempotently. Also returns the tokens that it charged immediately.
@@ -72,7 +72,7 @@ impl Owner {
         let at = self.begin(now, bug);
         let mut ask = ask.clone();
         if bug == Some(Bug::TotalsAsIncrements) {
-            self.add_up(&mut ask.usage);
+            self.add_recorded_totals(&mut ask.usage);
         }
         let before = self.replica.ledger.clone();
         let expired = self.unreported(at);
@@ -86,19 +86,22 @@ impl Owner {
             }
             Some(Bug::RefillWhileLeased) => {
                 // As a bucket without leases: charged at the grant, and refilling from then on.
-                let back = before
+                let newly_returned = before
                     .leases()
-                    .map(|lease| reported(&ask.usage, lease.id).1.saturating_sub(lease.returned))
+                    .map(|lease| {
+                        reported_spent_and_returned(&ask.usage, lease.id).1.saturating_sub(lease.returned)
+                    })
                     .sum();
                 *state = state_before;
-                limit.refund(state, at, back, at);
+                limit.refund(state, at, newly_returned, at);
                 limit.charge(state, at, leased.granted + leased.sync);
             }
             Some(Bug::RefillCreditedFromGrant) => {
                 let credit: u64 = before
                     .leases()
                     .map(|lease| {
-                        let spent = reported(&ask.usage, lease.id).0.saturating_sub(lease.spent);
+                        let spent =
+                            reported_spent_and_returned(&ask.usage, lease.id).0.saturating_sub(lease.spent);
                         spent.min(refill(limit, at.since(lease.granted_at)))
                     })
                     .sum();
@@ -114,19 +117,19 @@ impl Owner {
         let at = self.begin(now, bug);
         let expired = self.unreported(at);
         let Replica { ledger, state, .. } = &mut self.replica;
-        let plain = state.clone();
+        let state_before = state.clone();
         // Charges and removes expired leases.
         ledger.settle(key, limit, state, at);
         match bug {
             Some(Bug::CreditAtExpiry) => {
                 limit.refund(state, at, expired, at);
             }
-            Some(Bug::RefillWhileLeased) => *state = plain,
+            Some(Bug::RefillWhileLeased) => *state = state_before,
             _ => {}
         }
-        let mut seen = state.clone();
-        let out = ledger.charge_expired(key, limit, &mut seen, at);
-        let admitted = limit.decide_with_leases(&seen, at, TokenRequest::exactly(1), out).allowed;
+        let mut preview = state.clone();
+        let out = ledger.charge_expired(key, limit, &mut preview, at);
+        let admitted = limit.decide_with_leases(&preview, at, TokenRequest::exactly(1), out).allowed;
         if admitted {
             match bug {
                 Some(Bug::RefillWhileLeased) => limit.charge(state, at, 1),
@@ -136,8 +139,8 @@ impl Owner {
         admitted
     }
 
-    /// Whether a unit asked for exactly would be there.
-    pub(super) fn has_one(&self, limit: &Limit, key: Key, now: Stamp, bug: Option<Bug>) -> bool {
+    /// Whether an exact check for one token could be admitted. With a planted bug, any may be.
+    pub(super) fn may_admit_one(&self, limit: &Limit, key: Key, now: Stamp, bug: Option<Bug>) -> bool {
         if bug.is_some() {
             return true;
         }
@@ -150,19 +153,19 @@ impl Owner {
     pub(super) fn fail_over(&mut self, lag: Nanos, bug: Option<Bug>) {
         let lag = i64::try_from(lag.0).expect("short");
         match bug {
-            Some(Bug::ClockJumps) => self.behind -= 3 * lag,
+            Some(Bug::ClockJumps) => self.clock_lag_ns -= 3 * lag,
             Some(Bug::LastWriteLost) => {
                 if let Some(before) = self.before.take() {
                     self.replica = *before;
                 }
             }
-            _ => self.behind += lag,
+            _ => self.clock_lag_ns += lag,
         }
     }
 
     /// Hashes the state, including only the cached replies to `ids`.
     pub(super) fn hash(&self, ids: impl Iterator<Item = RequestId>, hash: &mut impl Hasher) {
-        (self.behind, self.last).hash(hash);
+        (self.clock_lag_ns, self.last_stamp).hash(hash);
         self.replica.hash(hash);
         for id in ids {
             self.replica.replies.get(&(id.session, id.seq)).hash(hash);
@@ -181,17 +184,17 @@ impl Owner {
         if bug == Some(Bug::LastWriteLost) {
             self.before = Some(Box::new(self.replica.clone()));
         }
-        self.last = self.shard_time(now);
-        self.last
+        self.last_stamp = self.shard_time(now);
+        self.last_stamp
     }
 
-    /// Units of leases that end by `at` of which nobody said anything.
+    /// The outstanding tokens of leases that expire by `at`.
     fn unreported(&self, at: Stamp) -> u64 {
         let ended = self.replica.ledger.leases().filter(|lease| lease.expires <= at);
         ended.map(|lease| lease.granted - lease.spent - lease.returned).sum()
     }
 
-    fn add_up(&self, usage: &mut [Usage]) {
+    fn add_recorded_totals(&self, usage: &mut [Usage]) {
         for reported in usage {
             if let Some(lease) = self.replica.ledger.leases().find(|lease| lease.id == reported.lease) {
                 reported.spent_total += lease.spent;
@@ -201,7 +204,7 @@ impl Owner {
     }
 }
 
-fn reported(usage: &[Usage], lease: crate::LeaseId) -> (u64, u64) {
+fn reported_spent_and_returned(usage: &[Usage], lease: crate::LeaseId) -> (u64, u64) {
     let reported = usage.iter().find(|reported| reported.lease == lease);
     reported.map_or((0, 0), |reported| (reported.spent_total, reported.returned_total))
 }

@@ -4,22 +4,21 @@ use std::collections::HashSet;
 
 use super::world::{Action, Setup, World};
 
-/// What a search found.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct SearchResult {
     pub(super) worlds: usize,
-    /// How to get to a world that is wrong, and what is wrong with it.
+    /// The actions that lead to a violated invariant, and its description.
     pub(super) violation: Option<(Vec<Action>, String)>,
-    /// Whether it ended before it had seen all: `worlds_max` was reached.
+    /// Whether the search stopped at `worlds_max`.
     pub(super) is_truncated: bool,
 }
 
-/// Looks at every world, until one is wrong or there are `worlds_max`.
-pub(super) fn search(setup: &Setup, worlds_max: usize) -> Found {
+/// Visits every world, which here is one state of the model. Stops at a violation, or after `worlds_max`.
+pub(super) fn search(setup: &Setup, worlds_max: usize) -> SearchResult {
     let mut search = Search { seen: HashSet::new(), path: Vec::new(), worlds_max };
-    let violation = search.from(World::new(setup));
+    let violation = search.visit(World::new(setup));
     let worlds = search.seen.len();
-    Found {
+    SearchResult {
         worlds,
         is_truncated: violation.is_none() && worlds >= worlds_max,
         violation: violation.map(|violation| (search.path, violation)),
@@ -33,19 +32,19 @@ struct Search {
 }
 
 impl Search {
-    /// What is wrong with a world, or with one that it leads to; `path` then leads to that one.
-    fn from(&mut self, world: World<'_>) -> Option<String> {
+    /// The first violation that is reachable from `world`. `path` then leads to it.
+    fn visit(&mut self, world: World<'_>) -> Option<String> {
         if let Some(violation) = world.violation() {
             return Some(violation);
         }
         if self.seen.len() >= self.worlds_max || !self.seen.insert(world.fingerprint()) {
             return None;
         }
-        for action in world.choices() {
+        for action in world.possible_actions() {
             let mut next = world.clone();
             next.act(action);
             self.path.push(action);
-            if let Some(violation) = self.from(next) {
+            if let Some(violation) = self.visit(next) {
                 return Some(violation);
             }
             self.path.pop();

@@ -14,37 +14,36 @@ use leasehold_limit::Limit;
 use leasehold_model::{BootTime, Key, Nanos, RequestId, Stamp};
 
 use super::bugs::Bug;
-use super::meter::Meter;
+use super::meter::OvershootMeter;
 use super::owner::Owner;
 
 pub(super) const KEY: Key = Key { high: 0, low: 1 };
-/// Discrete time.
-pub(super) const STEP: Nanos = Nanos::from_millis(100);
-/// What every clock shows at first: one step into a window of three.
+/// How far one [`Action::Tick`] advances time.
+pub(super) const TICK: Nanos = Nanos::from_millis(100);
+/// The initial time of all clocks: one tick into a window that lasts three.
 const START: u64 = 1_000_000_000_000;
 
-/// What a world is made of, and how much of everything may happen in it.
+/// The configuration of one search.
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
     pub(super) limit: Limit,
-    /// For each node whom it asks: the owner, or another node (then it is that one's child).
-    pub(super) parents: Vec<Option<usize>>,
+    /// The index of each holder's broker, or `None` if it leases from the owner.
+    pub(super) broker_of: Vec<Option<usize>>,
     pub(super) lifetime: Nanos,
     /// How long a holder keeps tokens that it does not spend.
-    pub(super) idle: Nanos,
+    pub(super) return_idle_after: Nanos,
     pub(super) actions_left: ActionCounts,
-    /// By how much each node's clock is fast, or slow, in thousandths.
-    pub(super) drifts: Vec<i64>,
-    /// How fast the shard's clock runs, in the same unit.
-    pub(super) shard_drift: i64,
+    /// Positive for a clock that runs fast.
+    pub(super) holder_drifts_per_mille: Vec<i64>,
+    pub(super) shard_drift_per_mille: i64,
     pub(super) bug: Option<Bug>,
 }
 
 /// The remaining budget for each kind of action.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct ActionCounts {
-    /// Two requests at once at one node.
-    pub(super) bursts: u8,
+    /// Two requests at once at one holder.
+    pub(super) request_pairs: u8,
     pub(super) requests: u8,
     pub(super) exact_checks: u8,
     pub(super) ticks: u8,
@@ -56,7 +55,7 @@ pub(super) struct ActionCounts {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    Burst(usize),
+    RequestPair(usize),
     Request(usize),
     ExactCheck,
     Tick,
@@ -68,12 +67,12 @@ pub(super) enum Action {
 }
 
 #[derive(Clone, Debug, Hash)]
-struct Node {
+struct Holder {
     wallet: Wallet<()>,
-    parent: Option<usize>,
+    broker: Option<usize>,
     incarnation: u128,
-    /// Units that it said it handed back, kept by a planted bug until then.
-    kept: Vec<(u64, BootTime)>,
+    /// With [`Bug::KeepAfterReturn`]: tokens reported as returned, and until when it still spends them.
+    kept_after_return: Vec<(u64, BootTime)>,
     returned: u64,
 }
 
@@ -85,8 +84,8 @@ enum Body {
 
 #[derive(Clone, Debug, Hash)]
 struct Message {
-    /// The node that made the request.
-    node: usize,
+    /// The holder that made the request.
+    holder: usize,
     incarnation: u128,
     id: RequestId,
     body: Body,
@@ -99,19 +98,19 @@ pub(super) struct World<'a> {
     setup: &'a Setup,
     now: u64,
     owner: Owner,
-    nodes: Vec<Node>,
+    holders: Vec<Holder>,
     in_flight: Vec<Message>,
-    meter: Meter,
+    meter: OvershootMeter,
     /// Responses to children per broker incarnation, so that a replayed one is not metered again.
-    lent: BTreeSet<(u128, u128, u64)>,
+    metered_child_replies: BTreeSet<(u128, u128, u64)>,
     actions_left: ActionCounts,
 }
 
-impl Node {
+impl Holder {
     fn new(setup: &Setup, index: usize, incarnation: u128) -> Self {
         let settings = Settings {
             lifetime: setup.lifetime,
-            idle: setup.idle,
+            idle: setup.return_idle_after,
             round_trip: Nanos::from_millis(1),
             // How long before its parent a sub-lease expires.
             guard: Nanos::from_millis(1),
@@ -120,13 +119,19 @@ impl Node {
         let holder_id =
             (incarnation << 64) + (u128::try_from(index).expect("few") << 32) + (incarnation << 16);
         let wallet = Wallet::new(EdgeId(holder_id), holder_id, settings);
-        Self { wallet, parent: setup.parents[index], incarnation, kept: Vec::new(), returned: 0 }
+        Self {
+            wallet,
+            broker: setup.broker_of[index],
+            incarnation,
+            kept_after_return: Vec::new(),
+            returned: 0,
+        }
     }
 
-    /// A planted bug: units that it has handed back.
+    /// Spends a token that it has already returned, if the planted bug kept any.
     fn spend_kept(&mut self, now: BootTime) -> bool {
-        self.kept.retain(|&(units, until)| units > 0 && now < until);
-        self.kept.first_mut().map(|(units, _)| *units -= 1).is_some()
+        self.kept_after_return.retain(|&(units, until)| units > 0 && now < until);
+        self.kept_after_return.first_mut().map(|(units, _)| *units -= 1).is_some()
     }
 }
 
@@ -136,10 +141,10 @@ impl<'a> World<'a> {
             setup,
             now: START,
             owner: Owner::new(&setup.limit),
-            nodes: (0..setup.parents.len()).map(|index| Node::new(setup, index, 1)).collect(),
+            holders: (0..setup.broker_of.len()).map(|index| Holder::new(setup, index, 1)).collect(),
             in_flight: Vec::new(),
-            meter: Meter::new(&setup.limit),
-            lent: BTreeSet::new(),
+            meter: OvershootMeter::new(&setup.limit),
+            metered_child_replies: BTreeSet::new(),
             actions_left: setup.actions_left,
         }
     }
@@ -155,8 +160,8 @@ impl<'a> World<'a> {
     /// Equal for states with the same future behaviour.
     pub(super) fn fingerprint(&self) -> u64 {
         let mut hash = DefaultHasher::new();
-        let Self { now, owner, nodes, in_flight, meter, actions_left, .. } = self;
-        (now, nodes, in_flight, actions_left).hash(&mut hash);
+        let Self { now, owner, holders, in_flight, meter, actions_left, .. } = self;
+        (now, holders, in_flight, actions_left).hash(&mut hash);
         meter.hash(&mut hash);
         // Of the answers that the owner and brokers remember, only those matter that may still be asked for.
         let asks = in_flight.iter().filter(|message| matches!(message.body, Body::Ask(_)));
@@ -164,59 +169,66 @@ impl<'a> World<'a> {
         hash.finish()
     }
 
-    /// All that may happen next.
-    pub(super) fn choices(&self) -> Vec<Action> {
-        let ActionCounts { bursts, requests, exact_checks, ticks, losses, duplicates, crashes, failovers } =
-            self.actions_left;
-        let nodes = || 0..self.nodes.len();
+    pub(super) fn possible_actions(&self) -> Vec<Action> {
+        let ActionCounts {
+            request_pairs,
+            requests,
+            exact_checks,
+            ticks,
+            losses,
+            duplicates,
+            crashes,
+            failovers,
+        } = self.actions_left;
+        let holders = || 0..self.holders.len();
         let in_flight = || 0..self.in_flight.len();
-        let mut choices = Vec::new();
-        choices.extend(in_flight().map(Action::Deliver));
-        choices.extend(nodes().filter(|_| bursts > 0).map(Action::Burst));
-        choices.extend(nodes().filter(|_| requests > 0).map(Action::Request));
-        // One that is refused changes nothing.
-        let exact_check =
-            exact_checks > 0 && self.owner.has_one(&self.setup.limit, KEY, self.stamp(), self.setup.bug);
-        choices.extend(exact_check.then_some(Action::ExactCheck));
-        choices.extend((ticks > 0).then_some(Action::Tick));
-        choices.extend(in_flight().filter(|_| losses > 0).map(Action::Lose));
-        choices.extend(
+        let mut possible_actions = Vec::new();
+        possible_actions.extend(in_flight().map(Action::Deliver));
+        possible_actions.extend(holders().filter(|_| request_pairs > 0).map(Action::RequestPair));
+        possible_actions.extend(holders().filter(|_| requests > 0).map(Action::Request));
+        // A denied exact check changes nothing, so it is not explored.
+        let exact_check = exact_checks > 0
+            && self.owner.may_admit_one(&self.setup.limit, KEY, self.owner_clock(), self.setup.bug);
+        possible_actions.extend(exact_check.then_some(Action::ExactCheck));
+        possible_actions.extend((ticks > 0).then_some(Action::Tick));
+        possible_actions.extend(in_flight().filter(|_| losses > 0).map(Action::Lose));
+        possible_actions.extend(
             in_flight()
                 .filter(|&index| duplicates > 0 && self.in_flight[index].copies == 1)
                 .map(Action::Duplicate),
         );
-        choices.extend(nodes().filter(|_| crashes > 0).map(Action::Crash));
-        choices.extend((failovers > 0).then_some(Action::FailOver));
-        choices
+        possible_actions.extend(holders().filter(|_| crashes > 0).map(Action::Crash));
+        possible_actions.extend((failovers > 0).then_some(Action::FailOver));
+        possible_actions
     }
 
     pub(super) fn act(&mut self, action: Action) {
         match action {
-            Action::Burst(node) => {
-                self.actions_left.bursts -= 1;
-                self.request(node);
-                self.request(node);
-                self.drain_wallet(node);
+            Action::RequestPair(holder) => {
+                self.actions_left.request_pairs -= 1;
+                self.request(holder);
+                self.request(holder);
+                self.drain_wallet(holder);
             }
-            Action::Request(node) => {
+            Action::Request(holder) => {
                 self.actions_left.requests -= 1;
-                self.request(node);
-                self.drain_wallet(node);
+                self.request(holder);
+                self.drain_wallet(holder);
             }
             Action::ExactCheck => {
                 self.actions_left.exact_checks -= 1;
-                let now = self.stamp();
+                let now = self.owner_clock();
                 if self.owner.exact_check(&self.setup.limit, KEY, now, self.setup.bug) {
-                    self.spent(1);
+                    self.meter_spend(1);
                 }
             }
             Action::Tick => {
                 self.actions_left.ticks -= 1;
-                self.now += STEP.0;
-                for node in 0..self.nodes.len() {
-                    let now = self.node_clock(node);
-                    self.nodes[node].wallet.handle_timeout(now);
-                    self.drain_wallet(node);
+                self.now += TICK.0;
+                for holder in 0..self.holders.len() {
+                    let now = self.holder_clock(holder);
+                    self.holders[holder].wallet.handle_timeout(now);
+                    self.drain_wallet(holder);
                 }
             }
             Action::Deliver(index) => {
@@ -231,25 +243,23 @@ impl<'a> World<'a> {
                 self.actions_left.duplicates -= 1;
                 self.in_flight[index].copies += 1;
             }
-            Action::Crash(node) => {
+            Action::Crash(holder) => {
                 self.actions_left.crashes -= 1;
-                self.nodes[node] = Node::new(self.setup, node, self.nodes[node].incarnation + 1);
+                self.holders[holder] = Holder::new(self.setup, holder, self.holders[holder].incarnation + 1);
             }
             Action::FailOver => {
                 self.actions_left.failovers -= 1;
-                self.owner.fail_over(STEP, self.setup.bug);
+                self.owner.fail_over(TICK, self.setup.bug);
             }
         }
     }
 
-    /// What a node's clock shows.
-    fn node_clock(&self, node: usize) -> BootTime {
-        BootTime(self.drifted_clock(self.setup.drifts[node]))
+    fn holder_clock(&self, holder: usize) -> BootTime {
+        BootTime(self.drifted_clock(self.setup.holder_drifts_per_mille[holder]))
     }
 
-    /// What the owner's clock shows.
-    fn stamp(&self) -> Stamp {
-        Stamp(self.drifted_clock(self.setup.shard_drift))
+    fn owner_clock(&self) -> Stamp {
+        Stamp(self.drifted_clock(self.setup.shard_drift_per_mille))
     }
 
     fn drifted_clock(&self, drift: i64) -> u64 {
@@ -257,72 +267,74 @@ impl<'a> World<'a> {
         self.now.checked_add_signed(elapsed * drift / 1_000).expect("far from either end")
     }
 
-    fn spent(&mut self, units: u64) {
-        let shard_time = self.owner.shard_time(self.stamp());
+    fn meter_spend(&mut self, units: u64) {
+        let shard_time = self.owner.shard_time(self.owner_clock());
         self.meter.spend(units, Stamp(self.now), shard_time);
     }
 
     /// Checks one token, as a client would.
-    fn request(&mut self, node: usize) {
-        let now = self.node_clock(node);
-        let wallet = &mut self.nodes[node].wallet;
+    fn request(&mut self, holder: usize) {
+        let now = self.holder_clock(holder);
+        let wallet = &mut self.holders[holder].wallet;
         let spend = wallet.cell(KEY).map(|cell| cell.spend(1, now));
-        if let Some(Spend::Taken { low, .. }) = spend {
-            if low {
+        if let Some(Spend::Taken { low: is_below_low_water, .. }) = spend {
+            if is_below_low_water {
                 wallet.handle_low_water(KEY, now);
             }
-            return self.spent(1);
+            return self.meter_spend(1);
         }
-        if self.nodes[node].spend_kept(now) {
-            return self.spent(1);
+        if self.holders[holder].spend_kept(now) {
+            return self.meter_spend(1);
         }
-        let wallet = &mut self.nodes[node].wallet;
-        if wallet.cell(KEY).is_some_and(|cell| cell.refuse(1, now).is_some()) {
+        let wallet = &mut self.holders[holder].wallet;
+        let has_cached_denial = wallet.cell(KEY).is_some_and(|cell| cell.refuse(1, now).is_some());
+        if has_cached_denial {
             return;
         }
         match wallet.handle_check(KEY, &(), 1, BootTime(u64::MAX), now) {
-            CheckOutcome::Answered(Answer::Taken { .. }) => self.spent(1),
+            CheckOutcome::Answered(Answer::Taken { .. }) => self.meter_spend(1),
             CheckOutcome::Answered(Answer::Denied { .. } | Answer::Undecided)
             | CheckOutcome::Waiting(_)
             | CheckOutcome::NoRoom => {}
         }
     }
 
-    /// Sends what a node has to send, and counts what requests that waited took out of leases.
-    fn drain_wallet(&mut self, node: usize) {
-        self.answers(node, 0);
-        let now = self.node_clock(node);
-        while let Some(out) = self.nodes[node].wallet.poll_request(now) {
-            let Node { incarnation, returned, kept, .. } = &mut self.nodes[node];
+    /// Handles a wallet's events, and sends its lease requests.
+    fn drain_wallet(&mut self, holder: usize) {
+        self.meter_answers(holder, 0);
+        let now = self.holder_clock(holder);
+        while let Some(outgoing) = self.holders[holder].wallet.poll_request(now) {
+            let Holder { incarnation, returned, kept_after_return, .. } = &mut self.holders[holder];
             if self.setup.bug == Some(Bug::KeepAfterReturn) {
-                let reported = out.ask.usage.iter().map(|usage| usage.returned_total).sum::<u64>();
-                kept.push((reported.saturating_sub(*returned), BootTime(now.0 + STEP.0)));
+                let reported = outgoing.ask.usage.iter().map(|usage| usage.returned_total).sum::<u64>();
+                kept_after_return.push((reported.saturating_sub(*returned), BootTime(now.0 + TICK.0)));
                 *returned = reported.max(*returned);
             }
             let incarnation = *incarnation;
             self.send(Message {
-                node,
+                holder,
                 incarnation,
-                id: out.id,
-                body: Body::Ask(out.ask),
+                id: outgoing.id,
+                body: Body::Ask(outgoing.ask),
                 copies: 1,
                 sent: now,
             });
         }
     }
 
-    /// What a node's wallet answered. `consumed`: units that the owner consumed for it and that were counted then.
-    fn answers(&mut self, node: usize, consumed: u64) {
-        let (mut paid, mut from_held) = (0, 0);
-        while let Some(event) = self.nodes[node].wallet.poll_event() {
+    /// Meters the tokens that a wallet gave to waiting requests and children. Those `charged_at_owner` were metered
+    /// when the owner charged them.
+    fn meter_answers(&mut self, holder: usize, charged_at_owner: u64) {
+        let (mut paid, mut from_leases) = (0, 0);
+        while let Some(event) = self.holders[holder].wallet.poll_event() {
             match event {
                 Event::Answered { answer: Answer::Taken { paid: TokenSource::Owner, .. }, .. } => paid += 1,
                 Event::Answered { answer: Answer::Taken { paid: TokenSource::Lease, .. }, .. } => {
-                    from_held += 1
+                    from_leases += 1
                 }
                 Event::Lent { id, leased: Some(leased) } => {
                     paid += leased.sync;
-                    self.lent.insert((self.nodes[node].incarnation, id.session, id.seq));
+                    self.metered_child_replies.insert((self.holders[holder].incarnation, id.session, id.seq));
                     self.reply(id, leased);
                 }
                 Event::Answered { answer: Answer::Denied { .. } | Answer::Undecided, .. }
@@ -330,72 +342,81 @@ impl<'a> World<'a> {
                 | Event::Slot { .. } => {}
             }
         }
-        // A broker may add of its own to what the owner consumed for a child.
-        let units = from_held + paid.saturating_sub(consumed);
+        // A broker may add leased tokens to those that the owner charged for a child.
+        let units = from_leases + paid.saturating_sub(charged_at_owner);
         if units > 0 {
-            self.spent(units);
+            self.meter_spend(units);
         }
     }
 
-    /// An answer to a child: its session tells whose.
+    /// Sends a broker's reply to the child whose index and incarnation are encoded in the request's session.
     fn reply(&mut self, id: RequestId, leased: LeaseReply) {
         let index = usize::try_from(id.session >> 32 & 0xffff).expect("few");
         let message = Message {
-            node: index,
+            holder: index,
             incarnation: id.session >> 64,
             id,
             body: Body::Leased(leased),
             copies: 1,
-            sent: self.node_clock(index),
+            sent: self.holder_clock(index),
         };
         self.send(message);
     }
 
     fn deliver(&mut self, message: Message) {
-        let Message { node, incarnation, id, body, sent, .. } = message;
+        let Message { holder, incarnation, id, body, sent, .. } = message;
         match body {
-            Body::Ask(ask) => match self.nodes[node].parent {
+            Body::Ask(ask) => match self.holders[holder].broker {
                 None => {
-                    let now = self.stamp();
-                    let (leased, consumed) = self.owner.ask(&self.setup.limit, id, &ask, now, self.setup.bug);
-                    if consumed > 0 {
-                        self.spent(consumed);
+                    let now = self.owner_clock();
+                    let (leased, charged_at_owner) =
+                        self.owner.ask(&self.setup.limit, id, &ask, now, self.setup.bug);
+                    if charged_at_owner > 0 {
+                        self.meter_spend(charged_at_owner);
                     }
-                    self.send(Message { node, incarnation, id, body: Body::Leased(leased), copies: 1, sent });
+                    self.send(Message {
+                        holder,
+                        incarnation,
+                        id,
+                        body: Body::Leased(leased),
+                        copies: 1,
+                        sent,
+                    });
                 }
                 Some(broker) => self.deliver_to_broker(broker, id, &ask),
             },
-            Body::Leased(leased) if self.nodes[node].incarnation == incarnation => {
-                self.deliver_lease(node, id, leased, sent)
+            Body::Leased(leased) if self.holders[holder].incarnation == incarnation => {
+                self.deliver_lease(holder, id, leased, sent)
             }
             Body::Leased(_) => {}
         }
     }
 
     fn deliver_to_broker(&mut self, broker: usize, id: RequestId, ask: &LeaseRequest) {
-        let now = self.node_clock(broker);
-        let lent = self.nodes[broker].wallet.handle_child_request(id, ask, &(), BootTime(u64::MAX), now);
-        if let SubLeaseOutcome::Answered(leased) = lent {
-            // An answer that was remembered moved nothing.
-            let fresh = self.lent.insert((self.nodes[broker].incarnation, id.session, id.seq));
+        let now = self.holder_clock(broker);
+        let outcome = self.holders[broker].wallet.handle_child_request(id, ask, &(), BootTime(u64::MAX), now);
+        if let SubLeaseOutcome::Answered(leased) = outcome {
+            // A reply from the broker's cache spends no further tokens.
+            let fresh =
+                self.metered_child_replies.insert((self.holders[broker].incarnation, id.session, id.seq));
             if fresh && leased.sync > 0 {
-                self.spent(leased.sync);
+                self.meter_spend(leased.sync);
             }
             self.reply(id, leased);
         }
         self.drain_wallet(broker);
     }
 
-    fn deliver_lease(&mut self, node: usize, id: RequestId, mut leased: LeaseReply, sent: BootTime) {
-        let now = self.node_clock(node);
+    fn deliver_lease(&mut self, holder: usize, id: RequestId, mut leased: LeaseReply, sent: BootTime) {
+        let now = self.holder_clock(holder);
         if self.setup.bug == Some(Bug::DeadlineFromReceipt) {
             leased.lifetime = Nanos(leased.lifetime.0 + now.since(sent).0 + now.since(sent).0 / 100);
             debug_assert!(edge_lifetime(leased.lifetime) >= now.since(sent), "counted from now");
         }
-        if self.nodes[node].wallet.handle_leased(id, &leased, now) {
-            self.answers(node, leased.sync);
+        if self.holders[holder].wallet.handle_leased(id, &leased, now) {
+            self.meter_answers(holder, leased.sync);
         }
-        self.drain_wallet(node);
+        self.drain_wallet(holder);
     }
 
     /// Puts a message among those under way, in an order that doesn't depend on history.
@@ -403,7 +424,7 @@ impl<'a> World<'a> {
         let key = |message: &Message| {
             (
                 matches!(message.body, Body::Leased(_)),
-                message.node,
+                message.holder,
                 message.incarnation,
                 message.id.session,
                 message.id.seq,

@@ -45,7 +45,7 @@ impl Broker {
         Self { wallet: Wallet::new(EdgeId(7), session, Settings::default()), seq: 0 }
     }
 
-    /// With a lease of so many units from second 0 on, asked for at a demand that keeps them.
+    /// A broker that leased `units` tokens at time 0, with enough demand that it returns none as excess.
     fn holding(units: u64) -> Self {
         Self::holding_in_session(99, units)
     }
@@ -62,32 +62,31 @@ impl Broker {
         broker
     }
 
-    fn next_request(&mut self, at: u64) -> Outgoing<()> {
-        self.wallet.poll_request(ms(at)).expect("something to ask")
+    fn next_request(&mut self, at_ms: u64) -> Outgoing<()> {
+        self.wallet.poll_request(ms(at_ms)).expect("something to ask")
     }
 
-    fn handle_child(&mut self, ask: &LeaseRequest, at: u64) -> SubLeaseOutcome {
+    fn handle_child(&mut self, ask: &LeaseRequest, at_ms: u64) -> SubLeaseOutcome {
         self.seq += 1;
         let id = RequestId { session: 5, seq: self.seq };
-        self.wallet.handle_child_request(id, ask, &(), ms(at + 1_000), ms(at))
+        self.wallet.handle_child_request(id, ask, &(), ms(at_ms + 1_000), ms(at_ms))
     }
 
-    fn sub_lease_now(&mut self, ask: &LeaseRequest, at: u64) -> LeaseReply {
-        match self.handle_child(ask, at) {
+    fn sub_lease_now(&mut self, ask: &LeaseRequest, at_ms: u64) -> LeaseReply {
+        match self.handle_child(ask, at_ms) {
             SubLeaseOutcome::Answered(leased) => leased,
             SubLeaseOutcome::Waiting | SubLeaseOutcome::NoRoom => panic!("nothing lent"),
         }
     }
 
-    fn held(&self, at: u64) -> u64 {
-        self.wallet.held(KEY, ms(at))
+    fn held(&self, at_ms: u64) -> u64 {
+        self.wallet.held(KEY, ms(at_ms))
     }
 
     fn next_sub_lease(&mut self) -> Option<LeaseReply> {
         self.replies_to_waiting_children().into_iter().next()
     }
 
-    /// What children that waited were answered, in order.
     fn replies_to_waiting_children(&mut self) -> Vec<LeaseReply> {
         let reported = |event| match event {
             Event::Lent { leased, .. } => leased,
@@ -96,7 +95,7 @@ impl Broker {
         std::iter::from_fn(|| self.wallet.poll_event()).filter_map(reported).collect()
     }
 
-    /// Two children that spend so many units a second, each after as much as it may have; the owner has no more than 20.
+    /// The grants to two children that spend `rates` tokens a second and want 40 each, when the owner has only 20.
     fn grants_under_scarcity(rates: [u64; 2]) -> Vec<u64> {
         let mut broker = Self::new(99);
         for (edge, rate) in (8..).zip(rates) {
@@ -111,14 +110,14 @@ impl Broker {
     }
 
     /// The broker's next usage report on its lease.
-    fn drain_and_report(&mut self, at: u64) -> Usage {
-        self.wallet.return_all(ms(at));
-        self.next_request(at).ask.usage[0]
+    fn drain_and_report(&mut self, at_ms: u64) -> Usage {
+        self.wallet.return_all(ms(at_ms));
+        self.next_request(at_ms).ask.usage[0]
     }
 }
 
 #[test]
-fn a_sub_lease_is_a_move() {
+fn a_sub_lease_takes_its_tokens_from_the_brokers_lease() {
     let mut broker = Broker::holding(20);
     let leased = broker.sub_lease_now(&child_ask(2, 10, vec![]), 20);
     assert_eq!((leased.sync, leased.granted), (2, 8));
@@ -126,7 +125,7 @@ fn a_sub_lease_is_a_move() {
 }
 
 #[test]
-fn a_child_never_outlives_its_parent() {
+fn a_sub_lease_never_outlives_its_parent_lease() {
     let mut broker = Broker::holding(20);
     let leased = broker.sub_lease_now(&child_ask(0, 5, vec![]), 1_000);
     let expiry = 1_000_000_000 + owner_lifetime(leased.lifetime).0;
@@ -136,7 +135,7 @@ fn a_child_never_outlives_its_parent() {
 }
 
 #[test]
-fn a_childs_usage_goes_up_as_the_parents() {
+fn a_childs_usage_is_reported_on_the_parent_lease() {
     let mut broker = Broker::holding(20);
     let lease = broker.sub_lease_now(&child_ask(0, 8, vec![]), 20).lease.expect("a lease");
     let usage = vec![Usage { lease, spent_total: 3, returned_total: 4 }];
@@ -196,7 +195,7 @@ fn a_childs_unmet_need_is_requested_from_the_owner() {
     let mut broker = Broker::new(99);
     assert_eq!(broker.handle_child(&child_ask(3, 10, vec![]), 0), SubLeaseOutcome::Waiting);
     let asked = broker.next_request(0);
-    // The child's demand, 40 a second, is the broker's, which holds for twice as long: a second of it and more.
+    // The child's 40 tokens a second count as the broker's demand, and a broker leases about a second's worth.
     assert_eq!(asked.ask.need, 3);
     assert!((40..=46).contains(&asked.ask.want), "{}", asked.ask.want);
     broker.wallet.handle_leased(asked.id, &from_owner(1, 3, 20), ms(10));
@@ -240,7 +239,7 @@ fn while_there_is_enough_a_child_gets_all_that_it_wants() {
     assert_eq!(broker.handle_child(&child_ask(0, 20, vec![]), 0), SubLeaseOutcome::Waiting);
     let asked = broker.next_request(0);
     broker.wallet.handle_leased(asked.id, &from_owner(1, 0, asked.ask.want), ms(10));
-    // Twice a second is a share of one.
+    // Under scarcity, a demand of two tokens a second would get only one token.
     let calm = LeaseRequest { edge: EdgeId(9), rate: MilliRate(2_000), ..child_ask(0, 15, vec![]) };
     assert_eq!(broker.sub_lease_now(&calm, 20).granted, 15);
 }

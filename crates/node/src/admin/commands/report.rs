@@ -84,11 +84,12 @@ fn group(report: &GroupReport) -> GroupStatus {
 }
 
 fn replica(report: &ReplicaReport) -> ReplicaStatus {
+    let entries_behind_leader = report.behind;
     ReplicaStatus {
         node: report.node,
         role: report.role,
         applied: report.applied,
-        behind: report.behind,
+        behind: entries_behind_leader,
         hash: report.hash,
     }
 }

@@ -1,11 +1,11 @@
 //! The events derived from successive states.
 
-use leasehold_control::{Cluster as Constants, ClusterId, Command};
+use leasehold_control::{Cluster as ClusterConstants, ClusterId, Command};
 use leasehold_model::{Epoch, NodeId, ShardId, Stamp};
 use leasehold_placement::{Move, NodeState, Phase as MovePhase, Placement, ShardMap};
 
 use super::*;
-use crate::testing::record;
+use crate::testing::active_node;
 
 fn map(epoch: u64, replicas: &[u64]) -> ShardMap {
     let replicas = replicas.iter().map(|id| NodeId(*id)).collect();
@@ -15,13 +15,14 @@ fn map(epoch: u64, replicas: &[u64]) -> ShardMap {
 /// Nodes `a`, `b`, `c`, with the only shard on the first two.
 fn control() -> Control {
     let mut control = Control::new();
-    let cluster = Constants { id: ClusterId(1), secret: [1; 16], shards: 1, replicas: 2 };
-    let nodes = vec![record(1, "a"), record(2, "b"), record(3, "c")];
+    let cluster = ClusterConstants { id: ClusterId(1), secret: [1; 16], shards: 1, replicas: 2 };
+    let nodes = vec![active_node(1, "a"), active_node(2, "b"), active_node(3, "c")];
     control.apply(Command::Create { cluster, nodes, map: map(1, &[1, 2]) }, Stamp(1));
     control
 }
 
-fn to_c_from_a() -> Command {
+/// `c` begins to catch up as a Raft learner. `Command::Moved` ends the move, whether or not it was completed.
+fn start_move_from_a_to_c() -> Command {
     let (to, from) = (Some(NodeId(3)), Some(NodeId(1)));
     Command::Moving { shard: ShardId(0), moving: Move { to, from, phase: MovePhase::Learning } }
 }
@@ -50,7 +51,7 @@ fn membership_events_name_the_node() {
     let standing = |standing| Command::SetStanding { node: NodeId(3), standing, by: by() };
     check(
         vec![
-            Command::Register(record(4, "d")),
+            Command::Register(active_node(4, "d")),
             standing(NodeState::Draining),
             standing(NodeState::Leaving),
             standing(NodeState::Dead),
@@ -69,7 +70,11 @@ fn membership_events_name_the_node() {
 #[test]
 fn a_move_is_reported_at_its_start_and_end() {
     check(
-        vec![to_c_from_a(), Command::SetMap { map: map(2, &[2, 3]) }, Command::Moved { shard: ShardId(0) }],
+        vec![
+            start_move_from_a_to_c(),
+            Command::SetMap { map: map(2, &[2, 3]) },
+            Command::Moved { shard: ShardId(0) },
+        ],
         &[
             ("shard_moving", "shard 0: a replica moves from a to c"),
             ("shard_moved", "shard 0: the move from a to c is done"),
@@ -80,7 +85,7 @@ fn a_move_is_reported_at_its_start_and_end() {
 #[test]
 fn an_abandoned_move_is_reported_as_such() {
     check(
-        vec![to_c_from_a(), Command::Moved { shard: ShardId(0) }],
+        vec![start_move_from_a_to_c(), Command::Moved { shard: ShardId(0) }],
         &[
             ("shard_moving", "shard 0: a replica moves from a to c"),
             ("shard_moved", "shard 0: the move from a to c was given up"),
@@ -90,26 +95,26 @@ fn an_abandoned_move_is_reported_as_such() {
 
 #[test]
 fn irrelevant_changes_produce_no_event() {
-    check(vec![Command::Register(record(1, "a")), Command::SetMap { map: map(2, &[1, 2]) }], &[]);
+    check(vec![Command::Register(active_node(1, "a")), Command::SetMap { map: map(2, &[1, 2]) }], &[]);
 }
 
 #[test]
 fn readiness_and_disk_state_are_reported_on_change() {
-    let mut last = LastState::default();
-    let not = |why: &str| Readiness::NotReady(why.to_owned());
+    let mut detector = ChangeDetector::default();
+    let not_ready = |why: &str| Readiness::NotReady(why.to_owned());
     let events = [
-        last.readiness(not("starting")),
-        last.readiness(not("waiting")),
-        last.readiness(Readiness::Ready),
-        last.readiness(Readiness::Ready),
-        last.readiness(not("draining")),
-        last.disk(false),
-        last.disk(true),
-        last.disk(true),
-        last.disk(false),
-        last.refused_reloads(0),
-        last.refused_reloads(1),
-        last.refused_reloads(1),
+        detector.on_readiness(not_ready("starting")),
+        detector.on_readiness(not_ready("waiting")),
+        detector.on_readiness(Readiness::Ready),
+        detector.on_readiness(Readiness::Ready),
+        detector.on_readiness(not_ready("draining")),
+        detector.on_disk_full(false),
+        detector.on_disk_full(true),
+        detector.on_disk_full(true),
+        detector.on_disk_full(false),
+        detector.on_refused_reloads(0),
+        detector.on_refused_reloads(1),
+        detector.on_refused_reloads(1),
     ];
     let events: Vec<_> = events.into_iter().map(|event| event.is_some()).collect();
     assert_eq!(events, [false, false, true, false, true, false, true, false, true, false, true, false]);
@@ -117,8 +122,8 @@ fn readiness_and_disk_state_are_reported_on_change() {
 
 #[test]
 fn a_warning_is_reported_once_per_occurrence() {
-    let mut last = LastState::default();
+    let mut detector = ChangeDetector::default();
     let low = |free_bytes| vec![Warning::DiskLow { free_bytes, min_bytes: 1 << 30 }];
-    let events = [low(9), low(8), Vec::new(), low(7)].map(|warnings| last.new_warnings(warnings).len());
+    let events = [low(9), low(8), Vec::new(), low(7)].map(|warnings| detector.new_warnings(warnings).len());
     assert_eq!(events, [1, 0, 0, 1]);
 }

@@ -17,7 +17,7 @@ use crate::rules::{FileRules, RuleStore, Source};
 
 const RULES: &str = "{domain: d, limits: [{name: users, per: [user], limit: 1000/day}]}";
 
-fn core(keep_values: bool) -> Core<LocalAuthority> {
+fn standalone_core(keep_attribute_values: bool) -> Core<LocalAuthority> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("rules.yaml");
     std::fs::write(&path, RULES).expect("written");
@@ -25,7 +25,8 @@ fn core(keep_values: bool) -> Core<LocalAuthority> {
     let rules = FileRules::load(Source::File(path), secret, Arc::clone(&metrics), None).expect("valid rules");
     let rule_store = RuleStore::Files(Arc::new(rules));
     let authority = LocalAuthority::new(Bounds::default());
-    Core::new(rule_store, authority, metrics, TopKeys::new(keep_values), 256)
+    let demands_max = 256;
+    Core::new(rule_store, authority, metrics, TopKeys::new(keep_attribute_values), demands_max)
 }
 
 /// Leases 40 tokens of a user's counter.
@@ -70,7 +71,7 @@ fn query(show_values: bool) -> TopKeysQuery<'static> {
 
 #[tokio::test]
 async fn a_standalone_node_reports_its_leases_by_domain_and_in_metrics() {
-    let core = core(false);
+    let core = standalone_core(false);
     assert_eq!(core.leases_status(None, 10).await, Ok(LeasesStatus::default()));
     lease_tokens(&core).await;
     let status = core.leases_status(Some("d"), 10).await.expect("it is here");
@@ -92,12 +93,13 @@ async fn a_standalone_node_reports_its_leases_by_domain_and_in_metrics() {
 
 #[tokio::test]
 async fn the_hottest_keys_are_listed_without_their_values() {
-    let core = core(false);
+    let core = standalone_core(false);
     check_many(&core, "ann", 6_000).await;
     check_many(&core, "bob", 1_000).await;
     let status = core.hottest_keys(query(false)).await.expect("hashes are listed");
     let ann = leasehold_limit::rule_key(&core.rules.secret(), "d", "users", [Some(&b"ann"[..])].into_iter());
     let first = status.keys.first().expect("some were sampled");
+    // Both keys are tracked, so the bound on the requests of an unlisted key is 0.
     assert_eq!((first.key, &*first.rule, first.values.len(), first.unlisted_max), (ann, "users", 0, 0));
     assert!((1_000..1_700).contains(&first.error), "the sampling margin is {}", first.error);
     assert!((3_000..9_000).contains(&first.requests), "{}", first.requests);
@@ -108,7 +110,7 @@ async fn the_hottest_keys_are_listed_without_their_values() {
 
 #[tokio::test]
 async fn key_values_are_shown_only_if_kept_and_requested() {
-    let core = core(true);
+    let core = standalone_core(true);
     check_many(&core, "ann", 1_000).await;
     let values = async |show| core.hottest_keys(query(show)).await.expect("kept").keys[0].values.clone();
     assert_eq!(values(true).await, [("user".to_owned(), "ann".to_owned())]);

@@ -13,6 +13,7 @@ const SETTLED: Settled = Settled { session: 7, below: 3 };
 fn ask(seq: u64, burst: u64, need: u64) -> UpstreamRequest {
     let limit = Limit::new(Algorithm::TokenBucket { burst }, 1, Nanos::from_secs(1)).unwrap();
     let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
+    // Batching ignores the rule's lease and fallback settings.
     let terms = LeaseSettings {
         lease: Lease::Auto,
         scope: Scope::Global,
@@ -36,10 +37,13 @@ fn ask(seq: u64, burst: u64, need: u64) -> UpstreamRequest {
 
 #[test]
 fn requests_of_one_shard_form_one_batch_with_each_limit_once() {
-    let batch = batch(vec![ask(3, 10, 1), ask(4, 20, 1), ask(5, 10, 0)], SETTLED);
+    let batch = shard_batch(vec![ask(3, 10, 1), ask(4, 20, 1), ask(5, 10, 0)], SETTLED);
     assert_eq!((batch.limits.len(), batch.settled), (2, vec![SETTLED]));
     let limits_and_ids = batch.commands.iter().map(|command| match command {
-        Command::Lease(lease) => (lease.limit, lease.id.map(|id| id.seq)),
+        Command::Lease(lease) => {
+            let limit_index = lease.limit;
+            (limit_index, lease.id.map(|id| id.seq))
+        }
         other @ (Command::Acquire(_) | Command::Refund(_) | Command::Reset(_)) => panic!("{other:?}"),
     });
     // A pure usage report has no id, so its reply is not cached.

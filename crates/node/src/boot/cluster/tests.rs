@@ -50,9 +50,9 @@ fn debug_output_of_the_configuration_has_no_gossip_keys() {
         ClusterConfig { node: Some("a".to_owned()), ..ClusterConfig::new("c", "/d", Vec::new()) };
     cluster.gossip.key_file = Some(path);
     let config = Config::default();
-    let prepared = prepare(&config, &cluster, StartOptions::default()).expect("prepared");
-    let shown = format!("{:?}", member_config(&config, &cluster, &prepared, ([127, 0, 0, 1], 1).into()))
-        .to_lowercase();
+    let inputs = read_startup_inputs(&config, &cluster, StartOptions::default()).expect("prepared");
+    let shown =
+        format!("{:?}", member_config(&config, &cluster, &inputs, ([127, 0, 0, 1], 1).into())).to_lowercase();
     // As hexadecimal or decimal numbers, in a row.
     for secret in ["a7a7", "a7, a7", "167, 167", "b9b9", "b9, b9", "185, 185"] {
         assert!(!shown.contains(secret), "{secret} in {shown}");
@@ -87,7 +87,7 @@ fn the_advertised_client_address_is_reachable() {
 fn invalid_initial_rules_fail_before_anything_is_opened() {
     let cluster = ClusterConfig { node: Some("a".to_owned()), ..ClusterConfig::new("c", "/d", Vec::new()) };
     let with = |rules: Option<PathBuf>| {
-        prepare(&Config { rules, ..Config::default() }, &cluster, StartOptions::default())
+        read_startup_inputs(&Config { rules, ..Config::default() }, &cluster, StartOptions::default())
     };
     assert!(with(None).expect("none are fine").initial_rules.texts().is_empty());
     assert!(matches!(with(Some("no/such.yaml".into())), Err(StartError::ReadRules { .. })));

@@ -36,6 +36,7 @@ pub(super) struct Section {
     zone: String,
     #[serde(default, deserialize_with = "fields::zone_or_region")]
     region: String,
+    /// Simulated latency to each region.
     #[serde(skip)]
     delays: BTreeMap<String, Duration>,
     #[serde(default = "defaults::weight", deserialize_with = "fields::weight")]

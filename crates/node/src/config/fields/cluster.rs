@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use leasehold_placement::Shards;
 use serde::de::{Deserialize, Deserializer, Error};
 
-use super::{millis, parse_listen, seconds, within};
+use super::{millis, parse_listen, seconds, within as number_in_range};
 
 /// The longest cluster, node, zone or region name. Every gossip message carries them.
 const NAME_BYTES_MAX: usize = 64;
@@ -119,7 +119,7 @@ pub(in crate::config) fn bootstrap_expect<'de, D: Deserializer<'de>>(
     struct Nodes(usize);
     impl<'de> Deserialize<'de> for Nodes {
         fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            within(deserializer, 1, u8::try_from(SEEDS_MAX).unwrap_or(u8::MAX))
+            number_in_range(deserializer, 1, u8::try_from(SEEDS_MAX).unwrap_or(u8::MAX))
                 .map(|nodes| Self(nodes.into()))
         }
     }
@@ -173,11 +173,11 @@ pub(in crate::config) fn socket_addr_or_none<'de, D: Deserializer<'de>>(
 }
 
 pub(in crate::config) fn weight<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
-    within(deserializer, 0, WEIGHT_MAX)
+    number_in_range(deserializer, 0, WEIGHT_MAX)
 }
 
 pub(in crate::config) fn shards<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
-    let count: u32 = within(deserializer, 1, Shards::MAX)?;
+    let count: u32 = number_in_range(deserializer, 1, Shards::MAX)?;
     match Shards::new(count) {
         Ok(shards) => Ok(shards.count()),
         Err(_) => {
@@ -187,7 +187,7 @@ pub(in crate::config) fn shards<'de, D: Deserializer<'de>>(deserializer: D) -> R
 }
 
 pub(in crate::config) fn replicas<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
-    within(deserializer, 1, REPLICAS_MAX)
+    number_in_range(deserializer, 1, REPLICAS_MAX)
 }
 
 pub(in crate::config) fn replace_after_seconds<'de, D: Deserializer<'de>>(
@@ -197,13 +197,13 @@ pub(in crate::config) fn replace_after_seconds<'de, D: Deserializer<'de>>(
 }
 
 pub(in crate::config) fn snapshot_every<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    within(deserializer, SNAPSHOT_EVERY.0, SNAPSHOT_EVERY.1)
+    number_in_range(deserializer, SNAPSHOT_EVERY.0, SNAPSHOT_EVERY.1)
 }
 
 pub(in crate::config) fn disk_free_min_mib<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<u64, D::Error> {
-    within(deserializer, DISK_FREE_MIN_MIB.0, DISK_FREE_MIN_MIB.1)
+    number_in_range(deserializer, DISK_FREE_MIN_MIB.0, DISK_FREE_MIN_MIB.1)
 }
 
 pub(in crate::config) fn clock_offset_max_ms<'de, D: Deserializer<'de>>(

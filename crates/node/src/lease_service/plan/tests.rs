@@ -1,4 +1,7 @@
 //! Grouping of sidecar requests into work items.
+//!
+//! A *tag* pairs a request with its answer on a stream; here it is 100 plus the sequence number. A request names
+//! its limit by an index into the message's `limits`. A key's shard is `key.low` modulo the four shards.
 
 use leasehold_lease::{FallbackSlotRequest, LeaseId, MilliRate, Usage};
 use leasehold_limit::{Algorithm, Limit, TokenRequest};
@@ -9,8 +12,8 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const EDGE: EdgeId = EdgeId(5);
 
-fn context(is_broker_for: &dyn Fn(Key, Scope) -> bool) -> Context<'_> {
-    Context {
+fn context(is_broker_for: &dyn Fn(Key, Scope) -> bool) -> PlanContext<'_> {
+    PlanContext {
         edge: EDGE,
         shards: Some(Shards::new(4).unwrap()),
         allows_reset: true,
@@ -57,7 +60,7 @@ fn demand(low: u64, limit: u32) -> Demand {
     Demand { key: key(low), limit, ask: TokenRequest::exactly(1), shadow: false }
 }
 
-fn planned(asks: Vec<BatchedRequest>, sessions: &Sessions) -> (Vec<Work>, Vec<Answer>) {
+fn planned(asks: Vec<BatchedRequest>, sessions: &SettledSessions) -> (Vec<Work>, Vec<Answer>) {
     let asks = RequestBatch { limits: limits(), asks, settled: Vec::new() };
     plan(asks, sessions, &context(&|_, _| false))
 }
@@ -65,7 +68,7 @@ fn planned(asks: Vec<BatchedRequest>, sessions: &Sessions) -> (Vec<Work>, Vec<An
 #[test]
 fn lease_requests_of_one_shard_are_batched_with_their_limits() {
     let asks = vec![lease(1, 0, 2, 5), lease(2, 1, 0, 5), lease(3, 4, 2, 5), lease(4, 8, 1, 5)];
-    let (work, answers) = planned(asks, &Sessions::default());
+    let (work, answers) = planned(asks, &SettledSessions::default());
     assert!(answers.is_empty());
     let [Work::Apply { tags: first, batch, timeout }, Work::Apply { tags: second, .. }] = &*work else {
         panic!("{work:?}");
@@ -82,14 +85,14 @@ fn lease_requests_of_one_shard_are_batched_with_their_limits() {
 
 #[test]
 fn usage_alone_needs_no_id() {
-    let (work, _) = planned(vec![lease(1, 0, 0, 0)], &Sessions::default());
+    let (work, _) = planned(vec![lease(1, 0, 0, 0)], &SettledSessions::default());
     let [Work::Apply { batch, .. }] = &*work else { panic!("{work:?}") };
     assert!(matches!(&*batch.commands, [Command::Lease(lease)] if lease.id.is_none()));
 }
 
 #[test]
 fn a_sessions_settled_sequence_is_sent_once_per_batch() {
-    let mut sessions = Sessions::default();
+    let mut sessions = SettledSessions::default();
     let settled = Settled { session: 1, below: 7 };
     sessions.acknowledge(settled);
     sessions.acknowledge(Settled { session: 1, below: 6 });
@@ -111,7 +114,7 @@ fn an_exact_check_has_its_own_work_item_limits_and_timeout() {
     };
     let long =
         BatchedRequest { budget: Some(Nanos::MAX), ..ask(2, RequestKind::Preview(vec![demand(0, 1)])) };
-    let (work, _) = planned(vec![short, long], &Sessions::default());
+    let (work, _) = planned(vec![short, long], &SettledSessions::default());
     let [
         Work::Apply { tags, batch, timeout },
         Work::Preview { tag, limits: preview_limits, timeout: preview_timeout, .. },
@@ -133,8 +136,11 @@ fn a_forbidden_or_unknown_request_is_refused_individually() {
     let asks = vec![ask(1, RequestKind::Reset(vec![key(1)])), ask(2, RequestKind::Later), lease(3, 0, 0, 5)];
     let asks = RequestBatch { limits: limits(), asks, settled: Vec::new() };
     let never_brokers = |_, _| false;
-    let (work, answers) =
-        plan(asks, &Sessions::default(), &Context { allows_reset: false, ..context(&never_brokers) });
+    let (work, answers) = plan(
+        asks,
+        &SettledSessions::default(),
+        &PlanContext { allows_reset: false, ..context(&never_brokers) },
+    );
     let refused = |tag| Answer { tag, outcome: Outcome::Refused(Refusal::Malformed) };
     assert_eq!(answers, [refused(101), refused(102)]);
     assert_eq!(work.len(), 1);
@@ -144,7 +150,7 @@ fn a_forbidden_or_unknown_request_is_refused_individually() {
 fn a_sub_lease_request_goes_to_no_owner() {
     let asks = vec![lease(1, 0, 0, 5), lease(2, 1, 0, 5)];
     let asks = RequestBatch { limits: limits(), asks, settled: Vec::new() };
-    let (work, _) = plan(asks, &Sessions::default(), &context(&|key, _| key.low == 0));
+    let (work, _) = plan(asks, &SettledSessions::default(), &context(&|key, _| key.low == 0));
     let [Work::SubLease { tag, ask, .. }, Work::Apply { tags, .. }] = &*work else { panic!("{work:?}") };
     assert_eq!((*tag, ask.id.seq, ask.ask.edge), (101, 1, EDGE));
     assert_eq!(**tags, [102]);
@@ -159,7 +165,7 @@ fn a_fallback_slot_request_bypasses_the_broker() {
     }
     let asks =
         RequestBatch { limits: limits(), asks: vec![lease(1, 0, 0, 0), usage_report], settled: Vec::new() };
-    let (work, _) = plan(asks, &Sessions::default(), &context(&|_, _| true));
+    let (work, _) = plan(asks, &SettledSessions::default(), &context(&|_, _| true));
     let [Work::SubLease { tag: sub_lease_tag, .. }, Work::Apply { tags, .. }] = &*work else {
         panic!("{work:?}")
     };
@@ -171,19 +177,25 @@ fn a_standalone_node_has_one_shard() {
     let asks =
         RequestBatch { limits: limits(), asks: vec![lease(1, 0, 0, 5), lease(2, 1, 1, 5)], settled: vec![] };
     let never_brokers = |_, _| false;
-    let (work, _) = plan(asks, &Sessions::default(), &Context { shards: None, ..context(&never_brokers) });
+    let (work, _) =
+        plan(asks, &SettledSessions::default(), &PlanContext { shards: None, ..context(&never_brokers) });
     assert_eq!(work.len(), 1);
 }
 
 #[test]
 fn the_newest_session_is_known_however_many_came_before() {
-    let mut sessions = Sessions::default();
+    let mut sessions = SettledSessions::default();
     (1..5_000).rev().for_each(|session| sessions.acknowledge(Settled { session, below: 1 }));
     assert!(sessions.0.len() <= SESSIONS_MAX);
+    // Only a check from a known session qualifies for an answer from memory. Any other id was chosen by a caller.
     let check = ask(1, RequestKind::Acquire(vec![demand(0, 1)]));
     assert_eq!(
         as_single_counter_check(&check, &limits(), &sessions),
         Some((&limits()[1].spec, demand(0, 1)))
     );
-    assert_eq!(as_single_counter_check(&check, &limits(), &Sessions::default()), None, "a caller's own id");
+    assert_eq!(
+        as_single_counter_check(&check, &limits(), &SettledSessions::default()),
+        None,
+        "a caller's own id"
+    );
 }

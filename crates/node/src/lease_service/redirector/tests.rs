@@ -1,4 +1,6 @@
-//! Which requests are redirected to a share.
+//! Which requests for a global counter are rewritten to one region's share of it.
+//!
+//! They come from sidecars that do not know the share map. `map().key(KEY, region)` is the key of a region's share.
 
 use leasehold_limit::rules::parse;
 use leasehold_limit::{KeySecret, TokenRequest};
@@ -23,7 +25,8 @@ overrides:
 const KEY: Key = Key { high: 7, low: 0x0001_0002_0000_0003 };
 
 fn map() -> ShareMap {
-    ShareMap::new(&[0, 1, 0, 1]).unwrap()
+    let region_of_each_shard = [0, 1, 0, 1];
+    ShareMap::new(&region_of_each_shard).unwrap()
 }
 
 fn redirected(
@@ -40,7 +43,7 @@ fn redirected(
     asks
 }
 
-fn check(rule: &str, user: &str) -> (Key, Option<RegionShare>) {
+fn charged_key_and_share(rule: &str, user: &str) -> (Key, Option<RegionShare>) {
     let limits = |book: &RuleBook| {
         let attributes = [leasehold_limit::check::Attribute { name: "user", value: user.as_bytes() }];
         let matched = book
@@ -66,7 +69,8 @@ fn check(rule: &str, user: &str) -> (Key, Option<RegionShare>) {
 
 #[test]
 fn a_divided_limit_is_charged_to_its_home_share() {
-    assert_eq!(check("plain", "a"), (map().key(KEY, 1), RegionShare::new(1, 2)));
+    let (home, regions) = (1, 2);
+    assert_eq!(charged_key_and_share("plain", "a"), (map().key(KEY, home), RegionShare::new(home, regions)));
 }
 
 #[test]
@@ -74,7 +78,7 @@ fn limits_with_one_owner_keep_their_counter() {
     for (rule, user) in
         [("exact", "a"), ("exact", "vip"), ("reserved", "a"), ("regional", "a"), ("tiny", "a")]
     {
-        assert_eq!(check(rule, user), (KEY, None), "{rule} of {user}");
+        assert_eq!(charged_key_and_share(rule, user), (KEY, None), "{rule} of {user}");
     }
 }
 

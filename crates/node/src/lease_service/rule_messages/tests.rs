@@ -8,7 +8,7 @@ use leasehold_wire::proto::leasehold::v1 as proto;
 use super::*;
 use crate::metrics::Metrics;
 
-/// A set of domains whose files have about so many bytes each.
+/// The messages for a rule set with one domain of about each size, in bytes.
 fn rule_messages(sizes: &[usize], allowed_domains: AllowedDomains) -> RuleMessages {
     let secret = KeySecret::new([7; 16]);
     let domain = |(at, size): (usize, &usize)| {
@@ -20,7 +20,7 @@ fn rule_messages(sizes: &[usize], allowed_domains: AllowedDomains) -> RuleMessag
     let meters = Metrics::new().meters(&book);
     let home = HomeShards { shards: 4, in_region: vec![ShardId(2)] };
     RuleMessages::new(
-        Arc::new(Active { book: Arc::new(book), meters, region: None }),
+        Arc::new(ActiveRules { book: Arc::new(book), meters, region: None }),
         &secret,
         home,
         allowed_domains,
@@ -39,7 +39,8 @@ fn check(sizes: &[usize], expected: &[usize]) {
     assert_eq!(files, expected);
     let (last, others) = sets.split_last().expect("one at least");
     assert!(!last.more && others.iter().all(|set| set.more));
-    assert!(sets.iter().all(|set| set.version == RulesVersion(3) && set.origin == sets[0].origin));
+    let secret_fingerprint = sets[0].origin;
+    assert!(sets.iter().all(|set| set.version == RulesVersion(3) && set.origin == secret_fingerprint));
     assert_eq!(sets[0].home_shards, [ShardId(2)]);
 }
 

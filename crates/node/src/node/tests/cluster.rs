@@ -81,7 +81,7 @@ impl ThreeNodes {
 
     /// Waits until every running node is ready.
     async fn ready(&self) {
-        wait_until_none(async || self.running().find_map(Node::not_ready)).await;
+        wait_until_nothing_missing(async || self.running().find_map(Node::not_ready)).await;
     }
 
     pub(super) async fn admin_request(
@@ -103,7 +103,7 @@ impl ThreeNodes {
 
     /// Polls the cluster status until `wanted` accepts it.
     async fn wait_for_status(&self, index: usize, wanted: impl Fn(&str) -> bool) {
-        wait_until_none(async || {
+        wait_until_nothing_missing(async || {
             let (_, body) = self.admin_request(index, "GET", "/v1/cluster", "").await;
             (!wanted(&body)).then_some(body)
         })
@@ -118,7 +118,7 @@ impl ThreeNodes {
 }
 
 /// Polls `missing`, which describes what has not happened yet.
-pub(super) async fn wait_until_none(missing: impl AsyncFn() -> Option<String>) {
+pub(super) async fn wait_until_nothing_missing(missing: impl AsyncFn() -> Option<String>) {
     let started = crate::clock::boot();
     while let Some(missing) = missing().await {
         let waited = crate::clock::boot().since(started);
@@ -156,7 +156,7 @@ async fn all_nodes_share_one_counter() {
         "leasehold_cluster_log_full 0",
         r#"leasehold_cluster_gossip_dropped_total{reason="forged"} 0"#,
     ];
-    wait_until_none(async || {
+    wait_until_nothing_missing(async || {
         let (_, page) = three.admin_request(2, "GET", "/metrics", "").await;
         let missing = lines.iter().find(|line| !page.lines().any(|found| found == **line));
         missing.map(|line| format!("{line} is not on\n{page}"))
@@ -175,7 +175,7 @@ async fn rule_changes_reach_all_nodes_in_order_and_a_stale_version_conflicts() {
         let (_, here) = three.admin_request(index, "GET", "/v1/rules/d", "").await;
         assert!(here.contains(&format!("limit: {n}/day")), "not in force where it was put: {here}");
     }
-    wait_until_none(async || {
+    wait_until_nothing_missing(async || {
         let versions: Vec<_> = three.running().map(|node| node.rules().version.0).collect();
         (versions != [4, 4, 4]).then(|| format!("{versions:?}"))
     })
@@ -214,7 +214,7 @@ async fn a_bootstrapping_node_names_the_missing_seeds_and_decides_nothing() {
     let mut three = ThreeNodes::configured(&daily_limit_per_user(10)).await;
     three.start_node(0).await;
     let node = three.nodes[0].as_ref().expect("it runs");
-    wait_until_none(async || match http_request(node.client_addr(), "GET", "/readyz", "").await {
+    wait_until_nothing_missing(async || match http_request(node.client_addr(), "GET", "/readyz", "").await {
         (503, answer) if answer.contains("waiting") => None,
         (_, answer) => Some(answer),
     })
@@ -238,7 +238,7 @@ async fn a_node_proposes_its_rules_to_a_cluster_bootstrapped_without_any() {
     three.configs[2].rules = rules_path;
     three.start_node(2).await;
     three.ready().await;
-    wait_until_none(async || {
+    wait_until_nothing_missing(async || {
         let versions: Vec<_> = three.running().map(|node| node.rules().version.0).collect();
         (versions != [1, 1, 1]).then(|| format!("{versions:?}"))
     })

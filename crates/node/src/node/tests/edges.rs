@@ -1,4 +1,7 @@
 //! Sidecar streams to real nodes, from the client library and from a raw stream that can break the protocol.
+//!
+//! A sidecar opens a stream with `Hello` and ends it with `Bye`. The node's `Welcome` announces the protocol
+//! version and the most requests in flight (`asks_max`). A *tag* pairs a request with its answer.
 
 use std::sync::Arc;
 
@@ -23,14 +26,13 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::cluster::{ThreeNodes, wait_until_none};
+use super::cluster::{ThreeNodes, wait_until_nothing_missing};
 use super::*;
 
 /// Longer than anything here may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The session of all requests in these tests.
 const SESSION: u128 = 0xed6e;
-/// Two hundred a day, all at once.
 const RULES: &str = "{domain: d, limits: [{name: a, per: [user], limit: 200/day, on_unavailable: deny}]}";
 
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
@@ -38,7 +40,7 @@ async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// A standalone node with these rules.
-pub(super) async fn standalone(rules: &str) -> (Node, tempfile::TempDir) {
+pub(super) async fn start_standalone(rules: &str) -> (Node, tempfile::TempDir) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("rules.yaml");
     std::fs::write(&path, rules).expect("written");
@@ -109,7 +111,7 @@ async fn lease(
 }
 
 /// Takes a lease on a user's counter that is never returned.
-pub(super) async fn take_lease(stream: &NodeStream, user: u64) -> Key {
+pub(super) async fn take_unreturned_lease(stream: &NodeStream, user: u64) -> Key {
     let counter = counter(stream, &user.to_string()).await;
     assert!(lease(stream, &counter, user, 0, 10, Vec::new()).await.granted > 0);
     counter.key
@@ -168,7 +170,7 @@ async fn lease_spend_and_return(stream: &NodeStream) {
 
 #[tokio::test]
 async fn a_lease_from_a_standalone_node_is_granted_spent_and_returned() {
-    let (node, _folder) = standalone(RULES).await;
+    let (node, _folder) = start_standalone(RULES).await;
     let stream = open_sidecar_stream(&[&node]);
     lease_spend_and_return(&stream).await;
     let (_, page) = http_request(node.admin_addr(), "GET", "/metrics", "").await;
@@ -274,14 +276,14 @@ async fn send_twice(first: &Node, second: &Node, observer: &NodeStream) {
 
 #[tokio::test]
 async fn a_request_retried_after_a_lost_connection_is_charged_once() {
-    let (node, _folder) = standalone(RULES).await;
+    let (node, _folder) = start_standalone(RULES).await;
     send_twice(&node, &node, &open_sidecar_stream(&[&node])).await;
     assert!(node.drain().await);
 }
 
 #[tokio::test]
 async fn a_newer_sidecar_negotiates_the_nodes_feature_level() {
-    let (node, _folder) = standalone(RULES).await;
+    let (node, _folder) = start_standalone(RULES).await;
     let mut raw = RawStream::open(&node).await;
     raw.send(StreamRequest::Hello(hello(EdgeId(1), 7))).await;
     let StreamResponse::Welcome(welcome) = raw.receive().await.expect("a welcome") else { panic!("none") };
@@ -311,7 +313,7 @@ async fn check_ends(
 
 #[tokio::test]
 async fn a_malformed_message_ends_only_its_own_stream_with_a_reason() {
-    let (node, _folder) = standalone(RULES).await;
+    let (node, _folder) = start_standalone(RULES).await;
     let bystander = open_sidecar_stream(&[&node]);
     let counter = counter(&bystander, "bystander").await;
     let bye = || StreamRequest::Bye.into();
@@ -343,7 +345,7 @@ async fn a_malformed_message_ends_only_its_own_stream_with_a_reason() {
 
 #[tokio::test]
 async fn sidecars_receive_rule_changes() {
-    let (node, folder) = standalone(RULES).await;
+    let (node, folder) = start_standalone(RULES).await;
     let stream = open_sidecar_stream(&[&node]);
     let mut rules = stream.rules();
     let known = with_timeout(rules.wait_for(Option::is_some)).await.expect("open").clone().expect("there");
@@ -363,13 +365,13 @@ async fn sidecars_receive_rule_changes() {
 
 #[tokio::test]
 async fn a_draining_node_disconnects_its_sidecars_in_time() {
-    let (node, _folder) = standalone(RULES).await;
+    let (node, _folder) = start_standalone(RULES).await;
     let stream = open_sidecar_stream(&[&node]);
     counter(&stream, "u").await;
     let (mut raw, _) = RawStream::handshaken(&node, EdgeId(3)).await;
     let draining = tokio::spawn(node.drain());
-    wait_until_none(async || stream.peer().map(|_| "the edge is still there".to_owned())).await;
-    let status = raw.final_status().await.expect("who stays is cut");
+    wait_until_nothing_missing(async || stream.peer().map(|_| "the edge is still there".to_owned())).await;
+    let status = raw.final_status().await.expect("a stream that stays open is ended");
     assert_eq!(status.code(), Code::Unavailable);
     assert!(with_timeout(draining).await.expect("it drains"), "nothing was cut off");
 }
@@ -426,7 +428,7 @@ async fn a_busy_sidecar_checks_at_the_leaders_and_is_charged_once_when_one_is_lo
         counters.push(counter(&stream, &user.to_string()).await);
     }
     let peek_all = || join_all(counters.iter().map(|counter| remaining(&stream, counter)));
-    wait_until_none(async || {
+    wait_until_nothing_missing(async || {
         peek_all().await;
         (stream.direct_streams() < 2).then(|| "direct streams to both other nodes".to_owned())
     })
@@ -483,7 +485,7 @@ async fn every_node_lists_a_lease_and_metrics_count_it_once() {
     let reported = format!(r#""out":{leased_total},"#);
     for node in &nodes {
         // A node may have no connection to another yet.
-        wait_until_none(async || {
+        wait_until_nothing_missing(async || {
             let (_, body) = http_request(node.admin_addr(), "GET", "/v1/leases?domain=d", "").await;
             (!body.contains(&reported) || !body.contains(r#""shards_unanswered":0"#)).then_some(body)
         })
@@ -502,9 +504,10 @@ async fn every_node_lists_a_lease_and_metrics_count_it_once() {
 
 #[tokio::test]
 async fn a_hot_key_at_a_sidecar_is_listed_by_the_node_and_counted_once() {
-    let (node, _folder) = standalone(RULES).await;
+    let (node, _folder) = start_standalone(RULES).await;
     let address = Address::Tcp(node.client_addr().to_string());
     let edge = Client::connect(ClientConfig::new("test", [address])).await.expect("it connects");
+    // A handle is a second way to check the same key, with its attributes given once.
     let hot = edge.handle("d", &[("user", "hot")]).expect("a user");
     for _ in 0..3_000 {
         edge.check("d", &[("user", "hot")], 1).await.expect("decided");
@@ -512,7 +515,7 @@ async fn a_hot_key_at_a_sidecar_is_listed_by_the_node_and_counted_once() {
     }
     let key = counter(&open_sidecar_stream(&[&node]), "hot").await.key.to_string();
     let mut reported = String::new();
-    wait_until_none(async || {
+    wait_until_nothing_missing(async || {
         let (_, page) = http_request(node.admin_addr(), "GET", "/v1/keys/top", "").await;
         (!page.contains(&key)).then_some(page)
     })
@@ -520,19 +523,22 @@ async fn a_hot_key_at_a_sidecar_is_listed_by_the_node_and_counted_once() {
     // The sidecar reports in several messages, so wait for all of them.
     for _ in 0..40 {
         reported = http_request(node.admin_addr(), "GET", "/v1/keys/top", "").await.1;
-        if requests(&reported) > 3_000 {
+        if top_key_requests(&reported) > 3_000 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
-    assert!((3_000..9_000).contains(&requests(&reported)), "6000 requests, sampled 1 in 64: {reported}");
+    assert!(
+        (3_000..9_000).contains(&top_key_requests(&reported)),
+        "6000 requests, sampled 1 in 64: {reported}"
+    );
     assert!(!reported.contains("\"hot\""), "key values stay at the sidecar: {reported}");
     assert!(edge.close(TIMEOUT).await);
     assert!(node.drain().await);
 }
 
 /// Requests of the first key that is listed.
-fn requests(reported: &str) -> u64 {
+fn top_key_requests(reported: &str) -> u64 {
     let (_, rest) = reported.split_once(r#""requests":"#).unwrap_or_else(|| panic!("no key: {reported}"));
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
     digits.parse().expect("a number")

@@ -5,7 +5,7 @@ use leasehold_client::{Client, Config as ClientConfig};
 use leasehold_limit::check::Verdict;
 use tokio::time::Instant;
 
-use super::cluster::{ThreeNodes, wait_until_none};
+use super::cluster::{ThreeNodes, wait_until_nothing_missing};
 use super::*;
 
 /// The limit's capacity. It does not refill noticeably during a test.
@@ -51,7 +51,8 @@ async fn metric(three: &ThreeNodes, node_index: usize, name: &str) -> usize {
 /// The most tokens that can have been wasted so far, by the nodes' and the edges' own accounts. On a busy machine a check
 /// times out after it was charged, or a lease expires before it is returned. Otherwise this is 0.
 async fn wasted(three: &ThreeNodes, edges: &[Client]) -> usize {
-    let mut units: u64 = edges.iter().map(|edge| edge.counts().undecided).sum();
+    let timed_out_checks = edges.iter().map(|edge| edge.counts().undecided);
+    let mut units: u64 = timed_out_checks.sum();
     for node_index in (0..3).filter(|&node_index| three.nodes[node_index].is_some()) {
         let (_, page) = three.admin_request(node_index, "GET", "/metrics", "").await;
         let is_waste = |line: &&str| {
@@ -155,6 +156,7 @@ async fn cross_region() -> ThreeNodes {
     ThreeNodes::start_with(RULES, |node_index, cluster| {
         let (here, there) = if node_index == 0 { ("eu", "us") } else { ("us", "eu") };
         here.clone_into(&mut cluster.region);
+        // Simulates the distance by delaying messages to the other region.
         cluster.delays = [(there.to_owned(), ROUND_TRIP / 2)].into();
     })
     .await
@@ -237,7 +239,7 @@ async fn tokens_returned_through_a_broker_reach_the_owner() {
     let wasted = wasted(&three, std::slice::from_ref(&edge)).await;
     assert!(edge.close(TIMEOUT).await);
     assert!(three.nodes[0].take().expect("it runs").drain().await);
-    wait_until_none(async || {
+    wait_until_nothing_missing(async || {
         let known = remaining(&three, 1, &user).await + admitted;
         (known > CAPACITY || known + wasted < CAPACITY)
             .then(|| format!("{known} are admitted or left, {wasted} wasted"))

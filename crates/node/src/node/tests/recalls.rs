@@ -4,8 +4,8 @@ use leasehold_client::stream::{Address, NodeStream};
 use leasehold_client::{Client, Config as ClientConfig, RetryAfter, Upstream};
 use leasehold_lease::recall::Notice;
 
-use super::cluster::{ThreeNodes, wait_until_none};
-use super::edges::{open_sidecar_stream, standalone};
+use super::cluster::{ThreeNodes, wait_until_nothing_missing};
+use super::edges::{open_sidecar_stream, start_standalone};
 use super::*;
 
 const RULES: &str = "{domain: d, limits: [{name: a, per: [user], limit: 100/8760h, on_unavailable: deny}]}";
@@ -63,7 +63,7 @@ async fn a_quota_is_exact_and_a_reset_reaches_everybody(nodes: &[&Node]) {
     assert_eq!(http_request(nodes[0].client_addr(), "POST", "/v1/reset", target).await.0, 200);
     for endpoint in &endpoints {
         // This gives up long before a cached denial expires.
-        wait_until_none(async || {
+        wait_until_nothing_missing(async || {
             (!endpoint.admits("round-robin", 1).await).then(|| "still denied".to_owned())
         })
         .await;
@@ -81,8 +81,10 @@ async fn a_quota_is_exact_and_a_reset_reaches_everybody(nodes: &[&Node]) {
 async fn a_recall_reaches_a_holder(holder: &NodeStream, other: &Node) {
     for user in 0..4 {
         let mut notices = holder.notices().expect("a stream has notices");
-        let recall =
-            Notice::Recall { key: super::edges::take_lease(holder, user).await, holder: holder.edge() };
+        let recall = Notice::Recall {
+            key: super::edges::take_unreturned_lease(holder, user).await,
+            holder: holder.edge(),
+        };
         let (endpoint, user) = (Endpoint::Node(other.client_addr()), user.to_string());
         tokio::select! {
             () = async { while notices.recv().await.expect("the stream is open") != recall {} } => {}
@@ -93,7 +95,7 @@ async fn a_recall_reaches_a_holder(holder: &NodeStream, other: &Node) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standalone_node_with_a_sidecar_refuses_no_legal_caller() {
-    let (node, _rules) = standalone(RULES).await;
+    let (node, _rules) = start_standalone(RULES).await;
     a_quota_is_exact_and_a_reset_reaches_everybody(&[&node]).await;
     a_recall_reaches_a_holder(&open_sidecar_stream(&[&node]), &node).await;
 }

@@ -22,6 +22,7 @@ async fn two_regions() -> ThreeNodes {
     ThreeNodes::start_with(RULES, |node_index, cluster| {
         let (here, there) = if node_index == 0 { ("eu", "us") } else { ("us", "eu") };
         here.clone_into(&mut cluster.region);
+        // Simulates the distance by delaying messages to the other region.
         cluster.delays = [(there.to_owned(), ONE_WAY)].into();
         cluster.replicas = 1;
     })

@@ -1,11 +1,14 @@
 //! Rules that the control group changes while they are in force.
+//!
+//! *Initial* rules are those in a node's own files, which it adds to a new cluster one domain at a time. The
+//! *processed* version is the last one that the node has either activated or rejected.
 
 use leasehold_control::{Cluster, ClusterId, Command, Refusal, Reply, RulesChange};
 use leasehold_model::{ShardId, Stamp};
 use leasehold_placement::{Placement, ShardMap};
 
 use super::*;
-use crate::testing::Log;
+use crate::testing::CapturedLog;
 
 /// A control group without rules.
 fn control() -> Control {
@@ -15,7 +18,7 @@ fn control() -> Control {
     control
 }
 
-fn set(control: &mut Control, domain: &str, text: Option<&str>) {
+fn set_domain_rules(control: &mut Control, domain: &str, text: Option<&str>) {
     let change =
         RulesChange { domain: domain.into(), text: text.map(Arc::from), expected: None, by: "a test".into() };
     control.apply(Command::Rules(change), Stamp(50));
@@ -50,19 +53,19 @@ fn no_rules_are_active_before_the_control_state_is_known_and_an_empty_set_counts
 #[test]
 fn whole_versions_are_followed_in_their_order_under_the_clusters_secret() {
     let (rules, mut control) = (rules(), control());
-    set(&mut control, "d", Some(&text("d", 1)));
+    set_domain_rules(&mut control, "d", Some(&text("d", 1)));
     rules.activate_from(&control);
     assert_eq!(in_force(&rules), (1, Some(1)));
     let active = rules.in_force().active().expect("known");
     assert_eq!(active.book.since, control.rules_since());
     assert_eq!(active.book.domains["d"].rules[0].tenant, KeySecret::new([3; 16]).tenant("d"));
     let old = control.clone();
-    set(&mut control, "d", Some(&text("d", 2)));
-    set(&mut control, "e", Some(&text("e", 9)));
+    set_domain_rules(&mut control, "d", Some(&text("d", 2)));
+    set_domain_rules(&mut control, "e", Some(&text("e", 9)));
     rules.activate_from(&control);
     rules.activate_from(&old);
     assert_eq!(in_force(&rules), (3, Some(2)));
-    set(&mut control, "d", None);
+    set_domain_rules(&mut control, "d", None);
     rules.activate_from(&control);
     assert_eq!(in_force(&rules), (4, None));
 }
@@ -84,10 +87,10 @@ fn a_node_decides_by_the_home_shards_of_its_region() {
 #[test]
 fn unparsable_rules_log_an_error_and_leave_the_old_ones_active() {
     let (rules, mut control) = (rules(), control());
-    set(&mut control, "d", Some(&text("d", 1)));
+    set_domain_rules(&mut control, "d", Some(&text("d", 1)));
     rules.activate_from(&control);
-    let log = Log::capture();
-    set(&mut control, "d", Some("domain: d\nlimits:\n  - { name: a, limit: 1/fortnight }\n"));
+    let log = CapturedLog::capture();
+    set_domain_rules(&mut control, "d", Some("domain: d\nlimits:\n  - { name: a, limit: 1/fortnight }\n"));
     rules.activate_from(&control);
     assert_eq!(
         (in_force(&rules), *rules.processed_version().borrow()),
@@ -95,7 +98,7 @@ fn unparsable_rules_log_an_error_and_leave_the_old_ones_active() {
     );
     assert!(log.text().contains("ERROR") && log.text().contains("not understood here"), "{}", log.text());
     assert_eq!(rules.in_force().status().errors[0].file, "d");
-    set(&mut control, "d", Some(&text("d", 3)));
+    set_domain_rules(&mut control, "d", Some(&text("d", 3)));
     rules.activate_from(&control);
     assert_eq!((in_force(&rules), rules.in_force().status().errors), ((3, Some(3)), vec![]));
 }
@@ -107,7 +110,8 @@ fn initial_rules() -> ConfiguredRules {
         let path = folder.path().join(format!("{domain}.yaml"));
         std::fs::write(path, text(domain, 1)).expect("written");
     }
-    ConfiguredRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16])).expect("valid")
+    ConfiguredRules::read(&Source::path_or_built_in(Some(folder.path())), &KeySecret::new([1; 16]))
+        .expect("valid")
 }
 
 #[test]
@@ -116,22 +120,22 @@ fn initial_rules_are_awaited_until_complete_or_superseded() {
     let names: Vec<_> = initial.texts().iter().map(|(domain, _)| &**domain).collect();
     assert_eq!(names, ["d", "e"]);
     assert!(initial.are_still_being_added(&control) && !initial.equals_rules_of(&control));
-    set(&mut control, "e", Some(&text("e", 1)));
+    set_domain_rules(&mut control, "e", Some(&text("e", 1)));
     assert!(initial.are_still_being_added(&control));
     let mut other = control.clone();
-    set(&mut control, "d", Some(&text("d", 1)));
+    set_domain_rules(&mut control, "d", Some(&text("d", 1)));
     assert!(!initial.are_still_being_added(&control) && initial.equals_rules_of(&control));
-    set(&mut other, "d", Some(&text("d", 2)));
+    set_domain_rules(&mut other, "d", Some(&text("d", 2)));
     assert!(!initial.are_still_being_added(&other) && !initial.equals_rules_of(&other));
 }
 
 #[test]
 fn missing_initial_rules_are_added_unless_the_rules_were_changed() {
     let (initial, mut control) = (initial_rules(), control());
-    set(&mut control, "e", Some(&text("e", 1)));
+    set_domain_rules(&mut control, "e", Some(&text("e", 1)));
     let mut other = control.clone();
-    set(&mut other, "f", Some(&text("f", 1)));
-    let missing = initial.missing(&control);
+    set_domain_rules(&mut other, "f", Some(&text("f", 1)));
+    let missing = initial.changes_for_missing_domains(&control);
     assert_eq!(missing.len(), 1);
     for change in missing {
         control.apply(Command::Rules(change.clone()), Stamp(60));
@@ -139,7 +143,7 @@ fn missing_initial_rules_are_added_unless_the_rules_were_changed() {
         assert!(matches!(refused, Reply::Refused(Refusal::RulesConflict(_))), "{refused:?}");
     }
     assert!(initial.equals_rules_of(&control));
-    assert!(initial.missing(&control).is_empty());
+    assert!(initial.changes_for_missing_domains(&control).is_empty());
 }
 
 #[test]
@@ -153,7 +157,8 @@ fn initial_rules_reject_two_files_for_one_domain() {
     for name in ["a.yaml", "b.yaml"] {
         std::fs::write(folder.path().join(name), text("d", 1)).expect("written");
     }
-    let read = ConfiguredRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16]));
+    let read =
+        ConfiguredRules::read(&Source::path_or_built_in(Some(folder.path())), &KeySecret::new([1; 16]));
     assert!(matches!(read, Err(LoadError::Mistakes(mistakes)) if mistakes.len() == 1));
 }
 
@@ -162,8 +167,8 @@ fn first_rules_with_new_syntax_wait_for_feature_level_4() {
     let initial =
         ConfiguredRules(vec![("d".into(), (text("d", 1) + "on_unavailable: best_effort\n").into())]);
     let mut control = control();
-    assert!(initial.missing(&control).is_empty());
+    assert!(initial.changes_for_missing_domains(&control).is_empty());
     assert!(initial.unsupported_by(&control).expect("level 1").fix.contains("leasehold feature-level raise"));
     control.apply(Command::RaiseLevel { level: 4, by: "a test".into() }, Stamp(2));
-    assert_eq!(initial.missing(&control).len(), 1);
+    assert_eq!(initial.changes_for_missing_domains(&control).len(), 1);
 }

@@ -43,7 +43,8 @@ impl OverrideFile {
 
     /// Takes a domain's overrides from its text.
     pub(super) fn set(&mut self, domain: &str, source: &str) {
-        self.appended.insert(domain.to_owned(), StoredOverrides::split(source).1.to_owned());
+        let (_rules, overrides) = StoredOverrides::split(source);
+        self.appended.insert(domain.to_owned(), overrides.to_owned());
     }
 
     pub(super) fn save(&self) -> Result<(), AdminError> {
