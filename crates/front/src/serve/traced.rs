@@ -8,7 +8,7 @@ use tracing::Span;
 const TRACEPARENT: &str = "traceparent";
 
 /// The traced paths and their span names.
-const NAMES: [(&str, &str); 13] = [
+const NAMES: [(&str, &str); 24] = [
     ("/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", "rls ShouldRateLimit"),
     ("/leasehold.v1.Limiter/Check", "grpc Check"),
     ("/leasehold.v1.Limiter/CheckBatch", "grpc CheckBatch"),
@@ -16,12 +16,23 @@ const NAMES: [(&str, &str); 13] = [
     ("/leasehold.v1.Limiter/Reset", "grpc Reset"),
     ("/leasehold.v1.Limiter/Report", "grpc Report"),
     ("/leasehold.v1.Limiter/Refund", "grpc Refund"),
+    ("/leasehold.v1.Quotas/Reserve", "grpc Reserve"),
+    ("/leasehold.v1.Quotas/Settle", "grpc Settle"),
+    ("/leasehold.v1.Quotas/Renew", "grpc Renew"),
+    ("/leasehold.v1.Quotas/GetUsage", "grpc GetUsage"),
+    ("/leasehold.v1.Quotas/Check", "grpc Check"),
+    ("/leasehold.v1.Quotas/Report", "grpc Report"),
+    ("/leasehold.v1.Quotas/Refund", "grpc Refund"),
     ("/json", "http json"),
     ("/v1/report", "http report"),
     ("/v1/refund", "http refund"),
     ("/v1/check", "http check"),
     ("/v1/peek", "http peek"),
     ("/v1/reset", "http reset"),
+    ("/v1/reserve", "http reserve"),
+    ("/v1/settle", "http settle"),
+    ("/v1/renew", "http renew"),
+    ("/v1/usage", "http usage"),
 ];
 /// Matched as a prefix.
 const AUTHORIZE: (&str, &str) = ("/v1/authorize", "http authorize");
