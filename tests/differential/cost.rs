@@ -1,4 +1,4 @@
-//! What ordinary traffic costs: log entries, and checks that wait for a commit.
+//! What ordinary traffic costs: log entries, and checks that wait for a commit or another region.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -53,5 +53,33 @@ fn keys_that_fit_the_allowance_take_few_leases_and_commits() {
                 "{limit} at {processes:?}: {entries} entries, {waited} waited"
             );
         }
+    }
+}
+
+/// A long timeout permits waiting for other regions, but a flood must not queue up for them.
+#[test]
+fn an_overloaded_strict_limit_answers_without_waiting_for_other_regions() {
+    let limits =
+        [("120/min", 2), ("5/s", 5), ("15/s", 15), ("15/s, algorithm: fixed_window", 15), ("30/s", 30)];
+    for ((limit, per_second), count) in limits.into_iter().flat_map(|limit| [(limit, 1), (limit, 2)]) {
+        let (waited, admitted) = simulate(async {
+            let world = World::new(
+                3,
+                1,
+                &rules(&[&format!("limit: {limit}, on_unavailable: deny"), "limit: 100000/day"][..count]),
+            );
+            let send = async |nth: usize| {
+                pause(4 * nth as u64).await;
+                let sent = Instant::now();
+                let is_allowed = world.send(nth % 3, &Call::check("a", 1)).await.is_allowed();
+                (sent.elapsed().as_millis() > 20, is_allowed)
+            };
+            let steady = join_all((0..3_250).map(send)).await.split_off(750);
+            (steady.iter().filter(|answer| answer.0).count(), steady.iter().filter(|answer| answer.1).count())
+        });
+        assert!(
+            waited <= 25 && admitted.abs_diff(10 * per_second) <= 3,
+            "{limit}: {waited} waited, {admitted} admitted"
+        );
     }
 }

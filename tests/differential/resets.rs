@@ -42,22 +42,13 @@ async fn record(world: &World, region: usize, usage: Usage, cost: u64) {
     }
 }
 
-/// A third can leave the usage that only its region knew of.
 #[test]
-fn two_concurrent_resets_leave_what_each_region_used_after_its_own() {
+fn concurrent_resets_leave_what_each_region_used_after_its_own() {
     sweep(100, async |mut rng| {
         let world = partitioned("", &mut rng).await;
         let (refunder, refund) = (rng.index(2 * world.cluster.regions), 1 + rng.below(20));
         let plans: Vec<_> = (0..world.cluster.regions)
-            .map(|region| {
-                (
-                    region,
-                    rng.below(500),
-                    rng.below(8),
-                    region == 0 || (region == 1 && !rng.one_in(4)),
-                    rng.below(8),
-                )
-            })
+            .map(|region| (region, rng.below(500), rng.below(8), region == 0 || !rng.one_in(3), rng.below(8)))
             .collect();
         let run = async |&(region, delay_ms, before, resets, after): &(usize, u64, u64, bool, u64)| {
             pause(delay_ms).await;
@@ -113,5 +104,42 @@ fn a_charge_that_three_resets_know_of_is_cleared_once() {
         world.cluster.cut.lock().clear();
         pause(3_000).await;
         assert_eq!(world.remaining("a").await, [93]);
+    });
+}
+
+/// Each step happens once everything sent before has arrived, on the links that are up.
+#[test]
+fn resets_clear_exactly_the_usage_that_any_of_them_knew_of() {
+    sweep(100, async |mut rng| {
+        let world = partitioned("", &mut rng).await;
+        let regions = world.cluster.regions;
+        // Usage by the region that reported it: what each region knows of, and what any reset knew of.
+        let (mut known, mut cleared) = (vec![vec![0; regions]; regions], vec![0; regions]);
+        let (mut initial, mut story) = (20, Vec::new());
+        for _ in 0..12 {
+            let (region, from, cost) = (rng.index(regions), rng.index(regions), 1 + rng.below(6));
+            let step = rng.pick(&["report", "reset", "connect"]);
+            story.push((step, region, from, cost));
+            if step == "report" {
+                record(&world, region, Usage::Report, cost).await;
+                known[region][region] += cost;
+            } else if step == "reset" {
+                Call::check("a", 0).reset(&world.processes[region]).await;
+                cleared = cleared.iter().zip(&known[region]).map(|(&old, &new)| new.max(old)).collect();
+                initial = 0;
+            } else if from != region {
+                let links = [(from, region), (region, from)];
+                world.cluster.cut.lock().retain(|link| !links.contains(link));
+                pause(3_000).await;
+                world.cluster.cut.lock().extend(links);
+                links.into_iter().for_each(|(from, to)| known[to][from] = known[from][from]);
+            }
+            pause(200).await;
+        }
+        let used = initial + (0..regions).map(|region| known[region][region] - cleared[region]).sum::<u64>();
+        let left = heal(&world, &mut rng).await;
+        (left == [100 - used])
+            .then_some(())
+            .ok_or_else(|| format!("{left:?}, not {}: {story:?}\n{}", 100 - used, world.domain().source))
     });
 }

@@ -185,8 +185,10 @@ impl<T> Leader<T> {
                 Some(reply)
             }
         };
+        self.streams.count_refusals(limits, command, reply.as_ref()?, at);
         // `Unlogged` counts the commands that are answered without waiting for an entry.
-        reply.inspect(|_| self.meters.count(Count::Unlogged))
+        self.meters.count(Count::Unlogged);
+        reply
     }
 
     /// Answers a batch at once, or queues what it cannot answer for an entry. After `timeout` nothing more is done for it.

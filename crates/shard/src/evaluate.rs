@@ -227,8 +227,9 @@ impl<'a> Evaluator<'a> {
                 i
             }
             None => {
-                let with_uncommitted =
-                    self.uncommitted.and_then(|uncommitted| uncommitted.load(demand.key, limit_index, spec));
+                let with_uncommitted = self.uncommitted.and_then(|uncommitted| {
+                    uncommitted.load(self.shard, demand.key, limit_index, spec, self.at)
+                });
                 self.touched.push(
                     with_uncommitted
                         .unwrap_or_else(|| self.shard.load(demand.key, limit_index, spec, self.at)),
@@ -236,14 +237,13 @@ impl<'a> Evaluator<'a> {
                 self.touched.len() - 1
             }
         };
+        if operation == Operation::Inspect {
+            return Ok(self.inspect(i, demand, spec));
+        }
         let Some(block_for) = spec.limit.block_for().filter(|_| operation != Operation::Refund) else {
             return Ok(self.perform(i, demand, operation));
         };
         if let Some(left) = self.shard.locked_for(demand.key, block_for, self.at) {
-            if operation == Operation::Inspect {
-                // An inspection only reads, and reports the rest of the lockout in this field.
-                return Ok(Decision { next_unit_after: left, ..self.perform(i, demand, operation) });
-            }
             // An uncharged demand still gets the retry time of its own cost.
             let is_denied = operation == Operation::Check && !self.decide(i, demand.ask).allowed;
             let ask = if is_denied || operation.is_unconditional() { demand.ask } else { TokenRequest::PEEK };
@@ -266,6 +266,21 @@ impl<'a> Evaluator<'a> {
         } else {
             locked(decision, block_for)
         })
+    }
+
+    /// A usage query only reads. It reports the rest of a lockout as `next_unit_after`, and as `granted` the usage that
+    /// takeovers have left in a key that was never used.
+    fn inspect(&mut self, i: usize, demand: &Demand, spec: &LimitSpec) -> Decision {
+        let (shard, at, usage) = (self.shard, self.at, self.perform(i, demand, Operation::Inspect));
+        let locked_for =
+            spec.limit.block_for().and_then(|block_for| shard.locked_for(demand.key, block_for, at));
+        let spec = self.spec(self.touched[i].limit_ref);
+        let crash_charge = spec.limit.charged(&shard.unused_counter_state(spec, at), at, 0);
+        Decision {
+            granted: crash_charge.min(usage.remaining),
+            next_unit_after: locked_for.unwrap_or_default(),
+            ..usage
+        }
     }
 
     fn perform(&mut self, i: usize, demand: &Demand, operation: Operation) -> Decision {

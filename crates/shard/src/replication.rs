@@ -14,6 +14,7 @@ mod export;
 mod guard;
 mod import;
 mod link;
+mod refusals;
 mod reservation;
 mod reset;
 mod streams;
@@ -33,7 +34,7 @@ use self::guard::Guard;
 pub(crate) use self::import::peer_reply_id;
 use self::link::Link;
 pub use self::reservation::hold_key;
-use self::reset::ResetTotal;
+use self::reset::Resets;
 pub use self::streams::Streams;
 use self::strict::PENDING_RETRY;
 pub use self::strict::{is_pending, pending_retry};
@@ -68,7 +69,7 @@ pub struct Replication {
     /// Refunds that wait for the usage that they credit.
     credits: BTreeMap<Key, Vec<PendingCredit>>,
     /// What resets have removed from each counter.
-    resets: BTreeMap<Key, ResetTotal>,
+    resets: BTreeMap<Key, Resets>,
     /// Where the sweep continues.
     cursor: u64,
     /// The events of the entry that is being applied. Empty between entries, as is `guards_to_update`.
@@ -205,7 +206,7 @@ impl Replication {
         self.credits
             .extract_if(range.clone(), |_, credits| credits.iter().all(|credit| credit.has_expired(at)))
             .for_each(drop);
-        self.resets.extract_if(range.clone(), |_, cleared| cleared.until <= at).for_each(drop);
+        self.resets.extract_if(range.clone(), |_, resets| resets.total.until <= at).for_each(drop);
         for link in &mut self.links {
             link.merged_backlog
                 .extract_if(range.clone(), |_, events| events.iter().all(|event| event.has_expired(at)))

@@ -180,7 +180,7 @@ impl Shard {
         at: Stamp,
     ) -> Option<(Counter<'a>, Decision)> {
         let at = self.time.read(at);
-        let with_uncommitted = uncommitted.and_then(|uncommitted| uncommitted.load(key, 0, spec));
+        let with_uncommitted = uncommitted.and_then(|uncommitted| uncommitted.load(self, key, 0, spec, at));
         let loaded = with_uncommitted.unwrap_or_else(|| self.load(key, 0, spec, at));
         let limit = match loaded.limit_ref {
             LimitRef::Stored(id) => &self.limits.get(id).spec.limit,

@@ -12,7 +12,7 @@ use std::mem;
 use leasehold_lease::recall::Recalls;
 use leasehold_limit::{Algorithm, CommitMode, Decision, Limit, Operation, State};
 use leasehold_model::planted::write_behind::{self as planted, Bug};
-use leasehold_model::{Key, RequestId, Stamp};
+use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
 use self::replies::{Handled, RecentReplies};
 use crate::apply::{EvaluatedAcquire, unless_tenant_full};
@@ -196,11 +196,27 @@ impl Uncommitted {
         });
     }
 
-    /// The counter, if it is ahead of the log under this limit.
-    pub(crate) fn load(&self, key: Key, limit_index: usize, spec: &LimitSpec) -> Option<TouchedCounter> {
+    /// The counter as of `at`, if it is ahead of the log under this limit.
+    pub(crate) fn load(
+        &self,
+        shard: &Shard,
+        key: Key,
+        limit_index: usize,
+        spec: &LimitSpec,
+        at: Stamp,
+    ) -> Option<TouchedCounter> {
         let counter =
             self.counters.get(&key).filter(|counter| counter.limit.has_same_parameters(&spec.limit))?;
-        Some(TouchedCounter::new(key, limit_index, counter.state.clone(), true))
+        let mut state = counter.state.clone();
+        if let Some(end) = counter.lease_ends.filter(|&end| end <= at) {
+            let unexpired = shard.ledger.outstanding(key, end.before(Nanos(1)));
+            let mut out = unexpired.units();
+            for ended in unexpired.due().iter().take_while(|due| due.at <= at) {
+                counter.limit.spent(&mut state, ended.at, ended.units, out);
+                out = out.saturating_sub(ended.units);
+            }
+        }
+        Some(TouchedCounter::new(key, limit_index, state, true))
     }
 
     /// Whether a takeover would charge the counter at least what it is then ahead by.
@@ -218,7 +234,8 @@ impl Uncommitted {
         if acquire.demands.iter().filter(|demand| demand.key == key).count() > 1
             || !is_covered(spec)
             || (is_leased
-                && !(shard.replication.has_feature_level_10() && spec.limit.operation() == Operation::Check))
+                && !(shard.replication.has_feature_level_10()
+                    && matches!(spec.limit.operation(), Operation::Check | Operation::Count)))
             || (self.in_flight.contains(&key) && !planted::is(Bug::InFlightIgnored))
         {
             return false;

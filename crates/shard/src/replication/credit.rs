@@ -65,6 +65,15 @@ impl Shard {
             .is_some_and(|credits| credits.iter().any(|credit| credit.refunded_at >= at))
     }
 
+    /// The units that other regions have credited, and whose charges have not arrived.
+    pub(super) fn pending_remote_credit(&self, key: Key, at: Stamp) -> u128 {
+        let credits = self.replication.credits.get(&key).into_iter().flatten();
+        credits
+            .filter(|credit| !credit.is_local && !credit.has_expired(at))
+            .map(|credit| u128::from(credit.units))
+            .sum()
+    }
+
     /// Keeps what is left of a refund that has `credited` some units already.
     pub(super) fn defer_credit(&mut self, key: Key, credit: PendingCredit, mut credited: u64, at: Stamp) {
         let mut credits = self.replication.credits.remove(&key).unwrap_or_default();

@@ -8,7 +8,7 @@ use leasehold_model::{Key, RequestId, Stamp};
 use super::Topology;
 use super::claim::Claim;
 use super::codec::codec;
-use super::reset::ResetTotal;
+use super::reset::{ResetId, ResetTotal};
 use crate::{CachedReply, LimitSpec};
 
 /// One committed change to a counter.
@@ -34,11 +34,20 @@ pub(super) enum Change {
     /// The same for a reset.
     Reset {
         /// What all resets of the counter have removed.
-        cleared: ResetTotal,
+        total: ResetTotal,
+        id: ResetId,
         /// How many events of each region's stream the sender had applied.
         received: Vec<u64>,
-        /// Whether the total is of this one reset alone.
-        is_first: bool,
+    },
+    /// The sender's usage that other resets have removed, and that the reset `id` had not seen.
+    ResetCorrection {
+        id: ResetId,
+        units: u64,
+        until: Stamp,
+    },
+    /// The total of all resets, with those corrections.
+    ResetTotal {
+        total: ResetTotal,
     },
     /// The charge of a request that another shard refused.
     Rollback {
@@ -133,13 +142,32 @@ codec!(enum Change {
     4 => Claim { claim, claim_increase, replaces },
     5 => Reply { reply, effects },
     6 => Revoke { id, charged_at },
-    7 => Reset { cleared, received, is_first },
+    7 => Reset { total, id, received },
+    8 => ResetCorrection { id, units, until },
+    9 => ResetTotal { total },
 });
 codec!(Charge { units, had_to_fit, unclaimed, since });
 codec!(Effect { key, spec, units, had_to_fit, uncredited });
 codec!(Frame { epoch, from, sent_at, first, events, received, versions, wants_reply });
 codec!(ClaimRequest { spec, units });
 codec!(Exchange { topology, frames, claim_requests });
+
+impl Change {
+    /// The units that it charges, or minus those that it credits. Resets do not count.
+    pub(super) fn net_units(&self) -> i128 {
+        match *self {
+            Self::Charge { charge } => charge.units.into(),
+            Self::Credit { units } | Self::Rollback { units, .. } => -i128::from(units),
+            Self::Reset { .. }
+            | Self::ResetCorrection { .. }
+            | Self::ResetTotal { .. }
+            | Self::Lockout { .. }
+            | Self::Claim { .. }
+            | Self::Reply { .. }
+            | Self::Revoke { .. } => 0,
+        }
+    }
+}
 
 impl Charge {
     pub(super) const fn new(units: u64, had_to_fit: u64, since: Stamp) -> Self {
@@ -186,7 +214,8 @@ impl Event {
             | Change::Rollback { units, .. } => units == 0 || limit.charge_expiry(units, self.at) <= now,
             // The end of a lockout has the lockout's own limit, whose period is its length.
             Change::Lockout { .. } => now.since(self.at) >= limit.block_for().unwrap_or(limit.period()),
-            Change::Reset { cleared, .. } => cleared.until <= now,
+            Change::Reset { total, .. } | Change::ResetTotal { total } => total.until <= now,
+            Change::ResetCorrection { until, .. } => until <= now,
             Change::Claim { claim, replaces, .. } => !replaces && claim == Claim::default(),
             Change::Reply { .. } | Change::Revoke { .. } => false,
         }

@@ -165,6 +165,9 @@ impl Shard {
         let event =
             Event { key, spec: Arc::clone(spec), version: self.replication.next_version(), at, change };
         self.record_in_guard(self.replication.own_region(), &event);
+        if let Some(resets) = self.replication.resets.get_mut(&key) {
+            resets.record(&event.change);
+        }
         let mut recent = self.replication.staged.iter_mut().rev().take(MERGE_LOOKBACK);
         let same =
             recent.find(|staged| staged.key == key).filter(|staged| staged.at == at && staged.spec == *spec);

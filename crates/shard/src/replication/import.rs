@@ -63,7 +63,7 @@ impl Shard {
         links[own].versions[frame.from] = links[frame.from].versions[frame.from];
     }
 
-    fn apply_event(&mut self, from: usize, event: &Event, at: Stamp) {
+    pub(super) fn apply_event(&mut self, from: usize, event: &Event, at: Stamp) {
         let (key, spec) = (event.key, &event.spec);
         self.record_in_guard(from, event);
         match &event.change {
@@ -82,10 +82,9 @@ impl Shard {
                     *state = limit.fresh_with_leases(at, out)
                 });
             }
-            Change::Reset { .. } => {
-                let units = self.import_reset(from, event, at);
-                self.apply_event(from, &Event { change: Change::Credit { units }, ..event.clone() }, at);
-            }
+            Change::Reset { .. } => self.import_reset(from, event, at),
+            &Change::ResetCorrection { id, units, .. } => self.add_correction(from, event, (id, units), at),
+            &Change::ResetTotal { total } => self.raise_reset_total(from, event, total, at),
             &Change::Rollback { units, charged_at } => {
                 self.defer_rollback(&RefundItem { key, cost: units, charged_at }, spec, at);
                 self.change_counter(key, spec, at, |limit, state, out| {

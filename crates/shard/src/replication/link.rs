@@ -126,7 +126,14 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
             _ => {}
         }
     }
-    if matches!(event.change, Change::Lockout { .. } | Change::Reset { .. } | Change::Claim { .. }) {
+    if matches!(
+        event.change,
+        Change::Lockout { .. }
+            | Change::Reset { .. }
+            | Change::ResetCorrection { .. }
+            | Change::ResetTotal { .. }
+            | Change::Claim { .. }
+    ) {
         events.retain(|earlier| discriminant(&earlier.change) != kind);
     }
     events.push(event);

@@ -107,7 +107,7 @@ impl Shard {
         discriminant(&then.fresh()) == discriminant(counter.state.get())
             && (!has_windows || expiry(then) == expiry(now))
             && at < expiry(then).min(expiry(now))
-            && self.replication.resets.get(&key).is_none_or(|reset| reset.at < charged_at)
+            && self.replication.resets.get(&key).is_none_or(|resets| resets.total.at < charged_at)
     }
 
     /// Charges units even into debt, and exports them as spent at `since` or later.

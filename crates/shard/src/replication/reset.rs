@@ -1,19 +1,24 @@
 //! Resets of replicated counters, and their races with what other regions did before they heard of them.
 //!
-//! Invariant: a reset removes the usage that its region knew of, once, and leaves concurrent charges.
+//! Resets send the total that they have removed, and totals merge by maximum. Concurrent resets may each know of charges that
+//! the others lack. Every region therefore tells the sender of the latest reset how much of its own usage only other resets
+//! had seen. That sender adds these *corrections* up, and sends the total again if it has grown.
+//!
+//! Invariant: the resets of a counter remove the usage that any of them knew of, once, and leave concurrent charges.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leasehold_model::{Key, Stamp};
+use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
 use super::credit::PendingCredit;
 use super::event::{Change, Event};
-use crate::Shard;
 use crate::lockout::lockout_key;
+use crate::{LimitSpec, Shard};
 
-/// The units that all resets of a counter have removed. Concurrent resets remove the same ones, so totals merge by maximum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The units that all resets of a counter have removed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ResetTotal {
     pub(super) units: u128,
     /// When those units would have stopped counting anyway.
@@ -22,17 +27,56 @@ pub(super) struct ResetTotal {
     pub(super) at: Stamp,
 }
 
+/// Orders a counter's resets. It is greater than that of every reset that its region knew of.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ResetId {
+    at: Stamp,
+    region: usize,
+}
+
+/// What a region knows of one counter's resets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Resets {
+    pub(super) total: ResetTotal,
+    /// The counter's limit.
+    spec: Option<Arc<LimitSpec>>,
+    latest: ResetId,
+    /// If the latest reset is this region's: the usage that it had seen, including what earlier resets removed.
+    seen: u128,
+    /// The corrections to the latest reset, by region.
+    corrections: BTreeMap<usize, u64>,
+    /// This region's usage that no reset has seen.
+    uncleared: u64,
+}
+
 codec!(ResetTotal { units, until, at });
+codec!(ResetId { at, region });
+codec!(Resets { total, spec, latest, seen, corrections, uncleared });
 
 /// What this region did to a counter that a peer's reset had not seen.
 #[derive(Debug, Default)]
 struct Unseen {
-    /// Credits of earlier usage, which that reset removes a second time.
-    credited: u64,
-    /// Charges that a reset here has removed, and that the peer's total therefore lacks.
-    cleared: u64,
+    /// Charges minus credits.
+    net: i128,
+    /// The same without credits of earlier usage, which that reset removes anyway.
+    usage: u64,
     has_reset: bool,
     has_lockout: bool,
+}
+
+impl Resets {
+    /// Counts a change that this region exports.
+    pub(super) fn record(&mut self, change: &Change) {
+        self.uncleared = usage_after(self.uncleared, change);
+    }
+
+    /// Merges a total, and returns the units that it clears beyond those known here.
+    fn merge(&mut self, other: ResetTotal) -> u64 {
+        let ResetTotal { units, until, at } = self.total;
+        self.total =
+            ResetTotal { units: units.max(other.units), until: until.max(other.until), at: at.max(other.at) };
+        u64::try_from(self.total.units - units).unwrap_or(u64::MAX)
+    }
 }
 
 impl Shard {
@@ -42,27 +86,24 @@ impl Shard {
             return;
         }
         self.expire_leases_of(key, at);
-        if let Some(spec) = self.spec_of(key) {
-            let units = self.refundable_usage(key, &spec, at);
-            let cleared = ResetTotal {
-                units: self.cleared(key, at).saturating_add(units.into()),
-                until: spec.limit.charge_expiry(units, at),
-                at,
-            };
-            self.note_reset(key, cleared, at);
+        // A counter is also absent while credits have overtaken their charges, and offset usage that this reset must clear.
+        let of_earlier_reset =
+            || self.replication.resets.get(&key).filter(|resets| at < resets.total.until)?.spec.clone();
+        if let Some(spec) = self.spec_of(key).or_else(of_earlier_reset) {
+            let (region, units) = (self.replication.own_region(), self.refundable_usage(key, &spec, at));
+            let yet_to_arrive = self.pending_remote_credit(key, at);
+            let resets = self.resets(key, &spec, at);
+            let until = spec.limit.charge_expiry(units, at);
+            resets.merge(ResetTotal { units: resets.total.units.saturating_add(units.into()), until, at });
+            let (total, id) =
+                (resets.total, ResetId { at: at.max(resets.latest.at.after(Nanos(1))), region });
+            resets.seen = total.units.saturating_sub(yet_to_arrive);
+            (resets.latest, resets.corrections, resets.uncleared) = (id, BTreeMap::new(), 0);
             // Holders have spent an unknown part of their leases, and report it when they are recalled.
             self.defer_credit(key, PendingCredit::local(self.ledger.outstanding(key, at).units(), at), 0, at);
-            self.record_in_guard(
-                self.replication.own_region(),
-                &Event { key, spec: Arc::clone(&spec), version: 0, at, change: Change::Credit { units } },
-            );
+            self.record_in_guard(region, &credit_event(key, &spec, units, at));
             let received = self.replication.links.iter().map(|link| link.received).collect();
-            self.export(
-                key,
-                &spec,
-                at,
-                Change::Reset { cleared, received, is_first: cleared.units == u128::from(units) },
-            );
+            self.export(key, &spec, at, Change::Reset { total, id, received });
         }
         self.export_unlock(key, at);
     }
@@ -73,36 +114,69 @@ impl Shard {
         }
     }
 
-    /// Merges a peer's reset with those known here, and returns the units to credit.
-    pub(super) fn import_reset(&mut self, from: usize, event: &Event, at: Stamp) -> u64 {
-        let &Event { key, ref spec, change: Change::Reset { mut cleared, ref received, is_first }, .. } =
-            event
-        else {
-            return 0;
+    /// Merges a peer's reset with those known here, and sends this region's correction.
+    pub(super) fn import_reset(&mut self, from: usize, event: &Event, at: Stamp) {
+        let &Event { key, ref spec, change: Change::Reset { total, id, ref received }, .. } = event else {
+            return;
         };
-        let unseen = self.unseen(
-            event,
-            from,
-            received.get(self.replication.own_region()).copied().unwrap_or(u64::MAX),
-        );
-        // A total of several resets may have this region's charges from a third.
-        let added = if is_first { unseen.cleared } else { 0 };
-        cleared.units = cleared.units.saturating_add(added.into());
-        let units = self.note_reset(key, cleared, event.at);
-        self.undo_credit(key, spec, units.min(unseen.credited), at);
-        if units > 0 && added > 0 {
-            let (cleared, mut received) = (self.replication.resets[&key], received.clone());
-            if let Some(position) = received.get_mut(from) {
-                *position = self.replication.links[from].received;
-            }
-            self.export(key, spec, cleared.at, Change::Reset { cleared, received, is_first: false });
+        let own = self.replication.own_region();
+        let unseen = self.unseen(event, from, received.get(own).copied().unwrap_or(u64::MAX));
+        let resets = self.resets(key, spec, event.at);
+        let units = resets.merge(ResetTotal { at: event.at, ..total });
+        let uncleared_before = resets.uncleared;
+        resets.uncleared = uncleared_before.min(unseen.usage);
+        // Usage that was credited here, and now again by the reset.
+        let undone =
+            saturate(i128::from(unseen.usage) - unseen.net).min(total.units.try_into().unwrap_or(u64::MAX));
+        let cleared_by_others = if id > resets.latest {
+            (resets.latest, resets.corrections) = (id, BTreeMap::new());
+            unseen.net - i128::from(resets.uncleared)
+        } else {
+            (uncleared_before - resets.uncleared).into()
+        };
+        let sent = resets.corrections.get(&own).copied().unwrap_or(0);
+        // A bucket may have refilled some of those charges before any reset.
+        let correction = saturate(i128::from(sent) + cleared_by_others + i128::from(undone))
+            .min(resets.total.units.try_into().unwrap_or(u64::MAX));
+        let (id, until) = (resets.latest, resets.total.until);
+        self.undo_credit(key, spec, undone, at);
+        self.apply_event(from, &credit_event(key, spec, units, event.at), at);
+        if correction > sent {
+            self.export(key, spec, at, Change::ResetCorrection { id, units: correction, until });
+            self.add_correction(own, event, (id, correction), at);
         }
         // The usage that started it is gone.
         if units > 0 && unseen.has_lockout && !unseen.has_reset {
             self.export_unlock(key, at);
             self.unlock(key);
         }
-        units
+    }
+
+    /// Records a region's correction, and raises the total if the latest reset is this region's.
+    pub(super) fn add_correction(
+        &mut self,
+        from: usize,
+        event: &Event,
+        (id, units): (ResetId, u64),
+        at: Stamp,
+    ) {
+        let own = self.replication.own_region();
+        let resets = self.replication.resets.get_mut(&event.key);
+        let Some(resets) = resets.filter(|resets| resets.latest == id) else { return };
+        resets.corrections.insert(from, units);
+        let units =
+            resets.corrections.values().fold(resets.seen, |sum, &units| sum.saturating_add(units.into()));
+        let total = ResetTotal { units, ..resets.total };
+        if id.region == own && units > resets.total.units && at < total.until {
+            self.export(event.key, &event.spec, total.at, Change::ResetTotal { total });
+            self.raise_reset_total(own, &Event { at: total.at, ..event.clone() }, total, at);
+        }
+    }
+
+    /// Credits what a corrected total clears beyond the one known here.
+    pub(super) fn raise_reset_total(&mut self, from: usize, event: &Event, total: ResetTotal, at: Stamp) {
+        let units = self.resets(event.key, &event.spec, event.at).merge(ResetTotal { at: event.at, ..total });
+        self.apply_event(from, &credit_event(event.key, &event.spec, units, event.at), at);
     }
 
     /// Sums up this region's stream to `peer`, from `position` on.
@@ -115,47 +189,41 @@ impl Shard {
             .skip(seen)
             .chain(link.merged_backlog.get(&key).into_iter().flatten())
             .chain(&self.replication.staged);
-        let (mut unseen, mut charged) = (Unseen::default(), 0_u64);
+        let mut unseen = Unseen::default();
         for event in events.filter(|event| event.key == key && !event.has_expired(at)) {
-            match event.change {
-                Change::Charge { charge } if charge.undoes_credit() => {
-                    unseen.credited = unseen.credited.saturating_sub(charge.units)
-                }
-                Change::Charge { charge } => charged = charged.saturating_add(charge.units),
-                Change::Credit { units } | Change::Rollback { units, .. } => {
-                    unseen.credited = unseen.credited.saturating_add(units.saturating_sub(charged));
-                    charged = charged.saturating_sub(units);
-                }
-                Change::Reset { cleared, is_first: true, .. } => {
-                    // A bucket may have refilled some of those charges.
-                    let sum = unseen.cleared.saturating_add(std::mem::take(&mut charged));
-                    (unseen.cleared, unseen.has_reset) =
-                        (sum.min(cleared.units.try_into().unwrap_or(u64::MAX)), true);
-                }
-                Change::Lockout { is_locked } => unseen.has_lockout = is_locked,
-                Change::Reset { .. } => unseen.has_reset = true,
-                Change::Claim { .. } | Change::Reply { .. } | Change::Revoke { .. } => {}
+            unseen.usage = usage_after(unseen.usage, &event.change);
+            unseen.net += event.change.net_units();
+            unseen.has_reset |= matches!(event.change, Change::Reset { .. });
+            if let Change::Lockout { is_locked } = event.change {
+                unseen.has_lockout = is_locked;
             }
         }
         unseen
     }
 
-    /// What the resets of a counter had cleared at `at`.
-    fn cleared(&self, key: Key, at: Stamp) -> u128 {
-        self.replication
-            .resets
-            .get(&key)
-            .filter(|cleared| at < cleared.until)
-            .map_or(0, |cleared| cleared.units)
+    /// The record of a counter's resets, which starts again once the usage that they removed has expired.
+    fn resets(&mut self, key: Key, spec: &Arc<LimitSpec>, at: Stamp) -> &mut Resets {
+        let resets = self.replication.resets.entry(key).or_default();
+        if resets.total.until <= at {
+            *resets = Resets { uncleared: u64::MAX, ..Resets::default() };
+        }
+        resets.spec = Some(Arc::clone(spec));
+        resets
     }
+}
 
-    /// Notes a reset at `at`, and returns the units that it clears beyond those known here.
-    fn note_reset(&mut self, key: Key, mut cleared: ResetTotal, at: Stamp) -> u64 {
-        let known = self.cleared(key, at);
-        cleared.units = cleared.units.max(known);
-        let old = self.replication.resets.get(&key).copied().unwrap_or(ResetTotal { at, ..cleared });
-        (cleared.until, cleared.at) = (old.until.max(cleared.until), old.at.max(at));
-        self.replication.resets.insert(key, cleared);
-        u64::try_from(cleared.units - known).unwrap_or(u64::MAX)
+/// A region's own usage after a change. Credits of other usage, and charges that undo them, leave it as it is.
+fn usage_after(usage: u64, change: &Change) -> u64 {
+    if matches!(change, Change::Charge { charge } if charge.undoes_credit()) {
+        return usage;
     }
+    saturate(i128::from(usage) + change.net_units())
+}
+
+fn saturate(units: i128) -> u64 {
+    u64::try_from(units.max(0)).unwrap_or(u64::MAX)
+}
+
+fn credit_event(key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) -> Event {
+    Event { key, spec: Arc::clone(spec), version: 0, at, change: Change::Credit { units } }
 }

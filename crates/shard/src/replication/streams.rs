@@ -11,6 +11,7 @@ use leasehold_limit::RetryAfter;
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::event::{Change, ClaimRequest};
+use super::refusals::Refusals;
 use super::{Exchange, Frame, PENDING_RETRY, Replication, Topology, is_pending, units_that_must_fit};
 use crate::{Acquire, Command, LimitSpec, Reply, Shard};
 
@@ -43,12 +44,13 @@ const BEHIND_MAX: Nanos = Nanos::from_secs(2);
 /// A limit is fast if it earns a token within this time, which is less than a claim takes.
 const CONTENDED_TOKEN_TIME: Nanos = Nanos::from_millis(50);
 
-/// The retry time under a fast limit for which regions compete. Waiting would only move denials between them.
+/// The retry time under a fast or overloaded limit for which regions compete. Waiting would only move denials between them.
 const CONTENDED_RETRY: RetryAfter = RetryAfter::In(Nanos::from_millis(100));
 
 /// A leader's unreplicated state of the streams to and from its peers.
 #[derive(Clone, Debug, Default)]
 pub struct Streams {
+    refusals: Refusals,
     /// The topology that `senders` belong to.
     topology: Option<Topology>,
     senders: Vec<Sender>,
@@ -169,7 +171,9 @@ impl Streams {
             {
                 let spec = usize::try_from(lease.limit).ok().and_then(|index| limits.get(index));
                 if let Some(spec) = spec.filter(|spec| spec.limit.is_strict()) {
-                    leased.retry_after = Some(self.request_claim(shard, lease.ask.key, spec, 1, at));
+                    let per_second = lease.ask.rate.0 / 1_000;
+                    leased.retry_after =
+                        Some(self.request_claim(shard, lease.ask.key, spec, (1, per_second), at));
                 }
             }
             _ => {}
@@ -194,7 +198,19 @@ impl Streams {
                 let units = same.fold(0_u64, |sum, other| {
                     sum.saturating_add(units_that_must_fit(other.operation(limits), other.ask.max))
                 });
-                decision.retry_after = Some(self.request_claim(shard, demand.key, spec, units, at));
+                let per_second = self.refusals.per_second(demand.key, at);
+                decision.retry_after =
+                    Some(self.request_claim(shard, demand.key, spec, (units, per_second), at));
+            }
+        }
+    }
+
+    /// Counts the refusals of strict counters in a reply. Do not call it for previews, with which waiting requests poll.
+    pub fn count_refusals(&mut self, limits: &[LimitSpec], command: &Command, reply: &Reply, at: Stamp) {
+        let (Command::Acquire(acquire), Reply::Acquired(acquired)) = (command, reply) else { return };
+        for (demand, decision) in acquire.demands.iter().zip(&acquired.decisions) {
+            if !decision.allowed && demand.spec(limits).is_some_and(|spec| spec.limit.is_strict()) {
+                self.refusals.add(demand.key, at);
             }
         }
     }
@@ -221,6 +237,10 @@ impl Streams {
                     recalls.reset(event.key);
                     None
                 }
+                Change::ResetCorrection { .. } | Change::ResetTotal { .. } => {
+                    recalls.refunded(event.key, at);
+                    None
+                }
                 Change::Charge { .. } => {
                     is_recallable.then(counter).flatten().filter(|counter| counter.left == 0)
                 }
@@ -240,7 +260,7 @@ impl Streams {
         shard: &Shard,
         key: Key,
         spec: &LimitSpec,
-        units: u64,
+        (units, demand_per_second): (u64, u64),
         at: Stamp,
     ) -> RetryAfter {
         let (guard, (context, _)) = (shard.replication.guards.get(&key), shard.guard_context(key, spec, at));
@@ -254,16 +274,17 @@ impl Streams {
             request.units = request.units.max(units);
             self.has_new_input = true;
         }
-        let is_slow = spec.limit.period().0 / spec.limit.n().max(1) > CONTENDED_TOKEN_TIME.0;
+        let token_time = Nanos(spec.limit.period().0 / spec.limit.n().max(1)).max(Nanos(1));
+        // A single node would refuse part of this demand too.
+        let is_over_limit =
+            demand_per_second > context.left.saturating_add(Nanos::from_secs(1).0.div_ceil(token_time.0));
+        let is_contended = units == 1 && guard.is_some_and(|guard| guard.is_contended(context));
         let is_used_up =
             guard.is_some_and(|guard| guard.available(context) < units && !guard.may_rejoin(context));
-        match (is_slow, is_used_up) {
+        match (token_time > CONTENDED_TOKEN_TIME, is_used_up) {
             (true, true) => PENDING_RETRY,
-            (false, _)
-                if is_used_up || (units == 1 && guard.is_some_and(|guard| guard.is_contended(context))) =>
-            {
-                CONTENDED_RETRY
-            }
+            (true, false) if is_contended && is_over_limit => CONTENDED_RETRY,
+            (false, _) if is_used_up || is_contended => CONTENDED_RETRY,
             _ => PROVISIONAL,
         }
     }

@@ -1,6 +1,8 @@
 //! Write-behind for long limits, lockouts, post-paid rules and ratelimit files.
 
+use leasehold_lease::{EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseRequest, MilliRate};
 use leasehold_limit::{Decision, Operation, RetryAfter};
+use leasehold_shard::LeaseCommand;
 
 use super::*;
 
@@ -165,6 +167,30 @@ fn refusals_that_count_are_answered_from_memory() {
     assert!((0..50).all(|_| group.check_from_memory(&spec, 1, 1)));
     group.commit();
     assert_eq!(group.decide(&with_operation(&spec, Operation::Refund), 1, 53).remaining, 3);
+}
+
+#[test]
+fn a_peek_counts_a_lease_that_expired_since_the_last_answer_from_memory() {
+    let spec = limit(Algorithm::SlidingLog, CommitMode::WriteBehind);
+    let mut group = Group::with_lease_covering(&spec);
+    let ask = LeaseRequest {
+        edge: EdgeId(1),
+        key: key(1),
+        need: 0,
+        want: 10,
+        rate: MilliRate(100_000),
+        lifetime: LIFETIME_DEFAULT,
+        usage: Vec::new(),
+        slot: FallbackSlotRequest::ANY,
+    };
+    group.submit(batch(&spec, Command::Lease(LeaseCommand { id: None, limit: 0, ask })));
+    group.commit();
+    let (unleased, granted_at) = (group.remaining(&spec, 1), group.now);
+    group.now = granted_at.after(LIFETIME_DEFAULT).before(Nanos::from_secs(1));
+    group.warm_up();
+    assert!(unleased < 100 && group.check_from_memory(&spec, 1, 1));
+    group.now = group.now.after(LIFETIME_DEFAULT);
+    assert_eq!(group.remaining(&spec, 1), unleased - 1);
 }
 
 proptest! {
