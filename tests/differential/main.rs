@@ -10,6 +10,7 @@ mod generate;
 mod legal;
 mod process;
 mod quotas;
+mod ratelimit;
 mod resets;
 mod spaced;
 mod world;

@@ -321,3 +321,30 @@ fn a_request_that_overtakes_the_release_of_its_slot_is_admitted() {
         assert!(join(next.reserve(&world.processes[0]), release).await.0.unwrap().reservation.is_some());
     });
 }
+
+#[test]
+fn the_charge_of_a_crash_is_shown_apart_and_spares_exact_quotas() {
+    simulate(async {
+        let limits = [
+            "limit: 100000/month, algorithm: fixed_window",
+            "limit: 100/min, algorithm: fixed_window, lease: never, when: { path: /a }",
+        ];
+        let world = World::new(1, 1, &rules(&limits));
+        let usage = async |user| {
+            let usage = Call { path: Some("/a"), ..Call::check(user, 0) }.usage(&world.processes[0]).await;
+            usage.iter().map(|rule| (rule.used, rule.crash_charge)).collect::<Vec<_>>()
+        };
+        world.send(0, &Call::check("a", 20)).await;
+        for round in 0..2 {
+            for user in 0..500 {
+                world.send(0, &Call::check(&user.to_string(), 1)).await;
+            }
+            if round == 0 {
+                assert_eq!(usage("a").await, [(20, 0), (0, 0)]);
+                (0..crate::cluster::SHARDS)
+                    .for_each(|shard| world.cluster.crash(leasehold_model::ShardId(shard)));
+            }
+        }
+        assert_eq!([usage("a").await, usage("unused").await], [[(25, 5), (0, 0)], [(5, 5), (0, 0)]]);
+    });
+}

@@ -7,7 +7,7 @@ use leasehold_client::{AuthoritySettings, LeaseAuthority};
 use leasehold_control::FeatureLevels;
 use leasehold_decide::{
     Authority as _, CallerLimit, CheckError, CheckOptions, Decider, Engine, Region, Reserved, ResetTarget,
-    Usage,
+    RuleUsage, Usage,
 };
 use leasehold_lease::EdgeId;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
@@ -185,9 +185,13 @@ impl Call {
         to.reserve(&self.request(to), self.options()).await
     }
 
+    pub(crate) async fn usage(&self, to: &impl Decider) -> Vec<RuleUsage> {
+        to.usage(&self.request(to), self.options()).await.expect("the usage")
+    }
+
     /// What each rule has used and has left, and whether it is locked.
     pub(crate) async fn used(&self, to: &impl Decider) -> Vec<(u64, u64, bool)> {
-        let usage = to.usage(&self.request(to), self.options()).await.expect("the usage");
+        let usage = self.usage(to).await;
         usage.iter().map(|rule| (rule.used, rule.remaining, rule.locked_for.0 > 0)).collect()
     }
 

@@ -4,20 +4,22 @@
 //! and limits that never lease are always decided by the owner.
 
 mod check;
+mod counted;
 mod decision;
 mod heat;
 mod local;
+mod policy;
 mod queued;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::{Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError};
-use leasehold_lease::recall::{Notice, RefillSpeed};
+use leasehold_lease::recall::Notice;
 use leasehold_lease::{CellHandle, KeyCell, LeaseReply, Settings as WalletSettings};
 use leasehold_limit::check::Source;
-use leasehold_limit::rules::Lease;
-use leasehold_limit::{Decision, Limit, Operation};
+
+use leasehold_limit::{Decision, Operation};
 use leasehold_model::{BootTime, Key, ShardId, Stamp};
 use leasehold_shard::{Acquire, Command, Demand, LimitSpec, Reply, Settled};
 use tokio::time::Instant;
@@ -142,34 +144,6 @@ impl<U: Upstream> LeaseAuthority<U> {
         spent
     }
 
-    pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &LeaseSettings) -> bool {
-        let owner_is_this_process = || self.upstream().is_here(key);
-        // A leader's lease from itself would waste tokens in a crash, so limits that commit first
-        // do not take one.
-        let may_lease_own = || limit.fits_allowance(1) && self.is_leased_only_when_hot(key, terms);
-        terms.lease == Lease::Auto && limit.is_leasable() && (may_lease_own() || !owner_is_this_process())
-    }
-
-    /// Whether the owner is in this region, so that a key with few requests is better served without the wallet.
-    fn is_leased_only_when_hot(&self, key: Key, terms: &LeaseSettings) -> bool {
-        !terms.has_reserve_or_overshoot() && self.upstream().is_near(key)
-    }
-
-    /// Whether the owner decides all of a demand's admissions, and only denials are cached. No request waits for the
-    /// recall of a shadow rule's tokens, so leases would make a quota count refusals early.
-    fn is_shadow_quota(&self, demand: &Demand, limit: &Limit) -> bool {
-        demand.shadow && RefillSpeed::of(limit) == RefillSpeed::Slow && self.upstream().is_near(demand.key)
-    }
-
-    /// The demand's cost, if a lease may pay it: it must be a fixed number of tokens, not a range.
-    fn leased_cost(&self, demand: &Demand, limits: &[LimitSpec], terms: &[LeaseSettings]) -> Option<u64> {
-        let (spec, terms) = limit_of(demand, limits, terms)?;
-        let cost = demand.ask.max;
-        // A cost above the capacity goes to the owner, which answers that it can never succeed.
-        let fits = demand.ask.min == cost && cost <= spec.limit.cap();
-        (fits && self.is_leasable(demand.key, &spec.limit, terms)).then_some(cost)
-    }
-
     /// Counts a cell's decision, and notifies the wallet if the cell is running low.
     #[inline]
     fn record_spend(&self, key: Key, spent: &Spent, now: BootTime) {
@@ -196,6 +170,18 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     async fn decide(&self, proposal: Proposal, deadline: Instant) -> Result<ProposalReply, ProposeError> {
+        match self.leasable_counts(&proposal) {
+            Some(acquire) => Box::pin(self.count(&proposal, acquire, deadline)).await,
+            None => self.decide_together(proposal, deadline).await,
+        }
+    }
+
+    /// Decides a command whose demands are all charged, or none.
+    async fn decide_together(
+        &self,
+        proposal: Proposal,
+        deadline: Instant,
+    ) -> Result<ProposalReply, ProposeError> {
         let Some(acquire) = self.leasable(&proposal) else { return self.exact(proposal, deadline).await };
         match self.queues_for_lease(acquire, &proposal) {
             // Boxed, so that the future of a quiet key's request does not carry its size.
@@ -285,7 +271,7 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         if leasehold_observe::trace::is_traced() {
             return None;
         }
-        self.spend_leased(demands, limits, terms).or_else(|| self.ask_local_owner(demands, limits, terms))
+        self.decide_at_once(demands, limits, terms)
     }
 
     async fn propose(

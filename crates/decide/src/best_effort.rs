@@ -159,7 +159,7 @@ impl BestEffortCounters {
     }
 
     fn stripe(&self, key: Key) -> MutexGuard<'_, Stripe> {
-        self.stripes[usize::from(key.low.to_le_bytes()[0] % STRIPES)].lock()
+        self.stripes[usize::from(key.high.to_le_bytes()[0] % STRIPES)].lock()
     }
 }
 
@@ -209,9 +209,9 @@ mod tests {
         let limit =
             Arc::new(Limit::new(Algorithm::TokenBucket { burst: 1 }, 1, Nanos::from_secs(60)).unwrap());
         let counters = BestEffortCounters::new();
-        let admits = |high| {
+        let admits = |low| {
             let demand = BestEffortDemand {
-                key: Key { high, low: 0 },
+                key: Key { high: 0, low },
                 limit: Arc::clone(&limit),
                 operation: Operation::Check,
                 cost: 1,
@@ -220,9 +220,9 @@ mod tests {
             counters.decide(&[&demand], true, Stamp(1))[0].allowed
         };
         assert!(admits(0));
-        for high in 1..10_000 {
-            assert!(admits(high), "a new caller is never refused");
-            assert!(high % 1_000 != 0 || !admits(0));
+        for low in 1..10_000 {
+            assert!(admits(low), "a new caller is never refused");
+            assert!(low % 1_000 != 0 || !admits(0));
         }
         let stripe = counters.stripes[0].lock();
         assert!((stripe.recent.len() + stripe.older.len()) * COUNTER_BYTES <= 2 * GENERATION_BYTES_MAX);

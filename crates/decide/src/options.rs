@@ -16,6 +16,7 @@ pub struct CheckOptions<'a> {
     hits: &'a [Hits],
     pub(crate) limits: &'a [CallerLimit<'a>],
     pub(crate) slots_only: bool,
+    pub(crate) exact_counts: bool,
     /// Present for a reservation, and different for each.
     pub(crate) reservation_nonce: Option<u64>,
 }
@@ -96,6 +97,12 @@ impl<'a> CheckOptions<'a> {
     #[must_use]
     pub const fn slots_only(self, slots_only: bool) -> Self {
         Self { slots_only, ..self }
+    }
+
+    /// Whether the limits of envoyproxy/ratelimit files go without leases, because the caller acts on what they have left.
+    #[must_use]
+    pub const fn exact_counts(self, exact_counts: bool) -> Self {
+        Self { exact_counts, ..self }
     }
 
     pub(crate) fn hits(&self, descriptor: usize) -> Option<Hits> {

@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 
 use crate::best_effort::BestEffortDemand;
 use crate::{LeaseSettings, LocalReply, Proposal};
-pub(crate) use build::Planner;
+pub(crate) use build::{Planner, with_commit_mode};
 pub(crate) use caller_limits::CallerLimits;
 
 /// The longest retry time under a concurrency rule. Slots are usually released long before they expire.

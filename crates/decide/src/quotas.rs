@@ -60,6 +60,8 @@ pub struct RuleUsage {
     pub limit: Arc<Limit>,
     /// Includes debt and open reservations.
     pub used: u64,
+    /// The part of `used` that an owner's crash charged to every key, for usage that it may have lost.
+    pub crash_charge: u64,
     /// Zero during a lockout.
     pub remaining: u64,
     /// Time until the counter is fully replenished.

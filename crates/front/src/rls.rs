@@ -84,13 +84,16 @@ impl<D: Decider> RlsService<D> {
         }
         let hits: SmallVec<[_; 16]> = sent.iter().map(hits).collect();
         // envoyproxy/ratelimit's option to charge no other limit of a request that exceeds one.
-        if sent.len() > 1 && emulation::stops_increment_when_over_limit(extensions) {
+        let spares_other_limits = emulation::stops_increment_when_over_limit(extensions);
+        if sent.len() > 1 && spares_other_limits {
             let started = Instant::now();
             Box::pin(self.spare_other_limits(&mut request, &hits, budget.map(|budget| budget / 2))).await;
             budget = budget.map(|budget| budget.saturating_sub(started.elapsed()));
         }
-        let options =
-            timeout::for_proxy(budget).with_hits(&hits).may_reset(self.allows_reset && may_reset(extensions));
+        let options = timeout::for_proxy(budget)
+            .with_hits(&hits)
+            .exact_counts(spares_other_limits)
+            .may_reset(self.allows_reset && may_reset(extensions));
         let answer = match self.decider.check_with(&request, options).await {
             Err(CheckError::Invalid { field, message }) if field == "descriptors" => {
                 return Ok(too_large(&message));

@@ -11,18 +11,14 @@ use leasehold_limit::check::Source;
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
 use smallvec::{SmallVec, smallvec};
-use std::sync::Arc;
+
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::decision::{denied, taken, wait_after_first_token, with_grant_undone};
 use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
 use crate::Upstream;
-use crate::holder::{CheckState, LeasePolicy, Spent, WaitResult};
-
-/// Beside other limits, a slow one is leased only while it has room for this many requests. A smaller lease saves little,
-/// and a request that waits for its recall holds the tokens of the other limits meanwhile.
-const LEASED_REQUESTS_MIN: u64 = 64;
+use crate::holder::{CheckState, Spent, WaitResult};
 
 /// One request's decisions so far, indexed like its demands. Dropping it rolls back a request that was not admitted.
 #[derive(Debug)]
@@ -205,16 +201,8 @@ impl<U: Upstream> LeaseAuthority<U> {
             };
             // The denial of a counter's second demand does not say that the counter is empty.
             let is_first = || demands[..index].iter().all(|earlier| earlier.key != demand.key);
-            let owner_is_in_region = || self.upstream().is_near(demand.key);
-            let is_nearly_empty = || {
-                demands.len() > 1
-                    && RefillSpeed::of(&limit.0.limit) == RefillSpeed::Slow
-                    && decision.remaining / demand.ask.max < LEASED_REQUESTS_MIN
-                    && owner_is_in_region()
-            };
-            let is_tracked = if decision.allowed { !is_nearly_empty() } else { is_first() };
-            if is_tracked {
-                self.track(demand, limit, decision);
+            if decision.allowed || is_first() {
+                self.track(demand, limit, decision, demands.len());
             }
             if !decision.allowed && !demand.shadow {
                 refused.push(demand.key);
@@ -276,25 +264,6 @@ impl<U: Upstream> LeaseAuthority<U> {
             }
         }
         partial
-    }
-
-    /// Tells the wallet of a leasable counter that its owner has denied, or that is worth a lease. A quiet key costs no memory.
-    pub(super) fn track(
-        &self,
-        demand: &Demand,
-        (spec, terms): (&LimitSpec, &LeaseSettings),
-        decision: &Decision,
-    ) {
-        if decision.allowed && self.is_shadow_quota(demand, &spec.limit) {
-            return;
-        }
-        let is_quiet = decision.allowed
-            && self.is_leased_only_when_hot(demand.key, terms)
-            && !self.heat.note(demand.key, &spec.limit, demand.ask.max, self.holder.now());
-        if !is_quiet {
-            let policy = LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms };
-            self.holder.record_owner_decision(demand.key, &policy, demand.ask.max, decision);
-        }
     }
 
     /// A dry run of an acquire, from local state where possible and otherwise from the owners.

@@ -1,5 +1,7 @@
 //! Checks that leases, cached denials or an owner in this process decide without waiting.
 
+use std::slice;
+
 use leasehold_decide::{LeaseSettings, LocalReply};
 use leasehold_lease::CounterEstimate;
 use leasehold_lease::recall::RefillSpeed;
@@ -15,31 +17,38 @@ use crate::Upstream;
 use crate::holder::Spent;
 
 impl<U: Upstream> LeaseAuthority<U> {
-    /// Spends from the lease of every demand, or from none. A cached denial decides only a lone demand.
-    pub(super) fn spend_leased(
+    /// Charges every demand, or none. A cached denial or a local owner decides only a lone demand.
+    pub(super) fn decide_at_once(
         &self,
         demands: &[Demand],
         limits: &[LimitSpec],
         terms: &[LeaseSettings],
     ) -> Option<LocalReply> {
-        if limits.iter().any(|spec| spec.limit.operation().is_unconditional()) {
-            return None;
-        }
         let [demand] = demands else { return self.spend_all(demands, limits, terms) };
-        let (cost, limit) = self.local_cost(demand, limits, terms)?;
-        let (decision, source) = self.spend_one(demand.key, limit, cost)?;
+        let (spec, terms) = limit_of(demand, limits, terms)?;
+        let (decision, source) = match self.count_as_check(demand, spec, terms) {
+            Some(check) => {
+                self.decide_alone(demand, &check, terms).filter(|(decision, _)| decision.allowed)?
+            }
+            None => self.decide_alone(demand, spec, terms)?,
+        };
         Some(LocalReply::new(decision.allowed || demand.shadow, [(decision, source)]))
     }
 
-    /// Has an owner in this process decide a check of one unleased counter from memory.
-    pub(super) fn ask_local_owner(
+    fn decide_alone(
         &self,
-        demands: &[Demand],
-        limits: &[LimitSpec],
-        terms: &[LeaseSettings],
-    ) -> Option<LocalReply> {
-        let &[demand] = demands else { return None };
-        let (spec, terms) = limit_of(&demand, limits, terms)?;
+        demand: &Demand,
+        spec: &LimitSpec,
+        terms: &LeaseSettings,
+    ) -> Option<(Decision, Source)> {
+        let demand = Demand { limit: 0, ..*demand };
+        self.local_cost(&demand, slice::from_ref(spec), slice::from_ref(terms))
+            .and_then(|(cost, limit)| self.spend_one(demand.key, limit, cost))
+            .or_else(|| Some((self.ask_local_owner(demand, spec, terms)?, Source::Owner)))
+    }
+
+    /// Has an owner in this process decide a check of an unleased counter from memory.
+    fn ask_local_owner(&self, demand: Demand, spec: &LimitSpec, terms: &LeaseSettings) -> Option<Decision> {
         let is_local = spec.limit.fits_allowance(demand.ask.max)
             && self.upstream().is_here(demand.key)
             && !terms.has_reserve_or_overshoot()
@@ -55,9 +64,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.meters.sent_to_owner();
         self.meters.decided(Source::Owner);
         if is_leasable {
-            self.track(&demand, (spec, terms), &decision);
+            self.track(&demand, (spec, terms), &decision, 1);
         }
-        Some(LocalReply::new(acquired.admitted, [(decision, Source::Owner)]))
+        Some(decision)
     }
 
     pub(super) fn spend_one(&self, key: Key, limit: &Limit, cost: u64) -> Option<(Decision, Source)> {

@@ -1,53 +1,20 @@
 //! Checks of one busy or distant counter. They queue in the wallet, so that one lease request serves them all.
 
-use std::sync::Arc;
-
 use leasehold_decide::{Proposal, ProposalReply, ProposeError};
-use leasehold_lease::recall::RefillSpeed;
+
 use leasehold_lease::{Answer, CounterEstimate, TokenSource};
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Limit};
-use leasehold_model::Key;
-use leasehold_shard::{Acquire, Acquired, Demand, Reply};
+
+use leasehold_shard::{Acquired, Demand, Reply};
 use tokio::time::Instant;
 
 use super::decision::{denied_by, taken};
-use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
+use super::{LeaseAuthority, NO_TIMESTAMP};
 use crate::Upstream;
 use crate::holder::{CheckState, LeasePolicy, Spent, WaitLimit, WaitResult};
 
 impl<U: Upstream> LeaseAuthority<U> {
-    /// The only demand of a leasable acquire, if it is to wait for a lease rather than go to its owner.
-    pub(super) fn queues_for_lease(
-        &self,
-        acquire: &Acquire,
-        proposal: &Proposal,
-    ) -> Option<(Demand, LeasePolicy)> {
-        let [demand] = acquire.demands[..] else { return None };
-        let (spec, terms) = limit_of(&demand, &proposal.batch.limits, &proposal.terms)?;
-        let is_slow = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow;
-        let is_quiet = (!self.holder.has_cell(demand.key)
-            || self.is_cheaper_from_memory(demand.key, &spec.limit))
-            && self.is_leased_only_when_hot(demand.key, terms);
-        // A lease request may be granted in part, so a larger cost can take two round trips. Its retry time is for one token.
-        let is_large = demand.ask.max > 1 && (is_slow || self.upstream().is_near(demand.key));
-        (!is_quiet && !is_large && !self.is_shadow_quota(&demand, &spec.limit))
-            .then(|| (demand, LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms }))
-    }
-
-    /// Whether a miss should use the owner's write-behind, because a lease request always commits. Under a slow limit that
-    /// is for the few new tokens of a key that has run out. Under others it is for occasional misses, until holders compete.
-    fn is_cheaper_from_memory(&self, key: Key, limit: &Limit) -> bool {
-        let now = self.holder.now();
-        let CounterEstimate { beside: remaining, .. } = self.holder.estimate(key, now);
-        limit.writes_behind(1)
-            && if RefillSpeed::of(limit) == RefillSpeed::Slow {
-                remaining <= limit.allowance()
-            } else {
-                remaining > limit.cap() / 2 && !self.heat.is_saturated(key, now)
-            }
-    }
-
     pub(super) async fn await_lease(
         &self,
         proposal: Proposal,

@@ -206,7 +206,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                     tenant: rule.tenant,
                     version,
                     since: book.since,
-                    limit: limit.with_operation(Operation::Inspect),
+                    limit: crate::plan::with_commit_mode(rule, limit).with_operation(Operation::Inspect),
                 },
                 TokenRequest::PEEK,
                 rule.scope,
@@ -291,7 +291,16 @@ fn current_counter(region: Option<&Region>, part: &Part) -> Option<(Key, Limit)>
 
 fn rule_usage(matched: Matched, inspected: Decision) -> RuleUsage {
     // `Operation::Inspect` answers in these fields of a decision.
-    let Decision { remaining: used, reset_after, next_unit_after: locked_for, .. } = inspected;
+    let Decision { remaining: used, granted: crash_charge, reset_after, next_unit_after: locked_for, .. } =
+        inspected;
     let remaining = if locked_for > Nanos::ZERO { 0 } else { matched.owner().cap().saturating_sub(used) };
-    RuleUsage { rule: matched.rule, limit: matched.limit, used, remaining, reset_after, locked_for }
+    RuleUsage {
+        rule: matched.rule,
+        limit: matched.limit,
+        used,
+        crash_charge,
+        remaining,
+        reset_after,
+        locked_for,
+    }
 }

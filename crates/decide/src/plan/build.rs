@@ -168,7 +168,17 @@ impl Planner<'_> {
         };
         let operation = self.operation(matched, self.options.hits(position.descriptor), cost)?;
         let cost = if operation == Operation::Overdraw { cost.min(overdraft_max(&limit)) } else { cost };
-        let limit = plan.limit(matched, limit.with_operation(operation), position);
+        let is_files_own_limit = self.request.descriptors[position.descriptor].limit_override.is_none();
+        let lease = if position.hold.is_some() {
+            // A hold and its charge must be in one command.
+            Lease::Never
+        } else if operation == Operation::Count && is_files_own_limit && !self.options.exact_counts {
+            // A ratelimit file has no `lease` setting.
+            Lease::Auto
+        } else {
+            rule.lease
+        };
+        let limit = plan.limit(matched, limit.with_operation(operation), lease);
         plan.demands.push(Demand { key, limit, ask: TokenRequest::exactly(cost), shadow });
         plan.answer_positions.push(position);
         if rule.best_effort() {
@@ -210,13 +220,8 @@ impl Planner<'_> {
 
 impl Plan {
     /// The batch index of the limit that the owner enforces. A batch carries equal limits once.
-    fn limit(&mut self, matched: &Matched, limit: Limit, position: AnswerPosition) -> u32 {
-        // A takeover's charge must not distort a `lease: never` quota, or start a lockout long after the crash.
-        let is_exact = matched.rule.is_exact() || limit.has_slow_lockout();
-        let commit_mode = if is_exact { CommitMode::WriteThrough } else { CommitMode::WriteBehind };
-        let limit = limit.with_commit_mode(commit_mode);
-        // A hold and its charge must be in one command.
-        let lease = if position.hold.is_some() { Lease::Never } else { matched.rule.lease };
+    fn limit(&mut self, matched: &Matched, limit: Limit, lease: Lease) -> u32 {
+        let limit = with_commit_mode(&matched.rule, limit);
         let fallback_slots_of_copy = limit.own_slots(matched.rule.edges);
         let terms = LeaseSettings { lease, edges: fallback_slots_of_copy, ..LeaseSettings::of(matched) };
         self.is_strict |= limit.is_strict();
@@ -238,6 +243,12 @@ impl Plan {
         });
         u32::try_from(index).expect("a request has far fewer limits")
     }
+}
+
+/// A takeover's charge must not distort a `lease: never` quota, or start a lockout long after the crash.
+pub(crate) fn with_commit_mode(rule: &Rule, limit: Limit) -> Limit {
+    let is_exact = rule.is_exact() || limit.has_slow_lockout();
+    limit.with_commit_mode(if is_exact { CommitMode::WriteThrough } else { CommitMode::WriteBehind })
 }
 
 /// The largest post-paid cost that is charged. A larger one could saturate its counter, and its rollback erase real usage.

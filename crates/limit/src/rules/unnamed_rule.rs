@@ -7,7 +7,7 @@ use super::{Domain, EDGES_DEFAULT, Lease, Rule, RuleOptions, Scope};
 use crate::{Limit, RuleKeys};
 
 impl Domain {
-    /// A nameless rule without conditions that is never leased, and fails as the domain declares.
+    /// A nameless rule without conditions, with `lease: never`, that fails as the domain declares.
     #[must_use]
     pub fn bare_rule(&self, keys: RuleKeys, limit: Arc<Limit>) -> Rule {
         Rule {

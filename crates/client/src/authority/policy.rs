@@ -1,0 +1,112 @@
+//! Which counters are leased, and which checks wait for a lease.
+//!
+//! A lease costs commits and can waste tokens, so it has to save more than the owner's answers from memory would cost.
+
+use std::sync::Arc;
+
+use leasehold_decide::{LeaseSettings, Proposal};
+use leasehold_lease::CounterEstimate;
+use leasehold_lease::recall::RefillSpeed;
+use leasehold_limit::rules::Lease;
+use leasehold_limit::{Decision, Limit};
+use leasehold_model::Key;
+use leasehold_shard::{Acquire, Demand, LimitSpec};
+
+use super::{LeaseAuthority, limit_of};
+use crate::Upstream;
+use crate::holder::LeasePolicy;
+
+/// Beside other limits, a slow one is leased only while it has room for this many requests. A smaller lease saves little,
+/// and a request that waits for its recall holds the tokens of the other limits meanwhile.
+const LEASED_REQUESTS_MIN: u64 = 64;
+
+impl<U: Upstream> LeaseAuthority<U> {
+    pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &LeaseSettings) -> bool {
+        let owner_is_this_process = || self.upstream().is_here(key);
+        // A leader's lease from itself would waste tokens in a crash, so limits that commit first
+        // do not take one.
+        let may_lease_own = || limit.fits_allowance(1) && self.is_leased_only_when_hot(key, terms);
+        terms.lease == Lease::Auto && limit.is_leasable() && (may_lease_own() || !owner_is_this_process())
+    }
+
+    /// Whether the owner is in this region, so that a key with few requests is better served without the wallet.
+    fn is_leased_only_when_hot(&self, key: Key, terms: &LeaseSettings) -> bool {
+        !terms.has_reserve_or_overshoot() && self.upstream().is_near(key)
+    }
+
+    /// Whether the owner decides all of a demand's admissions, and only denials are cached. No request waits for the
+    /// recall of a shadow rule's tokens, so leases would make a quota count refusals early.
+    fn is_shadow_quota(&self, demand: &Demand, limit: &Limit) -> bool {
+        demand.shadow && RefillSpeed::of(limit) == RefillSpeed::Slow && self.upstream().is_near(demand.key)
+    }
+
+    /// The demand's cost, if a lease may pay it: it must be a fixed number of tokens, not a range.
+    pub(super) fn leased_cost(
+        &self,
+        demand: &Demand,
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Option<u64> {
+        let (spec, terms) = limit_of(demand, limits, terms)?;
+        let cost = demand.ask.max;
+        // A cost above the capacity goes to the owner, which answers that it can never succeed.
+        let fits = demand.ask.min == cost && cost <= spec.limit.cap();
+        (fits && self.is_leasable(demand.key, &spec.limit, terms)).then_some(cost)
+    }
+
+    /// The only demand of a leasable acquire, if it is to wait for a lease rather than go to its owner.
+    pub(super) fn queues_for_lease(
+        &self,
+        acquire: &Acquire,
+        proposal: &Proposal,
+    ) -> Option<(Demand, LeasePolicy)> {
+        let [demand] = acquire.demands[..] else { return None };
+        let (spec, terms) = limit_of(&demand, &proposal.batch.limits, &proposal.terms)?;
+        let is_slow = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow;
+        let is_quiet = (!self.holder.has_cell(demand.key)
+            || self.is_cheaper_from_memory(demand.key, &spec.limit))
+            && self.is_leased_only_when_hot(demand.key, terms);
+        // A lease request may be granted in part, so a larger cost can take two round trips. Its retry time is for one token.
+        let is_large = demand.ask.max > 1 && (is_slow || self.upstream().is_near(demand.key));
+        (!is_quiet && !is_large && !self.is_shadow_quota(&demand, &spec.limit))
+            .then(|| (demand, LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms }))
+    }
+
+    /// Whether a miss should use the owner's write-behind, because a lease request always commits. Under a slow limit that
+    /// is for the few new tokens of a key that has run out. Under others it is for occasional misses, until holders compete.
+    fn is_cheaper_from_memory(&self, key: Key, limit: &Limit) -> bool {
+        let now = self.holder.now();
+        let CounterEstimate { beside: remaining, .. } = self.holder.estimate(key, now);
+        limit.writes_behind(1)
+            && if RefillSpeed::of(limit) == RefillSpeed::Slow {
+                remaining <= limit.allowance()
+            } else {
+                remaining > limit.cap() / 2 && !self.heat.is_saturated(key, now)
+            }
+    }
+
+    /// Tells the wallet of a leasable counter that its owner has denied, or that is worth a lease. A quiet key costs no memory.
+    pub(super) fn track(
+        &self,
+        demand: &Demand,
+        (spec, terms): (&LimitSpec, &LeaseSettings),
+        decision: &Decision,
+        demands_in_request: usize,
+    ) {
+        let (key, limit, cost) = (demand.key, &spec.limit, demand.ask.max);
+        let is_nearly_empty = || {
+            demands_in_request > 1
+                && RefillSpeed::of(limit) == RefillSpeed::Slow
+                && decision.remaining / cost < LEASED_REQUESTS_MIN
+                && self.upstream().is_near(key)
+        };
+        let is_quiet = || {
+            self.is_leased_only_when_hot(key, terms) && !self.heat.note(key, limit, cost, self.holder.now())
+        };
+        if decision.allowed && (is_nearly_empty() || self.is_shadow_quota(demand, limit) || is_quiet()) {
+            return;
+        }
+        let policy = LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms };
+        self.holder.record_owner_decision(key, &policy, cost, decision);
+    }
+}

@@ -1,0 +1,71 @@
+//! Hot keys of envoyproxy/ratelimit files, which are leased and still count every hit.
+
+use futures_util::future::join_all;
+use leasehold_limit::check::Source;
+
+use crate::world::{Call, World, pause};
+use crate::{simulate, sweep};
+
+/// The user `b` has a small limit.
+fn file(n: u64, unit: &str) -> String {
+    format!(
+        "domain: api\ndescriptors:
+  - {{ key: user, rate_limit: {{ unit: {unit}, requests_per_unit: {n} }} }}
+  - {{ key: user, value: b, rate_limit: {{ unit: minute, requests_per_unit: 10 }} }}\n"
+    )
+}
+
+#[test]
+fn a_hot_descriptor_is_paid_from_leases_even_beside_one_that_refuses() {
+    for (process, second) in [(0, None), (3, None), (0, Some(("b", 1))), (4, Some(("c", 1)))] {
+        simulate(async {
+            let (world, mut leased) = (World::new(1, 1, &file(60_000, "minute")), 0);
+            for _ in 0..1_000 {
+                let answer = world.send(process, &Call { second, ..Call::check("a", 1) }).await;
+                leased +=
+                    usize::from(answer.matched().next().is_some_and(|rule| rule.source == Source::Lease));
+                pause(1).await;
+            }
+            assert!(leased > 900, "{leased} at {process} with {second:?}");
+            assert_eq!(world.remaining("a").await, [59_000]);
+        });
+    }
+}
+
+#[test]
+fn hot_keys_admit_and_count_what_a_standalone_node_does() {
+    sweep(30, async |mut rng| {
+        let (n, unit, seconds) = rng.pick(&[(200, "second", 1), (500, "second", 1), (12_000, "minute", 3)]);
+        let (percent, cost_max) =
+            (rng.pick(&[50, 95, 130, 300]), if n > 1_000 { 19 } else { rng.pick(&[1, 1, 9]) });
+        let world = World::new(1, rng.below(u64::MAX), &file(n, unit));
+        let (places, mut calls, mut offered) =
+            ([0; 4].map(|_| rng.index(world.processes.len())), Vec::new(), 0);
+        while let at_ms @ ..3_000 = offered * seconds * 100_000 / (n * percent) {
+            let call = Call::check("a", 1 + rng.below(cost_max)).hurried();
+            offered += call.cost;
+            calls.push((at_ms, rng.pick(&places), call));
+        }
+        let send = async |(at_ms, place, call): (u64, usize, Call)| {
+            pause(at_ms).await;
+            let expected = call.send(&world.oracle).await.expect("an answer");
+            let got = world.send(place, &call).await;
+            [
+                u64::from(got.is_allowed()) * call.cost,
+                u64::from(expected.is_allowed()) * call.cost,
+                got.degraded.into(),
+            ]
+        };
+        let answers = join_all(calls.into_iter().map(send)).await;
+        let [got, expected, degraded] =
+            [0, 1, 2].map(|column| answers.iter().map(|answer| answer[column]).sum::<u64>());
+        // Under overload, requests that are in flight as a window fills or ends can be decided in another order.
+        let tolerance = if expected == offered { 0 } else { expected / 100 + 3 * cost_max };
+        pause(3_000).await;
+        let peek = Call::check("a", 0);
+        let used = [peek.used(&world.processes[0]).await, peek.used(&world.oracle).await];
+        (degraded == 0 && got.abs_diff(expected) <= tolerance && used[0] == used[1]).then_some(()).ok_or_else(|| {
+            format!("{percent} % of {n}/{unit}, costs to {cost_max} at {places:?}: {got} of {expected}, {degraded} degraded, {used:?}")
+        })
+    });
+}
