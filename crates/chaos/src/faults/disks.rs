@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::path::Path;
 
 use crate::kit::Deadline;
 use crate::kit::disk::{damage, newest_segment};
@@ -136,18 +137,40 @@ pub(super) async fn flip_byte(testbed: &mut Testbed, targets: &[Host]) -> Report
 /// Moves the corrupt data away, as the node's error advises, and restarts it.
 pub(super) fn rejoin(testbed: &mut Testbed, targets: &[Host]) -> io::Result<ReportNote> {
     for node in node_indexes(targets) {
-        let data = testbed.cluster.data(node);
-        let mut moved_to = data.with_extension("damaged");
-        while moved_to.exists() {
-            moved_to.set_extension("damaged-before");
-        }
-        fs::rename(&data, moved_to)?;
+        move_away(&testbed.cluster.data(node))?;
         testbed.cluster.restart(node);
     }
     Ok("its data is moved away, and it joins as a new node".to_owned())
 }
 
+/// Renames a data directory, keeping those of earlier faults.
+fn move_away(data: &Path) -> io::Result<()> {
+    let mut moved_to = data.with_extension("damaged");
+    let mut number = 1_u32;
+    while moved_to.exists() {
+        number += 1;
+        moved_to.set_extension(format!("damaged-{number}"));
+    }
+    fs::rename(data, moved_to)
+}
+
 /// The library that is preloaded into nodes to intercept their writes and syncs.
 fn shim(testbed: &Testbed) -> io::Result<&DiskShim> {
     testbed.shim.as_ref().ok_or_else(|| io::Error::other("the run has no disk shim"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_can_be_moved_away_repeatedly() {
+        let folder = tempfile::tempdir().unwrap();
+        let data = folder.path().join("data");
+        for _ in 0..4 {
+            fs::create_dir(&data).unwrap();
+            move_away(&data).unwrap();
+        }
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 4);
+    }
 }
