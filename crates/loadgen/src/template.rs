@@ -12,8 +12,9 @@ use serde_json::json;
 
 use super::plan::{Plan, Protocol};
 
-/// The placeholder for a key's digits. Neither JSON nor protobuf escapes it.
-const PLACEHOLDER: &str = "@@@@@@@@";
+/// The placeholder for a key's digits. Neither JSON nor protobuf escapes it. Its last byte differs so that matches
+/// cannot overlap after another placeholder, or after a protobuf length of 64, which is also `@`.
+const PLACEHOLDER: &str = "@@@@@@@#";
 
 /// An encoded request with placeholders.
 #[derive(Clone, Debug)]

@@ -90,6 +90,17 @@ fn every_check_of_a_batch_has_a_key_of_its_own() {
 }
 
 #[test]
+fn a_key_may_follow_another_key_or_any_length_byte() {
+    for padding in 0..128 {
+        let value = "{key}{key}".to_owned() + &"#".repeat(padding);
+        let attributes = vec![("user".to_owned(), value.clone())];
+        let bytes = encoded_request(&Plan { attributes, ..plan(Protocol::Grpc) });
+        let check = pb::CheckRequest::decode(payload(&bytes)).unwrap();
+        assert_eq!(check.attributes[0].value, value.replace("{key}", "00000042"));
+    }
+}
+
+#[test]
 fn a_request_may_have_no_key_at_all() {
     let plan = Plan { attributes: Vec::new(), batch: 2, ..plan(Protocol::GrpcBatch) };
     let bytes = encoded_request(&plan);
