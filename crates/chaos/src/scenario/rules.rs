@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use leasehold_limit::rules::{EDGES_DEFAULT, LOCAL_SHARE_PPM_DEFAULT};
 use serde::Deserialize;
 
 use crate::history::{Algorithm, Limit, OnUnavailable};
@@ -53,8 +54,11 @@ impl LimitSpec {
         Self { amount: self.other_amount.unwrap_or(self.amount), ..self.clone() }
     }
 
-    /// Its description in the history.
+    /// Its description in the history, with the defaults that nodes apply.
     pub(crate) fn history_limit(&self) -> Limit {
+        let default_share_ppm =
+            if self.on_unavailable == OnUnavailable::Local { LOCAL_SHARE_PPM_DEFAULT } else { 0 };
+        let has_reserve = default_share_ppm > 0 || self.max_overshoot > 0.0;
         Limit {
             domain: DOMAIN.to_owned(),
             name: self.name.clone(),
@@ -64,8 +68,8 @@ impl LimitSpec {
             burst: self.burst.unwrap_or(self.amount),
             max_overshoot: self.max_overshoot,
             on_unavailable: self.on_unavailable,
-            local_share: self.local_share.unwrap_or(0.0),
-            edges: self.edges,
+            local_share: self.local_share.unwrap_or(f64::from(default_share_ppm) / 1e6),
+            edges: self.edges.or(has_reserve.then_some(u64::from(EDGES_DEFAULT))),
             leased: self.leased,
             text: format!("{}/{}s", self.amount, self.period_s),
             ..Limit::default()
@@ -108,4 +112,18 @@ pub(crate) fn rules_yaml(limits: &[LimitSpec]) -> String {
 fn word(value: &impl serde::Serialize) -> String {
     let value = serde_json::to_value(value).expect("an enum of words is JSON");
     value.as_str().expect("it is a word").to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_omitted_reserve_is_recorded_with_the_defaults_of_rule_files() {
+        for (mode, expected) in [("local", (0.1, Some(32))), ("deny", (0.0, None))] {
+            let text = format!("name = 'a'\namount = 1000\nperiod_s = 1\non_unavailable = '{mode}'");
+            let limit = toml::from_str::<LimitSpec>(&text).unwrap().history_limit();
+            assert_eq!((limit.local_share, limit.edges), expected);
+        }
+    }
 }
