@@ -326,6 +326,8 @@ fn a_cluster_in_one_process_is_shown_and_operated() {
     assert!(code == 1 && said.contains("there are: "), "{said}");
     let (code, said) = on(1, &["decommission", "node-3"]);
     assert!(code == 1 && said.contains("without node-3 there are 2 active nodes"), "{said}");
+    let (code, said) = on(1, &["drain", "node-3", "--no-wait"]);
+    assert!(code == 0 && said.contains("node-3 is draining"), "{said}");
     let (code, said) = on(1, &["drain", "node-3"]);
     assert!(code == 0 && said.contains("node-3 is drained"), "{said}");
     soon(&|| on(2, &["members"]).1, &|members| members.contains("drained"));

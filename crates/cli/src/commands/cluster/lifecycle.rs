@@ -58,13 +58,15 @@ pub(crate) enum LevelCommand {
 pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
     set_node_state(member, pb::Standing::Draining)?;
+    if args.no_wait {
+        let what = "is draining: it may still lead shards; watch it with `leasehold members --watch`";
+        return Ok(print_done(format, &member.node, what));
+    }
     let remaining = |member: &pb::Member| match member.leads {
         0 => None,
         leads => Some(format!("leads {}", plural(to_usize(leads), "shard"))),
     };
-    if !args.no_wait {
-        wait(member, remaining)?;
-    }
+    wait(member, remaining)?;
     Ok(print_done(
         format,
         &member.node,

@@ -43,7 +43,7 @@ fn nodes(before: &Control, after: &Control) -> Vec<NewEvent> {
 const fn standing(standing: NodeState) -> &'static str {
     match standing {
         NodeState::Active => "is active again",
-        NodeState::Draining => "is drained: it leads nothing",
+        NodeState::Draining => "is draining: its leadership moves to other nodes",
         NodeState::Leaving => "is being decommissioned: its replicas move to other nodes",
         NodeState::Dead => "is dead: its replicas were moved or are being replaced",
     }

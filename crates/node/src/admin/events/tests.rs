@@ -59,7 +59,7 @@ fn membership_events_name_the_node() {
         ],
         &[
             ("node_joined", "d joined the cluster"),
-            ("node_standing", "c is drained: it leads nothing"),
+            ("node_standing", "c is draining: its leadership moves to other nodes"),
             ("node_standing", "c is being decommissioned: its replicas move to other nodes"),
             ("node_standing", "c is dead: its replicas were moved or are being replaced"),
             ("node_left", "c was forgotten"),
