@@ -35,7 +35,7 @@ const FORMED_WITHIN: Duration = Duration::from_secs(60);
 /// More nodes in one process would only compete for the CPU.
 const NODES_MAX: usize = 15;
 
-/// The default, which equals a shard's replica count.
+/// The default, which equals a shard's default replica count.
 const NODES_PER_REGION: u16 = 3;
 
 /// Fewer than usual, because many nodes share one process and each shard costs heartbeats.
@@ -194,6 +194,8 @@ fn plan_nodes(
             cluster.region.clone_from(region);
             cluster.delays = regions.one_way_delays(region);
             cluster.shards = MULTI_REGION_SHARDS;
+            // With more replicas than a region has nodes, commits would cross regions.
+            cluster.replicas = cluster.replicas.min(u32::from(args.nodes.unwrap_or(NODES_PER_REGION)));
         }
         cluster.peers.listen.set_port(peers);
         cluster.gossip.listen.set_port(gossip);
@@ -308,7 +310,7 @@ fn banner(running: &Running, specs: &[NodeSpec], regions: Option<&Regions>, data
         } else {
             format!("\n{}", sidecars::address_table(sidecars))
         },
-        topology = regions.map_or_else(String::new, |regions| topology(regions, specs)),
+        topology = regions.map_or_else(String::new, topology),
         exception = if regions.is_some() { ",\nexcept for limits with `scope: region`" } else { "" },
     )
 }
@@ -334,14 +336,9 @@ fn nodes_table(nodes: &[Node], specs: &[NodeSpec]) -> String {
 }
 
 /// The banner's lines on round trips and shard placement.
-fn topology(regions: &Regions, specs: &[NodeSpec]) -> String {
-    let homes = if specs.len() / regions.names().len() >= usize::from(NODES_PER_REGION) {
-        "each with\none home region"
-    } else {
-        "spread\nover the regions: with 3 nodes per region, each shard has a home region"
-    };
+fn topology(regions: &Regions) -> String {
     format!(
-        "\nRound trips: {}.\n{MULTI_REGION_SHARDS} shards (instead of 16, as all nodes share one process), {homes}.\n",
+        "\nRound trips: {}.\n{MULTI_REGION_SHARDS} shards (instead of 16, as all nodes share one process), each with\none home region.\n",
         regions.describe()
     )
 }

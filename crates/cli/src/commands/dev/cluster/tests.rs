@@ -77,3 +77,15 @@ fn more_nodes_than_a_process_should_run_are_refused() {
     let failure = node_specs(&args("127.0.0.1:0", 6), regions.as_ref()).expect_err("18 nodes");
     assert_eq!(failure.error.to_string(), "--nodes: 6 in each region are 18 nodes");
 }
+
+#[test]
+fn the_replicas_of_a_shard_fit_in_one_region() {
+    let folder = tempfile::tempdir().unwrap();
+    let names = ["a", "b", "c"].map(str::to_owned);
+    let regions = Regions::read(&names, &[]).unwrap_or_else(|failure| panic!("{failure:?}"));
+    for (nodes, replicas) in [(1, 1), (2, 2), (3, 3), (5, 3)] {
+        for node in planned(&args("127.0.0.1:7600", nodes), regions.as_ref(), folder.path()) {
+            assert_eq!(node.config.cluster.as_ref().unwrap().replicas, replicas);
+        }
+    }
+}
