@@ -439,7 +439,7 @@ components:
     Renew: { type: object, required: [reservation], properties: { reservation: { type: string } } }
     RuleUsage:
       type: object
-      required: [rule, limit, used, remaining, reset_after_ms, locked_for_ms]
+      required: [rule, limit, used, remaining, reset_after_ms, locked_for_ms, crash_charge]
       properties:
         rule: { type: string }
         limit: { type: string }
@@ -447,6 +447,7 @@ components:
         remaining: { type: integer }
         reset_after_ms: { type: integer }
         locked_for_ms: { type: integer }
+        crash_charge: { type: integer, description: "The part of `used` charged to every key as a precaution after an owner's crash. Some may be real usage." }
     CheckOrBatch:
       anyOf:
         - { $ref: "#/components/schemas/Check" }

@@ -26,6 +26,9 @@ type Usage struct {
 	Limit                 string
 	Used, Remaining       uint64
 	ResetAfter, LockedFor time.Duration
+	// CrashCharge is the part of Used charged to every key as a precaution after an owner's crash.
+	// Some may be real usage.
+	CrashCharge uint64
 }
 
 // Override is one customer's stored limit.
@@ -65,7 +68,7 @@ func (c *Client) Usage(ctx context.Context, attributes Attributes, options ...Ca
 	}
 	usage := make([]Usage, len(r.Usage))
 	for index, u := range r.Usage {
-		usage[index] = Usage{u.Rule, u.Limit, u.Used, u.Remaining, u.ResetAfterMs.duration(), u.LockedForMs.duration()}
+		usage[index] = Usage{u.Rule, u.Limit, u.Used, u.Remaining, u.ResetAfterMs.duration(), u.LockedForMs.duration(), u.CrashCharge}
 	}
 	return usage, nil
 }
@@ -112,6 +115,7 @@ type usageEntry struct {
 	Used, Remaining uint64
 	ResetAfterMs    milliseconds `json:"reset_after_ms"`
 	LockedForMs     milliseconds `json:"locked_for_ms"`
+	CrashCharge     uint64       `json:"crash_charge"`
 }
 
 type overrideEntry struct {

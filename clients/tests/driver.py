@@ -236,7 +236,8 @@ def run(do: str, **fields: Any) -> object:
 def describe(value: Decision | Usage | Override) -> Fields:
     if isinstance(value, Usage):
         times = {"reset_ms": value.reset_after * 1000, "locked_ms": value.locked_for * 1000}
-        return {"rule": value.rule, "limit": value.limit, "used": value.used, "remaining": value.remaining, **times}
+        counts = {"used": value.used, "remaining": value.remaining, "crash_charge": value.crash_charge}
+        return {"rule": value.rule, "limit": value.limit, **counts, **times}
     if isinstance(value, Override):
         return {
             "rule": value.rule,

@@ -112,6 +112,7 @@ def test_every_call_passes_the_customers_limits(client: Subject) -> None:
     assert client.call("peek", limits=limits)["remaining"] == [50, 2]
     tokens, slots = client.call("usage", limits=limits)
     assert 3_000_000 < tokens.pop("reset_ms") <= 3_600_000
+    assert tokens.pop("crash_charge") == 0
     assert tokens == {"rule": "tokens", "limit": "500/hour", "used": 450, "remaining": 50, "locked_ms": 0}
     assert slots.items() >= {"rule": "slots", "limit": "3 in flight", "used": 1, "remaining": 2}.items()
     assert client.connect("bucket").call(limits={"tokens": {"limit": "1/day", "burst": 50}})["remaining"] == [49]

@@ -54,6 +54,8 @@ export interface Usage {
   remaining: number;
   resetAfterMs: number;
   lockedForMs: number;
+  /** The part of `used` charged to every key as a precaution after an owner's crash. Some may be real usage. */
+  crashCharge: number;
 }
 
 /** One customer's stored limit. */
@@ -121,7 +123,11 @@ interface Body {
   expires_in_ms?: number;
   settled: boolean;
   renewed: boolean;
-  usage: (Omit<Usage, "resetAfterMs" | "lockedForMs"> & { reset_after_ms: number; locked_for_ms: number })[];
+  usage: (Omit<Usage, "resetAfterMs" | "lockedForMs" | "crashCharge"> & {
+    reset_after_ms: number;
+    locked_for_ms: number;
+    crash_charge: number;
+  })[];
   overrides: (Omit<Override, "expiresAt"> & { expires_at_ms?: number })[];
   unknown_domain?: boolean;
   detail?: string;
@@ -218,10 +224,11 @@ export function decisionOf({ status, headers, body }: Reply): Decision {
 }
 
 export function usageOf({ body }: Reply): Usage[] {
-  return body.usage.map(({ reset_after_ms, locked_for_ms, ...rest }) => ({
+  return body.usage.map(({ reset_after_ms, locked_for_ms, crash_charge, ...rest }) => ({
     ...rest,
     resetAfterMs: reset_after_ms,
     lockedForMs: locked_for_ms,
+    crashCharge: crash_charge,
   }));
 }
 

@@ -210,11 +210,10 @@ async function run(command: Command): Promise<unknown> {
     case "hold":
       return client.hold(attributes, (hold) => use(hold, command), { cost, limits });
     case "usage":
-      return (await client.usage(attributes, { limits })).map(({ resetAfterMs, lockedForMs, ...rest }) => ({
-        ...rest,
-        reset_ms: resetAfterMs,
-        locked_ms: lockedForMs,
-      }));
+      return (await client.usage(attributes, { limits })).map((usage) => {
+        const { resetAfterMs, lockedForMs, crashCharge, ...rest } = usage;
+        return { ...rest, reset_ms: resetAfterMs, locked_ms: lockedForMs, crash_charge: crashCharge };
+      });
     case "set_override":
       return client.setOverride(rule, attributes, command.limit, { burst: command.burst, ttlMs: command.ttl_ms });
     case "list_overrides":

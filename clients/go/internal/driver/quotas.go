@@ -32,6 +32,7 @@ func runQuotas(ctx context.Context, c command, options []leasehold.CallOption) a
 			rows = append(rows, map[string]any{
 				"rule": u.Rule, "limit": u.Limit, "used": u.Used, "remaining": u.Remaining,
 				"reset_ms": u.ResetAfter.Milliseconds(), "locked_ms": u.LockedFor.Milliseconds(),
+				"crash_charge": u.CrashCharge,
 			})
 		}
 	case "set_override":

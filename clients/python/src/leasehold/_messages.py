@@ -102,6 +102,8 @@ class Usage:
     remaining: int
     reset_after: float
     locked_for: float
+    crash_charge: int
+    """The part of `used` charged to every key as a precaution after an owner's crash. Some may be real usage."""
 
     @classmethod
     def _decode(cls, entry: dict[str, Any]) -> Self:
@@ -112,6 +114,7 @@ class Usage:
             remaining=entry["remaining"],
             reset_after=entry["reset_after_ms"] / 1000,
             locked_for=entry["locked_for_ms"] / 1000,
+            crash_charge=entry["crash_charge"],
         )
 
 

@@ -1,5 +1,6 @@
 //! `leasehold usage`: what one customer has used.
 
+use leasehold_model::Nanos;
 use leasehold_wire::duration::{Duration, from_proto};
 use leasehold_wire::proto::leasehold::v1 as pb;
 use pb::quotas_client::QuotasClient;
@@ -44,12 +45,12 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
             QuotasClient::new(remote.channel.clone()).get_usage(remote.request(request)).await,
         )
     })?;
-    let time = |time: Option<Duration>| time.and_then(|time| from_proto(time).ok()).unwrap_or_default();
     if format == Format::Json {
         let rules = usage.iter().map(|one| {
             json!({
                 "rule": one.rule, "limit": one.limit, "used": one.used, "remaining": one.remaining,
                 "reset_after_ms": time(one.reset_after).millis_ceil(), "locked_for_ms": time(one.locked_for).millis_ceil(),
+                "crash_charge": one.crash_charge,
             })
         });
         output::json(&json!({ "usage": rules.collect::<Vec<_>>() }));
@@ -58,30 +59,52 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
             "nothing is counted for these attributes: they are unlimited, or one in a rule's per is missing",
         );
     } else {
-        let shown = |span| {
-            Some(time(span).0).filter(|&nanos| nanos > 0).map_or_else(|| "-".to_owned(), output::duration)
-        };
-        let rows = usage.into_iter().map(|one| {
-            vec![
-                one.rule,
-                one.limit,
-                count(one.used),
-                count(one.remaining),
-                shown(one.reset_after),
-                shown(one.locked_for),
-            ]
-        });
-        output::raw(&output::table(
-            &[
-                text("RULE"),
-                text("LIMIT"),
-                number("USED"),
-                number("REMAINING"),
-                number("RESET"),
-                number("LOCKED"),
-            ],
-            rows,
-        ));
+        output::raw(&table(usage));
     }
     Ok(Outcome::Done)
+}
+
+fn table(usage: Vec<pb::RuleUsage>) -> String {
+    let shown =
+        |span| Some(time(span).0).filter(|&nanos| nanos > 0).map_or_else(|| "-".to_owned(), output::duration);
+    let has_crash_charge = usage.iter().any(|one| one.crash_charge > 0);
+    let mut columns = vec![
+        text("RULE"),
+        text("LIMIT"),
+        number("USED"),
+        number("REMAINING"),
+        number("RESET"),
+        number("LOCKED"),
+    ];
+    columns.extend(has_crash_charge.then(|| number("CRASH CHARGE")));
+    let rows = usage.into_iter().map(|one| {
+        let mut row = vec![
+            one.rule,
+            one.limit,
+            count(one.used),
+            count(one.remaining),
+            shown(one.reset_after),
+            shown(one.locked_for),
+        ];
+        row.extend(has_crash_charge.then(|| count(one.crash_charge)));
+        row
+    });
+    output::table(&columns, rows)
+}
+
+fn time(span: Option<Duration>) -> Nanos {
+    span.and_then(|span| from_proto(span).ok()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_shows_a_crash_charge_only_if_there_is_one() {
+        let rule = |crash_charge| pb::RuleUsage { crash_charge, ..pb::RuleUsage::default() };
+        assert!(!table(vec![rule(0)]).contains("CRASH CHARGE"));
+        let charged = table(vec![rule(0), rule(57)]);
+        assert!(charged.contains("CRASH CHARGE") && charged.contains("57"), "{charged}");
+    }
 }

@@ -90,6 +90,7 @@ pub(super) async fn usage<D: Decider>(State(api): ApiState<D>, request: Request)
                 "remaining": usage.remaining,
                 "reset_after_ms": usage.reset_after.millis_ceil(),
                 "locked_for_ms": usage.locked_for.millis_ceil(),
+                "crash_charge": usage.crash_charge,
             })
         });
         Ok(json(&json!({ "usage": usage.collect::<Vec<_>>() })))

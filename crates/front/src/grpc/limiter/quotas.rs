@@ -120,6 +120,7 @@ impl<D: Decider> Quotas for QuotasService<D> {
             remaining: usage.remaining,
             reset_after: Some(to_proto(usage.reset_after)),
             locked_for: Some(to_proto(usage.locked_for)),
+            crash_charge: usage.crash_charge,
         });
         Ok(Response::new(v1::GetUsageResponse { usage: usage.collect() }))
     }
