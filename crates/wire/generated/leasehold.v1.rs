@@ -4423,6 +4423,9 @@ pub struct RuleUsage {
     /// What is left of a lockout.
     #[prost(message, optional, tag = "6")]
     pub locked_for: ::core::option::Option<::prost_types::Duration>,
+    /// The part of `used` charged to every key as a precaution after an owner's crash. Some may be real usage.
+    #[prost(uint64, tag = "7")]
+    pub crash_charge: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetOverrideRequest {
