@@ -143,3 +143,23 @@ fn resets_clear_exactly_the_usage_that_any_of_them_knew_of() {
             .ok_or_else(|| format!("{left:?}, not {}: {story:?}\n{}", 100 - used, world.domain().source))
     });
 }
+
+#[test]
+fn concurrent_resets_do_not_credit_charges_that_a_bucket_has_refilled() {
+    simulate(async {
+        let world = World::new(2, 1, &rules(&["limit: 100/hour"]));
+        world.cluster.cut.lock().extend([(0, 1), (1, 0)]);
+        for _ in 0..50 {
+            world.cluster.clock.skip(Nanos::from_secs(36));
+            record(&world, 0, Usage::Report, 1).await;
+        }
+        Call::check("a", 0).reset(&world.processes[0]).await;
+        record(&world, 1, Usage::Report, 50).await;
+        Call::check("a", 0).reset(&world.processes[1]).await;
+        record(&world, 0, Usage::Report, 60).await;
+        world.cluster.cut.lock().clear();
+        pause(3_000).await;
+        let left = world.remaining("a").await;
+        assert!(left.iter().all(|&left| left <= 41), "{left:?}");
+    });
+}

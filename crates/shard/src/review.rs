@@ -151,13 +151,19 @@ impl Shard {
         }
         let decided = acquire.demands.iter().zip(&mut acquired.decisions);
         for (demand, decision) in decided.filter(|(_, decision)| !decision.allowed) {
-            let spec = demand.spec(limits).filter(|spec| spec.limit.is_leasable());
+            let is_leased_count = demand.operation(limits) == Operation::Count && self.is_leased(demand.key);
+            let spec = demand.spec(limits).filter(|spec| spec.limit.is_leasable() || is_leased_count);
             if let Some((counter, _)) =
                 spec.and_then(|spec| self.counter_with(uncommitted, demand.key, spec, at))
             {
                 let same = acquire.demands.iter().filter(|other| other.key == demand.key);
                 let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
-                recalls.review_denial(counter, need, decision);
+                let mut reviewed = *decision;
+                recalls.review_denial(counter, need, &mut reviewed);
+                // A refused count has been charged, so the recall only serves later requests.
+                if !is_leased_count {
+                    *decision = reviewed;
+                }
             }
         }
     }

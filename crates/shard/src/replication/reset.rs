@@ -122,22 +122,22 @@ impl Shard {
         let own = self.replication.own_region();
         let unseen = self.unseen(event, from, received.get(own).copied().unwrap_or(u64::MAX));
         let resets = self.resets(key, spec, event.at);
+        let total_before = resets.total.units;
         let units = resets.merge(ResetTotal { at: event.at, ..total });
         let uncleared_before = resets.uncleared;
         resets.uncleared = uncleared_before.min(unseen.usage);
         // Usage that was credited here, and now again by the reset.
-        let undone =
-            saturate(i128::from(unseen.usage) - unseen.net).min(total.units.try_into().unwrap_or(u64::MAX));
+        let credited = i128::from(unseen.usage) - unseen.net;
+        let undone = at_most(saturate(credited), total.units);
+        // No reset has cleared more than its total, even of charges that a bucket had refilled by then.
         let cleared_by_others = if id > resets.latest {
             (resets.latest, resets.corrections) = (id, BTreeMap::new());
-            unseen.net - i128::from(resets.uncleared)
+            i128::from(at_most(unseen.usage - resets.uncleared, total_before)) - credited
         } else {
-            (uncleared_before - resets.uncleared).into()
+            at_most(uncleared_before - resets.uncleared, total.units).into()
         };
         let sent = resets.corrections.get(&own).copied().unwrap_or(0);
-        // A bucket may have refilled some of those charges before any reset.
-        let correction = saturate(i128::from(sent) + cleared_by_others + i128::from(undone))
-            .min(resets.total.units.try_into().unwrap_or(u64::MAX));
+        let correction = saturate(i128::from(sent) + cleared_by_others + i128::from(undone));
         let (id, until) = (resets.latest, resets.total.until);
         self.undo_credit(key, spec, undone, at);
         self.apply_event(from, &credit_event(key, spec, units, event.at), at);
@@ -218,6 +218,10 @@ fn usage_after(usage: u64, change: &Change) -> u64 {
         return usage;
     }
     saturate(i128::from(usage) + change.net_units())
+}
+
+fn at_most(units: u64, total: u128) -> u64 {
+    units.min(total.try_into().unwrap_or(u64::MAX))
 }
 
 fn saturate(units: i128) -> u64 {

@@ -129,7 +129,7 @@ impl Loader {
 fn parse(files: &RuleFiles) -> Result<RuleBook, Vec<RuleError>> {
     let texts = files.iter().map(|(name, text)| (name.clone(), &**text));
     let (domains, mut mistakes) = parse_rule_files(texts, &KeySecret::new(rand::random()));
-    // Leases rely on every holder having the cluster's version of a limit.
+    // Replicas can disagree on a limit, and only a fixed window keeps its count under both.
     mistakes.extend(domains.iter().filter(|(_, domain)| !domain.is_ratelimit()).map(|(file, _)| RuleError {
         file: file.clone(),
         line: 1,
