@@ -34,7 +34,7 @@ pub(crate) enum CallResult<T> {
     /// It could not be reached.
     Unreachable,
     /// The call was skipped, because the deadline had passed.
-    Late,
+    DeadlinePassed,
 }
 
 impl Deadline {
@@ -55,7 +55,7 @@ impl Deadline {
     ) -> Result<CallResult<T>, CheckError> {
         // A request whose caller has given up must not be charged.
         if self.0.is_some_and(|deadline| deadline <= Instant::now()) {
-            return Ok(CallResult::Late);
+            return Ok(CallResult::DeadlinePassed);
         }
         match send().await {
             Ok(answer) => Ok(CallResult::Answered(answer)),

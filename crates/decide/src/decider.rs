@@ -25,10 +25,10 @@ pub trait Decider: Send + Sync + 'static {
         options: CheckOptions<'a>,
     ) -> impl Future<Output = Result<Answer, CheckError>> + Send + 'a {
         async move {
-            if !options.only_checks() {
+            if options.reports_or_refunds() {
                 return Err(bounds::invalid("cost", "this server takes no reports or refunds; send a check"));
             }
-            if !options.limits.is_empty() {
+            if !options.caller_limits.is_empty() {
                 return Err(no_quotas());
             }
             self.check(request, options.budget).await
@@ -42,7 +42,7 @@ pub trait Decider: Send + Sync + 'static {
         options: CheckOptions<'a>,
     ) -> impl Future<Output = Result<Reserved, CheckError>> + Send + 'a {
         async move {
-            if !options.slots_only {
+            if !options.reserves_only_slots {
                 return Err(no_quotas());
             }
             Ok(Reserved { answer: self.check_with(request, options).await?, reservation: None })

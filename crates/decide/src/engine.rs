@@ -23,7 +23,7 @@ use self::outage::BestEffort;
 use crate::breaker::Breaker;
 use crate::deadline::{CallResult, Deadline};
 use crate::plan::{Plan, Planner, SourcedDecisions};
-use crate::region::{self, scoped_key};
+use crate::region::{self, key_in_rule_scope};
 use crate::shaping::DelayedAnswers;
 use crate::{
     Active, Authority, CheckError, CheckOptions, Decider, Host, Proposal, ProposalReply, Readiness, Region,
@@ -34,7 +34,7 @@ use crate::{
 /// second retry is rare. Beyond this, the request fails as overloaded.
 const ROUNDS_MAX: u32 = 3;
 
-const USAGE_UNSUPPORTED: &str = "the counter's owner takes no reports or refunds; they need feature level 4, so upgrade all nodes \
+const REPORTS_UNSUPPORTED_MESSAGE: &str = "the counter's owner takes no reports or refunds; they need feature level 4, so upgrade all nodes \
                         and run `leasehold feature-level raise`";
 
 /// Decides requests with the rules of a [`Host`] and the counters of an [`Authority`].
@@ -87,7 +87,7 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         request: &'a Request<'a>,
         options: CheckOptions<'a>,
     ) -> impl Future<Output = Result<Answer, CheckError>> + Send + 'a {
-        self.check_under(None, request, options)
+        self.check_with_rules(None, request, options)
     }
 
     fn reserve<'a>(
@@ -160,7 +160,8 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         // Without rules nothing is charged under it.
         let secret =
             known.map_or_else(|| KeySecret::new([0; 16]).domain(domain), |known| known.secret.clone());
-        RequestId { session: secret.session(text.as_bytes()), seq: 0 }
+        let keyed_hash = secret.session(text.as_bytes());
+        RequestId { session: keyed_hash, seq: 0 }
     }
 
     fn readiness(&self) -> Readiness {
@@ -175,7 +176,7 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
 
 impl<A: Authority, H: Host> Engine<A, H> {
     /// Decides a request under `rules`, or else the active ones.
-    async fn check_under<'a>(
+    async fn check_with_rules<'a>(
         &'a self,
         rules: Option<Arc<Active<H::Meters>>>,
         request: &'a Request<'a>,
@@ -271,9 +272,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if plan.demands().is_empty() {
             return Ok(PlanStatus::Done);
         }
-        if plan.only_peeks() || (plan.is_refused() && !plan.keep_unconditional()) {
+        if plan.only_peeks() || (plan.is_refused() && !plan.reduce_to_unconditional()) {
             // Boxed, so that the future of a plain check does not carry its size.
-            return Box::pin(self.evaluate(plan, deadline)).await;
+            return Box::pin(self.decide_without_charging(plan, deadline)).await;
         }
         self.charge(plan, id, deadline).await
     }
@@ -310,16 +311,20 @@ impl<A: Authority, H: Host> Engine<A, H> {
             CallResult::Answered(ProposalReply { reply: Reply::Refused(Refusal::Malformed), .. })
                 if records_usage =>
             {
-                Err(bounds::invalid("cost", USAGE_UNSUPPORTED))
+                Err(bounds::invalid("cost", REPORTS_UNSUPPORTED_MESSAGE))
             }
             CallResult::Answered(proposed) => record_reply(plan, proposed),
             CallResult::Unreachable => Ok(PlanStatus::Unreachable),
-            CallResult::Late => Ok(PlanStatus::Done),
+            CallResult::DeadlinePassed => Ok(PlanStatus::Done),
         }
     }
 
-    /// Evaluates without charging: for peeks, and for a request that is already refused.
-    async fn evaluate(&self, plan: &mut Plan, deadline: Deadline) -> Result<PlanStatus, CheckError> {
+    /// For peeks, and for a request that is already refused.
+    async fn decide_without_charging(
+        &self,
+        plan: &mut Plan,
+        deadline: Deadline,
+    ) -> Result<PlanStatus, CheckError> {
         let result = self.preview(plan, plan.as_preview(), deadline).await?;
         // Only a peek falls back to the reserve. A refused request must not spend it.
         if matches!(result, CallResult::Unreachable) && plan.only_peeks() {
@@ -355,7 +360,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if new.is_empty() {
             return Ok(new);
         }
-        let mut checks = plan.as_checks();
+        let mut checks = plan.as_checks_of_cost_one();
         let result = self.preview(plan, checks.clone(), deadline).await?;
         if !is_at_key_limit(&result) {
             return Ok(Vec::new());
@@ -399,7 +404,7 @@ fn decisions_of(result: CallResult<ProposalReply>) -> Option<SourcedDecisions> {
         CallResult::Answered(ProposalReply { reply: Reply::Acquired(acquired), sources }) => {
             Some(SourcedDecisions { acquired, sources })
         }
-        CallResult::Answered(_) | CallResult::Unreachable | CallResult::Late => None,
+        CallResult::Answered(_) | CallResult::Unreachable | CallResult::DeadlinePassed => None,
     }
 }
 
@@ -439,10 +444,11 @@ pub(crate) fn nanos(duration: Duration) -> Nanos {
 /// Keeps a check, a report and a refund under one request id apart.
 fn salted_by_operation(id: RequestId, planner: &Planner<'_>) -> RequestId {
     let is_ratelimit = || planner.book.domains.get(planner.request.domain).is_some_and(Domain::is_ratelimit);
-    let salt = match planner.options.usage {
+    let salt = match planner.options.report_or_refund {
         None => 0,
         Some(Usage::Report) => REPORT_SALT,
-        // A ratelimit file counts refused checks too, so shards must not tie a refund to its check.
+        // By `REFUND_SALT`, a shard finds a refund's check, and credits nothing if that was refused. A ratelimit file
+        // charges refused checks too, so its refunds use another salt.
         Some(Usage::Refund) if is_ratelimit() => !REFUND_SALT,
         Some(Usage::Refund) => REFUND_SALT,
     };
@@ -480,7 +486,7 @@ fn reset_keys(
     let named = |rule: &&Arc<Rule>| target.rule.is_none_or(|name| *rule.name == *name);
     let matched = domain.rules.iter().filter(named).filter_map(|rule| Rule::matched(rule, target.attributes));
     let keys = |matched: Matched| {
-        let key = scoped_key(region, &matched.rule, matched.key?);
+        let key = key_in_rule_scope(region, &matched.rule, matched.key?);
         Some((key, region::reset_keys(region, &matched, key)))
     };
     Ok(matched.filter_map(keys).collect())

@@ -11,8 +11,8 @@ use leasehold_model::{Key, Nanos, WallTime};
 use crate::engine::nanos;
 use crate::{Readiness, Region, region};
 
-/// The process around an engine. Its methods run for every request, so anything slower than a few atomic operations belongs
-/// in the rule swap.
+/// The process around an engine. Its methods run for every request, so anything slower than a few atomic operations should
+/// be done once, when the rules change.
 pub trait Host: Send + Sync + 'static {
     /// Data prepared once per rule set, such as the metric handles of its rules.
     type Meters: Send + Sync;
@@ -30,7 +30,7 @@ pub trait Host: Send + Sync + 'static {
     /// The process's readiness, apart from the authority's health.
     fn readiness(&self) -> Readiness;
 
-    /// Whether `book` names counters differently from their owners, so that no owner may be asked under it.
+    /// Whether `book` derives other counter keys than the cluster does. No owner may then be asked, and failure modes decide.
     fn is_offline(&self, book: &RuleBook) -> bool {
         let _ = book;
         false
@@ -77,10 +77,15 @@ impl<M> Active<M> {
     /// The counter that a matched rule is charged to here. `None` if the request lacks a required attribute.
     #[must_use]
     pub fn counter(&self, matched: &Matched) -> Option<Key> {
-        let key = region::scoped_key(self.region.as_ref(), &matched.rule, matched.key?);
+        let key = region::key_in_rule_scope(self.region.as_ref(), &matched.rule, matched.key?);
         Some(
-            region::copy_or_share(self.region.as_ref(), matched, key, region::Route::ByRule)
-                .map_or(key, |(located, _)| located),
+            region::copy_or_share(
+                self.region.as_ref(),
+                matched,
+                key,
+                region::CopyChoice::LocalUnlessSingleOwner,
+            )
+            .map_or(key, |(located, _)| located),
         )
     }
 }

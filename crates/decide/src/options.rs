@@ -10,13 +10,13 @@ pub struct CheckOptions<'a> {
     pub(crate) budget: Option<Duration>,
     pub(crate) proxy_timeout: Option<Duration>,
     pub(crate) delayed_answers_max: Option<usize>,
-    pub(crate) usage: Option<Usage>,
+    pub(crate) report_or_refund: Option<Usage>,
     pub(crate) rule: Option<&'a str>,
     pub(crate) may_reset: bool,
     hits: &'a [Hits],
-    pub(crate) limits: &'a [CallerLimit<'a>],
-    pub(crate) slots_only: bool,
-    pub(crate) exact_counts: bool,
+    pub(crate) caller_limits: &'a [CallerLimit<'a>],
+    pub(crate) reserves_only_slots: bool,
+    pub(crate) ratelimit_without_leases: bool,
     /// Present for a reservation, and different for each.
     pub(crate) reservation_nonce: Option<u64>,
 }
@@ -76,7 +76,7 @@ impl<'a> CheckOptions<'a> {
     /// The answer describes the counters afterwards. An unreachable owner is an error, unless the rule is `best_effort`.
     #[must_use]
     pub const fn recording(self, usage: Usage, rule: Option<&'a str>) -> Self {
-        Self { usage: Some(usage), rule, ..self }
+        Self { report_or_refund: Some(usage), rule, ..self }
     }
 
     /// Whether the caller may reset counters. A refund is a partial reset, so without this right only post-paid rules and
@@ -90,27 +90,26 @@ impl<'a> CheckOptions<'a> {
     /// an end user.
     #[must_use]
     pub const fn with_limits(self, limits: &'a [CallerLimit<'a>]) -> Self {
-        Self { limits, ..self }
+        Self { caller_limits: limits, ..self }
     }
 
     /// Whether a reservation covers only concurrency rules. The others are then checked, and may be decided from leases.
     #[must_use]
     pub const fn slots_only(self, slots_only: bool) -> Self {
-        Self { slots_only, ..self }
+        Self { reserves_only_slots: slots_only, ..self }
     }
 
     /// Whether the limits of envoyproxy/ratelimit files go without leases, because the caller acts on what they have left.
     #[must_use]
     pub const fn exact_counts(self, exact_counts: bool) -> Self {
-        Self { exact_counts, ..self }
+        Self { ratelimit_without_leases: exact_counts, ..self }
     }
 
     pub(crate) fn hits(&self, descriptor: usize) -> Option<Hits> {
         self.hits.get(descriptor).copied()
     }
 
-    /// Whether it neither reports nor refunds.
-    pub(crate) fn only_checks(&self) -> bool {
-        self.usage.is_none() && !self.hits.contains(&Hits::Negative)
+    pub(crate) fn reports_or_refunds(&self) -> bool {
+        self.report_or_refund.is_some() || self.hits.contains(&Hits::Negative)
     }
 }

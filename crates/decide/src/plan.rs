@@ -94,7 +94,7 @@ struct AnswerPosition {
     /// The index among the descriptor's matched rules.
     match_index: usize,
     peek: bool,
-    /// Present if the demand is reserved.
+    /// In a reservation, the number that derives the hold's key from the counter's.
     hold: Option<NonZeroU64>,
 }
 
@@ -143,9 +143,9 @@ impl Plan {
         self.refused = true;
     }
 
-    /// Of a refused request, leaves only what is recorded regardless: the other demands become peeks. Changes nothing and
-    /// returns false if there is no such demand.
-    pub(crate) fn keep_unconditional(&mut self) -> bool {
+    /// For a refused request: keeps the unconditional demands, such as reports, and turns the others into peeks. Changes
+    /// nothing and returns false if none is unconditional.
+    pub(crate) fn reduce_to_unconditional(&mut self) -> bool {
         let is_kept = |demand: &Demand| demand.operation(&self.limits).is_unconditional();
         let any = self.demands.iter().any(is_kept);
         for (demand, position) in self.demands.iter_mut().zip(&mut self.answer_positions) {
@@ -194,7 +194,7 @@ impl Plan {
     }
 
     /// The demands as checks of cost 1, which is what a peek predicts.
-    pub(crate) fn as_checks(&self) -> Acquire {
+    pub(crate) fn as_checks_of_cost_one(&self) -> Acquire {
         let check = |demand: &Demand| Demand { ask: TokenRequest::exactly(1), ..*demand };
         Acquire { id: None, demands: self.demands.iter().map(check).collect(), remember_denial: true }
     }

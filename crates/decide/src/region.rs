@@ -85,15 +85,14 @@ impl Region {
 /// Which region's copy of a counter a request goes to. A region without shards always uses the counter's
 /// *home*, the one region that its key selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
-    /// The local one, unless the rule has a single owner.
-    ByRule,
+pub(crate) enum CopyChoice {
+    LocalUnlessSingleOwner,
     Home,
     Local,
 }
 
 /// The counter that a rule's `key` stands for in this region.
-pub(crate) fn scoped_key(region: Option<&Region>, rule: &Rule, key: Key) -> Key {
+pub(crate) fn key_in_rule_scope(region: Option<&Region>, rule: &Rule, key: Key) -> Key {
     match (rule.scope, region) {
         (Scope::Region, Some(region)) => region.key(key),
         (Scope::Region, None) | (Scope::Global, _) => key,
@@ -105,13 +104,13 @@ pub(crate) fn copy_or_share(
     region: Option<&Region>,
     matched: &Matched,
     key: Key,
-    route: Route,
+    copy_choice: CopyChoice,
 ) -> Option<(Key, Limit)> {
     let limit_less_reserve = matched.owner();
     let (region, map, limit) = (region?, region?.share_map()?, Limit::clone(limit_less_reserve));
     let consistency = matched.rule.consistency(&limit)?;
-    let is_local =
-        route == Route::Local || (route == Route::ByRule && consistency != Consistency::SingleOwner);
+    let is_local = copy_choice == CopyChoice::Local
+        || (copy_choice == CopyChoice::LocalUnlessSingleOwner && consistency != Consistency::SingleOwner);
     let own = region.homes.as_ref().filter(|_| is_local);
     let index = own.and_then(|homes| map.region_of(homes.home_shards[0])).unwrap_or_else(|| map.home(key));
     let limit = if map.is_replicated() {
@@ -122,9 +121,9 @@ pub(crate) fn copy_or_share(
     Some((map.key(key, index), limit))
 }
 
-/// Whether a request with an id goes to its counters' home regions, so that a retry finds its reply from anywhere. Copies
-/// replicate replies, but only those in which no single owner has a part.
-pub(crate) fn id_goes_home<'a>(
+/// Whether a request with an id goes to its counters' home regions, so that a retry finds its reply from anywhere. That is
+/// needed with shares, or if a matched rule is decided by a single region. Otherwise regions replicate the reply.
+pub(crate) fn id_needs_home_region<'a>(
     region: Option<&Region>,
     mut matches: impl Iterator<Item = &'a Matched>,
 ) -> bool {
@@ -134,7 +133,10 @@ pub(crate) fn id_goes_home<'a>(
 
 /// The keys that a reset of the counter `key` names. One copy passes it on to the others.
 pub(crate) fn reset_keys(region: Option<&Region>, matched: &Matched, key: Key) -> Vec<Key> {
-    match (copy_or_share(region, matched, key, Route::ByRule), region.and_then(Region::share_map)) {
+    match (
+        copy_or_share(region, matched, key, CopyChoice::LocalUnlessSingleOwner),
+        region.and_then(Region::share_map),
+    ) {
         (Some((copy, _)), Some(map)) if map.is_replicated() => vec![copy],
         (Some(_), Some(map)) => std::iter::once(key).chain(map.keys(key)).collect(),
         _ => vec![key],

@@ -16,7 +16,7 @@ use leasehold_model::{Key, Nanos};
 
 use crate::{CheckError, bounds};
 
-/// No UTF-8 text starts with this byte, so no request id has the hash of a MAC.
+/// The MAC uses the same keyed hash as request ids. No UTF-8 text starts with this byte, so their inputs never collide.
 const FORMAT: u8 = 0xf8;
 
 const UNITS: [CalendarUnit; 6] = [
@@ -36,13 +36,13 @@ const KINDS: [Kind; 3] = [Kind::Tokens, Kind::Slot, Kind::Uncharged];
 #[derive(Clone, PartialEq, Eq)]
 pub struct Reservation {
     domain: String,
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<ReservedCounter>,
     mac: u128,
 }
 
 /// What was reserved of one counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct ReservedCounter {
     pub(crate) rule: Arc<str>,
     pub(crate) kind: Kind,
     pub(crate) key: Key,
@@ -66,7 +66,7 @@ pub(crate) enum Kind {
 
 impl Reservation {
     /// A domain without rules has no secret, and its reservations have no parts.
-    pub(crate) fn new(domain: &str, parts: Vec<Part>, secret: Option<&DomainSecret>) -> Self {
+    pub(crate) fn new(domain: &str, parts: Vec<ReservedCounter>, secret: Option<&DomainSecret>) -> Self {
         let unsigned = Self { domain: domain.to_owned(), parts, mac: 0 };
         // `session` is the domain's keyed hash.
         Self { mac: secret.map_or(0, |secret| secret.session(&unsigned.payload())), ..unsigned }
@@ -91,7 +91,7 @@ impl Reservation {
     fn payload(&self) -> Vec<u8> {
         let mut to = Writer(vec![FORMAT]);
         to.text(&self.domain);
-        for Part { rule, kind, key, hold, reserved, usage_after, region, limit } in &self.parts {
+        for ReservedCounter { rule, kind, key, hold, reserved, usage_after, region, limit } in &self.parts {
             to.text(rule);
             to.numbers([
                 index(&KINDS, kind),
@@ -112,7 +112,7 @@ impl Reservation {
         let mut from = Reader(payload);
         let (domain, mut parts) = (from.text()?.to_owned(), Vec::new());
         while !from.0.is_empty() {
-            parts.push(Part {
+            parts.push(ReservedCounter {
                 rule: from.text()?.into(),
                 kind: from.one_of(&KINDS)?,
                 key: Key { high: from.number()?, low: from.number()? },

@@ -14,7 +14,7 @@ use leasehold_limit::rules::Rule;
 use leasehold_model::{BootTime, Key, Nanos};
 
 use crate::Region;
-use crate::region::scoped_key;
+use crate::region::key_in_rule_scope;
 use crate::sketch::{Entry, Sketch};
 
 pub use crate::renamed::in_top_keys::*;
@@ -223,7 +223,7 @@ fn counter_key(region: Option<&Region>, descriptor: &Descriptor<'_>, answered: &
     if rule.name.is_empty() {
         return None;
     }
-    Some(scoped_key(region, rule, Rule::matched(rule, &descriptor.attributes)?.key?))
+    Some(key_in_rule_scope(region, rule, Rule::matched(rule, &descriptor.attributes)?.key?))
 }
 
 fn value<'a>(descriptor: &Descriptor<'a>, name: &str) -> Option<&'a [u8]> {

@@ -73,7 +73,8 @@ impl Limit {
         self.block_for().is_some() && (self.period() > WINDOW_MAX || self.cap() > self.n())
     }
 
-    /// The [allowance](Self::allowance) if its loss is over within [`UNCOMMITTED_LOSS_MAX`], else 0.
+    /// The [allowance](Self::allowance), if a counter recovers from a crash's charge within [`UNCOMMITTED_LOSS_MAX`].
+    /// Otherwise 0.
     #[must_use]
     pub fn uncommitted_max(&self) -> u64 {
         let is_short = match self.algorithm() {

@@ -18,7 +18,7 @@ pub struct Limit {
     commit_mode: CommitMode,
     region_share: Option<RegionShare>,
     region_copy: Option<RegionCopy>,
-    /// Set by the shard that holds the counter. It is in no message and no file.
+    /// The speed of a region's share, as a percentage. The counter's shard sets it; it is never serialized.
     refill_rate: RefillRate,
 }
 
@@ -191,7 +191,7 @@ impl CalendarUnit {
 }
 
 /// The longest allowed refill from empty to full: half the timestamp range, so that no wait saturates.
-pub(crate) const FULL_REFILL_MAX: u128 = (u64::MAX / 2) as u128;
+pub(crate) const FULL_REFILL_NANOS_MAX: u128 = (u64::MAX / 2) as u128;
 
 impl Limit {
     /// `n` units a `period` by `algorithm`. For calendar windows the period is the unit's nominal length, whatever is given.
@@ -224,7 +224,7 @@ impl Limit {
             if n == 0 {
                 return Err(LimitError::ZeroRate);
             }
-            if u128::from(capacity) * u128::from(period.0) / u128::from(n) > FULL_REFILL_MAX {
+            if u128::from(capacity) * u128::from(period.0) / u128::from(n) > FULL_REFILL_NANOS_MAX {
                 return Err(LimitError::TooSlow { capacity, n, period });
             }
         }
@@ -374,7 +374,7 @@ impl Limit {
         self.operation
     }
 
-    /// When its charges are committed.
+    /// Whether a charge may be committed after its answer (`WriteBehind`), or all must be before (`WriteThrough`).
     #[must_use]
     pub const fn commit_mode(&self) -> CommitMode {
         self.commit_mode

@@ -10,7 +10,7 @@ pub enum Consistency {
     Eventual,
     /// Each region also leaves room for the usage that may not have reached it.
     Strict,
-    /// The key's home region decides every request.
+    /// All requests of a key are decided in one region, which the key selects.
     SingleOwner,
 }
 

@@ -70,7 +70,8 @@ impl Limit {
             && self.period().0.checked_mul(u64::from(regions)).is_some()
     }
 
-    /// Whether it is a region's share of a token bucket or leaky bucket, whose refill can be reassigned.
+    /// Whether it is a region's share of a token bucket or leaky bucket, whose refill other regions take over in part
+    /// while its region is unreachable.
     #[must_use]
     pub const fn is_shared_bucket(&self) -> bool {
         self.region_share().is_some()

@@ -28,10 +28,10 @@ pub struct BucketState {
     pub at: Stamp,
 }
 
-/// A shaper's queue by the time that its next free slot departs.
+/// A shaper's queue, stored as the wait of the next token. Tokens depart one *slot*, period/n, apart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueState {
-    /// Whole nanoseconds until the next free slot, counted from `at`, times n (so that a slot of period/n is exactly `period`).
+    /// The nanoseconds from `at` to the next free slot, multiplied by n so that each slot adds exactly `period`.
     pub ahead: u128,
     /// The time of the last update.
     pub at: Stamp,

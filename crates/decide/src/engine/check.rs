@@ -45,6 +45,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         options: CheckOptions<'a>,
     ) -> Result<CheckProgress<'a>, CheckError> {
         let timing = self.timing(&options);
+        // A proxy may fail open on an error, so until rules arrive it is answered by those saved before the restart.
         let last_known = || options.proxy_timeout.and_then(|_| self.host.last_known());
         let active =
             rules.or_else(|| self.host.active()).or_else(last_known).ok_or_else(|| self.no_rules_error())?;
@@ -53,11 +54,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         let planner = self.planner(&active, request, &options, timing);
         let mut plan = planner.plan()?;
-        let down = self.known_down(&planner, &plan, timing.deadline);
+        let down = self.keys_with_owner_down(&planner, &plan, timing.deadline);
         if !down.is_empty() || !self.try_decide_locally(&mut plan, request, timing) {
             return Ok(CheckProgress::Waiting(Box::pin(async move {
                 let planner = self.planner(&active, request, &options, timing);
-                let status = match planner.local_copies(&plan).map(Box::new) {
+                let status = match planner.plan_on_local_copies(&plan).map(Box::new) {
                     None => self.decide_by_owners(&planner, &mut plan, &down, timing.deadline).await,
                     Some(copies) => {
                         Box::pin(self.decide_by_remote_owners(
@@ -189,7 +190,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             }
             Err(error) => return Err(error),
         }
-        if options.usage.is_some() && plan.is_unrecorded() {
+        if options.report_or_refund.is_some() && plan.has_unrecorded_demand() {
             return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
         }
         if plan.has_best_effort() {
@@ -221,7 +222,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
             self.host.unmatched(active.book.domains.contains_key(request.domain));
         }
         // Peeks, reports and refunds do not count as decisions.
-        if options.usage.is_none() && request.descriptors.iter().any(|descriptor| descriptor.cost > 0) {
+        if options.report_or_refund.is_none()
+            && request.descriptors.iter().any(|descriptor| descriptor.cost > 0)
+        {
             self.host.decided(&active.meters, answer, nanos(timing.started.elapsed()));
             // Samples the request for the list of top keys.
             self.host.asked(active, request, answer);

@@ -16,7 +16,7 @@ use crate::deadline::Deadline;
 use crate::plan::{Plan, Planner};
 use crate::{Authority, CheckError, Host};
 
-/// A failure that took less than this, and less than half its timeout, needs no breaker: the authority knows by itself.
+/// A failure that took less than this, and less than half its timeout, needs no breaker: the authority already fails fast.
 const SLOW_FAILURE: Duration = Duration::from_millis(100);
 
 /// The `best_effort` counters with their clock, which starts at wall time and never steps.
@@ -41,7 +41,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     /// The counters of the plan that are not worth waiting for.
-    pub(super) fn known_down(&self, planner: &Planner<'_>, plan: &Plan, deadline: Deadline) -> Vec<Key> {
+    pub(super) fn keys_with_owner_down(
+        &self,
+        planner: &Planner<'_>,
+        plan: &Plan,
+        deadline: Deadline,
+    ) -> Vec<Key> {
         // Offline rules derive other counter keys than the owners do, so no owner may be asked.
         if self.host.is_offline(planner.book) {
             return plan.demands().iter().map(|demand| demand.key).collect();
@@ -88,7 +93,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         *plan = reachable()?;
         if planner.request.request_id.is_some() {
             // An id is bound to the whole request, so no part may be charged under it. A part can still refuse.
-            let status = self.evaluate(plan, deadline).await?;
+            let status = self.decide_without_charging(plan, deadline).await?;
             return Ok(if plan.is_admitted() { PlanStatus::Unreachable } else { status });
         }
         let status = self.decide_within_key_limit(plan, reachable, planner, deadline).await?;
@@ -126,7 +131,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             let acquire = if charge { plan.as_reserve_demands() } else { plan.as_peeks() };
             // `stand_in` decides from this process's fallback reserve.
             let decisions = self.authority.stand_in(&acquire, plan.limits(), plan.terms());
-            plan.decided_by_reserve(&decisions);
+            plan.record_reserve_decisions(&decisions);
         }
     }
 

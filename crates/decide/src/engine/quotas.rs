@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 use super::{Engine, overloaded, require_domain_and_rule};
 use crate::deadline::CallResult;
 use crate::plan::CallerLimits;
-use crate::region::{Route, copy_or_share, scoped_key};
-use crate::reservation::{Kind, Part};
+use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
+use crate::reservation::{Kind, ReservedCounter};
 use crate::{
     Authority, CheckError, CheckOptions, Host, LeaseSettings, Proposal, Region, Reservation, Reserved,
     RuleUsage, Settlement, bounds,
@@ -46,8 +46,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
         request: &Request<'_>,
         mut options: CheckOptions<'_>,
     ) -> Result<Reserved, CheckError> {
-        if !options.only_checks()
-            || (!options.slots_only && request.descriptors.iter().all(|sent| sent.cost == 0))
+        if options.reports_or_refunds()
+            || (!options.reserves_only_slots && request.descriptors.iter().all(|sent| sent.cost == 0))
         {
             return Err(bounds::invalid("cost", "a reservation needs an estimate; send at least 1"));
         }
@@ -55,22 +55,22 @@ impl<A: Authority, H: Host> Engine<A, H> {
         options.reservation_nonce =
             Some(request.request_id.map_or_else(|| self.host.nonce(), |id| nonce_of(id, request)));
         let started = Instant::now();
-        let mut answer = self.check_under(Some(Arc::clone(&active)), request, options).await?;
+        let mut answer = self.check_with_rules(Some(Arc::clone(&active)), request, options).await?;
         let lacks_slot =
             answer.verdict == Verdict::OverLimit && answer.violated().all(|one| one.rule.is_concurrency());
         let elapsed_at_retry = started.elapsed() + RELEASE_WAIT;
         if lacks_slot
-            && options.slots_only
+            && options.reserves_only_slots
             && request.request_id.is_none()
             && options.budget.is_none_or(|budget| budget > 4 * elapsed_at_retry)
         {
             sleep(RELEASE_WAIT).await;
             options.budget = options.budget.map(|budget| budget - elapsed_at_retry);
-            let second = self.check_under(Some(Arc::clone(&active)), request, options).await;
+            let second = self.check_with_rules(Some(Arc::clone(&active)), request, options).await;
             answer = second.ok().filter(|second| !second.degraded).unwrap_or(answer);
         }
         if !answer.is_allowed()
-            || (options.slots_only && !answer.matched().any(|one| one.rule.is_concurrency()))
+            || (options.reserves_only_slots && !answer.matched().any(|one| one.rule.is_concurrency()))
         {
             return Ok(Reserved { answer, reservation: None });
         }
@@ -79,7 +79,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             .plan()?
             .reserved_parts(&answer, active.region.as_ref());
         let secret = active.book.domains.get(request.domain).map(|domain| &domain.secret);
-        let reservation = (!options.slots_only || !parts.is_empty())
+        let reservation = (!options.reserves_only_slots || !parts.is_empty())
             .then(|| Reservation::new(request.domain, parts, secret));
         Ok(Reserved { answer, reservation })
     }
@@ -99,8 +99,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if let Some((name, _)) = by_rule.iter().find(|(name, _)| !is_known(name)) {
             return Err(bounds::invalid(format!("costs.{name:.64}"), "the domain has no rule of this name"));
         }
-        let named =
-            |part: &Part| by_rule.iter().find(|(name, _)| **name == *part.rule).map(|&(_, cost)| cost);
+        let named = |part: &ReservedCounter| {
+            by_rule.iter().find(|(name, _)| **name == *part.rule).map(|&(_, cost)| cost)
+        };
         // The parts of one descriptor have the same hold.
         let holds = reservation
             .parts
@@ -113,7 +114,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 "the reservation has several descriptors; send costs, by rule",
             ));
         }
-        let settle = |part: &Part| {
+        let settle = |part: &ReservedCounter| {
             let cost = match part.kind {
                 Kind::Tokens => named(part).or(cost).unwrap_or(part.reserved),
                 Kind::Slot => 0,
@@ -131,7 +132,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         reservation: &Reservation,
         budget: Option<Duration>,
     ) -> Result<bool, CheckError> {
-        let renew = |part: &Part| (part.kind == Kind::Slot).then_some(Operation::Renew { hold: part.hold });
+        let renew = |part: &ReservedCounter| {
+            (part.kind == Kind::Slot).then_some(Operation::Renew { hold: part.hold })
+        };
         Ok(!self.apply_to_parts(reservation, renew, budget).await?.contains(&false))
     }
 
@@ -139,7 +142,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     async fn apply_to_parts(
         &self,
         reservation: &Reservation,
-        operation: impl Fn(&Part) -> Option<Operation>,
+        operation: impl Fn(&ReservedCounter) -> Option<Operation>,
         budget: Option<Duration>,
     ) -> Result<Vec<bool>, CheckError> {
         let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
@@ -181,7 +184,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
         let (book, region) = (&active.book, active.region.as_ref());
         let domain = require_domain_and_rule(book, request.domain, None)?;
-        let (sent, mut matches) = (CallerLimits::new(Some(domain), options.limits)?, Vec::new());
+        let (sent, mut matches) = (CallerLimits::new(Some(domain), options.caller_limits)?, Vec::new());
         for descriptor in &request.descriptors {
             matches.extend(
                 domain.rules.iter().filter_map(|rule| Rule::of_customer(rule, &descriptor.attributes)),
@@ -191,9 +194,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         matches.retain(|matched| matched.key.is_some());
         bounds::at_most("attributes", matches.len(), self.demands_max, "counters")?;
         let demands = matches.iter().filter_map(|matched| {
-            let (rule, key) = (&matched.rule, scoped_key(region, &matched.rule, matched.key?));
+            let (rule, key) = (&matched.rule, key_in_rule_scope(region, &matched.rule, matched.key?));
             let limit_less_reserve = matched.owner();
-            let (key, limit) = copy_or_share(region, matched, key, Route::ByRule)
+            let (key, limit) = copy_or_share(region, matched, key, CopyChoice::LocalUnlessSingleOwner)
                 .unwrap_or_else(|| (key, Limit::clone(limit_less_reserve)));
             // The counter may be stored under another limit: this one is `fixed` (blocked or unlimited), or callers
             // send their own.
@@ -271,7 +274,7 @@ pub(super) fn needs_upgrade() -> CheckError {
 }
 
 /// The counter that settles a part. It has another key if regions have been added or retired since.
-fn current_counter(region: Option<&Region>, part: &Part) -> Option<(Key, Limit)> {
+fn current_counter(region: Option<&Region>, part: &ReservedCounter) -> Option<(Key, Limit)> {
     let region = region?;
     if let Some(id) = part.region {
         return (id == region.id()).then(|| (region.place_on_home_shards(part.key), part.limit.clone()));

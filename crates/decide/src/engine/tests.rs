@@ -29,28 +29,31 @@ async fn a_hundred_concurrent_checks_on_a_limit_of_ten_admit_exactly_ten() {
         admitted += u32::from(check.await.expect("no panic"));
     }
     assert_eq!(admitted, 10);
-    assert_eq!(engine.host().allowed_over_limit_unavailable(), [10, 90, 0]);
+    assert_eq!(engine.host().counts_allowed_over_limit_unavailable(), [10, 90, 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retried_id_is_charged_once_and_answered_the_same() {
     let engine = engine(TEN_A_DAY_PER_USER);
     let id = engine.request_id("d", "order 17");
-    let request = Request { request_id: Some(id), ..request(&[("user", "u")], 4) };
+    let request = Request { request_id: Some(id), ..request_with_cost(&[("user", "u")], 4) };
     let first = engine.check(&request, None).await.expect("decided");
     let again = engine.check(&request, None).await.expect("decided");
     assert_eq!(first.verdict, Verdict::Allowed);
-    assert_eq!(remaining(&first), [Some(6)]);
-    assert_eq!(remaining(&again), [Some(6)]);
-    assert_eq!(remaining(&peek(&engine, &[("user", "u")]).await), [Some(6)]);
+    assert_eq!(remaining_per_rule(&first), [Some(6)]);
+    assert_eq!(remaining_per_rule(&again), [Some(6)]);
+    assert_eq!(remaining_per_rule(&peek(&engine, &[("user", "u")]).await), [Some(6)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_id_stands_for_one_request_only() {
     let engine = engine(TEN_A_DAY_PER_USER);
     let id = Some(RequestId { session: 1, seq: 1 });
-    engine.check(&Request { request_id: id, ..request(&[("user", "u")], 1) }, None).await.expect("decided");
-    let other = Request { request_id: id, ..request(&[("user", "other")], 1) };
+    engine
+        .check(&Request { request_id: id, ..request_with_cost(&[("user", "u")], 1) }, None)
+        .await
+        .expect("decided");
+    let other = Request { request_id: id, ..request_with_cost(&[("user", "other")], 1) };
     assert_eq!(engine.check(&other, None).await.expect_err("reused"), CheckError::RequestIdReused);
 }
 
@@ -60,13 +63,14 @@ async fn regions_count_apart_what_is_scoped_to_them_and_together_what_is_not() {
                          per: [user], limit: 100/min }\n";
     let engine = engine(RULES);
     let enter = |name: &str| {
-        *engine.host().region.lock() = Region::new(name, 4, [ShardId(2)]);
+        let (shard_count, home_shards) = (4, [ShardId(2)]);
+        *engine.host().region.lock() = Region::new(name, shard_count, home_shards);
         engine.host().set_rules(RULES);
     };
     for (region, expected) in [("eu", [9, 99]), ("us", [9, 98]), ("eu", [8, 97]), ("", [9, 96])] {
         enter(region);
         let answer = check(&engine, &[("user", "u")]).await;
-        assert_eq!(remaining(&answer), expected.map(Some), "{region}");
+        assert_eq!(remaining_per_rule(&answer), expected.map(Some), "{region}");
     }
     enter("eu");
     let target = ResetTarget {
@@ -75,9 +79,9 @@ async fn regions_count_apart_what_is_scoped_to_them_and_together_what_is_not() {
         attributes: &[Attribute { name: "user", value: b"u" }],
     };
     assert_eq!(engine.reset(target).await, Ok(1));
-    assert_eq!(remaining(&peek(&engine, &[("user", "u")]).await), [Some(10), Some(96)]);
+    assert_eq!(remaining_per_rule(&peek(&engine, &[("user", "u")]).await), [Some(10), Some(96)]);
     enter("us");
-    assert_eq!(remaining(&peek(&engine, &[("user", "u")]).await), [Some(9), Some(96)]);
+    assert_eq!(remaining_per_rule(&peek(&engine, &[("user", "u")]).await), [Some(9), Some(96)]);
 }
 
 #[test]
@@ -93,17 +97,17 @@ async fn a_full_reply_cache_refuses_new_ids_and_disables_no_limit() {
     let engine = engine_with_key_and_reply_bounds(10, 1, TEN_A_DAY_PER_USER);
     for seq in 1..5 {
         let id = RequestId { session: 1, seq };
-        let request = Request { request_id: Some(id), ..request(&[("user", "u")], 1) };
+        let request = Request { request_id: Some(id), ..request_with_cost(&[("user", "u")], 1) };
         let answered = engine.check(&request, None).await;
         assert_eq!(matches!(answered, Err(CheckError::Overloaded { .. })), seq > 1, "{answered:?}");
     }
-    assert_eq!(remaining(&check(&engine, &[("user", "u")]).await), [Some(8)]);
+    assert_eq!(remaining_per_rule(&check(&engine, &[("user", "u")]).await), [Some(8)]);
 }
 
 /// Asks under one id, changes the rules, and asks again.
 async fn retry_across_rule_change(rules: [&str; 2]) -> [(Verdict, Vec<bool>, bool); 2] {
     let engine = engine(rules[0]);
-    let request = Request { request_id: Some(RequestId { session: 1, seq: 1 }), ..request(&[], 2) };
+    let request = Request { request_id: Some(RequestId { session: 1, seq: 1 }), ..request_with_cost(&[], 2) };
     let first = engine.check(&request, None).await.expect("decided");
     engine.host().set_rules(rules[1]);
     let again = engine.check(&request, None).await.expect("the same request");
@@ -139,9 +143,9 @@ limits:
     );
     let answer = check(&engine, &[]).await;
     assert_eq!(answer.verdict, Verdict::OverLimit);
-    assert_eq!(remaining(&answer), [Some(10), None]);
+    assert_eq!(remaining_per_rule(&answer), [Some(10), None]);
     assert_eq!(answer.descriptors[0].matched[1].outcome, Outcome::Unidentified);
-    assert_eq!(remaining(&peek(&engine, &[("user", "u")]).await), [Some(10), Some(10)]);
+    assert_eq!(remaining_per_rule(&peek(&engine, &[("user", "u")]).await), [Some(10), Some(10)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -166,14 +170,14 @@ async fn a_limit_in_the_request_replaces_the_rules_and_has_its_own_counter() {
     let engine = engine(TEN_A_DAY_PER_USER);
     let limit =
         Limit::new(Algorithm::FixedWindow(Window::Epoch), 2, Nanos::from_secs(86_400)).expect("valid");
-    let mut overridden = request(&[("user", "u")], 1);
+    let mut overridden = request_with_cost(&[("user", "u")], 1);
     overridden.descriptors[0].limit_override = Some(limit);
     let mut verdicts = Vec::new();
     for _ in 0..3 {
         verdicts.push(engine.check(&overridden, None).await.expect("decided").verdict);
     }
     assert_eq!(verdicts, [Verdict::Allowed, Verdict::Allowed, Verdict::OverLimit]);
-    assert_eq!(remaining(&peek(&engine, &[("user", "u")]).await), [Some(10)]);
+    assert_eq!(remaining_per_rule(&peek(&engine, &[("user", "u")]).await), [Some(10)]);
     let elsewhere = Request { domain: "no rules here", ..overridden };
     assert_eq!(engine.check(&elsewhere, None).await.expect("decided").matched().count(), 0);
 }
@@ -185,9 +189,9 @@ async fn limits_in_requests_share_a_counter_by_period_and_not_by_size() {
     for (n, hours) in [(10, 24), (1000, 48), (20, 24)] {
         let period = Nanos::from_secs(hours * 3_600);
         let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), n, period).expect("valid");
-        let mut overridden = request(&[("user", "u")], 1);
+        let mut overridden = request_with_cost(&[("user", "u")], 1);
         overridden.descriptors[0].limit_override = Some(limit);
-        left.extend(remaining(&engine.check(&overridden, None).await.expect("decided")));
+        left.extend(remaining_per_rule(&engine.check(&overridden, None).await.expect("decided")));
     }
     assert_eq!(left, [Some(9), Some(999), Some(18)]);
 }
@@ -198,21 +202,22 @@ async fn a_peek_takes_nothing_and_is_no_decision() {
     for _ in 0..20 {
         assert_eq!(peek(&engine, &[("user", "u")]).await.verdict, Verdict::Allowed);
     }
-    assert_eq!(engine.host().allowed_over_limit_unavailable(), [0, 0, 0]);
+    assert_eq!(engine.host().counts_allowed_over_limit_unavailable(), [0, 0, 0]);
     assert_eq!(engine.authority().keys(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_domain_without_rules_lets_everything_pass() {
     let engine = engine(TEN_A_DAY_PER_USER);
-    let answer = engine.check(&Request { domain: "other", ..request(&[], 1) }, None).await.expect("decided");
+    let answer =
+        engine.check(&Request { domain: "other", ..request_with_cost(&[], 1) }, None).await.expect("decided");
     assert_eq!((answer.verdict, answer.matched().count()), (Verdict::Allowed, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_request_for_too_many_counters_is_invalid() {
     let engine = engine(TEN_A_DAY_PER_USER);
-    let one = request(&[("user", "u")], 1);
+    let one = request_with_cost(&[("user", "u")], 1);
     let many = Request { descriptors: vec![one.descriptors[0].clone(); 257], ..one };
     let error = engine.check(&many, None).await.expect_err("too many").to_string();
     assert_eq!(error, "descriptors: at most 256 counters are taken, 257 were sent");
@@ -220,13 +225,13 @@ async fn a_request_for_too_many_counters_is_invalid() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reset_makes_the_named_counters_fresh() {
-    let engine = engine(&everybody_and_users("allow"));
+    let engine = engine(&ten_a_day_overall_and_per_user("allow"));
     check(&engine, &[("user", "u")]).await;
     let attributes = [Attribute { name: "user", value: b"u" }];
     let target = ResetTarget { domain: "d", attributes: &attributes, rule: Some("users") };
     assert_eq!(engine.reset(target).await, Ok(1));
     assert_eq!(engine.reset(target).await, Ok(0));
-    assert_eq!(remaining(&peek(&engine, &[("user", "u")]).await), [Some(9), Some(10)]);
+    assert_eq!(remaining_per_rule(&peek(&engine, &[("user", "u")]).await), [Some(9), Some(10)]);
     let error = engine.reset(ResetTarget { rule: Some("nobody"), ..target }).await.expect_err("no such rule");
     assert_eq!(error.to_string(), "rule: the domain has no rule of this name");
     assert!(engine.reset(ResetTarget { domain: "other", ..target }).await.is_err());

@@ -1,6 +1,7 @@
 //! From a request to its plan: which rules match, and what each does to its counter.
 //!
-//! *Hits* is Envoy's word for a cost.
+//! Envoy sends a cost for the whole request (`Hits::OfRequest`), for one descriptor (`OfDescriptor`), or as a refund
+//! (`Negative`). Of a counter's regional copies, the *home* one is in the region that its key selects.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use leasehold_shard::{Demand, LimitSpec};
 
 use super::{AnswerPosition, CallerLimits, InlineVec, Plan};
 use crate::best_effort::BestEffortDemand;
-use crate::region::{Route, copy_or_share, id_goes_home, scoped_key};
+use crate::region::{CopyChoice, copy_or_share, id_needs_home_region, key_in_rule_scope};
 use crate::{CheckError, CheckOptions, Hits, LeaseSettings, Region, Usage, bounds};
 
 /// Replaces the rule's name in the keys of overridden descriptors. It is not a valid name, so it
@@ -38,31 +39,32 @@ impl Planner<'_> {
     /// # Errors
     /// The request needs more counters than `demands_max`, or refunds a rule that its caller may not.
     pub(crate) fn plan(&self) -> Result<Plan, CheckError> {
-        self.plan_by(Route::ByRule)
+        self.plan_by(CopyChoice::LocalUnlessSingleOwner)
     }
 
     /// The demands of `plan` whose single owner is in another region, on the local copies. `None` if there are none.
-    pub(crate) fn local_copies(&self, plan: &Plan) -> Option<Plan> {
+    pub(crate) fn plan_on_local_copies(&self, plan: &Plan) -> Option<Plan> {
         let has_single_owner = |spec: &LimitSpec| {
             spec.limit.region_copy().is_some_and(|copy| copy.regions() > 1) && !spec.limit.is_multi_writer()
         };
-        // A retry may have been admitted with the last token.
+        // A request with an id may be the retry of one that took the last token, which a local copy would refuse.
         let applies = plan.limits.iter().any(has_single_owner)
             && self.request.request_id.is_none()
             && !plan.records_usage();
-        let mut local = applies.then(|| self.plan_by(Route::Local))?.ok()?;
+        let mut local = applies.then(|| self.plan_by(CopyChoice::Local))?.ok()?;
         local.retain(|key| plan.demands.iter().all(|demand| demand.key != *key));
         (!local.demands.is_empty()).then_some(local)
     }
 
-    fn plan_by(&self, route: Route) -> Result<Plan, CheckError> {
+    fn plan_by(&self, copy_choice: CopyChoice) -> Result<Plan, CheckError> {
         let descriptors = &self.request.descriptors;
         let mut matches: InlineVec<_> =
             descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
         // In an envoyproxy/ratelimit file, a limit switches off those that it lists under `replaces`.
         drop_replaced(&mut matches);
-        if !self.options.limits.is_empty() {
-            let limits = CallerLimits::new(self.book.domains.get(self.request.domain), self.options.limits)?;
+        if !self.options.caller_limits.is_empty() {
+            let limits =
+                CallerLimits::new(self.book.domains.get(self.request.domain), self.options.caller_limits)?;
             matches.iter_mut().for_each(|matches| limits.apply(matches));
         }
         // Retries in two regions would give two reservation ids, which could both be settled at once.
@@ -74,8 +76,8 @@ impl Planner<'_> {
                     .any(|one| one.rule.consistency(&one.limit) == Some(Consistency::Strict))
         };
         let goes_home = self.request.request_id.is_some()
-            && (id_goes_home(self.region, matches.iter().flatten()) || is_strict_reservation());
-        let route = if goes_home { Route::Home } else { route };
+            && (id_needs_home_region(self.region, matches.iter().flatten()) || is_strict_reservation());
+        let copy_choice = if goes_home { CopyChoice::Home } else { copy_choice };
         let mut plan =
             Plan { rules_version: self.book.version, rules_since: self.book.since, ..Plan::default() };
         plan.descriptors.reserve_exact(descriptors.len());
@@ -86,7 +88,7 @@ impl Planner<'_> {
                 let nonce = self
                     .options
                     .reservation_nonce
-                    .filter(|_| sent.cost > 0 && (is_concurrency || !self.options.slots_only));
+                    .filter(|_| sent.cost > 0 && (is_concurrency || !self.options.reserves_only_slots));
                 let hold = nonce.map(|nonce| NonZeroU64::MIN | (nonce ^ ((descriptor as u64) << 1)));
                 // Only a reservation can release a concurrency slot, so nothing else takes one.
                 let position = AnswerPosition {
@@ -95,7 +97,11 @@ impl Planner<'_> {
                     peek: sent.cost == 0 || (is_concurrency && hold.is_none()),
                     hold,
                 };
-                let route = if is_concurrency && position.peek && !goes_home { Route::Local } else { route };
+                let copy_choice = if is_concurrency && position.peek && !goes_home {
+                    CopyChoice::Local
+                } else {
+                    copy_choice
+                };
                 // `fixed` decides a blocked or unlimited limit. There is no key if a required attribute is absent.
                 let outcome = match (matched.fixed(sent.cost), matched.key) {
                     (Some(decision), _) => Outcome::Decided(decision),
@@ -104,9 +110,9 @@ impl Planner<'_> {
                         self.add(
                             &mut plan,
                             &matched,
-                            scoped_key(self.region, &matched.rule, key),
+                            key_in_rule_scope(self.region, &matched.rule, key),
                             position,
-                            route,
+                            copy_choice,
                         )?;
                         Outcome::Unavailable
                     }
@@ -127,7 +133,7 @@ impl Planner<'_> {
             None => self.book.matching(domain, &descriptor.attributes).unwrap_or_default(),
             Some(limit) => overridden(self.book, domain, descriptor, limit),
         };
-        if !self.options.only_checks() {
+        if self.options.reports_or_refunds() {
             matches.retain(|matched| !matched.rule.is_concurrency());
         }
         if let Some(name) = self.options.rule {
@@ -142,10 +148,10 @@ impl Planner<'_> {
         matched: &Matched,
         counter: Key,
         position: AnswerPosition,
-        route: Route,
+        copy_choice: CopyChoice,
     ) -> Result<(), CheckError> {
         let limit_less_reserve = matched.owner();
-        let (key, limit) = copy_or_share(self.region, matched, counter, route)
+        let (key, limit) = copy_or_share(self.region, matched, counter, copy_choice)
             .unwrap_or_else(|| (counter, Limit::clone(limit_less_reserve)));
         let (rule, shadow) = (&matched.rule, matched.rule.shadow);
         let counts_once_per_request = |position: &AnswerPosition| {
@@ -157,6 +163,7 @@ impl Planner<'_> {
             if let Some((_, first)) = planned.find(|(demand, first)| {
                 demand.key == key && counts_once_per_request(first) && (position.peek || !first.peek)
             }) {
+                // This match needs no demand: the answer repeats the outcome of the first.
                 plan.repeats.push((position, *first));
                 return Ok(());
             }
@@ -172,7 +179,10 @@ impl Planner<'_> {
         let lease = if position.hold.is_some() {
             // A hold and its charge must be in one command.
             Lease::Never
-        } else if operation == Operation::Count && is_files_own_limit && !self.options.exact_counts {
+        } else if operation == Operation::Count
+            && is_files_own_limit
+            && !self.options.ratelimit_without_leases
+        {
             // A ratelimit file has no `lease` setting.
             Lease::Auto
         } else {
@@ -192,7 +202,8 @@ impl Planner<'_> {
     fn operation(&self, matched: &Matched, hits: Option<Hits>, cost: u64) -> Result<Operation, CheckError> {
         let Matched { rule, limit, .. } = matched;
         let is_ratelimit = rule.ratelimit().is_some();
-        let usage = if hits == Some(Hits::Negative) { Some(Usage::Refund) } else { self.options.usage };
+        let usage =
+            if hits == Some(Hits::Negative) { Some(Usage::Refund) } else { self.options.report_or_refund };
         // Envoy has no call for reports: it sends usage as hits when the stream ends.
         let is_envoy_usage = hits == Some(Hits::OfDescriptor) || (hits.is_some() && cost > 1);
         let is_shaper = matches!(limit.algorithm(), Algorithm::Shaper { .. });
@@ -247,8 +258,8 @@ impl Plan {
 
 /// A takeover's charge must not distort a `lease: never` quota, or start a lockout long after the crash.
 pub(crate) fn with_commit_mode(rule: &Rule, limit: Limit) -> Limit {
-    let is_exact = rule.is_exact() || limit.has_slow_lockout();
-    limit.with_commit_mode(if is_exact { CommitMode::WriteThrough } else { CommitMode::WriteBehind })
+    let commits_first = rule.is_exact() || limit.has_slow_lockout();
+    limit.with_commit_mode(if commits_first { CommitMode::WriteThrough } else { CommitMode::WriteBehind })
 }
 
 /// The largest post-paid cost that is charged. A larger one could saturate its counter, and its rollback erase real usage.

@@ -41,7 +41,7 @@ impl Plan {
     }
 
     /// Records the decisions of fallback reserves, one entry per demand.
-    pub(crate) fn decided_by_reserve(&mut self, decisions: &[Option<Decision>]) {
+    pub(crate) fn record_reserve_decisions(&mut self, decisions: &[Option<Decision>]) {
         for (index, decision) in decisions.iter().enumerate().take(self.answer_positions.len()) {
             let answer = self.answer_mut(index);
             if let Some(decision) = decision
@@ -57,7 +57,7 @@ impl Plan {
     }
 
     /// Whether an enforced demand is undecided and has no local counter either.
-    pub(crate) fn is_unrecorded(&self) -> bool {
+    pub(crate) fn has_unrecorded_demand(&self) -> bool {
         let undecided =
             |answer: &RuleAnswer| answer.degraded() && !answer.rule.shadow && !answer.rule.best_effort();
         self.answers().any(|(_, answer)| undecided(answer))

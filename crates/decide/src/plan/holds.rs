@@ -9,7 +9,7 @@ use leasehold_limit::rules::{Lease, OnUnavailable, Rule, Scope};
 use leasehold_shard::{Demand, hold_key};
 
 use super::Plan;
-use crate::reservation::{Kind, Part};
+use crate::reservation::{Kind, ReservedCounter};
 use crate::{LeaseSettings, Region};
 
 impl Plan {
@@ -59,7 +59,7 @@ impl Plan {
     }
 
     /// What the request reserved of each counter. Call it on a rebuilt plan: getting `answer` consumed the demands.
-    pub(crate) fn reserved_parts(&self, answer: &Answer, region: Option<&Region>) -> Vec<Part> {
+    pub(crate) fn reserved_parts(&self, answer: &Answer, region: Option<&Region>) -> Vec<ReservedCounter> {
         let parts = self.demands.iter().zip(&self.answer_positions).filter_map(|(demand, position)| {
             let hold = position.hold?.get();
             // Settling brings its own operation, so keep only what a counter stores of its limit.
@@ -77,7 +77,7 @@ impl Plan {
             let usage_after = decision
                 .map_or(0, |decision| limit.cap().saturating_sub(decision.remaining))
                 .max(demand.ask.max);
-            Some(Part {
+            Some(ReservedCounter {
                 rule: Arc::clone(&matched.rule.name),
                 kind,
                 key: demand.key,

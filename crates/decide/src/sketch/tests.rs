@@ -1,4 +1,6 @@
-//! The sketch's error bounds hold for any stream.
+//! The error bounds of the sketch, which counts the most frequent keys of a stream.
+//!
+//! An entry's `count` is too high by at most its `error`. A key without an entry occurred at most `unlisted_max` times.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,8 @@ fn key(number: u64) -> Key {
 fn sketch(stream: &[u64]) -> Sketch<()> {
     let mut sketch = Sketch::default();
     for &number in stream {
-        sketch.record(key(number), number.is_multiple_of(2), || ());
+        let refused = number.is_multiple_of(2);
+        sketch.record(key(number), refused, || ());
     }
     sketch
 }

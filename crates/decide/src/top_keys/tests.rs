@@ -21,6 +21,10 @@ fn at(seconds: u64) -> BootTime {
     BootTime(Nanos::from_secs(seconds).0)
 }
 
+fn without_attribute_values() -> TopKeys {
+    TopKeys::new(false)
+}
+
 fn domain() -> Domain {
     parse("rules", RULES, &KeySecret::new([7; 16])).expect("valid rules")
 }
@@ -61,20 +65,26 @@ fn row(rule: &str, requests: u64, refused: u64) -> (String, u64, u64) {
 
 #[test]
 fn keys_are_reported_per_rule_with_the_most_requested_first() {
-    let top = TopKeys::new(false);
+    let top = without_attribute_values();
     record(&top, at(1), "ann", 3, true);
     record(&top, at(2), "bob", 1, false);
     assert_eq!(reported(&top, at(2)), [row("all", 4, 1), row("users", 3, 0), row("users", 1, 1)]);
     let (keys, window) = top.read(at(9), Some("d"), 1);
     assert_eq!((keys.len(), window), (1, Nanos::from_secs(8)));
     let one_in = u64::from(SAMPLED_ONE_IN);
-    assert_eq!((keys[0].rule_requests, keys[0].error, keys[0].unlisted_max), (4 * one_in, 0, 0));
+    let HeavyKey {
+        rule_requests: requests_of_all_keys,
+        error: overcount_max,
+        unlisted_max: untracked_key_requests_max,
+        ..
+    } = keys[0];
+    assert_eq!((requests_of_all_keys, overcount_max, untracked_key_requests_max), (4 * one_in, 0, 0));
     assert_eq!(top.read(at(9), Some("e"), 10).0, []);
 }
 
 #[test]
 fn a_key_is_the_counters_own() {
-    let top = TopKeys::new(false);
+    let top = without_attribute_values();
     record(&top, at(1), "ann", 1, true);
     let values = [Some(&b"ann"[..]), Some(b"eu")];
     let expected = leasehold_limit::rule_key(&KeySecret::new([7; 16]), "d", "users", values.into_iter());
@@ -83,19 +93,22 @@ fn a_key_is_the_counters_own() {
 
 #[test]
 fn attribute_values_are_reported_only_if_stored() {
-    for keep in [false, true] {
-        let top = TopKeys::new(keep);
+    for stores_values in [false, true] {
+        let top = TopKeys::new(stores_values);
         record(&top, at(1), &"a".repeat(VALUE_BYTES_MAX + 1), 1, true);
         let (keys, _) = top.read(at(1), None, 10);
         let users = keys.iter().find(|key| &*key.rule == "users").expect("seen");
         let values: Vec<_> = users.values.iter().map(|(name, value)| (&**name, value.len())).collect();
-        assert_eq!(values, if keep { vec![("user", VALUE_BYTES_MAX + 3), ("zone", 2)] } else { vec![] });
+        assert_eq!(
+            values,
+            if stores_values { vec![("user", VALUE_BYTES_MAX + 3), ("zone", 2)] } else { vec![] }
+        );
     }
 }
 
 #[test]
 fn requests_older_than_two_windows_are_dropped() {
-    let top = TopKeys::new(false);
+    let top = without_attribute_values();
     record(&top, at(0), "ann", 2, true);
     record(&top, at(61), "bob", 1, true);
     assert_eq!(reported(&top, at(62)), [row("all", 3, 0), row("users", 2, 0), row("users", 1, 0)]);
@@ -106,7 +119,7 @@ fn requests_older_than_two_windows_are_dropped() {
 
 #[test]
 fn the_sampling_rate_holds_for_periodic_traffic() {
-    let top = TopKeys::new(false);
+    let top = without_attribute_values();
     let sampled = (0..640_000).map(|_| top.should_sample());
     // Every 64th request must be sampled as often as any other.
     let (mut all, mut of_one_kind) = (0, 0);

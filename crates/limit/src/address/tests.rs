@@ -1,4 +1,5 @@
-//! Who the client is, by peer and headers.
+//! Finding the client's address. The *walk* reads a forwarding header from the right, up to the first untrusted address.
+//! A malformed entry ends it at the last trusted proxy.
 
 use super::*;
 
@@ -46,7 +47,7 @@ fn an_element_with_two_clients_or_none_ends_the_walk() {
 }
 
 #[test]
-fn hidden_ports_are_ports_and_hidden_names_are_no_addresses() {
+fn an_obfuscated_port_is_accepted_and_an_obfuscated_name_is_not() {
     forwarded(r#"for="192.0.2.7:_p1""#, "192.0.2.7");
     forwarded(r#"for="192.0.2.7:_""#, "10.0.0.1");
     forwarded("for=_client", "10.0.0.1");

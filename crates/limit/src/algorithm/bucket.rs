@@ -11,7 +11,7 @@ use leasehold_model::{Nanos, Stamp};
 
 use super::parts::{Rate, rescale_ceil};
 use super::{AlgorithmOps, TokenRange};
-use crate::policy::FULL_REFILL_MAX;
+use crate::policy::FULL_REFILL_NANOS_MAX;
 use crate::{BucketState, Decision, Outstanding, RetryAfter};
 
 /// The parameters of a token or leaky bucket. Usage is counted in *parts*, exact fractions of a
@@ -25,8 +25,12 @@ pub(super) struct Bucket {
 impl Bucket {
     /// The parts used at `at`, and the effective timestamp, which is never before the state's own.
     fn used(self, state: &BucketState, at: Stamp, out: u64) -> (u128, Stamp) {
+        // The planted bug lets outstanding tokens refill.
         let out = if planted::is(Bug::UncoupledRefill) { 0 } else { out };
-        (self.rate.drained(state.used, at.since(state.at)).max(self.rate.parts(out)), at.max(state.at))
+        (
+            self.rate.left_after_draining(state.used, at.since(state.at)).max(self.rate.parts(out)),
+            at.max(state.at),
+        )
     }
 
     fn capacity(self) -> u128 {
@@ -56,7 +60,7 @@ impl Bucket {
 
     /// Bounds usage so that the time to repay a debt fits into a timestamp.
     fn repayable(self, used: u128, out: u64) -> u128 {
-        used.min((FULL_REFILL_MAX + 1) * u128::from(self.rate.n)).max(self.rate.parts(out))
+        used.min((FULL_REFILL_NANOS_MAX + 1) * u128::from(self.rate.n)).max(self.rate.parts(out))
     }
 
     /// Ends the lease of `units`, of which `credited` were not spent. `out` tokens remain outstanding.
@@ -94,8 +98,9 @@ impl AlgorithmOps for Bucket {
             allowed: grant.allowed,
             granted: grant.units,
             remaining,
-            retry_after: grant
-                .retry(self.burst, || RetryAfter::In(self.until_fits(used, wanted.least, at, out))),
+            retry_after: grant.retry_after_if_denied(self.burst, || {
+                RetryAfter::In(self.until_fits(used, wanted.least, at, out))
+            }),
             reset_after: self.until(0, used_after, at, out),
             next_unit_after: match remaining {
                 0 => self.until_fits(used_after, 1, at, out),
@@ -117,18 +122,22 @@ impl AlgorithmOps for Bucket {
         *state = BucketState { used: recorded.max(used), at };
     }
 
-    /// Credits what hasn't been refilled since the charge. Without the charge at least that much more would be there
-    /// now: the difference it made can shrink by refilling only, and refilling takes n parts a nanosecond at most.
-    /// For a share, the caller has converted the time to the normal rate.
+    /// Credits the cost less the refill since the charge. The bucket may have regained that much of the cost already, so
+    /// crediting more could over-admit. A region's share can refill at another speed than the configured one; the caller
+    /// has adjusted `charged_at` for that.
     fn refund(&self, state: &mut BucketState, at: Stamp, cost: u64, charged_at: Stamp, out: u64) -> u64 {
         let (used, at) = self.used(state, at, out);
         let most = used - self.rate.parts(out);
-        let credit = self.rate.unscaled().drained(self.rate.parts(cost), at.since(charged_at)).min(most);
+        let credit = self
+            .rate
+            .at_configured_speed()
+            .left_after_draining(self.rate.parts(cost), at.since(charged_at))
+            .min(most);
         *state = BucketState { used: used - credit, at };
         self.rate.units_floor(credit)
     }
 
-    fn in_use(&self, state: &BucketState, at: Stamp, out: u64) -> (u64, Stamp) {
+    fn usage_and_timestamp(&self, state: &BucketState, at: Stamp, out: u64) -> (u64, Stamp) {
         let (used, at) = self.used(state, at, out);
         (self.rate.units_ceil(used), at)
     }

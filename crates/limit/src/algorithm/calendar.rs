@@ -48,7 +48,7 @@ fn bounds_at(at: Stamp, (start, end): (i64, i64)) -> Bounds {
     // Clamp a window that began before the epoch. No timestamp is earlier.
     let start = u64::try_from(start).unwrap_or(0) * NANOS_PER_SECOND;
     let whole = u64::try_from(end - second_of(at)).expect("a window ends after every second in it");
-    Bounds { start: Stamp(start), left: Nanos(whole * NANOS_PER_SECOND - at.0 % NANOS_PER_SECOND) }
+    Bounds { start: Stamp(start), until_end: Nanos(whole * NANOS_PER_SECOND - at.0 % NANOS_PER_SECOND) }
 }
 
 /// Seconds at which the minute or hour of `second` begins and ends by the zone's own clock.

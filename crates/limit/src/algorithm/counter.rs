@@ -139,7 +139,7 @@ impl AlgorithmOps for Counter {
             allowed: grant.allowed,
             granted: grant.units,
             remaining,
-            retry_after: grant.retry(self.n, || RetryAfter::In(wait())),
+            retry_after: grant.retry_after_if_denied(self.n, || RetryAfter::In(wait())),
             reset_after: self.until_fresh(after).max(self.until_leases_stop_counting(view, at, out)),
             next_unit_after,
             wait: None,
@@ -180,7 +180,7 @@ impl AlgorithmOps for Counter {
         *state = self.view_with_leases(state, at, out).state;
     }
 
-    fn in_use(&self, state: &CounterState, at: Stamp, out: u64) -> (u64, Stamp) {
+    fn usage_and_timestamp(&self, state: &CounterState, at: Stamp, out: u64) -> (u64, Stamp) {
         let view = self.view_with_leases(state, at, out);
         let units = div_ceil(self.weighted(view), self.period).saturating_add(view.state.current);
         (units, at.max(Stamp(state.window.saturating_mul(self.period))))

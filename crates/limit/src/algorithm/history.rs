@@ -7,13 +7,12 @@ use leasehold_model::{Nanos, Stamp};
 use super::{AlgorithmOps, Kind, with_algorithm};
 use crate::{Limit, Outstanding, State};
 
-/// Charges of a sliding log are merged within one part in this many of its period.
+/// A sliding log's period is divided into this many intervals. Charges in the same interval may be merged.
 const LOG_SLOTS: u64 = 16;
 
 impl Limit {
     /// Records a past charge at `at`, into debt if necessary, in addition to `out` leased units. A bucket that has
-    /// changed since
-    /// `charged_at` counts it from that change.
+    /// changed since `charged_at` counts it from that change.
     pub fn record_past(&self, state: &mut State, at: Stamp, units: u64, charged_at: Stamp, out: u64) {
         let charged_at = charged_at.min(at);
         if units == 0 || self.charge_expiry(units, charged_at) <= at {
@@ -22,22 +21,26 @@ impl Limit {
         // `settle` advances the state to `at`.
         self.settle(state, at, out);
         match (self.kind(), state) {
-            (Kind::Log(log), State::Log(own)) => {
-                own.insert(charged_at, units);
-                log.charge_into_debt(own, at, 0);
+            (Kind::Log(log), State::Log(typed_state)) => {
+                typed_state.insert(charged_at, units);
+                log.charge_into_debt(typed_state, at, 0);
             }
-            (Kind::Counter(counter), State::Counter(own)) => {
-                counter.charge(own, at, 0);
-                let is_current = charged_at.0 / counter.period == own.window;
-                let count = if is_current { &mut own.current } else { &mut own.previous };
+            (Kind::SlidingCounter(counter), State::Counter(typed_state)) => {
+                counter.charge(typed_state, at, 0);
+                let is_current = charged_at.0 / counter.period == typed_state.window;
+                let count = if is_current { &mut typed_state.current } else { &mut typed_state.previous };
                 *count = count.saturating_add(units);
             }
-            (_, state) => with_algorithm!(self, state, |algorithm, own| algorithm
-                .charge_into_debt(own, charged_at, units)),
+            (_, state) => with_algorithm!(self, state, |algorithm, typed_state| algorithm.charge_into_debt(
+                typed_state,
+                charged_at,
+                units
+            )),
         }
     }
 
-    /// As [`Self::refund_with_leases`]. If a refund or a merge has taken the units out of their log entry, others are credited.
+    /// Undoes a charge, as [`Self::refund_with_leases`] does. If its sliding log entry was refunded or merged into the next
+    /// one meanwhile, the missing units are taken from other entries.
     pub fn roll_back(
         &self,
         state: &mut State,
@@ -48,12 +51,12 @@ impl Limit {
     ) -> u64 {
         let returned = self.refund_with_leases(state, at, units, charged_at, out);
         match (self.kind(), state) {
-            (Kind::Log(log), State::Log(own)) if at.since(charged_at) < log.period => {
-                let rest = log.in_use(own, at, 0).0.min(units - returned);
+            (Kind::Log(log), State::Log(typed_state)) if at.since(charged_at) < log.period => {
+                let rest = log.usage_and_timestamp(typed_state, at, 0).0.min(units - returned);
                 // A merge moves tokens to the next entry.
-                let next = own.entries().partition_point(|&(entry, _)| entry <= charged_at);
-                let merged = own.take(next, rest);
-                log.credit(own, at, rest - merged, 0);
+                let next = typed_state.entries().partition_point(|&(entry, _)| entry <= charged_at);
+                let merged = typed_state.take(next, rest);
+                log.credit(typed_state, at, rest - merged, 0);
                 returned + rest
             }
             _ => returned,
@@ -68,8 +71,11 @@ impl Limit {
         let bursts =
             self.region_copy().filter(|_| self.is_strict()).map_or(1, |copy| u64::from(copy.regions()) + 1);
         let (mut state, units) = (self.fresh(), units.max(self.cap()).saturating_mul(bursts));
-        with_algorithm!(self, &mut state, |algorithm, own| algorithm
-            .charge_into_debt(own, charged_at, units));
+        with_algorithm!(self, &mut state, |algorithm, typed_state| algorithm.charge_into_debt(
+            typed_state,
+            charged_at,
+            units
+        ));
         self.fresh_at(&state)
     }
 
@@ -77,8 +83,8 @@ impl Limit {
     #[must_use]
     pub fn merges(&self, earlier: Stamp, later: Stamp) -> bool {
         match self.kind() {
-            Kind::Bucket(_) | Kind::Queue(_) => true,
-            Kind::Window(_) | Kind::Counter(_) => {
+            Kind::Bucket(_) | Kind::Shaper(_) => true,
+            Kind::Window(_) | Kind::SlidingCounter(_) => {
                 self.charge_expiry(1, earlier) == self.charge_expiry(1, later)
             }
             Kind::Log(log) => {
@@ -93,8 +99,8 @@ impl Limit {
     pub fn refill_in(&self, span: Nanos) -> Option<u64> {
         let rate = match self.kind() {
             Kind::Bucket(bucket) => bucket.rate,
-            Kind::Queue(queue) => queue.rate,
-            Kind::Window(_) | Kind::Log(_) | Kind::Counter(_) => return None,
+            Kind::Shaper(queue) => queue.rate,
+            Kind::Window(_) | Kind::Log(_) | Kind::SlidingCounter(_) => return None,
         };
         Some(rate.units_floor(rate.drain(span)))
     }
@@ -104,15 +110,22 @@ impl Limit {
     #[must_use]
     pub fn charges(&self, state: &State, at: Stamp, out: u64) -> Vec<(Stamp, u64)> {
         let mut charges = match (self.kind(), state) {
-            (Kind::Log(log), State::Log(own)) => {
-                own.entries().iter().copied().filter(|&(entry, _)| at.since(entry) < log.period).collect()
-            }
-            (Kind::Counter(counter), &State::Counter(mut own)) => {
-                counter.advance(&mut own, at, out);
-                vec![(at.before(self.period()), own.previous), (at, own.current.saturating_sub(out))]
+            (Kind::Log(log), State::Log(typed_state)) => typed_state
+                .entries()
+                .iter()
+                .copied()
+                .filter(|&(entry, _)| at.since(entry) < log.period)
+                .collect(),
+            (Kind::SlidingCounter(counter), &State::Counter(mut typed_state)) => {
+                counter.advance(&mut typed_state, at, out);
+                vec![
+                    (at.before(self.period()), typed_state.previous),
+                    (at, typed_state.current.saturating_sub(out)),
+                ]
             }
             _ => {
-                let (used, _) = with_algorithm!(self, state, |algorithm, own| algorithm.in_use(own, at, out));
+                let (used, _) = with_algorithm!(self, state, |algorithm, typed_state| algorithm
+                    .usage_and_timestamp(typed_state, at, out));
                 vec![(at, used.saturating_sub(out))]
             }
         };

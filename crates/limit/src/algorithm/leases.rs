@@ -35,8 +35,8 @@ impl Limit {
     pub fn lease_max(&self, at: Stamp) -> Option<Nanos> {
         match self.kind() {
             Kind::Window(windows) => windows.lease_lifetime_max(at),
-            Kind::Counter(counter) => counter.lease_lifetime_max(at),
-            Kind::Bucket(_) | Kind::Queue(_) | Kind::Log(_) => None,
+            Kind::SlidingCounter(counter) => counter.lease_lifetime_max(at),
+            Kind::Bucket(_) | Kind::Shaper(_) | Kind::Log(_) => None,
         }
     }
 
@@ -50,13 +50,18 @@ impl Limit {
         ask: TokenRequest,
         out: Outstanding<'_>,
     ) -> Decision {
-        with_algorithm!(self, state, |algorithm, own| algorithm.decide(own, at, TokenRange::of(ask), out))
+        with_algorithm!(self, state, |algorithm, typed_state| algorithm.decide(
+            typed_state,
+            at,
+            TokenRange::of(ask),
+            out
+        ))
     }
 
     /// Advances `state` to `at`, given that `out` tokens have been outstanding since it was last settled.
     pub fn settle(&self, state: &mut State, at: Stamp, out: u64) {
         if out > 0 {
-            with_algorithm!(self, state, |algorithm, own| algorithm.advance(own, at, out));
+            with_algorithm!(self, state, |algorithm, typed_state| algorithm.advance(typed_state, at, out));
         }
     }
 
@@ -69,21 +74,27 @@ impl Limit {
     /// Leases `units` in addition to `out`. [`Limit::decide_with_leases`] must have allowed them at `at`.
     pub fn lease(&self, state: &mut State, at: Stamp, units: u64, out: u64) {
         self.settle(state, at, out);
-        with_algorithm!(self, state, |algorithm, own| algorithm.lease(own, at, units));
+        with_algorithm!(self, state, |algorithm, typed_state| algorithm.lease(typed_state, at, units));
     }
 
     /// Marks `units` of the outstanding tokens as spent, because they were reported or their lease expired at `at`.
     pub fn spent(&self, state: &mut State, at: Stamp, units: u64, out: u64) {
         self.settle(state, at, out);
         let rest = out.saturating_sub(units);
-        with_algorithm!(self, state, |algorithm, own| algorithm.spent(own, at, units, rest));
+        with_algorithm!(self, state, |algorithm, typed_state| algorithm.spent(typed_state, at, units, rest));
     }
 
     /// Takes back `units` unspent tokens of a lease granted at `granted_at`.
     pub fn returned(&self, state: &mut State, at: Stamp, units: u64, granted_at: Stamp, out: u64) {
         self.settle(state, at, out);
         let rest = out.saturating_sub(units);
-        with_algorithm!(self, state, |algorithm, own| algorithm.returned(own, at, units, granted_at, rest));
+        with_algorithm!(self, state, |algorithm, typed_state| algorithm.returned(
+            typed_state,
+            at,
+            units,
+            granted_at,
+            rest
+        ));
     }
 
     /// As [`Limit::refund`], but never lowers usage below the outstanding tokens.
@@ -102,8 +113,8 @@ impl Limit {
             }
             _ => charged_at,
         };
-        with_algorithm!(self, state, |algorithm, own| algorithm.refund(
-            own,
+        with_algorithm!(self, state, |algorithm, typed_state| algorithm.refund(
+            typed_state,
             at,
             cost,
             charged_at,
@@ -125,15 +136,22 @@ impl Limit {
         let out = out.units();
         old.settle(state, at, out);
         match (self.kind(), old.kind(), &mut *state) {
-            (Kind::Bucket(new), Kind::Bucket(old), State::Bucket(own)) => new.carry_over(old, own, at, out),
-            (Kind::Queue(new), Kind::Queue(old), State::Queue(own)) => new.carry_over(old, own, at, out),
-            (Kind::Window(new), Kind::Window(old), State::Window(own)) => new.carry_over(&old, own, at),
+            (Kind::Bucket(new), Kind::Bucket(old), State::Bucket(typed_state)) => {
+                new.carry_over(old, typed_state, at, out)
+            }
+            (Kind::Shaper(new), Kind::Shaper(old), State::Queue(typed_state)) => {
+                new.carry_over(old, typed_state, at, out)
+            }
+            (Kind::Window(new), Kind::Window(old), State::Window(typed_state)) => {
+                new.carry_over(&old, typed_state, at)
+            }
             // Entries have their own timestamps, so they are valid under any period.
             (Kind::Log(_), Kind::Log(_), State::Log(_)) => {}
-            (Kind::Counter(new), Kind::Counter(old), State::Counter(_)) if new.period == old.period => {}
+            (Kind::SlidingCounter(new), Kind::SlidingCounter(old), State::Counter(_))
+                if new.period == old.period => {}
             (_, _, state) => {
-                let (units, at) =
-                    with_algorithm!(old, &*state, |algorithm, own| algorithm.in_use(own, at, out));
+                let (units, at) = with_algorithm!(old, &*state, |algorithm, typed_state| algorithm
+                    .usage_and_timestamp(typed_state, at, out));
                 *state = self.state_with_usage(units, at, out);
             }
         }

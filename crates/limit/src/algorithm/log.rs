@@ -107,8 +107,9 @@ impl AlgorithmOps for Log {
             allowed: grant.allowed,
             granted: grant.units,
             remaining,
-            retry_after: grant
-                .retry(self.n, || RetryAfter::In(self.until_fits(state, at, used, wanted.least, (0, out)))),
+            retry_after: grant.retry_after_if_denied(self.n, || {
+                RetryAfter::In(self.until_fits(state, at, used, wanted.least, (0, out)))
+            }),
             reset_after: out
                 .last_expiry()
                 .or(last_entry)
@@ -152,7 +153,7 @@ impl AlgorithmOps for Log {
         }
     }
 
-    fn in_use(&self, state: &LogState, at: Stamp, out: u64) -> (u64, Stamp) {
+    fn usage_and_timestamp(&self, state: &LogState, at: Stamp, out: u64) -> (u64, Stamp) {
         let at = Self::now(state, at);
         (u64::try_from(self.used(state, at) + u128::from(out)).unwrap_or(u64::MAX), at)
     }

@@ -58,7 +58,7 @@ trait AlgorithmOps {
     }
     fn fresh_at(&self, state: &Self::State) -> Stamp;
     /// The usage including outstanding tokens, rounded up, and its effective timestamp. Used to switch algorithms.
-    fn in_use(&self, state: &Self::State, at: Stamp, out: u64) -> (u64, Stamp);
+    fn usage_and_timestamp(&self, state: &Self::State, at: Stamp, out: u64) -> (u64, Stamp);
     /// A state with this usage, including outstanding tokens. It is clipped if the algorithm cannot exceed its limit.
     fn state_with_usage(&self, units: u64, at: Stamp, out: u64) -> Self::State;
 
@@ -110,7 +110,7 @@ impl TokenRange {
 
 impl Grant {
     /// Calls `wait` only if the minimum is denied now and could fit later.
-    fn retry(self, cap: u64, wait: impl FnOnce() -> RetryAfter) -> Option<RetryAfter> {
+    fn retry_after_if_denied(self, cap: u64, wait: impl FnOnce() -> RetryAfter) -> Option<RetryAfter> {
         if self.allowed {
             None
         } else if self.least > cap {
@@ -124,21 +124,21 @@ impl Grant {
 /// A limit's algorithm with its parameters.
 enum Kind<'l> {
     Bucket(Bucket),
-    Queue(Queue),
+    Shaper(Queue),
     Window(Windows<'l>),
     Log(Log),
-    Counter(Counter),
+    SlidingCounter(Counter),
 }
 
 /// Runs `$body` with the algorithm of `$limit` and its own kind of state out of `$state`.
 macro_rules! with_algorithm {
-    ($limit:expr, $state:expr, |$algorithm:ident, $own:ident| $body:expr) => {
+    ($limit:expr, $state:expr, |$algorithm:ident, $typed_state:ident| $body:expr) => {
         match ($limit.kind(), $state) {
-            (Kind::Bucket($algorithm), State::Bucket($own)) => $body,
-            (Kind::Queue($algorithm), State::Queue($own)) => $body,
-            (Kind::Window($algorithm), State::Window($own)) => $body,
-            (Kind::Log($algorithm), State::Log($own)) => $body,
-            (Kind::Counter($algorithm), State::Counter($own)) => $body,
+            (Kind::Bucket($algorithm), State::Bucket($typed_state)) => $body,
+            (Kind::Shaper($algorithm), State::Queue($typed_state)) => $body,
+            (Kind::Window($algorithm), State::Window($typed_state)) => $body,
+            (Kind::Log($algorithm), State::Log($typed_state)) => $body,
+            (Kind::SlidingCounter($algorithm), State::Counter($typed_state)) => $body,
             _ => {
                 unreachable!("a state belongs to its limit: whoever changes the limit carries the state over")
             }
@@ -156,7 +156,7 @@ impl Limit {
             Algorithm::TokenBucket { burst } | Algorithm::LeakyBucket { burst } => {
                 Kind::Bucket(Bucket { rate, burst: self.region_part(*burst) })
             }
-            Algorithm::Shaper { queue } => Kind::Queue(Queue { rate, queue: *queue }),
+            Algorithm::Shaper { queue } => Kind::Shaper(Queue { rate, queue: *queue }),
             Algorithm::FixedWindow(window) => Kind::Window(Windows {
                 window,
                 period,
@@ -164,7 +164,7 @@ impl Limit {
                 billing_day: self.billing_day(),
             }),
             Algorithm::SlidingLog => Kind::Log(Log { n, period: self.period() }),
-            Algorithm::SlidingCounter => Kind::Counter(Counter { n, period }),
+            Algorithm::SlidingCounter => Kind::SlidingCounter(Counter { n, period }),
         }
     }
 
@@ -179,10 +179,10 @@ impl Limit {
     pub fn cap(&self) -> u64 {
         match self.kind() {
             Kind::Bucket(bucket) => bucket.cap(),
-            Kind::Queue(queue) => queue.cap(),
+            Kind::Shaper(queue) => queue.cap(),
             Kind::Window(windows) => windows.cap(),
             Kind::Log(log) => log.cap(),
-            Kind::Counter(counter) => counter.cap(),
+            Kind::SlidingCounter(counter) => counter.cap(),
         }
     }
 
@@ -197,12 +197,16 @@ impl Limit {
 
     /// Takes `cost` units that [`Limit::decide`] said fit at `at`.
     pub fn charge(&self, state: &mut State, at: Stamp, cost: u64) {
-        with_algorithm!(self, state, |algorithm, own| algorithm.charge(own, at, cost));
+        with_algorithm!(self, state, |algorithm, typed_state| algorithm.charge(typed_state, at, cost));
     }
 
     /// Decides and, when allowed, takes. A refusal and a peek change nothing.
     pub fn acquire(&self, state: &mut State, at: Stamp, ask: TokenRequest) -> Decision {
-        with_algorithm!(self, state, |algorithm, own| algorithm.acquire(own, at, TokenRange::of(ask)))
+        with_algorithm!(self, state, |algorithm, typed_state| algorithm.acquire(
+            typed_state,
+            at,
+            TokenRange::of(ask)
+        ))
     }
 
     /// Gives back units that were charged at `charged_at` and not spent; returns how many whole units came back.
@@ -227,16 +231,16 @@ impl Limit {
     /// The time from which `state` equals an unused one, and may be evicted. Saturates at the largest timestamp.
     #[must_use]
     pub fn fresh_at(&self, state: &State) -> Stamp {
-        with_algorithm!(self, state, |algorithm, own| algorithm.fresh_at(own))
+        with_algorithm!(self, state, |algorithm, typed_state| algorithm.fresh_at(typed_state))
     }
 
     fn state_with_usage(&self, units: u64, at: Stamp, out: u64) -> State {
         match self.kind() {
             Kind::Bucket(bucket) => State::Bucket(bucket.state_with_usage(units, at, out)),
-            Kind::Queue(queue) => State::Queue(queue.state_with_usage(units, at, out)),
+            Kind::Shaper(queue) => State::Queue(queue.state_with_usage(units, at, out)),
             Kind::Window(windows) => State::Window(windows.state_with_usage(units, at, out)),
             Kind::Log(log) => State::Log(log.state_with_usage(units, at, out)),
-            Kind::Counter(counter) => State::Counter(counter.state_with_usage(units, at, out)),
+            Kind::SlidingCounter(counter) => State::Counter(counter.state_with_usage(units, at, out)),
         }
     }
 }

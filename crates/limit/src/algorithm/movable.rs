@@ -12,7 +12,7 @@ use super::Kind;
 use super::parts::Rate;
 use crate::{Limit, Operation, State};
 
-/// A unit of which at most one part in this many has refilled is still worth a transfer.
+/// A used token is still worth a transfer if at most 1/`WASTE_DIVISOR` of it has refilled.
 const WASTE_DIVISOR: u128 = 8;
 
 /// The usage that a counter had when a transfer began, without leased tokens, less what has refilled or been credited.
@@ -26,7 +26,7 @@ pub struct TransferableUsage {
 impl TransferableUsage {
     /// A bucket's movable usage that is left at `at`.
     pub(super) fn left(&self, rate: Rate, at: Stamp) -> u128 {
-        rate.drained(self.amount, at.since(self.since))
+        rate.left_after_draining(self.amount, at.since(self.since))
     }
 
     /// Removes up to `parts` of a bucket's movable usage, and returns how many.
@@ -38,6 +38,8 @@ impl TransferableUsage {
 }
 
 /// The operation and the cost that credit `parts` to a counter that refills `n` of them a nanosecond.
+///
+/// A cost is whole tokens. `TransferOut` credits it less the refill of the given time, which cancels the rounding.
 pub(super) fn credit_operation(n: u64, parts_per_unit: u128, parts: u128) -> (Operation, u64) {
     let cost = parts.div_ceil(parts_per_unit);
     let refilled = (cost * parts_per_unit - parts).div_ceil(u128::from(n.max(1)));
@@ -50,11 +52,14 @@ impl Limit {
     #[must_use]
     pub fn movable(&self, state: &State, at: Stamp, out: u64) -> TransferableUsage {
         let amount = match (self.kind(), state) {
-            (Kind::Bucket(bucket), State::Bucket(own)) => {
-                bucket.rate.drained(own.used, at.since(own.at)).saturating_sub(bucket.rate.parts(out))
-            }
-            (Kind::Window(_), State::Window(own)) if self.is_same_window(own.start, at.max(own.start)) => {
-                u128::from(own.count.saturating_sub(out))
+            (Kind::Bucket(bucket), State::Bucket(typed_state)) => bucket
+                .rate
+                .left_after_draining(typed_state.used, at.since(typed_state.at))
+                .saturating_sub(bucket.rate.parts(out)),
+            (Kind::Window(_), State::Window(typed_state))
+                if self.is_same_window(typed_state.start, at.max(typed_state.start)) =>
+            {
+                u128::from(typed_state.count.saturating_sub(out))
             }
             _ => 0,
         };
@@ -100,7 +105,7 @@ impl Limit {
     pub fn earned_in(&self, time: Nanos) -> u64 {
         match self.kind() {
             Kind::Bucket(bucket) => bucket.rate.units_floor(bucket.rate.drain(time)),
-            Kind::Queue(_) | Kind::Window(_) | Kind::Log(_) | Kind::Counter(_) => 0,
+            Kind::Shaper(_) | Kind::Window(_) | Kind::Log(_) | Kind::SlidingCounter(_) => 0,
         }
     }
 
@@ -109,7 +114,7 @@ impl Limit {
         match self.kind() {
             Kind::Bucket(bucket) => (movable.left(bucket.rate, at), bucket.rate.parts(1)),
             Kind::Window(_) if self.is_same_window(movable.since, at) => (movable.amount, 1),
-            Kind::Queue(_) | Kind::Window(_) | Kind::Log(_) | Kind::Counter(_) => (0, 1),
+            Kind::Shaper(_) | Kind::Window(_) | Kind::Log(_) | Kind::SlidingCounter(_) => (0, 1),
         }
     }
 }

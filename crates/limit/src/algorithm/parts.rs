@@ -12,13 +12,12 @@ use crate::Outstanding;
 pub(super) struct Rate {
     pub(super) n: u64,
     pub(super) period: u64,
-    /// Scales the speed, and not the size of a part.
+    /// The speed as a percentage, which differs from 100 only for a region's share. The size of a part stays the same.
     pub(super) refill: RefillRate,
 }
 
 impl Rate {
-    /// The configured rate, without scaling.
-    pub(super) const fn unscaled(self) -> Self {
+    pub(super) const fn at_configured_speed(self) -> Self {
         Self { refill: RefillRate::NORMAL, ..self }
     }
 
@@ -28,7 +27,7 @@ impl Rate {
     }
 
     /// What is left of `parts` after draining `over` some time.
-    pub(super) fn drained(self, parts: u128, over: Nanos) -> u128 {
+    pub(super) fn left_after_draining(self, parts: u128, over: Nanos) -> u128 {
         parts.saturating_sub(self.drain(over))
     }
 
@@ -39,6 +38,7 @@ impl Rate {
             let percent = u128::from(self.refill.percent());
             whole = (whole / 100).saturating_mul(percent).saturating_add(whole % 100 * percent / 100);
         }
+        // The planted bug loses an eighth of the refill.
         if planted::is(Bug::RefillDropped) { whole - whole / 8 } else { whole }
     }
 
@@ -64,7 +64,7 @@ impl Rate {
             if self.parts(units) <= target {
                 break;
             }
-            parts = self.drained(parts, due.at.since(now)).max(self.parts(units));
+            parts = self.left_after_draining(parts, due.at.since(now)).max(self.parts(units));
             now = now.max(due.at);
             units = units.saturating_sub(due.units);
             parts = parts.min(capacity.max(self.parts(units)));

@@ -27,8 +27,8 @@ impl Limit {
             // A usage query, which returns the usage in `remaining`.
             Operation::Inspect => {
                 let peek = allowed(0, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
-                let (used, _) =
-                    with_algorithm!(self, &*state, |algorithm, own| algorithm.in_use(own, at, out.units()));
+                let (used, _) = with_algorithm!(self, &*state, |algorithm, typed_state| algorithm
+                    .usage_and_timestamp(typed_state, at, out.units()));
                 return Decision {
                     remaining: used.saturating_sub(out.units()),
                     next_unit_after: Nanos::ZERO,
@@ -44,8 +44,8 @@ impl Limit {
             }
             Operation::CheckWithin(wait_max) => return self.check_within(wait_max, state, at, ask, out),
             Operation::Refund => {
-                with_algorithm!(self, &mut *state, |algorithm, own| algorithm.credit(
-                    own,
+                with_algorithm!(self, &mut *state, |algorithm, typed_state| algorithm.credit(
+                    typed_state,
                     at,
                     cost,
                     out.units()
@@ -57,8 +57,8 @@ impl Limit {
             Operation::TransferIn { keep } => return self.transfer_in(keep, state, at, ask, out),
             Operation::TransferOut(refilled) => {
                 let charged_at = at.before(refilled);
-                with_algorithm!(self, &mut *state, |algorithm, own| algorithm.refund(
-                    own,
+                with_algorithm!(self, &mut *state, |algorithm, typed_state| algorithm.refund(
+                    typed_state,
                     at,
                     cost,
                     charged_at,
@@ -83,7 +83,11 @@ impl Limit {
         if cost > 0 && (before.allowed || operation.is_unconditional()) {
             // `settle` advances the state to `at`.
             self.settle(state, at, out.units());
-            with_algorithm!(self, &mut *state, |algorithm, own| algorithm.charge_into_debt(own, at, cost));
+            with_algorithm!(self, &mut *state, |algorithm, typed_state| algorithm.charge_into_debt(
+                typed_state,
+                at,
+                cost
+            ));
         }
         if before.allowed {
             allowed(cost, before.wait, self.decide_with_leases(state, at, TokenRequest::PEEK, out))
@@ -101,7 +105,7 @@ impl Limit {
         out: Outstanding<'_>,
     ) -> Decision {
         let decision = self.decide_with_leases(state, at, ask, out);
-        if matches!(self.kind(), Kind::Queue(_)) {
+        if matches!(self.kind(), Kind::Shaper(_)) {
             let unchanged = self.decide_with_leases(state, at, TokenRequest::PEEK, out);
             // The next free slot departs when the queue has drained.
             if let Some(excess @ 1..) = unchanged.reset_after.0.checked_sub(wait_max.0) {
@@ -138,7 +142,9 @@ impl Limit {
     }
 
     fn is_in_debt(&self, state: &State, at: Stamp, out: Outstanding<'_>) -> bool {
-        with_algorithm!(self, state, |algorithm, own| algorithm.in_use(own, at, out.units()).0
+        with_algorithm!(self, state, |algorithm, typed_state| algorithm
+            .usage_and_timestamp(typed_state, at, out.units())
+            .0
             > algorithm.cap())
     }
 }

@@ -21,7 +21,10 @@ pub(super) struct Queue {
 impl Queue {
     /// Parts until the next free slot, and the timestamp that they count from.
     fn ahead(self, state: &QueueState, at: Stamp, out: u64) -> (u128, Stamp) {
-        (self.rate.drained(state.ahead, at.since(state.at)).max(self.rate.parts(out)), at.max(state.at))
+        (
+            self.rate.left_after_draining(state.ahead, at.since(state.at)).max(self.rate.parts(out)),
+            at.max(state.at),
+        )
     }
 
     /// Units whose departure is still to come: the slots ahead, less the one in which the last of them departs. That is
@@ -75,8 +78,9 @@ impl AlgorithmOps for Queue {
             allowed: grant.allowed,
             granted: grant.units,
             remaining,
-            retry_after: grant
-                .retry(self.queue, || RetryAfter::In(self.until_fits(ahead, wanted.least, at, out))),
+            retry_after: grant.retry_after_if_denied(self.queue, || {
+                RetryAfter::In(self.until_fits(ahead, wanted.least, at, out))
+            }),
             reset_after: self.until(0, ahead_after, at, out),
             next_unit_after: match remaining {
                 0 => self.until_fits(ahead_after, 1, at, out),
@@ -97,7 +101,7 @@ impl AlgorithmOps for Queue {
         0
     }
 
-    fn in_use(&self, state: &QueueState, at: Stamp, out: u64) -> (u64, Stamp) {
+    fn usage_and_timestamp(&self, state: &QueueState, at: Stamp, out: u64) -> (u64, Stamp) {
         let (ahead, at) = self.ahead(state, at, out);
         (self.rate.units_ceil(ahead), at)
     }

@@ -68,7 +68,7 @@ impl Surplus {
         self.used = usage.map(|usage| usage.left(self.rate, at));
         // A retry with the same timestamp repeats the grant of its original.
         if admitted > 0 && at > self.admitted_at {
-            // The surplus can be younger than the entry.
+            // The surplus may have advanced past `at`, so subtract the refill since then.
             self.exact_used +=
                 self.rate.parts(admitted).saturating_sub(self.exact_bucket_refill(self.at.since(at)));
             self.admitted_at = at;
@@ -92,8 +92,8 @@ impl Surplus {
         self.used.is_some_and(|used| used.min(self.amount) > self.rate.parts(1) / CREDIT_MIN_DIVISOR)
     }
 
-    /// The units that transfers must add so that it pays for `usage` and has `reserve` units left. `None` if it could not
-    /// keep the rest of a transfer.
+    /// The units that transfers must add so that the surplus offsets `usage` and has `reserve` units left. `None` if the
+    /// share's usage is unknown, or the exact bucket may be full, which would drain what they add.
     #[must_use]
     pub fn shortfall(&self, usage: &TransferableUsage, reserve: u64, at: Stamp) -> Option<u64> {
         let wanted = usage.left(self.rate, at) + self.rate.parts(reserve);
@@ -101,8 +101,9 @@ impl Surplus {
         (is_busy && self.used.is_some()).then(|| self.rate.units_ceil(wanted.saturating_sub(self.amount)))
     }
 
-    /// As [`Limit::take_movable`], for `charged` units that other shares took over at `since` or later. It keeps those
-    /// that `movable` does not cover, and adds what it holds to the credit.
+    /// Ends a transfer in which other shares took over `charged` units, at `since` or later. Returns the operation and cost
+    /// that credit this share. `movable` is the usage that the transfer may still credit. Units beyond it join the
+    /// surplus, which then offsets as much of the share's other usage as it can.
     pub fn take(
         &mut self,
         movable: &mut TransferableUsage,
@@ -124,6 +125,7 @@ impl Surplus {
         let elapsed = at.since(self.at);
         let (refill, exact_bucket_refill) = (self.rate.drain(elapsed), self.exact_bucket_refill(elapsed));
         let wasted = self.used.map_or(0, |used| refill.saturating_sub(used));
+        // A full exact bucket discards its refill, so the surplus loses as much. The planted bug skips that loss.
         let lost = if planted::is(Bug::SurplusKept) {
             0
         } else {
@@ -140,6 +142,6 @@ impl Surplus {
 
     /// What an exact bucket refills in this time.
     fn exact_bucket_refill(&self, time: Nanos) -> u128 {
-        self.rate.unscaled().drain(time).saturating_mul(self.regions.into())
+        self.rate.at_configured_speed().drain(time).saturating_mul(self.regions.into())
     }
 }

@@ -6,7 +6,6 @@ use crate::{Algorithm, Decision, Limit, RetryAfter, State, TokenRequest, Window}
 
 const SECOND: u64 = 1_000_000_000;
 
-/// 5 a minute by each algorithm.
 fn five_a_minute(algorithm: Algorithm) -> Limit {
     Limit::new(algorithm, 5, Nanos::from_secs(60)).unwrap()
 }

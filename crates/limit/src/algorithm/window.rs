@@ -23,7 +23,7 @@ pub(super) struct Windows<'l> {
 pub(super) struct Bounds {
     pub(super) start: Stamp,
     /// The time until the next window. Never zero.
-    pub(super) left: Nanos,
+    pub(super) until_end: Nanos,
 }
 
 impl Windows<'_> {
@@ -31,7 +31,7 @@ impl Windows<'_> {
         match self.window {
             Window::Epoch => {
                 let elapsed = at.0 % self.period;
-                Bounds { start: Stamp(at.0 - elapsed), left: Nanos(self.period - elapsed) }
+                Bounds { start: Stamp(at.0 - elapsed), until_end: Nanos(self.period - elapsed) }
             }
             Window::Calendar { unit, zone } => match self.billing_day {
                 Some(day) => calendar::billing_month(day, zone.tz(), at),
@@ -49,16 +49,16 @@ impl Windows<'_> {
 
     /// The time until the first window in which `cost` (at most n) fits, given the tokens outstanding at its start.
     fn until_fits(&self, at: Stamp, bounds: Bounds, cost: u64, out: Outstanding<'_>) -> Nanos {
-        let mut next = at.after(bounds.left);
+        let mut next = at.after(bounds.until_end);
         if out.units_at(next) <= self.n - cost {
-            return bounds.left;
+            return bounds.until_end;
         }
         let expiries = out.due().iter().map(|lease| lease.at);
-        for expiry in expiries.filter(|&expiry| expiry >= at.after(bounds.left)) {
+        for expiry in expiries.filter(|&expiry| expiry >= at.after(bounds.until_end)) {
             if expiry < next {
                 continue;
             }
-            next = expiry.after(self.bounds(expiry).left);
+            next = expiry.after(self.bounds(expiry).until_end);
             if out.units_at(next) <= self.n - cost {
                 break;
             }
@@ -68,9 +68,9 @@ impl Windows<'_> {
 
     /// The time until a window without usage or outstanding tokens.
     fn until_fresh(&self, at: Stamp, bounds: Bounds, out: Outstanding<'_>) -> Nanos {
-        match out.last_expiry().filter(|&last| last >= at.after(bounds.left)) {
-            Some(last) => last.after(self.bounds(last).left).since(at),
-            None => bounds.left,
+        match out.last_expiry().filter(|&last| last >= at.after(bounds.until_end)) {
+            Some(last) => last.after(self.bounds(last).until_end).since(at),
+            None => bounds.until_end,
         }
     }
 
@@ -94,8 +94,9 @@ impl Windows<'_> {
             allowed: grant.allowed,
             granted: grant.units,
             remaining,
-            retry_after: grant
-                .retry(self.n, || RetryAfter::In(self.until_fits(at, bounds, wanted.least, out))),
+            retry_after: grant.retry_after_if_denied(self.n, || {
+                RetryAfter::In(self.until_fits(at, bounds, wanted.least, out))
+            }),
             reset_after: match used == 0 && grant.units == 0 {
                 true => Nanos::ZERO,
                 false => self.until_fresh(at, bounds, out),
@@ -112,7 +113,7 @@ impl Windows<'_> {
             return;
         }
         let start = self.bounds(at.max(state.start)).start;
-        let overlaps = old.bounds(state.start).left > start.since(state.start);
+        let overlaps = old.bounds(state.start).until_end > start.since(state.start);
         *state = WindowState { start, count: if overlaps { state.count } else { 0 } };
     }
 }
@@ -154,13 +155,13 @@ impl AlgorithmOps for Windows<'_> {
         credit
     }
 
-    fn in_use(&self, state: &WindowState, at: Stamp, out: u64) -> (u64, Stamp) {
+    fn usage_and_timestamp(&self, state: &WindowState, at: Stamp, out: u64) -> (u64, Stamp) {
         (self.used(state, at, out).0, at.max(state.start))
     }
 
     /// The rest of the window.
     fn lease_lifetime_max(&self, at: Stamp) -> Option<Nanos> {
-        Some(Nanos(self.bounds(at).left.0 - 1))
+        Some(Nanos(self.bounds(at).until_end.0 - 1))
     }
 
     fn advance(&self, state: &mut WindowState, at: Stamp, out: u64) {
@@ -178,7 +179,7 @@ impl AlgorithmOps for Windows<'_> {
     fn fresh_at(&self, state: &WindowState) -> Stamp {
         match state.count {
             0 => Stamp::ZERO,
-            _ => state.start.after(self.bounds(state.start).left),
+            _ => state.start.after(self.bounds(state.start).until_end),
         }
     }
 }

@@ -9,7 +9,7 @@ limits:
   - { name: first, limit: 10/min }
   - { name: second, limit: 10/min }
   - { name: shadow, limit: 10/min, shadow: true }
-  - { name: strict, limit: 10/min, on_unavailable: deny }
+  - { name: fails_closed, limit: 10/min, on_unavailable: deny }
 ";
 
 fn allowed(remaining: u64) -> Outcome {
@@ -108,7 +108,11 @@ fn a_request_that_lacks_its_identity_is_never_admitted() {
 #[test]
 fn an_unavailable_limit_blocks_only_if_it_fails_closed() {
     let undecided = RetryAfter::In(RETRY_UNDECIDED);
-    check(&[("strict", Outcome::Unavailable), ("first", refused(0, SOON))], Some(undecided), Some("strict"));
+    check(
+        &[("fails_closed", Outcome::Unavailable), ("first", refused(0, SOON))],
+        Some(undecided),
+        Some("fails_closed"),
+    );
     check(&[("first", Outcome::Unavailable)], None, None);
 }
 

@@ -60,6 +60,7 @@ fn limits_that_need_one_owner_are_not_divided() {
 #[test]
 fn a_transfer_takes_no_more_than_the_counter_can_spare() {
     let limit = share(&window(99), 0);
+    // The share has 23 of 33 tokens left. It takes over up to `units` of usage, but leaves `keep` tokens available.
     for (keep, units, expected) in [(0, 50, 23), (20, 50, 3), (23, 50, 0), (0, 4, 4)] {
         let mut state = used(&limit, 10);
         let decision = limit.perform(
@@ -83,6 +84,7 @@ fn only_usage_that_stayed_throughout_a_transfer_is_credited() {
     let mut movable = limit.movable(&state, AT, 0);
     let later = AT.after(Nanos::from_secs(5));
     limit.charge(&mut state, later, 20);
+    // `TransferOut` credits whole units less the refill of the given time: 8, less half a unit for 1 s.
     let (operation, units) = limit.take_movable(&mut movable, later, 10);
     assert_eq!(
         (operation, units),
@@ -97,7 +99,8 @@ fn only_usage_that_stayed_throughout_a_transfer_is_credited() {
 #[test]
 fn leased_tokens_and_usage_of_a_past_window_do_not_move() {
     let limit = share(&window(99), 0);
-    let movable = limit.movable(&used(&limit, 30), AT, 12);
+    let leased = 12;
+    let movable = limit.movable(&used(&limit, 30), AT, leased);
     assert_eq!(limit.movable_units(&movable, AT), 18);
     assert_eq!(limit.movable_units(&movable, AT.after(Nanos::from_secs(60))), 0);
 }

@@ -6,10 +6,10 @@ use ipnet::IpNet;
 use regex::bytes::RegexBuilder;
 
 use super::error::{Report, quoted};
-use super::fields::{Fields, all, list, text};
+use super::fields::{Fields, collect_all_or_none, expect_list, expect_text};
 use super::pattern::{Matcher, Pattern};
 use super::route::{Route, Wildcard, parameter};
-use super::rule::Context;
+use super::rule::FileContext;
 use super::warnings;
 use super::yaml::{Node, Value};
 use crate::address::{canonical_network, parse_network};
@@ -23,12 +23,12 @@ const REGEX_BYTES_MAX: usize = 32 << 10;
 
 const COMPARISONS: [&str; 7] = ["exact", "prefix", "one_of", "cidr", "route", "regex", "not"];
 
-pub(super) struct Reader<'a> {
+pub(super) struct ComparisonReader<'a> {
     pub(super) attribute: &'a str,
-    pub(super) context: &'a Context<'a>,
+    pub(super) context: &'a FileContext<'a>,
 }
 
-impl Reader<'_> {
+impl ComparisonReader<'_> {
     pub(super) fn read(&self, node: &Node, path: &str, report: &mut Report<'_>) -> Option<Matcher> {
         match &node.value {
             Value::Scalar(_) => self.read_text(node, path, report),
@@ -49,9 +49,9 @@ impl Reader<'_> {
 
     /// A literal, a prefix, a wildcard or a route, by where its stars and braces are.
     fn read_text(&self, node: &Node, path: &str, report: &mut Report<'_>) -> Option<Matcher> {
-        let given = text(node, path, "a text or text*", report)?;
+        let given = expect_text(node, path, "a text or text*", report)?;
         let steps = self.context.normalizers.steps(self.attribute);
-        if let Some((reason, fix)) = warnings::of_literal(self.attribute, given, steps) {
+        if let Some((reason, fix)) = warnings::suspect_literal(self.attribute, given, steps) {
             report.warn(node.at, path, format!("{} probably never matches: {reason}", quoted(given)), fix);
         }
         let prefix = given.strip_suffix('*');
@@ -61,7 +61,7 @@ impl Reader<'_> {
         }
         // In other attributes, such as a framework's route template, braces are literal.
         let parameters =
-            steps.path && given.split('/').any(|segment| parameter(segment.as_bytes()).is_some());
+            steps.as_url_path && given.split('/').any(|segment| parameter(segment.as_bytes()).is_some());
         Some(match prefix {
             _ if is_path(given) && (inner_star || parameters) => Matcher::Route(Route::new(given)),
             _ if inner_star => Matcher::Wildcard(Wildcard::new(given)),
@@ -84,7 +84,7 @@ impl Reader<'_> {
         let (node, path) = (fields.get(name)?, &fields.path(name));
         let pattern = match name {
             "exact" => read_exact(node, path, report)?,
-            "prefix" => Pattern::Prefix(text(node, path, "a text", report)?.as_bytes().into()),
+            "prefix" => Pattern::Prefix(expect_text(node, path, "a text", report)?.as_bytes().into()),
             "one_of" => Pattern::OneOf(each(node, path, report, read_exact)?),
             "cidr" if matches!(node.value, Value::Scalar(_)) => {
                 Pattern::Cidr(vec![read_network(node, path, report)?])
@@ -101,7 +101,7 @@ impl Reader<'_> {
     }
 
     fn read_regex(&self, node: &Node, path: &str, report: &mut Report<'_>) -> Option<Matcher> {
-        let given = text(node, path, "a regular expression such as '^/users/[0-9]+$'", report)?;
+        let given = expect_text(node, path, "a regular expression such as '^/users/[0-9]+$'", report)?;
         let mut compiled = self.context.regexes.borrow_mut();
         if let Some(regex) = compiled.get(given) {
             return Some(Matcher::Regex(Arc::clone(regex)));
@@ -130,15 +130,15 @@ fn is_path(text: &str) -> bool {
 }
 
 fn read_exact(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Pattern> {
-    Some(Pattern::Exact(text(node, path, "a text", report)?.as_bytes().into()))
+    Some(Pattern::Exact(expect_text(node, path, "a text", report)?.as_bytes().into()))
 }
 
 fn read_route(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Matcher> {
-    let given = text(node, path, "a route such as '/users/{id}/posts'", report)?;
+    let given = expect_text(node, path, "a route such as '/users/{id}/posts'", report)?;
     let stray_brace = given
         .split('/')
         .any(|segment| segment.contains(['{', '}']) && parameter(segment.as_bytes()).is_none());
-    if !is_path(given) || stray_brace || warnings::with_braces(given) != given {
+    if !is_path(given) || stray_brace || warnings::with_braced_parameters(given) != given {
         let fix =
             "write a path without a query, each parameter a whole segment in braces: '/users/{id}/posts'";
         report.add(node.at, path, format!("{} is not a route", quoted(given)), fix);
@@ -154,11 +154,11 @@ fn each<T>(
     read: impl Fn(&Node, &str, &mut Report<'_>) -> Option<T>,
 ) -> Option<Vec<T>> {
     let items = alternatives(node, path, report)?.iter().enumerate();
-    all(items.map(|(index, item)| read(item, &format!("{path}[{index}]"), report)))
+    collect_all_or_none(items.map(|(index, item)| read(item, &format!("{path}[{index}]"), report)))
 }
 
 fn alternatives<'n>(node: &'n Node, path: &str, report: &mut Report<'_>) -> Option<&'n [Node]> {
-    let items = list(node, path, ALTERNATIVES_MAX, "[a, b]", report)?;
+    let items = expect_list(node, path, ALTERNATIVES_MAX, "[a, b]", report)?;
     if items.is_empty() {
         report.add(
             node.at,
@@ -172,7 +172,7 @@ fn alternatives<'n>(node: &'n Node, path: &str, report: &mut Report<'_>) -> Opti
 }
 
 fn read_network(node: &Node, path: &str, report: &mut Report<'_>) -> Option<IpNet> {
-    let given = text(node, path, "a network such as 10.0.0.0/8", report)?;
+    let given = expect_text(node, path, "a network such as 10.0.0.0/8", report)?;
     let Some(network) = parse_network(given) else {
         let fix = "write an address and a length, such as 10.0.0.0/8 or 2001:db8::/32";
         report.add(node.at, path, format!("{} is not a network", quoted(given)), fix);

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::comparison::Reader;
+use super::comparison::ComparisonReader;
 use super::error::Report;
-use super::fields::{Fields, all, join, map, one_or_many};
+use super::fields::{Fields, collect_all_or_none, expect_map, field_path, one_or_many};
 use super::pattern::Matcher;
-use super::rule::Context;
+use super::rule::FileContext;
 use super::yaml::{Entry, Node, Value};
 use super::{Condition, Predicate};
 
@@ -27,14 +27,18 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
-    pub(super) fn read(rule: &Fields<'_>, context: &Context<'_>, report: &mut Report<'_>) -> Option<Self> {
+    pub(super) fn read(
+        rule: &Fields<'_>,
+        context: &FileContext<'_>,
+        report: &mut Report<'_>,
+    ) -> Option<Self> {
         let mut conditions = Self { exemptions: context.exemptions.clone(), ..Self::default() };
         let unless = read_unless(rule, context, report);
         if let Some(node) = rule.get("when") {
             let fix = "write attribute: value, such as { path: /login }; leave it out to match all";
             let path = rule.path("when");
-            let entries = map(node, &path, fix, report)?;
-            all(entries.iter().map(|entry| conditions.add(entry, &path, context, report)))?;
+            let entries = expect_map(node, &path, fix, report)?;
+            collect_all_or_none(entries.iter().map(|entry| conditions.add(entry, &path, context, report)))?;
         }
         conditions.exemptions.extend(unless?);
         Some(conditions)
@@ -44,7 +48,7 @@ impl Conditions {
         &mut self,
         entry: &Entry,
         path: &str,
-        context: &Context<'_>,
+        context: &FileContext<'_>,
         report: &mut Report<'_>,
     ) -> Option<()> {
         if let Value::Map(inner) = &entry.node.value
@@ -68,7 +72,7 @@ impl Conditions {
 /// The `unless` of a rule or a file: one map of conditions, or a list of such maps.
 pub(super) fn read_unless(
     owner: &Fields<'_>,
-    context: &Context<'_>,
+    context: &FileContext<'_>,
     report: &mut Report<'_>,
 ) -> Option<Vec<Exemption>> {
     let Some(node) = owner.get_level_4_field("unless", report) else { return Some(Vec::new()) };
@@ -84,12 +88,13 @@ pub(super) fn read_unless(
         return None;
     }
     let fix = "write attribute: value, such as { path: /health }";
-    all(items.iter().map(|item| {
-        let entries = map(item, &path, fix, report)?;
+    collect_all_or_none(items.iter().map(|item| {
+        let entries = expect_map(item, &path, fix, report)?;
         if entries.is_empty() {
             report.add(item.at, &path, "an empty map would exempt every request", fix);
         }
-        all(entries.iter().map(|entry| predicate(entry, &entry.node, &path, context, report))).map(Arc::from)
+        collect_all_or_none(entries.iter().map(|entry| predicate(entry, &entry.node, &path, context, report)))
+            .map(Arc::from)
     }))
 }
 
@@ -97,13 +102,13 @@ fn predicate(
     entry: &Entry,
     value: &Node,
     path: &str,
-    context: &Context<'_>,
+    context: &FileContext<'_>,
     report: &mut Report<'_>,
 ) -> Option<Predicate> {
-    let path = join(path, &entry.key);
+    let path = field_path(path, &entry.key);
     let known = context.declared_attributes.check(&entry.key, entry.at, &path, report);
-    let mut matcher = Reader { attribute: &entry.key, context }.read(value, &path, report)?;
-    if let Some(steps) = context.normalizers.listed_steps(&entry.key) {
+    let mut matcher = ComparisonReader { attribute: &entry.key, context }.read(value, &path, report)?;
+    if let Some(steps) = context.normalizers.configured_steps(&entry.key) {
         matcher.normalize(steps);
     }
     known.then(|| Predicate {

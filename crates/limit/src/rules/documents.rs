@@ -51,10 +51,11 @@ pub fn join_documents<'t>(documents: impl IntoIterator<Item = &'t str>) -> Strin
     file
 }
 
-/// The first error that a cluster at this feature level refuses any of these valid texts with, each after its name.
+/// The first syntax that is too new for this feature level, as an error. `texts` are valid files, as (name, text).
 #[must_use]
 pub fn unsupported_at(feature_level: u32, texts: &[(Arc<str>, Arc<str>)]) -> Option<RuleError> {
     let secret = KeySecret::new([0; 16]);
+    // No syntax needs a higher level than this one, so from there on nothing has to be parsed.
     let mut texts = texts.iter().filter(|_| feature_level < LARGE_DOMAINS_LEVEL);
     texts.find_map(|(name, text)| parse(name, text, &secret).ok()?.unsupported_at(feature_level).cloned())
 }
@@ -73,8 +74,8 @@ pub fn parse_all(file: &str, text: &str, secret: &KeySecret) -> Result<Vec<Domai
                 options
                     .warnings
                     .iter_mut()
-                    .chain(&mut options.level_4_syntax)
-                    .chain(&mut options.level_10_syntax)
+                    .chain(&mut options.error_below_level_4)
+                    .chain(&mut options.error_below_level_10)
                     .for_each(shift);
                 domains.push((file.to_owned(), domain));
             }

@@ -61,13 +61,19 @@ pub(super) struct Report<'f> {
     file: &'f str,
     errors: Vec<RuleError>,
     pub(super) warnings: Vec<RuleError>,
-    pub(super) level_4_syntax: Option<RuleError>,
-    pub(super) level_10_syntax: Option<RuleError>,
+    pub(super) error_below_level_4: Option<RuleError>,
+    pub(super) error_below_level_10: Option<RuleError>,
 }
 
 impl<'f> Report<'f> {
     pub(super) fn new(file: &'f str) -> Self {
-        Self { file, errors: Vec::new(), warnings: Vec::new(), level_4_syntax: None, level_10_syntax: None }
+        Self {
+            file,
+            errors: Vec::new(),
+            warnings: Vec::new(),
+            error_below_level_4: None,
+            error_below_level_10: None,
+        }
     }
 
     /// Notes a mistake. Past [`ERRORS_MAX`] it is dropped; [`Report::into_errors`] says so.
@@ -92,14 +98,14 @@ impl<'f> Report<'f> {
 
     /// Notes syntax that programs below feature level 4 cannot read. Every extension of the language must call this.
     pub(super) fn needs_level_4(&mut self, at: Position, field: &str, what: &str) {
-        if self.level_4_syntax.is_none() {
-            self.level_4_syntax = Some(self.level_error(4, at, field, what));
+        if self.error_below_level_4.is_none() {
+            self.error_below_level_4 = Some(self.level_error(4, at, field, what));
         }
     }
 
     pub(super) fn needs_level_10(&mut self, at: Position, field: &str, what: &str) {
-        if self.level_10_syntax.is_none() {
-            self.level_10_syntax = Some(self.level_error(10, at, field, what));
+        if self.error_below_level_10.is_none() {
+            self.error_below_level_10 = Some(self.level_error(10, at, field, what));
         }
     }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::OnUnavailable;
 use super::error::Report;
-use super::fields::{Fields, count};
-use super::limit_fields::{is_blocked, is_unlimited, read_share};
+use super::fields::{Fields, expect_whole_number};
+use super::limit_fields::{is_blocked, is_unlimited, read_fraction_ppm};
 use crate::{Limit, Share};
 
 /// The default `local_share` under `on_unavailable: local`, in parts per million.
@@ -45,7 +45,7 @@ impl FallbackSettings {
         report: &mut Report<'_>,
     ) -> Option<Self> {
         let max_overshoot_ppm = match rule.get("max_overshoot") {
-            Some(node) => read_share(node, &rule.path("max_overshoot"), report),
+            Some(node) => read_fraction_ppm(node, &rule.path("max_overshoot"), report),
             None => Some(0),
         };
         // If `on_unavailable` is invalid, skip the checks that depend on it.
@@ -73,7 +73,7 @@ fn read_local_share(rule: &Fields<'_>, is_local: Option<bool>, report: &mut Repo
         return is_local.map(|is_local| if is_local { LOCAL_SHARE_PPM_DEFAULT } else { 0 });
     };
     let path = rule.path("local_share");
-    let ppm = read_share(node, &path, report)?;
+    let ppm = read_fraction_ppm(node, &path, report)?;
     let (message, fix) = match (is_local, ppm) {
         (Some(false), _) => {
             ("local_share without on_unavailable: local", "leave it out, or write on_unavailable: local")
@@ -91,7 +91,7 @@ fn read_local_share(rule: &Fields<'_>, is_local: Option<bool>, report: &mut Repo
 fn read_edges(rule: &Fields<'_>, used: Option<bool>, report: &mut Report<'_>) -> Option<u16> {
     let Some(node) = rule.get("edges") else { return Some(EDGES_DEFAULT) };
     let path = rule.path("edges");
-    let edges = count(node, &path, report)?;
+    let edges = expect_whole_number(node, &path, report)?;
     if used == Some(false) {
         let fix = "leave it out, or write on_unavailable: local or a max_overshoot";
         report.add(node.at, &path, "edges is set, but there is no reserve to divide", fix);

@@ -116,12 +116,12 @@ impl<'n> Fields<'n> {
 
     /// The full path of a field.
     pub(super) fn path(&self, name: &str) -> String {
-        join(&self.path, name)
+        field_path(&self.path, name)
     }
 }
 
 /// `path.name`, with names that aren't plain words in brackets and quotes, where they are cut if need be.
-pub(super) fn join(path: &str, name: &str) -> String {
+pub(super) fn field_path(path: &str, name: &str) -> String {
     let plain = name.len() <= QUOTE_LEN_MAX
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
     match (plain && !name.is_empty(), path.is_empty()) {
@@ -132,7 +132,7 @@ pub(super) fn join(path: &str, name: &str) -> String {
 }
 
 /// `node` as text; `example` shows what belongs there.
-pub(super) fn text<'n>(
+pub(super) fn expect_text<'n>(
     node: &'n Node,
     path: &str,
     example: &str,
@@ -158,7 +158,7 @@ pub(super) fn text<'n>(
 }
 
 /// `node` as a list of at most `len_max` items; `example` shows one.
-pub(super) fn list<'n>(
+pub(super) fn expect_list<'n>(
     node: &'n Node,
     path: &str,
     len_max: usize,
@@ -182,7 +182,12 @@ pub(super) fn list<'n>(
 }
 
 /// `node` as a map with any keys.
-pub(super) fn map<'n>(node: &'n Node, path: &str, fix: &str, report: &mut Report<'_>) -> Option<&'n [Entry]> {
+pub(super) fn expect_map<'n>(
+    node: &'n Node,
+    path: &str,
+    fix: &str,
+    report: &mut Report<'_>,
+) -> Option<&'n [Entry]> {
     match &node.value {
         Value::Map(entries) => Some(entries),
         Value::Invalid => None,
@@ -199,14 +204,14 @@ pub(super) fn one_or_many(node: &Node) -> &[Node] {
 }
 
 /// All items or none. It does not stop at the first failure, so every item reports its mistakes.
-pub(super) fn all<T>(items: impl Iterator<Item = Option<T>>) -> Option<Vec<T>> {
+pub(super) fn collect_all_or_none<T>(items: impl Iterator<Item = Option<T>>) -> Option<Vec<T>> {
     let items: Vec<Option<T>> = items.collect();
     items.into_iter().collect()
 }
 
 /// `node` as a whole number.
-pub(super) fn count(node: &Node, path: &str, report: &mut Report<'_>) -> Option<u64> {
-    let given = text(node, path, "a whole number", report)?;
+pub(super) fn expect_whole_number(node: &Node, path: &str, report: &mut Report<'_>) -> Option<u64> {
+    let given = expect_text(node, path, "a whole number", report)?;
     let count = parse_count(given).or_else(|error| {
         report.needs_level_4(node.at, path, "this spelling of a number");
         spelling::count(given).ok_or(error)
@@ -215,7 +220,7 @@ pub(super) fn count(node: &Node, path: &str, report: &mut Report<'_>) -> Option<
 }
 
 /// `node` as one of `choices`, in any case and with any separator between words.
-pub(super) fn choice<T: Copy>(
+pub(super) fn expect_one_of<T: Copy>(
     node: &Node,
     path: &str,
     choices: &[(&str, T)],
@@ -223,7 +228,7 @@ pub(super) fn choice<T: Copy>(
 ) -> Option<T> {
     let words = || choices.iter().map(|(word, _)| *word);
     let listed = words().collect::<Vec<_>>().join(", ");
-    let given = text(node, path, &format!("one of {listed}"), report)?;
+    let given = expect_text(node, path, &format!("one of {listed}"), report)?;
     let folded = normalize_keyword(given);
     let Some((word, value)) = choices.iter().find(|(word, _)| normalize_keyword(word) == folded) else {
         let fix = format!("{}use one of {listed}", did_you_mean(given, words()));
@@ -247,8 +252,8 @@ pub(super) fn normalize_keyword(word: &str) -> String {
 }
 
 /// A name that follows `[A-Za-z][A-Za-z0-9_.-]{0,63}`.
-pub(super) fn name<'n>(node: &'n Node, path: &str, report: &mut Report<'_>) -> Option<&'n str> {
-    let name = text(node, path, "a name such as login", report)?;
+pub(super) fn expect_rule_name<'n>(node: &'n Node, path: &str, report: &mut Report<'_>) -> Option<&'n str> {
+    let name = expect_text(node, path, "a name such as login", report)?;
     let body = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     let good = name.starts_with(|first: char| first.is_ascii_alphabetic())
         && name.len() <= 64
@@ -262,7 +267,7 @@ pub(super) fn name<'n>(node: &'n Node, path: &str, report: &mut Report<'_>) -> O
 
 /// A domain's name: see [`is_domain_name`].
 pub(super) fn domain_name<'n>(node: &'n Node, path: &str, report: &mut Report<'_>) -> Option<&'n str> {
-    let name = text(node, path, "a name such as api", report)?;
+    let name = expect_text(node, path, "a name such as api", report)?;
     let good = is_domain_name(name);
     if !good {
         let fix = "a domain is a letter or digit, then up to 127 letters, digits, _ . : / or -";

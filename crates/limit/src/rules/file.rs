@@ -9,13 +9,13 @@ use leasehold_model::TenantId;
 use super::conditions::read_unless;
 use super::error::{Position, Report, quoted};
 use super::escrow::FallbackSettings;
-use super::fields::{Fields, choice, domain_name, is_attribute_name, list, text};
+use super::fields::{Fields, domain_name, expect_list, expect_one_of, expect_text, is_attribute_name};
 use super::index::Index;
 use super::normalize::Normalizers;
 use super::options::Lookup;
 use super::overrides::{self, ExactOverrides, OverrideTable, RuleWithOverrides};
 use super::ratelimit::{self, is_ratelimit};
-use super::rule::{Context, DeclaredAttributes, FAILURE_MODES, FailureMode, ParsedRule};
+use super::rule::{DeclaredAttributes, FAILURE_MODES, FailureMode, FileContext, ParsedRule};
 use super::yaml::{self, Document, Node, Value};
 use super::{Domain, DomainOptions, Rule, RuleError, RuleOptions, shard_with};
 use crate::{DomainSecret, KeySecret};
@@ -67,8 +67,8 @@ fn parse_by(
     match domain {
         Some(mut domain) if report.is_empty() => {
             domain.options.warnings = report.warnings;
-            domain.options.level_4_syntax = report.level_4_syntax;
-            domain.options.level_10_syntax = report.level_10_syntax;
+            domain.options.error_below_level_4 = report.error_below_level_4;
+            domain.options.error_below_level_10 = report.error_below_level_10;
             Ok(domain)
         }
         Some(_) | None => Err(report.into_errors()),
@@ -116,8 +116,9 @@ fn read_native(
     let domain = domain.and_then(|node| domain_name(node, "domain", report));
     let context = read_context(&root, report);
     let limits = root.require("limits", "write limits: a list of rules", report);
-    let limits = limits
-        .and_then(|node| list(node, "limits", DOMAIN_RULES_MAX, "- { name: login, limit: 5/min }", report));
+    let limits = limits.and_then(|node| {
+        expect_list(node, "limits", DOMAIN_RULES_MAX, "- { name: login, limit: 5/min }", report)
+    });
     let limits = limits.unwrap_or_default();
     let names = read_names(limits, report);
     // A domain with an invalid name is refused anyway; its rules are still checked.
@@ -144,19 +145,25 @@ fn read_native(
         .collect();
     let lookup = lookup(&rules, root.position("limits"), report);
     let FailureMode { declared: on_unavailable, best_effort } = context.failure_mode;
-    let sent_limit_options = RuleOptions { best_effort, ..RuleOptions::default() };
-    let options =
-        DomainOptions { lookup, normalizers, sent_limit_options, on_unavailable, ..DomainOptions::default() };
+    let envoy_override_options = RuleOptions { best_effort, ..RuleOptions::default() };
+    let options = DomainOptions {
+        lookup,
+        normalizers,
+        envoy_override_options,
+        on_unavailable,
+        ..DomainOptions::default()
+    };
     Some(Domain { name, secret, rules, source: source.into(), options })
 }
 
-fn read_context<'n>(root: &Fields<'n>, report: &mut Report<'_>) -> Context<'n> {
+fn read_context<'n>(root: &Fields<'n>, report: &mut Report<'_>) -> FileContext<'n> {
     let declared = DeclaredAttributes(root.get("attributes").and_then(|node| read_attributes(node, report)));
     let normalizers =
         root.get_level_4_field("normalize", report).map(|node| Normalizers::read(node, &declared, report));
     let failure_mode = root.get_level_4_field("on_unavailable", report);
-    let failure_mode = failure_mode.and_then(|node| choice(node, "on_unavailable", &FAILURE_MODES, report));
-    let mut context = Context {
+    let failure_mode =
+        failure_mode.and_then(|node| expect_one_of(node, "on_unavailable", &FAILURE_MODES, report));
+    let mut context = FileContext {
         declared_attributes: declared,
         normalizers: normalizers.unwrap_or_default(),
         failure_mode: failure_mode.unwrap_or_default(),
@@ -250,11 +257,13 @@ fn read_names<'n>(limits: &'n [Node], report: &mut Report<'_>) -> Vec<&'n str> {
 
 /// The declared attributes. `None` when the list itself is wrong, so that not every use of one is reported too.
 fn read_attributes<'n>(node: &'n Node, report: &mut Report<'_>) -> Option<Vec<&'n str>> {
-    let items = list(node, "attributes", ATTRIBUTES_MAX, "[ip, path]", report)?;
+    let items = expect_list(node, "attributes", ATTRIBUTES_MAX, "[ip, path]", report)?;
     let mut names = Vec::with_capacity(items.len());
     for (index, item) in items.iter().enumerate() {
         let path = format!("attributes[{index}]");
-        let Some(name) = text(item, &path, "an attribute's name, such as ip", report) else { continue };
+        let Some(name) = expect_text(item, &path, "an attribute's name, such as ip", report) else {
+            continue;
+        };
         if !is_attribute_name(name) {
             let fix = "an attribute's name has 1 to 128 bytes and no blanks";
             report.add(item.at, &path, format!("{} is not an attribute name", quoted(name)), fix);

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use siphasher::sip::SipHasher13;
 
-use super::normalize::{Values, values_named};
-use super::packed::{Packed, to_u32, to_usize_range};
-use super::pattern::{Matcher, network, supernet};
+use super::normalize::{NormalizedAttributes, values_named};
+use super::packed::{PackedRules, to_u32, to_usize_range};
+use super::pattern::{Matcher, supernet, value_as_network};
 use super::route::segments;
-use super::table::{Table, mix};
+use super::table::{PrehashedMap, combine_hashes};
 use super::{Matched, Pattern, Rule};
 use crate::check::Attribute;
 
@@ -41,16 +41,16 @@ enum Shape {
 }
 
 /// One alternative of a condition: its shape, and the hash of the part it fixes.
-type Term = (Shape, u64);
+type Alternative = (Shape, u64);
 
 /// An attribute, and the alternatives of the condition on it.
-type Terms<'r> = (&'r str, Vec<Term>);
+type AttributeAlternatives<'r> = (&'r str, Vec<Alternative>);
 
 #[derive(Debug)]
 pub(super) struct Index {
     groups: Vec<Group>,
     /// Compact copies of the rules, against which candidates are tested.
-    packed: Packed,
+    packed: PackedRules,
     /// The most candidates for a descriptor that repeats no attribute.
     pub(super) candidates_max: usize,
 }
@@ -59,7 +59,7 @@ pub(super) struct Index {
 struct Group {
     parts: Vec<(Box<str>, Shape)>,
     /// Ranges of `positions`, by the hash of all parts. The hashes of leading parts have empty ranges.
-    buckets: Table<u64, Range<u32>>,
+    buckets: PrehashedMap<u64, Range<u32>>,
     positions: Vec<u32>,
 }
 
@@ -69,19 +69,19 @@ type Buckets = BTreeMap<u64, Vec<u32>>;
 impl Index {
     pub(super) fn new(rules: &[Arc<Rule>]) -> Self {
         let conditions: Vec<_> = rules.iter().map(|rule| indexable(rule)).collect();
-        let mut distinct: BTreeMap<&str, BTreeSet<Term>> = BTreeMap::new();
-        for (attribute, terms) in conditions.iter().flatten() {
-            distinct.entry(attribute).or_default().extend(terms);
+        let mut distinct: BTreeMap<&str, BTreeSet<Alternative>> = BTreeMap::new();
+        for (attribute, alternatives) in conditions.iter().flatten() {
+            distinct.entry(attribute).or_default().extend(alternatives);
         }
         let mut groups: BTreeMap<Vec<(&str, Shape)>, Buckets> = BTreeMap::new();
         for (position, mut conditions) in (0..).zip(conditions) {
             conditions.sort_by_key(|(attribute, _)| (Reverse(distinct[attribute].len()), *attribute));
-            for terms in combinations(&conditions) {
-                let parts = terms.iter().map(|(attribute, (shape, _))| (*attribute, *shape)).collect();
+            for alternatives in combinations(&conditions) {
+                let parts = alternatives.iter().map(|(attribute, (shape, _))| (*attribute, *shape)).collect();
                 let group = groups.entry(parts).or_default();
                 let mut hash = 0;
-                for (_, (_, part)) in terms {
-                    hash = mix(hash, part);
+                for (_, (_, part)) in alternatives {
+                    hash = combine_hashes(hash, part);
                     group.entry(hash).or_default();
                 }
                 group.entry(hash).or_default().push(position);
@@ -90,7 +90,7 @@ impl Index {
         let longest = |group: &Buckets| group.values().map(Vec::len).max().unwrap_or(0);
         let candidates_max = groups.values().map(longest).sum::<usize>().min(rules.len());
         let groups = groups.into_iter().map(|(parts, buckets)| Group::new(&parts, buckets)).collect();
-        Self { groups, packed: Packed::new(rules), candidates_max }
+        Self { groups, packed: PackedRules::new(rules), candidates_max }
     }
 
     /// The number of rules that it was built from.
@@ -99,7 +99,7 @@ impl Index {
     }
 
     /// Those of `rules` that match, in order. There must be [`Self::len`] of them.
-    pub(super) fn matching(&self, rules: &[Arc<Rule>], values: Values<'_>) -> Vec<Matched> {
+    pub(super) fn matching(&self, rules: &[Arc<Rule>], values: NormalizedAttributes<'_>) -> Vec<Matched> {
         let mut candidates = Vec::new();
         for group in &self.groups {
             group.collect(0, 0, values.all_spellings, &mut candidates);
@@ -114,7 +114,7 @@ impl Index {
 impl Group {
     fn new(parts: &[(&str, Shape)], buckets: Buckets) -> Self {
         let parts = parts.iter().map(|&(attribute, shape)| (attribute.into(), shape)).collect();
-        let mut group = Self { parts, buckets: Table::default(), positions: Vec::new() };
+        let mut group = Self { parts, buckets: PrehashedMap::default(), positions: Vec::new() };
         for (hash, bucket) in buckets {
             let start = to_u32(group.positions.len());
             group.positions.extend(bucket);
@@ -131,7 +131,9 @@ impl Group {
             return;
         };
         let mut followed = (None, Vec::new());
-        for next in values_named(attributes, name).filter_map(|value| Some(mix(hash, shape.digest(value)?))) {
+        for next in values_named(attributes, name)
+            .filter_map(|value| Some(combine_hashes(hash, shape.digest(value)?)))
+        {
             // Each entry is followed once, so repeated attributes cannot multiply the work. The first needs no list.
             if self.buckets.contains_key(&next) && followed.0 != Some(next) && !followed.1.contains(&next) {
                 followed.1.extend(followed.0.replace(next));
@@ -153,66 +155,70 @@ impl Shape {
                 .zip(segments(value))
                 .filter(|(bit, _)| (positions >> bit) & 1 == 1)
                 .for_each(|(_, segment)| segment.hash(&mut hasher)),
-            Self::Network(length) => supernet(network(value)?, length)?.hash(&mut hasher),
+            Self::Network(length) => supernet(value_as_network(value)?, length)?.hash(&mut hasher),
         }
         Some(hasher.finish())
     }
 
-    fn terms(self, example: &[u8]) -> Option<Vec<Term>> {
+    fn alternatives(self, example: &[u8]) -> Option<Vec<Alternative>> {
         Some(vec![(self, self.digest(example)?)])
     }
 }
 
 /// What a rule is filed under: each combination of its conditions' alternatives.
-fn combinations<'r>(conditions: &[Terms<'r>]) -> BTreeSet<Vec<(&'r str, Term)>> {
+fn combinations<'r>(conditions: &[AttributeAlternatives<'r>]) -> BTreeSet<Vec<(&'r str, Alternative)>> {
     let mut combined = BTreeSet::from([Vec::new()]);
-    for (attribute, terms) in conditions.iter().take(CONDITIONS_MAX) {
-        if combined.len() * terms.len() > COMBINATIONS_MAX.max(combined.len()).max(terms.len()) {
+    for (attribute, alternatives) in conditions.iter().take(CONDITIONS_MAX) {
+        if combined.len() * alternatives.len() > COMBINATIONS_MAX.max(combined.len()).max(alternatives.len())
+        {
             continue;
         }
         let longer = combined
             .iter()
-            .flat_map(|parts| terms.iter().map(|term| [&parts[..], &[(*attribute, *term)]].concat()));
+            .flat_map(|parts| alternatives.iter().map(|one| [&parts[..], &[(*attribute, *one)]].concat()));
         combined = longer.collect();
     }
     combined
 }
 
-fn indexable(rule: &Rule) -> Vec<Terms<'_>> {
+fn indexable(rule: &Rule) -> Vec<AttributeAlternatives<'_>> {
     let plain = rule.when.iter().map(|condition| (&*condition.attribute, of_pattern(&condition.pattern)));
     let others = rule.predicates().iter().map(|one| (one.attribute(), of_matcher(&one.matcher)));
-    plain.chain(others).filter_map(|(attribute, terms)| Some((attribute, terms?))).collect()
+    plain.chain(others).filter_map(|(attribute, alternatives)| Some((attribute, alternatives?))).collect()
 }
 
-fn of_pattern(pattern: &Pattern) -> Option<Vec<Term>> {
+fn of_pattern(pattern: &Pattern) -> Option<Vec<Alternative>> {
     match pattern {
-        Pattern::Exact(text) => Shape::Whole.terms(text),
+        Pattern::Exact(text) => Shape::Whole.alternatives(text),
         // Directories have few different depths but many different lengths, so segments make fewer groups.
         Pattern::Prefix(text) if text.ends_with(b"/") => {
             let complete = (0..u64::BITS).zip(segments(text).skip(1));
-            Shape::Segments(complete.map(|(bit, _)| 1 << bit).sum()).terms(text)
+            Shape::Segments(complete.map(|(bit, _)| 1 << bit).sum()).alternatives(text)
         }
-        Pattern::Prefix(text) => Shape::Prefix(text.len()).terms(text),
+        Pattern::Prefix(text) => Shape::Prefix(text.len()).alternatives(text),
         Pattern::OneOf(patterns) => of_each(patterns, of_pattern),
         Pattern::Cidr(networks) => of_each(networks, |one: &IpNet| {
-            Shape::Network(one.prefix_len()).terms(one.to_string().as_bytes())
+            Shape::Network(one.prefix_len()).alternatives(one.to_string().as_bytes())
         }),
     }
 }
 
-fn of_matcher(matcher: &Matcher) -> Option<Vec<Term>> {
+fn of_matcher(matcher: &Matcher) -> Option<Vec<Alternative>> {
     match matcher {
         Matcher::Plain(pattern) => of_pattern(pattern),
-        Matcher::Route(route) => Shape::Segments(route.literal_positions()).terms(&route.example()),
+        Matcher::Route(route) => Shape::Segments(route.literal_segment_mask()).alternatives(&route.example()),
         Matcher::Wildcard(wildcard) => match (wildcard.parts().next()?, wildcard.parts().next_back()?) {
-            (first, last) if first.len() >= last.len() => Shape::Prefix(first.len()).terms(first),
-            (_, last) => Shape::Suffix(last.len()).terms(last),
+            (first, last) if first.len() >= last.len() => Shape::Prefix(first.len()).alternatives(first),
+            (_, last) => Shape::Suffix(last.len()).alternatives(last),
         },
         Matcher::Regex(_) => None,
         Matcher::AnyOf(matchers) => of_each(matchers, of_matcher),
     }
 }
 
-fn of_each<T>(alternatives: &[T], terms: impl Fn(&T) -> Option<Vec<Term>>) -> Option<Vec<Term>> {
-    Some(alternatives.iter().map(terms).collect::<Option<Vec<_>>>()?.concat())
+fn of_each<T>(
+    items: &[T],
+    alternatives: impl Fn(&T) -> Option<Vec<Alternative>>,
+) -> Option<Vec<Alternative>> {
+    Some(items.iter().map(alternatives).collect::<Option<Vec<_>>>()?.concat())
 }

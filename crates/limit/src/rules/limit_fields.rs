@@ -6,8 +6,8 @@
 use leasehold_model::Nanos;
 
 use super::error::{Report, quoted};
-use super::fields::{Fields, choice, count, normalize_keyword, text};
-use super::quota_fields::reject_with_concurrency;
+use super::fields::{Fields, expect_one_of, expect_text, expect_whole_number, normalize_keyword};
+use super::quota_fields::reject_rate_fields;
 use super::rate::{self, Period, Rate};
 use super::yaml::Node;
 use crate::{Algorithm, Limit, LimitError, Window, Zone};
@@ -68,7 +68,7 @@ pub(super) fn is_blocked(limit: &Limit) -> bool {
 }
 
 /// The limit that `node` stands for if it says `unlimited` or `blocked`.
-pub(super) fn read_keyword(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Limit> {
+pub(super) fn read_unlimited_or_blocked(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Limit> {
     let word = normalize_keyword(node.text()?);
     let limit = match word.as_str() {
         "unlimited" => unlimited(),
@@ -148,7 +148,7 @@ impl LimitFields {
         if let Some(ttl) = self.slot_ttl {
             let field = if set.get("concurrency").is_some() { "concurrency" } else { "limit" };
             let others = ["limit", "burst", "queue", "block_for", "billing_day"];
-            reject_with_concurrency(set, others.into_iter().filter(|other| *other != field), report);
+            reject_rate_fields(set, others.into_iter().filter(|other| *other != field), report);
             return Some(Self { rate: read_slots(set, field, ttl, report)?, ..limit_fields });
         }
         if let Some(node) = set.get("concurrency") {
@@ -347,7 +347,7 @@ fn unless_invalid<T>(field: Option<Option<T>>) -> Option<Option<T>> {
 }
 
 fn read_count(node: &Node, from: &Fields<'_>, field: &str, report: &mut Report<'_>) -> Option<u64> {
-    count(node, &from.path(field), report)
+    expect_whole_number(node, &from.path(field), report)
 }
 
 /// Reads `block_for` and `billing_day`.
@@ -362,7 +362,7 @@ fn read_timing(from: &Fields<'_>, report: &mut Report<'_>) -> Option<(Option<Nan
 }
 
 pub(super) fn read_duration(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Nanos> {
-    let given = text(node, path, "a duration such as 15m", report)?;
+    let given = expect_text(node, path, "a duration such as 15m", report)?;
     let length = rate::spelling::duration(given);
     if length.is_none() {
         let fix = "write a number above 0 with its unit, such as 90s, 15m or 1h30m";
@@ -373,10 +373,10 @@ pub(super) fn read_duration(node: &Node, path: &str, report: &mut Report<'_>) ->
 
 fn read_slots(from: &Fields<'_>, field: &str, ttl: Nanos, report: &mut Report<'_>) -> Option<Amount> {
     let (node, path) = (from.get(field)?, from.path(field));
-    if let Some(limit) = read_keyword(node, &path, report) {
+    if let Some(limit) = read_unlimited_or_blocked(node, &path, report) {
         return Some(Amount::Keyword(limit));
     }
-    let n = count(node, &path, report)?;
+    let n = expect_whole_number(node, &path, report)?;
     if !(1..=SLIDING_LOG_MAX).contains(&n) {
         let fix = format!("write 1 to {SLIDING_LOG_MAX}, unlimited or blocked");
         report.add(node.at, &path, format!("{n} is not a number of requests in flight"), fix);
@@ -393,15 +393,15 @@ fn read_kind(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Kind> {
         report.add(node.at, path, "there are two sliding window algorithms", fix);
         return None;
     }
-    choice(node, path, &KINDS, report)
+    expect_one_of(node, path, &KINDS, report)
 }
 
 fn read_rate(from: &Fields<'_>, report: &mut Report<'_>) -> Option<Amount> {
     let (node, path) = (from.get("limit")?, from.path("limit"));
-    if let Some(limit) = read_keyword(node, &path, report) {
+    if let Some(limit) = read_unlimited_or_blocked(node, &path, report) {
         return Some(Amount::Keyword(limit));
     }
-    let given = text(node, &path, "tokens per period, such as 5/min", report)?;
+    let given = expect_text(node, &path, "tokens per period, such as 5/min", report)?;
     let rate = rate::parse_plain(given).or_else(|_| {
         report.needs_level_4(node.at, &path, "this spelling of a rate");
         rate::parse(given)
@@ -413,7 +413,7 @@ fn read_rate(from: &Fields<'_>, report: &mut Report<'_>) -> Option<Amount> {
 
 fn read_zone(from: &Fields<'_>, report: &mut Report<'_>) -> Option<Zone> {
     let (node, path) = (from.get("zone")?, from.path("zone"));
-    let given = text(node, &path, "an IANA name such as Europe/Berlin", report)?;
+    let given = expect_text(node, &path, "an IANA name such as Europe/Berlin", report)?;
     let zone = Zone::new(given).ok();
     if zone.is_none() {
         let fix = "use an IANA name such as UTC or Europe/Berlin";
@@ -423,9 +423,9 @@ fn read_zone(from: &Fields<'_>, report: &mut Report<'_>) -> Option<Zone> {
 }
 
 /// A share such as 0.05 in parts per million, exactly.
-pub(super) fn read_share(node: &Node, path: &str, report: &mut Report<'_>) -> Option<u32> {
-    let given = text(node, path, "a share such as 0.05", report)?;
-    let share = parse_share(given);
+pub(super) fn read_fraction_ppm(node: &Node, path: &str, report: &mut Report<'_>) -> Option<u32> {
+    let given = expect_text(node, path, "a share such as 0.05", report)?;
+    let share = parse_fraction_ppm(given);
     if share.is_none() {
         let fix = "write a number from 0 to 1 with at most six decimals, such as 0.05 for five percent";
         report.add(node.at, path, format!("{} is not a share", quoted(given)), fix);
@@ -433,9 +433,9 @@ pub(super) fn read_share(node: &Node, path: &str, report: &mut Report<'_>) -> Op
     share
 }
 
-const PPM: u32 = 1_000_000;
+const WHOLE_PPM: u32 = 1_000_000;
 
-fn parse_share(text: &str) -> Option<u32> {
+fn parse_fraction_ppm(text: &str) -> Option<u32> {
     let (whole, decimals) = text.split_once('.').unwrap_or((text, "0"));
     let digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     if !digits(whole) || !digits(decimals) {
@@ -447,7 +447,7 @@ fn parse_share(text: &str) -> Option<u32> {
     }
     let whole: u32 = whole.parse().ok()?;
     let fraction: u32 = format!("{decimals:0<6}").parse().ok()?;
-    whole.checked_mul(PPM)?.checked_add(fraction).filter(|ppm| *ppm <= PPM)
+    whole.checked_mul(WHOLE_PPM)?.checked_add(fraction).filter(|ppm| *ppm <= WHOLE_PPM)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Whether one rule applies to a descriptor, and with which counter and limit.
 //!
-//! A request's [`Values`] are its attributes in `normal` form, the other `readings` that servers may give an ambiguous
-//! path, and `all_spellings` together.
+//! [`NormalizedAttributes`] has each attribute's `normal` form, and the `readings` of an ambiguous path: the other ways in
+//! which servers may interpret it. `all_spellings` is both of those plus the values as sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use leasehold_model::Key;
 
 use super::conditions::Exemption;
 use super::limit_fields::is_unlimited;
-use super::normalize::{Values, values_named};
+use super::normalize::{NormalizedAttributes, values_named};
 use super::overrides::OverrideTable;
 use super::pattern::Comparison;
 use super::{Absent, Condition, Dimension, Escrow, Matched, Override, PER_MAX, Predicate, Rule};
@@ -70,7 +70,10 @@ impl Rule {
         })
     }
 
-    pub(super) fn test<'r>(rule: &'r Arc<Self>, values: Values<'_>) -> Result<Matched, Mismatch<'r>> {
+    pub(super) fn test<'r>(
+        rule: &'r Arc<Self>,
+        values: NormalizedAttributes<'_>,
+    ) -> Result<Matched, Mismatch<'r>> {
         let view =
             RuleView { conditions: rule.conditions(), keys: &rule.keys, common: SharedFields::of(rule) };
         view.test(rule, values).map_err(|miss| match miss {
@@ -141,7 +144,11 @@ impl<'r> SharedFields<'r> {
 
 impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> {
     /// The match of `rule`, of which this is a view.
-    pub(super) fn test(&self, rule: &Arc<Rule>, values: Values<'_>) -> Result<Matched, Miss<'r>> {
+    pub(super) fn test(
+        &self,
+        rule: &Arc<Rule>,
+        values: NormalizedAttributes<'_>,
+    ) -> Result<Matched, Miss<'r>> {
         self.check_conditions(values)?;
         let SharedFields { per, limit, escrow, overrides, written, .. } = self.common;
         let mut parts = [None; PER_MAX];
@@ -167,7 +174,7 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
         Ok(Matched { rule: rule.clone(), limit: limit.clone(), escrow: escrow.clone(), key })
     }
 
-    fn check_conditions(&self, values: Values<'_>) -> Result<(), Miss<'r>> {
+    fn check_conditions(&self, values: NormalizedAttributes<'_>) -> Result<(), Miss<'r>> {
         let fails = |(attribute, comparison): (&str, Comparison<'_>)| {
             !values_named(values.all_spellings, attribute).any(|value| comparison.matches(value))
         };
@@ -180,7 +187,7 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
     }
 
     /// What a name in `per` stands for: a part that a condition captures, or else the first attribute of that name.
-    fn value<'a>(&self, values: Values<'a>, name: &str) -> Option<&'a [u8]> {
+    fn value<'a>(&self, values: NormalizedAttributes<'a>, name: &str) -> Option<&'a [u8]> {
         let captured = self.conditions.clone().find_map(|(attribute, comparison)| {
             comparison.capture(
                 values_named(values.readings, attribute).chain(values_named(values.all_spellings, attribute)),

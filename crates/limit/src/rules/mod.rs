@@ -2,9 +2,8 @@
 //!
 //! A domain's rules are one YAML file, validated as a whole; a book holds all domains and is swapped as a whole.
 //! Reading goes text → `yaml` (a tree with positions) → `file`, `rule`, `limit_fields`, `conditions`, `overrides` or
-//! `ratelimit`
-//! (validation that reports every error) → [`Domain`] → [`RuleBook`]. A request goes `normalize` → `index` (finds
-//! candidate rules) → `packed` (their compact copies) → `matching`.
+//! `ratelimit` (validation that reports every error) → [`Domain`] → [`RuleBook`]. A request goes `normalize` → `index`
+//! (finds candidate rules) → `packed` (their compact copies) → `matching`.
 
 mod book;
 mod comparison;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use super::error::{Report, did_you_mean, quoted};
-use super::fields::{join, map, one_or_many, text};
+use super::fields::{expect_map, expect_text, field_path, one_or_many};
 use super::path;
-use super::pattern::network;
+use super::pattern::value_as_network;
 use super::rule::DeclaredAttributes;
 use super::yaml::Node;
 use crate::address::network_text;
@@ -25,7 +25,7 @@ const V6_PREFIX_DEFAULT: u8 = 64;
 /// What is done to the values of one attribute.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct NormalizeSteps {
-    pub(super) path: bool,
+    pub(super) as_url_path: bool,
     pub(super) lowercase: bool,
     pub(super) strip_trailing_slash: bool,
     trim: bool,
@@ -47,7 +47,7 @@ struct Normalizer {
 
 /// A descriptor's attributes, ready for matching.
 #[derive(Clone, Copy)]
-pub(super) struct Values<'a> {
+pub(super) struct NormalizedAttributes<'a> {
     /// Normalized values, then the originals of addresses, which are more precise than their networks.
     pub(super) normal: &'a [Attribute<'a>],
     /// `normal`, then the originals of the other values that changed, then `readings`.
@@ -66,9 +66,9 @@ pub(super) fn values_named<'a>(attributes: &[Attribute<'a>], name: &str) -> impl
 impl Normalizers {
     pub(super) fn read(node: &Node, declared: &DeclaredAttributes<'_>, report: &mut Report<'_>) -> Self {
         let fix = "write attribute: [steps], such as { path: [lowercase, strip_query] }";
-        let entries = map(node, "normalize", fix, report).unwrap_or_default();
+        let entries = expect_map(node, "normalize", fix, report).unwrap_or_default();
         let normalizers = entries.iter().map(|entry| {
-            let path = join("normalize", &entry.key);
+            let path = field_path("normalize", &entry.key);
             declared.check(&entry.key, entry.at, &path, report);
             let mut steps = NormalizeSteps::default_for(&entry.key);
             let items = one_or_many(&entry.node).iter();
@@ -79,25 +79,29 @@ impl Normalizers {
     }
 
     /// The steps that the file lists for an attribute.
-    pub(super) fn listed_steps(&self, name: &str) -> Option<NormalizeSteps> {
+    pub(super) fn configured_steps(&self, name: &str) -> Option<NormalizeSteps> {
         self.0.as_deref()?.iter().find(|one| *one.attribute == *name).map(|one| one.steps)
     }
 
     pub(super) fn steps(&self, name: &str) -> NormalizeSteps {
-        self.listed_steps(name).unwrap_or_else(|| NormalizeSteps::default_for(name))
+        self.configured_steps(name).unwrap_or_else(|| NormalizeSteps::default_for(name))
     }
 
     /// Calls `then` with the attributes normalized.
-    pub(super) fn with_normalized<T>(&self, sent: &[Attribute<'_>], then: impl FnOnce(Values<'_>) -> T) -> T {
+    pub(super) fn with_normalized<T>(
+        &self,
+        sent: &[Attribute<'_>],
+        then: impl FnOnce(NormalizedAttributes<'_>) -> T,
+    ) -> T {
         let (mut changed, mut spellings, mut destinations) = (Vec::new(), Vec::new(), Vec::new());
         for (index, attribute) in sent.iter().enumerate() {
             if self.0.is_none() && !attribute.value.starts_with(b"/") {
                 continue;
             }
             let steps = self.steps(attribute.name);
-            if let Some(readings) = steps.path.then(|| path::readings(attribute.value)).flatten() {
+            if let Some(readings) = steps.as_url_path.then(|| path::readings(attribute.value)).flatten() {
                 let finish = |path: &Vec<u8>| {
-                    (attribute.name, NormalizeSteps { path: false, ..steps }.apply(path).into_owned())
+                    (attribute.name, NormalizeSteps { as_url_path: false, ..steps }.apply(path).into_owned())
                 };
                 spellings.extend(readings.spellings.iter().map(finish));
                 destinations.extend(readings.destinations.iter().map(finish));
@@ -108,7 +112,12 @@ impl Normalizers {
             }
         }
         if changed.is_empty() && spellings.is_empty() {
-            return then(Values { normal: sent, all_spellings: sent, readings: &[], destinations: &[] });
+            return then(NormalizedAttributes {
+                normal: sent,
+                all_spellings: sent,
+                readings: &[],
+                destinations: &[],
+            });
         }
         let mut all = Vec::with_capacity(sent.len() + changed.len());
         all.extend_from_slice(sent);
@@ -127,7 +136,7 @@ impl Normalizers {
         let first_reading = all.len();
         all.extend(spellings.iter().chain(&destinations).map(|(name, value)| Attribute { name, value }));
         let readings = &all[first_reading..];
-        then(Values {
+        then(NormalizedAttributes {
             normal: &all[..normal],
             all_spellings: &all,
             readings,
@@ -143,16 +152,16 @@ impl Normalizers {
 
 impl NormalizeSteps {
     fn default_for(name: &str) -> Self {
-        Self { path: path::is_path_name(name), ..Self::default() }
+        Self { as_url_path: path::is_path_name(name), ..Self::default() }
     }
 
     /// Adds the step that `node` names, and returns the name.
     fn add<'n>(&mut self, node: &'n Node, path: &str, report: &mut Report<'_>) -> Option<&'n str> {
-        let word = text(node, path, "a step such as lowercase", report)?;
+        let word = expect_text(node, path, "a step such as lowercase", report)?;
         let v6_prefix = word.strip_prefix("ip/").and_then(|length| length.parse().ok());
         match (word, v6_prefix) {
-            ("path", _) => self.path = true,
-            ("raw", _) => self.path = false,
+            ("path", _) => self.as_url_path = true,
+            ("raw", _) => self.as_url_path = false,
             ("lowercase", _) => self.lowercase = true,
             ("trim", _) => self.trim = true,
             ("strip_query", _) => self.strip_query = true,
@@ -168,7 +177,7 @@ impl NormalizeSteps {
     }
 
     /// The same steps for a literal in a rule, which names one address and not its network.
-    pub(super) fn for_literal(self) -> Self {
+    pub(super) fn keeping_full_address(self) -> Self {
         Self { ip: self.ip.map(|_| 128), ..self }
     }
 
@@ -183,8 +192,11 @@ impl NormalizeSteps {
         if self.strip_query {
             value = path::split_query(value).0;
         }
-        let mut value =
-            self.path.then(|| path::normalize(value)).flatten().map_or(Cow::Borrowed(value), Cow::Owned);
+        let mut value = self
+            .as_url_path
+            .then(|| path::normalize(value))
+            .flatten()
+            .map_or(Cow::Borrowed(value), Cow::Owned);
         if self.strip_trailing_slash
             && let (whole @ [_, .., b'/'], _) = path::split_query(&value)
         {
@@ -199,7 +211,7 @@ impl NormalizeSteps {
 }
 
 fn widen(value: &[u8], v6_prefix: u8) -> Option<IpNet> {
-    match network(value)? {
+    match value_as_network(value)? {
         v4 @ IpNet::V4(_) => Some(v4),
         v6 @ IpNet::V6(_) => Some(IpNet::new(v6.addr(), v6.prefix_len().min(v6_prefix)).ok()?.trunc()),
     }

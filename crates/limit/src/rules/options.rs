@@ -22,7 +22,7 @@ pub(super) const SYNTAX_LEVEL: u32 = 4;
 pub struct RuleOptions {
     pub(super) best_effort: bool,
     pub(super) post_paid: bool,
-    /// The key's home region decides every request.
+    /// All requests of a key are decided in one region, which the key selects.
     pub(super) single_owner: bool,
     /// The limit as written. Absent unless the rule is from a native file.
     pub(super) limit_fields: Option<LimitFields>,
@@ -41,13 +41,13 @@ pub struct RuleOptions {
 pub struct DomainOptions {
     pub(super) lookup: Lookup,
     pub(super) normalizers: Normalizers,
-    /// For a limit that is sent with the request.
-    pub(super) sent_limit_options: RuleOptions,
+    /// For a limit that Envoy sends with the request.
+    pub(super) envoy_override_options: RuleOptions,
     pub(super) on_unavailable: OnUnavailable,
     pub(super) warnings: Vec<RuleError>,
     /// The first syntax in the file that needs feature level 4, as the error for a cluster below it.
-    pub(super) level_4_syntax: Option<RuleError>,
-    pub(super) level_10_syntax: Option<RuleError>,
+    pub(super) error_below_level_4: Option<RuleError>,
+    pub(super) error_below_level_10: Option<RuleError>,
 }
 
 /// How a domain finds the rules of a descriptor.
@@ -83,7 +83,8 @@ impl Rule {
         self.options.shard_with.as_deref()
     }
 
-    /// Whether it says `lease: never`, which lockouts, post-paid usage and ratelimit files only imply.
+    /// Whether every charge must commit before it is answered: under an explicit `lease: never`, or a concurrency limit.
+    /// Lockouts, post-paid usage, `caller_limit` and ratelimit files also set `Lease::Never`, but do not require this.
     #[must_use]
     pub fn is_exact(&self) -> bool {
         self.options.single_owner
@@ -147,7 +148,7 @@ impl Domain {
     /// The options of the rule that represents a limit sent with the request.
     #[must_use]
     pub fn override_options(&self) -> RuleOptions {
-        self.options.sent_limit_options.clone()
+        self.options.envoy_override_options.clone()
     }
 
     /// The domain's default failure mode, which a limit sent with the request has too.
@@ -165,8 +166,8 @@ impl Domain {
     /// The error that a cluster at this feature level refuses the text with. `None`: all of its programs read it.
     #[must_use]
     pub fn unsupported_at(&self, feature_level: u32) -> Option<&RuleError> {
-        let syntax = self.options.level_4_syntax.as_ref().filter(|_| feature_level < SYNTAX_LEVEL);
-        let syntax = syntax.or(self.options.level_10_syntax.as_ref().filter(|_| feature_level < 10));
+        let syntax = self.options.error_below_level_4.as_ref().filter(|_| feature_level < SYNTAX_LEVEL);
+        let syntax = syntax.or(self.options.error_below_level_10.as_ref().filter(|_| feature_level < 10));
         let Lookup::Tree(tree) = &self.options.lookup else { return syntax };
         syntax.or_else(|| tree.unsupported_at(feature_level))
     }

@@ -12,8 +12,8 @@ pub use self::stored::{StoredOverride, StoredOverrides};
 use self::table::{ByNetwork, OverrideLimit};
 pub(super) use self::table::{ExactOverrides, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
-use super::fields::{Fields, all, list, text};
-use super::limit_fields::read_keyword;
+use super::fields::{Fields, collect_all_or_none, expect_list, expect_text};
+use super::limit_fields::read_unlimited_or_blocked;
 use super::normalize::Normalizers;
 use super::rule::ParsedRule;
 use super::yaml::Node;
@@ -36,7 +36,7 @@ pub(super) struct RuleWithOverrides {
 /// What an override sets.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Setting {
-    /// A rate, burst or queue. It takes precedence over a caller's limit.
+    /// A rate, burst or queue. It takes precedence over a limit that the caller sends with a request.
     RateOrCapacity(Limit),
     /// Only `billing_day` or `block_for`, which also apply to a caller's limit.
     Timing(Limit),
@@ -62,8 +62,9 @@ pub(super) fn read(
     report: &mut Report<'_>,
 ) -> ExactOverrides {
     let example = "- { limit: login, values: [acme], set: { limit: 100/min } }";
-    let items =
-        node.and_then(|node| list(node, "overrides", OVERRIDES_MAX, example, report)).unwrap_or_default();
+    let items = node
+        .and_then(|node| expect_list(node, "overrides", OVERRIDES_MAX, example, report))
+        .unwrap_or_default();
     if let Some(node) = node
         && items.len() > LEVEL_3_OVERRIDES_MAX
     {
@@ -153,7 +154,8 @@ impl RuleWithOverrides {
             if normal_key == key || !exact.by_key.contains_key(&normal_key) {
                 exact.by_key.insert(normal_key, Arc::clone(shared));
             }
-            self.networks.insert(&self.keys, &normal, shared, !is_new);
+            let takes_precedence = !is_new;
+            self.networks.insert(&self.keys, &normal, shared, takes_precedence);
         }
         is_new
     }
@@ -161,7 +163,7 @@ impl RuleWithOverrides {
 
 fn read_set(fields: &Fields<'_>, rule: Option<&ParsedRule>, report: &mut Report<'_>) -> Option<Setting> {
     let (node, path) = (fields.require("set", "write set: { limit: 100/min }", report)?, fields.path("set"));
-    if let Some(limit) = read_keyword(node, &path, report) {
+    if let Some(limit) = read_unlimited_or_blocked(node, &path, report) {
         return Some(Setting::RateOrCapacity(limit));
     }
     let set = Fields::read(
@@ -174,7 +176,7 @@ fn read_set(fields: &Fields<'_>, rule: Option<&ParsedRule>, report: &mut Report<
         report.add(set.at, &path, "nothing is set", "write limit, burst or queue");
     }
     if set.get("block_for").is_some() {
-        rule?.check_owner_only("block_for", &set, report);
+        rule?.reject_conflicts_with("block_for", &set, report);
     }
     let limit = rule?.limit_fields.with_override(&set, report)?.limit(&set, report)?;
     let has_numbers =
@@ -185,7 +187,7 @@ fn read_set(fields: &Fields<'_>, rule: Option<&ParsedRule>, report: &mut Report<
 fn read_name<'n>(fields: &Fields<'n>, names: &[&str], report: &mut Report<'_>) -> Option<&'n str> {
     let node = fields.require("limit", "name the rule, such as limit: login", report)?;
     let path = fields.path("limit");
-    let name = text(node, &path, "the name of a rule", report)?;
+    let name = expect_text(node, &path, "the name of a rule", report)?;
     if names.binary_search(&name).is_err() {
         let fix =
             format!("{}write the name of a rule of this file", did_you_mean(name, names.iter().copied()));
@@ -198,10 +200,10 @@ fn read_name<'n>(fields: &Fields<'n>, names: &[&str], report: &mut Report<'_>) -
 fn read_values(fields: &Fields<'_>, report: &mut Report<'_>) -> Option<Vec<Box<[u8]>>> {
     let node = fields.require("values", "write values: one for each attribute in the rule's per", report)?;
     let path = fields.path("values");
-    let items = list(node, &path, OVERRIDES_MAX, "values: [acme]", report)?;
-    all(items.iter().enumerate().map(|(index, item)| {
+    let items = expect_list(node, &path, OVERRIDES_MAX, "values: [acme]", report)?;
+    collect_all_or_none(items.iter().enumerate().map(|(index, item)| {
         let path = format!("{path}[{index}]");
-        let value = text(item, &path, "the attribute's value", report)?;
+        let value = expect_text(item, &path, "the attribute's value", report)?;
         if value.contains('*') {
             let message =
                 format!("{} probably never matches: a star is literal in an override", quoted(value));

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::matching::{RuleView, SharedFields};
-use super::normalize::Values;
+use super::normalize::NormalizedAttributes;
 use super::pattern::{Comparison, Matcher};
 use super::route::{Route, Wildcard};
 use super::{Matched, Pattern, Rule};
@@ -18,14 +18,15 @@ use crate::RuleKeys;
 
 /// The rules of one domain, by position.
 #[derive(Debug, Default)]
-pub(super) struct Packed {
+pub(super) struct PackedRules {
     rules: Vec<Entry>,
     conditions: Vec<Condition>,
     text: Vec<u8>,
     attributes: Vec<Box<str>>,
     /// Comparisons that are more than a text.
     matchers: Vec<Matcher>,
-    /// For each distinct [`SharedFields`], the first rule that has it.
+    /// Many rules have the same [`SharedFields`]: `per`, exemptions, limit and overrides. This has the first rule with
+    /// each distinct set.
     common: Vec<Arc<Rule>>,
 }
 
@@ -43,7 +44,7 @@ struct Condition {
     operand: Operand,
 }
 
-/// A range of [`Packed::text`], or a position in [`Packed::matchers`].
+/// A range of [`PackedRules::text`], or a position in [`PackedRules::matchers`].
 #[derive(Debug)]
 enum Operand {
     Exact(Range<u32>),
@@ -53,7 +54,7 @@ enum Operand {
     Matcher(u32),
 }
 
-impl Packed {
+impl PackedRules {
     pub(super) fn new(rules: &[Arc<Rule>]) -> Self {
         let (mut packed, mut attributes, mut common) = (Self::default(), BTreeMap::new(), BTreeMap::new());
         for rule in rules {
@@ -94,7 +95,12 @@ impl Packed {
     }
 
     /// Tests `rule`, which is at `position` in its domain.
-    pub(super) fn test(&self, position: usize, rule: &Arc<Rule>, values: Values<'_>) -> Option<Matched> {
+    pub(super) fn test(
+        &self,
+        position: usize,
+        rule: &Arc<Rule>,
+        values: NormalizedAttributes<'_>,
+    ) -> Option<Matched> {
         let entry = &self.rules[position];
         // A domain's rules are public, so a caller may have replaced this one.
         if !Arc::ptr_eq(&entry.rule, rule) {

@@ -37,8 +37,8 @@ pub(super) fn normalize(target: &[u8]) -> Option<Vec<u8>> {
 pub(super) struct Readings {
     /// The paths that a server may route it to.
     pub(super) destinations: Vec<Vec<u8>>,
-    /// Those with all escapes decoded, and with only the necessary ones; first without the query. The first is that of
-    /// the normal form.
+    /// Each destination in two spellings: with its escapes decoded, and with only spaces, control and non-ASCII bytes
+    /// escaped again. Spellings without the query come first, starting with the decoded normal form.
     pub(super) spellings: Vec<Vec<u8>>,
 }
 

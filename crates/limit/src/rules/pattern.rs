@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use regex::bytes::Regex;
 
-use super::normalize::{NormalizeSteps, Values, values_named};
+use super::normalize::{NormalizeSteps, NormalizedAttributes, values_named};
 use super::route::{Route, Wildcard};
 use crate::address::parse_network;
 use crate::check::Attribute;
@@ -34,9 +34,8 @@ impl Pattern {
             Self::Exact(bytes) => **bytes == *value,
             Self::Prefix(bytes) => value.starts_with(bytes),
             Self::OneOf(patterns) => patterns.iter().any(|pattern| pattern.matches(value)),
-            Self::Cidr(networks) => {
-                network(value).is_some_and(|network| networks.iter().any(|within| within.contains(&network)))
-            }
+            Self::Cidr(networks) => value_as_network(value)
+                .is_some_and(|network| networks.iter().any(|within| within.contains(&network))),
         }
     }
 
@@ -51,7 +50,9 @@ impl Pattern {
     fn normalize(&mut self, steps: NormalizeSteps) {
         match self {
             // Without its query, the condition would match more than it says.
-            Self::Exact(text) if !text.contains(&b'?') => *text = steps.for_literal().apply(text).into(),
+            Self::Exact(text) if !text.contains(&b'?') => {
+                *text = steps.keeping_full_address().apply(text).into()
+            }
             Self::Exact(text) | Self::Prefix(text) if steps.lowercase => text.make_ascii_lowercase(),
             Self::OneOf(patterns) => patterns.iter_mut().for_each(|pattern| pattern.normalize(steps)),
             Self::Exact(_) | Self::Prefix(_) | Self::Cidr(_) => {}
@@ -104,8 +105,9 @@ impl Predicate {
         self.matcher.captures(name)
     }
 
-    /// Whether it holds for the normal form, and wherever an ambiguous path may lead.
-    pub(super) fn exempts(&self, values: Values<'_>) -> bool {
+    /// Whether it holds for the normalized value, and for all `destinations`: the paths to which different servers may
+    /// route an ambiguous path such as `/a%2F../b`.
+    pub(super) fn exempts(&self, values: NormalizedAttributes<'_>) -> bool {
         self.holds(values.normal)
             && values_named(values.destinations, &self.attribute).all(|path| self.matcher.matches(path))
     }
@@ -240,7 +242,7 @@ impl Comparison<'_> {
 }
 
 /// A value as an address or a network.
-pub(super) fn network(value: &[u8]) -> Option<IpNet> {
+pub(super) fn value_as_network(value: &[u8]) -> Option<IpNet> {
     std::str::from_utf8(value).ok().and_then(parse_network)
 }
 

@@ -53,12 +53,12 @@ impl QuotaFields {
         if rule.get("concurrency").is_none() {
             return (fields, LimitFields::read(rule, report));
         }
-        reject_with_concurrency(rule, RATE_FIELDS.into_iter(), report);
+        reject_rate_fields(rule, RATE_FIELDS.into_iter(), report);
         (fields, LimitFields::read_concurrency(rule, ttl.unwrap_or(SLOT_TTL_DEFAULT), report))
     }
 }
 
-pub(super) fn reject_with_concurrency(
+pub(super) fn reject_rate_fields(
     from: &Fields<'_>,
     fields: impl Iterator<Item = &'static str>,
     report: &mut Report<'_>,

@@ -150,7 +150,7 @@ impl<T: AsRef<[u8]>> Route<T> {
     }
 
     /// A bit for each position at which all matching paths have the same segment.
-    pub(super) fn literal_positions(&self) -> u64 {
+    pub(super) fn literal_segment_mask(&self) -> u64 {
         let fixed = self.segments().take_while(|segment| !matches!(segment, Segment::Any));
         (0..u64::BITS)
             .zip(fixed)

@@ -9,7 +9,9 @@ use regex::bytes::Regex;
 use super::conditions::{Conditions, Exemption};
 use super::error::{Position, Report, did_you_mean, quoted};
 use super::escrow::FallbackSettings;
-use super::fields::{BOOL, Fields, choice, is_attribute_name, list, name, text};
+use super::fields::{
+    BOOL, Fields, expect_list, expect_one_of, expect_rule_name, expect_text, is_attribute_name,
+};
 use super::limit_fields::LimitFields;
 use super::normalize::Normalizers;
 use super::quota_fields::QuotaFields;
@@ -68,7 +70,7 @@ pub(super) struct FailureMode {
 }
 
 /// What the rules of one file share.
-pub(super) struct Context<'n> {
+pub(super) struct FileContext<'n> {
     pub(super) declared_attributes: DeclaredAttributes<'n>,
     pub(super) normalizers: Normalizers,
     pub(super) failure_mode: FailureMode,
@@ -90,10 +92,12 @@ pub(super) struct ParsedRule {
     pub(super) scope: Scope,
     pub(super) failure_mode: FailureMode,
     pub(super) post_paid: bool,
-    /// The file says `lease: never`, which other fields only imply.
+    /// One region decides all requests of a key. Set by an explicit `lease: never`, or an enforced concurrency rule that
+    /// fails closed.
     pub(super) single_owner: bool,
     pub(super) shadow: bool,
     pub(super) shard_with: Option<ShardWith>,
+    /// `reservation_ttl`, and `caller_limit`, which lets callers send their own rate and burst.
     pub(super) quota: QuotaFields,
 }
 
@@ -127,12 +131,12 @@ impl ParsedRule {
     pub(super) fn read(
         node: &Node,
         path: &str,
-        context: &Context<'_>,
+        context: &FileContext<'_>,
         report: &mut Report<'_>,
     ) -> Option<Self> {
         let rule = Fields::read(node, path, &FIELDS, report)?;
         let given = rule.require("name", "give every rule a name, such as name: login", report);
-        let name = given.and_then(|node| name(node, &rule.path("name"), report));
+        let name = given.and_then(|node| expect_rule_name(node, &rule.path("name"), report));
         let when = Conditions::read(&rule, context, report);
         let predicates = when.as_ref().map_or(&[][..], |when| &when.predicates);
         let per = read_per(&rule, &context.declared_attributes, predicates, report);
@@ -193,14 +197,14 @@ impl ParsedRule {
             ("caller_limit", quota.caller_limit),
         ];
         if let Some((field, _)) = owner_only.into_iter().find(|&(_, is_set)| is_set) {
-            parsed.check_owner_only(field, &rule, report);
+            parsed.reject_conflicts_with(field, &rule, report);
             parsed.lease = Lease::Never;
         }
         Some(parsed)
     }
 
     /// Checks `field` of `from`, which only the counter's owner can enforce: sidecars may then hold no tokens.
-    pub(super) fn check_owner_only(&self, field: &str, from: &Fields<'_>, report: &mut Report<'_>) {
+    pub(super) fn reject_conflicts_with(&self, field: &str, from: &Fields<'_>, report: &mut Report<'_>) {
         let conflicts = [
             (
                 self.limit_fields.is_shaper() && field != "caller_limit",
@@ -231,7 +235,7 @@ pub(super) fn choice_or_default<T: Copy + Default>(
     report: &mut Report<'_>,
 ) -> Option<T> {
     match rule.get(field) {
-        Some(node) => choice(node, &rule.path(field), choices, report),
+        Some(node) => expect_one_of(node, &rule.path(field), choices, report),
         None => Some(T::default()),
     }
 }
@@ -244,7 +248,7 @@ fn read_failure_mode(
     let (Some(node), path) = (rule.get("on_unavailable"), rule.path("on_unavailable")) else {
         return Some(default);
     };
-    let mode = choice(node, &path, &FAILURE_MODES, report)?;
+    let mode = expect_one_of(node, &path, &FAILURE_MODES, report)?;
     if mode.best_effort {
         report.needs_level_4(node.at, &path, "best_effort");
     }
@@ -277,7 +281,7 @@ fn read_per(
     };
     let path = rule.path("per");
     let split = split_names(node).inspect(|_| report.needs_level_4(node.at, &path, "per without brackets"));
-    let items = list(split.as_ref().unwrap_or(node), &path, PER_MAX, "per: [ip]", report)?;
+    let items = expect_list(split.as_ref().unwrap_or(node), &path, PER_MAX, "per: [ip]", report)?;
     let mut dimensions: Vec<Dimension> = Vec::with_capacity(items.len());
     let mut good = true;
     for (index, item) in items.iter().enumerate() {
@@ -315,14 +319,15 @@ fn read_dimension(
         let fields = Fields::read(node, path, &["attribute", "absent"], report)?;
         let given = fields.require("attribute", "write { attribute: ip, absent: share }", report);
         let absent = match fields.get("absent") {
-            Some(node) => choice(node, &fields.path("absent"), &ABSENT, report),
+            Some(node) => expect_one_of(node, &fields.path("absent"), &ABSENT, report),
             None => Some(default),
         };
         (given?, fields.path("attribute"), absent)
     } else {
         (node, path.to_owned(), Some(default))
     };
-    let name = text(given, &path, "an attribute's name, such as ip", report)?;
+    let name = expect_text(given, &path, "an attribute's name, such as ip", report)?;
+    // `per` may also name a route parameter or a regex group of `when`.
     let captured = predicates.iter().any(|predicate| predicate.matcher.captures(name));
     if captured && declared.0.as_ref().is_some_and(|names| !names.contains(&name)) {
         report.needs_level_4(given.at, &path, "a captured part");

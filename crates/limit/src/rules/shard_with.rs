@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::error::{Position, Report, did_you_mean, quoted};
-use super::fields::{Fields, name};
+use super::fields::{Fields, expect_rule_name};
 use super::rule::ParsedRule;
 use crate::{DomainSecret, RuleKeys};
 
@@ -23,7 +23,7 @@ impl ShardWith {
     pub(super) fn read(rule: &Fields<'_>, report: &mut Report<'_>) -> Option<Self> {
         let (node, path) = (rule.get(FIELD)?, rule.path(FIELD));
         report.needs_level_10(node.at, &path, FIELD);
-        Some(Self { rule: name(node, &path, report)?.to_owned(), at: node.at, path })
+        Some(Self { rule: expect_rule_name(node, &path, report)?.to_owned(), at: node.at, path })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-pub(super) type Table<K, V> = HashMap<K, V, BuildHasherDefault<Mixer>>;
+pub(super) type PrehashedMap<K, V> = HashMap<K, V, BuildHasherDefault<Mixer>>;
 
 #[derive(Default)]
 pub(super) struct Mixer(u64);
@@ -14,7 +14,7 @@ impl Hasher for Mixer {
     }
 
     fn write_u64(&mut self, word: u64) {
-        self.0 = mix(self.0, word);
+        self.0 = combine_hashes(self.0, word);
     }
 
     fn finish(&self) -> u64 {
@@ -23,6 +23,6 @@ impl Hasher for Mixer {
 }
 
 /// Combines two hashes; the order matters. The factor is 2^64 divided by the golden ratio.
-pub(super) const fn mix(state: u64, word: u64) -> u64 {
+pub(super) const fn combine_hashes(state: u64, word: u64) -> u64 {
     (state ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(26)
 }

@@ -10,7 +10,7 @@ use crate::address::parse_network;
 const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"];
 
 /// Why `attribute: given` is suspect, and the fix. `steps` says how the attribute is normalized.
-pub(super) fn of_literal(
+pub(super) fn suspect_literal(
     attribute: &str,
     given: &str,
     steps: NormalizeSteps,
@@ -23,7 +23,7 @@ pub(super) fn of_literal(
         ));
     }
     let regex_in_path =
-        steps.path && ["/.*", ".+", "\\d", "\\w", "[", "|"].iter().any(|sign| given.contains(sign));
+        steps.as_url_path && ["/.*", ".+", "\\d", "\\w", "[", "|"].iter().any(|sign| given.contains(sign));
     if given.starts_with('^') || given.ends_with('$') || regex_in_path {
         return Some((
             "it is not read as a regular expression",
@@ -43,14 +43,18 @@ pub(super) fn of_literal(
     if attribute == "host" && !steps.lowercase && given.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return Some(("host names arrive in lower case", write(&given.to_ascii_lowercase())));
     }
-    steps.path.then(|| of_path(attribute, given)).flatten().map(|(reason, better)| (reason, write(&better)))
+    steps
+        .as_url_path
+        .then(|| of_path(attribute, given))
+        .flatten()
+        .map(|(reason, better)| (reason, write(&better)))
 }
 
 fn of_path(attribute: &str, given: &str) -> Option<(&'static str, String)> {
     if path::ends_with_word(attribute, "path") && given.starts_with(char::is_alphabetic) {
         return Some(("a path starts with a slash", format!("/{given}")));
     }
-    let braced = with_braces(given);
+    let braced = with_braced_parameters(given);
     if braced != given {
         return Some(("a route parameter is a whole segment in braces", braced));
     }
@@ -59,7 +63,7 @@ fn of_path(attribute: &str, given: &str) -> Option<(&'static str, String)> {
 }
 
 /// The path with the parameters of other routers (`:id`, `<id>`, `{id:int}`) written as `{id}`.
-pub(super) fn with_braces(given: &str) -> String {
+pub(super) fn with_braced_parameters(given: &str) -> String {
     let segment = |part: &str| match part.strip_prefix([':', '<', '{']) {
         Some(rest) if rest.starts_with(char::is_alphabetic) => {
             let end = rest.find(|c: char| !c.is_alphanumeric() && !"_-".contains(c)).unwrap_or(rest.len());

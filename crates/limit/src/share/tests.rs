@@ -35,7 +35,7 @@ fn shares_and_what_the_owner_keeps_never_exceed_the_limit() {
 }
 
 #[test]
-fn a_share_of_nothing_whole_is_none() {
+fn a_share_of_less_than_a_token_or_of_a_shaper_is_none() {
     assert_eq!(Share::each(100_000, 32).scale(&bucket(319, 100, Nanos::from_secs(1))), None);
     assert_eq!(Share::each(100_000, 0).scale(&window(100)), None);
     assert_eq!(Share::WHOLE.split(0).scale(&window(100)), None);
@@ -50,7 +50,7 @@ fn a_broker_splits_its_share_among_its_children_and_itself() {
 }
 
 #[test]
-fn rates_whose_exact_part_has_no_room_are_rounded_down() {
+fn a_rate_whose_exact_fraction_overflows_is_rounded_down() {
     let slow = bucket(u64::from(u32::MAX), 3, Nanos(1 << 32));
     let scaled = Share { numerator: 1 << 40, denominator: (1 << 41) + 1 }.scale(&slow).expect("half");
     assert_eq!((scaled.n(), scaled.period()), (1, Nanos(1 << 32)));

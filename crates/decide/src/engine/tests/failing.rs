@@ -45,8 +45,12 @@ impl Authority for Failing {
 async fn a_deadline_ends_in_the_declared_failure_and_not_in_a_queue() {
     for budget in [Some(Duration::ZERO), Some(Duration::from_millis(2)), None] {
         for (on_unavailable, verdict) in [("allow", Verdict::Allowed), ("deny", Verdict::Unavailable)] {
-            let engine = engine_on(Failing(ProposeError::Unreachable), &everybody_and_users(on_unavailable));
-            let answer = engine.check(&request(&[("user", "u")], 1), budget).await.expect("an answer");
+            let engine = engine_with_authority(
+                Failing(ProposeError::Unreachable),
+                &ten_a_day_overall_and_per_user(on_unavailable),
+            );
+            let answer =
+                engine.check(&request_with_cost(&[("user", "u")], 1), budget).await.expect("an answer");
             assert_eq!((answer.verdict, answer.degraded), (verdict, true));
         }
     }
@@ -54,9 +58,12 @@ async fn a_deadline_ends_in_the_declared_failure_and_not_in_a_queue() {
 
 #[tokio::test(start_paused = true)]
 async fn overload_is_an_error_and_does_not_fail_open() {
-    let engine = engine_on(Failing(ProposeError::Overloaded("too many")), &everybody_and_users("allow"));
+    let engine = engine_with_authority(
+        Failing(ProposeError::Overloaded("too many")),
+        &ten_a_day_overall_and_per_user("allow"),
+    );
     for cost in [0, 1] {
-        let answered = engine.check(&request(&[("user", "u")], cost), None).await;
+        let answered = engine.check(&request_with_cost(&[("user", "u")], cost), None).await;
         let Err(CheckError::Overloaded { reason, .. }) = answered else { panic!("{answered:?}") };
         assert_eq!(reason, "too many");
     }
@@ -66,7 +73,7 @@ async fn overload_is_an_error_and_does_not_fail_open() {
 async fn without_rules_nothing_is_decided() {
     let engine =
         Engine::new(TestHost::without_rules(), Arc::new(SingleShard::new(Bounds::default())), DEMANDS_MAX);
-    let answered = engine.check(&request(&[("user", "u")], 1), None).await;
+    let answered = engine.check(&request_with_cost(&[("user", "u")], 1), None).await;
     let Err(CheckError::Overloaded { reason, .. }) = answered else { panic!("{answered:?}") };
     assert_eq!(reason, NOT_READY_REASON);
 }
@@ -74,11 +81,13 @@ async fn without_rules_nothing_is_decided() {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_charged_for_a_caller_whose_deadline_has_passed() {
     let engine = engine(TEN_A_DAY_PER_USER);
-    let late = engine.check(&request(&[("user", "u")], 1), Some(Duration::ZERO)).await.expect("an answer");
-    assert_eq!((late.degraded, remaining(&late)), (true, vec![None]));
-    assert_eq!(remaining(&peek(&engine, &[("user", "u")]).await), [Some(10)]);
-    let in_time = engine.check(&request(&[("user", "u")], 1), Some(Duration::MAX)).await.expect("an answer");
-    assert_eq!((in_time.degraded, remaining(&in_time)), (false, vec![Some(9)]));
+    let late =
+        engine.check(&request_with_cost(&[("user", "u")], 1), Some(Duration::ZERO)).await.expect("an answer");
+    assert_eq!((late.degraded, remaining_per_rule(&late)), (true, vec![None]));
+    assert_eq!(remaining_per_rule(&peek(&engine, &[("user", "u")]).await), [Some(10)]);
+    let in_time =
+        engine.check(&request_with_cost(&[("user", "u")], 1), Some(Duration::MAX)).await.expect("an answer");
+    assert_eq!((in_time.degraded, remaining_per_rule(&in_time)), (false, vec![Some(9)]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -86,10 +95,12 @@ async fn overload_is_no_error_for_a_proxy_unless_a_rule_fails_open() {
     for (on_unavailable, verdict) in
         [("allow", None), ("best_effort", Some(Verdict::Allowed)), ("deny", Some(Verdict::Unavailable))]
     {
-        let engine =
-            engine_on(Failing(ProposeError::Overloaded("too many")), &everybody_and_users(on_unavailable));
+        let engine = engine_with_authority(
+            Failing(ProposeError::Overloaded("too many")),
+            &ten_a_day_overall_and_per_user(on_unavailable),
+        );
         let options = CheckOptions::default().for_proxy(Duration::from_millis(20));
-        let answered = engine.check_with(&request(&[("user", "u")], 1), options).await;
+        let answered = engine.check_with(&request_with_cost(&[("user", "u")], 1), options).await;
         assert_eq!(answered.ok().map(|answer| answer.verdict), verdict);
     }
 }

@@ -20,6 +20,7 @@ impl Authority for Leased {
 
     fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], _: &[LeaseSettings]) -> Option<LocalReply> {
         let taken = (Decision { granted: 1, remaining: 7, ..Decision::NOT_EVALUATED }, Source::Lease);
+        // `needs_options` is true of reports and refunds, which no lease decides.
         let is_plain_check = limits.iter().all(|spec| !spec.limit.needs_options());
         is_plain_check.then(|| LocalReply::new(true, demands.iter().map(|_| taken)))
     }
@@ -52,12 +53,12 @@ fn expect_ready<T>(future: impl Future<Output = T>) -> T {
 
 #[test]
 fn a_local_check_of_two_rules_allocates_only_its_matches_and_its_answer() {
-    let engine = engine_on(Leased, &everybody_and_users("allow"));
-    let request = request(&[("user", "ann")], 1);
+    let engine = engine_with_authority(Leased, &ten_a_day_overall_and_per_user("allow"));
+    let request = request_with_cost(&[("user", "ann")], 1);
     let answer = expect_ready(engine.check(&request, None)).unwrap();
-    assert_eq!(remaining(&answer), [Some(7); 2]);
+    assert_eq!(remaining_per_rule(&answer), [Some(7); 2]);
     assert!(answer.is_allowed() && answer.matched().all(|matched| matched.source == Source::Lease));
-    assert_eq!(engine.host().allowed_over_limit_unavailable(), [1, 0, 0]);
+    assert_eq!(engine.host().counts_allowed_over_limit_unavailable(), [1, 0, 0]);
 
     let book = Arc::clone(&engine.host().active().unwrap().book);
     let matching =
@@ -69,27 +70,33 @@ fn a_local_check_of_two_rules_allocates_only_its_matches_and_its_answer() {
 
 #[test]
 fn the_future_of_a_check_does_not_hold_what_waits() {
-    let (engine, request) = (engine_on(Leased, TEN_A_DAY_PER_USER), request(&[("user", "ann")], 1));
+    let (engine, request) =
+        (engine_with_authority(Leased, TEN_A_DAY_PER_USER), request_with_cost(&[("user", "ann")], 1));
     let bytes = size_of_val(&engine.check(&request, None));
     assert!(bytes <= 512, "{bytes} bytes");
 }
 
 #[test]
 fn peeks_request_ids_and_expired_deadlines_spend_no_lease() {
-    let engine = engine_on(Leased, TEN_A_DAY_PER_USER);
-    let check = request(&[("user", "ann")], 1);
+    let engine = engine_with_authority(Leased, TEN_A_DAY_PER_USER);
+    let check = request_with_cost(&[("user", "ann")], 1);
     let with_id = Request { request_id: Some(engine.request_id("d", "a")), ..check.clone() };
     for (request, budget) in
-        [(request(&[("user", "ann")], 0), None), (with_id, None), (check, Some(Duration::ZERO))]
+        [(request_with_cost(&[("user", "ann")], 0), None), (with_id, None), (check, Some(Duration::ZERO))]
     {
-        assert_eq!(remaining(&expect_ready(engine.check(&request, budget)).unwrap()), [None], "{request:?}");
+        assert_eq!(
+            remaining_per_rule(&expect_ready(engine.check(&request, budget)).unwrap()),
+            [None],
+            "{request:?}"
+        );
     }
 }
 
 #[test]
 fn a_report_that_the_owner_does_not_understand_is_not_called_overload() {
-    let (engine, request) = (engine_on(Leased, TEN_A_DAY_PER_USER), request(&[("user", "ann")], 1));
+    let (engine, request) =
+        (engine_with_authority(Leased, TEN_A_DAY_PER_USER), request_with_cost(&[("user", "ann")], 1));
     let refused =
         expect_ready(engine.check_with(&request, CheckOptions::within(None).recording(Usage::Report, None)));
-    assert_eq!(refused.unwrap_err(), bounds::invalid("cost", USAGE_UNSUPPORTED));
+    assert_eq!(refused.unwrap_err(), bounds::invalid("cost", REPORTS_UNSUPPORTED_MESSAGE));
 }

@@ -1,4 +1,6 @@
 //! Checks with options: shapers behind proxies, Envoy's costs (*hits*), reports and refunds.
+//!
+//! A proxy cannot wait for a shaper, so under `for_proxy(timeout)` the engine *holds* the answer until the request's turn.
 
 use super::*;
 use crate::Hits;
@@ -11,9 +13,11 @@ limits:
   - { name: calls, per: [ip], limit: 10/day }
 ";
 
-/// An Envoy request with one descriptor for each (attribute name, cost, meaning).
+/// An Envoy request with one descriptor for each (attribute name, cost, meaning). The cost is that of the whole request
+/// (`OfRequest`), the descriptor's own (`OfDescriptor`), or a refund (`Negative`).
 async fn envoy(engine: &TestEngine, sent: &[(&str, u64, Hits)]) -> Answer {
-    let descriptors = sent.iter().flat_map(|(name, cost, _)| request(&[(name, "u")], *cost).descriptors);
+    let descriptors =
+        sent.iter().flat_map(|(name, cost, _)| request_with_cost(&[(name, "u")], *cost).descriptors);
     let request = Request { domain: "d", descriptors: descriptors.collect(), request_id: None };
     let hits: Vec<_> = sent.iter().map(|(.., hits)| *hits).collect();
     engine.check_with(&request, CheckOptions::default().with_hits(&hits)).await.unwrap()
@@ -26,7 +30,7 @@ async fn a_shaper_holds_answers_and_refuses_uncharged_what_cannot_wait() {
     let verdict_and_delay_ms = async |cost, timeout_ms| {
         let (started, options) =
             (Instant::now(), CheckOptions::default().for_proxy(Duration::from_millis(timeout_ms)));
-        let answer = engine.check_with(&request(USER, cost), options).await.unwrap();
+        let answer = engine.check_with(&request_with_cost(USER, cost), options).await.unwrap();
         (answer.verdict, started.elapsed().as_millis())
     };
     assert_eq!(verdict_and_delay_ms(1, 20).await, (Verdict::Allowed, 0));
@@ -42,9 +46,9 @@ async fn a_requests_own_hit_counts_once_and_explicit_costs_add() {
     let engine =
         engine("domain: d\nlimits: [{ name: a, per: [user], limit: 10/hour, on_unavailable: deny }]");
     let (own, explicit) = (("user", 1, Hits::OfRequest), ("user", 2, Hits::OfDescriptor));
-    assert_eq!(remaining(&envoy(&engine, &[own, own]).await), [Some(9), Some(9)]);
+    assert_eq!(remaining_per_rule(&envoy(&engine, &[own, own]).await), [Some(9), Some(9)]);
     assert_eq!(envoy(&engine, &[explicit, own, explicit, own]).await.verdict, Verdict::Allowed);
-    assert_eq!(remaining(&peek(&engine, USER).await), [Some(4)]);
+    assert_eq!(remaining_per_rule(&peek(&engine, USER).await), [Some(4)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,7 +62,7 @@ async fn usage_that_envoy_reports_is_recorded_as_debt() {
         }
     }
     assert_eq!(served, 4);
-    assert_eq!(remaining(&envoy(&engine, &[("user", 250, Hits::Negative)]).await), [Some(50)]);
+    assert_eq!(remaining_per_rule(&envoy(&engine, &[("user", 250, Hits::Negative)]).await), [Some(50)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,20 +71,27 @@ async fn one_id_serves_a_check_a_report_and_a_refund_once_each() {
     let plain = CheckOptions::default();
     let (report, refund) = (plain.recording(Usage::Report, None), plain.recording(Usage::Refund, None));
     for (cost, options, left) in [(1, plain, 999), (300, report, 699), (100, refund, 799)] {
-        let request = Request { request_id: Some(engine.request_id("d", "x")), ..request(USER, cost) };
+        let request =
+            Request { request_id: Some(engine.request_id("d", "x")), ..request_with_cost(USER, cost) };
         for _ in 0..2 {
-            assert_eq!(remaining(&engine.check_with(&request, options).await.unwrap()), [Some(left)]);
+            assert_eq!(
+                remaining_per_rule(&engine.check_with(&request, options).await.unwrap()),
+                [Some(left)]
+            );
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn refunding_a_prepaid_rule_requires_the_right_to_reset() {
-    let (engine, both) = (engine(POST_PAID_RULES), request(&[("user", "u"), ("ip", "i")], 1));
-    let refund = |rule| CheckOptions::default().recording(Usage::Refund, rule);
+    let (engine, both) = (engine(POST_PAID_RULES), request_with_cost(&[("user", "u"), ("ip", "i")], 1));
+    let refund = |only_rule| CheckOptions::default().recording(Usage::Refund, only_rule);
     assert!(matches!(engine.check_with(&both, refund(None)).await, Err(CheckError::Forbidden(_))));
     assert!(matches!(engine.check_with(&both, refund(Some("typo"))).await, Err(CheckError::Invalid { .. })));
-    assert_eq!(remaining(&engine.check_with(&both, refund(Some("tokens"))).await.unwrap()), [Some(1000)]);
+    assert_eq!(
+        remaining_per_rule(&engine.check_with(&both, refund(Some("tokens"))).await.unwrap()),
+        [Some(1000)]
+    );
     assert!(engine.check_with(&both, refund(None).may_reset(true)).await.is_ok());
 }
 
@@ -90,7 +101,10 @@ async fn usage_is_recorded_although_another_rule_refuses_beforehand() {
         "{POST_PAID_RULES}  - {{ name: keyed, when: {{ ip: u }}, per: [{{ attribute: key, absent: deny }}], limit: 1/day }}"
     ));
     let answer = envoy(&engine, &[("user", 300, Hits::OfDescriptor), ("ip", 1, Hits::OfRequest)]).await;
-    assert_eq!((answer.verdict, remaining(&answer)), (Verdict::OverLimit, vec![Some(700), Some(10), None]));
+    assert_eq!(
+        (answer.verdict, remaining_per_rule(&answer)),
+        (Verdict::OverLimit, vec![Some(700), Some(10), None])
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -105,14 +119,14 @@ async fn a_ratelimit_file_counts_every_descriptor_and_refuses_when_all_quotas_do
         let sent = ["a", "b", "c", "c"].map(|name| (name, 1, Hits::OfRequest));
         assert_eq!(envoy(&engine, &sent).await.verdict, verdict);
     }
-    assert_eq!(remaining(&peek(&engine, &[("c", "u")]).await), [Some(4)]);
+    assert_eq!(remaining_per_rule(&peek(&engine, &[("c", "u")]).await), [Some(4)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_would_exceed_the_held_answers_is_refused() {
     let engine = engine("domain: d\nlimits: [{ name: a, algorithm: shaper, limit: 2/second, queue: 10 }]");
     let options = CheckOptions::default().for_proxy(Duration::from_secs(6)).holding_at_most(1);
-    let verdict = async || engine.check_with(&request(USER, 1), options).await.unwrap().verdict;
+    let verdict = async || engine.check_with(&request_with_cost(USER, 1), options).await.unwrap().verdict;
     assert_eq!(
         tokio::join!(verdict(), verdict(), verdict()),
         (Verdict::Allowed, Verdict::Allowed, Verdict::OverLimit)

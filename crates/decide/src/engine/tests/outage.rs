@@ -82,9 +82,15 @@ fn cluster(on_unavailable: &str) -> ClusterEngine {
   - {{ name: user, per: [user], limit: 3/day }}
   - {{ name: ip, per: [ip], limit: 5/day, algorithm: sliding_log }}"
     );
-    engine_on(Cluster { counters: SingleShard::new(Bounds::default()), down: Mutex::default() }, &rules)
+    engine_with_authority(
+        Cluster { counters: SingleShard::new(Bounds::default()), down: Mutex::default() },
+        &rules,
+    )
 }
 
+/// The rates of the two rules, by which tests name their shards.
+const USER_RATE: u64 = 3;
+const IP_RATE: u64 = 5;
 const USER: &[(&str, &str)] = &[("user", "u")];
 const IP: &[(&str, &str)] = &[("ip", "i")];
 const BOTH: &[(&str, &str)] = &[("user", "u"), ("ip", "i")];
@@ -96,7 +102,7 @@ fn set_down_by_rate(engine: &ClusterEngine, rates: &[u64]) {
 /// The verdict and the milliseconds that it took.
 async fn timed(engine: &ClusterEngine, attributes: &[(&str, &str)], budget: Duration) -> (Verdict, u128) {
     let started = Instant::now();
-    let answer = engine.check(&request(attributes, 1), Some(budget)).await.unwrap();
+    let answer = engine.check(&request_with_cost(attributes, 1), Some(budget)).await.unwrap();
     (answer.verdict, started.elapsed().as_millis())
 }
 
@@ -110,8 +116,8 @@ async fn admitted(engine: &ClusterEngine, attributes: &[(&str, &str)], requests:
 
 /// Stops the shard of `USER`, and lets a request for both shards time out.
 async fn open_breaker(engine: &ClusterEngine) {
-    set_down_by_rate(engine, &[3]);
-    engine.check(&request(BOTH, 0), Some(ENVOY_TIMEOUT)).await.unwrap();
+    set_down_by_rate(engine, &[USER_RATE]);
+    engine.check(&request_with_cost(BOTH, 0), Some(ENVOY_TIMEOUT)).await.unwrap();
     sleep(Duration::from_millis(250)).await;
 }
 
@@ -119,7 +125,7 @@ async fn open_breaker(engine: &ClusterEngine) {
 async fn an_answer_leaves_a_margin_before_the_callers_deadline() {
     for (timeout, answered) in [(4, 2), (10, 5), (20, 11), (40, 30), (100, 75), (5_000, 4_900)] {
         let engine = cluster("deny");
-        set_down_by_rate(&engine, &[3]);
+        set_down_by_rate(&engine, &[USER_RATE]);
         assert_eq!(
             timed(&engine, USER, Duration::from_millis(timeout)).await,
             (Verdict::Unavailable, answered)
@@ -175,7 +181,7 @@ async fn a_dead_shard_leaves_the_other_limits_of_a_request_exact() {
 async fn best_effort_continues_from_what_this_process_admitted() {
     let engine = cluster("best_effort");
     assert_eq!(admitted(&engine, USER, 2).await, 2);
-    set_down_by_rate(&engine, &[3]);
+    set_down_by_rate(&engine, &[USER_RATE]);
     assert_eq!(admitted(&engine, USER, 30).await, 1);
     assert_eq!(admitted(&engine, &[("user", "new")], 30).await, 3);
     let answer = check(&engine, USER).await;
@@ -187,7 +193,7 @@ async fn best_effort_continues_from_what_this_process_admitted() {
 
 #[tokio::test(start_paused = true)]
 async fn best_effort_charges_nothing_to_a_refused_request() {
-    for down in [&[3][..], &[3, 5]] {
+    for down in [&[USER_RATE][..], &[USER_RATE, IP_RATE]] {
         let engine = cluster("best_effort");
         assert_eq!(admitted(&engine, IP, 5).await, 5);
         set_down_by_rate(&engine, down);
@@ -207,7 +213,7 @@ async fn best_effort_follows_a_reset_here_or_elsewhere() {
         assert_eq!(admitted(&engine, USER, 3).await, 3);
         resetting.reset(ResetTarget { domain: "d", attributes: &attributes, rule: None }).await.unwrap();
         assert_eq!(admitted(&engine, USER, before_outage).await, before_outage);
-        set_down_by_rate(&engine, &[3]);
+        set_down_by_rate(&engine, &[USER_RATE]);
         assert_eq!(admitted(&engine, USER, 4).await, 3 - before_outage);
     }
 }
@@ -228,9 +234,9 @@ async fn best_effort_limits_new_callers_of_a_full_domain() {
 async fn a_report_during_an_outage_fails_unless_a_local_counter_takes_it() {
     for (on_unavailable, recorded) in [("allow", false), ("best_effort", true)] {
         let engine = cluster(on_unavailable);
-        set_down_by_rate(&engine, &[3]);
+        set_down_by_rate(&engine, &[USER_RATE]);
         let options = CheckOptions::default().recording(Usage::Report, None);
-        assert_eq!(engine.check_with(&request(USER, 7), options).await.is_ok(), recorded);
+        assert_eq!(engine.check_with(&request_with_cost(USER, 7), options).await.is_ok(), recorded);
         assert_eq!(admitted(&engine, USER, 1).await, usize::from(!recorded));
     }
 }
@@ -239,7 +245,7 @@ async fn a_report_during_an_outage_fails_unless_a_local_counter_takes_it() {
 async fn repeated_outages_do_not_renew_the_best_effort_allowance() {
     let engine = cluster("best_effort");
     for during_outage in [5, 0, 0] {
-        set_down_by_rate(&engine, &[5]);
+        set_down_by_rate(&engine, &[IP_RATE]);
         assert_eq!(admitted(&engine, IP, 6).await, during_outage);
         set_down_by_rate(&engine, &[]);
         assert_eq!(admitted(&engine, IP, 1).await, 1);
@@ -250,7 +256,7 @@ async fn repeated_outages_do_not_renew_the_best_effort_allowance() {
 async fn a_healthy_shard_still_refuses_a_request_with_an_id() {
     let engine = cluster("allow");
     open_breaker(&engine).await;
-    let both = Request { request_id: Some(engine.request_id("d", "x")), ..request(BOTH, 1) };
+    let both = Request { request_id: Some(engine.request_id("d", "x")), ..request_with_cost(BOTH, 1) };
     assert_eq!(engine.check(&both, Some(ENVOY_TIMEOUT)).await.unwrap().verdict, Verdict::Allowed);
     assert_eq!(admitted(&engine, IP, 9).await, 5);
     assert_eq!(engine.check(&both, Some(ENVOY_TIMEOUT)).await.unwrap().verdict, Verdict::OverLimit);
@@ -260,10 +266,10 @@ async fn a_healthy_shard_still_refuses_a_request_with_an_id() {
 async fn a_retry_in_health_counts_once_towards_best_effort() {
     let engine = cluster("best_effort");
     assert_eq!(admitted(&engine, IP, 2).await, 2);
-    let retried = Request { request_id: Some(engine.request_id("d", "x")), ..request(IP, 1) };
+    let retried = Request { request_id: Some(engine.request_id("d", "x")), ..request_with_cost(IP, 1) };
     for _ in 0..3 {
         engine.check(&retried, None).await.unwrap();
     }
-    set_down_by_rate(&engine, &[5]);
+    set_down_by_rate(&engine, &[IP_RATE]);
     assert_eq!(admitted(&engine, IP, 9).await, 2);
 }

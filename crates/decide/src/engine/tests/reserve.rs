@@ -99,8 +99,8 @@ async fn check_during_outage(
     sources: &[Option<Source>],
     taken: u64,
 ) {
-    let engine = engine_on(ReserveOnly::with(2), &rules(fields));
-    let answer = engine.check(&request(&[], cost), None).await.expect("an answer");
+    let engine = engine_with_authority(ReserveOnly::with(2), &rules(fields));
+    let answer = engine.check(&request_with_cost(&[], cost), None).await.expect("an answer");
     assert_eq!((answer.verdict, answer.degraded), (verdict, true), "{answer:?}");
     let reported_sources: Vec<_> = answer.matched().map(|one| one.decision().map(|_| one.source)).collect();
     assert_eq!(reported_sources, sources);
@@ -139,8 +139,8 @@ async fn the_reserve_is_not_consulted_if_no_rule_has_one() {
 
 #[tokio::test(start_paused = true)]
 async fn the_reserve_is_not_spent_after_the_deadline() {
-    let engine = engine_on(ReserveOnly::with(2), &rules(&[LOCAL]));
-    let answer = engine.check(&request(&[], 1), Some(Duration::ZERO)).await.expect("an answer");
+    let engine = engine_with_authority(ReserveOnly::with(2), &rules(&[LOCAL]));
+    let answer = engine.check(&request_with_cost(&[], 1), Some(Duration::ZERO)).await.expect("an answer");
     assert_eq!((answer.verdict, *engine.authority().taken.lock()), (Verdict::Unavailable, 0));
 }
 
@@ -195,7 +195,7 @@ impl Authority for FixedSource {
 #[tokio::test(start_paused = true)]
 async fn the_source_is_reported_and_only_a_fallback_is_degraded() {
     for source in [Source::Owner, Source::Lease, Source::DenyCache, Source::Fallback] {
-        let engine = engine_on(FixedSource::new(source), TEN_A_DAY_PER_USER);
+        let engine = engine_with_authority(FixedSource::new(source), TEN_A_DAY_PER_USER);
         for answer in [peek(&engine, &[("user", "u")]).await, check(&engine, &[("user", "u")]).await] {
             assert_eq!(answer.descriptors[0].matched[0].source, source);
             assert_eq!(answer.degraded, source == Source::Fallback);
@@ -211,7 +211,7 @@ limits:
   - { name: everybody, limit: 10/day }
   - { name: users, per: [{ attribute: user, absent: deny }], limit: 10/day }
 ";
-    let engine = engine_on(FixedSource::new(Source::Lease), rules);
+    let engine = engine_with_authority(FixedSource::new(Source::Lease), rules);
     let answer = check(&engine, &[]).await;
     let sources: Vec<_> =
         answer.matched().map(|one| (one.outcome == Outcome::Unidentified, one.source)).collect();
@@ -220,7 +220,7 @@ limits:
 
 #[tokio::test(start_paused = true)]
 async fn rules_of_equal_numbers_share_a_limit_only_if_their_terms_are_equal_too() {
-    let engine = engine_on(
+    let engine = engine_with_authority(
         FixedSource::new(Source::Owner),
         &rules(&[ALLOW, "lease: never", ALLOW, "on_unavailable: local"]),
     );
@@ -239,16 +239,20 @@ async fn rules_of_equal_numbers_share_a_limit_only_if_their_terms_are_equal_too(
 
 #[tokio::test(start_paused = true)]
 async fn the_owner_enforces_the_unreserved_part_and_the_answer_shows_the_declared_limit() {
-    let engine = engine_on(FixedSource::new(Source::Owner), &rules(&[LOCAL]));
+    let engine = engine_with_authority(FixedSource::new(Source::Owner), &rules(&[LOCAL]));
     let answer = check(&engine, &[]).await;
-    assert_eq!((answer.descriptors[0].matched[0].limit.n(), remaining(&answer)), (10, vec![Some(4)]));
+    assert_eq!(
+        (answer.descriptors[0].matched[0].limit.n(), remaining_per_rule(&answer)),
+        (10, vec![Some(4)])
+    );
     let terms = engine.authority().terms.lock()[0];
+    // `local` is one sidecar's reserve as a fraction of the owner's limit: five tokens of five.
     assert_eq!((terms.local, terms.overshoot, terms.edges), (Some(Share::WHOLE), None, 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_reset_needs_no_terms() {
-    let engine = engine_on(FixedSource::new(Source::Owner), TEN_A_DAY_PER_USER);
+    let engine = engine_with_authority(FixedSource::new(Source::Owner), TEN_A_DAY_PER_USER);
     check(&engine, &[("user", "u")]).await;
     let attributes = [Attribute { name: "user", value: b"u" }];
     assert_eq!(engine.reset(ResetTarget { domain: "d", attributes: &attributes, rule: None }).await, Ok(1));

@@ -102,7 +102,8 @@ async fn run(case: &Case) {
     for (values, cost) in &case.requests {
         let predicted = peek(&engine, &attributes(values)).await;
         check_against_model(case, &mut used, values, 0, &predicted);
-        let answer = engine.check(&request(&attributes(values), *cost), None).await.expect("decided");
+        let answer =
+            engine.check(&request_with_cost(&attributes(values), *cost), None).await.expect("decided");
         if *cost == 1 {
             assert_eq!(decisions_of(&predicted), decisions_of(&answer), "a peek answers as the check would");
         }
@@ -116,7 +117,7 @@ async fn run(case: &Case) {
             .filter(|(_, answered)| answered.outcome != Outcome::Unavailable)
             .map(|(index, _)| CAPACITY - used.get(&(index, value)).copied().unwrap_or(0))
             .collect();
-        let remaining: Vec<_> = remaining(&answer).into_iter().flatten().collect();
+        let remaining: Vec<_> = remaining_per_rule(&answer).into_iter().flatten().collect();
         assert_eq!(remaining, expected, "what is charged is what was answered");
     }
 }
@@ -144,12 +145,16 @@ limits:
     check(&engine, &[]).await;
     let answer = check(&engine, &[("user", "new"), ("key", "new")]).await;
     assert_eq!((answer.verdict, answer.degraded), (Verdict::Allowed, true));
-    assert_eq!(remaining(&answer), [Some(8), Some(9), None], "the first of the new takes the free place");
+    assert_eq!(
+        remaining_per_rule(&answer),
+        [Some(8), Some(9), None],
+        "the first of the new takes the free place"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_concurrent_flood_of_new_counters_gets_no_more_past_the_limit_that_is_there() {
-    let engine = Arc::new(engine_with_key_and_reply_bounds(3, 1, &everybody_and_users("allow")));
+    let engine = Arc::new(engine_with_key_and_reply_bounds(3, 1, &ten_a_day_overall_and_per_user("allow")));
     let checks: Vec<_> = (0..100)
         .map(|user| {
             let engine = Arc::clone(&engine);
@@ -169,7 +174,7 @@ async fn a_concurrent_flood_of_new_counters_gets_no_more_past_the_limit_that_is_
 #[tokio::test(start_paused = true)]
 async fn a_peek_at_a_counter_that_has_no_room_is_answered_as_its_rule_declares() {
     for (on_unavailable, verdict) in [("allow", Verdict::Allowed), ("deny", Verdict::Unavailable)] {
-        let engine = engine_with_key_and_reply_bounds(2, 1, &everybody_and_users(on_unavailable));
+        let engine = engine_with_key_and_reply_bounds(2, 1, &ten_a_day_overall_and_per_user(on_unavailable));
         check(&engine, &[("user", "first")]).await;
         let peeked = peek(&engine, &[("user", "new")]).await;
         assert_eq!((peeked.verdict, peeked.degraded), (verdict, true));
@@ -199,7 +204,7 @@ async fn at_the_bound_of_counters_each_limit_does_what_it_declares() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_new_counters_doesnt_switch_off_those_that_are_there() {
-    let engine = engine_with_key_and_reply_bounds(2, 1, &everybody_and_users("allow"));
+    let engine = engine_with_key_and_reply_bounds(2, 1, &ten_a_day_overall_and_per_user("allow"));
     check(&engine, &[("user", "first")]).await;
     for _ in 0..9 {
         let answer = check(&engine, &[("user", "new")]).await;
@@ -212,33 +217,33 @@ async fn a_flood_of_new_counters_doesnt_switch_off_those_that_are_there() {
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_of_a_request_partly_charged_at_the_key_limit_is_charged_once() {
-    let engine = engine_with_key_and_reply_bounds(2, 10, &everybody_and_users("allow"));
+    let engine = engine_with_key_and_reply_bounds(2, 10, &ten_a_day_overall_and_per_user("allow"));
     check(&engine, &[("user", "first")]).await;
     let id = Some(RequestId { session: 1, seq: 1 });
     for _ in 0..3 {
-        let retried = Request { request_id: id, ..request(&[("user", "new")], 1) };
+        let retried = Request { request_id: id, ..request_with_cost(&[("user", "new")], 1) };
         let answer = engine.check(&retried, None).await.expect("decided");
-        assert_eq!((remaining(&answer), answer.degraded), (vec![Some(8), None], true));
+        assert_eq!((remaining_per_rule(&answer), answer.degraded), (vec![Some(8), None], true));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_limit_that_declares_deny_keeps_the_others_from_being_charged() {
-    let engine = engine_with_key_and_reply_bounds(2, 1, &everybody_and_users("deny"));
+    let engine = engine_with_key_and_reply_bounds(2, 1, &ten_a_day_overall_and_per_user("deny"));
     check(&engine, &[("user", "first")]).await;
     let answer = check(&engine, &[("user", "new")]).await;
     assert_eq!(answer.verdict, Verdict::Unavailable);
-    assert_eq!(engine.host().allowed_over_limit_unavailable(), [1, 0, 1]);
-    assert_eq!(remaining(&answer), [Some(9), None]);
-    assert_eq!(remaining(&check(&engine, &[("user", "first")]).await), [Some(8), Some(8)]);
+    assert_eq!(engine.host().counts_allowed_over_limit_unavailable(), [1, 0, 1]);
+    assert_eq!(remaining_per_rule(&answer), [Some(9), None]);
+    assert_eq!(remaining_per_rule(&check(&engine, &[("user", "first")]).await), [Some(8), Some(8)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_of_what_was_charged_in_part_is_answered_the_same_once_there_is_room() {
-    let engine = engine_with_key_and_reply_bounds(2, 10, &everybody_and_users("allow"));
+    let engine = engine_with_key_and_reply_bounds(2, 10, &ten_a_day_overall_and_per_user("allow"));
     check(&engine, &[("user", "first")]).await;
     let id = Some(RequestId { session: 1, seq: 1 });
-    let request = Request { request_id: id, ..request(&[("user", "new")], 1) };
+    let request = Request { request_id: id, ..request_with_cost(&[("user", "new")], 1) };
     let first = engine.check(&request, None).await.expect("decided");
     let attributes = [Attribute { name: "user", value: b"first" }];
     let target = ResetTarget { domain: "d", attributes: &attributes, rule: Some("users") };
@@ -246,7 +251,7 @@ async fn a_retry_of_what_was_charged_in_part_is_answered_the_same_once_there_is_
     check(&engine, &[("user", "new")]).await;
     let again = engine.check(&request, None).await.expect("the same request");
     for answer in [first, again] {
-        assert_eq!((remaining(&answer), answer.degraded), (vec![Some(8), None], true));
+        assert_eq!((remaining_per_rule(&answer), answer.degraded), (vec![Some(8), None], true));
     }
-    assert_eq!(remaining(&peek(&engine, &[("user", "new")]).await), [Some(7), Some(9)]);
+    assert_eq!(remaining_per_rule(&peek(&engine, &[("user", "new")]).await), [Some(7), Some(9)]);
 }

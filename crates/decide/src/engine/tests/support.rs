@@ -90,7 +90,7 @@ impl TestHost {
     }
 
     /// Requests counted as allowed, over the limit and unavailable.
-    pub(super) fn allowed_over_limit_unavailable(&self) -> [usize; 3] {
+    pub(super) fn counts_allowed_over_limit_unavailable(&self) -> [usize; 3] {
         let decided = self.decided.lock();
         [Verdict::Allowed, Verdict::OverLimit, Verdict::Unavailable]
             .map(|verdict| decided.iter().filter(|counted| **counted == verdict).count())
@@ -126,34 +126,34 @@ impl Host for TestHost {
 
 pub(super) type TestEngine = Engine<SingleShard, TestHost>;
 
-pub(super) fn engine_on<A: Authority>(authority: A, rules: &str) -> Engine<A, TestHost> {
+pub(super) fn engine_with_authority<A: Authority>(authority: A, rules: &str) -> Engine<A, TestHost> {
     Engine::new(TestHost::with_rules(rules), Arc::new(authority), DEMANDS_MAX)
 }
 
 pub(super) fn engine(rules: &str) -> TestEngine {
-    engine_on(SingleShard::new(Bounds::default()), rules)
+    engine_with_authority(SingleShard::new(Bounds::default()), rules)
 }
 
 pub(super) fn engine_with_key_and_reply_bounds(keys: u32, replies: u32, rules: &str) -> TestEngine {
     let bounds = Bounds { keys_per_tenant_max: keys, replies_per_tenant_max: replies, ..Bounds::default() };
-    engine_on(SingleShard::new(bounds), rules)
+    engine_with_authority(SingleShard::new(bounds), rules)
 }
 
-pub(super) fn request<'a>(attributes: &[(&'a str, &'a str)], cost: u64) -> Request<'a> {
+pub(super) fn request_with_cost<'a>(attributes: &[(&'a str, &'a str)], cost: u64) -> Request<'a> {
     let attributes = attributes.iter().map(|(name, value)| Attribute { name, value: value.as_bytes() });
     let descriptor = Descriptor { attributes: attributes.collect(), cost, limit_override: None };
     Request { domain: "d", descriptors: vec![descriptor], request_id: None }
 }
 
 pub(super) async fn check<A: Authority>(engine: &Engine<A, TestHost>, attributes: &[(&str, &str)]) -> Answer {
-    engine.check(&request(attributes, 1), None).await.expect("decided")
+    engine.check(&request_with_cost(attributes, 1), None).await.expect("decided")
 }
 
 pub(super) async fn peek<A: Authority>(engine: &Engine<A, TestHost>, attributes: &[(&str, &str)]) -> Answer {
-    engine.check(&request(attributes, 0), None).await.expect("decided")
+    engine.check(&request_with_cost(attributes, 0), None).await.expect("decided")
 }
 
-pub(super) fn remaining(answer: &Answer) -> Vec<Option<u64>> {
+pub(super) fn remaining_per_rule(answer: &Answer) -> Vec<Option<u64>> {
     answer.matched().map(|matched| matched.decision().map(|decision| decision.remaining)).collect()
 }
 
@@ -164,7 +164,7 @@ limits:
 ";
 
 /// One counter for everybody and one for each user, both with this failure mode.
-pub(super) fn everybody_and_users(on_unavailable: &str) -> String {
+pub(super) fn ten_a_day_overall_and_per_user(on_unavailable: &str) -> String {
     format!(
         "
 domain: d

@@ -1,4 +1,4 @@
-//! Windows around the days on which clocks are set. Times are UTC seconds, checked against the tz database by hand.
+//! Calendar windows, above all around changes of a zone's UTC offset. All times are in UTC.
 
 use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
@@ -23,7 +23,7 @@ fn check(unit: CalendarUnit, name: &str, at: &str, start: &str, end: &str) {
     let (start, end) = (stamp(start), stamp(end));
     for at in [stamp(at), start, Stamp(end.0 - 1)] {
         let window = bounds(unit, &zone(name), at);
-        assert_eq!((window.start, at.after(window.left)), (start, end), "{unit:?} of {at} in {name}");
+        assert_eq!((window.start, at.after(window.until_end)), (start, end), "{unit:?} of {at} in {name}");
     }
 }
 
@@ -86,11 +86,11 @@ fn windows_of_every_zone_join_without_gap_from_the_first_stamp_to_the_last() {
         for unit in [Minute, Hour, Day, Week, Month, Year] {
             for at in moments {
                 let window = bounds(unit, &zone, at);
-                assert!(window.start <= at && window.left > Nanos::ZERO, "{unit:?} of {at} in {name}");
+                assert!(window.start <= at && window.until_end > Nanos::ZERO, "{unit:?} of {at} in {name}");
                 let first = bounds(unit, &zone, window.start);
                 assert_eq!(first.start, window.start, "{unit:?} of {at} in {name}");
-                assert_eq!(first.left.0, window.left.0.saturating_add(at.0 - window.start.0));
-                let Some(end) = at.0.checked_add(window.left.0) else { continue };
+                assert_eq!(first.until_end.0, window.until_end.0.saturating_add(at.0 - window.start.0));
+                let Some(end) = at.0.checked_add(window.until_end.0) else { continue };
                 assert_eq!(bounds(unit, &zone, Stamp(end)).start, Stamp(end), "{unit:?} of {at} in {name}");
             }
         }
@@ -109,7 +109,7 @@ fn a_billing_month_renews_on_its_day_or_on_the_last_day_of_a_shorter_month() {
         let (start, end) = (stamp(start), stamp(end));
         for at in [start, Stamp(start.0.midpoint(end.0)), Stamp(end.0 - 1)] {
             let window = super::billing_month(day, &zone(name), at);
-            assert_eq!((window.start, at.after(window.left)), (start, end), "day {day} at {at}");
+            assert_eq!((window.start, at.after(window.until_end)), (start, end), "day {day} at {at}");
         }
     }
 }

@@ -10,7 +10,9 @@ fn check(numbers: &str, expected: (u64, Option<u64>)) {
     let domain = parse("f", &text, &KeySecret::new([1; 16])).expect("good rules");
     let rule = &domain.rules[0];
     let found = match &rule.escrow {
-        Some(Escrow { owner, each }) => (owner.cap(), each.scale(owner).map(|each| each.cap())),
+        Some(Escrow { owner, each: fraction_per_sidecar }) => {
+            (owner.cap(), fraction_per_sidecar.scale(owner).map(|limit| limit.cap()))
+        }
         None => (rule.limit.cap(), None),
     };
     assert_eq!(found, expected, "{numbers}");
@@ -41,11 +43,11 @@ fn the_rates_of_all_edges_and_the_owner_are_the_declared_one_at_most() {
     let limit = Limit::new(Algorithm::TokenBucket { burst: 640 }, 100, leasehold_model::Nanos::from_secs(1));
     let limit = limit.expect("a limit");
     let fallback = FallbackSettings { local_share_ppm: 100_000, edges: 32, max_overshoot_ppm: 0 };
-    let Escrow { owner, each } = fallback.escrow(&limit).expect("two units each");
-    let each = each.scale(&owner).expect("two units");
+    let Escrow { owner, each: fraction_per_sidecar } = fallback.escrow(&limit).expect("two units each");
+    let sidecar = fraction_per_sidecar.scale(&owner).expect("two units");
     // 90 a second, and 10/32 a second for each of 32.
     let per_second = |limit: &Limit| u128::from(limit.n()) * 32_000_000_000 / u128::from(limit.period().0);
-    assert_eq!((per_second(&owner), per_second(&each)), (32 * 90, 10));
+    assert_eq!((per_second(&owner), per_second(&sidecar)), (32 * 90, 10));
 }
 
 #[test]

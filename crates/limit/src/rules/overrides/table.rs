@@ -10,8 +10,8 @@ use ipnet::IpNet;
 use leasehold_model::Key;
 
 use crate::rules::Escrow;
-use crate::rules::pattern::{network, supernet};
-use crate::rules::table::Table;
+use crate::rules::pattern::{supernet, value_as_network};
+use crate::rules::table::PrehashedMap;
 use crate::{Limit, RuleKeys};
 
 /// The limit and reserve that an override sets.
@@ -25,7 +25,7 @@ pub(in crate::rules) struct OverrideLimit {
 #[derive(Debug, Default)]
 pub(in crate::rules) struct ExactOverrides {
     /// The overrides that name exact values. A counter's key includes its rule.
-    pub(super) by_key: Table<Key, Arc<OverrideLimit>>,
+    pub(super) by_key: PrehashedMap<Key, Arc<OverrideLimit>>,
     /// The limits of all overrides that set a rate, burst or queue.
     with_rate_or_capacity: BTreeSet<Arc<Limit>>,
 }
@@ -47,7 +47,7 @@ type NetworkKey = (Key, IpNet);
 #[derive(Debug, Default)]
 struct Networks {
     prefix_lengths: BTreeSet<Reverse<u8>>,
-    entries: Table<NetworkKey, Vec<Entry>>,
+    entries: PrehashedMap<NetworkKey, Vec<Entry>>,
     /// IPv6 clients count by network, so an override of one address applies to the network around it.
     v6: BTreeSet<NetworkKey>,
 }
@@ -78,8 +78,10 @@ impl ByNetwork {
         override_limit: &Arc<OverrideLimit>,
         goes_first: bool,
     ) {
-        let addresses =
-            values.iter().enumerate().filter_map(|(at, value)| Some((at, network((*value)?)?.trunc())));
+        let addresses = values
+            .iter()
+            .enumerate()
+            .filter_map(|(at, value)| Some((at, value_as_network((*value)?)?.trunc())));
         let (positions, addresses): (Vec<_>, Vec<_>) = addresses.unzip();
         let Some((first, other_addresses)) = addresses.split_first() else { return };
         let network_key = (other_values(keys, values, &positions), *first);
@@ -131,7 +133,7 @@ impl OverrideTable {
 
 impl Networks {
     fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>], positions: &[usize]) -> Option<&OverrideLimit> {
-        let address = |at: usize| network((*values.get(at)?)?);
+        let address = |at: usize| value_as_network((*values.get(at)?)?);
         let (client, others) = (address(positions[0])?.trunc(), other_values(keys, values, positions));
         let inside = self.v6.range((others, client)..).copied();
         let inside = inside.take_while(|(key, listed)| *key == others && client.contains(listed));

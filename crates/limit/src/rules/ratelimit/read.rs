@@ -11,7 +11,9 @@ use leasehold_model::Nanos;
 use super::tree::{Branch, Children, Tree};
 use super::{LARGE_DOMAINS_LEVEL, Metadata, RATELIMIT_DOMAIN_BYTES_MAX, RatelimitRule};
 use crate::rules::error::{Position, Report, quoted};
-use crate::rules::fields::{BOOL, Fields, choice, count, is_domain_name, list, text};
+use crate::rules::fields::{
+    BOOL, Fields, expect_list, expect_one_of, expect_text, expect_whole_number, is_domain_name,
+};
 use crate::rules::limit_fields::{is_unlimited, unlimited, window};
 use crate::rules::options::Lookup;
 use crate::rules::rule::{FAILURE_MODES, FailureMode};
@@ -101,13 +103,14 @@ pub(in crate::rules) fn read(
             .map(|(_, field, what)| report.level_error(LARGE_DOMAINS_LEVEL, Position::START, field, what));
     let tree = Arc::new(Tree { root, keys: RuleKeys::new(&secret, KEYS), level_error });
     let FailureMode { declared: on_unavailable, best_effort } = mode.unwrap_or_default();
-    let sent = RatelimitRule { declares_failure_mode: mode.is_some(), ..RatelimitRule::default() };
+    let override_settings =
+        RatelimitRule { declares_failure_mode: mode.is_some(), ..RatelimitRule::default() };
     let options = DomainOptions {
         on_unavailable,
         lookup: Lookup::Tree(Arc::clone(&tree)),
-        sent_limit_options: RuleOptions {
+        envoy_override_options: RuleOptions {
             best_effort,
-            ratelimit: Some(Arc::new(sent)),
+            ratelimit: Some(Arc::new(override_settings)),
             ..RuleOptions::default()
         },
         ..DomainOptions::default()
@@ -125,7 +128,7 @@ pub(in crate::rules) fn read(
 
 /// Any name that a metric label can hold without escaping.
 fn domain_name<'n>(node: &'n Node, report: &mut Report<'_>) -> Option<&'n str> {
-    let name = text(node, "domain", "a name such as api", report)?;
+    let name = expect_text(node, "domain", "a name such as api", report)?;
     let is_valid = (1..=RATELIMIT_DOMAIN_BYTES_MAX).contains(&name.len())
         && !name.contains(|c: char| c.is_control() || matches!(c, '"' | '\\'));
     if !is_valid {
@@ -156,17 +159,21 @@ fn given<'n>(fields: &Fields<'n>, name: &str) -> Option<&'n Node> {
 }
 
 fn string<'n>(fields: &Fields<'n>, name: &str, report: &mut Report<'_>) -> &'n str {
-    given(fields, name).and_then(|node| text(node, &fields.path(name), "a text", report)).unwrap_or_default()
+    given(fields, name)
+        .and_then(|node| expect_text(node, &fields.path(name), "a text", report))
+        .unwrap_or_default()
 }
 
 fn flag(fields: &Fields<'_>, name: &str, report: &mut Report<'_>) -> bool {
-    given(fields, name).and_then(|node| choice(node, &fields.path(name), &BOOL, report)).unwrap_or_default()
+    given(fields, name)
+        .and_then(|node| expect_one_of(node, &fields.path(name), &BOOL, report))
+        .unwrap_or_default()
 }
 
 /// The maps in a list field.
 fn items<'n>(parent: &Fields<'n>, name: &str, known: &[&str], report: &mut Report<'_>) -> Vec<Fields<'n>> {
     let (path, example) = (parent.path(name), format!("- {}: a", known[0]));
-    let nodes = given(parent, name).and_then(|node| list(node, &path, LIMITS_MAX, &example, report));
+    let nodes = given(parent, name).and_then(|node| expect_list(node, &path, LIMITS_MAX, &example, report));
     let nodes = nodes.unwrap_or_default().iter().enumerate();
     nodes.filter_map(|(index, node)| fields(node, &format!("{path}[{index}]"), known, report)).collect()
 }
@@ -174,7 +181,7 @@ fn items<'n>(parent: &Fields<'n>, name: &str, known: &[&str], report: &mut Repor
 fn read_failure_mode(file: &Fields<'_>, report: &mut Report<'_>) -> Option<FailureMode> {
     let modes: Vec<_> =
         FAILURE_MODES.into_iter().filter(|(_, mode)| mode.declared != OnUnavailable::Local).collect();
-    choice(file.get("on_unavailable")?, "on_unavailable", &modes, report)
+    expect_one_of(file.get("on_unavailable")?, "on_unavailable", &modes, report)
 }
 
 fn read_children<'n>(
@@ -209,6 +216,7 @@ fn label((key, value): &(&str, &str)) -> String {
 }
 
 fn read_branch(descriptor: &Fields<'_>, label: String, report: &mut Report<'_>) -> Branch {
+    // `share_threshold` gives all values that match a wildcard one counter. The other two put values into metric names.
     let [share_threshold, value_to_metric, detailed_metric] =
         ["share_threshold", "value_to_metric", "detailed_metric"].map(|name| flag(descriptor, name, report));
     if share_threshold && !label.contains('*') {
@@ -223,13 +231,20 @@ fn read_leaf<'n>(
     entries: &[(&'n str, &'n str)],
     report: &mut Report<'_>,
 ) -> Option<Leaf<'n>> {
+    // Limits in quota mode refuse a request only if all of them do.
     let [shadow, quota_mode] = ["shadow_mode", "quota_mode"].map(|name| flag(descriptor, name, report));
     let metadata = given(descriptor, "metadata").and_then(|node| {
-        crate::rules::fields::map(node, &descriptor.path("metadata"), "write name: value pairs", report)
+        crate::rules::fields::expect_map(
+            node,
+            &descriptor.path("metadata"),
+            "write name: value pairs",
+            report,
+        )
     });
     let policy =
         fields(given(descriptor, "rate_limit")?, &descriptor.path("rate_limit"), RATE_LIMIT, report)?;
     let name = string(&policy, "name", report);
+    // A request that matches this limit is exempt from the limits that it `replaces`.
     let replaces = items(&policy, "replaces", &["name"], report).into_iter().map(|item| {
         let other = string(&item, "name", report);
         if other.is_empty() || other == name {
@@ -265,9 +280,10 @@ fn read_limit(policy: &Fields<'_>, report: &mut Report<'_>) -> Option<Limit> {
         return Some(unlimited());
     }
     let unit = policy.require("unit", "write a unit such as minute, or unlimited: true", report);
-    let seconds = unit.and_then(|node| choice(node, &policy.path("unit"), &UNITS, report));
+    let seconds = unit.and_then(|node| expect_one_of(node, &policy.path("unit"), &UNITS, report));
     let (at, path) = (policy.position("requests_per_unit"), policy.path("requests_per_unit"));
-    let n = given(policy, "requests_per_unit").map_or(Some(0), |node| count(node, &path, report))?;
+    let n = given(policy, "requests_per_unit")
+        .map_or(Some(0), |node| expect_whole_number(node, &path, report))?;
     if n > u64::from(u32::MAX) {
         report.add(at, &path, format!("{n} is too large"), format!("the largest number is {}", u32::MAX));
     }
