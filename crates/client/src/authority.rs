@@ -30,7 +30,7 @@ use crate::holder::{Holder, LeasePolicy, Spent, SubLeaseState};
 use crate::reserves::ReserveDemand;
 use crate::{Clock, Counts, LeaseError, Upstream, UpstreamRequest};
 
-use heat::Heat;
+use heat::HotKeyDetector;
 
 /// How a [`LeaseAuthority`] behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,8 +51,7 @@ impl Default for AuthoritySettings {
 #[derive(Debug)]
 pub struct LeaseAuthority<U: Upstream> {
     holder: Holder<U>,
-    /// Detects the keys that are busy enough for a lease.
-    heat: Heat,
+    hot_keys: HotKeyDetector,
     meters: Meters,
     timeout: Duration,
 }
@@ -67,7 +66,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let AuthoritySettings { patience, wallet } = settings;
         Self {
             holder: Holder::start(upstream, clock, wallet),
-            heat: Heat::default(),
+            hot_keys: HotKeyDetector::default(),
             meters: Meters::default(),
             timeout: patience,
         }
@@ -162,16 +161,17 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// The proposal's acquire, if a lease may pay any of its demands.
     fn leasable<'a>(&self, Proposal { batch, terms }: &'a Proposal) -> Option<&'a Acquire> {
         let Some(Command::Acquire(acquire)) = batch.commands.first() else { return None };
-        // Such a check may be submitted twice, which would record its usage twice.
+        // The lease path may submit a check twice, which would record unconditional usage twice.
         let is_exact =
             acquire.id.is_some() || batch.limits.iter().any(|spec| spec.limit.operation().is_unconditional());
-        let is_leasable = |demand| self.local_cost(demand, &batch.limits, terms).is_some();
+        let is_leasable = |demand| self.leasable_cost_and_limit(demand, &batch.limits, terms).is_some();
         (!is_exact && acquire.demands.iter().any(is_leasable)).then_some(acquire)
     }
 
     async fn decide(&self, proposal: Proposal, deadline: Instant) -> Result<ProposalReply, ProposeError> {
+        // The `Count` demands of envoyproxy/ratelimit files are decided independently of each other.
         match self.leasable_counts(&proposal) {
-            Some(acquire) => Box::pin(self.count(&proposal, acquire, deadline)).await,
+            Some(acquire) => Box::pin(self.decide_counts(&proposal, acquire, deadline)).await,
             None => self.decide_together(proposal, deadline).await,
         }
     }
@@ -182,7 +182,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<ProposalReply, ProposeError> {
-        let Some(acquire) = self.leasable(&proposal) else { return self.exact(proposal, deadline).await };
+        let Some(acquire) = self.leasable(&proposal) else {
+            return self.forward_to_owners(proposal, deadline).await;
+        };
         match self.queues_for_lease(acquire, &proposal) {
             // Boxed, so that the future of a quiet key's request does not carry its size.
             Some((demand, policy)) => Box::pin(self.await_lease(proposal, demand, policy, deadline)).await,
@@ -191,7 +193,11 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Forwards a command to its owners.
-    async fn exact(&self, proposal: Proposal, deadline: Instant) -> Result<ProposalReply, ProposeError> {
+    async fn forward_to_owners(
+        &self,
+        proposal: Proposal,
+        deadline: Instant,
+    ) -> Result<ProposalReply, ProposeError> {
         let demands = match proposal.batch.commands.first() {
             Some(Command::Acquire(acquire)) => acquire.demands.len(),
             Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => 0,

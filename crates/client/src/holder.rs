@@ -95,8 +95,8 @@ struct Shared<U> {
     /// The boot time at which the driver task next wakes.
     asleep_until: AtomicU64,
     wake_driver: Notify,
-    /// How many stripes have finished draining.
-    drained: watch::Sender<usize>,
+    /// How many stripes have returned all their leases.
+    drained_stripes: watch::Sender<usize>,
 }
 
 impl<U: Upstream> fmt::Debug for Shared<U> {
@@ -138,7 +138,7 @@ impl<U: Upstream> Holder<U> {
             fallback_slots: SlotRequests::new(rand::random()),
             asleep_until: AtomicU64::new(0),
             wake_driver: Notify::new(),
-            drained: watch::Sender::new(0),
+            drained_stripes: watch::Sender::new(0),
         });
         let driver = AbortOnDropHandle::new(tokio::spawn(driver::run(Arc::clone(&shared), answered)));
         Self { shared, _driver: driver }
@@ -179,7 +179,7 @@ impl<U: Upstream> Holder<U> {
 
     /// Reports that a cell is running low. Skipped if the stripe is locked, because the lock's holder will notice too.
     pub(crate) fn report_low_water(&self, key: Key, now: BootTime) {
-        self.shared.try_with_key(key, now, |wallet| wallet.handle_low_water(key, now));
+        self.shared.try_with_wallet_of(key, now, |wallet| wallet.handle_low_water(key, now));
     }
 
     /// The slow path for a check that the cell could not serve.
@@ -195,7 +195,7 @@ impl<U: Upstream> Holder<U> {
             WaitLimit::Until(deadline) => self.boot_time(deadline, now),
             WaitLimit::None => now,
         };
-        self.shared.with_key(key, now, |state| {
+        self.shared.with_stripe_of(key, now, |state| {
             let checked = state.wallet.handle_check(key, policy, cost, deadline, now);
             if let CheckOutcome::Waiting(ticket) = checked
                 && wait_limit == WaitLimit::None
@@ -211,7 +211,7 @@ impl<U: Upstream> Holder<U> {
     pub(crate) fn recheck_after_denial(&self, key: Key, deadline: Instant) -> CheckState<'_, U> {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
-        self.shared.with_key(key, now, |state| {
+        self.shared.with_stripe_of(key, now, |state| {
             let checked = state.wallet.handle_refused_elsewhere(key, deadline, now);
             self.check_state(key, state, checked)
         })
@@ -236,7 +236,7 @@ impl<U: Upstream> Holder<U> {
         decision: &Decision,
     ) {
         let now = self.now();
-        self.shared.with_key(key, now, |state| {
+        self.shared.with_stripe_of(key, now, |state| {
             state.wallet.handle_decided_elsewhere(key, policy, cost, decision, now);
         });
     }
@@ -250,8 +250,9 @@ impl<U: Upstream> Holder<U> {
     pub(crate) fn put_back(&self, key: Key, units: u64, cell_filling: Generation) {
         if !self.shared.cells(key).find(key).is_some_and(|cell| cell.put_back(units, cell_filling)) {
             let now = self.now();
-            self.shared
-                .with_key(key, now, |state| state.wallet.handle_put_back(key, units, cell_filling, now));
+            self.shared.with_stripe_of(key, now, |state| {
+                state.wallet.handle_put_back(key, units, cell_filling, now)
+            });
         }
     }
 
@@ -263,13 +264,13 @@ impl<U: Upstream> Holder<U> {
         cell_filling: Generation,
     ) -> Option<leasehold_lease::LeaseId> {
         let now = self.now();
-        self.shared.with_key(key, now, |state| state.wallet.pin(key, units, cell_filling, now))
+        self.shared.with_stripe_of(key, now, |state| state.wallet.pin(key, units, cell_filling, now))
     }
 
     /// Spends pinned tokens, or puts them back.
     pub(crate) fn unpin(&self, key: Key, units: u64, lease: leasehold_lease::LeaseId, is_spent: bool) {
         let now = self.now();
-        self.shared.with_key(key, now, |state| state.wallet.unpin(key, units, lease, is_spent, now));
+        self.shared.with_stripe_of(key, now, |state| state.wallet.unpin(key, units, lease, is_spent, now));
     }
 
     /// Acts on an owner's notice, and returns the recalls to pass on to children.
@@ -303,7 +304,7 @@ impl<U: Upstream> Holder<U> {
     }
 
     async fn is_drained_by(&self, deadline: Instant) -> bool {
-        let mut drained = self.shared.drained.subscribe();
+        let mut drained = self.shared.drained_stripes.subscribe();
         let all = drained.wait_for(|&stripes| stripes == STRIPES);
         tokio::time::timeout_at(deadline, all).await.is_ok_and(|all| all.is_ok())
     }
@@ -375,11 +376,16 @@ impl<U: Upstream> Shared<U> {
             Notice::Credit { key_high } => Key { high: key_high, low: 0 },
         };
         let now = self.clock.boot();
-        self.with_key(key, now, |state| state.wallet.handle_notice(notice, now))
+        self.with_stripe_of(key, now, |state| state.wallet.handle_notice(notice, now))
     }
 
     /// Runs `with` under the lock of the key's stripe, then runs the resulting effects.
-    fn with_key<R>(&self, key: Key, now: BootTime, with: impl FnOnce(&mut stripe::StripeState) -> R) -> R {
+    fn with_stripe_of<R>(
+        &self,
+        key: Key,
+        now: BootTime,
+        with: impl FnOnce(&mut stripe::StripeState) -> R,
+    ) -> R {
         self.with_stripe(Self::stripe_of(key), now, with)
     }
 
@@ -392,18 +398,18 @@ impl<U: Upstream> Shared<U> {
         let mut effects = Effects::default();
         let mut state = self.stripes[stripe].lock();
         let result = with(&mut state);
-        state.collect(now, None, &mut effects);
+        state.collect_effects(now, None, &mut effects);
         self.stripes[stripe].unlock(state);
         self.run_effects(effects);
         result
     }
 
-    fn try_with_key(&self, key: Key, now: BootTime, with: impl FnOnce(&mut Wallet<LeasePolicy>)) {
+    fn try_with_wallet_of(&self, key: Key, now: BootTime, with: impl FnOnce(&mut Wallet<LeasePolicy>)) {
         let stripe = Self::stripe_of(key);
         let Some(mut state) = self.stripes[stripe].try_lock() else { return };
         let mut effects = Effects::default();
         with(&mut state.wallet);
-        state.collect(now, None, &mut effects);
+        state.collect_effects(now, None, &mut effects);
         self.stripes[stripe].unlock(state);
         self.run_effects(effects);
     }

@@ -203,6 +203,7 @@ impl<S, D, F> RateLimit<S, D, F> {
     }
 }
 
+/// Reserves the slots of concurrency rules, and only checks the other rules.
 async fn decide(
     decider: &impl Decider,
     domain: &str,
@@ -225,6 +226,7 @@ fn shaper_delay(answer: &Answer) -> Option<Duration> {
     longest.map(|wait| Duration::from_nanos(wait.0))
 }
 
+/// Adds the `RateLimit` headers of IETF draft 11, without the older `X-RateLimit-*` ones.
 fn insert_rate_limit_headers(answer: &Answer, headers: &mut HeaderMap) {
     headers::insert(answer, RateLimitFields::Draft11, &XRateLimit::Off, headers);
 }

@@ -138,7 +138,8 @@ impl NodeStream {
         self.shared.rules.subscribe()
     }
 
-    /// Sends the node a report for its operators, at most once. `report` is not called while the previous one is unsent.
+    /// Sends the node this process's decision counts, without retries. `report` is not called while the previous
+    /// report is unsent.
     pub fn report_decisions(&self, report: impl FnOnce() -> Option<Decisions>) {
         let is_free = self.shared.decisions.lock().is_none();
         if is_free && let Some(decisions) = report() {
@@ -189,7 +190,8 @@ impl NodeStream {
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
         let Some(operation) = operation else { return Ok(Reply::Refused(Refusal::Malformed)) };
-        // An older node knows no reservations or usage queries, and would end the stream over one.
+        // Reservations and usage queries came with the same level as regional copies. An older node would end the
+        // stream over one.
         if let Operation::Exact { limits, .. } = &operation
             && limits.iter().any(|(spec, _)| spec.limit.operation().is_quota_operation())
             && self.peer().is_some_and(|peer| peer.feature_level < leasehold_wire::lease::COPIES_LEVEL)
@@ -200,7 +202,7 @@ impl NodeStream {
         let traced = operation.with_trace(leasehold_observe::trace::current());
         let times = (Instant::now(), deadline);
         self.shared.enqueue(deadline, Responder::Caller(caller), |pending, responder| {
-            pending.put_exact(id, traced, times, responder)
+            pending.enqueue_command(id, traced, times, responder)
         });
         // No timeout is needed: the expiry task replies at the deadline, and shutdown fails all requests.
         let outcome = answer.await.unwrap_or(Outcome::Unanswered(UndecidedReason::Unreachable));
@@ -263,7 +265,7 @@ impl Shared {
                 () = passes => {}
                 () = self.earlier_deadline.notified() => continue,
             }
-            let expired = self.pending.lock().expired(Instant::now());
+            let expired = self.pending.lock().take_expired(Instant::now());
             self.status.count_expired(expired.len());
             for responder in expired {
                 responder.respond(Outcome::Unanswered(UndecidedReason::Unreachable));
@@ -308,7 +310,7 @@ impl Upstream for NodeStream {
             let responder = Responder::LeaseChannel { id, answers: answers.clone() };
             let traced = operation.with_trace(trace);
             self.shared.enqueue(deadline, responder, |pending, responder| {
-                pending.put_lease(id, traced, times, responder)
+                pending.enqueue_lease(id, traced, times, responder)
             });
         }
     }

@@ -33,6 +33,7 @@ where
             return Ok(replies);
         };
         // A denial that is cached under its request id is final. A *deferred* one has not been cached yet.
+        // Nor has one that `may_pass_on_retry`, because it only waits for other regions.
         let is_cached = acquire.id.is_some()
             && acquire.remember_denial
             && !reply.is_deferred()

@@ -15,7 +15,7 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{NodeId, TraceContext};
 use leasehold_shard::{Batch, Command, Reply};
 
-use crate::merge::{COMMANDS_MAX, COMMANDS_WAITING_MAX, Merger, Size};
+use crate::merge::{BATCH_COMMANDS_MAX, BatchSize, COMMANDS_WAITING_MAX, Merger};
 use crate::route::{Attempt, Route};
 use crate::sessions::Session;
 use crate::{
@@ -30,12 +30,12 @@ const BATCH_DELAY_MIN: Duration = Duration::from_millis(1);
 /// Nor do they wait for more than one part in this many of their callers' timeout.
 const BATCH_DELAY_DIVISOR: u32 = 16;
 /// This many commands are worth a message of their own, and do not wait at all.
-const COMMANDS_SENT_AT_ONCE: usize = 256;
+const UNDELAYED_COMMANDS_MIN: usize = 256;
 /// Messages in flight per queue.
 const IN_FLIGHT_MAX: usize = 16;
 /// The pause before a retry is between these, times the attempts so far up to [`PAUSE_FACTOR_MAX`]. That is short beside an
 /// election, yet thousands of waiting calls do not take the CPU that it needs.
-const PAUSE_MS: (u64, u64) = (5, 20);
+const RETRY_PAUSE_RANGE_MS: (u64, u64) = (5, 20);
 const PAUSE_FACTOR_MAX: u32 = 4;
 
 /// The reply to a call.
@@ -49,7 +49,7 @@ pub(crate) struct Finished {
 }
 
 /// Where a call's outcome arrives. Dropping it cancels further attempts.
-pub(crate) type Pending = oneshot::Receiver<Result<Finished, RequestError>>;
+pub(crate) type OutcomeReceiver = oneshot::Receiver<Result<Finished, RequestError>>;
 
 type CallId = u64;
 
@@ -163,7 +163,7 @@ impl Queue {
     fn sends_at(&self) -> Option<Time> {
         match self.messages {
             IN_FLIGHT_MAX.. => None,
-            1.. if self.queued < COMMANDS_SENT_AT_ONCE => Some(self.delayed_until),
+            1.. if self.queued < UNDELAYED_COMMANDS_MIN => Some(self.delayed_until),
             _ => Some(Time(0)),
         }
     }
@@ -208,7 +208,7 @@ impl Calls {
         request: Request,
         deadline: Time,
         trace: Option<TraceContext>,
-    ) -> (Pending, bool) {
+    ) -> (OutcomeReceiver, bool) {
         let (done, pending) = oneshot::channel();
         let kind = Kind::of(&request);
         let call = Call {
@@ -301,7 +301,7 @@ impl Calls {
         let is_remote = flight.to != self.node;
         self.queue(flight.group, flight.kind).messages -= usize::from(flight.is_batch);
         if let Some(attempt) = attempt.filter(|_| is_remote) {
-            self.group(flight.group).route.note(flight.to, attempt, now);
+            self.group(flight.group).route.record_attempt(flight.to, attempt, now);
         }
         let (mut replies, control) = match response {
             Response::Replies(replies) => (replies.into_iter(), None),
@@ -372,8 +372,9 @@ impl Calls {
     fn gather(&mut self, group: Group, kind: Kind) -> Option<(Vec<CallId>, Arc<Batch>)> {
         let GroupState { session, queues, .. } = self.groups.get_mut(&group)?;
         let queue = &mut queues[kind as usize];
-        let mut ids = Vec::with_capacity(queue.calls.len().min(COMMANDS_MAX));
-        let (mut size, mut merger) = (Size::default(), Merger::with_capacity(queue.queued.min(COMMANDS_MAX)));
+        let mut ids = Vec::with_capacity(queue.calls.len().min(BATCH_COMMANDS_MAX));
+        let (mut size, mut merger) =
+            (BatchSize::default(), Merger::with_capacity(queue.queued.min(BATCH_COMMANDS_MAX)));
         while let Some(&id) = queue.calls.front() {
             if let Some(Call { request: Request::Commands(batch), .. }) = self.calls.get(&id) {
                 if !size.add(batch) {
@@ -495,8 +496,9 @@ impl Calls {
         let mixed = (self.seed ^ u128::from(id) ^ (u128::from(attempts) << 32))
             .wrapping_mul(0x9e37_79b9_7f4a_7c15)
             >> 48;
-        let jitter = u64::try_from(mixed % u128::from(PAUSE_MS.1 - PAUSE_MS.0 + 1)).unwrap_or(0);
-        Duration::from_millis(PAUSE_MS.0 + jitter) * attempts.min(PAUSE_FACTOR_MAX)
+        let jitter = u64::try_from(mixed % u128::from(RETRY_PAUSE_RANGE_MS.1 - RETRY_PAUSE_RANGE_MS.0 + 1))
+            .unwrap_or(0);
+        Duration::from_millis(RETRY_PAUSE_RANGE_MS.0 + jitter) * attempts.min(PAUSE_FACTOR_MAX)
     }
 
     /// The planted bug of retrying under new ids.
@@ -553,7 +555,7 @@ fn classify(
     let unless_unsent = |sent| Some(if sent { AttemptError::Unknown } else { AttemptError::NotLeader });
     match *response {
         Response::Replies(_) | Response::Control(_) => {
-            (Some(Attempt::Answered { took: Some(now.since(flight.sent_at)) }), None)
+            (Some(Attempt::Answered { latency: Some(now.since(flight.sent_at)) }), None)
         }
         Response::Failed(AttemptError::Overloaded, _) => (None, Some(AttemptError::Overloaded)),
         // Only this node knows whether it leads. The route never learns of local attempts, so it would keep such a hint.
@@ -563,7 +565,7 @@ fn classify(
         Response::Unreachable { sent } => (Some(Attempt::Unreachable), unless_unsent(sent)),
         Response::Malformed { sent } => (Some(Attempt::Silent), unless_unsent(sent)),
         Response::TimedOut if flight.cut_short => {
-            (Some(Attempt::CallerTimedOut { since: flight.sent_at }), unless_unsent(true))
+            (Some(Attempt::CallerTimedOut { sent_at: flight.sent_at }), unless_unsent(true))
         }
         Response::TimedOut => (Some(Attempt::Silent), unless_unsent(true)),
     }

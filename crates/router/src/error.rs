@@ -54,7 +54,7 @@ impl RequestError {
 
     /// The error of a whole request when one part failed with `self`. If other parts were applied,
     /// the outcome is unknown.
-    pub(crate) const fn unknown_if(self, others_done: bool) -> Self {
+    pub(crate) const fn outcome_unknown_if(self, others_done: bool) -> Self {
         if others_done { Self::Deadline } else { self }
     }
 }

@@ -21,7 +21,7 @@ use leasehold_shard::{
     Streams, Topology, Transfer, Transfers, Uncommitted,
 };
 
-use crate::merge::{COMMANDS_MAX, COMMANDS_WAITING_MAX, Merger, Size};
+use crate::merge::{BATCH_COMMANDS_MAX, BatchSize, COMMANDS_WAITING_MAX, Merger};
 use crate::time::nanos;
 use crate::{AttemptError, Count, Meters};
 
@@ -336,7 +336,9 @@ impl<T> Leader<T> {
             .then(|| next_flush(self.proposed_at, self.flush_round.unwrap_or(self.proposed_at)));
         let due = match () {
             () if self.in_flight.is_some() => return Next::Idle,
-            () if self.commands_waiting >= COMMANDS_MAX || (self.lease_renewed && at < self.closed_until) => {
+            () if self.commands_waiting >= BATCH_COMMANDS_MAX
+                || (self.lease_renewed && at < self.closed_until) =>
+            {
                 at
             }
             () if self.needs_entry() => self.delayed_until,
@@ -369,6 +371,7 @@ impl<T> Leader<T> {
                 self.transfers.review(shard, &mut self.recalls, &limits, command, reply, entry.at);
                 self.streams.review(shard, &limits, command, reply, entry.at);
             }
+            // Small shares keep track of the refill that they had no room for.
             self.transfers.observe(shard, &entry.batch, &replies, entry.at);
             let (exchange, overshoot) = std::mem::take(&mut self.exchange);
             Streams::review_exchange(shard, &mut self.recalls, &exchange, entry.at);
@@ -448,7 +451,8 @@ impl<T> Leader<T> {
         }
     }
 
-    /// As [`Shard::defer`], with uncommitted usage and other regions. A request is deferred once for each credit that others used up.
+    /// As [`Shard::defer`], with uncommitted usage and other regions. A request may be deferred again after each
+    /// credit, because other requests may have taken its tokens.
     fn defer(&mut self, replica: Replica<'_>, limits: &[LimitSpec], acquire: &Acquire) -> Option<Reply> {
         let id = acquire.id.filter(|_| acquire.remember_denial)?;
         let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
@@ -537,7 +541,7 @@ impl<T> Leader<T> {
 
     /// The oldest waiters that fit into one entry. Those whose deadline has passed are finished instead.
     fn gather(&mut self, at: Stamp) -> Vec<Waiter<T>> {
-        let (mut waiters, mut size) = (Vec::new(), Size::default());
+        let (mut waiters, mut size) = (Vec::new(), BatchSize::default());
         while let Some(waiter) =
             self.waiting.pop_front_if(|waiter| waiter.deadline <= at || size.add(&waiter.batch))
         {

@@ -18,9 +18,9 @@ impl<H: Host> Router<H> {
     pub fn check_locally(&self, spec: &LimitSpec, demand: Demand, id: Option<RequestId>) -> Option<Reply> {
         let (shards, level) = self.layout().ok()?;
         let (limit, cost) = (&spec.limit, demand.ask.max);
-        // Other requests may have to be rewritten for older nodes, or divided among regions.
+        // Any other request is proposed: it may have to be divided among regions, or rewritten for a feature level that
+        // lacks regional shares or write-behind for long periods.
         let is_supported_leasable = level >= FeatureLevels::SHARE_FORMATS && limit.is_leasable();
-        // `Overdraw` is a check that may go into debt, and `Count` one that is charged even if it is refused.
         let is_supported_check = level >= FeatureLevels::LONG_WRITE_BEHIND
             && matches!(limit.operation(), Operation::Check | Operation::Overdraw | Operation::Count);
         if !(is_supported_leasable || is_supported_check) || cost > limit.cap() {

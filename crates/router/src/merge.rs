@@ -10,23 +10,23 @@ use leasehold_shard::{Batch, Command, LimitSpec, Settled};
 /// about 100 ms of commits, and a caller that waits longer has no use for the reply.
 pub(crate) const COMMANDS_WAITING_MAX: usize = 8 << 10;
 /// Commands of one message or entry, unless one batch alone has more.
-pub(crate) const COMMANDS_MAX: usize = 1 << 10;
+pub(crate) const BATCH_COMMANDS_MAX: usize = 1 << 10;
 /// The largest [`weight`] of a message or entry. At about 60 bytes per item, this is half of an
 /// entry's size limit.
 const WEIGHT_MAX: usize = 32 << 10;
 
 /// How full a message or entry is.
 #[derive(Debug, Default)]
-pub(crate) struct Size {
+pub(crate) struct BatchSize {
     commands: usize,
     weight: usize,
 }
 
-impl Size {
+impl BatchSize {
     /// Counts a batch in, unless that would exceed a bound. The first always fits.
     pub(crate) fn add(&mut self, batch: &Batch) -> bool {
         let (commands, weight) = (self.commands + batch.commands.len(), self.weight + weight(batch));
-        let fits = self.weight == 0 || (commands <= COMMANDS_MAX && weight <= WEIGHT_MAX);
+        let fits = self.weight == 0 || (commands <= BATCH_COMMANDS_MAX && weight <= WEIGHT_MAX);
         if fits {
             *self = Self { commands, weight };
         }

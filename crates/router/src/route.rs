@@ -32,7 +32,7 @@ pub(crate) enum Attempt {
     /// The node leads, and answered.
     Answered {
         /// The latency, if it is to count towards the average.
-        took: Option<Duration>,
+        latency: Option<Duration>,
     },
     /// The node does not lead, or does not know the request's outcome.
     Redirected {
@@ -44,10 +44,7 @@ pub(crate) enum Attempt {
     /// No response within the route's timeout.
     Silent,
     /// No response by the caller's deadline, which came before the route's timeout.
-    CallerTimedOut {
-        /// When the message was sent.
-        since: Time,
-    },
+    CallerTimedOut { sent_at: Time },
 }
 
 /// The leader hints, recent failures and latency of one group.
@@ -101,9 +98,9 @@ impl Route {
     }
 
     /// Records the outcome of an attempt at `node`.
-    pub(crate) fn note(&mut self, node: NodeId, attempt: Attempt, now: Time) {
+    pub(crate) fn record_attempt(&mut self, node: NodeId, attempt: Attempt, now: Time) {
         let first_late = match attempt {
-            Attempt::CallerTimedOut { since } => *self.late.entry(node).or_insert(since),
+            Attempt::CallerTimedOut { sent_at } => *self.late.entry(node).or_insert(sent_at),
             Attempt::Answered { .. }
             | Attempt::Redirected { .. }
             | Attempt::Unreachable
@@ -114,8 +111,9 @@ impl Route {
         };
         let until = match attempt {
             Attempt::CallerTimedOut { .. } if now.since(first_late) < self.timeout(node) => return,
-            Attempt::Answered { took } => {
-                self.latency = took.map_or(self.latency, |took| self.latency - self.latency / 8 + took / 8);
+            Attempt::Answered { latency } => {
+                self.latency =
+                    latency.map_or(self.latency, |latency| self.latency - self.latency / 8 + latency / 8);
                 self.last_leader = Some(node);
                 self.timeouts.clear();
                 self.avoided.remove(&node);

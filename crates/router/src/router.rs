@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::await_recall::changes_when_refused;
 use crate::calls::{Calls, Finished};
 use crate::permits::Permits;
-use crate::spread::Refusers;
+use crate::spread::RecentRefusals;
 use crate::{Group, Host, Message, MessageId, Meters, Request, RequestError, Response, Time};
 
 /// Routes commands to the leaders of their groups. Clones share one router.
@@ -25,18 +25,17 @@ pub(crate) struct Shared<H> {
     pub(crate) meters: Arc<Meters>,
     pub(crate) calls: Mutex<Calls>,
     /// The counters that refused lately. A request over several shards tries them first.
-    pub(crate) refusers: Mutex<Refusers>,
+    pub(crate) recent_refusals: Mutex<RecentRefusals>,
     /// For requests that are *spread* over several shards. Further ones are refused as overloaded.
-    pub(crate) spreading: Permits,
+    pub(crate) multi_shard_permits: Permits,
     /// For rollbacks. A rollback that gets no permit is dropped, which wastes its tokens.
-    pub(crate) rolling_back: Permits,
+    pub(crate) rollback_permits: Permits,
     /// For finding out what a shard charged that did not answer. Separate, so that one failed shard does not crowd out the
     /// rollbacks of healthy ones.
-    pub(crate) resolving: Permits,
+    pub(crate) unknown_outcome_permits: Permits,
     /// For usage reports to outlive their deadline.
-    pub(crate) reporting: Permits,
-    /// For transfers between regional shares.
-    pub(crate) transferring: Permits,
+    pub(crate) report_permits: Permits,
+    pub(crate) transfer_permits: Permits,
 }
 
 /// The control group's reply to a command.
@@ -64,17 +63,24 @@ impl<H: Host> Router<H> {
     /// A router without calls, which counts into `meters`.
     pub fn new(host: H, meters: Arc<Meters>) -> Self {
         let calls = Mutex::new(Calls::new(host.node(), host.random(), Arc::clone(&meters)));
-        let (refusers, spreading, rolling_back, resolving, reporting, transferring) = Default::default();
+        let (
+            recent_refusals,
+            multi_shard_permits,
+            rollback_permits,
+            unknown_outcome_permits,
+            report_permits,
+            transfer_permits,
+        ) = Default::default();
         Self(Arc::new(Shared {
             host,
             meters,
             calls,
-            refusers,
-            spreading,
-            rolling_back,
-            resolving,
-            reporting,
-            transferring,
+            recent_refusals,
+            multi_shard_permits,
+            rollback_permits,
+            unknown_outcome_permits,
+            report_permits,
+            transfer_permits,
         }))
     }
 
@@ -113,7 +119,7 @@ impl<H: Host> Router<H> {
     /// How many parts of unanswered requests are being retried to find out what they charged.
     #[must_use]
     pub fn resolving(&self) -> usize {
-        self.0.resolving.taken()
+        self.0.unknown_outcome_permits.taken()
     }
 
     /// Has the control group apply a command. It is repeated after an unknown outcome.
@@ -184,7 +190,7 @@ impl<H: Host> Router<H> {
     }
 
     /// Runs `work` to its end, whether or not anybody waits for the result.
-    pub(crate) fn detach<T: Send + 'static>(
+    pub(crate) fn spawn_with_result<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> oneshot::Receiver<T> {
@@ -202,8 +208,8 @@ impl<H: Host> Router<H> {
         Ok((control.layout().ok_or(RequestError::Forming)?.shards, control.feature_level()))
     }
 
-    /// Whether every replica applies operations other than a check, and revokes the replies that it rolls back.
-    pub(crate) fn has_digests_and_revocation(&self) -> bool {
+    /// Whether every replica applies operations other than a check, such as `Bind`, and revokes the replies that it rolls back.
+    pub(crate) fn supports_request_binding(&self) -> bool {
         self.host().control().feature_level() >= control::FeatureLevels::USAGE_REPORTS
     }
 }

@@ -12,7 +12,7 @@ use crate::{Host, Router};
 impl<H: Host> Router<H> {
     /// Charges another region's share. The reply goes to [`Leader::transferred`](crate::Leader::transferred).
     pub async fn transfer(&self, transfer: &Transfer) -> Option<Reply> {
-        let _permit = self.0.transferring.try_acquire()?;
+        let _permit = self.0.transfer_permits.try_acquire()?;
         let (shards, _) = self.layout().ok()?;
         // `holds`: the key was derived from the current share map.
         let map = self
@@ -31,7 +31,7 @@ impl<H: Host> Router<H> {
 
 /// An acquire in which each cost above its share's capacity is divided among all shares.
 #[derive(Debug)]
-pub(crate) struct Divided {
+pub(crate) struct DividedAmongShares {
     pub(crate) limits: Vec<LimitSpec>,
     pub(crate) acquire: Acquire,
     /// The number of demands that each original demand was divided into.
@@ -39,7 +39,7 @@ pub(crate) struct Divided {
     costs: Vec<u64>,
 }
 
-impl Divided {
+impl DividedAmongShares {
     /// `None` if every cost fits its share.
     pub(crate) fn new(
         limits: &[LimitSpec],

@@ -22,12 +22,12 @@ use leasehold_shard::{
 };
 
 use crate::permits::Permit;
-use crate::shares::Divided;
+use crate::shares::DividedAmongShares;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time};
-use acquire::Spread;
-pub(crate) use refusers::Refusers;
+use acquire::MultiShardAcquire;
+pub(crate) use refusers::RecentRefusals;
 use split::{Outcome, merge_acquired, only_shard, split_acquire, split_refund, split_reset};
 
 /// A usage report or refund is retried for this long, even after its caller has gone; then it is lost. Longer than an
@@ -51,7 +51,7 @@ impl<H: Host> Router<H> {
         {
             return Ok(vec![Reply::Refused(Refusal::RequestIdReused)]);
         }
-        request_id::prepare(&mut batch, || self.host().random());
+        request_id::choose_ids_and_denial_caching(&mut batch, || self.host().random());
         if let [Command::Acquire(acquire)] = &batch.commands[..]
             && let Some(divided) = self.divide(&batch.limits, acquire)
         {
@@ -63,7 +63,7 @@ impl<H: Host> Router<H> {
             return Ok(replies);
         }
         if is_report(&batch)
-            && let Some(permit) = self.0.reporting.try_acquire()
+            && let Some(permit) = self.0.report_permits.try_acquire()
         {
             let report = self.spread(batch, shards, deadline.max(self.host().now() + REPORT_MAX), permit);
             return Box::pin(timeout_at(self.host(), deadline, report))
@@ -99,8 +99,8 @@ impl<H: Host> Router<H> {
         Ok(reply)
     }
 
-    fn divide(&self, limits: &[LimitSpec], acquire: &Acquire) -> Option<Box<Divided>> {
-        Divided::new(limits, acquire, || self.host().control().share_map()).map(Box::new)
+    fn divide(&self, limits: &[LimitSpec], acquire: &Acquire) -> Option<Box<DividedAmongShares>> {
+        DividedAmongShares::new(limits, acquire, || self.host().control().share_map()).map(Box::new)
     }
 
     async fn preview_parts(
@@ -141,7 +141,7 @@ impl<H: Host> Router<H> {
     }
 
     fn spread_permit(&self) -> Result<Permit, RequestError> {
-        self.0.spreading.try_acquire().ok_or_else(|| {
+        self.0.multi_shard_permits.try_acquire().ok_or_else(|| {
             self.0.meters.count(Count::Overloaded);
             RequestError::Overloaded
         })
@@ -174,12 +174,14 @@ impl<H: Host> Router<H> {
         let mut replies = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
             let answered = match command {
-                Command::Acquire(acquire) => Spread::new(self, batch, acquire, shards, deadline).run().await,
+                Command::Acquire(acquire) => {
+                    MultiShardAcquire::new(self, batch, acquire, shards, deadline).run().await
+                }
                 Command::Refund(refund) => Box::pin(self.refund(refund, shards, deadline)).await,
                 Command::Reset(reset) => Box::pin(self.reset(reset, shards, deadline)).await,
                 Command::Lease(lease) => Box::pin(self.lease(&batch.limits, lease, shards, deadline)).await,
             };
-            replies.push(answered.map_err(|error| error.unknown_if(!replies.is_empty()))?);
+            replies.push(answered.map_err(|error| error.outcome_unknown_if(!replies.is_empty()))?);
         }
         Ok(replies)
     }
@@ -188,7 +190,7 @@ impl<H: Host> Router<H> {
         let mut units = vec![0; refund.items.len()];
         for (nth, (shard, (part, positions))) in split_refund(refund, shards).into_iter().enumerate() {
             let answered = self.call_one(shard, Vec::new(), Command::Refund(part), deadline).await;
-            match answered.map_err(|error| error.unknown_if(nth > 0))? {
+            match answered.map_err(|error| error.outcome_unknown_if(nth > 0))? {
                 Reply::Refunded(returned) => {
                     positions
                         .iter()
@@ -207,7 +209,7 @@ impl<H: Host> Router<H> {
         let mut had_usage: u32 = 0;
         for (nth, (shard, part)) in split_reset(reset, shards).into_iter().enumerate() {
             let answered = self.call_one(shard, Vec::new(), Command::Reset(part), deadline).await;
-            match answered.map_err(|error| error.unknown_if(nth > 0))? {
+            match answered.map_err(|error| error.outcome_unknown_if(nth > 0))? {
                 Reply::Reset(part) => had_usage = had_usage.saturating_add(part),
                 other @ (Reply::Refused(_) | Reply::Acquired(_) | Reply::Refunded(_) | Reply::Leased(_)) => {
                     return Ok(other);

@@ -124,7 +124,7 @@ impl Shard {
         let effects = self.effects(limits, acquire, &evaluated.evaluation);
         let Evaluation { acquired, touched, lockouts } = evaluated.evaluation;
         for touched in touched {
-            self.commit(limits, touched, at);
+            self.store_touched(limits, touched, at);
         }
         for (key, limit_index) in lockouts {
             self.record_refusal(key, &limits[limit_index], at);
@@ -141,14 +141,14 @@ impl Shard {
         reply
     }
 
-    pub(crate) fn commit(&mut self, limits: &[LimitSpec], touched: TouchedCounter, at: Stamp) {
+    pub(crate) fn store_touched(&mut self, limits: &[LimitSpec], touched: TouchedCounter, at: Stamp) {
         let TouchedCounter { key, limit_ref, state, deferred_charge, carried, .. } = touched;
         self.drop_expired_leases(key, at);
         // A *wide* state is too large to copy, and is charged in place.
         let Some(state) = state else {
             let LimitRef::Stored(id) = limit_ref else { return };
             let limit = &self.limits.get(id).spec.limit;
-            return self.table.change_wide(key, |state| limit.charge(state, at, deferred_charge));
+            return self.table.change_in_place(key, |state| limit.charge(state, at, deferred_charge));
         };
         match limit_ref {
             // Its limit is interned already, and stays so.
@@ -182,8 +182,8 @@ impl Shard {
             self.export_revocation(acquire_id, item, at);
         }
         let tenant = refund.items.iter().find_map(|item| self.tenant_if_in_use(item.key, at));
-        let Some(tenant) =
-            tenant.filter(|_| !self.is_charged_elsewhere(acquire_id) && !self.is_rollback_too_late(refund))
+        let Some(tenant) = tenant
+            .filter(|_| !self.is_charged_in_other_region(acquire_id) && !self.is_rollback_too_late(refund))
         else {
             return Reply::Refunded(vec![0; refund.items.len()]);
         };
@@ -277,7 +277,7 @@ impl Shard {
         }
         let mut state = state.into_owned();
         self.ledger.charge_expired(key, limit, &mut state, at);
-        StateRef::Narrow(state)
+        StateRef::Owned(state)
     }
 
     /// The counter's tenant, unless the counter is absent or fresh.

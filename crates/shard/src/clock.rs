@@ -1,13 +1,13 @@
 //! The shard clock, which follows the monotonic boot clock and slews toward wall time. Pure.
 //!
-//! Invariant: timestamps never decrease, and advance at the boot clock's rate to within one part in [`SLEW_DIVISOR`]. A
+//! Invariant: timestamps never decrease, and advance at the boot clock's rate to within one part in [`RATE_ERROR_DIVISOR`]. A
 //! wall clock jump therefore neither creates nor destroys tokens.
 
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{BootTime, Nanos, Stamp, WallTime};
 
 /// The maximum slew is 0.1 %. An error of one hour takes six weeks to correct, during which rates are off by 0.1 %.
-const SLEW_DIVISOR: u64 = 1_000;
+const RATE_ERROR_DIVISOR: u64 = 1_000;
 
 /// How often to read wall time. Clocks drift by only parts per million, so more often would gain nothing.
 const ADJUST_EVERY: Nanos = Nanos::from_secs(1);
@@ -48,7 +48,7 @@ impl SlewingClock {
     #[must_use]
     pub fn read(&self, boot: BootTime) -> Stamp {
         let elapsed = boot.since(self.boot);
-        let slew = u128::from(elapsed.0 / SLEW_DIVISOR).min(self.offset.unsigned_abs());
+        let slew = u128::from(elapsed.0 / RATE_ERROR_DIVISOR).min(self.offset.unsigned_abs());
         let slew = Nanos(u64::try_from(slew).unwrap_or(u64::MAX));
         let straight = self.stamp.after(elapsed);
         if self.offset < 0 { straight.before(slew) } else { straight.after(slew) }

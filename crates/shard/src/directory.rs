@@ -116,7 +116,7 @@ impl Directory {
     }
 
     /// The entry of the smallest key that isn't below `key`.
-    pub(crate) fn first_from(&self, key: Key) -> Option<&Entry> {
+    pub(crate) fn first_at_or_after(&self, key: Key) -> Option<&Entry> {
         let (leaf, Ok(i) | Err(i)) = self.find(key);
         let later = || self.buckets_from(leaf).skip(1).find_map(|bucket| bucket.first());
         self.buckets[leaf].get(i).or_else(later)

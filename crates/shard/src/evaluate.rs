@@ -139,7 +139,7 @@ impl Shard {
             let units = same.fold(0_u64, |sum, (other, decision)| {
                 sum.saturating_add(units_that_must_fit(other.operation(limits), decision.granted))
             });
-            let (admissible, peek) = self.admissible(demand.key, spec, at);
+            let (admissible, peek) = self.admissible_without_waiting(demand.key, spec, at);
             if units > admissible {
                 (decisions[index], fits) = (pending(peek), false);
             }
@@ -164,8 +164,8 @@ impl Shard {
         };
         if stored_limit.same_version_and_parameters(spec) || is_older(spec, stored_limit) {
             let state = match current {
-                StateRef::Narrow(state) => Some(state),
-                StateRef::Wide(_) => None,
+                StateRef::Owned(state) => Some(state),
+                StateRef::Borrowed(_) => None,
             };
             return TouchedCounter { state, limit_ref: LimitRef::Stored(counter.limit), ..stored };
         }
@@ -261,7 +261,7 @@ impl<'a> Evaluator<'a> {
         }
         self.lockouts.push((demand.key, limit_index));
         // A refusal that a takeover's charge may have caused is excused: it starts no lockout.
-        Ok(if decision.allowed || self.shard.excuses(demand.key, spec, self.at) {
+        Ok(if decision.allowed || self.shard.is_refusal_excused(demand.key, spec, self.at) {
             decision
         } else {
             locked(decision, block_for)

@@ -138,7 +138,7 @@ pub(crate) fn state_hash(shard: &View) -> u128 {
     feed.len(shard.table.len());
     for counter in shard.table.iter() {
         feed.key(counter.key);
-        feed.u64(u64::from(shard.ranks.of(counter.limit)));
+        feed.u64(u64::from(shard.limit_positions.of(counter.limit)));
         feed_state(&mut feed, counter.state.get());
     }
     feed.len(shard.replies.values().count());

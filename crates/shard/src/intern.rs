@@ -22,7 +22,7 @@ pub struct StoredLimit {
 
 /// Limits by local id.
 #[derive(Debug, Default)]
-pub(crate) struct Interned {
+pub(crate) struct InternedLimits {
     slots: Vec<Option<Slot>>,
     ids: BTreeMap<Arc<StoredLimit>, u32>,
     free: Vec<u32>,
@@ -35,7 +35,7 @@ struct Slot {
     counters: u32,
 }
 
-impl Interned {
+impl InternedLimits {
     /// Distinct limits, each with the number of counters that refer to it. A limit's id is its position.
     pub(crate) fn with_counts(limits: impl Iterator<Item = (StoredLimit, u32)>) -> Self {
         let mut interned = Self::default();
@@ -110,7 +110,7 @@ impl Interned {
     }
 
     /// The live limits for which `is_selected` holds.
-    pub(crate) fn select(&self, is_selected: impl Fn(&LimitSpec) -> bool) -> Selection {
+    pub(crate) fn select(&self, is_selected: impl Fn(&LimitSpec) -> bool) -> LimitIdSet {
         self.slots
             .iter()
             .map(|slot| slot.as_ref().is_some_and(|slot| is_selected(&slot.stored_limit.spec)))
@@ -160,9 +160,9 @@ impl Ranks {
 
 /// A set of limits, by id.
 #[derive(Debug)]
-pub(crate) struct Selection(Vec<bool>);
+pub(crate) struct LimitIdSet(Vec<bool>);
 
-impl Selection {
+impl LimitIdSet {
     pub(crate) fn contains(&self, id: u32) -> bool {
         self.0[index_of(id)]
     }
@@ -172,7 +172,7 @@ impl Selection {
     }
 }
 
-impl FromIterator<bool> for Selection {
+impl FromIterator<bool> for LimitIdSet {
     fn from_iter<I: IntoIterator<Item = bool>>(by_id: I) -> Self {
         Self(by_id.into_iter().collect())
     }
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_limit_lives_as_long_as_a_counter_refers_to_it() {
-        let mut interned = Interned::default();
+        let mut interned = InternedLimits::default();
         let (a, b) = (stored_limit(1, 1), stored_limit(2, 2));
         assert_eq!((interned.intern(&a), interned.intern(&b), interned.intern(&a)), (0, 1, 0));
         assert_eq!((interned.keys_of(TenantId(1)), interned.keys_of(TenantId(2))), (2, 1));
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn ids_of_limits_that_are_gone_are_used_again() {
-        let mut interned = Interned::default();
+        let mut interned = InternedLimits::default();
         for n in 0..4 {
             interned.intern(&stored_limit(1, n));
         }
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn ranks_do_not_depend_on_the_order_of_arrival() {
-        let (mut up, mut down) = (Interned::default(), Interned::default());
+        let (mut up, mut down) = (InternedLimits::default(), InternedLimits::default());
         for n in 0..5 {
             up.intern(&stored_limit(1, n));
             down.intern(&stored_limit(1, 4 - n));

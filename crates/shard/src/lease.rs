@@ -38,7 +38,7 @@ impl Shard {
         let outcome = self.ledger.ask(limit, state, at, &restricted, self.leases_max());
         let is_counter_changed = outcome.counter;
         if is_counter_changed {
-            self.commit(limits, touched, at);
+            self.store_touched(limits, touched, at);
         }
         let spent = u64::try_from(self.ledger.totals().spent - spent_before).unwrap_or(u64::MAX);
         // Other regions learn of the reported usage, and of the tokens that were charged immediately (`sync`).
@@ -67,6 +67,7 @@ impl Shard {
         let limit = self.limit_of(touched.limit_ref, limits);
         let (spec, ask) = (&limits[limit_index], &command.ask);
         let restricted = self.restrict_strict_lease(spec, ask, at);
+        // `None` unless the ledger would deny the request and stay unchanged.
         let denial =
             self.ledger.settled(limit, touched.state.as_ref()?, at, &restricted, self.leases_max())?;
         (denial.remaining == 0 || !self.starts_claim(spec, ask, at))

@@ -59,7 +59,7 @@ use leasehold_lease::Ledger;
 use leasehold_limit::State;
 use leasehold_model::{Key, MonotonicTime, RequestId, Stamp};
 
-use intern::Interned;
+use intern::InternedLimits;
 use replies::Replies;
 use table::Table;
 
@@ -69,11 +69,11 @@ pub struct Shard {
     bounds: Bounds,
     time: MonotonicTime,
     table: Table,
-    limits: Interned,
+    limits: InternedLimits,
     replies: Replies,
     /// A counter is kept while it has outstanding tokens.
     ledger: Ledger,
-    standing: LeaderPermissions,
+    leader_permissions: LeaderPermissions,
     replication: Replication,
     /// Where the eviction scan continues.
     cursor: Key,
@@ -91,10 +91,10 @@ impl Shard {
             bounds,
             time: MonotonicTime::default(),
             table: Table::new(),
-            limits: Interned::default(),
+            limits: InternedLimits::default(),
             replies: Replies::default(),
             ledger: Ledger::default(),
-            standing: LeaderPermissions::default(),
+            leader_permissions: LeaderPermissions::default(),
             cursor: Key::MIN,
             evicted: 0,
             overshoot: 0,
@@ -173,8 +173,8 @@ impl Shard {
     pub fn has_time_dependent_state(&self) -> bool {
         self.keys() > 0
             || self.replies() > 0
-            || self.standing.lease.is_some()
-            || !self.standing.takeovers.is_empty()
+            || self.leader_permissions.lease.is_some()
+            || !self.leader_permissions.takeovers.is_empty()
             || !self.replication.is_idle()
             || !self.replication.long_limits.is_empty()
     }

@@ -28,7 +28,7 @@ impl Shard {
     }
 
     /// Whether a refusal of `key` now starts no lockout.
-    pub(crate) fn excuses(&self, key: Key, spec: &LimitSpec, at: Stamp) -> bool {
+    pub(crate) fn is_refusal_excused(&self, key: Key, spec: &LimitSpec, at: Stamp) -> bool {
         let excused = self.table.get(excused_key(key)).map_or(0, |counter| {
             self.limits.get(counter.limit).spec.limit.charged(counter.state.get(), at, 0)
         });
@@ -42,12 +42,12 @@ impl Shard {
             self.replication.has_feature_level_10() && at.since(takeover) <= UNCOMMITTED_LOSS_MAX
         };
         let takeover_charge = |_| spec.limit.uncommitted_max();
-        self.standing.takeovers.iter().filter(is_recent).map(takeover_charge).sum()
+        self.leader_permissions.takeovers.iter().filter(is_recent).map(takeover_charge).sum()
     }
 
     /// Starts a lockout, or counts the refusal as excused.
     pub(crate) fn record_refusal(&mut self, key: Key, spec: &LimitSpec, at: Stamp) {
-        if self.excuses(key, spec, at) {
+        if self.is_refusal_excused(key, spec, at) {
             self.charge_log(excused_key(key), spec, (self.excused_max(spec, at), UNCOMMITTED_LOSS_MAX), at);
         } else {
             self.lock_out(key, spec, at);
@@ -73,8 +73,10 @@ impl Shard {
         let mut state =
             stored.filter(|state| matches!(state, State::Log(_))).unwrap_or_else(|| limit.fresh());
         limit.charge(&mut state, at, 1);
-        let id =
-            self.limits.intern(&StoredLimit { spec: LimitSpec { limit, ..*spec }, carried: Stamp::ZERO });
+        let never_carried_over = Stamp::ZERO;
+        let id = self
+            .limits
+            .intern(&StoredLimit { spec: LimitSpec { limit, ..*spec }, carried: never_carried_over });
         if let Some(before) = self.table.put(key, id, state) {
             self.limits.release(before);
         }

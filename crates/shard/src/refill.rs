@@ -58,7 +58,7 @@ impl Shard {
     /// it before it answers or reviews.
     #[must_use]
     pub fn with_refill_rate<'a>(&self, limits: &'a [LimitSpec]) -> Cow<'a, [LimitSpec]> {
-        let lease = self.standing.refill;
+        let lease = self.leader_permissions.refill;
         if limits.iter().all(|spec| spec.limit.refill_rate() == rate_of(&spec.limit, lease)) {
             Cow::Borrowed(limits)
         } else {
@@ -68,7 +68,7 @@ impl Shard {
 
     /// Puts the lease of an entry with timestamp `at` in force. Without one, the current lease runs out.
     pub(crate) fn renew_refill(&mut self, lease: Option<RefillLease>, at: Stamp) {
-        match (self.standing.refill, lease) {
+        match (self.leader_permissions.refill, lease) {
             // No lease covered these shares since the last entry, so they refilled at the floor.
             (old, Some(new)) if old.is_none_or(|old| old.regions != new.regions) => {
                 self.change_refill(RefillLease::floor(new.regions), self.last());
@@ -86,19 +86,19 @@ impl Shard {
     /// Brings every share up to the last timestamp and gives it the normal rate, so that its counter can be read without
     /// the lease. For copies of a shard; a replica must not do this.
     pub fn end_refill_lease(&mut self) {
-        if let Some(lease) = self.standing.refill {
+        if let Some(lease) = self.leader_permissions.refill {
             self.change_refill(RefillLease { rate: RefillRate::NORMAL, ..lease }, self.last());
         }
     }
 
     /// Gives the limits of stored counters the rate of the current lease, without changing a counter.
     pub(crate) fn update_stored_refill_rates(&mut self) {
-        let lease = self.standing.refill;
+        let lease = self.leader_permissions.refill;
         self.limits.change_all(|spec| with_lease_rate(spec, lease));
     }
 
     fn change_refill(&mut self, new: RefillLease, at: Stamp) {
-        let old = self.standing.refill.replace(new);
+        let old = self.leader_permissions.refill.replace(new);
         if RefillLease::has_same_rate(old, Some(new)) {
             return;
         }
@@ -106,7 +106,7 @@ impl Shard {
         self.refill_shares(at);
         self.update_stored_refill_rates();
         if old.is_some_and(|old| new.rate > old.rate) {
-            self.standing.refill_raised = at;
+            self.leader_permissions.refill_raised = at;
         }
     }
 
@@ -119,6 +119,7 @@ impl Shard {
             if is_leased {
                 self.ledger.charge_expired(key, limit, state, at);
             }
+            // Carrying over to the same limit only advances the state to `at`.
             limit.carry_over_with_leases(limit, state, at, self.ledger.outstanding(key, at));
             self.ledger.drop_expired(key, at);
             if limit.fresh_at(state) <= at && self.ledger.outstanding(key, at).units() == 0 {

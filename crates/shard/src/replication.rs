@@ -67,13 +67,13 @@ pub struct Replication {
     /// The guards that wait for an acknowledgement or a timeout.
     waiting_guards: BTreeSet<Key>,
     /// Refunds that wait for the usage that they credit.
-    credits: BTreeMap<Key, Vec<PendingCredit>>,
+    pending_credits: BTreeMap<Key, Vec<PendingCredit>>,
     /// What resets have removed from each counter.
     resets: BTreeMap<Key, Resets>,
     /// Where the sweep continues.
     cursor: u64,
     /// The events of the entry that is being applied. Empty between entries, as is `guards_to_update`.
-    staged: Vec<Event>,
+    staged_events: Vec<Event>,
     guards_to_update: BTreeSet<Key>,
     /// The slowly recovering limits that the standing lease covers. Unrelated to peers, but stored with them because it
     /// came with the same feature level.
@@ -86,10 +86,10 @@ codec!(Replication {
     links,
     guards,
     waiting_guards,
-    credits,
+    pending_credits,
     resets,
     cursor,
-    staged,
+    staged_events,
     guards_to_update,
     long_limits
 });
@@ -135,7 +135,7 @@ impl Replication {
 
     pub(crate) fn is_idle(&self) -> bool {
         self.guards.is_empty()
-            && self.credits.is_empty()
+            && self.pending_credits.is_empty()
             && self.resets.is_empty()
             && self.peers().all(|peer| self.is_in_sync(peer))
     }
@@ -150,7 +150,8 @@ impl Replication {
     }
 
     fn is_in_sync(&self, peer: usize) -> bool {
-        self.links[peer].len() == 0 && self.links[peer].versions == self.links[self.own_region()].versions
+        self.links[peer].len() == 0
+            && self.links[peer].applied_versions == self.links[self.own_region()].applied_versions
     }
 
     fn accepts(&self, topology: Topology) -> bool {
@@ -164,24 +165,24 @@ impl Replication {
 
     /// The version of the staged events.
     fn next_version(&self) -> u64 {
-        self.links[self.own_region()].versions[self.own_region()].saturating_add(1)
+        self.links[self.own_region()].applied_versions[self.own_region()].saturating_add(1)
     }
 
     fn is_valid(&self) -> bool {
         let regions = self.links.len();
         self.topology.is_some_and(|topology| topology.is_valid() && usize::from(topology.regions) == regions)
-            && self.links.iter().all(|link| link.versions.len() == regions)
+            && self.links.iter().all(|link| link.applied_versions.len() == regions)
             && self.guards.values().all(|guard| guard.is_valid(regions))
     }
 
     /// Appends the staged events to every stream.
     fn flush(&mut self) {
-        if self.staged.is_empty() {
+        if self.staged_events.is_empty() {
             return;
         }
         let own = self.own_region();
-        self.links[own].versions[own] = self.next_version();
-        for event in mem::take(&mut self.staged) {
+        self.links[own].applied_versions[own] = self.next_version();
+        for event in mem::take(&mut self.staged_events) {
             for peer in self.peers() {
                 self.links[peer].push(event.clone());
             }
@@ -194,7 +195,7 @@ impl Replication {
         let ends = [
             self.resets.range(from..).nth(most).map(|(key, _)| key),
             self.guards.range(from..).nth(most).map(|(key, _)| key),
-            self.credits.range(from..).nth(most).map(|(key, _)| key),
+            self.pending_credits.range(from..).nth(most).map(|(key, _)| key),
         ];
         let backlogs =
             self.links.iter().map(|link| link.merged_backlog.range(from..).nth(most).map(|(key, _)| key));
@@ -203,7 +204,7 @@ impl Replication {
         self.cursor = end.wrapping_add(1);
 
         self.guards_to_update.extend(self.guards.range(range.clone()).map(|(key, _)| key));
-        self.credits
+        self.pending_credits
             .extract_if(range.clone(), |_, credits| credits.iter().all(|credit| credit.has_expired(at)))
             .for_each(drop);
         self.resets.extract_if(range.clone(), |_, resets| resets.total.until <= at).for_each(drop);
@@ -246,14 +247,16 @@ impl Shard {
             return;
         }
         let replication = &mut self.replication;
-        let is_tick = batch.commands.is_empty() && replication.staged.is_empty();
+        let is_tick = batch.commands.is_empty() && replication.staged_events.is_empty();
         replication.sweep(at, if is_tick { SWEEP_MAX } else { 2 * batch.commands.len() });
         if is_tick {
             replication.guards_to_update.extend(&replication.waiting_guards);
         }
         // A session never retries in another region.
         let is_of_session = |session| batch.settled.iter().any(|settled| settled.session == session);
-        replication.staged.retain(|event| !event.reply_id().is_some_and(|id| is_of_session(id.session)));
+        replication
+            .staged_events
+            .retain(|event| !event.reply_id().is_some_and(|id| is_of_session(id.session)));
         for key in mem::take(&mut replication.guards_to_update) {
             self.update_guard(key, at);
         }

@@ -24,7 +24,7 @@ impl Shard {
                 let (sum, _) = refunded.entry(key).or_insert((0, spec));
                 *sum = sum.saturating_add(units);
             }
-            // A cached denial would keep the retry time of before the report.
+            // As after a refund, holders must drop their cached denials, whose retry time predates the report.
             reported_while_empty(&batch.limits, command, reply).for_each(|key| recalls.refunded(key, at));
             self.review_reply(recalls, &batch.limits, command, reply, at);
             if ignores_leases(&batch.limits, command) {

@@ -12,7 +12,7 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, MonotonicTime, RequestId, Stamp};
 
 use crate::directory::Directory;
-use crate::intern::{Interned, Ranks, StoredLimit};
+use crate::intern::{InternedLimits, Ranks, StoredLimit};
 use crate::pages::PagedMap;
 use crate::replies::{CachedReply, Replies};
 use crate::table::Table;
@@ -40,7 +40,7 @@ pub struct View {
     pub(crate) head: Head,
     pub(crate) table: Table,
     /// Each limit's position in `head.limits`, by its local id.
-    pub(crate) ranks: Ranks,
+    pub(crate) limit_positions: Ranks,
     pub(crate) replies: PagedMap<CachedReply>,
     pub(crate) replication: Replication,
 }
@@ -164,12 +164,12 @@ impl Shard {
             cursor: self.cursor,
             limits: self.limits.sorted().cloned().collect(),
             ledger: self.ledger.record(),
-            standing: self.standing.clone(),
+            standing: self.leader_permissions.clone(),
         };
         View {
             head,
             table: self.table.clone(),
-            ranks: self.limits.ranks(),
+            limit_positions: self.limits.ranks(),
             replies: self.replies.cheap_copy(),
             replication: self.replication.clone(),
         }
@@ -218,7 +218,7 @@ impl View {
     pub fn counters(&self) -> impl Iterator<Item = SnapshotCounter> {
         self.table.iter().map(|counter| SnapshotCounter {
             key: counter.key,
-            limit: self.ranks.of(counter.limit),
+            limit: self.limit_positions.of(counter.limit),
             state: counter.state.into_owned(),
         })
     }
@@ -279,7 +279,7 @@ impl Loader {
             limits,
             replies,
             ledger,
-            standing: LeaderPermissions::default(),
+            leader_permissions: LeaderPermissions::default(),
             cursor,
             evicted: 0,
             overshoot: 0,
@@ -290,7 +290,7 @@ impl Loader {
 }
 
 /// The table's counters refer to limits by their position in `stored_limits`.
-fn restore_limits(stored_limits: Vec<StoredLimit>, table: &Table) -> Result<Interned, RestoreError> {
+fn restore_limits(stored_limits: Vec<StoredLimit>, table: &Table) -> Result<InternedLimits, RestoreError> {
     if let Some(index) = stored_limits.windows(2).position(|pair| pair[0] >= pair[1]) {
         return Err(RestoreError::LimitOrder { index: index + 1 });
     }
@@ -303,7 +303,7 @@ fn restore_limits(stored_limits: Vec<StoredLimit>, table: &Table) -> Result<Inte
     }
     match counts.iter().position(|&count| count == 0) {
         Some(index) => Err(RestoreError::LimitUnused { index }),
-        None => Ok(Interned::with_counts(stored_limits.into_iter().zip(counts))),
+        None => Ok(InternedLimits::with_counts(stored_limits.into_iter().zip(counts))),
     }
 }
 

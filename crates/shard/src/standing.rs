@@ -87,13 +87,14 @@ impl Shard {
             // A *long limit*, a slow bucket or a window above a minute, has no `uncommitted_max`,
             // and keeps its own list.
             0 => self.replication.long_limits.takeovers(spec),
-            _ => &self.standing.takeovers,
+            _ => &self.leader_permissions.takeovers,
         };
         if takeovers.is_empty() || planted::is(Bug::AbsentKeysNotCharged) {
             return state;
         }
         // Before its rate last rose, a share may have refilled at the minimum rate.
-        let raised = if limit.is_shared_bucket() { self.standing.refill_raised } else { Stamp::ZERO };
+        let raised =
+            if limit.is_shared_bucket() { self.leader_permissions.refill_raised } else { Stamp::ZERO };
         let (before, after) = takeovers.split_at(takeovers.partition_point(|&at| at < raised));
         if !before.is_empty() {
             let slow = limit.clone().with_refill_rate(RefillRate::FLOOR);
@@ -117,7 +118,9 @@ impl Shard {
     /// The same for an entry that also carries an exchange with other regions, which is applied before its commands.
     pub fn apply_entry_with(&mut self, entry: &Entry, exchange: &Exchange) -> Vec<Reply> {
         self.set_topology(exchange);
-        if let Some(lease) = self.standing.lease.take().filter(|lease| Some(lease.holder) != entry.holder) {
+        if let Some(lease) =
+            self.leader_permissions.lease.take().filter(|lease| Some(lease.holder) != entry.holder)
+        {
             self.take_over(lease.until.min(entry.at), entry.at);
         }
         let limits = self.with_refill_rate(&entry.usage.limits);
@@ -128,15 +131,15 @@ impl Shard {
         self.apply_exchange(exchange, entry.at);
         let replies = self.apply(&entry.batch, entry.at);
         let at = self.last();
-        self.standing.takeovers.retain(|&takeover| at.since(takeover) <= UNCOMMITTED_LOSS_MAX);
+        self.leader_permissions.takeovers.retain(|&takeover| at.since(takeover) <= UNCOMMITTED_LOSS_MAX);
         self.replication.long_limits.expire(at);
-        if entry.renew && self.standing.takeovers.len() < TAKEOVERS_MAX {
+        if entry.renew && self.leader_permissions.takeovers.len() < TAKEOVERS_MAX {
             self.cover_long_limits(entry, at);
             let until = at.after(STANDING_LEASE);
             // The leader's counters assume one rate.
-            let expiring = self.standing.refill.filter(|refill| refill.has_expired(until));
+            let expiring = self.leader_permissions.refill.filter(|refill| refill.has_expired(until));
             let until = expiring.map_or(until, |refill| refill.until);
-            self.standing.lease = entry.holder.map(|holder| StandingLease { holder, until });
+            self.leader_permissions.lease = entry.holder.map(|holder| StandingLease { holder, until });
         }
         replies
     }
@@ -144,13 +147,13 @@ impl Shard {
     /// What leaders are permitted. A [`View`](crate::View) contains it, and a [`Snapshot`](crate::Snapshot) does not.
     #[must_use]
     pub const fn standing(&self) -> &LeaderPermissions {
-        &self.standing
+        &self.leader_permissions
     }
 
     /// A [restored](Self::restore) shard with the [`LeaderPermissions`] that were stored beside its snapshot.
     #[must_use]
     pub fn with_standing(self, standing: LeaderPermissions) -> Self {
-        let mut shard = Self { standing, ..self };
+        let mut shard = Self { leader_permissions: standing, ..self };
         shard.update_stored_refill_rates();
         shard
     }
@@ -179,7 +182,7 @@ impl Shard {
         if charges_leased {
             self.expire_leases(at, usize::MAX);
         }
-        self.standing.takeovers.push(at);
+        self.leader_permissions.takeovers.push(at);
         let with_allowance = self.limits.select(|spec| self.standing_lease_covers(spec, last_entry));
         self.replication.long_limits.take_over(last_entry, at, now);
         self.table.update(&with_allowance, |key, id, state| {
@@ -216,7 +219,7 @@ impl Shard {
             ),
             None => touched.deferred_charge = charge.units,
         }
-        self.commit(limits, touched, at);
+        self.store_touched(limits, touched, at);
         let export = if was_refused { Self::export_refused } else { Self::export_admitted };
         export(self, charge.key, &limits[index], charge.units, at);
         self.sweep_after_charge(at);

@@ -36,7 +36,7 @@ impl Shard {
     /// Scans up to `count` counters from the cursor. At the end of the key space it resets the cursor and stops.
     fn sweep(&mut self, count: usize, at: Stamp) {
         for _ in 0..count {
-            let Some(counter) = self.table.first_from(self.cursor) else {
+            let Some(counter) = self.table.first_at_or_after(self.cursor) else {
                 self.cursor = Key::MIN;
                 return;
             };

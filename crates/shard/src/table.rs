@@ -9,7 +9,7 @@ use leasehold_limit::State;
 use leasehold_model::Key;
 
 use crate::directory::{Directory, Entry};
-use crate::intern::Selection;
+use crate::intern::LimitIdSet;
 use crate::pack::{Packed, pack, unpack};
 use crate::pages::PagedArray;
 
@@ -47,7 +47,7 @@ impl Default for Slot {
 #[derive(Clone, Debug)]
 pub(crate) struct Counter<'a> {
     pub(crate) key: Key,
-    /// The interned limit it was written under.
+    /// The id of the limit that it was written under.
     pub(crate) limit: u32,
     pub(crate) state: StateRef<'a>,
 }
@@ -56,23 +56,23 @@ pub(crate) struct Counter<'a> {
 #[derive(Clone, Debug)]
 pub(crate) enum StateRef<'a> {
     /// A copy: unpacked, or changed since.
-    Narrow(State),
-    /// Borrowed from the table.
-    Wide(&'a State),
+    Owned(State),
+    /// A wide state, which is costly to copy.
+    Borrowed(&'a State),
 }
 
 impl StateRef<'_> {
     pub(crate) fn get(&self) -> &State {
         match self {
-            Self::Narrow(state) => state,
-            Self::Wide(state) => state,
+            Self::Owned(state) => state,
+            Self::Borrowed(state) => state,
         }
     }
 
     pub(crate) fn into_owned(self) -> State {
         match self {
-            Self::Narrow(state) => state,
-            Self::Wide(state) => state.clone(),
+            Self::Owned(state) => state,
+            Self::Borrowed(state) => state.clone(),
         }
     }
 }
@@ -96,8 +96,8 @@ impl Table {
     }
 
     /// The counter of the smallest key that isn't below `key`.
-    pub(crate) fn first_from(&self, key: Key) -> Option<Counter<'_>> {
-        self.directory.first_from(key).map(|entry| self.read(entry))
+    pub(crate) fn first_at_or_after(&self, key: Key) -> Option<Counter<'_>> {
+        self.directory.first_at_or_after(key).map(|entry| self.read(entry))
     }
 
     /// All counters, in key order.
@@ -113,14 +113,14 @@ impl Table {
     }
 
     /// Changes a wide state in place, which may make it narrow.
-    pub(crate) fn change_wide(&mut self, key: Key, change: impl FnOnce(&mut State)) {
+    pub(crate) fn change_in_place(&mut self, key: Key, change: impl FnOnce(&mut State)) {
         if let Some(entry) = self.directory.get_mut(key).filter(|entry| entry.packed_as.is_none()) {
             self.wide.change(entry, change);
         }
     }
 
     /// Changes every counter whose limit is selected, in no particular order. Of the others it reads only the limit's id.
-    pub(crate) fn update(&mut self, limits: &Selection, mut change: impl FnMut(Key, u32, &mut State)) {
+    pub(crate) fn update(&mut self, limits: &LimitIdSet, mut change: impl FnMut(Key, u32, &mut State)) {
         if limits.is_empty() {
             return;
         }
@@ -145,12 +145,12 @@ impl Table {
 
     fn read(&self, entry: &Entry) -> Counter<'_> {
         let state = match entry.packed_as {
-            Some(packed_as) => StateRef::Narrow(unpack(Packed {
+            Some(packed_as) => StateRef::Owned(unpack(Packed {
                 state_words: entry.state_words,
                 extra_bytes: entry.extra_bytes,
                 packed_as,
             })),
-            None => StateRef::Wide(self.wide.get(entry)),
+            None => StateRef::Borrowed(self.wide.get(entry)),
         };
         Counter { key: entry.key, limit: entry.limit, state }
     }
@@ -246,7 +246,7 @@ mod tests {
             assert_eq!(table.wide.len, usize::from(used >= 1 << 88));
         }
         table.put(key, 3, bucket(1 << 90));
-        table.change_wide(key, |state| *state = bucket(9));
+        table.change_in_place(key, |state| *state = bucket(9));
         assert_eq!(table.get(key).expect("stored").state.get(), &bucket(9));
         assert_eq!(table.wide.len, 0);
         table.put(key, 3, bucket(1 << 90));
@@ -264,6 +264,7 @@ mod tests {
             table.put(key(n), n % 3, used(n, 0));
         }
         let (clone, mut visits) = (table.clone(), 0);
+        // Selects the limit with id 1.
         table.update(&[false, true, false].into_iter().collect(), |key, limit, state| {
             let n = u32::try_from(key.low).unwrap();
             assert_eq!((limit, &*state), (1, &used(n, 0)));
@@ -288,7 +289,7 @@ mod tests {
             table.put(key(n), 0, wide(n));
         }
         let clone = table.clone();
-        table.change_wide(key(0), |state| *state = wide(10));
+        table.change_in_place(key(0), |state| *state = wide(10));
         table.remove(key(1));
         table.put(key(3), 0, wide(3));
         assert_eq!(states(&clone), [0, 1, 2].map(wide));

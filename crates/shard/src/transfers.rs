@@ -22,7 +22,7 @@ use self::peer::Link;
 use crate::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 
 /// Counters that one leader tracks, at under a kilobyte each with three regions. At the bound another counter has only its own share.
-const TRACKED_MAX: usize = 16 << 10;
+const TRACKED_SHARES_MAX: usize = 16 << 10;
 /// How often counters are dropped, and how long one must have been idle for that.
 const PRUNE_INTERVAL: Nanos = Nanos::from_secs(2);
 /// Counters credited by one entry. The rest wait for the next.
@@ -54,7 +54,7 @@ pub struct Transfers {
     keys: BTreeMap<Key, TrackedShare>,
     outbox: Outbox,
     /// Counters with a credit for the next entry.
-    due: BTreeSet<Key>,
+    credits_due: BTreeSet<Key>,
     /// Counters whose usage a proposed entry lowers. The applied state overstates what is movable until then.
     credit_in_flight: BTreeSet<Key>,
     pruned_at: Stamp,
@@ -91,11 +91,12 @@ impl Transfers {
             link.answered(transfer.sent, reply.is_some(), at);
         }
         let Some(tracked) = self.keys.get_mut(&transfer.key) else { return };
-        if tracked.answered(transfer, reply, at) {
+        let ends_cached_denials = tracked.answered(transfer, reply, at);
+        if ends_cached_denials {
             recalls.refunded(transfer.key, at);
         }
         if tracked.has_credit() {
-            self.due.insert(transfer.key);
+            self.credits_due.insert(transfer.key);
         }
     }
 
@@ -108,7 +109,7 @@ impl Transfers {
     /// Whether a credit waits for an entry.
     #[must_use]
     pub fn has_credits(&self) -> bool {
-        !self.due.is_empty()
+        !self.credits_due.is_empty()
     }
 
     /// Appends the credits to the batch of an entry with timestamp `at`. `keeps_rate`: shares have refilled at the rate that
@@ -117,7 +118,7 @@ impl Transfers {
         for command in &batch.commands {
             self.note_refunds(&batch.limits, command, at);
         }
-        for key in std::iter::from_fn(|| self.due.pop_first()).take(CREDITS_MAX) {
+        for key in std::iter::from_fn(|| self.credits_due.pop_first()).take(CREDITS_MAX) {
             let Some(tracked) = self.keys.get_mut(&key) else { continue };
             if !keeps_rate {
                 // The surplus, refill that a small share had no room for, assumes one rate.
@@ -186,7 +187,7 @@ impl Transfers {
     fn prune(&mut self, at: Stamp) {
         if at.since(self.pruned_at) >= PRUNE_INTERVAL {
             self.pruned_at = at;
-            let is_short = self.keys.len() > TRACKED_MAX / 2;
+            let is_short = self.keys.len() > TRACKED_SHARES_MAX / 2;
             self.keys.retain(|_, tracked| !tracked.is_idle(at) || (!is_short && tracked.knows_of_usage(at)));
         }
     }

@@ -115,7 +115,7 @@ impl Uncommitted {
             Ok(evaluated) if evaluated.changes_nothing() => return Some(evaluated.into_reply()),
             Ok(evaluated) => evaluated,
         };
-        let is_covered = shard.standing.lease.is_some_and(|lease| {
+        let is_covered = shard.leader_permissions.lease.is_some_and(|lease| {
             Some(lease.holder) == holder && (at < lease.until || planted::is(Bug::StandingLeaseOverrun))
         });
         let Evaluation { acquired, touched, lockouts } = &evaluated.evaluation;
@@ -211,7 +211,7 @@ impl Uncommitted {
         if let Some(end) = counter.lease_ends.filter(|&end| end <= at) {
             let unexpired = shard.ledger.outstanding(key, end.before(Nanos(1)));
             let mut out = unexpired.units();
-            for ended in unexpired.due().iter().take_while(|due| due.at <= at) {
+            for ended in unexpired.due().iter().take_while(|expiry| expiry.at <= at) {
                 counter.limit.spent(&mut state, ended.at, ended.units, out);
                 out = out.saturating_sub(ended.units);
             }
@@ -285,7 +285,7 @@ impl Uncommitted {
             let units =
                 if spec.limit.operation().is_unconditional() { demand.ask.max } else { decision.granted };
             let (limit, queued) = (spec.limit.clone(), queued.saturating_add(units));
-            let lease_ends = shard.ledger.outstanding(demand.key, at).due().first().map(|due| due.at);
+            let lease_ends = shard.ledger.outstanding(demand.key, at).due().first().map(|expiry| expiry.at);
             self.counters.insert(demand.key, Counter { limit, state, queued, in_flight, lease_ends });
             let limit = self.limit_index(spec);
             self.usage.charges.push(Charge { key: demand.key, limit, units, at });
@@ -309,7 +309,6 @@ fn replays_exactly(limit: &Limit, demand: &Demand, decision: &Decision) -> bool 
     if limit.operation() == Operation::Count && !decision.allowed {
         return counts_refusals(limit);
     }
-    // `Overdraw` is a post-paid check, which is charged in full even beyond the limit.
     let may_be_debt =
         limit.operation() == Operation::Overdraw && decision.granted > 1 && decision.remaining == 0;
     limit.fits_allowance(demand.ask.max) && !may_be_debt

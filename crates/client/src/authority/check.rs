@@ -15,7 +15,7 @@ use smallvec::{SmallVec, smallvec};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-use super::decision::{denied, taken, wait_after_first_token, with_grant_undone};
+use super::decision::{admission, cached_denial, wait_after_first_token, with_grant_undone};
 use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
 use crate::Upstream;
 use crate::holder::{CheckState, Spent, WaitResult};
@@ -37,6 +37,7 @@ struct Taken {
     units: u64,
     cell_filling: Generation,
     /// The lease that the tokens are pinned in, so that they can still be put back.
+    /// A pinned token is left out of usage reports.
     pinned: Option<leasehold_lease::LeaseId>,
 }
 
@@ -184,10 +185,11 @@ impl<U: Upstream> LeaseAuthority<U> {
             settled: batch.settled.clone(),
             bounds: batch.bounds,
         };
-        let answered = match self.exact(Proposal { batch: rest, terms: terms.clone() }, deadline).await {
-            Ok(answered) => answered,
-            Err(error) => return Ok((partial.without_owners(demands, error)?, Vec::new())),
-        };
+        let answered =
+            match self.forward_to_owners(Proposal { batch: rest, terms: terms.clone() }, deadline).await {
+                Ok(answered) => answered,
+                Err(error) => return Ok((partial.without_owners(demands, error)?, Vec::new())),
+            };
         let ProposalReply { reply: Reply::Acquired(acquired), .. } = answered else {
             return Ok((answered, Vec::new()));
         };
@@ -195,14 +197,14 @@ impl<U: Upstream> LeaseAuthority<U> {
         for (&index, decision) in for_owners.iter().zip(&acquired.decisions) {
             partial.decided[index] = Some((*decision, Source::Owner));
             let demand = &demands[index];
-            let is_leasable = self.local_cost(demand, &batch.limits, terms).is_some();
+            let is_leasable = self.leasable_cost_and_limit(demand, &batch.limits, terms).is_some();
             let Some(limit) = limit_of(demand, &batch.limits, terms).filter(|_| is_leasable) else {
                 continue;
             };
             // The denial of a counter's second demand does not say that the counter is empty.
             let is_first = || demands[..index].iter().all(|earlier| earlier.key != demand.key);
             if decision.allowed || is_first() {
-                self.track(demand, limit, decision, demands.len());
+                self.inform_wallet(demand, limit, decision, demands.len());
             }
             if !decision.allowed && !demand.shadow {
                 refused.push(demand.key);
@@ -251,14 +253,15 @@ impl<U: Upstream> LeaseAuthority<U> {
                         cell_filling: generation,
                         pinned,
                     });
-                    let decision = taken(&spec.limit, cost, left.saturating_add(outside_cell), reset_after);
+                    let decision =
+                        admission(&spec.limit, cost, left.saturating_add(outside_cell), reset_after);
                     *decided = Some((decision, Source::Lease));
                     if is_running_low {
                         self.holder.report_low_water(demand.key, now);
                     }
                 }
                 Some(Spent::Denied(denial)) => {
-                    *decided = Some((denied(&spec.limit, cost, denial), Source::DenyCache))
+                    *decided = Some((cached_denial(&spec.limit, cost, denial), Source::DenyCache))
                 }
                 Some(Spent::Miss) | None => {}
             }
@@ -316,9 +319,9 @@ impl<U: Upstream> LeaseAuthority<U> {
                 left, estimate: CounterEstimate { beside: outside_cell, reset_after }, ..
             } if left >= cost.max(1) => {
                 let left = (left - cost).saturating_add(outside_cell);
-                Some((taken(&spec.limit, cost, left, reset_after), Source::Lease))
+                Some((admission(&spec.limit, cost, left, reset_after), Source::Lease))
             }
-            Spent::Denied(denial) => Some((denied(&spec.limit, cost, denial), Source::DenyCache)),
+            Spent::Denied(denial) => Some((cached_denial(&spec.limit, cost, denial), Source::DenyCache)),
             Spent::Taken { .. } | Spent::Miss => None,
         }
     }

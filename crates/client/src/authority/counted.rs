@@ -18,7 +18,7 @@ use crate::Upstream;
 
 impl<U: Upstream> LeaseAuthority<U> {
     /// The limit under which a count is first tried as a check. Below 200 tokens a second, limits keep their exact `remaining` instead.
-    pub(super) fn count_as_check(
+    pub(super) fn limit_as_plain_check(
         &self,
         demand: &Demand,
         spec: &LimitSpec,
@@ -37,7 +37,8 @@ impl<U: Upstream> LeaseAuthority<U> {
             (&Demand { limit: 0, ..*demand }, slice::from_ref(&check), slice::from_ref(terms));
         let has_cached_denial =
             || self.peek(demand, limits, terms).is_some_and(|(decision, _)| !decision.allowed);
-        (self.local_cost(demand, limits, terms).is_some() && !has_cached_denial()).then_some(check)
+        (self.leasable_cost_and_limit(demand, limits, terms).is_some() && !has_cached_denial())
+            .then_some(check)
     }
 
     /// The proposal's acquire, if its demands are independent and a lease may pay any of them.
@@ -45,14 +46,14 @@ impl<U: Upstream> LeaseAuthority<U> {
         let Some(Command::Acquire(acquire)) = batch.commands.first() else { return None };
         let is_leasable = |demand| {
             limit_of(demand, &batch.limits, terms)
-                .is_some_and(|(spec, terms)| self.count_as_check(demand, spec, terms).is_some())
+                .is_some_and(|(spec, terms)| self.limit_as_plain_check(demand, spec, terms).is_some())
         };
         let are_independent = batch.limits.iter().all(|spec| spec.limit.operation().is_unconditional());
         (are_independent && acquire.id.is_none() && acquire.demands.iter().any(is_leasable))
             .then_some(acquire)
     }
 
-    pub(super) async fn count(
+    pub(super) async fn decide_counts(
         &self,
         proposal: &Proposal,
         acquire: &Acquire,
@@ -87,7 +88,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             Proposal { batch, terms: vec![*terms] }
         };
         let mut denial = None;
-        if let Some(check) = self.count_as_check(demand, spec, terms) {
+        if let Some(check) = self.limit_as_plain_check(demand, spec, terms) {
             let checked = self.decide_together(alone(check), deadline).await?;
             if let Reply::Acquired(acquired) = &checked.reply {
                 if acquired.decisions.iter().all(|decision| decision.allowed) {
@@ -96,7 +97,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                 denial = Some(checked);
             }
         }
-        // An error could fail open.
-        self.exact(alone(spec.clone()), deadline).await.or_else(|error| denial.ok_or(error))
+        // If the owner does not answer, keep the check's denial, because an error could fail open.
+        self.forward_to_owners(alone(spec.clone()), deadline).await.or_else(|error| denial.ok_or(error))
     }
 }

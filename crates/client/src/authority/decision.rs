@@ -5,7 +5,7 @@ use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter};
 use leasehold_model::Nanos;
 
 /// An admission. `left` is the local tokens plus those that the owner last reported.
-pub(super) fn taken(limit: &Limit, granted: u64, left: u64, reset_after: Nanos) -> Decision {
+pub(super) fn admission(limit: &Limit, granted: u64, left: u64, reset_after: Nanos) -> Decision {
     let cap_of_all_regions = limit.whole_cap();
     let remaining = left.min(cap_of_all_regions.saturating_sub(granted));
     Decision {
@@ -20,7 +20,7 @@ pub(super) fn taken(limit: &Limit, granted: u64, left: u64, reset_after: Nanos) 
 }
 
 /// A cached denial, for a request of `cost` units. Where [`wait_after_first_token`] is unknown its retry time is a lower bound.
-pub(super) fn denied(limit: &Limit, cost: u64, denial: Denial) -> Decision {
+pub(super) fn cached_denial(limit: &Limit, cost: u64, denial: Denial) -> Decision {
     let Denial { retry_after: next_unit_after, reset_after } = denial;
     let retry_after =
         Nanos(next_unit_after.0.saturating_add(wait_after_first_token(limit, cost).unwrap_or_default().0));
@@ -49,8 +49,8 @@ pub(super) fn wait_after_first_token(limit: &Limit, cost: u64) -> Option<Nanos> 
     }
 }
 
-/// A refusal by the wallet; `left` as in [`taken`].
-pub(super) fn denied_by(
+/// A refusal by the wallet; `left` as in [`admission`].
+pub(super) fn wallet_denial(
     limit: &Limit,
     cost: u64,
     left: u64,

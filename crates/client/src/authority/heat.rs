@@ -43,22 +43,22 @@ impl Threshold {
 }
 
 #[derive(Debug)]
-pub(super) struct Heat(Box<[AtomicU32]>);
+pub(super) struct HotKeyDetector(Box<[AtomicU32]>);
 
-impl Default for Heat {
+impl Default for HotKeyDetector {
     fn default() -> Self {
         Self((0..SLOTS).map(|_| AtomicU32::new(0)).collect())
     }
 }
 
-impl Heat {
+impl HotKeyDetector {
     /// Counts a request, and returns whether its key is hot. Of two concurrent requests one may be missed.
-    pub(super) fn note(&self, key: Key, limit: &Limit, cost: u64, now: BootTime) -> bool {
+    pub(super) fn count_and_is_hot(&self, key: Key, limit: &Limit, cost: u64, now: BootTime) -> bool {
         self.count(key, Threshold::of(limit, cost), now)
     }
 
     /// Whether a key that writes behind has had more requests in this window than a slot can count.
-    pub(super) fn is_saturated(&self, key: Key, now: BootTime) -> bool {
+    pub(super) fn is_very_hot(&self, key: Key, now: BootTime) -> bool {
         let (slot, tag) = self.slot(key, Threshold::WRITE_BEHIND, now);
         slot.load(Relaxed) == tag | COUNT_MASK
     }
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_key_is_hot_from_its_fourth_request_in_a_window_until_the_window_ends() {
-        let heat = Heat::default();
+        let heat = HotKeyDetector::default();
         let verdicts = [0, 0, 0, 0, 0, 1]
             .map(|window| heat.count(key(1), Threshold::WRITE_BEHIND, BootTime(window << 28)));
         assert_eq!(verdicts, [false, false, false, true, true, false]);
@@ -98,14 +98,14 @@ mod tests {
 
     #[test]
     fn a_key_that_commits_each_request_is_hot_from_its_second_in_half_a_second() {
-        let heat = Heat::default();
+        let heat = HotKeyDetector::default();
         let note = |ms: u64| heat.count(key(1), Threshold::WRITE_THROUGH, BootTime(ms * 1_000_000));
         assert_eq!([0, 500, 1_500, 2_500].map(note), [false, true, false, false]);
     }
 
     #[test]
     fn many_keys_with_few_requests_stay_cold_and_do_not_hide_a_hot_one() {
-        let (heat, now) = (Heat::default(), BootTime(0));
+        let (heat, now) = (HotKeyDetector::default(), BootTime(0));
         let mut hot = 0;
         for n in 0..100_000 {
             assert!(!heat.count(key(2 + n), Threshold::WRITE_BEHIND, now));

@@ -11,7 +11,7 @@ use leasehold_model::Key;
 use leasehold_shard::{Demand, LimitSpec, Reply};
 use smallvec::SmallVec;
 
-use super::decision::{denied, taken};
+use super::decision::{admission, cached_denial};
 use super::{LeaseAuthority, limit_of};
 use crate::Upstream;
 use crate::holder::Spent;
@@ -26,7 +26,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) -> Option<LocalReply> {
         let [demand] = demands else { return self.spend_all(demands, limits, terms) };
         let (spec, terms) = limit_of(demand, limits, terms)?;
-        let (decision, source) = match self.count_as_check(demand, spec, terms) {
+        let (decision, source) = match self.limit_as_plain_check(demand, spec, terms) {
             Some(check) => {
                 self.decide_alone(demand, &check, terms).filter(|(decision, _)| decision.allowed)?
             }
@@ -42,7 +42,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         terms: &LeaseSettings,
     ) -> Option<(Decision, Source)> {
         let demand = Demand { limit: 0, ..*demand };
-        self.local_cost(&demand, slice::from_ref(spec), slice::from_ref(terms))
+        self.leasable_cost_and_limit(&demand, slice::from_ref(spec), slice::from_ref(terms))
             .and_then(|(cost, limit)| self.spend_one(demand.key, limit, cost))
             .or_else(|| Some((self.ask_local_owner(demand, spec, terms)?, Source::Owner)))
     }
@@ -64,7 +64,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.meters.sent_to_owner();
         self.meters.decided(Source::Owner);
         if is_leasable {
-            self.track(&demand, (spec, terms), &decision, 1);
+            self.inform_wallet(&demand, (spec, terms), &decision, 1);
         }
         Some(decision)
     }
@@ -77,7 +77,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             // A cached denial has the retry time of one token. Under a slow limit, only the owner
             // knows that of a larger cost.
             Spent::Denied(_) if cost > 1 && RefillSpeed::of(limit) == RefillSpeed::Slow => return None,
-            Spent::Denied(denial) => (denied(limit, cost, denial), Source::DenyCache),
+            Spent::Denied(denial) => (cached_denial(limit, cost, denial), Source::DenyCache),
             Spent::Miss => return None,
         };
         self.record_spend(key, &spent, now);
@@ -99,7 +99,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let now = self.holder.now();
         let mut spent: SmallVec<[_; 2]> = SmallVec::new();
         for demand in demands {
-            let Some((cost, limit)) = self.local_cost(demand, limits, terms) else { break };
+            let Some((cost, limit)) = self.leasable_cost_and_limit(demand, limits, terms) else { break };
             let Some(Spent::Taken { left, is_running_low, generation, estimate }) =
                 self.holder.spend(demand.key, cost, now)
             else {
@@ -125,7 +125,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// The units of a demand that a lease may pay, and its limit.
-    pub(super) fn local_cost<'a>(
+    pub(super) fn leasable_cost_and_limit<'a>(
         &self,
         demand: &Demand,
         limits: &'a [LimitSpec],
@@ -142,5 +142,5 @@ fn lease_admission(
     left: u64,
     CounterEstimate { beside: outside_cell, reset_after }: CounterEstimate,
 ) -> (Decision, Source) {
-    (taken(limit, cost, left.saturating_add(outside_cell), reset_after), Source::Lease)
+    (admission(limit, cost, left.saturating_add(outside_cell), reset_after), Source::Lease)
 }

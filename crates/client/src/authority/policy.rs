@@ -1,6 +1,8 @@
 //! Which counters are leased, and which checks wait for a lease.
 //!
 //! A lease costs commits and can waste tokens, so it has to save more than the owner's answers from memory would cost.
+//!
+//! A *slow* limit refills fewer than 50 tokens a second. An owner *is near* if it is in this region.
 
 use std::sync::Arc;
 
@@ -72,8 +74,9 @@ impl<U: Upstream> LeaseAuthority<U> {
             .then(|| (demand, LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms }))
     }
 
-    /// Whether a miss should use the owner's write-behind, because a lease request always commits. Under a slow limit that
-    /// is for the few new tokens of a key that has run out. Under others it is for occasional misses, until holders compete.
+    /// Whether a check that its cell cannot serve should go to the owner, which answers from memory, while a lease request
+    /// would commit. Under a slow limit it should once the counter is nearly empty. Under others it should while such
+    /// checks are rare and more than half of the limit remains.
     fn is_cheaper_from_memory(&self, key: Key, limit: &Limit) -> bool {
         let now = self.holder.now();
         let CounterEstimate { beside: remaining, .. } = self.holder.estimate(key, now);
@@ -81,12 +84,12 @@ impl<U: Upstream> LeaseAuthority<U> {
             && if RefillSpeed::of(limit) == RefillSpeed::Slow {
                 remaining <= limit.allowance()
             } else {
-                remaining > limit.cap() / 2 && !self.heat.is_saturated(key, now)
+                remaining > limit.cap() / 2 && !self.hot_keys.is_very_hot(key, now)
             }
     }
 
     /// Tells the wallet of a leasable counter that its owner has denied, or that is worth a lease. A quiet key costs no memory.
-    pub(super) fn track(
+    pub(super) fn inform_wallet(
         &self,
         demand: &Demand,
         (spec, terms): (&LimitSpec, &LeaseSettings),
@@ -101,7 +104,8 @@ impl<U: Upstream> LeaseAuthority<U> {
                 && self.upstream().is_near(key)
         };
         let is_quiet = || {
-            self.is_leased_only_when_hot(key, terms) && !self.heat.note(key, limit, cost, self.holder.now())
+            self.is_leased_only_when_hot(key, terms)
+                && !self.hot_keys.count_and_is_hot(key, limit, cost, self.holder.now())
         };
         if decision.allowed && (is_nearly_empty() || self.is_shadow_quota(demand, limit) || is_quiet()) {
             return;

@@ -9,7 +9,7 @@ use leasehold_limit::{Decision, Limit};
 use leasehold_shard::{Acquired, Demand, Reply};
 use tokio::time::Instant;
 
-use super::decision::{denied_by, taken};
+use super::decision::{admission, wallet_denial};
 use super::{LeaseAuthority, NO_TIMESTAMP};
 use crate::Upstream;
 use crate::holder::{CheckState, LeasePolicy, Spent, WaitLimit, WaitResult};
@@ -30,7 +30,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             if self.upstream().away().is_some() { WaitLimit::None } else { WaitLimit::Until(deadline) };
         let started = self.holder.now();
         let result = match self.holder.check(demand.key, &policy, cost, wait_limit) {
-            CheckState::NoRoom => return self.exact(proposal, deadline).await,
+            CheckState::NoRoom => return self.forward_to_owners(proposal, deadline).await,
             CheckState::Answered(answer) => Some(WaitResult::Answer(answer)),
             CheckState::Waiting(wait) => {
                 let wanted = self.reserve_demand(&demand, &policy.spec, policy.terms);
@@ -51,7 +51,8 @@ impl<U: Upstream> LeaseAuthority<U> {
                 result
             }
         };
-        // The owner has not seen this cost, so it has recalled nothing for it. A cached denial shows that it would not.
+        // The owner denied the lease request without seeing this cost, so an exact check may still make it recall tokens.
+        // Skip that if the denial was cached, which shows that the owner would recall nothing.
         if cost > 1
             && matches!(result, Some(WaitResult::Answer(Answer::Denied { asked: true, .. })))
             && !matches!(self.holder.spend(demand.key, 0, self.holder.now()), Some(Spent::Denied(_)))
@@ -76,14 +77,14 @@ impl<U: Upstream> LeaseAuthority<U> {
                     TokenSource::Owner => Source::Owner,
                     TokenSource::Lease => Source::Lease,
                 };
-                (taken(limit, cost, remaining, reset_after), source)
+                (admission(limit, cost, remaining, reset_after), source)
             }
             Some(WaitResult::Answer(Answer::Denied { retry_after, reset_after, asked })) => {
                 let CounterEstimate { beside: outside_cell, .. } =
                     self.holder.estimate(demand.key, self.holder.now());
                 // `asked`: the owner denied this very request.
                 let source = if asked { Source::Owner } else { Source::DenyCache };
-                (denied_by(limit, cost, outside_cell, retry_after, reset_after), source)
+                (wallet_denial(limit, cost, outside_cell, retry_after, reset_after), source)
             }
             Some(WaitResult::Refused(refusal)) => {
                 return Ok(ProposalReply::by_owner(Reply::Refused(refusal)));

@@ -1,6 +1,7 @@
 //! Brokering: sub-leases this holder's tokens to children, the sidecars that lease through it.
 //!
-//! Invariant: a child's request always goes to the wallet of its key, which deduplicates retries.
+//! Invariant: a child's request always goes to its key's *stripe*, one of the holder's separately locked wallets, which
+//! deduplicates retries.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +35,7 @@ impl<U: Upstream> Holder<U> {
     ) -> SubLeaseState {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
-        self.shared.with_key(ask.key, now, |state| {
+        self.shared.with_stripe_of(ask.key, now, |state| {
             match state.wallet.handle_child_request(id, ask, policy, deadline, now) {
                 SubLeaseOutcome::Answered(leased) => SubLeaseState::Answered(leased),
                 SubLeaseOutcome::Waiting => SubLeaseState::Waiting(state.wait_for_sub_lease(id)),

@@ -1,4 +1,6 @@
 //! The background task that feeds upstream responses and notices to the wallets, and fires their timers.
+//!
+//! The holder divides its keys among *stripes*: wallets that each have their own lock.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -69,6 +71,7 @@ impl<U: Upstream> Shared<U> {
             return;
         }
         let UpstreamAnswer { id, outcome } = answer;
+        // A stripe's session is the holder's, with the stripe's number in the low bits.
         let number = id.session ^ self.session;
         let Some(number) = usize::try_from(number).ok().filter(|&number| number < self.stripes.len()) else {
             return;
@@ -84,14 +87,15 @@ impl<U: Upstream> Shared<U> {
             // The wallet retries on its own timer.
             Err(LeaseError::Unreachable) => {}
         }
-        state.collect(now, Some(outcome), &mut effects);
+        state.collect_effects(now, Some(outcome), &mut effects);
         self.stripes[number].unlock(state);
         self.run_effects(effects);
     }
 
-    /// Call this after unlocking the stripe.
+    /// Sends the requests and replies that a wallet has produced. Call this after unlocking its stripe.
     pub(super) fn run_effects(&self, effects: Effects) {
-        let Effects { replies, sub_lease_replies, mut asks, settled, fallback_slots, drained, due } = effects;
+        let Effects { replies, sub_lease_replies, mut asks, settled, fallback_slots, has_returned_all, due } =
+            effects;
         for FallbackSlot { key, number, share_divisor, sent_at } in fallback_slots {
             self.reserves.record_slot(
                 self.upstream.shard(key),
@@ -114,8 +118,8 @@ impl<U: Upstream> Shared<U> {
         for (waiting, leased) in sub_lease_replies {
             let _ = waiting.send(leased);
         }
-        if drained {
-            self.drained.send_modify(|stripes| *stripes += 1);
+        if has_returned_all {
+            self.drained_stripes.send_modify(|stripes| *stripes += 1);
         }
         if due.is_some_and(|due| due < BootTime(self.asleep_until.load(Ordering::SeqCst))) {
             self.wake_driver.notify_one();

@@ -35,7 +35,7 @@ pub(super) struct StripeState {
     /// When each recently resent request was last sent, by sequence number.
     resent: BTreeMap<u64, BootTime>,
     is_draining: bool,
-    drained: bool,
+    has_returned_all: bool,
 }
 
 /// The outputs of a wallet operation, to be run after unlocking.
@@ -47,7 +47,7 @@ pub(super) struct Effects {
     /// The sequence number below which this stripe will retry no request.
     pub(super) settled: Option<Settled>,
     pub(super) fallback_slots: Vec<FallbackSlot>,
-    pub(super) drained: bool,
+    pub(super) has_returned_all: bool,
     /// The wallet's next deadline.
     pub(super) due: Option<BootTime>,
 }
@@ -69,7 +69,7 @@ impl Stripe {
             waiting_children: BTreeMap::new(),
             resent: BTreeMap::new(),
             is_draining: false,
-            drained: false,
+            has_returned_all: false,
         };
         Self { state: Mutex::new(state), due: AtomicU64::new(NEVER) }
     }
@@ -114,7 +114,7 @@ impl StripeState {
         receiver
     }
 
-    pub(super) fn forget(&mut self, key: Key, ticket: Ticket, now: BootTime) {
+    pub(super) fn cancel_wait(&mut self, key: Key, ticket: Ticket, now: BootTime) {
         if self.waiting.remove(&ticket).is_some() {
             self.wallet.give_up(key, ticket, now);
         }
@@ -126,7 +126,7 @@ impl StripeState {
     }
 
     /// Drains the wallet's events and outgoing requests. `outcome` is the upstream response that caused them, if any.
-    pub(super) fn collect(
+    pub(super) fn collect_effects(
         &mut self,
         now: BootTime,
         outcome: Option<&Result<Grant, LeaseError>>,
@@ -150,9 +150,9 @@ impl StripeState {
             let below = self.resent.keys().next().map_or(below, |&seq| seq.min(below));
             effects.settled = Some(Settled { session, below });
         }
-        if self.is_draining && !self.drained && self.wallet.is_empty() {
-            self.drained = true;
-            effects.drained = true;
+        if self.is_draining && !self.has_returned_all && self.wallet.is_empty() {
+            self.has_returned_all = true;
+            effects.has_returned_all = true;
         }
         effects.due = self.wallet.next_deadline();
     }

@@ -1,4 +1,6 @@
 //! A request queued in a wallet until tokens arrive.
+//!
+//! The holder divides its keys among *stripes*: wallets that each have their own lock.
 
 use std::fmt;
 
@@ -55,7 +57,7 @@ impl<'a, U: Upstream> Wait<'a, U> {
     fn give_up(&mut self) {
         if let Some(ticket) = self.ticket.take() {
             let now = self.shared.clock.boot();
-            self.shared.with_key(self.key, now, |state| state.forget(self.key, ticket, now));
+            self.shared.with_stripe_of(self.key, now, |state| state.cancel_wait(self.key, ticket, now));
         }
     }
 }

@@ -9,6 +9,8 @@ use leasehold_model::Nanos;
 
 use super::*;
 
+const SLOT_NUMBER: u16 = 0;
+const DEFAULT_EDGES: u16 = 32;
 const SHARD: ShardId = ShardId(3);
 
 fn matched(rule: &str, user: &str) -> Matched {
@@ -37,7 +39,8 @@ fn at_secs(secs: u64) -> BootTime {
 /// A holder with a fallback slot whose share has had time to fill.
 fn with_slot() -> Reserves {
     let reserves = Reserves::default();
-    reserves.record_slot(SHARD, 0, 1, at_secs(0), at_secs(0));
+    let share_divisor = 1;
+    reserves.record_slot(SHARD, SLOT_NUMBER, share_divisor, at_secs(0), at_secs(0));
     reserves
 }
 
@@ -109,7 +112,7 @@ fn a_holder_behind_a_broker_gets_its_part_of_the_share() {
     let rule = matched("limit: 3200/s, on_unavailable: local", "a");
     let reserves = Reserves::default();
     let share_divisor = 5;
-    reserves.record_slot(SHARD, 0, share_divisor, at_secs(0), at_secs(0));
+    reserves.record_slot(SHARD, SLOT_NUMBER, share_divisor, at_secs(0), at_secs(0));
     assert_eq!(allowed_and_granted(&reserves.fallback(&[demand(&rule, 3)], at_secs(9))), [Some((false, 0))]);
     assert_eq!(allowed_and_granted(&reserves.fallback(&[demand(&rule, 2)], at_secs(9))), [Some((true, 2))]);
 }
@@ -117,6 +120,7 @@ fn a_holder_behind_a_broker_gets_its_part_of_the_share() {
 #[test]
 fn a_slot_needs_renewal_before_it_expires() {
     let reserves = with_slot();
-    assert!(reserves.has_slot(SHARD, 32, at_secs(2_600)));
-    assert!(!reserves.has_slot(SHARD, 32, at_secs(2_800)));
+    // A slot lasts an hour, and needs renewal in the last quarter of it.
+    assert!(reserves.has_slot(SHARD, DEFAULT_EDGES, at_secs(2_600)));
+    assert!(!reserves.has_slot(SHARD, DEFAULT_EDGES, at_secs(2_800)));
 }

@@ -26,7 +26,7 @@ use super::address::ConnectFailure;
 use super::backoff::{Backoff, jitter};
 use super::picker::NodePicker;
 use super::queues::StreamChoice;
-use super::rules::{AssemblyError, KnownRules, RuleSetAssembler, publish};
+use super::rules::{AssemblyError, KnownRules, RuleSetAssembler, activate_if_newer};
 use super::status::count;
 
 /// Covers both connecting and the `Hello`/`Welcome` exchange.
@@ -140,7 +140,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
                 ended = failed;
             }
         }
-        shared.pending.lock().lost(StreamChoice::Primary);
+        shared.pending.lock().requeue_after_disconnect(StreamChoice::Primary);
         shared.status.disconnected(&ended.to_string());
         if matches!(ended, Ended::Bye) {
             return;
@@ -455,7 +455,7 @@ impl Connection<'_> {
             // The stream moved to another region during parsing, so these rules are stale.
             Ok(_) if shared.status.peer().is_some_and(|peer| peer.region != region) => {}
             Ok(known) => {
-                if publish(&shared.rules, known.with_shares(share_map)) {
+                if activate_if_newer(&shared.rules, known.with_shares(share_map)) {
                     tracing::info!(version = %set.version, "the node's rules are in force");
                 }
             }

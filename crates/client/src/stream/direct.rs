@@ -53,7 +53,7 @@ impl Backoff {
 
 /// Never ends. Dropping it closes the streams.
 pub(super) async fn run(shared: &Arc<Shared>) {
-    let wanted = Arc::clone(&shared.pending.lock().queues.wants_direct);
+    let wanted = Arc::clone(&shared.pending.lock().queues.direct_stream_wanted);
     let backoff = |_| Arc::new(Mutex::new(Backoff::new(Instant::now())));
     let backoffs: Vec<_> = shared.config.addresses.iter().map(backoff).collect();
     let mut streams = JoinSet::new();
@@ -75,12 +75,12 @@ async fn serve(shared: Arc<Shared>, index: usize, backoff: Arc<Mutex<Backoff>>) 
         Ok(connection) => connection,
         Err(reason) => return tracing::debug!(%address, %reason, "no direct stream"),
     };
-    let Some(via) = shared.pending.lock().queues.open(connection.node()) else { return };
+    let Some(via) = shared.pending.lock().queues.open_direct(connection.node()) else { return };
     let opened = Instant::now();
     // Other leaders may be behind the same address.
     backoff.lock().due = opened + PAUSE_FIRST;
     let Err(reason) = connection.serve(via).await;
-    shared.pending.lock().lost(via);
+    shared.pending.lock().requeue_after_disconnect(via);
     backoff.lock().ended(opened.elapsed(), Instant::now());
     tracing::debug!(%address, %reason, "a direct stream ended");
 }

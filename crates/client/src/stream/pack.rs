@@ -100,7 +100,6 @@ impl Operation {
 fn demands(what: &RequestKind) -> &[Demand] {
     match what {
         RequestKind::Acquire(demands) | RequestKind::Preview(demands) => demands,
-        // `Later` is a kind that only a later version knows.
         RequestKind::Lease(_) | RequestKind::Refund(_) | RequestKind::Reset(_) | RequestKind::Later => &[],
     }
 }
@@ -110,6 +109,7 @@ fn item_count(what: &RequestKind) -> usize {
         RequestKind::Acquire(demands) | RequestKind::Preview(demands) => demands.len(),
         RequestKind::Refund(items) => items.len(),
         RequestKind::Reset(keys) => keys.len(),
+        // One report of spent and returned tokens for each lease that the holder has.
         RequestKind::Lease(lease) => lease.usage.len(),
         RequestKind::Later => 0,
     }
@@ -118,6 +118,7 @@ fn item_count(what: &RequestKind) -> usize {
 /// Makes one message.
 #[derive(Debug, Default)]
 pub(super) struct Packer<'a> {
+    /// Positions in `limits`, by limit and whether its scope is regional.
     indexes: BTreeMap<(&'a LimitSpec, bool), u32>,
     limits: Vec<RequestedLimit>,
     asks: Vec<BatchedRequest>,

@@ -19,7 +19,7 @@ use crate::{AnswerSender, Grant, LeaseError, UpstreamAnswer};
 
 /// Further requests fail as overloaded. This is a few seconds of a node's throughput, and a later response would be
 /// useless.
-const OPEN_MAX: usize = 64 << 10;
+const OPEN_REQUESTS_MAX: usize = 64 << 10;
 /// Sessions with an unsent [`Settled`] watermark, the sequence number below which nothing will be
 /// retried. Further updates are dropped until the next message, which only makes the node keep its
 /// cached replies longer.
@@ -120,7 +120,7 @@ impl PendingRequests {
     }
 
     /// Queues a lease request, or returns the responder if the queue is full. A duplicate only extends the deadline.
-    pub(super) fn put_lease(
+    pub(super) fn enqueue_lease(
         &mut self,
         id: RequestId,
         traced: impl Into<Traced>,
@@ -134,13 +134,13 @@ impl PendingRequests {
             self.deadlines.insert((open.deadline, tag));
             return Ok(());
         }
-        let tag = self.put(id, traced.into(), (now, deadline), responder)?;
+        let tag = self.enqueue(id, traced.into(), (now, deadline), responder)?;
         self.leases.insert(id, tag);
         Ok(())
     }
 
     /// Queues a command for an owner, or returns the responder if the queue is full. Generates an id if there is none.
-    pub(super) fn put_exact(
+    pub(super) fn enqueue_command(
         &mut self,
         id: Option<RequestId>,
         traced: impl Into<Traced>,
@@ -148,24 +148,28 @@ impl PendingRequests {
         responder: Responder,
     ) -> Result<(), Responder> {
         if let Some(id) = id {
-            return self.put(id, traced.into(), (now, deadline), responder).map(|_| ());
+            return self.enqueue(id, traced.into(), (now, deadline), responder).map(|_| ());
         }
         let seq = self.next_seq;
-        let tag =
-            self.put(RequestId { session: self.session, seq }, traced.into(), (now, deadline), responder)?;
+        let tag = self.enqueue(
+            RequestId { session: self.session, seq },
+            traced.into(),
+            (now, deadline),
+            responder,
+        )?;
         self.next_seq += 1;
         self.generated_ids.insert(seq, tag);
         Ok(())
     }
 
-    fn put(
+    fn enqueue(
         &mut self,
         id: RequestId,
         traced: Traced,
         (now, deadline): (Instant, Instant),
         responder: Responder,
     ) -> Result<u64, Responder> {
-        if self.open.len() >= OPEN_MAX {
+        if self.open.len() >= OPEN_REQUESTS_MAX {
             return Err(responder);
         }
         let tag = self.next_tag;
@@ -198,7 +202,7 @@ impl PendingRequests {
     /// The old node may still be processing one of them, so the session's watermark stops advancing
     /// and a new session begins. Otherwise a shard that had forgotten the request could deny the
     /// late copy, which would refund what another shard charged for the admitted one.
-    pub(super) fn lost(&mut self, via: StreamChoice) {
+    pub(super) fn requeue_after_disconnect(&mut self, via: StreamChoice) {
         let in_flight = &self.queues.of(via).in_flight;
         if self.generated_ids.values().any(|tag| in_flight.contains_key(tag)) {
             self.generated_ids.clear();
@@ -208,7 +212,7 @@ impl PendingRequests {
         if via == StreamChoice::Primary {
             self.reachability.disconnected();
         }
-        self.queues.lost(via, |tag| self.open.contains_key(&tag));
+        self.queues.requeue_after_disconnect(via, |tag| self.open.contains_key(&tag));
     }
 
     /// Builds a stream's next message, oldest requests first. `None` if the queue is empty or the in-flight limit is
@@ -282,7 +286,7 @@ impl PendingRequests {
     }
 
     /// Removes expired requests and returns their responders. They are never resent, but may have been applied.
-    pub(super) fn expired(&mut self, now: Instant) -> Vec<Responder> {
+    pub(super) fn take_expired(&mut self, now: Instant) -> Vec<Responder> {
         let mut responders = Vec::new();
         while let Some(&(deadline, tag)) = self.deadlines.first() {
             if deadline > now {

@@ -50,7 +50,7 @@ pub(super) struct Queues {
     /// Checks that lacked a direct stream, and when the first of them came.
     detours: Option<(u32, Instant)>,
     /// Notified when those reach [`DETOURS_MIN`].
-    pub(super) wants_direct: Arc<Notify>,
+    pub(super) direct_stream_wanted: Arc<Notify>,
 }
 
 impl Queues {
@@ -82,7 +82,7 @@ impl Queues {
     }
 
     /// Routes the node's checks to a new direct stream, if it leads a shard and has none.
-    pub(super) fn open(&mut self, node: NodeId) -> Option<StreamChoice> {
+    pub(super) fn open_direct(&mut self, node: NodeId) -> Option<StreamChoice> {
         (self.leaders.contains(&Some(node)) && !self.direct.contains_key(&node)).then(|| {
             self.direct.insert(node, Queue::default());
             StreamChoice::Direct(node)
@@ -101,7 +101,7 @@ impl Queues {
     }
 
     /// A stream has ended. Its requests that are still `open` are sent again on the primary one.
-    pub(super) fn lost(&mut self, via: StreamChoice, open: impl Fn(u64) -> bool) {
+    pub(super) fn requeue_after_disconnect(&mut self, via: StreamChoice, open: impl Fn(u64) -> bool) {
         self.close(via);
         let queue = self.of(via);
         let in_flight = std::mem::take(&mut queue.in_flight);
@@ -127,7 +127,7 @@ impl Queues {
         if before + 1 < DETOURS_MIN {
             self.detours = Some((before + 1, since));
         } else {
-            self.wants_direct.notify_one();
+            self.direct_stream_wanted.notify_one();
         }
     }
 }
@@ -156,16 +156,16 @@ mod tests {
                     StreamChoice::Primary
                 );
             }
-            assert_eq!(queues.wants_direct.notified().now_or_never().is_some(), is_wanted);
+            assert_eq!(queues.direct_stream_wanted.notified().now_or_never().is_some(), is_wanted);
         }
     }
 
     #[test]
     fn a_direct_stream_is_used_while_its_node_leads_and_answers() {
         let (mut queues, now) = (with_leader(), Instant::now());
-        assert_eq!(queues.open(NodeId(8)), None);
-        let direct = queues.open(LEADER).unwrap();
-        assert_eq!((queues.open(LEADER), queues.route(Key::MIN, now)), (None, direct));
+        assert_eq!(queues.open_direct(NodeId(8)), None);
+        let direct = queues.open_direct(LEADER).unwrap();
+        assert_eq!((queues.open_direct(LEADER), queues.route(Key::MIN, now)), (None, direct));
         queues.of(direct).silent_since = Some(now);
         assert_eq!(queues.route(Key::MIN, now + BYPASS_AFTER / 2), direct);
         assert_eq!(queues.route(Key::MIN, now + BYPASS_AFTER), StreamChoice::Primary);
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn what_a_direct_stream_leaves_open_moves_to_the_primary_one() {
         let (mut queues, now) = (with_leader(), Instant::now());
-        let direct = queues.open(LEADER).unwrap();
+        let direct = queues.open_direct(LEADER).unwrap();
         queues.of(direct).in_flight.extend([(1, now), (2, now)]);
         queues.of(direct).unsent.insert(3);
         queues.close(direct);
@@ -184,7 +184,7 @@ mod tests {
             (queues.route(Key::MIN, now), &queues.primary.unsent),
             (StreamChoice::Primary, &[3].into())
         );
-        queues.lost(direct, |tag| tag != 1);
+        queues.requeue_after_disconnect(direct, |tag| tag != 1);
         assert_eq!((&queues.primary.unsent, queues.direct_streams()), (&[2, 3].into(), 0));
     }
 }

@@ -30,7 +30,7 @@ pub struct KnownRules {
     /// A fingerprint of the secret from which counter keys are derived.
     origin: [u8; 16],
     /// The set as a node sent it, and that node's region.
-    received: Option<Arc<(RuleSet, String)>>,
+    source_set_and_region: Option<Arc<(RuleSet, String)>>,
 }
 
 impl KnownRules {
@@ -47,7 +47,7 @@ impl KnownRules {
         let domains =
             collect_domains(domains.into_iter().map(|text| parse(UPLOADED_FILE_NAME, &text, &secret)))?;
         let book = Arc::new(RuleBook::new(version, domains)?);
-        Ok(Self { book, region: None, shards: 0, origin: secret.origin(), received: None })
+        Ok(Self { book, region: None, shards: 0, origin: secret.origin(), source_set_and_region: None })
     }
 
     /// The value that identifies the cluster's key space.
@@ -58,7 +58,7 @@ impl KnownRules {
 
     /// Whether the home region of the counter's shard is the node's, or there are no regions.
     pub(super) fn is_in_nodes_region(&self, key: Key) -> bool {
-        self.received.as_deref().is_some_and(|(set, region)| {
+        self.source_set_and_region.as_deref().is_some_and(|(set, region)| {
             region.is_empty()
                 || Shards::new(set.shards).map_or(true, |shards| set.home_shards.contains(&shards.of(key)))
         })
@@ -73,9 +73,15 @@ impl KnownRules {
             set.domains.iter().map(|one| parse_one(UPLOADED_FILE_NAME, &one.text, &one.secret)),
         )?;
         let book = RuleBook { since: set.since, ..RuleBook::new(set.version, domains)? };
-        let received = Some(Arc::new((set.clone(), region.to_owned())));
+        let source_set_and_region = Some(Arc::new((set.clone(), region.to_owned())));
         let region = Region::new(region, set.shards, set.home_shards.iter().copied());
-        Ok(Self { book: Arc::new(book), region, shards: set.shards, origin: set.origin, received })
+        Ok(Self {
+            book: Arc::new(book),
+            region,
+            shards: set.shards,
+            origin: set.origin,
+            source_set_and_region,
+        })
     }
 
     /// The same rules in a cluster that may divide global limits.
@@ -109,7 +115,7 @@ fn collect_domains(
 }
 
 /// Activates `next` if it supersedes the current rules, and returns whether it did.
-pub(super) fn publish(rules: &watch::Sender<Option<Arc<KnownRules>>>, next: KnownRules) -> bool {
+pub(super) fn activate_if_newer(rules: &watch::Sender<Option<Arc<KnownRules>>>, next: KnownRules) -> bool {
     rules.send_if_modified(|known| {
         if known.as_ref().is_some_and(|known| !next.supersedes(known)) {
             return false;

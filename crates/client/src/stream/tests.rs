@@ -1,4 +1,7 @@
 //! The stream against a scripted node, over real sockets.
+//!
+//! A handshake is the holder's `Hello` and the node's `Welcome`, whose `asks_max` bounds the requests in flight. An answer
+//! names its request by `tag`. A node that stops sends `GoAway`, and a holder that stops sends `Bye`.
 
 mod direct;
 
@@ -32,7 +35,7 @@ use crate::{Grant, UpstreamAnswer};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node at a port, whose streams are handed to the test.
-struct Node {
+struct ScriptedNode {
     address: Address,
     streams: mpsc::Receiver<ServerStream>,
     serving: tokio::task::JoinHandle<()>,
@@ -61,7 +64,7 @@ impl LeaseService for Service {
     }
 }
 
-impl Node {
+impl ScriptedNode {
     async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::Tcp(listener.local_addr().unwrap().to_string());
@@ -85,7 +88,7 @@ impl Node {
     }
 
     /// Accepts the next stream and completes its handshake.
-    async fn welcome(&mut self, asks_max: u32) -> (ServerStream, Hello) {
+    async fn accept_with_in_flight_max(&mut self, asks_max: u32) -> (ServerStream, Hello) {
         let mut server = with_timeout(self.streams.recv()).await.unwrap();
         let StreamRequest::Hello(hello) = server.receive().await else { panic!("no greeting") };
         server.send(welcome(1, asks_max)).await;
@@ -187,17 +190,17 @@ fn leased(granted: u64) -> LeaseReply {
     }
 }
 
-fn stream(nodes: &[&Node]) -> NodeStream {
-    stream_in(None, nodes)
+fn connect_to(nodes: &[&ScriptedNode]) -> NodeStream {
+    connect_from_region(None, nodes)
 }
 
-fn stream_in(region: Option<&str>, nodes: &[&Node]) -> NodeStream {
+fn connect_from_region(region: Option<&str>, nodes: &[&ScriptedNode]) -> NodeStream {
     let addresses = nodes.iter().map(|node| node.address.clone()).collect();
     let region = region.map(str::to_owned);
     NodeStream::open(StreamConfig { addresses, region, name: "edge-1".into(), credentials: None })
 }
 
-fn ask(stream: &NodeStream, seq: u64) -> UpstreamRequest {
+fn lease_request(stream: &NodeStream, seq: u64) -> UpstreamRequest {
     let secret = leasehold_limit::KeySecret::new([1; 16]);
     let domain = parse("d", "{domain: d, limits: [{name: a, limit: 100/s}]}", &secret).unwrap();
     let (rule, version) = (&domain.rules[0], RulesVersion(1));
@@ -220,33 +223,33 @@ fn ask(stream: &NodeStream, seq: u64) -> UpstreamRequest {
 
 /// An edge whose stream a node has welcomed.
 struct Fixture {
-    node: Node,
+    node: ScriptedNode,
     server: ServerStream,
     hello: Hello,
     stream: NodeStream,
-    wallet: Wallet,
+    wallet: LeaseRequester,
 }
 
 /// Connects to a new node with this in-flight limit.
 async fn open(asks_max: u32) -> Fixture {
-    open_at(Node::start().await, asks_max).await
+    open_at(ScriptedNode::start().await, asks_max).await
 }
 
-async fn open_at(mut node: Node, asks_max: u32) -> Fixture {
-    let stream = stream(&[&node]);
-    let wallet = Wallet::of(&stream);
-    let (server, hello) = node.welcome(asks_max).await;
+async fn open_at(mut node: ScriptedNode, asks_max: u32) -> Fixture {
+    let stream = connect_to(&[&node]);
+    let wallet = LeaseRequester::of(&stream);
+    let (server, hello) = node.accept_with_in_flight_max(asks_max).await;
     Fixture { node, server, hello, stream, wallet }
 }
 
 /// Asks for tokens and takes the answers.
-struct Wallet {
+struct LeaseRequester {
     stream: NodeStream,
     answers: AnswerSender,
     received: mpsc::UnboundedReceiver<UpstreamAnswer>,
 }
 
-impl Wallet {
+impl LeaseRequester {
     fn of(stream: &NodeStream) -> Self {
         let (answers, received) = mpsc::unbounded_channel();
         Self { stream: stream.clone(), answers, received }
@@ -257,7 +260,7 @@ impl Wallet {
     }
 
     fn ask_until(&self, seqs: impl IntoIterator<Item = u64>, deadline: Instant) {
-        let asks = seqs.into_iter().map(|seq| ask(&self.stream, seq)).collect();
+        let asks = seqs.into_iter().map(|seq| lease_request(&self.stream, seq)).collect();
         self.stream.lease(asks, Settled { session: 77, below: 0 }, deadline, &self.answers);
     }
 
@@ -279,9 +282,9 @@ fn reset(keys: usize) -> Proposal {
 
 #[tokio::test]
 async fn a_holder_sends_hello_and_no_request_before_the_welcome() {
-    let mut node = Node::start().await;
-    let stream = stream(&[&node]);
-    let wallet = Wallet::of(&stream);
+    let mut node = ScriptedNode::start().await;
+    let stream = connect_to(&[&node]);
+    let wallet = LeaseRequester::of(&stream);
     wallet.ask([1]);
     let mut server = with_timeout(node.streams.recv()).await.unwrap();
     let StreamRequest::Hello(hello) = server.receive().await else { panic!("no greeting") };
@@ -314,7 +317,7 @@ async fn a_request_is_resent_under_its_id_after_a_reconnect_and_answered_once() 
     wallet.ask([1]);
     let before = server.receive_asks().await.asks;
     drop(server);
-    let (mut server, second) = node.welcome(8).await;
+    let (mut server, second) = node.accept_with_in_flight_max(8).await;
     assert_eq!(first.edge, second.edge);
     let again = server.receive_asks().await.asks;
     assert_eq!((again[0].id, &again[0].what), (before[0].id, &before[0].what));
@@ -341,14 +344,14 @@ async fn the_stream_respects_the_nodes_in_flight_limit() {
 
 #[tokio::test]
 async fn an_unanswered_request_fails_at_its_deadline() {
-    let mut node = Node::start().await;
-    let stream = stream(&[&node]);
-    let mut wallet = Wallet::of(&stream);
+    let mut node = ScriptedNode::start().await;
+    let stream = connect_to(&[&node]);
+    let mut wallet = LeaseRequester::of(&stream);
     wallet.ask_until([1], Instant::now() + Duration::from_millis(50));
     assert_eq!(wallet.next().await, (1, Err(LeaseError::Unreachable)));
     let deadline = Instant::now() + Duration::from_millis(50);
     assert_eq!(with_timeout(stream.propose(reset(1), deadline)).await, Err(ProposeError::Unreachable));
-    let (mut server, _) = node.welcome(2).await;
+    let (mut server, _) = node.accept_with_in_flight_max(2).await;
     assert!(server.is_quiet().await, "nobody waits for it any more");
     assert_eq!(stream.counts().expired, 2);
 }
@@ -391,7 +394,7 @@ async fn an_invalid_message_ends_the_connection_and_requests_are_resent() {
     let answer = proto::LeaseAnswer { tag, answer: Some(proto::lease_answer::Answer::Granted(granted)) };
     let message = Some(proto::lease_response::Message::Answers(proto::Answers { answers: vec![answer] }));
     server.responses.send(Ok(proto::LeaseResponse { message })).await.unwrap();
-    let (mut server, _) = node.welcome(8).await;
+    let (mut server, _) = node.accept_with_in_flight_max(8).await;
     let tag = server.receive_asks().await.asks[0].tag;
     server.grant(tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
@@ -399,8 +402,8 @@ async fn an_invalid_message_ends_the_connection_and_requests_are_resent() {
 
 #[tokio::test]
 async fn a_node_of_a_level_that_was_not_offered_is_left() {
-    let mut newer = Node::start().await;
-    let stream = stream(&[&newer]);
+    let mut newer = ScriptedNode::start().await;
+    let stream = connect_to(&[&newer]);
     let mut server = with_timeout(newer.streams.recv()).await.unwrap();
     server.receive().await;
     server.send(welcome(FEATURE_LEVEL + 1, 8)).await;
@@ -414,12 +417,12 @@ async fn a_node_of_a_level_that_was_not_offered_is_left() {
 
 #[tokio::test]
 async fn a_node_that_stops_is_left_for_another_after_its_answers() {
-    let (mut first, mut second) = (Node::start().await, Node::start().await);
-    let stream = stream(&[&first, &second]);
-    let mut wallet = Wallet::of(&stream);
+    let (mut first, mut second) = (ScriptedNode::start().await, ScriptedNode::start().await);
+    let stream = connect_to(&[&first, &second]);
+    let mut wallet = LeaseRequester::of(&stream);
     let (mut server, mut other) = tokio::select! {
-        (server, _) = first.welcome(8) => (server, second),
-        (server, _) = second.welcome(8) => (server, first),
+        (server, _) = first.accept_with_in_flight_max(8) => (server, second),
+        (server, _) = second.accept_with_in_flight_max(8) => (server, first),
     };
     wallet.ask([1]);
     let tag = server.receive_asks().await.asks[0].tag;
@@ -429,7 +432,7 @@ async fn a_node_that_stops_is_left_for_another_after_its_answers() {
     assert!(server.is_quiet().await, "nothing new is asked of it");
     server.grant(tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
-    let (mut server, _) = other.welcome(8).await;
+    let (mut server, _) = other.accept_with_in_flight_max(8).await;
     assert_eq!(server.receive_asks().await.asks[0].id.seq, 2);
 }
 
@@ -452,7 +455,7 @@ async fn valid_rules_are_activated_and_invalid_ones_are_not() {
     with_timeout(rules.changed()).await.unwrap();
     let known = rules.borrow_and_update().clone().unwrap();
     assert_eq!((known.book.version, known.book.domains.len()), (RulesVersion(1), 1));
-    server.send(set(2, "{domain: d, limits: [{name: a, dance: 5/s}]}")).await;
+    server.send(set(2, "{domain: d, limits: [{name: a, unknown_field: 5/s}]}")).await;
     // Sets are parsed concurrently, and an older one that finishes late is ignored, so wait for this one.
     eventually(|| stream.counts().rules_refused > 0).await;
     server.send(set(3, "{domain: e, limits: [{name: a, limit: 5/s}]}")).await;
@@ -465,7 +468,7 @@ async fn valid_rules_are_activated_and_invalid_ones_are_not() {
 #[tokio::test]
 async fn the_upstream_is_unavailable_until_a_node_answers() {
     let gone = {
-        let node = Node::start().await;
+        let node = ScriptedNode::start().await;
         node.serving.abort();
         let _ = node.serving.await;
         node.address
@@ -503,7 +506,8 @@ async fn closing_finishes_pending_requests_and_rejects_new_ones() {
 async fn a_node_is_reached_over_a_unix_socket() {
     let folder = std::env::temp_dir().join(format!("leasehold-{}", rand::random::<u64>()));
     std::fs::create_dir(&folder).unwrap();
-    let Fixture { mut server, mut wallet, .. } = open_at(Node::at(&folder.join("node.sock")), 8).await;
+    let Fixture { mut server, mut wallet, .. } =
+        open_at(ScriptedNode::at(&folder.join("node.sock")), 8).await;
     wallet.ask([1]);
     let tag = server.receive_asks().await.asks[0].tag;
     server.grant(tag, 5).await;
@@ -516,8 +520,8 @@ async fn an_edge_keeps_to_the_nodes_of_its_region_and_comes_back_when_one_does()
     let folder = std::env::temp_dir().join(format!("leasehold-{}", rand::random::<u64>()));
     std::fs::create_dir(&folder).unwrap();
     let socket = folder.join("near.sock");
-    let (near, far) = (Node::at(&socket), Node::start().await);
-    let edges: Vec<_> = (0..8).map(|_| stream_in(Some("eu"), &[&near, &far])).collect();
+    let (near, far) = (ScriptedNode::at(&socket), ScriptedNode::start().await);
+    let edges: Vec<_> = (0..8).map(|_| connect_from_region(Some("eu"), &[&near, &far])).collect();
     let (near, _far) = (near.handshake_only("eu"), far.handshake_only("us"));
     let all_in = |region| {
         let edges = &edges;
@@ -529,7 +533,7 @@ async fn an_edge_keeps_to_the_nodes_of_its_region_and_comes_back_when_one_does()
     near.kill().await;
     std::fs::remove_file(&socket).unwrap();
     all_in("us").await;
-    let _near = Node::at(&socket).handshake_only("eu");
+    let _near = ScriptedNode::at(&socket).handshake_only("eu");
     all_in("eu").await;
     std::fs::remove_dir_all(folder).unwrap();
 }

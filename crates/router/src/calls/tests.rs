@@ -1,10 +1,12 @@
 //! Batching, retries and deadlines, with time as an argument.
+//!
+//! A call that may have been applied fails with `Deadline`. Every other error promises that nothing was done.
 
 use leasehold_model::{Key, ShardId};
 use leasehold_shard::{Acquire, Reset};
 
 use super::*;
-use crate::merge::COMMANDS_MAX;
+use crate::merge::BATCH_COMMANDS_MAX;
 
 const SHARD: Group = Group::Shard(ShardId(0));
 const SECOND: Duration = Duration::from_secs(1);
@@ -16,23 +18,30 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        Self { calls: Calls::new(NodeId(1), 7, Arc::default()), now: Time(0) + SECOND }
+        let seed = 7;
+        Self { calls: Calls::new(NodeId(1), seed, Arc::default()), now: Time(0) + SECOND }
     }
 
-    fn start(&mut self, commands: usize) -> Pending {
+    fn start(&mut self, commands: usize) -> OutcomeReceiver {
         self.start_within(commands, SECOND).0
     }
 
-    fn start_within(&mut self, commands: usize, timeout: Duration) -> (Pending, bool) {
+    /// Starts a call, and also returns whether the host must be woken to poll.
+    fn start_within(&mut self, commands: usize, timeout: Duration) -> (OutcomeReceiver, bool) {
         let commands = vec![Command::Reset(Reset { keys: vec![Key::MIN] }); commands];
         let request = Request::Commands(Arc::new(Batch { commands, ..Batch::default() }));
         self.calls.start(SHARD, request, self.now + timeout, None)
     }
 
+    /// The messages that are due, on a node whose replica follows no leader, so that it tries the others in order.
     fn poll(&mut self) -> Vec<Message> {
         let leaders =
             |_| Leaders::Elsewhere { followed: None, others: vec![NodeId(1), NodeId(2), NodeId(3)] };
         self.calls.poll(self.now, leaders).0
+    }
+
+    fn next_poll_at(&mut self) -> Option<Time> {
+        self.calls.poll(self.now, |_| Leaders::Here).1
     }
 
     fn poll_after(&mut self, time: Duration) -> Vec<Message> {
@@ -46,20 +55,23 @@ impl Node {
 
     /// Replies to each command with its position.
     fn reply(&mut self, message: &Message) {
-        self.respond(message, Response::Replies((0..).map(Reply::Reset).take(size(message)).collect()));
+        self.respond(
+            message,
+            Response::Replies((0..).map(Reply::Reset).take(command_count(message)).collect()),
+        );
     }
 }
 
-fn size(message: &Message) -> usize {
+fn command_count(message: &Message) -> usize {
     let Request::Commands(batch) = &message.request else { panic!("{message:?}") };
     batch.commands.len()
 }
 
-fn sizes(messages: &[Message]) -> Vec<usize> {
-    messages.iter().map(size).collect()
+fn command_counts(messages: &[Message]) -> Vec<usize> {
+    messages.iter().map(command_count).collect()
 }
 
-fn outcome(pending: &mut Pending) -> Option<Result<Vec<Reply>, RequestError>> {
+fn outcome(pending: &mut OutcomeReceiver) -> Option<Result<Vec<Reply>, RequestError>> {
     pending.try_recv().unwrap().map(|outcome| outcome.map(|finished| finished.replies))
 }
 
@@ -68,7 +80,7 @@ fn calls_share_a_message_and_each_gets_its_own_replies() {
     let mut node = Node::new();
     let (mut first, mut second) = (node.start(2), node.start(1));
     let messages = node.poll();
-    assert_eq!((sizes(&messages), messages[0].to), (vec![3], NodeId(2)));
+    assert_eq!((command_counts(&messages), messages[0].to), (vec![3], NodeId(2)));
     node.reply(&messages[0]);
     assert_eq!(outcome(&mut first), Some(Ok(vec![Reply::Reset(0), Reply::Reset(1)])));
     assert_eq!(outcome(&mut second), Some(Ok(vec![Reply::Reset(2)])));
@@ -82,7 +94,7 @@ fn what_arrives_while_a_message_is_in_flight_forms_the_next_one() {
     let _later = [node.start(1), node.start(1)];
     assert!(node.poll().is_empty());
     node.reply(&messages[0]);
-    assert_eq!(sizes(&node.poll()), [2]);
+    assert_eq!(command_counts(&node.poll()), [2]);
 }
 
 #[test]
@@ -90,11 +102,11 @@ fn commands_do_not_wait_for_a_slow_message_if_they_are_many_or_have_waited() {
     let mut node = Node::new();
     let _first = node.start(1);
     node.poll();
-    let _many = node.start(COMMANDS_SENT_AT_ONCE);
-    assert_eq!(sizes(&node.poll()), [COMMANDS_SENT_AT_ONCE]);
+    let _many = node.start(UNDELAYED_COMMANDS_MIN);
+    assert_eq!(command_counts(&node.poll()), [UNDELAYED_COMMANDS_MIN]);
     let _one = node.start(1);
-    assert_eq!(node.calls.poll(node.now, |_| Leaders::Here).1, Some(node.now + BATCH_DELAY_MIN * 2));
-    assert_eq!(sizes(&node.poll_after(BATCH_DELAY_MIN * 2)), [1]);
+    assert_eq!(node.next_poll_at(), Some(node.now + BATCH_DELAY_MIN * 2));
+    assert_eq!(command_counts(&node.poll_after(BATCH_DELAY_MIN * 2)), [1]);
 }
 
 #[test]
@@ -106,7 +118,7 @@ fn commands_follow_a_commit_soon_and_later_the_more_messages_are_in_flight() {
         pending.push(node.start(1));
         let batch_delay = Duration::from_millis(delay_ms);
         assert!(node.poll_after(batch_delay / 2).is_empty());
-        assert_eq!(sizes(&node.poll_after(batch_delay / 2)), [1]);
+        assert_eq!(command_counts(&node.poll_after(batch_delay / 2)), [1]);
     }
 }
 
@@ -117,9 +129,9 @@ fn checks_from_memory_wait_for_each_other_and_never_for_a_commit() {
     let request = Request::Commands(Arc::new(Batch { commands: vec![check], ..Batch::default() }));
     let _commit = node.start(2);
     let _first = node.calls.start(SHARD, request.clone(), node.now + SECOND, None);
-    assert_eq!(sizes(&node.poll()), [1, 2]);
+    assert_eq!(command_counts(&node.poll()), [1, 2]);
     let _second = node.calls.start(SHARD, request, node.now + SECOND, None);
-    assert_eq!(node.calls.poll(node.now, |_| Leaders::Here).1, Some(node.now + BATCH_DELAY_MAX));
+    assert_eq!(node.next_poll_at(), Some(node.now + BATCH_DELAY_MAX));
 }
 
 #[test]
@@ -137,7 +149,7 @@ fn messages_and_queues_are_bounded() {
     let _all: Vec<_> = (0..COMMANDS_WAITING_MAX).map(|_| node.start(1)).collect();
     assert_eq!(outcome(&mut node.start(1)), Some(Err(RequestError::Overloaded)));
     let messages = node.poll();
-    assert_eq!(sizes(&messages), [COMMANDS_MAX; COMMANDS_WAITING_MAX / COMMANDS_MAX]);
+    assert_eq!(command_counts(&messages), [BATCH_COMMANDS_MAX; COMMANDS_WAITING_MAX / BATCH_COMMANDS_MAX]);
     assert_eq!(outcome(&mut node.start(1)), Some(Err(RequestError::Overloaded)));
     node.reply(&messages[0]);
     assert_eq!(outcome(&mut node.start(1)), None);
@@ -174,7 +186,7 @@ fn a_redirect_is_followed_at_once_and_later_failures_after_a_pause() {
     assert_eq!(second.to, NodeId(3));
     node.respond(&second, Response::Unreachable { sent: false });
     assert!(node.poll().is_empty());
-    let third = node.poll_after(Duration::from_millis(2 * PAUSE_MS.1)).remove(0);
+    let third = node.poll_after(Duration::from_millis(2 * RETRY_PAUSE_RANGE_MS.1)).remove(0);
     node.respond(&third, Response::Failed(AttemptError::Overloaded, None));
     assert_eq!(outcome(&mut call), Some(Err(RequestError::Overloaded)));
 }

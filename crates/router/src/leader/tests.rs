@@ -11,8 +11,9 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-struct Group {
+struct LeaderAndShard {
     shard: Shard,
+    /// `()`: the tests need no ticket to tell waiting batches apart.
     leader: Leader<()>,
     term: u64,
     level: u32,
@@ -26,14 +27,14 @@ fn limit(algorithm: Algorithm, mode: CommitMode) -> LimitSpec {
 }
 
 /// `100/min`, of which five units may be uncommitted.
-fn bucket() -> LimitSpec {
+fn per_minute_bucket() -> LimitSpec {
     limit(Algorithm::TokenBucket { burst: 100 }, CommitMode::WriteBehind)
 }
 
 fn algorithms() -> [LimitSpec; 4] {
     let windows = [Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog, Algorithm::SlidingCounter];
     let [window, log, counter] = windows.map(|algorithm| limit(algorithm, CommitMode::WriteBehind));
-    [bucket(), window, log, counter]
+    [per_minute_bucket(), window, log, counter]
 }
 
 fn key(key_id: u64) -> Key {
@@ -51,7 +52,7 @@ fn batch(spec: &LimitSpec, command: Command) -> Batch {
     Batch { limits: vec![spec.clone()], commands: vec![command], ..Batch::default() }
 }
 
-impl Group {
+impl LeaderAndShard {
     fn new() -> Self {
         let (bounds, now) = (Bounds::default(), Stamp(Nanos::from_secs(600).0));
         let (leader, level) = (Leader::new(bounds, 1, Arc::default()), FeatureLevels::SUPPORTED.max);
@@ -60,14 +61,15 @@ impl Group {
 
     fn with_standing_lease() -> Self {
         let mut group = Self::new();
-        group.warm_up();
+        group.renew_standing_lease();
         assert!(group.shard.standing().lease.is_some());
         group
     }
 
-    fn warm_up(&mut self) {
+    /// Two checks in quick succession make the leader open or renew its standing lease with the next entry.
+    fn renew_standing_lease(&mut self) {
         for _ in 0..2 {
-            self.check_from_memory(&bucket(), 1_000, 1);
+            self.check_from_memory(&per_minute_bucket(), 1_000, 1);
         }
         self.commit();
     }
@@ -122,7 +124,7 @@ impl Group {
         self.apply()
     }
 
-    /// Another leader follows, and commits its first entry.
+    /// The leader crashes. `tick` makes its successor commit an entry without commands.
     fn fail_over(&mut self) {
         self.term += 1;
         self.leader = Leader::new(Bounds::default(), self.term << 32, Arc::default());
@@ -133,39 +135,40 @@ impl Group {
 
 #[test]
 fn a_lone_check_commits_first_and_opens_no_standing_lease() {
-    let mut group = Group::new();
-    assert!(!group.check_from_memory(&bucket(), 1, 1));
+    let mut group = LeaderAndShard::new();
+    assert!(!group.check_from_memory(&per_minute_bucket(), 1, 1));
     assert_eq!(group.commit().len(), 1);
     assert!(group.shard.standing().lease.is_none() && !group.propose());
 }
 
 #[test]
 fn below_its_feature_level_a_leader_writes_only_what_older_replicas_read() {
-    let mut group = Group { level: FeatureLevels::WRITE_BEHIND - 1, ..Group::new() };
-    assert!((0..5).all(|key_id| !group.check_from_memory(&bucket(), key_id, 1)));
+    let mut group = LeaderAndShard { level: FeatureLevels::WRITE_BEHIND - 1, ..LeaderAndShard::new() };
+    assert!((0..5).all(|key_id| !group.check_from_memory(&per_minute_bucket(), key_id, 1)));
     assert!(group.propose());
-    assert_eq!(group.in_flight.unwrap().holder, None);
+    let standing_lease_holder = group.in_flight.unwrap().holder;
+    assert_eq!(standing_lease_holder, None);
 }
 
 #[test]
 fn a_key_is_answered_from_memory_up_to_its_allowance_including_the_entry_in_flight() {
-    let mut group = Group::with_standing_lease();
-    assert!(group.check_from_memory(&bucket(), 1, 3));
+    let mut group = LeaderAndShard::with_standing_lease();
+    assert!(group.check_from_memory(&per_minute_bucket(), 1, 3));
     assert!(group.propose());
-    assert!(group.check_from_memory(&bucket(), 1, 2));
-    assert_eq!(group.remaining(&bucket(), 1), 95);
-    assert!(!group.check_from_memory(&bucket(), 1, 1));
+    assert!(group.check_from_memory(&per_minute_bucket(), 1, 2));
+    assert_eq!(group.remaining(&per_minute_bucket(), 1), 95);
+    assert!(!group.check_from_memory(&per_minute_bucket(), 1, 1));
     group.apply();
-    assert!(group.check_from_memory(&bucket(), 1, 3));
+    assert!(group.check_from_memory(&per_minute_bucket(), 1, 3));
     assert_eq!(group.commit().len(), 1);
-    assert_eq!(group.remaining(&bucket(), 1), 91);
+    assert_eq!(group.remaining(&per_minute_bucket(), 1), 91);
 }
 
 #[test]
 fn request_ids_and_other_commit_modes_commit_first() {
-    let mut group = Group::with_standing_lease();
+    let mut group = LeaderAndShard::with_standing_lease();
     let with_id = Acquire { id: Some(RequestId { session: 1, seq: 1 }), ..acquire(1, 1) };
-    assert_eq!(group.submit(batch(&bucket(), Command::Acquire(with_id))), Submitted::Waiting);
+    assert_eq!(group.submit(batch(&per_minute_bucket(), Command::Acquire(with_id))), Submitted::Waiting);
     for mode in [CommitMode::Unspecified, CommitMode::WriteThrough] {
         assert!(!group.check_from_memory(&limit(Algorithm::TokenBucket { burst: 100 }, mode), 2, 1));
     }
@@ -173,48 +176,52 @@ fn request_ids_and_other_commit_modes_commit_first() {
 
 #[test]
 fn a_counter_that_the_entry_in_flight_changes_waits_for_it() {
-    let mut group = Group::with_standing_lease();
-    group.check_from_memory(&bucket(), 1, 100);
+    let mut group = LeaderAndShard::with_standing_lease();
+    group.check_from_memory(&per_minute_bucket(), 1, 100);
     assert!(group.propose());
-    assert!(!group.check_from_memory(&bucket(), 1, 1) && group.check_from_memory(&bucket(), 2, 1));
+    assert!(
+        !group.check_from_memory(&per_minute_bucket(), 1, 1)
+            && group.check_from_memory(&per_minute_bucket(), 2, 1)
+    );
     group.apply();
     assert!(matches!(&group.commit()[..], [Reply::Acquired(denied)] if !denied.admitted));
 }
 
 #[test]
 fn a_reset_follows_the_usage_before_it() {
-    let mut group = Group::with_standing_lease();
-    assert!(group.check_from_memory(&bucket(), 1, 5));
-    group.submit(batch(&bucket(), Command::Reset(Reset { keys: vec![key(1)] })));
-    assert_eq!(group.commit(), [Reply::Reset(1)]);
-    assert_eq!(group.remaining(&bucket(), 1), 100);
+    let mut group = LeaderAndShard::with_standing_lease();
+    assert!(group.check_from_memory(&per_minute_bucket(), 1, 5));
+    group.submit(batch(&per_minute_bucket(), Command::Reset(Reset { keys: vec![key(1)] })));
+    let counters_with_usage = 1;
+    assert_eq!(group.commit(), [Reply::Reset(counters_with_usage)]);
+    assert_eq!(group.remaining(&per_minute_bucket(), 1), 100);
 }
 
 #[test]
 fn a_denial_needs_no_entry_and_waits_for_none() {
-    let mut group = Group::new();
-    group.check_from_memory(&bucket(), 1, 100);
+    let mut group = LeaderAndShard::new();
+    group.check_from_memory(&per_minute_bucket(), 1, 100);
     group.commit();
-    group.check_from_memory(&bucket(), 2, 1);
+    group.check_from_memory(&per_minute_bucket(), 2, 1);
     assert!(group.propose());
-    assert!(group.check_from_memory(&bucket(), 1, 1));
+    assert!(group.check_from_memory(&per_minute_bucket(), 1, 1));
 }
 
 #[test]
 fn nothing_is_answered_from_memory_after_the_standing_lease_has_run_out() {
-    let mut group = Group::with_standing_lease();
+    let mut group = LeaderAndShard::with_standing_lease();
     group.now = group.now.after(STANDING_LEASE);
-    assert!(!group.check_from_memory(&bucket(), 1, 1));
+    assert!(!group.check_from_memory(&per_minute_bucket(), 1, 1));
 }
 
 #[test]
 fn a_takeover_charges_every_counter_that_may_have_lost_usage_and_no_other() {
-    let exact = limit(Algorithm::TokenBucket { burst: 100 }, CommitMode::WriteThrough);
+    let always_committed = limit(Algorithm::TokenBucket { burst: 100 }, CommitMode::WriteThrough);
     for spec in algorithms() {
-        let mut group = Group::with_standing_lease();
+        let mut group = LeaderAndShard::with_standing_lease();
         group.check_from_memory(&spec, 1, 10);
         group.check_from_memory(&spec, 2, 98);
-        group.check_from_memory(&exact, 3, 10);
+        group.check_from_memory(&always_committed, 3, 10);
         group.commit();
         assert!(
             group.check_from_memory(&spec, 1, 5)
@@ -225,7 +232,7 @@ fn a_takeover_charges_every_counter_that_may_have_lost_usage_and_no_other() {
         group.fail_over();
         assert_eq!(group.now, lease.until);
         assert_eq!([1, 2, 4].map(|key_id| group.remaining(&spec, key_id)), [85, 0, 95], "{spec:?}");
-        assert_eq!([3, 5].map(|key_id| group.remaining(&exact, key_id)), [90, 100]);
+        assert_eq!([3, 5].map(|key_id| group.remaining(&always_committed, key_id)), [90, 100]);
         group.now = group.now.after(Nanos::from_secs(121));
         assert_eq!(group.remaining(&spec, 4), 100);
         group.leader.tick();
@@ -236,54 +243,55 @@ fn a_takeover_charges_every_counter_that_may_have_lost_usage_and_no_other() {
 
 #[test]
 fn an_entry_of_unknown_fate_is_taken_over_like_a_crash() {
-    let mut group = Group::with_standing_lease();
-    assert!(group.check_from_memory(&bucket(), 1, 5) && group.propose());
+    let mut group = LeaderAndShard::with_standing_lease();
+    assert!(group.check_from_memory(&per_minute_bucket(), 1, 5) && group.propose());
     group.in_flight = None;
     group.leader.failed(AttemptError::Unknown);
-    assert!(!group.check_from_memory(&bucket(), 1, 1));
+    assert!(!group.check_from_memory(&per_minute_bucket(), 1, 1));
     group.commit();
-    assert_eq!(group.remaining(&bucket(), 1), 94);
+    assert_eq!(group.remaining(&per_minute_bucket(), 1), 94);
 }
 
 #[test]
 fn a_handover_or_a_crash_while_idle_costs_nothing() {
     for is_handover in [true, false] {
-        let mut group = Group::with_standing_lease();
-        assert!(group.check_from_memory(&bucket(), 1, 2));
+        let mut group = LeaderAndShard::with_standing_lease();
+        assert!(group.check_from_memory(&per_minute_bucket(), 1, 2));
+        // Commit until the standing lease is closed: on request for a handover, otherwise for lack of checks.
         while if is_handover { !group.with_leader(Leader::close) } else { group.leader.is_writing_behind() } {
             group.commit();
         }
-        assert!(!group.check_from_memory(&bucket(), 3, 1));
+        assert!(!group.check_from_memory(&per_minute_bucket(), 3, 1));
         group.fail_over();
-        assert_eq!([1, 2].map(|key_id| group.remaining(&bucket(), key_id)), [98, 100]);
+        assert_eq!([1, 2].map(|key_id| group.remaining(&per_minute_bucket(), key_id)), [98, 100]);
     }
 }
 
 #[test]
 fn after_many_takeovers_checks_commit_first() {
-    let mut group = Group::new();
+    let mut group = LeaderAndShard::new();
     for _ in 0..20 {
-        group.warm_up();
+        group.renew_standing_lease();
         group.fail_over();
     }
-    group.warm_up();
+    group.renew_standing_lease();
     assert_eq!(group.shard.standing().takeovers.len(), 8);
-    assert!(!group.check_from_memory(&bucket(), 1, 1));
+    assert!(!group.check_from_memory(&per_minute_bucket(), 1, 1));
 }
 
 #[test]
 fn uncommitted_counters_count_against_the_key_bound() {
-    let mut group = Group::new();
+    let mut group = LeaderAndShard::new();
     group.leader = Leader::new(Bounds { keys_per_tenant_max: 20, ..Bounds::default() }, 1, Arc::default());
-    group.warm_up();
-    assert!((0..40).filter(|&key_id| group.check_from_memory(&bucket(), key_id, 1)).count() > 10);
+    group.renew_standing_lease();
+    assert!((0..40).filter(|&key_id| group.check_from_memory(&per_minute_bucket(), key_id, 1)).count() > 10);
     group.commit();
     assert_eq!(group.shard.keys(), 20);
 }
 
 #[test]
 fn what_waits_is_bounded_expires_and_is_sent_elsewhere_when_the_leader_steps_down() {
-    let mut group = Group::new();
+    let mut group = LeaderAndShard::new();
     let many = |commands| Batch {
         commands: vec![Command::Reset(Reset { keys: Vec::new() }); commands],
         ..Batch::default()
@@ -305,13 +313,13 @@ fn the_next_entry_is_delayed_only_after_a_slow_one_of_several_batches() {
     for (batches, took, is_delayed) in
         [(2, SLOW_COMMIT, true), (1, SLOW_COMMIT, false), (2, Nanos::ZERO, false)]
     {
-        let mut group = Group::new();
-        (0..batches).for_each(|key_id| assert!(!group.check_from_memory(&bucket(), key_id, 50)));
+        let mut group = LeaderAndShard::new();
+        (0..batches).for_each(|key_id| assert!(!group.check_from_memory(&per_minute_bucket(), key_id, 50)));
         assert!(group.propose());
         let replies = group.shard.apply_entry(&group.in_flight.take().unwrap());
         group.now = group.now.after(took);
         group.leader.applied(&group.shard, group.level, replies, took);
-        group.check_from_memory(&bucket(), 9, 50);
+        group.check_from_memory(&per_minute_bucket(), 9, 50);
         assert_eq!(matches!(group.with_leader(Leader::poll), Next::At(_)), is_delayed);
     }
 }
@@ -324,11 +332,11 @@ proptest! {
         checks in prop::collection::vec((0..3_u64, 0..7_u64, 0..90_u64), 1..200),
     ) {
         let spec = &algorithms()[algorithm];
-        let (mut group, mut exact) = (Group::with_standing_lease(), Shard::new(Bounds::default()));
+        let (mut group, mut reference_shard) = (LeaderAndShard::with_standing_lease(), Shard::new(Bounds::default()));
         for (key_id, cost, pause_ms) in checks {
             group.now = group.now.after(Nanos::from_millis(pause_ms));
             let batch = batch(spec, Command::Acquire(acquire(key_id, cost)));
-            let expected = exact.apply(&batch, group.now);
+            let expected = reference_shard.apply(&batch, group.now);
             let mut replies = match group.submit(batch) {
                 Submitted::Done(replies) => replies.unwrap(),
                 Submitted::Waiting => Vec::new(),

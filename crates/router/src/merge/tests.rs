@@ -45,6 +45,7 @@ fn parts() -> impl Strategy<Value = Vec<(Batch, Vec<bool>)>> {
     prop::collection::vec(part, 0..6)
 }
 
+/// Merges the commands that have no reply yet.
 fn merged(parts: &[(Batch, Vec<bool>)]) -> Batch {
     let mut merger = Merger::default();
     for (batch, answered) in parts {

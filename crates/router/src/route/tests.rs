@@ -1,4 +1,7 @@
-//! Who is asked next.
+//! Which node a route tries next as its group's leader, and with what timeout.
+//!
+//! The first argument of `Route::pick` is the leader that the local replica follows. A node is *silent* if it misses the
+//! route's own timeout.
 
 use super::*;
 
@@ -16,7 +19,7 @@ fn pick(route: &mut Route, now: Time) -> Option<u64> {
 fn the_replicas_leader_is_tried_first_and_then_the_last_one_that_answered() {
     let (mut route, now) = (Route::default(), Time(0));
     assert_eq!(pick(&mut route, now), Some(1));
-    route.note(NodeId(2), Attempt::Answered { took: None }, now);
+    route.record_attempt(NodeId(2), Attempt::Answered { latency: None }, now);
     assert_eq!(pick(&mut route, now), Some(2));
     assert_eq!(route.pick(Some(NodeId(3)), ALL, now), Some(NodeId(3)));
 }
@@ -24,11 +27,11 @@ fn the_replicas_leader_is_tried_first_and_then_the_last_one_that_answered() {
 #[test]
 fn a_hint_is_followed_and_who_gave_it_is_passed_over_for_a_moment() {
     let (mut route, now) = (Route::default(), Time(0));
-    route.note(NodeId(1), Attempt::Redirected { hint: Some(NodeId(3)) }, now);
+    route.record_attempt(NodeId(1), Attempt::Redirected { hint: Some(NodeId(3)) }, now);
     assert_eq!(pick(&mut route, now), Some(3));
-    route.note(NodeId(3), Attempt::Redirected { hint: None }, now);
+    route.record_attempt(NodeId(3), Attempt::Redirected { hint: None }, now);
     assert_eq!(pick(&mut route, now), Some(2));
-    route.note(NodeId(2), Attempt::Redirected { hint: Some(NodeId(1)) }, now);
+    route.record_attempt(NodeId(2), Attempt::Redirected { hint: Some(NodeId(1)) }, now);
     assert_eq!(pick(&mut route, now), None);
     assert_eq!(pick(&mut route, now + SKIP_FOLLOWER_FOR), Some(1));
 }
@@ -37,7 +40,7 @@ fn a_hint_is_followed_and_who_gave_it_is_passed_over_for_a_moment() {
 fn a_stuck_replicas_former_leader_is_not_tried_first_after_every_pause() {
     let (mut route, [former, leader, next]) = (Route::default(), ALL);
     assert_eq!(route.pick(Some(former), ALL, Time(0)), Some(former));
-    route.note(former, Attempt::Redirected { hint: Some(leader) }, Time(0));
+    route.record_attempt(former, Attempt::Redirected { hint: Some(leader) }, Time(0));
     assert_eq!(route.pick(Some(former), ALL, Time(0) + SKIP_FOLLOWER_FOR), Some(leader));
     assert_eq!(route.pick(Some(next), ALL, Time(0) + SKIP_FOLLOWER_FOR), Some(next));
 }
@@ -45,9 +48,9 @@ fn a_stuck_replicas_former_leader_is_not_tried_first_after_every_pause() {
 #[test]
 fn a_silent_node_is_passed_over_even_when_others_name_it() {
     let (mut route, now) = (Route::default(), Time(0));
-    route.note(NodeId(3), Attempt::Answered { took: None }, now);
-    route.note(NodeId(3), Attempt::Silent, now);
-    route.note(NodeId(1), Attempt::Redirected { hint: Some(NodeId(3)) }, now);
+    route.record_attempt(NodeId(3), Attempt::Answered { latency: None }, now);
+    route.record_attempt(NodeId(3), Attempt::Silent, now);
+    route.record_attempt(NodeId(1), Attempt::Redirected { hint: Some(NodeId(3)) }, now);
     assert_eq!(pick(&mut route, now), Some(2));
     assert_eq!(pick(&mut route, now + SKIP_SILENT_FOR), Some(3));
 }
@@ -57,14 +60,14 @@ fn a_timeout_doubles_once_for_concurrent_attempts_and_resets_on_an_answer() {
     let (mut route, mut now) = (Route::default(), Time(0));
     for expected in [400, 800, 1600, 1600] {
         assert_eq!(route.timeout(NodeId(1)), ms(expected));
-        route.note(NodeId(1), Attempt::Silent, now);
+        route.record_attempt(NodeId(1), Attempt::Silent, now);
         // Another ask that was under way.
-        route.note(NodeId(1), Attempt::Silent, now);
+        route.record_attempt(NodeId(1), Attempt::Silent, now);
         now = now + SKIP_SILENT_FOR;
         pick(&mut route, now);
     }
     assert_eq!(route.timeout(NodeId(2)), ms(400));
-    route.note(NodeId(2), Attempt::Answered { took: None }, now);
+    route.record_attempt(NodeId(2), Attempt::Answered { latency: None }, now);
     assert_eq!(route.timeout(NodeId(1)), ms(400));
 }
 
@@ -74,7 +77,7 @@ fn short_caller_timeouts_add_up_until_a_silent_node_is_skipped() {
     let mut now = began;
     while now < began + TIMEOUT_MIN {
         assert_eq!(pick(&mut route, now), Some(1), "after {:?}", now.since(began));
-        route.note(NodeId(1), Attempt::CallerTimedOut { since: now }, now + ms(20));
+        route.record_attempt(NodeId(1), Attempt::CallerTimedOut { sent_at: now }, now + ms(20));
         now = now + ms(21);
     }
     assert_eq!(pick(&mut route, now), Some(2));
@@ -86,11 +89,11 @@ fn a_slow_node_that_sometimes_answers_in_time_is_not_skipped() {
     for at in (0..2000).step_by(20) {
         let now = began + ms(at);
         let attempt = if at % 300 == 0 {
-            Attempt::Answered { took: None }
+            Attempt::Answered { latency: None }
         } else {
-            Attempt::CallerTimedOut { since: now }
+            Attempt::CallerTimedOut { sent_at: now }
         };
-        route.note(NodeId(1), attempt, now + ms(20));
+        route.record_attempt(NodeId(1), attempt, now + ms(20));
         assert_eq!(pick(&mut route, now + ms(20)), Some(1));
     }
 }
@@ -99,17 +102,17 @@ fn a_slow_node_that_sometimes_answers_in_time_is_not_skipped() {
 fn a_leader_that_is_slow_with_every_answer_is_not_silent() {
     let (mut route, now) = (Route::default(), Time(0));
     for _ in 0..40 {
-        route.note(NodeId(1), Attempt::Answered { took: Some(ms(300)) }, now);
+        route.record_attempt(NodeId(1), Attempt::Answered { latency: Some(ms(300)) }, now);
     }
     let timeout = route.timeout(NodeId(1));
     assert!(ms(1000) < timeout && timeout <= ms(1200), "{timeout:?}");
     // Whoever answers at once is waited for no longer than before.
     for _ in 0..40 {
-        route.note(NodeId(1), Attempt::Answered { took: Some(ms(3)) }, now);
+        route.record_attempt(NodeId(1), Attempt::Answered { latency: Some(ms(3)) }, now);
     }
     assert_eq!(route.timeout(NodeId(1)), TIMEOUT_MIN);
     for _ in 0..40 {
-        route.note(NodeId(1), Attempt::Answered { took: Some(ms(3000)) }, now);
+        route.record_attempt(NodeId(1), Attempt::Answered { latency: Some(ms(3000)) }, now);
     }
     assert_eq!(route.timeout(NodeId(1)), TIMEOUT_MAX);
 }

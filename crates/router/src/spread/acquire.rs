@@ -19,7 +19,7 @@ use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply};
 
-use super::request_id::IdOrigin;
+use super::request_id::IdChosenBy;
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
 use super::single_command_batch;
 use super::split::{Outcome, Part, append_digest, merge_acquired, split_acquire};
@@ -34,11 +34,11 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(60);
 const SEQUENTIAL_TIME_DIVISOR: u32 = 4;
 
 /// One attempt at an acquire.
-pub(super) struct Spread<'a, H> {
+pub(super) struct MultiShardAcquire<'a, H> {
     router: &'a Router<H>,
     batch: &'a Batch,
     acquire: &'a Acquire,
-    origin: IdOrigin,
+    id_chosen_by: IdChosenBy,
     /// The hash of the whole request, if the parts carry it.
     digest: Option<u64>,
     /// In the order in which they are asked.
@@ -46,7 +46,7 @@ pub(super) struct Spread<'a, H> {
     deadline: Time,
 }
 
-impl<'a, H: Host> Spread<'a, H> {
+impl<'a, H: Host> MultiShardAcquire<'a, H> {
     pub(super) fn new(
         router: &'a Router<H>,
         batch: &'a Batch,
@@ -55,25 +55,26 @@ impl<'a, H: Host> Spread<'a, H> {
         deadline: Time,
     ) -> Self {
         let mut parts = split_acquire(&batch.limits, acquire, shards);
-        let origin = IdOrigin::of(acquire.id, &batch.settled);
+        let id_chosen_by = IdChosenBy::of(acquire.id, &batch.settled);
         let carries_digest =
-            origin != IdOrigin::Node && parts.len() > 1 && router.has_digests_and_revocation();
-        if carries_digest || origin != IdOrigin::Caller {
-            router.0.refusers.lock().sort(&mut parts, router.host().now());
+            id_chosen_by != IdChosenBy::Node && parts.len() > 1 && router.supports_request_binding();
+        if carries_digest || id_chosen_by != IdChosenBy::Caller {
+            router.0.recent_refusals.lock().sort(&mut parts, router.host().now());
         }
         let digest = carries_digest.then(|| acquire.digest(&batch.limits));
-        Self { router, batch, acquire, origin, digest, parts, deadline }
+        Self { router, batch, acquire, id_chosen_by, digest, parts, deadline }
     }
 
     pub(super) async fn run(mut self) -> Result<Reply, RequestError> {
         if self.parts.len() > 1 {
+            // The metric of requests that span several shards.
             self.router.0.meters.count(Count::Spread);
         }
         if self.acquire.demands.iter().all(|demand| demand.operation(&self.batch.limits).is_unconditional()) {
             self.all_at_once().await
         } else {
             if self.parts.iter().filter(|part| part.has_shaper()).count() > 1
-                && self.router.has_digests_and_revocation()
+                && self.router.supports_request_binding()
             {
                 Box::pin(self.put_full_shaper_first()).await;
             }
@@ -131,7 +132,7 @@ impl<'a, H: Host> Spread<'a, H> {
             match reply {
                 Ok(Reply::Acquired(acquired)) => outcomes.push(Outcome::Decided(acquired)),
                 Ok(other) => return Ok(other),
-                Err(error) => return Err(error.unknown_if(calls.len() > 1)),
+                Err(error) => return Err(error.outcome_unknown_if(calls.len() > 1)),
             }
         }
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
@@ -139,8 +140,8 @@ impl<'a, H: Host> Spread<'a, H> {
 
     async fn in_rounds(&mut self) -> Result<Reply, RequestError> {
         let now = self.router.host().now();
-        let rounds = if self.router.has_digests_and_revocation() {
-            self.router.0.refusers.lock().rounds(&self.parts, now)
+        let rounds = if self.router.supports_request_binding() {
+            self.router.0.recent_refusals.lock().round_lengths(&self.parts, now)
         } else {
             vec![1; self.parts.len()]
         };
@@ -169,8 +170,8 @@ impl<'a, H: Host> Spread<'a, H> {
                 }
             }
             // A router that has stopped sends no rollbacks either.
-            let rolls_back = (self.origin == IdOrigin::Node
-                || (self.origin == IdOrigin::Session && denied.is_some()))
+            let rolls_back = (self.id_chosen_by == IdChosenBy::Node
+                || (self.id_chosen_by == IdChosenBy::Sidecar && denied.is_some()))
                 && failures.iter().all(|(.., failure)| *failure != Err(RequestError::Stopping));
             let mut worst = None;
             for (part, call, failure) in failures {
@@ -192,7 +193,7 @@ impl<'a, H: Host> Spread<'a, H> {
                 ))
                 .await;
             }
-            return failure.map_err(|error| error.unknown_if(!rolls_back && !passed.is_empty()));
+            return failure.map_err(|error| error.outcome_unknown_if(!rolls_back && !passed.is_empty()));
         }
         if passed.iter().any(|acquired| !acquired.admitted) {
             // The denial has expired a moment before the replies that it revoked. The caller must retry: any other error
@@ -210,10 +211,14 @@ impl<'a, H: Host> Spread<'a, H> {
         started: Time,
     ) -> Vec<(ShardCall<H>, Result<Reply, RequestError>)> {
         let (timeout, mut later) = (self.deadline.since(started), parts.end..parts.end);
-        if timeout < SHORT_TIMEOUT && self.router.has_digests_and_revocation() {
-            later.end = parts.end.max(
-                parts.start + self.router.0.refusers.lock().parallel_max(&self.parts[parts.start..], started),
-            );
+        if timeout < SHORT_TIMEOUT && self.router.supports_request_binding() {
+            let concurrent = self
+                .router
+                .0
+                .recent_refusals
+                .lock()
+                .concurrent_parts_max(&self.parts[parts.start..], started);
+            later.end = parts.end.max(parts.start + concurrent);
         }
         let after_charges = later.end > 1;
         let call_parts = |parts: Range<usize>| {
@@ -240,9 +245,13 @@ impl<'a, H: Host> Spread<'a, H> {
     /// Rolls back the parts before the one that was denied, and completes the answer with those after it.
     async fn refused(&self, passed: Vec<Acquired>, denied: Acquired) -> Acquired {
         let (refuser, rest) = (&self.parts[passed.len()], &self.parts[passed.len() + 1..]);
-        self.router.0.refusers.lock().note(&refuser.acquire.demands, &denied, self.router.host().now());
-        let denial =
-            (self.origin == IdOrigin::Caller).then_some(Denial { shard: refuser.shard, at: denied.at });
+        self.router.0.recent_refusals.lock().record(
+            &refuser.acquire.demands,
+            &denied,
+            self.router.host().now(),
+        );
+        let denial = (self.id_chosen_by == IdChosenBy::Caller)
+            .then_some(Denial { shard: refuser.shard, at: denied.at });
         let ((), later) = join(
             self.router.roll_back(self.parts.iter().zip(&passed).collect(), denial, self.deadline),
             join_all(rest.iter().map(|part| self.after_refusal(part, denial))),
@@ -263,14 +272,14 @@ impl<'a, H: Host> Spread<'a, H> {
             self.reread_counters(part, outcome).await;
         }
         let answer = merge_acquired(&self.parts, &outcomes);
-        self.router.0.refusers.lock().note(&self.acquire.demands, &answer, self.router.host().now());
+        self.router.0.recent_refusals.lock().record(&self.acquire.demands, &answer, self.router.host().now());
         answer
     }
 
     /// A preview is enough, unless the shard has usage to record, a lockout to start, or an answer to keep for a retry.
     async fn after_refusal(&self, part: &Part, denial: Option<Denial>) -> Outcome {
-        let writes =
-            changes_when_refused(&part.limits) || (self.origin == IdOrigin::Caller && self.digest.is_some());
+        let writes = changes_when_refused(&part.limits)
+            || (self.id_chosen_by == IdChosenBy::Caller && self.digest.is_some());
         let reply = if writes {
             let call = self.part_call(part, Operation::BindRefused, false);
             let reply = call.reply(self.deadline).await;
@@ -282,7 +291,7 @@ impl<'a, H: Host> Spread<'a, H> {
             reply
         } else {
             let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
-            if acquire.id.is_none() && self.router.has_digests_and_revocation() {
+            if acquire.id.is_none() && self.router.supports_request_binding() {
                 append_digest(&mut limits, &mut acquire, Operation::BindRefused, 0);
             }
             self.router.preview_once(part.shard, &limits, &acquire, self.deadline).await
@@ -298,7 +307,7 @@ impl<'a, H: Host> Spread<'a, H> {
     /// refused. `after_charges`: a denial of this part would roll back others.
     fn part_call(&self, part: &Part, marker: Operation, after_charges: bool) -> ShardCall<H> {
         let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
-        acquire.remember_denial |= after_charges && self.origin == IdOrigin::Session;
+        acquire.remember_denial |= after_charges && self.id_chosen_by == IdChosenBy::Sidecar;
         if self.digest.is_some() || marker == Operation::BindRefused {
             append_digest(&mut limits, &mut acquire, marker, self.digest.unwrap_or_default());
         }

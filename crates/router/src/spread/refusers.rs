@@ -14,7 +14,7 @@ use leasehold_limit::{Limit, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquired, Demand, LimitSpec};
 
-use super::split::{Part, call_rank};
+use super::split::{Part, peek_charge_shadow_order};
 use crate::Time;
 use crate::await_recall::changes_when_refused;
 
@@ -36,17 +36,17 @@ const SLOW_UNIT_TIME: Nanos = Nanos::from_secs(1);
 
 /// Counters that refused lately, and until when they are expected to.
 #[derive(Debug)]
-pub(crate) struct Refusers(Box<[(Key, Time)]>);
+pub(crate) struct RecentRefusals(Box<[(Key, Time)]>);
 
-impl Default for Refusers {
+impl Default for RecentRefusals {
     fn default() -> Self {
         Self(vec![(Key::MIN, Time(0)); TABLE_SLOTS].into())
     }
 }
 
-impl Refusers {
+impl RecentRefusals {
     /// Remembers which of the demands were refused.
-    pub(super) fn note(&mut self, demands: &[Demand], answer: &Acquired, now: Time) {
+    pub(super) fn record(&mut self, demands: &[Demand], answer: &Acquired, now: Time) {
         for (demand, decision) in demands.iter().zip(&answer.decisions) {
             let wait = match decision.retry_after {
                 // The counter still has tokens. In different orders, requests could each take the last token of one limit.
@@ -98,13 +98,13 @@ impl Refusers {
                 })
                 .max();
             let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
-            (refunds, call_rank(&part.acquire.demands), part.has_shaper(), Reverse(likeliest))
+            (refunds, peek_charge_shadow_order(&part.acquire.demands), part.has_shaper(), Reverse(likeliest))
         });
     }
 
     /// The lengths of the rounds in which the sorted parts are asked. Parts that are unlikely to refuse share a round with
     /// at most one other, so that a request waits for one commit instead of one for each limit.
-    pub(super) fn rounds(&self, parts: &[Part], now: Time) -> Vec<usize> {
+    pub(super) fn round_lengths(&self, parts: &[Part], now: Time) -> Vec<usize> {
         let (mut rounds, mut round_is_shared, mut round_has_non_ample) = (Vec::new(), false, false);
         for part in parts {
             let mut demands = part
@@ -139,7 +139,7 @@ impl Refusers {
 
     /// How many of the sorted parts may be asked at once if time runs short. None of them is expected to refuse, and a
     /// rollback undoes all that those after the first can do.
-    pub(super) fn parallel_max(&self, parts: &[Part], now: Time) -> usize {
+    pub(super) fn concurrent_parts_max(&self, parts: &[Part], now: Time) -> usize {
         let is_safe = |&(index, part): &(usize, &Part)| {
             (index == 0 || !(part.has_shaper() || changes_when_refused(&part.limits)))
                 && part.acquire.demands.iter().all(|demand| !self.refuses(demand.key, now))

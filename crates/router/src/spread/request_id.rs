@@ -19,20 +19,20 @@ const CLAIM_SALT: u128 = u128::from_be_bytes(*b"claim-of-request");
 
 /// Who chose the id of an acquire, and so who may send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum IdOrigin {
+pub(super) enum IdChosenBy {
     /// The request had no id. This node generates one for each shard.
     Node,
     /// A sidecar's session, which resends only while it has no answer.
-    Session,
+    Sidecar,
     /// The caller, who may retry at any time and expects the first answer.
     Caller,
 }
 
-impl IdOrigin {
+impl IdChosenBy {
     pub(super) fn of(id: Option<RequestId>, settled: &[Settled]) -> Self {
         match id {
             None => Self::Node,
-            Some(id) if settled.iter().any(|settled| settled.session == id.session) => Self::Session,
+            Some(id) if settled.iter().any(|settled| settled.session == id.session) => Self::Sidecar,
             Some(_) => Self::Caller,
         }
     }
@@ -44,14 +44,14 @@ impl IdOrigin {
 /// is never acknowledged: a delayed duplicate of an acknowledged request is applied again, which
 /// for a refund would over-admit. A sidecar's check that [needs no id](Acquire::writes_behind)
 /// loses it.
-pub(super) fn prepare(batch: &mut Batch, random: impl Fn() -> u128) {
+pub(super) fn choose_ids_and_denial_caching(batch: &mut Batch, random: impl Fn() -> u128) {
     for command in &mut batch.commands {
         let Command::Acquire(acquire) = command else { continue };
         if acquire.demands.iter().any(|demand| demand.operation(&batch.limits) == Operation::Refund) {
             let id = acquire.id.unwrap_or_else(|| RequestId { session: random(), seq: 0 });
             acquire.id = Some(RequestId { session: id.session ^ ROUTED_REFUND_SALT, ..id });
         }
-        acquire.remember_denial = IdOrigin::of(acquire.id, &batch.settled) == IdOrigin::Caller;
+        acquire.remember_denial = IdChosenBy::of(acquire.id, &batch.settled) == IdChosenBy::Caller;
         let id = acquire.id.take();
         if acquire.remember_denial || !acquire.writes_behind(&batch.limits) {
             acquire.id = id;
@@ -86,7 +86,8 @@ impl<H: Host> Router<H> {
     /// The claim of the caller's id of a batch's only command.
     pub(super) fn request_id_claim(&self, batch: &Batch) -> Option<(ShardId, Batch)> {
         let [Command::Acquire(acquire)] = &batch.commands[..] else { return None };
-        if IdOrigin::of(acquire.id, &batch.settled) != IdOrigin::Caller || !self.has_digests_and_revocation()
+        if IdChosenBy::of(acquire.id, &batch.settled) != IdChosenBy::Caller
+            || !self.supports_request_binding()
         {
             return None;
         }

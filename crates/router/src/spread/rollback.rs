@@ -50,7 +50,8 @@ impl<H: Host> Router<H> {
             let (router, shard, id, items) =
                 (self.clone(), part.shard, part.acquire.id, rollback_items(part, acquired));
             if !items.is_empty() {
-                tasks.push(self.detach(async move { router.send_rollback(shard, items, id, denial).await }));
+                let rollback = async move { router.send_rollback(shard, items, id, denial).await };
+                tasks.push(self.spawn_with_result(rollback));
             }
         }
         for task in tasks {
@@ -67,7 +68,8 @@ impl<H: Host> Router<H> {
         denial: Option<Denial>,
         resolve_deadline: Time,
     ) {
-        let Some(permit) = self.0.resolving.try_acquire().filter(|_| call.is_idempotent()) else {
+        let Some(permit) = self.0.unknown_outcome_permits.try_acquire().filter(|_| call.is_idempotent())
+        else {
             return self.0.meters.count(Count::Stranded);
         };
         let router = self.clone();
@@ -95,7 +97,7 @@ impl<H: Host> Router<H> {
         let meters = &self.0.meters;
         // `Returns` counts every rollback, even one that is abandoned below.
         meters.count(Count::Returns);
-        let Some(_permit) = self.0.rolling_back.try_acquire() else {
+        let Some(_permit) = self.0.rollback_permits.try_acquire() else {
             return meters.count(Count::Stranded);
         };
         let Some(deadline) = self.rollback_deadline(denial).await else {
@@ -105,7 +107,7 @@ impl<H: Host> Router<H> {
             // A new session, which is never acknowledged: a duplicate of the rollback must find its
             // cached reply.
             None => RequestId { session: self.host().random(), seq: 0 },
-            Some(id) if self.has_digests_and_revocation() => Refund::rollback_id(id),
+            Some(id) if self.supports_request_binding() => Refund::rollback_id(id),
             Some(id) => RequestId { session: id.session ^ ROLLBACK_SALT, ..id },
         };
         let call = self.shard_call(

@@ -18,8 +18,7 @@ pub(crate) struct Part {
     pub(crate) shard: ShardId,
     pub(crate) limits: Vec<LimitSpec>,
     pub(crate) acquire: Acquire,
-    /// The index of each demand in the whole request.
-    positions: Vec<usize>,
+    indexes_in_request: Vec<usize>,
 }
 
 impl Part {
@@ -33,7 +32,7 @@ impl Part {
         // An invalid index stays invalid.
         let limit = index.and_then(|index| u32::try_from(index).ok()).unwrap_or(u32::MAX);
         self.acquire.demands.push(Demand { limit, ..*demand });
-        self.positions.push(position);
+        self.indexes_in_request.push(position);
     }
 
     /// Whether the part has a shaper, which cannot be rolled back because later requests are
@@ -101,16 +100,21 @@ pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Sha
         let shard = shards.of(demand.key);
         let index = parts.iter().position(|part| part.shard == shard).unwrap_or_else(|| {
             let acquire = Acquire { demands: Vec::with_capacity(1), ..*acquire };
-            parts.push(Part { shard, limits: Vec::with_capacity(1), acquire, positions: Vec::new() });
+            parts.push(Part {
+                shard,
+                limits: Vec::with_capacity(1),
+                acquire,
+                indexes_in_request: Vec::new(),
+            });
             parts.len() - 1
         });
         parts[index].add(position, demand, demand.spec(limits));
     }
-    parts.sort_unstable_by_key(|part| (call_rank(&part.acquire.demands), part.shard));
+    parts.sort_unstable_by_key(|part| (peek_charge_shadow_order(&part.acquire.demands), part.shard));
     parts
 }
 
-pub(super) fn call_rank(demands: &[Demand]) -> u8 {
+pub(super) fn peek_charge_shadow_order(demands: &[Demand]) -> u8 {
     let enforced = |demand: &Demand| !demand.shadow;
     let takes = |demand: &Demand| !demand.ask.is_peek();
     if demands.iter().any(|demand| enforced(demand) && takes(demand)) {
@@ -128,7 +132,7 @@ pub(super) fn call_rank(demands: &[Demand]) -> u8 {
 
 /// Merges the parts' outcomes into one reply. Its `at` is the timestamp of the last decided part.
 pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
-    let demands = parts.iter().map(|part| part.positions.len()).sum();
+    let demands = parts.iter().map(|part| part.indexes_in_request.len()).sum();
     let mut merged =
         Acquired { admitted: true, at: Stamp::ZERO, decisions: vec![Decision::NOT_EVALUATED; demands] };
     for (part, outcome) in parts.iter().zip(outcomes) {
@@ -147,12 +151,12 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
                 continue;
             }
         };
-        for (&position, &decision) in part.positions.iter().zip(&acquired.decisions) {
+        for (&position, &decision) in part.indexes_in_request.iter().zip(&acquired.decisions) {
             merged.decisions[position] = decision;
         }
     }
     let is_denied = |part: &Part| {
-        part.positions.iter().zip(&part.acquire.demands).any(|(&position, demand)| {
+        part.indexes_in_request.iter().zip(&part.acquire.demands).any(|(&position, demand)| {
             let decision = &merged.decisions[position];
             !decision.allowed && !demand.shadow && !is_pending(&part.limits, demand, decision)
         })
@@ -160,7 +164,7 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
     let is_denied = !merged.admitted && parts.iter().any(is_denied);
     for part in parts.iter().filter(|_| !merged.admitted) {
         let mut returned = BTreeMap::<Key, u64>::new();
-        for (&position, demand) in part.positions.iter().zip(&part.acquire.demands) {
+        for (&position, demand) in part.indexes_in_request.iter().zip(&part.acquire.demands) {
             let (decision, operation) = (&mut merged.decisions[position], demand.operation(&part.limits));
             if decision.granted > 0 && !operation.is_unconditional() {
                 // Its `remaining` is after the earlier demands on the same counter.
@@ -201,7 +205,8 @@ pub(crate) fn rollback_items(part: &Part, acquired: &Acquired) -> Vec<RefundItem
         acquired.admitted && decision.granted > 0 && !demand.operation(&part.limits).is_unconditional()
     });
     let item = |demand: &Demand, cost| RefundItem { key: demand.key, cost, charged_at: acquired.at };
-    // A caller that failed open may settle its reservation before the rollback arrives.
+    // A caller that failed open may settle its reservation before the rollback arrives. A last item of cost 0 names the
+    // hold, so that the shard then refunds nothing.
     let hold = granted.clone().find(|(demand, _)| demand.operation(&part.limits) == Operation::Hold);
     granted
         .map(|(demand, decision)| item(demand, decision.granted))

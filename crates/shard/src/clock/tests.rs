@@ -1,4 +1,4 @@
-//! The steering of a shard's time towards wall time.
+//! The shard clock *slews*: it approaches wall time by running up to 0.1 % fast or slow, and never jumps.
 
 use proptest::prelude::*;
 
@@ -29,24 +29,25 @@ fn a_clock_that_agrees_with_wall_time_is_wall_time() {
 #[test]
 fn a_wall_step_forward_gains_at_most_a_thousandth() {
     let hour_ahead: Vec<_> = (1..=10_u64).map(|s| (s, s.cast_signed() + 3_600)).collect();
-    assert_eq!(run(&hour_ahead), 10 * SECOND + 9 * SECOND / SLEW_DIVISOR);
+    assert_eq!(run(&hour_ahead), 10 * SECOND + 9 * SECOND / RATE_ERROR_DIVISOR);
 }
 
 #[test]
 fn a_wall_step_backward_slows_and_never_reverses() {
     let hour_behind: Vec<_> = (1..=10_u64).map(|s| (s, s.cast_signed() - 3_600)).collect();
-    assert_eq!(run(&hour_behind), 10 * SECOND - 9 * SECOND / SLEW_DIVISOR);
+    assert_eq!(run(&hour_behind), 10 * SECOND - 9 * SECOND / RATE_ERROR_DIVISOR);
 }
 
 #[test]
 fn a_continued_clock_ignores_the_new_wall_clock() {
     for skew in [-3_600, -30, 30, 3_600_i64] {
+        // A new leader continues from the timestamp of its last entry.
         let mut clock = SlewingClock::continued(BootTime(5 * SECOND), Stamp(WALL));
         let wall = WALL.saturating_add_signed(skew * 1_000_000_000);
         clock.adjust(BootTime(6 * SECOND), WallTime(wall));
         assert_eq!(clock.read(BootTime(6 * SECOND)), Stamp(WALL + SECOND));
         let later = clock.read(BootTime(16 * SECOND)).since(Stamp(WALL)).0;
-        assert!(later.abs_diff(11 * SECOND) <= 10 * SECOND / SLEW_DIVISOR, "{later}");
+        assert!(later.abs_diff(11 * SECOND) <= 10 * SECOND / RATE_ERROR_DIVISOR, "{later}");
     }
 }
 
@@ -65,7 +66,7 @@ fn a_small_error_is_met_and_not_overshot() {
 }
 
 #[test]
-fn a_second_passes_between_two_steerings() {
+fn a_second_passes_between_two_adjustments() {
     let clock = SlewingClock::new(BootTime(7), WallTime(WALL));
     assert!(!clock.is_adjustment_due(BootTime(7 + SECOND - 1)));
     assert!(clock.is_adjustment_due(BootTime(7 + SECOND)));
@@ -83,7 +84,7 @@ proptest! {
             let now = clock.read(BootTime(boot));
             let moved = now.since(last).0;
             prop_assert!(now >= last);
-            prop_assert!(moved.abs_diff(step) <= step / SLEW_DIVISOR + 1, "{moved} in {step}");
+            prop_assert!(moved.abs_diff(step) <= step / RATE_ERROR_DIVISOR + 1, "{moved} in {step}");
             last = now;
             clock.adjust(BootTime(boot), WallTime(wall));
             prop_assert_eq!(clock.read(BootTime(boot)), last, "steering moved the stamp");

@@ -15,6 +15,7 @@ const SIZE_CLASSES_PER_DOUBLING: usize = 4;
 /// The smallest capacity, so that a new bucket is not copied for each of its first entries.
 const CAPACITY_MIN: usize = 4;
 
+/// Fills the spare capacity. Its fields, a counter's key, limit and packed state, are never read.
 const UNUSED: Entry =
     Entry { key: Key::MIN, state_words: [0; 2], limit: 0, extra_bytes: [0; 3], packed_as: None };
 

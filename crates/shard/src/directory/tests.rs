@@ -1,4 +1,6 @@
-//! The directory of counters against a plain map.
+//! The directory, an ordered map of counters, against a `BTreeMap`.
+//!
+//! Its entries are in buckets, which are the leaves of a binary tree and have the indexes `leaves..2 * leaves`.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +8,9 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn entry(key: Key, word: u64) -> Entry {
-    Entry { key, state_words: [word, 0], limit: 0, extra_bytes: [0; 3], packed_as: None }
+/// The directory looks only at the key. The other fields, which hold a counter's state, carry `value` here.
+fn entry(key: Key, value: u64) -> Entry {
+    Entry { key, state_words: [value, 0], limit: 0, extra_bytes: [0; 3], packed_as: None }
 }
 
 /// Spreads small numbers over all 128 bits.
@@ -29,14 +32,14 @@ fn assert_same(directory: &Directory, model: &BTreeMap<Key, u64>) {
 enum Op {
     Insert(Key, u64),
     Remove(Key),
-    From(Key),
+    FirstAtOrAfter(Key),
 }
 
 fn ops(key: impl Strategy<Value = Key> + Clone) -> impl Strategy<Value = Vec<Op>> {
     let op = prop_oneof![
-        3 => (key.clone(), any::<u64>()).prop_map(|(key, word)| Op::Insert(key, word)),
+        3 => (key.clone(), any::<u64>()).prop_map(|(key, value)| Op::Insert(key, value)),
         2 => key.clone().prop_map(Op::Remove),
-        1 => key.prop_map(Op::From),
+        1 => key.prop_map(Op::FirstAtOrAfter),
     ];
     proptest::collection::vec(op, 0..3_000)
 }
@@ -49,20 +52,20 @@ fn check(ops: Vec<Op>) {
             clones.push((directory.clone(), model.clone()));
         }
         match op {
-            Op::Insert(key, word) => {
+            Op::Insert(key, value) => {
                 assert_eq!(
-                    directory.insert(entry(key, word)).map(|e| e.state_words[0]),
-                    model.insert(key, word)
+                    directory.insert(entry(key, value)).map(|e| e.state_words[0]),
+                    model.insert(key, value)
                 );
-                assert_eq!(directory.get(key).map(|e| e.state_words[0]), Some(word));
+                assert_eq!(directory.get(key).map(|e| e.state_words[0]), Some(value));
             }
             Op::Remove(key) => {
                 assert_eq!(directory.remove(key).map(|e| e.state_words[0]), model.remove(&key));
                 assert!(directory.get_mut(key).is_none());
             }
-            Op::From(key) => {
+            Op::FirstAtOrAfter(key) => {
                 let first = model.range(key..).next().map(|(key, _)| *key);
-                assert_eq!(directory.first_from(key).map(|e| e.key), first);
+                assert_eq!(directory.first_at_or_after(key).map(|e| e.key), first);
             }
         }
     }

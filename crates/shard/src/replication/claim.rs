@@ -13,7 +13,7 @@ use leasehold_model::{Nanos, Stamp};
 
 use super::codec::codec;
 use super::event::Change;
-use super::guard::{Context, Guard, Regions};
+use super::guard::{Guard, GuardContext, Regions};
 
 /// A claim is kept this long after its last request. A refused caller is told to retry within a second.
 const KEPT_FOR: Nanos = Nanos::from_millis(1_500);
@@ -112,7 +112,7 @@ impl OwnClaim {
     }
 
     /// Sets the cost of a request to one token, because the last admission combined many requests.
-    pub(super) const fn reset_need_to_one(&mut self) {
+    pub(super) const fn assume_cost_of_one(&mut self) {
         if !self.is_waiting {
             self.need = 1;
         }
@@ -137,8 +137,8 @@ impl OwnClaim {
 
 impl Guard {
     /// The reserved units that are stable.
-    pub(super) fn usable(&self, context: Context<'_>) -> u64 {
-        if self.usable_for(context) == Nanos::ZERO {
+    pub(super) fn stable_claim_units(&self, context: GuardContext<'_>) -> u64 {
+        if self.claim_valid_for(context) == Nanos::ZERO {
             return 0;
         }
         self.unstable_within_side(context)
@@ -146,14 +146,15 @@ impl Guard {
     }
 
     /// How long the other regions are known to respect this region's claim.
-    pub(super) fn usable_for(&self, context: Context<'_>) -> Nanos {
-        let stable = self.unstable.iter().filter(|events| self.is_stable(events, context));
+    pub(super) fn claim_valid_for(&self, context: GuardContext<'_>) -> Nanos {
+        let stable = self.unstable_events.iter().filter(|events| self.is_stable(events, context));
         stable.fold(self.own_claim.confirmed_until, |until, events| until.max(events.until)).since(context.at)
     }
 
     /// Takes admitted units out of the claim, and returns how many it did not cover. `context` is after the charge.
-    pub(super) fn spend(&mut self, units: u64, context: Context<'_>) -> u64 {
-        let (claimed, regions_on_side) = (self.usable(context).min(units), self.regions_on_side());
+    pub(super) fn spend(&mut self, units: u64, context: GuardContext<'_>) -> u64 {
+        let (claimed, regions_on_side) =
+            (self.stable_claim_units(context).min(units), self.regions_on_side());
         let (available, own) = (self.available(context), &mut self.own_claim);
         own.note(units, context.at);
         own.units -= claimed;
@@ -169,18 +170,18 @@ impl Guard {
     }
 
     /// Whether several regions have competed for the counter for so long that waiting is unlikely to help.
-    pub(super) fn is_contended(&self, context: Context<'_>) -> bool {
+    pub(super) fn is_contended(&self, context: GuardContext<'_>) -> bool {
         self.rivals(context.own_region).next().is_some()
             && self.own_claim.claiming_since.is_some_and(|since| context.at.since(since) > KEPT_FOR)
     }
 
     /// Resizes this region's claim, and returns its announcement if the others need one.
-    pub(super) fn resize_claim(&mut self, context: Context<'_>, reset_after: Nanos) -> Option<Change> {
+    pub(super) fn resize_claim(&mut self, context: GuardContext<'_>, reset_after: Nanos) -> Option<Change> {
         let (at, announced) = (context.at, self.claims[context.own_region]);
         let is_alone = self.rivals(context.own_region).next().is_none();
-        let holds_last_units = is_alone && self.own_claim.need == 1 && context.left < self.regions_on_side();
+        let claims_last_units = is_alone && self.own_claim.need == 1 && context.left < self.regions_on_side();
         let is_active = self.own_claim.is_active(at);
-        if !is_active && (!holds_last_units || announced.until <= at) {
+        if !is_active && (!claims_last_units || announced.until <= at) {
             self.own_claim.claiming_since = None;
         }
         // A cost that no longer fits must not keep smaller ones from their claim.
@@ -192,13 +193,13 @@ impl Guard {
         let claim_increase = if may_grow { target.saturating_sub(own.units) } else { 0 };
         let mut lowered = own.units.saturating_sub(target);
         own.units = own.units + claim_increase - lowered;
-        for events in self.unstable.iter_mut().rev() {
+        for events in self.unstable_events.iter_mut().rev() {
             let cancelled = lowered.min(events.claim_increase);
             (events.claim_increase, lowered) = (events.claim_increase - cancelled, lowered - cancelled);
         }
 
         let (need, rank) = if own.claiming_since.is_some() { (own.need, own.rank()) } else { (0, 0) };
-        let lifetime = if holds_last_units {
+        let lifetime = if claims_last_units {
             Nanos(reset_after.0.saturating_add(LIFETIME.0)).min(IDLE_LIFETIME_MAX)
         } else {
             LIFETIME
@@ -210,19 +211,19 @@ impl Guard {
         if units == 0 {
             // The others may now forget the claim, and its expiry with it.
             own.confirmed_until = Stamp::ZERO;
-            self.unstable.iter_mut().for_each(|events| events.until = Stamp::ZERO);
+            self.unstable_events.iter_mut().for_each(|events| events.until = Stamp::ZERO);
         }
         let claim = Claim { units, need, rank, lasts, excluded: self.excluded() };
         (claim != Claim { lasts: Nanos::ZERO, ..announced.claim }).then_some(Change::Claim {
             claim,
             claim_increase,
-            replaces: announced.claim != Claim::default(),
+            replaces_earlier_claim: announced.claim != Claim::default(),
         })
     }
 
     /// Each claimant gets one request's cost by rank, and an equal part of three quarters of the rest. The last quarter is for
     /// regions without a claim.
-    fn target(&self, context: Context<'_>, is_alone: bool) -> u64 {
+    fn target(&self, context: GuardContext<'_>, is_alone: bool) -> u64 {
         let own = &self.own_claim;
         if own.claiming_since.is_none() {
             return 0;

@@ -117,6 +117,7 @@ macro_rules! codec_collection {
 codec!(Key { high, low });
 codec!(RequestId { session, seq });
 codec!(BucketState { used, at });
+// A shaper's state: the queued time ahead of a new request.
 codec!(QueueState { ahead, at });
 codec!(WindowState { start, count });
 codec!(CounterState { window, previous, current });

@@ -15,8 +15,8 @@ use crate::{LimitSpec, RefundItem, Shard};
 /// How long a local refund waits for its charge: twice the default lifetime of a lease.
 const LOCAL_WAIT: Nanos = Nanos::from_secs(10);
 
-/// The [`Charge::since`] of an undone credit, so that any pending one offsets it.
-const UNDONE: Stamp = Stamp::ZERO;
+/// The earliest spending time of a charge that undoes a credit. It is zero, so that any pending credit offsets it.
+const UNDONE_CREDIT_SINCE: Stamp = Stamp::ZERO;
 
 /// Counters with a pending credit. At the bound a refund credits only what has arrived.
 const COUNTERS_MAX: usize = 64 << 10;
@@ -37,7 +37,7 @@ codec!(PendingCredit { units, refunded_at, until, is_local });
 
 impl Charge {
     pub(super) fn undoes_credit(self) -> bool {
-        self.since == UNDONE
+        self.since == UNDONE_CREDIT_SINCE
     }
 }
 
@@ -60,14 +60,14 @@ impl Shard {
     /// Whether a refund or reset at `at` found less usage than it may credit.
     pub(crate) fn has_new_pending_credit(&self, key: Key, at: Stamp) -> bool {
         self.replication
-            .credits
+            .pending_credits
             .get(&key)
             .is_some_and(|credits| credits.iter().any(|credit| credit.refunded_at >= at))
     }
 
     /// The units that other regions have credited, and whose charges have not arrived.
     pub(super) fn pending_remote_credit(&self, key: Key, at: Stamp) -> u128 {
-        let credits = self.replication.credits.get(&key).into_iter().flatten();
+        let credits = self.replication.pending_credits.get(&key).into_iter().flatten();
         credits
             .filter(|credit| !credit.is_local && !credit.has_expired(at))
             .map(|credit| u128::from(credit.units))
@@ -75,10 +75,17 @@ impl Shard {
     }
 
     /// Keeps what is left of a refund that has `credited` some units already.
-    pub(super) fn defer_credit(&mut self, key: Key, credit: PendingCredit, mut credited: u64, at: Stamp) {
-        let mut credits = self.replication.credits.remove(&key).unwrap_or_default();
+    pub(super) fn keep_pending_credit(
+        &mut self,
+        key: Key,
+        credit: PendingCredit,
+        mut credited: u64,
+        at: Stamp,
+    ) {
+        let mut credits = self.replication.pending_credits.remove(&key).unwrap_or_default();
         credits.retain(|old| !old.has_expired(at));
-        // It may have taken the charge that another region's earlier refund waits for, and left its own.
+        // This refund may have credited the charge that another region's earlier refund waits for. That much of the earlier
+        // refund takes this one's date, so that it can offset this one's charge instead.
         for index in 0..credits.len() {
             let old = &mut credits[index];
             if !old.is_local && old.refunded_at < credit.refunded_at {
@@ -103,8 +110,8 @@ impl Shard {
             });
         }
         credits.sort_by_key(|credit| credit.refunded_at);
-        if !credits.is_empty() && self.replication.credits.len() < COUNTERS_MAX {
-            self.replication.credits.insert(key, credits);
+        if !credits.is_empty() && self.replication.pending_credits.len() < COUNTERS_MAX {
+            self.replication.pending_credits.insert(key, credits);
         }
     }
 
@@ -113,14 +120,14 @@ impl Shard {
         let credited = self.credit(event.key, &event.spec, units, at);
         self.log_credit_for_reservations(event.key, &event.spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
-        self.defer_credit(event.key, PendingCredit::remote(rest, event.at, &event.spec), credited, at);
+        self.keep_pending_credit(event.key, PendingCredit::remote(rest, event.at, &event.spec), credited, at);
     }
 
     /// Charges units again that two regions have both credited.
     pub(super) fn undo_credit(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) {
         if units > 0 {
-            self.charge_and_export(key, spec, units, UNDONE, at);
-            self.apply_pending_credits(key, spec, units, UNDONE, at);
+            self.charge_and_export(key, spec, units, UNDONE_CREDIT_SINCE, at);
+            self.apply_pending_credits(key, spec, units, UNDONE_CREDIT_SINCE, at);
         }
     }
 
@@ -129,7 +136,7 @@ impl Shard {
         let (limit, age) = (&spec.limit, at.since(item.charged_at));
         if limit.charge_expiry(item.cost, item.charged_at) > at && limit.refill_in(age).unwrap_or(0) == 0 {
             let units = item.cost.saturating_sub(self.refundable_usage(item.key, spec, at));
-            self.defer_credit(item.key, PendingCredit::remote(units, at, spec), item.cost - units, at);
+            self.keep_pending_credit(item.key, PendingCredit::remote(units, at, spec), item.cost - units, at);
         }
     }
 
@@ -142,7 +149,7 @@ impl Shard {
         since: Stamp,
         at: Stamp,
     ) {
-        let mut credits = self.replication.credits.remove(&key).unwrap_or_default();
+        let mut credits = self.replication.pending_credits.remove(&key).unwrap_or_default();
         for credit in &mut credits {
             if units > 0 && !credit.has_expired(at) && since <= credit.refunded_at {
                 let credited = self.credit(key, spec, units.min(credit.units), at);

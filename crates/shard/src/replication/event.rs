@@ -37,7 +37,7 @@ pub(super) enum Change {
         total: ResetTotal,
         id: ResetId,
         /// How many events of each region's stream the sender had applied.
-        received: Vec<u64>,
+        received_count: Vec<u64>,
     },
     /// The sender's usage that other resets have removed, and that the reset `id` had not seen.
     ResetCorrection {
@@ -63,7 +63,7 @@ pub(super) enum Change {
         /// The units that this announcement adds to the claim.
         claim_increase: u64,
         /// Whether the receiver has an earlier claim to withdraw.
-        replaces: bool,
+        replaces_earlier_claim: bool,
     },
     /// The reply under a caller's request id, and what that request did.
     Reply {
@@ -83,7 +83,7 @@ pub(super) struct Charge {
     /// Of those, the units that had to fit the limit. Reported usage does not.
     pub(super) had_to_fit: u64,
     /// Of those, the units of a strict limit that no claim covered.
-    pub(super) unclaimed: u64,
+    pub(super) unclaimed_units: u64,
     /// The earliest time at which any of them may have been spent.
     pub(super) since: Stamp,
 }
@@ -95,25 +95,25 @@ pub(crate) struct Effect {
     pub(super) spec: Arc<LimitSpec>,
     /// Charged, or credited if the limit's operation is a refund.
     pub(super) units: u64,
-    /// See [`Charge::had_to_fit`].
+    /// See [`Charge::checked_units`].
     pub(super) had_to_fit: u64,
     /// The part of a refund that found no usage to credit.
-    pub(super) uncredited: u64,
+    pub(super) uncredited_units: u64,
 }
 
 /// One message of a stream. It may be lost, repeated or overtaken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     pub(super) epoch: u64,
-    pub(super) from: usize,
+    pub(super) from_region: usize,
     pub(super) sent_at: Stamp,
     /// The stream position of the first event.
-    pub(super) first: u64,
+    pub(super) first_position: u64,
     pub(super) events: Vec<Event>,
     /// How many events of the opposite stream the sender has applied.
-    pub(super) received: u64,
+    pub(super) received_count: u64,
     /// The sender's version vector. Present only if no event follows, so that it never overtakes a charge.
-    pub(super) versions: Option<Vec<u64>>,
+    pub(super) applied_versions: Option<Vec<u64>>,
     pub(super) wants_reply: bool,
 }
 
@@ -139,16 +139,25 @@ codec!(enum Change {
     1 => Credit { units },
     2 => Rollback { units, charged_at },
     3 => Lockout { is_locked },
-    4 => Claim { claim, claim_increase, replaces },
+    4 => Claim { claim, claim_increase, replaces_earlier_claim },
     5 => Reply { reply, effects },
     6 => Revoke { id, charged_at },
-    7 => Reset { total, id, received },
+    7 => Reset { total, id, received_count },
     8 => ResetCorrection { id, units, until },
     9 => ResetTotal { total },
 });
-codec!(Charge { units, had_to_fit, unclaimed, since });
-codec!(Effect { key, spec, units, had_to_fit, uncredited });
-codec!(Frame { epoch, from, sent_at, first, events, received, versions, wants_reply });
+codec!(Charge { units, had_to_fit, unclaimed_units, since });
+codec!(Effect { key, spec, units, had_to_fit, uncredited_units });
+codec!(Frame {
+    epoch,
+    from_region,
+    sent_at,
+    first_position,
+    events,
+    received_count,
+    applied_versions,
+    wants_reply
+});
 codec!(ClaimRequest { spec, units });
 codec!(Exchange { topology, frames, claim_requests });
 
@@ -171,13 +180,13 @@ impl Change {
 
 impl Charge {
     pub(super) const fn new(units: u64, had_to_fit: u64, since: Stamp) -> Self {
-        Self { units, had_to_fit, unclaimed: 0, since }
+        Self { units, had_to_fit, unclaimed_units: 0, since }
     }
 
     pub(super) fn add(&mut self, other: Self) {
         self.units = self.units.saturating_add(other.units);
         self.had_to_fit = self.had_to_fit.saturating_add(other.had_to_fit);
-        self.unclaimed = self.unclaimed.saturating_add(other.unclaimed);
+        self.unclaimed_units = self.unclaimed_units.saturating_add(other.unclaimed_units);
         self.since = self.since.min(other.since);
     }
 
@@ -186,14 +195,14 @@ impl Charge {
         let removed = units.min(self.units);
         self.units -= removed;
         self.had_to_fit = self.had_to_fit.min(self.units);
-        self.unclaimed = self.unclaimed.min(self.units);
+        self.unclaimed_units = self.unclaimed_units.min(self.units);
         removed
     }
 }
 
 impl Event {
     /// Its size for queue limits: one, plus one for each effect of a reply.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn queue_weight(&self) -> usize {
         1 + self.effects().len()
     }
 
@@ -216,7 +225,9 @@ impl Event {
             Change::Lockout { .. } => now.since(self.at) >= limit.block_for().unwrap_or(limit.period()),
             Change::Reset { total, .. } | Change::ResetTotal { total } => total.until <= now,
             Change::ResetCorrection { until, .. } => until <= now,
-            Change::Claim { claim, replaces, .. } => !replaces && claim == Claim::default(),
+            Change::Claim { claim, replaces_earlier_claim, .. } => {
+                !replaces_earlier_claim && claim == Claim::default()
+            }
             Change::Reply { .. } | Change::Revoke { .. } => false,
         }
     }
@@ -234,14 +245,14 @@ impl Frame {
     }
 
     /// Moves its timestamps as if it had been sent at `now`.
-    pub(super) fn redate(&mut self, now: Stamp) {
-        let redate = |stamp: &mut Stamp| *stamp = now.before(self.sent_at.since(*stamp));
+    pub(super) fn shift_timestamps(&mut self, now: Stamp) {
+        let shift = |stamp: &mut Stamp| *stamp = now.before(self.sent_at.since(*stamp));
         for event in &mut self.events {
-            redate(&mut event.at);
+            shift(&mut event.at);
             if let Change::Charge { charge: Charge { since: stamp, .. } }
             | Change::Rollback { charged_at: stamp, .. } = &mut event.change
             {
-                redate(stamp);
+                shift(stamp);
             }
         }
         self.sent_at = now;

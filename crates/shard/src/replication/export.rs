@@ -1,4 +1,7 @@
 //! Turns the effects of local commands into events for the shard's peers in other regions.
+//!
+//! Events are *staged* until their log entry is fully applied. A strict counter's *guard* records them too, to bound what
+//! this region may admit before the others have them. A *pending credit* is a refund that waits for its charge to arrive.
 
 use std::sync::Arc;
 
@@ -15,7 +18,7 @@ use crate::{Acquire, Demand, LimitSpec, RefundItem, Shard};
 const MERGE_LOOKBACK: usize = 8;
 
 impl Shard {
-    /// What an evaluated acquire will do to replicated or refunded counters. Call it before the commit.
+    /// What an evaluated acquire will do to replicated or refunded counters. Call it before storing them.
     pub(crate) fn effects(
         &self,
         limits: &[LimitSpec],
@@ -31,7 +34,7 @@ impl Shard {
                 continue;
             }
             let mut effect =
-                Effect { key, spec: Arc::new(spec.clone()), units: 0, had_to_fit: 0, uncredited: 0 };
+                Effect { key, spec: Arc::new(spec.clone()), units: 0, had_to_fit: 0, uncredited_units: 0 };
             if is_refund {
                 let earlier = effects.iter().filter(|earlier| earlier.key == key);
                 let charged =
@@ -42,7 +45,7 @@ impl Shard {
                             sum.saturating_add(earlier.units)
                         }
                     });
-                (effect.units, effect.uncredited) = (cost.min(charged), cost.saturating_sub(charged));
+                (effect.units, effect.uncredited_units) = (cost.min(charged), cost.saturating_sub(charged));
             } else if evaluation.touched.iter().any(|touched| touched.key == key)
                 && !is_pending(limits, demand, decision)
             {
@@ -72,7 +75,7 @@ impl Shard {
             }
             self.log_credit_for_reservations(*key, spec, *units, at);
             if self.is_exported(*key, spec) || self.is_leased(*key) {
-                self.defer_credit(*key, PendingCredit::local(effect.uncredited, at), *units, at);
+                self.keep_pending_credit(*key, PendingCredit::local(effect.uncredited_units, at), *units, at);
             }
         }
         if let Some(Effect { key, spec, .. }) = effects.first().cloned()
@@ -99,7 +102,7 @@ impl Shard {
 
     /// Exports leased units that were reported as spent, of leases granted at `since` or later.
     pub(crate) fn export_spent(&mut self, key: Key, spec: &LimitSpec, units: u64, since: Stamp, at: Stamp) {
-        if units > 0 && (self.is_exported(key, spec) || self.replication.credits.contains_key(&key)) {
+        if units > 0 && (self.is_exported(key, spec) || self.replication.pending_credits.contains_key(&key)) {
             let spec = Arc::new(spec.clone());
             self.export(key, &spec, at, Change::Charge { charge: Charge::new(units, units, since) });
             self.apply_pending_credits(key, &spec, units, since, at);
@@ -110,9 +113,13 @@ impl Shard {
     pub(crate) fn drop_expired_leases(&mut self, key: Key, at: Stamp) {
         if self.replication.replicates(key) {
             let leases = self.ledger.outstanding(key, Stamp::ZERO).due();
-            let ended: Vec<_> = leases.iter().copied().take_while(|due| due.at <= at).collect();
-            for due in ended {
-                self.export_stored(key, due.at, Change::Charge { charge: Charge::new(due.units, 0, due.at) });
+            let ended: Vec<_> = leases.iter().copied().take_while(|expiry| expiry.at <= at).collect();
+            for expiry in ended {
+                self.export_stored(
+                    key,
+                    expiry.at,
+                    Change::Charge { charge: Charge::new(expiry.units, 0, expiry.at) },
+                );
             }
         }
         self.ledger.drop_expired(key, at);
@@ -143,17 +150,17 @@ impl Shard {
     }
 
     pub(super) fn spec_if_replicated(&self, key: Key) -> Option<Arc<LimitSpec>> {
-        self.replication.replicates(key).then(|| self.spec_of(key))?
+        self.replication.replicates(key).then(|| self.stored_spec(key))?
     }
 
-    pub(super) fn spec_of(&self, key: Key) -> Option<Arc<LimitSpec>> {
+    pub(super) fn stored_spec(&self, key: Key) -> Option<Arc<LimitSpec>> {
         let counter = self.table.get(key)?;
         Some(Arc::new(self.limits.get(counter.limit).spec.clone()))
     }
 
     fn export_charge(&mut self, key: Key, spec: &Arc<LimitSpec>, at: Stamp, mut charge: Charge) {
         if charge.units > 0 {
-            charge.unclaimed = self.spend_claim(key, spec, charge.had_to_fit, at);
+            charge.unclaimed_units = self.spend_claim(key, spec, charge.had_to_fit, at);
             self.export(key, spec, at, Change::Charge { charge });
         }
     }
@@ -168,7 +175,7 @@ impl Shard {
         if let Some(resets) = self.replication.resets.get_mut(&key) {
             resets.record(&event.change);
         }
-        let mut recent = self.replication.staged.iter_mut().rev().take(MERGE_LOOKBACK);
+        let mut recent = self.replication.staged_events.iter_mut().rev().take(MERGE_LOOKBACK);
         let same =
             recent.find(|staged| staged.key == key).filter(|staged| staged.at == at && staged.spec == *spec);
         match (same.map(|staged| &mut staged.change), &event.change) {
@@ -177,7 +184,7 @@ impl Shard {
             {
                 staged.add(*charge)
             }
-            _ => self.replication.staged.push(event),
+            _ => self.replication.staged_events.push(event),
         }
     }
 

@@ -38,7 +38,7 @@ pub(super) struct Guard {
     pub(super) claims: Vec<AnnouncedClaim>,
     pub(super) own_claim: OwnClaim,
     /// Oldest first.
-    pub(super) unstable: Vec<Unstable>,
+    pub(super) unstable_events: Vec<UnstableEvents>,
     side: Option<Side>,
 }
 
@@ -52,12 +52,13 @@ pub(super) struct AnnouncedClaim {
 
 /// The events of one region that one log entry applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Unstable {
+pub(super) struct UnstableEvents {
     origin: usize,
+    /// Counts that region's log entries that had events.
     version: u64,
     applied_at: Stamp,
     /// Units that count R times.
-    unclaimed: u64,
+    unclaimed_units: u64,
     /// All units that were charged or newly claimed.
     units: u64,
     /// Of this region's own claim: the units added, and its new expiry.
@@ -78,14 +79,23 @@ struct Side {
     versions: Vec<u64>,
 }
 
-codec!(Guard { spec, claims, own_claim, unstable, side });
+codec!(Guard { spec, claims, own_claim, unstable_events, side });
 codec!(AnnouncedClaim { claim, until, is_written_off });
-codec!(Unstable { origin, version, applied_at, unclaimed, units, claim_increase, until, excluded });
+codec!(UnstableEvents {
+    origin,
+    version,
+    applied_at,
+    unclaimed_units,
+    units,
+    claim_increase,
+    until,
+    excluded
+});
 codec!(Side { excluded, since, counter, remainder, versions });
 
 /// What a guard needs to know of its shard and counter.
 #[derive(Clone, Copy)]
-pub(super) struct Context<'a> {
+pub(super) struct GuardContext<'a> {
     pub(super) links: &'a [Link],
     pub(super) own_region: usize,
     pub(super) at: Stamp,
@@ -97,17 +107,18 @@ pub(super) struct Context<'a> {
 
 /// The units that a region may admit now.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Room {
+pub(super) struct Admissible {
     pub(super) total: u64,
     /// Of those, under its claim.
     pub(super) claimed: u64,
 }
 
-impl Context<'_> {
+impl GuardContext<'_> {
     /// The other regions that are not known to have applied a version.
     fn lacking(&self, origin: usize, version: u64) -> Regions {
-        let lacks =
-            |&(region, link): &(usize, &Link)| region != self.own_region && link.versions[origin] < version;
+        let lacks = |&(region, link): &(usize, &Link)| {
+            region != self.own_region && link.applied_versions[origin] < version
+        };
         self.links.iter().enumerate().filter(lacks).fold(0, |set, (region, _)| set | 1 << region)
     }
 }
@@ -115,24 +126,24 @@ impl Context<'_> {
 impl Guard {
     pub(super) fn new(spec: Arc<LimitSpec>, regions: usize) -> Self {
         let claims = vec![AnnouncedClaim::default(); regions];
-        Self { spec, claims, own_claim: OwnClaim::default(), unstable: Vec::new(), side: None }
+        Self { spec, claims, own_claim: OwnClaim::default(), unstable_events: Vec::new(), side: None }
     }
 
-    pub(super) fn room(&self, context: Context<'_>) -> Room {
+    pub(super) fn admissible(&self, context: GuardContext<'_>) -> Admissible {
         let regions_on_side = u128::from(self.regions_on_side());
         let claims: u128 =
             self.other_claims(context.own_region).map(|(_, claim)| u128::from(claim.units)).sum();
-        let unclaimed: u128 =
-            self.unstable_within_side(context).map(|events| u128::from(events.unclaimed)).sum();
-        let free =
-            u128::from(self.available(context)).saturating_sub(claims + (regions_on_side - 1) * unclaimed);
+        let unclaimed_units: u128 =
+            self.unstable_within_side(context).map(|events| u128::from(events.unclaimed_units)).sum();
+        let free = u128::from(self.available(context))
+            .saturating_sub(claims + (regions_on_side - 1) * unclaimed_units);
         let free = u64::try_from(free).unwrap_or(u64::MAX);
-        let claimed = self.usable(context).min(free);
-        Room { total: claimed + (free - claimed) / self.regions_on_side(), claimed }
+        let claimed = self.stable_claim_units(context).min(free);
+        Admissible { total: claimed + (free - claimed) / self.regions_on_side(), claimed }
     }
 
     /// What the regions of this side have left together.
-    pub(super) fn available(&self, context: Context<'_>) -> u64 {
+    pub(super) fn available(&self, context: GuardContext<'_>) -> u64 {
         let Some(side) = &self.side else { return context.left };
         let left = self.spec.limit.decide(&side.counter, context.at, TokenRequest::PEEK).remaining;
         let parts =
@@ -150,22 +161,26 @@ impl Guard {
         counted.map(|(region, announced)| (region, &announced.claim))
     }
 
-    pub(super) fn unstable_within_side(&self, context: Context<'_>) -> impl Iterator<Item = &Unstable> {
-        self.unstable.iter().filter(move |events| !self.is_stable(events, context))
+    pub(super) fn unstable_within_side(
+        &self,
+        context: GuardContext<'_>,
+    ) -> impl Iterator<Item = &UnstableEvents> {
+        self.unstable_events.iter().filter(move |events| !self.is_stable(events, context))
     }
 
-    pub(super) fn is_stable(&self, events: &Unstable, context: Context<'_>) -> bool {
+    pub(super) fn is_stable(&self, events: &UnstableEvents, context: GuardContext<'_>) -> bool {
         let lacking = context.lacking(events.origin, events.version);
         lacking == 0 || (lacking & !self.excluded() == 0 && self.dissenters(context.own_region) == 0)
     }
 
     /// Notes an event of any region, this one included.
     pub(super) fn record_event(&mut self, (origin, own_region): (usize, usize), event: &Event, at: Stamp) {
-        let mut noted = Unstable { origin, version: event.version, applied_at: at, ..Unstable::default() };
+        let mut noted =
+            UnstableEvents { origin, version: event.version, applied_at: at, ..UnstableEvents::default() };
         let (regions, regions_on_side, limit) = (self.regions(), self.regions_on_side(), &self.spec.limit);
         match (&event.change, &mut self.side) {
             (Change::Charge { charge }, _) => {
-                (noted.units, noted.unclaimed) = (charge.units, charge.unclaimed);
+                (noted.units, noted.unclaimed_units) = (charge.units, charge.unclaimed_units);
                 self.charge_side(*charge, event.at, at);
             }
             (&Change::Claim { claim, claim_increase, .. }, _) => {
@@ -173,6 +188,7 @@ impl Guard {
                 let until = if claim.units == 0 { at } else { announced.until.max(at.after(claim.lasts)) };
                 *announced = AnnouncedClaim { claim, until, is_written_off: false };
                 noted.units = claim_increase;
+                // An announcement without a lifetime neither grows nor extends the claim.
                 if claim.lasts == Nanos::ZERO {
                     return;
                 } else if origin == own_region {
@@ -202,20 +218,20 @@ impl Guard {
         }
         // A claim within the sender's side covers nothing outside it.
         if origin != own_region && self.claims[origin].claim.excluded & !self.excluded() != 0 {
-            noted.unclaimed = noted.units;
+            noted.unclaimed_units = noted.units;
         }
         match self
-            .unstable
+            .unstable_events
             .last_mut()
             .filter(|last| (last.origin, last.version, last.applied_at) == (origin, noted.version, at))
         {
             Some(last) => {
                 last.units = last.units.saturating_add(noted.units);
-                last.unclaimed = last.unclaimed.saturating_add(noted.unclaimed);
+                last.unclaimed_units = last.unclaimed_units.saturating_add(noted.unclaimed_units);
                 (last.claim_increase, last.until) =
                     (last.claim_increase.saturating_add(noted.claim_increase), last.until.max(noted.until));
             }
-            None => self.unstable.push(noted),
+            None => self.unstable_events.push(noted),
         }
     }
 
@@ -234,7 +250,7 @@ impl Guard {
     /// Acts on acknowledgements and timeouts. `counter` reads the counter itself.
     pub(super) fn apply_acks_and_timeouts<'a>(
         &mut self,
-        context: Context<'_>,
+        context: GuardContext<'_>,
         counter: impl FnOnce() -> (&'a Limit, State),
     ) {
         let silent = self.silent(context);
@@ -242,11 +258,11 @@ impl Guard {
             self.exclude(silent, context, counter);
         }
         // Events stay listed for a while, so that the side's versions lag and become stable under steady traffic too.
-        for events in std::mem::take(&mut self.unstable) {
+        for events in std::mem::take(&mut self.unstable_events) {
             let is_old = context.at.since(events.applied_at) >= ACK_TIMEOUT;
             if context.lacking(events.origin, events.version) != 0 {
                 if !is_old || !self.is_stable(&events, context) {
-                    self.unstable.push(events);
+                    self.unstable_events.push(events);
                     continue;
                 } else if let Some(side) = &mut self.side {
                     side.versions[events.origin] = events.version.max(side.versions[events.origin]);
@@ -255,7 +271,7 @@ impl Guard {
             self.own_claim.confirm(events.until);
         }
         self.write_off_claims(context.at);
-        if self.may_rejoin(context) {
+        if self.is_partition_over(context) {
             self.rejoin();
         } else if self.is_spent(context) {
             self.side = None;
@@ -267,14 +283,14 @@ impl Guard {
     }
 
     /// Whether the partition is over, as far as this counter is concerned.
-    pub(super) fn may_rejoin(&self, context: Context<'_>) -> bool {
-        let is_overdue = |events: &Unstable| {
+    pub(super) fn is_partition_over(&self, context: GuardContext<'_>) -> bool {
+        let is_overdue = |events: &UnstableEvents| {
             context.at.since(events.applied_at) >= ACK_TIMEOUT
                 && context.lacking(events.origin, events.version) != 0
         };
         self.side.as_ref().is_some_and(|side| {
             side.versions.iter().enumerate().all(|(origin, &version)| context.lacking(origin, version) == 0)
-                && !self.unstable.iter().any(is_overdue)
+                && !self.unstable_events.iter().any(is_overdue)
         })
     }
 
@@ -289,14 +305,14 @@ impl Guard {
     /// Whether it equals a new guard.
     pub(super) fn is_empty(&self) -> bool {
         self.side.is_none()
-            && self.unstable.is_empty()
+            && self.unstable_events.is_empty()
             && self.claims.iter().all(|announced| announced.claim == Claim::default())
     }
 
     pub(super) fn is_valid(&self, regions: usize) -> bool {
         let is_proper = |excluded: Regions| u128::from(excluded) < (1 << regions) - 1;
         self.claims.len() == regions
-            && self.unstable.iter().all(|events| events.origin < regions && is_proper(events.excluded))
+            && self.unstable_events.iter().all(|events| events.origin < regions && is_proper(events.excluded))
             && self.side.as_ref().is_none_or(|side| {
                 side.versions.len() == regions
                     && is_proper(side.excluded)
@@ -317,7 +333,7 @@ impl Guard {
     }
 
     /// The members that have kept an event unstable for too long.
-    fn silent(&self, context: Context<'_>) -> Regions {
+    fn silent(&self, context: GuardContext<'_>) -> Regions {
         let Some(oldest) = self.unstable_within_side(context).next() else { return 0 };
         let since = self.side.as_ref().map_or(Stamp::ZERO, |side| side.since).max(oldest.applied_at);
         match context.lacking(oldest.origin, oldest.version) & !self.excluded() {
@@ -331,12 +347,12 @@ impl Guard {
     fn exclude<'a>(
         &mut self,
         silent: Regions,
-        context: Context<'_>,
+        context: GuardContext<'_>,
         counter: impl FnOnce() -> (&'a Limit, State),
     ) {
         let (at, before, limit) = (context.at, self.regions_on_side(), &self.spec.limit);
-        let unclaimed: u128 =
-            self.unstable_within_side(context).map(|events| u128::from(events.unclaimed)).sum();
+        let unclaimed_units: u128 =
+            self.unstable_within_side(context).map(|events| u128::from(events.unclaimed_units)).sum();
         let excluded = self
             .unstable_within_side(context)
             .fold(self.excluded() | silent, |set, events| set | events.excluded)
@@ -350,7 +366,7 @@ impl Guard {
         });
         // Unstable units have counted R/before times, and now count R/after times.
         let after = self.regions() - u64::from(excluded.count_ones());
-        let parts = (unclaimed * u128::from(self.regions() * (before - after))
+        let parts = (unclaimed_units * u128::from(self.regions() * (before - after))
             + u128::from(side.remainder) * u128::from(after))
         .div_ceil(before.into());
         limit.record_past(&mut side.counter, at, saturate(parts / u128::from(after)), at, 0);
@@ -360,16 +376,16 @@ impl Guard {
 
     fn rejoin(&mut self) {
         let excluded = self.side.take().map_or(0, |side| side.excluded);
-        for events in &mut self.unstable {
-            (events.unclaimed, events.excluded) = (events.units, events.excluded | excluded);
+        for events in &mut self.unstable_events {
+            (events.unclaimed_units, events.excluded) = (events.units, events.excluded | excluded);
         }
         self.claims.iter_mut().for_each(|announced| announced.is_written_off = false);
     }
 
     /// Whether nothing that the side admitted or claimed counts any longer.
-    fn is_spent(&self, context: Context<'_>) -> bool {
+    fn is_spent(&self, context: GuardContext<'_>) -> bool {
         self.side.as_ref().is_some_and(|side| self.spec.limit.fresh_at(&side.counter) <= context.at)
-            && self.unstable.is_empty()
+            && self.unstable_events.is_empty()
             && self.claims.iter().all(|announced| announced.is_written_off || announced.claim.units == 0)
     }
 

@@ -2,6 +2,9 @@
 //!
 //! Invariant: each event is applied once and in its sender's order, even if that makes debt or exceeds the key bounds. Its
 //! sender enforced both.
+//!
+//! A *link* is the state of the streams with one peer. A region's *version* counts its log entries that had events. A *guard*
+//! is this region's record of a strict counter's claims and unacknowledged events.
 
 use std::slice;
 
@@ -45,22 +48,27 @@ impl Shard {
         if !self.replication.is_from_peer(frame) {
             return;
         }
-        let Some(repeated) = self.replication.links[frame.from].received.checked_sub(frame.first) else {
+        let Some(repeated) =
+            self.replication.links[frame.from_region].received_count.checked_sub(frame.first_position)
+        else {
             return;
         };
         for event in frame.events.iter().skip(usize::try_from(repeated).unwrap_or(usize::MAX)) {
-            self.replication.links[frame.from].received += 1;
+            self.replication.links[frame.from_region].received_count += 1;
             if !event.has_expired(at) {
-                self.apply_event(frame.from, event, at);
+                self.apply_event(frame.from_region, event, at);
             }
         }
         let (own, links) = (self.replication.own_region(), &mut self.replication.links);
         // Only now, because a reset is compared with the events that its sender had not seen.
-        links[frame.from].acknowledge(frame.received);
-        for (known, &version) in links[frame.from].versions.iter_mut().zip(frame.versions.iter().flatten()) {
+        links[frame.from_region].acknowledge(frame.received_count);
+        for (known, &version) in
+            links[frame.from_region].applied_versions.iter_mut().zip(frame.applied_versions.iter().flatten())
+        {
             *known = version.max(*known);
         }
-        links[own].versions[frame.from] = links[frame.from].versions[frame.from];
+        links[own].applied_versions[frame.from_region] =
+            links[frame.from_region].applied_versions[frame.from_region];
     }
 
     pub(super) fn apply_event(&mut self, from: usize, event: &Event, at: Stamp) {
@@ -89,9 +97,12 @@ impl Shard {
                 self.defer_rollback(&RefundItem { key, cost: units, charged_at }, spec, at);
                 self.change_counter(key, spec, at, |limit, state, out| {
                     // A bucket credits less the longer it held the charge. A strict one assumes the longest that it can have been.
-                    let is_delayed_alike = limit.refill_in(Nanos::ZERO).is_some() && !limit.is_strict();
-                    let charged_at =
-                        if is_delayed_alike { at.before(event.at.since(charged_at)) } else { charged_at };
+                    let keeps_senders_interval = limit.refill_in(Nanos::ZERO).is_some() && !limit.is_strict();
+                    let charged_at = if keeps_senders_interval {
+                        at.before(event.at.since(charged_at))
+                    } else {
+                        charged_at
+                    };
                     limit.roll_back(state, at, units, charged_at, out);
                 })
             }
@@ -164,7 +175,7 @@ impl Shard {
     }
 
     /// Whether the charge of the acquire `id` is another region's to roll back.
-    pub(crate) fn is_charged_elsewhere(&self, id: RequestId) -> bool {
+    pub(crate) fn is_charged_in_other_region(&self, id: RequestId) -> bool {
         self.cached_reply(undone_marker_id(id)).is_some()
             || (self.cached_reply(peer_reply_id(id)).is_some() && self.cached_reply(id).is_none())
     }
@@ -181,7 +192,7 @@ impl Shard {
         let result =
             change(self.limit_of(touched.limit_ref, limits), &mut state, self.ledger.outstanding(key, at));
         touched.state = Some(state);
-        self.commit(limits, touched, at);
+        self.store_touched(limits, touched, at);
         result
     }
 
@@ -202,7 +213,7 @@ impl Shard {
 impl Replication {
     pub(super) fn is_from_peer(&self, frame: &Frame) -> bool {
         self.topology.is_some_and(|topology| topology.epoch == frame.epoch)
-            && self.peers().any(|peer| peer == frame.from)
+            && self.peers().any(|peer| peer == frame.from_region)
     }
 }
 

@@ -18,21 +18,21 @@ const WINDOW_MAX: usize = 8 << 10;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Link {
     /// The stream position of the first event in `send_window`.
-    pub(super) acknowledged: u64,
+    pub(super) acknowledged_position: u64,
     pub(super) send_window: VecDeque<Event>,
     /// The unsent events behind the window.
     pub(super) merged_backlog: BTreeMap<Key, Vec<Event>>,
     /// How many of the peer's events were applied here.
-    pub(super) received: u64,
+    pub(super) received_count: u64,
     /// For each region, the version up to which the peer is known to have applied its events.
-    pub(super) versions: Vec<u64>,
+    pub(super) applied_versions: Vec<u64>,
 }
 
-codec!(Link { acknowledged, send_window, merged_backlog, received, versions });
+codec!(Link { acknowledged_position, send_window, merged_backlog, received_count, applied_versions });
 
 impl Link {
     pub(super) fn new(regions: usize) -> Self {
-        Self { versions: vec![0; regions], ..Self::default() }
+        Self { applied_versions: vec![0; regions], ..Self::default() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -40,12 +40,13 @@ impl Link {
     }
 
     /// The stream position after the window.
-    pub(super) fn end(&self) -> u64 {
-        self.acknowledged.saturating_add(self.send_window.len() as u64)
+    pub(super) fn window_end(&self) -> u64 {
+        self.acknowledged_position.saturating_add(self.send_window.len() as u64)
     }
 
     pub(super) fn push(&mut self, event: Event) {
-        // A revocation must follow its reply, of which the window has at most one for each position.
+        // `Revoke` tells the peer that the request of an earlier `Reply` event was rolled back, so it must not be dropped.
+        // Each reply has at most one, hence twice the room.
         let has_room = if matches!(event.change, Change::Revoke { .. }) {
             self.send_window.len() < 2 * WINDOW_MAX
         } else {
@@ -59,11 +60,12 @@ impl Link {
     }
 
     /// What a frame that ends at `position` acknowledges. The peer keeps the events that an unsent reset has not seen.
+    /// So it acknowledges no more than that reset had received.
     pub(super) fn acknowledgement(&self, peer: usize, position: u64) -> u64 {
-        let sent = usize::try_from(position - self.acknowledged).unwrap_or(usize::MAX);
+        let sent = usize::try_from(position - self.acknowledged_position).unwrap_or(usize::MAX);
         let seen = |event: &Event| {
-            if let Change::Reset { received, .. } = &event.change {
-                received.get(peer).copied()
+            if let Change::Reset { received_count, .. } = &event.change {
+                received_count.get(peer).copied()
             } else {
                 None
             }
@@ -72,12 +74,12 @@ impl Link {
             .iter()
             .skip(sent)
             .find_map(seen)
-            .map_or(self.received, |seen| seen.min(self.received))
+            .map_or(self.received_count, |seen| seen.min(self.received_count))
     }
 
     pub(super) fn acknowledge(&mut self, position: u64) {
-        while self.acknowledged < position && self.send_window.pop_front().is_some() {
-            self.acknowledged += 1;
+        while self.acknowledged_position < position && self.send_window.pop_front().is_some() {
+            self.acknowledged_position += 1;
         }
         while self.send_window.len() < WINDOW_MAX
             && let Some((_, events)) = self.merged_backlog.pop_first()
@@ -117,10 +119,10 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
                 *old = old.saturating_add(std::mem::take(units));
             }
             (
-                Change::Claim { claim_increase: old, replaces: first, .. },
-                Change::Claim { claim, claim_increase, replaces },
+                Change::Claim { claim_increase: old, replaces_earlier_claim: first, .. },
+                Change::Claim { claim, claim_increase, replaces_earlier_claim },
             ) => {
-                *replaces = *first;
+                *replaces_earlier_claim = *first;
                 *claim_increase = claim_increase.saturating_add(*old).min(claim.units)
             }
             _ => {}

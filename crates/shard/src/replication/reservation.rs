@@ -76,7 +76,7 @@ impl Shard {
     ) -> Option<()> {
         let (key, operation) = (demand.key, spec.limit.operation());
         let (hold, charged_at) = (hold_key(key, operation.hold()?), self.reserved_at(key, spec, at)?);
-        let (spec, hold_spec) = (Arc::new(spec.clone()), self.spec_of(hold)?);
+        let (spec, hold_spec) = (Arc::new(spec.clone()), self.stored_spec(hold)?);
         // Two regions may both have applied a retried reservation.
         let units = self.credit(hold, &hold_spec, u64::MAX, at);
         self.export(hold, &hold_spec, at, Change::Credit { units });
@@ -134,13 +134,14 @@ impl Shard {
         at: Stamp,
     ) {
         let refill = |spec: &LimitSpec| spec.limit.refill_in(at.since(charged_at));
-        let Some(refilled) = refill(spec).max(self.spec_of(key).as_deref().and_then(refill)) else {
+        let Some(refilled) = refill(spec).max(self.stored_spec(key).as_deref().and_then(refill)) else {
             let units = self.change_counter(key, spec, at, |limit, state, out| {
                 limit.roll_back(state, at, unused, charged_at, out)
             });
             return self.export(key, spec, at, Change::Rollback { units, charged_at });
         };
-        // Without the unused tokens, a bucket would be that much lower now, unless its usage has been below them meanwhile.
+        // A bucket is credited no more than its lowest usage since the reservation, because refill and other credits have
+        // already returned the rest. `ask.max` is its usage right after the reservation, and `ask.min` the estimate.
         let lowest = ask
             .max
             .saturating_sub(self.credited_since(key, charged_at))

@@ -86,10 +86,10 @@ impl Shard {
             return;
         }
         self.expire_leases_of(key, at);
-        // A counter is also absent while credits have overtaken their charges, and offset usage that this reset must clear.
+        // An absent counter may still have usage to clear, hidden by credits that arrived before their charges.
         let of_earlier_reset =
             || self.replication.resets.get(&key).filter(|resets| at < resets.total.until)?.spec.clone();
-        if let Some(spec) = self.spec_of(key).or_else(of_earlier_reset) {
+        if let Some(spec) = self.stored_spec(key).or_else(of_earlier_reset) {
             let (region, units) = (self.replication.own_region(), self.refundable_usage(key, &spec, at));
             let yet_to_arrive = self.pending_remote_credit(key, at);
             let resets = self.resets(key, &spec, at);
@@ -100,10 +100,16 @@ impl Shard {
             resets.seen = total.units.saturating_sub(yet_to_arrive);
             (resets.latest, resets.corrections, resets.uncleared) = (id, BTreeMap::new(), 0);
             // Holders have spent an unknown part of their leases, and report it when they are recalled.
-            self.defer_credit(key, PendingCredit::local(self.ledger.outstanding(key, at).units(), at), 0, at);
+            self.keep_pending_credit(
+                key,
+                PendingCredit::local(self.ledger.outstanding(key, at).units(), at),
+                0,
+                at,
+            );
+            // A strict counter's guard keeps a second counter during a partition, which is credited too.
             self.record_in_guard(region, &credit_event(key, &spec, units, at));
-            let received = self.replication.links.iter().map(|link| link.received).collect();
-            self.export(key, &spec, at, Change::Reset { total, id, received });
+            let received_count = self.replication.links.iter().map(|link| link.received_count).collect();
+            self.export(key, &spec, at, Change::Reset { total, id, received_count });
         }
         self.export_unlock(key, at);
     }
@@ -116,11 +122,12 @@ impl Shard {
 
     /// Merges a peer's reset with those known here, and sends this region's correction.
     pub(super) fn import_reset(&mut self, from: usize, event: &Event, at: Stamp) {
-        let &Event { key, ref spec, change: Change::Reset { total, id, ref received }, .. } = event else {
+        let &Event { key, ref spec, change: Change::Reset { total, id, ref received_count }, .. } = event
+        else {
             return;
         };
         let own = self.replication.own_region();
-        let unseen = self.unseen(event, from, received.get(own).copied().unwrap_or(u64::MAX));
+        let unseen = self.unseen(event, from, received_count.get(own).copied().unwrap_or(u64::MAX));
         let resets = self.resets(key, spec, event.at);
         let units = resets.merge(ResetTotal { at: event.at, ..total });
         let uncleared_before = resets.uncleared;
@@ -145,7 +152,7 @@ impl Shard {
             self.export(key, spec, at, Change::ResetCorrection { id, units: correction, until });
             self.add_correction(own, event, (id, correction), at);
         }
-        // The usage that started it is gone.
+        // End a concurrent lockout, because the reset has removed the usage that started it.
         if units > 0 && unseen.has_lockout && !unseen.has_reset {
             self.export_unlock(key, at);
             self.unlock(key);
@@ -182,13 +189,13 @@ impl Shard {
     /// Sums up this region's stream to `peer`, from `position` on.
     fn unseen(&self, &Event { key, at, .. }: &Event, peer: usize, position: u64) -> Unseen {
         let link = &self.replication.links[peer];
-        let seen = usize::try_from(position.saturating_sub(link.acknowledged)).unwrap_or(usize::MAX);
+        let seen = usize::try_from(position.saturating_sub(link.acknowledged_position)).unwrap_or(usize::MAX);
         let events = link
             .send_window
             .iter()
             .skip(seen)
             .chain(link.merged_backlog.get(&key).into_iter().flatten())
-            .chain(&self.replication.staged);
+            .chain(&self.replication.staged_events);
         let mut unseen = Unseen::default();
         for event in events.filter(|event| event.key == key && !event.has_expired(at)) {
             unseen.usage = usage_after(unseen.usage, &event.change);

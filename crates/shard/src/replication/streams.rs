@@ -1,6 +1,9 @@
 //! A leader's side of replication: when to send frames, and which frames and claims go into its next entry.
 //!
 //! Invariant: frames carry only committed state, and nothing here is replicated. Losing it costs a retransmission.
+//!
+//! A *link* is the replicated state of the streams with one peer. A *position* counts a stream's events, and a region's
+//! *version* counts its log entries that had events.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -66,8 +69,8 @@ pub struct Streams {
 #[derive(Clone, Debug, Default)]
 struct Sender {
     position: u64,
-    received: u64,
-    versions: Vec<u64>,
+    received_count: u64,
+    applied_versions: Vec<u64>,
     sent_at: Stamp,
     /// While the peer is not in sync: how far it had acknowledged, and since when.
     waiting: Option<(u64, Stamp)>,
@@ -80,19 +83,23 @@ impl Streams {
     /// Queues a peer's frame for the next entry.
     pub fn receive(&mut self, shard: &Shard, mut frame: Frame, at: Stamp) {
         if frame.sent_at.since(at) > AHEAD_MAX || at.since(frame.sent_at) > BEHIND_MAX {
-            frame.redate(at);
+            frame.shift_timestamps(at);
         }
         let replication = &shard.replication;
         self.follow(replication);
         self.has_new_input = true;
         let mut due = at;
         if replication.is_from_peer(&frame) {
-            let (sender, link) = (&mut self.senders[frame.from], &replication.links[frame.from]);
+            let (sender, link) =
+                (&mut self.senders[frame.from_region], &replication.links[frame.from_region]);
             (sender.owes_reply, sender.is_probing) = (sender.owes_reply || frame.wants_reply, false);
             let may_wait = replication.waiting_guards.is_empty() && link.merged_backlog.is_empty();
-            if frame.first.saturating_add(frame.events.len() as u64) <= link.received {
-                if frame.received <= link.acknowledged
-                    && frame.versions.as_ref().is_none_or(|versions| *versions == link.versions)
+            if frame.first_position.saturating_add(frame.events.len() as u64) <= link.received_count {
+                if frame.received_count <= link.acknowledged_position
+                    && frame
+                        .applied_versions
+                        .as_ref()
+                        .is_none_or(|versions| *versions == link.applied_versions)
                 {
                     return;
                 } else if may_wait {
@@ -129,7 +136,7 @@ impl Streams {
         let mut events = 0;
         let ready = self.inbox.extract_if(.., |(_, frame)| {
             let fits = frame.sent_at <= at && events < ENTRY_EVENTS_MAX;
-            events += frame.events.iter().map(super::Event::weight).sum::<usize>();
+            events += frame.events.iter().map(super::Event::queue_weight).sum::<usize>();
             fits
         });
         let frames = ready.map(|(_, frame)| frame).collect();
@@ -280,7 +287,7 @@ impl Streams {
             demand_per_second > context.left.saturating_add(Nanos::from_secs(1).0.div_ceil(token_time.0));
         let is_contended = units == 1 && guard.is_some_and(|guard| guard.is_contended(context));
         let is_used_up =
-            guard.is_some_and(|guard| guard.available(context) < units && !guard.may_rejoin(context));
+            guard.is_some_and(|guard| guard.available(context) < units && !guard.is_partition_over(context));
         match (token_time > CONTENDED_TOKEN_TIME, is_used_up) {
             (true, true) => PENDING_RETRY,
             (true, false) if is_contended && is_over_limit => CONTENDED_RETRY,
@@ -294,52 +301,53 @@ impl Streams {
         if self.topology != replication.topology {
             let regions = replication.links.len();
             self.topology = replication.topology;
-            self.senders = vec![Sender { versions: vec![0; regions], ..Sender::default() }; regions];
+            self.senders = vec![Sender { applied_versions: vec![0; regions], ..Sender::default() }; regions];
         }
     }
 
     fn send_to(&mut self, replication: &Replication, peer: usize, at: Stamp) -> Option<Stamp> {
         let (sender, link) = (&mut self.senders[peer], &replication.links[peer]);
-        let versions = &replication.links[replication.own_region()].versions;
-        let unchanged = sender.waiting.filter(|&(acknowledged, _)| acknowledged == link.acknowledged);
+        let applied_versions = &replication.links[replication.own_region()].applied_versions;
+        let unchanged = sender.waiting.filter(|&(position, _)| position == link.acknowledged_position);
         sender.waiting =
-            unchanged.or(Some((link.acknowledged, at))).filter(|_| !replication.is_in_sync(peer));
-        sender.position = sender.position.max(link.acknowledged);
+            unchanged.or(Some((link.acknowledged_position, at))).filter(|_| !replication.is_in_sync(peer));
+        sender.position = sender.position.max(link.acknowledged_position);
         let timed_out = sender.waiting.is_some_and(|(_, since)| at.since(since) >= RESEND_AFTER);
         if timed_out {
-            (sender.position, sender.waiting) = (link.acknowledged, Some((link.acknowledged, at)));
+            (sender.position, sender.waiting) =
+                (link.acknowledged_position, Some((link.acknowledged_position, at)));
             sender.is_probing = !link.send_window.is_empty();
         }
         let has_more = |sender: &Sender| {
-            let has_new_input = sender.position < link.end()
-                || sender.received != link.received
-                || sender.versions != *versions;
+            let has_new_input = sender.position < link.window_end()
+                || sender.received_count != link.received_count
+                || sender.applied_versions != *applied_versions;
             !sender.is_probing && (has_new_input || sender.owes_reply)
         };
         if timed_out || (has_more(sender) && at.since(sender.sent_at) >= SEND_INTERVAL) {
-            let (first, mut weight) = (sender.position, 0);
+            let (first_position, mut weight) = (sender.position, 0);
             let unsent = link
                 .send_window
                 .iter()
-                .skip(usize::try_from(first - link.acknowledged).unwrap_or(usize::MAX));
+                .skip(usize::try_from(first_position - link.acknowledged_position).unwrap_or(usize::MAX));
             let fitting = unsent.take_while(|event| {
                 let fits = weight < FRAME_EVENTS_MAX;
-                weight += event.weight();
+                weight += event.queue_weight();
                 fits
             });
             let events: Vec<_> = fitting.cloned().collect();
             sender.position += events.len() as u64;
-            (sender.received, sender.sent_at, sender.owes_reply) = (link.received, at, false);
-            sender.versions.clone_from(versions);
+            (sender.received_count, sender.sent_at, sender.owes_reply) = (link.received_count, at, false);
+            sender.applied_versions.clone_from(applied_versions);
             let frame = Frame {
                 epoch: replication.topology?.epoch,
-                from: replication.own_region(),
+                from_region: replication.own_region(),
                 sent_at: at,
-                first,
+                first_position,
                 events,
-                received: link.acknowledgement(peer, sender.position),
-                versions: (sender.position == link.end() && link.merged_backlog.is_empty())
-                    .then(|| versions.clone()),
+                received_count: link.acknowledgement(peer, sender.position),
+                applied_versions: (sender.position == link.window_end() && link.merged_backlog.is_empty())
+                    .then(|| applied_versions.clone()),
                 wants_reply: timed_out,
             };
             self.outbox.push((u8::try_from(peer).ok()?, frame));

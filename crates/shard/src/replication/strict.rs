@@ -11,10 +11,10 @@ use leasehold_limit::{Decision, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::event::{Change, ClaimRequest, Event};
-use super::guard::{Context, Guard, Room};
+use super::guard::{Admissible, Guard, GuardContext};
 use crate::{Demand, LimitSpec, Shard};
 
-/// The retry time of a pending request. A claim becomes stable within it.
+/// The retry time of a pending request. Within it a claim becomes *stable*: known to be applied in every region.
 pub(super) const PENDING_RETRY: RetryAfter = RetryAfter::In(Nanos::from_millis(500));
 
 /// A lease ends this long before its claim, and is not granted for less.
@@ -27,8 +27,8 @@ pub fn pending_retry(retry: RetryAfter) -> RetryAfter {
 }
 
 /// How many of the `units` of an operation have to fit the limit.
+/// A post-paid check needs only one.
 pub(crate) fn units_that_must_fit(operation: Operation, units: u64) -> u64 {
-    // `Count` is a check under a ratelimit file. `Overdraw` is a post-paid one, which needs only one token.
     if matches!(operation, Operation::Check | Operation::Count) {
         units
     } else {
@@ -51,9 +51,14 @@ pub fn is_pending(limits: &[LimitSpec], demand: &Demand, decision: &Decision) ->
 
 impl Shard {
     /// The most units of a strict counter that may be admitted now, and a peek at it.
-    pub(crate) fn admissible(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (u64, Decision) {
+    pub(crate) fn admissible_without_waiting(
+        &self,
+        key: Key,
+        spec: &LimitSpec,
+        at: Stamp,
+    ) -> (u64, Decision) {
         let (context, peek) = self.guard_context(key, spec, at);
-        (self.room(key, spec, context).total, peek)
+        (self.admissible(key, spec, context).total, peek)
     }
 
     /// A lease request, reduced to what a strict counter may give.
@@ -67,9 +72,9 @@ impl Shard {
             return Cow::Borrowed(ask);
         }
         let (context, _) = self.guard_context(ask.key, spec, at);
-        let room = self.room(ask.key, spec, context);
+        let room = self.admissible(ask.key, spec, context);
         let lasts =
-            self.replication.guards.get(&ask.key).map_or(Nanos::ZERO, |guard| guard.usable_for(context));
+            self.replication.guards.get(&ask.key).map_or(Nanos::ZERO, |guard| guard.claim_valid_for(context));
         let lifetime = Nanos(lasts.0.saturating_sub(LEASE_MARGIN.0));
         let need = ask.need.min(room.total);
         let want = if lifetime < LEASE_MARGIN { need } else { ask.want.min(room.claimed).max(need) };
@@ -95,7 +100,7 @@ impl Shard {
     pub(crate) fn claim_for_lease(&mut self, spec: &LimitSpec, ask: &LeaseRequest, leased: &LeaseReply) {
         if spec.limit.is_strict() {
             self.with_guard(ask.key, &Arc::new(spec.clone()), leased.at, |guard, _| {
-                guard.own_claim.reset_need_to_one();
+                guard.own_claim.assume_cost_of_one();
                 if ask.want > ask.need {
                     guard.own_claim.lease(ask.want, leased.granted, leased.at);
                 }
@@ -148,9 +153,9 @@ impl Shard {
         if let Some(change) = guard.resize_claim(context, peek.reset_after) {
             let event = Event { key, spec, version: self.replication.next_version(), at, change };
             guard.record_event((context.own_region, context.own_region), &event, at);
-            self.replication.staged.push(event);
+            self.replication.staged_events.push(event);
         }
-        if !guard.unstable.is_empty() || guard.own_claim.is_active(at) {
+        if !guard.unstable_events.is_empty() || guard.own_claim.is_active(at) {
             self.replication.waiting_guards.insert(key);
         }
         if !guard.is_empty() {
@@ -158,20 +163,25 @@ impl Shard {
         }
     }
 
-    pub(super) fn guard_context(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (Context<'_>, Decision) {
+    pub(super) fn guard_context(
+        &self,
+        key: Key,
+        spec: &LimitSpec,
+        at: Stamp,
+    ) -> (GuardContext<'_>, Decision) {
         let (_, peek) = self.counter_at(key, spec, at).expect("a counter without a copy is stored");
         let (links, own_region, leased) = (
             &self.replication.links,
             self.replication.own_region(),
             self.ledger.outstanding(key, at).units(),
         );
-        (Context { links, own_region, at, left: peek.remaining, leased }, peek)
+        (GuardContext { links, own_region, at, left: peek.remaining, leased }, peek)
     }
 
-    fn room(&self, key: Key, spec: &LimitSpec, context: Context<'_>) -> Room {
+    fn admissible(&self, key: Key, spec: &LimitSpec, context: GuardContext<'_>) -> Admissible {
         let regions = spec.limit.region_copy().map_or(1, |copy| u64::from(copy.regions()));
-        let unguarded = Room { total: context.left / regions, claimed: 0 };
-        self.replication.guards.get(&key).map_or(unguarded, |guard| guard.room(context))
+        let unguarded = Admissible { total: context.left / regions, claimed: 0 };
+        self.replication.guards.get(&key).map_or(unguarded, |guard| guard.admissible(context))
     }
 
     /// `None` if the counter is not replicated under the current topology.
@@ -180,7 +190,7 @@ impl Shard {
         key: Key,
         spec: &Arc<LimitSpec>,
         at: Stamp,
-        change: impl FnOnce(&mut Guard, Context<'_>) -> R,
+        change: impl FnOnce(&mut Guard, GuardContext<'_>) -> R,
     ) -> Option<R> {
         if !self.replication.replicates(key) {
             return None;

@@ -28,7 +28,7 @@ fn valid_snapshot() -> Snapshot {
 }
 
 #[track_caller]
-fn check(change: impl FnOnce(&mut Snapshot), expected: RestoreError) {
+fn assert_restore_fails(change: impl FnOnce(&mut Snapshot), expected: RestoreError) {
     let mut snapshot = valid_snapshot();
     change(&mut snapshot);
     assert_eq!(Shard::restore(snapshot, Bounds::default()).expect_err("inconsistent"), expected);
@@ -42,53 +42,54 @@ fn an_untouched_snapshot_restores() {
 
 #[test]
 fn limits_out_of_order_are_refused() {
-    check(|s| s.limits.reverse(), RestoreError::LimitOrder { index: 1 });
+    assert_restore_fails(|s| s.limits.reverse(), RestoreError::LimitOrder { index: 1 });
 }
 
 #[test]
 fn a_limit_that_is_there_twice_is_refused() {
-    check(|s| s.limits[1] = s.limits[0].clone(), RestoreError::LimitOrder { index: 1 });
+    assert_restore_fails(|s| s.limits[1] = s.limits[0].clone(), RestoreError::LimitOrder { index: 1 });
 }
 
 #[test]
 fn a_limit_of_no_counter_is_refused() {
-    check(|s| drop(s.counters.pop()), RestoreError::LimitUnused { index: 1 });
+    assert_restore_fails(|s| drop(s.counters.pop()), RestoreError::LimitUnused { index: 1 });
 }
 
 #[test]
 fn counters_out_of_order_are_refused() {
-    check(|s| s.counters.reverse(), RestoreError::CounterOrder { index: 1 });
+    assert_restore_fails(|s| s.counters.reverse(), RestoreError::CounterOrder { index: 1 });
 }
 
 #[test]
 fn a_counter_of_no_limit_is_refused() {
-    check(|s| s.counters[1].limit = 2, RestoreError::CounterLimit { index: 1, limit: 2 });
+    assert_restore_fails(|s| s.counters[1].limit = 2, RestoreError::CounterLimit { index: 1, limit: 2 });
 }
 
 #[test]
-fn a_counter_with_the_memory_of_another_algorithm_is_refused() {
+fn a_counter_with_the_state_of_another_algorithm_is_refused() {
     let window = State::Window(WindowState::default());
-    check(|s| s.counters[0].state = window, RestoreError::CounterState { index: 0 });
+    assert_restore_fails(|s| s.counters[0].state = window, RestoreError::CounterState { index: 0 });
     let bucket = State::Bucket(BucketState::default());
-    check(|s| s.counters[1].state = bucket, RestoreError::CounterState { index: 1 });
+    assert_restore_fails(|s| s.counters[1].state = bucket, RestoreError::CounterState { index: 1 });
 }
 
 #[test]
 fn a_log_out_of_order_is_refused() {
     let log = State::Log([(Stamp(2), 1), (Stamp(2), 1)].into_iter().collect());
-    check(|s| s.counters[1].state = log, RestoreError::LogOrder { index: 1 });
+    assert_restore_fails(|s| s.counters[1].state = log, RestoreError::LogOrder { index: 1 });
 }
 
 #[test]
 fn replies_from_the_future_or_out_of_order_are_refused() {
-    check(|s| s.last = Stamp(999), RestoreError::ReplyOrder { index: 0 });
-    check(|s| s.replies[1].at = Stamp(1), RestoreError::ReplyOrder { index: 1 });
+    // Moves the snapshot's last timestamp to before its replies.
+    assert_restore_fails(|s| s.last = Stamp(999), RestoreError::ReplyOrder { index: 0 });
+    assert_restore_fails(|s| s.replies[1].at = Stamp(1), RestoreError::ReplyOrder { index: 1 });
 }
 
 #[test]
 fn two_replies_to_one_request_are_refused() {
     let id = RequestId { session: 9, seq: 1 };
-    check(|s| s.replies[1].id = id, RestoreError::ReplyTwice { index: 1, id });
+    assert_restore_fails(|s| s.replies[1].id = id, RestoreError::ReplyTwice { index: 1, id });
 }
 
 #[test]
@@ -104,11 +105,11 @@ fn a_shard_may_be_restored_beyond_its_bounds_and_then_refuses_newcomers() {
 }
 
 #[test]
-fn a_shard_that_begins_anew_goes_on_from_its_snapshots_time_or_later() {
-    let began = |at| {
+fn a_new_clusters_clock_starts_at_the_snapshots_last_timestamp_or_later() {
+    let restored_clock = |at| {
         let mut snapshot = valid_snapshot();
         snapshot.prepare_for_new_cluster(Stamp(at));
         Shard::restore(snapshot, Bounds::default()).expect("consistent").last()
     };
-    assert_eq!((began(500), began(7_000)), (Stamp(1_000), Stamp(7_000)));
+    assert_eq!((restored_clock(500), restored_clock(7_000)), (Stamp(1_000), Stamp(7_000)));
 }

@@ -13,7 +13,9 @@ use leasehold_limit::{
 use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use super::peer::{ASK_AGAIN_AFTER, LONG_WAIT, Link, OVERDUE, Peer, PendingTransfer};
+use super::peer::{
+    LONG_RETRY_TIME, Link, PendingTransfer, REPLY_OVERDUE_AFTER, RemoteShare, TRANSFER_RETRY_DELAY,
+};
 use super::{Outbox, PRUNE_INTERVAL, Transfer};
 use crate::{LimitSpec, Reply};
 
@@ -24,7 +26,7 @@ const TRANSFER_MIN_DIVISOR: u64 = 8;
 const GATHER_FOR: Nanos = Nanos::from_millis(150);
 /// A share is low with at most one part in this many left.
 const LOW_DIVISOR: u64 = 4;
-/// A denial for longer than [`LONG_WAIT`] is verified in the background if it rests on a reply older than this.
+/// A denial for longer than [`LONG_RETRY_TIME`] is verified in the background if it rests on a reply older than this.
 const VERIFY_AFTER: Nanos = Nanos::from_millis(250);
 
 /// Denials at most this far apart are taken for retries of one request, which `Retry-After: 1` causes.
@@ -35,7 +37,7 @@ const RETRIES_WITHIN: Nanos = Nanos::from_secs(3);
 pub(super) struct TrackedShare {
     /// The limit of this region's share.
     pub(super) spec: LimitSpec,
-    peers: Vec<Peer>,
+    peers: Vec<RemoteShare>,
     /// What a share without a reply yet is taken to have left, for `remaining`.
     assumed_left: u64,
     movable: Option<TransferableUsage>,
@@ -68,7 +70,7 @@ struct Charged {
 
 /// The counter after a reply.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ShareLevel {
+pub(super) struct ShareBalance {
     pub(super) left: u64,
     /// The units that a denied request needs.
     pub(super) need: Option<u64>,
@@ -81,7 +83,7 @@ impl TrackedShare {
         let limit = spec.limit.stored().with_commit_mode(CommitMode::Unspecified);
         let others = share.all().filter(|other| *other != share);
         let peer = |other: RegionShare| {
-            Some(Peer {
+            Some(RemoteShare {
                 region: other.region(),
                 limit: limit.clone().with_region_share(other)?,
                 last_reply: None,
@@ -105,36 +107,37 @@ impl TrackedShare {
     }
 
     /// Notes a request.
-    pub(super) fn used(&mut self, level: ShareLevel) {
-        (self.used_at, self.is_used_here) = (level.at, true);
-        if level.need.is_some() {
-            let run = self.shortage.filter(|shortage| level.at.since(shortage.last) <= RETRIES_WITHIN);
-            self.shortage = Some(Shortage { first: run.map_or(level.at, |run| run.first), last: level.at });
+    pub(super) fn note_request(&mut self, balance: ShareBalance) {
+        (self.used_at, self.is_used_here) = (balance.at, true);
+        if balance.need.is_some() {
+            let run = self.shortage.filter(|shortage| balance.at.since(shortage.last) <= RETRIES_WITHIN);
+            self.shortage =
+                Some(Shortage { first: run.map_or(balance.at, |run| run.first), last: balance.at });
         }
     }
 
     /// Starts the transfers that the counter needs. `movable` is its usage now, if that is known.
-    pub(super) fn rebalance(
+    pub(super) fn start_needed_transfers(
         &mut self,
         key: Key,
-        level: ShareLevel,
+        balance: ShareBalance,
         outbox: &mut Outbox,
         movable: impl FnOnce() -> Option<TransferableUsage>,
     ) {
         for peer in &mut self.peers {
             // Its end was never reported.
-            peer.pending.take_if(|pending| level.at.since(pending.sent) > Transfer::TIMEOUT);
+            peer.pending.take_if(|pending| balance.at.since(pending.sent) > Transfer::TIMEOUT);
         }
-        if level.need.is_none() && level.left > self.spec.limit.cap() / 2 {
+        if balance.need.is_none() && balance.left > self.spec.limit.cap() / 2 {
             return;
         }
-        let givers = self.givers(level, outbox);
+        let givers = self.givers(balance, outbox);
         if !givers.is_empty()
             && let Some(movable) = movable()
         {
-            self.transfer(key, level, givers, movable, outbox);
+            self.transfer(key, balance, givers, movable, outbox);
         }
-        self.probe(key, level, outbox);
+        self.probe(key, balance, outbox);
     }
 
     /// Notes that another region took tokens. A small share leaves the rest to it, or both would pull them back and forth.
@@ -167,7 +170,7 @@ impl TrackedShare {
     }
 
     /// The shares that seem to have enough to spare, as index and units, the best first.
-    fn givers(&self, ShareLevel { left, need, at }: ShareLevel, outbox: &Outbox) -> Vec<(usize, u64)> {
+    fn givers(&self, ShareBalance { left, need, at }: ShareBalance, outbox: &Outbox) -> Vec<(usize, u64)> {
         let keep = if need.is_some() { 0 } else { left };
         let ready = self
             .peers
@@ -186,20 +189,22 @@ impl TrackedShare {
     fn transfer(
         &mut self,
         key: Key,
-        level: ShareLevel,
+        balance: ShareBalance,
         mut givers: Vec<(usize, u64)>,
         movable: TransferableUsage,
         outbox: &mut Outbox,
     ) {
-        let ShareLevel { left, need, at } = level;
+        let ShareBalance { left, need, at } = balance;
         let times = givers.iter().map(|&(index, _)| outbox.link(&self.peers[index]).transfer_time());
         let done_at = at.after(times.max().unwrap_or_default());
         let spare_tokens = u64::from(self.wants_spare_token(at));
+        // With a surplus, fetch only what it lacks to pay for the usage and the spare token.
         let shortfall = self.surplus.and_then(|surplus| surplus.shortfall(&movable, spare_tokens, done_at));
         let usage = shortfall.unwrap_or_else(|| {
             let limit = &self.spec.limit;
             // Leased tokens cannot be credited, so more than this would be wasted.
-            let (_, for_retry) = limit.take_movable(&mut { movable }, done_at, self.missing_for_retry(level));
+            let (_, for_retry) =
+                limit.take_movable(&mut { movable }, done_at, self.missing_for_retry(balance));
             limit.movable_units(&movable, done_at).max(for_retry)
         });
         if !self.has_room_for_more(usage, at) {
@@ -231,9 +236,9 @@ impl TrackedShare {
 
     /// The units that a retried request lacks. A small part of a token is not worth a whole one elsewhere, unless the
     /// caller insists and the share is slow to earn it.
-    fn missing_for_retry(&self, ShareLevel { left, need, .. }: ShareLevel) -> u64 {
+    fn missing_for_retry(&self, ShareBalance { left, need, .. }: ShareBalance) -> u64 {
         let is_retried =
-            self.shortage.is_some_and(|Shortage { first, last }| last.since(first) >= ASK_AGAIN_AFTER);
+            self.shortage.is_some_and(|Shortage { first, last }| last.since(first) >= TRANSFER_RETRY_DELAY);
         let is_slow = self.spec.limit.is_shared_bucket() && self.spec.limit.earned_in(RETRIES_WITHIN) == 0;
         need.filter(|_| is_retried && is_slow).map_or(0, |need| need.saturating_sub(left))
     }
@@ -245,13 +250,13 @@ impl TrackedShare {
     }
 
     /// Peeks at regions that are down, and at shares on which a long denial rests.
-    fn probe(&mut self, key: Key, ShareLevel { need, at, .. }: ShareLevel, outbox: &mut Outbox) {
+    fn probe(&mut self, key: Key, ShareBalance { need, at, .. }: ShareBalance, outbox: &mut Outbox) {
         for index in 0..self.peers.len() {
             let (peer, link) = (&self.peers[index], outbox.link(&self.peers[index]));
             let is_due = if link.is_up(at) {
                 need.is_some()
-                    && peer.next_unit_after(at) > LONG_WAIT
-                    && peer.recently_left(VERIFY_AFTER, at).is_none()
+                    && peer.next_unit_after(at) > LONG_RETRY_TIME
+                    && peer.recently_reported_left(VERIFY_AFTER, at).is_none()
             } else {
                 link.is_probe_due(at)
             };
@@ -265,11 +270,11 @@ impl TrackedShare {
     fn send(&mut self, key: Key, index: usize, (keep, units): (u64, u64), at: Stamp, outbox: &mut Outbox) {
         let peer = &mut self.peers[index];
         outbox.last_id += 1;
-        let is_promising = units > 0
+        let likely_brings_tokens = units > 0
             && peer.last_reply.is_none_or(|(last_reply, _)| {
-                last_reply.remaining > 0 || last_reply.next_unit_after > ASK_AGAIN_AFTER
+                last_reply.remaining > 0 || last_reply.next_unit_after > TRANSFER_RETRY_DELAY
             });
-        peer.pending = Some(PendingTransfer { id: outbox.last_id, sent: at, units, is_promising });
+        peer.pending = Some(PendingTransfer { id: outbox.last_id, sent: at, units, likely_brings_tokens });
         outbox.links.entry(peer.region).or_default().sent(at);
         let limit = peer.limit.clone().with_operation(Operation::TransferIn { keep });
         let (spec, ask) = (LimitSpec { limit, ..self.spec }, TokenRequest { min: units.min(1), max: units });
@@ -291,9 +296,13 @@ impl TrackedShare {
             Some(_) | None => None,
         };
         let Some((decision, charged_at)) = decided else {
-            let empty =
-                Decision { next_unit_after: LONG_WAIT, reset_after: LONG_WAIT, ..Decision::NOT_EVALUATED };
+            let empty = Decision {
+                next_unit_after: LONG_RETRY_TIME,
+                reset_after: LONG_RETRY_TIME,
+                ..Decision::NOT_EVALUATED
+            };
             peer.last_reply = reply.map(|_| (empty, at)).or(peer.last_reply);
+            // The planted bug credits a transfer that got no decision.
             if planted::is(Bug::CreditUnanswered) {
                 self.note_charge(transfer.ask.max, transfer.sent);
             }
@@ -305,13 +314,14 @@ impl TrackedShare {
         if expected.is_some_and(|expected| decision.granted.saturating_add(decision.remaining) < expected) {
             self.note_possible_gain(transfer.sent, at);
         }
+        // Credit only what was granted, and only within the same window. Each planted bug drops one condition.
         if self.spec.limit.is_same_window(transfer.sent, charged_at) || planted::is(Bug::CreditAcrossWindows)
         {
             let units = if planted::is(Bug::CreditRequested) { transfer.ask.max } else { decision.granted };
             self.note_charge(units, transfer.sent);
         }
-        let is_early =
-            (decision.granted > 0 || decision.remaining > 0) && self.denied_until.since(at) > OVERDUE;
+        let is_early = (decision.granted > 0 || decision.remaining > 0)
+            && self.denied_until.since(at) > REPLY_OVERDUE_AFTER;
         if is_early {
             self.denied_until = Stamp::ZERO;
         }
@@ -339,10 +349,9 @@ impl TrackedShare {
     /// Whether tokens are probably on their way here.
     pub(super) fn expects_tokens(&self, at: Stamp) -> bool {
         self.has_credit()
-            || self
-                .peers
-                .iter()
-                .any(|peer| !peer.is_overdue(at) && peer.pending.is_some_and(|pending| pending.is_promising))
+            || self.peers.iter().any(|peer| {
+                !peer.is_overdue(at) && peer.pending.is_some_and(|pending| pending.likely_brings_tokens)
+            })
     }
 
     /// The limit and cost of the demand that credits, at `at`, what other regions were charged.
@@ -377,7 +386,7 @@ impl TrackedShare {
 
     /// An estimate of the tokens that reachable regions have left, or have sent here.
     pub(super) fn tokens_elsewhere(&self, outbox: &Outbox, at: Stamp) -> u64 {
-        let left = |peer: &Peer| peer.left(at).unwrap_or(self.assumed_left.min(peer.limit.cap()));
+        let left = |peer: &RemoteShare| peer.left(at).unwrap_or(self.assumed_left.min(peer.limit.cap()));
         self.reachable(outbox, at).map(left).fold(
             self.charged().saturating_add(self.surplus.map_or(0, |surplus| surplus.units())),
             u64::saturating_add,
@@ -400,8 +409,9 @@ impl TrackedShare {
             || reachable().any(|peer| peer.pending.is_some_and(|pending| pending.units > 0));
         let left_at_most =
             reachable().map(|peer| peer.left_at_most(at)).fold(self.charged(), u64::saturating_add);
-        let is_low = |peer: &Peer| {
-            peer.recently_left(OVERDUE, at).is_some_and(|left| left <= peer.limit.cap() / LOW_DIVISOR)
+        let is_low = |peer: &RemoteShare| {
+            peer.recently_reported_left(REPLY_OVERDUE_AFTER, at)
+                .is_some_and(|left| left <= peer.limit.cap() / LOW_DIVISOR)
         };
         let is_overloaded = RefillSpeed::of(&self.spec.limit) != RefillSpeed::Slow && reachable().all(is_low);
         is_moving && (is_crediting || left_at_most >= missing) && !is_overloaded
@@ -411,8 +421,9 @@ impl TrackedShare {
     pub(super) fn retry_after(&mut self, missing: u64, local: Nanos, outbox: &Outbox, at: Stamp) -> Nanos {
         let limit = &self.spec.limit;
         let further = missing.saturating_sub(self.tokens_elsewhere(outbox, at)).saturating_sub(1);
-        let from = |peer: &Peer| match (Self::is_reachable(peer, outbox, at), peer.next_unit_after(at)) {
-            (false, _) => LONG_WAIT,
+        let from = |peer: &RemoteShare| match (Self::is_reachable(peer, outbox, at), peer.next_unit_after(at))
+        {
+            (false, _) => LONG_RETRY_TIME,
             (true, first) => Nanos(
                 first.max(outbox.link(peer).transfer_time()).0.saturating_add(time_to_earn(limit, further).0),
             ),
@@ -423,8 +434,9 @@ impl TrackedShare {
     }
 
     pub(super) fn is_idle(&self, at: Stamp) -> bool {
-        let is_awaited =
-            |peer: &Peer| peer.pending.is_some_and(|pending| at.since(pending.sent) < Transfer::TIMEOUT);
+        let is_awaited = |peer: &RemoteShare| {
+            peer.pending.is_some_and(|pending| at.since(pending.sent) < Transfer::TIMEOUT)
+        };
         at.since(self.used_at) >= PRUNE_INTERVAL && !self.has_credit() && !self.peers.iter().any(is_awaited)
     }
 
@@ -441,17 +453,17 @@ impl TrackedShare {
             .fold(self.charged(), u64::saturating_add)
     }
 
-    fn reachable<'a>(&'a self, outbox: &'a Outbox, at: Stamp) -> impl Iterator<Item = &'a Peer> {
+    fn reachable<'a>(&'a self, outbox: &'a Outbox, at: Stamp) -> impl Iterator<Item = &'a RemoteShare> {
         self.peers.iter().filter(move |peer| Self::is_reachable(peer, outbox, at))
     }
 
-    fn is_reachable(peer: &Peer, outbox: &Outbox, at: Stamp) -> bool {
+    fn is_reachable(peer: &RemoteShare, outbox: &Outbox, at: Stamp) -> bool {
         outbox.link(peer).is_up(at) && !peer.is_overdue(at)
     }
 }
 
 impl Outbox {
-    fn link(&self, peer: &Peer) -> Link {
+    fn link(&self, peer: &RemoteShare) -> Link {
         self.links.get(&peer.region).copied().unwrap_or_default()
     }
 }

@@ -4,14 +4,14 @@ use leasehold_limit::{Decision, Limit};
 use leasehold_model::{Nanos, Stamp};
 
 /// A transfer without a reply for this long is no longer waited for. It is still credited if the reply comes.
-pub(super) const OVERDUE: Nanos = Nanos::from_secs(1);
+pub(super) const REPLY_OVERDUE_AFTER: Nanos = Nanos::from_secs(1);
 /// A denial for longer than this is verified in the background. Also how long a share is left alone that is unreachable or
 /// has no room for a counter.
-pub(super) const LONG_WAIT: Nanos = Nanos::from_secs(5);
+pub(super) const LONG_RETRY_TIME: Nanos = Nanos::from_secs(5);
 /// Tokens that reach a share which has its own again within this time are not worth another request.
-pub(super) const SHORT_WAIT: Nanos = Nanos::from_millis(500);
+pub(super) const SHORT_RETRY_TIME: Nanos = Nanos::from_millis(500);
 /// When an empty share that expects tokens, from leases or transfers, tells other regions to ask again.
-pub(super) const ASK_AGAIN_AFTER: Nanos = Nanos::from_millis(100);
+pub(super) const TRANSFER_RETRY_DELAY: Nanos = Nanos::from_millis(100);
 /// Assumed until a transfer was timed.
 const ROUND_TRIP_FIRST: Nanos = Nanos::from_millis(200);
 
@@ -26,7 +26,7 @@ pub(super) struct Link {
 
 /// Another region's share of one counter.
 #[derive(Clone, Debug)]
-pub(super) struct Peer {
+pub(super) struct RemoteShare {
     pub(super) region: u8,
     pub(super) limit: Limit,
     /// Its state in the last reply, and when that arrived.
@@ -43,7 +43,7 @@ pub(super) struct PendingTransfer {
     pub(super) sent: Stamp,
     pub(super) units: u64,
     /// Whether it is likely to bring tokens. Two empty shares would otherwise keep promising them to each other.
-    pub(super) is_promising: bool,
+    pub(super) likely_brings_tokens: bool,
 }
 
 impl Link {
@@ -53,12 +53,12 @@ impl Link {
     }
 
     pub(super) fn is_up(self, at: Stamp) -> bool {
-        self.silent_since.is_none_or(|since| at.since(since) < OVERDUE)
+        self.silent_since.is_none_or(|since| at.since(since) < REPLY_OVERDUE_AFTER)
     }
 
     /// Whether a region that is down should be tried again.
     pub(super) fn is_probe_due(self, at: Stamp) -> bool {
-        at.since(self.sent_at) >= OVERDUE
+        at.since(self.sent_at) >= REPLY_OVERDUE_AFTER
     }
 
     pub(super) fn sent(&mut self, at: Stamp) {
@@ -69,16 +69,16 @@ impl Link {
     pub(super) fn answered(&mut self, sent: Stamp, replied: bool, at: Stamp) {
         let took = at.since(sent);
         // A transfer that is given up at once was never sent, and says nothing about the region.
-        if replied || (took < OVERDUE && self.silent_since == Some(sent)) {
+        if replied || (took < REPLY_OVERDUE_AFTER && self.silent_since == Some(sent)) {
             self.silent_since = None;
         }
-        if replied && took < OVERDUE {
+        if replied && took < REPLY_OVERDUE_AFTER {
             self.round_trip = Some(self.round_trip.map_or(took, |old| Nanos(old.0 - old.0 / 4 + took.0 / 4)));
         }
     }
 }
 
-impl Peer {
+impl RemoteShare {
     /// What the share has left if nobody has used it since the last reply. `None`: there was no reply yet.
     pub(super) fn left(&self, at: Stamp) -> Option<u64> {
         let (last_reply, since) = self.last_reply?;
@@ -100,7 +100,7 @@ impl Peer {
     /// Notes that tokens may have reached the share at `since` or later. That matters only if it was empty for long.
     pub(super) fn note_possible_gain(&mut self, since: Stamp, at: Stamp) {
         self.may_have_gained |= self.last_reply.is_some_and(|(_, replied_at)| replied_at <= since)
-            && self.next_unit_after(at) > SHORT_WAIT;
+            && self.next_unit_after(at) > SHORT_RETRY_TIME;
     }
 
     /// When the share has a unit again.
@@ -110,13 +110,13 @@ impl Peer {
     }
 
     /// What it had left, if its last reply came less than `within` ago.
-    pub(super) fn recently_left(&self, within: Nanos, at: Stamp) -> Option<u64> {
+    pub(super) fn recently_reported_left(&self, within: Nanos, at: Stamp) -> Option<u64> {
         self.last_reply
             .filter(|(_, since)| at.since(*since) < within)
             .map(|(last_reply, _)| last_reply.remaining)
     }
 
     pub(super) fn is_overdue(&self, at: Stamp) -> bool {
-        self.pending.is_some_and(|pending| at.since(pending.sent) >= OVERDUE)
+        self.pending.is_some_and(|pending| at.since(pending.sent) >= REPLY_OVERDUE_AFTER)
     }
 }

@@ -10,15 +10,15 @@ use leasehold_lease::recall::{PROVISIONAL, Recalls};
 use leasehold_limit::{Decision, Operation, RetryAfter, TransferableUsage};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use super::key::{ShareLevel, TrackedShare};
-use super::peer::{ASK_AGAIN_AFTER, LONG_WAIT, SHORT_WAIT};
-use super::{TRACKED_MAX, Transfers};
+use super::key::{ShareBalance, TrackedShare};
+use super::peer::{LONG_RETRY_TIME, SHORT_RETRY_TIME, TRANSFER_RETRY_DELAY};
+use super::{TRACKED_SHARES_MAX, Transfers};
 use crate::{Acquire, Acquired, Batch, Command, LimitSpec, Reply, Shard};
 
 /// The reply of this region's share alone.
 #[derive(Clone, Copy, Debug)]
 struct LocalReply {
-    level: ShareLevel,
+    balance: ShareBalance,
     /// Tokens granted.
     granted: u64,
     /// When the share has the needed tokens.
@@ -66,17 +66,18 @@ impl Transfers {
                 continue;
             };
             let operation = spec.limit.operation();
+            // `TransferIn` charges this share with another region's usage. `TransferOut` credits usage that has moved away.
             if let Operation::TransferIn { keep } = operation {
                 shard.review_transfer(recalls, demand.key, spec, keep, decision, at);
-                self.review_given(demand.key, decision, at);
+                self.review_incoming_transfer(demand.key, decision, at);
             } else if !matches!(operation, Operation::TransferOut(_)) {
                 let same = acquire.demands.iter().filter(|other| other.key == demand.key);
                 let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
                 let may_fit = matches!(decision.retry_after, Some(RetryAfter::In(_))) && !is_recorded;
                 let need = may_fit.then_some(if operation == Operation::Check { need } else { 1 });
-                let level = ShareLevel { left: decision.remaining, need, at };
+                let balance = ShareBalance { left: decision.remaining, need, at };
                 let local =
-                    LocalReply { level, granted: decision.granted, retry_after: decision.retry_after };
+                    LocalReply { balance, granted: decision.granted, retry_after: decision.retry_after };
                 (decision.remaining, decision.retry_after) =
                     self.review_share(shard, demand.key, spec, local);
                 decision.next_unit_after = match decision.retry_after {
@@ -117,38 +118,44 @@ impl Transfers {
         let Some(tracked) = self.keys.get_mut(&key) else { return };
         let Some(surplus) = &mut tracked.surplus else { return };
         let is_leased = shard.ledger.outstanding(key, at).units() > 0;
-        surplus.observe(at, shard.movable(key, &tracked.spec, at).filter(|_| !is_leased), admitted);
+        surplus.observe(
+            at,
+            shard.transferable_usage(key, &tracked.spec, at).filter(|_| !is_leased),
+            admitted,
+        );
         if surplus.has_credit() {
-            self.due.insert(key);
+            self.credits_due.insert(key);
         }
     }
 
     /// Starts transfers for counters that are still empty, without waiting for their next request. Call it about once a second.
     pub fn top_up(&mut self, shard: &Shard, at: Stamp) {
-        let due = self
+        let to_top_up = self
             .keys
             .iter_mut()
             .filter(|(key, tracked)| tracked.wants_top_up(at) && !self.credit_in_flight.contains(key));
-        for (&key, tracked) in due {
+        for (&key, tracked) in to_top_up {
             let spec = tracked.spec.clone();
             if let Some((counter, _)) = shard.counter_at(key, &spec, at) {
                 let left = if tracked.wants_spare_token(at) { 0 } else { counter.left };
-                let level = ShareLevel { left, need: None, at };
-                tracked.rebalance(key, level, &mut self.outbox, || shard.movable(key, &spec, at));
+                let balance = ShareBalance { left, need: None, at };
+                tracked.start_needed_transfers(key, balance, &mut self.outbox, || {
+                    shard.transferable_usage(key, &spec, at)
+                });
             }
         }
     }
 
     /// After another region's transfer to this share.
-    fn review_given(&mut self, key: Key, decision: &mut Decision, at: Stamp) {
+    fn review_incoming_transfer(&mut self, key: Key, decision: &mut Decision, at: Stamp) {
         if decision.granted > 0 {
             self.credited_elsewhere(key.high, at);
             self.keys.entry(key).and_modify(TrackedShare::note_tokens_given);
         }
         let expects_tokens = self.credit_in_flight.contains(&key)
             || self.keys.get(&key).is_some_and(|tracked| tracked.expects_tokens(at));
-        if expects_tokens && decision.next_unit_after > SHORT_WAIT {
-            decision.next_unit_after = ASK_AGAIN_AFTER;
+        if expects_tokens && decision.next_unit_after > SHORT_RETRY_TIME {
+            decision.next_unit_after = TRANSFER_RETRY_DELAY;
         }
     }
 
@@ -162,9 +169,9 @@ impl Transfers {
     ) {
         // With tokens left, a refusal is a holder's fair share being used up.
         let need = (leased.retry_after.is_some() && leased.remaining == 0).then_some(1);
-        let level = ShareLevel { left: leased.remaining, need, at };
+        let balance = ShareBalance { left: leased.remaining, need, at };
         let local = LocalReply {
-            level,
+            balance,
             granted: leased.granted.saturating_add(leased.sync),
             retry_after: leased.retry_after,
         };
@@ -183,7 +190,7 @@ impl Transfers {
         spec: &LimitSpec,
         local: LocalReply,
     ) -> (u64, Option<RetryAfter>) {
-        let LocalReply { level: level @ ShareLevel { left, need, at }, granted, retry_after } = local;
+        let LocalReply { balance: balance @ ShareBalance { left, need, at }, granted, retry_after } = local;
         let Some(share) = spec.limit.region_share().filter(|share| share.regions() > 1) else {
             return (left, retry_after);
         };
@@ -195,7 +202,7 @@ impl Transfers {
             self.keys.remove(&key);
         }
         let is_low = need.is_some() || left <= cap / 2;
-        if is_low && self.keys.len() < TRACKED_MAX {
+        if is_low && self.keys.len() < TRACKED_SHARES_MAX {
             // A share that was already low has received transfers, or was used under an earlier
             // leader. Assume that the other shares are as low.
             let assumed_left = if left.saturating_add(granted) > cap / 2 { whole } else { left };
@@ -203,14 +210,15 @@ impl Transfers {
         }
         let Some(tracked) = self.keys.get_mut(&key) else {
             return match need {
-                Some(_) => (left, retry_after.min(Some(RetryAfter::In(LONG_WAIT)))),
+                Some(_) => (left, retry_after.min(Some(RetryAfter::In(LONG_RETRY_TIME)))),
                 None => (left.saturating_add(whole - cap), retry_after),
             };
         };
         let (has_credit_in_flight, current) = (self.credit_in_flight.contains(&key), tracked.spec.clone());
-        let movable = || if has_credit_in_flight { None } else { shard.movable(key, &current, at) };
-        tracked.used(level);
-        tracked.rebalance(key, level, &mut self.outbox, movable);
+        let movable =
+            || if has_credit_in_flight { None } else { shard.transferable_usage(key, &current, at) };
+        tracked.note_request(balance);
+        tracked.start_needed_transfers(key, balance, &mut self.outbox, movable);
         let remaining = left.saturating_add(tracked.tokens_elsewhere(&self.outbox, at)).min(whole);
         let (Some(need), Some(RetryAfter::In(wait))) = (need, retry_after) else {
             return (remaining, retry_after);
@@ -227,7 +235,7 @@ impl Transfers {
 
 impl Shard {
     /// The usage that can move to other regions. `None` if the counter's limit differs from `spec`.
-    fn movable(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<TransferableUsage> {
+    fn transferable_usage(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<TransferableUsage> {
         let at = self.time.read(at);
         let loaded = self.load(key, 0, spec, at);
         let limit = self.limit_of(loaded.limit_ref, std::slice::from_ref(spec));
@@ -239,8 +247,8 @@ impl Shard {
         limit.has_same_parameters(&spec.limit).then_some(movable)
     }
 
-    /// Tells the other region that leased tokens may come back soon, and recalls them if it has run out.
-    /// It then lets this share `keep` no tokens.
+    /// Tells the region that sent a transfer that leased tokens may come back soon. They are recalled if that region has
+    /// run out, which it shows by letting this share `keep` no tokens.
     fn review_transfer(
         &self,
         recalls: &mut Recalls,
@@ -253,7 +261,7 @@ impl Shard {
         if decision.remaining > 0 || self.ledger.outstanding(key, at).units() == 0 {
             return;
         }
-        decision.next_unit_after = decision.next_unit_after.min(ASK_AGAIN_AFTER);
+        decision.next_unit_after = decision.next_unit_after.min(TRANSFER_RETRY_DELAY);
         if keep == 0
             && let Some((counter, mut peek)) = self.counter_at(key, spec, at)
         {

@@ -1,8 +1,11 @@
-//! Batching, retries and watermarks of pending requests, without a connection.
+//! Batching, retries and acknowledgements of pending requests, without a connection.
+//!
+//! An answer names its request by `tag`, a serial number. A session's *watermark* is the sequence number below which it
+//! will retry nothing.
 
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseRequest, MilliRate};
 use leasehold_limit::rules::Scope;
-use leasehold_limit::{Algorithm, Limit, TokenRequest as Units};
+use leasehold_limit::{Algorithm, Limit, TokenRequest};
 use leasehold_model::{Key, NodeId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Command, Demand, LimitSpec, Reset};
 use leasehold_wire::lease::{ITEMS_MAX, REQUEST_BYTES_MAX, RequestKind, StreamRequest, USAGE_MAX};
@@ -12,6 +15,8 @@ use tokio::sync::mpsc;
 
 use super::*;
 
+const IN_FLIGHT_MAX: usize = 8;
+/// The session of the ids that `PendingRequests` generates for commands without one.
 const GENERATED_SESSION: u128 = 1;
 const WALLET_SESSION: u128 = 200;
 
@@ -24,14 +29,14 @@ fn spec(burst: u64) -> LimitSpec {
     LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }
 }
 
-fn lease(usage: usize) -> Option<Operation> {
+fn lease(usage_reports: usize) -> Option<Operation> {
     let usage = vec![
         leasehold_lease::Usage {
             lease: leasehold_lease::LeaseId(u64::MAX),
             spent_total: u64::MAX,
             returned_total: u64::MAX
         };
-        usage
+        usage_reports
     ];
     let ask = LeaseRequest {
         edge: EdgeId(9),
@@ -59,15 +64,15 @@ fn lease_responder(id: RequestId) -> (Responder, mpsc::UnboundedReceiver<Upstrea
     (Responder::LeaseChannel { id, answers }, received)
 }
 
-fn put_lease(pending: &mut PendingRequests, seq: u64, deadline: Instant) {
+fn enqueue_lease(pending: &mut PendingRequests, seq: u64, deadline: Instant) {
     pending
-        .put_lease(id(seq), lease(1).unwrap(), (Instant::now(), deadline), lease_responder(id(seq)).0)
+        .enqueue_lease(id(seq), lease(1).unwrap(), (Instant::now(), deadline), lease_responder(id(seq)).0)
         .unwrap();
 }
 
-fn put_exact(pending: &mut PendingRequests, deadline: Instant) {
+fn enqueue_command(pending: &mut PendingRequests, deadline: Instant) {
     pending
-        .put_exact(
+        .enqueue_command(
             None,
             reset(1).unwrap(),
             (Instant::now(), deadline),
@@ -92,14 +97,17 @@ fn answer(tag: u64) -> Answer {
 fn only_unanswered_requests_are_resent_and_keep_their_ids() {
     let (mut pending, now) = pending();
     for seq in 10..13 {
-        put_lease(&mut pending, seq, later(now, 5));
+        enqueue_lease(&mut pending, seq, later(now, 5));
     }
-    let first = pending.next_batch(StreamChoice::Primary, 8, now).unwrap();
+    let first = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap();
     assert_eq!(ids(&first), [10, 11, 12]);
-    assert!(pending.next_batch(StreamChoice::Primary, 8, now).is_none(), "each is sent once a connection");
+    assert!(
+        pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).is_none(),
+        "each is sent once a connection"
+    );
     assert!(pending.answered(StreamChoice::Primary, answer(first.asks[1].tag), now).is_some());
-    pending.lost(StreamChoice::Primary);
-    let again = pending.next_batch(StreamChoice::Primary, 8, later(now, 1)).unwrap();
+    pending.requeue_after_disconnect(StreamChoice::Primary);
+    let again = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, later(now, 1)).unwrap();
     assert_eq!(ids(&again), [10, 12]);
     assert_eq!(again.asks[0].what, first.asks[0].what);
     assert!(
@@ -112,7 +120,7 @@ fn only_unanswered_requests_are_resent_and_keep_their_ids() {
 fn batches_respect_the_in_flight_limit() {
     let (mut pending, now) = pending();
     for seq in 0..5 {
-        put_lease(&mut pending, seq, later(now, 5));
+        enqueue_lease(&mut pending, seq, later(now, 5));
     }
     let first = pending.next_batch(StreamChoice::Primary, 2, now).unwrap();
     assert_eq!(ids(&first), [0, 1]);
@@ -124,29 +132,29 @@ fn batches_respect_the_in_flight_limit() {
 #[test]
 fn an_expired_request_is_never_resent_but_still_counts_as_in_flight() {
     let (mut pending, now) = pending();
-    put_lease(&mut pending, 1, later(now, 1));
+    enqueue_lease(&mut pending, 1, later(now, 1));
     let sent = pending.next_batch(StreamChoice::Primary, 1, now).unwrap();
     assert_eq!(pending.next_deadline(), Some(later(now, 1)));
-    assert_eq!(pending.expired(later(now, 1)).len(), 1);
-    put_lease(&mut pending, 2, later(now, 9));
+    assert_eq!(pending.take_expired(later(now, 1)).len(), 1);
+    enqueue_lease(&mut pending, 2, later(now, 9));
     assert!(pending.next_batch(StreamChoice::Primary, 1, now).is_none(), "the node may still be at it");
     assert!(
         pending.answered(StreamChoice::Primary, answer(sent.asks[0].tag), now).is_none(),
         "nobody waits for it"
     );
     assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, 1, now).unwrap()), [2]);
-    pending.lost(StreamChoice::Primary);
+    pending.requeue_after_disconnect(StreamChoice::Primary);
     assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, 1, now).unwrap()), [2]);
 }
 
 #[test]
 fn a_duplicate_lease_request_only_extends_the_deadline() {
     let (mut pending, now) = pending();
-    put_lease(&mut pending, 1, later(now, 1));
-    assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, 8, now).unwrap()), [1]);
-    put_lease(&mut pending, 1, later(now, 3));
-    assert!(pending.next_batch(StreamChoice::Primary, 8, now).is_none());
-    assert!(pending.expired(later(now, 2)).is_empty());
+    enqueue_lease(&mut pending, 1, later(now, 1));
+    assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap()), [1]);
+    enqueue_lease(&mut pending, 1, later(now, 3));
+    assert!(pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).is_none());
+    assert!(pending.take_expired(later(now, 2)).is_empty());
     assert_eq!(pending.open_count(), 1);
 }
 
@@ -156,45 +164,53 @@ fn two_requests_under_one_callers_id_are_both_asked() {
     for _ in 0..2 {
         let responder = Responder::Caller(oneshot::channel().0);
         pending
-            .put_exact(Some(id(7)), reset(1).unwrap(), (Instant::now(), later(now, 1)), responder)
+            .enqueue_command(Some(id(7)), reset(1).unwrap(), (Instant::now(), later(now, 1)), responder)
             .unwrap();
     }
-    assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, 8, now).unwrap()), [7, 7]);
+    assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap()), [7, 7]);
 }
 
 #[test]
 fn a_request_that_may_be_retried_is_not_settled() {
     let (mut pending, now) = pending();
-    put_exact(&mut pending, later(now, 5));
-    put_exact(&mut pending, later(now, 5));
-    let first = pending.next_batch(StreamChoice::Primary, 8, now).unwrap();
+    enqueue_command(&mut pending, later(now, 5));
+    enqueue_command(&mut pending, later(now, 5));
+    let first = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap();
     assert_eq!(first.settled, [Settled { session: GENERATED_SESSION, below: 1 }]);
     pending.answered(StreamChoice::Primary, answer(first.asks[1].tag), now);
-    put_exact(&mut pending, later(now, 5));
-    assert_eq!(pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled, [], "the first is open");
-    pending.answered(StreamChoice::Primary, answer(first.asks[0].tag), now);
-    put_exact(&mut pending, later(now, 5));
+    enqueue_command(&mut pending, later(now, 5));
     assert_eq!(
-        pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled,
+        pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().settled,
+        [],
+        "the first is open"
+    );
+    pending.answered(StreamChoice::Primary, answer(first.asks[0].tag), now);
+    enqueue_command(&mut pending, later(now, 5));
+    assert_eq!(
+        pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().settled,
         [Settled { session: GENERATED_SESSION, below: 3 }]
     );
-    put_exact(&mut pending, later(now, 5));
-    assert_eq!(pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled, [], "told once");
+    enqueue_command(&mut pending, later(now, 5));
+    assert_eq!(
+        pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().settled,
+        [],
+        "told once"
+    );
 }
 
 #[test]
 fn a_request_sent_to_two_nodes_is_never_settled_but_later_ones_are() {
     let (mut pending, now) = pending();
-    put_exact(&mut pending, later(now, 5));
-    let resent_id = pending.next_batch(StreamChoice::Primary, 8, now).unwrap().asks[0].id;
-    pending.lost(StreamChoice::Primary);
+    enqueue_command(&mut pending, later(now, 5));
+    let resent_id = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().asks[0].id;
+    pending.requeue_after_disconnect(StreamChoice::Primary);
     let (mut asked, mut settled) = (Vec::new(), Vec::new());
     for _ in 0..3 {
-        let sent = pending.next_batch(StreamChoice::Primary, 8, now).unwrap();
+        let sent = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap();
         assert!(pending.answered(StreamChoice::Primary, answer(sent.asks[0].tag), now).is_some());
         asked.push(sent.asks[0].id);
         settled.extend(sent.settled);
-        put_exact(&mut pending, later(now, 5));
+        enqueue_command(&mut pending, later(now, 5));
     }
     assert_eq!(asked[0], resent_id);
     let is_settled = |id: &RequestId| {
@@ -209,9 +225,9 @@ fn wallet_watermarks_are_sent_with_the_next_batch() {
     pending.settle(Settled { session: WALLET_SESSION, below: 4 });
     pending.settle(Settled { session: WALLET_SESSION, below: 3 });
     pending.settle(Settled { session: 8, below: 0 });
-    put_lease(&mut pending, 5, later(now, 5));
+    enqueue_lease(&mut pending, 5, later(now, 5));
     assert_eq!(
-        pending.next_batch(StreamChoice::Primary, 8, now).unwrap().settled,
+        pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().settled,
         [Settled { session: WALLET_SESSION, below: 4 }]
     );
 }
@@ -219,12 +235,14 @@ fn wallet_watermarks_are_sent_with_the_next_batch() {
 #[test]
 fn a_full_queue_rejects_requests() {
     let (mut pending, now) = pending();
-    for seq in 0..OPEN_MAX {
-        put_lease(&mut pending, u64::try_from(seq).unwrap(), later(now, 5));
+    for seq in 0..OPEN_REQUESTS_MAX {
+        enqueue_lease(&mut pending, u64::try_from(seq).unwrap(), later(now, 5));
     }
     let responder = Responder::Caller(oneshot::channel().0);
-    assert!(pending.put_exact(None, reset(1).unwrap(), (Instant::now(), later(now, 5)), responder).is_err());
-    assert_eq!(pending.clear().len(), OPEN_MAX);
+    assert!(
+        pending.enqueue_command(None, reset(1).unwrap(), (Instant::now(), later(now, 5)), responder).is_err()
+    );
+    assert_eq!(pending.clear().len(), OPEN_REQUESTS_MAX);
 }
 
 #[test]
@@ -233,7 +251,7 @@ fn a_message_keeps_within_what_a_node_reads() {
     for seq in 0..2_000 {
         let responder = lease_responder(id(seq)).0;
         pending
-            .put_lease(id(seq), lease(USAGE_MAX).unwrap(), (Instant::now(), later(now, 5)), responder)
+            .enqueue_lease(id(seq), lease(USAGE_MAX).unwrap(), (Instant::now(), later(now, 5)), responder)
             .unwrap();
     }
     let mut sent = 0;
@@ -252,12 +270,8 @@ fn a_malformed_operation_is_rejected() {
     assert!(reset(ITEMS_MAX).is_some());
     assert!(reset(ITEMS_MAX + 1).is_none());
     assert!(reset(0).is_none());
-    let demand = leasehold_shard::Demand {
-        key: Key::MIN,
-        limit: 1,
-        ask: leasehold_limit::TokenRequest::exactly(1),
-        shadow: false,
-    };
+    let demand =
+        leasehold_shard::Demand { key: Key::MIN, limit: 1, ask: TokenRequest::exactly(1), shadow: false };
     assert!(Operation::preview(vec![(spec(1), Scope::Global)], vec![demand]).is_none());
 }
 
@@ -269,14 +283,14 @@ fn each_limit_is_sent_once_a_message() {
         let demands = vec![leasehold_shard::Demand {
             key: Key::MIN,
             limit: 1,
-            ask: leasehold_limit::TokenRequest::exactly(1),
+            ask: TokenRequest::exactly(1),
             shadow: false,
         }];
         let responder = Responder::Caller(oneshot::channel().0);
         let operation = Operation::preview(limits, demands).unwrap();
-        pending.put_exact(None, operation, (Instant::now(), later(now, 5)), responder).unwrap();
+        pending.enqueue_command(None, operation, (Instant::now(), later(now, 5)), responder).unwrap();
     }
-    let asks = pending.next_batch(StreamChoice::Primary, 8, now).unwrap();
+    let asks = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap();
     assert_eq!(asks.limits.len(), 3);
     for (ask, burst) in asks.asks.iter().zip([5, 6, 5]) {
         let RequestKind::Preview(demands) = &ask.what else { panic!("{ask:?}") };
@@ -297,22 +311,28 @@ fn a_response_of_the_wrong_type_is_not_a_grant() {
 fn a_primary_node_that_reaches_no_owner_gets_some_checks_of_healthy_shards() {
     let (mut pending, now) = pending();
     pending.queues.set_leaders(vec![Some(NodeId(7))]);
-    pending.queues.open(NodeId(7)).unwrap();
+    pending.queues.open_direct(NodeId(7)).unwrap();
     let checks_on_primary = |pending: &mut PendingRequests| {
-        let demands = vec![Demand { key: Key::MIN, limit: 0, ask: Units::exactly(1), shadow: false }];
+        let demands = vec![Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
         let check = Operation::preview(vec![(spec(5), Scope::Global)], demands).unwrap();
         for _ in 0..32 {
             pending
-                .put_exact(None, check.clone(), (now, later(now, 5)), Responder::Caller(oneshot::channel().0))
+                .enqueue_command(
+                    None,
+                    check.clone(),
+                    (now, later(now, 5)),
+                    Responder::Caller(oneshot::channel().0),
+                )
                 .unwrap();
         }
         pending.next_batch(StreamChoice::Primary, 64, now).map_or(0, |sent| sent.asks.len())
     };
-    put_exact(&mut pending, later(now, 5));
-    let tag = pending.next_batch(StreamChoice::Primary, 8, now).unwrap().asks[0].tag;
+    enqueue_command(&mut pending, later(now, 5));
+    let tag = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().asks[0].tag;
     assert_eq!(checks_on_primary(&mut pending), 0);
     pending
         .should_switch_node(&Answer { tag, outcome: Outcome::Unanswered(UndecidedReason::Unreachable) }, now);
+    // One check in 16 now tests whether the primary node reaches any owner.
     assert_eq!(checks_on_primary(&mut pending), 2);
     pending.should_switch_node(&answer(tag), now);
     assert_eq!(checks_on_primary(&mut pending), 0);

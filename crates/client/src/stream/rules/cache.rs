@@ -18,7 +18,7 @@ impl KnownRules {
     /// `None` if no node sent these rules.
     #[must_use]
     pub fn to_bytes(&self) -> Option<Vec<u8>> {
-        let (set, region) = self.received.as_deref()?;
+        let (set, region) = self.source_set_and_region.as_deref()?;
         let mut payload = region.encode_length_delimited_to_vec();
         payload.extend(v1::RuleSet::from(set.clone()).encode_to_vec());
         Some([FORMAT, &checksum(&payload).to_le_bytes(), &payload].concat())

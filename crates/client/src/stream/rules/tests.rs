@@ -6,6 +6,7 @@ use leasehold_wire::lease::DomainRules;
 
 use super::*;
 
+const SECRET_FINGERPRINT: [u8; 16] = [1; 16];
 const ONE: &str = "{domain: one, limits: [{name: a, limit: 5/s}]}";
 const TWO: &str = "{domain: two, limits: [{name: a, limit: 5/s}]}";
 
@@ -13,11 +14,12 @@ fn rules(text: &str) -> DomainRules {
     DomainRules { secret: DomainSecret::new([1; 16]), text: text.to_owned() }
 }
 
-fn set(version: u64, domains: &[&str]) -> RuleSet {
+/// A complete set: no `more` parts follow. Only shard 3 has the sending node's region as its home.
+fn rule_set(version: u64, domains: &[&str]) -> RuleSet {
     RuleSet {
         version: RulesVersion(version),
         since: Stamp(version),
-        origin: [1; 16],
+        origin: SECRET_FINGERPRINT,
         domains: domains.iter().map(|text| rules(text)).collect(),
         more: false,
         shards: 16,
@@ -29,16 +31,16 @@ fn active_version(rules: &watch::Sender<Option<Arc<KnownRules>>>) -> u64 {
     rules.borrow().as_ref().map_or(0, |known| known.book.version.0)
 }
 
-fn offer(rules: &watch::Sender<Option<Arc<KnownRules>>>, set: &RuleSet) -> bool {
-    publish(rules, KnownRules::read(set, "eu").unwrap())
+fn try_activate(rules: &watch::Sender<Option<Arc<KnownRules>>>, set: &RuleSet) -> bool {
+    activate_if_newer(rules, KnownRules::read(set, "eu").unwrap())
 }
 
 #[test]
 fn a_set_in_parts_is_whole_when_its_last_part_is_there() {
     let mut assembler = RuleSetAssembler::default();
-    let first = RuleSet { more: true, ..set(4, &[ONE]) };
+    let first = RuleSet { more: true, ..rule_set(4, &[ONE]) };
     assert_eq!(assembler.add(first), Ok(None));
-    let whole = assembler.add(set(4, &[TWO])).unwrap().unwrap();
+    let whole = assembler.add(rule_set(4, &[TWO])).unwrap().unwrap();
     assert_eq!(whole.domains, [rules(ONE), rules(TWO)]);
     let known = KnownRules::read(&whole, "eu").unwrap();
     assert_eq!(known.book.domains.len(), 2);
@@ -49,43 +51,46 @@ fn a_set_in_parts_is_whole_when_its_last_part_is_there() {
 #[test]
 fn parts_of_different_versions_are_rejected() {
     let mut assembler = RuleSetAssembler::default();
-    assembler.add(RuleSet { more: true, ..set(4, &[ONE]) }).unwrap();
+    assembler.add(RuleSet { more: true, ..rule_set(4, &[ONE]) }).unwrap();
     let mixed = AssemblyError::Mixed { first: RulesVersion(4), next: RulesVersion(5) };
-    assert_eq!(assembler.add(set(5, &[TWO])), Err(mixed));
+    assert_eq!(assembler.add(rule_set(5, &[TWO])), Err(mixed));
 }
 
 #[test]
 fn a_set_beyond_the_bound_is_not_taken() {
     let mut assembler = RuleSetAssembler::default();
     let many = vec![ONE; DOMAINS_MAX];
-    assembler.add(RuleSet { more: true, ..set(4, &many) }).unwrap();
-    assert_eq!(assembler.add(set(4, &[TWO])), Err(AssemblyError::TooMany));
+    assembler.add(RuleSet { more: true, ..rule_set(4, &many) }).unwrap();
+    assert_eq!(assembler.add(rule_set(4, &[TWO])), Err(AssemblyError::TooMany));
 }
 
 #[test]
 fn older_rules_never_replace_newer_ones_of_the_same_cluster() {
     let rules = watch::Sender::new(None);
-    assert!(offer(&rules, &set(4, &[ONE])));
-    assert!(!offer(&rules, &set(3, &[ONE, TWO])));
-    assert!(!offer(&rules, &set(4, &[ONE])));
-    assert!(offer(&rules, &set(5, &[ONE])));
+    assert!(try_activate(&rules, &rule_set(4, &[ONE])));
+    assert!(!try_activate(&rules, &rule_set(3, &[ONE, TWO])));
+    assert!(!try_activate(&rules, &rule_set(4, &[ONE])));
+    assert!(try_activate(&rules, &rule_set(5, &[ONE])));
     assert_eq!(active_version(&rules), 5);
-    let with_other_key_secret = RuleSet { origin: [2; 16], ..set(1, &[TWO]) };
-    assert!(offer(&rules, &with_other_key_secret), "its counters have other names");
+    let with_other_key_secret = RuleSet { origin: [2; 16], ..rule_set(1, &[TWO]) };
+    assert!(try_activate(&rules, &with_other_key_secret), "its counters have other names");
     assert_eq!(active_version(&rules), 1);
 }
 
 #[test]
 fn rules_of_a_node_in_another_region_replace_those_that_are_known() {
     let rules = watch::Sender::new(None);
-    assert!(offer(&rules, &set(4, &[ONE])));
-    assert!(publish(&rules, KnownRules::read(&set(4, &[ONE]), "us").unwrap()));
+    assert!(try_activate(&rules, &rule_set(4, &[ONE])));
+    assert!(activate_if_newer(&rules, KnownRules::read(&rule_set(4, &[ONE]), "us").unwrap()));
 }
 
 #[test]
 fn a_set_that_fails_to_parse_is_rejected() {
-    let errors = KnownRules::read(&set(4, &[ONE, "{domain: three, limits: [{name: a, dance: 5}]}"]), "eu");
+    let errors = KnownRules::read(
+        &rule_set(4, &[ONE, "{domain: three, limits: [{name: a, unknown_field: 5}]}"]),
+        "eu",
+    );
     assert!(!errors.unwrap_err().is_empty());
-    let twice = KnownRules::read(&set(4, &[ONE, ONE]), "eu");
+    let twice = KnownRules::read(&rule_set(4, &[ONE, ONE]), "eu");
     assert!(!twice.unwrap_err().is_empty());
 }

@@ -1,6 +1,6 @@
 //! A direct stream beside the primary one, and each way in which it ends.
 
-use leasehold_limit::TokenRequest as Units;
+use leasehold_limit::TokenRequest;
 use leasehold_shard::Demand;
 use leasehold_wire::lease::{BatchedRequest, DIRECT_LEVEL};
 use tokio::task::JoinHandle;
@@ -8,26 +8,29 @@ use tokio::task::JoinHandle;
 use super::*;
 
 const LEADER: NodeId = NodeId(9);
+/// An arbitrary reply, which the scripted nodes give to every check.
 const REPLY: Reply = Reply::Refused(Refusal::Malformed);
 
 struct TwoStreams {
     stream: NodeStream,
     primary: ServerStream,
     direct: ServerStream,
-    _nodes: [Node; 2],
+    _nodes: [ScriptedNode; 2],
 }
 
 /// A sidecar whose primary node names the other one as the leader of the only shard.
 async fn two_streams() -> TwoStreams {
-    let (mut first, mut second) = (Node::start().await, Node::start().await);
-    let stream = stream(&[&first, &second]);
+    let (mut first, mut second) = (ScriptedNode::start().await, ScriptedNode::start().await);
+    let stream = connect_to(&[&first, &second]);
     let (mut primary, other) = tokio::select! {
         server = first.streams.recv() => (server.unwrap(), &mut second),
         server = second.streams.recv() => (server.unwrap(), &mut first),
     };
     assert!(matches!(primary.receive().await, StreamRequest::Hello(_)));
-    primary.send(welcome(DIRECT_LEVEL, 1 << 10)).await;
+    let (feature_level, in_flight_max) = (DIRECT_LEVEL, 1 << 10);
+    primary.send(welcome(feature_level, in_flight_max)).await;
     primary.send(StreamResponse::ShardLeaders(vec![Some(LEADER)])).await;
+    // Only a busy sidecar opens a direct stream, so send checks until it does.
     let mut direct = loop {
         let checks: Vec<_> = (0..100).map(|_| check(&stream)).collect();
         let mut answered = 0;
@@ -51,8 +54,8 @@ async fn two_streams() -> TwoStreams {
 }
 
 fn check(stream: &NodeStream) -> JoinHandle<Result<Reply, ProposeError>> {
-    let (stream, UpstreamRequest { spec, terms, .. }) = (stream.clone(), ask(stream, 0));
-    let demands = vec![Demand { key: Key::MIN, limit: 0, ask: Units::exactly(1), shadow: false }];
+    let (stream, UpstreamRequest { spec, terms, .. }) = (stream.clone(), lease_request(stream, 0));
+    let demands = vec![Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
     let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
     let batch = Batch { limits: vec![(*spec).clone()], commands, ..Batch::default() };
     tokio::spawn(async move {
@@ -64,6 +67,7 @@ async fn next_ask(server: &mut ServerStream) -> BatchedRequest {
     server.receive_asks().await.asks.remove(0)
 }
 
+/// Sends [`REPLY`] under the serial number of the request, its `tag`.
 async fn answer(server: &ServerStream, ask: &BatchedRequest) {
     server.answer(ask.tag, Outcome::Refused(Refusal::Malformed)).await;
 }
@@ -76,7 +80,7 @@ async fn checks_go_to_the_leader_and_lease_requests_to_the_primary_node() {
     assert_eq!(asks.settled, [Settled { session: asks.asks[0].id.session, below: asks.asks[0].id.seq }]);
     answer(&direct, &asks.asks[0]).await;
     assert_eq!(checked.await.unwrap(), Ok(REPLY));
-    Wallet::of(&stream).ask([1]);
+    LeaseRequester::of(&stream).ask([1]);
     assert!(matches!(next_ask(&mut primary).await.what, RequestKind::Lease(_)));
 }
 

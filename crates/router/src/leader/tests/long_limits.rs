@@ -1,4 +1,7 @@
 //! Write-behind for long limits, lockouts, post-paid rules and ratelimit files.
+//!
+//! A *long limit* is a slow bucket, or a window above a minute. The standing lease covers one only while it is in use.
+//! `check_from_memory(spec, key, cost)` returns whether the check was answered without waiting for a commit.
 
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseRequest, MilliRate};
 use leasehold_limit::{Decision, Operation, RetryAfter};
@@ -11,18 +14,18 @@ const DAY: Nanos = Nanos::from_secs(86_400);
 fn daily(algorithm: Algorithm, n: u64) -> LimitSpec {
     LimitSpec {
         limit: Limit::new(algorithm, n, DAY).unwrap().with_commit_mode(CommitMode::WriteBehind),
-        ..bucket()
+        ..per_minute_bucket()
     }
 }
 
-fn quota(n: u64) -> LimitSpec {
+fn daily_quota(n: u64) -> LimitSpec {
     daily(Algorithm::FixedWindow(Window::Epoch), n)
 }
 
 /// Three units of each may be uncommitted.
 fn long_limits() -> [LimitSpec; 3] {
     [
-        quota(3_000),
+        daily_quota(3_000),
         daily(Algorithm::SlidingCounter, 3_000),
         daily(Algorithm::TokenBucket { burst: 3_000 }, 3_000),
     ]
@@ -33,14 +36,14 @@ fn with_operation(spec: &LimitSpec, operation: Operation) -> LimitSpec {
 }
 
 fn lockout() -> LimitSpec {
-    LimitSpec { limit: bucket().limit.with_block_for(DAY), ..bucket() }
+    LimitSpec { limit: per_minute_bucket().limit.with_block_for(DAY), ..per_minute_bucket() }
 }
 
 fn with_id(seq: u64, cost: u64) -> Acquire {
     Acquire { id: Some(RequestId { session: 1, seq }), ..acquire(1, cost) }
 }
 
-impl Group {
+impl LeaderAndShard {
     /// A group at the current feature level whose standing lease covers `spec`.
     fn with_lease_covering(spec: &LimitSpec) -> Self {
         let mut group = Self { shard: Shard::standalone(Bounds::default()), ..Self::new() };
@@ -50,7 +53,7 @@ impl Group {
 
     fn extend_lease_to(&mut self, spec: &LimitSpec) {
         self.check_from_memory(spec, 1_001, 1);
-        self.warm_up();
+        self.renew_standing_lease();
     }
 
     fn decide(&mut self, spec: &LimitSpec, key_id: u64, cost: u64) -> Decision {
@@ -66,9 +69,9 @@ impl Group {
 #[test]
 fn a_takeover_charges_the_long_limits_in_use_and_no_others() {
     for spec in long_limits() {
-        let mut group = Group::with_lease_covering(&spec);
+        let mut group = LeaderAndShard::with_lease_covering(&spec);
         group.decide(&spec, 1, 10);
-        group.decide(&quota(5_000), 3, 10);
+        group.decide(&daily_quota(5_000), 3, 10);
         assert!(
             group.check_from_memory(&spec, 1, 3)
                 && group.check_from_memory(&spec, 2, 3)
@@ -76,7 +79,7 @@ fn a_takeover_charges_the_long_limits_in_use_and_no_others() {
         );
         group.fail_over();
         assert_eq!([1, 2].map(|key_id| group.remaining(&spec, key_id)), [2_987, 2_997], "{spec:?}");
-        assert_eq!([3, 4].map(|key_id| group.remaining(&quota(5_000), key_id)), [4_990, 5_000]);
+        assert_eq!([3, 4].map(|key_id| group.remaining(&daily_quota(5_000), key_id)), [4_990, 5_000]);
         assert_eq!(group.remaining(&LimitSpec { version: RulesVersion(2), ..spec.clone() }, 2), 2_997);
         assert_eq!(group.remaining(&LimitSpec { tenant: TenantId(2), ..spec }, 5), 3_000);
     }
@@ -84,8 +87,8 @@ fn a_takeover_charges_the_long_limits_in_use_and_no_others() {
 
 #[test]
 fn crashes_cost_at_most_a_hundredth_of_a_window() {
-    let (spec, mut from_memory) = (quota(3_000), 0);
-    let mut group = Group::with_lease_covering(&spec);
+    let (spec, mut from_memory) = (daily_quota(3_000), 0);
+    let mut group = LeaderAndShard::with_lease_covering(&spec);
     for _ in 0..20 {
         from_memory += u64::from(group.check_from_memory(&spec, 1, 3));
         group.fail_over();
@@ -101,28 +104,29 @@ fn crashes_cost_at_most_a_hundredth_of_a_window() {
 
 #[test]
 fn the_elections_of_one_outage_charge_once() {
-    let mut group = Group::with_lease_covering(&quota(3_000));
+    let mut group = LeaderAndShard::with_lease_covering(&daily_quota(3_000));
     for _ in 0..3 {
         group.fail_over();
-        group.extend_lease_to(&quota(3_000));
+        group.extend_lease_to(&daily_quota(3_000));
     }
-    assert_eq!(group.remaining(&quota(3_000), 1), 2_997);
+    assert_eq!(group.remaining(&daily_quota(3_000), 1), 2_997);
 }
 
 #[test]
 fn a_long_limit_that_is_no_longer_used_is_not_charged() {
-    let mut group = Group::with_lease_covering(&quota(3_000));
+    let mut group = LeaderAndShard::with_lease_covering(&daily_quota(3_000));
     group.now = group.now.after(Nanos::from_secs(11));
-    group.warm_up();
-    assert!(!group.check_from_memory(&quota(3_000), 1, 1));
+    group.renew_standing_lease();
+    assert!(!group.check_from_memory(&daily_quota(3_000), 1, 1));
     group.fail_over();
-    assert_eq!(group.remaining(&quota(3_000), 1), 3_000);
+    assert_eq!(group.remaining(&daily_quota(3_000), 1), 3_000);
 }
 
 #[test]
 fn beside_older_replicas_long_limits_and_lockouts_commit_first() {
-    for spec in [quota(3_000), lockout()] {
-        let mut group = Group::new();
+    for spec in [daily_quota(3_000), lockout()] {
+        // Unlike `Shard::standalone`, the shard of `new` has not reached feature level 10.
+        let mut group = LeaderAndShard::new();
         group.extend_lease_to(&spec);
         assert!(!group.check_from_memory(&spec, 1, 1));
     }
@@ -130,15 +134,16 @@ fn beside_older_replicas_long_limits_and_lockouts_commit_first() {
 
 #[test]
 fn a_retry_is_charged_once_whether_it_was_answered_from_memory_or_queued() {
-    let spec = quota(3_000);
-    let mut group = Group::with_lease_covering(&spec);
-    let send = |group: &mut Group, acquire| group.submit(batch(&spec, Command::Acquire(acquire)));
+    let spec = daily_quota(3_000);
+    let mut group = LeaderAndShard::with_lease_covering(&spec);
+    let send = |group: &mut LeaderAndShard, acquire| group.submit(batch(&spec, Command::Acquire(acquire)));
     let first = send(&mut group, with_id(1, 3));
     assert!(first != Submitted::Waiting && group.propose());
     assert_eq!(send(&mut group, with_id(2, 1)), Submitted::Waiting);
     group.apply();
     assert_eq!(send(&mut group, with_id(1, 3)), first);
     assert_eq!(send(&mut group, with_id(2, 1)), Submitted::Waiting);
+    // A batch with a reset is decided in order, through the log.
     let mut ordered = batch(&spec, Command::Acquire(with_id(1, 3)));
     ordered.commands.push(Command::Reset(Reset { keys: Vec::new() }));
     group.submit(ordered);
@@ -150,7 +155,7 @@ fn a_retry_is_charged_once_whether_it_was_answered_from_memory_or_queued() {
 #[test]
 fn a_lockout_commits_first_and_a_takeovers_charge_starts_none() {
     let (spec, locked) = (lockout(), Some(RetryAfter::In(DAY)));
-    let mut group = Group::with_lease_covering(&spec);
+    let mut group = LeaderAndShard::with_lease_covering(&spec);
     group.decide(&spec, 1, 99);
     assert!(group.check_from_memory(&spec, 1, 1) && !group.check_from_memory(&spec, 1, 1));
     group.commit();
@@ -161,8 +166,8 @@ fn a_lockout_commits_first_and_a_takeovers_charge_starts_none() {
 
 #[test]
 fn refusals_that_count_are_answered_from_memory() {
-    let spec = with_operation(&quota(10), Operation::Count);
-    let mut group = Group::with_lease_covering(&spec);
+    let spec = with_operation(&daily_quota(10), Operation::Count);
+    let mut group = LeaderAndShard::with_lease_covering(&spec);
     group.decide(&spec, 1, 10);
     assert!((0..50).all(|_| group.check_from_memory(&spec, 1, 1)));
     group.commit();
@@ -172,7 +177,7 @@ fn refusals_that_count_are_answered_from_memory() {
 #[test]
 fn a_peek_counts_a_lease_that_expired_since_the_last_answer_from_memory() {
     let spec = limit(Algorithm::SlidingLog, CommitMode::WriteBehind);
-    let mut group = Group::with_lease_covering(&spec);
+    let mut group = LeaderAndShard::with_lease_covering(&spec);
     let ask = LeaseRequest {
         edge: EdgeId(1),
         key: key(1),
@@ -187,7 +192,7 @@ fn a_peek_counts_a_lease_that_expired_since_the_last_answer_from_memory() {
     group.commit();
     let (unleased, granted_at) = (group.remaining(&spec, 1), group.now);
     group.now = granted_at.after(LIFETIME_DEFAULT).before(Nanos::from_secs(1));
-    group.warm_up();
+    group.renew_standing_lease();
     assert!(unleased < 100 && group.check_from_memory(&spec, 1, 1));
     group.now = group.now.after(LIFETIME_DEFAULT);
     assert_eq!(group.remaining(&spec, 1), unleased - 1);
@@ -199,9 +204,9 @@ proptest! {
         kind in 0..9_usize,
         checks in prop::collection::vec((0..3_u64, 0..5_u64, 0..90_u64), 1..100),
     ) {
-        let others = [lockout(), with_operation(&quota(3_000), Operation::Count), with_operation(&bucket(), Operation::Overdraw)];
+        let others = [lockout(), with_operation(&daily_quota(3_000), Operation::Count), with_operation(&per_minute_bucket(), Operation::Overdraw)];
         let spec = &[long_limits(), long_limits().map(|spec| with_operation(&spec, Operation::Overdraw)), others].concat()[kind];
-        let (mut group, mut exact) = (Group::with_lease_covering(spec), Shard::standalone(Bounds::default()));
+        let (mut group, mut reference_shard) = (LeaderAndShard::with_lease_covering(spec), Shard::standalone(Bounds::default()));
         for (key_id, cost, pause_ms) in (0..2).map(|key_id| (key_id, spec.limit.n() - 20, 0)).chain(checks) {
             group.now = group.now.after(Nanos::from_millis(pause_ms));
             if let Next::Propose(entry) = group.with_leader(Leader::poll) {
@@ -209,7 +214,7 @@ proptest! {
                 group.apply();
             }
             let decision = group.decide(spec, key_id, cost);
-            let expected = exact.apply(&batch(spec, Command::Acquire(acquire(key_id, cost))), group.now);
+            let expected = reference_shard.apply(&batch(spec, Command::Acquire(acquire(key_id, cost))), group.now);
             prop_assert!(matches!(&expected[..], [Reply::Acquired(one)] if one.decisions == [decision]), "{expected:?} {decision:?}");
         }
     }
@@ -217,14 +222,14 @@ proptest! {
     /// A cost of 0 stands for a crash.
     #[test]
     fn crashes_never_over_admit(steps in prop::collection::vec((0..2_u64, 0..4_u64, prop_oneof![0..50_u64, 9_900..10_100_u64]), 1..150)) {
-        let (spec, mut admitted) = (quota(3_000), [0; 2]);
-        let mut group = Group::with_lease_covering(&spec);
+        let (spec, mut admitted) = (daily_quota(3_000), [0; 2]);
+        let mut group = LeaderAndShard::with_lease_covering(&spec);
         for (key_id, cost, pause_ms) in steps {
             group.now = group.now.after(Nanos::from_millis(pause_ms));
             if cost == 0 {
                 group.fail_over();
             }
-            group.warm_up();
+            group.renew_standing_lease();
             admitted[usize::from(key_id == 1)] += group.decide(&spec, key_id, cost).granted;
         }
         group.fail_over();

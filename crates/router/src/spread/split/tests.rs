@@ -1,4 +1,4 @@
-//! Requests come apart and answers together.
+//! Splitting a request by shard, and merging the shards' replies.
 
 use leasehold_limit::{Algorithm, Limit, RetryAfter, TokenRequest};
 use leasehold_model::{RequestId, RulesVersion, TenantId};
@@ -26,6 +26,7 @@ fn acquire(demands: Vec<Demand>) -> Acquire {
     Acquire { id: Some(ID), remember_denial: true, demands }
 }
 
+/// An admission of one token. `NOT_EVALUATED` allows, and has no grant or wait.
 fn granted(remaining: u64) -> Decision {
     Decision { granted: 1, remaining, ..Decision::NOT_EVALUATED }
 }
@@ -132,8 +133,8 @@ proptest! {
         let mut seen = vec![0; whole.demands.len()];
         for part in &parts {
             prop_assert_eq!((part.acquire.id, part.acquire.remember_denial), (Some(ID), true));
-            prop_assert!(part.positions.is_sorted());
-            for (asked, &position) in part.acquire.demands.iter().zip(&part.positions) {
+            prop_assert!(part.indexes_in_request.is_sorted());
+            for (asked, &position) in part.acquire.demands.iter().zip(&part.indexes_in_request) {
                 seen[position] += 1;
                 let original = whole.demands[position];
                 prop_assert_eq!(shards().of(asked.key), part.shard);
