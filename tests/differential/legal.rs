@@ -1,11 +1,13 @@
-//! Concurrent callers that use up to half of short limits are all admitted within Envoy's timeout.
+//! Concurrent callers that use up to half of short limits are all admitted within Envoy's timeout, and a partition costs
+//! legal callers nothing.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
+use leasehold_decide::Usage;
 
 use crate::spaced::describe;
-use crate::world::{Call, World, pause};
+use crate::world::{Call, World, pause, rules};
 use crate::{Rng, sweep};
 
 #[test]
@@ -50,6 +52,37 @@ fn bursts_within_half_of_the_limits_are_admitted_in_20_ms() {
                 wrong.len()
             ))
         })
+    });
+}
+
+#[test]
+fn after_a_partition_every_region_has_what_a_standalone_bucket_has() {
+    sweep(30, async |mut rng| {
+        let world = World::new(
+            3,
+            rng.below(u64::MAX),
+            &rules(&[rng.pick(&["limit: 100/min", "limit: 5/s, burst: 100"])]),
+        );
+        world.cluster.cut.lock().extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+        let mut story = Vec::new();
+        for _ in 0..4 {
+            let (count, gap_ms, cost) = (rng.below(30), rng.pick(&[50, 700]), rng.pick(&[1, 1, 4, 20]));
+            story.push((count, gap_ms, cost));
+            for call in (0..count).map(|_| Call::check("a", cost)) {
+                if call.send(&world.oracle).await.expect("an answer").is_allowed() {
+                    world.send(0, &call.recording(Usage::Report)).await;
+                }
+                pause(gap_ms).await;
+            }
+        }
+        pause(2_000).await;
+        world.cluster.cut.lock().clear();
+        let (got, expected) =
+            (world.remaining("a").await, Call::check("a", 0).used(&world.oracle).await[0].1);
+        got.iter()
+            .all(|left| left.abs_diff(expected) <= 1)
+            .then_some(())
+            .ok_or_else(|| format!("{got:?}, not {expected}: {story:?}"))
     });
 }
 

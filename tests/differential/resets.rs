@@ -160,6 +160,6 @@ fn concurrent_resets_do_not_credit_charges_that_a_bucket_has_refilled() {
         world.cluster.cut.lock().clear();
         pause(3_000).await;
         let left = world.remaining("a").await;
-        assert!(left.iter().all(|&left| left <= 41), "{left:?}");
+        assert!(left.iter().all(|left| (39..=41).contains(left)), "{left:?}");
     });
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use leasehold_model::{Key, RequestId, Stamp};
+use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
 use super::Topology;
 use super::claim::Claim;
@@ -86,6 +86,8 @@ pub(super) struct Charge {
     pub(super) unclaimed_units: u64,
     /// The earliest time at which any of them may have been spent.
     pub(super) since: Stamp,
+    /// Under an eventual limit, how long after the event the sender's bucket would be full again.
+    pub(super) refilled_after: Nanos,
 }
 
 /// What a request did to one counter.
@@ -146,7 +148,7 @@ codec!(enum Change {
     8 => ResetCorrection { id, units, until },
     9 => ResetTotal { total },
 });
-codec!(Charge { units, had_to_fit, unclaimed_units, since });
+codec!(Charge { units, had_to_fit, unclaimed_units, since, refilled_after });
 codec!(Effect { key, spec, units, had_to_fit, uncredited_units });
 codec!(Frame {
     epoch,
@@ -180,7 +182,7 @@ impl Change {
 
 impl Charge {
     pub(super) const fn new(units: u64, had_to_fit: u64, since: Stamp) -> Self {
-        Self { units, had_to_fit, unclaimed_units: 0, since }
+        Self { units, had_to_fit, unclaimed_units: 0, since, refilled_after: Nanos::ZERO }
     }
 
     pub(super) fn add(&mut self, other: Self) {

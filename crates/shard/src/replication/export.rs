@@ -10,6 +10,7 @@ use leasehold_model::{Key, RequestId, Stamp};
 
 use super::credit::PendingCredit;
 use super::event::{Change, Charge, Effect, Event};
+use super::import::is_eventual_bucket;
 use super::{is_pending, units_that_must_fit};
 use crate::evaluate::Evaluation;
 use crate::{Acquire, Demand, LimitSpec, RefundItem, Shard};
@@ -165,9 +166,16 @@ impl Shard {
         }
     }
 
-    pub(super) fn export(&mut self, key: Key, spec: &Arc<LimitSpec>, at: Stamp, change: Change) {
+    pub(super) fn export(&mut self, key: Key, spec: &Arc<LimitSpec>, at: Stamp, mut change: Change) {
         if !self.is_exported(key, spec) {
             return;
+        }
+        if let Change::Charge { charge } = &mut change
+            && is_eventual_bucket(&spec.limit)
+            && let Some(counter) = self.table.get(key)
+        {
+            charge.refilled_after =
+                self.limits.get(counter.limit).spec.limit.fresh_at(counter.state.get()).since(at);
         }
         let event =
             Event { key, spec: Arc::clone(spec), version: self.replication.next_version(), at, change };
@@ -182,7 +190,8 @@ impl Shard {
             (Some(Change::Charge { charge: staged }), Change::Charge { charge })
                 if staged.undoes_credit() == charge.undoes_credit() =>
             {
-                staged.add(*charge)
+                staged.add(*charge);
+                staged.refilled_after = charge.refilled_after;
             }
             _ => self.replication.staged_events.push(event),
         }

@@ -75,9 +75,10 @@ impl Shard {
         let (key, spec) = (event.key, &event.spec);
         self.record_in_guard(from, event);
         match &event.change {
-            Change::Charge { charge } => {
+            &Change::Charge { charge } => {
+                let charge = less_refill(&spec.limit, charge, at.since(event.at));
                 let excess = self.change_counter(key, spec, at, |limit, state, out| {
-                    record_peer_charge(limit, state, out, (*charge, event.at), at)
+                    record_peer_charge(limit, state, out, (charge, event.at), at)
                 });
                 self.overshoot =
                     self.overshoot.saturating_add(if spec.limit.is_strict() { 0 } else { excess });
@@ -215,6 +216,20 @@ impl Replication {
         self.topology.is_some_and(|topology| topology.epoch == frame.epoch)
             && self.peers().any(|peer| peer == frame.from_region)
     }
+}
+
+pub(super) fn is_eventual_bucket(limit: &Limit) -> bool {
+    limit.is_multi_writer() && !limit.is_strict() && limit.refill_in(Nanos::ZERO).is_some()
+}
+
+/// What the sender's bucket still has of a delayed charge. Legal usage from a partition must not arrive as one burst.
+fn less_refill(limit: &Limit, mut charge: Charge, delay: Nanos) -> Charge {
+    // `record_peer_charge` itself subtracts a refill of less than the charge.
+    if delay > DELAYED && is_eventual_bucket(limit) && limit.refill_in(delay) >= Some(charge.units) {
+        let at_sender = limit.refill_in(Nanos(charge.refilled_after.0.saturating_sub(delay.0))).unwrap_or(0);
+        charge.remove(charge.units.saturating_sub(at_sender));
+    }
+    charge
 }
 
 /// Records a peer's charge, and returns how many of the units that had to fit did not.
