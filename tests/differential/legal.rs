@@ -57,7 +57,7 @@ fn bursts_within_half_of_the_limits_are_admitted_in_20_ms() {
 
 #[test]
 fn after_a_partition_every_region_has_what_a_standalone_bucket_has() {
-    sweep(30, async |mut rng| {
+    sweep(60, async |mut rng| {
         let world = World::new(
             3,
             rng.below(u64::MAX),

@@ -76,7 +76,6 @@ impl Shard {
         self.record_in_guard(from, event);
         match &event.change {
             &Change::Charge { charge } => {
-                let charge = less_refill(&spec.limit, charge, at.since(event.at));
                 let excess = self.change_counter(key, spec, at, |limit, state, out| {
                     record_peer_charge(limit, state, out, (charge, event.at), at)
                 });
@@ -222,16 +221,6 @@ pub(super) fn is_eventual_bucket(limit: &Limit) -> bool {
     limit.is_multi_writer() && !limit.is_strict() && limit.refill_in(Nanos::ZERO).is_some()
 }
 
-/// What the sender's bucket still has of a delayed charge. Legal usage from a partition must not arrive as one burst.
-fn less_refill(limit: &Limit, mut charge: Charge, delay: Nanos) -> Charge {
-    // `record_peer_charge` itself subtracts a refill of less than the charge.
-    if delay > DELAYED && is_eventual_bucket(limit) && limit.refill_in(delay) >= Some(charge.units) {
-        let at_sender = limit.refill_in(Nanos(charge.refilled_after.0.saturating_sub(delay.0))).unwrap_or(0);
-        charge.remove(charge.units.saturating_sub(at_sender));
-    }
-    charge
-}
-
 /// Records a peer's charge, and returns how many of the units that had to fit did not.
 pub(super) fn record_peer_charge(
     limit: &Limit,
@@ -241,7 +230,7 @@ pub(super) fn record_peer_charge(
     at: Stamp,
 ) -> u64 {
     let left = limit.decide_with_leases(state, at, TokenRequest::PEEK, out).remaining;
-    let (units, mut counted_from) = (charge.units, charged_at);
+    let (mut units, mut counted_from) = (charge.units, charged_at);
     if let Some(refilled) = limit.refill_in(at.since(charged_at)) {
         // A bucket does not know how much of its refill since then went to other charges, so it counts this one from now.
         if limit.is_strict() || refilled >= units {
@@ -250,6 +239,14 @@ pub(super) fn record_peer_charge(
         // After a partition that would turn hours of legal usage into debt.
         let delay = at.since(if limit.is_strict() { charge.since } else { charged_at });
         if delay > DELAYED {
+            if is_eventual_bucket(limit) {
+                // The sender's bucket has refilled earlier charges first, so it tells how much of this one still counts.
+                let at_sender =
+                    limit.refill_in(Nanos(charge.refilled_after.0.saturating_sub(delay.0))).unwrap_or(0);
+                if at_sender >= units.saturating_sub(refilled) {
+                    (units, counted_from) = (units.min(at_sender), at);
+                }
+            }
             let excess = charge.had_to_fit.min(units).saturating_sub(left);
             let forgiven = excess.min(limit.refill_in(delay).unwrap_or(0));
             if forgiven > 0 {
