@@ -1,5 +1,6 @@
 //! Migrates counters when a cluster begins to divide its global limits among regions, and when a region is added or
-//! removed. A shard's *home* is the region that hosts it.
+//! *retired*, that is, removed for good. A shard's *home* is the region that hosts it, and a *target* is a new counter with
+//! the usage that it must get.
 //!
 //! Both events change the keys of per-region counters. Usage is copied to the new keys before the control
 //! group *switches* to the new map or feature level, and what the old counters gained meanwhile is added
@@ -172,7 +173,7 @@ impl Rehomer {
     ) -> Result<Reply, RehomeError> {
         let migration = Arc::new(Migration::new(control, next, level).ok_or(RequestError::Forming)?);
         tracing::info!(regions = migration.regions(), "copying used quota to the regions' new counters");
-        let copied = Arc::new(self.read_targets(&migration, None).await?);
+        let copied = Arc::new(self.compute_targets(&migration, None).await?);
         self.charge_targets(&migration, &copied, None).await?;
         let reply = switch.await;
         // Without a reply the switch may have happened. If not, the second copy is harmless.
@@ -183,7 +184,7 @@ impl Rehomer {
         match async {
             self.charge_targets(
                 &migration,
-                &self.read_targets(&migration, Some(&copied)).await?,
+                &self.compute_targets(&migration, Some(&copied)).await?,
                 Some(&copied),
             )
             .await

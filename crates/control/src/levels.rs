@@ -47,7 +47,7 @@ impl FeatureLevels {
     pub const REPLICATED_USAGE: u32 = 10;
     /// The first level at which limits with long periods, lockout rules and post-paid checks are answered
     /// from memory.
-    pub const LONG_WRITE_BEHIND: u32 = 10;
+    pub const WRITE_BEHIND_FOR_ALL_RULES: u32 = 10;
     /// A leader sends an entry while it writes it, which is safe only if it cannot restart as an older release.
     pub const EARLY_APPENDS: u32 = 10;
     /// The first level with reservations, usage queries and overrides that are set through the API.

@@ -209,7 +209,7 @@ impl Ledger {
 
     /// When the oldest lease that a request reports on was granted, of those that last beyond `at`.
     #[must_use]
-    pub fn leased_since(&self, request: &LeaseRequest, at: Stamp) -> Option<Stamp> {
+    pub fn oldest_reported_grant(&self, request: &LeaseRequest, at: Stamp) -> Option<Stamp> {
         self.live_leases(request.key, at)
             .filter(|lease| request.usage.iter().any(|usage| usage.lease == lease.id))
             .map(|lease| lease.granted_at)

@@ -210,9 +210,9 @@ impl<T> Leader<T> {
             let mut reply = if is_ordered { None } else { self.answer(replica, &batch.limits, command) };
             if let (None, Command::Acquire(acquire)) = (&reply, command) {
                 reply = self.uncommitted.enqueue(&batch.limits, acquire, replica.at);
-                let has_long_write_behind = replica.level >= FeatureLevels::LONG_WRITE_BEHIND;
+                let all_rules_write_behind = replica.level >= FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES;
                 if acquire.writes_behind(&batch.limits)
-                    || (has_long_write_behind && acquire.may_use_standing_lease(&batch.limits))
+                    || (all_rules_write_behind && acquire.may_use_standing_lease(&batch.limits))
                 {
                     self.note_check(replica.at);
                 }

@@ -21,7 +21,7 @@ impl<H: Host> Router<H> {
         // Any other request is proposed: it may have to be divided among regions, or rewritten for a feature level that
         // lacks regional shares or write-behind for long periods.
         let is_supported_leasable = level >= FeatureLevels::SHARE_FORMATS && limit.is_leasable();
-        let is_supported_check = level >= FeatureLevels::LONG_WRITE_BEHIND
+        let is_supported_check = level >= FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES
             && matches!(limit.operation(), Operation::Check | Operation::Overdraw | Operation::Count);
         if !(is_supported_leasable || is_supported_check) || cost > limit.cap() {
             return None;

@@ -155,7 +155,8 @@ impl<H: Host> Router<H> {
                 }
                 [] => false,
             };
-        let request = if only_reads && self.layout()?.1 >= control::FeatureLevels::LONG_WRITE_BEHIND {
+        let request = if only_reads && self.layout()?.1 >= control::FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES
+        {
             let command = Command::Acquire(acquire.clone());
             if let Some(reply) = self.host().answer_locally(shard, limits, &command) {
                 return Ok(reply);

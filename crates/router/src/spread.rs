@@ -46,8 +46,8 @@ impl<H: Host> Router<H> {
             return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
         }
         // The rare paths are boxed, so that the future of a plain check does not carry their size.
-        if let Some(claim) = self.request_id_claim(&batch)
-            && Box::pin(self.is_request_id_reused(claim, deadline)).await
+        if let Some(registration) = self.request_id_registration(&batch)
+            && Box::pin(self.is_request_id_reused(registration, deadline)).await
         {
             return Ok(vec![Reply::Refused(Refusal::RequestIdReused)]);
         }
@@ -73,8 +73,8 @@ impl<H: Host> Router<H> {
         match only_shard(&batch, shards) {
             Some(shard) => self.shard_call(shard, batch).replies(deadline).await,
             None => {
-                if level >= FeatureLevels::LONG_WRITE_BEHIND {
-                    request_id::drop_shared_id(&mut batch);
+                if level >= FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES {
+                    request_id::drop_sidecar_id(&mut batch);
                 }
                 self.spread(batch, shards, deadline, self.spread_permit()?).await
             }
@@ -258,7 +258,7 @@ fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
     {
         return false;
     }
-    if level < FeatureLevels::LONG_WRITE_BEHIND {
+    if level < FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES {
         // On older replicas, a takeover's charge could start a lockout.
         for LimitSpec { limit, .. } in limits.iter_mut().filter(|spec| spec.limit.block_for().is_some()) {
             *limit = limit.clone().with_commit_mode(CommitMode::WriteThrough);

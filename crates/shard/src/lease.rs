@@ -32,7 +32,8 @@ impl Shard {
             LimitRef::Stored(id) => &self.limits.get(id).spec.limit,
             LimitRef::InBatch(limit_index) => &limits[limit_index].limit,
         };
-        let (spent_before, since) = (self.ledger.totals().spent, self.ledger.leased_since(ask, at));
+        let (spent_before, granted_at) =
+            (self.ledger.totals().spent, self.ledger.oldest_reported_grant(ask, at));
         // A strict limit may give less than was requested.
         let restricted = self.restrict_strict_lease(spec, ask, at);
         let outcome = self.ledger.ask(limit, state, at, &restricted, self.leases_max());
@@ -42,7 +43,7 @@ impl Shard {
         }
         let spent = u64::try_from(self.ledger.totals().spent - spent_before).unwrap_or(u64::MAX);
         // Other regions learn of the reported usage, and of the tokens that were charged immediately (`sync`).
-        self.export_spent(ask.key, spec, spent, since.unwrap_or(at), at);
+        self.export_spent(ask.key, spec, spent, granted_at.unwrap_or(at), at);
         self.export_admitted(ask.key, spec, outcome.leased.sync, at);
         self.claim_for_lease(spec, ask, &outcome.leased);
         let reply = Reply::Leased(self.with_strict_retry_time(spec, ask, outcome.leased));

@@ -33,7 +33,7 @@ type CounterCounts = BTreeMap<(ShardId, TenantId), u64>;
 impl Rehomer {
     /// Reads all shards and computes the new counters. The first pass excludes leased tokens, which may still be returned.
     /// The second, after the switch, includes them and skips the counters in `copied`.
-    pub(super) async fn read_targets(
+    pub(super) async fn compute_targets(
         &self,
         migration: &Arc<Migration>,
         copied: Option<&Arc<Targets>>,

@@ -1,7 +1,7 @@
 //! Request ids across shards: whose id a request has, and detecting an id that is reused for another request.
 //!
-//! Two requests under one id may have no shard in common. A caller's id is therefore first claimed, with the digest of its
-//! request, on a shard that the id itself selects. Invariant: no limit depends on the claim. If that shard does not answer,
+//! Two requests under one id may have no shard in common. A caller's id is therefore first registered, with the digest of its
+//! request, on a shard that the id itself selects. Invariant: no limit depends on the registration. If that shard does not answer,
 //! the request goes on, and each of its own shards still checks the digest.
 
 use leasehold_control::Control;
@@ -12,10 +12,10 @@ use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Repl
 use super::split::append_digest;
 use crate::{Host, Router, Time};
 
-/// A claim may take one part in this many of the time that its request has left.
-const CLAIM_TIME_DIVISOR: u32 = 4;
-/// Keeps a claim apart from its request on a shard that has both.
-const CLAIM_SALT: u128 = u128::from_be_bytes(*b"claim-of-request");
+/// A registration may take one part in this many of the time that its request has left.
+const REGISTRATION_TIME_DIVISOR: u32 = 4;
+/// Keeps a registration apart from its request on a shard that has both.
+const REGISTRATION_SALT: u128 = u128::from_be_bytes(*b"claim-of-request");
 
 /// Who chose the id of an acquire, and so who may send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub(super) fn choose_ids_and_denial_caching(batch: &mut Batch, random: impl Fn()
 
 /// Drops a sidecar's id from a check over several shards that may be answered from memory, so that each part gets its own.
 /// One id for all would have to be revoked by a rollback, which only the log can do.
-pub(super) fn drop_shared_id(batch: &mut Batch) {
+pub(super) fn drop_sidecar_id(batch: &mut Batch) {
     for command in &mut batch.commands {
         if let Command::Acquire(acquire) = command
             && acquire.fits_allowances(&batch.limits)
@@ -72,19 +72,20 @@ pub(super) fn drop_shared_id(batch: &mut Batch) {
 }
 
 impl<H: Host> Router<H> {
-    /// Sends a claim, and returns whether another request holds the id.
+    /// Sends a registration, and returns whether another request holds the id.
     pub(super) async fn is_request_id_reused(
         &self,
-        (shard, claim): (ShardId, Batch),
+        (shard, registration): (ShardId, Batch),
         deadline: Time,
     ) -> bool {
         let now = self.host().now();
-        let deadline = now + deadline.since(now) / CLAIM_TIME_DIVISOR;
-        self.shard_call(shard, claim).reply(deadline).await == Ok(Reply::Refused(Refusal::RequestIdReused))
+        let deadline = now + deadline.since(now) / REGISTRATION_TIME_DIVISOR;
+        self.shard_call(shard, registration).reply(deadline).await
+            == Ok(Reply::Refused(Refusal::RequestIdReused))
     }
 
-    /// The claim of the caller's id of a batch's only command.
-    pub(super) fn request_id_claim(&self, batch: &Batch) -> Option<(ShardId, Batch)> {
+    /// The registration of the caller's id of a batch's only command.
+    pub(super) fn request_id_registration(&self, batch: &Batch) -> Option<(ShardId, Batch)> {
         let [Command::Acquire(acquire)] = &batch.commands[..] else { return None };
         if IdChosenBy::of(acquire.id, &batch.settled) != IdChosenBy::Caller
             || !self.supports_request_binding()
@@ -92,18 +93,18 @@ impl<H: Host> Router<H> {
             return None;
         }
         let spec = acquire.demands.iter().find(|demand| !demand.ask.is_peek())?.spec(&batch.limits)?;
-        let id = acquire.id.map(|id| RequestId { session: id.session ^ CLAIM_SALT, ..id })?;
-        let shard = claim_shard(&self.host().control(), self.host().node(), id)?;
+        let id = acquire.id.map(|id| RequestId { session: id.session ^ REGISTRATION_SALT, ..id })?;
+        let shard = registration_shard(&self.host().control(), self.host().node(), id)?;
         let mut limits = vec![spec.clone()];
-        let mut claim = Acquire { id: Some(id), remember_denial: true, demands: Vec::new() };
-        append_digest(&mut limits, &mut claim, Operation::Bind, acquire.digest(&batch.limits));
-        Some((shard, super::single_command_batch(limits, Command::Acquire(claim))))
+        let mut registration = Acquire { id: Some(id), remember_denial: true, demands: Vec::new() };
+        append_digest(&mut limits, &mut registration, Operation::Bind, acquire.digest(&batch.limits));
+        Some((shard, super::single_command_batch(limits, Command::Acquire(registration))))
     }
 }
 
 /// A shard of the node's own region if there is one, so that regional limits wait for no other region. `None` in a
 /// cluster of one shard, which sees every request anyway.
-fn claim_shard(control: &Control, node: NodeId, id: RequestId) -> Option<ShardId> {
+fn registration_shard(control: &Control, node: NodeId, id: RequestId) -> Option<ShardId> {
     let shards = Some(&control.map().shards).filter(|shards| shards.len() > 1)?;
     let region = control.nodes().get(&node).map(|node| &node.region);
     let any_near = shards.iter().any(|shard| shard.home.as_ref() == region);
