@@ -107,6 +107,7 @@ struct Inner {
     phase: watch::Sender<Phase>,
     /// The locally applied control state, published by its state machine.
     control: watch::Sender<Arc<Control>>,
+    /// The Raft runner, the router, and the coordinator, which runs rebalancing, status reports and backups.
     services: OnceLock<Services>,
     readiness: Readiness,
     events: Events,
@@ -115,6 +116,7 @@ struct Inner {
     /// Set when the node's decommission has finished.
     decommissioned: watch::Sender<bool>,
     warnings: Arc<Warnings>,
+    /// Faults that this node has detected in itself or its followers. Each expires unless it is raised again.
     alarms: Arc<Alarms>,
     /// The task that bootstraps or joins a cluster.
     startup_task: Mutex<Option<JoinHandle<()>>>,
@@ -382,6 +384,7 @@ impl Inner {
                     .to_owned(),
             );
         }
+        // `has_regional_quorums`: this node reaches a majority of every shard of its own region.
         self.readiness.check(self.clock.boot(), || contact::has_regional_quorums(self))
     }
 

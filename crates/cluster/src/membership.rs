@@ -2,5 +2,6 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod join;
+// Detects a data directory that belongs to another cluster.
 pub(crate) mod misplaced;
 pub(crate) mod reconcile;

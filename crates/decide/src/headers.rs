@@ -152,6 +152,7 @@ fn items(answer: &Answer) -> Vec<Item<'_>> {
         let Some(decision) = matched.decision().filter(|_| !matched.rule.shadow) else { continue };
         let item = Item { matched, decision, retry_after };
         match items.iter().position(|other| several && other.matched.rule.name == matched.rule.name) {
+            // The lower rank is the more restrictive.
             Some(index) if matched.rank() < items[index].matched.rank() => items[index] = item,
             Some(_) => {}
             None if items.len() < ITEMS_MAX => items.push(item),

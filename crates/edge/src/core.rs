@@ -57,6 +57,7 @@ struct EngineHost {
     active_rules: ArcSwapOption<ActiveRules>,
     metrics: Arc<Metrics>,
     readiness_gate: Arc<ReadinessGate>,
+    /// Logs, at a bounded rate, that a domain is at its key bound.
     key_limit_log: KeyLimitLog,
     top_keys: Arc<TopKeys>,
     stream: NodeStream,
@@ -221,7 +222,7 @@ impl SharedState {
         tracing::info!(%version, domains, "rules in force");
     }
 
-    /// Adds the latest verdicts to the traffic log, and reports them to the node.
+    /// Adds the latest verdicts to the traffic log, and reports them to the node. `reported` sums the earlier reports.
     pub(crate) fn record_traffic(&self, reported: &mut Reported) {
         if let Some(active) = self.engine.host().active() {
             let tallies = || active.meters.tallies(&active.book);
@@ -278,8 +279,8 @@ impl Host for EngineHost {
         if self.top_keys.should_sample() {
             let region = active.region.as_ref();
             self.top_keys.record(SystemClock.boot(), region, request, answer);
-            if let Some(samples) = self.stream.asked_keys() {
-                key_samples(region, request, answer).into_iter().for_each(|key| samples.note(key));
+            if let Some(samples_for_node) = self.stream.asked_keys() {
+                key_samples(region, request, answer).into_iter().for_each(|key| samples_for_node.note(key));
             }
         }
     }

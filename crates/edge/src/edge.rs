@@ -147,6 +147,7 @@ impl Edge {
         let core =
             SharedState::new(stream, Arc::clone(&authority), metrics, security.credentials.clone(), startup);
         let core = Arc::new(core);
+        // Startup no longer holds readiness back. The sidecar still reports not ready until it has rules.
         core.readiness_gate.set(Readiness::Ready);
         let stop = CancellationToken::new();
         let event_recorder = leasehold_task::spawn(record_events(Arc::clone(&core), stop.clone()));
@@ -161,6 +162,7 @@ impl Edge {
             let unix_clock = Arc::new(clock::epoch_seconds);
             listeners::http_config(&config.http, &config.authorize, &config.addresses, unix_clock)
         };
+        // The `intake` section bounds the connections and requests of clients.
         let limits = listeners::client_limits(&config.intake, config.drain_seconds);
         let api = || ClientHandler::new(Arc::clone(&core), http());
         let port = |port: (TcpListener, SocketAddr)| {

@@ -145,6 +145,7 @@ erase! {
         async fn overview() -> Overview;
         async fn decisions() -> BTreeMap<String, Verdicts>;
         async fn far_checks() -> BTreeMap<String, u64>;
+        // Recent verdict counts of the busiest rules.
         async fn traffic(count_max: u32, this_node: bool) -> TrafficStatus;
         async fn regions() -> Result<RegionsStatus, AdminError>;
         async fn cluster(hashes: bool) -> Result<ClusterStatus, AdminError>;
@@ -152,8 +153,11 @@ erase! {
         async fn recall(id: RequestId) -> Result<RequestStatus, AdminError>;
         async fn move_leader<'a>(shard: ShardId, to: &'a str) -> Result<(), AdminError>;
         async fn set_standing<'a>(member: &'a str, standing: NodeState, actor: &'a str) -> Result<(), AdminError>;
+        // Declares a node dead even if that costs shards their quorum.
         async fn force_dead<'a>(member: &'a str, actor: &'a str) -> Result<(), AdminError>;
+        // Removes a node without replicas from the member list.
         async fn forget<'a>(member: &'a str, actor: &'a str) -> Result<(), AdminError>;
+        // Gives up a permanently lost region and its counters.
         async fn retire_region<'a>(region: &'a str, actor: Option<&'a str>) -> Result<Retired, AdminError>;
         async fn raise_feature_level<'a>(level: Option<u32>, actor: &'a str) -> Result<u32, AdminError>;
     }

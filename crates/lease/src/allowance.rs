@@ -85,6 +85,7 @@ impl Allowances {
     /// Records a slot that was granted or renewed for a request sent at `sent`. A new slot's shares fill from `now`,
     /// because another holder may have had it while the request was in flight.
     pub fn handle_slot(&mut self, number: u16, sent: BootTime, now: BootTime) {
+        // The planted bug counts the slot's lifetime from the reply, so the holder keeps it too long.
         let sent = if planted::is(Bug::SlotTtlFromReply) { now } else { sent };
         // The holder stops early, by a margin for clock drift.
         let until = BootTime(sent.0.saturating_add(edge_lifetime(SLOT_LIFETIME).0));

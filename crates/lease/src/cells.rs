@@ -84,7 +84,7 @@ impl Cells {
         }
     }
 
-    /// A key's cell, if the key is held.
+    /// A key's cell, if the wallet has the key.
     #[inline]
     #[must_use]
     pub fn find(&self, key: Key) -> Option<KeyCell<'_>> {
@@ -156,11 +156,11 @@ impl CellAllocator {
     }
 
     /// Frees a key's cell.
-    pub(crate) fn release(&mut self, held: &CellHandle) {
-        let left = self.known_cell(held.slot).vacate();
+    pub(crate) fn release(&mut self, handle: &CellHandle) {
+        let left = self.known_cell(handle.slot).vacate();
         debug_assert_eq!(left, 0, "what a cell holds is withdrawn before it is left");
-        self.remove(held.key, held.slot);
-        self.free.push(held.slot);
+        self.remove(handle.key, handle.slot);
+        self.free.push(handle.slot);
     }
 
     fn next_slot(&mut self) -> Option<u32> {

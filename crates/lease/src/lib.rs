@@ -12,6 +12,8 @@
 //! | sync | tokens charged immediately for waiting requests, instead of being leased |
 //! | gate | a period in which a holder denies locally, because tokens are scarce |
 //! | broker, child | a holder that sub-leases its tokens, and a holder that leases from it |
+//! | allowance | a holder's share of a fallback reserve, which it spends while the owner is unreachable |
+//! | ticket | the id of a check that waits in a wallet |
 
 pub mod allowance;
 pub mod cell;
@@ -39,6 +41,7 @@ pub use wallet::{
     Totals, Wallet,
 };
 
+// The former names of `CounterEstimate` and `CellHandle`.
 #[expect(deprecated, reason = "released names stay available")]
 pub use {cell::Known, cells::Held};
 

@@ -20,9 +20,12 @@ pub mod rules;
 mod share;
 mod state;
 
+// For transfers between regions: credit that a small share has no room for yet, and the usage that may move.
 pub use algorithm::{Surplus, TransferableUsage};
+// For write-behind: when a rule's charges must commit, and how long the charge for a crash can last.
 pub use commit::{CommitMode, UNCOMMITTED_LOSS_MAX};
 pub use decision::{Decision, RetryAfter, TokenRequest};
+// `region_bits` is the mask that turns a key into that of one region's own counter.
 pub use key::{DomainSecret, KeyBuilder, KeySecret, RuleKeys, region_bits, rule_key};
 /// The connection limits of listeners, under their released path.
 #[doc(hidden)]
@@ -32,6 +35,7 @@ pub use outstanding::{Outstanding, OutstandingLease};
 pub use policy::{Algorithm, CalendarUnit, Limit, LimitError, Window, Zone};
 pub use region_copy::{Consistency, RegionCopy};
 pub use region_share::RegionShare;
+// Any exact fraction of a limit, such as a holder's part of a fallback reserve.
 pub use share::Share;
 pub use state::{BucketState, CounterState, LogState, QueueState, State, WindowState};
 

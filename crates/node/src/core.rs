@@ -31,6 +31,7 @@ pub(crate) struct Core<A> {
     pub(crate) authority: Arc<A>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: BootTime,
+    /// Keeps the node not ready while it starts or drains.
     pub(crate) readiness_gate: Arc<ReadinessGate>,
     pub(crate) top_keys: Arc<TopKeys>,
     pub(crate) edge_names: Arc<EdgeNames>,
@@ -49,6 +50,7 @@ struct EngineHost {
     metrics: Arc<Metrics>,
     readiness_gate: Arc<ReadinessGate>,
     top_keys: Arc<TopKeys>,
+    /// Logs, at a bounded rate, that a domain is at its key bound.
     key_limit_log: KeyLimitLog,
     key_bound_alarm: Arc<KeyBoundAlarm>,
 }

@@ -147,6 +147,7 @@ impl<H: Host> Router<H> {
         deadline: Time,
     ) -> Result<Reply, RequestError> {
         // A peek changes nothing, nor does a check that another shard has refused, so they can be batched with checks.
+        // The exception is a request that records usage or starts a lockout even when it is refused.
         let only_reads = acquire.id.is_none()
             && match &acquire.demands[..] {
                 [demand] => demand.ask.is_peek(),

@@ -105,6 +105,7 @@ fn merge(parts: &[(Decision, u64)]) -> Option<Decision> {
     if let [(only, _)] = parts {
         return Some(*only);
     }
+    // Skip the shares that were never asked, because the request had been denied before their turn.
     let decisions = || {
         parts.iter().map(|(decision, _)| decision).filter(|decision| **decision != Decision::NOT_EVALUATED)
     };

@@ -197,6 +197,7 @@ impl Replication {
             self.guards.range(from..).nth(most).map(|(key, _)| key),
             self.pending_credits.range(from..).nth(most).map(|(key, _)| key),
         ];
+        // Events that did not fit a link's send window wait in its backlog, merged per counter, and can expire there.
         let backlogs =
             self.links.iter().map(|link| link.merged_backlog.range(from..).nth(most).map(|(key, _)| key));
         let end = ends.into_iter().chain(backlogs).flatten().map(|key| key.high).min().unwrap_or(u64::MAX);

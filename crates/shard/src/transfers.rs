@@ -75,7 +75,7 @@ impl Transfers {
             Self { outbox: Outbox { last_id: self.outbox.last_id, ..Outbox::default() }, ..Self::default() };
     }
 
-    /// Forgets the transfers of buckets, whose credits assume one refill rate.
+    /// Forgets the transfers between shares of token and leaky buckets, whose credits assume one refill rate.
     pub fn forget_buckets(&mut self) {
         self.keys.retain(|_, tracked| !tracked.spec.limit.is_shared_bucket());
     }
@@ -183,7 +183,7 @@ impl Transfers {
         }
     }
 
-    /// Drops the idle counters of which nothing useful is known, or all idle ones if space is short.
+    /// Drops the idle counters whose other shares have no known usage, or all idle ones if space is short.
     fn prune(&mut self, at: Stamp) {
         if at.since(self.pruned_at) >= PRUNE_INTERVAL {
             self.pruned_at = at;

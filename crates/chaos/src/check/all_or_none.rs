@@ -10,6 +10,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = partly_charged(history);
     let quotas = non_refilling_quotas(history);
     let together = quotas.iter().filter(|quota| !quota.leased && quota.charged_with_others);
+    // `charged_max` assumes that every concurrent or unanswered request was charged.
     found.extend(together.clone().filter(|quota| quota.used > quota.charged_max).map(|quota| {
         let (key, used, most) = (history.text(quota.key), quota.used, quota.charged_max);
         let what =
@@ -23,6 +24,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 /// Finds requests that the owners recorded as charged to only some of their counters.
 fn partly_charged(history: &History) -> Vec<Finding> {
     let lookup = |call: &crate::history::Call| {
+        // The harness asks the owners afterwards what became of unanswered requests.
         let found = history.looked_up_outcomes.get(&call.id?)?;
         let keys = history.keys(call.keys);
         let charged = keys.iter().filter(|key| found.charged.contains(key)).count();

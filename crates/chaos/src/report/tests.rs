@@ -102,6 +102,7 @@ fn unusual_runs_are_plotted_and_their_text_is_escaped() {
 #[test]
 fn a_run_in_which_no_owner_decided_is_inconclusive() {
     let mut events = run("measure", 1);
+    // A run against existing endpoints, whose processes and faults the harness cannot see.
     events[0] = Event::Run(Run { mode: Mode::MeasureOnly, ..Run::default() });
     events.push(Event::Check(unanswered_check(0, 1, "r")));
     assert_eq!(report(events).verdict, Verdict::Inconclusive);

@@ -12,7 +12,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
-use super::{Attributes, REQUESTS_MAX, Workload, history_limit, sample};
+use super::{Attributes, REQUESTS_MAX, Workload, history_limit as limit_parameters, sample};
 
 /// Requests per second for each rule. With fewer, an outage can fall between two of them; further rules get no traffic.
 const RULE_RATE_MIN: u32 = 20;
@@ -93,7 +93,7 @@ impl Workload {
             rule.overrides.values().next().and_then(|one| self.request(&rule, &one.values, random));
         let (hot, matched) = self.request(&rule, &[], random).or_else(|| overridden.clone())?;
         let (capacity, overridden) =
-            (history_limit(&matched).capacity(), overridden.map(|(attributes, _)| attributes));
+            (limit_parameters(&matched).capacity(), overridden.map(|(attributes, _)| attributes));
         Some(Stream { rule, capacity, hot, overridden, callers: Default::default() })
     }
 
@@ -123,11 +123,12 @@ impl Workload {
     /// The cost at which `rate` requests a second exceed the limit. It stays small against every limit that they match.
     fn hot_cost(&self, stream: &Stream, rate: u32) -> u64 {
         let limits: Vec<_> =
-            self.matching(&stream.rule.domain, &stream.hot).iter().map(history_limit).collect();
+            self.matching(&stream.rule.domain, &stream.hot).iter().map(limit_parameters).collect();
         let own = limits.iter().find(|limit| *limit.name == *stream.rule.name);
-        let refill = own.map_or(0, |own| u128::from(own.amount) * 1_000_000_000 / u128::from(own.period_ns));
-        let needed =
-            (2 * refill + u128::from(stream.capacity) / EXHAUSTED_S).div_ceil(u128::from(rate.max(1)));
+        let refill_per_second =
+            own.map_or(0, |own| u128::from(own.amount) * 1_000_000_000 / u128::from(own.period_ns));
+        let needed = (2 * refill_per_second + u128::from(stream.capacity) / EXHAUSTED_S)
+            .div_ceil(u128::from(rate.max(1)));
         let most = limits.iter().map(|limit| limit.capacity() / 10).min().unwrap_or(1);
         u64::from(u32::try_from(needed).unwrap_or(u32::MAX)).min(most).max(1)
     }

@@ -252,6 +252,7 @@ fn finish(args: &Args, runs: &[Report], format: Format) -> Result<Outcome, Failu
     })
 }
 
+/// Switches each bug on in turn, runs its scenario, and prints whether the harness caught it.
 async fn planted(runner: &Runner, bugs: &[String]) -> Result<Outcome, Failure> {
     if cfg!(not(feature = "planted")) {
         return Err(Failure::usage(anyhow!("--planted needs a build with `--features planted`")));

@@ -75,7 +75,7 @@ pub(super) fn with_telemetry(
     let instance = config.cluster.as_ref().and_then(|cluster| cluster.node.clone()).unwrap_or_default();
     let origin = Origin { service: "leasehold-node", instance: &instance };
     let traces = logging::init_traced(&config.log, &config.traces, origin).map_err(Failure::usage)?;
-    // Raises the limit on open files.
+    // Raises the limit on open files to fit the client listener's connections, which `intake` bounds.
     descriptors::raise(descriptors::needed(config.intake.connections_max, config.cluster.is_some()));
     let outcome = serve(config);
     if let Some(traces) = traces {

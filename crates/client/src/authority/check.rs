@@ -204,6 +204,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             // The denial of a counter's second demand does not say that the counter is empty.
             let is_first = || demands[..index].iter().all(|earlier| earlier.key != demand.key);
             if decision.allowed || is_first() {
+                // Lets the wallet cache the denial, or lease a key that has become busy.
                 self.inform_wallet(demand, limit, decision, demands.len());
             }
             if !decision.allowed && !demand.shadow {

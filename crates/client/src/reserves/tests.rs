@@ -1,4 +1,6 @@
 //! Fallback reserves and overshoot allowances on one shard.
+//!
+//! An *overshoot allowance* is the reserve that `max_overshoot` puts on top of a limit.
 
 use std::sync::Arc;
 

@@ -342,6 +342,7 @@ impl Connection<'_> {
 
     fn next_message(&mut self, via: StreamChoice) -> Option<proto::LeaseRequest> {
         if via == StreamChoice::Primary {
+            // Verdict counts since the last report, for the node's statistics.
             if let Some(decisions) = self.shared.decisions.lock().take() {
                 return Some(StreamRequest::Decisions(decisions).into());
             }

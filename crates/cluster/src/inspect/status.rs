@@ -81,6 +81,7 @@ async fn local_reply(context: &Context, request: &StatusRequest) -> StatusReply 
         let hash = if request.hash { state_hash(runner, group).await } else { None };
         replicas.push(ReplicaStatus { hash, keys: keys(runner, group), ..status });
     }
+    // Alarms, the faults that this node has recently detected, are reported as warnings too.
     let warnings =
         context.warnings.active().iter().map(ToString::to_string).chain(context.alarms.texts()).collect();
     StatusReply { replicas, warnings }

@@ -65,6 +65,7 @@ pub enum RetireError {
     Create(ShardId, String),
 }
 
+// The `Rehomer` migrates counters between shards when the set of regions changes.
 impl Rehomer {
     /// Retires `region` and reports what is lost. `by` is the author for the audit log; without it, this is a dry run.
     pub(crate) async fn retire(&self, region: &str, by: Option<Arc<str>>) -> Result<Retirement, RetireError> {

@@ -19,6 +19,7 @@ pub mod openraft_store;
 mod read;
 mod record;
 mod recover;
+// Detects a log that has lost synced writes, as when an older copy of its disk is restored.
 mod rollback;
 mod segment;
 #[cfg(feature = "simulated")]
@@ -35,7 +36,9 @@ use bytes::Bytes;
 
 pub use crate::types::GroupId;
 pub(crate) use engine::is_full;
+// The synchronous writer, a change for it, and the callback that reports the change's result.
 pub use engine::{Done, Engine, Request};
+// `Usage` is the log's disk usage.
 pub use read::{ReadError, Reader, Usage};
 pub use writer::Log;
 

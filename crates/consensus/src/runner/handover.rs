@@ -180,6 +180,7 @@ pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, succe
     }
     // openraft reports a vote only after syncing it, so a later leader may already count on this replica.
     let highest_append_term = group.highest_append_term.lock().await;
+    // A replica that may have lost synced writes stays out of elections until it has caught up.
     if *highest_append_term > term || !group.recovery.may_elect(group.last_log()) {
         return false;
     }

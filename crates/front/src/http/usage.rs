@@ -34,6 +34,7 @@ async fn record<D: Decider>(api: &JsonApi<D>, usage: Usage, request: Request) ->
         }
         let request = check.request(&*api.decider)?;
         may_use_domain(&parts.extensions, request.domain)?;
+        // A refund is a partial reset, so most rules refund only for a caller that may reset counters.
         let may_reset = api.config.reset && may_reset(&parts.extensions);
         let options = check.options(budget).recording(usage, rule.as_deref()).may_reset(may_reset);
         let answer = api.decider.check_with(&request, options).await?;

@@ -140,7 +140,7 @@ impl Surplus {
         }
     }
 
-    /// What an exact bucket refills in this time.
+    /// What an exact bucket refills in this time: at the rule's rate, even if a refill lease has changed this share's.
     fn exact_bucket_refill(&self, time: Nanos) -> u128 {
         self.rate.at_configured_speed().drain(time).saturating_mul(self.regions.into())
     }

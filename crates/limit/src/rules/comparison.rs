@@ -1,4 +1,6 @@
 //! Reads the value of one condition: a text, a list of texts, or a map that names the comparison.
+//!
+//! Routes, regular expressions and inner stars need feature level 4. The `level_4` methods note their use in the report.
 
 use std::sync::Arc;
 
@@ -50,8 +52,8 @@ impl ComparisonReader<'_> {
     /// A literal, a prefix, a wildcard or a route, by where its stars and braces are.
     fn read_text(&self, node: &Node, path: &str, report: &mut Report<'_>) -> Option<Matcher> {
         let given = expect_text(node, path, "a text or text*", report)?;
-        let steps = self.context.normalizers.steps(self.attribute);
-        if let Some((reason, fix)) = warnings::suspect_literal(self.attribute, given, steps) {
+        let normalization = self.context.normalizers.steps(self.attribute);
+        if let Some((reason, fix)) = warnings::suspect_literal(self.attribute, given, normalization) {
             report.warn(node.at, path, format!("{} probably never matches: {reason}", quoted(given)), fix);
         }
         let prefix = given.strip_suffix('*');
@@ -60,8 +62,8 @@ impl ComparisonReader<'_> {
             report.needs_level_4(node.at, path, "a star inside a value");
         }
         // In other attributes, such as a framework's route template, braces are literal.
-        let parameters =
-            steps.as_url_path && given.split('/').any(|segment| parameter(segment.as_bytes()).is_some());
+        let parameters = normalization.as_url_path
+            && given.split('/').any(|segment| parameter(segment.as_bytes()).is_some());
         Some(match prefix {
             _ if is_path(given) && (inner_star || parameters) => Matcher::Route(Route::new(given)),
             _ if inner_star => Matcher::Wildcard(Wildcard::new(given)),

@@ -51,6 +51,7 @@ impl Pattern {
         match self {
             // Without its query, the condition would match more than it says.
             Self::Exact(text) if !text.contains(&b'?') => {
+                // An address in a rule names one host, so it is not widened to its network.
                 *text = steps.keeping_full_address().apply(text).into()
             }
             Self::Exact(text) | Self::Prefix(text) if steps.lowercase => text.make_ascii_lowercase(),

@@ -66,6 +66,7 @@ impl<A: NodeAuthority> Core<A> {
             far_checks,
             verdicts,
             rules_version: self.rules.version(),
+            // The tokens that this node has leased, sub-leased and returned since it started.
             flow: LeaseFlow { decisions: decisions(verdicts), ..self.authority.lease_flow() },
             rules,
             more_rules,

@@ -169,6 +169,7 @@ impl NodeAuthority for ClusterAuthority {
         self.cluster.query_members(query, payload).await.unwrap_or_default()
     }
 
+    /// This node's totals as a lease holder and broker, and the messages that it has sent to other regions.
     fn lease_flow(&self) -> LeaseFlow {
         let far_messages = self.cluster.counts().of(Count::Far);
         let Some(leases) = &self.leases else { return LeaseFlow { far_messages, ..LeaseFlow::default() } };
@@ -194,6 +195,7 @@ impl NodeAuthority for ClusterAuthority {
 
 pub(super) fn to_propose_error(unanswered: RequestError) -> ProposeError {
     match unanswered {
+        // A leader did not answer in time, or none was reached at all.
         RequestError::Deadline | RequestError::Unreached => ProposeError::Unreachable,
         RequestError::Overloaded => {
             ProposeError::Overloaded("too many requests are waiting for the counters")

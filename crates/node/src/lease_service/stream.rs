@@ -141,7 +141,8 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
             leaders.mark_changed();
         }
         let takes_leaders = is_primary && self.level >= DIRECT_LEVEL;
-        // A subscription replaces the sidecar's earlier one, so a direct stream gets a closed channel.
+        // The relay passes owners' notices on to sidecars. A subscription replaces the sidecar's earlier one, so a direct
+        // stream gets a closed channel.
         let mut notices =
             if is_primary { self.shared.relay.subscribe(self.edge) } else { mpsc::channel(1).1 };
         while !self.is_finished() {
@@ -204,6 +205,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
                 self.record_hot_keys(key_samples);
                 Ok(())
             }
+            // The sidecar's verdict counts since its last report, for the admin API.
             StreamRequest::Decisions(mut report) => {
                 report.rules.retain(|((domain, _), _)| self.allowed_domains.has(domain));
                 self.shared.meters.reported_decisions.lock().add(report);

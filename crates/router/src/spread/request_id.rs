@@ -42,8 +42,8 @@ impl IdChosenBy {
 ///
 /// Only a caller's denial is remembered, so the others need no log entry. A refund gets an id that
 /// is never acknowledged: a delayed duplicate of an acknowledged request is applied again, which
-/// for a refund would over-admit. A sidecar's check that [needs no id](Acquire::writes_behind)
-/// loses it.
+/// for a refund would over-admit. A sidecar's check loses its id if the leader may
+/// [answer it from memory](Acquire::writes_behind) without one.
 pub(super) fn choose_ids_and_denial_caching(batch: &mut Batch, random: impl Fn() -> u128) {
     for command in &mut batch.commands {
         let Command::Acquire(acquire) = command else { continue };

@@ -91,6 +91,7 @@ impl Shard {
             || self.replication.resets.get(&key).filter(|resets| at < resets.total.until)?.spec.clone();
         if let Some(spec) = self.stored_spec(key).or_else(of_earlier_reset) {
             let (region, units) = (self.replication.own_region(), self.refundable_usage(key, &spec, at));
+            // Usage that was already credited here, although its charges are still on their way from other regions.
             let yet_to_arrive = self.pending_remote_credit(key, at);
             let resets = self.resets(key, &spec, at);
             let until = spec.limit.charge_expiry(units, at);
@@ -186,7 +187,8 @@ impl Shard {
         self.apply_event(from, &credit_event(event.key, &event.spec, units, event.at), at);
     }
 
-    /// Sums up this region's stream to `peer`, from `position` on.
+    /// Sums up this region's stream to `peer`, from `position` on: the events in the send window, the backlog that
+    /// did not fit it, and those staged by the entry that is being applied.
     fn unseen(&self, &Event { key, at, .. }: &Event, peer: usize, position: u64) -> Unseen {
         let link = &self.replication.links[peer];
         let seen = usize::try_from(position.saturating_sub(link.acknowledged_position)).unwrap_or(usize::MAX);

@@ -3,7 +3,8 @@
 //! Invariant: frames carry only committed state, and nothing here is replicated. Losing it costs a retransmission.
 //!
 //! A *link* is the replicated state of the streams with one peer. A *position* counts a stream's events, and a region's
-//! *version* counts its log entries that had events.
+//! *version* counts its log entries that had events. A link keeps its oldest unacknowledged events in `send_window`.
+//! Those that do not fit there wait unsent in `merged_backlog`, merged per counter.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -93,6 +94,7 @@ impl Streams {
             let (sender, link) =
                 (&mut self.senders[frame.from_region], &replication.links[frame.from_region]);
             (sender.owes_reply, sender.is_probing) = (sender.owes_reply || frame.wants_reply, false);
+            // `waiting_guards` are the strict counters that wait for an acknowledgement.
             let may_wait = replication.waiting_guards.is_empty() && link.merged_backlog.is_empty();
             if frame.first_position.saturating_add(frame.events.len() as u64) <= link.received_count {
                 if frame.received_count <= link.acknowledged_position
@@ -244,6 +246,7 @@ impl Streams {
                     recalls.reset(event.key);
                     None
                 }
+                // These reconcile concurrent resets in several regions, which may clear more usage.
                 Change::ResetCorrection { .. } | Change::ResetTotal { .. } => {
                     recalls.refunded(event.key, at);
                     None
@@ -251,7 +254,9 @@ impl Streams {
                 Change::Charge { .. } => {
                     is_recallable.then(counter).flatten().filter(|counter| counter.left == 0)
                 }
+                // If a request in another region waits for this claim, leased tokens may be what it lacks.
                 Change::Claim { claim, .. } => (is_recallable && claim.is_waiting()).then(counter).flatten(),
+                // No tokens move. `Reply` copies a cached reply from the peer, and `Revoke` withdraws it after a rollback.
                 Change::Lockout { .. } | Change::Reply { .. } | Change::Revoke { .. } => None,
             };
             if let Some(counter) = scarce {
@@ -286,6 +291,8 @@ impl Streams {
         let is_over_limit =
             demand_per_second > context.left.saturating_add(Nanos::from_secs(1).0.div_ceil(token_time.0));
         let is_contended = units == 1 && guard.is_some_and(|guard| guard.is_contended(context));
+        // In a network partition, the regions on each side have only their part of the limit available. That stops
+        // mattering once the partition is over, when every region has applied what this side admitted.
         let is_used_up =
             guard.is_some_and(|guard| guard.available(context) < units && !guard.is_partition_over(context));
         match (token_time > CONTENDED_TOKEN_TIME, is_used_up) {

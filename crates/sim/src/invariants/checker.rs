@@ -56,6 +56,7 @@ pub(crate) struct Checker {
     idempotency: Idempotency,
     lease_expiry: LeaseExpiry,
     epochs: EpochMonotonic,
+    /// Only one replica of a group grants tokens at a time (P2).
     granters: OneGranter,
     determinism: EqualPrefixEqualHash,
     acked: AckedSurvives,
@@ -164,11 +165,10 @@ impl Checker {
     ) {
         let record = self.idempotency.lookup(group, id);
         let grants = match reply {
-            // Claiming a request id grants no tokens, and neither does a peek at another region's share.
+            // Registering a request id, to detect its reuse, grants no tokens. Nor does a peek at another region's share.
             Reply::Acquired(acquired) => {
                 acquired.admitted && acquired.decisions.iter().any(|decision| decision.granted > 0)
             }
-            // `sync` is the tokens that were charged at once for waiting requests, instead of being leased.
             Reply::Leased(leased) => leased.granted > 0 || leased.sync > 0,
             Reply::Refunded(_) | Reply::Reset(_) | Reply::Refused(_) => false,
         };
@@ -238,7 +238,7 @@ impl Checker {
         for (command, reply) in batch.commands.iter().zip(replies) {
             self.check_command(group, entry, command, reply, shard, now, &mut touched);
         }
-        // `standing()` is what the shard's leaders are permitted, including its refill lease.
+        // `standing()` has the shard's refill lease. Above the normal rate, it has taken over an unreachable region's refill.
         if shard.standing().refill.is_some_and(|lease| lease.rate > RefillRate::NORMAL) {
             self.reached.note(State::RefillReassigned);
         }
@@ -265,7 +265,7 @@ impl Checker {
         let window = self.plan.bounds.retry_window;
         match (command, reply) {
             (Command::Acquire(acquire), Reply::Acquired(acquired)) => {
-                // The reply cache need not keep a reply without decisions, which only claims a request id,
+                // The reply cache need not keep a reply without decisions, which only registers a request id,
                 // or a denial repeated from another shard (`BindRefused`).
                 let last_operation =
                     acquire.demands.last().and_then(|last| limit_of(entry, last.limit)).map(Limit::operation);
@@ -318,6 +318,7 @@ impl Checker {
                     }
                 }
                 if first {
+                    // A later shard denied the request, so this one rolled its charge back.
                     self.reached.note(State::ReturnedAcrossShards);
                 }
             }
@@ -374,6 +375,7 @@ impl Checker {
     ) {
         self.units += units;
         let consumed = Consumed { at: entry.proposed.true_time, units, shard_time: entry.stamp, request };
+        // Meter by the limit as a counter stores it, without per-request options such as the operation.
         self.overshoot.charged(key, consumed, limit_of(entry, limit).map(Limit::stored).as_ref());
     }
 

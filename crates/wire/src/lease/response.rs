@@ -11,7 +11,7 @@ use proto::lease_answer::Answer as Proto;
 /// The response to one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// The request's tag.
+    /// The number that the sidecar gave the request, to match this response with it.
     pub tag: u64,
     /// The result.
     pub outcome: Outcome,
@@ -95,6 +95,7 @@ impl TryFrom<proto::LeaseAnswer> for Answer {
     }
 }
 
+/// Validates a grant. A [`PartError`] names the invalid field of the message.
 fn granted_from_proto(proto: &proto::Granted) -> Result<Outcome, PartError> {
     if proto.lease.is_none() && proto.granted > 0 {
         return Err(PartError::absent("granted.lease"));

@@ -303,6 +303,7 @@ fn declaring_a_node_dead_is_advised_only_if_its_replicas_can_be_rebuilt() {
 fn an_alarm_names_its_node_and_corruption_is_a_failure() {
     check(
         |cluster| {
+            // An alarm is a fault that a node has detected. It is reported among the warnings, as `kind: text`.
             cluster.members[1].warnings = vec!["slow: stalls".to_owned(), "corrupt: shard 3".to_owned()]
         },
         &["Failure corrupt: node-2: shard 3", "Warning slow: node-2: stalls"],
