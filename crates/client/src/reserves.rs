@@ -37,6 +37,7 @@ pub(crate) struct ReserveDemand<'a> {
 
 #[derive(Debug)]
 struct Shares {
+    /// This holder may spend `1 / share_divisor` of its slot's share.
     share_divisor: u32,
     reserve: Allowances,
     overshoot: Allowances,

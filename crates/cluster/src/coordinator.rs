@@ -127,6 +127,7 @@ impl Coordinator {
     /// election.
     pub(crate) async fn hand_over(&self, within: Duration) {
         self.context.stopping.store(true, Ordering::SeqCst);
+        // As a preferred leader, this node would campaign first in those elections.
         for group in self.context.runner.groups() {
             self.context.runner.prefer(group, false);
         }

@@ -105,6 +105,7 @@ impl Control {
         self.store_record(record, at)
     }
 
+    /// Registers a node, and makes it active again if it was declared dead.
     fn reinstate(&mut self, record: NodeRecord, at: Stamp) -> Result<Reply, Refusal> {
         let (node, name) = (record.id, Arc::clone(&record.name));
         self.store_record(record, at)?;
@@ -170,6 +171,7 @@ impl Control {
         Ok(Reply::Done)
     }
 
+    /// Declares a region's nodes dead for good. A marker in place of their address keeps them from rejoining.
     fn retire(&mut self, region: &str, by: &str, at: Stamp) -> Reply {
         for node in self.nodes.values_mut().filter(|node| *node.region == *region) {
             (node.standing, node.peer_address) = (NodeState::Dead, NodeRecord::RETIRED.into());

@@ -78,6 +78,7 @@ impl<M> Active<M> {
     #[must_use]
     pub fn counter(&self, matched: &Matched) -> Option<Key> {
         let key = region::key_in_rule_scope(self.region.as_ref(), &matched.rule, matched.key?);
+        // A global rule uses this region's counter, unless it has each key decided in a single region.
         Some(
             region::copy_or_share(
                 self.region.as_ref(),

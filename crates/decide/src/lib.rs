@@ -26,7 +26,9 @@ pub use authority::{Authority, LeaseSettings, LocalReply, Proposal, ProposalRepl
 pub use deadline::decision_budget;
 pub use decider::{CheckError, Decider, Readiness, ResetTarget};
 pub use engine::Engine;
+// `Active` is the rule set in force.
 pub use host::{Active, Host};
+// `Usage` turns a check into a report or a refund.
 pub use options::{CheckOptions, Hits, Usage};
 pub use quotas::{CallerLimit, Reserved, RuleUsage, Settlement};
 pub use region::Region;

@@ -18,6 +18,7 @@ use smallvec::SmallVec;
 
 use crate::best_effort::BestEffortDemand;
 use crate::{LeaseSettings, LocalReply, Proposal};
+// This `Planner` builds a request's plan. It is unrelated to the one that moves replicas.
 pub(crate) use build::{Planner, with_commit_mode};
 pub(crate) use caller_limits::CallerLimits;
 

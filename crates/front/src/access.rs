@@ -117,6 +117,7 @@ const ACCESS_TABLE: &[Row] = &[
     any("/v1/authorize", SPENDING_ROLES),
     any("/v1/authorize/{*rest}", SPENDING_ROLES),
     any("/v1/authorize/", SPENDING_ROLES),
+    // The HTTP check of envoyproxy/ratelimit.
     any("/json", SPENDING_ROLES),
     post("/v1/reserve", SPENDING_ROLES),
     post("/v1/settle", SPENDING_ROLES),
@@ -149,6 +150,7 @@ const ACCESS_TABLE: &[Row] = &[
     get("/metrics", READING_ROLES),
     get("/v1/admin", READING_ROLES),
     get("/v1/overview", READING_ROLES),
+    // The status page's stream of updates.
     get("/v1/live", READING_ROLES),
     get("/v1/events", READING_ROLES),
     get("/v1/events/stream", READING_ROLES),

@@ -28,6 +28,7 @@ const START_DELAY: Duration = Duration::from_millis(20);
 struct Running {
     tally: Arc<Mutex<Tally>>,
     send_schedule: Sender<Schedule>,
+    /// Returns how many requests were due but still unsent at the end.
     thread: JoinHandle<u64>,
 }
 
@@ -36,9 +37,9 @@ struct Running {
 /// # Errors
 /// The server can't be reached, or a process to be measured can't be read.
 pub fn run(plan: Plan, progress: bool) -> Result<Report> {
-    let template = Arc::new(Template::new(&plan)?);
+    let request_template = Arc::new(Template::new(&plan)?);
     let plan = Arc::new(plan);
-    let workers = start(&plan, &template)?;
+    let workers = start(&plan, &request_template)?;
     let begin = now() + START_DELAY;
     let measure_from = begin + plan.warmup;
     let length = match plan.end {

@@ -75,6 +75,7 @@ pub fn server_span(name: &'static str, traceparent: Option<&[u8]>) -> Span {
     if !traced {
         return Span::none();
     }
+    // `tracing` needs a constant name. Exporters replace it with `otel.name`.
     let span = tracing::trace_span!(
         target: TARGET,
         parent: None,

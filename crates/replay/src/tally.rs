@@ -105,6 +105,7 @@ impl<'a> Tally<'a> {
         self.timeline.entry(second / self.interval_seconds).or_default()
     }
 
+    /// Lists the `top` most limited keys. `fields` knows which attributes occurred in the replayed log.
     pub(super) fn finish(self, top: usize, fields: &Fields) -> RuleSetResult {
         let mut keys: Vec<_> = self.keys.iter().collect();
         keys.sort_by_key(|&(_, (label, refusals))| (Reverse(refusals.count), refusals.first, label));

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
+// `Share` is the fraction of requests that are traced, not a region's part of a limit.
 pub use traces::{Share, TracesConfig};
 
 /// A TCP listener.

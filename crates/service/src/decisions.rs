@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use leasehold_wire::lease::{BATCH_REQUESTS_MAX, Decisions, RuleCounts, Verdicts};
 
 use crate::metrics::{RuleTally, Totals};
-use crate::traffic::RULES_KEPT;
+use crate::traffic::RULES_KEPT as TRACKED_RULES_MAX;
 
 /// Bytes of a domain and a rule name together. Longer ones are not reported, so a full report fits a message.
 const NAME_BYTES_MAX: usize = 512;
@@ -36,7 +36,7 @@ impl Reported {
         self.verdicts = verdicts_of(totals);
         let (sent, mut rules) = (std::mem::take(&mut self.rules), Vec::new());
         for RuleTally { domain, rule, allowed, denied, degraded, .. } in
-            tallies().into_iter().take(RULES_KEPT)
+            tallies().into_iter().take(TRACKED_RULES_MAX)
         {
             let (name, now) = ((domain, rule), RuleCounts { allowed, denied, degraded });
             let mut reported = sent.get(&name).copied().unwrap_or_default();
@@ -53,7 +53,7 @@ impl Reported {
     pub fn add(&mut self, report: Decisions) {
         self.verdicts = self.verdicts.zip(report.verdicts, u64::saturating_add);
         for (name, counts) in report.rules {
-            let has_room = self.rules.len() < 2 * RULES_KEPT && is_short(&name);
+            let has_room = self.rules.len() < 2 * TRACKED_RULES_MAX && is_short(&name);
             if has_room || self.rules.contains_key(&name) {
                 let sum = self.rules.entry(name).or_default();
                 *sum = sum.zip(counts, u64::saturating_add);
@@ -70,7 +70,7 @@ impl Reported {
     /// On a node: its own per-rule counts plus the reported ones. Other rules are forgotten.
     pub fn added_to(&mut self, mut own: Vec<RuleTally>) -> Vec<RuleTally> {
         let received = std::mem::take(&mut self.rules);
-        for tally in own.iter_mut().take(RULES_KEPT) {
+        for tally in own.iter_mut().take(TRACKED_RULES_MAX) {
             let name = (tally.domain.clone(), tally.rule.clone());
             let counts = received.get(&name).copied().unwrap_or_default();
             tally.allowed = tally.allowed.saturating_add(counts.allowed);

@@ -136,6 +136,7 @@ impl Shard {
         for (index, demand) in demands.iter().enumerate() {
             let Some(spec) = demand.spec(limits).filter(|spec| spec.limit.is_strict()) else { continue };
             let same = demands.iter().zip(&decisions[..=index]).filter(|(other, _)| other.key == demand.key);
+            // A post-paid check needs room for only one of its tokens.
             let units = same.fold(0_u64, |sum, (other, decision)| {
                 sum.saturating_add(units_that_must_fit(other.operation(limits), decision.granted))
             });
@@ -173,7 +174,8 @@ impl Shard {
         if stored_limit.limit.has_same_parameters(&spec.limit) {
             return TouchedCounter { state: Some(state), ..stored };
         }
-        // A caller's rate applies from the counter's last change. Refused requests would otherwise keep the old refill.
+        // Another rate under the same rules version comes from the caller, and applies from the counter's last
+        // change. Refused requests would otherwise keep the old refill.
         let is_callers_rate = spec.version == stored_limit.version
             && self.replication.has_feature_level_10()
             && matches!(state, State::Bucket(_) | State::Queue(_))
@@ -217,6 +219,7 @@ impl<'a> Evaluator<'a> {
         let limit_index = usize::try_from(demand.limit).map_err(|_| Refusal::Malformed)?;
         let spec = self.limits.get(limit_index).ok_or(Refusal::Malformed)?;
         let operation = spec.limit.operation();
+        // Settling or renewing a reservation: the decision only says whether it is still open.
         if operation.hold().is_some() {
             let is_open = self.shard.reserved_at(demand.key, spec, self.at).is_some();
             return Ok(Decision { granted: is_open.into(), ..Decision::NOT_EVALUATED });

@@ -68,7 +68,7 @@ impl Acquire {
                 .any(|spec| counts_refusals(&spec.limit))
     }
 
-    /// The request id, if a node or a sidecar generated it.
+    /// The request id, if a node or a sidecar generated it. A caller's own id comes with `remember_denial`.
     fn session_id(&self) -> Option<RequestId> {
         self.id.filter(|_| !self.remember_denial)
     }
@@ -91,7 +91,7 @@ impl Uncommitted {
     }
 
     /// The reply to a command that needs no commit first, because it changes nothing or because `holder` has a standing
-    /// lease that covers it.
+    /// lease that covers it. `holder` is the random number that identifies this leader in that lease.
     pub fn answer(
         &mut self,
         shard: &Shard,
@@ -111,6 +111,7 @@ impl Uncommitted {
             return Some(reply.clone());
         }
         let evaluated = match shard.evaluate_acquire(limits, acquire, at, Some(self)) {
+            // A refusal at the domain's key bound goes through the log, which makes the sweep look for room.
             Err(reply) => return unless_tenant_full(reply),
             Ok(evaluated) if evaluated.changes_nothing() => return Some(evaluated.into_reply()),
             Ok(evaluated) => evaluated,

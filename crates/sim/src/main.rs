@@ -131,7 +131,8 @@ fn main() -> anyhow::Result<ExitCode> {
             let threads = threads.unwrap_or_else(cores);
             #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
             let begun = Instant::now();
-            let results = sweep(from, seeds, length.seconds, threads, false);
+            let stop_at_first_finding = false;
+            let results = sweep(from, seeds, length.seconds, threads, stop_at_first_finding);
             Ok(report(&results, length.seconds, begun.elapsed().as_secs_f64()))
         }
         Mode::Replay { seed, length } => {
@@ -189,6 +190,7 @@ fn scale(seconds: u64) -> ExitCode {
     code(passed)
 }
 
+/// The seeds that over-admit with fallback reserves or regional shares, including outages and small limits.
 fn overshooting(seeds: std::ops::Range<u64>) -> impl Iterator<Item = u64> {
     let scenarios =
         |seed| [Scenario::random(seed), Scenario::random_outages(seed), Scenario::random_small(seed)];
@@ -302,6 +304,7 @@ fn planted(seeds: u64, from: u64, only: &[String], first: bool, seconds: u64) ->
             // The model has two regions, without refill leases, and no sidecars with fallback shares.
             let beyond_model = [
                 ShareBug::RefillLeaseOverrun,
+                // A region's refill rate moves to the others, or back, before the old leases have expired.
                 ShareBug::ReassignedEarly,
                 ShareBug::RestoredEarly,
                 ShareBug::FallbackStartsFull,

@@ -72,7 +72,7 @@ struct Tracker {
 
 impl Tracker {
     fn new(history: &History, key: Interned, kill: u64) -> Self {
-        // Outstanding tokens never exceed the capacity.
+        // Outstanding tokens never exceed the capacity, so take the largest that any rule has given the key so far.
         let so_far = constant_bound_spans(history, key).into_iter().filter(|span| span.from <= kill);
         let leased_before = so_far.map(|span| span.bound.burst).max().unwrap_or(u64::MAX);
         let refills_soon = |limit: &Limit| {
@@ -248,6 +248,7 @@ struct Availability {
 /// state may have. The machine or the user's timeout is then the cause, and the steady state says nothing about recovery.
 pub(super) fn overloaded(history: &History) -> Option<usize> {
     let first_fault = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
+    // Only awaited calls measure availability. The others gave up early on purpose.
     let before = || history.awaited_calls().filter(|call| call.returned.is_some_and(|at| at < first_fault));
     let (undecided, all) =
         (before().filter(|call| call.is_degraded_or_unanswered()).count(), before().count());

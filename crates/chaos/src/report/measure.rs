@@ -127,6 +127,7 @@ impl RunStats {
     pub(crate) fn of(history: &History) -> Self {
         let count = |outcome| history.calls.iter().filter(|call| call.outcome == outcome).count();
         let mut by = BTreeMap::new();
+        // Leaves out the calls that gave up early on purpose.
         for call in history.awaited_calls() {
             *by.entry(DecidedBy::of(call)).or_default() += 1;
         }

@@ -104,8 +104,9 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     let name = config.name.clone();
     let origin = Origin { service: "leasehold-edge", instance: &name };
     let traces = logging::init_traced(&config.log, &config.traces, origin).map_err(Failure::usage)?;
-    // Raises the limit on open files.
-    descriptors::raise(descriptors::needed(config.intake.connections_max, false));
+    // Raises the limit on open files to fit the most client connections.
+    let has_peers = false;
+    descriptors::raise(descriptors::needed(config.intake.connections_max, has_peers));
     let mut options = StartOptions::default();
     options.connection_age_max = args.max_connection_age;
     let start = async { Edge::start_with(config, options).await.map_err(start_failure) };

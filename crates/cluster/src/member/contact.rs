@@ -175,6 +175,7 @@ async fn rejoin(inner: &Inner, services: &Services, leader: NodeId) {
             }
             return;
         }
+        // The leader cannot admit this node yet, so a later poll asks again.
         Some(JoinReply::Later(why)) => text = format!("{text}: {why}"),
         Some(JoinReply::Welcome { .. }) | None => {}
     }

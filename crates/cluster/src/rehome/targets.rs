@@ -151,6 +151,8 @@ impl Migration {
         })
     }
 
+    /// The new keys of a counter with `scope: region`. Its key is rewritten to fall on one of its region's
+    /// shards, so it may belong to any region whose old shards leave the key unchanged.
     fn regional_of(&self, key: Key, spec: &LimitSpec) -> impl Iterator<Item = (Key, LimitSpec)> {
         let may_be_regional =
             !is_share_or_copy(spec) && self.tenants_with_regional_rules.contains(&spec.tenant);

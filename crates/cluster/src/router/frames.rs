@@ -32,6 +32,7 @@ pub(super) async fn run(router: Router<NodeHost>, mut outgoing: mpsc::Receiver<O
     loop {
         tokio::select! {
             Some((shard, region, mut frame)) = outgoing.recv(), if in_flight.len() < FRAMES_MAX => {
+                // Finds the receiving shard, and addresses the frame to it.
                 if let Some(peer) = peers::address(&host.control(), shard, region, &mut frame) {
                     let last = last_leaders.get(&peer).copied().flatten();
                     in_flight.push(async move { (peer, deliver(host, peer, last, frame).await) });

@@ -1,4 +1,5 @@
-//! Answers the routers of other nodes.
+//! Answers the routers of other nodes, by passing their calls to [`Leaders`], which acts for the groups that this
+//! node leads.
 
 use std::future::{Future, ready};
 use std::sync::Arc;
@@ -40,6 +41,7 @@ async fn commands(leaders: Arc<Leaders>, call: Incoming) -> Served {
     let ForwardedBatch { batch, traces } =
         ForwardedBatch::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     let shard = call.group.shard().filter(|_| fits_in_message(&batch)).ok_or(Refusal::Malformed)?;
+    // Continues each sender's trace on this node.
     let span = |trace| {
         leasehold_observe::follow!(
             Some(trace),

@@ -4,6 +4,8 @@
 //! acknowledged entries), holds the leader lease, and is not transferring leadership. It never serves in a
 //! term from before its start: its disk may have lost entries of that term, and it would write others under
 //! the same ids.
+//!
+//! Every [`Stamp`] here is this machine's boot time, not a shard clock's.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -109,6 +111,7 @@ impl Group {
         }
         let now = clock::now();
         let lost_writes = log.lost_writes().is_detected();
+        // A node that started with an empty log has no earlier writes to ask its peers about.
         let stage = if runner.began_empty && !lost_writes { Stage::Done } else { Stage::Surveying };
         let no_votes_until = if has_voted || lost_writes { now.after(timing.lease) } else { Stamp::ZERO };
         let leader_lease = Arc::new(LeaderLease::new(timing.lease, no_votes_until));
@@ -128,6 +131,7 @@ impl Group {
         let raft = raft.map_err(|error| CreateError::Io(io::Error::other(error)))?;
         followers.watch(raft.data_metrics());
         let seed = config.seed ^ u64::from(id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ me.rotate_left(32);
+        let is_preferred_leader = false;
         Ok(Arc::new(Self {
             id,
             me,
@@ -141,7 +145,7 @@ impl Group {
             recovery: Recovery::new(stage),
             former_term: led.map(|vote| vote.term),
             stopped: CancellationToken::new(),
-            election: Mutex::new(Election::new(timing, seed, false, now)),
+            election: Mutex::new(Election::new(timing, seed, is_preferred_leader, now)),
             proposal_permits: Semaphore::new(PROPOSALS_MAX as usize),
             partial_snapshot: tokio::sync::Mutex::default(),
             leadership: watch::Sender::default(),

@@ -3,6 +3,8 @@
 //! Invariant: the lease expires before any voter that upholds it would vote for another candidate, even with
 //! lost or delayed messages. The leader measures from when it sent an append, and the voter from when it
 //! accepted it. A voter *upholds* the lease while it refuses other candidates.
+//!
+//! Every [`Stamp`] here is this machine's boot time, not a shard clock's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

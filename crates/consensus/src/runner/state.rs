@@ -189,6 +189,7 @@ impl StateMachine {
     fn store(&self) -> io::Result<Snapshot<RaftTypes>> {
         let (meta, encode) = self.read(|state| {
             self.sizes.reset_log_bytes();
+            // Nobody waits for this snapshot, so the view may encode slowly and leave the CPU to requests.
             (state.snapshot_meta(), state.capture(|view, out| view.write_in_background(out)))
         });
         let (path, len) = self.snapshots.write(&meta, encode)?;

@@ -1,5 +1,5 @@
 //! Sends a call with a large payload in pieces, so that heartbeats and checks on the same connection do not
-//! wait behind it.
+//! wait behind it. The pieces of one call form a *transfer*.
 //!
 //! Invariant: a connection has one unacknowledged piece at a time, sized to occupy the link only briefly. The call is carried
 //! out only when all of it has arrived.

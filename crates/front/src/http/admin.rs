@@ -61,6 +61,7 @@ pub fn admin_routes<D: Decider + Admin>(admin: Arc<D>) -> Router {
         .merge(requests::routes())
         .merge(cluster::routes())
         .merge(events::routes(&streams))
+        // The status page's data, as a stream of updates and one panel at a time.
         .merge(live::routes(&streams))
         .merge(panels::routes())
         .merge(page::routes())

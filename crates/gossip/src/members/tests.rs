@@ -90,7 +90,8 @@ fn a_full_table_evicts_the_longest_dead_member() {
     let mut timed = TimedTable::new();
     let all: Vec<(u64, u64, bool)> = (0..256).map(|id| (id, 1, true)).collect();
     timed.report(0, &all);
-    assert_eq!(timed.table.report(timed.at(0), vec![node_report(900, 1, true)]), 1);
+    let nodes_without_room = timed.table.report(timed.at(0), vec![node_report(900, 1, true)]);
+    assert_eq!(nodes_without_room, 1);
     timed.report(1, &[(7, 1, false)]);
     timed.report(2, &[(3, 1, false)]);
     assert_eq!(timed.report(2, &[(900, 1, true)]), [Change::Joined(NodeId(900)), Change::Gone(NodeId(7))]);

@@ -38,8 +38,8 @@ impl<L> Entry<L> {
             at: leased.at,
             decided_at,
         };
-        if let Some(slot) = leased.slot {
-            shared.events.push_back(Event::Slot { key, slot, sent: in_flight.sent });
+        if let Some(fallback_slot) = leased.slot {
+            shared.events.push_back(Event::Slot { key, slot: fallback_slot, sent: in_flight.sent });
         }
         self.take_lease(in_flight, leased, shared, now);
         self.update_backoff(in_flight, leased, shared, decided_at, now);
@@ -146,6 +146,8 @@ impl<L> Entry<L> {
                 Requester::Request(ticket) => {
                     let answer = self.answer(&waiter, leased, &mut sync, earlier_still_waits, now);
                     // A multi-token request first tries for a lease, and only then has the owner charge it directly.
+                    // An owner with too few tokens would charge and waste those, so the wallet may forbid
+                    // that step.
                     let gives_up = waiter.is_in_sent_request
                         && !waiter.charges_directly
                         && !shared.allows_partial_charges;
@@ -173,6 +175,7 @@ impl<L> Entry<L> {
                 self.waiters.push(waiter);
             }
         }
+        // Charged tokens that no waiter took are wasted.
         shared.totals.sync_lost += sync;
     }
 

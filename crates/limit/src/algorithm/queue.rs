@@ -1,4 +1,4 @@
-//! Shaper: a queue that lets one unit depart every period/n.
+//! Shaper: a queue that lets one unit depart every period/n. Each such interval is a *slot*.
 //!
 //! A request takes one slot per token, and its turn is the departure of the first. Invariant: at most `queue` tokens wait,
 //! so the next free slot is at most `queue + 1` slots ahead. Nothing is scheduled here: the caller sleeps for its `wait`.

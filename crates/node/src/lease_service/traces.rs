@@ -7,7 +7,7 @@ use leasehold_model::TraceContext;
 use leasehold_wire::lease::RequestBatch;
 use tracing::Span;
 
-/// The trace contexts of one message, by request tag.
+/// The trace contexts of one message, by *tag*, the number that matches a response to its request.
 #[derive(Debug)]
 pub(super) struct Traces(Vec<(u64, TraceContext)>);
 
@@ -23,7 +23,7 @@ impl Traces {
         Self(asks.asks.iter().filter_map(|ask| Some((ask.tag, ask.trace?))).collect())
     }
 
-    /// Starts a span for each traced request in `tags`.
+    /// Starts a span for each traced request in `tags`. Its name, `lend`, stands for serving a sidecar.
     pub(super) fn spans(&self, tags: &[u64]) -> Spans {
         let traced = self.0.iter().filter(|(tag, _)| tags.contains(tag));
         Spans(

@@ -125,6 +125,7 @@ impl ConfiguredRules {
     pub(super) fn parse(files: &[RuleFile], secret: &KeySecret) -> Result<Self, Vec<RuleError>> {
         let texts = files.iter().map(|file| (file.path.display().to_string(), &*file.text));
         let book = parse_domains(texts, secret).and_then(|domains| RuleBook::new(RulesVersion(0), domains));
+        // Keeps each text as it was written, without any overrides from the API.
         let domains = book?.domains;
         Ok(Self(
             domains

@@ -2,6 +2,9 @@
 //!
 //! Events are *staged* until their log entry is fully applied. A strict counter's *guard* records them too, to bound what
 //! this region may admit before the others have them. A *pending credit* is a refund that waits for its charge to arrive.
+//!
+//! Of a charge's units, `had_to_fit` are those that were admitted only because the limit had room. Reported
+//! usage, for example, is charged regardless.
 
 use std::sync::Arc;
 
@@ -113,6 +116,7 @@ impl Shard {
     /// Drops the leases of a counter that have ended, and exports their tokens as spent.
     pub(crate) fn drop_expired_leases(&mut self, key: Key, at: Stamp) {
         if self.replication.replicates(key) {
+            // All its leases, in order of expiry.
             let leases = self.ledger.outstanding(key, Stamp::ZERO).due();
             let ended: Vec<_> = leases.iter().copied().take_while(|expiry| expiry.at <= at).collect();
             for expiry in ended {
@@ -129,11 +133,13 @@ impl Shard {
     /// Call it before the counter is credited.
     pub(crate) fn export_rollback(&mut self, item: &RefundItem, at: Stamp) {
         if let Some(spec) = self.spec_if_replicated(item.key) {
+            // If a refund has already removed some of the usage, that part of the rollback is kept for later.
             self.defer_rollback(item, &spec, at);
         }
         self.export_stored(item.key, at, Change::Rollback { units: item.cost, charged_at: item.charged_at });
     }
 
+    /// Tells the peers that request `id` was rolled back, so that its cached reply no longer admits a retry.
     pub(crate) fn export_revocation(&mut self, id: RequestId, item: &RefundItem, at: Stamp) {
         if self.cached_reply(id).is_some() {
             self.export_stored(item.key, at, Change::Revoke { id, charged_at: item.charged_at });
@@ -170,6 +176,7 @@ impl Shard {
         if !self.is_exported(key, spec) {
             return;
         }
+        // Under a bucket that is not strict, the peers also learn when this copy will be full again.
         if let Change::Charge { charge } = &mut change
             && is_eventual_bucket(&spec.limit)
             && let Some(counter) = self.table.get(key)
@@ -186,6 +193,7 @@ impl Shard {
         let mut recent = self.replication.staged_events.iter_mut().rev().take(MERGE_LOOKBACK);
         let same =
             recent.find(|staged| staged.key == key).filter(|staged| staged.at == at && staged.spec == *spec);
+        // A charge that takes back an earlier credit is never merged with ordinary usage.
         match (same.map(|staged| &mut staged.change), &event.change) {
             (Some(Change::Charge { charge: staged }), Change::Charge { charge })
                 if staged.undoes_credit() == charge.undoes_credit() =>
@@ -197,6 +205,7 @@ impl Shard {
         }
     }
 
+    /// Usage that was copied from another counter (`Import`) is not sent to other regions.
     fn is_exported(&self, key: Key, LimitSpec { limit, .. }: &LimitSpec) -> bool {
         limit.region_copy().is_some()
             && self.replication.replicates(key)
@@ -218,6 +227,7 @@ impl Effect {
 
 /// Whether a caller's retry in another region is the same acquire on a peer of this shard.
 pub(super) fn may_retry_in_other_region(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    // Other regions must admit requests on every one of its counters too.
     let is_shared = |demand: &Demand| demand.spec(limits).is_some_and(|spec| spec.limit.is_multi_writer());
     acquire.remember_denial && acquire.demands.iter().all(is_shared)
 }

@@ -137,6 +137,7 @@ impl Transfers {
         for (&key, tracked) in to_top_up {
             let spec = tracked.spec.clone();
             if let Some((counter, _)) = shard.counter_at(key, &spec, at) {
+                // A full share may still want a token for its surplus, and then poses as empty.
                 let left = if tracked.wants_spare_token(at) { 0 } else { counter.left };
                 let balance = ShareBalance { left, need: None, at };
                 tracked.start_needed_transfers(key, balance, &mut self.outbox, || {
@@ -149,6 +150,7 @@ impl Transfers {
     /// After another region's transfer to this share.
     fn review_incoming_transfer(&mut self, key: Key, decision: &mut Decision, at: Stamp) {
         if decision.granted > 0 {
+            // The sender's share gains these tokens, so it may no longer be empty.
             self.credited_elsewhere(key.high, at);
             self.keys.entry(key).and_modify(TrackedShare::note_tokens_given);
         }

@@ -60,7 +60,7 @@ enum RecordKind {
 
 /// A limit that a command brought along, and that differs from the counter's.
 #[derive(Debug)]
-struct CarriedLimit {
+struct CommandLimit {
     seq: u64,
     limit: Limit,
     entry_charges: u64,
@@ -78,7 +78,7 @@ struct CounterHistory {
     /// Tokens that the current entry has charged so far.
     entry_charges: u64,
     /// The other limits that its commands carried, each with its position and the entry's charges before it.
-    carried: Vec<CarriedLimit>,
+    command_limits: Vec<CommandLimit>,
 }
 
 /// Records every use of every counter, for the final check.
@@ -105,7 +105,7 @@ impl BoundedOvershoot {
             records: Vec::new(),
             entry_start: None,
             entry_charges: 0,
-            carried: Vec::new(),
+            command_limits: Vec::new(),
         };
         let keys = limits.into_iter().map(history).collect();
         Self { keys, recorded: 0, tolerated_quarters: if broken_clocks { 3 } else { 0 }, per_mille: 0 }
@@ -133,7 +133,7 @@ impl BoundedOvershoot {
         let history = &mut self.keys[key];
         history.entry_start.get_or_insert(seq);
         if let Some(limit) = limit.filter(|limit| **limit != history.limit) {
-            history.carried.push(CarriedLimit {
+            history.command_limits.push(CommandLimit {
                 seq,
                 limit: limit.clone(),
                 entry_charges: history.entry_charges,
@@ -151,7 +151,7 @@ impl BoundedOvershoot {
         let seq = self.next();
         let history = &mut self.keys[key];
         if limit.cap() > history.limit.cap() {
-            history.carried.push(CarriedLimit {
+            history.command_limits.push(CommandLimit {
                 seq,
                 limit: limit.clone(),
                 entry_charges: history.entry_charges,
@@ -171,8 +171,8 @@ impl BoundedOvershoot {
     ) -> bool {
         let (next, last) = (self.next(), self.next());
         let history = &mut self.keys[key];
-        let (entry_charges, carried) =
-            (std::mem::take(&mut history.entry_charges), std::mem::take(&mut history.carried));
+        let (entry_charges, command_limits) =
+            (std::mem::take(&mut history.entry_charges), std::mem::take(&mut history.command_limits));
         // The usage before the entry, or when the limit changed.
         let mut held = (history.entry_start.take().unwrap_or(last), used.saturating_sub(entry_charges));
         let mut lowered = false;
@@ -180,7 +180,7 @@ impl BoundedOvershoot {
             lowered = limit.cap() < history.limit.cap() && held.1 + outstanding >= limit.cap();
             let updated_at = history.updated_at;
             // The new limit applies from the first command that carried it.
-            let first = carried.iter().find(|carried| carried.limit == *limit);
+            let first = command_limits.iter().find(|command| command.limit == *limit);
             let (seq, before) = first.map_or((next, entry_charges), |first| (first.seq, first.entry_charges));
             let change = LimitChange { shard_time: at.1, limit: limit.clone(), outstanding, updated_at };
             history.record(at.0, seq, RecordKind::LimitChanged(change));

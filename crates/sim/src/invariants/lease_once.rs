@@ -101,6 +101,7 @@ impl Idempotency {
 
     /// Checks the verdict that a client received.
     pub(crate) fn replied(&mut self, id: RequestId, verdict: Verdict, now: Time, findings: &mut Findings) {
+        // Neither is final: the outcome is unknown, or the shard had no room for another key or reply.
         if matches!(verdict, Verdict::Unknown | Verdict::ShardFull) {
             return;
         }

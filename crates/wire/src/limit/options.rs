@@ -14,6 +14,7 @@ use super::LimitProtoError;
 use crate::proto::leasehold::v1::{self, CounterOperation, LimitOptions, QuotaOperation};
 
 /// How regions coordinate their copies of a counter. Numbered from 1 in the second byte of `regions`.
+/// With `SingleOwner`, one region decides all requests of a key.
 const CONSISTENCIES: [Consistency; 3] =
     [Consistency::Eventual, Consistency::Strict, Consistency::SingleOwner];
 

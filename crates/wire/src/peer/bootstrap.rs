@@ -2,7 +2,7 @@
 //! and text is bounded.
 //!
 //! In protobuf, `FormRequest` and `FormReply` carry the bootstrap state, and `FoundReply` answers an offered
-//! record.
+//! record. A [`PartError`] names the invalid field of a message.
 
 use std::collections::BTreeSet;
 

@@ -62,6 +62,7 @@ impl Replica {
         Ok(Self { edge: Edge::start_with(config, options).await.map_err(edge::start_failure)?, loader })
     }
 
+    /// What the listeners that emulate envoyproxy/ratelimit answer from.
     pub(super) fn backend(&self) -> Backend {
         let loader = self.loader.clone();
         self.edge.ratelimit_backend(Box::new(move || loader.status()))

@@ -18,7 +18,9 @@ async fn a_bootstrap_record_applies_only_to_its_own_cluster() {
             DataDir::open(dir.path(), "main", leasehold_control::FeatureLevels::SUPPORTED, WallTime(1))
                 .unwrap(),
         );
-        let state = BootstrapState::read(data, discovery_request(0, 1, 3)).unwrap();
+        let (seed_index, node_id, initial_members) = (0, 1, 3);
+        let state =
+            BootstrapState::read(data, discovery_request(seed_index, node_id, initial_members)).unwrap();
         state.store_record_if_absent(bootstrap_record(1)).await.unwrap();
         assert_eq!(state.bootstrap_record_of_joined_cluster(), None, "it belongs to nobody yet");
         state.set_cluster(ClusterId(joined_cluster)).await.unwrap();

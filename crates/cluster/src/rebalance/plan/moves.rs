@@ -94,6 +94,7 @@ fn advance_move(
         };
     };
     let is_learner = group.learners.contains(&to);
+    // Cancel the move. `Moved` ends one whether or not it has completed.
     if !view.may_host_replicas(to) || view.unreachable_for(to) >= TARGET_SILENT_MAX {
         return if is_learner {
             Need::Change(Change::RemoveLearner(to))

@@ -101,5 +101,6 @@ async fn without_a_majority_nobody_is_admitted_and_everybody_is_told_in_time() {
     let answer = acquire_within(&router, one, Duration::from_millis(700));
     let outcome =
         tokio::time::timeout(Duration::from_millis(900), answer).await.expect("an answer by the deadline");
+    // `Unreached`: the request never got to a leader.
     assert!(matches!(outcome, Err(RequestError::Deadline | RequestError::Unreached)), "{outcome:?}");
 }

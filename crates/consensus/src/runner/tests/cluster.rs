@@ -213,6 +213,7 @@ async fn open(
     configure(&mut config);
     let machines: MachineFactory = Arc::new(|_| Box::new(EntryListMachine::default()));
     let runner = Runner::open(config, log.clone(), transport.clone(), machines).await.unwrap();
+    // Leaders send an entry to their followers while they are still writing it.
     runner.enable_early_appends();
     Node { transport, runner, log }
 }
