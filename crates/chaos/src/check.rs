@@ -19,13 +19,13 @@ mod lease_once;
 mod monotonic;
 mod no_false_denials;
 mod one_granter;
-mod quota;
+mod quota; // Counters that do not refill during a run.
 pub(crate) mod reached;
 pub(crate) mod region_changes;
 mod rules_monotonic;
 pub(crate) mod spans; // Periods with one version of a rule.
 mod stops_first;
-pub(crate) mod undershoot;
+pub(crate) mod undershoot; // Refused tokens that an exact limiter would have admitted.
 mod windows;
 
 use std::fmt;
@@ -191,7 +191,8 @@ impl CheckResults {
         Self { findings: findings.collect(), unmet, missed }
     }
 
-    /// Whether nothing is violated once the machine's busy periods are left out. They never excuse a safety violation.
+    /// Whether nothing is violated outside the periods in which the test machine was too overloaded to meet deadlines.
+    /// Those never excuse a safety violation.
     pub(crate) fn is_explained_by_busy_machine(&self, history: &History) -> bool {
         let busy = &history.busy;
         let explained = |(invariant, findings): &(Invariant, Vec<Finding>)| {

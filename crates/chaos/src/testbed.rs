@@ -53,7 +53,7 @@ pub(crate) struct Testbed {
     program: PathBuf,
     /// Environment variables for every process.
     environment: Vec<(String, String)>,
-    /// The shard of the first counter of the first load, once it is known.
+    /// The shard of the first counter that the scenario's traffic uses, once it is known.
     pub(crate) first_counter_shard: Option<u32>,
 }
 
@@ -97,6 +97,7 @@ impl Testbed {
             cluster_config: topology.cluster_config.clone(),
             // On loopback, peers connect through proxies that can be cut.
             links: !is_isolated,
+            // Each node's addresses and launch settings.
             seats: setups,
         };
         let cluster = Cluster::prepare(&program, plan).await;

@@ -66,10 +66,10 @@ pub struct NodeRecord {
 }
 
 impl NodeRecord {
-    /// Replaces the peer address of a node whose region was retired.
+    /// Replaces the peer address of a node whose whole region was declared permanently dead.
     pub(crate) const RETIRED: &str = "retired";
 
-    /// Whether its region was [retired](crate::Command::Retire).
+    /// Whether its region was [retired](crate::Command::Retire): declared dead, so that none of its nodes can return.
     #[must_use]
     pub fn is_retired(&self) -> bool {
         self.standing == NodeState::Dead && *self.peer_address == *Self::RETIRED

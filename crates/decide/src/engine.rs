@@ -124,7 +124,8 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
     }
 
     fn knows_domain(&self, domain: &str) -> bool {
-        let active = self.host.active().or_else(|| self.host.last_known());
+        let saved_before_restart = || self.host.last_known();
+        let active = self.host.active().or_else(saved_before_restart);
         active.is_some_and(|active| active.book.domains.contains_key(domain))
     }
 
@@ -284,6 +285,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
     async fn omit_new_counters(&self, plan: &mut Plan, deadline: Deadline) -> Result<(), CheckError> {
         let previewed = decisions_of(self.preview(plan, plan.as_peeks(), deadline).await?);
         let Some(SourcedDecisions { acquired: previewed, .. }) = previewed else { return Ok(()) };
+        // A demand that needs a new counter and fails open is now charged only if there is room, and blocks no
+        // other.
         plan.make_new_counters_optional(&previewed.decisions);
         let result = self.preview(plan, plan.as_preview(), deadline).await?;
         if is_at_key_limit(&result) {

@@ -23,7 +23,7 @@ pub const SLOT_LIFETIME: Nanos = Nanos::from_secs(3_600);
 pub struct EdgeId(pub u128);
 
 impl EdgeId {
-    /// The holder of voided leases. No process has this id.
+    /// Replaces the holder of leases that may no longer be reported or returned. No process has this id.
     pub const NOBODY: Self = Self(0);
 }
 

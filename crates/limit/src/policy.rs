@@ -361,6 +361,7 @@ impl Limit {
     /// Whether a program that ignores operations, lockouts, billing days and shares would count wrongly under it.
     #[must_use]
     pub const fn needs_options(&self) -> bool {
+        // `CheckWithin` is a check that only limits how long a shaper may delay the request.
         !matches!(self.operation, Operation::Check | Operation::CheckWithin(_))
             || self.block_for().is_some()
             || self.billing_day.is_some()

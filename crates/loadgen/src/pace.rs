@@ -1,4 +1,4 @@
-//! Schedules the requests.
+//! Schedules the requests of the *streams*: senders that each have one request in flight at a time.
 //!
 //! In an open loop, a dedicated thread releases due requests several times per millisecond, because tokio's timers are too
 //! coarse. A late stream takes the next due request at once, so none is skipped.
@@ -82,12 +82,12 @@ impl Pacer {
         let measured = due >= self.schedule.measure_from;
         let over = due >= self.schedule.end
             || self.stop.load(Ordering::Relaxed)
-            || (measured && !self.claim_request());
+            || (measured && !self.take_from_requests_left());
         // An open loop that fell behind stops at the end too: what was due by then and not sent is reported.
         (!over && now() < self.schedule.end).then_some(DueRequest { due, measured })
     }
 
-    fn claim_request(&self) -> bool {
+    fn take_from_requests_left(&self) -> bool {
         let Some(requests_left) = &self.requests_left else { return true };
         requests_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     }

@@ -29,8 +29,10 @@ pub struct Report {
     r#loop: &'static str,
     rate_per_s: Option<u64>,
     connections: usize,
+    /// Requests in flight on each connection.
     streams: usize,
     threads: usize,
+    /// Checks per message.
     batch: usize,
     keys: u64,
     distribution: String,
@@ -103,6 +105,7 @@ impl Report {
         }
         let server_cpu_s = cpu.server.map(|used| used.as_secs_f64());
         Self {
+            // The server's host and port.
             target: plan.authority.clone(),
             protocol: name(plan.protocol),
             r#loop: if plan.rate.is_some() { "open" } else { "closed" },

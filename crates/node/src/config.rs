@@ -14,6 +14,8 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub use cluster::{ClusterConfig, GossipConfig, PeersConfig};
+// The sections that sidecars have too. `DoorConfig` is the former name of `ListenerConfig`. `ForwardedBy` selects
+// the headers that describe a proxy's original request, and `ForwardingHeader` the one with the client's address.
 pub use leasehold_service::config::{
     AccessConfig, AddressConfig, AuthorizeConfig, ConfigError, DoorConfig, ForwardedBy, ForwardingHeader,
     HttpConfig, IntakeConfig, ListenerConfig, LogConfig, LogFormat, TlsConfig, TracesConfig, XRateLimit,

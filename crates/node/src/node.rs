@@ -192,6 +192,7 @@ impl Node {
         member_config.credentials = security.credentials.clone().filter(|_| !cluster_config.peers.plaintext);
         if member_config.credentials.is_none() && !member_config.peers_listen.ip().is_loopback() {
             let addr = member_config.peers_listen;
+            // The log field `door` names the listener.
             tracing::warn!(door = "cluster.peers.listen", %addr, "peer traffic is unencrypted and unauthenticated");
         }
         let (clock, fatal) = (Arc::new(SystemClock), boot::cluster::exit_on_fatal_error());
@@ -236,6 +237,7 @@ impl Node {
     }
 
     /// Starts the client and admin listeners.
+    /// `core` is the state that both share. As `Owners`, its authority passes sidecars' commands to their shards.
     fn serve<A: NodeAuthority + Owners>(
         config: &Config,
         options: StartOptions,

@@ -8,7 +8,7 @@ mod cache;
 mod cluster;
 mod control_watcher;
 mod files;
-mod follower;
+mod follower; // Applies the rule files that a majority of the nodes have.
 mod overrides;
 mod rule_store;
 mod source;

@@ -45,6 +45,8 @@ impl<H: Host> Router<H> {
         if !fit_to_level(&mut batch.limits, level) {
             return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
         }
+        // A caller's id is first recorded on a shard that the id selects, which detects its reuse for other
+        // counters.
         // The rare paths are boxed, so that the future of a plain check does not carry their size.
         if let Some(registration) = self.request_id_registration(&batch)
             && Box::pin(self.is_request_id_reused(registration, deadline)).await
@@ -53,19 +55,21 @@ impl<H: Host> Router<H> {
         }
         request_id::choose_ids_and_denial_caching(&mut batch, || self.host().random());
         if let [Command::Acquire(acquire)] = &batch.commands[..]
-            && let Some(divided) = self.divide(&batch.limits, acquire)
+            && let Some(divided) = self.divide_among_shares(&batch.limits, acquire)
         {
             let (limits, commands) =
                 (divided.limits.clone(), vec![Command::Acquire(divided.acquire.clone())]);
             let batch = Batch { limits, commands, ..batch };
-            let mut replies = self.spread(batch, shards, deadline, self.spread_permit()?).await?;
+            let mut replies =
+                self.run_across_shards(batch, shards, deadline, self.multi_shard_permit()?).await?;
             replies.iter_mut().for_each(|reply| divided.merge(reply));
             return Ok(replies);
         }
         if is_report(&batch)
             && let Some(permit) = self.0.report_permits.try_acquire()
         {
-            let report = self.spread(batch, shards, deadline.max(self.host().now() + REPORT_MAX), permit);
+            let report =
+                self.run_across_shards(batch, shards, deadline.max(self.host().now() + REPORT_MAX), permit);
             return Box::pin(timeout_at(self.host(), deadline, report))
                 .await
                 .unwrap_or(Err(RequestError::Deadline));
@@ -76,7 +80,7 @@ impl<H: Host> Router<H> {
                 if level >= FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES {
                     request_id::drop_sidecar_id(&mut batch);
                 }
-                self.spread(batch, shards, deadline, self.spread_permit()?).await
+                self.run_across_shards(batch, shards, deadline, self.multi_shard_permit()?).await
             }
         }
     }
@@ -91,7 +95,7 @@ impl<H: Host> Router<H> {
         acquire: &Acquire,
         deadline: Time,
     ) -> Result<Reply, RequestError> {
-        let Some(divided) = self.divide(limits, acquire) else {
+        let Some(divided) = self.divide_among_shares(limits, acquire) else {
             return self.preview_parts(limits, acquire, deadline).await;
         };
         let mut reply = Box::pin(self.preview_parts(&divided.limits, &divided.acquire, deadline)).await?;
@@ -99,7 +103,12 @@ impl<H: Host> Router<H> {
         Ok(reply)
     }
 
-    fn divide(&self, limits: &[LimitSpec], acquire: &Acquire) -> Option<Box<DividedAmongShares>> {
+    /// Divides each cost that exceeds one region's share among all shares. `None` if no cost does.
+    fn divide_among_shares(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+    ) -> Option<Box<DividedAmongShares>> {
         DividedAmongShares::new(limits, acquire, || self.host().control().share_map()).map(Box::new)
     }
 
@@ -118,7 +127,7 @@ impl<H: Host> Router<H> {
             [] => self.preview_shard(ShardId(0), limits, acquire, deadline).await,
             [part] => self.preview_shard(part.shard, limits, acquire, deadline).await,
             _ => {
-                let _permit = self.spread_permit()?;
+                let _permit = self.multi_shard_permit()?;
                 let mut outcomes = Vec::with_capacity(parts.len());
                 let mut previews = Vec::with_capacity(parts.len());
                 for part in &parts {
@@ -140,7 +149,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    fn spread_permit(&self) -> Result<Permit, RequestError> {
+    fn multi_shard_permit(&self) -> Result<Permit, RequestError> {
         self.0.multi_shard_permits.try_acquire().ok_or_else(|| {
             self.0.meters.count(Count::Overloaded);
             RequestError::Overloaded
@@ -148,7 +157,7 @@ impl<H: Host> Router<H> {
     }
 
     /// A caller that goes away must not leave the batch half done.
-    fn spread(
+    fn run_across_shards(
         &self,
         batch: Batch,
         shards: Shards,

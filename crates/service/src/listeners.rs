@@ -133,7 +133,9 @@ pub fn http_config(
         Some((HeaderName::try_from(header.as_str()).ok()?, attribute.clone()))
     });
     front::HttpConfig {
+        // Whether callers may reset counters.
         reset: http.reset,
+        // The `RateLimit` response headers, as in revision 11 of the IETF draft.
         rate_limit: if http.rate_limit {
             front::RateLimitFields::Draft11
         } else {

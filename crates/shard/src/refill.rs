@@ -71,7 +71,8 @@ impl Shard {
         match (self.leader_permissions.refill, lease) {
             // No lease covered these shares since the last entry, so they refilled at the floor.
             (old, Some(new)) if old.is_none_or(|old| old.regions != new.regions) => {
-                self.change_refill(RefillLease::floor(new.regions), self.last());
+                let last_entry_at = self.last();
+                self.change_refill(RefillLease::floor(new.regions), last_entry_at);
             }
             (Some(old), _) if old.has_expired(at) => {
                 self.change_refill(RefillLease::floor(old.regions), old.until)

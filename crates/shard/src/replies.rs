@@ -123,7 +123,7 @@ impl Replies {
         }
     }
 
-    /// Drops the session's replies below a sequence.
+    /// Drops the session's replies below a sequence number, because their sender will not retry those requests.
     pub(crate) fn settle(&mut self, session: u128, below: u64) {
         let ids = RequestId { session, seq: 0 }..RequestId { session, seq: below };
         let positions: Vec<u64> =

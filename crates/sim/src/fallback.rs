@@ -131,6 +131,7 @@ impl World {
 
     /// Spends all tokens available in the sidecar's share.
     fn spend(&mut self, sidecar: &mut Sidecar, now: BootTime) {
+        // One sidecar's fraction of the limit: the reserve, divided by `EDGES`.
         let share = Share::each(RESERVED_PPM, EDGES.into());
         let mut take = || sidecar.allowances.acquire(KEY, &self.limit, share, EDGES.into(), 1, now);
         let units =

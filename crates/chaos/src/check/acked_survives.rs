@@ -50,7 +50,8 @@ fn lost_entries(history: &History) -> Vec<Finding> {
         }
         applied
     };
-    // Retiring a region empties its shards' logs, which starts a new generation.
+    // Giving up a lost region empties its shards' logs. Only the states since the last such event are compared:
+    // they have the same `generation`.
     let last = generation(history, u64::MAX);
     let ever =
         highest(&mut history.process_states.iter().filter(|state| generation(history, state.at) == last));

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::kit::bound::{Bound, Excess, Operation, worst_excess, worst_span};
+use crate::kit::bound::{Bound, Excess, Operation, worst_excess, worst_span as worst_short_interval};
 
 use super::charges::charges;
 use super::region_changes::{Groups, split_at_region_changes};
@@ -61,7 +61,8 @@ pub(crate) fn overshoot(history: &History, key: Interned, operations: &[Operatio
 }
 
 fn burst_with_overshoot(bound: Bound) -> u64 {
-    let units = u128::from(bound.burst) * u128::from(1_000_000 + bound.over_ppm) / 1_000_000;
+    let max_overshoot_ppm = bound.over_ppm;
+    let units = u128::from(bound.burst) * u128::from(1_000_000 + max_overshoot_ppm) / 1_000_000;
     u64::try_from(units).unwrap_or(u64::MAX)
 }
 
@@ -99,7 +100,7 @@ fn finding(whose: &str, excess: Excess) -> Finding {
 fn excess(operations: &[Operation], span: &Span) -> Option<Excess> {
     // A sliding log has a tighter bound for intervals shorter than its period.
     let sliding_log_bound =
-        span.sliding_log_bound.and_then(|(units, length)| worst_span(operations, units, length));
+        span.sliding_log_bound.and_then(|(units, length)| worst_short_interval(operations, units, length));
     sliding_log_bound.or_else(|| worst_excess(operations, span.bound))
 }
 
@@ -256,6 +257,7 @@ mod tests {
 
     #[test]
     fn usage_from_before_a_region_change_counts_unless_the_region_was_retired() {
+        // Removing a region migrates its counters. Retiring one gives it up as lost, with its counters.
         let changed = |kind: &str, checks: &[(u64, u64)]| {
             let change = |at, phase| fault(at, "region-change", "region-eu", phase);
             let history = history_10_per_second().with(fault(100, kind, "node-1", FaultPhase::Begin));

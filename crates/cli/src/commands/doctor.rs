@@ -1,4 +1,5 @@
 //! `leasehold doctor`: checks a process's configuration, machine and peers, and suggests fixes.
+//! Each check adds a *finding* to the report: passed, warning or failed.
 //!
 //! Invariant: it changes nothing. It binds ports only to test them, removes the one file that it writes to the data
 //! directory, and sends only read-only requests.

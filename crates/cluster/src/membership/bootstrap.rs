@@ -155,7 +155,8 @@ impl BootstrapState {
         agree::answer_discovery(&self.request, state.bootstrap_record.as_ref(), state.cluster, sender)
     }
 
-    /// False if this node has a cluster, or is reserved for another node.
+    /// Promises that only `by` may bootstrap a cluster with this node, for [`RESERVED_FOR`]. False if this node has a
+    /// cluster, or is reserved for another node.
     fn reserve(&self, by: NodeId, now: Instant) -> bool {
         let mut state = self.state.write();
         let is_free = state.bootstrap_record.is_none()
@@ -167,6 +168,7 @@ impl BootstrapState {
         is_free
     }
 
+    /// Stores an offered record, unless this node belongs to an `Other` cluster or is not listed in it (`NotMe`).
     async fn handle_offer(
         &self,
         bootstrap_record: BootstrapRecord,
@@ -399,7 +401,7 @@ async fn join(
     match JoinReply::decode(answer).map_err(|_| waits("sent an invalid response"))? {
         JoinReply::Welcome { cluster: welcome, peers } if welcome == cluster => Ok(peers),
         JoinReply::Welcome { .. } => Err(waits("it belongs to another cluster meanwhile")),
-        JoinReply::Later(why) => Err(waits(&why)),
+        JoinReply::Later(retry_reason) => Err(waits(&retry_reason)),
         JoinReply::Refused(why) => Err(format!("waiting to join, refused by {seed}: {why}")),
     }
 }

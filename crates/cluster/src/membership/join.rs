@@ -3,6 +3,8 @@
 //! Invariant: a node is registered under the id of its own data directory, and two living nodes never have one name. A node
 //! that lost its data comes back under a new id; the old one is declared dead first, and only when it is gone and no quorum
 //! depends on it. A dead node that returns with its data is reinstated, unless it was removed on purpose or has a successor.
+//!
+//! A request that cannot be decided yet gets `JoinReply::Later`, and the node retries.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -84,6 +86,7 @@ pub(crate) fn decide_admission(
             "node.name: use 1 to {NAME_BYTES_MAX} bytes without control characters"
         ));
     }
+    // An operator has declared its whole region permanently dead.
     if control.nodes().get(&record.id).is_some_and(NodeRecord::is_retired) {
         return Admission::Refuse(format!(
             "the region of this node (id {}) was retired, and its shards were recreated. To add this machine again, \

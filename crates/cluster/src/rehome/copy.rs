@@ -1,6 +1,8 @@
 //! The copy step of a counter migration between regions: reads every shard's counters, and charges their
 //! usage to the *targets*, the counters that replace them. It runs once before the control group switches to
 //! the new keys, and once after.
+//!
+//! A migration is also called *rehoming*, and the [`Rehomer`] runs it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,6 +47,7 @@ impl Rehomer {
             let (migration, copied) = (Arc::clone(migration), copied.cloned());
             let added = spawn_blocking(move || {
                 let snapshot = decode_snapshot(&bytes).ok()?;
+                let taken_at = snapshot.last;
                 let mut leased = BTreeMap::<Key, u64>::new();
                 for lease in snapshot.ledger.leases.iter().filter(|_| copied.is_none()) {
                     *leased.entry(lease.key).or_default() +=
@@ -56,8 +59,8 @@ impl Rehomer {
                     if copied.is_none() && migration.is_stale_copy_at_new_key(counter.key, &spec) {
                         stale_copies.push((
                             counter.key,
-                            spec.limit.charged(&counter.state, snapshot.last, 0),
-                            snapshot.last,
+                            spec.limit.charged(&counter.state, taken_at, 0),
+                            taken_at,
                         ));
                         continue;
                     }
@@ -106,7 +109,8 @@ impl Rehomer {
         Err(RehomeError::Read(shard))
     }
 
-    /// A shard drops the copies that it has no room for, and then refuses new keys.
+    /// Fails with `NoRoom` if the targets would take a shard beyond its key bound. It would drop them, and then refuse
+    /// new keys.
     fn check_room(
         &self,
         migration: &Migration,
@@ -166,6 +170,7 @@ impl Rehomer {
             .iter()
             .map(|(_, target)| spec_with(target, Operation::TransferOut(Nanos::ZERO)))
             .collect();
+        // All demands here are shadows, so that one that does not fit cannot refuse the others.
         let peeks = (0..).zip(targets).map(|(limit, &(key, _))| Demand {
             key,
             limit,

@@ -125,6 +125,7 @@ impl Recovered {
     }
 
     /// Restores the state of deleted segments from the oldest segment's header.
+    /// It has each group's vote and `Bounds`: the ids of its last purged entry and of its last entry.
     fn restore_head(&mut self, group: GroupId, record: &Record) {
         let log = self.index.groups.entry(group).or_default();
         if let Record::Bounds { purged, last } = record {

@@ -90,7 +90,9 @@ impl Log {
             // The caller may have been cancelled.
             let _ = sender.send(result);
         });
-        self.0.batcher.push(group, change, done)?.cancelled().await;
+        // Nothing is aborted: cancelling this token wakes all callers of a batch together.
+        let batch_finished = self.0.batcher.push(group, change, done)?;
+        batch_finished.cancelled().await;
         receiver.await.unwrap_or(Err(WriteError::Stopped))
     }
 

@@ -50,6 +50,7 @@ impl Default for ConnectionLimits {
 /// Accepts connections until the transport is shut down.
 pub(super) async fn accept(inner: Arc<Inner>, listener: TcpListener, limits: ConnectionLimits) {
     let stop = inner.stop.clone();
+    // A connection occupies one of these slots until its handshake ends.
     let handshakes = Slots::new(limits.connections_max, limits.handshakes_per_source_max);
     let permits = Arc::new(Semaphore::new(limits.connections_max));
     let non_members = Arc::new(Semaphore::new(NON_MEMBERS_MAX));
@@ -80,6 +81,7 @@ pub(super) async fn accept(inner: Arc<Inner>, listener: TcpListener, limits: Con
 
 async fn serve(inner: Arc<Inner>, stream: TcpStream, handshake_slot: Slot, non_members: Arc<Semaphore>) {
     let forced_disconnects = inner.forced_disconnects.subscribe();
+    // Tests can cut a node off from its peers, which also closes its open connections.
     if inner.is_isolated() {
         return;
     }

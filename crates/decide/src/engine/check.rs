@@ -38,6 +38,8 @@ pub(super) struct Timing {
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
+    /// Decides as much as is possible without waiting, under `rules` or else the `Active` rule set, the one in
+    /// force.
     pub(super) fn begin<'a>(
         &'a self,
         rules: Option<Arc<Active<H::Meters>>>,
@@ -182,6 +184,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             Ok(PlanStatus::Done | PlanStatus::KeysFull) => {}
             Ok(PlanStatus::Unreachable) => {
                 plan = self.plan_without_owners(planner)?;
+                // After a timeout, the circuit breaker tests these shards in the background.
                 self.start_probing(&plan, started, deadline);
             }
             // A proxy may fail open on the error, whatever the rules declare.

@@ -47,15 +47,15 @@ impl<A: Authority, H: Host> Engine<A, H> {
         plan: &Plan,
         deadline: Deadline,
     ) -> Vec<Key> {
-        // Offline rules derive other counter keys than the owners do, so no owner may be asked.
+        // Rules that were loaded without the cluster's key secret derive other counter keys, so no owner may be asked.
         if self.host.is_offline(planner.book) {
             return plan.demands().iter().map(|demand| demand.key).collect();
         }
         // Reports and refunds go on past their deadline, so they survive a short outage.
-        let is_usage = |demand: &Demand| {
+        let is_report_or_refund = |demand: &Demand| {
             matches!(demand.operation(plan.limits()), Operation::Report | Operation::Refund)
         };
-        if !self.breaker.is_probing() || plan.demands().iter().any(is_usage) {
+        if !self.breaker.is_probing() || plan.demands().iter().any(is_report_or_refund) {
             return Vec::new();
         }
         let now = Instant::now();

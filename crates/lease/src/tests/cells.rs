@@ -29,6 +29,7 @@ proptest! {
                 None => drop(held.insert(number, allocator.allocate(key(number)).expect("room"))),
             }
             for number in 0..40 {
+                // `hold` looks a key up like `find`, but returns an owned handle.
                 let found: Option<CellHandle> = allocator.cells().hold(key(number));
                 prop_assert_eq!(found.is_some(), held.contains_key(&number));
                 prop_assert!(found.iter().all(|found| found.is_same(&held[&number])));
@@ -55,7 +56,7 @@ fn a_reused_cell_keeps_no_state_of_its_previous_key() {
     held.cell().cache_denial(BootTime(8));
     let cached_denial = held.cell().refuse(1, now);
     assert!(cached_denial.is_some());
-    held.cell().withdraw();
+    let _unspent_tokens = held.cell().withdraw();
     allocator.release(&held);
     let next = allocator.allocate(two).expect("room");
     assert_eq!((next.cell().refuse(1, now), next.cell().estimate(now)), (None, CounterEstimate::default()));

@@ -1,6 +1,8 @@
 //! `Clone` and `Hash` for wallets, so that the model checker can branch and deduplicate states.
 //!
 //! Only in tests: two copies of one wallet would spend the same tokens.
+//!
+//! `shared` is the state that all keys of a wallet have in common, and `replies` is a broker's reply cache.
 
 use std::hash::{Hash, Hasher};
 
@@ -28,6 +30,7 @@ impl<L: Clone> Clone for Wallet<L> {
         let cell_allocator = cell_allocator.clone();
         let copied = |(&key, entry): (&Key, &Entry<L>)| {
             let mut entry = entry.clone();
+            // The entry must get a handle to the copy of its cell, or both wallets would spend from one.
             let copied_cell = cell_allocator.cells().hold(key).expect("every key has a cell");
             entry.leases.set_cell_handle(copied_cell);
             (key, entry)

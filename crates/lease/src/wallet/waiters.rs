@@ -94,10 +94,11 @@ impl Waiters {
         let sum = |units: &dyn Fn(&Waiter) -> u64| {
             self.queue.iter().fold(0_u64, |sum, waiter| sum.saturating_add(units(waiter)))
         };
-        let single = sum(&|waiter| if waiter.need <= 1 || waiter.is_child() { waiter.need } else { 0 });
-        let several =
-            sum(&|waiter| if waiter.charges_directly { waiter.need } else { 0 }).saturating_sub(single);
-        let need = single.saturating_add(several.saturating_sub(held));
+        let charged_in_full =
+            sum(&|waiter| if waiter.need <= 1 || waiter.is_child() { waiter.need } else { 0 });
+        let payable_from_lease = sum(&|waiter| if waiter.charges_directly { waiter.need } else { 0 })
+            .saturating_sub(charged_in_full);
+        let need = charged_in_full.saturating_add(payable_from_lease.saturating_sub(held));
         let to_lease =
             sum(&|waiter| if waiter.charges_directly { waiter.tokens_to_lease } else { waiter.need });
         (need, to_lease.saturating_sub(held))

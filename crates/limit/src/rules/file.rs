@@ -67,6 +67,7 @@ fn parse_by(
     match domain {
         Some(mut domain) if report.is_empty() => {
             domain.options.warnings = report.warnings;
+            // If the file uses newer syntax, a cluster below that feature level rejects it with these errors.
             domain.options.error_below_level_4 = report.error_below_level_4;
             domain.options.error_below_level_10 = report.error_below_level_10;
             Ok(domain)
@@ -129,6 +130,7 @@ fn read_native(
         .enumerate()
         .filter_map(|(index, node)| ParsedRule::read(node, &format!("limits[{index}]"), &context, report))
         .collect();
+    // A rule with `shard_with` derives keys that fall on the same shards as those of the rule that it names.
     let keys = shard_with::keys(&parsed_rules, &names, &secret, report);
     let mut targets: Vec<RuleWithOverrides> = keys
         .into_iter()
@@ -145,6 +147,7 @@ fn read_native(
         .collect();
     let lookup = lookup(&rules, root.position("limits"), report);
     let FailureMode { declared: on_unavailable, best_effort } = context.failure_mode;
+    // For limits that Envoy sends with a request.
     let envoy_override_options = RuleOptions { best_effort, ..RuleOptions::default() };
     let options = DomainOptions {
         lookup,
@@ -201,10 +204,13 @@ fn finish(
     let options = RuleOptions {
         best_effort: parsed.failure_mode.best_effort,
         post_paid: parsed.post_paid,
+        // Whether one region decides all requests of a key.
         single_owner: parsed.single_owner,
         limit_fields: Some(parsed.limit_fields),
+        // How long reservations last, and whether a request may bring its own limit.
         quota: parsed.quota,
         shard_with: parsed.shard_with.map(|field| field.rule.into()),
+        // The conditions with a route, wildcard or regular expression. `when.plain` has the others.
         predicates: parsed.when.predicates,
         exemptions: parsed.when.exemptions,
         normalizers: normalizers.clone(),

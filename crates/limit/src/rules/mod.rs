@@ -27,7 +27,7 @@ pub mod rate;
 mod ratelimit;
 mod route;
 mod rule;
-mod shard_with;
+mod shard_with; // Stores a rule's counters on the shards of another rule's.
 mod table;
 mod unnamed_rule;
 mod warnings;
@@ -47,8 +47,10 @@ pub use self::file::{DOMAIN_RULES_MAX, OVERRIDES_MAX, RULES_MAX, parse, parse_on
 pub use self::limit_fields::is_unlimited;
 pub use self::matching::Mismatch;
 pub use self::options::{DomainOptions, RuleOptions};
+// The overrides that were set through the API.
 pub use self::overrides::{StoredOverride, StoredOverrides};
 pub use self::pattern::{Pattern, Predicate};
+// For envoyproxy/ratelimit files, where a descriptor can have `metadata`, and a limit can replace others by name.
 pub use self::ratelimit::{Metadata, RATELIMIT_DOMAIN_BYTES_MAX, RatelimitRule, drop_replaced};
 use self::rule::PER_MAX;
 pub use self::yaml::FILE_BYTES_MAX;
@@ -99,7 +101,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// What each sidecar may admit beyond the owner's limit, if anything.
+    /// What each sidecar may admit beyond the owner's limit, if anything, as a fraction of the limit.
     #[must_use]
     pub fn overshoot(&self) -> Option<Share> {
         (self.max_overshoot_ppm > 0).then(|| Share::each(self.max_overshoot_ppm, u32::from(self.edges)))

@@ -221,6 +221,7 @@ fn describe_rate(limit: &Limit) -> String {
     let n = limit.n();
     match limit.algorithm() {
         _ if is_unlimited(limit) => "unlimited".to_owned(),
+        // `limit: blocked` admits nothing. It is unrelated to the lockout of `block_for`.
         _ if is_blocked(limit) => "blocked".to_owned(),
         Algorithm::TokenBucket { burst } | Algorithm::LeakyBucket { burst } if *burst != n => {
             format!("{n}/{} burst {burst}", length_name(limit.period()))

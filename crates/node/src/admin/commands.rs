@@ -128,7 +128,8 @@ pub(crate) async fn forget(cluster: &Cluster, member: &str, actor: &str) -> Resu
     command(cluster, Command::Forget { node, by: actor.into() }).await
 }
 
-/// Retires a region and reports what is lost. Without an `actor`, this is a dry run.
+/// Declares all nodes of a region permanently dead, and reports which shards are lost with them.
+/// Without an `actor`, this is a dry run.
 pub(crate) async fn retire_region(
     cluster: &Cluster,
     region: &str,
@@ -175,6 +176,7 @@ pub(crate) fn save_snapshot(cluster: &Cluster) -> Result<SnapshotStream, AdminEr
 fn save_error(error: &SaveError) -> AdminError {
     match error {
         SaveError::Busy => AdminError::Refused(error.to_string()),
+        // A backup is `BrokenOff` if a leader becomes unreachable while it sends its state.
         SaveError::Forming | SaveError::Leaderless(_) | SaveError::BrokenOff(_) => {
             AdminError::Unavailable(error.to_string())
         }

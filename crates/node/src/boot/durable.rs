@@ -54,10 +54,12 @@ pub(crate) async fn open(
         clients_advertise: address.to_string(),
         credentials,
         gossip_key: GossipKey::from_bytes(random("generating a gossip key")?),
+        // A second key is only needed during key rotation.
         gossip_key_other: None,
         zone: defaults.zone,
         region: defaults.region,
         weight: defaults.weight,
+        // No simulated latency to other regions.
         delays: defaults.delays,
         shards: 1,
         replicas: 1,

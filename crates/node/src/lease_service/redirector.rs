@@ -76,6 +76,7 @@ impl Redirector {
     }
 
     /// The region and limit of the copy to charge. `None`: the request names it already.
+    /// Under `Eventual` consistency, unlike `Strict`, a region decides only by the usage that has reached it.
     fn copy(&mut self, key: Key, spec: &LimitSpec, book: &RuleBook, map: &ShareMap) -> Option<(u8, Limit)> {
         let limit = &spec.limit;
         let consistency = match limit.region_copy() {

@@ -1,15 +1,16 @@
 //! One acquire over several shards. Each shard's *part* of it is sent in one of several rounds,
 //! likeliest refusal first, and a refusal rolls back the other parts.
 //!
-//! Invariant: a request is admitted only if every shard holds a charge for it. Under a request id, several copies may run
+//! Invariant: a request is admitted only if every shard holds a charge for it. Under a request id, several attempts may run
 //! at once and in different orders, so:
 //!
 //! - every part carries the digest of the whole request, and no other request can use its cached reply;
-//! - a charge is rolled back only while a shard remembers the denial, which stops every copy. After a refusal that is not
+//! - a charge is rolled back only while a shard remembers the denial, which stops every attempt. After a refusal that is not
 //!   remembered (no room, no leader) the charges stay for the retry;
 //! - a rollback revokes the cached reply of its charge.
 //!
-//! Below feature level 4 there is no digest and no revocation, and a caller's id keeps the order by shard.
+//! Digests and revocation are called *request binding*. Below feature level 4 there is neither, and a caller's id
+//! keeps the order by shard.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -47,7 +47,7 @@ pub struct RuleMeters {
     /// Sorted by the rule's address. Addresses are stable, because the owner of these meters also owns the rules.
     rules: Vec<(usize, RuleMeter)>,
     /// By domain, ascending: limits that came with a request have no rule in the set.
-    overrides: Vec<(Arc<str>, RuleMeter)>,
+    request_limits: Vec<(Arc<str>, RuleMeter)>,
 }
 
 #[derive(Debug)]
@@ -141,11 +141,11 @@ impl RuleFamilies {
                 let labels = Labels::of(rule);
                 meters.rules.push((address(rule), self.meter(&labels)));
             }
-            let labels = Labels::of_overrides(&domain.name);
-            meters.overrides.push((Arc::clone(&domain.name), self.meter(&labels)));
+            let labels = Labels::of_request_limits(&domain.name);
+            meters.request_limits.push((Arc::clone(&domain.name), self.meter(&labels)));
         }
         meters.rules.sort_by_key(|(address, _)| *address);
-        meters.overrides.sort_by(|(a, _), (b, _)| a.cmp(b));
+        meters.request_limits.sort_by(|(a, _), (b, _)| a.cmp(b));
         meters
     }
 
@@ -196,10 +196,10 @@ impl RuleMeters {
                 let labels = Labels::of(rule);
                 tallies.extend(self.find(rule).map(|meter| meter.tally(&labels)));
             }
-            let labels = Labels::of_overrides(&domain.name);
-            let overrides = self.overrides.iter().find(|(name, _)| *name == domain.name);
-            let overridden = overrides.map(|(_, meter)| meter.tally(&labels));
-            tallies.extend(overridden.filter(|tally| tally.allowed.saturating_add(tally.denied) > 0));
+            let labels = Labels::of_request_limits(&domain.name);
+            let request_limits = self.request_limits.iter().find(|(name, _)| *name == domain.name);
+            let tally = request_limits.map(|(_, meter)| meter.tally(&labels));
+            tallies.extend(tally.filter(|tally| tally.allowed.saturating_add(tally.denied) > 0));
         }
         tallies
     }
@@ -213,8 +213,8 @@ impl RuleMeters {
         if !rule.name.is_empty() {
             return None;
         }
-        let index = self.overrides.binary_search_by(|(domain, _)| domain.cmp(&rule.domain)).ok()?;
-        Some(&self.overrides[index].1)
+        let index = self.request_limits.binary_search_by(|(domain, _)| domain.cmp(&rule.domain)).ok()?;
+        Some(&self.request_limits[index].1)
     }
 }
 
@@ -238,7 +238,7 @@ impl RuleMeter {
 
 fn every_rule(book: &RuleBook) -> impl Iterator<Item = Labels> {
     let rules = book.domains.values().flat_map(|domain| &domain.rules).map(|rule| Labels::of(rule));
-    rules.chain(book.domains.keys().map(Labels::of_overrides))
+    rules.chain(book.domains.keys().map(Labels::of_request_limits))
 }
 
 /// The index in [`SOURCES`].
@@ -274,7 +274,7 @@ impl Labels {
         Self { domain: Arc::clone(&rule.domain), rule: Arc::clone(&rule.name), shadow: rule.shadow, mode }
     }
 
-    fn of_overrides(domain: &Arc<str>) -> Self {
+    fn of_request_limits(domain: &Arc<str>) -> Self {
         let mode = ModeLabel::allow;
         Self {
             domain: Arc::clone(domain),

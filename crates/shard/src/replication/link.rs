@@ -3,6 +3,11 @@
 //!
 //! Invariant: an event in the window may have been sent, so it never changes. Events behind it are merged per counter, which
 //! bounds the memory of a long partition by the number of counters.
+//!
+//! An event is one change to a counter. A `Credit` is a refund, and a `Rollback` undoes the charge of a request
+//! that another shard refused. A `Reply` copies a cached reply to the peer. When regions reset a counter
+//! concurrently, a `ResetCorrection` reports removed usage that one reset had not seen, and a `ResetTotal` what all
+//! of them removed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
@@ -24,7 +29,7 @@ pub(super) struct Link {
     pub(super) merged_backlog: BTreeMap<Key, Vec<Event>>,
     /// How many of the peer's events were applied here.
     pub(super) received_count: u64,
-    /// For each region, the version up to which the peer is known to have applied its events.
+    /// For each region, how many of its log entries with events the peer is known to have applied.
     pub(super) applied_versions: Vec<u64>,
 }
 
@@ -90,6 +95,8 @@ impl Link {
 }
 
 /// Appends an event to the unsent ones of its counter, and merges those that it can.
+/// `Limit::merges` says whether usage may be moved to the later time. A charge that takes back a refund is kept
+/// apart from ordinary ones.
 fn merge(events: &mut Vec<Event>, mut event: Event) {
     let (limit, at, kind) = (&event.spec.limit, event.at, discriminant(&event.change));
     for earlier in events.iter_mut().rev() {

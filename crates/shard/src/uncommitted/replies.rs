@@ -8,10 +8,11 @@ use leasehold_model::{Nanos, RequestId, Stamp};
 
 use crate::Reply;
 
-/// A reply is kept for one to two generations. One is longer than a check's default timeout, within which it is retried.
-const GENERATION: Nanos = Nanos::from_secs(2);
-/// A generation ends early with this many replies.
-const GENERATION_MAX: usize = 8 << 10;
+/// A reply is kept until the second rotation of the maps. The interval is longer than a check's default timeout, within
+/// which it is retried.
+const ROTATE_EVERY: Nanos = Nanos::from_secs(2);
+/// The maps rotate early at this many replies.
+const CURRENT_REPLIES_MAX: usize = 8 << 10;
 
 /// What a leader has done with a request.
 #[derive(Clone, Debug)]
@@ -34,7 +35,7 @@ impl RecentReplies {
     }
 
     pub(super) fn insert(&mut self, id: RequestId, handled: Handled, at: Stamp) {
-        if at.since(self.current_since) >= GENERATION || self.current.len() >= GENERATION_MAX {
+        if at.since(self.current_since) >= ROTATE_EVERY || self.current.len() >= CURRENT_REPLIES_MAX {
             (self.previous, self.current_since) = (mem::take(&mut self.current), at);
         }
         self.current.insert(id, handled);

@@ -1,4 +1,6 @@
 //! Converts the control group's replies to and from protobuf.
+//!
+//! Decoding rejects an invalid field with a [`PartError`], which has the path to that field.
 
 use leasehold_control::{Refusal, Reply};
 use leasehold_model::{Epoch, NodeId, RulesVersion};
@@ -29,6 +31,7 @@ pub(super) fn from_proto(proto: &storage::ControlReply) -> Result<Reply, PartErr
 
 fn refusal_to_proto(refusal: Refusal) -> storage::ControlRefused {
     let (refusal, number) = match refusal {
+        // The cluster has already been created, or not yet.
         Refusal::Exists => (Code::Exists, 0),
         Refusal::NotCreated => (Code::NotCreated, 0),
         Refusal::NoSuchNode(node) => (Code::NoSuchNode, node.0),
@@ -45,6 +48,7 @@ fn refusal_to_proto(refusal: Refusal) -> storage::ControlRefused {
         Refusal::LevelHigher(level) => (Code::LevelHigher, u64::from(level)),
         Refusal::OtherLevel(level) => (Code::OtherLevel, u64::from(level)),
         Refusal::NeedsLevel(level) => (Code::NeedsLevel, u64::from(level)),
+        // The bound on nodes or domains is reached.
         Refusal::TooMany(max) => (Code::TooMany, u64::try_from(max).unwrap_or(u64::MAX)),
     };
     storage::ControlRefused { refusal: refusal.into(), number }

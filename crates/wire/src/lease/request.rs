@@ -1,4 +1,6 @@
 //! A sidecar's requests (*asks* in the protocol): for leases, and for operations that only a counter's owner can decide.
+//!
+//! Decoding rejects an invalid field with a [`PartError`], which has the path to that field.
 
 use std::collections::BTreeMap;
 
@@ -331,6 +333,7 @@ fn item_from_proto(proto: &proto::RefundedCharge) -> RefundItem {
     }
 }
 
+/// Joins the keys' halves, which arrive in two parallel lists (*columns*) of equal length.
 fn keys(proto: &proto::CounterKeys) -> Result<Vec<Key>, PartError> {
     check_items(&proto.key_high, "reset.key_high")?;
     let (found, expected) = (proto.key_low.len(), proto.key_high.len());

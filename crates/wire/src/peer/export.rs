@@ -1,4 +1,4 @@
-//! Fetches a group's state from its leader in chunks, for a backup.
+//! Fetches a group's state from its leader in chunks, for a backup. One such download is an *export*.
 
 use bytes::{Buf, Bytes};
 use leasehold_model::NodeId;

@@ -41,6 +41,7 @@ impl Node {
         }
     }
 
+    /// Writes its configuration file. `plan` has the settings that all nodes share.
     pub(super) fn configure(&self, plan: &Plan, folder: &Path, seeds: &str) {
         let Self { name, setup, peers_advertised, .. } = self;
         let (clients, admin, peers) = (listen(setup.clients), listen(setup.admin), listen(setup.peers));

@@ -22,6 +22,7 @@ use crate::output;
 use crate::remote::{ConnectOptions, Remote};
 use leasehold_loadgen::clock::now;
 
+/// Adds a line to `findings`, the report, for each check: passed, warning or failed.
 pub(super) async fn examine(
     process_config: &ProcessConfig,
     running: Option<RunningProcess>,

@@ -36,10 +36,12 @@ pub(in crate::commands) fn rule_fields(rule: &Rule, values: Values) -> Vec<NameA
         ("post_paid", rule.post_paid().to_string()),
         // The rule on whose shards its counters are stored.
         ("shard_with", or_none(rule.shard_with().unwrap_or_default().to_owned())),
+        // Whether a request may bring its own rate and burst.
         ("caller_limit", rule.caller_limit().to_string()),
         ("reservation_ttl", rule.reservation_ttl().to_string()),
         // From envoyproxy/ratelimit: it refuses only if all of a request's quota-mode rules do.
         ("quota_mode", rule.quota_mode().to_string()),
+        // Also from there: the limits that a request skips if it matches this one.
         (
             "replaces",
             or_none(rule.ratelimit().map(|settings| settings.replaces().join(", ")).unwrap_or_default()),

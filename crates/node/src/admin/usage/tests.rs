@@ -17,6 +17,7 @@ use crate::rules::{FileRules, RuleStore, Source};
 
 const RULES: &str = "{domain: d, limits: [{name: users, per: [user], limit: 1000/day}]}";
 
+/// The state behind a node's client and admin APIs, without listeners.
 fn standalone_core(keep_attribute_values: bool) -> Core<LocalAuthority> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("rules.yaml");
@@ -65,6 +66,7 @@ async fn check_many(core: &Core<LocalAuthority>, user: &str, times: usize) {
     }
 }
 
+/// Asks for the ten hottest keys of all nodes.
 fn query(show_values: bool) -> TopKeysQuery<'static> {
     TopKeysQuery { domain: Some("d"), most: 10, show_values, this_node: false }
 }
