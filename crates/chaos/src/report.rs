@@ -148,6 +148,7 @@ impl Report {
 
 /// What the run did not test.
 fn warnings(history: &History, rules: &[RuleStats]) -> Vec<String> {
+    // Only the user's rules get these warnings, not the limits and loads that a scenario brings.
     let about = |why: &str, applies: fn(&RuleStats) -> bool| {
         let names: Vec<_> = rules.iter().filter(|rule| applies(rule)).map(|rule| &*rule.rule).collect();
         (!names.is_empty() && history.run.mode != Mode::ScenarioLoads)

@@ -83,9 +83,10 @@ impl Rehomer {
             return Ok(raise(level).await?);
         }
         // The control group would refuse too, but only after the copy.
-        if let Some(node) = control.node_without(level) {
-            return Ok(Reply::Refused(Refusal::MemberBehind(node)));
+        if let Some(outdated_node) = control.node_without(level) {
+            return Ok(Reply::Refused(Refusal::MemberBehind(outdated_node)));
         }
+        // First raise it to the level at which shards can store the new counters.
         if control.feature_level() < FeatureLevels::SHARE_FORMATS
             && let refused @ Reply::Refused(_) = raise(FeatureLevels::SHARE_FORMATS).await?
         {

@@ -108,6 +108,7 @@ pub(crate) fn copy_or_share(
 ) -> Option<(Key, Limit)> {
     let limit_less_reserve = matched.owner();
     let (region, map, limit) = (region?, region?.share_map()?, Limit::clone(limit_less_reserve));
+    // Whether every region decides requests, or only the counter's home (`SingleOwner`).
     let consistency = matched.rule.consistency(&limit)?;
     let is_local = copy_choice == CopyChoice::Local
         || (copy_choice == CopyChoice::LocalUnlessSingleOwner && consistency != Consistency::SingleOwner);

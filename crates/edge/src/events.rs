@@ -24,6 +24,7 @@ struct LastState {
     /// The connected node.
     node: Option<String>,
     rules: RulesVersion,
+    /// Notices when failure modes start and stop deciding checks.
     fallback: FallbackWatch,
 }
 

@@ -150,6 +150,7 @@ impl Call {
         }
     }
 
+    /// Reports `why` only if nothing was applied. `Deadline` tells the caller that the outcome is unknown.
     fn fail(self, why: RequestError) {
         let may_be_applied = self.had_unknown_outcome
             || (self.state == State::Sent && !matches!(self.request, Request::Preview(_)));
@@ -532,6 +533,7 @@ impl Calls {
 impl Kind {
     fn of(request: &Request) -> Self {
         let Request::Commands(batch) = request else { return Self::FromMemory };
+        // An acquire that `fits_allowances` may be answered under the standing lease.
         let needs_no_commit = |command: &Command| matches!(command, Command::Acquire(acquire) if acquire.id.is_none() || acquire.fits_allowances(&batch.limits));
         if batch.commands.iter().all(needs_no_commit) { Self::FromMemory } else { Self::AfterCommit }
     }

@@ -22,14 +22,16 @@ mod router;
 mod sessions;
 mod shard_call;
 mod shares;
-mod spread;
+mod spread; // Splits commands that span several shards.
 mod time;
 mod uncancellable;
 
 pub use counts::{Count, Counts, Meters, ReplicationCounts};
 pub use error::{AttemptError, RequestError};
 pub use host::{Host, Leaders, Span, Task};
+// A leader says whether a `Submitted` batch is answered or queued, and what its host does `Next`.
 pub use leader::{Leader, Next, Replica, Submitted};
+// Whether a batch fits into one message.
 pub use merge::fits;
 pub use message::{Group, Message, MessageId, Request, Response};
 pub use router::{ControlReply, Router};

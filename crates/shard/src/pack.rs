@@ -12,11 +12,11 @@ use leasehold_model::Stamp;
 pub(crate) enum Shape {
     /// Used token fractions (extended by `extra_bytes`), timestamp.
     Bucket,
-    /// Queued time (extended by `extra_bytes`), timestamp.
+    /// A shaper: the time queued `ahead` of a new request (extended by `extra_bytes`), timestamp.
     Queue,
     /// Window start, count.
     Window,
-    /// Window, then previous and current count in one word.
+    /// A sliding counter: its window, then previous and current count in one word.
     Counter,
     /// A log without entries.
     LogEmpty,
@@ -28,7 +28,7 @@ pub(crate) enum Shape {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Packed {
     pub(crate) state_words: [u64; 2],
-    /// Bits above the first word: 2^88 parts of a bucket are 100 billion units a month.
+    /// Bits above the first word: 2^88 token fractions are 100 billion units a month.
     pub(crate) extra_bytes: [u8; 3],
     pub(crate) packed_as: Shape,
 }

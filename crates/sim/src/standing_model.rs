@@ -201,6 +201,7 @@ impl<'a> World<'a> {
             for _ in 0..2 {
                 self.submit(OTHER_KEY, acquire(OTHER_KEY, TokenRequest::exactly(1)));
             }
+            // Asks for an entry even if no command waits.
             self.current.leader.tick();
             match self.current.with_leader(self.now, Leader::poll) {
                 Next::Propose(entry) => return self.in_flight = Some(entry),

@@ -37,6 +37,7 @@ fn exceeded(expectations: &Thresholds, rule: &RuleStats) -> Vec<String> {
     over.collect()
 }
 
+/// Reports if too many of the tokens that an exact limiter would admit were refused.
 fn excess_undershoot(history: &History, most_percent: f64) -> Option<String> {
     let (exact, missing) = undershoot(history);
     if exact == 0 {
@@ -96,7 +97,7 @@ mod tests {
         check(most(3 * SECOND), history_10_per_second().with_checks(calls()), &[]);
         let message = "a stalled for 3.00s, and the maximum is 2.00s";
         check(most(2 * SECOND), history_10_per_second().with_checks(calls()), &[message]);
-        // Time after the load has stopped does not count.
+        // The load stops when the harness starts to look up unanswered checks. Later time does not count.
         let stopped = phase(2 * SECOND, PhaseName::OutcomeLookups);
         check(most(2 * SECOND), history_10_per_second().with_checks(calls()).with(stopped), &[]);
     }

@@ -16,6 +16,7 @@ fn every_event() -> Vec<Event> {
         phase(0, PhaseName::Faults),
         Event::Check(allowed(5, 1)),
         Event::Check(unanswered_check(6, 1, "r1")),
+        // The owner's reply cache later shows that the unanswered check was charged.
         Event::OutcomeLookup(OutcomeLookup {
             at: 9,
             id: "r1".to_owned(),

@@ -174,7 +174,7 @@ fn sweep(operations: &[Operation], ticks: Ticks, length: u64, mut visit: impl Fn
     starts.dedup();
 
     let mut tree = Starts::new(starts.len());
-    let (mut begun, mut over) = (0, 0);
+    let (mut begun, mut expired) = (0, 0);
     for operation in &by_end {
         let end = operation.returned;
         assert!(operation.invoked <= end, "answered before it was asked: {operation:?}");
@@ -183,9 +183,9 @@ fn sweep(operations: &[Operation], ticks: Ticks, length: u64, mut visit: impl Fn
             tree.begin(begun, i128::from(*start) * ticks.per_ns);
             begun += 1;
         }
-        while starts.get(over).is_some_and(|start| *start <= end && end - start >= length) {
-            tree.end(over);
-            over += 1;
+        while starts.get(expired).is_some_and(|start| *start <= end && end - start >= length) {
+            tree.end(expired);
+            expired += 1;
         }
         let index = starts.binary_search(&operation.invoked).expect("every beginning is there");
         tree.charge(index, i128::from(operation.cost) * ticks.per_unit);

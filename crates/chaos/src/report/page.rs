@@ -151,6 +151,7 @@ fn totals(history: &History, run_stats: &RunStats) -> Vec<Vec<String>> {
         );
     }
     row("undershoot: refused, of what exact buckets admit", share(run_stats.undershoot, run_stats.exact));
+    // These need steady traffic on each key, which only a scenario's own loads have.
     if history.run.mode == Mode::ScenarioLoads {
         row("failover of the slowest key: p50, max", failovers(run_stats));
         row("longest stall of a key", duration(run_stats.stall));

@@ -10,7 +10,7 @@ use crate::history::{
     Algorithm, Busy, Check, Event, FaultPhase, History, Limit, Mode, Outcome, PhaseName, Reached, Source,
 };
 
-/// A kill after 1 s, and the steady state from 10 s on.
+/// A run under a user's rule file, with a kill after 1 s and the steady state from 10 s on.
 fn run(limit: Limit, checks: impl IntoIterator<Item = Check>) -> History {
     let other_key = Check { keys: vec!["shop/a=y".to_owned()], ..allowed(0, 1) };
     let mut history = history_with_limits(vec![limit])
@@ -31,6 +31,7 @@ fn timed_out(second: u64) -> Check {
     Check { outcome: Outcome::Unavailable, ..allowed(second * SECOND, 1) }
 }
 
+/// Records that the machine kept the run waiting for a CPU or the disk in these seconds.
 fn busy(history: History, seconds: std::ops::Range<u64>) -> History {
     let events = seconds.map(|second| Event::Busy(Busy { from: second * SECOND, to: (second + 1) * SECOND }));
     events.fold(history, History::with)

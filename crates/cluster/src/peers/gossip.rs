@@ -50,6 +50,7 @@ impl GossipService {
             listen: SocketAddr::new(config.gossip_listen.ip(), port),
             advertise: Some(advertised),
             seeds: gossip_seeds(&config.seeds, port),
+            // The other key only decrypts, during a key rotation.
             keys: KeyRing::new(&config.name, &config.gossip_key, config.gossip_key_other.as_ref()),
             profile: advertise::profile(record),
             interval: GossipConfig::INTERVAL,

@@ -1,7 +1,8 @@
 //! The handshake that identifies both ends of a peer connection.
 //!
-//! Invariant: afterwards, two members have the same cluster id and protocol level, and the caller has reached the
-//! intended node. A non-member, which has no node id yet, may make only the calls that are open to anyone.
+//! Invariant: afterwards, two members have the same cluster id and protocol version (its *level*), and the
+//! caller has reached the intended node. A non-member, which has no node id yet, may make only the calls that
+//! are open to anyone.
 
 use bytes::{Buf, BufMut};
 use leasehold_model::NodeId;

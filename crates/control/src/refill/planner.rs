@@ -53,6 +53,7 @@ impl Planner {
         for (&region, &phase) in &refills.phases {
             self.phases.entry(region).or_insert((phase, now));
         }
+        // There is nothing to plan unless the regions have shares with refill leases.
         let map = control.leased_shares()?;
         (0..map.regions()).find_map(|region| {
             let phase = self.next_phase(control, &map, region, now)?;

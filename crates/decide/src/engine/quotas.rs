@@ -185,6 +185,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let (book, region) = (&active.book, active.region.as_ref());
         let domain = require_domain_and_rule(book, request.domain, None)?;
         let (sent, mut matches) = (CallerLimits::new(Some(domain), options.caller_limits)?, Vec::new());
+        // Finds every counter that these attributes name, ignoring the rules' conditions on other attributes.
         for descriptor in &request.descriptors {
             matches.extend(
                 domain.rules.iter().filter_map(|rule| Rule::of_customer(rule, &descriptor.attributes)),

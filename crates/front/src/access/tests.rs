@@ -102,6 +102,7 @@ fn read_only_roles_cannot_change_anything() {
 #[test]
 fn only_sidecars_may_lease() {
     check("POST", "/leasehold.v1.LeaseService/Lease", Access::Requires(EDGES));
+    // Neither an operator may, nor a `CLIENT`: a caller with an API key, or an anonymous one.
     assert!(!EDGES.intersects(Roles::of(Role::Admin)) && !EDGES.intersects(Roles::CLIENT));
 }
 

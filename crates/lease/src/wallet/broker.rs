@@ -94,8 +94,8 @@ impl<L> Entry<L> {
             return nothing;
         };
         let asked = child.lifetime.min(LIFETIME_MAX);
-        // It must expire `guard` before its parent.
-        let Some(lifetime) = sub_lease_lifetime(asked, ends.since(now), shared.settings.guard) else {
+        let margin_before_parent = shared.settings.guard;
+        let Some(lifetime) = sub_lease_lifetime(asked, ends.since(now), margin_before_parent) else {
             self.leases.sub_lease_returned(parent, units);
             return nothing;
         };

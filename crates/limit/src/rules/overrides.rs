@@ -38,7 +38,7 @@ pub(super) struct RuleWithOverrides {
 enum Setting {
     /// A rate, burst or queue. It takes precedence over a limit that the caller sends with a request.
     RateOrCapacity(Limit),
-    /// Only `billing_day` or `block_for`, which also apply to a caller's limit.
+    /// Only `billing_day`, on which a monthly window starts, or `block_for`. Both also apply to a caller's limit.
     Timing(Limit),
 }
 

@@ -93,7 +93,8 @@ impl LimitFields {
 }
 
 impl Limit {
-    /// The same rate with the billing day and lockout of `other`, as far as they apply to it.
+    /// The same rate with the lockout of `other` and its billing day, on which a monthly window starts, as far
+    /// as they apply to it.
     #[must_use]
     pub fn with_timing_of(self, other: &Self) -> Self {
         if [&self, other].into_iter().any(|limit| is_unlimited(limit) || is_blocked(limit)) {

@@ -130,14 +130,15 @@ pub(crate) fn member_config(
     }
 }
 
-/// Assembles the core of a cluster node, and the rules that follow the control group.
+/// Assembles the state behind a cluster node's listeners, and the rules that follow the control group.
 pub(crate) fn core(
     config: &Config,
     name: &str,
     inputs: &StartupInputs,
     cluster: leasehold_cluster::Cluster,
 ) -> (Core<ClusterAuthority>, Arc<ClusterRules>) {
-    let request_timeout = Duration::from_millis(config.intake.request_timeout_ms);
+    let client_listener_limits = &config.intake;
+    let request_timeout = Duration::from_millis(client_listener_limits.request_timeout_ms);
     let authority = ClusterAuthority::new(cluster.clone(), request_timeout);
     let leases = config.cluster.as_ref().is_some_and(|cluster| cluster.leases);
     let authority = if leases { authority.with_leases(inputs.edge) } else { authority };
@@ -190,6 +191,8 @@ impl From<ClusterStartError> for StartError {
             ClusterStartError::Setting { field, message } => {
                 Self::Setting { field: full_path(field), message }
             }
+            // The rest keep their own messages, such as for unreadable metadata (`Meta`), an unsupported
+            // feature `Level` or an `Unfinished` restore.
             other @ (ClusterStartError::Data { .. }
             | ClusterStartError::Meta(_)
             | ClusterStartError::Log(_)

@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 struct LeaderAndShard {
     shard: Shard,
-    /// `()`: the tests need no ticket to tell waiting batches apart.
+    /// `()`: the tests need no value that matches a queued batch with its replies.
     leader: Leader<()>,
     term: u64,
     level: u32,

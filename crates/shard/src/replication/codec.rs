@@ -232,7 +232,8 @@ fn decode<T: Codec>(Encoded { words, limits, replies }: Encoded) -> Option<T> {
 }
 
 impl Replication {
-    /// `None` below the feature level, where a shard must be stored and hashed as older programs do.
+    /// `None` until the shard knows its regions, its `topology`. That takes feature level 10, below which a
+    /// shard must be stored and hashed as older programs do.
     #[must_use]
     pub fn encode(&self) -> Option<Encoded> {
         self.topology.map(|_| encode(self))

@@ -24,8 +24,10 @@ const DELAYED: Nanos = Nanos::from_secs(2);
 const REPLIES_DIVISOR: u32 = 2;
 
 impl Shard {
+    /// Restarts replication if the entry changes the regions, or the keys that this shard replicates.
     pub(crate) fn set_topology(&mut self, exchange: &Exchange) {
         if let Some(topology) = exchange.topology.filter(|&topology| self.replication.accepts(topology)) {
+            // The standing lease's list of slowly refilling limits is only stored here, so it is kept.
             let long_limits = std::mem::take(&mut self.replication.long_limits);
             self.replication = Replication { long_limits, ..Replication::new(topology) };
         }
@@ -81,6 +83,7 @@ impl Shard {
                 });
                 self.overshoot =
                     self.overshoot.saturating_add(if spec.limit.is_strict() { 0 } else { excess });
+                // A refund may have arrived before this charge, whose tokens were spent at `since` or later.
                 self.apply_pending_credits(key, spec, charge.units, charge.since, at);
             }
             &Change::Credit { units } => self.import_credit(event, units, at),
@@ -91,7 +94,9 @@ impl Shard {
                 });
             }
             Change::Reset { .. } => self.import_reset(from, event, at),
+            // After concurrent resets, a peer reports usage of its own that only the other resets removed.
             &Change::ResetCorrection { id, units, .. } => self.add_correction(from, event, (id, units), at),
+            // The sender of the latest reset has added up those reports: all resets together removed `total`.
             &Change::ResetTotal { total } => self.raise_reset_total(from, event, total, at),
             &Change::Rollback { units, charged_at } => {
                 self.defer_rollback(&RefundItem { key, cost: units, charged_at }, spec, at);
@@ -115,6 +120,7 @@ impl Shard {
             }
             Change::Lockout { is_locked: false } => self.unlock(key),
             Change::Claim { .. } => {}
+            // A peer's reply is cached for retries that come here. `effects` are its charges and refunds.
             Change::Reply { reply, effects } if at.since(event.at) < self.bounds.retry_window => {
                 if from < self.replication.own_region() {
                     self.undo_duplicate(reply, effects, at);
@@ -130,6 +136,7 @@ impl Shard {
                 }
             }
             Change::Reply { .. } => {}
+            // The peer has rolled that request back, so its cached reply no longer holds.
             &Change::Revoke { id, charged_at } => self.replies.revoke(peer_reply_id(id), charged_at),
         }
         self.replies.expire(at, self.bounds.retry_window, 2);
@@ -196,7 +203,7 @@ impl Shard {
         result
     }
 
-    /// A copy of a counter, and its effective limit.
+    /// A clone of a counter's state, and its effective limit.
     pub(super) fn read_counter<'a>(&'a self, key: Key, spec: &'a LimitSpec, at: Stamp) -> (&'a Limit, State) {
         let (touched, state) = self.load_owned(key, spec, at);
         (self.limit_of(touched.limit_ref, slice::from_ref(spec)), state)
@@ -217,6 +224,7 @@ impl Replication {
     }
 }
 
+/// Whether several regions admit from this bucket without leaving room for each other.
 pub(super) fn is_eventual_bucket(limit: &Limit) -> bool {
     limit.is_multi_writer() && !limit.is_strict() && limit.refill_in(Nanos::ZERO).is_some()
 }

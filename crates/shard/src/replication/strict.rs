@@ -100,6 +100,7 @@ impl Shard {
     pub(crate) fn claim_for_lease(&mut self, spec: &LimitSpec, ask: &LeaseRequest, leased: &LeaseReply) {
         if spec.limit.is_strict() {
             self.with_guard(ask.key, &Arc::new(spec.clone()), leased.at, |guard, _| {
+                // A lease stands for many requests, so its size must not pass for the cost of one.
                 guard.own_claim.assume_cost_of_one();
                 if ask.want > ask.need {
                     guard.own_claim.lease(ask.want, leased.granted, leased.at);
@@ -130,6 +131,7 @@ impl Shard {
 
     /// Records an event in its counter's guard.
     pub(super) fn record_in_guard(&mut self, origin: usize, event: &Event) {
+        // `Reply` and `Revoke` only cache a reply and withdraw it.
         let is_usage =
             !matches!(event.change, Change::Lockout { .. } | Change::Reply { .. } | Change::Revoke { .. });
         let is_guarded = event.spec.limit.is_strict() || self.replication.guards.contains_key(&event.key);
@@ -184,7 +186,7 @@ impl Shard {
         self.replication.guards.get(&key).map_or(unguarded, |guard| guard.admissible(context))
     }
 
-    /// `None` if the counter is not replicated under the current topology.
+    /// `None` if the counter is not among those that this shard replicates to other regions.
     fn with_guard<R>(
         &mut self,
         key: Key,

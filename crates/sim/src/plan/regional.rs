@@ -14,8 +14,8 @@ use crate::rng::Rng;
 
 /// The request rates of a sidecar's own users under `100/min`. Bursts add half as much again.
 const USER_REQUESTS_PER_1000S: [u64; 3] = [900, 100, 100];
-/// The request rate of the tenant that all sidecars share.
-const TENANT_REQUESTS_PER_1000S: u64 = 2_000;
+/// The request rate of the one key that all sidecars use.
+const COMMON_KEY_REQUESTS_PER_1000S: u64 = 2_000;
 
 impl Plan {
     /// Spreads this plan over two or three regions of three nodes. The first counters, which test write-behind
@@ -37,7 +37,7 @@ impl Plan {
         Self { edges: self.edges.max(regions.into()), ..self.spread(regions, 3 * usize::from(regions)) }
     }
 
-    /// A world without faults. Each sidecar has a few users of its own, and all share one tenant.
+    /// A world without faults. Each sidecar has a few users of its own, and all have one key in common.
     #[must_use]
     pub(crate) fn fleet(regions: u8, nodes: usize, edges: usize, seconds: u64) -> Self {
         let (mut plan, mut rng) = (Self::without_shares(0, seconds), Rng::new(0));
@@ -48,7 +48,7 @@ impl Plan {
             let limits = vec![limit.expect("a valid limit"); rule_set_count];
             KeyPlan { edge, has_regional_shares: true, ..KeyPlan::new(key, limits, requests_per_1000s) }
         };
-        let mut keys = vec![shared(10 * edges as u64, 1, TENANT_REQUESTS_PER_1000S, None)];
+        let mut keys = vec![shared(10 * edges as u64, 1, COMMON_KEY_REQUESTS_PER_1000S, None)];
         for edge in 0..edges {
             keys.extend(
                 USER_REQUESTS_PER_1000S

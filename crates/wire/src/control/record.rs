@@ -1,4 +1,4 @@
-//! Converts the records of the control group's state.
+//! Converts the records of the control group's state. A [`PartError`] names the field that is invalid.
 
 use leasehold_control::{Cluster, ClusterId, FeatureLevels, NodeRecord};
 use leasehold_model::{Epoch, Key, NodeId, ShardId};

@@ -1,4 +1,4 @@
-//! Events for leader and connection changes.
+//! Events for a new leader (`Led`), and for a node that connects (`Reached`) or disconnects (`Lost`).
 
 use super::*;
 

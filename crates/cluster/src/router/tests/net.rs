@@ -23,10 +23,10 @@ impl NetworkStall {
     }
 
     fn wrap(&self, stream: SecureStream) -> SecureStream {
-        let SecureStream { reader, writer, proven } = stream;
+        let SecureStream { reader, writer, proven: node_id_in_certificate } = stream;
         let reader = Box::new(StallingStream { inner: reader, network_stall: self.clone(), wait: None });
         let writer = Box::new(StallingStream { inner: writer, network_stall: self.clone(), wait: None });
-        SecureStream { reader, writer, proven }
+        SecureStream { reader, writer, proven: node_id_in_certificate }
     }
 }
 

@@ -72,6 +72,7 @@ impl OvershootMeter {
 pub(super) fn hash_state(state: &State, hash: &mut impl Hasher) {
     match state {
         State::Bucket(bucket) => (bucket.used, bucket.at).hash(hash),
+        // A shaper's state: the time queued ahead of a new request.
         State::Queue(queue) => (queue.ahead, queue.at).hash(hash),
         State::Window(window) => (window.start, window.count).hash(hash),
         State::Log(log) => log.entries().hash(hash),

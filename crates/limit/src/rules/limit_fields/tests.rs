@@ -1,9 +1,9 @@
-//! Shares of a limit in rule files, such as `local_share: 0.05`, which are read as parts per million.
+//! Fractions of a limit in rule files, such as `local_share: 0.05`, which are read as parts per million.
 
 use super::*;
 
 #[test]
-fn shares_are_read_exactly() {
+fn fractions_are_read_exactly() {
     for (text, ppm) in [
         ("0", 0),
         ("0.0", 0),
@@ -18,7 +18,7 @@ fn shares_are_read_exactly() {
 }
 
 #[test]
-fn what_is_no_share_is_refused() {
+fn what_is_no_fraction_is_refused() {
     for text in
         ["", ".", ".5", "5.", "-0.1", "+0.1", "1.000001", "2", "1e-2", "0.0000001", "0,5", "99999999999", "٠"]
     {
