@@ -14,6 +14,7 @@ use crate::failure::Failure;
 #[cfg(test)]
 mod tests;
 
+// `number` and `text` declare the columns of a `table`, and `count` adds thousands separators.
 pub(crate) use leasehold_terminal::{COLUMNS, count, duration, number, table, text, visible};
 
 /// How answers are printed.

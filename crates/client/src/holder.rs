@@ -434,6 +434,7 @@ fn add_totals(sum: &mut Totals, one: Totals) {
     sum.leases += leases;
     sum.granted += granted;
     sum.returned += returned;
+    // Tokens that could not be put back, because they were already reported as spent.
     sum.put_back_lost += put_back_lost;
     // Tokens that an owner charged for requests that no longer waited.
     sum.sync_lost += sync_lost;

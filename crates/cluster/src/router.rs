@@ -90,6 +90,7 @@ impl Router {
         let local = LocalGroups { node, runner, clocks: GroupClocks::new(catch_up.clock.clone()), catch_up };
         let (meters, stop) = (Arc::<Meters>::default(), CancellationToken::new());
         let notifier = Notifier::new(node, transport.clone(), control.clone());
+        // Leaders queue their traffic to other regions here: transfers between shares, and frames between copies.
         let (to_transfer, started) = mpsc::unbounded_channel();
         let (to_peers, outgoing) = mpsc::channel(frames::FRAMES_MAX);
         let leaders =

@@ -29,6 +29,7 @@ const UNITS: [CalendarUnit; 6] = [
 ];
 const CONSISTENCIES: [Consistency; 3] =
     [Consistency::Eventual, Consistency::Strict, Consistency::SingleOwner];
+/// Under `WriteThrough`, every request on the counter commits before it is answered. Otherwise some may not.
 const COMMIT_MODES: [CommitMode; 2] = [CommitMode::Unspecified, CommitMode::WriteThrough];
 const KINDS: [Kind; 3] = [Kind::Tokens, Kind::Slot, Kind::Uncharged];
 
@@ -59,6 +60,7 @@ pub(crate) struct ReservedCounter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Tokens,
+    /// One request in flight under a concurrency rule.
     Slot,
     /// A shadow rule refused, so there is only a hold to remove.
     Uncharged,

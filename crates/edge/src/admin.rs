@@ -151,6 +151,7 @@ impl Admin for SharedState {
         Err(node_only())
     }
 
+    /// Only a node can remove another from the member list.
     async fn forget<'a>(&'a self, _: &'a str, _: &'a str) -> Result<(), AdminError> {
         Err(node_only())
     }

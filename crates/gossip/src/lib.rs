@@ -17,6 +17,7 @@
 //!
 //! Encryption, rate limiting, validation, state encoding and the member table are pure. [`Gossip`] does the I/O.
 
+// Rate-limits incoming datagrams by source address.
 mod budget;
 mod config;
 mod counters;
@@ -31,16 +32,20 @@ mod state;
 mod transport;
 
 pub use config::{GossipConfig, StartError};
+// Datagram statistics, with the `Reason` for each drop.
 pub use counters::{Counters, Counts, Reason};
 pub use gossip::Gossip;
 pub use members::{Change, Liveness, MEMBERS_MAX, Member, Members};
+// Bounds on one message: the decompressed bytes of its updates, and the node incarnations that it names.
 pub use message::{DELTA_INFLATED_MAX, IDS_MAX};
 pub use probe::{ProbeResult, probe};
+// A `Sealer` encrypts up to `PLAIN_MAX` bytes and adds `OVERHEAD`. An `Opener` decrypts, and rejects replays.
 pub use seal::{
     Incarnation, KEY_LEN, Key, KeyRing, NONCE_LEN, OVERHEAD, Opened, Opener, PLAIN_MAX, SENDERS_MAX,
 };
 pub use seal::{SealError, Sealer};
 pub use state::{FieldError, GROUPS_MAX, HINTS_MAX, LeaderHint, Load, Profile};
+// Validates a decrypted message, for fuzzing.
 pub use transport::inspect;
 
 pub use renamed::*;

@@ -15,6 +15,7 @@ mod slots;
 mod tests;
 
 pub use entry::{HOLDERS_PER_KEY_MAX, LEASES_PER_KEY_MAX, USAGE_MAX};
+// The ledger's snapshot. Restoring a backup *voids* it: leases lose their holders, and a range of ids is skipped.
 pub use record::{HolderRecord, LeaseRecord, LedgerError, LedgerRecord, Totals, VOIDED_LEASE_IDS};
 pub use slots::{SLOTS_MAX, SlotRecord};
 
@@ -35,11 +36,12 @@ pub struct Ledger {
     keys: BTreeMap<Key, KeyEntry>,
     /// The next expiry of each key.
     expiries: BTreeSet<(Stamp, Key)>,
+    /// The holders' fallback slots.
     slots: Slots,
     /// The next lease id.
     next: u64,
     totals: Totals,
-    /// Leases plus holder entries, over all keys.
+    /// Leases plus holder entries, which record one holder's demand for a key, over all keys.
     entries: usize,
     /// How many of those entries are leases.
     leases: usize,

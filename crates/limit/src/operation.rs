@@ -20,7 +20,7 @@ pub enum Operation {
     Report,
     /// Always recorded. Allowed if the counter is within its limit afterwards, as in envoyproxy/ratelimit.
     Count,
-    /// Always credited, down to zero usage, and always allowed. Leased tokens and a shaper's slots are not credited.
+    /// Always credited, down to zero usage, and always allowed. Leased tokens and a shaper's turns are not credited.
     Refund,
     /// Marks one shard's part of a larger request. The key is the digest of the whole request, not a counter, so the
     /// request id is bound to all parts. It gets no decision.

@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use leasehold_cluster::archive::{self, RestoreInto};
+// A `PartSummary` describes one Raft group of an archive. `ElapsedTime`, formerly `Counted`, says how long restored
+// counters have refilled.
 pub use leasehold_cluster::archive::{
     ArchiveError, ArchiveSummary, Counted, ElapsedTime, PartSummary, RestoreError, Restored, read,
 };

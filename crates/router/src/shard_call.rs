@@ -112,6 +112,7 @@ fn restrict_to_level(batch: &mut Batch, level: impl Fn() -> u32) {
         if let Command::Lease(lease) = command
             && level() < FeatureLevels::SLOT_REQUESTS
         {
+            // Older replicas take every lease request as one for any fallback slot.
             lease.ask.slot = FallbackSlotRequest::ANY;
         }
     }

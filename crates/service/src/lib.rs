@@ -4,6 +4,7 @@
 
 pub mod config;
 pub mod decisions;
+// The limit on open file descriptors.
 pub mod descriptors;
 mod events;
 mod fallback;
@@ -20,10 +21,12 @@ pub mod traces;
 mod traffic;
 
 pub use events::{EVENTS_KEPT, EventLog, NewEvent};
+// Detects when failure modes start and stop deciding requests.
 pub use fallback::{FALLBACK_OVER_AFTER, FallbackWatch};
 pub use key_limit_log::KeyLimitLog;
 pub use readiness::ReadinessGate;
 pub use security::Security;
+// Sends notifications to systemd.
 pub use supervisor::Supervisor;
 pub use top_keys::top_keys;
 pub use traffic::{RULES_KEPT, TrafficLog, busiest_first};

@@ -42,7 +42,8 @@ impl Shard {
         }
     }
 
-    /// Recalls a counter's leases if reported usage has taken their tokens, or a credit waits for what was spent of them.
+    /// Recalls a counter's leases if reported usage has taken their tokens, or if a refund or reset found too little
+    /// usage to credit, and is pending until holders report what they spent.
     fn recall_outdated(&self, recalls: &mut Recalls, key: Key, at: Stamp) {
         if self.is_leased(key)
             && let Some(stored) = self.table.get(key)

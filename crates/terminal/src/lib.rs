@@ -4,6 +4,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+// `number` and `text` declare the columns of a `table`.
 pub use table::{Column, number, table, text};
 
 /// The assumed terminal width.

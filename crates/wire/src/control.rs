@@ -43,7 +43,7 @@ pub enum LogEntry {
     Refill(Change),
 }
 
-/// Encodes an entry with a change of refills.
+/// Encodes an entry that changes who may use a region's refill rate, its `phase`: that region, the others or nobody.
 #[must_use]
 pub fn encode_refill_change(at: Stamp, change: Change) -> Bytes {
     let refill = Some(refill::to_proto(change.region, change.phase));

@@ -50,6 +50,7 @@ pub(super) fn failovers_ms(
 }
 
 fn outages<'a>(history: &History, calls: impl Iterator<Item = &'a Call>) -> Vec<Period> {
+    // A call that its caller abandoned on purpose says nothing about the server.
     let affected = calls.filter(|call| !call.gave_up_early).filter_map(|call| {
         let end = call.returned.unwrap_or(call.invoked);
         (call.is_degraded_or_unanswered() || end - call.invoked > history.run.healthy_latency_ns_max)

@@ -229,11 +229,11 @@ async fn read(shared: Arc<Shared>, from: Host, device: Arc<Tun>, mut rng: SmallR
 
 /// The delay of each copy of a packet. Empty if it is lost.
 fn delays(link: LinkFaults, rng: &mut SmallRng) -> Vec<Duration> {
-    let mut hits = |percent: u8| percent > 0 && rng.random_range(0..100) < percent;
-    if link.cut || hits(link.loss_percent) {
+    let mut occurs = |percent: u8| percent > 0 && rng.random_range(0..100) < percent;
+    if link.cut || occurs(link.loss_percent) {
         return Vec::new();
     }
-    let (copies, late) = (1 + usize::from(hits(link.duplicate_percent)), hits(link.reorder_percent));
+    let (copies, late) = (1 + usize::from(occurs(link.duplicate_percent)), occurs(link.reorder_percent));
     let jitter = u64::try_from(link.jitter.as_micros()).unwrap_or(u64::MAX);
     (0..copies)
         .map(|_| {

@@ -26,6 +26,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) -> Option<LocalReply> {
         let [demand] = demands else { return self.spend_all(demands, limits, terms) };
         let (spec, terms) = limit_of(demand, limits, terms)?;
+        // A `Count` is first tried as an ordinary check. Only an admission stands, because a refused one must be charged.
         let (decision, source) = match self.limit_as_plain_check(demand, spec, terms) {
             Some(check) => {
                 self.decide_alone(demand, &check, terms).filter(|(decision, _)| decision.allowed)?
@@ -64,7 +65,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.meters.sent_to_owner();
         self.meters.decided(Source::Owner);
         if is_leasable {
-            self.inform_wallet(&demand, (spec, terms), &decision, 1);
+            // Lets the wallet lease the key if it has become hot.
+            let demands_in_request = 1;
+            self.inform_wallet(&demand, (spec, terms), &decision, demands_in_request);
         }
         Some(decision)
     }

@@ -117,6 +117,7 @@ async fn begin(inner: &Arc<Inner>) -> Result<(), StartError> {
         Arc::new(move |error| reporter.report(&error.to_string())),
     );
     if inner.bootstrap_state.cluster().is_some() {
+        // The data directory may belong to another cluster.
         return data_check::start_unless_data_is_foreign(inner).await;
     }
     let joining = Arc::clone(inner);

@@ -128,6 +128,7 @@ fn failed(error: CallError) -> Response {
             Response::Failed(AttemptError::Overloaded, None)
         }
         CallError::UnknownPeer | CallError::Unreachable | CallError::Lost => Response::Unreachable { sent },
+        // The peer has no replica of the group, or no handler for the call.
         CallError::Refused(Refusal::NotServed) => Response::Failed(AttemptError::NotLeader, None),
         CallError::Deadline => Response::TimedOut,
         CallError::Refused(Refusal::Failed | Refusal::NotAllowed | Refusal::Malformed) => {

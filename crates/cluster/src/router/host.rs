@@ -94,7 +94,8 @@ impl Host for NodeHost {
                 others.extend(control.nodes().keys().copied().chain(connected));
             }
         }
-        Candidates::Elsewhere { followed: local.remote_leader(id), others }
+        let leader_of_local_replica = local.remote_leader(id);
+        Candidates::Elsewhere { followed: leader_of_local_replica, others }
     }
 
     fn answer_locally(&self, shard: ShardId, limits: &[LimitSpec], command: &Command) -> Option<Reply> {

@@ -34,6 +34,7 @@ pub(super) enum Kind {
     Moved = 5,
     Truncate = 6,
     Purge = 7,
+    /// Removes all of a group's entries, and keeps its vote.
     Clear = 8,
     /// A sync marker: everything before it was synced before it was written.
     Marker = 9,

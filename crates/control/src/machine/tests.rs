@@ -255,7 +255,8 @@ fn a_restored_cluster_has_another_id_one_node_and_the_same_rules_and_secret() {
     let new_cluster = Control::restore(snapshot).expect("a whole state");
     let known = new_cluster.cluster().expect("it has a cluster");
     assert_eq!((known.id, known.secret, known.shards), (ClusterId(8), cluster().secret, 8));
-    assert_eq!((new_cluster.nodes().len(), new_cluster.last()), (1, Stamp(5_000)));
+    let last_timestamp = new_cluster.last();
+    assert_eq!((new_cluster.nodes().len(), last_timestamp), (1, Stamp(5_000)));
     assert_eq!(
         (new_cluster.rules(), new_cluster.rules_version()),
         (control.rules(), control.rules_version())

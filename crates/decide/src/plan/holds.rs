@@ -20,6 +20,7 @@ impl Plan {
     /// Appends the demands that create the holds. The answer does not show them.
     pub(super) fn add_holds(&mut self) {
         for index in 0..self.answer_positions.len() {
+            // Each demand has a position in the answer. A reserved one also has a number, which derives its hold's key.
             let Some(hold) = self.answer_positions[index].hold else { continue };
             let (demand, rule) = (self.demands[index], &self.answer(index).rule);
             let hold_spec =

@@ -19,7 +19,8 @@ const REGION_BYTES_MAX: usize = 64;
 /// The system's limit, less room for the temporary name under which the socket is created.
 const SOCKET_PATH_BYTES_MAX: usize = 90;
 const TIMEOUT_MS_MAX: u64 = 60_000;
-/// Bounds `horizon_ms`, the period of demand that a lease is sized for, and `idle_ms`.
+/// Bounds `horizon_ms`, the period of demand that a lease is sized for, and `idle_ms`, after which unused
+/// tokens are returned.
 const HORIZON_MS_MAX: u64 = 60_000;
 
 /// Validated one by one, so that an error points at the address's own line.

@@ -119,6 +119,7 @@ pub(super) fn budget(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     let millis = value.to_str().ok().and_then(|text| text.parse().ok()).filter(|millis| *millis > 0);
     match millis {
         Some(millis) => {
+            // The listener's own request timeout caps it too.
             Ok(Some(crate::request::timeout::capped(Duration::from_millis(millis).min(BUDGET_MAX))))
         }
         None => Err(Problem::field(BUDGET.as_str(), "it is not a number of milliseconds from 1 up")),

@@ -67,7 +67,8 @@ impl<S> Http2Stream<S> {
     }
 }
 
-/// Repairs the complete HEADERS frames in `bytes`. Returns how many bytes can be passed on.
+/// Repairs the complete HEADERS frames in `bytes`, by overwriting an `:authority` that h2 would reject.
+/// Returns how many bytes can be passed on.
 fn scan(bytes: &mut [u8], skip_bytes: &mut usize) -> usize {
     let mut at = 0;
     loop {

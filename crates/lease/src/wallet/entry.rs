@@ -19,7 +19,8 @@ use crate::cells::CellHandle;
 use crate::recall::PROVISIONAL;
 use crate::{EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, LeaseRequest, MilliRate};
 
-/// How long an empty entry is kept, so that its demand estimate survives between requests.
+/// How long an empty entry is kept, so that its demand estimate survives between requests. That estimate
+/// decays exponentially with `TIME_CONSTANT`.
 const KEEP_EMPTY_FOR: Nanos = Nanos(4 * TIME_CONSTANT.0);
 /// How long an expired lease is still reported. After that its owner has expired it too.
 const REPORT_EXPIRED_FOR: Nanos = Nanos::from_secs(1);
@@ -280,6 +281,7 @@ impl<L> Entry<L> {
     /// The `(need, want)` of the lease request to send now, if any: the tokens that waiters need immediately, and those
     /// plus the tokens to lease.
     fn plan_request(&self, shared: &Shared, now: BootTime) -> Option<(u64, u64)> {
+        // Waiters pause after a provisional denial, to give the recall time.
         if self.in_flight.is_some() || self.waiters.paused_until(now).is_some() {
             return None;
         }
@@ -297,6 +299,7 @@ impl<L> Entry<L> {
         // A used-up lease counts towards `HELD_LEASES_MAX` until it is reported.
         let needs_room = self.leases.len() >= HELD_LEASES_MAX && self.leases.has_used_up();
         let report = ended || needs_room || now.since(self.reported_at) >= self.report_interval(shared);
+        // Returned tokens and the usage of a recalled lease are urgent, and skip the interval.
         let must_report =
             self.leases.has_urgent_report() || (report && self.leases.has_unacknowledged_usage());
         // Only one request can be in flight, so a report also requests the tokens that are wanted.

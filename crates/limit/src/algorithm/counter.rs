@@ -164,6 +164,7 @@ impl AlgorithmOps for Counter {
         credit
     }
 
+    /// Removes usage, newest first. Unlike a refund, it ignores when that was charged.
     fn credit(&self, state: &mut CounterState, at: Stamp, units: u64, out: u64) {
         *state = self.view_with_leases(state, at, out).state;
         let of_current = units.min(state.current - out);

@@ -55,8 +55,8 @@ impl Limit {
             // Takes over usage from another region's share, but leaves `keep` tokens here. `TransferOut` credits that
             // share.
             Operation::TransferIn { keep } => return self.transfer_in(keep, state, at, ask, out),
-            Operation::TransferOut(refilled) => {
-                let charged_at = at.before(refilled);
+            Operation::TransferOut(refill_time) => {
+                let charged_at = at.before(refill_time);
                 with_algorithm!(self, &mut *state, |algorithm, typed_state| algorithm.refund(
                     typed_state,
                     at,
@@ -107,7 +107,7 @@ impl Limit {
         let decision = self.decide_with_leases(state, at, ask, out);
         if matches!(self.kind(), Kind::Shaper(_)) {
             let unchanged = self.decide_with_leases(state, at, TokenRequest::PEEK, out);
-            // The next free slot departs when the queue has drained.
+            // The next request's turn comes when the queue has drained.
             if let Some(excess @ 1..) = unchanged.reset_after.0.checked_sub(wait_max.0) {
                 let retry_after = decision.retry_after.max(Some(RetryAfter::In(Nanos(excess))));
                 let next_unit_after = unchanged.next_unit_after.max(Nanos(excess));

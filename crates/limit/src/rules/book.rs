@@ -98,6 +98,7 @@ impl Matched {
     #[must_use]
     pub fn fixed(&self, cost: u64) -> Option<Decision> {
         self.key?;
+        // `NOT_EVALUATED` is an admission that consulted no counter.
         if is_unlimited(&self.limit) {
             return Some(Decision { granted: cost, remaining: u64::MAX, ..Decision::NOT_EVALUATED });
         }

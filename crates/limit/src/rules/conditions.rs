@@ -55,6 +55,7 @@ impl Conditions {
             && let [not] = &inner[..]
             && not.key == "not"
         {
+            // A cluster below feature level 4 must refuse this syntax.
             report.needs_level_4(not.at, path, "not");
             self.exemptions.push(Arc::new([predicate(entry, &not.node, path, context, report)?]));
             return Some(());
@@ -71,12 +72,12 @@ impl Conditions {
 
 /// The `unless` of a rule or a file: one map of conditions, or a list of such maps.
 pub(super) fn read_unless(
-    owner: &Fields<'_>,
+    rule_or_file: &Fields<'_>,
     context: &FileContext<'_>,
     report: &mut Report<'_>,
 ) -> Option<Vec<Exemption>> {
-    let Some(node) = owner.get_level_4_field("unless", report) else { return Some(Vec::new()) };
-    let (items, path) = (one_or_many(node), owner.path("unless"));
+    let Some(node) = rule_or_file.get_level_4_field("unless", report) else { return Some(Vec::new()) };
+    let (items, path) = (one_or_many(node), rule_or_file.path("unless"));
     if items.len() > EXEMPTIONS_MAX {
         let message = format!("{} exemptions, more than {EXEMPTIONS_MAX}", items.len());
         report.add(

@@ -62,6 +62,7 @@ impl FallbackSettings {
             return None;
         }
         // The owner's limit lacks the reserve, and each sidecar's part is a fraction of that smaller limit.
+        // A `Share` is such a fraction, and `scale` applies it to a limit. It has nothing to do with regions.
         let owner = Share::without(self.local_share_ppm).scale(limit)?;
         let each = Share::each_of_rest(self.local_share_ppm, u32::from(self.edges));
         each.scale(&owner).map(|_| Escrow { owner: Arc::new(owner), each })

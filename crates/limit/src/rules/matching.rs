@@ -158,6 +158,7 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
             match (*part, dimension.absent) {
                 (None, Absent::Skip) => return Err(Miss::Other(Mismatch::Absent(dimension))),
                 (None, Absent::Deny) => refused = true,
+                // All requests without the attribute share one counter.
                 (None, Absent::Share) | (Some(_), _) => {}
             }
         }

@@ -195,6 +195,7 @@ impl Guard {
                     (noted.claim_increase, noted.until) = (claim_increase, usable_until(&claim, at));
                 }
             }
+            // A caller's refund.
             (&Change::Credit { units }, Some(side)) => {
                 limit.perform(
                     Operation::Refund,
@@ -205,6 +206,7 @@ impl Guard {
                 );
                 return;
             }
+            // Undoes the charge of a request that another shard refused.
             (&Change::Rollback { units, charged_at }, Some(side)) => {
                 let units = if charged_at > side.since {
                     units.saturating_mul(regions) / regions_on_side
@@ -273,7 +275,7 @@ impl Guard {
         self.write_off_claims(context.at);
         if self.is_partition_over(context) {
             self.rejoin();
-        } else if self.is_spent(context) {
+        } else if self.has_side_fully_refilled(context) {
             self.side = None;
             self.claims
                 .iter_mut()
@@ -383,7 +385,7 @@ impl Guard {
     }
 
     /// Whether nothing that the side admitted or claimed counts any longer.
-    fn is_spent(&self, context: GuardContext<'_>) -> bool {
+    fn has_side_fully_refilled(&self, context: GuardContext<'_>) -> bool {
         self.side.as_ref().is_some_and(|side| self.spec.limit.fresh_at(&side.counter) <= context.at)
             && self.unstable_events.is_empty()
             && self.claims.iter().all(|announced| announced.is_written_off || announced.claim.units == 0)
@@ -406,6 +408,7 @@ impl Guard {
         if let Some(side) = &mut self.side {
             let parts = u128::from(charge.units) * regions + u128::from(side.remainder);
             side.remainder = saturate(parts % regions_on_side);
+            // Checked units had to fit the limit, whereas reported usage may become debt.
             let (units, had_to_fit) = (
                 saturate(parts / regions_on_side),
                 saturate((u128::from(charge.had_to_fit) * regions).div_ceil(regions_on_side)),

@@ -39,6 +39,7 @@ impl NoFalseDenials {
 
     /// The caller must have used its whole capacity, or the run proves nothing.
     pub(crate) fn finish(&self, plan: &Plan, now: Time, findings: &mut Findings) {
+        // The caller's key has a limit in each of the world's rule sets. The first set is the initial one.
         let sent = plan.within_limit_key().limit_by_rule_set[0].cap();
         if self.answered != sent {
             findings.add("no_false_denials", now, || {

@@ -135,6 +135,7 @@ impl Node {
     pub(crate) fn crash(&mut self, may_tear_write: bool, ctx: &mut Ctx) {
         self.up = false;
         self.hosted_groups.clear();
+        // Requests in progress can no longer roll back, so they are excused from the all-or-none check.
         self.runtime.running().into_iter().for_each(|id| ctx.checker.lost_rollback(id));
         self.router_due = None;
         self.awaited.clear();

@@ -151,7 +151,10 @@ impl World {
                 self.regions[from].finish_transfer(self.now_ns, &transfer, None);
             }
             Step::Wait => self.now_ns += WAIT_NS,
-            Step::NewTerm => self.regions[0].new_term(false),
+            Step::NewTerm => {
+                let commits_entry_in_flight = false;
+                self.regions[0].new_term(commits_entry_in_flight);
+            }
         }
         (0..2).for_each(|region| self.drive(region));
         true

@@ -149,6 +149,7 @@ impl<'a> World<'a> {
         }
         self.control.plan_refill_change(self.now_ns);
         self.regions[region].tick();
+        // A share's normal refill rate is 100 %. Together, the regions must not refill faster than the whole limit.
         let percent: u64 = self.regions.iter().map(|region| region.refill_percent(self.now_ns)).sum();
         let excess = percent.saturating_sub(100 * u64::from(self.scenario.regions));
         self.measured.excess_refill = self.measured.excess_refill.max(excess);
@@ -166,6 +167,7 @@ impl<'a> World<'a> {
         self.scenario.outages.iter().filter(affects)
     }
 
+    /// Whether the region's processes are down. In other outages they run, but are cut off.
     fn is_stopped(&self, region: usize) -> bool {
         self.outages(region).any(|outage| outage.is_stopped)
     }

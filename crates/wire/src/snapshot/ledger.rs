@@ -77,6 +77,7 @@ pub(super) fn totals_to_proto(totals: &Totals) -> storage::LeaseTotals {
     let (spent_high, spent_low) = split_u128(totals.spent);
     let (returned_high, returned_low) = split_u128(totals.returned);
     let (lapsed_high, lapsed_low) = split_u128(totals.lapsed);
+    // Live tokens are the outstanding ones.
     let (live_high, live_low) = split_u128(totals.live);
     storage::LeaseTotals {
         granted_low,

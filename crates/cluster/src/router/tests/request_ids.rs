@@ -1,6 +1,6 @@
 //! Request ids over several shards: reuse, rollbacks, and what refused requests cost.
 //!
-//! To detect reuse, a caller's id is first recorded (*claimed*) on a shard that the id selects.
+//! To detect reuse, a caller's id is first registered on a shard that the id selects.
 
 use leasehold_limit::Algorithm;
 use leasehold_model::Nanos;
@@ -18,7 +18,7 @@ async fn reply(router: &Router, batch: Batch) -> Reply {
     router.propose(batch, Instant::now() + TEST_TIMEOUT).await.unwrap().remove(0)
 }
 
-/// The batch as a sidecar's session sends it. Such an id is not claimed.
+/// The batch as a sidecar's session sends it. Such an id is not registered.
 fn from_sidecar(batch: Batch) -> Batch {
     Batch { settled: vec![Settled { session: 77, below: 1 }], ..batch }
 }
@@ -49,7 +49,7 @@ async fn an_id_is_refused_for_any_other_request_whichever_shards_they_share() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolled_back_charge_admits_nothing_even_without_a_claim() {
+async fn a_rolled_back_charge_admits_nothing_even_if_its_id_is_not_registered() {
     let nodes = TestCluster::with_shards(2).await;
     let router = nodes.router(1);
     // The slower limit is charged first, before the faster one refuses.
@@ -92,6 +92,8 @@ async fn refused_requests_with_ids_take_neither_tokens_nor_reply_slots_from_a_sh
     let rollbacks: u64 = nodes.routers().iter().map(|router| router.counts().of(Count::Returns)).sum();
     assert_eq!(rollbacks, 0, "the shared bucket was charged for refused requests");
     let (_, replies) = nodes.key_and_reply_counts(nodes.leader_of_shard(0).await, 0);
+    // This shard registers a quarter of the ids, its "claims". Requests that another shard refused may fill an
+    // eighth of its reply cache, the "spare slots".
     assert!(replies <= 200 / 4 + 400 / 8 + 1, "{replies} are more than its claims and the spare slots");
 }
 

@@ -40,6 +40,7 @@ where
 {
     let permit = Arc::clone(&streams.0).try_acquire_owned().map_err(|_| {
         let detail = "too many streams are open: close a status page, or a command that follows events";
+        // The same delay as for a check that no owner answered.
         let retry_after = RETRY_UNDECIDED;
         Problem::overloaded(detail, retry_after)
     })?;

@@ -332,6 +332,7 @@ impl<'a> World<'a> {
                 Event::Answered { answer: Answer::Taken { paid: TokenSource::Lease, .. }, .. } => {
                     from_leases += 1
                 }
+                // A broker answers a child's queued lease request.
                 Event::Lent { id, leased: Some(leased) } => {
                     paid += leased.sync;
                     self.metered_child_replies.insert((self.holders[holder].incarnation, id.session, id.seq));
