@@ -19,6 +19,7 @@ use std::path::Path;
 use thiserror::Error;
 
 pub(crate) use busy::BusyPeriods;
+// `Mode` says whose rules, traffic and faults a run has. `Thresholds` are a scenario's own pass criteria.
 pub(crate) use event::{
     Algorithm, Busy, Check, Event, Fault, FaultPhase, LeaseTotals, Limit, Mode, OnUnavailable, Outcome,
     OutcomeLookup, Phase, PhaseName, Reached, Rules, Run, Shard, Source, State, Thresholds,

@@ -20,16 +20,20 @@ mod renamed;
 mod report;
 mod run;
 mod scenario;
+// A library that is preloaded into nodes, to fail or delay their disk syncs.
 mod shim;
 mod testbed;
 mod traffic;
 mod workload;
 
+// `enter` restarts the program in its own process group and namespaces, so that it leaves nothing behind.
 pub use isolate::{enter, interruptible};
 pub use meter::RuleStats;
+// A scenario's result with one planted bug.
 pub use planted::Trial;
 pub use recorder::Progress;
 pub use report::{Report, Verdict, html};
+// Runs scenarios. It is unrelated to the runner of Raft groups.
 pub use run::Runner;
 pub use scenario::{Scenario, ScenarioError, Settings};
 pub use traffic::player::{Endpoint, Response, Transport};

@@ -25,9 +25,12 @@ pub use authority::{AuthoritySettings, LeaseAuthority};
 pub use client::{Client, Config, ConnectError};
 pub use clock::{Clock, SystemClock};
 pub use counts::Counts;
+// A `Handle` checks requests that all have the same attributes.
 pub use handle::{Handle, LocalDecision};
+// Samples of requested keys, from which nodes find the busiest ones.
 pub use key_samples::KeySamples;
 pub use leasehold_decide::top_keys::KeySample;
+// `Usage` selects a report or a refund. A `CallerLimit` is a rate and burst that is sent with the check.
 pub use leasehold_decide::{
     Authority, CallerLimit, CheckError, CheckOptions, Decider, Hits, LeaseSettings, Proposal, ProposalReply,
     ProposeError, Readiness, Region, Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Usage,

@@ -134,6 +134,7 @@ impl Machine for ShardMachine {
     }
 }
 
+/// A point-in-time copy of a shard, which another thread writes out while entries are being applied.
 struct ShardView(leasehold_shard::View);
 
 impl View for ShardView {

@@ -102,6 +102,7 @@ impl BestEffortCounters {
     /// Records what an owner or a lease charged to a request that began at `started`.
     pub(crate) fn record(&self, demand: &BestEffortDemand, decided: &Decision, started: Stamp, now: Stamp) {
         let BestEffortDemand { limit, operation, .. } = demand;
+        // `Report` charges without a limit check, because the request is already decided.
         let (operation, cost) = if operation.is_unconditional() {
             (*operation, demand.cost)
         } else {

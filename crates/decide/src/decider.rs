@@ -18,7 +18,7 @@ pub trait Decider: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Answer, CheckError>> + Send + 'a;
 
     /// As [`Self::check`], with the options of the API that the request arrived on. The default uses only their budget,
-    /// and refuses reports and refunds.
+    /// and refuses reports of tokens already used, refunds, and limits that the caller sends.
     fn check_with<'a>(
         &'a self,
         request: &'a Request<'a>,
@@ -29,7 +29,7 @@ pub trait Decider: Send + Sync + 'static {
                 return Err(bounds::invalid("cost", "this server takes no reports or refunds; send a check"));
             }
             if !options.caller_limits.is_empty() {
-                return Err(no_quotas());
+                return Err(only_plain_checks_error());
             }
             self.check(request, options.budget).await
         }
@@ -43,7 +43,7 @@ pub trait Decider: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Reserved, CheckError>> + Send + 'a {
         async move {
             if !options.reserves_only_slots {
-                return Err(no_quotas());
+                return Err(only_plain_checks_error());
             }
             Ok(Reserved { answer: self.check_with(request, options).await?, reservation: None })
         }
@@ -57,7 +57,7 @@ pub trait Decider: Send + Sync + 'static {
         budget: Option<Duration>,
     ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
         let _ = (reservation, settlement, budget);
-        async { Err(no_quotas()) }
+        async { Err(only_plain_checks_error()) }
     }
 
     /// Restarts the expiry of a reservation's slots. Returns `false` if one is lost.
@@ -67,7 +67,7 @@ pub trait Decider: Send + Sync + 'static {
         budget: Option<Duration>,
     ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
         let _ = (reservation, budget);
-        async { Err(no_quotas()) }
+        async { Err(only_plain_checks_error()) }
     }
 
     /// Reads every counter that is kept for the request's attributes. Conditions on other attributes are ignored.
@@ -77,7 +77,7 @@ pub trait Decider: Send + Sync + 'static {
         options: CheckOptions<'a>,
     ) -> impl Future<Output = Result<Vec<RuleUsage>, CheckError>> + Send + 'a {
         let _ = (request, options);
-        async { Err(no_quotas()) }
+        async { Err(only_plain_checks_error()) }
     }
 
     /// Whether rules are loaded for the domain. Every request in an unknown domain is allowed.
@@ -99,7 +99,7 @@ pub trait Decider: Send + Sync + 'static {
     fn readiness(&self) -> Readiness;
 }
 
-fn no_quotas() -> CheckError {
+fn only_plain_checks_error() -> CheckError {
     CheckError::Forbidden("this server takes only plain checks".into())
 }
 

@@ -16,4 +16,5 @@ mod startup_rules;
 
 pub use config::{Config, DEFAULT_CONFIG_YAML};
 pub use edge::{Edge, StartError, StartOptions};
+// For a sidecar that enforces locally loaded rules in place of the cluster's.
 pub use own_rules::OwnRules;

@@ -28,6 +28,7 @@ pub use admin::{Admin, AdminError, DomainStatus, RulesStatus, SnapshotStream, St
 pub use admin::{cluster, events, leases, overview, request_status, top_keys, traffic};
 pub use leasehold_decide::{CheckError, Decider, Readiness, ResetTarget};
 pub use request::bounds;
+// The listeners for a process that replaces envoyproxy/ratelimit.
 pub use rls::emulation;
 pub use serve::{
     BodyError, ClientHandler, Connection, Handler, Listener, ListenerOptions, RequestBody, ResponseBody,

@@ -72,7 +72,7 @@ pub struct Profile {
     pub zone: Arc<str>,
     /// Its region; may be empty.
     pub region: Arc<str>,
-    /// The protocol level it speaks.
+    /// The version of the transport protocol between nodes that it speaks.
     pub level: u32,
     /// The rules version in use.
     pub rules: RulesVersion,

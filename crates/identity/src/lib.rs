@@ -17,16 +17,20 @@ mod roles;
 mod verify;
 
 pub use connector::Connector;
+// `Part` names one of the PEM files: the CA, the certificate or the key.
 pub use credentials::{Credentials, Part, Pem, PemError};
 pub use failure::{FailureCause, HandshakeFailure};
+// `Callee` is the kind of server that a client expects.
 pub use handshake::{
     Accepted, Callee, ClientStream, HandshakeError, ListenerKind, PeerCertificate, ServerStream,
     server_valid_for,
 };
 // Former names.
 pub use handshake::{ListenerKind as Door, PeerCertificate as Shown};
+// TLS that verifies host names instead of roles, as envoyproxy/ratelimit does.
 pub use host_tls::{HostAcceptor, HostConnector};
 pub use keys::{ApiKey, ApiKeys, KeyRecord, KeysError, NewKey};
+// A `Name` is the identity in a certificate.
 pub use name::{DOMAINS_MAX, Domains, NAME_BYTES_MAX, Name, NameError, Role, is_name};
 pub use roles::{RoleMap, RoleMapError};
 

@@ -155,6 +155,8 @@ impl<L: Clone> Wallet<L> {
                 requester: Requester::Request(ticket),
                 need: cost,
                 tokens_to_lease: 0,
+                // The owner charges a single token at once. A larger cost waits for a lease, because a
+                // partial charge would be wasted.
                 charges_directly: cost <= 1,
                 deadline,
                 is_in_sent_request: false,
@@ -419,8 +421,8 @@ impl<L: Clone> Wallet<L> {
             let Some(entry) = self.keys.get_mut(&key) else { continue };
             entry.is_in_send_queue = false;
             let limit = entry.limit.clone();
-            let again = entry.retry_request(&mut self.shared, now);
-            let outgoing = again
+            let retry = entry.retry_request(&mut self.shared, now);
+            let outgoing = retry
                 .map(|(id, ask)| Outgoing { id, ask, limit: limit.clone(), again: true })
                 .or_else(|| {
                     let id = RequestId { session: self.session, seq: self.next_seq };
@@ -511,6 +513,7 @@ impl<L: Clone> Wallet<L> {
         let mut entry = Entry::new(limit.clone(), held, now);
         entry.refills_slowly = refills_slowly;
         if refill_speed == RefillSpeed::Medium {
+            // For a while, size the new key's leases by what its counter has left.
             entry.expect_scarcity(now);
         }
         self.keys.insert(key, entry);

@@ -1,4 +1,6 @@
 //! A worker thread, with its own runtime and connections and one task per stream.
+//!
+//! A *stream* has one request in flight at a time. Requests are *measured* once the warm-up is over.
 
 use std::future::Future;
 use std::sync::atomic::AtomicU64;

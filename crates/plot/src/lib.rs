@@ -9,6 +9,7 @@ use std::fmt::{self, Write as _};
 /// `s1` to `s5` are data series. `yes`, `no` and `warn` mean allowed, denied and failed. `l1` to `l5` draw the
 /// series as lines. `lane` is a plot's background, `soft` grey text, `on` text on a bar, `left` a label left of a plot,
 /// `window` a window's start, `bound` a threshold, and `fault` the time of an injected fault.
+/// `stripe` hatches a denied bar, and `mark` is a thin red line.
 pub const STYLE: &str = "\
 svg{--bg:#fff;--lane:#f4f6f8;--ink:#1d232b;--soft:#5c6773;--grid:#d5dbe1;--yes:#1f7a6b;--no:#cf5a1e;--on:#fff;\
 --s1:#2563a8;--s2:#1f7a6b;--s3:#7d8995;--s4:#b07d12;--s5:#cf5a1e;--warn:#c02c38}

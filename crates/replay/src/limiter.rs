@@ -1,4 +1,4 @@
-//! A standalone node's engine and shard, with the log's time in place of the clock.
+//! A standalone node's engine and shard, with the time of a replayed access log in place of the clock.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

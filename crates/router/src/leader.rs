@@ -108,7 +108,7 @@ pub struct Leader<T> {
     wants_tick: bool,
     in_flight: Option<(Arc<Entry>, Vec<Waiter<T>>)>,
     proposed_at: Stamp,
-    /// The time of one of the node's flush rounds.
+    /// One of the periodic times at which all of the node's leaders *flush*, that is commit, their usage.
     flush_round: Option<Stamp>,
     delayed_until: Stamp,
     finished: Vec<(T, Result<Vec<Reply>, AttemptError>)>,
@@ -364,6 +364,7 @@ impl<T> Leader<T> {
             self.meters.count(Count::Entries);
         }
         self.meters.count_all(Count::Commands, entry.batch.commands.len());
+        // Recalls, and so reviews, came with this feature level.
         if level >= FeatureLevels::USAGE_REPORTS {
             shard.review(&mut self.recalls, &entry.batch, &mut replies, entry.at);
             let limits = shard.with_refill_rate(&entry.batch.limits);
@@ -504,6 +505,7 @@ impl<T> Leader<T> {
         let at = replica.at;
         let waiters = self.gather(at);
         if self.wants_tick {
+            // Start transfers for shares that are still empty, without waiting for their next request.
             self.transfers.top_up(replica.shard, at);
         }
         let exchange = self.streams.start_entry(replica.shard, self.topology, at);

@@ -21,6 +21,7 @@ use crate::config::{AccessConfig, TlsConfig};
 use crate::files::read_text;
 
 pub use handshakes::handshake_logger;
+// Reads the file named by `LEASEHOLD_ROLES`, which assigns roles to certificates.
 pub use roles::role_map;
 pub use watch::{RELOADED_WITHIN, Watch};
 
@@ -115,6 +116,7 @@ impl Security {
         if addr.ip().is_loopback() || access.tls.is_some() {
             return;
         }
+        // The log field `door` names the listener.
         if access.keys.is_some() {
             tracing::warn!(door = field, %addr, "served unencrypted to other machines: API keys can be read in transit");
         } else {

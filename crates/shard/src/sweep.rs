@@ -9,24 +9,25 @@ use leasehold_model::{Key, Stamp};
 use crate::{Refusal, Reply, Shard};
 
 /// Counters scanned per key in a command. Each key adds at most one counter, so the sweep outpaces any flood.
-const SCAN_PER_ITEM: usize = 2;
+const SCAN_PER_KEY: usize = 2;
 /// Extra counters scanned after a refusal at the key limit.
 const SCAN_WHEN_FULL: usize = 64;
 /// Counters scanned by an empty batch, so that an idle shard frees memory too.
 const SCAN_PER_TICK: usize = 256;
 
 impl Shard {
-    pub(crate) fn sweep_after(&mut self, items: usize, reply: &Reply, at: Stamp) {
+    pub(crate) fn sweep_after(&mut self, keys_in_command: usize, reply: &Reply, at: Stamp) {
         let items_max = usize::try_from(self.bounds.items_max).unwrap_or(usize::MAX);
         let full = matches!(reply, Reply::Refused(Refusal::KeysFull(_)));
-        let count = SCAN_PER_ITEM * items.min(items_max) + if full { SCAN_WHEN_FULL } else { 0 };
+        let count = SCAN_PER_KEY * keys_in_command.min(items_max) + if full { SCAN_WHEN_FULL } else { 0 };
         self.sweep(count, at);
     }
 
     pub(crate) fn sweep_after_charge(&mut self, at: Stamp) {
-        self.sweep(SCAN_PER_ITEM, at);
+        self.sweep(SCAN_PER_KEY, at);
     }
 
+    /// Handles an empty batch: drops some expired replies, expired leases and fresh counters.
     pub(crate) fn tick(&mut self, at: Stamp) {
         self.replies.expire(at, self.bounds.retry_window, SCAN_PER_TICK);
         self.expire_leases(at, SCAN_PER_TICK);

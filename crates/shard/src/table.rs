@@ -2,6 +2,8 @@
 //!
 //! Invariant: a state is wide exactly when it does not pack, and each wide state belongs to one entry. Clones are
 //! cheap, copy-on-write snapshots. The table neither interprets nor evicts states.
+//!
+//! The *directory* is an ordered map from keys to small entries of a fixed size.
 
 use std::sync::Arc;
 

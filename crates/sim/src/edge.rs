@@ -206,6 +206,8 @@ fn record_result(key: Key, result: CheckResult, ctx: &mut Ctx) {
     ctx.checker.sidecar_decided(key, result, ctx.now);
     ctx.traffic.decisions += u64::from(result != CheckResult::WaitsForOwner);
     ctx.traffic.refused += u64::from(!matches!(result, CheckResult::WaitsForOwner | CheckResult::Passed));
+    // After recovery from all faults, no check should be `Undecided`, that is without a timely answer from
+    // its owner.
     match result {
         CheckResult::Passed | CheckResult::Refused(_) | CheckResult::Undecided if ctx.is_recovered() => {
             ctx.checker.recovery.count_request(result != CheckResult::Undecided);

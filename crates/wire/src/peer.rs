@@ -31,13 +31,16 @@ pub use bootstrap::{
 };
 pub use change::{Change, ChangeReply, ChangeRequest};
 pub use clock::ClockReply;
+// A backup fetches each group's state from its leader.
 pub use export::{ExportChunk, ExportRequest};
 pub use leader::{CommandRequest, ForwardedBatch, LeaderResponse, Payload, PreviewRequest};
 pub use leases::{LeasesReply, LeasesRequest};
 pub use names::{EdgeNamesReply, EdgeNamesRequest};
+// Nodes compare which version of the refill leases they have applied.
 pub use refill::RefillVersion;
 pub use request_lookup::{CachedPart, LookupReply, LookupRequest};
 pub use rule_files::RuleFilesDigest;
+// Statistics: `LeaseFlow` totals a node's leasing, and a `Step` counts a rule's verdicts in one time bucket.
 pub use stats::{LeaseFlow, RuleTraffic, StatsReply, StatsRequest, Step};
 pub use status::{ReplicaStatus, Role, StateHash, StatusReply, StatusRequest};
 

@@ -48,6 +48,7 @@ fn operation(history: &History, call: &Call, key: Interned) -> Option<Operation>
         Outcome::Allowed if is_charged(call) => call.returned,
         Outcome::Allowed | Outcome::OverLimit | Outcome::DeniedByOtherRule => None,
         Outcome::Unavailable | Outcome::Unknown => {
+            // After the load, the harness asked the cluster what each unanswered request id had charged.
             let found = history.looked_up_outcomes.get(&call.id?)?;
             found.charged.contains(&key).then_some(found.at.max(call.invoked))
         }

@@ -25,6 +25,7 @@ pub(super) fn begin(
     length: Duration,
     rng: &mut SmallRng,
 ) -> io::Result<(ReportNote, AbortHandle)> {
+    // All packets between nodes pass the harness's user-space switch, which can capture and inject them.
     let switch =
         testbed.net.packet_switch().ok_or_else(|| io::Error::other("the run has no network namespaces"))?;
     let rate = spec.rate.map_or(1, |rate| rate.sample_integer(rng)).max(1);

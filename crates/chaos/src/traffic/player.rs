@@ -139,6 +139,7 @@ impl WorkloadSender {
                 endpoint: endpoint.name.clone(),
                 cost: request.cost,
                 tries: 1,
+                // Only the last attempt counts towards availability.
                 gave_up_early: retried,
                 ..Check::default()
             };
@@ -207,6 +208,7 @@ fn answered(line: Check, rule: &Rule, answer: &RuleAnswer, passed: bool) -> Chec
     let unavailable = answer.outcome.as_deref() == Some("unavailable");
     let degraded = unavailable || answer.source == Some(Source::Fallback);
     let outcome = match answer.allowed {
+        // Another rule refused first, so this one gave no decision.
         _ if answer.outcome.as_deref() == Some("not_asked") => Outcome::DeniedByOtherRule,
         // The limits of an envoyproxy/ratelimit file are charged independently.
         true if passed || rule.ratelimit().is_some() => Outcome::Allowed,

@@ -3,6 +3,7 @@
 //! A lease costs commits and can waste tokens, so it has to save more than the owner's answers from memory would cost.
 //!
 //! A *slow* limit refills fewer than 50 tokens a second. An owner *is near* if it is in this region.
+//! A key is *hot* if it gets enough requests to be worth a lease, and *quiet* otherwise.
 
 use std::sync::Arc;
 

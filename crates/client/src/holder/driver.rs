@@ -67,6 +67,7 @@ impl<U: Upstream> Shared<U> {
     }
 
     fn handle_response(&self, answer: &UpstreamAnswer) {
+        // The response to a request for only a fallback slot concerns no wallet.
         if self.handle_slot_response(answer) {
             return;
         }

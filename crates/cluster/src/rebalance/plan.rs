@@ -70,6 +70,7 @@ async fn pass(context: &Arc<Context>, control: &Arc<Control>, memory: &mut State
     let nodes = liveness.iter().filter(|(_, liveness)| liveness.connected).map(|(node, _)| *node).collect();
     let statuses = status::ask_all(context, nodes, &request, STATUS_TIMEOUT).await;
     let groups = status::leader_views(&statuses);
+    // Only active nodes with a weight above 0 may lead.
     let may_lead: BTreeSet<NodeId> =
         control.members().iter().filter(|member| member.may_lead()).map(|member| member.id).collect();
     let known = memory.may_lead.get_or_insert_with(|| may_lead.clone());
@@ -157,6 +158,8 @@ fn log_command(command: &Command) {
         }
         Command::Moved { shard } => tracing::info!(%shard, "the move is over"),
         Command::SetMap { map } => tracing::info!(epoch = %map.epoch, "the shard map changes"),
+        // Most of these come from operators and joining nodes: to revive a dead node (`Reinstate`), drop one
+        // from the member list (`Forget`) or give up a lost region (`Retire`).
         Command::Register(_)
         | Command::Reinstate(_)
         | Command::Forget { .. }

@@ -46,6 +46,8 @@ pub(super) async fn campaign(group: &Arc<Group>) {
 async fn pre_vote(group: &Group) -> Verdict {
     let voter_sets = group.voter_sets();
     let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
+    // A restarted replica may have lost writes, so it campaigns only once its log has caught up with its
+    // peers'.
     if !voters.contains(&group.me) || !group.recovery.may_elect(group.last_log()) {
         return Verdict::NoMajority;
     }
@@ -60,6 +62,7 @@ async fn pre_vote(group: &Group) -> Verdict {
     // Count this replica too: it may be the only follower that upholds a leader's lease.
     let own = PreVoteReply {
         leader_for: group.leader_lease.refuses_votes_for(clock::now(), group.refusal_after_vote()),
+        // The candidate's log is not behind this voter's, since they are the same.
         behind: false,
     };
     let mut replies = BTreeMap::from([(group.me, own)]);

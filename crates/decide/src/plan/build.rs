@@ -44,6 +44,7 @@ impl Planner<'_> {
 
     /// The demands of `plan` whose single owner is in another region, on the local copies. `None` if there are none.
     pub(crate) fn plan_on_local_copies(&self, plan: &Plan) -> Option<Plan> {
+        // A limit is *multi-writer* if several regions admit requests on the same counter.
         let has_single_owner = |spec: &LimitSpec| {
             spec.limit.region_copy().is_some_and(|copy| copy.regions() > 1) && !spec.limit.is_multi_writer()
         };
@@ -62,6 +63,7 @@ impl Planner<'_> {
             descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
         // In an envoyproxy/ratelimit file, a limit switches off those that it lists under `replaces`.
         drop_replaced(&mut matches);
+        // The caller may send its own rate and burst for rules with `caller_limit: true`.
         if !self.options.caller_limits.is_empty() {
             let limits =
                 CallerLimits::new(self.book.domains.get(self.request.domain), self.options.caller_limits)?;
@@ -85,6 +87,7 @@ impl Planner<'_> {
             let mut answers = Vec::with_capacity(matches.len());
             for matched in matches {
                 let is_concurrency = matched.rule.is_concurrency();
+                // A reservation's nonce keeps its holds apart from those of other reservations.
                 let nonce = self
                     .options
                     .reservation_nonce
@@ -217,6 +220,7 @@ impl Planner<'_> {
                     rule.name
                 )));
             }
+            // Tokens that were already used are charged even beyond the limit.
             Some(Usage::Report) => Operation::Report,
             // Charged even if refused.
             None if is_ratelimit => Operation::Count,

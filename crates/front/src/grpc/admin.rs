@@ -201,6 +201,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         Ok(Response::new(v1::SetStandingResponse {}))
     }
 
+    /// Declares a node dead even if that leaves shards without a quorum.
     async fn force_dead(
         &self,
         request: tonic::Request<v1::ForceDeadRequest>,
@@ -211,6 +212,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         Ok(Response::new(v1::ForceDeadResponse {}))
     }
 
+    /// Removes a node that holds no replicas from the member list.
     async fn forget(
         &self,
         request: tonic::Request<v1::ForgetRequest>,
@@ -221,6 +223,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         Ok(Response::new(v1::ForgetResponse {}))
     }
 
+    /// Declares all nodes of a lost region permanently dead. Without `confirm` this is a dry run.
     async fn retire_region(
         &self,
         request: tonic::Request<v1::RetireRegionRequest>,

@@ -127,6 +127,7 @@ impl<D: Decider> LimiterService<D> {
         unary::respond(parts.headers, result)
     }
 
+    /// Charges tokens that were already used (a *report*), or refunds some, without checking the limit.
     async fn record(
         &self,
         usage: Usage,

@@ -12,6 +12,8 @@
 //!
 //! Nothing here decides or counts. Whoever serves the routes puts the peer's address into each request's
 //! extensions as [`ConnectInfo<SocketAddr>`](axum::extract::ConnectInfo); without it `/v1/authorize` knows no client address.
+//!
+//! A *problem* is an error body of type `application/problem+json`.
 
 mod admin;
 mod answer;
@@ -29,6 +31,7 @@ mod request;
 mod routes;
 mod usage;
 
+// Names the caller for the audit log.
 pub(crate) use admin::actor;
 pub use admin::admin_routes;
 pub(crate) use config::RESET_DISABLED_MESSAGE;

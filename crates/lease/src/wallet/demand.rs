@@ -17,7 +17,7 @@ const ONE: u128 = 1 << 16;
 /// Converts tokens per nanosecond to a [`MilliRate`].
 const MILLIS_PER_UNIT_NANO: u128 = 1_000_000_000_000;
 
-/// One key's demand.
+/// The rate at which one key's tokens are requested.
 #[cfg_attr(test, derive(Hash))]
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
@@ -82,8 +82,8 @@ mod tests {
     fn steady(interval: u64, seconds: u64) -> u64 {
         let mut demand = Demand::new(BootTime(0));
         let updates = seconds * 1_000 / interval;
-        for turn in 1..=updates {
-            demand.add(interval / 10, BootTime(turn * interval * MILLI));
+        for update in 1..=updates {
+            demand.add(interval / 10, BootTime(update * interval * MILLI));
         }
         demand.rate.0
     }
@@ -109,8 +109,8 @@ mod tests {
     #[test]
     fn the_largest_numbers_saturate() {
         let mut demand = Demand::new(BootTime(0));
-        for turn in 0..3 {
-            demand.add(u64::MAX, BootTime(turn));
+        for update in 0..3 {
+            demand.add(u64::MAX, BootTime(update));
         }
         assert_eq!(demand.rate(BootTime(3)), MilliRate(u64::MAX));
         assert_eq!(tokens_during(MilliRate(u64::MAX), Nanos::MAX), u64::MAX);

@@ -39,7 +39,8 @@ fn keys_are_stable_across_restarts_only_with_a_configured_secret() {
 #[test]
 fn the_default_configuration_matches_the_default_listener_limits() {
     let config = Config::default();
-    let limits = listeners::client_limits(&config.intake, config.drain_seconds);
+    let connection_and_request_limits = &config.intake;
+    let limits = listeners::client_limits(connection_and_request_limits, config.drain_seconds);
     // Proxies forward end users' headers to the client listener, so it takes more of them.
     let defaults = leasehold_front::ServerLimits::default();
     assert_eq!(

@@ -70,7 +70,8 @@ impl<O: Owners, L: SubLeaser> Handshake<O, L> {
                 let _permit = shared.direct_streams.try_acquire().map_err(full)?;
                 self.welcome_and_run(&hello, Role::Direct).await
             }
-            // `Asked` carries samples of hot keys, and `Later` is a message from a newer version.
+            // `Asked` carries samples of hot keys, and `Decisions` the sidecar's counts of decided requests.
+            // `Later` is a message from a newer version.
             StreamRequest::Asks(_)
             | StreamRequest::Bye
             | StreamRequest::Asked(_)

@@ -1,4 +1,7 @@
 //! Log replication: appends, snapshot installs and the commit index.
+//!
+//! A replica's disk sends it `Synced` when a write is durable. `out` collects the messages and writes for the
+//! node to carry out. `Proposed` records who proposed an entry, and when.
 
 use std::rc::Rc;
 

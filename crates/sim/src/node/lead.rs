@@ -71,9 +71,11 @@ impl Node {
             return self.reply(caller, Response::Failed(AttemptError::NotLeader, None), ctx);
         };
         let term = hosted.replica.term();
+        // For coverage: a request has reached a leader that does not know that it was replaced.
         if hosted.replica.serves() && ctx.checker.is_deposed(group, term) {
             ctx.checker.reached.note(State::DeposedAsked);
         }
+        // Only the holder of the Raft lease may answer.
         if !hosted.replica.holds_lease(now) {
             let is_planted =
                 planted::is(Bug::FollowerGrants) || (planted::is(Bug::GossipPicksOwner) && believes_it_leads);

@@ -2,6 +2,7 @@
 //! refill rate.
 //!
 //! A part is `Held` by its region or `Reassigned` to the others. In the two phases between, nobody has it.
+//! [`PartError`] is unrelated: it names an invalid field of a message.
 
 use leasehold_control::refill::Phase;
 

@@ -1,4 +1,4 @@
-//! Collects a bundle's files from servers and configurations.
+//! Collects diagnostics from servers and configurations into a support *bundle*, for a bug report.
 
 use std::path::Path;
 

@@ -1,4 +1,6 @@
 //! Checks the rule files and the gossip key that a configuration names.
+//!
+//! Each result, whether it passes, warns or fails, is added to the [`Findings`] that `doctor` prints.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -2,6 +2,8 @@
 //!
 //! An answer names its request by `tag`, a serial number. A session's *watermark* is the sequence number below which it
 //! will retry nothing.
+//!
+//! An `Operation` is a request's content, with the limits that it refers to.
 
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseRequest, MilliRate};
 use leasehold_limit::rules::Scope;

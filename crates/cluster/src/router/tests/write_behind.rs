@@ -1,4 +1,6 @@
 //! Leaders that answer from memory, over real Raft groups.
+//!
+//! In a *handover*, which `resign` also starts, a leader passes its shard to a chosen successor.
 
 use std::time::Duration;
 

@@ -19,6 +19,7 @@
 //! - `nodes` lists the members that are not dead, including the responding node. `clock_offset_us` is how far a node's wall
 //!   clock is ahead of the responding node's, within `clock_error_us`. It is measured every two seconds.
 //!   `answers` says whether the node responded.
+//! - `degraded` says why some checks are being answered by their failure mode, if any are.
 //! - `last_leader_change` has the format of [`events`](super::events).
 //!
 //! `GET /v1/traffic?limit=20&this_node=true` returns each rule's decision counts without peeks, busiest rule first:
@@ -36,6 +37,7 @@
 //!
 //! The counts cover all nodes, or only the responding one with `this_node=true`, and include their sidecars. Steps are time
 //! buckets, from the oldest to the last complete one. The other counts are totals since each node started.
+//! `more` says whether the query's `limit` left rules out.
 //!
 //! `GET /v1/regions` returns each region's statistics on tokens that its nodes lease from other leaders:
 //!
@@ -205,20 +207,20 @@ fn regions_json(regions: &RegionsStatus, far_checks: &BTreeMap<String, u64>) -> 
 }
 
 fn region_json(region: &RegionStatus, far_checks: u64) -> Value {
-    let flow = &region.flow;
+    let lease_stats = &region.flow;
     json!({
         "region": region.name,
         "nodes": region.nodes,
         "answered": region.answered,
         "round_trip_us": region.round_trip.map(|took| u64::try_from(took.as_micros()).unwrap_or(u64::MAX)),
-        "decisions": flow.decisions,
-        "local_decisions": flow.decisions.saturating_sub(far_checks),
-        "held_keys": flow.held_keys,
-        "granted": flow.granted,
-        "returned": flow.returned,
-        "lent": flow.lent,
-        "stranded": flow.stranded,
-        "asks": flow.asks,
-        "far_messages": flow.far_messages,
+        "decisions": lease_stats.decisions,
+        "local_decisions": lease_stats.decisions.saturating_sub(far_checks),
+        "held_keys": lease_stats.held_keys,
+        "granted": lease_stats.granted,
+        "returned": lease_stats.returned,
+        "lent": lease_stats.lent,
+        "stranded": lease_stats.stranded,
+        "asks": lease_stats.asks,
+        "far_messages": lease_stats.far_messages,
     })
 }

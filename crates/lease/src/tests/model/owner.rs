@@ -96,6 +96,7 @@ impl Owner {
                 limit.refund(state, at, newly_returned, at);
                 limit.charge(state, at, leased.granted + leased.sync);
             }
+            // Lets spent tokens refill from when they were leased, instead of from when they were reported.
             Some(Bug::RefillCreditedFromGrant) => {
                 let credit: u64 = before
                     .leases()
@@ -194,6 +195,8 @@ impl Owner {
         ended.map(|lease| lease.granted - lease.spent - lease.returned).sum()
     }
 
+    /// For `Bug::TotalsAsIncrements`: adds a holder's cumulative totals to the ledger's, instead of replacing
+    /// them.
     fn add_recorded_totals(&self, usage: &mut [Usage]) {
         for reported in usage {
             if let Some(lease) = self.replica.ledger.leases().find(|lease| lease.id == reported.lease) {

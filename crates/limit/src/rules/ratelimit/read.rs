@@ -81,6 +81,7 @@ pub(in crate::rules) fn read(
 ) -> Option<Domain> {
     let (mut root, mut leaves, mut name, mut mode) = (Branch::default(), Vec::new(), None, None);
     for document in documents {
+        // A cluster below feature level 4 refuses the file.
         report.needs_level_4(document.at, "descriptors", "the envoyproxy/ratelimit format");
         let file = fields(document, "", ROOT, report)?;
         let domain = file.require("domain", "name the domain that Envoy's filter sends", report);
@@ -102,7 +103,9 @@ pub(in crate::rules) fn read(
             .find(|(is_new, ..)| *is_new)
             .map(|(_, field, what)| report.level_error(LARGE_DOMAINS_LEVEL, Position::START, field, what));
     let tree = Arc::new(Tree { root, keys: RuleKeys::new(&secret, KEYS), level_error });
+    // `best_effort` is stored as `Allow` plus a flag.
     let FailureMode { declared: on_unavailable, best_effort } = mode.unwrap_or_default();
+    // These apply to a limit that Envoy sends with the request.
     let override_settings =
         RatelimitRule { declares_failure_mode: mode.is_some(), ..RatelimitRule::default() };
     let options = DomainOptions {
