@@ -122,6 +122,7 @@ impl<'a> FaultInjector<'a> {
     ) -> io::Result<(ReportNote, Option<AbortHandle>)> {
         let mut task = None;
         let note = match spec.kind {
+            // When the fault ends, a killed node restarts on its data, and a replaced one on an empty directory.
             FaultKind::Kill | FaultKind::Replace => processes::kill(self.testbed, targets),
             FaultKind::Stop => processes::suspend(self.testbed, targets),
             FaultKind::RollingRestart => processes::rolling_restart(self.testbed, &self.recorder).await,
@@ -138,17 +139,20 @@ impl<'a> FaultInjector<'a> {
             FaultKind::PowerLoss => disks::lose_power(self.testbed, targets)?,
             FaultKind::FlipByte => disks::flip_byte(self.testbed, targets).await,
             FaultKind::TruncateLog => rollback::truncate_log(self.testbed, targets)?,
+            // Copies the data directory. When the fault ends, the node restarts on that stale copy.
             FaultKind::RestoreVolume => rollback::copy_volume(self.testbed, targets).await?,
             FaultKind::SlowLink => {
                 let kbit_per_s = spec.kbit_per_s.map_or(0, |rate| rate.sample_integer(rng));
                 network::limit_bandwidth(self.testbed, targets, kbit_per_s)
             }
+            // Imitates a CPU quota: the node is suspended for `stopped_ms` of every 100 ms.
             FaultKind::Throttle => {
                 let stopped = Duration::from_millis(spec.stopped_ms.map_or(0, |ms| ms.sample_integer(rng)));
                 let (note, throttle) = throttle::begin(self.testbed, targets, stopped);
                 task = Some(throttle);
                 note
             }
+            // Changes the limits' amounts until the fault ends.
             FaultKind::PushRules => rules::push(self.testbed, &self.recorder, true, rng).await,
             FaultKind::Flood => {
                 let (note, flood) =

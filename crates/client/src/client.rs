@@ -184,6 +184,7 @@ impl<U: Upstream> Client<U> {
         attributes: &[(&str, V)],
         cost: u64,
     ) -> Result<Answer, CheckError> {
+        // A refund is a partial reset, so it needs the right to reset counters.
         let options = CheckOptions::default().recording(Usage::Refund, None).may_reset(true);
         self.inner.engine.check_with(&request(domain, borrowed(attributes), cost)?, options).await
     }

@@ -41,6 +41,7 @@ const ITEMS_MAX: usize = 256;
 #[derive(Debug)]
 pub struct RlsService<D> {
     decider: Arc<D>,
+    /// Whether callers may reset counters. Most refunds need that right, because they are partial resets.
     allows_reset: bool,
 }
 
@@ -90,6 +91,7 @@ impl<D: Decider> RlsService<D> {
             Box::pin(self.spare_other_limits(&mut request, &hits, budget.map(|budget| budget / 2))).await;
             budget = budget.map(|budget| budget.saturating_sub(started.elapsed()));
         }
+        // Sparing other limits relies on exact remaining counts, so it turns leases off.
         let options = timeout::for_proxy(budget)
             .with_hits(&hits)
             .exact_counts(spares_other_limits)

@@ -25,7 +25,8 @@ use crate::connector::{Connecting, dial, host};
 use crate::credentials::{certificates, chain, key, key_error, pem_error};
 use crate::failure::{FailureCallback, PendingHandshake};
 use crate::{
-    Callee, ClientStream, HandshakeError, HandshakeFailure, ListenerKind, Part, Pem, PemError, ServerStream,
+    Callee, ClientStream, HandshakeError, HandshakeFailure, ListenerKind, Part as PemFile, Pem, PemError,
+    ServerStream,
 };
 
 /// CAs in one file: enough for a system's trust store. More are refused.
@@ -105,14 +106,15 @@ fn server_config(pem: &Pem) -> Result<Arc<ServerConfig>, PemError> {
         WebPkiClientVerifier::no_client_auth()
     } else {
         let builder = WebPkiClientVerifier::builder_with_provider(roots(&pem.ca)?, Arc::clone(&provider));
-        builder.build().map_err(|error| pem_error(Part::Ca, &error))?
+        builder.build().map_err(|error| pem_error(PemFile::Ca, &error))?
     };
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| pem_error(Part::Certificate, &error))?
+        .map_err(|error| pem_error(PemFile::Certificate, &error))?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain(&pem.certificate)?, key(&pem.key)?)
         .map_err(key_error)?;
+    // Offer HTTP/2, as the client and admin listeners do.
     config.alpn_protocols = Callee::Server.alpn_protocols();
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
@@ -120,8 +122,8 @@ fn server_config(pem: &Pem) -> Result<Arc<ServerConfig>, PemError> {
 
 fn roots(text: &str) -> Result<Arc<RootCertStore>, PemError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(Part::Ca, text, CAS_MAX)? {
-        roots.add(certificate).map_err(|error| pem_error(Part::Ca, &error))?;
+    for certificate in certificates(PemFile::Ca, text, CAS_MAX)? {
+        roots.add(certificate).map_err(|error| pem_error(PemFile::Ca, &error))?;
     }
     Ok(Arc::new(roots))
 }
@@ -134,7 +136,7 @@ impl HostConnector {
     pub fn new(pem: &Pem, server_name: Option<String>) -> Result<Self, PemError> {
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&TLS13])
-            .map_err(|error| pem_error(Part::Certificate, &error))?
+            .map_err(|error| pem_error(PemFile::Certificate, &error))?
             .with_root_certificates(roots(&pem.ca)?);
         let mut config = if pem.certificate.is_empty() && pem.key.is_empty() {
             builder.with_no_client_auth()

@@ -171,14 +171,17 @@ impl<A: NodeAuthority> Admin for Core<A> {
         commands::set_standing(self.require_cluster()?, member, standing, actor).await
     }
 
+    /// Declares a node dead even if that leaves shards without a quorum.
     async fn force_dead<'a>(&'a self, member: &'a str, actor: &'a str) -> Result<(), AdminError> {
         commands::force_dead(self.require_cluster()?, member, actor).await
     }
 
+    /// Removes a node without replicas from the member list.
     async fn forget<'a>(&'a self, member: &'a str, actor: &'a str) -> Result<(), AdminError> {
         commands::forget(self.require_cluster()?, member, actor).await
     }
 
+    /// Gives up a permanently lost region and its shards. Without an `actor` this is a dry run.
     async fn retire_region<'a>(
         &'a self,
         region: &'a str,

@@ -60,6 +60,7 @@ impl Client {
         // The last two counters are left to the caller that stays within its limit, and to `Self::probe`.
         let keys = ctx.plan.within_limit_key_index();
         let wanted: BTreeSet<usize> = (0..ctx.rng.between(1, 3)).map(|_| ctx.rng.index(keys)).collect();
+        // These requests have ids, so each key is charged in one fixed region, whichever node gets the request.
         let costs = wanted
             .into_iter()
             .map(|key| (ctx.plan.key_in_region(key, None), ctx.rng.between(1, 3)))
@@ -152,6 +153,7 @@ impl Client {
     }
 }
 
+/// The groups that a request may charge. A cost that exceeds one region's share is divided among all shares.
 fn groups(costs: &[(Key, u64)], ctx: &Ctx) -> BTreeSet<usize> {
     costs
         .iter()

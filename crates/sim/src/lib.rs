@@ -1,6 +1,6 @@
-//! Deterministic simulation of whole clusters in one thread. A *world* is one run from one seed: virtual time, three clocks
-//! per machine, a network that drops, duplicates, reorders and partitions, disks that lose unsynced writes, and a model of
-//! Raft.
+//! Deterministic simulation of whole clusters in one thread. A *world* is one run from one seed: virtual time, boot, monotonic
+//! and wall clocks per machine, a network that drops, duplicates, reorders and partitions, disks that lose unsynced
+//! writes, and a model of Raft.
 //!
 //! Invariant: the seed determines everything, because a world has one RNG, ordered maps and no threads. Decisions, leases,
 //! routing and rollback run the product's code. Raft and the listeners do not; the chaos harness tests those.

@@ -327,8 +327,13 @@ impl World {
                 self.nodes[node].set_disk_full(false);
                 self.nodes[node].disk.sync_delay_ns = 0;
             }
-            Recovery::DisruptElection(group, old, rounds) => self.continue_disruption(group, old, rounds),
-            Recovery::HandOver(group, nodes, tries) => self.hand_over(group, nodes, tries),
+            // Waits for the next leader, then isolates it and restarts its voter, to provoke a second vote in one term.
+            Recovery::DisruptElection(group, old_leader, polls_left) => {
+                self.continue_disruption(group, old_leader, polls_left)
+            }
+            Recovery::HandOver(group, old_and_new_leader, attempts_left) => {
+                self.hand_over(group, old_and_new_leader, attempts_left)
+            }
             Recovery::RepairNetwork => {
                 let net = &mut self.ctx.net;
                 (net.lost_per_mille, net.duplicated_per_mille, net.reorder_delay_max) = (0, 0, 0);

@@ -4,6 +4,7 @@
 //! here; the `shard` crate checks consistency.
 //!
 //! [`write_shard`] and [`read_shard`] stream the same bytes that [`encode_snapshot`] and [`decode_snapshot`] hold whole.
+//! [`write_shard_paced`] also lets its caller pause between batches of counters.
 //! Everything but counters and replies is converted in `head`.
 
 mod counter;

@@ -18,8 +18,9 @@ pub(crate) const CLOCK_SKEW_NS_MAX: u64 = 100_000_000;
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (key, operations) in charges(history) {
-        let outside_changes = split_at_region_changes(history, &operations).outside_changes;
+    for (key, admissions) in charges(history) {
+        // Admissions while a region is added or removed are not checked here.
+        let outside_changes = split_at_region_changes(history, &admissions).outside_changes;
         for Overfull { at, admitted, most } in
             outside_changes.iter().flat_map(|group| overfull(history, key, group))
         {
@@ -38,7 +39,7 @@ pub(super) struct Overfull {
 }
 
 /// The overfull windows of one counter. Needs the run's start on the wall clock, and rules that did not change.
-pub(super) fn overfull(history: &History, key: Interned, operations: &[Operation]) -> Vec<Overfull> {
+pub(super) fn overfull(history: &History, key: Interned, admissions: &[Operation]) -> Vec<Overfull> {
     let (Some(began), [rules]) = (history.run.began_unix_ns, history.rules.as_slice()) else {
         return Vec::new();
     };
@@ -49,19 +50,19 @@ pub(super) fn overfull(history: &History, key: Interned, operations: &[Operation
     let amount = limit.amount.saturating_add(limit.debt_max(history.cost_max(key)));
     let most = u128::from(amount) * u128::from(1_000_000 + millionths(limit.max_overshoot)) / 1_000_000;
     let (most, grid) = (u64::try_from(most).unwrap_or(u64::MAX), limit.window_alignment_ns());
-    let windows = by_window(operations, began, grid).into_iter().filter(|(_, admitted)| *admitted > most);
+    let windows = by_window(admissions, began, grid).into_iter().filter(|(_, admitted)| *admitted > most);
     let start = |window: u64| window.saturating_mul(grid).saturating_sub(began);
     windows.map(|(window, admitted)| Overfull { at: start(window), admitted, most }).collect()
 }
 
 /// The tokens that were certainly charged within each window.
-fn by_window(operations: &[Operation], began: u64, period: u64) -> BTreeMap<u64, u64> {
+fn by_window(admissions: &[Operation], began: u64, period: u64) -> BTreeMap<u64, u64> {
     let mut windows: BTreeMap<u64, u64> = BTreeMap::new();
-    for operation in operations {
-        let first = (began + operation.invoked).saturating_sub(CLOCK_SKEW_NS_MAX) / period;
-        let last = (began + operation.returned).saturating_add(CLOCK_SKEW_NS_MAX) / period;
+    for admission in admissions {
+        let first = (began + admission.invoked).saturating_sub(CLOCK_SKEW_NS_MAX) / period;
+        let last = (began + admission.returned).saturating_add(CLOCK_SKEW_NS_MAX) / period;
         if first == last {
-            *windows.entry(first).or_default() += operation.cost;
+            *windows.entry(first).or_default() += admission.cost;
         }
     }
     windows

@@ -40,6 +40,7 @@ pub(super) fn draw(history: &History) -> String {
         TimeAxis { left: TIME_AXIS_X_RANGE.0, right: TIME_AXIS_X_RANGE.1, length: history.end().max(1) };
     let mut rules: Vec<(String, Vec<(&Call, usize)>)> = Vec::new();
     for ((domain, rule), counters) in counters(history) {
+        // Requests that their caller abandoned on purpose say nothing about the server.
         let calls = counters.into_iter().flat_map(|(.., calls)| calls).filter(|call| !call.gave_up_early);
         rules.push((escape(&format!("{domain}/{rule}")), calls.map(|call| (call, series(call))).collect()));
     }

@@ -89,6 +89,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         };
         let mut denial = None;
         if let Some(check) = self.limit_as_plain_check(demand, spec, terms) {
+            // Take the path of an ordinary all-or-none check, which tries the lease first.
             let checked = self.decide_together(alone(check), deadline).await?;
             if let Reply::Acquired(acquired) = &checked.reply {
                 if acquired.decisions.iter().all(|decision| decision.allowed) {

@@ -33,11 +33,13 @@ impl<U: Upstream> LeaseAuthority<U> {
             CheckState::NoRoom => return self.forward_to_owners(proposal, deadline).await,
             CheckState::Answered(answer) => Some(WaitResult::Answer(answer)),
             CheckState::Waiting(wait) => {
-                let wanted = self.reserve_demand(&demand, &policy.spec, policy.terms);
-                // An owner in this region answers in time, and knows what remains.
+                let demand_on_reserve = self.reserve_demand(&demand, &policy.spec, policy.terms);
+                // Admit from the rule's `max_overshoot` reserve instead of waiting for another region. An owner in this
+                // region answers in time, and knows what remains.
                 if !self.upstream().is_near(demand.key)
-                    && let Some(decision) = self.holder.reserves().try_overshoot(wanted, started)
+                    && let Some(decision) = self.holder.reserves().try_overshoot(demand_on_reserve, started)
                 {
+                    // The request stays queued, and is charged when tokens arrive.
                     wait.detach();
                     self.meters.decided(Source::Fallback);
                     return Ok(single_reply(&demand, decision, Source::Fallback));

@@ -164,8 +164,8 @@ fn write_groups(
     let file = File::open(archive).map_err(|source| ArchiveError::Read { section: Section::Head, source })?;
     let mut reader = Reader::open(BufReader::new(file))?;
     let voters = BTreeSet::from([new.node]);
-    while let Some((part, state)) = reader.next()? {
-        let group = GroupId(part.group);
+    while let Some((group_header, state)) = reader.next()? {
+        let group = GroupId(group_header.group);
         let state = initial_state(group, &state, into, new)?;
         store_initial_replica(&data.replicas_dir(), group, &voters, &state).map_err(|source| {
             RestoreError::Write { what: Section::Group(group).to_string(), path: into.data.clone(), source }

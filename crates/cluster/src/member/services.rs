@@ -57,6 +57,7 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
         transport: inner.transport.clone(),
         clock: Arc::clone(&inner.clock),
         control: control.clone(),
+        // Gossip's guess at a group's leader.
         hint: Arc::new(move |group| weak.upgrade()?.gossip.hint(group)),
     });
     if inner.data.is_first_start() {
@@ -74,7 +75,9 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
         router: router.clone(),
         control,
         context,
+        // How long a node may be unreachable before it is replaced.
         replace_after: inner.config.replace_after,
+        // New nodes that wait to take over the name of an unreachable one.
         name_claims: Mutex::default(),
     });
     join::serve(&join_handler);

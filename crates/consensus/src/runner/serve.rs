@@ -54,6 +54,7 @@ pub(super) fn register(transport: &Transport, runner: &Arc<Inner>) {
     on(transport, runner, Kind::PRE_VOTE, async |group, from, payload| pre_vote(&group, from, payload));
     on(transport, runner, Kind::ELECT, async |group, _, _| Ok(elect(group)));
     on(transport, runner, Kind::RESIGN, resign);
+    // The leader collects state hashes, and tells a replica that differs from the majority to rebuild itself.
     on(transport, runner, Kind::HASH, corruption::answer);
     on_node(transport, runner, Kind::REBUILD, |runner, group, _| {
         corruption::rebuild(runner, group);
@@ -123,6 +124,7 @@ async fn append(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
 async fn vote(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     let request = messages::to_vote_request(raft::decode(payload)?)?;
     check_sender(from, &request.vote)?;
+    // A replica refuses votes for a while after a restart, because it may have forgotten a leader lease.
     let reply = if group.leader_lease.restart_delay(clock::now()) > Nanos::ZERO
         || !group.recovery.may_elect(request.last_log_id)
     {

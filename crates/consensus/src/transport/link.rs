@@ -281,6 +281,7 @@ async fn connect(
 }
 
 async fn open(inner: &Inner, to: Option<NodeId>, address: &str) -> io::Result<SecureStream> {
+    // Tests cut a node off from all others to simulate a partition.
     if inner.is_isolated() {
         return Err(io::ErrorKind::NetworkUnreachable.into());
     }

@@ -11,6 +11,7 @@ use super::frame::Frame;
 use super::*;
 
 const CLUSTER: ClusterId = ClusterId(7);
+// Kinds of call, numbered in the application's range, apart from Raft's.
 const ECHO: Kind = Kind::app(1);
 const SLOW: Kind = Kind::app(2);
 const OPEN_TO_ANYONE: Kind = Kind::app(3);

@@ -59,7 +59,7 @@ async fn an_id_stands_for_one_request_only() {
 
 #[tokio::test(start_paused = true)]
 async fn regions_count_apart_what_is_scoped_to_them_and_together_what_is_not() {
-    const RULES: &str = "domain: d\nlimits:\n  - { name: near, per: [user], limit: 10/min, scope: region }\n  - { name: all, \
+    const RULES: &str = "domain: d\nlimits:\n  - { name: regional, per: [user], limit: 10/min, scope: region }\n  - { name: all, \
                          per: [user], limit: 100/min }\n";
     let engine = engine(RULES);
     let enter = |name: &str| {
@@ -75,7 +75,7 @@ async fn regions_count_apart_what_is_scoped_to_them_and_together_what_is_not() {
     enter("eu");
     let target = ResetTarget {
         domain: "d",
-        rule: Some("near"),
+        rule: Some("regional"),
         attributes: &[Attribute { name: "user", value: b"u" }],
     };
     assert_eq!(engine.reset(target).await, Ok(1));

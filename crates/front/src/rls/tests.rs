@@ -14,6 +14,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::testing::{FakeProcess, allowed_outcome, denied_outcome, one_rule_answer};
 
+/// Callers may reset counters, and so refund them with negative hits.
 const ALLOWS_RESET: bool = true;
 
 fn descriptor(value: &str) -> RateLimitDescriptor {

@@ -76,6 +76,7 @@ impl<D: Decider> ClientHandler<D> {
         Self::with_leases(decider, http, leases)
     }
 
+    /// `http.reset`, whether callers may reset counters, applies to the gRPC services too.
     fn with_router(decider: Arc<D>, http: HttpConfig, router: Router) -> Self {
         Self {
             rls: RlsService::new(Arc::clone(&decider), http.reset),

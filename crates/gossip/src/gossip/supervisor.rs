@@ -234,8 +234,8 @@ impl Supervisor {
         counters.dropped_many(Reason::Value, report.bad_values);
         let mut table = self.shared.table.lock();
         let before = table.members().clone();
-        let dropped = table.report(now.into_std(), report.node_reports);
-        counters.dropped_many(Reason::Members, dropped);
+        let members_over_capacity = table.report(now.into_std(), report.node_reports);
+        counters.dropped_many(Reason::Members, members_over_capacity);
         for change in table.members().changes_since(&before) {
             match change {
                 Change::Joined(id) => info!(node = %id, "node discovered"),

@@ -1,5 +1,6 @@
 //! Leader hints as strings, with sixteen groups per key, so that a leader change costs a few bytes and no value grows
 //! with the number of groups. A hint is `group.term`, or `group.term.leader` when another node leads.
+//! `digits` writes the numbers in base 36.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

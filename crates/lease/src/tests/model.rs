@@ -71,6 +71,7 @@ fn setup(limit: Limit, broker_of: &[Option<usize>], actions_left: ActionCounts) 
 /// One holder and a caller that makes exact checks, which allows longer histories than two holders.
 const ONE_HOLDER: &[Option<usize>] = &[None];
 
+/// How often each action may occur. A request pair is two requests at once at one holder.
 fn many_actions() -> ActionCounts {
     ActionCounts { request_pairs: 2, requests: 1, exact_checks: 1, ticks: 3, ..ActionCounts::default() }
 }

@@ -102,7 +102,8 @@ impl Limit {
             Kind::Shaper(queue) => queue.rate,
             Kind::Window(_) | Kind::Log(_) | Kind::SlidingCounter(_) => return None,
         };
-        Some(rate.units_floor(rate.drain(span)))
+        let refilled_token_fractions = rate.drain(span);
+        Some(rate.units_floor(refilled_token_fractions))
     }
 
     /// Charges that bring a fresh counter to `state` at `at`, oldest first, without its `out` leased units. A part of a

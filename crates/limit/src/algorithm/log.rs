@@ -57,7 +57,8 @@ impl Log {
         if self.fits(used, cost) {
             return Nanos::ZERO;
         }
-        let entering = out.due().iter().map(|lease| (lease.at.max(at), lease.units));
+        let leases_by_expiry = out.due();
+        let entering = leases_by_expiry.iter().map(|lease| (lease.at.max(at), lease.units));
         let mut left = used;
         for (entry, units) in self.live(state, at).chain([(at, taken)]).chain(entering) {
             left = left.saturating_sub(u128::from(units));

@@ -3,6 +3,9 @@
 //!
 //! Invariant: every function is total, for any timestamp and cost. A timestamp before the state's own counts as the state's
 //! own, so a clock that runs backwards cannot over-admit.
+//!
+//! `parts` computes with exact fractions of a token. Two types serve regional shares: [`TransferableUsage`] bounds what a
+//! transfer may credit, and [`Surplus`] is credit that a small share saves for later usage.
 
 mod bucket;
 mod calendar;
@@ -149,6 +152,7 @@ macro_rules! with_algorithm {
 use with_algorithm;
 
 impl Limit {
+    /// For a region's share, `region_part` scales the capacity down to that share.
     fn kind(&self) -> Kind<'_> {
         let (n, period) = (self.n(), self.period().0);
         let rate = Rate { n, period: self.nanos_per_n_tokens(), refill: self.refill_rate() };

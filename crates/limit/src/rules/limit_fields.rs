@@ -2,6 +2,8 @@
 //!
 //! Invariant: [`LimitFields`] holds only what the file says, so defaults are derived again when an override
 //! replaces a field. For example, an absent `burst` follows the new rate. Only `blocked` never admits.
+//!
+//! The `level_4` methods record syntax that a cluster below feature level 4 must refuse.
 
 use leasehold_model::Nanos;
 
@@ -402,6 +404,7 @@ fn read_rate(from: &Fields<'_>, report: &mut Report<'_>) -> Option<Amount> {
         return Some(Amount::Keyword(limit));
     }
     let given = expect_text(node, &path, "tokens per period, such as 5/min", report)?;
+    // Try the spelling that every feature level reads first.
     let rate = rate::parse_plain(given).or_else(|_| {
         report.needs_level_4(node.at, &path, "this spelling of a rate");
         rate::parse(given)

@@ -33,6 +33,7 @@ pub(super) struct PackedRules {
 #[derive(Debug)]
 struct Entry {
     rule: Arc<Rule>,
+    /// Derives the rule's counter keys from attribute values.
     keys: RuleKeys,
     conditions: Range<u32>,
     common: u32,
@@ -50,6 +51,7 @@ enum Operand {
     Exact(Range<u32>),
     Prefix(Range<u32>),
     Wildcard(Range<u32>),
+    /// A pattern over the segments of a URL path.
     Route(Range<u32>),
     Matcher(u32),
 }

@@ -1,4 +1,6 @@
 //! One rule of a file, from its map to a [`Rule`] that still lacks its overrides.
+//!
+//! The `level_4` methods record syntax that a cluster below feature level 4 must refuse.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -50,6 +52,8 @@ pub(super) const FIELDS: [&str; 24] = [
     "caller_limit",
 ];
 
+/// What happens to a request that lacks an attribute of `per`: the rule skips it, charges one counter that all
+/// such requests share, or denies it.
 const ABSENT: [(&str, Absent); 3] =
     [("skip", Absent::Skip), ("share", Absent::Share), ("deny", Absent::Deny)];
 const LEASE: [(&str, Lease); 2] = [("auto", Lease::Auto), ("never", Lease::Never)];
@@ -72,8 +76,10 @@ pub(super) struct FailureMode {
 /// What the rules of one file share.
 pub(super) struct FileContext<'n> {
     pub(super) declared_attributes: DeclaredAttributes<'n>,
+    /// The `normalize` section, which gives attribute values a canonical form.
     pub(super) normalizers: Normalizers,
     pub(super) failure_mode: FailureMode,
+    /// Conditions under which a request is not limited.
     pub(super) exemptions: Vec<Exemption>,
     /// By their text, so that each is compiled once.
     pub(super) regexes: RefCell<BTreeMap<String, Arc<Regex>>>,
@@ -96,6 +102,7 @@ pub(super) struct ParsedRule {
     /// fails closed.
     pub(super) single_owner: bool,
     pub(super) shadow: bool,
+    /// Stores this rule's counters on the same shard as another rule's.
     pub(super) shard_with: Option<ShardWith>,
     /// `reservation_ttl`, and `caller_limit`, which lets callers send their own rate and burst.
     pub(super) quota: QuotaFields,

@@ -92,6 +92,7 @@ async fn shadow_denials_are_counted() {
 async fn a_rule_named_override_is_counted_apart_from_overrides() {
     let core = standalone_core(10, "{domain: d, limits: [{name: override, limit: 10/day}]}");
     let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 2, Nanos::from_secs(86_400));
+    // The request carries its own limit, as Envoy may send one. Metrics label that `(override)`.
     let mut overridden = request(&[], 1);
     overridden.descriptors[0].limit_override = Some(limit.expect("valid"));
     check(&core, &overridden).await;

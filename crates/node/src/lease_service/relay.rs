@@ -104,6 +104,7 @@ mod tests {
     async fn a_recall_reaches_its_holder_and_a_credit_reaches_everybody_twice_and_after_a_reconnect() {
         let (relay, (owner, notices)) = (Relay::default(), broadcast::channel(4));
         let (holder, other) = (relay.subscribe(EdgeId(1)), relay.subscribe(EdgeId(2)));
+        // A credit goes to every holder, so it reveals only the high half of its key.
         let (recall, credit) =
             (Notice::Recall { key: Key::MIN, holder: EdgeId(1) }, Notice::Credit { key_high: 7 });
         owner.send(recall).unwrap();

@@ -98,6 +98,7 @@ impl RecentRefusals {
                 })
                 .max();
             let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
+            // Parts that only peek go before those that charge, and parts with only shadow charges after them.
             (refunds, peek_charge_shadow_order(&part.acquire.demands), part.has_shaper(), Reverse(likeliest))
         });
     }

@@ -107,6 +107,7 @@ impl<H: Host> Router<H> {
             // A new session, which is never acknowledged: a duplicate of the rollback must find its
             // cached reply.
             None => RequestId { session: self.host().random(), seq: 0 },
+            // Every replica knows this id, and also revokes the request's cached reply.
             Some(id) if self.supports_request_binding() => Refund::rollback_id(id),
             Some(id) => RequestId { session: id.session ^ ROLLBACK_SALT, ..id },
         };

@@ -70,7 +70,7 @@ pub(super) enum Change {
         reply: Arc<CachedReply>,
         effects: Vec<Effect>,
     },
-    /// That request was rolled back.
+    /// That request was rolled back, so its cached reply must no longer admit a retry.
     Revoke {
         id: RequestId,
         charged_at: Stamp,
@@ -86,7 +86,7 @@ pub(super) struct Charge {
     pub(super) unclaimed_units: u64,
     /// The earliest time at which any of them may have been spent.
     pub(super) since: Stamp,
-    /// Under an eventual limit, how long after the event the sender's bucket would be full again.
+    /// Unless the limit is strict, how long after the event the sender's bucket would be full again.
     pub(super) refilled_after: Nanos,
 }
 
@@ -97,7 +97,7 @@ pub(crate) struct Effect {
     pub(super) spec: Arc<LimitSpec>,
     /// Charged, or credited if the limit's operation is a refund.
     pub(super) units: u64,
-    /// See [`Charge::checked_units`].
+    /// See [`Charge::had_to_fit`].
     pub(super) had_to_fit: u64,
     /// The part of a refund that found no usage to credit.
     pub(super) uncredited_units: u64,

@@ -36,6 +36,7 @@ impl LimitSpec {
     /// A sliding log that is stored wherever a counter under this limit is.
     fn side_log(&self, n: u64, period: Nanos) -> Self {
         let log = Limit::new(Algorithm::SlidingLog, n, period.max(Nanos(1))).expect("the period is not zero");
+        // Even beside a strict limit, each region decides on this log by what has reached it, without claims.
         let copy = self
             .limit
             .region_copy()
@@ -107,6 +108,7 @@ impl Shard {
         discriminant(&then.fresh()) == discriminant(counter.state.get())
             && (!has_windows || expiry(then) == expiry(now))
             && at < expiry(then).min(expiry(now))
+            // The counter has not been reset since the charge.
             && self.replication.resets.get(&key).is_none_or(|resets| resets.total.at < charged_at)
     }
 
@@ -125,6 +127,7 @@ impl Shard {
         self.export(key, spec, at, Change::Charge { charge: Charge::new(units, 0, since) });
     }
 
+    /// Credits the `unused` tokens of a reservation's charge, here and at the peers.
     fn release(
         &mut self,
         &Demand { key, ask, .. }: &Demand,

@@ -171,6 +171,7 @@ impl Replica {
             RaftMessage::Vote { term, is_pre_vote } => {
                 self.handle_vote(from, term, is_pre_vote, now, &mut out)
             }
+            // The response echoes `sent`, the leader's send time, from which its lease is measured.
             RaftMessage::Append { term, previous, entries, commit, sent } => {
                 if self.accept_leader(from, term, now, rng, &mut out) {
                     self.append(from, previous, entries, commit, sent, &mut out);
@@ -198,6 +199,7 @@ impl Replica {
                     self.campaign(is_pre_vote, is_transfer, now, rng, &mut out);
                 }
             }
+            // This replica's own disk reports that the log is durable up to `index`.
             RaftMessage::Synced { index, term } => {
                 if self.log.term_at(index) == Some(term) {
                     self.synced_index = self.synced_index.max(index);

@@ -53,6 +53,7 @@ pub(crate) fn to_proto(command: &Command) -> storage::ControlCommand {
     storage::ControlCommand { command: Some(command) }
 }
 
+/// Fails with the path of the first invalid field.
 pub(crate) fn from_proto(proto: storage::ControlCommand) -> Result<Command, PartError> {
     Ok(match required(proto.command, "command")? {
         Proto::Create(create) => create_from_proto(create).map_err(|error| error.inside_field("create"))?,

@@ -61,6 +61,7 @@ pub fn encode_state(snapshot: &Snapshot, refills: &Refills) -> Vec<u8> {
         audit: audit.collect(),
         feature_level: snapshot.level,
         refill_version: refills.version,
+        // Who has each region's refill: itself, the other regions, or nobody while old leases expire.
         refills: refills.phases.iter().map(|(&region, &phase)| refill::to_proto(region, phase)).collect(),
     };
     envelope::seal(body.encode_to_vec())

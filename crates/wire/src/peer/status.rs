@@ -169,6 +169,7 @@ fn to_proto(status: ReplicaStatus) -> proto::ReplicaStatus {
     }
 }
 
+/// Fails with the path of the first invalid field.
 fn from_proto(proto: proto::ReplicaStatus) -> Result<ReplicaStatus, PartError> {
     let role = match proto.role() {
         proto::Role::Unspecified => return Err(PartError::unknown("role", proto.role)),

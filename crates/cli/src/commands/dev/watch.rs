@@ -104,11 +104,16 @@ fn heading() -> String {
 }
 
 /// Prints until stdout is closed.
-pub(super) async fn watch(specs: &[NodeSpec], nodes: &[Node], sidecars: &[Sidecar], latencies: &[Latencies]) {
+pub(super) async fn watch(
+    node_configs: &[NodeSpec],
+    nodes: &[Node],
+    sidecars: &[Sidecar],
+    latencies: &[Latencies],
+) {
     output::raw(LEGEND);
     let sample = |sidecar: &Sidecar| Sample {
         edge: sidecar.edge.counts(),
-        cross_region_calls: cross_region_calls(sidecar, specs, nodes),
+        cross_region_calls: cross_region_calls(sidecar, node_configs, nodes),
     };
     let mut before: Vec<Sample> = sidecars.iter().map(sample).collect();
     let mut tick = interval(Duration::from_secs(1));
@@ -132,12 +137,12 @@ pub(super) async fn watch(specs: &[NodeSpec], nodes: &[Node], sidecars: &[Sideca
 }
 
 /// The calls that the nodes in a sidecar's region have made to other regions.
-fn cross_region_calls(sidecar: &Sidecar, specs: &[NodeSpec], nodes: &[Node]) -> u64 {
-    let of_region = |spec: &NodeSpec| spec.region.as_ref() == Some(&sidecar.region);
-    specs
+fn cross_region_calls(sidecar: &Sidecar, node_configs: &[NodeSpec], nodes: &[Node]) -> u64 {
+    let of_region = |config: &NodeSpec| config.region.as_ref() == Some(&sidecar.region);
+    node_configs
         .iter()
         .zip(nodes)
-        .filter(|(spec, _)| of_region(spec))
+        .filter(|(config, _)| of_region(config))
         .map(|(_, node)| node.cross_region_calls())
         .sum()
 }

@@ -69,9 +69,11 @@ fn setup(index: usize, (peers, gossip): (SocketAddr, SocketAddr), seeds: &[Strin
         clients_advertise: format!("127.0.0.1:{}", 40_000 + index),
         credentials: None,
         gossip_key: GossipKey::from_bytes([7; 32]),
+        // No key rotation is under way.
         gossip_key_other: None,
         zone: String::new(),
         region: String::new(),
+        // No artificial latency between regions.
         delays: BTreeMap::new(),
         weight: 100,
         shards: 4,

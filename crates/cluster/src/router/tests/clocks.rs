@@ -210,6 +210,7 @@ async fn a_failover_refills_nothing_even_if_every_wall_clock_has_stepped() {
             .admitted
     );
     nodes.nodes.values().for_each(|node| node.clock.set_offset_and_drift_ppm(2 * HOUR, 0));
+    // The next leader knows that a majority of wall clocks is ahead. Only after an outage may it jump to their time.
     for peer in [1, 2] {
         nodes
             .router(3)

@@ -92,6 +92,7 @@ async fn process_stopped(mut newest: watch::Receiver<u64>) {
 #[derive(Default)]
 struct PanelCache {
     panels: [Mutex<CachedPanel>; PANELS.len()],
+    /// Each rule's limit as text, such as `5/min`, for the traffic panel.
     limits: LimitTextCache,
 }
 

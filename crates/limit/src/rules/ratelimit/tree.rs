@@ -17,9 +17,10 @@ use crate::rules::{Matched, Rule, RuleError};
 #[derive(Debug)]
 pub(in crate::rules) struct Tree {
     pub(super) root: Branch,
-    /// The same for all limits, so that a counter keeps its count when another descriptor begins to match it.
+    /// Derives counter keys. It is the same for all limits, so that a counter keeps its count when another descriptor
+    /// begins to match it.
     pub(super) keys: RuleKeys,
-    /// Why programs below [`super::LARGE_DOMAINS_LEVEL`] cannot read the file.
+    /// Set if the domain name or the number of limits needs feature level [`super::LARGE_DOMAINS_LEVEL`].
     pub(super) level_error: Option<RuleError>,
 }
 
