@@ -2,6 +2,9 @@
 //! decided again. A run can also only measure the user's endpoints.
 //!
 //! Invariant: a run ends. Every phase and load has a bound, and dropping a run ends its processes.
+//!
+//! Requests come either from the scenario's own *loads*, which are streams of checks, or from a *workload*: a
+//! user's rules with the requests to send under them. The `Testbed` holds the run's processes and network.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -222,13 +225,13 @@ impl Runner {
                 workload.limits(),
             );
             watching.spawn(testbed.poller().watch(recorder.clone()));
-            let player = WorkloadSender {
+            let sender = WorkloadSender {
                 workload,
                 endpoints: testbed.endpoints(),
                 recorder: recorder.clone(),
                 seed: self.seed,
             };
-            player.during(phases(scenario, self.seed, &mut testbed, &recorder)).await
+            sender.during(phases(scenario, self.seed, &mut testbed, &recorder)).await
         } else {
             begin(&recorder, run, version, scenario.limits.iter().map(LimitSpec::history_limit).collect());
             watching.spawn(testbed.poller().watch(recorder.clone()));
@@ -275,6 +278,7 @@ impl Runner {
             open_fds_max: Some(expectations.open_fds_max.unwrap_or(OPEN_FDS_MAX)),
             expectations: Thresholds {
                 stall_max: stall.map(|(ms, load)| (load.limits[0].clone(), ms * 1_000_000)),
+                // How many of an exact limiter's admissions may be refused.
                 undershoot_max_percent: expectations.undershoot_max_percent,
                 false_denials_max: expectations.false_denials_max,
                 fail_open_max: expectations.fail_open_max,

@@ -49,7 +49,9 @@ pub(crate) struct Context {
     pub(crate) disk_full: watch::Receiver<bool>,
     /// Whether the node is transferring its leaderships before it stops.
     pub(crate) stopping: AtomicBool,
+    /// Low disk space and clock skew, which are only reported.
     pub(crate) warnings: Arc<Warnings>,
+    /// Faults that this node has detected, such as stalling or syncing much longer than its peers.
     pub(crate) alarms: Arc<Alarms>,
 }
 

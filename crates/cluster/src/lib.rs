@@ -46,13 +46,17 @@ pub use inspect::queries::{MemberQuery, MemberReply};
 pub use inspect::removal::QuorumLoss;
 pub use inspect::report::{GroupReport, MemberReport, ReplicaReport, Report};
 pub use inspect::request_status::RequestOutcome;
+// `Load` is a node's gossiped utilization, and `Reason` says why a datagram was dropped.
 pub use leasehold_gossip::{Counts as GossipCounts, Key as GossipKey, Load, Reason};
+// The router's event metrics, and its error.
 pub use leasehold_router::{Count, Counts, RequestError};
 pub use leasehold_wire::peer::{CachedPart, Role, StateHash};
 pub use machine::machines;
 pub use member::{Addresses, Cluster, ClusterEvent, CounterStats, Gauges, LeaderChange, Phase};
 pub use rehome::{RehomeError, RetireError, Retirement};
+// A `Hint` looks up a group's leader in gossip.
 pub use router::{Hint, Router, RouterParts, await_recall};
+// An `Alarm` is a fault that a node has detected. A `Warning` is low disk space or clock skew.
 pub use warnings::alarms::Alarm;
 pub use warnings::{ClockOffset, Clocks, Disk, Warning};
 

@@ -17,7 +17,7 @@ impl FeatureLevels {
     #[deprecated(since = "0.2.0", note = "use `SUPPORTED`")]
     pub const THIS: Self = Self::SUPPORTED;
 
-    /// The former name of [`Self::SLOT_REQUESTS`].
+    /// The former name of [`Self::SLOT_REQUESTS`], the level from which holders request fallback slots.
     #[deprecated(since = "0.2.0", note = "use `SLOT_REQUESTS`")]
     pub const SLOT_ASKS: u32 = Self::SLOT_REQUESTS;
 

@@ -90,9 +90,11 @@ impl Endpoint {
         let now = u64::try_from(self.opened_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let mut inbound = self.inbound.lock();
         if !inbound.limiter.take(from.ip(), now) {
+            // The source has exceeded its rate of datagrams.
             return Err(Reason::Budget);
         }
         let opened = inbound.opener.open(&keys, datagram)?;
+        // This node's own datagram came back, or another node uses its id.
         if opened.sender == self.own {
             return Err(Reason::Echo);
         }

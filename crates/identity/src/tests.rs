@@ -62,7 +62,10 @@ async fn handshake(
     };
     let (called, accepted) = tokio::join!(calling, answering);
     match (called, accepted) {
-        (Ok(()), Ok(accepted)) => Ok(accepted.shown),
+        (Ok(()), Ok(accepted)) => {
+            let client_certificate = accepted.shown;
+            Ok(client_certificate)
+        }
         (Err(called), Ok(_)) => Err(format!("client: {called}")),
         (Err(called), Err(accepted)) => Err(format!("server: {accepted}; client: {called}")),
         (Ok(()), Err(accepted)) => Err(format!("server: {accepted}")),

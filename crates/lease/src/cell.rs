@@ -45,13 +45,13 @@ pub(crate) struct Cell {
 pub struct KeyCell<'a> {
     cell: &'a Cell,
     key: Key,
-    slot: u32,
+    table_index: u32,
 }
 
 /// Identifies one filling of a cell. [`KeyCell::put_back`] succeeds only while it is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation {
-    slot: u32,
+    table_index: u32,
     count: u32,
 }
 
@@ -161,8 +161,8 @@ impl Cell {
 }
 
 impl<'a> KeyCell<'a> {
-    pub(crate) const fn new(cell: &'a Cell, key: Key, slot: u32) -> Self {
-        Self { cell, key, slot }
+    pub(crate) const fn new(cell: &'a Cell, key: Key, table_index: u32) -> Self {
+        Self { cell, key, table_index }
     }
 
     /// Takes `cost` tokens if the lease has them and has not expired. A cost of 0 is answered as 1 would be, but takes
@@ -206,7 +206,7 @@ impl<'a> KeyCell<'a> {
     #[inline]
     fn generation(self, word: u64) -> Generation {
         let count = u32::try_from(word >> TOKEN_BITS).expect("24 bits of the word");
-        Generation { slot: self.slot, count }
+        Generation { table_index: self.table_index, count }
     }
 
     /// Puts back unused tokens from [`KeyCell::spend`]. Returns `false` if the generation has changed; then call

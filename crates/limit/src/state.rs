@@ -28,10 +28,10 @@ pub struct BucketState {
     pub at: Stamp,
 }
 
-/// A shaper's queue, stored as the wait of the next token. Tokens depart one *slot*, period/n, apart.
+/// A shaper's queue, stored as the wait of the next token. Tokens' turns are period/n apart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueState {
-    /// The nanoseconds from `at` to the next free slot, multiplied by n so that each slot adds exactly `period`.
+    /// The nanoseconds from `at` to the next free turn, multiplied by n so that each turn adds exactly `period`.
     pub ahead: u128,
     /// The time of the last update.
     pub at: Stamp,

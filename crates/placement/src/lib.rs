@@ -5,18 +5,23 @@
 //! alive, moves data, or measures anything: node states and progress are arguments.
 
 mod assign;
+// Matches shards to nodes that have room.
 mod flow;
 mod homes;
 mod leaders;
 mod map;
 mod member;
 mod moves;
+// Divides a total among nodes by weight.
 mod quota;
 mod renamed;
+// Rendezvous hashing.
 mod score;
 mod share_map;
 
+// A `Layout` is the number of shards, and of replicas for each.
 pub use assign::{Layout, LayoutError, assign};
+// `rehome` reassigns shards' home regions when a region comes or goes.
 pub use homes::{first_map, rehome};
 pub use leaders::{prefer_leader, prefer_leaders};
 pub use map::{Placement, ShardMap, Shards, ShardsError};

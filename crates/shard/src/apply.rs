@@ -121,6 +121,7 @@ impl Shard {
             Ok(evaluated) => evaluated,
             Err(reply) => return reply,
         };
+        // The changes to export must be worked out before the counters are overwritten.
         let effects = self.effects(limits, acquire, &evaluated.evaluation);
         let Evaluation { acquired, touched, lockouts } = evaluated.evaluation;
         for touched in touched {
@@ -132,6 +133,8 @@ impl Shard {
         for demand in acquire.demands.iter().filter(|_| evaluated.has_holds) {
             demand.spec(limits).and_then(|spec| self.apply_to_reservation(demand, spec, at));
         }
+        // Buckets with a new reservation start to record what is credited to them, so that settling returns
+        // only what is left of its own charge.
         self.start_reservation_credit_logs(limits, &acquire.demands, &acquired);
         let reply = Reply::Acquired(acquired);
         if let Some((id, fingerprint, tenant)) = evaluated.cache_under {
@@ -142,6 +145,8 @@ impl Shard {
     }
 
     pub(crate) fn store_touched(&mut self, limits: &[LimitSpec], touched: TouchedCounter, at: Stamp) {
+        // `carried` is when the counter was last carried over, and `deferred_charge` the tokens not yet in
+        // its state.
         let TouchedCounter { key, limit_ref, state, deferred_charge, carried, .. } = touched;
         self.drop_expired_leases(key, at);
         // A *wide* state is too large to copy, and is charged in place.
@@ -178,10 +183,13 @@ impl Shard {
         }
         let acquire_id = Refund::rollback_id(refund.id);
         if let Some(item) = refund.items.first() {
+            // The cached reply of the acquire that is rolled back must no longer say "admitted".
             self.replies.revoke(acquire_id, item.charged_at);
             self.export_revocation(acquire_id, item, at);
         }
         let tenant = refund.items.iter().find_map(|item| self.tenant_if_in_use(item.key, at));
+        // Nothing is credited if another region has the charge, or if it is a reservation that has changed
+        // since.
         let Some(tenant) = tenant
             .filter(|_| !self.is_charged_in_other_region(acquire_id) && !self.is_rollback_too_late(refund))
         else {

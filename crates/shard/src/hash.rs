@@ -151,6 +151,7 @@ pub(crate) fn state_hash(shard: &View) -> u128 {
     }
     feed_ledger(&mut feed, &shard.head.ledger);
     feed_standing(&mut feed, &shard.head.standing);
+    // The state of replication between regions, flattened to integers, limits and cached replies.
     if let Some(encoded) = shard.replication.encode() {
         encoded.words.iter().for_each(|&word| feed.u64(word));
         encoded.limits.iter().for_each(|spec| feed_spec(&mut feed, spec));
@@ -167,6 +168,7 @@ fn feed_standing(feed: &mut Feed, standing: &LeaderPermissions) {
         standing.takeovers.iter().for_each(|takeover| feed.u64(takeover.0));
     }
     if let Some(refill) = standing.refill {
+        // `refill_raised` is when the refill rate last rose.
         [refill.regions.into(), refill.rate.percent().into(), refill.until.0, standing.refill_raised.0]
             .into_iter()
             .for_each(|n| feed.u64(n));
@@ -179,6 +181,7 @@ fn feed_spec(feed: &mut Feed, spec: &LimitSpec) {
     feed.u64(spec.since.0);
     feed.u64(spec.limit.n());
     feed.u64(spec.limit.period().0);
+    // The limit has write-behind turned off.
     if spec.limit.commit_mode() == CommitMode::WriteThrough {
         feed.u64(8);
     }

@@ -43,11 +43,15 @@ pub use hash::{Checksum, checksum};
 pub use intern::StoredLimit;
 pub use lease_listing::{LeaseListing, LeaseStats, ListedLease};
 pub use refill::RefillLease;
+// Replication between regions. `Topology` places a shard among them, `Streams` is its leader's traffic with
+// them, and `Encoded` is their state or a message as plain values.
 pub use replication::{
     Encoded, Exchange, Frame, Replication, Streams, Topology, hold_key, is_pending, pending_retry,
 };
 pub use replies::CachedReply;
 pub use request_ids::{REFUND_SALT, REPORT_SALT, ROUTED_REFUND_SALT};
+// A `View` freezes the state for saving, and a `Loader` reads it back. The `Head` is all but its counters and
+// replies.
 pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};
 pub use standing::{Charge, Entry, LeaderPermissions, STANDING_LEASE, StandingLease, Usage};
 pub use transfers::{Transfer, Transfers};
@@ -73,7 +77,9 @@ pub struct Shard {
     replies: Replies,
     /// A counter is kept while it has outstanding tokens.
     ledger: Ledger,
+    /// The standing lease, recent takeovers and the refill lease.
     leader_permissions: LeaderPermissions,
+    /// What the shard stores about other regions.
     replication: Replication,
     /// Where the eviction scan continues.
     cursor: Key,
@@ -119,6 +125,7 @@ impl Shard {
         if batch.commands.is_empty() {
             self.tick(at);
         }
+        // Regional shares refill at the rate of the shard's refill lease.
         let limits = self.with_refill_rate(&batch.limits);
         let replies = batch.commands.iter().map(|command| self.command(&limits, command, at)).collect();
         self.finish_replication(batch, at);
@@ -176,6 +183,7 @@ impl Shard {
             || self.leader_permissions.lease.is_some()
             || !self.leader_permissions.takeovers.is_empty()
             || !self.replication.is_idle()
+            // Write-behind records of slow buckets and long windows expire too.
             || !self.replication.long_limits.is_empty()
     }
 

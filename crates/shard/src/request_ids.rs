@@ -28,6 +28,7 @@ impl Shard {
         let id = acquire.id.filter(|_| is_refund && self.replication.has_feature_level_10())?;
         let cached = |salt: u128| {
             let id = RequestId { session: id.session ^ salt, ..id };
+            // A reply that another region gave is cached under a derived id.
             [id, peer_reply_id(id)]
                 .into_iter()
                 .find_map(|id| self.replies.unexpired(id, at, self.bounds.retry_window))
@@ -60,6 +61,7 @@ impl Shard {
             && acquire.demands.iter().zip(&acquired.decisions).any(|(demand, decision)| {
                 demand.operation(limits) == Operation::Hold
                     && decision.granted > 0
+                    // The hold's counter is gone or fresh again.
                     && self.tenant_if_in_use(demand.key, at).is_none()
             })
     }

@@ -239,6 +239,7 @@ impl Loader {
     /// A loader for about that many counters. It reserves less than two bytes for each.
     #[must_use]
     pub fn new(counters: usize) -> Self {
+        // The directory is the table's ordered map of keys.
         Self { table: Table::with_directory(Directory::for_entries(counters)), last_key: None }
     }
 

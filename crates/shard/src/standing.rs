@@ -92,7 +92,7 @@ impl Shard {
         if takeovers.is_empty() || planted::is(Bug::AbsentKeysNotCharged) {
             return state;
         }
-        // Before its rate last rose, a share may have refilled at the minimum rate.
+        // Before its rate last rose, a region's share of a bucket may have refilled at the minimum rate.
         let raised =
             if limit.is_shared_bucket() { self.leader_permissions.refill_raised } else { Stamp::ZERO };
         let (before, after) = takeovers.split_at(takeovers.partition_point(|&at| at < raised));
@@ -131,6 +131,7 @@ impl Shard {
         self.apply_exchange(exchange, entry.at);
         let replies = self.apply(&entry.batch, entry.at);
         let at = self.last();
+        // Forget a takeover once every counter has recovered from its charge.
         self.leader_permissions.takeovers.retain(|&takeover| at.since(takeover) <= UNCOMMITTED_LOSS_MAX);
         self.replication.long_limits.expire(at);
         if entry.renew && self.leader_permissions.takeovers.len() < TAKEOVERS_MAX {
@@ -158,7 +159,8 @@ impl Shard {
         shard
     }
 
-    /// Covers the limits of the entry's checks that were answered from memory, or could have been.
+    /// Extends the standing lease to the long limits of the entry's checks that were answered from memory, or
+    /// could have been.
     fn cover_long_limits(&mut self, Entry { usage, batch, .. }: &Entry, at: Stamp) {
         if !self.replication.has_feature_level_10() {
             return;
@@ -217,6 +219,7 @@ impl Shard {
                 charge.units,
                 self.ledger.outstanding(charge.key, at).units(),
             ),
+            // The state is too large to copy, so `store_touched` charges it in place.
             None => touched.deferred_charge = charge.units,
         }
         self.store_touched(limits, touched, at);

@@ -46,6 +46,7 @@ impl World {
                 self.ctx.net.reorder_delay_max = self.ctx.rng.between(1, 300) * MILLI;
                 self.ctx.schedule(until, Event::Recovery(Recovery::RepairNetwork));
             }
+            // Where limits are divided into regional shares, these sometimes hit a whole region.
             FaultKind::Cuts | FaultKind::Outages
                 if self.ctx.plan.shares.is_some() && self.ctx.rng.chance_per_mille(100) =>
             {
@@ -53,6 +54,7 @@ impl World {
                 self.lose_region(node, fault_kind == FaultKind::Outages, self.ctx.now + lasts);
             }
             FaultKind::Cuts => self.cut(node, edge, until),
+            // Messages to one endpoint are held back, and then arrive all at once.
             FaultKind::Clogs => {
                 let endpoint = if self.ctx.rng.chance_per_mille(600) {
                     Endpoint::Node(node)

@@ -136,7 +136,7 @@ pub(crate) struct Plan {
 
 /// The first counters of a plan are those that checks without an id use.
 pub(crate) const WRITE_BEHIND_KEY_COUNT: usize = 16;
-/// One seed in this many is a [regional](Plan::regional) world.
+/// One seed in this many is a [regional](Plan::regional) world, whose limits are divided into shares.
 const REGIONAL_EVERY: u64 = 8;
 /// The tenant of the planned keys.
 pub(crate) const REGULAR_TENANT: TenantId = TenantId(1);

@@ -10,6 +10,7 @@ mod scenario;
 mod world;
 
 pub use model::explore;
+// An `Arrival` is one request of a scenario, and `Measured` holds its results.
 pub use scenario::{Arrival, Measured, Outage, Scenario};
 
 use leasehold_limit::{Algorithm, Limit};

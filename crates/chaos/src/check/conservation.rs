@@ -25,6 +25,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
                 format!("{}: owners counted {} violations", state.node, lease_totals.violations),
             )
         });
+    // A peek at a limit that barely refills must show at least the tokens that were admitted before it.
     let undercounted = non_refilling_quotas(history)
         .into_iter()
         .filter(|quota| quota.used < quota.admitted_before)

@@ -1,4 +1,7 @@
 //! Network faults: partitions, and packet loss, duplication, delay and reordering.
+//!
+//! In network namespaces, every packet passes through the *packet switch* of the harness. On loopback, nodes
+//! connect through *peer proxies*, which can only cut or delay a connection.
 
 use std::num::NonZeroU64;
 use std::time::Duration;

@@ -116,6 +116,7 @@ impl Change {
     }
 }
 
+/// A change of regions ends when a node logs that it has moved the used quota to the new counters.
 fn completed_changes(testbed: &Testbed) -> usize {
     (0..testbed.scenario.topology.nodes).map(|node| testbed.cluster.carry_overs(node)).sum()
 }

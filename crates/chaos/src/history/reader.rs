@@ -93,11 +93,13 @@ fn event(text: &str, line: u64) -> Result<Event, ReadError> {
         "run" => fields(text, line, name).map(Event::Run),
         "rules" => fields(text, line, name).map(Event::Rules),
         "check" => fields(text, line, name).map(Event::Check),
+        // What the owners' reply caches later showed about a check that got no decision.
         "log" => fields(text, line, name).map(Event::OutcomeLookup),
         "fault" => fields(text, line, name).map(Event::Fault),
         "state" => fields(text, line, name).map(Event::State),
         "phase" => fields(text, line, name).map(Event::Phase),
         "reached" => fields(text, line, name).map(Event::Reached),
+        // A period in which the machine kept the run waiting for a CPU or the disk.
         "busy" => fields(text, line, name).map(Event::Busy),
         _ => Err(ReadError::Line { line, problem: format!("no such event: {name}") }),
     }

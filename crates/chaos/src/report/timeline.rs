@@ -165,7 +165,8 @@ fn usage_plot(history: &History, time: TimeAxis, top: f64) -> Plot {
     let bins = Bins::of(time, POINT);
     let mut fullest = vec![0.0_f64; bins.count];
     for (key, operations) in charges(history) {
-        // A burst level is the tokens admitted beyond the refill.
+        // A span is a period in which the counter's bound did not change. A burst level is the tokens
+        // admitted beyond the refill.
         for span in constant_bound_spans(history, key) {
             let inside = operations.iter().filter(|op| span.from <= op.invoked && op.returned <= span.to);
             let max_overshoot = to_f64(span.bound.over_ppm) / 1e6;
@@ -197,7 +198,7 @@ fn usage_plot(history: &History, time: TimeAxis, top: f64) -> Plot {
     (panel, "Tokens granted at once, as a share of the bound", ticks.to_vec(), svg)
 }
 
-/// Decisions per second by their source.
+/// Decisions per second by their source, for the calls whose sender waited for the response.
 fn sources_plot(history: &History, time: TimeAxis, top: f64) -> Plot {
     let series: Vec<_> =
         ["s1", "s2", "s3", "s4", "s5"].into_iter().zip(SOURCES.map(DecidedBy::name)).collect();

@@ -111,6 +111,7 @@ fn check_limit(limits: &[LimitSpec]) -> Result<(), FieldError> {
     })
 }
 
+/// A *load* is one stream of checks. With `ids`, each carries a request id.
 fn check_load(scenario: &Scenario, number: usize, load: &LoadSpec) -> Result<(), FieldError> {
     let field = |name: &str| format!("load[{number}].{name}");
     let known = |name: &String| scenario.limits.iter().any(|limit| limit.name == *name);
@@ -141,6 +142,7 @@ fn check_load(scenario: &Scenario, number: usize, load: &LoadSpec) -> Result<(),
             "set ids = true",
         );
     }
+    // A load with surges sends only during the last `for_ms` of each `every_ms`.
     if load.surges.is_some_and(|surges| !(1..surges.every_ms).contains(&surges.for_ms)) {
         return mistake(
             field("surges.for_ms"),
@@ -161,6 +163,7 @@ fn check_expectations(scenario: &Scenario) -> Result<(), FieldError> {
         );
     }
     let bounded = [
+        // The longest allowed time without a decision.
         ("stall_max_ms", expectations.stall_max_ms, true),
         ("failover_p50_ms", expectations.failover_p50_ms, true),
         ("failover_max_ms", expectations.failover_max_ms, false),
@@ -205,6 +208,7 @@ fn check_fault(scenario: &Scenario, number: usize, fault: &FaultSpec) -> Result<
         ("percent", fault.percent.is_some(), is(FaultKind::ClockDrift), true),
         ("sync_ms", fault.sync_ms.is_some(), is(FaultKind::SlowDisk), true),
         ("kbit_per_s", fault.kbit_per_s.is_some(), is(FaultKind::SlowLink), true),
+        // A throttled node is suspended for this much of every 100 ms, as under a CPU quota.
         ("stopped_ms", fault.stopped_ms.is_some(), is(FaultKind::Throttle), true),
         ("rate", fault.rate.is_some(), is(FaultKind::Flood) || is(FaultKind::GossipAttack), true),
         ("loss_percent", fault.loss_percent.is_some(), is(FaultKind::BadNetwork), false),

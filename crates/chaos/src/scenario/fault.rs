@@ -89,7 +89,7 @@ pub(crate) enum FaultKind {
     RemoveRegion,
     /// The same, but its nodes are killed and their data is given up.
     RetireRegion,
-    /// Limits change to their `other_amount`, and back at the end.
+    /// Limits change to the `other_amount` that the scenario gives them, and back at the end.
     PushRules,
     /// Requests with new keys in a separate domain.
     Flood,
@@ -132,6 +132,7 @@ impl FaultKind {
             Self::BadNetwork | Self::SlowLink | Self::GossipAttack => Some(Capability::Namespaces),
             Self::ClockStep | Self::ClockDrift => Some(Capability::Libfaketime),
             Self::DiskFull => Some(Capability::Mount),
+            // These preload a C library into the node, which intercepts its syncs.
             Self::SyncFails | Self::SlowDisk | Self::PowerLoss => Some(Capability::CCompiler),
             Self::Cut => Some(Capability::Linux),
             Self::Kill

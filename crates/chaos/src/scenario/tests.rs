@@ -3,6 +3,7 @@
 use super::*;
 
 /// Uses former field names, which must still parse: `trouble_s` for `faults_s`, `doors` for `endpoints`.
+/// A `[[load]]` is a stream of checks, which carry request ids if it has `ids`.
 const SMALL: &str = r#"
 about = "One node is killed."
 topology = { nodes = 3, edges = 1 }

@@ -135,6 +135,7 @@ impl PolicyFile {
             LimitError::ZeroRate => "n",
             LimitError::ZeroQueue => "queue",
             LimitError::ZeroBurst if self.burst.is_none() => "n",
+            // Refilling the whole capacity would take so long that a timestamp could overflow.
             LimitError::TooSlow { .. } if self.algorithm == AlgorithmName::Shaper => "queue",
             LimitError::ZeroBurst | LimitError::TooSlow { .. } => "burst",
             LimitError::UnknownZone(_) => "zone",

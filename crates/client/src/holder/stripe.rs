@@ -1,4 +1,7 @@
 //! One stripe of a holder: a wallet behind a lock, and the reply channels of its queued requests.
+//!
+//! A holder spreads its keys over many stripes to reduce lock contention. A `Ticket` identifies a check that
+//! is queued in the wallet.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -57,6 +60,7 @@ pub(super) struct Effects {
 pub(super) struct FallbackSlot {
     pub(super) key: Key,
     pub(super) number: u16,
+    /// The holder may spend one part in this many of the slot's share.
     pub(super) share_divisor: u32,
     pub(super) sent_at: BootTime,
 }

@@ -1,4 +1,5 @@
-//! The archive format: tag-length-value records, with a SHA-256 hash of each part and of the whole file.
+//! The archive format: tag-length-value records, with a SHA-256 hash of each *part* (one Raft group's
+//! state) and of the whole file.
 //!
 //! Layout: magic, HEAD, HASH, then PART, DATA…, HASH for each group, then END with the hash of all preceding bytes. Shards
 //! are in order. The control group comes last, so that its rules are never older than the counters.
@@ -104,7 +105,7 @@ pub(super) fn groups(shards: u32) -> impl Iterator<Item = GroupId> {
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
     file_hasher: Sha256,
-    part: Sha256,
+    part_hasher: Sha256,
 }
 
 impl Encoder {
@@ -127,7 +128,7 @@ impl Encoder {
 
     /// Ends a part.
     pub(super) fn hash(&mut self) -> Bytes {
-        let hash = self.part.finalize_reset();
+        let hash = self.part_hasher.finalize_reset();
         self.record(Tag::Hash, &hash)
     }
 
@@ -142,7 +143,7 @@ impl Encoder {
         out.put_u32_le(u32::try_from(payload.len()).expect("pieces are short"));
         out.put_slice(payload);
         if tag != Tag::Hash {
-            self.part.update(payload);
+            self.part_hasher.update(payload);
         }
         self.file_hasher.update(&out);
         out.freeze()
@@ -155,7 +156,7 @@ pub(super) struct Reader<R> {
     from: R,
     head: ArchiveHead,
     file_hasher: Sha256,
-    part: Sha256,
+    part_hasher: Sha256,
     /// Bytes read.
     bytes: u64,
     parts_read: usize,
@@ -191,7 +192,7 @@ impl<R: Read> Reader<R> {
             program: String::new(),
         };
         let file_hasher = Sha256::new_with_prefix(MAGIC);
-        let mut reader = Self { from, head, file_hasher, part: Sha256::new(), bytes, parts_read: 0 };
+        let mut reader = Self { from, head, file_hasher, part_hasher: Sha256::new(), bytes, parts_read: 0 };
         let payload = reader.record(Section::Head, Tag::Head)?;
         reader.check_hash(Section::Head)?;
         reader.head = ArchiveHead::decode(&*payload).map_err(|error| damaged(Section::Head, error))?;
@@ -239,7 +240,7 @@ impl<R: Read> Reader<R> {
     }
 
     fn check_hash(&mut self, section: Section) -> Result<(), ArchiveError> {
-        let expected: Hash = self.part.finalize_reset().into();
+        let expected: Hash = self.part_hasher.finalize_reset().into();
         if self.record(section, Tag::Hash)? == expected {
             return Ok(());
         }
@@ -260,7 +261,7 @@ impl<R: Read> Reader<R> {
         let mut payload = vec![0; length];
         self.fill(section, &mut payload)?;
         if tag != Tag::Hash {
-            self.part.update(&payload);
+            self.part_hasher.update(&payload);
         }
         Ok(payload)
     }

@@ -238,6 +238,7 @@ impl Leaders {
             .await
     }
 
+    /// Makes idle shards commit an empty entry, so that their clocks advance and fresh counters are evicted.
     pub(super) fn tick(self: &Arc<Self>) {
         for led in
             self.local_groups.runner.groups().into_iter().filter_map(|group| self.led_shard(group.shard()?))

@@ -81,6 +81,7 @@ pub struct Engine {
     /// Publishes `full` after each batch or probe.
     full_sender: watch::Sender<bool>,
     stopped: bool,
+    /// Stores the last synced position, so that the next start notices if the disk has lost synced writes.
     lost_writes: Option<Arc<LostWrites>>,
 }
 
@@ -93,6 +94,7 @@ impl fmt::Debug for Engine {
 /// The pending write.
 struct Staged {
     batch: RecordBatch,
+    /// The changes to make to the index once the write is durable.
     effects: Vec<(GroupId, Effect)>,
     callbacks: Vec<Done>,
     /// The last entry of each affected group after the write.
@@ -433,6 +435,7 @@ impl Engine {
             .filter(|buffer| buffer.capacity() <= BUFFER_BYTES_MAX)
             .unwrap_or_default();
         let mut index = self.index.lock();
+        // The number of syncs, and their total nanoseconds.
         index.syncs = (index.syncs.0 + 1, index.syncs.1.saturating_add(clock::now().since(began).0));
         for (group, effect) in staged.effects {
             index.apply(group, effect);

@@ -221,6 +221,7 @@ impl Runner {
         serve::register(&transport, &inner);
         let (driven, stop) = (Arc::clone(&inner), inner.stop.clone());
         leasehold_task::spawn(async move { stop.run_until_cancelled(driver::drive(driven)).await });
+        // A log that has lost synced writes stays flagged until its replicas are rebuilt from their peers.
         leasehold_task::spawn(
             inner
                 .stop

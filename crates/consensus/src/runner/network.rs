@@ -95,6 +95,7 @@ impl Followers {
 pub(super) struct Replica {
     peer: Peer,
     followers: Arc<Followers>,
+    /// What this follower has acknowledged, and its early append in flight. Shared with `EarlyAppends`.
     progress: Arc<Mutex<Progress>>,
     /// The append that openraft waits for, if it has a task of its own.
     append_task: Option<AppendTask>,

@@ -1,5 +1,7 @@
 //! Decides the demands of a plan whose owners are unreachable, from fallback reserves and local
 //! `best_effort` counters.
+//!
+//! A `Plan` holds the demands of one request, and their outcomes so far.
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
 use leasehold_limit::{Decision, TokenRequest};
@@ -17,10 +19,10 @@ impl Plan {
         self.demands.retain(|demand| keep(&demand.key));
     }
 
-    /// Takes over the outcomes of the demands of `part`, another plan of the same request.
-    pub(crate) fn copy_outcomes_from(&mut self, part: &Self) {
-        for &position in &part.answer_positions {
-            self.answer_at_mut(position).clone_from(part.answer_at(position));
+    /// Takes over the outcomes of the demands of `other`, another plan of the same request.
+    pub(crate) fn copy_outcomes_from(&mut self, other: &Self) {
+        for &position in &other.answer_positions {
+            self.answer_at_mut(position).clone_from(other.answer_at(position));
         }
     }
 

@@ -15,6 +15,7 @@ pub(super) struct Windows<'l> {
     pub(super) window: &'l Window,
     pub(super) period: u64,
     pub(super) n: u64,
+    /// The day on which a monthly window starts, if not the first.
     pub(super) billing_day: Option<u8>,
 }
 
@@ -53,7 +54,8 @@ impl Windows<'_> {
         if out.units_at(next) <= self.n - cost {
             return bounds.until_end;
         }
-        let expiries = out.due().iter().map(|lease| lease.at);
+        let leases_by_expiry = out.due();
+        let expiries = leases_by_expiry.iter().map(|lease| lease.at);
         for expiry in expiries.filter(|&expiry| expiry >= at.after(bounds.until_end)) {
             if expiry < next {
                 continue;

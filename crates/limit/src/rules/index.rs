@@ -102,6 +102,7 @@ impl Index {
     pub(super) fn matching(&self, rules: &[Arc<Rule>], values: NormalizedAttributes<'_>) -> Vec<Matched> {
         let mut candidates = Vec::new();
         for group in &self.groups {
+            // Look up each value both as normalized and as sent.
             group.collect(0, 0, values.all_spellings, &mut candidates);
         }
         candidates.sort_unstable();
@@ -183,6 +184,7 @@ fn combinations<'r>(conditions: &[AttributeAlternatives<'r>]) -> BTreeSet<Vec<(&
 
 fn indexable(rule: &Rule) -> Vec<AttributeAlternatives<'_>> {
     let plain = rule.when.iter().map(|condition| (&*condition.attribute, of_pattern(&condition.pattern)));
+    // `when` has exact values, prefixes and networks. Predicates are routes, wildcards and regexes.
     let others = rule.predicates().iter().map(|one| (one.attribute(), of_matcher(&one.matcher)));
     plain.chain(others).filter_map(|(attribute, alternatives)| Some((attribute, alternatives?))).collect()
 }

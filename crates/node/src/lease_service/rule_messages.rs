@@ -18,6 +18,7 @@ pub(super) struct RuleMessages {
     active: Arc<ActiveRules>,
     /// Identifies the root secret that the domains' secrets are derived from.
     origin: [u8; 16],
+    /// The shard count, and the shards whose home is this node's region.
     home: HomeShards,
     allowed_domains: AllowedDomains,
     /// Sent before the rules.

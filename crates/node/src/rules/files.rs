@@ -92,7 +92,7 @@ impl FileRules {
         versions.persist(versions.first()).map_err(LoadError::Mistakes)?;
         // `since` is when a rule set takes effect.
         first.since = versions.now();
-        // Pushed rules have no files, and arrive later through `replace`.
+        // *Pushed* rules have no files: the embedding process, such as an xDS client, passes them to `replace`.
         if source != Source::Pushed {
             in_force.activate_initial(in_force.with_meters(first, None));
         }

@@ -36,7 +36,7 @@ const REFILL_AHEAD: Nanos = Nanos::from_millis(500);
 /// What a region announces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Claim {
-    /// Reserved and leased.
+    /// The claimed tokens, including those that the region has leased out.
     pub(super) units: u64,
     /// The cost of one request. 0: the region wants nothing more.
     need: u64,
@@ -84,6 +84,7 @@ impl Claim {
 }
 
 impl OwnClaim {
+    /// Notes that an announcement which is valid until `until` has become stable.
     pub(super) fn confirm(&mut self, until: Stamp) {
         self.confirmed_until = self.confirmed_until.max(until);
     }
@@ -136,7 +137,7 @@ impl OwnClaim {
 }
 
 impl Guard {
-    /// The reserved units that are stable.
+    /// The claimed tokens that are stable and not leased out.
     pub(super) fn stable_claim_units(&self, context: GuardContext<'_>) -> u64 {
         if self.claim_valid_for(context) == Nanos::ZERO {
             return 0;
@@ -161,7 +162,8 @@ impl Guard {
         if units >= own.need || !own.is_waiting {
             (own.need, own.is_waiting) = (units, false);
         }
-        // Reserve ahead if the same request, or a burst like this one, would have to wait.
+        // `available` is what this side's regions have left together.
+        // Claim ahead if the same request, or a burst like this one, would have to wait.
         let expected = if own.recent > units { own.recent.saturating_mul(2) } else { units };
         if expected > available / regions_on_side {
             own.claiming_since.get_or_insert(context.at);

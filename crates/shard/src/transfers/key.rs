@@ -3,6 +3,10 @@
 //! Invariant: all transfers in progress draw on one [`TransferableUsage`], the record of how much usage may
 //! move to other regions. It is replaced by a newer one only while it still covers them, so no
 //! usage is moved twice.
+//!
+//! A transfer charges another region's share, and then *credits* this one by lowering its usage. A share
+//! *earns* tokens by refill, and a bucket's share is *small* if it holds at most three. The `Outbox` has the
+//! transfers to send, and a `Link` for each region with its reachability and latency.
 
 use std::cmp::Reverse;
 
@@ -44,6 +48,7 @@ pub(super) struct TrackedShare {
     charged: Option<Charged>,
     /// Tokens that a small share has earned or received and had no room for. `None` for a larger share.
     pub(super) surplus: Option<Surplus>,
+    /// How often the share was credited. A waiting request can expect more while this grows.
     credits: u64,
     used_at: Stamp,
     /// Whether the last use of the counter was a request here, and not another region's transfer.

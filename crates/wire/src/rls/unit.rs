@@ -44,7 +44,8 @@ pub(super) fn unit_of_rule(matched: &RuleAnswer, period: Nanos) -> UnitCount {
     if is_concurrency_limit(matched) { UNKNOWN } else { unit_of(period) }
 }
 
-/// The length of an override's unit; `None` for UNKNOWN and for numbers that are no unit.
+/// The length of the time unit in a limit that Envoy sends with a descriptor, which it calls an override.
+/// `None` for UNKNOWN and for numbers that are no unit.
 pub(super) fn override_length(unit: i32) -> Option<Nanos> {
     let secs = match RateLimitUnit::try_from(unit).ok()? {
         RateLimitUnit::Unknown => return None,

@@ -1,8 +1,8 @@
-//! A *transfer*: an append to one follower in a task of its own. It is either *early*, sent while the leader
+//! An append to one follower in a task of its own. It is either *early*, sent while the leader
 //! is still writing the entry, or *bulk*, so large that it may take longer than openraft's append timeout.
 //!
-//! Invariant: its entries cross the link once. A large transfer outlives openraft's timeout, and the retry waits for the same
-//! transfer. openraft sends that follower nothing else meanwhile, so the transfer sends the heartbeats.
+//! Invariant: its entries cross the link once. A large append outlives openraft's timeout, and the retry waits for the same
+//! task. openraft sends that follower nothing else meanwhile, so the task sends the heartbeats.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -101,7 +101,7 @@ async fn send_heartbeats(peer: &Peer, vote: Vote<u64>) -> Infallible {
     let every = Duration::from_nanos(peer.leader_lease.duration().0 / HEARTBEATS_PER_LEASE);
     sleep(every).await;
     loop {
-        // The transfer itself reports a broken connection or a newer leader.
+        // The task itself reports a broken connection or a newer leader.
         let _ = tokio::join!(probe(peer, vote, None), sleep(every));
     }
 }

@@ -131,7 +131,7 @@ async fn two_intact_nodes_start_without_the_third_in_a_new_term() {
     assert!(cluster.nodes.values().all(|node| !node.log.lost_writes().is_detected()));
 }
 
-/// A restarted node replays old shard maps, which name it as a first voter of groups that it has left since.
+/// A restarted node replays old shard maps, which name it as an initial voter of groups that it has left since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_first_voters_do_not_create_their_group_a_second_time() {
     let (mut cluster, nodes) = three_nodes_leader_first().await;

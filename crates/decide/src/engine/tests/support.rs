@@ -1,4 +1,5 @@
-//! An engine over one shard with a frozen clock, and a host that records its calls.
+//! An engine over one shard with a frozen clock, and a fake of the surrounding process (its `Host`) that
+//! supplies rules and records metrics.
 
 use leasehold_limit::KeySecret;
 use leasehold_limit::check::{Attribute, Descriptor, Verdict};

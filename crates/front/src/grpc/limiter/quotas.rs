@@ -155,6 +155,7 @@ impl<D: Decider> QuotasService<D> {
             .map_or_else(|| Ok(self.0.response(&call.request, answer)), Err)
     }
 
+    /// Reports or refunds usage. A refund is a partial reset, so most rules need the right to reset for it.
     async fn record(
         &self,
         usage: Usage,

@@ -17,11 +17,13 @@ const LISTED_NAMES_MAX: usize = 4;
 /// With more skew, calendar windows start at visibly different times. NTP keeps clocks within a few milliseconds.
 const CLOCK_SKEW_US_MAX: u64 = 500_000;
 
-/// A member's warning that begins with one of these words and a colon is an alarm.
+/// A member's warning that begins with one of these words and a colon is an *alarm*: a fault that the node
+/// has detected. The word becomes the name of the check.
 const ALARMS: [(&str, Severity); 6] = [
     ("corrupt", Severity::Failure),
     ("rebuild", Severity::Failure),
     ("stuck", Severity::Failure),
+    // New keys are being refused at the key bound.
     ("keys", Severity::Failure),
     ("lagging", Severity::Warning),
     ("slow", Severity::Warning),
