@@ -45,6 +45,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
         };
         let began = Instant::now();
         while !inner.readiness.is_caught_up() && !inner.readiness.is_dead() {
+            // The coordinator asks every node.
             let statuses = services.coordinator.statuses(STATUS_TIMEOUT).await;
             let control = Arc::clone(&inner.control.borrow());
             let may_serve_alone = began.elapsed() >= QUORUM_WAIT_MAX && contact::has_regional_quorums(&inner);

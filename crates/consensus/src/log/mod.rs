@@ -9,6 +9,7 @@
 //! write starts with a sync *marker*, which proves that everything before it was synced. An unreadable record before a
 //! marker is therefore corrupt, and one after the last marker may be a torn write.
 
+// When this replica received each entry.
 pub(crate) mod arrivals;
 mod batcher;
 mod cache;

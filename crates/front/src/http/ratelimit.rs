@@ -42,7 +42,8 @@ pub(super) async fn should_rate_limit<D: Decider>(
     let budget = body::budget(&parts.headers)?;
     let bytes = body::read(&parts.headers, body, api.config.batch_bytes_max).await?;
     let call = parse(&bytes)?.into();
-    let service = RlsService::new(Arc::clone(&api.decider), api.config.reset);
+    let may_reset_counters = api.config.reset;
+    let service = RlsService::new(Arc::clone(&api.decider), may_reset_counters);
     let response = service.decide(&call, &parts.extensions, budget).await?;
     let is_over = response.overall_code() == Code::OverLimit;
     let status = if is_over { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::OK };

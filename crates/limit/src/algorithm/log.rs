@@ -2,7 +2,7 @@
 //!
 //! Invariant: timestamps ascend, no entry is empty, and there are never more entries than tokens admitted in a period. An
 //! entry expires when it is exactly one period old. A charge drops expired entries. A read only skips them, and scans
-//! further if it has to compute a wait.
+//! further if it has to compute a retry time.
 //!
 //! Tokens outstanding on leases (`out`) are counted separately: entries + out ≤ n. They enter the log when they are
 //! reported as spent, or when their lease expires.

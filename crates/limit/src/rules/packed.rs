@@ -24,6 +24,7 @@ pub(super) struct PackedRules {
     text: Vec<u8>,
     attributes: Vec<Box<str>>,
     /// Comparisons that are more than a text.
+    /// Wildcards, routes and regular expressions, and `Plain` patterns such as lists and networks.
     matchers: Vec<Matcher>,
     /// Many rules have the same [`SharedFields`]: `per`, exemptions, limit and overrides. This has the first rule with
     /// each distinct set.
