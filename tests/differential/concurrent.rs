@@ -234,3 +234,30 @@ fn a_busy_key_gets_its_rate_wherever_its_callers_are() {
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
+
+#[test]
+fn under_a_strict_post_paid_limit_only_one_request_overdraws() {
+    sweep(60, async |mut rng| {
+        let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+        let rule = format!("limit: 1000/year, algorithm: {algorithm}, post_paid: true, on_unavailable: deny");
+        let (regions, cost, is_cut) = (rng.pick(&[2, 3, 5]), rng.pick(&[30, 170, 600, 5_000]), rng.one_in(3));
+        let world = World::new(regions, rng.below(u64::MAX), &rules(&[&rule]));
+        if is_cut {
+            world.cluster.cut.lock().extend((1..regions).flat_map(|other| [(0, other), (other, 0)]));
+        }
+        let (call, spread_ms) = (Call::check("a", cost).hurried(), rng.pick(&[1, 500, 8_000]));
+        let send = async |(at_ms, process)| {
+            pause(at_ms).await;
+            u64::from(world.send(process, &call).await.is_allowed())
+        };
+        let burst = (0..60).map(|_| (rng.below(spread_ms), rng.index(2 * regions)));
+        let mut passed: u64 = join_all(burst.map(send)).await.iter().sum();
+        world.cluster.cut.lock().clear();
+        for _ in 0..50 {
+            passed += send((500, 0)).await;
+        }
+        (passed == 1_000_u64.div_ceil(cost))
+            .then_some(())
+            .ok_or_else(|| format!("{passed} of cost {cost} in {regions} regions, cut: {is_cut}, {rule}"))
+    });
+}

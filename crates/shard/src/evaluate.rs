@@ -136,11 +136,16 @@ impl Shard {
         for (index, demand) in demands.iter().enumerate() {
             let Some(spec) = demand.spec(limits).filter(|spec| spec.limit.is_strict()) else { continue };
             let same = demands.iter().zip(&decisions[..=index]).filter(|(other, _)| other.key == demand.key);
-            // A post-paid check needs room for only one of its tokens.
-            let units = same.fold(0_u64, |sum, (other, decision)| {
-                sum.saturating_add(units_that_must_fit(other.operation(limits), decision.granted))
-            });
             let (admissible, peek) = self.admissible_without_waiting(demand.key, spec, at);
+            // Only one region at a time can have over half of what is left, so only one can overdraw a post-paid limit.
+            let over_half = peek.remaining / 2 + 1;
+            let units = same.fold(0_u64, |sum, (other, decision)| {
+                sum.saturating_add(units_that_must_fit(
+                    other.operation(limits),
+                    decision.granted,
+                    over_half.saturating_sub(sum),
+                ))
+            });
             if units > admissible {
                 (decisions[index], fits) = (pending(peek), false);
             }

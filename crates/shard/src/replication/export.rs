@@ -54,7 +54,11 @@ impl Shard {
                 && !is_pending(limits, demand, decision)
             {
                 effect.units = if operation.is_unconditional() { cost } else { decision.granted };
-                effect.had_to_fit = units_that_must_fit(operation, decision.granted);
+                let is_strict_post_paid = operation == Operation::Overdraw && spec.limit.is_strict();
+                let before =
+                    is_strict_post_paid.then(|| self.counter_at(key, spec, evaluation.acquired.at)).flatten();
+                let post_paid_max = before.map_or(1, |(counter, _)| counter.left);
+                effect.had_to_fit = units_that_must_fit(operation, decision.granted, post_paid_max);
             }
             effects.push(effect);
         }

@@ -205,7 +205,11 @@ impl Streams {
             {
                 let same = acquire.demands.iter().filter(|other| other.key == demand.key);
                 let units = same.fold(0_u64, |sum, other| {
-                    sum.saturating_add(units_that_must_fit(other.operation(limits), other.ask.max))
+                    sum.saturating_add(units_that_must_fit(
+                        other.operation(limits),
+                        other.ask.max,
+                        decision.remaining.saturating_sub(sum),
+                    ))
                 });
                 let per_second = self.refusals.per_second(demand.key, at);
                 decision.retry_after =

@@ -27,12 +27,14 @@ pub fn pending_retry(retry: RetryAfter) -> RetryAfter {
 }
 
 /// How many of the `units` of an operation have to fit the limit.
-/// A post-paid check needs only one.
-pub(crate) fn units_that_must_fit(operation: Operation, units: u64) -> u64 {
+/// A post-paid check may overdraw it, and needs at most `post_paid_max`.
+pub(crate) fn units_that_must_fit(operation: Operation, units: u64, post_paid_max: u64) -> u64 {
     if matches!(operation, Operation::Check | Operation::Count) {
         units
+    } else if operation == Operation::Overdraw {
+        units.min(post_paid_max)
     } else {
-        units.min((operation == Operation::Overdraw).into())
+        0
     }
 }
 
@@ -46,7 +48,11 @@ pub(crate) const fn pending(peek: Decision) -> Decision {
 pub fn is_pending(limits: &[LimitSpec], demand: &Demand, decision: &Decision) -> bool {
     !decision.allowed
         && demand.spec(limits).is_some_and(|spec| spec.limit.is_strict())
-        && (1..=decision.remaining).contains(&units_that_must_fit(demand.operation(limits), demand.ask.max))
+        && (1..=decision.remaining).contains(&units_that_must_fit(
+            demand.operation(limits),
+            demand.ask.max,
+            1,
+        ))
 }
 
 impl Shard {
