@@ -346,5 +346,8 @@ fn the_charge_of_a_crash_is_shown_apart_and_spares_exact_quotas() {
             }
         }
         assert_eq!([usage("a").await, usage("unused").await], [[(25, 5), (0, 0)], [(5, 5), (0, 0)]]);
+        Call::check("a", 0).reset(&world.processes[0]).await;
+        world.send(0, &Call::check("a", 7)).await;
+        assert_eq!(usage("a").await, [(7, 0), (0, 0)]);
     });
 }

@@ -156,7 +156,7 @@ impl Shard {
     /// Loads a counter as of `at`, converted to the limit that applies. Expired leases count as spent.
     pub(crate) fn load(&self, key: Key, limit_index: usize, spec: &LimitSpec, at: Stamp) -> TouchedCounter {
         let fresh =
-            |stored| TouchedCounter::new(key, limit_index, self.unused_counter_state(spec, at), stored);
+            |stored| TouchedCounter::new(key, limit_index, self.unused_counter_state(key, spec, at), stored);
         let Some(counter) = self.table.get(key) else { return fresh(false) };
         let StoredLimit { spec: stored_limit, carried } = self.limits.get(counter.limit);
         let current = self.after_lease_expiry(key, &stored_limit.limit, counter.state, at);
@@ -283,7 +283,7 @@ impl<'a> Evaluator<'a> {
         let locked_for =
             spec.limit.block_for().and_then(|block_for| shard.locked_for(demand.key, block_for, at));
         let spec = self.spec(self.touched[i].limit_ref);
-        let crash_charge = spec.limit.charged(&shard.unused_counter_state(spec, at), at, 0);
+        let crash_charge = spec.limit.charged(&shard.unused_counter_state(demand.key, spec, at), at, 0);
         Decision {
             granted: crash_charge.min(usage.remaining),
             next_unit_after: locked_for.unwrap_or_default(),

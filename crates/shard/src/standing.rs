@@ -81,7 +81,7 @@ pub struct Charge {
 
 impl Shard {
     /// The state of a counter that is not stored, or equals a fresh one.
-    pub(crate) fn unused_counter_state(&self, spec: &LimitSpec, at: Stamp) -> State {
+    pub(crate) fn unused_counter_state(&self, key: Key, spec: &LimitSpec, at: Stamp) -> State {
         let (limit, mut state) = (&spec.limit, spec.limit.fresh());
         let takeovers = match limit.uncommitted_max() {
             // A *long limit*, a slow bucket or a window above a minute, has no `uncommitted_max`,
@@ -92,6 +92,8 @@ impl Shard {
         if takeovers.is_empty() || planted::is(Bug::AbsentKeysNotCharged) {
             return state;
         }
+        let reset_at = self.last_reset(key, at);
+        let takeovers = &takeovers[takeovers.partition_point(|&takeover| takeover < reset_at)..];
         // Before its rate last rose, a region's share of a bucket may have refilled at the minimum rate.
         let raised =
             if limit.is_shared_bucket() { self.leader_permissions.refill_raised } else { Stamp::ZERO };

@@ -115,6 +115,12 @@ impl Shard {
         self.export_unlock(key, at);
     }
 
+    /// When a counter was last reset, if the usage of that time would still count. Otherwise zero.
+    pub(crate) fn last_reset(&self, key: Key, at: Stamp) -> Stamp {
+        let total = self.replication.resets.get(&key).map(|resets| resets.total);
+        total.filter(|total| at < total.until).map_or(Stamp::ZERO, |total| total.at)
+    }
+
     fn export_unlock(&mut self, key: Key, at: Stamp) {
         if let Some(spec) = self.spec_if_replicated(lockout_key(key)) {
             self.export(key, &spec, at, Change::Lockout { is_locked: false });
