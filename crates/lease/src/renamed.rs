@@ -46,7 +46,7 @@ pub(crate) mod in_ledger {
     #[deprecated(since = "0.2.0", note = "use `LedgerOutcome`")]
     pub type Asked = crate::ledger::LedgerOutcome;
 
-    /// The former name of [`crate::ledger::VOIDED_LEASE_IDS`].
+    /// The former name of [`crate::ledger::VOIDED_LEASE_IDS`], the lease ids that a restore skips.
     #[deprecated(since = "0.2.0", note = "use `VOIDED_LEASE_IDS`")]
     pub const VOIDED_NAMES: u64 = crate::ledger::VOIDED_LEASE_IDS;
 }

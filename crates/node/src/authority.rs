@@ -146,7 +146,7 @@ impl LocalAuthority {
         let Owner { shard, recalls, shard_clock } = &mut *self.owner.lock();
         let result = decide(shard, recalls, clock::stamp(shard_clock));
         for notice in recalls.take_notices() {
-            // Nothing is leased before the relay has subscribed.
+            // Nothing is leased before the task that relays notices to sidecars has subscribed.
             let _ = self.notices.send(notice);
         }
         result
@@ -173,7 +173,7 @@ impl Authority for LocalAuthority {
         let batch =
             Batch { limits: limits.to_vec(), commands: vec![Command::Acquire(acquire)], ..Batch::default() };
         let reply = self.apply(&batch).pop()?;
-        // Neither a denial that waits for a recall nor a refusal has charged anything.
+        // Neither a denial that waits for a recall nor a rejected command has charged anything.
         match (&batch.commands[..], &reply) {
             ([Command::Acquire(acquire)], Reply::Acquired(acquired))
                 if !reply.is_provisional(limits, acquire) =>
