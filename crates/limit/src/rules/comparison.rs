@@ -115,6 +115,16 @@ impl ComparisonReader<'_> {
         }
         let built = RegexBuilder::new(given).unicode(false).size_limit(REGEX_BYTES_MAX).build();
         let built = built.inspect_err(|error| {
+            if matches!(error, regex::Error::CompiledTooBig(_)) {
+                let message = format!(
+                    "{} exceeds the limit of {} KiB for a compiled regular expression",
+                    quoted(given),
+                    REGEX_BYTES_MAX >> 10
+                );
+                let fix = "replace large counts such as {1,255} with + or *, or shorten the expression";
+                report.add(node.at, path, message, fix);
+                return;
+            }
             // The earlier lines repeat the pattern.
             let error = error.to_string();
             let reason = error.lines().last().unwrap_or_default().trim_start_matches("error: ");

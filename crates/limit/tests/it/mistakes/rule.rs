@@ -277,6 +277,14 @@ fn a_regular_expression_compiles() {
 }
 
 #[test]
+fn an_oversized_regular_expression_names_the_limit() {
+    rule_with(
+        "when: { path: { regex: 'a{1,9999}' } }",
+        "3:51: limits[0].when.path.regex: \"a{1,9999}\" exceeds the limit of 32 KiB for a compiled regular expression; replace large counts such as {1,255} with + or *, or shorten the expression",
+    );
+}
+
+#[test]
 fn a_condition_has_a_value() {
     rule_with(
         "when: { path: }",
