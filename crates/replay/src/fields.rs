@@ -123,6 +123,10 @@ pub struct Fields {
     has_time: bool,
     /// Requests whose client was chosen from a list with several public addresses.
     ambiguous_clients: u64,
+    /// Requests that were counted by a private peer although `X-Forwarded-For` names another client.
+    proxied_clients: u64,
+    /// Whether any request's path began with a slash.
+    has_absolute_path: bool,
     /// The slots that each field name supplies.
     slot_matches: BTreeMap<String, Vec<SlotMatch>>,
 }
@@ -154,6 +158,8 @@ struct SlotMatch {
     unit_exponent: Option<u32>,
     /// Whether the value may be a list of addresses.
     is_address: bool,
+    /// Whether the field is `X-Forwarded-For`.
+    is_forwarded: bool,
 }
 
 /// A field that supplies a slot, with its name and value.
@@ -189,11 +195,14 @@ impl Fields {
             proxies: Proxies::new(&[]),
             has_time: false,
             ambiguous_clients: 0,
+            proxied_clients: 0,
+            has_absolute_path: false,
             slot_matches: BTreeMap::new(),
         })
     }
 
     /// Skips these networks at the end of an address list, instead of the private ones.
+    /// If the peer is in one of them, a logged `X-Forwarded-For` supplies the client.
     ///
     /// # Errors
     /// One of them is not an address or a network.
@@ -218,10 +227,14 @@ impl Fields {
         fields: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Record, String> {
         let mut best: Vec<Option<MatchedField<'_>>> = vec![None; self.slots.len()];
+        let mut forwarded: Vec<Option<&str>> = vec![None; self.slots.len()];
         for (name, value) in fields {
             let value = value.trim();
             let mut offer = |slot_matches: &[SlotMatch]| {
                 for found in slot_matches.iter().filter(|_| !matches!(value, "" | "-")) {
+                    if found.is_forwarded {
+                        forwarded[found.slot] = Some(value);
+                    }
                     if best[found.slot].is_none_or(|(known, ..)| found.rank < known.rank) {
                         best[found.slot] = Some((*found, name, value));
                     }
@@ -239,7 +252,7 @@ impl Fields {
         }
         let at = self.time_of(best[TIME], best[DATE])?;
         self.has_time = true;
-        for (slot, found) in self.slots.iter_mut().zip(&mut best) {
+        for ((slot, found), header) in self.slots.iter_mut().zip(&mut best).zip(&mut forwarded) {
             let has_value = found.is_some() || slot.default.is_some();
             slot.seen |= has_value;
             slot.missing += u64::from(!has_value);
@@ -248,12 +261,40 @@ impl Fields {
             {
                 self.ambiguous_clients += u64::from(self.proxies.is_ambiguous(list));
                 *list = self.proxies.client(list);
+                *header = None;
             }
         }
-        let value = |slot: usize| best[slot].map(|(.., value)| value).or(self.slots[slot].default.as_deref());
+        let given_cost = best[COST].map(|(.., value)| value).or(self.slots[COST].default.as_deref());
+        let cost = given_cost.map_or(Ok(1), cost)?;
         let values = (BUILT_IN_SLOTS.len()..self.slots.len())
-            .map(|slot| value(slot).map(|text| self.canonical(&self.slots[slot].name, text)));
-        Ok(Record { at, cost: value(COST).map_or(Ok(1), cost)?, values: values.collect() })
+            .map(|slot| self.attribute_value(slot, best[slot], forwarded[slot]));
+        Ok(Record { at, cost, values: values.collect() })
+    }
+
+    /// `header` is the line's `X-Forwarded-For`, if it can supply this slot.
+    fn attribute_value(
+        &mut self,
+        slot: usize,
+        found: Option<MatchedField<'_>>,
+        header: Option<&str>,
+    ) -> Option<String> {
+        let Slot { name, default, .. } = &self.slots[slot];
+        let text = found.map(|(.., value)| value).or(default.as_deref())?;
+        if let Some(client) = header.and_then(|header| self.proxies.client_behind(text, header)) {
+            if !self.proxies.uses_default_networks {
+                return Some(self.canonical(name, &client.to_string()));
+            }
+            self.proxied_clients += 1;
+        }
+        let mut value = self.canonical(name, text);
+        if name == "path" {
+            // Akamai omits the slash. In other logs, such a value may not be a URL's path.
+            if !value.starts_with('/') && matches!(found, Some((_, "reqPath", _))) {
+                value = self.canonical(name, &format!("/{text}"));
+            }
+            self.has_absolute_path |= value.starts_with('/');
+        }
+        Some(value)
     }
 
     fn time_of(
@@ -302,8 +343,8 @@ impl Fields {
         self.slots.iter().filter(|slot| !slot.seen).find_map(|slot| slot.field.as_deref())
     }
 
-    /// Where the client's address was missing or uncertain.
-    pub(super) fn client_ip_warnings(&self) -> Vec<String> {
+    /// Where the client's address was missing or uncertain, or the paths are unlikely to match.
+    pub(super) fn warnings(&self) -> Vec<String> {
         let partial = self.slots.iter().filter(|slot| slot.is_address() && slot.seen && slot.missing > 0);
         let partial = partial.map(|Slot { name, missing, .. }| {
             format!("requests without {name}: {missing}; log the client's address, or use --map {name}=FIELD")
@@ -315,7 +356,19 @@ impl Fields {
                 self.ambiguous_clients
             )
         });
-        partial.chain(ambiguous).collect()
+        let proxied = (self.proxied_clients > 0).then(|| {
+            format!(
+                "requests counted by a private address although X-Forwarded-For names another client: {}; if it \
+                 is a proxy, name all proxies with --trusted-proxies",
+                self.proxied_clients
+            )
+});
+        let relative = (self.has_seen("path") && !self.has_absolute_path).then(|| {
+            "no path in the log begins with a slash, so conditions such as /login match nothing; log the \
+             whole path, or use --map path=FIELD"
+                .to_owned()
+        });
+        partial.chain(ambiguous).chain(proxied).chain(relative).collect()
     }
 
     /// The field names that the logs have.
@@ -363,6 +416,7 @@ impl Fields {
                     rank: rank(index, slot)?,
                     unit_exponent,
                     is_address: is_address(slot),
+                    is_forwarded,
                 })
             })
             .collect()
@@ -398,3 +452,6 @@ fn cost(text: &str) -> Result<u64, String> {
         .parse()
         .map_err(|_| format!("cannot read the cost \"{text:.60}\"; write a whole number without separators"))
 }
+
+#[cfg(test)]
+mod tests;

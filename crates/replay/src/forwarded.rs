@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
+use leasehold_limit::address::{TrustedProxies, client_address};
 
 /// Private, shared and loopback networks. An address in them is taken for a proxy if another precedes it.
 const PRIVATE: [&str; 7] =
@@ -12,7 +13,8 @@ const PRIVATE: [&str; 7] =
 #[derive(Debug)]
 pub(super) struct Proxies {
     networks: Vec<IpNet>,
-    uses_default_networks: bool,
+    trusted: TrustedProxies,
+    pub(super) uses_default_networks: bool,
 }
 
 impl Proxies {
@@ -20,8 +22,10 @@ impl Proxies {
     pub(super) fn new(given: &[IpNet]) -> Self {
         let private = || PRIVATE.iter().filter_map(|network| network.parse().ok()).collect();
         let uses_default_networks = given.is_empty();
+        let networks: Vec<IpNet> = if uses_default_networks { private() } else { given.to_vec() };
         Self {
-            networks: if uses_default_networks { private() } else { given.to_vec() },
+            trusted: TrustedProxies::new(networks.clone(), "x-forwarded-for"),
+            networks,
             uses_default_networks,
         }
     }
@@ -32,6 +36,13 @@ impl Proxies {
             address(entry).is_some_and(|ip| self.networks.iter().any(|net| net.contains(&ip.to_canonical())))
         };
         entries(list).rfind(|entry| !is_proxy(entry)).or_else(|| entries(list).next()).unwrap_or(list)
+    }
+
+    /// The client that a server would derive from the peer and the header, unless that is the peer itself.
+    pub(super) fn client_behind(&self, peer: &str, header: &str) -> Option<IpAddr> {
+        let peer = address(peer)?.to_canonical();
+        let client = client_address(peer, entries(header).map(str::as_bytes), &self.trusted);
+        (client != peer).then_some(client)
     }
 
     /// Whether the entry that counts as the client could also be a public proxy, such as a CDN.

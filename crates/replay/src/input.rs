@@ -147,7 +147,7 @@ impl Logs {
             from: time::to_rfc3339(first),
             to: time::to_rfc3339(last),
             log_field_names: fields,
-            client_ip_warnings: self.fields.client_ip_warnings(),
+            client_ip_warnings: self.fields.warnings(),
             ..self.input
         })
     }

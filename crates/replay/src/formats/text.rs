@@ -156,9 +156,17 @@ fn logfmt(line: &str) -> Option<Pairs<'_>> {
 
 /// The method and the target of `GET /path HTTP/1.1`, and the host if the target is a whole URL.
 pub(super) fn request_line(line: &str) -> impl Iterator<Item = (&str, &str)> {
-    let url = line.split(' ').nth(1).filter(|target| !target.starts_with('/'));
+    // API Gateway logs the method and then the route key, which repeats the method or has `ANY`.
+    let mut words = line.split(' ');
+    let method = words.next();
+    let target = words.find(|word| Some(*word) != method && *word != "ANY");
+    let url = target.filter(|target| !target.starts_with('/'));
     let host = url.and_then(|url| url.split('/').nth(2)).map(|host| ("authority", host));
-    ["method", "path"].into_iter().zip(line.split(' ')).filter(move |_| line.contains(' ')).chain(host)
+    ["method", "path"]
+        .into_iter()
+        .zip(method.into_iter().chain(target))
+        .filter(move |_| line.contains(' '))
+        .chain(host)
 }
 
 /// Splits at the first quote that no backslash escapes.
