@@ -362,7 +362,7 @@ impl Fields {
                  is a proxy, name all proxies with --trusted-proxies",
                 self.proxied_clients
             )
-});
+        });
         let relative = (self.has_seen("path") && !self.has_absolute_path).then(|| {
             "no path in the log begins with a slash, so conditions such as /login match nothing; log the \
              whole path, or use --map path=FIELD"
