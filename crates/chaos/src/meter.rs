@@ -36,7 +36,8 @@ pub struct RuleStats {
     pub denied: u64,
     /// Tokens admitted beyond the bound, in the worst interval of the worst key. Fail-open admissions count.
     pub overshoot: u64,
-    /// The same without fail-open admissions. The guarantee is that this is 0, unless regions were added or removed.
+    /// The same without fail-open admissions. The guarantee is that this is 0, unless regions were added or removed,
+    /// or the rule is eventually consistent across regions.
     pub overshoot_granted: u64,
     /// Requests refused in a healthy cluster although they fit. `None` if the rules changed during the run.
     pub false_denials: Option<u64>,

@@ -176,7 +176,9 @@ impl Runner {
             expectations,
             ..self.run_header("measure", &recorder, settings.round_trip.unwrap_or_default())
         };
-        begin(&recorder, run, 1, workload.limits());
+        // With a round trip between regions, each endpoint may be in another one.
+        let regions = if settings.round_trip.is_some() { endpoints.len() } else { 1 };
+        begin(&recorder, run, 1, workload.limits(regions));
         recorder.print_line(&format!("sending requests for {} s; inject your faults now", length.as_secs()));
         let wait = async {
             sleep(length).await;
@@ -222,7 +224,7 @@ impl Runner {
                 &recorder,
                 Run { mode: Mode::UserRules, expectations, warnings, ..run },
                 version,
-                workload.limits(),
+                workload.limits(scenario.regions().len()),
             );
             watching.spawn(testbed.poller().watch(recorder.clone()));
             let sender = WorkloadSender {

@@ -15,7 +15,7 @@ use anyhow::ensure;
 use bytes::Bytes;
 use leasehold_limit::check::Attribute;
 use leasehold_limit::rules::{self, Domain, Lease, Matched, Rule, RuleBook, is_unlimited};
-use leasehold_limit::{Algorithm, Window};
+use leasehold_limit::{Algorithm, Consistency, Window};
 use leasehold_model::Key;
 use serde_json::json;
 
@@ -148,8 +148,12 @@ impl Workload {
         rules::join_documents(self.book.domains.values().map(|domain| &*domain.source))
     }
 
-    pub(crate) fn limits(&self) -> Vec<Limit> {
-        self.limits.values().cloned().collect()
+    /// The limits that the requests have, in a cluster of that many regions.
+    pub(crate) fn limits(&self, regions: usize) -> Vec<Limit> {
+        let regions = (regions > 1).then_some(regions as u64);
+        let in_regions =
+            |limit: &Limit| Limit { eventual_regions: limit.eventual_regions.and(regions), ..limit.clone() };
+        self.limits.values().map(in_regions).collect()
     }
 
     /// The rules that count anything.
@@ -201,6 +205,7 @@ fn history_limit(Matched { rule, limit, escrow, .. }: &Matched) -> Limit {
         text: rules::rate::describe(limit),
         calendar: matches!(limit.algorithm(), Algorithm::FixedWindow(Window::Calendar { .. })),
         post_paid: rule.post_paid(),
+        eventual_regions: (rule.consistency(limit) == Some(Consistency::Eventual)).then_some(1),
         block_for_ns: limit.block_for().map_or(0, |length| length.0),
     }
 }

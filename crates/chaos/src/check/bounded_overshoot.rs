@@ -12,7 +12,7 @@ use crate::kit::bound::{Bound, Excess, Operation, worst_excess, worst_span as wo
 
 use super::charges::charges;
 use super::region_changes::{Groups, split_at_region_changes};
-use super::spans::{Span, constant_bound_spans, millionths};
+use super::spans::{Span, constant_bound_spans, eventual_regions, millionths};
 use super::{Finding, seconds};
 use crate::history::{History, Interned, Limit, OnUnavailable, Source};
 
@@ -72,6 +72,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
         // During a change of regions, the old and the new counter both decide.
         let Groups { outside_changes, during_changes } = split_at_region_changes(history, &operations);
         for span in constant_bound_spans(history, key) {
+            let span = span.times(eventual_regions(history, key));
             let bound = Bound { burst: span.bound.burst.saturating_mul(2), ..span.bound };
             let of_two_counters = Span { bound, sliding_log_bound: None, ..span };
             let outside_changes = outside_changes.iter().map(|group| (group, &span));
@@ -269,6 +270,17 @@ mod tests {
         assert_findings(&changed("remove-region", &[(0, 10), (300, 1)]), 1, "1 beyond");
         assert_findings(&changed("retire-region", &[(0, 10), (300, 10)]), 0, "");
         assert_findings(&changed("retire-region", &[(0, 10), (300, 11)]), 1, "1 beyond");
+    }
+
+    #[test]
+    fn an_eventual_rule_may_admit_its_limit_in_each_region_and_the_excess_is_still_measured() {
+        for algorithm in [Algorithm::TokenBucket, Algorithm::SlidingLog] {
+            let limit = Limit { algorithm, eventual_regions: Some(2), ..per_second_limit("a", 10) };
+            let admitting = |cost| history_with_limits(vec![limit.clone()]).with_checks([allowed(0, cost)]);
+            assert_findings(&findings(&admitting(20)), 0, "");
+            assert_eq!(peak_usage(&admitting(20))[0].overshoot, 10);
+            assert_findings(&findings(&admitting(21)), 1, "1 beyond");
+        }
     }
 
     #[test]

@@ -21,6 +21,23 @@ pub(crate) struct Span {
     pub(crate) sliding_log_bound: Option<(u64, Duration)>,
 }
 
+impl Span {
+    /// The bound on that many counters together.
+    pub(super) fn times(self, counters: u64) -> Self {
+        let times = |units: u64| units.saturating_mul(counters);
+        Self {
+            bound: Bound { burst: times(self.bound.burst), units: times(self.bound.units), ..self.bound },
+            sliding_log_bound: self.sliding_log_bound.map(|(units, length)| (times(units), length)),
+            ..self
+        }
+    }
+}
+
+/// How many regions may each admit a counter's whole limit.
+pub(super) fn eventual_regions(history: &History, key: Interned) -> u64 {
+    history.rules.iter().filter_map(|rules| history.limit(key, rules)?.eventual_regions).max().unwrap_or(1)
+}
+
 /// The spans of one counter. Periods in which some node may have lacked its rule are left out.
 pub(crate) fn constant_bound_spans(history: &History, key: Interned) -> Vec<Span> {
     let mut changes: Vec<u64> = history

@@ -10,7 +10,7 @@ use crate::kit::bound::Operation;
 use super::Finding;
 use super::charges::charges;
 use super::region_changes::split_at_region_changes;
-use super::spans::millionths;
+use super::spans::{eventual_regions, millionths};
 use crate::history::{Algorithm, History, Interned};
 
 /// A charge this close to a window boundary may be in either window, and counts for neither.
@@ -21,8 +21,10 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     for (key, admissions) in charges(history) {
         // Admissions while a region is added or removed are not checked here.
         let outside_changes = split_at_region_changes(history, &admissions).outside_changes;
-        for Overfull { at, admitted, most } in
-            outside_changes.iter().flat_map(|group| overfull(history, key, group))
+        for Overfull { at, admitted, most } in outside_changes
+            .iter()
+            .flat_map(|group| overfull(history, key, group))
+            .filter(|window| window.admitted > window.most.saturating_mul(eventual_regions(history, key)))
         {
             let what = format!("{}: {admitted} tokens admitted in one window of {most}", history.text(key));
             found.push(Finding::at(at, what));

@@ -212,6 +212,9 @@ pub(crate) struct Limit {
     /// Whether a request is admitted while one token is left, and charged in full.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) post_paid: bool,
+    /// Under an eventually consistent rule, the regions that may each admit the limit before they hear of each other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) eventual_regions: Option<u64>,
 }
 
 /// In every time zone, calendar windows start at a multiple of 15 minutes since 1970.

@@ -48,7 +48,7 @@ fn overrides_and_required_attributes_of_other_rules_are_covered() {
                 - { name: s, per: [key], absent: deny, limit: 9/min }\n\
                 overrides:\n  - { limit: r, values: [10.0.0.0/8], set: { limit: 7/min } }";
     let workload = generated(text, None);
-    let limits: BTreeSet<_> = workload.limits().into_iter().map(|limit| limit.text).collect();
+    let limits: BTreeSet<_> = workload.limits(1).into_iter().map(|limit| limit.text).collect();
     assert_eq!(Vec::from_iter(limits), ["5/min", "7/min", "9/min"]);
     assert!(
         workload.requests.iter().all(|request| request.counters.iter().any(|(rule, _)| *rule.name == *"s"))
@@ -70,4 +70,22 @@ fn rules_without_traffic_are_named() {
         generated(&text, Some(20)).untested_rules_warning().is_some_and(|warning| warning.contains(": a/"))
     );
     assert!(generated("domain: a\nlimits: []", None).finish(Duration::ZERO).is_err());
+}
+
+#[test]
+fn only_global_rules_that_fail_open_may_overshoot_across_regions() {
+    for (option, expected) in [
+        ("on_unavailable: best_effort", Some(3)),
+        ("on_unavailable: deny", None),
+        ("scope: region", None),
+        ("lease: never", None),
+    ] {
+        let workload =
+            generated(&format!("domain: d\nlimits: [{{ name: r, per: [u], limit: 5/min, {option} }}]"), None);
+        assert_eq!(
+            [1, 3].map(|regions| workload.limits(regions)[0].eventual_regions),
+            [None, expected],
+            "{option}"
+        );
+    }
 }
