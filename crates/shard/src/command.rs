@@ -18,6 +18,17 @@ pub struct Batch {
     pub bounds: Option<Bounds>,
 }
 
+impl Batch {
+    /// The batch of one lease request. A request that only reports usage drops its id: reports are cumulative, and so
+    /// idempotent without a cached reply.
+    #[must_use]
+    pub fn of_lease(id: RequestId, spec: LimitSpec, ask: LeaseRequest, settled: Option<Settled>) -> Self {
+        let id = (ask.need > 0 || ask.want > 0).then_some(id);
+        let commands = vec![Command::Lease(LeaseCommand { id, limit: 0, ask })];
+        Self { limits: vec![spec], commands, settled: settled.into_iter().collect(), bounds: None }
+    }
+}
+
 /// A session's acknowledgement that it will not retry requests below a sequence number. Their cached replies are
 /// dropped immediately, so that a busy session does not fill its tenant's cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

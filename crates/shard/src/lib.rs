@@ -16,6 +16,7 @@ mod hash;
 mod intern;
 mod lease;
 mod lease_listing;
+mod limit_list;
 mod lockout;
 mod long_limits;
 mod pack;
@@ -42,6 +43,7 @@ pub use command::{
 pub use hash::{Checksum, checksum};
 pub use intern::StoredLimit;
 pub use lease_listing::{LeaseListing, LeaseStats, ListedLease};
+pub use limit_list::limit_index;
 pub use refill::RefillLease;
 // Replication between regions. `Topology` places a shard among them, `Streams` is its leader's traffic with
 // them, and `Encoded` is their state or a message as plain values.

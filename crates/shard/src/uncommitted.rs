@@ -17,7 +17,7 @@ use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use self::replies::{Handled, RecentReplies};
 use crate::apply::{EvaluatedAcquire, unless_tenant_full};
 use crate::evaluate::{Evaluation, TouchedCounter};
-use crate::{Acquire, Batch, Charge, Command, Demand, LimitSpec, Reply, Shard, Usage};
+use crate::{Acquire, Batch, Charge, Command, Demand, LimitSpec, Reply, Shard, Usage, limit_index};
 
 /// Charges that wait for an entry. At the bound, checks commit first.
 const CHARGES_MAX: usize = 8 << 10;
@@ -28,8 +28,6 @@ pub struct Uncommitted {
     counters: BTreeMap<Key, Counter>,
     /// What the next entry will carry.
     usage: Usage,
-    /// Indexes into `usage.limits`.
-    limit_indexes: BTreeMap<LimitSpec, u32>,
     /// The counters that the commands in flight name.
     in_flight: BTreeSet<Key>,
     replies: RecentReplies,
@@ -179,7 +177,6 @@ impl Uncommitted {
         for counter in self.counters.values_mut() {
             counter.in_flight = mem::take(&mut counter.queued);
         }
-        self.limit_indexes.clear();
         mem::take(&mut self.usage)
     }
 
@@ -288,20 +285,10 @@ impl Uncommitted {
             let (limit, queued) = (spec.limit.clone(), queued.saturating_add(units));
             let lease_ends = shard.ledger.outstanding(demand.key, at).due().first().map(|expiry| expiry.at);
             self.counters.insert(demand.key, Counter { limit, state, queued, in_flight, lease_ends });
-            let limit = self.limit_index(spec);
+            let limit = limit_index(&mut self.usage.limits, spec);
             self.usage.charges.push(Charge { key: demand.key, limit, units, at });
         }
         Reply::Acquired(acquired)
-    }
-
-    fn limit_index(&mut self, spec: &LimitSpec) -> u32 {
-        if let Some(&index) = self.limit_indexes.get(spec) {
-            return index;
-        }
-        let index = u32::try_from(self.usage.limits.len()).expect("there are no more limits than charges");
-        self.usage.limits.push(spec.clone());
-        self.limit_indexes.insert(spec.clone(), index);
-        index
     }
 }
 
