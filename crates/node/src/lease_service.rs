@@ -16,7 +16,6 @@ mod relay;
 mod rule_messages;
 mod stream;
 mod sub_leaser;
-mod traces;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Sends the requests of a node's own wallet to the shard leaders, batched by shard.
+//! Sends the requests of a node's own wallet to the shard leaders, through its router.
 //!
 //! Invariant: a request in flight is not sent a second time, because the cluster retries it until its deadline.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,7 +12,7 @@ use leasehold_cluster::Cluster;
 use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
 use leasehold_lease::EdgeId;
 use leasehold_model::{BootTime, Key, Nanos, RequestId, ShardId};
-use leasehold_shard::{Acquire, Batch, Command, Demand, LeaseCommand, LimitSpec, Reply, Settled};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -72,22 +72,10 @@ impl NodeUpstream {
         self.shared.hops.load(Relaxed)
     }
 
-    fn count_hops(&self, shard: ShardId, requests: usize) {
+    fn count_hop(&self, shard: ShardId) {
         if !self.cluster.leads(shard) {
-            self.shared.hops.fetch_add(u64::try_from(requests).unwrap_or(u64::MAX), Relaxed);
+            self.shared.hops.fetch_add(1, Relaxed);
         }
-    }
-
-    /// Groups requests by shard and marks them as in flight. Drops those that already are.
-    fn by_shard(&self, requests: Vec<UpstreamRequest>) -> BTreeMap<ShardId, Vec<UpstreamRequest>> {
-        let shards = self.cluster.shards();
-        let mut in_flight = self.shared.in_flight.lock();
-        let mut by_shard: BTreeMap<ShardId, Vec<UpstreamRequest>> = BTreeMap::new();
-        for ask in requests.into_iter().filter(|ask| in_flight.insert(ask.id)) {
-            let shard = shards.map_or(ShardId(0), |shards| shards.of(ask.ask.key));
-            by_shard.entry(shard).or_default().push(ask);
-        }
-        by_shard
     }
 }
 
@@ -103,23 +91,23 @@ impl Upstream for NodeUpstream {
         deadline: Instant,
         answers: &AnswerSender,
     ) {
-        for (shard, requests) in self.by_shard(requests) {
-            self.count_hops(shard, requests.len());
+        for UpstreamRequest { id, spec, ask, .. } in requests {
+            if !self.shared.in_flight.lock().insert(id) {
+                continue;
+            }
+            self.count_hop(self.shard(ask.key));
+            let batch = Batch::of_lease(id, Arc::unwrap_or_clone(spec), ask, Some(settled));
             let (cluster, shared, answers) =
                 (self.cluster.clone(), Arc::clone(&self.shared), answers.clone());
             let task = async move {
-                let ids: Vec<_> = requests.iter().map(|ask| ask.id).collect();
                 let sent = clock::boot();
-                let replies =
-                    cluster.propose(shard_batch(requests, settled), deadline).await.map_err(to_propose_error);
+                let replies = cluster.propose(batch, deadline).await.map_err(to_propose_error);
                 if replies.is_ok() {
                     shared.record_round_trip(clock::boot().since(sent));
                 }
-                shared.finish(&ids);
-                for answer in to_answers(&ids, replies) {
-                    // The wallet is dropped at shutdown.
-                    let _ = answers.send(answer);
-                }
+                shared.in_flight.lock().remove(&id);
+                // The wallet is dropped at shutdown.
+                let _ = answers.send(UpstreamAnswer { id, outcome: outcome(replies) });
             };
             self.runtime.spawn(task.instrument(leasehold_observe::trace::current_span()));
         }
@@ -128,11 +116,11 @@ impl Upstream for NodeUpstream {
     async fn propose(&self, proposal: Proposal, deadline: Instant) -> Result<Reply, ProposeError> {
         if let Some(Command::Acquire(acquire)) = proposal.batch.commands.first() {
             if let [demand] = acquire.demands[..] {
-                self.count_hops(self.shard(demand.key), 1);
+                self.count_hop(self.shard(demand.key));
             } else {
                 let shards: BTreeSet<_> =
                     acquire.demands.iter().map(|demand| self.shard(demand.key)).collect();
-                shards.into_iter().for_each(|shard| self.count_hops(shard, 1));
+                shards.into_iter().for_each(|shard| self.count_hop(shard));
             }
         }
         let mut replies = self.cluster.propose(proposal.batch, deadline).await.map_err(to_propose_error)?;
@@ -174,13 +162,6 @@ impl Upstream for NodeUpstream {
 }
 
 impl Shared {
-    fn finish(&self, ids: &[RequestId]) {
-        let mut in_flight = self.in_flight.lock();
-        for id in ids {
-            in_flight.remove(id);
-        }
-    }
-
     /// Updates the moving average with a weight of 1/8. A race may lose a sample.
     fn record_round_trip(&self, time: Nanos) {
         let old = self.round_trip_ns.load(Relaxed);
@@ -188,41 +169,30 @@ impl Shared {
     }
 }
 
-/// Builds the batch for one shard's requests.
-fn shard_batch(requests: Vec<UpstreamRequest>, settled: Settled) -> Batch {
-    let mut batch = Batch { settled: vec![settled], ..Batch::default() };
-    for UpstreamRequest { id, spec, ask, .. } in requests {
-        let limit = batch.limits.iter().position(|known| *known == *spec).unwrap_or_else(|| {
-            batch.limits.push(spec.as_ref().clone());
-            batch.limits.len() - 1
-        });
-        let limit = u32::try_from(limit).expect("a wallet sends few requests at once");
-        // Usage reports are cumulative, so they are idempotent without an id.
-        let id = (ask.need > 0 || ask.want > 0).then_some(id);
-        batch.commands.push(Command::Lease(LeaseCommand { id, limit, ask }));
-    }
-    batch
-}
-
-/// Pairs each request with its reply, or with the batch's error.
-fn to_answers(ids: &[RequestId], replies: Result<Vec<Reply>, ProposeError>) -> Vec<UpstreamAnswer> {
-    let outcomes: Vec<_> = match replies {
-        Ok(replies) if replies.len() == ids.len() => replies.into_iter().map(outcome).collect(),
-        Ok(_) | Err(ProposeError::Unreachable) => vec![Err(LeaseError::Unreachable); ids.len()],
-        Err(ProposeError::Overloaded(_)) => vec![Err(LeaseError::Overloaded); ids.len()],
-    };
-    let answers = ids.iter().zip(outcomes);
-    answers.map(|(&id, outcome)| UpstreamAnswer { id, outcome }).collect()
-}
-
-fn outcome(reply: Reply) -> Result<Grant, LeaseError> {
-    match reply {
+fn outcome(replies: Result<Vec<Reply>, ProposeError>) -> Result<Grant, LeaseError> {
+    match replies.as_deref() {
         // `slot_parts: 1`: the holder gets the whole share of its fallback slot.
-        Reply::Leased(leased) => Ok(Grant { leased, slot_parts: 1 }),
-        Reply::Refused(refusal) => Err(LeaseError::Refused(refusal)),
-        Reply::Acquired(_) | Reply::Refunded(_) | Reply::Reset(_) => Err(LeaseError::Unreachable),
+        Ok(&[Reply::Leased(leased)]) => Ok(Grant { leased, slot_parts: 1 }),
+        Ok(&[Reply::Refused(refusal)]) => Err(LeaseError::Refused(refusal)),
+        Err(ProposeError::Overloaded(_)) => Err(LeaseError::Overloaded),
+        Ok(_) | Err(ProposeError::Unreachable) => Err(LeaseError::Unreachable),
     }
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use leasehold_shard::Refusal;
+
+    use super::*;
+
+    #[test]
+    fn only_an_owners_reply_refuses_a_lease_request() {
+        assert_eq!(
+            outcome(Ok(vec![Reply::Refused(Refusal::Malformed)])),
+            Err(LeaseError::Refused(Refusal::Malformed))
+        );
+        assert_eq!(outcome(Err(ProposeError::Unreachable)), Err(LeaseError::Unreachable));
+        assert_eq!(outcome(Err(ProposeError::Overloaded(""))), Err(LeaseError::Overloaded));
+        assert_eq!(outcome(Ok(Vec::new())), Err(LeaseError::Unreachable));
+    }
+}

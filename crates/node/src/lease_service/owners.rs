@@ -7,7 +7,6 @@ use leasehold_control::FeatureLevels;
 use leasehold_decide::ProposeError;
 use leasehold_lease::recall::Notice;
 use leasehold_model::{NodeId, RequestId, ShardId};
-use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
@@ -16,9 +15,6 @@ use crate::authority::{ClusterAuthority, LocalAuthority};
 
 /// Sends sidecars' commands to the owners of their counters.
 pub(crate) trait Owners: Send + Sync + 'static {
-    /// How counters are spread over shards. `None`: there is one shard, or nothing is known yet.
-    fn shards(&self) -> Option<Shards>;
-
     /// The shard layout that sidecars receive with their rules.
     fn home_shards(&self) -> HomeShards;
 
@@ -73,10 +69,6 @@ pub(crate) struct HomeShards {
 }
 
 impl Owners for LocalAuthority {
-    fn shards(&self) -> Option<Shards> {
-        None
-    }
-
     fn home_shards(&self) -> HomeShards {
         HomeShards::default()
     }
@@ -102,13 +94,6 @@ impl Owners for LocalAuthority {
 impl Owners for ClusterAuthority {
     fn is_slow(&self) -> bool {
         self.cluster().has_alarm(leasehold_cluster::Alarm::Slow)
-    }
-
-    fn shards(&self) -> Option<Shards> {
-        match &*self.cluster().phase().borrow() {
-            Phase::Member(control) => control.layout().map(|layout| layout.shards),
-            Phase::Waiting(_) => None,
-        }
     }
 
     fn home_shards(&self) -> HomeShards {

@@ -1,21 +1,12 @@
-//! Turns one message of sidecar requests into work items, without I/O.
-//!
-//! Invariant: every request is in exactly one work item, or is answered at once. The lease requests of a shard share one
-//! item, so they arrive as one batch. Any other request gets its own item, because it has its own deadline.
+//! Turns a sidecar's request into work for the owners or the broker, without I/O. The node's router does the batching.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use leasehold_lease::EdgeId;
 use leasehold_limit::rules::Scope;
-use leasehold_model::{Key, Nanos, RequestId, ShardId};
-use leasehold_placement::Shards;
-use leasehold_shard::{
-    Acquire, Batch, Command, Demand, LeaseCommand, LimitSpec, Refund, Refusal, Reset, Settled,
-};
-use leasehold_wire::lease::{
-    Answer, BatchedRequest, Outcome, RequestBatch, RequestKind, RequestedLease, RequestedLimit,
-};
+use leasehold_model::{Key, RequestId};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refund, Reset, Settled, limit_index};
+use leasehold_wire::lease::{BatchedRequest, RequestKind, RequestedLimit};
 
 use super::SubLeaseRequest;
 
@@ -24,35 +15,23 @@ use super::SubLeaseRequest;
 /// reported again with their next request.
 const SESSIONS_MAX: usize = 1_024;
 
-/// One work item. A tag identifies a request on its stream.
+/// What one request needs.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Work {
-    /// Apply a batch. `tags[i]` belongs to command `i`.
-    Apply { tags: Vec<u64>, batch: Batch, timeout: Duration },
-    /// Preview an acquire.
-    Preview { tag: u64, limits: Vec<LimitSpec>, acquire: Acquire, timeout: Duration },
+    /// Apply a batch of one command.
+    Apply(Batch),
+    Preview(Vec<LimitSpec>, Acquire),
     /// Sub-lease from the node's own leases.
-    SubLease { tag: u64, ask: SubLeaseRequest, timeout: Duration },
+    SubLease(SubLeaseRequest),
 }
 
-impl Work {
-    /// The requests that this item answers.
-    pub(super) fn tags(&self) -> &[u64] {
-        match self {
-            Self::Apply { tags, .. } => tags,
-            Self::Preview { tag, .. } | Self::SubLease { tag, .. } => std::slice::from_ref(tag),
-        }
-    }
-}
-
-/// The inputs of planning other than the message.
-pub(super) struct PlanContext<'a> {
+/// Plans the requests of one message.
+pub(super) struct Planner<'a> {
     pub(super) edge: EdgeId,
-    pub(super) shards: Option<Shards>,
+    pub(super) limits: &'a [RequestedLimit],
+    pub(super) sessions: &'a SettledSessions,
     /// Whether sidecars may reset counters.
     pub(super) allows_reset: bool,
-    /// The default and longest timeout of a request.
-    pub(super) timeout_max: Duration,
     pub(super) is_broker_for: &'a dyn Fn(Key, Scope) -> bool,
 }
 
@@ -88,143 +67,58 @@ pub(super) fn as_single_counter_check<'a>(
     Some((&limit_at(limits, demand.limit)?.spec, demand))
 }
 
-/// Returns the work items of a message, and the responses that need no work.
-pub(super) fn plan(
-    asks: RequestBatch,
-    sessions: &SettledSessions,
-    context: &PlanContext<'_>,
-) -> (Vec<Work>, Vec<Answer>) {
-    let RequestBatch { limits, asks, settled: _ } = asks;
-    let mut planner = Planner { limits: &limits, sessions, context, leases: BTreeMap::new() };
-    let (mut work, mut answers) = (Vec::new(), Vec::new());
-    for ask in asks {
-        let tag = ask.tag;
-        match planner.plan_request(ask) {
-            Ok(unbatched) => work.extend(unbatched),
-            Err(refusal) => answers.push(Answer { tag, outcome: Outcome::Refused(refusal) }),
-        }
-    }
-    let timeout = context.timeout_max;
-    let leases = planner.leases.into_values();
-    work.extend(leases.map(|ShardBatch { tags, batch, .. }| Work::Apply { tags, batch, timeout }));
-    (work, answers)
-}
-
-/// The request's own work item, or `None` if it joined its shard's batch.
-type Planned = Result<Option<Work>, Refusal>;
-
-struct Planner<'a> {
-    limits: &'a [RequestedLimit],
-    sessions: &'a SettledSessions,
-    context: &'a PlanContext<'a>,
-    leases: BTreeMap<ShardId, ShardBatch>,
-}
-
-/// The lease requests of one shard.
-#[derive(Default)]
-struct ShardBatch {
-    tags: Vec<u64>,
-    batch: Batch,
-    limit_indices: BTreeMap<u32, u32>,
-}
-
 impl Planner<'_> {
-    fn plan_request(
-        &mut self,
-        BatchedRequest { tag, id, budget, trace: _, what }: BatchedRequest,
-    ) -> Planned {
-        let timeout = self.timeout(budget);
-        match what {
-            RequestKind::Lease(lease) => self.lease(tag, id, lease, timeout),
-            RequestKind::Acquire(demands) => {
-                let (limits, demands) = self.demands(demands);
-                let acquire = Acquire { id: Some(id), remember_denial: true, demands };
-                self.unbatched(tag, id, limits, Command::Acquire(acquire), timeout)
+    /// `None` if the request is malformed or forbidden.
+    pub(super) fn plan(&self, id: RequestId, request: RequestKind) -> Option<Work> {
+        let settled = self.sessions.of(id.session);
+        let apply = |limits, command| {
+            Work::Apply(Batch {
+                limits,
+                commands: vec![command],
+                settled: settled.into_iter().collect(),
+                bounds: None,
+            })
+        };
+        Some(match request {
+            RequestKind::Lease(lease) => {
+                let RequestedLimit { spec, scope } = limit_at(self.limits, lease.limit)?.clone();
+                let ask = lease.by(self.edge);
+                // A request without demand or usage wants only a fallback slot, which the owner assigns.
+                let wants_slot_only = ask.need == 0 && ask.want == 0 && ask.usage.is_empty();
+                if !wants_slot_only && (self.is_broker_for)(ask.key, scope) {
+                    Work::SubLease(SubLeaseRequest { id, spec, ask })
+                } else {
+                    Work::Apply(Batch::of_lease(id, spec, ask, settled))
+                }
             }
-            RequestKind::Preview(demands) => {
-                let (limits, demands) = self.demands(demands);
-                let acquire = Acquire { id: None, remember_denial: false, demands };
-                Ok(Some(Work::Preview { tag, limits, acquire, timeout }))
+            RequestKind::Acquire(mut demands) => apply(
+                self.own_limits(&mut demands)?,
+                Command::Acquire(Acquire { id: Some(id), remember_denial: true, demands }),
+            ),
+            RequestKind::Preview(mut demands) => {
+                Work::Preview(self.own_limits(&mut demands)?, Acquire { demands, ..Acquire::default() })
             }
-            RequestKind::Refund(items) => {
-                self.unbatched(tag, id, Vec::new(), Command::Refund(Refund { id, items }), timeout)
-            }
-            RequestKind::Reset(keys) if self.context.allows_reset => {
-                self.unbatched(tag, id, Vec::new(), Command::Reset(Reset { keys }), timeout)
+            RequestKind::Refund(items) => apply(Vec::new(), Command::Refund(Refund { id, items })),
+            RequestKind::Reset(keys) if self.allows_reset => {
+                apply(Vec::new(), Command::Reset(Reset { keys }))
             }
             // `Later` is a kind of request from a newer version.
-            RequestKind::Reset(_) | RequestKind::Later => Err(Refusal::Malformed),
-        }
-    }
-
-    fn timeout(&self, budget: Option<Nanos>) -> Duration {
-        let budget = budget.map_or(self.context.timeout_max, |budget| Duration::from_nanos(budget.0));
-        budget.min(self.context.timeout_max)
-    }
-
-    fn lease(&mut self, tag: u64, id: RequestId, lease: RequestedLease, timeout: Duration) -> Planned {
-        let Some(RequestedLimit { spec, scope }) = limit_at(self.limits, lease.limit) else {
-            return Err(Refusal::Malformed);
-        };
-        let (key, index) = (lease.key, lease.limit);
-        let ask = lease.by(self.context.edge);
-        // A request without demand or usage wants only a fallback slot, which the owner assigns.
-        let wants_slot_only = ask.need == 0 && ask.want == 0 && ask.usage.is_empty();
-        if !wants_slot_only && (self.context.is_broker_for)(key, *scope) {
-            let ask = SubLeaseRequest { id, spec: spec.clone(), ask };
-            return Ok(Some(Work::SubLease { tag, ask, timeout }));
-        }
-        let shard = self.context.shards.map_or(ShardId(0), |shards| shards.of(key));
-        let group = self.leases.entry(shard).or_default();
-        let limit = *group.limit_indices.entry(index).or_insert_with(|| {
-            group.batch.limits.push(spec.clone());
-            last_index(&group.batch.limits)
-        });
-        if let Some(settled) = self.sessions.of(id.session)
-            && !group.batch.settled.contains(&settled)
-        {
-            group.batch.settled.push(settled);
-        }
-        group.tags.push(tag);
-        // Usage reports are cumulative, so they are idempotent without an id.
-        let id = (ask.need > 0 || ask.want > 0).then_some(id);
-        group.batch.commands.push(Command::Lease(LeaseCommand { id, limit, ask }));
-        Ok(None)
-    }
-
-    fn unbatched(
-        &self,
-        tag: u64,
-        id: RequestId,
-        limits: Vec<LimitSpec>,
-        command: Command,
-        timeout: Duration,
-    ) -> Planned {
-        let settled = self.sessions.of(id.session).into_iter().collect();
-        let batch = Batch { limits, commands: vec![command], settled, ..Batch::default() };
-        Ok(Some(Work::Apply { tags: vec![tag], batch, timeout }))
+            RequestKind::Reset(_) | RequestKind::Later => return None,
+        })
     }
 
     /// Collects the limits that `demands` use, and renumbers the demands to match.
-    fn demands(&self, mut demands: Vec<Demand>) -> (Vec<LimitSpec>, Vec<Demand>) {
-        let mut limits = Vec::new();
-        let mut limit_indices = BTreeMap::new();
-        for demand in &mut demands {
-            demand.limit = *limit_indices.entry(demand.limit).or_insert_with(|| {
-                limits.extend(limit_at(self.limits, demand.limit).map(|limit| limit.spec.clone()));
-                last_index(&limits)
-            });
+    fn own_limits(&self, demands: &mut [Demand]) -> Option<Vec<LimitSpec>> {
+        let mut limits = Vec::with_capacity(demands.len());
+        for demand in demands {
+            demand.limit = limit_index(&mut limits, &limit_at(self.limits, demand.limit)?.spec);
         }
-        (limits, demands)
+        Some(limits)
     }
 }
 
 fn limit_at(limits: &[RequestedLimit], index: u32) -> Option<&RequestedLimit> {
     limits.get(usize::try_from(index).ok()?)
-}
-
-fn last_index<T>(list: &[T]) -> u32 {
-    u32::try_from(list.len().saturating_sub(1)).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

@@ -5,20 +5,20 @@
 //! reply for a retry.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use leasehold_decide::{ProposeError, Region, top_keys};
 use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
 use leasehold_model::NodeId;
-use leasehold_shard::Reply;
+use leasehold_shard::{Refusal, Reply};
 use leasehold_wire::lease::{
-    Answer, COPIES_LEVEL, DIRECT_LEVEL, Hello, KeySample, LeaseProtoError, Outcome, RequestBatch,
-    RequestKind, SHARES_LEVEL, StreamRequest, StreamResponse, UndecidedReason,
+    Answer, BatchedRequest, COPIES_LEVEL, DIRECT_LEVEL, Hello, KeySample, LeaseProtoError, Outcome,
+    RequestBatch, RequestKind, SHARES_LEVEL, StreamRequest, StreamResponse, UndecidedReason,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::status;
@@ -30,11 +30,10 @@ use tracing::Instrument as _;
 use crate::clock;
 
 use super::allowed_domains::AllowedDomains;
-use super::plan::{PlanContext, SettledSessions, Work, as_single_counter_check, plan};
+use super::plan::{Planner, SettledSessions, Work, as_single_counter_check};
 use super::redirector::Redirector;
 use super::relay::NOTICES_MAX;
 use super::rule_messages::RuleMessages;
-use super::traces::Traces;
 use super::{IN_FLIGHT_PER_STREAM_MAX, Owners, Shared, SubLeaser, TIMEOUT_MAX};
 
 /// How long a stream stays open after shutdown begins, so that its requests are answered.
@@ -47,13 +46,6 @@ const SAMPLES_MAX: u64 = 1 << 32;
 
 pub(super) type Requests = Streaming<proto::LeaseRequest>;
 pub(super) type Responses = mpsc::Sender<Result<proto::LeaseResponse, Status>>;
-type WorkFuture = Pin<Box<dyn Future<Output = Done> + Send>>;
-
-/// The responses of a finished work item, with the permits of its requests.
-struct Done {
-    answers: Vec<Answer>,
-    _permits: Arc<OwnedSemaphorePermit>,
-}
 
 /// What a stream is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +72,7 @@ pub(super) struct SidecarStream<O, L> {
     /// The sidecar's protocol version. Each `*_LEVEL` is the first version with that feature.
     level: u32,
     role: Role,
-    in_flight: FuturesUnordered<WorkFuture>,
+    in_flight: FuturesUnordered<BoxFuture<'static, Answer>>,
     /// The number of requests whose response has not been written.
     pending: usize,
     /// Responses waiting to be written.
@@ -263,8 +255,9 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         }
         let permits = u32::try_from(asks.asks.len()).unwrap_or(u32::MAX);
         let Ok(permits) = Arc::clone(&self.shared.request_permits).try_acquire_many_owned(permits) else {
-            let overloaded = |tag| unanswered(tag, UndecidedReason::Overloaded);
-            self.answer(asks.asks.iter().map(|ask| overloaded(ask.tag)).collect());
+            for BatchedRequest { tag, .. } in asks.asks {
+                self.answer(Answer { tag, outcome: Outcome::Unanswered(UndecidedReason::Overloaded) });
+            }
             return Ok(());
         };
         self.start_work(asks, Arc::new(permits));
@@ -283,49 +276,48 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
     }
 
     fn start_work(&mut self, asks: RequestBatch, permits: Arc<OwnedSemaphorePermit>) {
-        let shared = Arc::clone(&self.shared);
-        let context = PlanContext {
+        let planner = Planner {
             edge: self.edge,
-            shards: shared.owners.shards(),
-            allows_reset: shared.node_info.allows_reset,
-            timeout_max: TIMEOUT_MAX,
-            is_broker_for: &|key, scope| shared.sub_leaser.is_broker_for(key, scope),
+            limits: &asks.limits,
+            sessions: &self.sessions,
+            allows_reset: self.shared.node_info.allows_reset,
+            is_broker_for: &|key, scope| self.shared.sub_leaser.is_broker_for(key, scope),
         };
-        let traces = Traces::of(&asks);
-        let (work, answers) = plan(asks, &self.sessions, &context);
-        self.answer(answers);
-        for item in work {
-            let (shared, permits) = (Arc::clone(&self.shared), Arc::clone(&permits));
-            let mut spans = traces.spans(item.tags());
+        let now = Instant::now();
+        for BatchedRequest { tag, id, budget, trace, what } in asks.asks {
+            let deadline =
+                now + budget.map_or(TIMEOUT_MAX, |budget| Duration::from_nanos(budget.0).min(TIMEOUT_MAX));
+            let (work, shared, permits) =
+                (planner.plan(id, what), Arc::clone(&self.shared), Arc::clone(&permits));
+            // The span's name, `lend`, stands for serving a sidecar.
+            let span = leasehold_observe::follow!(trace, "lend", otel.kind = "server");
             self.in_flight.push(Box::pin(async move {
-                let answers = execute(&shared, item).instrument(spans.take_first()).await;
-                Done { answers, _permits: permits }
+                let _permits = permits;
+                Answer { tag, outcome: execute(&shared, work, deadline).instrument(span).await }
             }));
         }
     }
 
-    /// Queues the responses of every finished work item, so that they share one message.
-    fn finish(&mut self, done: Done) {
-        self.answer(done.answers);
-        while let Some(Some(done)) = self.in_flight.next().now_or_never() {
-            self.answer(done.answers);
+    /// Queues the response of every finished request, so that they share one message.
+    fn finish(&mut self, first: Answer) {
+        self.answer(first);
+        while let Some(Some(next)) = self.in_flight.next().now_or_never() {
+            self.answer(next);
         }
     }
 
-    fn answer(&mut self, answers: Vec<Answer>) {
+    fn answer(&mut self, answer: Answer) {
         let meters = &self.shared.meters;
-        for answer in answers {
-            match &answer.outcome {
-                Outcome::Leased { leased, .. } => {
-                    meters.grants.inc_by(leased.lease.is_some().into());
-                    meters.leased_tokens.inc_by(leased.granted);
-                    meters.directly_charged_tokens.inc_by(leased.sync);
-                }
-                Outcome::Unanswered(_) => drop(meters.unanswered.inc()),
-                Outcome::Acquired(_) | Outcome::Refunded(_) | Outcome::Reset(_) | Outcome::Refused(_) => {}
+        match &answer.outcome {
+            Outcome::Leased { leased, .. } => {
+                meters.grants.inc_by(leased.lease.is_some().into());
+                meters.leased_tokens.inc_by(leased.granted);
+                meters.directly_charged_tokens.inc_by(leased.sync);
             }
-            self.answers.push_back(answer);
+            Outcome::Unanswered(_) => drop(meters.unanswered.inc()),
+            Outcome::Acquired(_) | Outcome::Refunded(_) | Outcome::Reset(_) | Outcome::Refused(_) => {}
         }
+        self.answers.push_back(answer);
     }
 
     fn count(&self, asks: &RequestBatch) {
@@ -394,35 +386,23 @@ fn weight(outcome: &Outcome) -> usize {
     }
 }
 
-async fn execute<O: Owners, L: SubLeaser>(shared: &Shared<O, L>, work: Work) -> Vec<Answer> {
-    let now = Instant::now();
-    match work {
-        Work::Apply { tags, batch, timeout } => {
-            let replies = shared.owners.apply(batch, now + timeout).await;
-            answers(&tags, replies)
+async fn execute<O: Owners, L: SubLeaser>(
+    shared: &Shared<O, L>,
+    work: Option<Work>,
+    deadline: Instant,
+) -> Outcome {
+    let reply = match work {
+        Some(Work::Apply(batch)) => {
+            shared.owners.apply(batch, deadline).await.map(|mut replies| replies.pop())
         }
-        Work::Preview { tag, limits, acquire, timeout } => {
-            let reply = shared.owners.peek(limits, acquire, now + timeout).await;
-            answers(&[tag], reply.map(|reply| vec![reply]))
-        }
-        Work::SubLease { tag, ask, timeout } => {
-            vec![Answer { tag, outcome: shared.sub_leaser.sub_lease(ask, now + timeout).await }]
-        }
-    }
-}
-
-fn answers(tags: &[u64], replies: Result<Vec<Reply>, ProposeError>) -> Vec<Answer> {
-    match replies {
-        Ok(replies) if replies.len() == tags.len() => {
-            let tagged = tags.iter().zip(replies);
-            tagged.map(|(&tag, reply)| Answer { tag, outcome: outcome(reply) }).collect()
-        }
-        Ok(_) | Err(ProposeError::Unreachable) => {
-            tags.iter().map(|&tag| unanswered(tag, UndecidedReason::Unreachable)).collect()
-        }
-        Err(ProposeError::Overloaded(_)) => {
-            tags.iter().map(|&tag| unanswered(tag, UndecidedReason::Overloaded)).collect()
-        }
+        Some(Work::Preview(limits, acquire)) => shared.owners.peek(limits, acquire, deadline).await.map(Some),
+        Some(Work::SubLease(ask)) => return shared.sub_leaser.sub_lease(ask, deadline).await,
+        None => return Outcome::Refused(Refusal::Malformed),
+    };
+    match reply {
+        Ok(Some(reply)) => outcome(reply),
+        Ok(None) | Err(ProposeError::Unreachable) => Outcome::Unanswered(UndecidedReason::Unreachable),
+        Err(ProposeError::Overloaded(_)) => Outcome::Unanswered(UndecidedReason::Overloaded),
     }
 }
 
@@ -435,8 +415,4 @@ fn outcome(reply: Reply) -> Outcome {
         Reply::Reset(counters_cleared) => Outcome::Reset(counters_cleared),
         Reply::Refused(refusal) => Outcome::Refused(refusal),
     }
-}
-
-const fn unanswered(tag: u64, why: UndecidedReason) -> Answer {
-    Answer { tag, outcome: Outcome::Unanswered(why) }
 }

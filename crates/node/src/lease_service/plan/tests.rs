@@ -1,26 +1,16 @@
-//! Grouping of sidecar requests into work items.
-//!
-//! A *tag* pairs a request with its answer on a stream; here it is 100 plus the sequence number. A request names
-//! its limit by an index into the message's `limits`. A key's shard is `key.low` modulo the four shards.
+//! The work for each kind of sidecar request. A request names its limit by an index into its message's `limits`.
 
 use leasehold_lease::{FallbackSlotRequest, LeaseId, MilliRate, Usage};
 use leasehold_limit::{Algorithm, Limit, TokenRequest};
-use leasehold_model::{RulesVersion, Stamp, TenantId};
+use leasehold_model::{Nanos, RulesVersion, Stamp, TenantId};
+use leasehold_wire::lease::RequestedLease;
 
 use super::*;
 
-const TIMEOUT: Duration = Duration::from_secs(2);
 const EDGE: EdgeId = EdgeId(5);
-
-fn context(is_broker_for: &dyn Fn(Key, Scope) -> bool) -> PlanContext<'_> {
-    PlanContext {
-        edge: EDGE,
-        shards: Some(Shards::new(4).unwrap()),
-        allows_reset: true,
-        timeout_max: TIMEOUT,
-        is_broker_for,
-    }
-}
+const ID: RequestId = RequestId { session: 1, seq: 8 };
+/// The node is the broker of the key with this low half.
+const BROKERED: u64 = 3;
 
 fn limits() -> Vec<RequestedLimit> {
     let limit = |burst| Limit::new(Algorithm::TokenBucket { burst }, 1, Nanos::from_secs(1)).unwrap();
@@ -38,8 +28,8 @@ fn key(low: u64) -> Key {
     Key { high: 9, low }
 }
 
-fn lease(seq: u64, low: u64, limit: u32, want: u64) -> BatchedRequest {
-    let lease = RequestedLease {
+fn lease(low: u64, limit: u32, want: u64) -> RequestedLease {
+    RequestedLease {
         key: key(low),
         limit,
         need: 0,
@@ -48,138 +38,76 @@ fn lease(seq: u64, low: u64, limit: u32, want: u64) -> BatchedRequest {
         lifetime: Nanos::from_secs(5),
         usage: Vec::<Usage>::new(),
         slot: FallbackSlotRequest::ANY,
-    };
-    ask(seq, RequestKind::Lease(lease))
-}
-
-fn ask(seq: u64, what: RequestKind) -> BatchedRequest {
-    BatchedRequest { tag: 100 + seq, id: RequestId { session: 1, seq }, budget: None, trace: None, what }
+    }
 }
 
 fn demand(low: u64, limit: u32) -> Demand {
     Demand { key: key(low), limit, ask: TokenRequest::exactly(1), shadow: false }
 }
 
-fn planned(asks: Vec<BatchedRequest>, sessions: &SettledSessions) -> (Vec<Work>, Vec<Answer>) {
-    let asks = RequestBatch { limits: limits(), asks, settled: Vec::new() };
-    plan(asks, sessions, &context(&|_, _| false))
-}
-
-#[test]
-fn lease_requests_of_one_shard_are_batched_with_their_limits() {
-    let asks = vec![lease(1, 0, 2, 5), lease(2, 1, 0, 5), lease(3, 4, 2, 5), lease(4, 8, 1, 5)];
-    let (work, answers) = planned(asks, &SettledSessions::default());
-    assert!(answers.is_empty());
-    let [Work::Apply { tags: first, batch, timeout }, Work::Apply { tags: second, .. }] = &*work else {
-        panic!("{work:?}");
-    };
-    assert_eq!((&**first, &**second, *timeout), (&[101, 103, 104][..], &[102][..], TIMEOUT));
-    assert_eq!(batch.limits, [limits()[2].spec.clone(), limits()[1].spec.clone()]);
-    let limit_holder_and_seq = |command: &Command| {
-        let Command::Lease(lease) = command else { panic!("{command:?}") };
-        (lease.limit, lease.ask.edge, lease.id.map(|id| id.seq))
-    };
-    let commands: Vec<_> = batch.commands.iter().map(limit_holder_and_seq).collect();
-    assert_eq!(commands, [(0, EDGE, Some(1)), (0, EDGE, Some(3)), (1, EDGE, Some(4))]);
-}
-
-#[test]
-fn usage_alone_needs_no_id() {
-    let (work, _) = planned(vec![lease(1, 0, 0, 0)], &SettledSessions::default());
-    let [Work::Apply { batch, .. }] = &*work else { panic!("{work:?}") };
-    assert!(matches!(&*batch.commands, [Command::Lease(lease)] if lease.id.is_none()));
-}
-
-#[test]
-fn a_sessions_settled_sequence_is_sent_once_per_batch() {
+fn planned(request: RequestKind) -> Option<Work> {
     let mut sessions = SettledSessions::default();
-    let settled = Settled { session: 1, below: 7 };
-    sessions.acknowledge(settled);
-    sessions.acknowledge(Settled { session: 1, below: 6 });
-    sessions.acknowledge(Settled { session: 2, below: 9 });
-    let asks = vec![lease(8, 0, 0, 5), lease(9, 4, 0, 5), ask(10, RequestKind::Acquire(vec![demand(1, 0)]))];
-    let (work, _) = planned(asks, &sessions);
-    for item in &work {
-        let Work::Apply { batch, .. } = item else { panic!("{item:?}") };
-        assert_eq!(batch.settled, [settled]);
+    for (session, below) in [(1, 7), (1, 6), (2, 9)] {
+        sessions.acknowledge(Settled { session, below });
     }
-    assert_eq!(work.len(), 2);
+    let is_broker_for = &|key: Key, _| key.low == BROKERED;
+    Planner { edge: EDGE, limits: &limits(), sessions: &sessions, allows_reset: false, is_broker_for }
+        .plan(ID, request)
+}
+
+/// Every batch carries the highest acknowledgement of its own session.
+fn batch(request: RequestKind) -> Batch {
+    let Some(Work::Apply(batch)) = planned(request) else { panic!("it goes to no owner") };
+    assert_eq!(batch.settled, [Settled { session: 1, below: 7 }]);
+    batch
 }
 
 #[test]
-fn an_exact_check_has_its_own_work_item_limits_and_timeout() {
-    let short = BatchedRequest {
-        budget: Some(Nanos::from_millis(20)),
-        ..ask(1, RequestKind::Acquire(vec![demand(0, 2), demand(1, 1), demand(2, 2)]))
-    };
-    let long =
-        BatchedRequest { budget: Some(Nanos::MAX), ..ask(2, RequestKind::Preview(vec![demand(0, 1)])) };
-    let (work, _) = planned(vec![short, long], &SettledSessions::default());
-    let [
-        Work::Apply { tags, batch, timeout },
-        Work::Preview { tag, limits: preview_limits, timeout: preview_timeout, .. },
-    ] = &*work
-    else {
-        panic!("{work:?}");
-    };
-    assert_eq!((&**tags, *timeout), (&[101][..], Duration::from_millis(20)));
-    assert_eq!(batch.limits, [limits()[2].spec.clone(), limits()[1].spec.clone()]);
-    let [Command::Acquire(acquire)] = &*batch.commands else { panic!("{batch:?}") };
-    assert_eq!(acquire.demands.iter().map(|demand| demand.limit).collect::<Vec<_>>(), [0, 1, 0]);
-    assert_eq!(acquire.id, Some(RequestId { session: 1, seq: 1 }));
-    assert!(acquire.remember_denial);
-    assert_eq!((*tag, &**preview_limits, *preview_timeout), (102, &[limits()[1].spec.clone()][..], TIMEOUT));
+fn a_lease_request_has_its_own_limit_and_an_id_only_if_it_wants_tokens() {
+    for (want, id) in [(5, Some(ID)), (0, None)] {
+        let batch = batch(RequestKind::Lease(lease(0, 2, want)));
+        let [Command::Lease(command)] = &*batch.commands else { panic!("{batch:?}") };
+        assert_eq!((command.limit, command.ask.edge, command.id), (0, EDGE, id));
+        assert_eq!(batch.limits, [limits()[2].spec.clone()]);
+    }
 }
 
 #[test]
-fn a_forbidden_or_unknown_request_is_refused_individually() {
-    let asks = vec![ask(1, RequestKind::Reset(vec![key(1)])), ask(2, RequestKind::Later), lease(3, 0, 0, 5)];
-    let asks = RequestBatch { limits: limits(), asks, settled: Vec::new() };
-    let never_brokers = |_, _| false;
-    let (work, answers) = plan(
-        asks,
-        &SettledSessions::default(),
-        &PlanContext { allows_reset: false, ..context(&never_brokers) },
+fn checks_and_previews_list_only_their_own_limits() {
+    let sent = vec![demand(0, 2), demand(1, 1), demand(2, 2)];
+    let own = vec![limits()[2].spec.clone(), limits()[1].spec.clone()];
+    let preview = Acquire { demands: vec![demand(0, 0), demand(1, 1), demand(2, 0)], ..Acquire::default() };
+    let batch = batch(RequestKind::Acquire(sent.clone()));
+    assert_eq!(batch.limits, own);
+    assert_eq!(
+        batch.commands,
+        [Command::Acquire(Acquire { id: Some(ID), remember_denial: true, ..preview.clone() })]
     );
-    let refused = |tag| Answer { tag, outcome: Outcome::Refused(Refusal::Malformed) };
-    assert_eq!(answers, [refused(101), refused(102)]);
-    assert_eq!(work.len(), 1);
+    assert_eq!(planned(RequestKind::Preview(sent)), Some(Work::Preview(own, preview)));
 }
 
 #[test]
-fn a_sub_lease_request_goes_to_no_owner() {
-    let asks = vec![lease(1, 0, 0, 5), lease(2, 1, 0, 5)];
-    let asks = RequestBatch { limits: limits(), asks, settled: Vec::new() };
-    let (work, _) = plan(asks, &SettledSessions::default(), &context(&|key, _| key.low == 0));
-    let [Work::SubLease { tag, ask, .. }, Work::Apply { tags, .. }] = &*work else { panic!("{work:?}") };
-    assert_eq!((*tag, ask.id.seq, ask.ask.edge), (101, 1, EDGE));
-    assert_eq!(**tags, [102]);
-}
-
-#[test]
-fn a_fallback_slot_request_bypasses_the_broker() {
-    let usage = vec![Usage { lease: LeaseId(1), spent_total: 1, returned_total: 0 }];
-    let mut usage_report = lease(2, 0, 0, 0);
-    if let RequestKind::Lease(lease) = &mut usage_report.what {
-        lease.usage = usage;
+fn a_forbidden_unknown_or_malformed_request_is_refused() {
+    for request in [
+        RequestKind::Reset(vec![key(1)]),
+        RequestKind::Later,
+        RequestKind::Lease(lease(0, 3, 5)),
+        RequestKind::Acquire(vec![demand(0, 0), demand(1, 3)]),
+    ] {
+        assert_eq!(planned(request), None);
     }
-    let asks =
-        RequestBatch { limits: limits(), asks: vec![lease(1, 0, 0, 0), usage_report], settled: Vec::new() };
-    let (work, _) = plan(asks, &SettledSessions::default(), &context(&|_, _| true));
-    let [Work::SubLease { tag: sub_lease_tag, .. }, Work::Apply { tags, .. }] = &*work else {
-        panic!("{work:?}")
-    };
-    assert_eq!((*sub_lease_tag, &**tags), (102, &[101][..]));
 }
 
 #[test]
-fn a_standalone_node_has_one_shard() {
-    let asks =
-        RequestBatch { limits: limits(), asks: vec![lease(1, 0, 0, 5), lease(2, 1, 1, 5)], settled: vec![] };
-    let never_brokers = |_, _| false;
-    let (work, _) =
-        plan(asks, &SettledSessions::default(), &PlanContext { shards: None, ..context(&never_brokers) });
-    assert_eq!(work.len(), 1);
+fn a_broker_takes_all_lease_requests_but_those_for_a_fallback_slot() {
+    let usage = vec![Usage { lease: LeaseId(1), spent_total: 1, returned_total: 0 }];
+    for request in [lease(BROKERED, 0, 5), RequestedLease { usage, ..lease(BROKERED, 0, 0) }] {
+        let Some(Work::SubLease(sub_lease)) = planned(RequestKind::Lease(request)) else {
+            panic!("it goes to an owner")
+        };
+        assert_eq!((sub_lease.id, sub_lease.ask.edge), (ID, EDGE));
+    }
+    assert_eq!(batch(RequestKind::Lease(lease(BROKERED, 0, 0))).commands.len(), 1);
 }
 
 #[test]
@@ -188,7 +116,8 @@ fn the_newest_session_is_known_however_many_came_before() {
     (1..5_000).rev().for_each(|session| sessions.acknowledge(Settled { session, below: 1 }));
     assert!(sessions.0.len() <= SESSIONS_MAX);
     // Only a check from a known session qualifies for an answer from memory. Any other id was chosen by a caller.
-    let check = ask(1, RequestKind::Acquire(vec![demand(0, 1)]));
+    let what = RequestKind::Acquire(vec![demand(0, 1)]);
+    let check = BatchedRequest { tag: 1, id: ID, budget: None, trace: None, what };
     assert_eq!(
         as_single_counter_check(&check, &limits(), &sessions),
         Some((&limits()[1].spec, demand(0, 1)))
