@@ -138,19 +138,21 @@ impl BestEffortCounters {
         action: impl FnOnce(&mut Counter) -> T,
     ) -> T {
         let mut stripe = self.stripe(demand.key);
+        // A log changes its size, which only `insert` accounts for.
+        if !matches!(demand.limit.algorithm(), Algorithm::SlidingLog)
+            && let Some(counter) =
+                stripe.recent.get_mut(&demand.key).filter(|counter| counter.limit == demand.limit)
+        {
+            counter.refresh(&demand.limit, now);
+            return action(counter);
+        }
         let mut counter = stripe.remove(demand.key).unwrap_or_else(|| Counter {
             limit: Arc::clone(&demand.limit),
             state: demand.limit.fresh(),
             charged_at: Stamp::ZERO,
             unreported: 0,
         });
-        if counter.limit != demand.limit {
-            demand.limit.carry_over(&counter.limit, &mut counter.state, now);
-            counter.limit = Arc::clone(&demand.limit);
-        }
-        if counter.unreported > 0 && counter.limit.fresh_at(&counter.state) <= now {
-            counter.unreported = 0;
-        }
+        counter.refresh(&demand.limit, now);
         let result = action(&mut counter);
         // Refused requests under new keys must not displace counters that hold usage.
         if counter.charged_at != Stamp::ZERO {
@@ -185,6 +187,17 @@ impl Stripe {
 }
 
 impl Counter {
+    /// Carries the counter over to `limit`, and forgets unreported usage that has expired.
+    fn refresh(&mut self, limit: &Arc<Limit>, now: Stamp) {
+        if self.limit != *limit {
+            limit.carry_over(&self.limit, &mut self.state, now);
+            self.limit = Arc::clone(limit);
+        }
+        if self.unreported > 0 && self.limit.fresh_at(&self.state) <= now {
+            self.unreported = 0;
+        }
+    }
+
     fn perform(&mut self, operation: Operation, cost: u64, now: Stamp) -> Decision {
         if cost > 0 {
             self.charged_at = now;

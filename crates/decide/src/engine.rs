@@ -5,14 +5,15 @@
 
 mod check;
 mod outage;
+mod peek;
 mod quotas;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use leasehold_limit::KeySecret;
 use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, Verdict};
 use leasehold_limit::rules::{Domain, Matched, Rule, RuleBook};
-use leasehold_limit::{Decision, KeySecret};
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_shard::{Acquire, Batch, Command, REFUND_SALT, REPORT_SALT, Refusal, Reply, Reset};
 use tokio::time::Instant;
@@ -320,64 +321,6 @@ impl<A: Authority, H: Host> Engine<A, H> {
             CallResult::Unreachable => Ok(PlanStatus::Unreachable),
             CallResult::DeadlinePassed => Ok(PlanStatus::Done),
         }
-    }
-
-    /// For peeks, and for a request that is already refused.
-    async fn decide_without_charging(
-        &self,
-        plan: &mut Plan,
-        deadline: Deadline,
-    ) -> Result<PlanStatus, CheckError> {
-        let result = self.preview(plan, plan.as_preview(), deadline).await?;
-        // Only a peek falls back to the reserve. A refused request must not spend it.
-        if matches!(result, CallResult::Unreachable) && plan.only_peeks() {
-            return Ok(PlanStatus::Unreachable);
-        }
-        let Some(mut previewed) = decisions_of(result) else { return Ok(PlanStatus::Done) };
-        if plan.only_peeks() {
-            let at_key_bound =
-                self.demands_at_key_bound(plan, &previewed.acquired.decisions, deadline).await?;
-            plan.record_decisions(&previewed);
-            plan.mark_at_key_bound(&at_key_bound);
-            return Ok(PlanStatus::Done);
-        }
-        if previewed.acquired.admitted {
-            // The preview's numbers include a charge that will not happen, so report the counters as they are.
-            let current = decisions_of(self.preview(plan, plan.as_peeks(), deadline).await?);
-            let Some(current) = current else { return Ok(PlanStatus::Done) };
-            previewed.replace_with_peeks(&current);
-        }
-        plan.record_decisions(&previewed);
-        Ok(PlanStatus::Done)
-    }
-
-    /// The indices of the demands that would hit the key limit if this peek were a check.
-    async fn demands_at_key_bound(
-        &self,
-        plan: &Plan,
-        peeks: &[Decision],
-        deadline: Deadline,
-    ) -> Result<Vec<usize>, CheckError> {
-        let new: Vec<_> =
-            (0..peeks.len()).filter(|&index| plan.may_need_new_counter(index, &peeks[index])).collect();
-        if new.is_empty() {
-            return Ok(new);
-        }
-        let mut checks = plan.as_checks_of_cost_one();
-        let result = self.preview(plan, checks.clone(), deadline).await?;
-        if !is_at_key_limit(&result) {
-            return Ok(Vec::new());
-        }
-        plan.make_new_counters_optional_in(&mut checks, peeks);
-        Ok(match decisions_of(self.preview(plan, checks, deadline).await?) {
-            Some(SourcedDecisions { acquired, .. }) if acquired.admitted => {
-                new.into_iter().filter(|&index| acquired.decisions[index].granted == 0).collect()
-            }
-            // An existing counter denies the check, so every counter reports its actual state.
-            Some(_) => Vec::new(),
-            // The rules that fail closed deny the check. The others are not charged, and report their actual state.
-            None => new.into_iter().filter(|&index| !plan.fails_open(index)).collect(),
-        })
     }
 
     async fn preview(

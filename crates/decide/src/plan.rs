@@ -188,6 +188,22 @@ impl Plan {
         Acquire { id: None, demands: self.demands.to_vec(), remember_denial: true }
     }
 
+    /// As [`Self::as_preview`], but peeks are followed by *trials*: shadow checks of cost 1, whose grants show that their counters
+    /// have room. Strict limits get none, because a trial could wait for other regions.
+    pub(crate) fn as_preview_with_trials(&self, demands_max: usize) -> Acquire {
+        // The grant of an unconditional demand says nothing.
+        let only_checks = || self.limits.iter().all(|spec| spec.limit.operation() == Operation::Check);
+        let has_trials =
+            self.only_peeks() && !self.is_strict && 2 * self.demands.len() <= demands_max && only_checks();
+        let trial = |demand: &Demand| Demand { ask: TokenRequest::exactly(1), shadow: true, ..*demand };
+        let trials = self.demands.iter().filter(|_| has_trials).map(trial);
+        Acquire {
+            id: None,
+            demands: self.demands.iter().copied().chain(trials).collect(),
+            remember_denial: true,
+        }
+    }
+
     /// The demands as peeks.
     pub(crate) fn as_peeks(&self) -> Acquire {
         let peek = |demand: &Demand| Demand { ask: TokenRequest::PEEK, ..*demand };

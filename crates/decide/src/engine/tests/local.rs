@@ -7,6 +7,8 @@ use leasehold_limit::check::Source;
 use leasehold_shard::{Demand, LimitSpec};
 
 use super::support::*;
+use leasehold_limit::Decision;
+
 use super::*;
 use crate::{LeaseSettings, LocalReply, ProposeError};
 

@@ -7,6 +7,8 @@ use leasehold_shard::{Bounds, LimitSpec};
 use parking_lot::Mutex;
 
 use super::support::*;
+use leasehold_limit::Decision;
+
 use super::*;
 use crate::{LeaseSettings, ProposeError};
 

@@ -1,0 +1,77 @@
+//! Decides requests that charge nothing: peeks, and those that are already refused.
+//!
+//! A peek predicts a check of cost 1, which at the domain's key limit may find no room for a new counter.
+
+use leasehold_limit::Decision;
+
+use super::{Engine, PlanStatus, decisions_of, is_at_key_limit};
+use crate::deadline::{CallResult, Deadline};
+use crate::plan::{Plan, SourcedDecisions};
+use crate::{Authority, CheckError, Host};
+
+impl<A: Authority, H: Host> Engine<A, H> {
+    pub(super) async fn decide_without_charging(
+        &self,
+        plan: &mut Plan,
+        deadline: Deadline,
+    ) -> Result<PlanStatus, CheckError> {
+        let result = self.preview(plan, plan.as_preview_with_trials(self.demands_max), deadline).await?;
+        // Only a peek falls back to the reserve. A refused request must not spend it.
+        if matches!(result, CallResult::Unreachable) && plan.only_peeks() {
+            return Ok(PlanStatus::Unreachable);
+        }
+        let Some(mut previewed) = decisions_of(result) else { return Ok(PlanStatus::Done) };
+        if plan.only_peeks() {
+            let decisions = &mut previewed.acquired.decisions;
+            let has_room =
+                decisions.iter().skip(plan.demands().len()).filter(|trial| trial.granted > 0).count()
+                    == plan.demands().len();
+            decisions.truncate(plan.demands().len());
+            let at_key_bound = if has_room {
+                Vec::new()
+            } else {
+                self.demands_at_key_bound(plan, decisions, deadline).await?
+            };
+            plan.record_decisions(&previewed);
+            plan.mark_at_key_bound(&at_key_bound);
+            return Ok(PlanStatus::Done);
+        }
+        if previewed.acquired.admitted {
+            // The preview's numbers include a charge that will not happen, so report the counters as they are.
+            let current = decisions_of(self.preview(plan, plan.as_peeks(), deadline).await?);
+            let Some(current) = current else { return Ok(PlanStatus::Done) };
+            previewed.replace_with_peeks(&current);
+        }
+        plan.record_decisions(&previewed);
+        Ok(PlanStatus::Done)
+    }
+
+    /// The indices of the demands that would hit the key limit if this peek were a check.
+    async fn demands_at_key_bound(
+        &self,
+        plan: &Plan,
+        peeks: &[Decision],
+        deadline: Deadline,
+    ) -> Result<Vec<usize>, CheckError> {
+        let new: Vec<_> =
+            (0..peeks.len()).filter(|&index| plan.may_need_new_counter(index, &peeks[index])).collect();
+        if new.is_empty() {
+            return Ok(new);
+        }
+        let mut checks = plan.as_checks_of_cost_one();
+        let result = self.preview(plan, checks.clone(), deadline).await?;
+        if !is_at_key_limit(&result) {
+            return Ok(Vec::new());
+        }
+        plan.make_new_counters_optional_in(&mut checks, peeks);
+        Ok(match decisions_of(self.preview(plan, checks, deadline).await?) {
+            Some(SourcedDecisions { acquired, .. }) if acquired.admitted => {
+                new.into_iter().filter(|&index| acquired.decisions[index].granted == 0).collect()
+            }
+            // An existing counter denies the check, so every counter reports its actual state.
+            Some(_) => Vec::new(),
+            // The rules that fail closed deny the check. The others are not charged, and report their actual state.
+            None => new.into_iter().filter(|&index| !plan.fails_open(index)).collect(),
+        })
+    }
+}
