@@ -19,8 +19,8 @@ use super::{LeaseAuthority, limit_of};
 use crate::Upstream;
 use crate::holder::LeasePolicy;
 
-/// Beside other limits, a slow one is leased only while it has room for this many requests. A smaller lease saves little,
-/// and a request that waits for its recall holds the tokens of the other limits meanwhile.
+/// A slow limit that has no allowance, or is checked beside others, is leased only while it has room for this many requests.
+/// A smaller lease saves little, and a request that waits for its recall is late and holds the other limits' tokens.
 const LEASED_REQUESTS_MIN: u64 = 64;
 
 impl<U: Upstream> LeaseAuthority<U> {
@@ -67,7 +67,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let (spec, terms) = limit_of(&demand, &proposal.batch.limits, &proposal.terms)?;
         let is_slow = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow;
         let is_quiet = (!self.holder.has_cell(demand.key)
-            || self.is_cheaper_from_memory(demand.key, &spec.limit))
+            || self.is_cheaper_at_owner(demand.key, &spec.limit))
             && self.is_leased_only_when_hot(demand.key, terms);
         // A lease request may be granted in part, so a larger cost can take two round trips. Its retry time is for one token.
         let is_large = demand.ask.max > 1 && (is_slow || self.upstream().is_near(demand.key));
@@ -75,18 +75,18 @@ impl<U: Upstream> LeaseAuthority<U> {
             .then(|| (demand, LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms }))
     }
 
-    /// Whether a check that its cell cannot serve should go to the owner, which answers from memory, while a lease request
-    /// would commit. Under a slow limit it should once the counter is nearly empty. Under others it should while such
-    /// checks are rare and more than half of the limit remains.
-    fn is_cheaper_from_memory(&self, key: Key, limit: &Limit) -> bool {
+    /// Whether a check that its cell cannot serve should go to the owner, which answers from memory or after one commit,
+    /// while a lease can take several. Under a slow limit it should once the counter is nearly empty. Under others it should
+    /// while such checks are rare and more than half of the limit remains.
+    fn is_cheaper_at_owner(&self, key: Key, limit: &Limit) -> bool {
         let now = self.holder.now();
         let CounterEstimate { beside: remaining, .. } = self.holder.estimate(key, now);
-        limit.writes_behind(1)
-            && if RefillSpeed::of(limit) == RefillSpeed::Slow {
-                remaining <= limit.allowance()
-            } else {
-                remaining > limit.cap() / 2 && !self.hot_keys.is_very_hot(key, now)
-            }
+        match (RefillSpeed::of(limit) == RefillSpeed::Slow, limit.writes_behind(1)) {
+            (true, true) => remaining <= limit.allowance(),
+            (true, false) => remaining < LEASED_REQUESTS_MIN,
+            (false, true) => remaining > limit.cap() / 2 && !self.hot_keys.is_very_hot(key, now),
+            (false, false) => false,
+        }
     }
 
     /// Tells the wallet of a leasable counter that its owner has denied, or that is worth a lease. A quiet key costs no memory.
@@ -99,7 +99,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) {
         let (key, limit, cost) = (demand.key, &spec.limit, demand.ask.max);
         let is_nearly_empty = || {
-            demands_in_request > 1
+            (demands_in_request > 1 || (limit.allowance() == 0 && !terms.has_reserve_or_overshoot()))
                 && RefillSpeed::of(limit) == RefillSpeed::Slow
                 && decision.remaining / cost < LEASED_REQUESTS_MIN
                 && self.upstream().is_near(key)
