@@ -1,6 +1,8 @@
 //! Concurrent callers conserve tokens, and strict limits hold, with and without faults.
 
 use std::cell::RefCell;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use leasehold_decide::Usage;
@@ -109,7 +111,11 @@ fn a_flood_under_several_limits_gets_exactly_the_smallest() {
         let text = rules(&fields.iter().map(String::as_str).collect::<Vec<_>>());
         let (world, spread_ms, is_hurried) =
             (World::new(1, rng.below(u64::MAX), &text), rng.pick(&[1, 20, 300]), rng.one_in(2));
-        let call = if is_hurried { Call::check("a", 1).hurried() } else { Call::check("a", 1) };
+        let commit_ms = 1 + rng.below(5);
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        // Enough for commits that overlap, but not for three in turn that each wait for an earlier one.
+        let timeout = Duration::from_millis(if is_hurried { (10 + 4 * commit_ms).max(20) } else { 3_000 });
+        let call = Call { timeout: Some(timeout), ..Call::check("a", 1) };
         let send = async |(at_ms, process)| {
             pause(at_ms).await;
             u64::from(world.send(process, &call).await.is_allowed())
@@ -125,7 +131,7 @@ fn a_flood_under_several_limits_gets_exactly_the_smallest() {
                 .zip(&sizes)
                 .all(|(&(used, _, is_locked), &n)| used == admitted && (!is_locked || n == smallest));
         is_right.then_some(()).ok_or_else(|| {
-            format!("{admitted} passed in {spread_ms} ms, hurried: {is_hurried}, {usage:?}\n{text}")
+            format!("{admitted} passed in {spread_ms} ms, hurried: {is_hurried}, {commit_ms} ms commits, {usage:?}\n{text}")
         })
     });
 }

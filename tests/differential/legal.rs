@@ -13,7 +13,7 @@ use crate::{Rng, sweep};
 #[test]
 fn bursts_within_half_of_the_limits_are_admitted_in_20_ms() {
     sweep(60, async |mut rng| {
-        let (regions, commit_ms) = (rng.pick(&[1, 1, 3]), rng.pick(&[1, 2, 3]));
+        let (regions, commit_ms) = (rng.pick(&[1, 1, 3]), rng.pick(&[1, 2, 3, 4]));
         let limits: Vec<_> = (0..=rng.below(3)).map(|index| rule(index, regions, &mut rng)).collect();
         let file = |factor: u64| {
             let rules = limits.iter().map(|(n, rest)| format!("  - {{ limit: {}/{rest} }}\n", n * factor));

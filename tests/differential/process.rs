@@ -11,10 +11,10 @@ use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
 use leasehold_limit::check::Answer;
 use leasehold_limit::rules::RuleBook;
-use leasehold_model::{Key, Nanos, RequestId, ShardId, WallTime};
+use leasehold_model::{Key, Nanos, ShardId, WallTime};
 use leasehold_placement::Shards;
-use leasehold_router::{Router, Time};
-use leasehold_shard::{Acquire, Batch, Command, Demand, LeaseCommand, LimitSpec, Reply, Settled, Shard};
+use leasehold_router::{Router, Session, Time};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled, Shard};
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ pub(crate) struct Link {
     pub(crate) router: Router<Node>,
     pub(crate) edge: EdgeId,
     pub(crate) is_sidecar: bool,
+    pub(crate) session: Arc<Session>,
 }
 
 /// One shard behind a lock.
@@ -94,13 +95,7 @@ impl Upstream for Link {
 
     fn lease(&self, asks: Vec<UpstreamRequest>, settled: Settled, deadline: Instant, answers: &AnswerSender) {
         for UpstreamRequest { id, spec, ask, .. } in asks {
-            let command = LeaseCommand { id: (ask.need > 0 || ask.want > 0).then_some(id), limit: 0, ask };
-            let batch = Batch {
-                limits: vec![LimitSpec::clone(&spec)],
-                commands: vec![Command::Lease(command)],
-                settled: vec![settled],
-                bounds: None,
-            };
+            let batch = Batch::of_lease(id, Arc::unwrap_or_clone(spec), ask, Some(settled));
             let (router, answers, deadline) = (self.router.clone(), answers.clone(), self.time(deadline));
             tokio::spawn(async move {
                 let outcome = match router.propose(batch, deadline).await.as_deref() {
@@ -117,15 +112,21 @@ impl Upstream for Link {
         Proposal { mut batch, .. }: Proposal,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
+        let mut ids = self.session.open();
         if let ([Command::Acquire(Acquire { id: id @ None, .. })], true) =
             (&mut batch.commands[..], self.is_sidecar)
         {
-            let session = self.cluster().new_id();
-            *id = Some(RequestId { session, seq: 1 });
-            batch.settled.push(Settled { session, below: 1 });
+            *id = Some(ids.next_id());
+            batch.settled.extend(self.session.settled());
         }
         let replies = self.router.propose(batch, self.time(deadline)).await;
-        replies.ok().and_then(|mut replies| replies.pop()).ok_or(ProposeError::Unreachable)
+        // A sidecar has given up by the time that such a reply arrives.
+        let is_late = self.is_sidecar && Instant::now() >= deadline;
+        replies
+            .ok()
+            .filter(|_| !is_late)
+            .and_then(|mut replies| replies.pop())
+            .ok_or(ProposeError::Unreachable)
     }
 
     async fn preview(

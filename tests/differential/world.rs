@@ -14,6 +14,7 @@ use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
 use leasehold_limit::rules::{Domain, RuleBook, StoredOverride, StoredOverrides, parse};
 use leasehold_limit::{KeySecret, Limit, rule_key};
 use leasehold_model::{RulesVersion, ShardId};
+use leasehold_router::Session;
 use leasehold_shard::{Bounds, Shard};
 use parking_lot::Mutex;
 
@@ -66,7 +67,8 @@ impl World {
             for (node, router) in routers.iter().enumerate() {
                 let name = if regions > 1 { node.to_string() } else { String::new() };
                 let region = Region::new(&name, SHARDS, cluster.control.map().at_home(&name));
-                let link = Link { router: router.clone(), edge: EdgeId(cluster.new_id()), is_sidecar };
+                let (edge, session) = (EdgeId(cluster.new_id()), Session::new(cluster.new_id()));
+                let link = Link { router: router.clone(), edge, is_sidecar, session };
                 let authority = LeaseAuthority::start(
                     Arc::new(link),
                     cluster.clock.clone(),

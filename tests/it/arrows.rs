@@ -125,6 +125,7 @@ const WORKSPACE_CRATES: &[Row] = &[
             "control",
             "lease",
             "shard",
+            "router",
             "decide",
             "wire",
             "identity",

@@ -29,7 +29,7 @@ use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Command, LimitSpec, Refusal, Reply, Settled};
-use leasehold_wire::lease::{Decisions, Outcome, UndecidedReason};
+use leasehold_wire::lease::{Decisions, Outcome, RequestedLimit, UndecidedReason};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -193,17 +193,13 @@ impl NodeStream {
         // Reservations and usage queries came with the same level as regional copies. An older node would end the
         // stream over one.
         if let Operation::Exact { limits, .. } = &operation
-            && limits.iter().any(|(spec, _)| spec.limit.operation().is_quota_operation())
+            && limits.iter().any(|limit| limit.spec.limit.operation().is_quota_operation())
             && self.peer().is_some_and(|peer| peer.feature_level < leasehold_wire::lease::COPIES_LEVEL)
         {
             return Ok(Reply::Refused(Refusal::Malformed));
         }
         let (caller, answer) = oneshot::channel();
-        let traced = operation.with_trace(leasehold_observe::trace::current());
-        let times = (Instant::now(), deadline);
-        self.shared.enqueue(deadline, Responder::Caller(caller), |pending, responder| {
-            pending.enqueue_command(id, traced, times, responder)
-        });
+        self.shared.enqueue(id, operation, deadline, Responder::Caller(caller));
         // No timeout is needed: the expiry task replies at the deadline, and shutdown fails all requests.
         let outcome = answer.await.unwrap_or(Outcome::Unanswered(UndecidedReason::Unreachable));
         match outcome {
@@ -225,18 +221,14 @@ impl NodeStream {
 
 impl Shared {
     /// Queues a request, or fails it as overloaded if the queue is full or closed.
-    fn enqueue(
-        &self,
-        deadline: Instant,
-        responder: Responder,
-        enqueue: impl FnOnce(&mut PendingRequests, Responder) -> Result<(), Responder>,
-    ) {
+    fn enqueue(&self, id: Option<RequestId>, operation: Operation, deadline: Instant, responder: Responder) {
+        let traced = operation.with_trace(leasehold_observe::trace::current());
         let refused = if self.is_closed() {
             Err(responder)
         } else {
             let mut pending = self.pending.lock();
             let before = pending.next_deadline();
-            let queued = enqueue(&mut pending, responder);
+            let queued = pending.enqueue(id, traced, (Instant::now(), deadline), responder);
             if before.is_none_or(|before| deadline < before) {
                 self.earlier_deadline.notify_one();
             }
@@ -300,18 +292,15 @@ impl Upstream for NodeStream {
 
     fn lease(&self, asks: Vec<UpstreamRequest>, settled: Settled, deadline: Instant, answers: &AnswerSender) {
         self.shared.pending.lock().settle(settled);
-        let (trace, times) = (leasehold_observe::trace::current(), (Instant::now(), deadline));
         for UpstreamRequest { id, spec, terms, ask } in asks {
-            let Some(operation) = Operation::lease(spec, terms.scope, ask) else {
+            let limit = RequestedLimit { spec: Arc::unwrap_or_clone(spec), scope: terms.scope };
+            let Some(operation) = Operation::lease(limit, ask) else {
                 let outcome = Err(LeaseError::Refused(Refusal::Malformed));
                 let _ = answers.send(UpstreamAnswer { id, outcome });
                 continue;
             };
             let responder = Responder::LeaseChannel { id, answers: answers.clone() };
-            let traced = operation.with_trace(trace);
-            self.shared.enqueue(deadline, responder, |pending, responder| {
-                pending.enqueue_lease(id, traced, times, responder)
-            });
+            self.shared.enqueue(Some(id), operation, deadline, responder);
         }
     }
 
@@ -371,9 +360,9 @@ impl Upstream for NodeStream {
     }
 }
 
-fn with_scopes(limits: Vec<LimitSpec>, terms: &[LeaseSettings]) -> Vec<(LimitSpec, Scope)> {
+fn with_scopes(limits: Vec<LimitSpec>, terms: &[LeaseSettings]) -> Vec<RequestedLimit> {
     let scopes = terms.iter().map(|terms| terms.scope).chain(std::iter::repeat(Scope::default()));
-    limits.into_iter().zip(scopes).collect()
+    limits.into_iter().zip(scopes).map(|(spec, scope)| RequestedLimit { spec, scope }).collect()
 }
 
 #[cfg(test)]

@@ -74,6 +74,17 @@ pub async fn preview<E, P: Future<Output = Result<Reply, E>>>(
     Ok(Box::pin(Wait::new(timer.now(), deadline).poll(timer, preview, is_final)).await.unwrap_or(first))
 }
 
+/// Repeats a provisionally denied `attempt` until it `is_final`, for a caller that has no router to wait for it. An attempt
+/// is never cancelled, because it may charge. `None`: one has failed, or the time from `since` is used up.
+pub async fn retry<T, E, A: Future<Output = Result<T, E>>>(
+    timer: &impl Timer,
+    (since, deadline): (Time, Time),
+    attempt: impl Fn() -> A,
+    is_final: impl Fn(&T) -> bool,
+) -> Option<T> {
+    Wait::new(since, Some(deadline)).repeat(timer, attempt, is_final).await
+}
+
 /// Whether a refused request may still change its shard: by demands that always apply, such as usage reports,
 /// or by starting a lockout.
 pub(crate) fn changes_when_refused(limits: &[LimitSpec]) -> bool {
@@ -100,17 +111,26 @@ impl Wait {
         preview: impl Fn() -> P,
         is_final: impl Fn(&Reply) -> bool,
     ) -> Option<Reply> {
-        let polling = async move {
-            loop {
-                let now = timer.now();
-                let backoff = recall::backoff(nanos(now.since(self.since)));
-                timer.sleep_until(now + Duration::from_nanos(backoff.0)).await;
-                let reply = preview().await.ok()?;
-                if is_final(&reply) {
-                    return Some(reply);
-                }
+        timeout_at(timer, self.until, self.repeat(timer, preview, is_final)).await.flatten()
+    }
+
+    async fn repeat<T, E, A: Future<Output = Result<T, E>>>(
+        self,
+        timer: &impl Timer,
+        attempt: impl Fn() -> A,
+        is_final: impl Fn(&T) -> bool,
+    ) -> Option<T> {
+        loop {
+            let now = timer.now();
+            let next = now + Duration::from_nanos(recall::backoff(nanos(now.since(self.since))).0);
+            timer.sleep_until(next.min(self.until)).await;
+            if next > self.until {
+                return None;
             }
-        };
-        timeout_at(timer, self.until, polling).await.flatten()
+            let reply = attempt().await.ok()?;
+            if is_final(&reply) {
+                return Some(reply);
+            }
+        }
     }
 }

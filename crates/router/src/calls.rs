@@ -5,6 +5,8 @@
 //! a group's message is in flight forms the next one. Commands that need a commit have their own
 //! queue, so that no check waits for a disk because it shares their message.
 
+mod kind;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,20 +17,15 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{NodeId, TraceContext};
 use leasehold_shard::{Batch, Command, Reply};
 
+use self::kind::{Kind, batch_delay_max};
 use crate::merge::{BATCH_COMMANDS_MAX, BatchSize, COMMANDS_WAITING_MAX, Merger};
 use crate::route::{Attempt, Route};
 use crate::sessions::Session;
 use crate::{
-    AttemptError, Count, Group, Leaders, Message, MessageId, Meters, Request, RequestError, Response, Time,
+    AttemptError, Count, Group, Leaders, Message, MessageId, Meters, Pending, Request, RequestError,
+    Response, Time,
 };
 
-/// Commands wait at most this long for the message in flight, which may itself wait for a commit or another region.
-const BATCH_DELAY_MAX: Duration = Duration::from_millis(10);
-/// Behind a message that waits for a commit they wait only this long, or they would miss the entry that it is waiting for.
-/// It doubles with each message in flight, so that a distant leader's round trip does not use up [`IN_FLIGHT_MAX`].
-const BATCH_DELAY_MIN: Duration = Duration::from_millis(1);
-/// Nor do they wait for more than one part in this many of their callers' timeout.
-const BATCH_DELAY_DIVISOR: u32 = 16;
 /// This many commands are worth a message of their own, and do not wait at all.
 const UNDELAYED_COMMANDS_MIN: usize = 256;
 /// Messages in flight per queue.
@@ -60,9 +57,8 @@ pub(crate) struct Calls {
     seed: u128,
     meters: Arc<Meters>,
     next_id: u64,
-    calls: BTreeMap<CallId, Call>,
-    /// One timer per call: its deadline, or the end of its retry backoff.
-    timers: BTreeSet<(Time, CallId)>,
+    /// Each is due at its deadline, or at the end of its retry backoff.
+    calls: Pending<Time, Call>,
     groups: BTreeMap<Group, GroupState>,
     /// The queues that have commands.
     backlog: BTreeSet<(Group, Kind)>,
@@ -94,20 +90,13 @@ enum State {
     Paused(Time),
 }
 
-/// How the leader is expected to answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
-    FromMemory,
-    AfterCommit,
-}
-
 #[derive(Debug)]
 struct GroupState {
     /// Chooses the node to try, and the timeout.
     route: Route,
     session: Arc<Session>,
     /// By [`Kind`].
-    queues: [Queue; 2],
+    queues: [Queue; Kind::COUNT],
 }
 
 #[derive(Debug, Default)]
@@ -120,6 +109,7 @@ struct Queue {
     messages: usize,
     /// Until when a few queued commands wait for the messages in flight.
     delayed_until: Time,
+    last_sent_at: Time,
 }
 
 #[derive(Debug)]
@@ -152,8 +142,8 @@ impl Call {
 
     /// Reports `why` only if nothing was applied. `Deadline` tells the caller that the outcome is unknown.
     fn fail(self, why: RequestError) {
-        let may_be_applied = self.had_unknown_outcome
-            || (self.state == State::Sent && !matches!(self.request, Request::Preview(_)));
+        let may_be_applied =
+            self.had_unknown_outcome || (self.state == State::Sent && self.kind != Kind::Preview);
         // The caller may be gone.
         let _ = self.done.send(Err(if may_be_applied { RequestError::Deadline } else { why }));
     }
@@ -174,7 +164,7 @@ impl Calls {
     /// `seed` must be random: session ids derive from it, and must not collide with those of other
     /// processes or callers.
     pub(crate) fn new(node: NodeId, seed: u128, meters: Arc<Meters>) -> Self {
-        let (calls, timers, groups, backlog, unbatched, in_flight) = Default::default();
+        let (calls, groups, backlog, unbatched, in_flight) = Default::default();
         let (next_id, next_poll_at, stopped) = (0, None, false);
         Self {
             node,
@@ -182,7 +172,6 @@ impl Calls {
             meters,
             next_id,
             calls,
-            timers,
             groups,
             backlog,
             unbatched,
@@ -241,7 +230,7 @@ impl Calls {
         now: Time,
         leaders: impl Fn(Group) -> Leaders,
     ) -> (Vec<Message>, Option<Time>) {
-        while let Some(&(_, id)) = self.timers.first().filter(|&&(due, _)| due <= now) {
+        while let Some((_, id)) = self.calls.first_due().filter(|&(due, _)| due <= now) {
             let call = self.remove(id).expect("a timer belongs to a call");
             if call.deadline <= now {
                 call.fail(RequestError::Unreached);
@@ -251,7 +240,7 @@ impl Calls {
         }
         let mut messages = Vec::new();
         while let Some(id) = self.unbatched.pop_front() {
-            if let Some((group, request)) = self.calls.get(&id).map(|call| (call.group, call.request.clone()))
+            if let Some((group, request)) = self.calls.get(id).map(|call| (call.group, call.request.clone()))
             {
                 messages.extend(self.send(
                     (group, Kind::of(&request)),
@@ -280,7 +269,7 @@ impl Calls {
                 next_send_at = next_send_at.into_iter().chain(self.queue(group, kind).sends_at()).min();
             }
         }
-        self.next_poll_at = next_send_at.into_iter().chain(self.timers.first().map(|&(due, _)| due)).min();
+        self.next_poll_at = next_send_at.into_iter().chain(self.calls.first_due().map(|(due, _)| due)).min();
         (messages, self.next_poll_at)
     }
 
@@ -327,7 +316,7 @@ impl Calls {
     /// Ends all calls, and refuses later ones.
     pub(crate) fn stop(&mut self) {
         self.stopped = true;
-        while let Some(call) = self.calls.keys().next().copied().and_then(|id| self.remove(id)) {
+        while let Some(call) = self.calls.first_due().and_then(|(_, id)| self.remove(id)) {
             call.fail(RequestError::Stopping);
         }
     }
@@ -345,21 +334,17 @@ impl Calls {
             }
             queue.queued += call.commands();
             queue.calls.push_back(id);
+            let delay_max = batch_delay_max(call.deadline.since(queue.last_sent_at));
+            queue.delayed_until = queue.delayed_until.min(queue.last_sent_at + delay_max);
             self.backlog.insert((call.group, call.kind));
         } else {
             self.unbatched.push_back(id);
         }
-        self.insert(id, call);
-    }
-
-    fn insert(&mut self, id: CallId, call: Call) {
-        self.timers.insert((call.due(), id));
-        self.calls.insert(id, call);
+        self.calls.insert(id, call.due(), call);
     }
 
     fn remove(&mut self, id: CallId) -> Option<Call> {
-        let call = self.calls.remove(&id)?;
-        self.timers.remove(&(call.due(), id));
+        let call = self.calls.remove(id)?;
         let queue = self.queue(call.group, call.kind);
         match call.state {
             State::Queued => queue.queued -= call.commands(),
@@ -377,7 +362,7 @@ impl Calls {
         let (mut size, mut merger) =
             (BatchSize::default(), Merger::with_capacity(queue.queued.min(BATCH_COMMANDS_MAX)));
         while let Some(&id) = queue.calls.front() {
-            if let Some(Call { request: Request::Commands(batch), .. }) = self.calls.get(&id) {
+            if let Some(Call { request: Request::Commands(batch), .. }) = self.calls.get(id) {
                 if !size.add(batch) {
                     break;
                 }
@@ -418,7 +403,7 @@ impl Calls {
         let (mut calls, mut traces, mut deadline, mut commands) =
             (Vec::with_capacity(ids.len()), Vec::new(), now, 0);
         for id in ids {
-            let call = self.calls.get_mut(&id).expect("it was queued");
+            let call = self.calls.get_mut(id).expect("it was queued");
             call.state = State::Sent;
             calls.push((id, call.commands()));
             traces.extend(call.trace);
@@ -428,10 +413,8 @@ impl Calls {
         if is_batch {
             let queue = self.queue(group, kind);
             (queue.queued, queue.sent) = (queue.queued - commands, queue.sent + commands);
-            let batch_delay = kind
-                .batch_delay(queue.messages)
-                .min(BATCH_DELAY_MIN.max(deadline.since(now) / BATCH_DELAY_DIVISOR));
-            (queue.messages, queue.delayed_until) = (queue.messages + 1, now + batch_delay);
+            queue.delayed_until = now + kind.batch_delay(queue.messages);
+            (queue.messages, queue.last_sent_at) = (queue.messages + 1, now);
         }
         if is_batch && to != node {
             // `Forwards` counts messages, and `Forwarded` the commands in them.
@@ -470,7 +453,7 @@ impl Calls {
                 self.meters.count(Count::Overloaded);
                 return call.fail(RequestError::Overloaded);
             }
-            AttemptError::Unknown if !matches!(call.request, Request::Preview(_)) => {
+            AttemptError::Unknown if call.kind != Kind::Preview => {
                 self.meters.count(Count::Unknown);
                 call.had_unknown_outcome = true;
                 if planted::is(Bug::RetryUnderNewId) {
@@ -483,7 +466,7 @@ impl Calls {
         let pause =
             if was_sent && call.attempts == 1 { Duration::ZERO } else { self.pause(id, call.attempts) };
         call.state = State::Paused(now + pause);
-        self.insert(id, call);
+        self.calls.insert(id, call.due(), call);
     }
 
     fn retry(&mut self, id: CallId, call: Call) {
@@ -527,23 +510,6 @@ impl Calls {
             session: Session::new(self.seed.wrapping_add(offset)),
             queues: Default::default(),
         })
-    }
-}
-
-impl Kind {
-    fn of(request: &Request) -> Self {
-        let Request::Commands(batch) = request else { return Self::FromMemory };
-        // An acquire that `fits_allowances` may be answered under the standing lease.
-        let needs_no_commit = |command: &Command| matches!(command, Command::Acquire(acquire) if acquire.id.is_none() || acquire.fits_allowances(&batch.limits));
-        if batch.commands.iter().all(needs_no_commit) { Self::FromMemory } else { Self::AfterCommit }
-    }
-
-    /// How long commands wait behind a message that is sent while `earlier` ones are in flight.
-    fn batch_delay(self, earlier: usize) -> Duration {
-        match self {
-            Self::FromMemory => BATCH_DELAY_MAX,
-            Self::AfterCommit => BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier)),
-        }
     }
 }
 

@@ -9,6 +9,9 @@
 //! A *credit* lowers a counter's usage, as after a transfer. To *defer* a request is to return a provisional
 //! denial without caching it under the request id.
 
+mod entries;
+mod prediction;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,18 +24,13 @@ use leasehold_shard::{
     Streams, Topology, Transfer, Transfers, Uncommitted,
 };
 
-use crate::merge::{BATCH_COMMANDS_MAX, BatchSize, COMMANDS_WAITING_MAX, Merger};
+use crate::merge::COMMANDS_WAITING_MAX;
+use crate::preview::Query;
 use crate::time::nanos;
 use crate::{AttemptError, Count, Meters};
 
-/// Usage is committed, and the standing lease renewed, this often.
-const FLUSH_INTERVAL: Nanos = Nanos::from_millis(100);
-/// A flush round that comes sooner than this after an entry is skipped.
-const FLUSH_GAP_MIN: Nanos = Nanos::from_millis(25);
 /// This many charges are committed without waiting for the interval.
 const FLUSH_CHARGES: usize = 2 << 10;
-/// A standing lease is kept while two checks that can use it arrive within this time. Fewer are cheaper to commit one by one.
-const DEMAND_WINDOW: Nanos = Nanos::from_millis(200);
 /// How long [`Leader::close`] keeps the standing lease closed if the handover does not happen.
 const CLOSED_FOR: Nanos = Nanos::from_secs(2);
 /// After an entry of several batches that took [`SLOW_COMMIT`], the next one waits this long, so that the
@@ -157,6 +155,13 @@ impl<T> Leader<T> {
 
     /// The reply to a command that needs no commit first. `None`: nothing was done, and it has to be [submitted](Self::submit).
     pub fn answer(&mut self, replica: Replica<'_>, limits: &[LimitSpec], command: &Command) -> Option<Reply> {
+        if let Some((query, acquire)) = Query::of(command) {
+            let acquire = Acquire { id: None, ..acquire.clone() };
+            return Some(match query {
+                Query::Preview => self.preview(replica, limits, &acquire),
+                Query::Prediction(fingerprint) => self.predict(replica, limits, &acquire, fingerprint),
+            });
+        }
         self.follow_replica(replica);
         let Replica { shard, at, .. } = replica;
         let limits = &*shard.with_refill_rate(limits);
@@ -329,31 +334,6 @@ impl<T> Leader<T> {
         }
     }
 
-    fn poll_entry(&mut self, replica: Replica<'_>) -> Next {
-        let Replica { shard, at, .. } = replica;
-        let flush = self
-            .lease_renewed
-            .then(|| next_flush(self.proposed_at, self.flush_round.unwrap_or(self.proposed_at)));
-        let due = match () {
-            () if self.in_flight.is_some() => return Next::Idle,
-            () if self.commands_waiting >= BATCH_COMMANDS_MAX
-                || (self.lease_renewed && at < self.closed_until) =>
-            {
-                at
-            }
-            () if self.needs_entry() => self.delayed_until,
-            () => match flush.into_iter().chain(self.streams.entry_due()).min() {
-                Some(due) => due,
-                None => return Next::Idle,
-            },
-        };
-        // A takeover must be dated after everything that the former holder can have admitted.
-        // `standing()` is the shard's replicated standing lease and refill lease.
-        let former_holders_lease = shard.standing().lease.filter(|lease| lease.holder != self.holder);
-        let due = former_holders_lease.map_or(due, |lease| due.max(lease.until));
-        if at < due { Next::At(due) } else { self.build_entry(replica) }
-    }
-
     /// The entry in flight was applied to `shard` with these replies, `took` after it was proposed.
     pub fn applied(&mut self, shard: &Shard, level: u32, mut replies: Vec<Reply>, took: Nanos) {
         let Some((entry, waiters)) = self.in_flight.take() else { return };
@@ -500,68 +480,6 @@ impl<T> Leader<T> {
     fn holds_standing_lease(&self, shard: &Shard) -> bool {
         shard.standing().lease.is_some_and(|lease| lease.holder == self.holder)
     }
-
-    fn build_entry(&mut self, replica: Replica<'_>) -> Next {
-        let at = replica.at;
-        let waiters = self.gather(at);
-        if self.wants_tick {
-            // Start transfers for shares that are still empty, without waiting for their next request.
-            self.transfers.top_up(replica.shard, at);
-        }
-        let exchange = self.streams.start_entry(replica.shard, self.topology, at);
-        if !std::mem::take(&mut self.wants_tick)
-            && exchange.is_empty()
-            && waiters.is_empty()
-            && !self.lease_renewed
-            && !self.transfers.has_credits()
-        {
-            return self.streams.entry_due().map_or(Next::Idle, Next::At);
-        }
-        let mut merger = Merger::with_capacity(waiters.iter().map(|waiter| waiter.replies.len()).sum());
-        for waiter in &waiters {
-            merger.add(&waiter.batch, |position| waiter.replies[position].is_none());
-        }
-        let mut batch = Batch { bounds: Some(self.bounds), ..merger.finish() };
-        let (refill, current) = (self.next_refill, replica.shard.standing().refill);
-        // Counters in memory would keep the old rate.
-        let keeps_rate = RefillLease::has_same_rate(current, refill.or(current))
-            && !current.into_iter().chain(refill).any(|lease| lease.has_expired(at));
-        self.transfers.start_entry(&mut batch, at, keeps_rate);
-        let renew = replica.level >= FeatureLevels::WRITE_BEHIND
-            && keeps_rate
-            && at >= self.closed_until
-            && self.recent_checks[0].is_some_and(|check| at.since(check) < DEMAND_WINDOW);
-        let holder = (renew || self.lease_renewed).then_some(self.holder);
-        let usage = if holder.is_some() { self.uncommitted.start_entry(&batch) } else { Default::default() };
-        self.uncommitted.also_in_flight(exchange.keys());
-        self.exchange = (exchange, replica.shard.overshoot());
-        (self.lease_renewed, self.proposed_at) = (renew, at);
-        let entry = Arc::new(Entry { at, batch, usage, holder, renew, refill });
-        self.in_flight = Some((Arc::clone(&entry), waiters));
-        Next::Propose(entry)
-    }
-
-    /// The oldest waiters that fit into one entry. Those whose deadline has passed are finished instead.
-    fn gather(&mut self, at: Stamp) -> Vec<Waiter<T>> {
-        let (mut waiters, mut size) = (Vec::new(), BatchSize::default());
-        while let Some(waiter) =
-            self.waiting.pop_front_if(|waiter| waiter.deadline <= at || size.add(&waiter.batch))
-        {
-            self.commands_waiting -= waiter.batch.commands.len();
-            if waiter.deadline <= at {
-                self.finished.push((waiter.ticket, Err(AttemptError::Unknown)));
-            } else {
-                waiters.push(waiter);
-            }
-        }
-        waiters
-    }
-}
-
-/// The first flush after an entry, a whole number of intervals before or after `flush_round`.
-fn next_flush(proposed_at: Stamp, flush_round: Stamp) -> Stamp {
-    let (earliest, interval) = (proposed_at.after(FLUSH_GAP_MIN), FLUSH_INTERVAL.0);
-    earliest.after(Nanos((interval + flush_round.0 % interval - earliest.0 % interval) % interval))
 }
 
 fn may_wait_for_regions(limits: &[LimitSpec], acquire: &Acquire) -> bool {

@@ -15,7 +15,9 @@ mod local;
 mod merge;
 mod message;
 pub mod peers;
+mod pending;
 mod permits;
+mod preview;
 mod renamed;
 mod route;
 mod router;
@@ -34,7 +36,10 @@ pub use leader::{Leader, Next, Replica, Submitted};
 // Whether a batch fits into one message.
 pub use merge::fits;
 pub use message::{Group, Message, MessageId, Request, Response};
+pub use pending::Pending;
+pub use preview::is_query;
 pub use router::{ControlReply, Router};
+pub use sessions::{OpenIds, Session};
 pub use time::{Time, Timer};
 
 pub use renamed::*;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_shard::{Batch, Command, LimitSpec, Settled};
+use leasehold_shard::{Batch, Command, Settled, limit_index};
 
 /// Commands that may wait for one shard, at a router and at its leader. Further ones are refused as overloaded: this is
 /// about 100 ms of commits, and a caller that waits longer has no use for the reply.
@@ -54,13 +54,12 @@ fn weight(batch: &Batch) -> usize {
 
 /// Builds one batch with each distinct limit once, and each session's highest acknowledgement.
 #[derive(Debug, Default)]
-pub(crate) struct Merger<'a> {
+pub(crate) struct Merger {
     batch: Batch,
-    indexes: BTreeMap<&'a LimitSpec, u32>,
     settled: BTreeMap<u128, u64>,
 }
 
-impl<'a> Merger<'a> {
+impl Merger {
     /// With room for that many commands.
     pub(crate) fn with_capacity(commands: usize) -> Self {
         Self {
@@ -70,7 +69,7 @@ impl<'a> Merger<'a> {
     }
 
     /// Appends the commands of `batch` whose position `is_wanted`.
-    pub(crate) fn add(&mut self, batch: &'a Batch, is_wanted: impl Fn(usize) -> bool) {
+    pub(crate) fn add(&mut self, batch: &Batch, is_wanted: impl Fn(usize) -> bool) {
         self.settle(batch.settled.iter().copied());
         for (_, command) in batch.commands.iter().enumerate().filter(|&(position, _)| is_wanted(position)) {
             let mut command = command.clone();
@@ -101,14 +100,11 @@ impl<'a> Merger<'a> {
     }
 
     /// Where a limit of `batch` is in the merged batch. An invalid index stays invalid.
-    fn index(&mut self, batch: &'a Batch, limit: u32) -> u32 {
+    fn index(&mut self, batch: &Batch, limit: u32) -> u32 {
         let Some(spec) = usize::try_from(limit).ok().and_then(|index| batch.limits.get(index)) else {
             return u32::MAX;
         };
-        *self.indexes.entry(spec).or_insert_with(|| {
-            self.batch.limits.push(spec.clone());
-            u32::try_from(self.batch.limits.len() - 1).unwrap_or(u32::MAX)
-        })
+        limit_index(&mut self.batch.limits, spec)
     }
 }
 

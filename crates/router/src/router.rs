@@ -5,13 +5,10 @@ use std::sync::Arc;
 
 use futures_channel::oneshot;
 use leasehold_control as control;
-use leasehold_limit::Operation;
-use leasehold_model::{NodeId, ShardId, TraceContext};
+use leasehold_model::{NodeId, TraceContext};
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Reply};
 use parking_lot::Mutex;
 
-use crate::await_recall::changes_when_refused;
 use crate::calls::{Calls, Finished};
 use crate::permits::Permits;
 use crate::spread::RecentRefusals;
@@ -136,45 +133,6 @@ impl<H: Host> Router<H> {
             reply: finished.control.ok_or(RequestError::Deadline)?,
             repeated: finished.repeated,
         })
-    }
-
-    /// What one shard would answer an acquire now, without waiting for a recall.
-    pub(crate) async fn preview_once(
-        &self,
-        shard: ShardId,
-        limits: &[LimitSpec],
-        acquire: &Acquire,
-        deadline: Time,
-    ) -> Result<Reply, RequestError> {
-        // A peek changes nothing, nor does a check that another shard has refused, so they can be batched with checks.
-        // The exception is a request that records usage or starts a lockout even when it is refused.
-        let only_reads = acquire.id.is_none()
-            && match &acquire.demands[..] {
-                [demand] => demand.ask.is_peek(),
-                [.., last] => {
-                    last.operation(limits) == Operation::BindRefused && !changes_when_refused(limits)
-                }
-                [] => false,
-            };
-        let request = if only_reads && self.layout()?.1 >= control::FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES
-        {
-            let command = Command::Acquire(acquire.clone());
-            if let Some(reply) = self.host().answer_locally(shard, limits, &command) {
-                return Ok(reply);
-            }
-            Request::Commands(Arc::new(Batch {
-                limits: limits.to_vec(),
-                commands: vec![command],
-                ..Batch::default()
-            }))
-        } else {
-            Request::Preview(Arc::new((limits.to_vec(), acquire.clone())))
-        };
-        self.call(Group::Shard(shard), request, deadline, None)
-            .await?
-            .replies
-            .pop()
-            .ok_or(RequestError::Unreached)
     }
 
     pub(crate) async fn call(

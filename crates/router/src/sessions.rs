@@ -12,53 +12,57 @@ use std::sync::Arc;
 use leasehold_model::RequestId;
 use leasehold_shard::Settled;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
-/// One process's ids for one shard.
+/// The ids of a sidecar, or of a node for one shard.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub struct Session {
     id: u128,
     sequences: Mutex<Sequences>,
 }
 
 #[derive(Debug, Default)]
 struct Sequences {
-    next: u64,
+    /// Numbers start at 1, because an acknowledgement below 0 cannot be told from none on the wire.
+    last: u64,
     open: BTreeSet<u64>,
 }
 
 /// Request ids that may be retried until this is dropped.
 #[derive(Debug)]
-pub(crate) struct OpenIds {
+pub struct OpenIds {
     session: Arc<Session>,
-    sequences: Vec<u64>,
+    sequences: SmallVec<[u64; 1]>,
 }
 
 impl Session {
     /// `id` is random: no other process's session, and no caller's, has it.
-    pub(crate) fn new(id: u128) -> Arc<Self> {
+    #[must_use]
+    pub fn new(id: u128) -> Arc<Self> {
         Arc::new(Self { id, sequences: Mutex::default() })
     }
 
     /// An empty set of ids, which [`OpenIds::next_id`] adds to.
-    pub(crate) fn open(self: &Arc<Self>) -> OpenIds {
-        OpenIds { session: Arc::clone(self), sequences: Vec::new() }
+    #[must_use]
+    pub fn open(self: &Arc<Self>) -> OpenIds {
+        OpenIds { session: Arc::clone(self), sequences: SmallVec::new() }
     }
 
-    /// The acknowledgement of all sequence numbers below the lowest open one. `None` if there are
-    /// none.
-    pub(crate) fn settled(&self) -> Option<Settled> {
+    /// The acknowledgement of all sequence numbers below the lowest open one. `None` before the first id.
+    #[must_use]
+    pub fn settled(&self) -> Option<Settled> {
         let sequences = self.sequences.lock();
-        let below = sequences.open.first().copied().unwrap_or(sequences.next);
-        (below > 0).then_some(Settled { session: self.id, below })
+        let below = sequences.open.first().copied().unwrap_or(sequences.last + 1);
+        (sequences.last > 0).then_some(Settled { session: self.id, below })
     }
 }
 
 impl OpenIds {
     /// One more id, open as long as `self` lives.
-    pub(crate) fn next_id(&mut self) -> RequestId {
+    pub fn next_id(&mut self) -> RequestId {
         let mut sequences = self.session.sequences.lock();
-        let seq = sequences.next;
-        sequences.next += 1;
+        sequences.last += 1;
+        let seq = sequences.last;
         sequences.open.insert(seq);
         self.sequences.push(seq);
         RequestId { session: self.session.id, seq }
@@ -86,12 +90,12 @@ mod tests {
         let session = Session::new(7);
         assert_eq!(session.settled(), None);
         let (mut first, mut second) = (session.open(), session.open());
-        assert_eq!(first.next_id(), RequestId { session: 7, seq: 0 });
-        assert_eq!(session.settled(), None);
-        assert_eq!([second.next_id().seq, second.next_id().seq], [1, 2]);
-        drop(first);
+        assert_eq!(first.next_id(), RequestId { session: 7, seq: 1 });
         assert_eq!(session.settled(), Some(Settled { session: 7, below: 1 }));
+        assert_eq!([second.next_id().seq, second.next_id().seq], [2, 3]);
+        drop(first);
+        assert_eq!(session.settled(), Some(Settled { session: 7, below: 2 }));
         drop(second);
-        assert_eq!(session.settled(), Some(Settled { session: 7, below: 3 }));
+        assert_eq!(session.settled(), Some(Settled { session: 7, below: 4 }));
     }
 }

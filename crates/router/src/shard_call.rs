@@ -10,8 +10,9 @@ use std::sync::Arc;
 use leasehold_control::FeatureLevels;
 use leasehold_lease::FallbackSlotRequest;
 use leasehold_model::ShardId;
-use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Refusal, Reply};
+use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply};
 
+use crate::preview::{Query, fingerprint};
 use crate::sessions::OpenIds;
 use crate::{Group, Host, Request, RequestError, Router, Span as _, Time, await_recall, fits};
 
@@ -40,21 +41,6 @@ impl<H: Host> Router<H> {
         }
         restrict_to_level(&mut batch, || self.host().control().feature_level());
         ShardCall { router: self.clone(), shard, batch: Arc::new(batch), _ids: ids }
-    }
-
-    /// What one shard would answer an acquire now, after a recall if it needs one.
-    pub(crate) async fn preview_shard(
-        &self,
-        shard: ShardId,
-        limits: &[LimitSpec],
-        acquire: &Acquire,
-        deadline: Time,
-    ) -> Result<Reply, RequestError> {
-        let preview = || self.preview_once(shard, limits, acquire, deadline);
-        await_recall::preview(self.host(), Some(deadline), preview, |reply| {
-            !reply.is_provisional(limits, acquire)
-        })
-        .await
     }
 }
 
@@ -95,6 +81,14 @@ impl<H: Host> ShardCall<H> {
         let replies = await_recall::submit(router.host(), batch, Some(deadline), submit, preview).await;
         span.outcome(replies.as_ref().err().copied().map_or("answered", RequestError::name));
         replies
+    }
+
+    /// Whether the leader has queued its only acquire, and predicts that the demands of `part` pass.
+    pub(crate) async fn will_pass(&self, part: &Acquire, deadline: Time) -> bool {
+        let [Command::Acquire(sent)] = &self.batch.commands[..] else { return false };
+        let query = Query::Prediction(fingerprint(sent)).to_command(part);
+        let reply = self.router.query(self.shard, &self.batch.limits, query, deadline).await;
+        matches!(reply, Ok(Reply::Acquired(acquired)) if acquired.admitted)
     }
 
     /// The reply to its only command.

@@ -74,7 +74,7 @@ impl<H: Host> Router<H> {
                 .await
                 .unwrap_or(Err(RequestError::Deadline));
         }
-        match only_shard(&batch, shards) {
+        match only_shard(batch.commands.iter().flat_map(Command::keys), shards) {
             Some(shard) => self.shard_call(shard, batch).replies(deadline).await,
             None => {
                 if level >= FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES {
@@ -122,31 +122,25 @@ impl<H: Host> Router<H> {
         if has_unsupported_quota_operation(limits, level) {
             return Ok(Reply::Refused(Refusal::Malformed));
         }
+        if let Some(shard) = only_shard(acquire.demands.iter().map(|demand| demand.key), shards) {
+            return self.preview_shard(shard, limits, acquire, deadline).await;
+        }
         let parts = split_acquire(limits, acquire, shards);
-        match parts.as_slice() {
-            [] => self.preview_shard(ShardId(0), limits, acquire, deadline).await,
-            [part] => self.preview_shard(part.shard, limits, acquire, deadline).await,
-            _ => {
-                let _permit = self.multi_shard_permit()?;
-                let mut outcomes = Vec::with_capacity(parts.len());
-                let mut previews = Vec::with_capacity(parts.len());
-                for part in &parts {
-                    previews.push(self.preview_shard(part.shard, &part.limits, &part.acquire, deadline));
+        let _permit = self.multi_shard_permit()?;
+        let mut outcomes = Vec::with_capacity(parts.len());
+        let mut previews = Vec::with_capacity(parts.len());
+        for part in &parts {
+            previews.push(self.preview_shard(part.shard, &part.limits, &part.acquire, deadline));
+        }
+        for reply in try_join_all(previews).await? {
+            match reply {
+                Reply::Acquired(acquired) => outcomes.push(Outcome::Decided(acquired)),
+                other @ (Reply::Refused(_) | Reply::Refunded(_) | Reply::Reset(_) | Reply::Leased(_)) => {
+                    return Ok(other);
                 }
-                for reply in try_join_all(previews).await? {
-                    match reply {
-                        Reply::Acquired(acquired) => outcomes.push(Outcome::Decided(acquired)),
-                        other @ (Reply::Refused(_)
-                        | Reply::Refunded(_)
-                        | Reply::Reset(_)
-                        | Reply::Leased(_)) => {
-                            return Ok(other);
-                        }
-                    }
-                }
-                Ok(Reply::Acquired(merge_acquired(&parts, &outcomes)))
             }
         }
+        Ok(Reply::Acquired(merge_acquired(&parts, &outcomes)))
     }
 
     fn multi_shard_permit(&self) -> Result<Permit, RequestError> {
@@ -297,6 +291,6 @@ fn is_report(batch: &Batch) -> bool {
     matches!(&batch.commands[..], [Command::Acquire(Acquire { demands, .. })] if !demands.is_empty() && demands.iter().all(reports))
 }
 
-fn single_command_batch(limits: Vec<LimitSpec>, command: Command) -> Batch {
+pub(crate) fn single_command_batch(limits: Vec<LimitSpec>, command: Command) -> Batch {
     Batch { limits, commands: vec![command], ..Batch::default() }
 }

@@ -4,20 +4,20 @@
 //! cancelled.
 
 use leasehold_decide::{LeaseSettings, Proposal, ProposalReply, ProposeError};
-use leasehold_lease::recall::{self, RefillSpeed};
+use leasehold_lease::recall::RefillSpeed;
 use leasehold_lease::{Answer, CounterEstimate, Generation};
 use leasehold_limit::Decision;
 use leasehold_limit::check::Source;
-use leasehold_model::{Key, Nanos};
+use leasehold_model::Key;
+use leasehold_router::{Time, await_recall};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
 use smallvec::{SmallVec, smallvec};
-
-use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::decision::{admission, cached_denial, wait_after_first_token, with_grant_undone};
 use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
 use crate::Upstream;
+use crate::clock::TimeSince;
 use crate::holder::{CheckState, Spent, WaitResult};
 
 /// One request's decisions so far, indexed like its demands. Dropping it rolls back a request that was not admitted.
@@ -121,17 +121,16 @@ impl<U: Upstream> LeaseAuthority<U> {
         deadline: Instant,
     ) -> ProposalReply {
         // The owner may have recorded this denial under the attempt's id, so it takes a new attempt to wait for the recall.
-        let retry_until = started
-            + (deadline.saturating_duration_since(started) / 2).min(Duration::from_nanos(recall::WAIT_MAX.0));
-        while is_provisional(proposal, &proposed) {
-            let waited = Nanos(u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX));
-            let retry_at = Instant::now() + Duration::from_nanos(recall::backoff(waited).0);
-            if retry_at >= retry_until {
-                break;
-            }
-            sleep_until(retry_at).await;
-            let Ok(attempt) = self.acquire(proposal, deadline).await else { return proposed };
-            (proposed, refused) = attempt;
+        if is_provisional(proposal, &proposed) {
+            let (timer, times) =
+                (TimeSince(started), (Time(0), Time(0) + deadline.saturating_duration_since(started)));
+            let retried = await_recall::retry(
+                &timer,
+                times,
+                || self.acquire(proposal, deadline),
+                |(attempt, _)| !is_provisional(proposal, attempt),
+            );
+            (proposed, refused) = retried.await.unwrap_or((proposed, refused));
         }
         for key in refused {
             if self.has_tokens(key, deadline).await {

@@ -2,13 +2,9 @@
 //!
 //! Invariant: a message stays within its count and size bounds, and every request still refers to its original limit.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use leasehold_lease::LeaseRequest;
-use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, TraceContext};
-use leasehold_shard::{Command, Demand, LimitSpec};
+use leasehold_shard::{Command, Demand, limit_index};
 use leasehold_wire::lease::{
     BATCH_REQUESTS_MAX, BatchedRequest, ITEMS_MAX, REQUEST_BYTES_MAX, RequestBatch, RequestKind,
     RequestedLease, RequestedLimit, USAGE_MAX,
@@ -28,9 +24,9 @@ const MESSAGE_BYTES: usize = REQUEST_BYTES_MAX / 2;
 #[derive(Clone, Debug)]
 pub(super) enum Operation {
     /// A lease request.
-    Lease { spec: Arc<LimitSpec>, scope: Scope, ask: LeaseRequest },
+    Lease { limit: RequestedLimit, ask: LeaseRequest },
     /// A command that only an owner can decide. Its limit indexes refer to `limits`.
-    Exact { limits: Vec<(LimitSpec, Scope)>, what: RequestKind },
+    Exact { limits: Vec<RequestedLimit>, what: RequestKind },
 }
 
 /// An operation with its trace context, if it has one.
@@ -52,12 +48,12 @@ impl Operation {
     }
 
     /// A lease request, or `None` if a node would reject it as malformed.
-    pub(super) fn lease(spec: Arc<LimitSpec>, scope: Scope, ask: LeaseRequest) -> Option<Self> {
-        (ask.usage.len() <= USAGE_MAX).then_some(Self::Lease { spec, scope, ask })
+    pub(super) fn lease(limit: RequestedLimit, ask: LeaseRequest) -> Option<Self> {
+        (ask.usage.len() <= USAGE_MAX).then_some(Self::Lease { limit, ask })
     }
 
     /// A command for an owner, or `None` if a node would reject it as malformed.
-    pub(super) fn exact(limits: Vec<(LimitSpec, Scope)>, command: Command) -> Option<Self> {
+    pub(super) fn exact(limits: Vec<RequestedLimit>, command: Command) -> Option<Self> {
         let what = match command {
             Command::Acquire(acquire) => RequestKind::Acquire(acquire.demands),
             Command::Refund(refund) => RequestKind::Refund(refund.items),
@@ -69,17 +65,18 @@ impl Operation {
     }
 
     /// A dry run of an acquire, or `None` if a node would reject it as malformed.
-    pub(super) fn preview(limits: Vec<(LimitSpec, Scope)>, demands: Vec<Demand>) -> Option<Self> {
+    pub(super) fn preview(limits: Vec<RequestedLimit>, demands: Vec<Demand>) -> Option<Self> {
         Self::checked(limits, RequestKind::Preview(demands))
     }
 
-    /// The counter of a check that names only one.
-    pub(super) fn only_key(&self) -> Option<Key> {
+    /// A counter of a check whose counters are all on one shard, which the low half of a key selects.
+    pub(super) fn routing_key(&self) -> Option<Key> {
         let Self::Exact { what, .. } = self else { return None };
-        if let [demand] = demands(what) { Some(demand.key) } else { None }
+        let (first, others) = demands(what).split_first()?;
+        others.iter().all(|other| other.key.low == first.key.low).then_some(first.key)
     }
 
-    fn checked(limits: Vec<(LimitSpec, Scope)>, what: RequestKind) -> Option<Self> {
+    fn checked(limits: Vec<RequestedLimit>, what: RequestKind) -> Option<Self> {
         let item_count = item_count(&what);
         let has_limit = |demand: &Demand| usize::try_from(demand.limit).is_ok_and(|at| at < limits.len());
         let is_valid = (1..=ITEMS_MAX).contains(&item_count)
@@ -117,21 +114,19 @@ fn item_count(what: &RequestKind) -> usize {
 
 /// Makes one message.
 #[derive(Debug, Default)]
-pub(super) struct Packer<'a> {
-    /// Positions in `limits`, by limit and whether its scope is regional.
-    indexes: BTreeMap<(&'a LimitSpec, bool), u32>,
+pub(super) struct Packer {
     limits: Vec<RequestedLimit>,
     asks: Vec<BatchedRequest>,
     bytes: usize,
 }
 
-impl<'a> Packer<'a> {
+impl Packer {
     pub(super) fn with_capacity(asks: usize) -> Self {
         Self { asks: Vec::with_capacity(asks), ..Self::default() }
     }
 
     /// Adds a request, whose response will echo `tag`. Returns `false` if the message is full.
-    pub(super) fn add(&mut self, tag: u64, id: RequestId, traced: &'a Traced, budget: Nanos) -> bool {
+    pub(super) fn add(&mut self, tag: u64, id: RequestId, traced: &Traced, budget: Nanos) -> bool {
         let Traced { operation, trace } = traced;
         let bytes = operation.bytes();
         let limits = match operation {
@@ -146,12 +141,12 @@ impl<'a> Packer<'a> {
         }
         self.bytes += bytes;
         let what = match operation {
-            Operation::Lease { spec, scope, ask } => {
-                RequestKind::Lease(RequestedLease::new(ask, self.limit_index(spec, *scope)))
+            Operation::Lease { limit, ask } => {
+                RequestKind::Lease(RequestedLease::new(ask, limit_index(&mut self.limits, limit)))
             }
             Operation::Exact { limits, what } => {
                 let indexes: SmallVec<[u32; 4]> =
-                    limits.iter().map(|(spec, scope)| self.limit_index(spec, *scope)).collect();
+                    limits.iter().map(|limit| limit_index(&mut self.limits, limit)).collect();
                 reindex(what.clone(), &indexes)
             }
         };
@@ -161,14 +156,6 @@ impl<'a> Packer<'a> {
 
     pub(super) fn finish(self) -> RequestBatch {
         RequestBatch { limits: self.limits, asks: self.asks, settled: Vec::new() }
-    }
-
-    /// The limit's index in the message. Adds the limit if it is new.
-    fn limit_index(&mut self, spec: &'a LimitSpec, scope: Scope) -> u32 {
-        *self.indexes.entry((spec, scope == Scope::Region)).or_insert_with(|| {
-            self.limits.push(RequestedLimit { spec: spec.clone(), scope });
-            u32::try_from(self.limits.len() - 1).expect("a message has few limits")
-        })
     }
 }
 

@@ -3,10 +3,12 @@
 //! Invariant: a request is open until it is answered or its deadline passes. If its connection is lost, it is resent
 //! unchanged under the same id, but only while it is open. Lease requests are deduplicated by id.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_model::{Nanos, RequestId};
+use leasehold_router::{OpenIds, Pending, Session};
 use leasehold_shard::Settled;
 use leasehold_wire::lease::{Answer, BATCH_REQUESTS_MAX, Outcome, RequestBatch, UndecidedReason};
 use tokio::sync::oneshot;
@@ -33,15 +35,11 @@ const PROBE_EVERY: u64 = 16;
 pub(super) struct PendingRequests {
     next_tag: u64,
     /// The session for ids generated here, for requests that have none.
-    session: u128,
-    next_seq: u64,
+    session: Arc<Session>,
     /// Keyed by tag, a serial number that the response echoes.
-    open: BTreeMap<u64, OpenRequest>,
+    open: Pending<Instant, OpenRequest>,
     /// Tags of open lease requests.
     leases: BTreeMap<RequestId, u64>,
-    /// Tags of open requests with a generated id, by sequence number.
-    generated_ids: BTreeMap<u64, u64>,
-    deadlines: BTreeSet<(Instant, u64)>,
     pub(super) queues: Queues,
     /// Per session, the [`Settled`] watermark that has yet to be sent.
     unsent_watermarks: BTreeMap<u128, u64>,
@@ -54,6 +52,8 @@ struct OpenRequest {
     traced: Traced,
     deadline: Instant,
     responder: Responder,
+    /// Keeps a generated id from being acknowledged.
+    _generated: OpenIds,
 }
 
 /// Where a response is delivered.
@@ -106,86 +106,55 @@ impl PendingRequests {
     pub(super) fn new(session: u128) -> Self {
         Self {
             next_tag: 1,
-            session,
-            // Starts at 1, because a watermark of 0 means that nothing is settled.
-            next_seq: 1,
-            open: BTreeMap::new(),
+            session: Session::new(session),
+            open: Pending::default(),
             leases: BTreeMap::new(),
-            generated_ids: BTreeMap::new(),
-            deadlines: BTreeSet::new(),
             queues: Queues::default(),
             unsent_watermarks: BTreeMap::new(),
             reachability: Reachability::default(),
         }
     }
 
-    /// Queues a lease request, or returns the responder if the queue is full. A duplicate only extends the deadline.
-    pub(super) fn enqueue_lease(
-        &mut self,
-        id: RequestId,
-        traced: impl Into<Traced>,
-        (now, deadline): (Instant, Instant),
-        responder: Responder,
-    ) -> Result<(), Responder> {
-        if let Some(&tag) = self.leases.get(&id) {
-            let open = self.open.get_mut(&tag).expect("an indexed request is open");
-            self.deadlines.remove(&(open.deadline, tag));
-            open.deadline = open.deadline.max(deadline);
-            self.deadlines.insert((open.deadline, tag));
-            return Ok(());
-        }
-        let tag = self.enqueue(id, traced.into(), (now, deadline), responder)?;
-        self.leases.insert(id, tag);
-        Ok(())
-    }
-
-    /// Queues a command for an owner, or returns the responder if the queue is full. Generates an id if there is none.
-    pub(super) fn enqueue_command(
+    /// Queues a request, or returns the responder if the queue is full. Generates an id if there is none. The duplicate
+    /// of a lease request only extends its deadline.
+    pub(super) fn enqueue(
         &mut self,
         id: Option<RequestId>,
         traced: impl Into<Traced>,
         (now, deadline): (Instant, Instant),
         responder: Responder,
     ) -> Result<(), Responder> {
-        if let Some(id) = id {
-            return self.enqueue(id, traced.into(), (now, deadline), responder).map(|_| ());
+        let traced: Traced = traced.into();
+        let lease_id = id.filter(|_| matches!(traced.operation, Operation::Lease { .. }));
+        if let Some(&tag) = lease_id.and_then(|id| self.leases.get(&id)) {
+            let mut open = self.open.remove(tag).expect("an indexed request is open");
+            open.deadline = open.deadline.max(deadline);
+            self.open.insert(tag, open.deadline, open);
+            return Ok(());
         }
-        let seq = self.next_seq;
-        let tag = self.enqueue(
-            RequestId { session: self.session, seq },
-            traced.into(),
-            (now, deadline),
-            responder,
-        )?;
-        self.next_seq += 1;
-        self.generated_ids.insert(seq, tag);
-        Ok(())
-    }
-
-    fn enqueue(
-        &mut self,
-        id: RequestId,
-        traced: Traced,
-        (now, deadline): (Instant, Instant),
-        responder: Responder,
-    ) -> Result<u64, Responder> {
-        if self.open.len() >= OPEN_REQUESTS_MAX {
+        if self.open.count() >= OPEN_REQUESTS_MAX {
             return Err(responder);
         }
+        let mut generated = self.session.open();
+        let id = id.unwrap_or_else(|| generated.next_id());
         let tag = self.next_tag;
         self.next_tag += 1;
         let is_probe = self.reachability.is_failing() && tag.is_multiple_of(PROBE_EVERY);
-        let key = traced.operation.only_key().filter(|_| !is_probe);
+        let key = traced.operation.routing_key().filter(|_| !is_probe);
         let via = key.map_or(StreamChoice::Primary, |key| self.queues.route(key, now));
-        self.open.insert(tag, OpenRequest { id, traced, deadline, responder });
-        self.deadlines.insert((deadline, tag));
+        self.open.insert(
+            tag,
+            deadline,
+            OpenRequest { id, traced, deadline, responder, _generated: generated },
+        );
+        self.leases.extend(lease_id.map(|id| (id, tag)));
         let queue = self.queues.of(via);
         // The stream's task drains the queue, so only the first request needs to wake it.
         if queue.unsent.is_empty() {
             queue.wake.notify_one();
         }
         queue.unsent.insert(tag);
-        Ok(tag)
+        Ok(())
     }
 
     /// Records that a session will not retry requests below a sequence number. The next message tells the node.
@@ -203,16 +172,17 @@ impl PendingRequests {
     /// and a new session begins. Otherwise a shard that had forgotten the request could deny the
     /// late copy, which would refund what another shard charged for the admitted one.
     pub(super) fn requeue_after_disconnect(&mut self, via: StreamChoice) {
-        let in_flight = &self.queues.of(via).in_flight;
-        if self.generated_ids.values().any(|tag| in_flight.contains_key(tag)) {
-            self.generated_ids.clear();
-            (self.session, self.next_seq) = (self.session.wrapping_add(1), 1);
+        let mut in_flight = self.queues.of(via).in_flight.keys().filter_map(|&tag| self.open.get(tag));
+        if let Some(Settled { session, .. }) = self.session.settled()
+            && in_flight.any(|open| open.id.session == session)
+        {
+            self.session = Session::new(session.wrapping_add(1));
             self.queues.all().for_each(|queue| queue.settled_below = 0);
         }
         if via == StreamChoice::Primary {
             self.reachability.disconnected();
         }
-        self.queues.requeue_after_disconnect(via, |tag| self.open.contains_key(&tag));
+        self.queues.requeue_after_disconnect(via, |tag| self.open.get(tag).is_some());
     }
 
     /// Builds a stream's next message, oldest requests first. `None` if the queue is empty or the in-flight limit is
@@ -230,7 +200,7 @@ impl PendingRequests {
         for _ in 0..room {
             let tag = *queue.unsent.first()?;
             let OpenRequest { id, traced, deadline, .. } =
-                self.open.get(&tag).expect("an unsent request is open");
+                self.open.get(tag).expect("an unsent request is open");
             if !packer.add(tag, *id, traced, time_left(*deadline, now)) {
                 break;
             }
@@ -249,13 +219,14 @@ impl PendingRequests {
         } else {
             BTreeMap::new()
         };
-        let below = self.generated_ids.keys().next().copied().unwrap_or(self.next_seq);
         let queue = self.queues.of(via);
         // Send one even before anything is settled: a node treats the ids of an unknown session as supplied by the
         // caller.
-        if below > queue.settled_below && self.next_seq > 1 {
+        if let Some(Settled { session, below }) = self.session.settled()
+            && below > queue.settled_below
+        {
             queue.settled_below = below;
-            watermarks.insert(self.session, below);
+            watermarks.insert(session, below);
         }
         watermarks.into_iter().map(|(session, below)| Settled { session, below }).collect()
     }
@@ -288,10 +259,7 @@ impl PendingRequests {
     /// Removes expired requests and returns their responders. They are never resent, but may have been applied.
     pub(super) fn take_expired(&mut self, now: Instant) -> Vec<Responder> {
         let mut responders = Vec::new();
-        while let Some(&(deadline, tag)) = self.deadlines.first() {
-            if deadline > now {
-                break;
-            }
+        while let Some((_, tag)) = self.open.first_due().filter(|&(deadline, _)| deadline <= now) {
             self.queues.all().any(|queue| queue.unsent.remove(&tag));
             responders.extend(self.close(tag).map(|open| open.responder));
         }
@@ -300,30 +268,25 @@ impl PendingRequests {
 
     /// Removes all requests at shutdown and returns their responders.
     pub(super) fn clear(&mut self) -> Vec<Responder> {
-        self.deadlines.clear();
-        self.leases.clear();
-        self.generated_ids.clear();
-        self.queues.all().for_each(|queue| queue.unsent.clear());
-        std::mem::take(&mut self.open).into_values().map(|open| open.responder).collect()
+        let mut responders = Vec::new();
+        while let Some(deadline) = self.next_deadline() {
+            responders.extend(self.take_expired(deadline));
+        }
+        responders
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        self.open.first_due().map(|(deadline, _)| deadline)
     }
 
     pub(super) fn open_count(&self) -> usize {
-        self.open.len()
+        self.open.count()
     }
 
     fn close(&mut self, tag: u64) -> Option<OpenRequest> {
-        let open = self.open.remove(&tag)?;
-        self.deadlines.remove(&(open.deadline, tag));
-        match open.traced.operation {
-            Operation::Lease { .. } => drop(self.leases.remove(&open.id)),
-            Operation::Exact { .. } if open.id.session == self.session => {
-                self.generated_ids.remove(&open.id.seq);
-            }
-            Operation::Exact { .. } => {}
+        let open = self.open.remove(tag)?;
+        if let Operation::Lease { .. } = open.traced.operation {
+            self.leases.remove(&open.id);
         }
         Some(open)
     }

@@ -5,6 +5,7 @@
 use leasehold_model::{Key, ShardId};
 use leasehold_shard::{Acquire, Reset};
 
+use super::kind::{BATCH_DELAY_MAX, BATCH_DELAY_MIN};
 use super::*;
 use crate::merge::BATCH_COMMANDS_MAX;
 
@@ -123,6 +124,18 @@ fn commands_follow_a_commit_soon_and_later_the_more_messages_are_in_flight() {
 }
 
 #[test]
+fn a_call_with_a_short_timeout_does_not_wait_as_long_as_those_before_it_could() {
+    let (mut node, mut pending) = (Node::new(), Vec::new());
+    for _ in 0..5 {
+        pending.push(node.start(1));
+        node.poll_after(BATCH_DELAY_MAX);
+    }
+    let (_hurried, wakes) = node.start_within(1, Duration::from_millis(11));
+    assert!(wakes);
+    assert_eq!(command_counts(&node.poll_after(BATCH_DELAY_MIN)), [1]);
+}
+
+#[test]
 fn checks_from_memory_wait_for_each_other_and_never_for_a_commit() {
     let mut node = Node::new();
     let check = Command::Acquire(Acquire { id: None, remember_denial: false, demands: Vec::new() });
@@ -215,7 +228,7 @@ fn a_call_is_not_retried_for_a_caller_that_has_gone() {
     let first = node.poll().remove(0);
     drop(call);
     node.respond(&first, Response::TimedOut);
-    assert!(node.poll().is_empty() && node.calls.calls.is_empty() && node.calls.timers.is_empty());
+    assert!(node.poll().is_empty() && node.calls.calls.count() == 0 && node.next_poll_at().is_none());
 }
 
 #[test]

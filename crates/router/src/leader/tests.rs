@@ -1,6 +1,7 @@
 //! One leader over one shard, with the log and the clock in the test's hands.
 
 mod long_limits;
+mod queries;
 
 use leasehold_limit::{Algorithm, CommitMode, Limit, TokenRequest, Window};
 use leasehold_model::{Key, RequestId, RulesVersion, TenantId};

@@ -12,8 +12,7 @@
 //! Digests and revocation are called *request binding*. Below feature level 4 there is neither, and a caller's id
 //! keeps the order by shard.
 
-use std::ops::Range;
-use std::time::Duration;
+mod round;
 
 use futures_util::future::{FutureExt as _, join, join_all};
 use leasehold_limit::{Decision, Operation, TokenRequest};
@@ -27,12 +26,8 @@ use super::split::{Outcome, Part, append_digest, merge_acquired, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
+use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time};
-
-/// A few commits in turn can take longer than this on a network disk.
-const SHORT_TIMEOUT: Duration = Duration::from_millis(60);
-/// Parts are asked in turn during one part in this many of a shorter timeout.
-const SEQUENTIAL_TIME_DIVISOR: u32 = 4;
 
 /// One attempt at an acquire.
 pub(super) struct MultiShardAcquire<'a, H> {
@@ -147,13 +142,13 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             vec![1; self.parts.len()]
         };
         let (mut passed, mut end) = (Vec::<Acquired>::with_capacity(self.parts.len()), 0);
-        for length in rounds {
+        for (nth, length) in rounds.iter().enumerate() {
             end += length;
             let first = passed.len();
             if end <= first {
                 continue;
             }
-            let replies = self.round(first..end, now).await;
+            let replies = self.round(first, &rounds[nth..], self.overlap_from(now)).await;
             let (mut denied, mut failures) = (None, Vec::new());
             // The parts that passed move to the front, followed by the first that was denied.
             for (index, (call, reply)) in (first..).zip(replies) {
@@ -205,44 +200,6 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
     }
 
-    /// Asks these parts. If that takes much of a short timeout, later parts are asked too: a late answer would fail open.
-    async fn round(
-        &self,
-        parts: Range<usize>,
-        started: Time,
-    ) -> Vec<(ShardCall<H>, Result<Reply, RequestError>)> {
-        let (timeout, mut later) = (self.deadline.since(started), parts.end..parts.end);
-        if timeout < SHORT_TIMEOUT && self.router.supports_request_binding() {
-            let concurrent = self
-                .router
-                .0
-                .recent_refusals
-                .lock()
-                .concurrent_parts_max(&self.parts[parts.start..], started);
-            later.end = parts.end.max(parts.start + concurrent);
-        }
-        let after_charges = later.end > 1;
-        let call_parts = |parts: Range<usize>| {
-            join_all(parts.map(|index| async move {
-                let call = self.part_call(&self.parts[index], Operation::Bind, after_charges);
-                let reply = call.reply(self.deadline).await;
-                (call, reply)
-            }))
-        };
-        let mut asked = call_parts(parts);
-        if later.is_empty() {
-            return asked.await;
-        }
-        if let Some(replies) =
-            timeout_at(self.router.host(), started + timeout / SEQUENTIAL_TIME_DIVISOR, &mut asked).await
-        {
-            return replies;
-        }
-        let (mut replies, more) = join(asked, call_parts(later)).await;
-        replies.extend(more);
-        replies
-    }
-
     /// Rolls back the parts before the one that was denied, and completes the answer with those after it.
     async fn refused(&self, passed: Vec<Acquired>, denied: Acquired) -> Acquired {
         let (refuser, rest) = (&self.parts[passed.len()], &self.parts[passed.len() + 1..]);
@@ -253,24 +210,20 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         );
         let denial = (self.id_chosen_by == IdChosenBy::Caller)
             .then_some(Denial { shard: refuser.shard, at: denied.at });
+        let answer_by = self.router.refusal_deadline(self.deadline);
+        let complete = |part| {
+            timeout_at(self.router.host(), answer_by, self.after_refusal(part, denial))
+                .map(|outcome| outcome.unwrap_or(Outcome::Unanswered))
+        };
         let ((), later) = join(
             self.router.roll_back(self.parts.iter().zip(&passed).collect(), denial, self.deadline),
-            join_all(rest.iter().map(|part| self.after_refusal(part, denial))),
+            join_all(rest.iter().map(complete)),
         )
         .await;
-        if denial.is_some() {
-            // An earlier attempt may have charged them, in another order.
-            let charged = rest.iter().zip(&later).filter_map(|(part, outcome)| match outcome {
-                Outcome::RolledBack(acquired) => Some((part, acquired)),
-                Outcome::Decided(_) | Outcome::Previewed(_) | Outcome::Unanswered => None,
-            });
-            let charged: Vec<_> = charged.collect();
-            self.router.roll_back(charged, denial, self.deadline).await;
-        }
         let earlier = passed.into_iter().map(Outcome::RolledBack);
         let mut outcomes: Vec<_> = earlier.chain([Outcome::Decided(denied)]).chain(later).collect();
         for (part, outcome) in self.parts.iter().zip(&mut outcomes) {
-            self.reread_counters(part, outcome).await;
+            timeout_at(self.router.host(), answer_by, self.reread_counters(part, outcome)).await;
         }
         let answer = merge_acquired(&self.parts, &outcomes);
         self.router.0.recent_refusals.lock().record(&self.acquire.demands, &answer, self.router.host().now());
@@ -283,13 +236,23 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             || (self.id_chosen_by == IdChosenBy::Caller && self.digest.is_some());
         let reply = if writes {
             let call = self.part_call(part, Operation::BindRefused, false);
-            let reply = call.reply(self.deadline).await;
-            if reply.is_err() && denial.is_some() {
-                // An earlier attempt may have charged it, and the caller has no reason to retry.
-                let resolve_deadline = self.router.host().now() + ROLLBACK_TIMEOUT;
-                self.router.roll_back_unknown(part.clone(), call, denial, resolve_deadline);
-            }
-            reply
+            let (router, deadline) = (self.router.clone(), self.deadline);
+            // An earlier attempt may have charged it, and the caller has no reason to retry.
+            let retried = denial.map(|_| part.clone());
+            let write = async move {
+                let reply = call.reply(deadline).await;
+                match (retried, &reply) {
+                    (Some(part), Ok(Reply::Acquired(acquired))) => {
+                        router.roll_back(vec![(&part, acquired)], denial, deadline).await
+                    }
+                    (Some(part), Err(_)) => {
+                        router.roll_back_unknown(part, call, denial, router.host().now() + ROLLBACK_TIMEOUT)
+                    }
+                    (Some(_), Ok(_)) | (None, _) => {}
+                }
+                reply
+            };
+            Uncancellable::new(self.router.host(), Box::pin(write)).await
         } else {
             let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
             if acquire.id.is_none() && self.router.supports_request_binding() {

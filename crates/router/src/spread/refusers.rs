@@ -16,7 +16,6 @@ use leasehold_shard::{Acquired, Demand, LimitSpec};
 
 use super::split::{Part, peek_charge_shadow_order};
 use crate::Time;
-use crate::await_recall::changes_when_refused;
 
 /// Slots in the table of recent refusals. Colliding counters replace each other; keys are keyed
 /// hashes, so a caller cannot force a collision.
@@ -60,7 +59,7 @@ impl RecentRefusals {
     }
 
     /// Sorts the parts that charge: recent refusers first, then slower limits, which run out sooner
-    /// and lose less in a rollback. Post-paid limits follow, whose debt would refuse others
+    /// and lose less in a rollback. Post-paid costs above 1 follow, whose debt would refuse others
     /// meanwhile, and then shapers, which return nothing. Refunds come last, because a request that
     /// finds no room on another shard is proposed again.
     pub(super) fn sort(&self, parts: &mut [Part], now: Time) {
@@ -81,14 +80,14 @@ impl RecentRefusals {
                 .filter(|spec| spec.limit.block_for().is_some())
                 .map(|spec| spec.limit.cap())
                 .min()
-                .filter(|&cap| Some(cap) > smallest);
+                .filter(|_| part.limits.iter().all(|spec| Some(spec.limit.cap()) != smallest));
             let enforced = part.acquire.demands.iter().filter(|demand| !demand.shadow);
             let likeliest = enforced
                 .map(|demand| {
                     (
                         self.refuses(demand.key, now),
                         Reverse(lockout_cap),
-                        demand.operation(&part.limits) != Operation::Overdraw,
+                        demand.operation(&part.limits) != Operation::Overdraw || demand.ask.max <= 1,
                         unit_time(part, demand).min(Some(SLOW_UNIT_TIME)),
                         Reverse(
                             demand.spec(&part.limits).map(|spec| spec.limit.cap() / demand.ask.max.max(1)),
@@ -136,16 +135,6 @@ impl RecentRefusals {
             }
         }
         rounds
-    }
-
-    /// How many of the sorted parts may be asked at once if time runs short. None of them is expected to refuse, and a
-    /// rollback undoes all that those after the first can do.
-    pub(super) fn concurrent_parts_max(&self, parts: &[Part], now: Time) -> usize {
-        let is_safe = |&(index, part): &(usize, &Part)| {
-            (index == 0 || !(part.has_shaper() || changes_when_refused(&part.limits)))
-                && part.acquire.demands.iter().all(|demand| !self.refuses(demand.key, now))
-        };
-        parts.iter().enumerate().take_while(is_safe).count()
     }
 
     fn refuses(&self, key: Key, now: Time) -> bool {

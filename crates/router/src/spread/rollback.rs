@@ -20,6 +20,8 @@ pub(super) const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// A refusal waits this long for its rollbacks, so that the caller's next request can use the
 /// tokens.
 const ROLLBACK_WAIT: Duration = Duration::from_millis(100);
+/// For a timer that fires late, and the way to a sidecar.
+const REFUSAL_MARGIN: Duration = Duration::from_millis(3);
 /// Pause before an overloaded shard is asked again.
 const ROLLBACK_PAUSE: Duration = Duration::from_millis(100);
 /// Derives the id of a rollback from its request's, below feature level 4.
@@ -34,6 +36,12 @@ pub(super) struct Denial {
 }
 
 impl<H: Host> Router<H> {
+    /// When a request that is known to be refused is answered at the latest. At its deadline a sidecar would fail open.
+    pub(super) fn refusal_deadline(&self, deadline: Time) -> Time {
+        let now = self.host().now();
+        now + deadline.since(now).saturating_sub(REFUSAL_MARGIN)
+    }
+
     /// Rolls back the charges in the background, and waits briefly for that.
     pub(super) async fn roll_back(
         &self,
@@ -44,7 +52,8 @@ impl<H: Host> Router<H> {
         // An answer that has to look at a counter again needs its rollback to have arrived.
         let will_reread = charges.iter().any(|(part, acquired)| !part.demands_to_reread(acquired).is_empty());
         let now = self.host().now();
-        let until = deadline.min(now + if will_reread { deadline.since(now) / 2 } else { ROLLBACK_WAIT });
+        let spare = self.refusal_deadline(deadline).since(now) / 2;
+        let until = now + if will_reread { spare } else { spare.min(ROLLBACK_WAIT) };
         let mut tasks = Vec::new();
         for (part, acquired) in charges {
             let (router, shard, id, items) =

@@ -9,8 +9,9 @@ use leasehold_limit::{Algorithm, Decision, Operation, TokenRequest};
 use leasehold_model::{Key, Nanos, ShardId, Stamp};
 use leasehold_placement::Shards;
 use leasehold_shard::{
-    Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refund, RefundItem, Reset, is_pending,
+    Acquire, Acquired, Demand, LimitSpec, Refund, RefundItem, Reset, is_pending, limit_index,
 };
+use smallvec::SmallVec;
 
 /// The demands of a request that go to one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,19 +19,13 @@ pub(crate) struct Part {
     pub(crate) shard: ShardId,
     pub(crate) limits: Vec<LimitSpec>,
     pub(crate) acquire: Acquire,
-    indexes_in_request: Vec<usize>,
+    indexes_in_request: SmallVec<[usize; 2]>,
 }
 
 impl Part {
     fn add(&mut self, position: usize, demand: &Demand, spec: Option<&LimitSpec>) {
-        let index = spec.map(|spec| {
-            self.limits.iter().position(|known| known == spec).unwrap_or_else(|| {
-                self.limits.push(spec.clone());
-                self.limits.len() - 1
-            })
-        });
         // An invalid index stays invalid.
-        let limit = index.and_then(|index| u32::try_from(index).ok()).unwrap_or(u32::MAX);
+        let limit = spec.map_or(u32::MAX, |spec| limit_index(&mut self.limits, spec));
         self.acquire.demands.push(Demand { limit, ..*demand });
         self.indexes_in_request.push(position);
     }
@@ -84,9 +79,8 @@ pub(crate) enum Outcome {
     Unanswered,
 }
 
-/// The one shard that a batch concerns; none when there are several. A batch that names no counter is for the first.
-pub(crate) fn only_shard(batch: &Batch, shards: Shards) -> Option<ShardId> {
-    let mut keys = batch.commands.iter().flat_map(Command::keys);
+/// The shard of all these keys, or `None` if there are several. Without a key it is the first.
+pub(crate) fn only_shard(mut keys: impl Iterator<Item = Key>, shards: Shards) -> Option<ShardId> {
     let first = keys.next().map_or(ShardId(0), |key| shards.of(key));
     keys.all(|key| shards.of(key) == first).then_some(first)
 }
@@ -104,7 +98,7 @@ pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Sha
                 shard,
                 limits: Vec::with_capacity(1),
                 acquire,
-                indexes_in_request: Vec::new(),
+                indexes_in_request: SmallVec::new(),
             });
             parts.len() - 1
         });

@@ -251,6 +251,8 @@ impl Node {
         let restored = self.hosted_groups.get(&group).map_or(0, |hosted| hosted.machine.restored_index);
         for (command, reply) in batch.commands.iter().zip(&replies) {
             let id = match command {
+                // Like a `Request::Preview`, it grants nothing.
+                _ if router::is_query(command) => None,
                 Command::Acquire(acquire) => acquire.id,
                 Command::Lease(lease) => lease.id,
                 Command::Refund(refund) => Some(refund.id),

@@ -10,9 +10,10 @@ use leasehold_limit::rules::Scope;
 use leasehold_limit::{Algorithm, Limit, TokenRequest};
 use leasehold_model::{Key, NodeId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Command, Demand, LimitSpec, Reset};
-use leasehold_wire::lease::{ITEMS_MAX, REQUEST_BYTES_MAX, RequestKind, StreamRequest, USAGE_MAX};
+use leasehold_wire::lease::{
+    ITEMS_MAX, REQUEST_BYTES_MAX, RequestKind, RequestedLimit, StreamRequest, USAGE_MAX,
+};
 use leasehold_wire::{Message as _, proto::leasehold::v1 as proto};
-use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::*;
@@ -29,6 +30,10 @@ fn pending() -> (PendingRequests, Instant) {
 fn spec(burst: u64) -> LimitSpec {
     let limit = Limit::new(Algorithm::TokenBucket { burst }, 1, Nanos::from_secs(1)).unwrap();
     LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }
+}
+
+fn global(burst: u64) -> RequestedLimit {
+    RequestedLimit { spec: spec(burst), scope: Scope::Global }
 }
 
 fn lease(usage_reports: usize) -> Option<Operation> {
@@ -50,7 +55,7 @@ fn lease(usage_reports: usize) -> Option<Operation> {
         usage,
         slot: FallbackSlotRequest::ANY,
     };
-    Operation::lease(Arc::new(spec(5)), Scope::Global, ask)
+    Operation::lease(global(5), ask)
 }
 
 fn reset(keys: usize) -> Option<Operation> {
@@ -68,18 +73,13 @@ fn lease_responder(id: RequestId) -> (Responder, mpsc::UnboundedReceiver<Upstrea
 
 fn enqueue_lease(pending: &mut PendingRequests, seq: u64, deadline: Instant) {
     pending
-        .enqueue_lease(id(seq), lease(1).unwrap(), (Instant::now(), deadline), lease_responder(id(seq)).0)
+        .enqueue(Some(id(seq)), lease(1).unwrap(), (Instant::now(), deadline), lease_responder(id(seq)).0)
         .unwrap();
 }
 
 fn enqueue_command(pending: &mut PendingRequests, deadline: Instant) {
     pending
-        .enqueue_command(
-            None,
-            reset(1).unwrap(),
-            (Instant::now(), deadline),
-            Responder::Caller(oneshot::channel().0),
-        )
+        .enqueue(None, reset(1).unwrap(), (Instant::now(), deadline), Responder::Caller(oneshot::channel().0))
         .unwrap();
 }
 
@@ -165,9 +165,7 @@ fn two_requests_under_one_callers_id_are_both_asked() {
     let (mut pending, now) = pending();
     for _ in 0..2 {
         let responder = Responder::Caller(oneshot::channel().0);
-        pending
-            .enqueue_command(Some(id(7)), reset(1).unwrap(), (Instant::now(), later(now, 1)), responder)
-            .unwrap();
+        pending.enqueue(Some(id(7)), reset(1).unwrap(), (Instant::now(), later(now, 1)), responder).unwrap();
     }
     assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap()), [7, 7]);
 }
@@ -241,9 +239,7 @@ fn a_full_queue_rejects_requests() {
         enqueue_lease(&mut pending, u64::try_from(seq).unwrap(), later(now, 5));
     }
     let responder = Responder::Caller(oneshot::channel().0);
-    assert!(
-        pending.enqueue_command(None, reset(1).unwrap(), (Instant::now(), later(now, 5)), responder).is_err()
-    );
+    assert!(pending.enqueue(None, reset(1).unwrap(), (Instant::now(), later(now, 5)), responder).is_err());
     assert_eq!(pending.clear().len(), OPEN_REQUESTS_MAX);
 }
 
@@ -253,7 +249,7 @@ fn a_message_keeps_within_what_a_node_reads() {
     for seq in 0..2_000 {
         let responder = lease_responder(id(seq)).0;
         pending
-            .enqueue_lease(id(seq), lease(USAGE_MAX).unwrap(), (Instant::now(), later(now, 5)), responder)
+            .enqueue(Some(id(seq)), lease(USAGE_MAX).unwrap(), (Instant::now(), later(now, 5)), responder)
             .unwrap();
     }
     let mut sent = 0;
@@ -274,14 +270,14 @@ fn a_malformed_operation_is_rejected() {
     assert!(reset(0).is_none());
     let demand =
         leasehold_shard::Demand { key: Key::MIN, limit: 1, ask: TokenRequest::exactly(1), shadow: false };
-    assert!(Operation::preview(vec![(spec(1), Scope::Global)], vec![demand]).is_none());
+    assert!(Operation::preview(vec![global(1)], vec![demand]).is_none());
 }
 
 #[test]
 fn each_limit_is_sent_once_a_message() {
     let (mut pending, now) = pending();
     for burst in [5, 6, 5] {
-        let limits = vec![(spec(7), Scope::Global), (spec(burst), Scope::Global)];
+        let limits = vec![global(7), global(burst)];
         let demands = vec![leasehold_shard::Demand {
             key: Key::MIN,
             limit: 1,
@@ -290,7 +286,7 @@ fn each_limit_is_sent_once_a_message() {
         }];
         let responder = Responder::Caller(oneshot::channel().0);
         let operation = Operation::preview(limits, demands).unwrap();
-        pending.enqueue_command(None, operation, (Instant::now(), later(now, 5)), responder).unwrap();
+        pending.enqueue(None, operation, (Instant::now(), later(now, 5)), responder).unwrap();
     }
     let asks = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap();
     assert_eq!(asks.limits.len(), 3);
@@ -316,15 +312,10 @@ fn a_primary_node_that_reaches_no_owner_gets_some_checks_of_healthy_shards() {
     pending.queues.open_direct(NodeId(7)).unwrap();
     let checks_on_primary = |pending: &mut PendingRequests| {
         let demands = vec![Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
-        let check = Operation::preview(vec![(spec(5), Scope::Global)], demands).unwrap();
+        let check = Operation::preview(vec![global(5)], demands).unwrap();
         for _ in 0..32 {
             pending
-                .enqueue_command(
-                    None,
-                    check.clone(),
-                    (now, later(now, 5)),
-                    Responder::Caller(oneshot::channel().0),
-                )
+                .enqueue(None, check.clone(), (now, later(now, 5)), Responder::Caller(oneshot::channel().0))
                 .unwrap();
         }
         pending.next_batch(StreamChoice::Primary, 64, now).map_or(0, |sent| sent.asks.len())

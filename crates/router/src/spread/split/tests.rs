@@ -60,10 +60,10 @@ fn peeks_are_sent_first_and_shadow_only_parts_last() {
 
 #[test]
 fn a_batch_of_one_shard_is_known_as_such() {
-    let batch = |demands| Batch { commands: vec![Command::Acquire(acquire(demands))], ..Batch::default() };
-    assert_eq!(only_shard(&batch(vec![demand(2, 1, false), demand(2, 1, true)]), shards()), Some(ShardId(2)));
-    assert_eq!(only_shard(&batch(vec![demand(2, 1, false), demand(1, 1, true)]), shards()), None);
-    assert_eq!(only_shard(&batch(Vec::new()), shards()), Some(ShardId(0)));
+    let keys = |demands: Vec<Demand>| demands.into_iter().map(|demand| demand.key);
+    assert_eq!(only_shard(keys(vec![demand(2, 1, false), demand(2, 1, true)]), shards()), Some(ShardId(2)));
+    assert_eq!(only_shard(keys(vec![demand(2, 1, false), demand(1, 1, true)]), shards()), None);
+    assert_eq!(only_shard(keys(Vec::new()), shards()), Some(ShardId(0)));
 }
 
 #[test]

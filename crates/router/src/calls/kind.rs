@@ -1,0 +1,61 @@
+//! Sorts calls by how long their leader will take. Each kind has its own queue, because a message is answered as a whole.
+
+use std::time::Duration;
+
+use leasehold_shard::Command;
+
+use crate::Request;
+use crate::preview::is_query;
+
+/// Commands wait at most this long for the message in flight, which may itself wait for a commit or another region.
+pub(super) const BATCH_DELAY_MAX: Duration = Duration::from_millis(10);
+/// Behind a message that waits for a commit they wait only this long, or they would miss the entry that it is waiting for.
+/// It doubles with each message in flight, so that a distant leader's round trip does not use up their bound.
+pub(super) const BATCH_DELAY_MIN: Duration = Duration::from_millis(1);
+/// Nor do they wait for more than one part in this many of their callers' timeout.
+const BATCH_DELAY_DIVISOR: u32 = 16;
+
+/// How the leader is expected to answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    FromMemory,
+    AfterCommit,
+    /// At once, without changing anything. These are sent last, so that they see the commands that are sent with them.
+    Preview,
+}
+
+impl Kind {
+    pub(super) const COUNT: usize = 3;
+
+    pub(super) fn of(request: &Request) -> Self {
+        let batch = match request {
+            Request::Commands(batch) => batch,
+            Request::Preview(_) => return Self::Preview,
+            Request::Control(_) => return Self::AfterCommit,
+        };
+        let kind = |command: &Command| match command {
+            _ if is_query(command) => Self::Preview,
+            // An acquire that `fits_allowances` may be answered under the standing lease.
+            Command::Acquire(acquire) if acquire.id.is_none() || acquire.fits_allowances(&batch.limits) => {
+                Self::FromMemory
+            }
+            Command::Acquire(_) | Command::Lease(_) | Command::Refund(_) | Command::Reset(_) => {
+                Self::AfterCommit
+            }
+        };
+        batch.commands.iter().map(kind).max().unwrap_or(Self::AfterCommit)
+    }
+
+    /// How long commands wait behind a message that is sent while `earlier` ones are in flight.
+    pub(super) fn batch_delay(self, earlier: usize) -> Duration {
+        match self {
+            Self::FromMemory | Self::Preview => BATCH_DELAY_MAX,
+            Self::AfterCommit => BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier)),
+        }
+    }
+}
+
+/// The longest batch delay that a call with this timeout can afford.
+pub(super) fn batch_delay_max(timeout: Duration) -> Duration {
+    BATCH_DELAY_MIN.max(timeout / BATCH_DELAY_DIVISOR)
+}
