@@ -101,7 +101,7 @@ pub(crate) struct Http2 {
 }
 
 impl Http2 {
-    pub(crate) fn new(path: &str, output: &mut Vec<u8>) -> Self {
+    pub(crate) fn new(path: &str, timeout_ms: Option<u16>, output: &mut Vec<u8>) -> Self {
         output.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         // SETTINGS_INITIAL_WINDOW_SIZE.
         frame(SETTINGS, 0, 0, &[&[0, 4], &RECEIVE_WINDOW_BYTES.to_be_bytes()], output);
@@ -113,9 +113,12 @@ impl Http2 {
             [vec![0x5f], literal("application/grpc")].concat(),
             [vec![0x40], literal("te"), literal("trailers")].concat(),
         ];
+        let timeout = timeout_ms.map_or_else(Vec::new, |ms| {
+            [vec![0], literal("grpc-timeout"), literal(&format!("{ms}m"))].concat()
+        });
         Self {
-            first_headers: [start.clone(), indexed.concat()].concat(),
-            later_headers: [start, vec![0xc0, 0xbf, 0xbe]].concat(),
+            first_headers: [start.clone(), indexed.concat(), timeout.clone()].concat(),
+            later_headers: [start, vec![0xc0, 0xbf, 0xbe], timeout].concat(),
             send_window_bytes: INITIAL_WINDOW_BYTES,
             unacknowledged_bytes: 0,
             received: BTreeMap::new(),

@@ -66,7 +66,7 @@ impl Generator {
                 load,
                 index,
                 stream,
-                framing: load.protocol.framing(&mut output),
+                framing: load.protocol.framing(load.timeout_ms, &mut output),
                 templates: Template::all(&load),
                 rng: SmallRng::seed_from_u64(index.into()),
                 input: Vec::with_capacity(READ_BYTES),

@@ -58,6 +58,9 @@ struct Options {
     /// Make each disk sync of the nodes take this much longer.
     #[arg(long)]
     sync_delay_ms: Option<u32>,
+    /// Give gRPC requests this timeout, as a proxy does. Envoy's default is 20.
+    #[arg(long)]
+    timeout_ms: Option<u16>,
     /// Where servers keep their data; its disk decides what a sync costs. Default: beside this program.
     #[arg(long, env = "BENCH_DIR")]
     dir: Option<PathBuf>,
@@ -72,7 +75,8 @@ struct Options {
 
 fn main() -> Result<()> {
     let options = Options::parse();
-    let rows = select(&options.rows)?;
+    let mut rows = select(&options.rows)?;
+    rows.iter_mut().for_each(|row| row.load.timeout_ms = options.timeout_ms);
     if options.list {
         rows.iter().for_each(|row| println!("{}", row.name));
         return Ok(());

@@ -211,7 +211,7 @@ fn varint(mut value: u64, into: &mut Vec<u8>) {
 }
 
 impl Protocol {
-    pub(crate) fn framing(self, output: &mut Vec<u8>) -> Framing {
+    pub(crate) fn framing(self, timeout_ms: Option<u16>, output: &mut Vec<u8>) -> Framing {
         let path = match self {
             Self::Rls => "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit",
             Self::Batch => "/leasehold.v1.Limiter/CheckBatch",
@@ -220,7 +220,7 @@ impl Protocol {
             Self::Http | Self::ThrottlecrabHttp => return Framing::Http1,
             Self::Redis => return Framing::Resp,
         };
-        Framing::Http2(Http2::new(path, output))
+        Framing::Http2(Http2::new(path, timeout_ms, output))
     }
 
     /// Counts the checks of one response. `None`: the request for `batch` checks ended with an error.

@@ -38,6 +38,8 @@ pub(crate) struct Load {
     /// Checks in one request.
     pub(crate) batch: usize,
     pub(crate) pace: Pace,
+    /// Sent as `grpc-timeout`.
+    pub(crate) timeout_ms: Option<u16>,
 }
 
 /// When requests are sent.
@@ -90,6 +92,7 @@ pub(crate) fn all() -> Vec<Row> {
         window: 64,
         batch: 1,
         pace: Pace::Closed,
+        timeout_ms: None,
     };
     let open = Load { pace: Pace::Open(OPEN_RATE), window: 128, ..tail };
     let hot = Load { rule: HOT, keys: 10, ..tail };
