@@ -56,6 +56,34 @@ fn keys_that_fit_the_allowance_take_few_leases_and_commits() {
     }
 }
 
+/// While every entry names the shared counter, each of its checks waits for the next entry, and times out.
+#[test]
+fn a_shared_limit_is_leased_even_if_all_its_checks_time_out() {
+    let per_user =
+        "{ name: burst, per: [user], limit: 20/s }, { name: daily, per: [user], limit: 10000/day }";
+    for (overall, others) in
+        [("1000000/s", per_user), ("10000000/day", per_user), ("1000000/s", ""), ("10000000/day", "")]
+    {
+        let undecided = simulate(async {
+            let world = World::new(
+                1,
+                1,
+                &format!("domain: api\nlimits: [{{ name: all, limit: {overall} }}, {others}]"),
+            );
+            world.cluster.commit_ms.store(12, Relaxed);
+            let send = async |nth: usize| {
+                pause(nth as u64 / 2).await;
+                world
+                    .send(nth % world.processes.len(), &Call::check(&nth.to_string(), 1).hurried())
+                    .await
+                    .degraded
+            };
+            join_all((0..4_000).map(send)).await[2_000..].iter().filter(|&&degraded| degraded).count()
+        });
+        assert_eq!(undecided, 0, "{overall} beside [{others}]");
+    }
+}
+
 /// A long timeout permits waiting for other regions, but a flood must not queue up for them.
 #[test]
 fn an_overloaded_strict_limit_answers_without_waiting_for_other_regions() {

@@ -187,7 +187,15 @@ impl<U: Upstream> LeaseAuthority<U> {
         let answered =
             match self.forward_to_owners(Proposal { batch: rest, terms: terms.clone() }, deadline).await {
                 Ok(answered) => answered,
-                Err(error) => return Ok((partial.without_owners(demands, error)?, Vec::new())),
+                Err(error) => {
+                    if error == ProposeError::Unreachable && self.upstream().away().is_none() {
+                        let undecided =
+                            demands.iter().zip(&partial.decided).filter(|(_, decided)| decided.is_none());
+                        undecided
+                            .for_each(|(demand, _)| self.count_timed_out(demand, proposal, demands.len()));
+                    }
+                    return Ok((partial.without_owners(demands, error)?, Vec::new()));
+                }
             };
         let ProposalReply { reply: Reply::Acquired(acquired), .. } = answered else {
             return Ok((answered, Vec::new()));

@@ -15,6 +15,7 @@ use leasehold_limit::{Decision, Limit};
 use leasehold_model::Key;
 use leasehold_shard::{Acquire, Demand, LimitSpec};
 
+use super::decision::admission;
 use super::{LeaseAuthority, limit_of};
 use crate::Upstream;
 use crate::holder::LeasePolicy;
@@ -86,6 +87,30 @@ impl<U: Upstream> LeaseAuthority<U> {
             (true, false) => remaining < LEASED_REQUESTS_MIN,
             (false, true) => remaining > limit.cap() / 2 && !self.hot_keys.is_very_hot(key, now),
             (false, false) => false,
+        }
+    }
+
+    /// Counts a check that timed out as demand for a lease. The checks of a busy counter wait for each other's commits, so on
+    /// a slow disk none may be answered until it is leased.
+    pub(super) fn count_timed_out(
+        &self,
+        demand: &Demand,
+        Proposal { batch, terms }: &Proposal,
+        demands_in_request: usize,
+    ) {
+        if let Some((cost, limit)) = self.leasable_cost_and_limit(demand, &batch.limits, terms)
+            && let Some((spec, terms)) = limit_of(demand, &batch.limits, terms)
+            && self.is_leased_only_when_hot(demand.key, terms)
+        {
+            // The lease's reply corrects the guess that an unknown counter is full.
+            let CounterEstimate { beside, reset_after } = self.holder.estimate(demand.key, self.holder.now());
+            let remaining = if self.holder.has_cell(demand.key) { beside } else { limit.cap() };
+            self.inform_wallet(
+                demand,
+                (spec, terms),
+                &admission(limit, cost, remaining, reset_after),
+                demands_in_request,
+            );
         }
     }
 
