@@ -111,3 +111,22 @@ fn an_overloaded_strict_limit_answers_without_waiting_for_other_regions() {
         );
     }
 }
+
+#[test]
+fn a_refused_flood_under_exact_limits_takes_no_log_entries() {
+    for process in [0, 3] {
+        let entries = simulate(async {
+            let world =
+                World::new(1, 1, &rules(&["limit: 5/day, lease: never", "limit: 50/day, lease: never"]));
+            let call = Call::check("a", 1).hurried();
+            for nth in 0..100 {
+                if nth == 10 {
+                    world.cluster.entries.store(0, Relaxed);
+                }
+                assert_eq!(world.send(process, &call).await.is_allowed(), nth < 5);
+            }
+            world.cluster.entries.load(Relaxed)
+        });
+        assert_eq!(entries, 0, "at process {process}");
+    }
+}

@@ -7,6 +7,7 @@ mod cluster;
 mod concurrent;
 mod cost;
 mod generate;
+mod late;
 mod legal;
 mod process;
 mod quotas;

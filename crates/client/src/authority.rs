@@ -185,7 +185,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let Some(acquire) = self.leasable(&proposal) else {
             return self.forward_to_owners(proposal, deadline).await;
         };
-        match self.queues_for_lease(acquire, &proposal) {
+        match self.queues_for_lease(acquire, &proposal, deadline) {
             // Boxed, so that the future of a quiet key's request does not carry its size.
             Some((demand, policy)) => Box::pin(self.await_lease(proposal, demand, policy, deadline)).await,
             None => self.check(&proposal, deadline).await,

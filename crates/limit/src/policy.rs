@@ -16,6 +16,7 @@ pub struct Limit {
     block_for: Nanos,
     operation: Operation,
     commit_mode: CommitMode,
+    fails_open: bool,
     region_share: Option<RegionShare>,
     region_copy: Option<RegionCopy>,
     /// The speed of a region's share, as a percentage. The counter's shard sets it; it is never serialized.
@@ -236,6 +237,7 @@ impl Limit {
             block_for: Nanos::ZERO,
             operation: Operation::Check,
             commit_mode: CommitMode::Unspecified,
+            fails_open: false,
             region_share: None,
             region_copy: None,
             refill_rate: RefillRate::NORMAL,
@@ -252,6 +254,12 @@ impl Limit {
     #[must_use]
     pub fn with_commit_mode(self, commit_mode: CommitMode) -> Self {
         Self { commit_mode, ..self }
+    }
+
+    /// The same limit for a request that passes, or does not, if its owner's reply is late.
+    #[must_use]
+    pub fn with_fails_open(self, fails_open: bool) -> Self {
+        Self { fails_open, ..self }
     }
 
     /// The same limit, where a refusal locks the key out for `block_for`. Zero means no lockout.
@@ -336,19 +344,26 @@ impl Limit {
             block_for: other.block_for,
             operation: other.operation,
             commit_mode: other.commit_mode,
+            fails_open: other.fails_open,
             ..self
         }
     }
 
-    /// The limit as a counter stores it: without the operation, the lockout and the permission to write behind, which each
-    /// request brings along.
+    /// The limit as a counter stores it: without the operation, the lockout, the failure mode and the permission to write behind,
+    /// which each request brings along.
     #[must_use]
     pub fn stored(&self) -> Self {
         let commit_mode = match self.commit_mode {
             CommitMode::Unspecified | CommitMode::WriteBehind => CommitMode::Unspecified,
             CommitMode::WriteThrough => CommitMode::WriteThrough,
         };
-        Self { operation: Operation::Check, block_for: Nanos::ZERO, commit_mode, ..self.clone() }
+        Self {
+            operation: Operation::Check,
+            block_for: Nanos::ZERO,
+            commit_mode,
+            fails_open: false,
+            ..self.clone()
+        }
     }
 
     /// Whether both have the same parameters, so that they can share a counter's state.
@@ -379,6 +394,12 @@ impl Limit {
     #[must_use]
     pub const fn commit_mode(&self) -> CommitMode {
         self.commit_mode
+    }
+
+    /// Whether the request may pass without its owner's reply, so that it should be charged even after its deadline.
+    #[must_use]
+    pub const fn fails_open(&self) -> bool {
+        self.fails_open
     }
 
     /// The share that its counter is, if the limit is divided among regions.

@@ -27,7 +27,7 @@ use leasehold_shard::{
 use crate::merge::COMMANDS_WAITING_MAX;
 use crate::preview::Query;
 use crate::time::nanos;
-use crate::{AttemptError, Count, Meters};
+use crate::{AttemptError, Count, Meters, late};
 
 /// This many charges are committed without waiting for the interval.
 const FLUSH_CHARGES: usize = 2 << 10;
@@ -119,6 +119,8 @@ struct Waiter<T> {
     /// The replies that need no entry, by position.
     replies: Vec<Option<Reply>>,
     deadline: Stamp,
+    /// When it is dropped from the queue.
+    expires_at: Stamp,
 }
 
 impl<T> Leader<T> {
@@ -196,7 +198,8 @@ impl<T> Leader<T> {
         reply
     }
 
-    /// Answers a batch at once, or queues what it cannot answer for an entry. After `timeout` nothing more is done for it.
+    /// Answers a batch at once, or queues what it cannot answer for an entry. After `timeout` nothing more is done for it,
+    /// unless it [fails open](late).
     pub fn submit(
         &mut self,
         replica: Replica<'_>,
@@ -229,12 +232,11 @@ impl<T> Leader<T> {
             return Submitted::Done(Ok(replies.into_iter().flatten().collect()));
         }
         self.commands_waiting += batch.commands.len();
-        self.waiting.push_back(Waiter {
-            ticket: ticket(),
-            batch,
-            replies,
-            deadline: replica.at.after(nanos(timeout)),
-        });
+        let deadline = replica.at.after(nanos(timeout));
+        // The batch may hold the checks of several callers.
+        let has_grace = batch.limits.chunks(1).any(|limit| late::is_charged(limit, timeout));
+        let expires_at = if has_grace { deadline.after(nanos(late::GRACE)) } else { deadline };
+        self.waiting.push_back(Waiter { ticket: ticket(), batch, replies, deadline, expires_at });
         Submitted::Waiting
     }
 

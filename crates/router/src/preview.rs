@@ -67,19 +67,16 @@ impl<H: Host> Router<H> {
         acquire: &Acquire,
         deadline: Time,
     ) -> Result<Reply, RequestError> {
-        if acquire.id.is_none() && self.supports_queries() {
+        let request = if acquire.id.is_none() && self.supports_queries() {
             let query = Query::Preview.to_command(acquire);
-            return match self.host().answer_locally(shard, limits, &query) {
-                Some(reply) => Ok(reply),
-                None => self.query(shard, limits, query, deadline).await,
-            };
-        }
-        let request = Request::Preview(Arc::new((limits.to_vec(), acquire.clone())));
-        self.call(Group::Shard(shard), request, deadline, None)
-            .await?
-            .replies
-            .pop()
-            .ok_or(RequestError::Unreached)
+            if let Some(reply) = self.host().answer_locally(shard, limits, &query) {
+                return Ok(reply);
+            }
+            Request::Commands(Arc::new(single_command_batch(limits.to_vec(), query)))
+        } else {
+            Request::Preview(Arc::new((limits.to_vec(), acquire.clone())))
+        };
+        self.query(shard, request, deadline).await
     }
 
     /// Whether every leader knows the reserved ids. An older one would charge the acquire.
@@ -91,11 +88,9 @@ impl<H: Host> Router<H> {
     pub(crate) async fn query(
         &self,
         shard: ShardId,
-        limits: &[LimitSpec],
-        query: Command,
+        request: Request,
         deadline: Time,
     ) -> Result<Reply, RequestError> {
-        let request = Request::Commands(Arc::new(single_command_batch(limits.to_vec(), query)));
         self.call(Group::Shard(shard), request, deadline, None)
             .await?
             .replies

@@ -14,6 +14,7 @@ use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply};
 
 use crate::preview::{Query, fingerprint};
 use crate::sessions::OpenIds;
+use crate::spread::single_command_batch;
 use crate::{Group, Host, Request, RequestError, Router, Span as _, Time, await_recall, fits};
 
 /// A batch, its shard, and the request ids generated for it.
@@ -87,7 +88,8 @@ impl<H: Host> ShardCall<H> {
     pub(crate) async fn will_pass(&self, part: &Acquire, deadline: Time) -> bool {
         let [Command::Acquire(sent)] = &self.batch.commands[..] else { return false };
         let query = Query::Prediction(fingerprint(sent)).to_command(part);
-        let reply = self.router.query(self.shard, &self.batch.limits, query, deadline).await;
+        let request = Request::Commands(Arc::new(single_command_batch(self.batch.limits.clone(), query)));
+        let reply = self.router.query(self.shard, request, deadline).await;
         matches!(reply, Ok(Reply::Acquired(acquired)) if acquired.admitted)
     }
 

@@ -78,7 +78,7 @@ impl<H: Host> Router<H> {
             Some(shard) => self.shard_call(shard, batch).replies(deadline).await,
             None => {
                 if level >= FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES {
-                    request_id::drop_sidecar_id(&mut batch);
+                    request_id::drop_sidecar_id(&mut batch, deadline.since(self.host().now()));
                 }
                 self.run_across_shards(batch, shards, deadline, self.multi_shard_permit()?).await
             }

@@ -282,7 +282,7 @@ fn reported_while_empty(limits: &[LimitSpec], command: &Command, reply: &Reply) 
         _ => Default::default(),
     };
     let is_report = |spec: &LimitSpec| {
-        spec.limit.operation() == Operation::Report && spec.limit.commit_mode() != CommitMode::WriteThrough
+        spec.limit.operation() == Operation::Report && spec.limit.commit_mode() == CommitMode::WriteBehind
     };
     demands
         .iter()

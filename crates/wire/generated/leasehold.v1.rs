@@ -26,7 +26,7 @@ pub struct LimitOptions {
     /// Which share, from 0.
     #[prost(uint32, tag = "7")]
     pub region: u32,
-    /// Units; for COUNTER_OPERATION_TRANSFER_IN.
+    /// Units; for COUNTER_OPERATION_TRANSFER_IN. In a check, 1 says that it fails open, which older nodes ignore.
     #[prost(uint64, tag = "8")]
     pub keep: u64,
 }

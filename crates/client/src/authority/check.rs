@@ -1,6 +1,6 @@
 //! Checks and dry runs: they use local leases first, and send the rest to the owners in one acquire.
 //!
-//! Invariant: tokens taken from leases are put back unless the request is known to be admitted, even if it is
+//! Invariant: tokens taken from leases are put back unless the request is admitted or [fails open](late), even if it is
 //! cancelled.
 
 use leasehold_decide::{LeaseSettings, Proposal, ProposalReply, ProposeError};
@@ -9,7 +9,7 @@ use leasehold_lease::{Answer, CounterEstimate, Generation};
 use leasehold_limit::Decision;
 use leasehold_limit::check::Source;
 use leasehold_model::Key;
-use leasehold_router::{Time, await_recall};
+use leasehold_router::{Time, await_recall, late};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
@@ -184,6 +184,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             settled: batch.settled.clone(),
             bounds: batch.bounds,
         };
+        let timeout = deadline.saturating_duration_since(Instant::now());
         let answered =
             match self.forward_to_owners(Proposal { batch: rest, terms: terms.clone() }, deadline).await {
                 Ok(answered) => answered,
@@ -193,6 +194,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                             demands.iter().zip(&partial.decided).filter(|(_, decided)| decided.is_none());
                         undecided
                             .for_each(|(demand, _)| self.count_timed_out(demand, proposal, demands.len()));
+                        partial.is_admitted = late::is_charged(&batch.limits, timeout);
                     }
                     return Ok((partial.without_owners(demands, error)?, Vec::new()));
                 }

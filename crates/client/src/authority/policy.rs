@@ -13,7 +13,9 @@ use leasehold_lease::recall::RefillSpeed;
 use leasehold_limit::rules::Lease;
 use leasehold_limit::{Decision, Limit};
 use leasehold_model::Key;
+use leasehold_router::late;
 use leasehold_shard::{Acquire, Demand, LimitSpec};
+use tokio::time::Instant;
 
 use super::decision::admission;
 use super::{LeaseAuthority, limit_of};
@@ -63,11 +65,15 @@ impl<U: Upstream> LeaseAuthority<U> {
         &self,
         acquire: &Acquire,
         proposal: &Proposal,
+        deadline: Instant,
     ) -> Option<(Demand, LeasePolicy)> {
         let [demand] = acquire.demands[..] else { return None };
         let (spec, terms) = limit_of(&demand, &proposal.batch.limits, &proposal.terms)?;
         let is_slow = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow;
+        // A check that times out in the wallet's queue is not charged, which a slow limit would not make up for.
+        let may_be_late = || is_slow && late::is_short(deadline.saturating_duration_since(Instant::now()));
         let is_quiet = (!self.holder.has_cell(demand.key)
+            || may_be_late()
             || self.is_cheaper_at_owner(demand.key, &spec.limit))
             && self.is_leased_only_when_hot(demand.key, terms);
         // A lease request may be granted in part, so a larger cost can take two round trips. Its retry time is for one token.

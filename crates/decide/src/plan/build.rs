@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
-use leasehold_limit::rules::{Lease, Matched, Rule, RuleBook, drop_replaced};
+use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, RuleBook, drop_replaced};
 use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RuleKeys, TokenRequest};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
@@ -236,7 +236,8 @@ impl Planner<'_> {
 impl Plan {
     /// The batch index of the limit that the owner enforces. A batch carries equal limits once.
     fn limit(&mut self, matched: &Matched, limit: Limit, lease: Lease) -> u32 {
-        let limit = with_commit_mode(&matched.rule, limit);
+        let fails_open = matched.rule.on_unavailable == OnUnavailable::Allow || matched.rule.shadow;
+        let limit = with_commit_mode(&matched.rule, limit).with_fails_open(fails_open);
         let fallback_slots_of_copy = limit.own_slots(matched.rule.edges);
         let terms = LeaseSettings { lease, edges: fallback_slots_of_copy, ..LeaseSettings::of(matched) };
         self.is_strict |= limit.is_strict();

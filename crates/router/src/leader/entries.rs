@@ -83,14 +83,14 @@ impl<T> Leader<T> {
         Next::Propose(entry)
     }
 
-    /// The oldest waiters that fit into one entry. Those whose deadline has passed are finished instead.
+    /// The oldest waiters that fit into one entry. Those that have expired are finished instead.
     fn gather(&mut self, at: Stamp) -> Vec<Waiter<T>> {
         let (mut waiters, mut size) = (Vec::new(), BatchSize::default());
         while let Some(waiter) =
-            self.waiting.pop_front_if(|waiter| waiter.deadline <= at || size.add(&waiter.batch))
+            self.waiting.pop_front_if(|waiter| waiter.expires_at <= at || size.add(&waiter.batch))
         {
             self.commands_waiting -= waiter.batch.commands.len();
-            if waiter.deadline <= at {
+            if waiter.expires_at <= at {
                 self.finished.push((waiter.ticket, Err(AttemptError::Unknown)));
             } else {
                 waiters.push(waiter);

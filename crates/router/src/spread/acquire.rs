@@ -12,7 +12,10 @@
 //! Digests and revocation are called *request binding*. Below feature level 4 there is neither, and a caller's id
 //! keeps the order by shard.
 
+mod finish;
 mod round;
+
+use std::sync::atomic::AtomicBool;
 
 use futures_util::future::{FutureExt as _, join, join_all};
 use leasehold_limit::{Decision, Operation, TokenRequest};
@@ -27,7 +30,7 @@ use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
-use crate::{Count, Host, RequestError, Router, Time};
+use crate::{Count, Host, RequestError, Router, Time, late};
 
 /// One attempt at an acquire.
 pub(super) struct MultiShardAcquire<'a, H> {
@@ -39,6 +42,8 @@ pub(super) struct MultiShardAcquire<'a, H> {
     digest: Option<u64>,
     /// In the order in which they are asked.
     parts: Vec<Part>,
+    /// Whether a part has refused. Tracked only while rounds may overlap.
+    is_refused: AtomicBool,
     deadline: Time,
 }
 
@@ -58,7 +63,16 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             router.0.recent_refusals.lock().sort(&mut parts, router.host().now());
         }
         let digest = carries_digest.then(|| acquire.digest(&batch.limits));
-        Self { router, batch, acquire, id_chosen_by, digest, parts, deadline }
+        Self {
+            router,
+            batch,
+            acquire,
+            id_chosen_by,
+            digest,
+            parts,
+            is_refused: AtomicBool::new(false),
+            deadline,
+        }
     }
 
     pub(super) async fn run(mut self) -> Result<Reply, RequestError> {
@@ -169,6 +183,21 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             let rolls_back = (self.id_chosen_by == IdChosenBy::Node
                 || (self.id_chosen_by == IdChosenBy::Sidecar && denied.is_some()))
                 && failures.iter().all(|(.., failure)| *failure != Err(RequestError::Stopping));
+            if rolls_back
+                && denied.is_none()
+                && !failures.is_empty()
+                && failures.iter().all(|(.., failure)| {
+                    matches!(failure, Err(RequestError::Deadline | RequestError::Unreached))
+                })
+                && late::is_charged(&self.batch.limits, self.deadline.since(now))
+                && let Some(permit) = self.router.0.unknown_outcome_permits.try_acquire()
+            {
+                let unanswered = failures
+                    .into_iter()
+                    .map(|(part, call, failure)| (part, call, failure == Err(RequestError::Deadline)));
+                self.finish_late(passed, unanswered.collect(), permit);
+                return Err(RequestError::Deadline);
+            }
             let mut worst = None;
             for (part, call, failure) in failures {
                 let is_unknown = failure.as_ref().is_err_and(|error| !error.had_no_effect());

@@ -4,13 +4,15 @@
 //! request, on a shard that the id itself selects. Invariant: no limit depends on the registration. If that shard does not answer,
 //! the request goes on, and each of its own shards still checks the digest.
 
+use std::time::Duration;
+
 use leasehold_control::Control;
 use leasehold_limit::Operation;
 use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Settled};
 
 use super::split::append_digest;
-use crate::{Host, Router, Time};
+use crate::{Host, Router, Time, late};
 
 /// A registration may take one part in this many of the time that its request has left.
 const REGISTRATION_TIME_DIVISOR: u32 = 4;
@@ -59,12 +61,19 @@ pub(super) fn choose_ids_and_denial_caching(batch: &mut Batch, random: impl Fn()
     }
 }
 
-/// Drops a sidecar's id from a check over several shards that may be answered from memory, so that each part gets its own.
-/// One id for all would have to be revoked by a rollback, which only the log can do.
-pub(super) fn drop_sidecar_id(batch: &mut Batch) {
+/// Drops a sidecar's id from a check over several shards that may be answered from memory or has a short timeout, so that
+/// each part gets its own. One id for all would have to be revoked by a rollback, so its denials too would wait for a commit.
+pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) {
+    let is_urgent_check = late::is_short(timeout)
+        && batch.limits.iter().all(|spec| {
+            matches!(
+                spec.limit.operation(),
+                Operation::Check | Operation::CheckWithin(_) | Operation::Overdraw
+            )
+        });
     for command in &mut batch.commands {
         if let Command::Acquire(acquire) = command
-            && acquire.fits_allowances(&batch.limits)
+            && (acquire.fits_allowances(&batch.limits) || (is_urgent_check && !acquire.remember_denial))
         {
             acquire.id = None;
         }

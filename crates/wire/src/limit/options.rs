@@ -5,7 +5,7 @@
 //!
 //! [`Operation`] says how a cost is applied to a counter, and documents each variant. Their arguments share
 //! two protobuf fields, named after their first use: `wait_max` carries a duration, a timestamp or a hold,
-//! and `keep` a number of tokens.
+//! and `keep` a number of tokens, or 1 for a check that fails open.
 
 use leasehold_limit::{CommitMode, Consistency, Limit, Operation, RegionCopy, RegionShare};
 use leasehold_model::{Nanos, Stamp};
@@ -62,7 +62,7 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
         {
             keep
         } else {
-            0
+            limit.fails_open().into()
         },
     };
     (options != LimitOptions::default()).then_some(options)
@@ -81,7 +81,11 @@ pub(crate) fn apply_to_limit(limit: Limit, options: Option<LimitOptions>) -> Res
     let limit = limit
         .with_operation(operation)
         .with_block_for(Nanos(options.block_for))
-        .with_commit_mode(commit_mode);
+        .with_commit_mode(commit_mode)
+        .with_fails_open(
+            options.keep == 1
+                && !matches!(operation, Operation::TransferIn { .. } | Operation::Settle { .. }),
+        );
     let limit = match (options.region, options.regions) {
         (_, 0) => limit,
         (region, regions) => {

@@ -11,12 +11,11 @@ use futures_util::future::{BoxFuture, Either, join, join_all, select};
 use leasehold_limit::Operation;
 use leasehold_shard::Reply;
 
-use super::{MultiShardAcquire, Part};
+use super::{MultiShardAcquire, Part, is_denial};
 use crate::shard_call::ShardCall;
-use crate::{Host, RequestError, Time};
+use crate::time::timeout_at;
+use crate::{Host, RequestError, Time, late};
 
-/// A few commits in turn can take longer than this on a network disk.
-const SHORT_TIMEOUT: Duration = Duration::from_millis(60);
 /// The time before a request's first prediction, and between further ones. An answer from memory takes less.
 const PREDICTION_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -34,7 +33,7 @@ pub(super) enum Overlap {
 
 impl<H: Host> MultiShardAcquire<'_, H> {
     pub(super) fn overlap_from(&self, started: Time) -> Overlap {
-        if self.deadline.since(started) < SHORT_TIMEOUT && self.router.supports_queries() {
+        if late::is_short(self.deadline.since(started)) && self.router.supports_queries() {
             Overlap::From(started + PREDICTION_INTERVAL)
         } else {
             Overlap::Never
@@ -52,7 +51,11 @@ impl<H: Host> MultiShardAcquire<'_, H> {
             |part| (self.part_call(part, Operation::Bind, end > 1 || may_overlap), AtomicBool::new(false));
         let calls: Vec<_> = self.parts[first..end].iter().map(call).collect();
         let replies = join_all(calls.iter().map(|(call, has_passed)| async {
-            let reply = call.reply(self.deadline).await;
+            let reply = if overlap == Overlap::Never {
+                call.reply(self.deadline).await
+            } else {
+                self.reply_unless_refused(call).await
+            };
             has_passed.store(matches!(&reply, Ok(Reply::Acquired(acquired)) if acquired.admitted), Relaxed);
             reply
         }));
@@ -73,6 +76,19 @@ impl<H: Host> MultiShardAcquire<'_, H> {
             (replies.await, Vec::new())
         };
         calls.into_iter().map(|(call, _)| call).zip(replies).chain(later).collect()
+    }
+
+    /// Gives up shortly before the deadline if another part has refused, so that the refusal is not late.
+    async fn reply_unless_refused(&self, call: &ShardCall<H>) -> Result<Reply, RequestError> {
+        let mut reply = pin!(call.reply(self.deadline));
+        let answer_by = self.router.refusal_deadline(self.deadline);
+        let reply = match timeout_at(self.router.host(), answer_by, &mut reply).await {
+            Some(reply) => reply?,
+            None if self.is_refused.load(Relaxed) => return Err(RequestError::Deadline),
+            None => reply.await?,
+        };
+        self.is_refused.fetch_or(matches!(&reply, Reply::Acquired(acquired) if is_denial(acquired)), Relaxed);
+        Ok(reply)
     }
 
     fn overlapping_round<'a>(&'a self, first: usize, lengths: &'a [usize]) -> BoxFuture<'a, Replies<H>> {
