@@ -11,6 +11,7 @@
 
 mod entries;
 mod prediction;
+mod retry;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -103,6 +104,8 @@ pub struct Leader<T> {
     next_refill: Option<RefillLease>,
     waiting: VecDeque<Waiter<T>>,
     commands_waiting: usize,
+    /// An entry was applied since `waiting` was last tried from memory.
+    should_retry: bool,
     wants_tick: bool,
     in_flight: Option<(Arc<Entry>, Vec<Waiter<T>>)>,
     proposed_at: Stamp,
@@ -146,6 +149,7 @@ impl<T> Leader<T> {
             next_refill: None,
             waiting: VecDeque::new(),
             commands_waiting: 0,
+            should_retry: false,
             wants_tick: false,
             in_flight: None,
             proposed_at: Stamp::ZERO,
@@ -329,6 +333,7 @@ impl<T> Leader<T> {
     /// The next entry, if one is due. It also builds the [frames](Self::take_frames) that are due.
     pub fn poll(&mut self, replica: Replica<'_>) -> Next {
         self.follow_replica(replica);
+        self.retry_waiting(replica);
         match (self.streams.send(replica.shard, replica.at), self.poll_entry(replica)) {
             (Some(sending), Next::At(due)) => Next::At(due.min(sending)),
             (Some(sending), Next::Idle) => Next::At(sending),
@@ -341,6 +346,7 @@ impl<T> Leader<T> {
         let Some((entry, waiters)) = self.in_flight.take() else { return };
         self.uncommitted.applied();
         self.transfers.applied();
+        self.should_retry = true;
         self.follow_refill(shard);
         if !entry.batch.commands.is_empty() || !entry.usage.charges.is_empty() {
             self.meters.count(Count::Entries);

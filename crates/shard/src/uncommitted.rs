@@ -149,6 +149,15 @@ impl Uncommitted {
         None
     }
 
+    /// Undoes [`Self::enqueue`]. No entry may be in flight, since it could carry a copy of `acquire`.
+    pub fn dequeue(&mut self, acquire: &Acquire) {
+        if let Some(id) = acquire.session_id()
+            && matches!(self.replies.get(id), Some(Handled::Queued))
+        {
+            self.replies.remove(id);
+        }
+    }
+
     /// What `acquire` would be answered at `at`.
     #[must_use]
     pub fn preview(&self, shard: &Shard, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {

@@ -171,9 +171,7 @@ impl<'a> World<'a> {
                 let Node { leader, shard, .. } = &mut self.current;
                 let replies = shard.apply_entry(&entry);
                 leader.applied(shard, FeatureLevels::SUPPORTED.max, replies, Nanos::ZERO);
-                for (key, replies) in leader.take_finished() {
-                    self.record_admissions(key, &replies.unwrap_or_default());
-                }
+                self.record_finished();
             }
             Step::Wait => self.now = self.now.after(WAIT),
             Step::CrashCommitted if self.in_flight.is_none() => return false,
@@ -203,7 +201,9 @@ impl<'a> World<'a> {
             }
             // Asks for an entry even if no command waits.
             self.current.leader.tick();
-            match self.current.with_leader(self.now, Leader::poll) {
+            let next = self.current.with_leader(self.now, Leader::poll);
+            self.record_finished();
+            match next {
                 Next::Propose(entry) => return self.in_flight = Some(entry),
                 Next::At(due) => self.now = due,
                 Next::Idle => unreachable!("a tick is due"),
@@ -225,6 +225,12 @@ impl<'a> World<'a> {
             .with_leader(self.now, |leader, replica| leader.submit(replica, batch, Duration::MAX, || key));
         if let Submitted::Done(Ok(replies)) = submitted {
             self.record_admissions(key, &replies);
+        }
+    }
+
+    fn record_finished(&mut self) {
+        for (key, replies) in self.current.leader.take_finished() {
+            self.record_admissions(key, &replies.unwrap_or_default());
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod long_limits;
 mod queries;
+mod retry;
 
 use leasehold_limit::{Algorithm, CommitMode, Limit, TokenRequest, Window};
 use leasehold_model::{Key, RequestId, RulesVersion, TenantId};

@@ -34,6 +34,11 @@ impl RecentReplies {
         self.current.get(&id).or_else(|| self.previous.get(&id))
     }
 
+    pub(super) fn remove(&mut self, id: RequestId) {
+        self.current.remove(&id);
+        self.previous.remove(&id);
+    }
+
     pub(super) fn insert(&mut self, id: RequestId, handled: Handled, at: Stamp) {
         if at.since(self.current_since) >= ROTATE_EVERY || self.current.len() >= CURRENT_REPLIES_MAX {
             (self.previous, self.current_since) = (mem::take(&mut self.current), at);

@@ -98,12 +98,9 @@ impl Node {
             Request::Commands(batch) => {
                 let ticket = (caller, Arc::clone(&batch));
                 let submit = |leader: &mut Leader<_>, replica: router::Replica<'_>| {
-                    let before = leader.uncommitted().len();
-                    let submitted = leader.submit(replica, batch, timeout, || ticket.clone());
-                    (submitted, leader.uncommitted().get(before..).unwrap_or_default().to_vec())
+                    leader.submit(replica, batch, timeout, || ticket.clone())
                 };
-                let Some((submitted, charges)) = self.with_leader(group, ctx, submit) else { return };
-                charges.iter().for_each(|charge| ctx.checker.admitted_from_memory(charge, ctx.now));
+                let Some(submitted) = self.with_admitting_leader(group, ctx, submit) else { return };
                 if let Submitted::Done(replies) = submitted {
                     ctx.checker.answered_locally(group, term, self.id, ctx.now);
                     self.finish(group, ticket, replies, ctx);
@@ -111,6 +108,21 @@ impl Node {
             }
         }
         self.drive_leader(group, ctx);
+    }
+
+    /// As [`Self::with_leader`], and tells the checker what `work` admits from memory.
+    fn with_admitting_leader<R>(
+        &mut self,
+        group: usize,
+        ctx: &mut Ctx,
+        work: impl FnOnce(&mut Leader<(Caller, Arc<Batch>)>, router::Replica<'_>) -> R,
+    ) -> Option<R> {
+        let (result, charges) = self.with_leader(group, ctx, |leader, replica| {
+            let before = leader.uncommitted().len();
+            (work(leader, replica), leader.uncommitted().get(before..).unwrap_or_default().to_vec())
+        })?;
+        charges.iter().for_each(|charge| ctx.checker.admitted_from_memory(charge, ctx.now));
+        Some(result)
     }
 
     /// Runs `work` on a shard's leader, if this node serves the shard.
@@ -150,6 +162,7 @@ impl Node {
             if let Some(change) = self.refill.change_to_propose.take_if(|_| group == CONTROL_GROUP) {
                 return self.propose(group, Body::Refill(change), None, ctx);
             }
+            self.with_admitting_leader(group, ctx, Leader::retry_waiting);
             let refill = self.refill_lease(group, ctx);
             let poll = |leader: &mut Leader<_>, replica: router::Replica<'_>| {
                 leader.set_refill(refill(replica.at));

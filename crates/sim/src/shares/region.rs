@@ -98,6 +98,7 @@ impl Region {
 
     pub(super) fn poll(&mut self, now_ns: u64) -> Next {
         let next = self.with_leader(now_ns, Leader::poll);
+        self.collect_replies();
         if let Next::Propose(entry) = &next {
             self.in_flight = Some(Arc::clone(entry));
         }
@@ -108,6 +109,10 @@ impl Region {
         let Some(entry) = self.in_flight.take() else { return };
         let replies = self.shard.apply_entry(&entry);
         self.leader.applied(&self.shard, FeatureLevels::SUPPORTED.max, replies, Nanos::ZERO);
+        self.collect_replies();
+    }
+
+    fn collect_replies(&mut self) {
         for (reply_to, replies) in self.leader.take_finished() {
             self.replies.extend(replies.into_iter().flatten().map(|reply| (reply_to.clone(), reply)));
         }

@@ -3,12 +3,11 @@
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
+use leasehold_limit::Decision;
 use leasehold_limit::check::Source;
 use leasehold_shard::{Demand, LimitSpec};
 
 use super::support::*;
-use leasehold_limit::Decision;
-
 use super::*;
 use crate::{LeaseSettings, LocalReply, ProposeError};
 

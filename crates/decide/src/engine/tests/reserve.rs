@@ -1,5 +1,6 @@
 //! Decisions from the fallback reserve, and the source reported for each decision.
 
+use leasehold_limit::Decision;
 use leasehold_limit::Share;
 use leasehold_limit::check::{Attribute, Outcome, Source, Verdict};
 use leasehold_limit::rules::{Lease, OnUnavailable};
@@ -7,8 +8,6 @@ use leasehold_shard::{Bounds, LimitSpec};
 use parking_lot::Mutex;
 
 use super::support::*;
-use leasehold_limit::Decision;
-
 use super::*;
 use crate::{LeaseSettings, ProposeError};
 
