@@ -170,7 +170,10 @@ impl Connection {
             // A stream may be reset after its response.
             let Some(due) = due else { return Ok(()) };
             run.latencies.extend(due.map(|due| now - due));
-            self.load.protocol.count(body, self.load.batch, &mut run.tally)
+            let failed_before = run.tally.failed;
+            self.load.protocol.count(body, self.load.batch, &mut run.tally)?;
+            run.tally.failed_reports += if due.is_none() { run.tally.failed - failed_before } else { 0 };
+            Ok(())
         };
         let mut consumed = 0;
         while let Some(length) = self.framing.read(&self.input[consumed..], &mut self.output, &mut respond)? {

@@ -71,6 +71,7 @@ async fn plain(row: &Row, servers: &Servers, options: &Options) -> Result<Sample
         (Figure::P50Ms, run.latency_ms(50)),
         (Figure::P99Ms, run.latency_ms(99)),
         (Figure::Failed, run.tally.failed as f64),
+        (Figure::FailedReports, run.tally.failed_reports as f64),
     ]))
 }
 

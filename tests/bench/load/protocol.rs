@@ -54,6 +54,8 @@ pub(crate) struct Tally {
     pub(crate) denied: u64,
     /// Errors, and answers that no counter decided.
     pub(crate) failed: u64,
+    /// The reports among them.
+    pub(crate) failed_reports: u64,
 }
 
 /// An encoded request.
@@ -278,6 +280,7 @@ impl Tally {
         self.allowed += other.allowed;
         self.denied += other.denied;
         self.failed += other.failed;
+        self.failed_reports += other.failed_reports;
     }
 
     pub(crate) const fn decided(&self) -> u64 {

@@ -12,6 +12,7 @@ pub(crate) enum Figure {
     P99Ms,
     /// Checks that ended with an error or by `on_unavailable`.
     Failed,
+    FailedReports,
     FloodRate,
     /// Written during one second of the flood alone.
     LogEntries,
@@ -22,8 +23,9 @@ pub(crate) enum Figure {
 }
 
 const COLUMNS: [Figure; 5] = [Figure::Rate, Figure::CpuUs, Figure::Cores, Figure::P50Ms, Figure::P99Ms];
-const NOTES: [Figure; 6] = [
+const NOTES: [Figure; 7] = [
     Figure::Failed,
+    Figure::FailedReports,
     Figure::LatePerMillion,
     Figure::FloodRate,
     Figure::LogEntries,
@@ -55,6 +57,7 @@ impl Figure {
             Self::P50Ms => "p50 ms",
             Self::P99Ms => "p99 ms",
             Self::Failed => "undecided checks",
+            Self::FailedReports => "reports among them",
             Self::FloodRate => "denials/s",
             Self::LogEntries => "log entries of denials",
             Self::BytesPerKey => "bytes per key",
@@ -67,7 +70,11 @@ impl Figure {
         match self {
             Self::Rate | Self::FloodRate => format!("{:.1} k", value / 1e3),
             Self::CpuUs | Self::Cores | Self::P50Ms | Self::P99Ms | Self::StallMs => format!("{value:.2}"),
-            Self::Failed | Self::LogEntries | Self::BytesPerKey | Self::LatePerMillion => {
+            Self::Failed
+            | Self::FailedReports
+            | Self::LogEntries
+            | Self::BytesPerKey
+            | Self::LatePerMillion => {
                 format!("{value:.0}")
             }
         }
@@ -79,7 +86,7 @@ impl RowResult {
     fn figure(&self, figure: Figure) -> Option<f64> {
         let Self::Measured(samples) = self else { return None };
         let mut values: Vec<f64> = samples.iter().filter_map(|sample| sample.get(&figure).copied()).collect();
-        if figure == Figure::Failed {
+        if matches!(figure, Figure::Failed | Figure::FailedReports) {
             return Some(values.iter().sum()).filter(|sum| *sum > 0.0);
         }
         values.sort_by(f64::total_cmp);
