@@ -44,9 +44,10 @@ fn limit_with_options() -> impl Strategy<Value = Limit> {
     let shaper_wait_max = Nanos(7);
     let operations =
         vec![Check, CheckWithin(shaper_wait_max), Overdraw, Report, Count, Refund, Bind, BindRefused];
-    (limit(), prop::sample::select(operations), 0..3u64, 1..=31u8).prop_map(
-        |(limit, operation, block_for, day)| {
-            let limit = limit.with_operation(operation).with_block_for(Nanos(block_for));
+    (limit(), prop::sample::select(operations), 0..3u64, 1..=31u8, any::<bool>()).prop_map(
+        |(limit, operation, block_for, day, fails_open)| {
+            let limit =
+                limit.with_operation(operation).with_block_for(Nanos(block_for)).with_fails_open(fails_open);
             limit.clone().with_billing_day(day).unwrap_or(limit)
         },
     )

@@ -45,7 +45,7 @@ fn with_id(seq: u64, cost: u64) -> Acquire {
 
 impl LeaderAndShard {
     /// A group at the current feature level whose standing lease covers `spec`.
-    fn with_lease_covering(spec: &LimitSpec) -> Self {
+    pub(super) fn with_lease_covering(spec: &LimitSpec) -> Self {
         let mut group = Self { shard: Shard::standalone(Bounds::default()), ..Self::new() };
         group.extend_lease_to(spec);
         group

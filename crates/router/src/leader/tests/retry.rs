@@ -4,7 +4,7 @@ use super::*;
 
 /// The entry in flight charges six units to the first counter.
 fn committing() -> LeaderAndShard {
-    let mut group = LeaderAndShard::with_standing_lease();
+    let mut group = LeaderAndShard::with_lease_covering(&per_minute_bucket());
     assert!(!group.check_from_memory(&per_minute_bucket(), 1, 6) && group.propose());
     group
 }
