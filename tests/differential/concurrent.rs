@@ -113,8 +113,7 @@ fn a_flood_under_several_limits_gets_exactly_the_smallest() {
             (World::new(1, rng.below(u64::MAX), &text), rng.pick(&[1, 20, 300]), rng.one_in(2));
         let commit_ms = 1 + rng.below(5);
         world.cluster.commit_ms.store(commit_ms, Relaxed);
-        // Enough for commits that overlap, but not for three in turn that each wait for an earlier one.
-        let timeout = Duration::from_millis(if is_hurried { (10 + 4 * commit_ms).max(20) } else { 3_000 });
+        let timeout = Duration::from_millis(if is_hurried { 20 } else { 3_000 });
         let call = Call { timeout: Some(timeout), ..Call::check("a", 1) };
         let send = async |(at_ms, process)| {
             pause(at_ms).await;

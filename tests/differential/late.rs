@@ -1,8 +1,10 @@
 //! Limits hold on a disk that is too slow for the proxy's timeout, because checks that fail open are still counted.
 
+use std::fmt::Debug;
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
+use leasehold_limit::check::Verdict;
 
 use crate::world::{Call, World, pause, rules};
 use crate::{simulate, sweep};
@@ -46,7 +48,7 @@ fn only_checks_that_wait_for_the_last_commits_exceed_a_limit() {
 
         // A recall and then the check each wait for the entry in flight and their own.
         let (legal, waiting) = (sizes.iter().copied().fold(150, u64::min), 1 + 4 * commit_ms / gap_ms);
-        if used.iter().chain([&admitted]).all(|count| (legal..=legal + waiting).contains(count)) {
+        if used.iter().chain([&admitted]).all(|count| count.abs_diff(legal) <= waiting) && admitted >= legal {
             Ok(())
         } else {
             Err(format!(
@@ -56,13 +58,127 @@ fn only_checks_that_wait_for_the_last_commits_exceed_a_limit() {
     });
 }
 
+/// Runs a test at a sidecar, at a node and at all nodes, with 12 ms commits and several placements of the keys.
+fn on_slow_disks(text: &str, test: impl AsyncFn(&World, &[usize]) -> Result<(), String>) {
+    sweep(9, async |mut rng| {
+        let (world, processes) =
+            (World::new(1, rng.below(u64::MAX), text), rng.pick(&[&[0][..], &[3], &[3, 4, 5]]));
+        world.cluster.commit_ms.store(12, Relaxed);
+        test(&world, processes).await.map_err(|error| format!("at {processes:?}: {error}\n{text}"))
+    });
+}
+
+fn expect(is_right: bool, seen: impl Debug) -> Result<(), String> {
+    if is_right { Ok(()) } else { Err(format!("{seen:?}")) }
+}
+
 #[test]
 fn a_late_check_that_fails_closed_is_rolled_back() {
-    simulate(async {
-        let world = World::new(1, 1, &rules(&["limit: 5/day, on_unavailable: deny", QUOTA]));
-        world.cluster.commit_ms.store(12, Relaxed);
-        assert_eq!(play(&world, &[3], 20, 600).await.1[1], 0);
-    });
+    let fields = [
+        "limit: 20/day, algorithm: fixed_window, on_unavailable: deny",
+        QUOTA,
+        "limit: 500/day, algorithm: fixed_window",
+    ];
+    for count in 1..=3 {
+        on_slow_disks(&rules(&fields[..count]), async |world, processes| {
+            let (admitted, used) = play(world, processes, 50, 50).await;
+            expect(used.iter().all(|&used| used == admitted), (admitted, used))
+        });
+    }
+}
+
+#[test]
+fn bursts_get_only_what_a_limit_has() {
+    for (fields, legal) in [
+        (&["limit: 5/s"][..], [5, 5, 5]),
+        (&["limit: 20/s"], [20, 20, 20]),
+        (&[QUOTA, "limit: 5/s"], [5, 5, 5]),
+        (&["limit: 500/day", "limit: 20/day", "limit: 600/day"], [20, 0, 0]),
+        // The check that starts the lockout is late.
+        (&["limit: 5/min, block_for: 1h"], [6, 0, 0]),
+    ] {
+        on_slow_disks(&rules(fields), async |world, processes| {
+            let mut admitted = [0; 3];
+            for burst in &mut admitted {
+                *burst = play(world, processes, 30, 0).await.0;
+            }
+            expect(admitted == legal, admitted)
+        });
+    }
+}
+
+#[test]
+fn a_shaper_beside_a_quota_keeps_its_rate() {
+    on_slow_disks(
+        &rules(&["limit: 500/day", "limit: 5/s, algorithm: shaper, queue: 5"]),
+        async |world, processes| {
+            let (admitted, used) = play(world, processes, 200, 50).await;
+            expect((50..=57).contains(&admitted), (admitted, used))
+        },
+    );
+}
+
+#[test]
+fn a_check_that_a_shared_limit_refuses_costs_no_quota() {
+    on_slow_disks(
+        &(rules(&["limit: 500/day, algorithm: fixed_window"]) + "  - { name: all, limit: 50/s }\n"),
+        async |world, processes| {
+            let send = async |(nth, &process): (u64, &usize)| {
+                pause(10 * nth).await;
+                let call = Call::check(&nth.to_string(), 1);
+                let is_allowed = world.send(process, &call.clone().hurried()).await.is_allowed();
+                pause(4_000).await;
+                (is_allowed, call.used(&world.processes[process]).await[0].0)
+            };
+            let answers = join_all((0..300).zip(processes.iter().cycle()).map(send)).await;
+            let count = |wanted| answers.iter().filter(|&&answer| answer == wanted).count();
+            let (charged, uncharged, lost) = (count((true, 1)), count((true, 0)), count((false, 1)));
+            expect(
+                lost == 0 && uncharged <= 10 && (185..=210).contains(&(charged + uncharged)),
+                (charged, uncharged, lost),
+            )
+        },
+    );
+}
+
+#[test]
+fn checks_with_ids_are_refused_in_time() {
+    for count in 1..=2 {
+        on_slow_disks(&rules(&["limit: 20/day", QUOTA][..count]), async |world, processes| {
+            let mut admitted = 0;
+            for (id, &process) in (0..50).zip(processes.iter().cycle()) {
+                admitted += u64::from(
+                    world
+                        .send(process, &Call { id: Some(id), ..Call::check("a", 1).hurried() })
+                        .await
+                        .is_allowed(),
+                );
+                pause(50).await;
+            }
+            pause(1_000).await;
+            let used = Call::check("a", 0).used(&world.processes[0]).await;
+            expect(admitted == 20 && used.iter().all(|&(used, ..)| used == 20), (admitted, used))
+        });
+    }
+}
+
+#[test]
+fn a_ratelimit_file_refuses_in_time_and_counts_every_hit() {
+    let text = "domain: api\ndescriptors:
+  - { key: user, rate_limit: { unit: day, requests_per_unit: 500 } }
+  - { key: user, value: b, rate_limit: { unit: day, requests_per_unit: 20 } }\n";
+    for gap_ms in [0, 50, 400] {
+        on_slow_disks(text, async |world, processes| {
+            let send = async |(nth, &process): (u64, &usize)| {
+                pause(nth * gap_ms).await;
+                let call = Call { second: Some(("b", 1)), ..Call::check("a", 1).hurried() };
+                u64::from(world.send(process, &call).await.verdict == Verdict::OverLimit)
+            };
+            let refused: u64 = join_all((0..60).zip(processes.iter().cycle()).map(send)).await.iter().sum();
+            let remaining = world.remaining("a").await;
+            expect(refused == 40 && remaining == [440], (gap_ms, refused, remaining))
+        });
+    }
 }
 
 #[test]

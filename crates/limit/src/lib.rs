@@ -10,6 +10,7 @@ pub mod check;
 mod commit;
 mod decision;
 mod key;
+pub mod late;
 mod operation;
 mod outstanding;
 mod policy;

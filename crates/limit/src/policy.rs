@@ -2,6 +2,7 @@
 
 use leasehold_model::{Nanos, RefillRate};
 
+use crate::late::WhenLate;
 use crate::{CommitMode, Operation, RegionCopy, RegionShare};
 
 /// Rate, capacity and algorithm of one limit. It is validated on construction.
@@ -16,7 +17,7 @@ pub struct Limit {
     block_for: Nanos,
     operation: Operation,
     commit_mode: CommitMode,
-    fails_open: bool,
+    when_late: WhenLate,
     region_share: Option<RegionShare>,
     region_copy: Option<RegionCopy>,
     /// The speed of a region's share, as a percentage. The counter's shard sets it; it is never serialized.
@@ -237,7 +238,7 @@ impl Limit {
             block_for: Nanos::ZERO,
             operation: Operation::Check,
             commit_mode: CommitMode::Unspecified,
-            fails_open: false,
+            when_late: WhenLate::Unspecified,
             region_share: None,
             region_copy: None,
             refill_rate: RefillRate::NORMAL,
@@ -256,10 +257,10 @@ impl Limit {
         Self { commit_mode, ..self }
     }
 
-    /// The same limit for a request that passes, or does not, if its owner's reply is late.
+    /// The same limit for a request with this failure mode.
     #[must_use]
-    pub fn with_fails_open(self, fails_open: bool) -> Self {
-        Self { fails_open, ..self }
+    pub fn with_when_late(self, when_late: WhenLate) -> Self {
+        Self { when_late, ..self }
     }
 
     /// The same limit, where a refusal locks the key out for `block_for`. Zero means no lockout.
@@ -344,7 +345,7 @@ impl Limit {
             block_for: other.block_for,
             operation: other.operation,
             commit_mode: other.commit_mode,
-            fails_open: other.fails_open,
+            when_late: other.when_late,
             ..self
         }
     }
@@ -361,7 +362,7 @@ impl Limit {
             operation: Operation::Check,
             block_for: Nanos::ZERO,
             commit_mode,
-            fails_open: false,
+            when_late: WhenLate::Unspecified,
             ..self.clone()
         }
     }
@@ -396,10 +397,10 @@ impl Limit {
         self.commit_mode
     }
 
-    /// Whether the request may pass without its owner's reply, so that it should be charged even after its deadline.
+    /// What becomes of the request's charge if its owner's reply is late.
     #[must_use]
-    pub const fn fails_open(&self) -> bool {
-        self.fails_open
+    pub const fn when_late(&self) -> WhenLate {
+        self.when_late
     }
 
     /// The share that its counter is, if the limit is divided among regions.

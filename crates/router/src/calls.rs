@@ -23,7 +23,7 @@ use crate::route::{Attempt, Route};
 use crate::sessions::Session;
 use crate::{
     AttemptError, Count, Group, Leaders, Message, MessageId, Meters, Pending, Request, RequestError,
-    Response, Time,
+    Response, Time, late,
 };
 
 /// This many commands are worth a message of their own, and do not wait at all.
@@ -302,10 +302,12 @@ impl Calls {
             | Response::TimedOut => (Vec::new().into_iter(), None),
         };
         for (id, commands) in flight.calls {
-            let replies = replies.by_ref().take(if flight.is_batch { commands } else { 1 }).collect();
+            let replies: Vec<_> = replies.by_ref().take(if flight.is_batch { commands } else { 1 }).collect();
             let Some(call) = self.remove(id) else { continue };
             if let Some(failed) = failed {
                 self.attempt_failed(id, call, failed, true, now);
+            } else if matches!(call.kind, Kind::Urgent | Kind::Returned) && replies == [late::SEND_AGAIN] {
+                self.enqueue(id, Call { kind: Kind::Returned, ..call });
             } else {
                 let (attempts, repeated) = (call.attempts + 1, call.had_unknown_outcome);
                 let _ = call.done.send(Ok(Finished { replies, control, attempts, repeated }));

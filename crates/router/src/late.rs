@@ -1,29 +1,36 @@
-//! Checks whose commits outlast a short timeout.
+//! Applies [`WhenLate`] to batches. An *urgent* check has a short timeout and fails open, so its refusal must not wait for a commit.
 //!
-//! A late check that fails open has passed, so it is still charged. Otherwise a limit would never fill on a slow disk. Once
-//! it is full, its refusals need no commit and arrive in time.
+//! Invariant: only the limits of an urgent check reach a leader with [`WhenLate::Charge`].
 
 use std::time::Duration;
 
-use leasehold_shard::LimitSpec;
+use leasehold_control::FeatureLevels;
+use leasehold_limit::late::WhenLate;
+use leasehold_model::Stamp;
+use leasehold_shard::{Acquired, Batch, Command, LimitSpec, Reply};
 
-/// A few commits in turn can take longer than this on a network disk.
-const SHORT_TIMEOUT: Duration = Duration::from_millis(60);
-/// How long after its deadline such a check is still carried out. A longer delay is an outage.
-pub(crate) const GRACE: Duration = Duration::from_millis(200);
+/// A leader's reply to an urgent check that needs a commit, in a message whose other replies must not wait for that. Nothing
+/// was done, and the router sends the check again.
+pub(crate) const SEND_AGAIN: Reply =
+    Reply::Acquired(Acquired { admitted: false, at: Stamp::ZERO, decisions: Vec::new() });
 
-/// Whether a check with this much time left can be late although its owners are healthy.
-#[must_use]
-pub fn is_short(timeout: Duration) -> bool {
-    timeout < SHORT_TIMEOUT
+/// Returns what holds for the batch as a whole, and leaves its limits marked only if it is urgent.
+pub(crate) fn classify(batch: &mut Batch, timeout: Duration, level: u32) -> WhenLate {
+    let when_late = match &batch.commands[..] {
+        [Command::Acquire(acquire)]
+            if !acquire.demands.is_empty() && level >= FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES =>
+        {
+            WhenLate::of(batch.limits.iter().map(|spec| &spec.limit), timeout)
+        }
+        _ => WhenLate::Unspecified,
+    };
+    for LimitSpec { limit, .. } in batch.limits.iter_mut().filter(|_| when_late != WhenLate::Charge) {
+        *limit = limit.clone().with_when_late(WhenLate::Unspecified);
+    }
+    when_late
 }
 
-/// Whether a check under these limits is to be charged even if it misses `timeout`. A late reservation is not, because
-/// nobody could settle it.
-#[must_use]
-pub fn is_charged(limits: &[LimitSpec], timeout: Duration) -> bool {
-    is_short(timeout)
-        && limits
-            .iter()
-            .all(|LimitSpec { limit, .. }| limit.fails_open() && !limit.operation().is_quota_operation())
+/// Whether a batch of urgent checks has these limits. Such checks are batched only with each other.
+pub(crate) fn is_urgent(limits: &[LimitSpec]) -> bool {
+    limits.iter().any(|spec| spec.limit.when_late() == WhenLate::Charge)
 }

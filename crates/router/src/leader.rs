@@ -12,6 +12,7 @@
 mod entries;
 mod prediction;
 mod retry;
+mod urgent;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
 use leasehold_lease::recall::{Notice, Recalls};
+use leasehold_limit::late::GRACE;
 use leasehold_model::{Nanos, RequestId, Stamp};
 use leasehold_shard::{
     Acquire, Batch, Bounds, Charge, Command, Entry, Exchange, Frame, LimitSpec, RefillLease, Reply, Shard,
@@ -117,7 +119,8 @@ pub struct Leader<T> {
 
 #[derive(Debug)]
 struct Waiter<T> {
-    ticket: T,
+    /// `None` if its caller has been answered.
+    ticket: Option<T>,
     batch: Arc<Batch>,
     /// The replies that need no entry, by position.
     replies: Vec<Option<Reply>>,
@@ -203,7 +206,7 @@ impl<T> Leader<T> {
     }
 
     /// Answers a batch at once, or queues what it cannot answer for an entry. After `timeout` nothing more is done for it,
-    /// unless it [fails open](late).
+    /// unless it [fails open](leasehold_limit::late).
     pub fn submit(
         &mut self,
         replica: Replica<'_>,
@@ -231,16 +234,15 @@ impl<T> Leader<T> {
             }
             replies.push(reply);
         }
+        let deadline = replica.at.after(nanos(timeout));
+        if late::is_urgent(&batch.limits) {
+            self.answer_urgent(replica, &batch, &mut replies, deadline);
+        }
         // An empty batch moves the shard's time, which takes an entry.
         if !replies.is_empty() && replies.iter().all(Option::is_some) {
             return Submitted::Done(Ok(replies.into_iter().flatten().collect()));
         }
-        self.commands_waiting += batch.commands.len();
-        let deadline = replica.at.after(nanos(timeout));
-        // The batch may hold the checks of several callers.
-        let has_grace = batch.limits.chunks(1).any(|limit| late::is_charged(limit, timeout));
-        let expires_at = if has_grace { deadline.after(nanos(late::GRACE)) } else { deadline };
-        self.waiting.push_back(Waiter { ticket: ticket(), batch, replies, deadline, expires_at });
+        self.queue(Some(ticket()), batch, replies, deadline);
         Submitted::Waiting
     }
 
@@ -375,7 +377,7 @@ impl<T> Leader<T> {
         for Waiter { ticket, replies, .. } in waiters {
             let replies: Option<Vec<_>> =
                 replies.into_iter().map(|reply| reply.or_else(|| logged.next())).collect();
-            self.finished.push((ticket, replies.ok_or(AttemptError::Unknown)));
+            self.finish(ticket, replies.ok_or(AttemptError::Unknown));
         }
     }
 
@@ -387,15 +389,16 @@ impl<T> Leader<T> {
         }
         self.uncommitted.applied();
         self.transfers.failed(entry.at);
-        self.finished.extend(waiters.into_iter().map(|waiter| (waiter.ticket, Err(error))));
+        waiters.into_iter().for_each(|waiter| self.finish(waiter.ticket, Err(error)));
     }
 
     /// Fails the waiting batches because the replica no longer serves. Their routers retry
     /// elsewhere.
     pub fn step_down(&mut self) {
         (self.commands_waiting, self.wants_tick) = (0, false);
-        self.finished
-            .extend(self.waiting.drain(..).map(|waiter| (waiter.ticket, Err(AttemptError::NotLeader))));
+        for waiter in std::mem::take(&mut self.waiting) {
+            self.finish(waiter.ticket, Err(AttemptError::NotLeader));
+        }
     }
 
     /// The batches that have finished since the last call.
@@ -423,6 +426,16 @@ impl<T> Leader<T> {
     /// `key_high` is the upper half of the key that was reset or refunded.
     pub fn credited(&mut self, replica: Replica<'_>, key_high: u64) {
         self.transfers.credited_elsewhere(key_high, replica.at);
+    }
+
+    fn queue(&mut self, ticket: Option<T>, batch: Arc<Batch>, replies: Vec<Option<Reply>>, deadline: Stamp) {
+        self.commands_waiting += batch.commands.len();
+        let expires_at = if late::is_urgent(&batch.limits) { deadline.after(nanos(GRACE)) } else { deadline };
+        self.waiting.push_back(Waiter { ticket, batch, replies, deadline, expires_at });
+    }
+
+    fn finish(&mut self, ticket: Option<T>, replies: Result<Vec<Reply>, AttemptError>) {
+        self.finished.extend(ticket.map(|ticket| (ticket, replies)));
     }
 
     fn review_acquire(

@@ -10,7 +10,7 @@ mod calls;
 mod counts;
 mod error;
 mod host;
-pub mod late;
+mod late;
 mod leader;
 mod local;
 mod merge;

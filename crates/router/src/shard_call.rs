@@ -46,6 +46,10 @@ impl<H: Host> Router<H> {
 }
 
 impl<H: Host> ShardCall<H> {
+    pub(crate) fn batch(&self) -> &Batch {
+        &self.batch
+    }
+
     /// Whether sending it again tells what an earlier attempt charged.
     pub(crate) fn is_idempotent(&self) -> bool {
         !self

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use leasehold_control::FeatureLevels;
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{CommitMode, Operation};
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
@@ -25,7 +26,7 @@ use crate::permits::Permit;
 use crate::shares::DividedAmongShares;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
-use crate::{Count, Host, RequestError, Router, Time};
+use crate::{Count, Host, RequestError, Router, Time, late};
 use acquire::MultiShardAcquire;
 pub(crate) use refusers::RecentRefusals;
 use split::{Outcome, merge_acquired, only_shard, split_acquire, split_refund, split_reset};
@@ -45,6 +46,8 @@ impl<H: Host> Router<H> {
         if !fit_to_level(&mut batch.limits, level) {
             return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
         }
+        let (timeout, is_report) = (deadline.since(self.host().now()), is_report(&batch));
+        let when_late = late::classify(&mut batch, if is_report { REPORT_MAX } else { timeout }, level);
         // A caller's id is first recorded on a shard that the id selects, which detects its reuse for other
         // counters.
         // The rare paths are boxed, so that the future of a plain check does not carry their size.
@@ -65,9 +68,7 @@ impl<H: Host> Router<H> {
             replies.iter_mut().for_each(|reply| divided.merge(reply));
             return Ok(replies);
         }
-        if is_report(&batch)
-            && let Some(permit) = self.0.report_permits.try_acquire()
-        {
+        if is_report && let Some(permit) = self.0.report_permits.try_acquire() {
             let report =
                 self.run_across_shards(batch, shards, deadline.max(self.host().now() + REPORT_MAX), permit);
             return Box::pin(timeout_at(self.host(), deadline, report))
@@ -75,10 +76,19 @@ impl<H: Host> Router<H> {
                 .unwrap_or(Err(RequestError::Deadline));
         }
         match only_shard(batch.commands.iter().flat_map(Command::keys), shards) {
-            Some(shard) => self.shard_call(shard, batch).replies(deadline).await,
+            Some(shard) => {
+                let rolls_back =
+                    when_late == WhenLate::RollBack && request_id::drop_sidecar_id(&mut batch, timeout);
+                let call = self.shard_call(shard, batch);
+                let replies = call.replies(deadline).await;
+                if rolls_back && replies == Err(RequestError::Deadline) {
+                    self.roll_back_late(call, shards, deadline);
+                }
+                replies
+            }
             None => {
                 if level >= FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES {
-                    request_id::drop_sidecar_id(&mut batch, deadline.since(self.host().now()));
+                    request_id::drop_sidecar_id(&mut batch, timeout);
                 }
                 self.run_across_shards(batch, shards, deadline, self.multi_shard_permit()?).await
             }

@@ -166,6 +166,35 @@ impl Uncommitted {
             .map_or_else(|reply| reply, EvaluatedAcquire::into_reply)
     }
 
+    /// The counters of `acquire` as they will be after the acquires `ahead`, for previews only. `None` unless they then refuse
+    /// it, or if it is the first to start a lockout, which needs an entry.
+    #[must_use]
+    pub fn projected(
+        &self,
+        shard: &Shard,
+        ahead: &[(&[LimitSpec], &Command, Stamp)],
+        (limits, acquire, at): (&[LimitSpec], &Acquire, Stamp),
+    ) -> Option<Self> {
+        let keys = ahead
+            .iter()
+            .flat_map(|(_, command, _)| command.keys())
+            .chain(acquire.demands.iter().map(|demand| demand.key));
+        let counters = keys.filter_map(|key| Some((key, self.counters.get(&key)?.clone()))).collect();
+        let (mut layer, mut is_locked) = (Self { counters, ..Self::default() }, false);
+        for &(limits, command, at) in ahead {
+            let at = shard.time.read(at);
+            if let Command::Acquire(earlier) = command
+                && let Ok(evaluated) = shard.evaluate_acquire(limits, earlier, at, Some(&layer))
+            {
+                is_locked |= !evaluated.evaluation.lockouts.is_empty();
+                layer.charge(shard, limits, earlier, evaluated, at);
+            }
+        }
+        let Evaluation { acquired, lockouts, .. } =
+            shard.evaluate_acquire(limits, acquire, shard.time.read(at), Some(&layer)).ok()?.evaluation;
+        (!acquired.admitted && (lockouts.is_empty() || is_locked)).then_some(layer)
+    }
+
     /// [`Shard::review_reply`] for a reply of [`Self::answer`] or [`Self::preview`].
     pub fn review(
         &self,

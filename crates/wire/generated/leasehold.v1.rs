@@ -26,7 +26,7 @@ pub struct LimitOptions {
     /// Which share, from 0.
     #[prost(uint32, tag = "7")]
     pub region: u32,
-    /// Units; for COUNTER_OPERATION_TRANSFER_IN. In a check, 1 says that it fails open, which older nodes ignore.
+    /// Units; for COUNTER_OPERATION_TRANSFER_IN. From feature level 10, 1 if a check fails open and 2 if it fails closed.
     #[prost(uint64, tag = "8")]
     pub keep: u64,
 }

@@ -3,13 +3,16 @@
 //! Invariant: tokens taken from leases are put back unless the request is admitted or [fails open](late), even if it is
 //! cancelled.
 
+use std::time::Duration;
+
 use leasehold_decide::{LeaseSettings, Proposal, ProposalReply, ProposeError};
 use leasehold_lease::recall::RefillSpeed;
 use leasehold_lease::{Answer, CounterEstimate, Generation};
-use leasehold_limit::Decision;
 use leasehold_limit::check::Source;
+use leasehold_limit::late::{self, WhenLate};
+use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::Key;
-use leasehold_router::{Time, await_recall, late};
+use leasehold_router::{Time, await_recall};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
@@ -60,6 +63,14 @@ impl<U: Upstream> PartialCheck<'_, U> {
     /// Whether the demand must go to its owner, because it is undecided or was denied locally.
     fn needs_owner(&self, index: usize) -> bool {
         self.decided.get(index).is_none_or(|decided| decided.is_none_or(|(decision, _)| !decision.allowed))
+    }
+
+    /// Whether a cached denial stands even if the owners are only late. They may well be admitting the request after a brief one.
+    fn has_lasting_denial(&self, demands: &[Demand]) -> bool {
+        let is_brief = |decision: Decision| matches!(decision.retry_after, Some(RetryAfter::In(wait)) if Duration::from_nanos(wait.0) <= late::GRACE);
+        demands.iter().zip(&self.decided).any(|(demand, decided)| {
+            !demand.shadow && decided.is_some_and(|(decision, _)| !decision.allowed && !is_brief(decision))
+        })
     }
 
     /// The result when the owners are unreachable. A cached denial stands, whatever the other rules' failure modes are.
@@ -120,6 +131,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         started: Instant,
         deadline: Instant,
     ) -> ProposalReply {
+        let mut proposal = proposal.clone();
+        roll_back_if_late(&mut proposal.batch);
+        let proposal = &proposal;
         // The owner may have recorded this denial under the attempt's id, so it takes a new attempt to wait for the recall.
         if is_provisional(proposal, &proposed) {
             let (timer, times) =
@@ -178,13 +192,19 @@ impl<U: Upstream> LeaseAuthority<U> {
             (0..demands.len()).filter(|&index| partial.needs_owner(index)).collect();
         let rest = for_owners.iter().map(|&index| demands[index]).collect();
         let commands = vec![Command::Acquire(Acquire { demands: rest, ..*acquire })];
-        let rest = Batch {
+        let mut rest = Batch {
             limits: batch.limits.clone(),
             commands,
             settled: batch.settled.clone(),
             bounds: batch.bounds,
         };
-        let timeout = deadline.saturating_duration_since(Instant::now());
+        if partial.has_lasting_denial(demands) {
+            roll_back_if_late(&mut rest);
+        }
+        let when_late = WhenLate::of(
+            rest.limits.iter().map(|spec| &spec.limit),
+            deadline.saturating_duration_since(Instant::now()),
+        );
         let answered =
             match self.forward_to_owners(Proposal { batch: rest, terms: terms.clone() }, deadline).await {
                 Ok(answered) => answered,
@@ -194,7 +214,10 @@ impl<U: Upstream> LeaseAuthority<U> {
                             demands.iter().zip(&partial.decided).filter(|(_, decided)| decided.is_none());
                         undecided
                             .for_each(|(demand, _)| self.count_timed_out(demand, proposal, demands.len()));
-                        partial.is_admitted = late::is_charged(&batch.limits, timeout);
+                        if when_late == WhenLate::Charge {
+                            partial.is_admitted = true;
+                            return Err(error);
+                        }
                     }
                     return Ok((partial.without_owners(demands, error)?, Vec::new()));
                 }
@@ -334,6 +357,13 @@ impl<U: Upstream> LeaseAuthority<U> {
             Spent::Denied(denial) => Some((cached_denial(&spec.limit, cost, denial), Source::DenyCache)),
             Spent::Taken { .. } | Spent::Miss => None,
         }
+    }
+}
+
+/// For a request that is refused unless its owners admit it in time.
+fn roll_back_if_late(batch: &mut Batch) {
+    for LimitSpec { limit, .. } in &mut batch.limits {
+        *limit = limit.clone().with_when_late(WhenLate::RollBack);
     }
 }
 

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use leasehold_decide::{LeaseSettings, Proposal};
 use leasehold_lease::CounterEstimate;
 use leasehold_lease::recall::RefillSpeed;
+use leasehold_limit::late;
 use leasehold_limit::rules::Lease;
 use leasehold_limit::{Decision, Limit};
 use leasehold_model::Key;
-use leasehold_router::late;
 use leasehold_shard::{Acquire, Demand, LimitSpec};
 use tokio::time::Instant;
 

@@ -60,13 +60,18 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if !down.is_empty() || !self.try_decide_locally(&mut plan, request, timing) {
             return Ok(CheckProgress::Waiting(Box::pin(async move {
                 let planner = self.planner(&active, request, &options, timing);
-                let status = match planner.plan_on_local_copies(&plan).map(Box::new) {
+                let without_id = || {
+                    planner
+                        .plan_without_id(&plan, timing.deadline.left(timing.started))
+                        .filter(|_| down.is_empty())
+                };
+                let status = match planner.plan_on_local_copies(&plan).or_else(without_id).map(Box::new) {
                     None => self.decide_by_owners(&planner, &mut plan, &down, timing.deadline).await,
-                    Some(copies) => {
-                        Box::pin(self.decide_by_remote_owners(
+                    Some(to_preview) => {
+                        Box::pin(self.decide_beside_preview(
                             &planner,
                             &mut plan,
-                            *copies,
+                            *to_preview,
                             &down,
                             timing.deadline,
                         ))
@@ -129,24 +134,24 @@ impl<A: Authority, H: Host> Engine<A, H> {
         reply.as_ref().map(|reply| plan.record_charged_locally(reply)).is_some()
     }
 
-    /// Asks owners in other regions. If they do not answer in time, a local copy that is used up refuses the request:
+    /// Asks owners that may be late, as in other regions. If they are, a counter of `to_preview` that is used up refuses the request:
     /// late checks are still charged, and would otherwise all fail open.
-    async fn decide_by_remote_owners(
+    async fn decide_beside_preview(
         &self,
         planner: &Planner<'_>,
         plan: &mut Plan,
-        mut copies: Plan,
+        mut to_preview: Plan,
         down: &[Key],
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
         let soon =
             Deadline::within(Instant::now(), Some(deadline.left(Instant::now()).min(LOCAL_COPY_TIMEOUT)));
-        let preview = self.preview(&copies, copies.as_preview(), soon);
+        let preview = self.preview(&to_preview, to_preview.as_preview(), soon);
         let (status, previewed) = tokio::join!(self.decide_by_owners(planner, plan, down, deadline), preview);
         match (status?, previewed.ok().and_then(decisions_of)) {
             (PlanStatus::Unreachable, Some(denied)) if !denied.acquired.admitted => {
-                copies.record_decisions(&denied);
-                *plan = copies;
+                to_preview.record_decisions(&denied);
+                *plan = to_preview;
                 Ok(PlanStatus::Done)
             }
             (status, _) => Ok(status),

@@ -5,8 +5,10 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, RuleBook, drop_replaced};
 use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RuleKeys, TokenRequest};
 use leasehold_model::{Key, Nanos};
@@ -55,6 +57,14 @@ impl Planner<'_> {
         let mut local = applies.then(|| self.plan_by(CopyChoice::Local))?.ok()?;
         local.retain(|key| plan.demands.iter().all(|demand| demand.key != *key));
         (!local.demands.is_empty()).then_some(local)
+    }
+
+    /// The plan to preview beside a check with an id and a short timeout. Its refusal is stored first, and would fail open on a slow disk.
+    pub(crate) fn plan_without_id(&self, plan: &Plan, timeout: Duration) -> Option<Plan> {
+        let applies = self.request.request_id.is_some()
+            && !plan.records_usage()
+            && WhenLate::of(plan.limits.iter().map(|spec| &spec.limit), timeout) == WhenLate::Charge;
+        applies.then(|| self.plan())?.ok()
     }
 
     fn plan_by(&self, copy_choice: CopyChoice) -> Result<Plan, CheckError> {
@@ -236,8 +246,14 @@ impl Planner<'_> {
 impl Plan {
     /// The batch index of the limit that the owner enforces. A batch carries equal limits once.
     fn limit(&mut self, matched: &Matched, limit: Limit, lease: Lease) -> u32 {
-        let fails_open = matched.rule.on_unavailable == OnUnavailable::Allow || matched.rule.shadow;
-        let limit = with_commit_mode(&matched.rule, limit).with_fails_open(fails_open);
+        let fails_open = matched.rule.on_unavailable == OnUnavailable::Allow
+            || matched.rule.shadow
+            || matched.rule.ratelimit().is_some_and(|settings| !settings.declares_failure_mode());
+        let limit = with_commit_mode(&matched.rule, limit).with_when_late(if fails_open {
+            WhenLate::Charge
+        } else {
+            WhenLate::RollBack
+        });
         let fallback_slots_of_copy = limit.own_slots(matched.rule.edges);
         let terms = LeaseSettings { lease, edges: fallback_slots_of_copy, ..LeaseSettings::of(matched) };
         self.is_strict |= limit.is_strict();

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use leasehold_shard::Command;
 
-use crate::Request;
 use crate::preview::is_query;
+use crate::{Request, late};
 
 /// Commands wait at most this long for the message in flight, which may itself wait for a commit or another region.
 pub(super) const BATCH_DELAY_MAX: Duration = Duration::from_millis(10);
@@ -20,12 +20,16 @@ const BATCH_DELAY_DIVISOR: u32 = 16;
 pub(super) enum Kind {
     FromMemory,
     AfterCommit,
+    /// Either way. The leader [returns](late::SEND_AGAIN) the checks that would hold up the others.
+    Urgent,
+    /// Those, after a commit.
+    Returned,
     /// At once, without changing anything. These are sent last, so that they see the commands that are sent with them.
     Preview,
 }
 
 impl Kind {
-    pub(super) const COUNT: usize = 3;
+    pub(super) const COUNT: usize = 5;
 
     pub(super) fn of(request: &Request) -> Self {
         let batch = match request {
@@ -35,6 +39,7 @@ impl Kind {
         };
         let kind = |command: &Command| match command {
             _ if is_query(command) => Self::Preview,
+            _ if late::is_urgent(&batch.limits) => Self::Urgent,
             // An acquire that `fits_allowances` may be answered under the standing lease.
             Command::Acquire(acquire) if acquire.id.is_none() || acquire.fits_allowances(&batch.limits) => {
                 Self::FromMemory
@@ -50,7 +55,8 @@ impl Kind {
     pub(super) fn batch_delay(self, earlier: usize) -> Duration {
         match self {
             Self::FromMemory | Self::Preview => BATCH_DELAY_MAX,
-            Self::AfterCommit => BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier)),
+            Self::Returned => Duration::ZERO,
+            Self::AfterCommit | Self::Urgent => BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier)),
         }
     }
 }

@@ -91,7 +91,7 @@ impl<T> Leader<T> {
         {
             self.commands_waiting -= waiter.batch.commands.len();
             if waiter.expires_at <= at {
-                self.finished.push((waiter.ticket, Err(AttemptError::Unknown)));
+                self.finish(waiter.ticket, Err(AttemptError::Unknown));
             } else {
                 waiters.push(waiter);
             }

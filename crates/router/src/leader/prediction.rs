@@ -9,7 +9,7 @@ use super::{Leader, Replica};
 use crate::preview::fingerprint;
 
 /// Only this many commands at the front of the queue are searched.
-const SEARCHED_MAX: usize = 1 << 10;
+pub(super) const SEARCHED_MAX: usize = 1 << 10;
 
 impl<T> Leader<T> {
     /// A preview that is admitted only if the check is queued, and its counters have enough for it and all commands before it.
@@ -43,7 +43,7 @@ impl<T> Leader<T> {
 }
 
 /// The most that a command can take from a counter.
-fn cost_max(command: &Command, key: Key) -> u128 {
+pub(super) fn cost_max(command: &Command, key: Key) -> u128 {
     match command {
         Command::Acquire(acquire) => acquire
             .demands

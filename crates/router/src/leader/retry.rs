@@ -36,7 +36,7 @@ impl<T> Leader<T> {
             }
             if !commands.is_empty() && waiter.replies.iter().all(Option::is_some) {
                 self.commands_waiting -= commands.len();
-                self.finished.push((waiter.ticket, Ok(waiter.replies.into_iter().flatten().collect())));
+                self.finish(waiter.ticket, Ok(waiter.replies.into_iter().flatten().collect()));
             } else {
                 self.waiting.push_back(waiter);
             }

@@ -15,7 +15,7 @@
 mod finish;
 mod round;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures_util::future::{FutureExt as _, join, join_all};
 use leasehold_limit::{Decision, Operation, TokenRequest};
@@ -42,7 +42,7 @@ pub(super) struct MultiShardAcquire<'a, H> {
     digest: Option<u64>,
     /// In the order in which they are asked.
     parts: Vec<Part>,
-    /// Whether a part has refused. Tracked only while rounds may overlap.
+    /// Whether a part has refused. Tracked only under a short timeout.
     is_refused: AtomicBool,
     deadline: Time,
 }
@@ -138,11 +138,17 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         let calls: Vec<_> =
             self.parts.iter().map(|part| self.part_call(part, Operation::Bind, false)).collect();
         let mut outcomes = Vec::with_capacity(calls.len());
-        for reply in join_all(calls.iter().map(|call| call.reply(self.deadline))).await {
+        let is_urgent = late::is_urgent(&self.batch.limits);
+        let replies = join_all(calls.iter().map(|call| self.reply(call, is_urgent))).await;
+        for (call, reply) in calls.into_iter().zip(replies) {
             match reply {
                 Ok(Reply::Acquired(acquired)) => outcomes.push(Outcome::Decided(acquired)),
                 Ok(other) => return Ok(other),
-                Err(error) => return Err(error.outcome_unknown_if(calls.len() > 1)),
+                Err(_) if self.is_refused.load(Relaxed) => {
+                    self.follow_up(call);
+                    outcomes.push(Outcome::Unanswered);
+                }
+                Err(error) => return Err(error.outcome_unknown_if(self.parts.len() > 1)),
             }
         }
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
@@ -189,7 +195,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                 && failures.iter().all(|(.., failure)| {
                     matches!(failure, Err(RequestError::Deadline | RequestError::Unreached))
                 })
-                && late::is_charged(&self.batch.limits, self.deadline.since(now))
+                && late::is_urgent(&self.batch.limits)
                 && let Some(permit) = self.router.0.unknown_outcome_permits.try_acquire()
             {
                 let unanswered = failures
@@ -217,6 +223,12 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                     self.deadline,
                 ))
                 .await;
+            }
+            if self.id_chosen_by == IdChosenBy::Caller
+                && failure == Err(RequestError::Deadline)
+                && late::is_urgent(&self.batch.limits)
+            {
+                self.retry_late();
             }
             return failure.map_err(|error| error.outcome_unknown_if(!rolls_back && !passed.is_empty()));
         }

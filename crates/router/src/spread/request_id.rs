@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use leasehold_control::Control;
-use leasehold_limit::Operation;
+use leasehold_limit::{Operation, late};
 use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Settled};
 
 use super::split::append_digest;
-use crate::{Host, Router, Time, late};
+use crate::{Host, Router, Time};
 
 /// A registration may take one part in this many of the time that its request has left.
 const REGISTRATION_TIME_DIVISOR: u32 = 4;
@@ -61,23 +61,27 @@ pub(super) fn choose_ids_and_denial_caching(batch: &mut Batch, random: impl Fn()
     }
 }
 
-/// Drops a sidecar's id from a check over several shards that may be answered from memory or has a short timeout, so that
+/// Drops a sidecar's id from a check that may be answered from memory or has a short timeout, so that
 /// each part gets its own. One id for all would have to be revoked by a rollback, so its denials too would wait for a commit.
-pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) {
-    let is_urgent_check = late::is_short(timeout)
+/// Returns whether the check is now this node's own to roll back.
+pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) -> bool {
+    let is_hurried_check = late::is_short(timeout)
         && batch.limits.iter().all(|spec| {
             matches!(
                 spec.limit.operation(),
-                Operation::Check | Operation::CheckWithin(_) | Operation::Overdraw
+                Operation::Check | Operation::CheckWithin(_) | Operation::Overdraw | Operation::Count
             )
         });
+    let mut is_own = false;
     for command in &mut batch.commands {
         if let Command::Acquire(acquire) = command
-            && (acquire.fits_allowances(&batch.limits) || (is_urgent_check && !acquire.remember_denial))
+            && (acquire.fits_allowances(&batch.limits) || (is_hurried_check && !acquire.remember_denial))
         {
             acquire.id = None;
+            is_own = true;
         }
     }
+    is_own
 }
 
 impl<H: Host> Router<H> {

@@ -6,10 +6,12 @@
 
 use std::time::Duration;
 
+use leasehold_limit::late::GRACE;
 use leasehold_model::{RequestId, ShardId, Stamp};
+use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Command, Refund, RefundItem, Refusal, Reply};
 
-use super::split::{Part, rollback_items};
+use super::split::{Part, rollback_items, split_acquire};
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
 use crate::{Count, Host, RequestError, Router, Time};
@@ -94,6 +96,18 @@ impl<H: Host> Router<H> {
                 router.send_rollback(part.shard, items, part.acquire.id, denial).await;
             }
         }));
+    }
+
+    /// Rolls back a late check of one shard, if that shard is only slow.
+    pub(super) fn roll_back_late(&self, call: ShardCall<H>, shards: Shards, deadline: Time) {
+        if let [Command::Acquire(acquire)] = &call.batch().commands[..]
+            && call.is_idempotent()
+            && let Some(mut part) = split_acquire(&call.batch().limits, acquire, shards).pop()
+        {
+            // As for any part under this node's id, the rollback gets an id of its own.
+            part.acquire.id = None;
+            self.roll_back_unknown(part, call, None, deadline + GRACE);
+        }
     }
 
     async fn send_rollback(

@@ -5,8 +5,9 @@
 //!
 //! [`Operation`] says how a cost is applied to a counter, and documents each variant. Their arguments share
 //! two protobuf fields, named after their first use: `wait_max` carries a duration, a timestamp or a hold,
-//! and `keep` a number of tokens, or 1 for a check that fails open.
+//! and `keep` a number of tokens, or the failure mode of a check.
 
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{CommitMode, Consistency, Limit, Operation, RegionCopy, RegionShare};
 use leasehold_model::{Nanos, Stamp};
 
@@ -62,7 +63,11 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
         {
             keep
         } else {
-            limit.fails_open().into()
+            match limit.when_late() {
+                WhenLate::Unspecified => 0,
+                WhenLate::Charge => 1,
+                WhenLate::RollBack => 2,
+            }
         },
     };
     (options != LimitOptions::default()).then_some(options)
@@ -82,10 +87,13 @@ pub(crate) fn apply_to_limit(limit: Limit, options: Option<LimitOptions>) -> Res
         .with_operation(operation)
         .with_block_for(Nanos(options.block_for))
         .with_commit_mode(commit_mode)
-        .with_fails_open(
-            options.keep == 1
-                && !matches!(operation, Operation::TransferIn { .. } | Operation::Settle { .. }),
-        );
+        .with_when_late(match (operation, options.keep) {
+            (Operation::TransferIn { .. } | Operation::Settle { .. }, _) | (_, 0 | 3..) => {
+                WhenLate::Unspecified
+            }
+            (_, 1) => WhenLate::Charge,
+            (_, 2) => WhenLate::RollBack,
+        });
     let limit = match (options.region, options.regions) {
         (_, 0) => limit,
         (region, regions) => {

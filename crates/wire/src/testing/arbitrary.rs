@@ -1,6 +1,7 @@
 //! Random values of the pure crates, for round trips.
 
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, LeaseRequest, MilliRate, Usage};
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{
     Algorithm, CalendarUnit, Decision, Limit, Operation, RetryAfter, TokenRequest, Window, Zone,
 };
@@ -44,13 +45,18 @@ fn limit_with_options() -> impl Strategy<Value = Limit> {
     let shaper_wait_max = Nanos(7);
     let operations =
         vec![Check, CheckWithin(shaper_wait_max), Overdraw, Report, Count, Refund, Bind, BindRefused];
-    (limit(), prop::sample::select(operations), 0..3u64, 1..=31u8, any::<bool>()).prop_map(
-        |(limit, operation, block_for, day, fails_open)| {
-            let limit =
-                limit.with_operation(operation).with_block_for(Nanos(block_for)).with_fails_open(fails_open);
-            limit.clone().with_billing_day(day).unwrap_or(limit)
-        },
+    (
+        limit(),
+        prop::sample::select(operations),
+        0..3u64,
+        1..=31u8,
+        prop::sample::select(vec![WhenLate::Unspecified, WhenLate::Charge, WhenLate::RollBack]),
     )
+        .prop_map(|(limit, operation, block_for, day, when_late)| {
+            let limit =
+                limit.with_operation(operation).with_block_for(Nanos(block_for)).with_when_late(when_late);
+            limit.clone().with_billing_day(day).unwrap_or(limit)
+        })
 }
 
 pub(crate) fn spec() -> impl Strategy<Value = LimitSpec> {

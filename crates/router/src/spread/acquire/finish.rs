@@ -2,18 +2,45 @@
 //!
 //! Invariant: its charges stay unless a shard refuses it or does not answer within the grace period.
 
-use leasehold_limit::Operation;
+use leasehold_limit::{Operation, late};
 use leasehold_shard::{Acquired, Reply};
 
 use super::{MultiShardAcquire, Part, ROLLBACK_TIMEOUT};
+use crate::Host;
 use crate::permits::Permit;
 use crate::shard_call::ShardCall;
-use crate::{Host, late};
 
 /// A part without a reply, its call, and whether a leader may have received that.
 type Unanswered<H> = (Part, ShardCall<H>, bool);
 
 impl<H: Host> MultiShardAcquire<'_, H> {
+    /// Waits for a part that nothing depends on. A leader whose replies are never awaited would be skipped as silent.
+    pub(super) fn follow_up(&self, call: ShardCall<H>) {
+        let Some(permit) =
+            self.router.0.unknown_outcome_permits.try_acquire().filter(|_| call.is_idempotent())
+        else {
+            return;
+        };
+        let deadline = self.deadline + late::GRACE;
+        self.router.host().spawn(Box::pin(async move {
+            let (_permit, _) = (permit, call.reply(deadline).await);
+        }));
+    }
+
+    /// Retries a request under its caller's id, as the caller could. Nothing is rolled back unless a shard refuses it.
+    pub(super) fn retry_late(&self) {
+        let Some(permit) = self.router.0.unknown_outcome_permits.try_acquire() else { return };
+        let (router, mut batch, acquire) = (self.router.clone(), self.batch.clone(), self.acquire.clone());
+        let Ok((shards, level)) = router.layout() else { return };
+        // It is no longer urgent, and so is not retried again.
+        crate::late::classify(&mut batch, late::GRACE, level);
+        let deadline = self.deadline + late::GRACE;
+        self.router.host().spawn(Box::pin(async move {
+            let _permit = permit;
+            let _ = MultiShardAcquire::new(&router, &batch, &acquire, shards, deadline).run().await;
+        }));
+    }
+
     /// The parts that have `passed` come first, then the `unanswered` ones, then those of rounds that have not begun.
     pub(super) fn finish_late(
         &self,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, join, join_all, select};
 use leasehold_limit::Operation;
+use leasehold_limit::late::is_short;
 use leasehold_shard::Reply;
 
 use super::{MultiShardAcquire, Part, is_denial};
@@ -33,7 +34,7 @@ pub(super) enum Overlap {
 
 impl<H: Host> MultiShardAcquire<'_, H> {
     pub(super) fn overlap_from(&self, started: Time) -> Overlap {
-        if late::is_short(self.deadline.since(started)) && self.router.supports_queries() {
+        if is_short(self.deadline.since(started)) && self.router.supports_queries() {
             Overlap::From(started + PREDICTION_INTERVAL)
         } else {
             Overlap::Never
@@ -46,16 +47,12 @@ impl<H: Host> MultiShardAcquire<'_, H> {
         let may_overlap = overlap != Overlap::Never
             && later_lengths
                 .first()
-                .is_some_and(|&length| self.parts[end..end + length].iter().all(is_reversible));
+                .is_some_and(|&length| self.parts[end..end + length].iter().all(may_start_early));
         let call =
             |part| (self.part_call(part, Operation::Bind, end > 1 || may_overlap), AtomicBool::new(false));
         let calls: Vec<_> = self.parts[first..end].iter().map(call).collect();
         let replies = join_all(calls.iter().map(|(call, has_passed)| async {
-            let reply = if overlap == Overlap::Never {
-                call.reply(self.deadline).await
-            } else {
-                self.reply_unless_refused(call).await
-            };
+            let reply = self.reply(call, overlap != Overlap::Never).await;
             has_passed.store(matches!(&reply, Ok(Reply::Acquired(acquired)) if acquired.admitted), Relaxed);
             reply
         }));
@@ -78,9 +75,12 @@ impl<H: Host> MultiShardAcquire<'_, H> {
         calls.into_iter().map(|(call, _)| call).zip(replies).chain(later).collect()
     }
 
-    /// Gives up shortly before the deadline if another part has refused, so that the refusal is not late.
-    async fn reply_unless_refused(&self, call: &ShardCall<H>) -> Result<Reply, RequestError> {
+    /// If `is_hurried`, gives up shortly before the deadline if another part has refused, so that the refusal is not late.
+    pub(super) async fn reply(&self, call: &ShardCall<H>, is_hurried: bool) -> Result<Reply, RequestError> {
         let mut reply = pin!(call.reply(self.deadline));
+        if !is_hurried {
+            return reply.await;
+        }
         let answer_by = self.router.refusal_deadline(self.deadline);
         let reply = match timeout_at(self.router.host(), answer_by, &mut reply).await {
             Some(reply) => reply?,
@@ -113,7 +113,9 @@ impl<H: Host> MultiShardAcquire<'_, H> {
     }
 }
 
-/// Whether a rollback undoes the part's charges, should a prediction be wrong.
-fn is_reversible(part: &Part) -> bool {
-    !part.has_shaper() && !part.limits.iter().any(|spec| spec.limit.operation().is_unconditional())
+/// Whether a rollback undoes the part's charges, should a prediction be wrong. An urgent check risks its turn under a shaper,
+/// which it would otherwise pass unasked.
+fn may_start_early(part: &Part) -> bool {
+    (!part.has_shaper() || late::is_urgent(&part.limits))
+        && !part.limits.iter().any(|spec| spec.limit.operation().is_unconditional())
 }

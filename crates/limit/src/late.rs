@@ -1,0 +1,42 @@
+//! What becomes of a check whose commit outlasts a short timeout.
+//!
+//! One that fails open has passed, so it is still charged: a limit would otherwise never fill on a slow disk. One that fails
+//! closed was refused, so it is rolled back.
+
+use std::time::Duration;
+
+use crate::Limit;
+
+/// A few commits in turn can take longer than this on a network disk.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(60);
+/// How long after its deadline a late check is still followed up. A longer delay is an outage.
+pub const GRACE: Duration = Duration::from_millis(200);
+
+/// What a request's failure mode means for its charge, if the owner's reply is late.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum WhenLate {
+    /// It may or may not be charged.
+    #[default]
+    Unspecified,
+    /// The request is refused.
+    RollBack,
+    /// The request passes.
+    Charge,
+}
+
+impl WhenLate {
+    /// For a request under all these limits, with `timeout` left. A late reservation is never kept, because nobody could settle it.
+    #[must_use]
+    pub fn of<'a>(limits: impl Iterator<Item = &'a Limit>, timeout: Duration) -> Self {
+        let of_limit = |limit: &Limit| {
+            if limit.operation().is_quota_operation() { Self::Unspecified } else { limit.when_late() }
+        };
+        limits.map(of_limit).min().filter(|_| is_short(timeout)).unwrap_or_default()
+    }
+}
+
+/// Whether a check with this much time left can be late although its owners are healthy.
+#[must_use]
+pub fn is_short(timeout: Duration) -> bool {
+    timeout < SHORT_TIMEOUT
+}
