@@ -1,6 +1,6 @@
 //! Applies [`WhenLate`] to batches. An *urgent* check has a short timeout and fails open, so its refusal must not wait for a commit.
 //!
-//! Invariant: only the limits of an urgent check reach a leader with [`WhenLate::Charge`].
+//! Invariant: only the limits of an urgent check are queued at a leader with [`WhenLate::Charge`].
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use leasehold_limit::late::WhenLate;
 use leasehold_model::Stamp;
 use leasehold_shard::{Acquired, Batch, Command, LimitSpec, Reply};
 
-/// A leader's reply to an urgent check that needs a commit, in a message whose other replies must not wait for that. Nothing
-/// was done, and the router sends the check again.
+/// A leader's reply to an urgent check that needs a commit, in a message whose other replies must not wait for that. The
+/// router sends the check again, which charges it no second time.
 pub(crate) const SEND_AGAIN: Reply =
     Reply::Acquired(Acquired { admitted: false, at: Stamp::ZERO, decisions: Vec::new() });
 

@@ -125,8 +125,13 @@ struct Waiter<T> {
     /// The replies that need no entry, by position.
     replies: Vec<Option<Reply>>,
     deadline: Stamp,
+}
+
+impl<T> Waiter<T> {
     /// When it is dropped from the queue.
-    expires_at: Stamp,
+    fn expires_at(&self) -> Stamp {
+        if late::is_urgent(&self.batch.limits) { self.deadline.after(nanos(GRACE)) } else { self.deadline }
+    }
 }
 
 impl<T> Leader<T> {
@@ -430,8 +435,7 @@ impl<T> Leader<T> {
 
     fn queue(&mut self, ticket: Option<T>, batch: Arc<Batch>, replies: Vec<Option<Reply>>, deadline: Stamp) {
         self.commands_waiting += batch.commands.len();
-        let expires_at = if late::is_urgent(&batch.limits) { deadline.after(nanos(GRACE)) } else { deadline };
-        self.waiting.push_back(Waiter { ticket, batch, replies, deadline, expires_at });
+        self.waiting.push_back(Waiter { ticket, batch, replies, deadline });
     }
 
     fn finish(&mut self, ticket: Option<T>, replies: Result<Vec<Reply>, AttemptError>) {

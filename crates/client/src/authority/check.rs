@@ -131,24 +131,23 @@ impl<U: Upstream> LeaseAuthority<U> {
         started: Instant,
         deadline: Instant,
     ) -> ProposalReply {
-        let mut proposal = proposal.clone();
-        roll_back_if_late(&mut proposal.batch);
-        let proposal = &proposal;
+        let attempt = || async {
+            let mut proposal = proposal.clone();
+            roll_back_if_late(&mut proposal.batch);
+            self.acquire(&proposal, deadline).await
+        };
         // The owner may have recorded this denial under the attempt's id, so it takes a new attempt to wait for the recall.
         if is_provisional(proposal, &proposed) {
             let (timer, times) =
                 (TimeSince(started), (Time(0), Time(0) + deadline.saturating_duration_since(started)));
-            let retried = await_recall::retry(
-                &timer,
-                times,
-                || self.acquire(proposal, deadline),
-                |(attempt, _)| !is_provisional(proposal, attempt),
-            );
+            let retried = await_recall::retry(&timer, times, attempt, |(attempt, _)| {
+                !is_provisional(proposal, attempt)
+            });
             (proposed, refused) = retried.await.unwrap_or((proposed, refused));
         }
         for key in refused {
             if self.has_tokens(key, deadline).await {
-                return self.acquire(proposal, deadline).await.map_or(proposed, |(attempt, _)| attempt);
+                return attempt().await.map_or(proposed, |(attempt, _)| attempt);
             }
         }
         proposed

@@ -61,9 +61,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Ok(CheckProgress::Waiting(Box::pin(async move {
                 let planner = self.planner(&active, request, &options, timing);
                 let without_id = || {
-                    planner
-                        .plan_without_id(&plan, timing.deadline.left(timing.started))
-                        .filter(|_| down.is_empty())
+                    down.is_empty()
+                        .then(|| planner.plan_without_id(&plan, timing.deadline.left(timing.started)))?
                 };
                 let status = match planner.plan_on_local_copies(&plan).or_else(without_id).map(Box::new) {
                     None => self.decide_by_owners(&planner, &mut plan, &down, timing.deadline).await,

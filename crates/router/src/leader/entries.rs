@@ -87,10 +87,10 @@ impl<T> Leader<T> {
     fn gather(&mut self, at: Stamp) -> Vec<Waiter<T>> {
         let (mut waiters, mut size) = (Vec::new(), BatchSize::default());
         while let Some(waiter) =
-            self.waiting.pop_front_if(|waiter| waiter.expires_at <= at || size.add(&waiter.batch))
+            self.waiting.pop_front_if(|waiter| waiter.expires_at() <= at || size.add(&waiter.batch))
         {
             self.commands_waiting -= waiter.batch.commands.len();
-            if waiter.expires_at <= at {
+            if waiter.expires_at() <= at {
                 self.finish(waiter.ticket, Err(AttemptError::Unknown));
             } else {
                 waiters.push(waiter);
