@@ -24,7 +24,12 @@ impl rls::rate_limit_service_server::RateLimitService for Floor {
         request: Request<rls::RateLimitRequest>,
     ) -> Result<Response<rls::RateLimitResponse>, Status> {
         let allowed = rls::rate_limit_response::Code::Ok.into();
-        let status = rls::rate_limit_response::DescriptorStatus { code: allowed, ..Default::default() };
+        // The load generator counts a response as decided only if it has a limit.
+        let status = rls::rate_limit_response::DescriptorStatus {
+            code: allowed,
+            current_limit: Some(Default::default()),
+            ..Default::default()
+        };
         let statuses = vec![status; request.get_ref().descriptors.len()];
         Ok(Response::new(rls::RateLimitResponse { overall_code: allowed, statuses, ..Default::default() }))
     }
