@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
 use leasehold_limit::check::Verdict;
+use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
 use crate::{simulate, sweep};
@@ -48,7 +49,7 @@ fn only_checks_that_wait_for_the_last_commits_exceed_a_limit() {
 
         // A recall and then the check each wait for the entry in flight and their own.
         let (legal, waiting) = (sizes.iter().copied().fold(150, u64::min), 1 + 4 * commit_ms / gap_ms);
-        if used.iter().chain([&admitted]).all(|count| count.abs_diff(legal) <= waiting) && admitted >= legal {
+        if used.iter().chain([&admitted]).all(|count| (legal..=legal + waiting).contains(count)) {
             Ok(())
         } else {
             Err(format!(
@@ -87,12 +88,44 @@ fn a_late_check_that_fails_closed_is_rolled_back() {
     }
 }
 
+/// An idle shard has no standing lease, so this check waits for a commit although it fits the allowance.
+#[test]
+fn a_late_check_that_fails_closed_costs_a_short_limit_nothing() {
+    let fields = ["limit: 100/min, algorithm: sliding_log, on_unavailable: deny", QUOTA];
+    for count in 1..=2 {
+        on_slow_disks(&rules(&fields[..count]), async |world, processes| {
+            let (admitted, used) = play(world, processes, 5, 1_000).await;
+            expect(used.iter().all(|&used| used == admitted), (admitted, used))
+        });
+    }
+}
+
+#[test]
+fn a_refusal_beside_a_slow_commit_is_prompt_and_costs_nothing() {
+    for mode in ["allow", "deny"] {
+        let short =
+            format!("limit: 100/min, algorithm: sliding_log, when: {{ path: /a }}, on_unavailable: {mode}");
+        on_slow_disks(&rules(&[&short, QUOTA]), async |world, processes| {
+            assert!(world.send(3, &Call::check("a", 100_000)).await.is_allowed());
+            let (call, sent) = (Call { path: Some("/a"), ..Call::check("a", 1) }, Instant::now());
+
+            let verdict = world.send(processes[0], &call.clone().hurried()).await.verdict;
+
+            let took_ms = sent.elapsed().as_millis();
+            pause(1_000).await;
+            let used = call.used(&world.processes[0]).await[0].0;
+            expect(verdict == Verdict::OverLimit && took_ms <= 6 && used == 0, (verdict, took_ms, used))
+        });
+    }
+}
+
 #[test]
 fn bursts_get_only_what_a_limit_has() {
     for (fields, legal) in [
         (&["limit: 5/s"][..], [5, 5, 5]),
         (&["limit: 20/s"], [20, 20, 20]),
         (&[QUOTA, "limit: 5/s"], [5, 5, 5]),
+        (&["limit: 500/day", "limit: 5/s"], [5, 5, 5]),
         (&["limit: 500/day", "limit: 20/day", "limit: 600/day"], [20, 0, 0]),
         // The check that starts the lockout is late.
         (&["limit: 5/min, block_for: 1h"], [6, 0, 0]),

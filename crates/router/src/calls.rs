@@ -28,8 +28,6 @@ use crate::{
 
 /// This many commands are worth a message of their own, and do not wait at all.
 const UNDELAYED_COMMANDS_MIN: usize = 256;
-/// Messages in flight per queue.
-const IN_FLIGHT_MAX: usize = 16;
 /// The pause before a retry is between these, times the attempts so far up to [`PAUSE_FACTOR_MAX`]. That is short beside an
 /// election, yet thousands of waiting calls do not take the CPU that it needs.
 const RETRY_PAUSE_RANGE_MS: (u64, u64) = (5, 20);
@@ -151,9 +149,9 @@ impl Call {
 
 impl Queue {
     /// When the queued commands may be sent. `None`: not before a response arrives.
-    fn sends_at(&self) -> Option<Time> {
+    fn sends_at(&self, kind: Kind) -> Option<Time> {
         match self.messages {
-            IN_FLIGHT_MAX.. => None,
+            messages if messages >= kind.in_flight_max() => None,
             1.. if self.queued < UNDELAYED_COMMANDS_MIN => Some(self.delayed_until),
             _ => Some(Time(0)),
         }
@@ -215,7 +213,7 @@ impl Calls {
         let is_batch = matches!(call.request, Request::Commands(_));
         self.next_id += 1;
         self.enqueue(self.next_id, call);
-        let sends_at = if is_batch { self.queue(group, kind).sends_at() } else { Some(Time(0)) };
+        let sends_at = if is_batch { self.queue(group, kind).sends_at(kind) } else { Some(Time(0)) };
         let due = sends_at.map_or(deadline, |at| at.min(deadline));
         let wake = self.next_poll_at.is_none_or(|at| due < at);
         if wake {
@@ -253,7 +251,7 @@ impl Calls {
         }
         let mut next_send_at = None;
         for (group, kind) in std::mem::take(&mut self.backlog) {
-            while self.queue(group, kind).sends_at().is_some_and(|at| at <= now)
+            while self.queue(group, kind).sends_at(kind).is_some_and(|at| at <= now)
                 && let Some((ids, batch)) = self.gather(group, kind)
             {
                 messages.extend(self.send(
@@ -266,7 +264,7 @@ impl Calls {
             }
             if !self.queue(group, kind).calls.is_empty() {
                 self.backlog.insert((group, kind));
-                next_send_at = next_send_at.into_iter().chain(self.queue(group, kind).sends_at()).min();
+                next_send_at = next_send_at.into_iter().chain(self.queue(group, kind).sends_at(kind)).min();
             }
         }
         self.next_poll_at = next_send_at.into_iter().chain(self.calls.first_due().map(|(due, _)| due)).min();

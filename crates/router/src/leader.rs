@@ -374,7 +374,9 @@ impl<T> Leader<T> {
             self.meters.count_overshoot(shard.overshoot().saturating_sub(overshoot));
         }
         let delay_end = entry.at.after(took).after(BATCH_DELAY);
-        let has_time = |waiter: &Waiter<T>| waiter.deadline >= delay_end.after(took).after(took);
+        let has_time = |waiter: &Waiter<T>| {
+            !late::is_urgent(&waiter.batch.limits) && waiter.deadline >= delay_end.after(took).after(took)
+        };
         if waiters.len() > 1 && took >= SLOW_COMMIT && self.waiting.iter().all(has_time) {
             self.delayed_until = delay_end;
         }

@@ -30,6 +30,8 @@ pub(crate) struct Shared<H> {
     /// For finding out what a shard charged that did not answer. Separate, so that one failed shard does not crowd out the
     /// rollbacks of healthy ones.
     pub(crate) unknown_outcome_permits: Permits,
+    /// For multi-shard checks that fail open to outlive their deadline. Further ones end with it.
+    pub(crate) grace_permits: Permits,
     /// For usage reports to outlive their deadline.
     pub(crate) report_permits: Permits,
     pub(crate) transfer_permits: Permits,
@@ -65,6 +67,7 @@ impl<H: Host> Router<H> {
             multi_shard_permits,
             rollback_permits,
             unknown_outcome_permits,
+            grace_permits,
             report_permits,
             transfer_permits,
         ) = Default::default();
@@ -76,6 +79,7 @@ impl<H: Host> Router<H> {
             multi_shard_permits,
             rollback_permits,
             unknown_outcome_permits,
+            grace_permits,
             report_permits,
             transfer_permits,
         }))

@@ -2,7 +2,7 @@
 //!
 //! Invariant: every attempt uses the same ids, and those generated here are not acknowledged until
 //! the call is dropped. So the batch is applied once, and a reply tells what became of all earlier
-//! attempts. Only a check that [writes behind](Acquire::writes_behind) has no id: repeating it can
+//! attempts. Only a check that [writes behind](Acquire::writes_behind) may have no id: repeating it can
 //! waste tokens, but never over-admits.
 
 use std::sync::Arc;
@@ -28,11 +28,23 @@ pub(crate) struct ShardCall<H> {
 
 impl<H: Host> Router<H> {
     /// Gives the acquires and leases of `batch` their ids. Nothing is sent yet.
-    pub(crate) fn shard_call(&self, shard: ShardId, mut batch: Batch) -> ShardCall<H> {
+    pub(crate) fn shard_call(&self, shard: ShardId, batch: Batch) -> ShardCall<H> {
+        self.shard_call_with(shard, batch, false)
+    }
+
+    /// A check that `rolls_back_if_late` gets an id even if it writes behind, so that a retry tells what it charged.
+    pub(crate) fn shard_call_with(
+        &self,
+        shard: ShardId,
+        mut batch: Batch,
+        rolls_back_if_late: bool,
+    ) -> ShardCall<H> {
         let mut ids = None;
         for command in &mut batch.commands {
             let id = match command {
-                Command::Acquire(acquire) if !acquire.writes_behind(&batch.limits) => &mut acquire.id,
+                Command::Acquire(acquire) if rolls_back_if_late || !acquire.writes_behind(&batch.limits) => {
+                    &mut acquire.id
+                }
                 Command::Lease(lease) => &mut lease.id,
                 Command::Acquire(_) | Command::Refund(_) | Command::Reset(_) => continue,
             };
@@ -59,11 +71,11 @@ impl<H: Host> ShardCall<H> {
             .any(|command| matches!(command, Command::Acquire(Acquire { id: None, .. })))
     }
 
-    /// Sends the batch until a leader answers. Returns one reply per command.
+    /// Sends the batch until a leader answers. Returns one reply per command. A wait for a recall ends in time for `answer_by`.
     ///
     /// # Errors
     /// [`RequestError`] says whether anything may have been done this time. It says nothing about earlier times.
-    pub(crate) async fn replies(&self, deadline: Time) -> Result<Vec<Reply>, RequestError> {
+    pub(crate) async fn replies(&self, answer_by: Time, deadline: Time) -> Result<Vec<Reply>, RequestError> {
         let Self { router, shard, batch, .. } = self;
         // The batch is too large for one message.
         if !fits(batch) {
@@ -83,7 +95,7 @@ impl<H: Host> ShardCall<H> {
             Ok(finished.replies)
         };
         let preview = |acquire| router.preview_once(*shard, &batch.limits, acquire, deadline);
-        let replies = await_recall::submit(router.host(), batch, Some(deadline), submit, preview).await;
+        let replies = await_recall::submit(router.host(), batch, Some(answer_by), submit, preview).await;
         span.outcome(replies.as_ref().err().copied().map_or("answered", RequestError::name));
         replies
     }
@@ -102,7 +114,12 @@ impl<H: Host> ShardCall<H> {
     /// # Errors
     /// As for [`Self::replies`].
     pub(crate) async fn reply(&self, deadline: Time) -> Result<Reply, RequestError> {
-        Ok(self.replies(deadline).await?.pop().unwrap_or(Reply::Refused(Refusal::Malformed)))
+        self.reply_by(deadline, deadline).await
+    }
+
+    /// The same for a call that may outlive its caller, who waits until `answer_by`.
+    pub(crate) async fn reply_by(&self, answer_by: Time, deadline: Time) -> Result<Reply, RequestError> {
+        Ok(self.replies(answer_by, deadline).await?.pop().unwrap_or(Reply::Refused(Refusal::Malformed)))
     }
 }
 

@@ -5,6 +5,7 @@
 //! be delivered; this never over-admits.
 
 mod acquire;
+mod hurried;
 mod refusers;
 mod request_id;
 mod rollback;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use leasehold_control::FeatureLevels;
-use leasehold_limit::late::WhenLate;
+use leasehold_limit::late::{WhenLate, is_short};
 use leasehold_limit::{CommitMode, Operation};
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
@@ -63,8 +64,7 @@ impl<H: Host> Router<H> {
             let (limits, commands) =
                 (divided.limits.clone(), vec![Command::Acquire(divided.acquire.clone())]);
             let batch = Batch { limits, commands, ..batch };
-            let mut replies =
-                self.run_across_shards(batch, shards, deadline, self.multi_shard_permit()?).await?;
+            let mut replies = Box::pin(self.spread(batch, shards, deadline)).await?;
             replies.iter_mut().for_each(|reply| divided.merge(reply));
             return Ok(replies);
         }
@@ -79,8 +79,8 @@ impl<H: Host> Router<H> {
             Some(shard) => {
                 let rolls_back =
                     when_late == WhenLate::RollBack && request_id::drop_sidecar_id(&mut batch, timeout);
-                let call = self.shard_call(shard, batch);
-                let replies = call.replies(deadline).await;
+                let call = self.shard_call_with(shard, batch, rolls_back);
+                let replies = call.replies(deadline, deadline).await;
                 if rolls_back && replies == Err(RequestError::Deadline) {
                     self.roll_back_late(call, shards, deadline);
                 }
@@ -90,7 +90,7 @@ impl<H: Host> Router<H> {
                 if level >= FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES {
                     request_id::drop_sidecar_id(&mut batch, timeout);
                 }
-                self.run_across_shards(batch, shards, deadline, self.multi_shard_permit()?).await
+                self.spread(batch, shards, deadline).await
             }
         }
     }
@@ -160,6 +160,23 @@ impl<H: Host> Router<H> {
         })
     }
 
+    async fn spread(
+        &self,
+        mut batch: Batch,
+        shards: Shards,
+        deadline: Time,
+    ) -> Result<Vec<Reply>, RequestError> {
+        if is_short(deadline.since(self.host().now()))
+            && matches!(batch.commands[..], [Command::Acquire(_)])
+            && !is_report(&batch)
+            && self.supports_queries()
+            && let Some(Command::Acquire(acquire)) = batch.commands.pop()
+        {
+            return Ok(vec![Box::pin(self.run_hurried(batch, acquire, shards, deadline)).await?]);
+        }
+        self.run_across_shards(batch, shards, deadline, self.multi_shard_permit()?).await
+    }
+
     /// A caller that goes away must not leave the batch half done.
     fn run_across_shards(
         &self,
@@ -188,7 +205,7 @@ impl<H: Host> Router<H> {
         for command in &batch.commands {
             let answered = match command {
                 Command::Acquire(acquire) => {
-                    MultiShardAcquire::new(self, batch, acquire, shards, deadline).run().await
+                    MultiShardAcquire::new(self, batch, acquire, shards, deadline, None).run().await
                 }
                 Command::Refund(refund) => Box::pin(self.refund(refund, shards, deadline)).await,
                 Command::Reset(reset) => Box::pin(self.reset(reset, shards, deadline)).await,

@@ -51,12 +51,21 @@ impl Kind {
         batch.commands.iter().map(kind).max().unwrap_or(Self::AfterCommit)
     }
 
+    /// The bound on the messages in flight. Urgent checks are sent every millisecond, even while a slow disk holds up earlier ones.
+    pub(super) const fn in_flight_max(self) -> usize {
+        match self {
+            Self::Urgent | Self::Returned => 256,
+            Self::FromMemory | Self::AfterCommit | Self::Preview => 16,
+        }
+    }
+
     /// How long commands wait behind a message that is sent while `earlier` ones are in flight.
     pub(super) fn batch_delay(self, earlier: usize) -> Duration {
         match self {
             Self::FromMemory | Self::Preview => BATCH_DELAY_MAX,
             Self::Returned => Duration::ZERO,
-            Self::AfterCommit | Self::Urgent => BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier)),
+            Self::Urgent => BATCH_DELAY_MIN,
+            Self::AfterCommit => BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier)),
         }
     }
 }

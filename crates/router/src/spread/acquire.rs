@@ -12,16 +12,15 @@
 //! Digests and revocation are called *request binding*. Below feature level 4 there is neither, and a caller's id
 //! keeps the order by shard.
 
-mod finish;
 mod round;
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-
 use futures_util::future::{FutureExt as _, join, join_all};
+use leasehold_limit::late::GRACE;
 use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply};
 
+use super::hurried::HurriedCheck;
 use super::request_id::IdChosenBy;
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
 use super::single_command_batch;
@@ -30,7 +29,7 @@ use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
-use crate::{Count, Host, RequestError, Router, Time, late};
+use crate::{Count, Host, RequestError, Router, Time};
 
 /// One attempt at an acquire.
 pub(super) struct MultiShardAcquire<'a, H> {
@@ -42,9 +41,9 @@ pub(super) struct MultiShardAcquire<'a, H> {
     digest: Option<u64>,
     /// In the order in which they are asked.
     parts: Vec<Part>,
-    /// Whether a part has refused. Tracked only under a short timeout.
-    is_refused: AtomicBool,
+    /// The caller's.
     deadline: Time,
+    hurried: Option<&'a HurriedCheck>,
 }
 
 impl<'a, H: Host> MultiShardAcquire<'a, H> {
@@ -54,6 +53,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         acquire: &'a Acquire,
         shards: Shards,
         deadline: Time,
+        hurried: Option<&'a HurriedCheck>,
     ) -> Self {
         let mut parts = split_acquire(&batch.limits, acquire, shards);
         let id_chosen_by = IdChosenBy::of(acquire.id, &batch.settled);
@@ -63,16 +63,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             router.0.recent_refusals.lock().sort(&mut parts, router.host().now());
         }
         let digest = carries_digest.then(|| acquire.digest(&batch.limits));
-        Self {
-            router,
-            batch,
-            acquire,
-            id_chosen_by,
-            digest,
-            parts,
-            is_refused: AtomicBool::new(false),
-            deadline,
-        }
+        Self { router, batch, acquire, id_chosen_by, digest, parts, deadline, hurried }
     }
 
     pub(super) async fn run(mut self) -> Result<Reply, RequestError> {
@@ -133,21 +124,35 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         }
     }
 
+    fn calls_end(&self) -> Time {
+        self.hurried.map_or(self.deadline, |check| check.calls_end)
+    }
+
+    fn record(&self, part: &Part, reply: &Result<Reply, RequestError>) {
+        if let (Some(check), Ok(Reply::Acquired(acquired))) = (self.hurried, reply) {
+            check.record(part.shard, acquired);
+        }
+    }
+
+    async fn reply(&self, part: &Part, call: &ShardCall<H>) -> Result<Reply, RequestError> {
+        // Once the caller has failed open, a denial that a recall may overturn is worth waiting out.
+        let answer_by =
+            if self.router.host().now() < self.deadline { self.deadline } else { self.calls_end() };
+        let reply = call.reply_by(answer_by, self.calls_end()).await;
+        self.record(part, &reply);
+        reply
+    }
+
     /// Unconditional demands do not depend on each other, and nothing of them is rolled back.
     async fn all_at_once(&self) -> Result<Reply, RequestError> {
         let calls: Vec<_> =
             self.parts.iter().map(|part| self.part_call(part, Operation::Bind, false)).collect();
         let mut outcomes = Vec::with_capacity(calls.len());
-        let is_urgent = late::is_urgent(&self.batch.limits);
-        let replies = join_all(calls.iter().map(|call| self.reply(call, is_urgent))).await;
-        for (call, reply) in calls.into_iter().zip(replies) {
+        for reply in join_all(self.parts.iter().zip(&calls).map(|(part, call)| self.reply(part, call))).await
+        {
             match reply {
                 Ok(Reply::Acquired(acquired)) => outcomes.push(Outcome::Decided(acquired)),
                 Ok(other) => return Ok(other),
-                Err(_) if self.is_refused.load(Relaxed) => {
-                    self.follow_up(call);
-                    outcomes.push(Outcome::Unanswered);
-                }
                 Err(error) => return Err(error.outcome_unknown_if(self.parts.len() > 1)),
             }
         }
@@ -189,26 +194,17 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             let rolls_back = (self.id_chosen_by == IdChosenBy::Node
                 || (self.id_chosen_by == IdChosenBy::Sidecar && denied.is_some()))
                 && failures.iter().all(|(.., failure)| *failure != Err(RequestError::Stopping));
-            if rolls_back
-                && denied.is_none()
-                && !failures.is_empty()
-                && failures.iter().all(|(.., failure)| {
-                    matches!(failure, Err(RequestError::Deadline | RequestError::Unreached))
-                })
-                && late::is_urgent(&self.batch.limits)
-                && let Some(permit) = self.router.0.unknown_outcome_permits.try_acquire()
-            {
-                let unanswered = failures
-                    .into_iter()
-                    .map(|(part, call, failure)| (part, call, failure == Err(RequestError::Deadline)));
-                self.finish_late(passed, unanswered.collect(), permit);
-                return Err(RequestError::Deadline);
-            }
             let mut worst = None;
             for (part, call, failure) in failures {
                 let is_unknown = failure.as_ref().is_err_and(|error| !error.had_no_effect());
                 if rolls_back && is_unknown && self.parts.len() > 1 {
-                    self.router.roll_back_unknown(part, call, None, now + ROLLBACK_TIMEOUT);
+                    // A short limit soon recovers by itself, and the retries of a whole outage could empty it at once.
+                    let resolve_by = if part.acquire.writes_behind(&part.limits) {
+                        self.deadline + GRACE
+                    } else {
+                        now + ROLLBACK_TIMEOUT
+                    };
+                    self.router.roll_back_unknown(part, call, None, resolve_by);
                 }
                 worst = worst.filter(|_| !is_unknown).or(Some(failure));
             }
@@ -223,12 +219,6 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                     self.deadline,
                 ))
                 .await;
-            }
-            if self.id_chosen_by == IdChosenBy::Caller
-                && failure == Err(RequestError::Deadline)
-                && late::is_urgent(&self.batch.limits)
-            {
-                self.retry_late();
             }
             return failure.map_err(|error| error.outcome_unknown_if(!rolls_back && !passed.is_empty()));
         }
@@ -277,7 +267,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             || (self.id_chosen_by == IdChosenBy::Caller && self.digest.is_some());
         let reply = if writes {
             let call = self.part_call(part, Operation::BindRefused, false);
-            let (router, deadline) = (self.router.clone(), self.deadline);
+            let (router, deadline) = (self.router.clone(), self.calls_end());
             // An earlier attempt may have charged it, and the caller has no reason to retry.
             let retried = denial.map(|_| part.clone());
             let write = async move {
@@ -301,6 +291,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             }
             self.router.preview_once(part.shard, &limits, &acquire, self.deadline).await
         };
+        self.record(part, &reply);
         match reply {
             Ok(Reply::Acquired(acquired)) if writes => Outcome::RolledBack(acquired),
             Ok(Reply::Acquired(acquired)) => Outcome::Previewed(acquired),
@@ -317,14 +308,15 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             append_digest(&mut limits, &mut acquire, marker, self.digest.unwrap_or_default());
         }
         let settled = self.batch.settled.clone();
-        self.router.shard_call(
+        self.router.shard_call_with(
             part.shard,
             Batch { settled, ..single_command_batch(limits, Command::Acquire(acquire)) },
+            self.hurried.is_some() && self.calls_end() == self.deadline,
         )
     }
 }
 
 /// Whether a limit of this part refused. A part that only remembers another shard's denial is not admitted either.
-fn is_denial(acquired: &Acquired) -> bool {
+pub(super) fn is_denial(acquired: &Acquired) -> bool {
     !acquired.admitted && acquired.decisions.iter().any(|decision| !decision.allowed)
 }

@@ -101,7 +101,6 @@ impl<H: Host> Router<H> {
     /// Rolls back a late check of one shard, if that shard is only slow.
     pub(super) fn roll_back_late(&self, call: ShardCall<H>, shards: Shards, deadline: Time) {
         if let [Command::Acquire(acquire)] = &call.batch().commands[..]
-            && call.is_idempotent()
             && let Some(mut part) = split_acquire(&call.batch().limits, acquire, shards).pop()
         {
             // As for any part under this node's id, the rollback gets an id of its own.

@@ -9,12 +9,10 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, join, join_all, select};
 use leasehold_limit::Operation;
-use leasehold_limit::late::is_short;
 use leasehold_shard::Reply;
 
-use super::{MultiShardAcquire, Part, is_denial};
+use super::{MultiShardAcquire, Part};
 use crate::shard_call::ShardCall;
-use crate::time::timeout_at;
 use crate::{Host, RequestError, Time, late};
 
 /// The time before a request's first prediction, and between further ones. An answer from memory takes less.
@@ -34,11 +32,7 @@ pub(super) enum Overlap {
 
 impl<H: Host> MultiShardAcquire<'_, H> {
     pub(super) fn overlap_from(&self, started: Time) -> Overlap {
-        if is_short(self.deadline.since(started)) && self.router.supports_queries() {
-            Overlap::From(started + PREDICTION_INTERVAL)
-        } else {
-            Overlap::Never
-        }
+        if self.hurried.is_some() { Overlap::From(started + PREDICTION_INTERVAL) } else { Overlap::Never }
     }
 
     /// Sends the round that begins with the part `first`, and those that overlap it. `lengths` begins with its length.
@@ -51,11 +45,13 @@ impl<H: Host> MultiShardAcquire<'_, H> {
         let call =
             |part| (self.part_call(part, Operation::Bind, end > 1 || may_overlap), AtomicBool::new(false));
         let calls: Vec<_> = self.parts[first..end].iter().map(call).collect();
-        let replies = join_all(calls.iter().map(|(call, has_passed)| async {
-            let reply = self.reply(call, overlap != Overlap::Never).await;
-            has_passed.store(matches!(&reply, Ok(Reply::Acquired(acquired)) if acquired.admitted), Relaxed);
-            reply
-        }));
+        let replies =
+            join_all(self.parts[first..].iter().zip(&calls).map(|(part, (call, has_passed))| async {
+                let reply = self.reply(part, call).await;
+                has_passed
+                    .store(matches!(&reply, Ok(Reply::Acquired(acquired)) if acquired.admitted), Relaxed);
+                reply
+            }));
         let (replies, later) = if may_overlap {
             match select(replies, pin!(self.until_predicted_to_pass(first, &calls, overlap))).await {
                 Either::Right(((), replies)) => {
@@ -75,22 +71,6 @@ impl<H: Host> MultiShardAcquire<'_, H> {
         calls.into_iter().map(|(call, _)| call).zip(replies).chain(later).collect()
     }
 
-    /// If `is_hurried`, gives up shortly before the deadline if another part has refused, so that the refusal is not late.
-    pub(super) async fn reply(&self, call: &ShardCall<H>, is_hurried: bool) -> Result<Reply, RequestError> {
-        let mut reply = pin!(call.reply(self.deadline));
-        if !is_hurried {
-            return reply.await;
-        }
-        let answer_by = self.router.refusal_deadline(self.deadline);
-        let reply = match timeout_at(self.router.host(), answer_by, &mut reply).await {
-            Some(reply) => reply?,
-            None if self.is_refused.load(Relaxed) => return Err(RequestError::Deadline),
-            None => reply.await?,
-        };
-        self.is_refused.fetch_or(matches!(&reply, Reply::Acquired(acquired) if is_denial(acquired)), Relaxed);
-        Ok(reply)
-    }
-
     fn overlapping_round<'a>(&'a self, first: usize, lengths: &'a [usize]) -> BoxFuture<'a, Replies<H>> {
         Box::pin(self.round(first, lengths, Overlap::Begun))
     }
@@ -107,6 +87,10 @@ impl<H: Host> MultiShardAcquire<'_, H> {
         }
         for (part, (call, has_passed)) in self.parts[first..].iter().zip(calls) {
             while !has_passed.load(Relaxed) && !Box::pin(call.will_pass(&part.acquire, self.deadline)).await {
+                if host.now() >= self.deadline {
+                    // The check is late already, so its rounds may as well take turns.
+                    return std::future::pending().await;
+                }
                 host.sleep_until(host.now() + PREDICTION_INTERVAL).await;
             }
         }
