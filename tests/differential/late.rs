@@ -59,6 +59,93 @@ fn only_checks_that_wait_for_the_last_commits_exceed_a_limit() {
     });
 }
 
+#[test]
+fn a_legal_caller_is_charged_for_exactly_the_checks_that_pass() {
+    sweep(100, async |mut rng| {
+        let limits = [
+            "100/min, algorithm: sliding_log",
+            "1000/min, algorithm: sliding_log",
+            "100/day",
+            "1000/day, algorithm: sliding_counter",
+            "100000/month, algorithm: fixed_window",
+            "100/day, lease: never",
+            "5000/day, algorithm: fixed_window, post_paid: true",
+        ];
+        let fields: Vec<_> = (0..=rng.below(3))
+            .map(|_| {
+                format!(
+                    "limit: {}, on_unavailable: {}",
+                    rng.pick(&limits),
+                    rng.pick(&["allow", "best_effort", "deny"])
+                )
+            })
+            .collect();
+        let text = rules(&fields.iter().map(String::as_str).collect::<Vec<_>>());
+        let world = World::new(1, rng.below(u64::MAX), &text);
+        let (commit_ms, gap_ms) = (rng.pick(&[4, 7, 12, 25]), rng.pick(&[0, 3, 30, 300, 1_000]));
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        let processes = rng.pick(&[&[0][..], &[3], &[0, 1, 2], &[3, 4, 5]]);
+
+        let (admitted, used) = play(&world, processes, 40, gap_ms).await;
+
+        let is_right = used.iter().all(|&used| used == admitted) && (admitted == 40 || text.contains("deny"));
+        expect(is_right, (admitted, used)).map_err(|seen| {
+            format!("{commit_ms} ms commits, {gap_ms} ms apart at {processes:?}: {seen}\n{text}")
+        })
+    });
+}
+
+#[test]
+fn a_flood_gets_the_rate_of_its_bucket_and_pays_for_that_from_its_quota() {
+    sweep(40, async |mut rng| {
+        let (rate, mode) = (rng.pick(&[2, 5, 20, 60]), rng.pick(&["allow", "best_effort"]));
+        let quota = rng.pick(&["500/day", "5000/day", "100000/month"]);
+        let text = rules(&[
+            &format!("limit: {quota}, algorithm: fixed_window, on_unavailable: {mode}"),
+            &format!("limit: {rate}/s, on_unavailable: {mode}"),
+        ]);
+        let world = World::new(1, rng.below(u64::MAX), &text);
+        let (commit_ms, gap_ms) = (rng.pick(&[4, 7, 12, 25]), rng.pick(&[2, 5, 10]));
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        let processes = rng.pick(&[&[0][..], &[3], &[0, 1, 2], &[3, 4, 5]]);
+
+        let (admitted, used) = play(&world, processes, 3_000 / gap_ms, gap_ms).await;
+
+        // Only a faster bucket is leased. Behind a lease request its refusal can be late, and `best_effort` may decide otherwise.
+        let (legal, error_max) = (4 * rate - 1, if rate < 50 { 0 } else { rate / 10 });
+        expect(admitted.abs_diff(legal) <= 1 + legal / 20 && used[0].abs_diff(admitted) <= error_max, (legal, admitted, used[0])).map_err(|seen| format!("{commit_ms} ms commits, {gap_ms} ms apart at {processes:?}, {rate}/s, {quota}, {mode}: {seen}"))
+    });
+}
+
+/// A counter is not decided from memory during a rollback's commit, so each late check could cause further ones.
+#[test]
+fn rollbacks_do_not_keep_a_legal_caller_refused() {
+    sweep(40, async |mut rng| {
+        let (limit, gap_ms) = rng.pick(&[
+            ("1000/s", 2),
+            ("1000/s", 20),
+            ("100/s", 20),
+            ("45/s", 30),
+            ("2000/min, algorithm: fixed_window", 10),
+            ("2000/min", 20),
+            ("500/min", 20),
+            ("100000/month", 5),
+            ("100000/month", 30),
+        ]);
+        let count = 1 + rng.index(2);
+        let text = rules(&[&format!("limit: {limit}, on_unavailable: deny"), "limit: 1000000/day"][..count]);
+        let (world, commit_ms) = (World::new(1, rng.below(u64::MAX), &text), rng.pick(&[7, 12, 25]));
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        let processes = rng.pick(&[&[0][..], &[3], &[0, 1, 2], &[3, 4, 5]]);
+
+        let sent = 4_000 / gap_ms;
+        let refused = sent - play(&world, processes, sent, gap_ms).await.0;
+
+        // The first checks are late, until the standing lease or a lease has begun.
+        expect(refused <= sent / 10, (limit, count, commit_ms, processes, sent, refused))
+    });
+}
+
 /// Runs a test at a sidecar, at a node and at all nodes, with 12 ms commits and several placements of the keys.
 fn on_slow_disks(text: &str, test: impl AsyncFn(&World, &[usize]) -> Result<(), String>) {
     sweep(9, async |mut rng| {

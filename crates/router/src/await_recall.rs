@@ -26,6 +26,21 @@ where
     S: Future<Output = Result<Vec<Reply>, E>>,
     P: Future<Output = Result<Reply, E>>,
 {
+    submit_until(timer, batch, || deadline, submit, preview).await
+}
+
+/// As [`submit`], with a deadline that is chosen when the wait begins.
+pub(crate) async fn submit_until<'a, E, S, P>(
+    timer: &impl Timer,
+    batch: &'a Batch,
+    deadline: impl Fn() -> Option<Time>,
+    submit: impl Fn() -> S,
+    preview: impl Fn(&'a Acquire) -> P,
+) -> Result<Vec<Reply>, E>
+where
+    S: Future<Output = Result<Vec<Reply>, E>>,
+    P: Future<Output = Result<Reply, E>>,
+{
     let mut wait = None;
     loop {
         let replies = submit().await?;
@@ -41,7 +56,7 @@ where
         if is_cached || !reply.is_provisional(&batch.limits, acquire) {
             return Ok(replies);
         }
-        let wait = wait.get_or_insert_with(|| Wait::new(timer.now(), deadline));
+        let wait = wait.get_or_insert_with(|| Wait::new(timer.now(), deadline()));
         let is_final = |reply: &Reply| !reply.is_provisional(&batch.limits, acquire);
         match Box::pin(wait.poll(timer, || preview(acquire), is_final)).await {
             _ if reply.is_deferred() => {}

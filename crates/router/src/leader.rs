@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
 use leasehold_lease::recall::{Notice, Recalls};
-use leasehold_limit::late::GRACE;
+use leasehold_limit::late::{GRACE, is_short};
 use leasehold_model::{Nanos, RequestId, Stamp};
 use leasehold_shard::{
     Acquire, Batch, Bounds, Charge, Command, Entry, Exchange, Frame, LimitSpec, RefillLease, Reply, Shard,
@@ -125,13 +125,8 @@ struct Waiter<T> {
     /// The replies that need no entry, by position.
     replies: Vec<Option<Reply>>,
     deadline: Stamp,
-}
-
-impl<T> Waiter<T> {
-    /// When it is dropped from the queue.
-    fn expires_at(&self) -> Stamp {
-        if late::is_urgent(&self.batch.limits) { self.deadline.after(nanos(GRACE)) } else { self.deadline }
-    }
+    /// Never true of the retry that precedes a rollback, whose first attempt may have been applied.
+    has_short_timeout: bool,
 }
 
 impl<T> Leader<T> {
@@ -239,15 +234,24 @@ impl<T> Leader<T> {
             }
             replies.push(reply);
         }
-        let deadline = replica.at.after(nanos(timeout));
-        if late::is_urgent(&batch.limits) {
+        let is_urgent = late::is_urgent(&batch.limits);
+        // The timeout of a multi-shard check includes the grace period already.
+        let deadline =
+            replica.at.after(nanos(if is_urgent && is_short(timeout) { timeout + GRACE } else { timeout }));
+        if is_urgent {
             self.answer_urgent(replica, &batch, &mut replies, deadline);
         }
         // An empty batch moves the shard's time, which takes an entry.
         if !replies.is_empty() && replies.iter().all(Option::is_some) {
             return Submitted::Done(Ok(replies.into_iter().flatten().collect()));
         }
-        self.queue(Some(ticket()), batch, replies, deadline);
+        self.queue(Waiter {
+            ticket: Some(ticket()),
+            batch,
+            replies,
+            deadline,
+            has_short_timeout: is_short(timeout),
+        });
         Submitted::Waiting
     }
 
@@ -435,9 +439,9 @@ impl<T> Leader<T> {
         self.transfers.credited_elsewhere(key_high, replica.at);
     }
 
-    fn queue(&mut self, ticket: Option<T>, batch: Arc<Batch>, replies: Vec<Option<Reply>>, deadline: Stamp) {
-        self.commands_waiting += batch.commands.len();
-        self.waiting.push_back(Waiter { ticket, batch, replies, deadline });
+    fn queue(&mut self, waiter: Waiter<T>) {
+        self.commands_waiting += waiter.batch.commands.len();
+        self.waiting.push_back(waiter);
     }
 
     fn finish(&mut self, ticket: Option<T>, replies: Result<Vec<Reply>, AttemptError>) {

@@ -15,7 +15,7 @@ use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply};
 use crate::preview::{Query, fingerprint};
 use crate::sessions::OpenIds;
 use crate::spread::single_command_batch;
-use crate::{Group, Host, Request, RequestError, Router, Span as _, Time, await_recall, fits};
+use crate::{Group, Host, Request, RequestError, Router, Span as _, Time, await_recall, fits, late};
 
 /// A batch, its shard, and the request ids generated for it.
 #[derive(Debug)]
@@ -28,21 +28,15 @@ pub(crate) struct ShardCall<H> {
 
 impl<H: Host> Router<H> {
     /// Gives the acquires and leases of `batch` their ids. Nothing is sent yet.
-    pub(crate) fn shard_call(&self, shard: ShardId, batch: Batch) -> ShardCall<H> {
-        self.shard_call_with(shard, batch, false)
-    }
-
-    /// A check that `rolls_back_if_late` gets an id even if it writes behind, so that a retry tells what it charged.
-    pub(crate) fn shard_call_with(
-        &self,
-        shard: ShardId,
-        mut batch: Batch,
-        rolls_back_if_late: bool,
-    ) -> ShardCall<H> {
+    ///
+    /// A check that is rolled back if late gets one even if it writes behind, so that a retry tells what it charged.
+    pub(crate) fn shard_call(&self, shard: ShardId, mut batch: Batch) -> ShardCall<H> {
         let mut ids = None;
         for command in &mut batch.commands {
             let id = match command {
-                Command::Acquire(acquire) if rolls_back_if_late || !acquire.writes_behind(&batch.limits) => {
+                Command::Acquire(acquire)
+                    if late::rolls_back(&batch.limits, acquire) || !acquire.writes_behind(&batch.limits) =>
+                {
                     &mut acquire.id
                 }
                 Command::Lease(lease) => &mut lease.id,
@@ -95,7 +89,9 @@ impl<H: Host> ShardCall<H> {
             Ok(finished.replies)
         };
         let preview = |acquire| router.preview_once(*shard, &batch.limits, acquire, deadline);
-        let replies = await_recall::submit(router.host(), batch, Some(answer_by), submit, preview).await;
+        // Once the caller has failed open, a denial that a recall may overturn is worth waiting out.
+        let wait_until = || Some(if router.host().now() < answer_by { answer_by } else { deadline });
+        let replies = await_recall::submit_until(router.host(), batch, wait_until, submit, preview).await;
         span.outcome(replies.as_ref().err().copied().map_or("answered", RequestError::name));
         replies
     }

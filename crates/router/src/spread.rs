@@ -79,7 +79,7 @@ impl<H: Host> Router<H> {
             Some(shard) => {
                 let rolls_back =
                     when_late == WhenLate::RollBack && request_id::drop_sidecar_id(&mut batch, timeout);
-                let call = self.shard_call_with(shard, batch, rolls_back);
+                let call = self.shard_call(shard, batch);
                 let replies = call.replies(deadline, deadline).await;
                 if rolls_back && replies == Err(RequestError::Deadline) {
                     self.roll_back_late(call, shards, deadline);

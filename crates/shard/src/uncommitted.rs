@@ -17,7 +17,7 @@ use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use self::replies::{Handled, RecentReplies};
 use crate::apply::{EvaluatedAcquire, unless_tenant_full};
 use crate::evaluate::{Evaluation, TouchedCounter};
-use crate::{Acquire, Batch, Charge, Command, Demand, LimitSpec, Reply, Shard, Usage, limit_index};
+use crate::{Acquire, Batch, Charge, Command, Demand, LimitSpec, Refusal, Reply, Shard, Usage, limit_index};
 
 /// Charges that wait for an entry. At the bound, checks commit first.
 const CHARGES_MAX: usize = 8 << 10;
@@ -155,6 +155,15 @@ impl Uncommitted {
             && matches!(self.replies.get(id), Some(Handled::Queued))
         {
             self.replies.remove(id);
+        }
+    }
+
+    /// As [`Self::dequeue`], for a check whose caller has given up. Its retries are refused, and charge nothing.
+    pub fn abandon(&mut self, acquire: &Acquire, at: Stamp) {
+        if let Some(id) = acquire.session_id()
+            && matches!(self.replies.get(id), Some(Handled::Queued))
+        {
+            self.replies.insert(id, Handled::Answered(Reply::Refused(Refusal::RequestIdReused)), at);
         }
     }
 

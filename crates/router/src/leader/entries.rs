@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use leasehold_control::FeatureLevels;
 use leasehold_model::{Nanos, Stamp};
-use leasehold_shard::{Batch, Entry, RefillLease};
+use leasehold_shard::{Batch, Command, Entry, RefillLease};
 
 use super::{Leader, Next, Replica, Waiter};
-use crate::AttemptError;
 use crate::merge::{BATCH_COMMANDS_MAX, BatchSize, Merger};
+use crate::{AttemptError, late};
 
 /// Usage is committed, and the standing lease renewed, this often.
 const FLUSH_INTERVAL: Nanos = Nanos::from_millis(100);
@@ -83,15 +83,28 @@ impl<T> Leader<T> {
         Next::Propose(entry)
     }
 
+    /// Drops a waiter whose deadline has passed. No entry may be in flight.
+    pub(super) fn expire(&mut self, waiter: Waiter<T>, at: Stamp) {
+        // A retry would charge the check only to roll it back. That commit would make the counter's next checks late in turn.
+        for command in waiter.batch.commands.iter().filter(|_| waiter.has_short_timeout) {
+            if let Command::Acquire(acquire) = command
+                && late::rolls_back(&waiter.batch.limits, acquire)
+            {
+                self.uncommitted.abandon(acquire, at);
+            }
+        }
+        self.finish(waiter.ticket, Err(AttemptError::Unknown));
+    }
+
     /// The oldest waiters that fit into one entry. Those that have expired are finished instead.
     fn gather(&mut self, at: Stamp) -> Vec<Waiter<T>> {
         let (mut waiters, mut size) = (Vec::new(), BatchSize::default());
         while let Some(waiter) =
-            self.waiting.pop_front_if(|waiter| waiter.expires_at() <= at || size.add(&waiter.batch))
+            self.waiting.pop_front_if(|waiter| waiter.deadline <= at || size.add(&waiter.batch))
         {
             self.commands_waiting -= waiter.batch.commands.len();
-            if waiter.expires_at() <= at {
-                self.finish(waiter.ticket, Err(AttemptError::Unknown));
+            if waiter.deadline <= at {
+                self.expire(waiter, at);
             } else {
                 waiters.push(waiter);
             }

@@ -19,7 +19,11 @@ impl<T> Leader<T> {
         let mut named = BTreeSet::new();
         for _ in 0..self.waiting.len() {
             let Some(mut waiter) = self.waiting.pop_front() else { break };
-            let is_expired = waiter.expires_at() <= replica.at;
+            if waiter.deadline <= replica.at {
+                self.commands_waiting -= waiter.batch.commands.len();
+                self.expire(waiter, replica.at);
+                continue;
+            }
             let (limits, commands) = (&waiter.batch.limits, &waiter.batch.commands);
             for (command, reply) in
                 commands.iter().zip(&mut waiter.replies).filter(|(_, reply)| reply.is_none())
@@ -27,7 +31,7 @@ impl<T> Leader<T> {
                 if let Command::Acquire(acquire) = command
                     && !acquire.remember_denial
                 {
-                    if !is_expired && command.keys().all(|key| !named.contains(&key)) {
+                    if command.keys().all(|key| !named.contains(&key)) {
                         self.uncommitted.dequeue(acquire);
                         *reply = self.answer(replica, limits, command);
                     }

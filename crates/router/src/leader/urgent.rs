@@ -12,7 +12,7 @@ use leasehold_model::Stamp;
 use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Reply};
 
 use super::prediction::{SEARCHED_MAX, cost_max};
-use super::{Leader, Replica, may_wait_for_regions};
+use super::{Leader, Replica, Waiter, may_wait_for_regions};
 use crate::late;
 
 /// A command that waits for its commit, with its limits and the timestamp at which it is expected to be decided.
@@ -77,7 +77,13 @@ impl<T> Leader<T> {
             }
         }
         if skipped.contains(&None) {
-            self.queue(None, Arc::clone(batch), skipped, deadline);
+            self.queue(Waiter {
+                ticket: None,
+                batch: Arc::clone(batch),
+                replies: skipped,
+                deadline,
+                has_short_timeout: false,
+            });
         }
     }
 

@@ -131,14 +131,19 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     fn record(&self, part: &Part, reply: &Result<Reply, RequestError>) {
         if let (Some(check), Ok(Reply::Acquired(acquired))) = (self.hurried, reply) {
             check.record(part.shard, acquired);
+            if is_denial(acquired) {
+                // The caller's next request must ask this shard first, even while another part of this one is still waiting.
+                self.router.0.recent_refusals.lock().record(
+                    &part.acquire.demands,
+                    acquired,
+                    self.router.host().now(),
+                );
+            }
         }
     }
 
     async fn reply(&self, part: &Part, call: &ShardCall<H>) -> Result<Reply, RequestError> {
-        // Once the caller has failed open, a denial that a recall may overturn is worth waiting out.
-        let answer_by =
-            if self.router.host().now() < self.deadline { self.deadline } else { self.calls_end() };
-        let reply = call.reply_by(answer_by, self.calls_end()).await;
+        let reply = call.reply_by(self.deadline, self.calls_end()).await;
         self.record(part, &reply);
         reply
     }
@@ -267,7 +272,13 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             || (self.id_chosen_by == IdChosenBy::Caller && self.digest.is_some());
         let reply = if writes {
             let call = self.part_call(part, Operation::BindRefused, false);
-            let (router, deadline) = (self.router.clone(), self.calls_end());
+            let router = self.router.clone();
+            // A slow shard of an earlier round may have used up a short timeout.
+            let deadline = if self.hurried.is_some() {
+                self.deadline.max(router.host().now()) + GRACE
+            } else {
+                self.deadline
+            };
             // An earlier attempt may have charged it, and the caller has no reason to retry.
             let retried = denial.map(|_| part.clone());
             let write = async move {
@@ -308,10 +319,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             append_digest(&mut limits, &mut acquire, marker, self.digest.unwrap_or_default());
         }
         let settled = self.batch.settled.clone();
-        self.router.shard_call_with(
+        self.router.shard_call(
             part.shard,
             Batch { settled, ..single_command_batch(limits, Command::Acquire(acquire)) },
-            self.hurried.is_some() && self.calls_end() == self.deadline,
         )
     }
 }
