@@ -282,6 +282,26 @@ fn checks_with_ids_are_refused_in_time() {
     }
 }
 
+/// Each id is registered on some shard, by a call that always times out here.
+#[test]
+fn late_checks_with_ids_do_not_hold_up_other_keys() {
+    on_slow_disks(&rules(&["limit: 500/day"]), async |world, processes| {
+        let send = async |(nth, &process): (u64, &usize)| {
+            pause(10 * nth).await;
+            let call = if nth % 10 == 0 {
+                Call::check(&nth.to_string(), 1)
+            } else {
+                Call { id: Some(nth), ..Call::check("a", 1).hurried() }
+            };
+            let sent = Instant::now();
+            world.send(process, &call).await;
+            sent.elapsed().as_millis()
+        };
+        let slowest_ms = join_all((0..400).zip(processes.iter().cycle()).map(send)).await.into_iter().max();
+        expect(slowest_ms < Some(40), slowest_ms)
+    });
+}
+
 #[test]
 fn a_ratelimit_file_refuses_in_time_and_counts_every_hit() {
     let text = "domain: api\ndescriptors:

@@ -61,15 +61,16 @@ pub(crate) struct Route {
     avoided: BTreeMap<NodeId, Time>,
     /// Each node's timeouts since a leader last answered.
     timeouts: BTreeMap<NodeId, u32>,
-    /// Since when each node has missed every caller's deadline.
-    late: BTreeMap<NodeId, Time>,
+    /// From when until when each node has missed every caller's deadline.
+    late: BTreeMap<NodeId, (Time, Time)>,
     /// How long a leader's answers take, smoothed.
     latency: Duration,
 }
 
 impl Route {
     /// The first candidate that is not being skipped, in the order `followed`, [`Self::last_leader`],
-    /// `others`. The first two swap if `followed` has redirected to another leader.
+    /// `others`. The first two swap if `followed` has redirected to another leader. A node that has long been late comes last,
+    /// but is not skipped: it may only have a slow disk.
     pub(crate) fn pick(
         &mut self,
         followed: Option<NodeId>,
@@ -81,8 +82,11 @@ impl Route {
             self.followed_is_stale = false;
         }
         let newer = self.last_leader.filter(|_| self.followed_is_stale);
-        let mut candidates = newer.into_iter().chain(followed).chain(self.last_leader).chain(others);
-        candidates.find(|node| !self.avoided.contains_key(node))
+        let candidates = newer.into_iter().chain(followed).chain(self.last_leader).chain(others);
+        let is_long_late = |&node: &NodeId| {
+            self.late.get(&node).is_some_and(|&(first, last)| last.since(first) >= self.timeout(node))
+        };
+        candidates.filter(|node| !self.avoided.contains_key(node)).min_by_key(is_long_late)
     }
 
     /// The leader according to the last response.
@@ -99,18 +103,12 @@ impl Route {
 
     /// Records the outcome of an attempt at `node`.
     pub(crate) fn record_attempt(&mut self, node: NodeId, attempt: Attempt, now: Time) {
-        let first_late = match attempt {
-            Attempt::CallerTimedOut { sent_at } => *self.late.entry(node).or_insert(sent_at),
-            Attempt::Answered { .. }
-            | Attempt::Redirected { .. }
-            | Attempt::Unreachable
-            | Attempt::Silent => {
-                self.late.remove(&node);
-                now
-            }
-        };
+        let late = self.late.remove(&node);
         let until = match attempt {
-            Attempt::CallerTimedOut { .. } if now.since(first_late) < self.timeout(node) => return,
+            Attempt::CallerTimedOut { sent_at } => {
+                self.late.insert(node, (late.map_or(sent_at, |(first, _)| first), now));
+                return;
+            }
             Attempt::Answered { latency } => {
                 self.latency =
                     latency.map_or(self.latency, |latency| self.latency - self.latency / 8 + latency / 8);
@@ -121,11 +119,12 @@ impl Route {
             }
             Attempt::Redirected { hint } => {
                 self.last_leader = hint.filter(|hint| *hint != node);
+                self.late.retain(|&late, _| Some(late) != hint);
                 self.followed_is_stale |= self.followed == Some(node) && self.last_leader.is_some();
                 now + SKIP_FOLLOWER_FOR
             }
             Attempt::Unreachable => now + SKIP_UNREACHABLE_FOR,
-            Attempt::Silent | Attempt::CallerTimedOut { .. } => {
+            Attempt::Silent => {
                 // Concurrent attempts count as one timeout.
                 if !self.avoided.contains_key(&node) {
                     *self.timeouts.entry(node).or_default() += 1;

@@ -72,7 +72,7 @@ fn a_timeout_doubles_once_for_concurrent_attempts_and_resets_on_an_answer() {
 }
 
 #[test]
-fn short_caller_timeouts_add_up_until_a_silent_node_is_skipped() {
+fn short_caller_timeouts_add_up_until_another_node_is_asked() {
     let (mut route, began) = (Route::default(), Time(0));
     let mut now = began;
     while now < began + TIMEOUT_MIN {
@@ -81,6 +81,17 @@ fn short_caller_timeouts_add_up_until_a_silent_node_is_skipped() {
         now = now + ms(21);
     }
     assert_eq!(pick(&mut route, now), Some(2));
+}
+
+#[test]
+fn a_late_node_is_tried_again_if_another_names_it_or_none_is_left() {
+    let (mut route, now) = (Route::default(), Time(0) + TIMEOUT_MIN);
+    route.record_attempt(NodeId(1), Attempt::CallerTimedOut { sent_at: Time(0) }, now);
+    assert_eq!(route.pick(None, [NodeId(1)], now), Some(NodeId(1)));
+    assert_eq!(pick(&mut route, now), Some(2));
+
+    route.record_attempt(NodeId(2), Attempt::Redirected { hint: Some(NodeId(1)) }, now);
+    assert_eq!(pick(&mut route, now), Some(1));
 }
 
 #[test]
