@@ -113,7 +113,10 @@ impl Cluster {
             meters,
         });
         let router = |index| {
-            Router::new(Node { cluster: Arc::clone(&cluster), index, wake: Notify::new() }, Arc::default())
+            Router::new(
+                Node { cluster: Arc::clone(&cluster), index, wake: Notify::new() },
+                Arc::clone(&cluster.meters),
+            )
         };
         let routers: Vec<_> = (0..nodes).map(router).collect();
         for router in &routers {
