@@ -8,15 +8,32 @@ use leasehold_limit::check::Verdict;
 use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{simulate, sweep};
+use crate::{Rng, simulate, sweep};
 
 const QUOTA: &str = "limit: 100000/year, algorithm: fixed_window";
 
+/// A cluster with one of these commit times, and the processes to call: one or all of its sidecars or nodes.
+fn slow_cluster(rng: &mut Rng, text: &str, commit_ms: &[u64]) -> (World, &'static [usize], u64) {
+    let (world, commit_ms) = (World::new(1, rng.below(u64::MAX), text), rng.pick(commit_ms));
+    world.cluster.commit_ms.store(commit_ms, Relaxed);
+    (world, rng.pick(&[&[0][..], &[3], &[0, 1, 2], &[3, 4, 5]]), commit_ms)
+}
+
 /// Sends hurried checks `gap_ms` apart to the processes in turn. Returns how many passed, and each rule's usage.
 async fn play(world: &World, processes: &[usize], count: u64, gap_ms: u64) -> (u64, Vec<u64>) {
+    play_calls(world, processes, count, gap_ms, |_| Call::check("a", 1)).await
+}
+
+async fn play_calls(
+    world: &World,
+    processes: &[usize],
+    count: u64,
+    gap_ms: u64,
+    call: impl Fn(u64) -> Call,
+) -> (u64, Vec<u64>) {
     let send = async |(nth, &process): (u64, &usize)| {
         pause(nth * gap_ms).await;
-        u64::from(world.send(process, &Call::check("a", 1).hurried()).await.is_allowed())
+        u64::from(world.send(process, &call(nth).hurried()).await.is_allowed())
     };
     let admitted = join_all((0..count).zip(processes.iter().cycle()).map(send)).await.iter().sum();
     pause(3_000).await;
@@ -40,10 +57,8 @@ fn only_checks_that_wait_for_the_last_commits_exceed_a_limit() {
             })
             .collect();
         let text = rules(&fields.iter().map(String::as_str).collect::<Vec<_>>());
-        let world = World::new(1, rng.below(u64::MAX), &text);
-        let (commit_ms, gap_ms) = (rng.pick(&[7, 12, 25]), rng.pick(&[5, 30, 300]));
-        world.cluster.commit_ms.store(commit_ms, Relaxed);
-        let processes = rng.pick(&[&[0][..], &[3], &[0, 1, 2], &[3, 4, 5]]);
+        let (world, processes, commit_ms) = slow_cluster(&mut rng, &text, &[7, 12, 25]);
+        let gap_ms = rng.pick(&[5, 30, 300]);
 
         let (admitted, used) = play(&world, processes, 150, gap_ms).await;
 
@@ -81,10 +96,8 @@ fn a_legal_caller_is_charged_for_exactly_the_checks_that_pass() {
             })
             .collect();
         let text = rules(&fields.iter().map(String::as_str).collect::<Vec<_>>());
-        let world = World::new(1, rng.below(u64::MAX), &text);
-        let (commit_ms, gap_ms) = (rng.pick(&[4, 7, 12, 25]), rng.pick(&[0, 3, 30, 300, 1_000]));
-        world.cluster.commit_ms.store(commit_ms, Relaxed);
-        let processes = rng.pick(&[&[0][..], &[3], &[0, 1, 2], &[3, 4, 5]]);
+        let (world, processes, commit_ms) = slow_cluster(&mut rng, &text, &[4, 7, 12, 25]);
+        let gap_ms = rng.pick(&[0, 3, 30, 300, 1_000]);
 
         let (admitted, used) = play(&world, processes, 40, gap_ms).await;
 
@@ -104,16 +117,39 @@ fn a_flood_gets_the_rate_of_its_bucket_and_pays_for_that_from_its_quota() {
             &format!("limit: {quota}, algorithm: fixed_window, on_unavailable: {mode}"),
             &format!("limit: {rate}/s, on_unavailable: {mode}"),
         ]);
-        let world = World::new(1, rng.below(u64::MAX), &text);
-        let (commit_ms, gap_ms) = (rng.pick(&[4, 7, 12, 25]), rng.pick(&[2, 5, 10]));
-        world.cluster.commit_ms.store(commit_ms, Relaxed);
-        let processes = rng.pick(&[&[0][..], &[3], &[0, 1, 2], &[3, 4, 5]]);
+        let (world, processes, commit_ms) = slow_cluster(&mut rng, &text, &[4, 7, 12, 25]);
+        let gap_ms = rng.pick(&[2, 5, 10]);
 
         let (admitted, used) = play(&world, processes, 3_000 / gap_ms, gap_ms).await;
 
-        // Only a faster bucket is leased. Behind a lease request its refusal can be late, and `best_effort` may decide otherwise.
-        let (legal, error_max) = (4 * rate - 1, if rate < 50 { 0 } else { rate / 10 });
-        expect(admitted.abs_diff(legal) <= 1 + legal / 20 && used[0].abs_diff(admitted) <= error_max, (legal, admitted, used[0])).map_err(|seen| format!("{commit_ms} ms commits, {gap_ms} ms apart at {processes:?}, {rate}/s, {quota}, {mode}: {seen}"))
+        // Only a faster bucket is leased. A waiting lease request takes what refills until its entry, which nobody can predict.
+        let (legal, error_max) = (4 * rate - 1, if rate < 50 { 0 } else { 3 });
+        let is_right = admitted.abs_diff(legal) <= 1 + legal / 20 && used[0].abs_diff(admitted) <= error_max;
+        expect(is_right, (rate, quota, mode, commit_ms, gap_ms, processes, legal, admitted, used[0]))
+    });
+}
+
+#[test]
+fn a_flood_gets_the_rate_of_any_limit_with_or_without_ids() {
+    sweep(24, async |mut rng| {
+        let (rate, with_ids) = (rng.pick(&[5, 20, 60, 150, 300]), rng.one_in(2));
+        let algorithm = rng.pick(&["token_bucket", "token_bucket", "fixed_window", "sliding_log"]);
+        let count = 1 + rng.index(2);
+        let text = rules(&[&format!("limit: {rate}/s, algorithm: {algorithm}"), QUOTA][..count]);
+        let (world, processes, commit_ms) = slow_cluster(&mut rng, &text, &[4, 7, 12, 25]);
+        let gap_ms = if rate > 20 { 2 } else { 10 };
+        let call = |nth| Call { id: with_ids.then_some(nth), ..Call::check("a", 1) };
+
+        let (admitted, used) = play_calls(&world, processes, 2_900 / gap_ms, gap_ms, call).await;
+
+        let legal = if algorithm == "token_bucket" { 39 * rate / 10 } else { 3 * rate };
+        let is_charged = used[1..].iter().all(|used| used.abs_diff(admitted) <= legal / 50);
+        // Under overload, a lease holder waits up to half a second for its fair share.
+        let unused_max = if rate >= 50 && !with_ids { rate / 2 } else { 1 + legal / 20 };
+        expect(
+            (legal - unused_max..=legal + 1 + legal / 50).contains(&admitted) && is_charged,
+            (rate, algorithm, with_ids, commit_ms, gap_ms, processes, legal, admitted, used),
+        )
     });
 }
 
@@ -134,9 +170,7 @@ fn rollbacks_do_not_keep_a_legal_caller_refused() {
         ]);
         let count = 1 + rng.index(2);
         let text = rules(&[&format!("limit: {limit}, on_unavailable: deny"), "limit: 1000000/day"][..count]);
-        let (world, commit_ms) = (World::new(1, rng.below(u64::MAX), &text), rng.pick(&[7, 12, 25]));
-        world.cluster.commit_ms.store(commit_ms, Relaxed);
-        let processes = rng.pick(&[&[0][..], &[3], &[0, 1, 2], &[3, 4, 5]]);
+        let (world, processes, commit_ms) = slow_cluster(&mut rng, &text, &[7, 12, 25]);
 
         let sent = 4_000 / gap_ms;
         let refused = sent - play(&world, processes, sent, gap_ms).await.0;
@@ -214,8 +248,7 @@ fn bursts_get_only_what_a_limit_has() {
         (&[QUOTA, "limit: 5/s"], [5, 5, 5]),
         (&["limit: 500/day", "limit: 5/s"], [5, 5, 5]),
         (&["limit: 500/day", "limit: 20/day", "limit: 600/day"], [20, 0, 0]),
-        // The check that starts the lockout is late.
-        (&["limit: 5/min, block_for: 1h"], [6, 0, 0]),
+        (&["limit: 5/min, block_for: 1h"], [5, 0, 0]),
     ] {
         on_slow_disks(&rules(fields), async |world, processes| {
             let mut admitted = [0; 3];
@@ -282,6 +315,42 @@ fn checks_with_ids_are_refused_in_time() {
     }
 }
 
+#[test]
+fn a_refusal_ahead_of_the_log_is_repeated_after_a_refill_and_a_crash() {
+    for fields in [
+        &["limit: 20/s"][..],
+        &["limit: 20/s", QUOTA],
+        &["limit: 20/s, post_paid: true"],
+        &["limit: 20/s, block_for: 1s", QUOTA],
+    ] {
+        on_slow_disks(&rules(fields), async |world, processes| {
+            let call = |id| Call { id: Some(id), ..Call::check("a", 1) };
+            let send = async |(id, &process): (u64, &usize)| {
+                pause(3 * id).await;
+                world.send(process, &call(id).hurried()).await.verdict
+            };
+            let verdicts = join_all((0..80).zip(processes.iter().cycle()).map(send)).await;
+            pause(100).await;
+            world.cluster.crash(world.shard("a"));
+            pause(2_000).await;
+
+            for (id, &verdict) in (0..).zip(&verdicts) {
+                expect(world.send(4, &call(id)).await.verdict == verdict, (id, verdict))?;
+            }
+            expect(verdicts.contains(&Verdict::OverLimit), verdicts)
+        });
+    }
+}
+
+#[test]
+fn refusals_that_are_stored_after_a_lockout_do_not_renew_it() {
+    on_slow_disks(&rules(&["limit: 5/s, block_for: 2s"]), async |world, processes| {
+        let (admitted, _) =
+            play_calls(world, processes, 600, 5, |id| Call { id: Some(id), ..Call::check("a", 1) }).await;
+        expect(admitted == 10, admitted)
+    });
+}
+
 /// Each id is registered on some shard, by a call that always times out here.
 #[test]
 fn late_checks_with_ids_do_not_hold_up_other_keys() {
@@ -319,6 +388,22 @@ fn a_ratelimit_file_refuses_in_time_and_counts_every_hit() {
             expect(refused == 40 && remaining == [440], (gap_ms, refused, remaining))
         });
     }
+}
+
+#[test]
+fn a_burst_under_a_ratelimit_file_gets_its_limit_and_is_counted_in_full() {
+    sweep(40, async |mut rng| {
+        let (limit, unit, gap_ms) =
+            (rng.pick(&[5, 15, 30, 70]), rng.pick(&["minute", "day"]), rng.pick(&[0, 1, 5]));
+        let text = format!(
+            "domain: api\ndescriptors:\n  - {{ key: user, rate_limit: {{ unit: {unit}, requests_per_unit: {limit} }} }}"
+        );
+        let (world, processes, commit_ms) = slow_cluster(&mut rng, &text, &[1, 7, 25]);
+
+        let (admitted, used) = play(&world, processes, 90, gap_ms).await;
+
+        expect(admitted == limit && used == [90], (limit, unit, gap_ms, processes, commit_ms, admitted, used))
+    });
 }
 
 #[test]

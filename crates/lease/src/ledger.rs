@@ -218,6 +218,14 @@ impl Ledger {
             .min()
     }
 
+    /// A copy with the leases of these keys only, for trying out requests.
+    #[must_use]
+    pub fn excerpt(&self, keys: impl Iterator<Item = Key>) -> Self {
+        let keys: BTreeMap<_, _> = keys.filter_map(|key| Some((key, self.keys.get(&key)?.clone()))).collect();
+        let expiries = keys.iter().filter_map(|(&key, entry)| Some((entry.next_expiry()?, key))).collect();
+        Self { keys, expiries, slots: Slots::default(), ..*self }
+    }
+
     /// The leases of one key that last beyond `at`.
     pub(crate) fn live_leases(&self, key: Key, at: Stamp) -> impl Iterator<Item = LeaseRecord> {
         let leases = self.keys.get(&key).into_iter().flat_map(move |entry| entry.leases(key));

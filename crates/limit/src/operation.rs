@@ -53,6 +53,8 @@ pub enum Operation {
     },
     /// Only reads. Always allowed; `remaining` is the usage, and `next_unit_after` what is left of a lockout.
     Inspect,
+    /// Always refused, with this retry time. It stores a refusal that a leader has given ahead of the log.
+    Refuse(Nanos),
 }
 
 impl Operation {
@@ -72,6 +74,6 @@ impl Operation {
     /// Whether it exists only from feature level 10.
     #[must_use]
     pub const fn is_quota_operation(self) -> bool {
-        matches!(self, Self::Hold | Self::Inspect) || self.hold().is_some()
+        matches!(self, Self::Hold | Self::Inspect | Self::Refuse(_)) || self.hold().is_some()
     }
 }

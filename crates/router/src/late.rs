@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
 use leasehold_limit::late::WhenLate;
+use leasehold_limit::{Operation, RetryAfter};
 use leasehold_model::Stamp;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, Reply, limit_index};
 
 /// A leader's reply to an urgent check that needs a commit, in a message whose other replies must not wait for that. The
 /// router sends the check again, which charges it no second time.
@@ -43,4 +44,35 @@ pub(crate) fn rolls_back(limits: &[LimitSpec], acquire: &Acquire) -> bool {
         .first()
         .and_then(|demand| demand.spec(limits))
         .is_some_and(|spec| spec.limit.when_late() == WhenLate::RollBack)
+}
+
+/// Whether it has only hits of a ratelimit file, which count even if they are refused, and no caller's id.
+pub(crate) fn only_counts_hits(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    !acquire.remember_denial
+        && acquire.demands.iter().all(|demand| demand.operation(limits) == Operation::Count)
+}
+
+/// The batch that stores `reply`, if that is the deferred refusal of an urgent check. Sending the check itself again could
+/// charge it, because its counters refill meanwhile.
+pub(crate) fn refusal_to_store(batch: &Batch, reply: &Reply) -> Option<Batch> {
+    let ([Command::Acquire(acquire)], Reply::Acquired(refusal)) = (&batch.commands[..], reply) else {
+        return None;
+    };
+    if !reply.is_deferred() || !is_urgent(&batch.limits) {
+        return None;
+    }
+    let (mut limits, mut demands) = (Vec::new(), acquire.demands.clone());
+    for (index, demand) in demands.iter_mut().enumerate() {
+        let spec = demand.spec(&batch.limits)?;
+        let operation = match refusal.decisions.get(index).and_then(|decision| decision.retry_after) {
+            Some(RetryAfter::In(wait)) if spec.limit.operation() != Operation::Count => {
+                Operation::Refuse(wait)
+            }
+            Some(_) | None => spec.limit.operation(),
+        };
+        let limit = spec.limit.clone().with_operation(operation).with_when_late(WhenLate::Unspecified);
+        demand.limit = limit_index(&mut limits, &LimitSpec { limit, ..*spec });
+    }
+    let acquire = Acquire { id: acquire.id.filter(|_| acquire.remember_denial), demands, ..*acquire };
+    Some(crate::spread::single_command_batch(limits, Command::Acquire(acquire)))
 }

@@ -119,8 +119,7 @@ pub struct Leader<T> {
 
 #[derive(Debug)]
 struct Waiter<T> {
-    /// `None` if its caller has been answered.
-    ticket: Option<T>,
+    ticket: T,
     batch: Arc<Batch>,
     /// The replies that need no entry, by position.
     replies: Vec<Option<Reply>>,
@@ -239,14 +238,15 @@ impl<T> Leader<T> {
         let deadline =
             replica.at.after(nanos(if is_urgent && is_short(timeout) { timeout + GRACE } else { timeout }));
         if is_urgent {
-            self.answer_urgent(replica, &batch, &mut replies, deadline);
+            self.answer_urgent(replica, &batch, &mut replies);
         }
         // An empty batch moves the shard's time, which takes an entry.
         if !replies.is_empty() && replies.iter().all(Option::is_some) {
             return Submitted::Done(Ok(replies.into_iter().flatten().collect()));
         }
-        self.queue(Waiter {
-            ticket: Some(ticket()),
+        self.commands_waiting += batch.commands.len();
+        self.waiting.push_back(Waiter {
+            ticket: ticket(),
             batch,
             replies,
             deadline,
@@ -439,13 +439,8 @@ impl<T> Leader<T> {
         self.transfers.credited_elsewhere(key_high, replica.at);
     }
 
-    fn queue(&mut self, waiter: Waiter<T>) {
-        self.commands_waiting += waiter.batch.commands.len();
-        self.waiting.push_back(waiter);
-    }
-
-    fn finish(&mut self, ticket: Option<T>, replies: Result<Vec<Reply>, AttemptError>) {
-        self.finished.extend(ticket.map(|ticket| (ticket, replies)));
+    fn finish(&mut self, ticket: T, replies: Result<Vec<Reply>, AttemptError>) {
+        self.finished.push((ticket, replies));
     }
 
     fn review_acquire(

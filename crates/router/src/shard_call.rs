@@ -9,12 +9,14 @@ use std::sync::Arc;
 
 use leasehold_control::FeatureLevels;
 use leasehold_lease::FallbackSlotRequest;
+use leasehold_limit::late::GRACE;
 use leasehold_model::ShardId;
 use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply};
 
 use crate::preview::{Query, fingerprint};
 use crate::sessions::OpenIds;
 use crate::spread::single_command_batch;
+use crate::uncancellable::Uncancellable;
 use crate::{Group, Host, Request, RequestError, Router, Span as _, Time, await_recall, fits, late};
 
 /// A batch, its shard, and the request ids generated for it.
@@ -94,6 +96,22 @@ impl<H: Host> ShardCall<H> {
         let replies = await_recall::submit_until(router.host(), batch, wait_until, submit, preview).await;
         span.outcome(replies.as_ref().err().copied().map_or("answered", RequestError::name));
         replies
+    }
+
+    /// Stores `reply` if it is an [early refusal](late::refusal_to_store), even after `deadline`. Returns the stored reply to
+    /// wait for, unless the answer does not depend on it.
+    pub(crate) fn store_refusal(
+        &self,
+        reply: &Reply,
+        deadline: Time,
+    ) -> Option<Uncancellable<'_, H, Result<Reply, RequestError>>> {
+        let call = self.router.shard_call(self.shard, late::refusal_to_store(&self.batch, reply)?);
+        let is_hit = matches!(&call.batch.commands[..], [Command::Acquire(acquire)] if late::only_counts_hits(&call.batch.limits, acquire));
+        let store = Uncancellable::new(
+            self.router.host(),
+            Box::pin(async move { call.reply(deadline + GRACE).await }),
+        );
+        (!is_hit).then_some(store)
     }
 
     /// Whether the leader has queued its only acquire, and predicts that the demands of `part` pass.

@@ -81,6 +81,13 @@ impl<H: Host> Router<H> {
                     when_late == WhenLate::RollBack && request_id::drop_sidecar_id(&mut batch, timeout);
                 let call = self.shard_call(shard, batch);
                 let replies = call.replies(deadline, deadline).await;
+                if let Ok([refusal]) = replies.as_deref()
+                    && let Some(store) = call.store_refusal(refusal, deadline)
+                    && let Some(Ok(stored)) =
+                        Box::pin(timeout_at(self.host(), self.refusal_deadline(deadline), store)).await
+                {
+                    return Ok(vec![stored]);
+                }
                 if rolls_back && replies == Err(RequestError::Deadline) {
                     self.roll_back_late(call, shards, deadline);
                 }

@@ -57,7 +57,7 @@ pub use request_ids::{REFUND_SALT, REPORT_SALT, ROUTED_REFUND_SALT};
 pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};
 pub use standing::{Charge, Entry, LeaderPermissions, STANDING_LEASE, StandingLease, Usage};
 pub use transfers::{Transfer, Transfers};
-pub use uncommitted::Uncommitted;
+pub use uncommitted::{QueuedCommand, Uncommitted};
 
 pub use renamed::*;
 

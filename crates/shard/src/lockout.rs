@@ -110,6 +110,6 @@ pub(crate) const fn lockout_key(key: Key) -> Key {
     Key { high: key.high ^ KEY_SALT, low: key.low }
 }
 
-const fn excused_key(key: Key) -> Key {
+pub(crate) const fn excused_key(key: Key) -> Key {
     Key { high: key.high ^ EXCUSED_SALT, low: key.low }
 }

@@ -4,6 +4,7 @@
 //! [`Limit::allowance`] admitted units ahead of the log. One entry is in flight at a time, and it carries all usage before its
 //! commands. Counters that those commands name are not decided from memory until it is applied.
 
+mod projection;
 mod replies;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,7 @@ use leasehold_limit::{Algorithm, CommitMode, Decision, Limit, Operation, State};
 use leasehold_model::planted::write_behind::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
+pub use self::projection::QueuedCommand;
 use self::replies::{Handled, RecentReplies};
 use crate::apply::{EvaluatedAcquire, unless_tenant_full};
 use crate::evaluate::{Evaluation, TouchedCounter};
@@ -151,18 +153,14 @@ impl Uncommitted {
 
     /// Undoes [`Self::enqueue`]. No entry may be in flight, since it could carry a copy of `acquire`.
     pub fn dequeue(&mut self, acquire: &Acquire) {
-        if let Some(id) = acquire.session_id()
-            && matches!(self.replies.get(id), Some(Handled::Queued))
-        {
+        if let Some(id) = self.queued_id(acquire) {
             self.replies.remove(id);
         }
     }
 
     /// As [`Self::dequeue`], for a check whose caller has given up. Its retries are refused, and charge nothing.
     pub fn abandon(&mut self, acquire: &Acquire, at: Stamp) {
-        if let Some(id) = acquire.session_id()
-            && matches!(self.replies.get(id), Some(Handled::Queued))
-        {
+        if let Some(id) = self.queued_id(acquire) {
             self.replies.insert(id, Handled::Answered(Reply::Refused(Refusal::RequestIdReused)), at);
         }
     }
@@ -173,35 +171,6 @@ impl Uncommitted {
         shard
             .evaluate_acquire(limits, acquire, shard.time.read(at), Some(self))
             .map_or_else(|reply| reply, EvaluatedAcquire::into_reply)
-    }
-
-    /// The counters of `acquire` as they will be after the acquires `ahead`, for previews only. `None` unless they then refuse
-    /// it, or if it is the first to start a lockout, which needs an entry.
-    #[must_use]
-    pub fn projected(
-        &self,
-        shard: &Shard,
-        ahead: &[(&[LimitSpec], &Command, Stamp)],
-        (limits, acquire, at): (&[LimitSpec], &Acquire, Stamp),
-    ) -> Option<Self> {
-        let keys = ahead
-            .iter()
-            .flat_map(|(_, command, _)| command.keys())
-            .chain(acquire.demands.iter().map(|demand| demand.key));
-        let counters = keys.filter_map(|key| Some((key, self.counters.get(&key)?.clone()))).collect();
-        let (mut layer, mut is_locked) = (Self { counters, ..Self::default() }, false);
-        for &(limits, command, at) in ahead {
-            let at = shard.time.read(at);
-            if let Command::Acquire(earlier) = command
-                && let Ok(evaluated) = shard.evaluate_acquire(limits, earlier, at, Some(&layer))
-            {
-                is_locked |= !evaluated.evaluation.lockouts.is_empty();
-                layer.charge(shard, limits, earlier, evaluated, at);
-            }
-        }
-        let Evaluation { acquired, lockouts, .. } =
-            shard.evaluate_acquire(limits, acquire, shard.time.read(at), Some(&layer)).ok()?.evaluation;
-        (!acquired.admitted && (lockouts.is_empty() || is_locked)).then_some(layer)
     }
 
     /// [`Shard::review_reply`] for a reply of [`Self::answer`] or [`Self::preview`].
@@ -262,6 +231,10 @@ impl Uncommitted {
             }
         }
         Some(TouchedCounter::new(key, limit_index, state, true))
+    }
+
+    fn queued_id(&self, acquire: &Acquire) -> Option<RequestId> {
+        acquire.session_id().filter(|&id| matches!(self.replies.get(id), Some(Handled::Queued)))
     }
 
     /// Whether a takeover would charge the counter at least what it is then ahead by.

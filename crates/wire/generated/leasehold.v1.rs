@@ -139,6 +139,8 @@ pub enum QuotaOperation {
     Renew = 12,
     /// Reads usage and lockout.
     Inspect = 13,
+    /// Refuses, with the retry time `wait_max`.
+    Refuse = 14,
 }
 impl QuotaOperation {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -152,6 +154,7 @@ impl QuotaOperation {
             Self::Settle => "QUOTA_OPERATION_SETTLE",
             Self::Renew => "QUOTA_OPERATION_RENEW",
             Self::Inspect => "QUOTA_OPERATION_INSPECT",
+            Self::Refuse => "QUOTA_OPERATION_REFUSE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -162,6 +165,7 @@ impl QuotaOperation {
             "QUOTA_OPERATION_SETTLE" => Some(Self::Settle),
             "QUOTA_OPERATION_RENEW" => Some(Self::Renew),
             "QUOTA_OPERATION_INSPECT" => Some(Self::Inspect),
+            "QUOTA_OPERATION_REFUSE" => Some(Self::Refuse),
             _ => None,
         }
     }

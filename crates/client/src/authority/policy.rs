@@ -10,7 +10,7 @@ use std::sync::Arc;
 use leasehold_decide::{LeaseSettings, Proposal};
 use leasehold_lease::CounterEstimate;
 use leasehold_lease::recall::RefillSpeed;
-use leasehold_limit::late;
+use leasehold_limit::late::{self, WhenLate};
 use leasehold_limit::rules::Lease;
 use leasehold_limit::{Decision, Limit};
 use leasehold_model::Key;
@@ -70,8 +70,11 @@ impl<U: Upstream> LeaseAuthority<U> {
         let [demand] = acquire.demands[..] else { return None };
         let (spec, terms) = limit_of(&demand, &proposal.batch.limits, &proposal.terms)?;
         let is_slow = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow;
-        // A check that times out in the wallet's queue is not charged, which a slow limit would not make up for.
-        let may_be_late = || is_slow && late::is_short(deadline.saturating_duration_since(Instant::now()));
+        // A check that times out in the wallet's queue is not charged, and would fail open even if its limit is used up.
+        let may_be_late = || {
+            (is_slow || spec.limit.when_late() == WhenLate::Charge)
+                && late::is_short(deadline.saturating_duration_since(Instant::now()))
+        };
         let is_quiet = (!self.holder.has_cell(demand.key)
             || may_be_late()
             || self.is_cheaper_at_owner(demand.key, &spec.limit))

@@ -60,11 +60,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if !down.is_empty() || !self.try_decide_locally(&mut plan, request, timing) {
             return Ok(CheckProgress::Waiting(Box::pin(async move {
                 let planner = self.planner(&active, request, &options, timing);
-                let without_id = || {
-                    down.is_empty()
-                        .then(|| planner.plan_without_id(&plan, timing.deadline.left(timing.started)))?
-                };
-                let status = match planner.plan_on_local_copies(&plan).or_else(without_id).map(Box::new) {
+                let status = match planner.plan_on_local_copies(&plan).map(Box::new) {
                     None => self.decide_by_owners(&planner, &mut plan, &down, timing.deadline).await,
                     Some(to_preview) => {
                         Box::pin(self.decide_beside_preview(
@@ -133,7 +129,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         reply.as_ref().map(|reply| plan.record_charged_locally(reply)).is_some()
     }
 
-    /// Asks owners that may be late, as in other regions. If they are, a counter of `to_preview` that is used up refuses the request:
+    /// Asks owners in other regions. If they are late, a counter of `to_preview` that is used up refuses the request:
     /// late checks are still charged, and would otherwise all fail open.
     async fn decide_beside_preview(
         &self,

@@ -5,7 +5,6 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::time::Duration;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::late::WhenLate;
@@ -57,14 +56,6 @@ impl Planner<'_> {
         let mut local = applies.then(|| self.plan_by(CopyChoice::Local))?.ok()?;
         local.retain(|key| plan.demands.iter().all(|demand| demand.key != *key));
         (!local.demands.is_empty()).then_some(local)
-    }
-
-    /// The plan to preview beside a check with an id and a short timeout. Its refusal is stored first, and would fail open on a slow disk.
-    pub(crate) fn plan_without_id(&self, plan: &Plan, timeout: Duration) -> Option<Plan> {
-        let applies = self.request.request_id.is_some()
-            && !plan.records_usage()
-            && WhenLate::of(plan.limits.iter().map(|spec| &spec.limit), timeout) == WhenLate::Charge;
-        applies.then(|| self.plan())?.ok()
     }
 
     fn plan_by(&self, copy_choice: CopyChoice) -> Result<Plan, CheckError> {

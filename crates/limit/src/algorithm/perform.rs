@@ -35,6 +35,16 @@ impl Limit {
                     ..peek
                 };
             }
+            Operation::Refuse(wait) => {
+                let peek = self.decide_with_leases(state, at, TokenRequest::PEEK, out);
+                return Decision {
+                    allowed: false,
+                    remaining: peek.remaining.min(cost.saturating_sub(1)),
+                    retry_after: Some(RetryAfter::In(wait)),
+                    wait: None,
+                    ..peek
+                };
+            }
             // These depend on the reservation's hold, which only a shard has.
             Operation::Settle { .. } | Operation::Renew { .. } => return Decision::NOT_EVALUATED,
             // `Bind` and `BindRefused` tie a request id to a multi-shard request. A shard removes them before it gets

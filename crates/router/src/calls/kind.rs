@@ -18,12 +18,13 @@ const BATCH_DELAY_DIVISOR: u32 = 16;
 /// How the leader is expected to answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
+    /// Urgent checks that wait for a commit. They are sent first, so that the hits refused behind them do not overtake them.
+    Returned,
     FromMemory,
     AfterCommit,
     /// Either way. The leader [returns](late::SEND_AGAIN) the checks that would hold up the others.
     Urgent,
-    /// Those, after a commit.
-    Returned,
+
     /// At once, without changing anything. These are sent last, so that they see the commands that are sent with them.
     Preview,
 }

@@ -1,18 +1,19 @@
-//! Predicts whether a check that waits for its commit will pass, so that its router can go on to the next shard.
+//! Predicts what a check will be answered after the commands that are queued before it.
 //!
-//! Invariant: this is only a hint. No request is answered by it.
+//! Invariant: nothing is admitted by a prediction.
 
-use leasehold_model::Key;
-use leasehold_shard::{Acquire, Command, LimitSpec, Reply};
+use leasehold_limit::Operation;
+use leasehold_model::{Key, Stamp};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, QueuedCommand, Reply};
 
 use super::{Leader, Replica};
 use crate::preview::fingerprint;
 
-/// Only this many commands at the front of the queue are searched.
-pub(super) const SEARCHED_MAX: usize = 1 << 10;
+/// Nothing is predicted behind more commands than this.
+const SEARCHED_MAX: usize = 1 << 10;
 
 impl<T> Leader<T> {
-    /// A preview that is admitted only if the check is queued, and its counters have enough for it and all commands before it.
+    /// A preview that is admitted only if the check is queued and is sure to fit, so that its router can go on to the next shard.
     pub(super) fn predict(
         &mut self,
         replica: Replica<'_>,
@@ -21,29 +22,68 @@ impl<T> Leader<T> {
         wanted: u64,
     ) -> Reply {
         self.follow_replica(replica);
-        let waiters = self.in_flight.iter().flat_map(|(_, waiters)| waiters).chain(&self.waiting);
-        let queued =
-            waiters.flat_map(|waiter| waiter.batch.commands.iter().zip(&waiter.replies)).take(SEARCHED_MAX);
-        let queued: Vec<_> =
-            queued.filter(|(_, reply)| reply.is_none()).map(|(command, _)| command).collect();
-        let position = queued
-            .iter()
-            .rposition(|command| matches!(command, Command::Acquire(other) if fingerprint(other) == wanted));
+        let queued = sharing_a_counter(self.queued(replica).take(SEARCHED_MAX), acquire).unwrap_or_default();
+        let position = queued.iter().rposition(
+            |queued| matches!(queued.command, Command::Acquire(other) if fingerprint(other) == wanted),
+        );
         let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
-        if let Reply::Acquired(acquired) = &mut reply {
-            acquired.admitted &= position.is_some_and(|position| {
-                acquire.demands.iter().zip(&acquired.decisions).all(|(demand, decision)| {
-                    let ahead = queued[..position].iter().map(|command| cost_max(command, demand.key));
-                    demand.shadow || u128::from(decision.remaining) >= ahead.sum()
-                })
-            });
+        if let Reply::Acquired(alone) = &mut reply {
+            alone.admitted =
+                position.is_some_and(|position| fits_behind(&queued[..position], acquire, alone));
         }
         reply
     }
+
+    /// The commands that the shard has yet to apply, in order.
+    pub(super) fn queued<'a>(&'a self, replica: Replica<'a>) -> impl Iterator<Item = QueuedCommand<'a>> {
+        // The shard has an entry a moment before its leader is told.
+        let in_flight = self.in_flight.iter().filter(|(entry, _)| replica.shard.last() < entry.at);
+        in_flight
+            .flat_map(|(entry, waiters)| waiters.iter().map(|waiter| (waiter, entry.at)))
+            .chain(self.waiting.iter().map(move |waiter| (waiter, replica.at)))
+            .flat_map(|(waiter, at)| unanswered(&waiter.batch, &waiter.replies, at))
+    }
+}
+
+/// The commands of a batch that have no reply, as far as `replies` goes.
+pub(super) fn unanswered<'a>(
+    batch: &'a Batch,
+    replies: &'a [Option<Reply>],
+    at: Stamp,
+) -> impl Iterator<Item = QueuedCommand<'a>> {
+    let commands = batch.commands.iter().zip(replies).filter(|(_, reply)| reply.is_none());
+    commands.map(move |(command, _)| QueuedCommand { limits: &batch.limits, command, at })
+}
+
+/// Those of the commands that name a counter of `acquire`. `None` if there are too many to search.
+pub(super) fn sharing_a_counter<'a>(
+    mut queued: impl Iterator<Item = QueuedCommand<'a>>,
+    acquire: &Acquire,
+) -> Option<Vec<QueuedCommand<'a>>> {
+    let is_named = |key| acquire.demands.iter().any(|demand| demand.key == key);
+    let found =
+        queued.by_ref().take(SEARCHED_MAX).filter(|queued| queued.command.keys().any(is_named)).collect();
+    queued.next().is_none().then_some(found)
+}
+
+/// Whether a check that is answered `alone` now still has enough after the most that the commands `ahead` can take.
+pub(super) fn fits_behind(ahead: &[QueuedCommand<'_>], acquire: &Acquire, alone: &Acquired) -> bool {
+    alone.admitted
+        && acquire.demands.iter().zip(&alone.decisions).all(|(demand, decision)| {
+            let taken = ahead
+                .iter()
+                .filter(|queued| !stores_refusal(queued))
+                .map(|queued| cost_max(queued.command, demand.key));
+            demand.shadow || u128::from(decision.remaining) >= taken.sum()
+        })
+}
+
+pub(super) fn stores_refusal(queued: &QueuedCommand<'_>) -> bool {
+    matches!(queued.command, Command::Acquire(acquire) if acquire.demands.iter().any(|demand| matches!(demand.operation(queued.limits), Operation::Refuse(_))))
 }
 
 /// The most that a command can take from a counter.
-pub(super) fn cost_max(command: &Command, key: Key) -> u128 {
+fn cost_max(command: &Command, key: Key) -> u128 {
     match command {
         Command::Acquire(acquire) => acquire
             .demands

@@ -129,22 +129,27 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     }
 
     fn record(&self, part: &Part, reply: &Result<Reply, RequestError>) {
-        if let (Some(check), Ok(Reply::Acquired(acquired))) = (self.hurried, reply) {
+        let Ok(Reply::Acquired(acquired)) = reply else { return };
+        if let Some(check) = self.hurried {
             check.record(part.shard, acquired);
-            if is_denial(acquired) {
-                // The caller's next request must ask this shard first, even while another part of this one is still waiting.
-                self.router.0.recent_refusals.lock().record(
-                    &part.acquire.demands,
-                    acquired,
-                    self.router.host().now(),
-                );
-            }
+        }
+        if is_denial(acquired) {
+            // The caller's next request must ask this shard first, even while another part of this one is still waiting.
+            self.router.0.recent_refusals.lock().record(
+                &part.acquire.demands,
+                acquired,
+                self.router.host().now(),
+            );
         }
     }
 
     async fn reply(&self, part: &Part, call: &ShardCall<H>) -> Result<Reply, RequestError> {
-        let reply = call.reply_by(self.deadline, self.calls_end()).await;
+        let mut reply = call.reply_by(self.deadline, self.calls_end()).await;
         self.record(part, &reply);
+        if let Some(store) = reply.as_ref().ok().and_then(|reply| call.store_refusal(reply, self.deadline)) {
+            reply = store.await;
+            self.record(part, &reply);
+        }
         reply
     }
 
@@ -239,11 +244,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     /// Rolls back the parts before the one that was denied, and completes the answer with those after it.
     async fn refused(&self, passed: Vec<Acquired>, denied: Acquired) -> Acquired {
         let (refuser, rest) = (&self.parts[passed.len()], &self.parts[passed.len() + 1..]);
-        self.router.0.recent_refusals.lock().record(
-            &refuser.acquire.demands,
-            &denied,
-            self.router.host().now(),
-        );
+
         let denial = (self.id_chosen_by == IdChosenBy::Caller)
             .then_some(Denial { shard: refuser.shard, at: denied.at });
         let answer_by = self.router.refusal_deadline(self.deadline);
@@ -261,9 +262,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         for (part, outcome) in self.parts.iter().zip(&mut outcomes) {
             timeout_at(self.router.host(), answer_by, self.reread_counters(part, outcome)).await;
         }
-        let answer = merge_acquired(&self.parts, &outcomes);
-        self.router.0.recent_refusals.lock().record(&self.acquire.demands, &answer, self.router.host().now());
-        answer
+        merge_acquired(&self.parts, &outcomes)
     }
 
     /// A preview is enough, unless the shard has usage to record, a lockout to start, or an answer to keep for a retry.

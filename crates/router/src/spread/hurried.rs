@@ -1,8 +1,9 @@
 //! Answers a multi-shard check within a short timeout, which its commits and rollbacks may outlast.
 //!
 //! Invariant: the caller's answer never cuts the check short. It goes on in the background, and is charged on all of its
-//! shards or on none.
+//! shards or on none. Only under a caller's id do the charges of an unanswered check stay, for its retry.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -27,20 +28,20 @@ pub(super) struct HurriedCheck {
     acquire: Acquire,
     /// When its calls give up: after the caller's deadline if the check [fails open](leasehold_limit::late).
     pub(super) calls_end: Time,
-    replies: Mutex<Vec<(ShardId, Acquired)>>,
+    replies: Mutex<BTreeMap<ShardId, Acquired>>,
 }
 
 impl HurriedCheck {
     pub(super) fn record(&self, shard: ShardId, acquired: &Acquired) {
-        self.replies.lock().push((shard, acquired.clone()));
+        self.replies.lock().insert(shard, acquired.clone());
     }
 
     /// The answer from the replies so far, if one of them refuses.
     fn refusal(&self, shards: Shards) -> Option<Reply> {
         let replies = self.replies.lock();
-        replies.iter().any(|(_, acquired)| is_denial(acquired)).then(|| {
-            let outcome = |part: &Part| match replies.iter().find(|(shard, _)| *shard == part.shard) {
-                Some((_, acquired)) => Outcome::Decided(acquired.clone()),
+        replies.values().any(is_denial).then(|| {
+            let outcome = |part: &Part| match replies.get(&part.shard) {
+                Some(acquired) => Outcome::Decided(acquired.clone()),
                 None => Outcome::Unanswered,
             };
             let parts = split_acquire(&self.batch.limits, &self.acquire, shards);

@@ -43,6 +43,7 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
         Operation::Renew { hold } => (QuotaOperation::Renew.into(), hold),
         // Only reads the usage.
         Operation::Inspect => (QuotaOperation::Inspect.into(), 0),
+        Operation::Refuse(wait) => (QuotaOperation::Refuse.into(), wait.0),
         other => unreachable!("{other:?} was added without a wire format"),
     };
     let commit_mode = match limit.commit_mode() {
@@ -117,6 +118,7 @@ fn operation(options: &LimitOptions) -> Option<Operation> {
             QuotaOperation::Settle => Some(Operation::Settle { hold: options.wait_max, cost: options.keep }),
             QuotaOperation::Renew => Some(Operation::Renew { hold: options.wait_max }),
             QuotaOperation::Inspect => Some(Operation::Inspect),
+            QuotaOperation::Refuse => Some(Operation::Refuse(Nanos(options.wait_max))),
         };
     };
     Some(match known {

@@ -41,10 +41,19 @@ fn limit() -> impl Strategy<Value = Limit> {
 }
 
 fn limit_with_options() -> impl Strategy<Value = Limit> {
-    use Operation::{Bind, BindRefused, Check, CheckWithin, Count, Overdraw, Refund, Report};
+    use Operation::{Bind, BindRefused, Check, CheckWithin, Count, Overdraw, Refund, Refuse, Report};
     let shaper_wait_max = Nanos(7);
-    let operations =
-        vec![Check, CheckWithin(shaper_wait_max), Overdraw, Report, Count, Refund, Bind, BindRefused];
+    let operations = vec![
+        Check,
+        CheckWithin(shaper_wait_max),
+        Overdraw,
+        Report,
+        Count,
+        Refund,
+        Bind,
+        BindRefused,
+        Refuse(Nanos(9)),
+    ];
     (
         limit(),
         prop::sample::select(operations),

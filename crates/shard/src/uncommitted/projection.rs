@@ -1,0 +1,78 @@
+//! Applies a leader's queued commands to a copy of their counters, to see what they will leave for a check behind them.
+
+use std::collections::BTreeMap;
+
+use leasehold_model::{Key, Stamp};
+
+use super::Uncommitted;
+use crate::evaluate::LimitRef;
+use crate::lockout::{excused_key, lockout_key};
+use crate::{Command, LimitSpec, Shard, StoredLimit};
+
+/// A command that waits for its commit.
+#[derive(Clone, Copy, Debug)]
+pub struct QueuedCommand<'a> {
+    /// The limits of its batch.
+    pub limits: &'a [LimitSpec],
+    /// The command.
+    pub command: &'a Command,
+    /// The timestamp of its entry, or the present if it has none yet.
+    pub at: Stamp,
+}
+
+impl<'a> QueuedCommand<'a> {
+    /// The counters for which it carries a limit.
+    fn counters(self) -> impl Iterator<Item = (Key, &'a LimitSpec)> {
+        let (demands, lease) = match self.command {
+            Command::Acquire(acquire) => (&acquire.demands[..], None),
+            Command::Lease(lease) => (&[][..], Some((lease.ask.key, lease.limit))),
+            Command::Refund(_) | Command::Reset(_) => (&[][..], None),
+        };
+        let indexed = demands.iter().map(|demand| (demand.key, demand.limit)).chain(lease);
+        indexed.filter_map(move |(key, limit)| Some((key, self.limits.get(usize::try_from(limit).ok()?)?)))
+    }
+}
+
+impl Uncommitted {
+    /// A shard with the counters of `check`, as they will be after the commands `ahead`. It knows nothing of other regions.
+    #[must_use]
+    pub fn projected(&self, shard: &Shard, ahead: &[QueuedCommand<'_>], check: QueuedCommand<'_>) -> Shard {
+        let mut first_uses = BTreeMap::new();
+        for queued in ahead.iter().chain([&check]) {
+            for (key, spec) in queued.counters() {
+                first_uses.entry(key).or_insert((spec, shard.time.read(queued.at)));
+            }
+        }
+        let mut copy = Shard {
+            time: shard.time,
+            ledger: shard.ledger.excerpt(first_uses.keys().copied()),
+            leader_permissions: shard.leader_permissions.clone(),
+            ..Shard::standalone(shard.bounds)
+        };
+        for (key, (spec, at)) in first_uses {
+            self.copy_counter(shard, &mut copy, key, spec, at);
+        }
+        for queued in ahead {
+            let at = copy.time.advance(queued.at);
+            copy.command(queued.limits, queued.command, at);
+        }
+        copy
+    }
+
+    fn copy_counter(&self, shard: &Shard, copy: &mut Shard, key: Key, spec: &LimitSpec, at: Stamp) {
+        let loaded = self.load(shard, key, 0, spec, at).unwrap_or_else(|| shard.load(key, 0, spec, at));
+        let spec = match loaded.limit_ref {
+            LimitRef::Stored(id) => shard.limits.get(id).spec.clone(),
+            LimitRef::InBatch(_) => LimitSpec { limit: spec.limit.stored(), ..*spec },
+        };
+        if let Some(state) = loaded.state.or_else(|| Some(shard.counter(key)?.1)) {
+            copy.ledger.drop_expired(key, at);
+            copy.table.put(key, copy.limits.intern(&StoredLimit { spec, carried: loaded.carried }), state);
+        }
+        for key in [lockout_key(key), excused_key(key)] {
+            if let Some((limit, state)) = shard.counter(key) {
+                copy.table.put(key, copy.limits.intern(limit), state);
+            }
+        }
+    }
+}
