@@ -351,6 +351,17 @@ fn refusals_that_are_stored_after_a_lockout_do_not_renew_it() {
     });
 }
 
+#[test]
+fn a_long_queue_of_stored_refusals_lets_nothing_pass() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 5/day"]));
+        world.cluster.commit_ms.store(25, Relaxed);
+        let played =
+            play_calls(&world, &[3, 4, 5], 2_000, 0, |id| Call { id: Some(id), ..Call::check("a", 1) }).await;
+        assert_eq!(played, (5, vec![5]));
+    });
+}
+
 /// Each id is registered on some shard, by a call that always times out here.
 #[test]
 fn late_checks_with_ids_do_not_hold_up_other_keys() {
@@ -400,9 +411,15 @@ fn a_burst_under_a_ratelimit_file_gets_its_limit_and_is_counted_in_full() {
         );
         let (world, processes, commit_ms) = slow_cluster(&mut rng, &text, &[1, 7, 25]);
 
-        let (admitted, used) = play(&world, processes, 90, gap_ms).await;
+        let with_ids = rng.one_in(3);
+        let call = |nth| Call { id: with_ids.then_some(nth), ..Call::check("a", 1) };
 
-        expect(admitted == limit && used == [90], (limit, unit, gap_ms, processes, commit_ms, admitted, used))
+        let (admitted, used) = play_calls(&world, processes, 90, gap_ms, call).await;
+
+        expect(
+            admitted == limit && used == [90],
+            (limit, unit, with_ids, gap_ms, processes, commit_ms, admitted, used),
+        )
     });
 }
 

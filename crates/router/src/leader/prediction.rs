@@ -2,6 +2,8 @@
 //!
 //! Invariant: nothing is admitted by a prediction.
 
+use std::collections::BTreeSet;
+
 use leasehold_limit::Operation;
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, QueuedCommand, Reply};
@@ -9,7 +11,7 @@ use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, QueuedComman
 use super::{Leader, Replica};
 use crate::preview::fingerprint;
 
-/// Nothing is predicted behind more commands than this.
+/// Only this many commands at the front of the queue are searched.
 const SEARCHED_MAX: usize = 1 << 10;
 
 impl<T> Leader<T> {
@@ -22,7 +24,7 @@ impl<T> Leader<T> {
         wanted: u64,
     ) -> Reply {
         self.follow_replica(replica);
-        let queued = sharing_a_counter(self.queued(replica).take(SEARCHED_MAX), acquire).unwrap_or_default();
+        let queued = sharing_a_counter(self.queued(replica), acquire);
         let position = queued.iter().rposition(
             |queued| matches!(queued.command, Command::Acquire(other) if fingerprint(other) == wanted),
         );
@@ -41,6 +43,7 @@ impl<T> Leader<T> {
         in_flight
             .flat_map(|(entry, waiters)| waiters.iter().map(|waiter| (waiter, entry.at)))
             .chain(self.waiting.iter().map(move |waiter| (waiter, replica.at)))
+            .filter(|(waiter, at)| waiter.deadline > *at)
             .flat_map(|(waiter, at)| unanswered(&waiter.batch, &waiter.replies, at))
     }
 }
@@ -55,15 +58,30 @@ pub(super) fn unanswered<'a>(
     commands.map(move |(command, _)| QueuedCommand { limits: &batch.limits, command, at })
 }
 
-/// Those of the commands that name a counter of `acquire`. `None` if there are too many to search.
+/// The commands that name a counter of `acquire`.
 pub(super) fn sharing_a_counter<'a>(
-    mut queued: impl Iterator<Item = QueuedCommand<'a>>,
+    queued: impl Iterator<Item = QueuedCommand<'a>>,
     acquire: &Acquire,
-) -> Option<Vec<QueuedCommand<'a>>> {
+) -> Vec<QueuedCommand<'a>> {
     let is_named = |key| acquire.demands.iter().any(|demand| demand.key == key);
-    let found =
-        queued.by_ref().take(SEARCHED_MAX).filter(|queued| queued.command.keys().any(is_named)).collect();
-    queued.next().is_none().then_some(found)
+    queued.take(SEARCHED_MAX).filter(|queued| queued.command.keys().any(is_named)).collect()
+}
+
+/// The commands that the answer to `check` depends on: those that share a counter with it, or with a later one of them.
+pub(super) fn dependencies<'a>(
+    queued: impl Iterator<Item = QueuedCommand<'a>>,
+    check: &Command,
+) -> Vec<QueuedCommand<'a>> {
+    let mut keys: BTreeSet<_> = check.keys().collect();
+    let mut found: Vec<_> = queued.take(SEARCHED_MAX).collect();
+    found.reverse();
+    found.retain(|queued| {
+        let is_needed = queued.command.keys().any(|key| keys.contains(&key)) && !stores_refusal(queued);
+        keys.extend(queued.command.keys().filter(|_| is_needed));
+        is_needed
+    });
+    found.reverse();
+    found
 }
 
 /// Whether a check that is answered `alone` now still has enough after the most that the commands `ahead` can take.

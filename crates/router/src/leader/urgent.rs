@@ -5,9 +5,9 @@
 //! ratelimit file) is marked as deferred, and its router [stores it](late::refusal_to_store) by a second call.
 
 use leasehold_limit::Operation;
-use leasehold_shard::{Acquire, Batch, Command, LimitSpec, QueuedCommand, Reply, Shard};
+use leasehold_shard::{Acquire, Batch, Command, LimitSpec, QueuedCommand, Reply};
 
-use super::prediction::{fits_behind, sharing_a_counter, stores_refusal, unanswered};
+use super::prediction::{dependencies, fits_behind, sharing_a_counter, stores_refusal, unanswered};
 use super::{Leader, Replica, may_wait_for_regions};
 use crate::late;
 
@@ -39,15 +39,24 @@ impl<T> Leader<T> {
             Command::Acquire(acquire) if may_refuse_early(limits, acquire) => acquire,
             Command::Acquire(_) | Command::Lease(_) | Command::Refund(_) | Command::Reset(_) => return None,
         };
-        let mut ahead =
-            sharing_a_counter(self.queued(replica).chain(unanswered(batch, earlier, at)), acquire)?;
-        // A retry gets the reply of its first attempt, which is known only if that is a refusal.
-        if ahead.iter().any(|queued| is_copy(queued, acquire) && !stores_refusal(queued)) {
+        let check = QueuedCommand { limits, command, at };
+        let queued = || self.queued(replica).chain(unanswered(batch, earlier, at));
+        let ahead = sharing_a_counter(queued(), acquire);
+        let Reply::Acquired(alone) = self.uncommitted.preview(replica.shard, limits, acquire, at) else {
             return None;
-        }
-        ahead.retain(|queued| !stores_refusal(queued) || is_copy(queued, acquire));
-        let projected =
-            self.project(replica.shard, &ahead, QueuedCommand { limits, command, at }, acquire)?;
+        };
+        let replayed = match ahead.iter().find(|queued| is_copy(queued, acquire)) {
+            // A retry gets the reply of its first attempt, which is known only if that is a refusal.
+            Some(&first) => vec![Some(first).filter(stores_refusal)?],
+            None if !alone.admitted && ahead.iter().all(only_charges) => Vec::new(),
+            None if fits_behind(&ahead, acquire, &alone)
+                && (ahead.is_empty() || !bounds_wait(limits, acquire)) =>
+            {
+                return None;
+            }
+            None => dependencies(queued(), command),
+        };
+        let projected = self.uncommitted.projected(replica.shard, &replayed, check);
         let mut reply = projected.reviewed_preview(&mut self.recalls, limits, acquire, at);
         if !matches!(&reply, Reply::Acquired(acquired) if !acquired.admitted) {
             return None;
@@ -58,33 +67,25 @@ impl<T> Leader<T> {
         reply.mark_deferred();
         (!reply.is_provisional(limits, acquire)).then_some(reply)
     }
-
-    /// The counters that `check` will find, unless it is sure to pass.
-    fn project(
-        &self,
-        shard: &Shard,
-        ahead: &[QueuedCommand<'_>],
-        check: QueuedCommand<'_>,
-        acquire: &Acquire,
-    ) -> Option<Shard> {
-        let Reply::Acquired(alone) = self.uncommitted.preview(shard, check.limits, acquire, check.at) else {
-            return None;
-        };
-        // A shaper also refuses a wait that is too long.
-        let may_wait = !ahead.is_empty() && alone.decisions.iter().any(|decision| decision.wait.is_some());
-        (may_wait || ahead.iter().any(stores_refusal) || !fits_behind(ahead, acquire, &alone))
-            .then(|| self.uncommitted.projected(shard, ahead, check))
-    }
 }
 
 fn may_refuse_early(limits: &[LimitSpec], acquire: &Acquire) -> bool {
-    let is_plain = acquire.demands.iter().all(|demand| {
-        matches!(
-            demand.operation(limits),
-            Operation::Check | Operation::CheckWithin(_) | Operation::Overdraw | Operation::Bind
-        )
-    });
-    (is_plain || late::only_counts_hits(limits, acquire)) && !may_wait_for_regions(limits, acquire)
+    acquire.demands.iter().all(|demand| is_check(demand.operation(limits)))
+        && !may_wait_for_regions(limits, acquire)
+}
+
+const fn is_check(operation: Operation) -> bool {
+    use Operation::{Bind, Check, CheckWithin, Count, Overdraw, Refuse};
+    matches!(operation, Check | CheckWithin(_) | Overdraw | Count | Bind | Refuse(_))
+}
+
+fn only_charges(queued: &QueuedCommand<'_>) -> bool {
+    matches!(queued.command, Command::Acquire(acquire) if acquire.demands.iter().all(|demand| is_check(demand.operation(queued.limits))))
+}
+
+/// Whether a shaper can refuse it for a long wait, although its queue has room.
+fn bounds_wait(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    acquire.demands.iter().any(|demand| matches!(demand.operation(limits), Operation::CheckWithin(_)))
 }
 
 fn is_copy(queued: &QueuedCommand<'_>, acquire: &Acquire) -> bool {

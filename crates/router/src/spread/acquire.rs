@@ -147,7 +147,8 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         let mut reply = call.reply_by(self.deadline, self.calls_end()).await;
         self.record(part, &reply);
         if let Some(store) = reply.as_ref().ok().and_then(|reply| call.store_refusal(reply, self.deadline)) {
-            reply = store.await;
+            // Under a shared id, only a stored denial permits rollbacks.
+            reply = if self.id_chosen_by == IdChosenBy::Node { store.await.or(reply) } else { store.await };
             self.record(part, &reply);
         }
         reply

@@ -7,7 +7,7 @@ use leasehold_model::{Key, Stamp};
 use super::Uncommitted;
 use crate::evaluate::LimitRef;
 use crate::lockout::{excused_key, lockout_key};
-use crate::{Command, LimitSpec, Shard, StoredLimit};
+use crate::{Acquire, Command, LimitSpec, Shard, StoredLimit};
 
 /// A command that waits for its commit.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,8 @@ impl Uncommitted {
         for (key, (spec, at)) in first_uses {
             self.copy_counter(shard, &mut copy, key, spec, at);
         }
-        for queued in ahead {
+        let is_retry = |command: &Command| matches!(command, Command::Acquire(Acquire { id: Some(id), .. }) if shard.cached_reply(*id).is_some());
+        for queued in ahead.iter().filter(|queued| !is_retry(queued.command)) {
             let at = copy.time.advance(queued.at);
             copy.command(queued.limits, queued.command, at);
         }
