@@ -8,7 +8,7 @@ use leasehold_limit::check::Verdict;
 use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, simulate, sweep};
+use crate::{Rng, simulate, sweep, sweep_with};
 
 const QUOTA: &str = "limit: 100000/year, algorithm: fixed_window";
 
@@ -43,7 +43,7 @@ async fn play_calls(
 
 #[test]
 fn only_checks_that_wait_for_the_last_commits_exceed_a_limit() {
-    sweep(60, async |mut rng| {
+    sweep_with(60, &[634, 1_402], async |mut rng| {
         let sizes: Vec<u64> = (0..=rng.below(3)).map(|_| rng.pick(&[5, 30, 100, 1_000, 9_000])).collect();
         let mode = rng.pick(&["allow", "best_effort"]);
         let fields: Vec<_> = sizes
@@ -110,7 +110,7 @@ fn a_legal_caller_is_charged_for_exactly_the_checks_that_pass() {
 
 #[test]
 fn a_flood_gets_the_rate_of_its_bucket_and_pays_for_that_from_its_quota() {
-    sweep(40, async |mut rng| {
+    sweep_with(40, &[1_490, 1_663], async |mut rng| {
         let (rate, mode) = (rng.pick(&[2, 5, 20, 60]), rng.pick(&["allow", "best_effort"]));
         let quota = rng.pick(&["500/day", "5000/day", "100000/month"]);
         let text = rules(&[
@@ -182,7 +182,7 @@ fn rollbacks_do_not_keep_a_legal_caller_refused() {
 
 /// Runs a test at a sidecar, at a node and at all nodes, with 12 ms commits and several placements of the keys.
 fn on_slow_disks(text: &str, test: impl AsyncFn(&World, &[usize]) -> Result<(), String>) {
-    sweep(9, async |mut rng| {
+    sweep_with(9, &[24], async |mut rng| {
         let (world, processes) =
             (World::new(1, rng.below(u64::MAX), text), rng.pick(&[&[0][..], &[3], &[3, 4, 5]]));
         world.cluster.commit_ms.store(12, Relaxed);

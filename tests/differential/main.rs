@@ -42,12 +42,18 @@ fn seeds(quick: u64) -> Range<u64> {
 
 /// Runs a test for each seed, and reports those that fail.
 fn sweep(quick: u64, test: impl AsyncFn(Rng) -> Result<(), String>) {
+    sweep_with(quick, &[], test);
+}
+
+/// The same, and also for `rare` seeds, which reach a case that the quick ones do not.
+fn sweep_with(quick: u64, rare: &[u64], test: impl AsyncFn(Rng) -> Result<(), String>) {
+    let rare = rare.iter().copied().filter(|_| seeds(quick) == (0..quick));
     let run = |seed: u64| {
         simulate(test(Rng(Rand64::new(seed.into()))))
             .err()
             .map(|error| format!("LEASEHOLD_SEED={seed}: {error}"))
     };
-    let failures: Vec<_> = seeds(quick).filter_map(run).collect();
+    let failures: Vec<_> = seeds(quick).chain(rare).filter_map(run).collect();
     assert!(
         failures.is_empty(),
         "{} seeds failed:\n{}",

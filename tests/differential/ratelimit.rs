@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use leasehold_limit::check::Source;
 
 use crate::world::{Call, World, pause};
-use crate::{simulate, sweep};
+use crate::{simulate, sweep_with};
 
 /// The user `b` has a small limit.
 fn file(n: u64, unit: &str) -> String {
@@ -34,7 +34,7 @@ fn a_hot_descriptor_is_paid_from_leases_even_beside_one_that_refuses() {
 
 #[test]
 fn hot_keys_admit_and_count_what_a_standalone_node_does() {
-    sweep(30, async |mut rng| {
+    sweep_with(30, &[480, 1_126, 1_286], async |mut rng| {
         let (n, unit, seconds) = rng.pick(&[(200, "second", 1), (500, "second", 1), (12_000, "minute", 3)]);
         let (percent, cost_max) =
             (rng.pick(&[50, 95, 130, 300]), if n > 1_000 { 19 } else { rng.pick(&[1, 1, 9]) });

@@ -241,6 +241,11 @@ impl<U: Upstream> Holder<U> {
         });
     }
 
+    pub(crate) fn pause_leasing(&self, key: Key) {
+        let now = self.now();
+        self.shared.with_stripe_of(key, now, |state| state.wallet.pause_leasing(key, now));
+    }
+
     /// Requests a fallback slot on the key's shard, unless this holder has one.
     pub(crate) fn ensure_fallback_slot(&self, key: Key, policy: &LeasePolicy) {
         self.shared.ensure_fallback_slot(key, policy);

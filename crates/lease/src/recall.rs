@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leasehold_limit::{Decision, Limit, RetryAfter};
+use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter};
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
 use crate::{EdgeId, LeaseId, LeaseReply, Ledger};
@@ -169,12 +169,14 @@ impl Recalls {
     fn cause(&mut self, counter: Counter<'_>, need: u64) -> Cause {
         let Counter { key, limit, left, ledger, at } = counter;
         let unspent_max = left.saturating_add(ledger.outstanding(key, at).units());
+        // What a holder has not spent by the end of a window is lost, and one recall per window is cheap.
+        let always_recalls = matches!(limit.algorithm(), Algorithm::FixedWindow(_)) && !self.spans_regions;
         if unspent_max < need {
             if unspent_max <= limit.cap() / OVERLOAD_DIVISOR {
                 self.mark_overloaded(counter);
             }
             Cause::UsedUp
-        } else if self.confirm_overload(counter) {
+        } else if self.confirm_overload(counter) && !always_recalls {
             Cause::LeasedOut
         } else if left >= need || self.recall(counter) {
             Cause::Recalling

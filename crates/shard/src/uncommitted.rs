@@ -32,6 +32,8 @@ pub struct Uncommitted {
     usage: Usage,
     /// The counters that the commands in flight name.
     in_flight: BTreeSet<Key>,
+    /// The units that checks from memory must leave for [queued ones](Self::reserve).
+    reserved: BTreeMap<Key, u64>,
     replies: RecentReplies,
 }
 
@@ -151,6 +153,15 @@ impl Uncommitted {
         None
     }
 
+    /// Keeps later checks from taking the tokens of a queued one, which passes even if it is then refused. This lasts until the
+    /// next entry is applied.
+    pub fn reserve(&mut self, acquire: &Acquire) {
+        for demand in &acquire.demands {
+            let units = self.reserved.entry(demand.key).or_default();
+            *units = units.saturating_add(demand.ask.max);
+        }
+    }
+
     /// Undoes [`Self::enqueue`]. No entry may be in flight, since it could carry a copy of `acquire`.
     pub fn dequeue(&mut self, acquire: &Acquire) {
         if let Some(id) = self.queued_id(acquire) {
@@ -204,6 +215,8 @@ impl Uncommitted {
     /// The entry in flight has been applied to the shard.
     pub fn applied(&mut self) {
         self.in_flight.clear();
+        self.reserved.clear();
+
         self.counters.retain(|_, counter| {
             counter.in_flight = 0;
             counter.queued > 0
@@ -251,6 +264,7 @@ impl Uncommitted {
         let is_leased = shard.is_leased(key);
         if acquire.demands.iter().filter(|demand| demand.key == key).count() > 1
             || !is_covered(spec)
+            || self.reserved.get(&key).is_some_and(|&units| decision.remaining < units)
             || (is_leased
                 && !(shard.replication.has_feature_level_10()
                     && matches!(spec.limit.operation(), Operation::Check | Operation::Count)))

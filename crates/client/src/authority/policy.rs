@@ -142,7 +142,14 @@ impl<U: Upstream> LeaseAuthority<U> {
             self.is_leased_only_when_hot(key, terms)
                 && !self.hot_keys.count_and_is_hot(key, limit, cost, self.holder.now())
         };
-        if decision.allowed && (is_nearly_empty() || self.is_shadow_quota(demand, limit) || is_quiet()) {
+        if decision.allowed && is_nearly_empty() {
+            // On a slow disk, a check that fails closed can pass only by a lease.
+            if limit.when_late() == WhenLate::Charge && self.holder.has_cell(key) {
+                self.holder.pause_leasing(key);
+            }
+            return;
+        }
+        if decision.allowed && (self.is_shadow_quota(demand, limit) || is_quiet()) {
             return;
         }
         let policy = LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms };

@@ -21,6 +21,13 @@ impl<L: Clone> Wallet<L> {
         Vec::new()
     }
 
+    /// Takes no new lease of a key for a few round trips, because it would soon be recalled.
+    pub fn pause_leasing(&mut self, key: Key, now: BootTime) {
+        let Some(entry) = self.keys.get_mut(&key) else { return };
+        entry.no_lease_until = after(now, sizing::pause_after_recall(entry.round_trip(&self.shared)));
+        self.run_due_work(key, now);
+    }
+
     fn recall(&mut self, key: Key, now: BootTime) -> Vec<Notice> {
         let Some(entry) = self.keys.get_mut(&key) else { return Vec::new() };
         entry.leases.recall();
@@ -28,10 +35,10 @@ impl<L: Clone> Wallet<L> {
             in_flight.is_recalled = true;
         }
         entry.expect_scarcity(now);
-        // The recalled tokens are to go to the request that waits for them.
-        entry.no_lease_until = after(now, sizing::pause_after_recall(entry.round_trip(&self.shared)));
         let children: BTreeSet<_> = entry.children.holders().collect();
-        self.run_due_work(key, now);
+        // The recalled tokens are to go to the request that waits for them.
+        self.pause_leasing(key, now);
+
         children.into_iter().map(|holder| Notice::Recall { key, holder }).collect()
     }
 

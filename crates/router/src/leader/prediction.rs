@@ -76,7 +76,9 @@ pub(super) fn dependencies<'a>(
     let mut found: Vec<_> = queued.take(SEARCHED_MAX).collect();
     found.reverse();
     found.retain(|queued| {
-        let is_needed = queued.command.keys().any(|key| keys.contains(&key)) && !stores_refusal(queued);
+        let is_needed = queued.command.keys().any(|key| keys.contains(&key))
+            && (!stores_refusal(queued) || may_start_lockout(queued));
+
         keys.extend(queued.command.keys().filter(|_| is_needed));
         is_needed
     });
@@ -87,6 +89,7 @@ pub(super) fn dependencies<'a>(
 /// Whether a check that is answered `alone` now still has enough after the most that the commands `ahead` can take.
 pub(super) fn fits_behind(ahead: &[QueuedCommand<'_>], acquire: &Acquire, alone: &Acquired) -> bool {
     alone.admitted
+        && !ahead.iter().any(|queued| stores_refusal(queued) && may_start_lockout(queued))
         && acquire.demands.iter().zip(&alone.decisions).all(|(demand, decision)| {
             let taken = ahead
                 .iter()
@@ -98,6 +101,10 @@ pub(super) fn fits_behind(ahead: &[QueuedCommand<'_>], acquire: &Acquire, alone:
 
 pub(super) fn stores_refusal(queued: &QueuedCommand<'_>) -> bool {
     matches!(queued.command, Command::Acquire(acquire) if acquire.demands.iter().any(|demand| matches!(demand.operation(queued.limits), Operation::Refuse(_))))
+}
+
+fn may_start_lockout(queued: &QueuedCommand<'_>) -> bool {
+    queued.counters().any(|(_, spec)| spec.limit.block_for().is_some())
 }
 
 /// The most that a command can take from a counter.

@@ -29,6 +29,12 @@ impl<T> Leader<T> {
                 .iter_mut()
                 .filter(|reply| reply.is_none())
                 .for_each(|reply| *reply = Some(late::SEND_AGAIN));
+        } else {
+            for command in &batch.commands {
+                if let Command::Acquire(acquire) = command {
+                    self.uncommitted.reserve(acquire);
+                }
+            }
         }
     }
 

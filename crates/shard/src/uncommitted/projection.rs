@@ -22,7 +22,7 @@ pub struct QueuedCommand<'a> {
 
 impl<'a> QueuedCommand<'a> {
     /// The counters for which it carries a limit.
-    fn counters(self) -> impl Iterator<Item = (Key, &'a LimitSpec)> {
+    pub fn counters(self) -> impl Iterator<Item = (Key, &'a LimitSpec)> {
         let (demands, lease) = match self.command {
             Command::Acquire(acquire) => (&acquire.demands[..], None),
             Command::Lease(lease) => (&[][..], Some((lease.ask.key, lease.limit))),
