@@ -3,12 +3,13 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
+use leasehold_limit::check::Source;
 use leasehold_router::Count;
 use oorandom::Rand64;
 use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, simulate};
+use crate::{Rng, simulate, sweep};
 
 const COMMIT_MS: u64 = 5;
 const CHECKS: u64 = 6_000;
@@ -141,5 +142,39 @@ fn a_peek_of_an_unused_key_takes_one_round_trip() {
         assert!(world.send(other_node, &Call::check("a", 0)).await.is_allowed());
 
         assert_eq!(world.cluster.meters.read().of(Count::Forwards), 1);
+    });
+}
+
+#[test]
+fn a_hot_key_is_leased_again_after_a_window_a_crash_or_a_large_cost() {
+    sweep(24, async |mut rng| {
+        let algorithm = rng.pick(&["fixed_window", "sliding_counter", "token_bucket", "leaky_bucket"]);
+        let (cost, count, is_hurried) = (rng.pick(&[1, 1, 7]), 1 + rng.index(2), !rng.one_in(3));
+        let size = cost * rng.pick(&[1_500, 100_000]);
+        let text =
+            rules(&[&format!("limit: {size}/s, algorithm: {algorithm}"), "limit: 10000000/day"][..count]);
+        let (world, commit_ms) = (World::new(1, rng.below(u64::MAX), &text), rng.pick(&[1, 4, 12]));
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        let (processes, event) =
+            (rng.pick(&[&[0][..], &[3], &[3, 4, 5]]), rng.pick(&["none", "crash", "cost"]));
+        let send = async |(nth, &process): (u64, &usize)| {
+            pause(2 * nth).await;
+            if (nth, event) == (200, "crash") {
+                world.cluster.crash(world.shard("a"));
+            }
+            let call = Call::check("a", if (nth, event) == (200, "cost") { size * 3 / 4 } else { cost });
+            let answer = world.send(process, &if is_hurried { call.hurried() } else { call }).await;
+            answer.matched().all(|rule| rule.source == Source::Lease)
+        };
+
+        let answers = join_all((0..2_500).zip(processes.iter().cycle()).map(send)).await;
+
+        let leased = answers[1_500..].iter().filter(|&&is_leased| is_leased).count();
+        (leased >= 850).then_some(()).ok_or_else(|| {
+            format!(
+                "{leased} of 1,000: {:?}",
+                (algorithm, size, cost, count, is_hurried, commit_ms, processes, event)
+            )
+        })
     });
 }

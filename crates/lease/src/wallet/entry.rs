@@ -100,7 +100,7 @@ pub(super) struct Entry<L> {
     pub(super) wants_prefetch: bool,
     /// No prefetch before this time.
     pub(super) prefetch_after: BootTime,
-    /// `false` once a response shows that the owner does not lease this key.
+    /// `false` if the owner last had tokens but leased none, as at the end of a window. Only a check then asks for a lease.
     pub(super) is_leasable: bool,
     /// The owner had fewer tokens than were requested.
     pub(super) is_supply_short: bool,
@@ -353,7 +353,7 @@ impl<L> Entry<L> {
     fn may_lease(&self, shared: &Shared, now: BootTime) -> bool {
         !shared.draining
             && !self.is_limit_outdated
-            && self.is_leasable
+            && (self.is_leasable || self.wants_prefetch)
             && self.leases.len() < HELD_LEASES_MAX
             && now >= self.earliest_prefetch(shared)
     }

@@ -101,7 +101,6 @@ impl<L> Entry<L> {
         if leased.lease.is_some() {
             self.is_leasable = true;
         } else if wanted > in_flight.ask.need && leased.gate.is_none() && leased.remaining > 0 {
-            // The owner had tokens but granted no lease, so this limit cannot be leased.
             self.is_leasable = false;
         }
         let empty_for = match leased.retry_after {
@@ -116,10 +115,12 @@ impl<L> Entry<L> {
             // The round trip is so long that the next request must be sent now.
             self.deny_until_answered(shared, now);
         }
+        let backoff_ends = after(now, shared.settings.prefetch_backoff(self.round_trip(shared)));
         self.prefetch_after = match refused {
             // The gate sets the time of the next request.
             true if self.gate_ends_at.is_some() => BootTime(0),
-            true => after(now, shared.settings.prefetch_backoff(self.round_trip(shared))),
+            true if !self.is_leasable => backoff_ends.min(self.owner_state.reset_at),
+            true => backoff_ends,
             false => BootTime(0),
         };
     }
