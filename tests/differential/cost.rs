@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
-use leasehold_limit::check::Source;
+use leasehold_limit::check::{Answer, Source};
 use leasehold_router::Count;
 use oorandom::Rand64;
 use tokio::time::Instant;
@@ -176,5 +176,32 @@ fn a_hot_key_is_leased_again_after_a_window_a_crash_or_a_large_cost() {
                 (algorithm, size, cost, count, is_hurried, commit_ms, processes, event)
             )
         })
+    });
+}
+
+#[test]
+fn a_flood_is_refused_locally_and_leaves_a_quiet_sidecar_its_share() {
+    sweep(24, async |mut rng| {
+        let (rate, commit_ms, is_hurried) = (rng.pick(&[50, 100, 300]), rng.pick(&[1, 7]), !rng.one_in(3));
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[&format!("limit: {rate}/s")]));
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        world.send(0, &Call::check("a", rate)).await;
+        let send = async |nth: usize| {
+            pause(nth as u64).await;
+            let (process, call) = (if nth.is_multiple_of(173) { 5 } else { nth % 5 }, Call::check("a", 1));
+            (process, world.send(process, &if is_hurried { call.hurried() } else { call }).await)
+        };
+
+        let answers = join_all((0..6_000).map(send)).await.split_off(2_000);
+
+        let count = |is_counted: &dyn Fn(usize, &Answer) -> bool| {
+            answers.iter().filter(|(process, answer)| is_counted(*process, answer)).count() as u64
+        };
+        let admitted = count(&|_, answer| answer.is_allowed());
+        let quiet_refused = count(&|process, answer| process == 5 && !answer.is_allowed());
+        let by_owner = count(&|_, answer| answer.matched().any(|rule| rule.source == Source::Owner));
+        (admitted.abs_diff(4 * rate) <= rate / 2 && quiet_refused <= 5 && by_owner <= 100)
+            .then_some(())
+            .ok_or_else(|| format!("{:?}", (rate, commit_ms, is_hurried, admitted, quiet_refused, by_owner)))
     });
 }

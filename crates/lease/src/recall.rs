@@ -176,7 +176,7 @@ impl Recalls {
                 self.mark_overloaded(counter);
             }
             Cause::UsedUp
-        } else if self.confirm_overload(counter) && !always_recalls {
+        } else if self.confirm_overload(counter) && (left >= need || !always_recalls) {
             Cause::LeasedOut
         } else if left >= need || self.recall(counter) {
             Cause::Recalling

@@ -264,7 +264,7 @@ impl Uncommitted {
         let is_leased = shard.is_leased(key);
         if acquire.demands.iter().filter(|demand| demand.key == key).count() > 1
             || !is_covered(spec)
-            || self.reserved.get(&key).is_some_and(|&units| decision.remaining < units)
+            || self.reserved.get(&key).is_some_and(|&units| decision.allowed && decision.remaining < units)
             || (is_leased
                 && !(shard.replication.has_feature_level_10()
                     && matches!(spec.limit.operation(), Operation::Check | Operation::Count)))

@@ -144,7 +144,10 @@ impl<U: Upstream> LeaseAuthority<U> {
         };
         if decision.allowed && is_nearly_empty() {
             // On a slow disk, a check that fails closed can pass only by a lease.
-            if limit.when_late() == WhenLate::Charge && self.holder.has_cell(key) {
+            if limit.when_late() == WhenLate::Charge
+                && decision.remaining < LEASED_REQUESTS_MIN
+                && self.holder.has_cell(key)
+            {
                 self.holder.pause_leasing(key);
             }
             return;

@@ -412,12 +412,15 @@ impl<L> Entry<L> {
             // The wallet's caller manages fallback slots, and sets this if it needs one.
             slot: FallbackSlotRequest::NONE,
         };
-        if self.gate_ends_at.is_some() && need == 0 {
-            self.deny_until_answered(shared, now);
+        // A usage report alone does not replace the request for this holder's share.
+        if want > 0 || now >= self.earliest_prefetch(shared) {
+            if self.gate_ends_at.take().is_some() && need == 0 {
+                self.deny_until_answered(shared, now);
+            }
+            self.wants_prefetch = false;
         }
         self.waiters.mark_in_request();
-        self.gate_ends_at = None;
-        self.wants_prefetch = false;
+
         self.reported_at = now;
         self.in_flight = Some(InFlight::new(id, ask.clone(), now, self.round_trip(shared)));
         shared.totals.asks += 1;
@@ -455,7 +458,9 @@ impl<L> Entry<L> {
     fn next_due(&self, shared: &Shared, now: BootTime) -> Option<BootTime> {
         let later = |at: BootTime, by: Nanos| BootTime(at.0.saturating_add(by.0));
         // A gate that has already ended sets no timer, which would spin. The next request handles it.
-        let opens = self.gate_ends_at.map(|_| self.earliest_prefetch(shared)).filter(|&opens| opens > now);
+        let opens = (self.gate_ends_at.is_some() || self.wants_prefetch)
+            .then(|| self.earliest_prefetch(shared))
+            .filter(|&opens| opens > now);
         let expires = Some(self.denied_until).filter(|&until| now < until && until < self.retry_at);
         if self.is_empty() {
             let kept = later(self.used_at, KEEP_EMPTY_FOR);

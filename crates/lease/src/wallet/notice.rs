@@ -21,7 +21,7 @@ impl<L: Clone> Wallet<L> {
         Vec::new()
     }
 
-    /// Takes no new lease of a key for a few round trips, because it would soon be recalled.
+    /// Returns spare tokens of a key and takes no new lease for a few round trips, because it would soon be recalled.
     pub fn pause_leasing(&mut self, key: Key, now: BootTime) {
         let Some(entry) = self.keys.get_mut(&key) else { return };
         entry.no_lease_until = after(now, sizing::pause_after_recall(entry.round_trip(&self.shared)));

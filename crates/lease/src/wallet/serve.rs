@@ -105,6 +105,10 @@ impl<L> Entry<L> {
         }
         let empty_for = match leased.retry_after {
             Some(RetryAfter::In(wait)) if leased.remaining == 0 => Some(wait),
+            // The response to a prefetch has no retry time.
+            None if got == 0 && leased.remaining == 0 && now < self.retry_at => {
+                Some(self.retry_at.since(decided_at))
+            }
             Some(RetryAfter::In(_) | RetryAfter::Never) | None => None,
         };
         self.retry_at = empty_for.map_or(BootTime(0), |wait| after(decided_at, wait));
@@ -252,8 +256,12 @@ impl<L> Entry<L> {
             self.empty_cell(now);
             shared.totals.returned += self.leases.return_to_owner(remainder, now);
         }
+        // Only the response to a lease request brings a fair share of an overloaded limit.
+        let needs_share =
+            !self.refills_slowly && decision.remaining == 0 && decision.retry_after != Some(PROVISIONAL);
         // Topping up after every such request would use up `HELD_LEASES_MAX` on tiny leases.
-        self.wants_prefetch = decision.allowed && self.shortfall(shared, now) > self.leases.held(now);
+        self.wants_prefetch =
+            (decision.allowed || needs_share) && self.shortfall(shared, now) > self.leases.held(now);
         // One refused large cost must not make the next check lease much of the limit.
         self.demand.add(if decision.allowed { cost } else { 1 }, now);
         self.used_at = now;
@@ -267,7 +275,7 @@ impl<L> Entry<L> {
             // The cached denial applies to cheaper requests too.
             let wait = if cost > 1 { wait.min(decision.next_unit_after) } else { wait };
             self.retry_at = after(now, wait);
-            self.denied_until = after(now, wait.min(DENIED_MAX));
+            self.denied_until = after(now, wait.min(DENIED_MAX)).max(self.gate_ends_at.unwrap_or(now));
         }
     }
 

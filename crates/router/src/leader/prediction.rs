@@ -76,9 +76,10 @@ pub(super) fn dependencies<'a>(
     let mut found: Vec<_> = queued.take(SEARCHED_MAX).collect();
     found.reverse();
     found.retain(|queued| {
-        let is_needed = queued.command.keys().any(|key| keys.contains(&key))
-            && (!stores_refusal(queued) || may_start_lockout(queued));
-
+        let is_needed = queued
+            .command
+            .keys()
+            .any(|key| keys.contains(&key) && (!stores_refusal(queued) || locks_out(queued, key)));
         keys.extend(queued.command.keys().filter(|_| is_needed));
         is_needed
     });
@@ -89,13 +90,14 @@ pub(super) fn dependencies<'a>(
 /// Whether a check that is answered `alone` now still has enough after the most that the commands `ahead` can take.
 pub(super) fn fits_behind(ahead: &[QueuedCommand<'_>], acquire: &Acquire, alone: &Acquired) -> bool {
     alone.admitted
-        && !ahead.iter().any(|queued| stores_refusal(queued) && may_start_lockout(queued))
         && acquire.demands.iter().zip(&alone.decisions).all(|(demand, decision)| {
             let taken = ahead
                 .iter()
                 .filter(|queued| !stores_refusal(queued))
                 .map(|queued| cost_max(queued.command, demand.key));
-            demand.shadow || u128::from(decision.remaining) >= taken.sum()
+            demand.shadow
+                || (u128::from(decision.remaining) >= taken.sum()
+                    && !ahead.iter().any(|queued| locks_out(queued, demand.key)))
         })
 }
 
@@ -103,8 +105,11 @@ pub(super) fn stores_refusal(queued: &QueuedCommand<'_>) -> bool {
     matches!(queued.command, Command::Acquire(acquire) if acquire.demands.iter().any(|demand| matches!(demand.operation(queued.limits), Operation::Refuse(_))))
 }
 
-fn may_start_lockout(queued: &QueuedCommand<'_>) -> bool {
-    queued.counters().any(|(_, spec)| spec.limit.block_for().is_some())
+/// Whether it stores a refusal that starts the lockout of a counter.
+fn locks_out(queued: &QueuedCommand<'_>, key: Key) -> bool {
+    queued.counters().any(|(named, LimitSpec { limit, .. })| {
+        named == key && matches!(limit.operation(), Operation::Refuse(_)) && limit.block_for().is_some()
+    })
 }
 
 /// The most that a command can take from a counter.
