@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::cluster::SHARDS;
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, simulate, sweep};
+use crate::{Rng, simulate, sweep, sweep_with};
 
 /// Cuts random links, and replaces leaders if `crashes`. It ends with everything healed.
 pub(crate) async fn disturb(world: &World, mut rng: Rng, crashes: bool) {
@@ -93,7 +93,7 @@ fn once_quiet_usage_is_what_was_admitted_less_what_was_refunded() {
 
 #[test]
 fn a_flood_under_several_limits_gets_exactly_the_smallest() {
-    sweep(60, async |mut rng| {
+    sweep_with(60, &[422, 1_751], async |mut rng| {
         let mut unused = vec![5, 5, 20, 20, 50, 50, 5_000];
         let sizes: Vec<u64> =
             (0..=rng.below(3)).map(|_| unused.swap_remove(rng.index(unused.len()))).collect();

@@ -54,7 +54,7 @@ pub fn is_query(command: &Command) -> bool {
 
 /// Tells an acquire from the others in a leader's queue. Those without an id differ only by their first counter.
 pub(crate) fn fingerprint(acquire: &Acquire) -> u64 {
-    let id = acquire.id.map_or(0, |id| (id.session >> 64) as u64 ^ id.seq);
+    let id = acquire.id.map_or(0, |id| (id.session >> 64) as u64 ^ id.seq.reverse_bits());
     id ^ acquire.demands.first().map_or(0, |demand| demand.key.high)
 }
 

@@ -36,6 +36,10 @@ impl HurriedCheck {
         self.replies.lock().insert(shard, acquired.clone());
     }
 
+    pub(super) fn is_refused(&self) -> bool {
+        self.replies.lock().values().any(is_denial)
+    }
+
     /// The answer from the replies so far, if one of them refuses.
     fn refusal(&self, shards: Shards) -> Option<Reply> {
         let replies = self.replies.lock();

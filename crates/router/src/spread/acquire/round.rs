@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, Either, join, join_all, select};
 use leasehold_limit::Operation;
 use leasehold_shard::Reply;
 
-use super::{MultiShardAcquire, Part};
+use super::{HurriedCheck, MultiShardAcquire, Part};
 use crate::shard_call::ShardCall;
 use crate::{Host, RequestError, Time, late};
 
@@ -86,10 +86,16 @@ impl<H: Host> MultiShardAcquire<'_, H> {
             host.sleep_until(start).await;
         }
         for (part, (call, has_passed)) in self.parts[first..].iter().zip(calls) {
-            while !has_passed.load(Relaxed) && !Box::pin(call.will_pass(&part.acquire, self.deadline)).await {
-                if host.now() >= self.deadline {
-                    // The check is late already, so its rounds may as well take turns.
+            while !has_passed.load(Relaxed) {
+                let will_pass = Box::pin(call.will_pass(&part.acquire, self.deadline)).await;
+                // A refused check is still here while its refusal is stored. A late one's rounds may as well take turns.
+                if self.hurried.is_some_and(HurriedCheck::is_refused)
+                    || (!will_pass && host.now() >= self.deadline)
+                {
                     return std::future::pending().await;
+                }
+                if will_pass {
+                    break;
                 }
                 host.sleep_until(host.now() + PREDICTION_INTERVAL).await;
             }
