@@ -205,3 +205,27 @@ fn a_flood_is_refused_locally_and_leaves_a_quiet_sidecar_its_share() {
             .ok_or_else(|| format!("{:?}", (rate, commit_ms, is_hurried, admitted, quiet_refused, by_owner)))
     });
 }
+
+#[test]
+fn equal_floods_get_similar_shares() {
+    sweep(12, async |mut rng| {
+        let (rate, commit_ms, is_hurried) = (rng.pick(&[60, 150]), rng.pick(&[1, 7]), rng.one_in(2));
+        let (world, sidecars) =
+            (World::new(1, rng.below(u64::MAX), &rules(&[&format!("limit: {rate}/s")])), 2 + rng.index(2));
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        let send = async |nth: usize| {
+            pause(2 * nth as u64).await;
+            let call = Call::check("a", 1);
+            world.send(3 + nth % sidecars, &if is_hurried { call.hurried() } else { call }).await.is_allowed()
+        };
+
+        let answers = join_all((0..6_000).map(send)).await.split_off(1_000);
+
+        let share =
+            |first| answers.iter().skip(first).step_by(sidecars).filter(|&&is_allowed| is_allowed).count();
+        let shares: Vec<_> = (0..sidecars).map(share).collect();
+        (shares.iter().all(|share| share * sidecars >= 5 * rate))
+            .then_some(())
+            .ok_or_else(|| format!("{:?}", (rate, commit_ms, is_hurried, shares)))
+    });
+}

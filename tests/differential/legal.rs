@@ -8,11 +8,11 @@ use leasehold_decide::Usage;
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, sweep};
+use crate::{Rng, sweep, sweep_with};
 
 #[test]
 fn bursts_within_half_of_the_limits_are_admitted_in_20_ms() {
-    sweep(60, async |mut rng| {
+    sweep_with(60, &[1_082, 2_582], async |mut rng| {
         let (regions, commit_ms) = (rng.pick(&[1, 1, 3]), rng.pick(&[1, 2, 3, 4]));
         let limits: Vec<_> = (0..=rng.below(3)).map(|index| rule(index, regions, &mut rng)).collect();
         let file = |factor: u64| {

@@ -23,6 +23,8 @@ pub const WAIT_MAX: Nanos = Nanos::from_secs(1);
 const RETRY_LEASED_OUT: Nanos = Nanos::from_millis(100);
 /// The longest [gate](LeaseReply::gate) in that case.
 const GATE_LEASED_OUT: Nanos = Nanos::from_millis(500);
+/// The gate of an empty counter is shortened by up to this much.
+const GATE_JITTER_MAX: Nanos = Nanos::from_millis(40);
 /// How long a counter stays overloaded after the last sign of it.
 const OVERLOAD: Nanos = Nanos::from_secs(1);
 /// A denial is a sign of overload when at most this fraction (1/n) of the capacity is unspent. One large request is not.
@@ -85,6 +87,8 @@ pub struct Recalls {
     notices: Vec<Notice>,
     pruned_at: Option<Stamp>,
     spans_regions: bool,
+    /// The state of a linear congruential generator.
+    jitter: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -126,6 +130,9 @@ impl Recalls {
         leased.gate = leased.gate.filter(|_| self.confirm_overload(counter));
         if cause == Some(Cause::LeasedOut) {
             leased.gate = leased.gate.map(|gate| gate.min(GATE_LEASED_OUT));
+        }
+        if leased.remaining == 0 {
+            leased.gate = leased.gate.map(|gate| self.jittered(gate));
         }
     }
 
@@ -218,6 +225,12 @@ impl Recalls {
         if RefillSpeed::of(limit) != RefillSpeed::Slow {
             self.store(key, History { overloaded_at: Some(at), ..self.history(key) }, at);
         }
+    }
+
+    /// With equal gates, a holder that asks just after another would find the counter empty every time.
+    fn jittered(&mut self, gate: Nanos) -> Nanos {
+        self.jitter = self.jitter.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        Nanos(gate.0 - (self.jitter >> 32) % (GATE_JITTER_MAX.0.min(gate.0 / 2) + 1))
     }
 
     fn history(&self, key: Key) -> History {

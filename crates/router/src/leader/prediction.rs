@@ -24,6 +24,10 @@ impl<T> Leader<T> {
         wanted: u64,
     ) -> Reply {
         self.follow_replica(replica);
+        if let Some(reply) = self.withheld_reply(wanted) {
+            return reply.clone();
+        }
+
         let queued = sharing_a_counter(self.queued(replica), acquire);
         let position = queued.iter().rposition(
             |queued| matches!(queued.command, Command::Acquire(other) if fingerprint(other) == wanted),
@@ -34,6 +38,14 @@ impl<T> Leader<T> {
                 position.is_some_and(|position| fits_behind(&queued[..position], acquire, alone));
         }
         reply
+    }
+
+    /// The reply from memory to a check with this fingerprint, while the rest of its message waits for a commit.
+    fn withheld_reply(&self, wanted: u64) -> Option<&Reply> {
+        let waiters = self.in_flight.iter().flat_map(|(_, waiters)| waiters).chain(&self.waiting);
+        waiters.flat_map(|waiter| waiter.batch.commands.iter().zip(&waiter.replies)).take(SEARCHED_MAX).find_map(|(command, reply)| {
+            reply.as_ref().filter(|_| matches!(command, Command::Acquire(other) if other.id.is_some() && fingerprint(other) == wanted))
+        })
     }
 
     /// The commands that the shard has yet to apply, in order.
