@@ -13,6 +13,7 @@ mod process;
 mod quotas;
 mod ratelimit;
 mod resets;
+mod shapers;
 mod spaced;
 mod world;
 

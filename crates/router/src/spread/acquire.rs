@@ -15,10 +15,11 @@
 mod round;
 
 use futures_util::future::{FutureExt as _, join, join_all};
+use leasehold_lease::recall::PROVISIONAL;
 use leasehold_limit::late::GRACE;
 use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply, is_pending};
 
 use super::hurried::HurriedCheck;
 use super::request_id::IdChosenBy;
@@ -30,6 +31,16 @@ use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time};
+
+/// What the preview of a part shows, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Outlook {
+    Refuses,
+    /// For a recall, or for other regions.
+    Waits,
+    /// Also if the preview has failed.
+    Passes,
+}
 
 /// One attempt at an acquire.
 pub(super) struct MultiShardAcquire<'a, H> {
@@ -85,16 +96,33 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 
     /// Only one shaper can be asked last, so several are previewed before any is charged.
     async fn put_full_shaper_first(&mut self) {
-        let shapers = self.parts.iter().enumerate().filter(|(_, part)| part.has_shaper()).skip(1);
-        let previews: Vec<_> = shapers
-            .map(|(index, part)| {
-                self.preview(part, &part.acquire)
-                    .map(move |previewed| previewed.filter(is_denial).map(|_| index))
-            })
-            .collect();
-        if let Some(full) = join_all(previews).await.into_iter().flatten().next() {
-            self.parts[..=full].rotate_right(1);
+        let mut shapers = (0..self.parts.len()).filter(|&index| self.parts[index].has_shaper());
+        let Some(first) = shapers.next() else { return };
+        let previews: Vec<_> =
+            shapers.map(|index| self.outlook(index).map(move |outlook| (outlook, index))).collect();
+        match join_all(previews).await.into_iter().min() {
+            Some((Outlook::Refuses, index)) => self.parts[..=index].rotate_right(1),
+            // It may yet be charged, so it overtakes only shapers, which are known to have room.
+            Some((Outlook::Waits, index)) if self.outlook(first).await == Outlook::Passes => {
+                let overtaken = self.parts[..index].iter().rev().take_while(|part| part.has_shaper()).count();
+                self.parts[index - overtaken..=index].rotate_right(1);
+            }
+            Some(_) | None => {}
         }
+    }
+
+    async fn outlook(&self, index: usize) -> Outlook {
+        let part = &self.parts[index];
+        let Some(denied) = self.preview(part, &part.acquire).await.filter(is_denial) else {
+            return Outlook::Passes;
+        };
+        let may_pass = part.acquire.demands.iter().zip(&denied.decisions).all(|(demand, decision)| {
+            decision.allowed
+                || demand.shadow
+                || decision.retry_after == Some(PROVISIONAL)
+                || is_pending(&part.limits, demand, decision)
+        });
+        if may_pass { Outlook::Waits } else { Outlook::Refuses }
     }
 
     /// Reads the counters of a refused request again if their uncharged state cannot be computed
