@@ -13,6 +13,7 @@ mod process;
 mod quotas;
 mod ratelimit;
 mod resets;
+mod rule_changes;
 mod shapers;
 mod spaced;
 mod world;

@@ -78,7 +78,10 @@ impl Shard {
                 self.export_charge(*key, spec, at, Charge::new(*units, effect.had_to_fit, at));
                 continue;
             }
-            if *units > 0 {
+            // Even a refund of nothing may have carried the counter over to new rules, and the peers must follow.
+            if *units > 0
+                || self.table.get(*key).is_some_and(|counter| self.limits.get(counter.limit).carried >= at)
+            {
                 self.export(*key, spec, at, Change::Credit { units: *units });
             }
             self.log_credit_for_reservations(*key, spec, *units, at);

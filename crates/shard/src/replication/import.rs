@@ -57,7 +57,9 @@ impl Shard {
         };
         for event in frame.events.iter().skip(usize::try_from(repeated).unwrap_or(usize::MAX)) {
             self.replication.links[frame.from_region].received_count += 1;
-            if !event.has_expired(at) {
+            if event.has_expired(at) {
+                self.adopt_newer_limit(event, at);
+            } else {
                 self.apply_event(frame.from_region, event, at);
             }
         }
@@ -71,6 +73,18 @@ impl Shard {
         }
         links[own].applied_versions[frame.from_region] =
             links[frame.from_region].applied_versions[frame.from_region];
+    }
+
+    /// Carries a counter over as the sender did. Later rules would otherwise find usage here that the sender's have dropped.
+    fn adopt_newer_limit(&mut self, Event { key, spec, change, .. }: &Event, at: Stamp) {
+        if matches!(change, Change::Charge { .. } | Change::Credit { .. } | Change::Rollback { .. })
+            && self
+                .table
+                .get(*key)
+                .is_some_and(|counter| self.limits.get(counter.limit).spec.version < spec.version)
+        {
+            self.change_counter(*key, spec, at, |_, _, _| ());
+        }
     }
 
     pub(super) fn apply_event(&mut self, from: usize, event: &Event, at: Stamp) {
