@@ -138,9 +138,16 @@ impl<U: Upstream> LeaseAuthority<U> {
                 && decision.remaining / cost < LEASED_REQUESTS_MIN
                 && self.upstream().is_near(key)
         };
+        // Without a lease, a quiet holder that was refused would go on competing with a flood for each token.
+        let needs_share = || {
+            RefillSpeed::of(limit) != RefillSpeed::Slow
+                && decision.remaining <= limit.cap() / 2
+                && self.holder.has_cell(key)
+        };
         let is_quiet = || {
             self.is_leased_only_when_hot(key, terms)
                 && !self.hot_keys.count_and_is_hot(key, limit, cost, self.holder.now())
+                && !needs_share()
         };
         if decision.allowed && is_nearly_empty() {
             // On a slow disk, a check that fails closed can pass only by a lease.
