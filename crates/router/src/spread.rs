@@ -13,7 +13,7 @@ mod split;
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use leasehold_control::FeatureLevels;
 use leasehold_limit::late::{WhenLate, is_short};
 use leasehold_limit::{CommitMode, Operation};
@@ -30,7 +30,9 @@ use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time, late};
 use acquire::MultiShardAcquire;
 pub(crate) use refusers::RecentRefusals;
-use split::{Outcome, merge_acquired, only_shard, split_acquire, split_refund, split_reset};
+use split::{
+    Outcome, Part, append_digest, merge_acquired, only_shard, split_acquire, split_refund, split_reset,
+};
 
 /// A usage report or refund is retried for this long, even after its caller has gone; then it is lost. Longer than an
 /// election, and well within the default retry window.
@@ -157,7 +159,31 @@ impl<H: Host> Router<H> {
                 }
             }
         }
+        let is_refused =
+            outcomes.iter().any(|outcome| matches!(outcome, Outcome::Decided(part) if !part.admitted));
+        if is_refused && acquire.id.is_none() && self.supports_request_binding() {
+            let answer_by = self.refusal_deadline(deadline);
+            let previews = parts
+                .iter()
+                .zip(&mut outcomes)
+                .map(|(part, outcome)| self.preview_as_refused(part, outcome, answer_by));
+            join_all(previews).await;
+        }
         Ok(Reply::Acquired(merge_acquired(&parts, &outcomes)))
+    }
+
+    /// Previews a part of a refused request again, if its decisions do not tell what its counters have without the charge.
+    async fn preview_as_refused(&self, part: &Part, outcome: &mut Outcome, deadline: Time) {
+        if !matches!(outcome, Outcome::Decided(acquired) if !part.demands_to_reread(acquired).is_empty()) {
+            return;
+        }
+        let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
+        append_digest(&mut limits, &mut acquire, Operation::BindRefused, 0);
+        if let Ok(Reply::Acquired(acquired)) =
+            self.preview_once(part.shard, &limits, &acquire, deadline).await
+        {
+            *outcome = Outcome::Previewed(acquired);
+        }
     }
 
     fn multi_shard_permit(&self) -> Result<Permit, RequestError> {
