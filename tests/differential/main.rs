@@ -16,6 +16,7 @@ mod resets;
 mod rule_changes;
 mod shapers;
 mod spaced;
+mod uncharged;
 mod world;
 
 use std::ops::Range;
