@@ -12,6 +12,7 @@ mod legal;
 mod process;
 mod quotas;
 mod ratelimit;
+mod refunds;
 mod resets;
 mod rule_changes;
 mod shapers;

@@ -1,6 +1,7 @@
 //! Refunds that arrive before their charge, which a sidecar has yet to report or another region has yet to send.
 //!
-//! Invariant: a pending credit offsets only usage that may have been spent before the refund.
+//! Invariant: a pending credit offsets only usage that may have been spent before a refund: its own, or a later one that
+//! may have credited its charge.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ const COUNTERS_MAX: usize = 64 << 10;
 /// Pending credits of one counter. Beyond, they are merged into the latest.
 const CREDITS_MAX: usize = 64;
 
+/// Without units, it only records the date of a counter's latest refund.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PendingCredit {
     units: u64,
@@ -52,7 +54,7 @@ impl PendingCredit {
     }
 
     pub(super) fn has_expired(&self, at: Stamp) -> bool {
-        self.units == 0 || self.until <= at
+        self.until <= at
     }
 }
 
@@ -62,7 +64,7 @@ impl Shard {
         self.replication
             .pending_credits
             .get(&key)
-            .is_some_and(|credits| credits.iter().any(|credit| credit.refunded_at >= at))
+            .is_some_and(|credits| credits.iter().any(|credit| credit.units > 0 && credit.refunded_at >= at))
     }
 
     /// The units that other regions have credited, and whose charges have not arrived.
@@ -88,7 +90,7 @@ impl Shard {
         // refund takes this one's date, so that it can offset this one's charge instead.
         for index in 0..credits.len() {
             let old = &mut credits[index];
-            if !old.is_local && old.refunded_at < credit.refunded_at {
+            if !old.is_local && old.units.min(credited) > 0 && old.refunded_at < credit.refunded_at {
                 let moved =
                     PendingCredit { units: old.units.min(credited), refunded_at: credit.refunded_at, ..*old };
                 (old.units, credited) = (old.units - moved.units, credited - moved.units);
@@ -101,6 +103,8 @@ impl Shard {
 
     fn store_credits(&mut self, key: Key, mut credits: Vec<PendingCredit>, at: Stamp) {
         credits.retain(|credit| !credit.has_expired(at));
+        let latest = credits.iter().copied().max_by_key(|credit| (credit.refunded_at, credit.units));
+        credits.retain(|credit| credit.units > 0);
         if credits.len() > CREDITS_MAX {
             credits.sort_by_key(|credit| (credit.is_local, Reverse(credit.refunded_at)));
             credits.dedup_by(|earlier, later| {
@@ -110,6 +114,13 @@ impl Shard {
             });
         }
         credits.sort_by_key(|credit| credit.refunded_at);
+        // Dates alone leave half of the room to credits that wait.
+        if let Some(latest) = latest.filter(|latest| latest.units == 0)
+            && self.replication.replicates(key)
+            && self.replication.pending_credits.len() < COUNTERS_MAX / 2
+        {
+            credits.push(PendingCredit { until: latest.until.min(at.after(LOCAL_WAIT)), ..latest });
+        }
         if !credits.is_empty() && self.replication.pending_credits.len() < COUNTERS_MAX {
             self.replication.pending_credits.insert(key, credits);
         }
@@ -120,7 +131,13 @@ impl Shard {
         let credited = self.credit(event.key, &event.spec, units, at);
         self.log_credit_for_reservations(event.key, &event.spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
-        self.keep_pending_credit(event.key, PendingCredit::remote(rest, event.at, &event.spec), credited, at);
+        let mut credit = PendingCredit::remote(rest, event.at, &event.spec);
+        // A later refund may have credited this one's charge. The rest then has to offset that refund's charge instead.
+        let known = self.replication.pending_credits.get(&event.key).into_iter().flatten();
+        credit.refunded_at = known
+            .filter(|other| rest > 0 && !other.has_expired(at))
+            .fold(event.at, |latest, other| latest.max(other.refunded_at));
+        self.keep_pending_credit(event.key, credit, credited, at);
     }
 
     /// Charges units again that two regions have both credited.
@@ -136,7 +153,10 @@ impl Shard {
         let (limit, age) = (&spec.limit, at.since(item.charged_at));
         if limit.charge_expiry(item.cost, item.charged_at) > at && limit.refill_in(age).unwrap_or(0) == 0 {
             let units = item.cost.saturating_sub(self.refundable_usage(item.key, spec, at));
-            self.keep_pending_credit(item.key, PendingCredit::remote(units, at, spec), item.cost - units, at);
+            let credit = PendingCredit::remote(units, at, spec);
+            // A rollback never overtakes its charge, so its date alone is not worth keeping.
+            let until = if units > 0 { credit.until } else { at };
+            self.keep_pending_credit(item.key, PendingCredit { until, ..credit }, item.cost - units, at);
         }
     }
 
@@ -151,7 +171,7 @@ impl Shard {
     ) {
         let mut credits = self.replication.pending_credits.remove(&key).unwrap_or_default();
         for credit in &mut credits {
-            if units > 0 && !credit.has_expired(at) && since <= credit.refunded_at {
+            if units.min(credit.units) > 0 && !credit.has_expired(at) && since <= credit.refunded_at {
                 let credited = self.credit(key, spec, units.min(credit.units), at);
                 (units, credit.units) = (units - credited, credit.units - credited);
                 if credit.is_local && credited > 0 {
