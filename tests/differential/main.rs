@@ -6,6 +6,7 @@ mod cases;
 mod cluster;
 mod concurrent;
 mod cost;
+mod denials;
 mod generate;
 mod late;
 mod legal;

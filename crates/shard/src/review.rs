@@ -161,6 +161,14 @@ impl Shard {
                 let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
                 let mut reviewed = *decision;
                 recalls.review_denial(counter, need, &mut reviewed);
+                // Holders cache an empty counter's denial for cheaper requests too, which its leased tokens may cover.
+                if counter.left == 0
+                    && (1..need).contains(&self.ledger.outstanding(demand.key, counter.at).units())
+                {
+                    let mut cheapest = reviewed;
+                    recalls.review_denial(counter, 1, &mut cheapest);
+                    reviewed.next_unit_after = cheapest.next_unit_after;
+                }
                 // A refused count has been charged, so the recall only serves later requests.
                 if !is_leased_count {
                     *decision = reviewed;

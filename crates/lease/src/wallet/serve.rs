@@ -267,7 +267,10 @@ impl<L> Entry<L> {
         self.used_at = now;
         let (remaining, reset_at) = (decision.remaining, after(now, decision.reset_after));
         self.owner_state = OwnerState { remaining, reset_at, ..self.owner_state };
-        if decision.retry_after == Some(PROVISIONAL) {
+        // A recall may bring back too little for this request, but enough for a cheaper one.
+        let is_next_unit_recalled =
+            !decision.allowed && RetryAfter::In(decision.next_unit_after) == PROVISIONAL;
+        if decision.retry_after == Some(PROVISIONAL) || is_next_unit_recalled {
             self.expect_scarcity(now);
         } else if let Some(RetryAfter::In(wait)) = decision.retry_after
             && remaining == 0
