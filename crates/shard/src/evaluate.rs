@@ -300,28 +300,15 @@ impl<'a> Evaluator<'a> {
         }
         let (limit, at) = (&self.spec(self.touched[i].limit_ref).limit, self.at);
         let out = self.shard.ledger.outstanding(demand.key, at);
-        let is_void_refund = operation == Operation::Refund && self.has_nothing_to_refund(i);
         let decision = limit.perform(operation, self.owned_state(i), at, demand.ask, out);
         let touched = &mut self.touched[i];
         if operation.is_unconditional() {
             // No grant is noted: a counter without room must not keep the usage of the others from being recorded.
-            touched.changed |= !demand.ask.is_peek() && !is_void_refund;
+            touched.changed |= !demand.ask.is_peek() && (touched.stored || operation != Operation::Refund);
         } else {
             touched.note_grant(demand, &decision);
         }
         decision
-    }
-
-    /// Whether the counter is absent, or has no usage under a new limit. Other regions do not hear of a refund that credits
-    /// nothing, so it must not store that limit here either.
-    fn has_nothing_to_refund(&self, i: usize) -> bool {
-        let TouchedCounter { key, limit_ref, ref state, carried, stored, .. } = self.touched[i];
-        let is_carried_over = matches!(limit_ref, LimitRef::InBatch(_)) && carried >= self.at;
-        !stored
-            || (is_carried_over
-                && self.shard.replication.has_feature_level_10()
-                && !self.shard.is_leased(key)
-                && state.as_ref().is_some_and(|state| self.spec(limit_ref).limit.fresh_at(state) <= self.at))
     }
 
     /// Defers the charge, so that a wide state is not copied.
