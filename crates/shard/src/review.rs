@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_lease::recall::{Counter, PROVISIONAL, Recalls};
-use leasehold_limit::{CommitMode, Decision, Operation, TokenRequest};
+use leasehold_limit::{CommitMode, Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Key, Stamp};
 
 use crate::evaluate::LimitRef;
@@ -164,10 +164,9 @@ impl Shard {
                 // Holders cache an empty counter's denial for cheaper requests too, which its leased tokens may cover.
                 if counter.left == 0
                     && (1..need).contains(&self.ledger.outstanding(demand.key, counter.at).units())
+                    && let RetryAfter::In(at_once) = PROVISIONAL
                 {
-                    let mut cheapest = reviewed;
-                    recalls.review_denial(counter, 1, &mut cheapest);
-                    reviewed.next_unit_after = cheapest.next_unit_after;
+                    reviewed.next_unit_after = at_once;
                 }
                 // A refused count has been charged, so the recall only serves later requests.
                 if !is_leased_count {

@@ -268,9 +268,9 @@ impl<L> Entry<L> {
         let (remaining, reset_at) = (decision.remaining, after(now, decision.reset_after));
         self.owner_state = OwnerState { remaining, reset_at, ..self.owner_state };
         // A recall may bring back too little for this request, but enough for a cheaper one.
-        let is_next_unit_recalled =
+        let is_next_unit_leased =
             !decision.allowed && RetryAfter::In(decision.next_unit_after) == PROVISIONAL;
-        if decision.retry_after == Some(PROVISIONAL) || is_next_unit_recalled {
+        if decision.retry_after == Some(PROVISIONAL) || is_next_unit_leased {
             self.expect_scarcity(now);
         } else if let Some(RetryAfter::In(wait)) = decision.retry_after
             && remaining == 0
