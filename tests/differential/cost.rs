@@ -9,7 +9,7 @@ use oorandom::Rand64;
 use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, simulate, sweep};
+use crate::{Rng, expect, simulate, sweep};
 
 const COMMIT_MS: u64 = 5;
 const CHECKS: u64 = 6_000;
@@ -170,12 +170,7 @@ fn a_hot_key_is_leased_again_after_a_window_a_crash_or_a_large_cost() {
         let answers = join_all((0..2_500).zip(processes.iter().cycle()).map(send)).await;
 
         let leased = answers[1_500..].iter().filter(|&&is_leased| is_leased).count();
-        (leased >= 850).then_some(()).ok_or_else(|| {
-            format!(
-                "{leased} of 1,000: {:?}",
-                (algorithm, size, cost, count, is_hurried, commit_ms, processes, event)
-            )
-        })
+        expect(leased >= 850, (algorithm, size, cost, count, is_hurried, commit_ms, processes, event, leased))
     });
 }
 
@@ -200,9 +195,10 @@ fn a_flood_is_refused_locally_and_leaves_a_quiet_sidecar_its_share() {
         let admitted = count(&|_, answer| answer.is_allowed());
         let quiet_refused = count(&|process, answer| process == 5 && !answer.is_allowed());
         let by_owner = count(&|_, answer| answer.matched().any(|rule| rule.source == Source::Owner));
-        (admitted.abs_diff(4 * rate) <= rate / 2 && quiet_refused <= 5 && by_owner <= 100)
-            .then_some(())
-            .ok_or_else(|| format!("{:?}", (rate, commit_ms, is_hurried, admitted, quiet_refused, by_owner)))
+        expect(
+            admitted.abs_diff(4 * rate) <= rate / 2 && quiet_refused <= 5 && by_owner <= 100,
+            (rate, commit_ms, is_hurried, admitted, quiet_refused, by_owner),
+        )
     });
 }
 
@@ -224,8 +220,6 @@ fn equal_floods_get_similar_shares() {
         let share =
             |first| answers.iter().skip(first).step_by(sidecars).filter(|&&is_allowed| is_allowed).count();
         let shares: Vec<_> = (0..sidecars).map(share).collect();
-        (shares.iter().all(|share| share * sidecars >= 5 * rate))
-            .then_some(())
-            .ok_or_else(|| format!("{:?}", (rate, commit_ms, is_hurried, shares)))
+        expect(shares.iter().all(|share| share * sidecars >= 5 * rate), (rate, commit_ms, is_hurried, shares))
     });
 }

@@ -1,6 +1,5 @@
 //! Limits hold on a disk that is too slow for the proxy's timeout, because checks that fail open are still counted.
 
-use std::fmt::Debug;
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
@@ -8,7 +7,7 @@ use leasehold_limit::check::Verdict;
 use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, simulate, sweep, sweep_with};
+use crate::{Rng, expect, simulate, sweep, sweep_with};
 
 const QUOTA: &str = "limit: 100000/year, algorithm: fixed_window";
 
@@ -188,10 +187,6 @@ fn on_slow_disks(text: &str, test: impl AsyncFn(&World, &[usize]) -> Result<(), 
         world.cluster.commit_ms.store(12, Relaxed);
         test(&world, processes).await.map_err(|error| format!("at {processes:?}: {error}\n{text}"))
     });
-}
-
-fn expect(is_right: bool, seen: impl Debug) -> Result<(), String> {
-    if is_right { Ok(()) } else { Err(format!("{seen:?}")) }
 }
 
 #[test]

@@ -67,6 +67,10 @@ fn sweep_with(quick: u64, rare: &[u64], test: impl AsyncFn(Rng) -> Result<(), St
     );
 }
 
+fn expect(is_right: bool, seen: impl std::fmt::Debug) -> Result<(), String> {
+    if is_right { Ok(()) } else { Err(format!("{seen:?}")) }
+}
+
 struct Rng(Rand64);
 
 impl Rng {

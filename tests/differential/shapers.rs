@@ -1,7 +1,7 @@
 //! Refused requests under shapers, whose charges cannot be rolled back.
 
-use crate::sweep;
 use crate::world::{Call, World, pause, rules};
+use crate::{expect, sweep};
 
 #[test]
 fn a_shaper_beside_a_limit_that_waits_for_other_regions_is_not_charged_for_a_refusal() {
@@ -17,6 +17,6 @@ fn a_shaper_beside_a_limit_that_waits_for_other_regions_is_not_charged_for_a_ref
         world.send(1, &call).await;
         pause(2_000).await;
         let used = Call::check("b", 0).used(&world.processes[1]).await;
-        if used[1].0 == 0 { Ok(()) } else { Err(format!("{used:?}")) }
+        expect(used[1].0 == 0, used)
     });
 }

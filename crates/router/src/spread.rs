@@ -166,24 +166,29 @@ impl<H: Host> Router<H> {
             let previews = parts
                 .iter()
                 .zip(&mut outcomes)
-                .map(|(part, outcome)| self.preview_as_refused(part, outcome, answer_by));
+                .map(|(part, outcome)| self.preview_again(part, outcome, answer_by));
             join_all(previews).await;
         }
         Ok(Reply::Acquired(merge_acquired(&parts, &outcomes)))
     }
 
     /// Previews a part of a refused request again, if its decisions do not tell what its counters have without the charge.
-    async fn preview_as_refused(&self, part: &Part, outcome: &mut Outcome, deadline: Time) {
+    async fn preview_again(&self, part: &Part, outcome: &mut Outcome, deadline: Time) {
         if !matches!(outcome, Outcome::Decided(acquired) if !part.demands_to_reread(acquired).is_empty()) {
             return;
         }
-        let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
-        append_digest(&mut limits, &mut acquire, Operation::BindRefused, 0);
-        if let Ok(Reply::Acquired(acquired)) =
-            self.preview_once(part.shard, &limits, &acquire, deadline).await
-        {
+        if let Ok(Reply::Acquired(acquired)) = self.preview_as_refused(part, deadline).await {
             *outcome = Outcome::Previewed(acquired);
         }
+    }
+
+    /// Previews a part of a request that another shard has refused.
+    async fn preview_as_refused(&self, part: &Part, deadline: Time) -> Result<Reply, RequestError> {
+        let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
+        if acquire.id.is_none() && self.supports_request_binding() {
+            append_digest(&mut limits, &mut acquire, Operation::BindRefused, 0);
+        }
+        self.preview_once(part.shard, &limits, &acquire, deadline).await
     }
 
     fn multi_shard_permit(&self) -> Result<Permit, RequestError> {

@@ -324,11 +324,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             };
             Uncancellable::new(self.router.host(), Box::pin(write)).await
         } else {
-            let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
-            if acquire.id.is_none() && self.router.supports_request_binding() {
-                append_digest(&mut limits, &mut acquire, Operation::BindRefused, 0);
-            }
-            self.router.preview_once(part.shard, &limits, &acquire, self.deadline).await
+            self.router.preview_as_refused(part, self.deadline).await
         };
         self.record(part, &reply);
         match reply {
