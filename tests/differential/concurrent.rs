@@ -39,7 +39,7 @@ pub(crate) fn fork(rng: &mut Rng) -> Rng {
 
 #[test]
 fn once_quiet_usage_is_what_was_admitted_less_what_was_refunded() {
-    sweep(80, async |mut rng| {
+    sweep_with(80, &[2_064, 2_817], async |mut rng| {
         let (regions, n) = (rng.pick(&[1, 2, 3, 5]), rng.pick(&[30, 900, 9_000]));
         let has_cuts = rng.one_in(3) && regions > 1;
         let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);

@@ -34,10 +34,18 @@ fn a_refund_of_nothing_carries_every_copy_over() {
 }
 
 #[test]
-fn a_cost_beyond_a_shapers_queue_carries_no_other_counter_over() {
-    let interim = [FAST, "limit: 5/day, algorithm: shaper, queue: 5"];
-    let call = Call { id: Some(1), ..Call::check("a", 6) };
-    for seed in 0..8 {
-        assert_eq!(simulate(remaining_after(seed, &interim, &call)), [5]);
+fn a_charge_that_is_rolled_back_carries_no_copy_over() {
+    // A shaper is asked last, so the other limit has been charged when it refuses.
+    let shaper = "limit: 5/day, algorithm: shaper, queue: 5";
+    for limit in [
+        FAST,
+        "limit: 10/s, on_unavailable: deny",
+        "limit: 20/s, algorithm: fixed_window",
+        "limit: 20/s, algorithm: sliding_log",
+    ] {
+        for seed in 0..8 {
+            let call = Call { id: (seed % 2 == 0).then_some(1), ..Call::check("a", 6) };
+            assert_eq!(simulate(remaining_after(seed, &[limit, shaper], &call)), [5], "{limit}, seed {seed}");
+        }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::generate::{GRID_SECONDS, Shape};
 use crate::world::{Call, World};
-use crate::{Rng, simulate, sweep};
+use crate::{Rng, simulate, sweep_with};
 
 const STEPS: u64 = 30;
 const STEP: Duration = Duration::from_secs(7);
@@ -21,7 +21,9 @@ const RETRY_TOLERANCE: Nanos = Nanos::from_secs(1);
 
 #[test]
 fn spaced_operations_get_the_answers_of_a_standalone_node() {
-    sweep(240, async |rng| history(rng, FeatureLevels::SUPPORTED.max).await);
+    sweep_with(240, &[2_195, 3_233, 3_413, 3_942, 9_578, 10_007, 10_481], async |rng| {
+        history(rng, FeatureLevels::SUPPORTED.max).await
+    });
 }
 
 #[test]

@@ -125,7 +125,17 @@ impl Shard {
         let effects = self.effects(limits, acquire, &evaluated.evaluation);
         let Evaluation { acquired, touched, lockouts } = evaluated.evaluation;
         for touched in touched {
-            self.store_touched(limits, touched, at);
+            match touched.limit_ref {
+                LimitRef::InBatch(index) if touched.stored => {
+                    let demands = acquire.demands.iter().filter(|demand| demand.key == touched.key);
+                    let cost = demands.map(|demand| demand.ask.max).fold(0, u64::saturating_add);
+                    let charge = RefundItem { key: touched.key, cost, charged_at: at };
+                    self.store_reversibly(charge, &limits[index], at, |shard| {
+                        shard.store_touched(limits, touched, at)
+                    });
+                }
+                LimitRef::InBatch(_) | LimitRef::Stored(_) => self.store_touched(limits, touched, at),
+            }
         }
         for (key, limit_index) in lockouts {
             self.record_refusal(key, &limits[limit_index], at);
@@ -148,6 +158,7 @@ impl Shard {
         // `carried` is when the counter was last carried over, and `deferred_charge` the tokens not yet in
         // its state.
         let TouchedCounter { key, limit_ref, state, deferred_charge, carried, .. } = touched;
+        self.replication.conversions.remove(&key);
         self.drop_expired_leases(key, at);
         // A *wide* state is too large to copy, and is charged in place.
         let Some(state) = state else {
@@ -163,11 +174,14 @@ impl Shard {
             LimitRef::InBatch(limit_index) => {
                 // A counter stores its limit without per-request settings, such as the operation.
                 let spec = LimitSpec { limit: limits[limit_index].limit.stored(), ..limits[limit_index] };
-                let id = self.limits.intern(&StoredLimit { spec, carried });
-                if let Some(before) = self.table.put(key, id, state) {
-                    self.limits.release(before);
-                }
+                self.put_counter(key, &StoredLimit { spec, carried }, state);
             }
+        }
+    }
+
+    pub(crate) fn put_counter(&mut self, key: Key, limit: &StoredLimit, state: State) {
+        if let Some(before) = self.table.put(key, self.limits.intern(limit), state) {
+            self.limits.release(before);
         }
     }
 
@@ -187,7 +201,9 @@ impl Shard {
             self.replies.revoke(acquire_id, item.charged_at);
             self.export_revocation(acquire_id, item, at);
         }
-        let tenant = refund.items.iter().find_map(|item| self.tenant_if_in_use(item.key, at));
+        let tenant = refund.items.iter().find_map(|item| {
+            self.tenant_if_in_use(item.key, at).or_else(|| self.tenant_if_converted(item.key, at))
+        });
         // Nothing is credited if another region has the charge, or if it is a reservation that has changed
         // since.
         let Some(tenant) = tenant
@@ -198,8 +214,11 @@ impl Shard {
         if self.replies_full(tenant, refund.items.len()) {
             return Reply::Refused(Refusal::RepliesFull(tenant));
         }
-        let reply =
-            Reply::Refunded(refund.items.iter().map(|item| self.roll_back_charge(item, at)).collect());
+        let restored = self.roll_back_conversions(&refund.items, at);
+        let credit = |item: &RefundItem| {
+            if restored.contains(&item.key) { item.cost } else { self.roll_back_charge(item, at) }
+        };
+        let reply = Reply::Refunded(refund.items.iter().map(credit).collect());
         self.replies.remember(CachedReply { id: refund.id, at, fingerprint, tenant, reply: reply.clone() });
         reply
     }
@@ -242,6 +261,7 @@ impl Shard {
                 had_usage.saturating_add(u32::from(locked || self.tenant_if_in_use(key, at).is_some()));
             self.export_reset(key, at);
             self.unlock(key);
+            self.replication.conversions.remove(&key);
             let Some(id) = self.table.get(key).map(|counter| counter.limit) else { continue };
             self.drop_expired_leases(key, at);
             let out = self.ledger.outstanding(key, at);
@@ -259,6 +279,7 @@ impl Shard {
 
     /// Stores a counter, or drops it if it is fresh. `state` must already count leases that expired by `at` as spent.
     pub(crate) fn store_counter(&mut self, key: Key, id: u32, state: State, at: Stamp) {
+        self.replication.conversions.remove(&key);
         self.drop_expired_leases(key, at);
         if self.is_fresh(key, id, &state, at) {
             self.drop_counter(key);

@@ -74,12 +74,11 @@ impl Shard {
             stored.filter(|state| matches!(state, State::Log(_))).unwrap_or_else(|| limit.fresh());
         limit.charge(&mut state, at, 1);
         let never_carried_over = Stamp::ZERO;
-        let id = self
-            .limits
-            .intern(&StoredLimit { spec: LimitSpec { limit, ..*spec }, carried: never_carried_over });
-        if let Some(before) = self.table.put(key, id, state) {
-            self.limits.release(before);
-        }
+        self.put_counter(
+            key,
+            &StoredLimit { spec: LimitSpec { limit, ..*spec }, carried: never_carried_over },
+            state,
+        );
     }
 
     pub(crate) fn unlock(&mut self, key: Key) {

@@ -8,6 +8,7 @@
 
 mod claim;
 pub(crate) mod codec;
+mod conversion;
 mod credit;
 mod event;
 mod export;
@@ -27,6 +28,7 @@ use leasehold_model::{Key, Stamp};
 
 pub use self::codec::Encoded;
 use self::codec::codec;
+use self::conversion::Conversion;
 use self::credit::PendingCredit;
 use self::event::Event;
 pub use self::event::{Exchange, Frame};
@@ -70,6 +72,8 @@ pub struct Replication {
     pending_credits: BTreeMap<Key, Vec<PendingCredit>>,
     /// What resets have removed from each counter.
     resets: BTreeMap<Key, Resets>,
+    /// Recent conversions to a new limit. Any other change to a counter must remove its entry.
+    pub(crate) conversions: BTreeMap<Key, Conversion>,
     /// Where the sweep continues.
     cursor: u64,
     /// The events of the entry that is being applied. Empty between entries, as is `guards_to_update`.
@@ -88,6 +92,7 @@ codec!(Replication {
     waiting_guards,
     pending_credits,
     resets,
+    conversions,
     cursor,
     staged_events,
     guards_to_update,
@@ -137,6 +142,7 @@ impl Replication {
         self.guards.is_empty()
             && self.pending_credits.is_empty()
             && self.resets.is_empty()
+            && self.conversions.is_empty()
             && self.peers().all(|peer| self.is_in_sync(peer))
     }
 
@@ -194,6 +200,7 @@ impl Replication {
         let from = Key { high: self.cursor, low: 0 };
         let ends = [
             self.resets.range(from..).nth(most).map(|(key, _)| key),
+            self.conversions.range(from..).nth(most).map(|(key, _)| key),
             self.guards.range(from..).nth(most).map(|(key, _)| key),
             self.pending_credits.range(from..).nth(most).map(|(key, _)| key),
         ];
@@ -209,6 +216,7 @@ impl Replication {
             .extract_if(range.clone(), |_, credits| credits.iter().all(|credit| credit.has_expired(at)))
             .for_each(drop);
         self.resets.extract_if(range.clone(), |_, resets| resets.total.until <= at).for_each(drop);
+        self.conversions.extract_if(range.clone(), |_, conversion| conversion.until <= at).for_each(drop);
         for link in &mut self.links {
             link.merged_backlog
                 .extract_if(range.clone(), |_, events| events.iter().all(|event| event.has_expired(at)))

@@ -187,6 +187,7 @@ impl Shard {
             self.expire_leases(at, usize::MAX);
         }
         self.leader_permissions.takeovers.push(at);
+        self.replication.conversions.clear();
         let with_allowance = self.limits.select(|spec| self.standing_lease_covers(spec, last_entry));
         self.replication.long_limits.take_over(last_entry, at, now);
         self.table.update(&with_allowance, |key, id, state| {

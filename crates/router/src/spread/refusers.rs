@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 
 use leasehold_lease::recall::PROVISIONAL;
-use leasehold_limit::{Algorithm, Limit, Operation, RetryAfter};
+use leasehold_limit::{Limit, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquired, Demand, LimitSpec};
 
@@ -98,13 +98,7 @@ impl RecentRefusals {
                 .max();
             let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
             // Parts that only peek go before those that charge, and parts with only shadow charges after them.
-            (
-                refunds,
-                !exceeds_queue(part),
-                peek_charge_shadow_order(&part.acquire.demands),
-                part.has_shaper(),
-                Reverse(likeliest),
-            )
+            (refunds, peek_charge_shadow_order(&part.acquire.demands), part.has_shaper(), Reverse(likeliest))
         });
     }
 
@@ -147,16 +141,6 @@ impl RecentRefusals {
         let (known, until) = self.0[table_index(key)];
         known == key && now < until
     }
-}
-
-/// Whether a cost is larger than its shaper's whole queue. Such a part is sure to refuse, so it need not be last.
-fn exceeds_queue(part: &Part) -> bool {
-    part.acquire.demands.iter().filter(|demand| !demand.shadow).any(|demand| {
-        demand.spec(&part.limits).is_some_and(|LimitSpec { limit, .. }| {
-            matches!(limit.algorithm(), Algorithm::Shaper { queue } if demand.ask.min > *queue)
-                && matches!(limit.operation(), Operation::Check | Operation::CheckWithin(_))
-        })
-    })
 }
 
 /// Whether a demand rarely refuses, and a rollback returns nearly all of its charge.

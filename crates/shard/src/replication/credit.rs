@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use leasehold_limit::{Operation, TokenRequest};
+use leasehold_limit::{Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
@@ -29,13 +29,15 @@ const CREDITS_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PendingCredit {
     units: u64,
+    /// The fraction of a token that a bucket was already credited, as the time that it takes to refill.
+    fraction: Nanos,
     refunded_at: Stamp,
     until: Stamp,
     /// Peers learn of a local refund as it is credited. Another region's has been sent to all of them.
     is_local: bool,
 }
 
-codec!(PendingCredit { units, refunded_at, until, is_local });
+codec!(PendingCredit { units, fraction, refunded_at, until, is_local });
 
 impl Charge {
     pub(super) fn undoes_credit(self) -> bool {
@@ -45,12 +47,18 @@ impl Charge {
 
 impl PendingCredit {
     pub(super) fn local(units: u64, at: Stamp) -> Self {
-        Self { units, refunded_at: at, until: at.after(LOCAL_WAIT), is_local: true }
+        Self { units, fraction: Nanos::ZERO, refunded_at: at, until: at.after(LOCAL_WAIT), is_local: true }
     }
 
     /// The sender had the charge, so it will arrive unless it expires first.
     pub(super) fn remote(units: u64, at: Stamp, spec: &LimitSpec) -> Self {
-        Self { units, refunded_at: at, until: spec.limit.charge_expiry(units, at), is_local: false }
+        Self {
+            units,
+            fraction: Nanos::ZERO,
+            refunded_at: at,
+            until: spec.limit.charge_expiry(units, at),
+            is_local: false,
+        }
     }
 
     pub(super) fn has_expired(&self, at: Stamp) -> bool {
@@ -71,7 +79,7 @@ impl Shard {
     pub(super) fn pending_remote_credit(&self, key: Key, at: Stamp) -> u128 {
         let credits = self.replication.pending_credits.get(&key).into_iter().flatten();
         credits
-            .filter(|credit| !credit.is_local && !credit.has_expired(at))
+            .filter(|credit| !credit.is_local && credit.fraction == Nanos::ZERO && !credit.has_expired(at))
             .map(|credit| u128::from(credit.units))
             .sum()
     }
@@ -106,6 +114,7 @@ impl Shard {
         let latest = credits.iter().copied().max_by_key(|credit| (credit.refunded_at, credit.units));
         credits.retain(|credit| credit.units > 0);
         if credits.len() > CREDITS_MAX {
+            credits.retain(|credit| credit.fraction == Nanos::ZERO);
             credits.sort_by_key(|credit| (credit.is_local, Reverse(credit.refunded_at)));
             credits.dedup_by(|earlier, later| {
                 let merges = earlier.is_local == later.is_local;
@@ -128,6 +137,8 @@ impl Shard {
 
     /// Credits another region's refund or reset, and keeps the rest for the charges that are still on their way.
     pub(super) fn import_credit(&mut self, event: &Event, units: u64, at: Stamp) {
+        let is_refund = event.spec.limit.operation() == Operation::Refund;
+        let fraction = self.fraction_cleared_by(event.key, &event.spec, units, at).filter(|_| is_refund);
         let credited = self.credit(event.key, &event.spec, units, at);
         self.log_credit_for_reservations(event.key, &event.spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
@@ -135,9 +146,49 @@ impl Shard {
         // A later refund may have credited this one's charge. The rest then has to offset that refund's charge instead.
         let known = self.replication.pending_credits.get(&event.key).into_iter().flatten();
         credit.refunded_at = known
-            .filter(|other| rest > 0 && !other.has_expired(at))
+            .filter(|other| (rest > 0 || fraction.is_some()) && !other.has_expired(at))
             .fold(event.at, |latest, other| latest.max(other.refunded_at));
         self.keep_pending_credit(event.key, credit, credited, at);
+        self.keep_rest_of_token(event.key, credit, fraction, at);
+    }
+
+    /// If a refund of `units` clears a bucket's usage, and its last token finds less than half a token to credit: the time
+    /// that this fraction takes to refill. Rollbacks leave such fractions.
+    pub(super) fn fraction_cleared_by(
+        &self,
+        key: Key,
+        spec: &LimitSpec,
+        units: u64,
+        at: Stamp,
+    ) -> Option<Nanos> {
+        let (limit, mut state) = self.read_counter(key, spec, at);
+        let out = self.ledger.outstanding(key, at).units();
+        let charged = limit.charged(&state, at, out);
+        if !matches!(state, State::Bucket(_)) || !(1..=units).contains(&charged) {
+            return None;
+        }
+        let whole = out.saturating_add(charged - 1);
+        limit.perform(Operation::Refund, &mut state, at, TokenRequest::exactly(whole), Outstanding::NONE);
+        let fraction = limit.fresh_at(&state).since(at);
+        (limit.refill_in(Nanos(fraction.0.saturating_mul(2))) == Some(0)).then_some(fraction)
+    }
+
+    /// Keeps the rest of a token of `refund` that has credited only `fraction`. The peers already know of the whole token.
+    pub(super) fn keep_rest_of_token(
+        &mut self,
+        key: Key,
+        refund: PendingCredit,
+        fraction: Option<Nanos>,
+        at: Stamp,
+    ) {
+        if let Some(fraction) = fraction {
+            self.keep_pending_credit(
+                key,
+                PendingCredit { units: 1, fraction, is_local: false, ..refund },
+                0,
+                at,
+            );
+        }
     }
 
     /// Charges units again that two regions have both credited.
@@ -172,7 +223,15 @@ impl Shard {
         let mut credits = self.replication.pending_credits.remove(&key).unwrap_or_default();
         for credit in &mut credits {
             if units.min(credit.units) > 0 && !credit.has_expired(at) && since <= credit.refunded_at {
-                let credited = self.credit(key, spec, units.min(credit.units), at);
+                let credited = if credit.fraction == Nanos::ZERO {
+                    self.credit(key, spec, units.min(credit.units), at)
+                } else {
+                    // A bucket deducts what it has refilled since the given time.
+                    self.change_counter(key, spec, at, |limit, state, out| {
+                        limit.refund_with_leases(state, at, 1, at.before(credit.fraction), out)
+                    });
+                    1
+                };
                 (units, credit.units) = (units - credited, credit.units - credited);
                 if credit.is_local && credited > 0 {
                     self.export(key, spec, at, Change::Credit { units: credited });

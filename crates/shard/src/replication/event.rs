@@ -101,6 +101,8 @@ pub(crate) struct Effect {
     pub(super) had_to_fit: u64,
     /// The part of a refund that found no usage to credit.
     pub(super) uncredited_units: u64,
+    /// See [`Shard::fraction_cleared_by`](crate::Shard::fraction_cleared_by).
+    pub(super) fraction: Option<Nanos>,
 }
 
 /// One message of a stream. It may be lost, repeated or overtaken.
@@ -149,7 +151,7 @@ codec!(enum Change {
     9 => ResetTotal { total },
 });
 codec!(Charge { units, had_to_fit, unclaimed_units, since, refilled_after });
-codec!(Effect { key, spec, units, had_to_fit, uncredited_units });
+codec!(Effect { key, spec, units, had_to_fit, uncredited_units, fraction });
 codec!(Frame {
     epoch,
     from_region,

@@ -37,8 +37,14 @@ impl Shard {
             if !(self.is_exported(key, spec) || (is_refund && self.replication.has_feature_level_10())) {
                 continue;
             }
-            let mut effect =
-                Effect { key, spec: Arc::new(spec.clone()), units: 0, had_to_fit: 0, uncredited_units: 0 };
+            let mut effect = Effect {
+                key,
+                spec: Arc::new(spec.clone()),
+                units: 0,
+                had_to_fit: 0,
+                uncredited_units: 0,
+                fraction: None,
+            };
             if is_refund {
                 let earlier = effects.iter().filter(|earlier| earlier.key == key);
                 let charged =
@@ -50,6 +56,9 @@ impl Shard {
                         }
                     });
                 (effect.units, effect.uncredited_units) = (cost.min(charged), cost.saturating_sub(charged));
+                if effects.iter().all(|earlier| earlier.key != key) {
+                    effect.fraction = self.fraction_cleared_by(key, spec, cost, evaluation.acquired.at);
+                }
             } else if evaluation.touched.iter().any(|touched| touched.key == key)
                 && !is_pending(limits, demand, decision)
             {
@@ -86,7 +95,9 @@ impl Shard {
             }
             self.log_credit_for_reservations(*key, spec, *units, at);
             if self.is_exported(*key, spec) || self.is_leased(*key) {
-                self.keep_pending_credit(*key, PendingCredit::local(effect.uncredited_units, at), *units, at);
+                let rest = PendingCredit::local(effect.uncredited_units, at);
+                self.keep_pending_credit(*key, rest, *units, at);
+                self.keep_rest_of_token(*key, rest, effect.fraction, at);
             }
         }
         if let Some(Effect { key, spec, .. }) = effects.first().cloned()

@@ -57,7 +57,9 @@ impl Shard {
         };
         for event in frame.events.iter().skip(usize::try_from(repeated).unwrap_or(usize::MAX)) {
             self.replication.links[frame.from_region].received_count += 1;
-            if event.has_expired(at) {
+            if self.undo_peer_conversion(event, at) {
+                self.record_in_guard(frame.from_region, event);
+            } else if event.has_expired(at) {
                 self.adopt_newer_limit(event, at);
             } else {
                 self.apply_event(frame.from_region, event, at);
@@ -75,15 +77,29 @@ impl Shard {
             links[frame.from_region].applied_versions[frame.from_region];
     }
 
+    /// Returns whether `event` rolls back a charge that converted its counter, which is then restored.
+    fn undo_peer_conversion(&mut self, event: &Event, at: Stamp) -> bool {
+        let Change::Rollback { units: cost, charged_at } = event.change else { return false };
+        let is_settlement = event.spec.limit.operation().hold().is_some();
+        !is_settlement && self.undo_conversion(RefundItem { key: event.key, cost, charged_at }, at).is_some()
+    }
+
     /// Carries a counter over as the sender did. Later rules would otherwise find usage here that the sender's have dropped.
-    fn adopt_newer_limit(&mut self, Event { key, spec, change, .. }: &Event, at: Stamp) {
-        if matches!(change, Change::Charge { .. } | Change::Credit { .. } | Change::Rollback { .. })
-            && self
-                .table
-                .get(*key)
-                .is_some_and(|counter| self.limits.get(counter.limit).spec.version < spec.version)
-        {
-            self.change_counter(*key, spec, at, |_, _, _| ());
+    fn adopt_newer_limit(&mut self, event @ Event { key, spec, change, .. }: &Event, at: Stamp) {
+        let stored = self.table.get(*key).map(|counter| self.limits.get(counter.limit).spec.version);
+        if stored.is_none_or(|version| spec.version <= version) {
+            return;
+        }
+        let adopt = |shard: &mut Self| shard.change_counter(*key, spec, at, |_, _, _| ());
+        if let Change::Charge { charge } = change {
+            self.store_reversibly(
+                RefundItem { key: *key, cost: charge.units, charged_at: event.at },
+                spec,
+                at,
+                adopt,
+            );
+        } else if matches!(change, Change::Credit { .. } | Change::Rollback { .. }) {
+            adopt(self);
         }
     }
 
@@ -92,8 +108,11 @@ impl Shard {
         self.record_in_guard(from, event);
         match &event.change {
             &Change::Charge { charge } => {
-                let excess = self.change_counter(key, spec, at, |limit, state, out| {
-                    record_peer_charge(limit, state, out, (charge, event.at), at)
+                let item = RefundItem { key, cost: charge.units, charged_at: event.at };
+                let excess = self.store_reversibly(item, spec, at, |shard| {
+                    shard.change_counter(key, spec, at, |limit, state, out| {
+                        record_peer_charge(limit, state, out, (charge, event.at), at)
+                    })
                 });
                 self.overshoot =
                     self.overshoot.saturating_add(if spec.limit.is_strict() { 0 } else { excess });

@@ -89,7 +89,9 @@ impl Shard {
         // An absent counter may still have usage to clear, hidden by credits that arrived before their charges.
         let of_earlier_reset =
             || self.replication.resets.get(&key).filter(|resets| at < resets.total.until)?.spec.clone();
-        if let Some(spec) = self.stored_spec(key).or_else(of_earlier_reset) {
+        // A fresh counter counts as absent, so that it does not matter whether the sweep has reached it.
+        let has_usage = self.tenant_if_in_use(key, at).is_some() || self.pending_remote_credit(key, at) > 0;
+        if let Some(spec) = self.stored_spec(key).filter(|_| has_usage).or_else(of_earlier_reset) {
             let (region, units) = (self.replication.own_region(), self.refundable_usage(key, &spec, at));
             // Usage that was already credited here, although its charges are still on their way from other regions.
             let yet_to_arrive = self.pending_remote_credit(key, at);
