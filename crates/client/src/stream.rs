@@ -8,6 +8,7 @@ mod address;
 mod backoff;
 mod connection;
 mod direct;
+mod failover;
 mod pack;
 mod pending;
 mod picker;
@@ -81,6 +82,8 @@ struct Shared {
     pending: Mutex<PendingRequests>,
     /// Wakes the expiry task when a new request has the earliest deadline.
     earlier_deadline: Notify,
+    /// Wakes the search for another node.
+    request_expired: Notify,
     status: ConnectionStatus,
     round_trip_ns: AtomicU64,
     samples: Arc<KeySamples>,
@@ -109,6 +112,7 @@ impl NodeStream {
             edge: EdgeId(rand::random()),
             pending: Mutex::new(PendingRequests::new(rand::random())),
             earlier_deadline: Notify::new(),
+            request_expired: Notify::new(),
             round_trip_ns: AtomicU64::new(0),
             samples: Arc::default(),
             notices: broadcast::Sender::new(NOTICES_MAX),
@@ -260,6 +264,7 @@ impl Shared {
             let expired = self.pending.lock().take_expired(Instant::now());
             self.status.count_expired(expired.len());
             for responder in expired {
+                self.request_expired.notify_one();
                 responder.respond(Outcome::Unanswered(UndecidedReason::Unreachable));
             }
         }

@@ -23,7 +23,8 @@ use tonic::Streaming;
 
 use super::Shared;
 use super::address::ConnectFailure;
-use super::backoff::{Backoff, jitter};
+use super::backoff::Backoff;
+use super::failover::find_better_node;
 use super::picker::NodePicker;
 use super::queues::StreamChoice;
 use super::rules::{AssemblyError, KnownRules, RuleSetAssembler, activate_if_newer};
@@ -35,15 +36,12 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A direct stream with pending requests and no response for this long is ended, and its checks are
-/// sent on the primary one.
-const DIRECT_SILENCE_MAX: Duration = Duration::from_millis(200);
+/// sent on the primary one. For the primary stream, this time counts from a request's deadline.
+pub(super) const SILENCE_MAX: Duration = Duration::from_millis(200);
 /// A direct stream without a check for this long is closed.
 const DIRECT_IDLE_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for outstanding responses when either side shuts down.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often to probe the local region while connected to another. All holders return within this time after it
-/// recovers.
-const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between reports of sampled keys.
 const SAMPLE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The outgoing message buffer. It is small so that requests form large batches when the connection is busy.
@@ -115,9 +113,9 @@ fn causes(error: &(dyn std::error::Error + 'static)) -> String {
 pub(super) async fn run(shared: &Arc<Shared>) {
     let mut picker = NodePicker::new(shared.config.region.clone(), shared.config.addresses.len());
     let mut backoff = Backoff::default();
-    let mut local: Option<Connection<'_>> = None;
+    let mut next: Option<Connection<'_>> = None;
     loop {
-        let (index, connected) = match local.take() {
+        let (index, connected) = match next.take() {
             Some(connection) => (connection.index, Ok(connection)),
             None => {
                 let index = picker.next(rand::random());
@@ -128,7 +126,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
         match connected {
             Ok(connection) if picker.accept_handshake(index, &connection.welcome.region) => {
                 backoff.reset();
-                (ended, local) = connection.serve_primary(&mut picker).await;
+                (ended, next) = connection.serve_primary(&mut picker).await;
                 if !ended.is_transient() {
                     picker.mark_failed(index);
                 }
@@ -155,7 +153,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
             return;
         }
         // A planned stop must not cost checks their deadline. The node that stops refuses a second connection, so this cannot spin.
-        if local.is_none() && !matches!(ended, Ended::GoAway) {
+        if next.is_none() && !matches!(ended, Ended::GoAway) {
             sleep(backoff.next(rand::random())).await;
         }
     }
@@ -242,19 +240,6 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
     })
 }
 
-/// While connected to another region, probes until a local node answers. Never completes if the current node is local.
-async fn find_local_node<'a>(shared: &'a Arc<Shared>, picker: &mut NodePicker) -> Connection<'a> {
-    loop {
-        sleep(jitter(LOCAL_PROBE_INTERVAL, rand::random())).await;
-        for index in picker.local_candidates(rand::random()) {
-            match handshake(shared, index, Role::Primary).await {
-                Ok(connection) if picker.is_local(index, &connection.welcome.region) => return connection,
-                Ok(_) | Err(_) => {}
-            }
-        }
-    }
-}
-
 fn hello(shared: &Shared) -> Hello {
     let mut name = shared.config.name.clone();
     let fits = (0..=NAME_BYTES_MAX.min(name.len())).rev().find(|&at| name.is_char_boundary(at));
@@ -264,23 +249,25 @@ fn hello(shared: &Shared) -> Hello {
 }
 
 impl<'a> Connection<'a> {
-    /// Serves the primary stream until it ends. If a node of the local region comes back first, drains this connection
-    /// and returns the new one.
+    /// Serves the primary stream until it ends. If a better node is found first, returns the connection to that too.
     async fn serve_primary(mut self, picker: &mut NodePicker) -> (Ended, Option<Self>) {
         self.record_connected(picker.is_remote());
-        let shared = self.shared;
+        let (shared, node) = (self.shared, self.node());
         // Each node has its own view of the leaders, and older versions send none.
         shared.pending.lock().queues.set_leaders(Vec::new());
-        let local = tokio::select! {
+        let (next, reason) = tokio::select! {
             served = self.serve(StreamChoice::Primary) => {
                 let Err(ended) = served;
                 return (ended, None);
             }
-            local = find_local_node(shared, picker) => local,
+            found = find_better_node(shared, picker, node) => found,
         };
-        self.draining.get_or_insert((Instant::now() + DRAIN_TIMEOUT, Ended::LocalNodeBack));
+        if matches!(reason, Ended::Silent(_)) {
+            return (reason, Some(next));
+        }
+        self.draining.get_or_insert((Instant::now() + DRAIN_TIMEOUT, reason));
         let Err(ended) = self.serve(StreamChoice::Primary).await;
-        (ended, Some(local))
+        (ended, Some(next))
     }
 
     fn record_connected(&self, is_remote: bool) {
@@ -300,6 +287,10 @@ impl<'a> Connection<'a> {
 impl Connection<'_> {
     pub(super) const fn node(&self) -> NodeId {
         self.welcome.node
+    }
+
+    pub(super) fn region(&self) -> &str {
+        &self.welcome.region
     }
 
     /// Sends the requests of one queue and takes the node's messages, until the stream ends.
@@ -380,7 +371,7 @@ impl Connection<'_> {
             // Requests are mostly sent in the order of their serial numbers, which key this map.
             (queue.in_flight.values().next().copied(), RESPONSE_TIMEOUT)
         } else {
-            (queue.silent_since, DIRECT_SILENCE_MAX)
+            (queue.silent_since, SILENCE_MAX)
         };
         let has_unsent = !queue.unsent.is_empty() && queue.in_flight.len() < self.asks_max;
         drop(pending);

@@ -252,6 +252,7 @@ impl PendingRequests {
         let queue = self.queues.of(via);
         let sent = queue.in_flight.remove(&answer.tag)?;
         queue.silent_since = (!queue.in_flight.is_empty()).then_some(now);
+        queue.overdue_since = None;
         let open = self.close(answer.tag)?;
         Some((Completed { responder: open.responder, outcome: answer.outcome }, now - sent))
     }
@@ -261,6 +262,9 @@ impl PendingRequests {
         let mut responders = Vec::new();
         while let Some((_, tag)) = self.open.first_due().filter(|&(deadline, _)| deadline <= now) {
             self.queues.all().any(|queue| queue.unsent.remove(&tag));
+            if self.queues.primary.in_flight.contains_key(&tag) {
+                self.queues.primary.overdue_since.get_or_insert(now);
+            }
             responders.extend(self.close(tag).map(|open| open.responder));
         }
         responders

@@ -76,12 +76,22 @@ impl NodePicker {
 
     /// The addresses that may be local, from a random starting point. Empty if the current node is local.
     pub(super) fn local_candidates(&self, random: u16) -> Vec<usize> {
-        let mut local: Vec<_> = (0..self.candidates.len())
-            .filter(|index| self.is_remote() && !self.candidates[*index].remote)
-            .collect();
-        let begins = usize::from(random) % local.len().max(1);
-        local.rotate_left(begins);
-        local
+        self.rotated(random, |candidate| self.is_remote() && !candidate.remote)
+    }
+
+    /// The addresses that may be as near as the current one. That one comes last, because it may be a load balancer.
+    pub(super) fn alternatives(&self, random: u16) -> Vec<usize> {
+        let mut alternatives = self.rotated(random, |candidate| candidate.remote == self.is_remote());
+        alternatives.sort_by_key(|&index| self.last == Some(index));
+        alternatives
+    }
+
+    fn rotated(&self, random: u16, is_wanted: impl Fn(Candidate) -> bool) -> Vec<usize> {
+        let mut wanted: Vec<_> =
+            (0..self.candidates.len()).filter(|&index| is_wanted(self.candidates[index])).collect();
+        let begins = usize::from(random) % wanted.len().max(1);
+        wanted.rotate_left(begins);
+        wanted
     }
 }
 

@@ -36,6 +36,8 @@ pub(super) struct Queue {
     pub(super) settled_below: u64,
     /// Since when the stream has had pending requests and no response.
     pub(super) silent_since: Option<Instant>,
+    /// When the first request expired in flight, of those since the last response. Only for the primary stream.
+    pub(super) overdue_since: Option<Instant>,
     /// Wakes the task of its stream.
     pub(super) wake: Arc<Notify>,
     is_closing: bool,
@@ -105,7 +107,7 @@ impl Queues {
         self.close(via);
         let queue = self.of(via);
         let in_flight = std::mem::take(&mut queue.in_flight);
-        (queue.settled_below, queue.silent_since) = (0, None);
+        (queue.settled_below, queue.silent_since, queue.overdue_since) = (0, None, None);
         self.primary.unsent.extend(in_flight.into_keys().filter(|&tag| open(tag)));
         if let StreamChoice::Direct(node) = via {
             self.direct.remove(&node);

@@ -4,6 +4,7 @@
 //! names its request by `tag`. A node that stops sends `GoAway`, and a holder that stops sends `Bye`.
 
 mod direct;
+mod failover;
 
 use std::io;
 use std::time::Duration;

@@ -1,0 +1,77 @@
+//! Finds a better node for the primary stream: a local one while it uses another region, or any other once its node is silent.
+//!
+//! Invariant: the stream leaves its node only when the next one has completed a handshake. A pause of this process or of
+//! the whole cluster therefore moves nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_model::NodeId;
+use tokio::time::{sleep, timeout};
+
+use super::Shared;
+use super::backoff::jitter;
+use super::connection::{Connection, Ended, Role, SILENCE_MAX, handshake};
+use super::picker::NodePicker;
+
+/// How often to probe the local region while connected to another. All holders return within this time after it
+/// recovers.
+const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// For a handshake with an alternative. A load balancer may choose the silent node again.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Returns the connection that replaces the one to `current`, and the reason.
+pub(super) async fn find_better_node<'a>(
+    shared: &'a Arc<Shared>,
+    picker: &mut NodePicker,
+    current: NodeId,
+) -> (Connection<'a>, Ended) {
+    let (alternatives, is_remote) = (picker.alternatives(rand::random()), picker.is_remote());
+    let is_acceptable = |other: &Connection<'_>| {
+        other.node() != current
+            && (is_remote || shared.config.region.as_deref().is_none_or(|own| own == other.region()))
+    };
+    tokio::select! {
+        local = find_local_node(shared, picker) => (local, Ended::LocalNodeBack),
+        other = replace_silent_node(shared, &alternatives, is_acceptable) => (other, Ended::Silent(SILENCE_MAX)),
+    }
+}
+
+/// While connected to another region, probes until a local node answers. Never completes if the current node is local.
+async fn find_local_node<'a>(shared: &'a Arc<Shared>, picker: &mut NodePicker) -> Connection<'a> {
+    loop {
+        sleep(jitter(LOCAL_PROBE_INTERVAL, rand::random())).await;
+        for index in picker.local_candidates(rand::random()) {
+            match handshake(shared, index, Role::Primary).await {
+                Ok(connection) if picker.is_local(index, connection.region()) => return connection,
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+}
+
+/// A node answers every request by its deadline, even without an owner. Silence beyond that is the node's own failure.
+async fn replace_silent_node<'a>(
+    shared: &'a Arc<Shared>,
+    alternatives: &[usize],
+    is_acceptable: impl Fn(&Connection<'_>) -> bool,
+) -> Connection<'a> {
+    let overdue_since = || shared.pending.lock().queues.primary.overdue_since;
+    loop {
+        let Some(since) = overdue_since() else {
+            shared.request_expired.notified().await;
+            continue;
+        };
+        sleep(SILENCE_MAX).await;
+        let is_silent = || overdue_since() == Some(since);
+        for &index in alternatives {
+            if is_silent()
+                && let Ok(Ok(other)) = timeout(ATTEMPT_TIMEOUT, handshake(shared, index, Role::Primary)).await
+                && is_acceptable(&other)
+                && is_silent()
+            {
+                return other;
+            }
+        }
+    }
+}
