@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_model::NodeId;
+use leasehold_wire::lease::COPIES_LEVEL;
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
@@ -31,9 +32,13 @@ pub(super) async fn find_better_node<'a>(
         other.node() != current
             && (is_remote || shared.config.region.as_deref().is_none_or(|own| own == other.region()))
     };
+    // An older node would stop sending notices on this stream if the search reached it again.
+    let may_search = shared.status.peer().is_some_and(|peer| peer.feature_level >= COPIES_LEVEL);
     tokio::select! {
         local = find_local_node(shared, picker) => (local, Ended::LocalNodeBack),
-        other = replace_silent_node(shared, &alternatives, is_acceptable) => (other, Ended::Silent(SILENCE_MAX)),
+        other = replace_silent_node(shared, &alternatives, is_acceptable), if may_search => {
+            (other, Ended::Silent(SILENCE_MAX))
+        }
     }
 }
 

@@ -28,21 +28,25 @@ pub(super) struct Relay(Mutex<Subscribers>);
 
 #[derive(Debug, Default)]
 struct Subscribers {
-    edges: BTreeMap<EdgeId, mpsc::Sender<Notice>>,
+    /// A sidecar that looks for another node can briefly have a second stream to this one.
+    edges: BTreeMap<EdgeId, Vec<mpsc::Sender<Notice>>>,
     /// The latest credits, oldest first.
     credits: VecDeque<(Instant, Notice)>,
 }
 
 impl Relay {
-    /// The notices for a sidecar, beginning with the credits that it may have missed. Replaces its earlier subscription.
+    /// The notices for a sidecar, beginning with the credits that it may have missed.
     pub(super) fn subscribe(&self, edge: EdgeId) -> mpsc::Receiver<Notice> {
         let (sender, receiver) = mpsc::channel(NOTICES_MAX);
         let mut subscribers = self.0.lock();
         for &(_, credit) in subscribers.credits.iter().filter(|(at, _)| at.elapsed() < REPLAY_FOR) {
             let _ = sender.try_send(credit);
         }
-        subscribers.edges.retain(|_, sender| !sender.is_closed());
-        subscribers.edges.insert(edge, sender);
+        subscribers.edges.retain(|_, senders| {
+            senders.retain(|sender| !sender.is_closed());
+            !senders.is_empty()
+        });
+        subscribers.edges.entry(edge).or_default().push(sender);
         receiver
     }
 
@@ -80,7 +84,7 @@ impl Relay {
             Notice::Recall { holder, .. } => subscribers.edges.range(holder..=holder),
             Notice::Credit { .. } => subscribers.edges.range(..),
         };
-        for (_, sender) in recipients {
+        for sender in recipients.flat_map(|(_, senders)| senders) {
             let _ = sender.try_send(notice);
         }
     }
@@ -104,6 +108,8 @@ mod tests {
     async fn a_recall_reaches_its_holder_and_a_credit_reaches_everybody_twice_and_after_a_reconnect() {
         let (relay, (owner, notices)) = (Relay::default(), broadcast::channel(4));
         let (holder, other) = (relay.subscribe(EdgeId(1)), relay.subscribe(EdgeId(2)));
+        // A second stream that ends takes nothing from the first.
+        drop(relay.subscribe(EdgeId(1)));
         // A credit goes to every holder, so it reveals only the high half of its key.
         let (recall, credit) =
             (Notice::Recall { key: Key::MIN, holder: EdgeId(1) }, Notice::Credit { key_high: 7 });

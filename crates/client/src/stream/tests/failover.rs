@@ -2,6 +2,13 @@
 
 use super::*;
 
+async fn connect() -> Fixture {
+    let mut node = ScriptedNode::start().await;
+    let stream = connect_to(&[&node]);
+    let (server, hello) = accept_as(&mut node, NodeId(1)).await;
+    Fixture { node, server, hello, wallet: LeaseRequester::of(&stream), stream }
+}
+
 /// Lets one request expire in flight, and keeps another open. Returns the tag of that one.
 async fn expire_one(Fixture { server, wallet, .. }: &mut Fixture) -> u64 {
     wallet.ask([1]);
@@ -11,37 +18,37 @@ async fn expire_one(Fixture { server, wallet, .. }: &mut Fixture) -> u64 {
     open
 }
 
-/// Welcomes the next stream as another node behind the same address.
-async fn accept_as_other_node(node: &mut ScriptedNode) -> ServerStream {
+/// Welcomes the next stream as one of the nodes behind a load balancer.
+async fn accept_as(node: &mut ScriptedNode, id: NodeId) -> (ServerStream, Hello) {
     let mut server = with_timeout(node.streams.recv()).await.unwrap();
-    server.receive().await;
-    let StreamResponse::Welcome(welcome) = welcome(1, 8) else { unreachable!() };
-    server.send(StreamResponse::Welcome(Welcome { node: NodeId(9), ..welcome })).await;
-    server
+    let StreamRequest::Hello(hello) = server.receive().await else { panic!("no Hello") };
+    let StreamResponse::Welcome(welcome) = welcome(FEATURE_LEVEL, 8) else { unreachable!() };
+    server.send(StreamResponse::Welcome(Welcome { node: id, ..welcome })).await;
+    (server, hello)
 }
 
 #[tokio::test]
 async fn a_node_that_is_silent_past_a_deadline_is_replaced_before_its_connection_ends() {
-    let mut fixture = open(8).await;
+    let mut fixture = connect().await;
     let open = expire_one(&mut fixture).await;
 
     // The first attempt reaches the silent node again.
     let _unanswered = with_timeout(fixture.node.streams.recv()).await;
     assert!(fixture.stream.peer().is_some());
-    let mut other = accept_as_other_node(&mut fixture.node).await;
+    let mut other = accept_as(&mut fixture.node, NodeId(2)).await.0;
 
     assert_eq!(other.receive_asks().await.asks.iter().map(|ask| ask.tag).collect::<Vec<_>>(), [open]);
 }
 
 #[tokio::test]
 async fn a_node_that_answers_during_the_search_is_kept() {
-    let mut fixture = open(8).await;
+    let mut fixture = connect().await;
     let open = expire_one(&mut fixture).await;
     eventually(|| !fixture.node.streams.is_empty()).await;
 
     fixture.server.grant(open, 1).await;
     eventually(|| fixture.stream.waiting() == 0).await;
-    let other = accept_as_other_node(&mut fixture.node).await;
+    let other = accept_as(&mut fixture.node, NodeId(2)).await.0;
     with_timeout(other.responses.closed()).await;
 
     assert_eq!(fixture.stream.counts().connections, 1);
