@@ -474,7 +474,9 @@ impl<T> Leader<T> {
     }
 
     fn follow_replica(&mut self, replica: Replica<'_>) {
-        self.recalls.set_spans_regions(replica.spans_regions);
+        // Once usage is replicated, holders lease from their own region's copy.
+        self.recalls
+            .set_spans_regions(replica.spans_regions && replica.level < FeatureLevels::REPLICATED_USAGE);
         if self.term != replica.term {
             (self.term, self.recent_checks) = (replica.term, [None; 2]);
             (self.closed_until, self.delayed_until) = (Stamp::ZERO, Stamp::ZERO);

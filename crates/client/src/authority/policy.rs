@@ -148,6 +148,8 @@ impl<U: Upstream> LeaseAuthority<U> {
             self.is_leased_only_when_hot(key, terms)
                 && !self.hot_keys.count_and_is_hot(key, limit, cost, self.holder.now())
                 && !needs_share()
+                // Only misses are counted, and a larger cost misses at the end of a lease without queueing for the next.
+                && !(cost > 1 && self.holder.has_cell(key))
         };
         if decision.allowed && is_nearly_empty() {
             // On a slow disk, a check that fails closed can pass only by a lease.

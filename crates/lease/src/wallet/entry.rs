@@ -98,6 +98,8 @@ pub(super) struct Entry<L> {
     pub(super) gate_ends_at: Option<BootTime>,
     /// Checks are bypassing the wallet for lack of tokens, so a lease should be prefetched.
     pub(super) wants_prefetch: bool,
+    /// The recent cost of such checks. They spend only from the cell, so fewer tokens there are of no use to them.
+    pub(super) bypassing_cost: u64,
     /// No prefetch before this time.
     pub(super) prefetch_after: BootTime,
     /// `false` if the owner last had tokens but leased none, as at the end of a window. Only a check then asks for a lease.
@@ -133,6 +135,7 @@ impl<L> Entry<L> {
             no_lease_until: BootTime(0),
             gate_ends_at: None,
             wants_prefetch: false,
+            bypassing_cost: 1,
             prefetch_after: BootTime(0),
             is_leasable: true,
             is_supply_short: false,
@@ -225,6 +228,10 @@ impl<L> Entry<L> {
             self.resend = false;
         }
         self.return_unused(shared, now);
+        if self.bypassing_cost > 1 && self.waiters.is_empty() {
+            self.update_cell(shared, now);
+            self.return_remainder(self.remainder_max(shared, now), shared, now);
+        }
         let again = self.in_flight.as_ref().is_some_and(|in_flight| in_flight.is_due(now));
         self.resend |= again;
         let ask = self.resend || self.plan_request(shared, now).is_some();
@@ -344,9 +351,28 @@ impl<L> Entry<L> {
         if !self.may_lease(shared, now) || now < self.prefetch_after {
             return false;
         }
-        let low = shared.settings.low_water(self.rate(now), self.round_trip(shared));
+        let low = self.low_water(shared, now);
         let runs_low = self.in_use(shared, now) && self.lasting_tokens(shared, now) <= low;
         self.gate_ends_at.is_some() || self.wants_prefetch || runs_low
+    }
+
+    fn low_water(&self, shared: &Shared, now: BootTime) -> u64 {
+        let during_request = shared.settings.low_water(self.rate(now), self.round_trip(shared));
+        during_request.saturating_add(self.remainder_max(shared, now))
+    }
+
+    /// The most tokens that are too few for the next check. One large cost must not make every lease look too small.
+    fn remainder_max(&self, shared: &Shared, now: BootTime) -> u64 {
+        self.bypassing_cost.saturating_sub(1).min(self.target(self.rate(now), shared, now) / 2)
+    }
+
+    /// Returns what is left in the cell if that is at most `most`, and keeps the next lease out of it.
+    pub(super) fn return_remainder(&mut self, most: u64, shared: &mut Shared, now: BootTime) {
+        let remainder = self.leases.cell().tokens();
+        if (1..=most).contains(&remainder) && self.leases.held(now) > remainder {
+            self.empty_cell(now);
+            shared.totals.returned += self.leases.return_to_owner(remainder, now);
+        }
     }
 
     /// Whether a new lease may be requested at all.
@@ -364,13 +390,16 @@ impl<L> Entry<L> {
 
     /// Refills the cell, and updates its low-water mark, counter state and cached denial.
     fn update_cell(&mut self, shared: &Shared, now: BootTime) {
-        let low_water = shared.settings.low_water(self.rate(now), self.round_trip(shared));
+        let low_water = self.low_water(shared, now);
+        let remainder_max = self.remainder_max(shared, now);
         let notifies =
             self.in_flight.is_none() && !shared.draining && self.is_leasable && now >= self.prefetch_after;
         let low = |outside_cell: u64, inside: u64| match notifies {
-            true => low_water.saturating_sub(outside_cell).max(inside / 2).saturating_add(1),
+            true => {
+                low_water.saturating_sub(outside_cell).max(inside / 2).max(remainder_max).saturating_add(1)
+            }
             // An emptied cell must still notify the wallet, to be filled from the next lease.
-            false => u64::from(outside_cell > 0),
+            false => u64::from(outside_cell > 0) * (remainder_max + 1),
         };
         if self.leases.cell().tokens() == 0 {
             self.empty_cell(now);

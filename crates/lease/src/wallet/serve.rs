@@ -250,11 +250,9 @@ impl<L> Entry<L> {
         shared: &mut Shared,
         now: BootTime,
     ) {
-        // Such requests spend only from the cell, where a remainder below their cost would block the next lease.
-        let remainder = self.leases.cell().tokens();
-        if (1..cost).contains(&remainder) && self.leases.held(now) > remainder {
-            self.empty_cell(now);
-            shared.totals.returned += self.leases.return_to_owner(remainder, now);
+        self.return_remainder(cost.saturating_sub(1), shared, now);
+        if decision.allowed {
+            self.bypassing_cost = cost.max(self.bypassing_cost / 2);
         }
         // Only the response to a lease request brings a fair share of an overloaded limit.
         let needs_share =
