@@ -160,7 +160,7 @@ paths:
       summary: Read what a customer has used
       description: >-
         Ignores conditions on other attributes, such as a path. `used` includes debt and open reservations, but not tokens that
-        sidecars have yet to report. Nothing is counted under `unlimited`.
+        sidecars have yet to report. Nothing is counted under `unlimited`. Send no `cost`.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }
       requestBody:

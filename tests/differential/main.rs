@@ -9,6 +9,7 @@ mod cost;
 mod denials;
 mod generate;
 mod late;
+mod late_owners;
 mod legal;
 mod process;
 mod quotas;
@@ -18,6 +19,7 @@ mod resets;
 mod rule_changes;
 mod shapers;
 mod spaced;
+mod steady;
 mod uncharged;
 mod world;
 

@@ -5,6 +5,7 @@
 
 mod check;
 mod outage;
+mod owners;
 mod peek;
 mod quotas;
 

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leasehold_limit::{
-    Algorithm, CalendarUnit, CommitMode, Consistency, DomainSecret, Limit, RegionCopy, Window, Zone,
+    Algorithm, CalendarUnit, CommitMode, Consistency, DomainSecret, Limit, Operation, RegionCopy, Window,
+    Zone,
 };
 use leasehold_model::{Key, Nanos};
 
@@ -46,6 +47,8 @@ pub struct Reservation {
 pub(crate) struct ReservedCounter {
     pub(crate) rule: Arc<str>,
     pub(crate) kind: Kind,
+    /// Its owner had not answered in time, so the charge may still be on its way.
+    pub(crate) is_late: bool,
     pub(crate) key: Key,
     /// Derives the hold's key from the counter's: see [`leasehold_shard::hold_key`].
     pub(crate) hold: u64,
@@ -64,6 +67,18 @@ pub(crate) enum Kind {
     Slot,
     /// A shadow rule refused, so there is only a hold to remove.
     Uncharged,
+}
+
+impl ReservedCounter {
+    /// Settles it for `cost`, or else for its estimate.
+    pub(crate) fn settlement(&self, cost: Option<u64>) -> Operation {
+        let cost = match self.kind {
+            Kind::Tokens => cost.unwrap_or(self.reserved),
+            Kind::Slot => 0,
+            Kind::Uncharged => self.reserved,
+        };
+        Operation::Settle { hold: self.hold, cost }
+    }
 }
 
 impl Reservation {
@@ -93,10 +108,13 @@ impl Reservation {
     fn payload(&self) -> Vec<u8> {
         let mut to = Writer(vec![FORMAT]);
         to.text(&self.domain);
-        for ReservedCounter { rule, kind, key, hold, reserved, usage_after, region, limit } in &self.parts {
+        for ReservedCounter { rule, kind, is_late, key, hold, reserved, usage_after, region, limit } in
+            &self.parts
+        {
             to.text(rule);
             to.numbers([
                 index(&KINDS, kind),
+                (*is_late).into(),
                 key.high,
                 key.low,
                 *hold,
@@ -117,6 +135,7 @@ impl Reservation {
             parts.push(ReservedCounter {
                 rule: from.text()?.into(),
                 kind: from.one_of(&KINDS)?,
+                is_late: from.one_of(&[false, true])?,
                 key: Key { high: from.number()?, low: from.number()? },
                 hold: from.number()?,
                 reserved: from.number()?,

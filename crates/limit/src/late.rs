@@ -5,10 +5,12 @@
 
 use std::time::Duration;
 
-use crate::Limit;
+use crate::{Limit, Operation};
 
 /// A few commits in turn can take longer than this on a network disk.
-const SHORT_TIMEOUT: Duration = Duration::from_millis(60);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
+/// The same for round trips to owners in other regions.
+const SHORT_TIMEOUT_ACROSS_REGIONS: Duration = Duration::from_millis(400);
 /// How long after its deadline a late check is still followed up. A longer delay is an outage.
 pub const GRACE: Duration = Duration::from_millis(200);
 
@@ -25,14 +27,23 @@ pub enum WhenLate {
 }
 
 impl WhenLate {
-    /// For a request under all these limits, with `timeout` left. A late reservation is never kept, because nobody could settle it.
+    /// For a request under all these limits, with `timeout` left. A reservation's holds follow their counters.
     #[must_use]
-    pub fn of<'a>(limits: impl Iterator<Item = &'a Limit>, timeout: Duration) -> Self {
+    pub fn of<'a>(limits: impl Iterator<Item = &'a Limit> + Clone, timeout: Duration) -> Self {
         let of_limit = |limit: &Limit| {
             if limit.operation().is_quota_operation() { Self::Unspecified } else { limit.when_late() }
         };
-        limits.map(of_limit).min().filter(|_| is_short(timeout)).unwrap_or_default()
+        let counters = limits.clone().filter(|limit| limit.operation() != Operation::Hold);
+        counters.map(of_limit).min().filter(|_| is_short_for(limits, timeout)).unwrap_or_default()
     }
+}
+
+/// As [`is_short`], for a check under limits whose owners may be in other regions.
+pub fn is_short_for<'a>(mut limits: impl Iterator<Item = &'a Limit>, timeout: Duration) -> bool {
+    let may_be_remote = |limit: &Limit| {
+        limit.region_copy().is_some_and(|copy| copy.regions() > 1) && !limit.is_multi_writer()
+    };
+    is_short(timeout) || (timeout < SHORT_TIMEOUT_ACROSS_REGIONS && limits.any(may_be_remote))
 }
 
 /// Whether a check with this much time left can be late although its owners are healthy.

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
-use leasehold_limit::late::WhenLate;
+use leasehold_limit::late::{WhenLate, is_short_for};
 use leasehold_limit::{Operation, RetryAfter};
 use leasehold_model::Stamp;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, Reply, limit_index};
@@ -30,6 +30,11 @@ pub(crate) fn classify(batch: &mut Batch, timeout: Duration, level: u32) -> When
         *limit = limit.clone().with_when_late(when_late);
     }
     when_late
+}
+
+/// Whether a check under these limits can be late although its owners are healthy.
+pub(crate) fn may_be_late(limits: &[LimitSpec], timeout: Duration) -> bool {
+    is_short_for(limits.iter().map(|spec| &spec.limit), timeout)
 }
 
 /// Whether a batch of urgent checks has these limits. Such checks are batched only with each other.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use leasehold_control::FeatureLevels;
-use leasehold_limit::late::{WhenLate, is_short};
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{CommitMode, Operation};
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
@@ -204,7 +204,7 @@ impl<H: Host> Router<H> {
         shards: Shards,
         deadline: Time,
     ) -> Result<Vec<Reply>, RequestError> {
-        if is_short(deadline.since(self.host().now()))
+        if late::may_be_late(&batch.limits, deadline.since(self.host().now()))
             && matches!(batch.commands[..], [Command::Acquire(_)])
             && !is_report(&batch)
             && self.supports_queries()

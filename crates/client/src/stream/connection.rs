@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::top_keys;
-use leasehold_model::NodeId;
+use leasehold_model::{NodeId, RequestId};
 use leasehold_placement::ShareMap;
 use leasehold_wire::lease::{
-    Answer, FEATURE_LEVEL, Hello, KeySample, LeaseProtoError, NAME_BYTES_MAX, RuleSet, StreamRequest,
-    StreamResponse, Welcome,
+    Answer, COPIES_LEVEL, FEATURE_LEVEL, Hello, KeySample, LeaseProtoError, NAME_BYTES_MAX, RuleSet,
+    StreamRequest, StreamResponse, Welcome,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -25,6 +25,7 @@ use super::Shared;
 use super::address::ConnectFailure;
 use super::backoff::Backoff;
 use super::failover::find_better_node;
+use super::pending::Responder;
 use super::picker::NodePicker;
 use super::queues::StreamChoice;
 use super::rules::{AssemblyError, KnownRules, RuleSetAssembler, activate_if_newer};
@@ -425,8 +426,20 @@ impl Connection<'_> {
             if via == StreamChoice::Primary && pending.should_switch_node(&answer, now) {
                 return Err(Ended::NoOwner);
             }
+            let rollback = pending.take_rollback(via, &answer);
             let completed = pending.answered(via, answer, now);
             drop(pending);
+            // An older node dates a check by its last shard, so the others could credit too much.
+            if let Some(rollback) = rollback.filter(|_| self.welcome.feature_level >= COPIES_LEVEL) {
+                // A session that is never acknowledged, so that a duplicate finds its cached reply.
+                let id = RequestId { session: rand::random(), seq: 0 };
+                self.shared.enqueue(
+                    Some(id),
+                    rollback,
+                    now + RESPONSE_TIMEOUT,
+                    Responder::Caller(oneshot::channel().0),
+                );
+            }
             if let Some((completed, took)) = completed {
                 // The round-trip time sizes leases, which use only the primary stream.
                 if via == StreamChoice::Primary {

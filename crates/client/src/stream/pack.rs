@@ -2,9 +2,12 @@
 //!
 //! Invariant: a message stays within its count and size bounds, and every request still refers to its original limit.
 
+use std::time::Duration;
+
 use leasehold_lease::LeaseRequest;
+use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos, RequestId, TraceContext};
-use leasehold_shard::{Command, Demand, limit_index};
+use leasehold_shard::{Acquired, Command, Demand, RefundItem, limit_index};
 use leasehold_wire::lease::{
     BATCH_REQUESTS_MAX, BatchedRequest, ITEMS_MAX, REQUEST_BYTES_MAX, RequestBatch, RequestKind,
     RequestedLease, RequestedLimit, USAGE_MAX,
@@ -74,6 +77,27 @@ impl Operation {
         let Self::Exact { what, .. } = self else { return None };
         let (first, others) = demands(what).split_first()?;
         others.iter().all(|other| other.key.low == first.key.low).then_some(first.key)
+    }
+
+    /// The rollback of a check that was admitted too late, unless it failed open. The engine cancels late reservations.
+    pub(super) fn rollback(&self, acquired: &Acquired) -> Option<Self> {
+        let Self::Exact { limits, what: RequestKind::Acquire(demands) } = self else { return None };
+        let limits: Vec<_> = limits.iter().map(|limit| limit.spec.clone()).collect();
+        if !acquired.admitted
+            || limits.iter().any(|spec| spec.limit.operation().is_quota_operation())
+            || WhenLate::of(limits.iter().map(|spec| &spec.limit), Duration::ZERO) != WhenLate::RollBack
+        {
+            return None;
+        }
+        let charges = demands.iter().zip(&acquired.decisions).filter(|(demand, decision)| {
+            decision.granted > 0 && !demand.operation(&limits).is_unconditional()
+        });
+        let items = charges.map(|(demand, decision)| RefundItem {
+            key: demand.key,
+            cost: decision.granted,
+            charged_at: acquired.at,
+        });
+        Self::checked(Vec::new(), RequestKind::Refund(items.collect()))
     }
 
     fn checked(limits: Vec<RequestedLimit>, what: RequestKind) -> Option<Self> {

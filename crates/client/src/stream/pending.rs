@@ -52,6 +52,7 @@ struct OpenRequest {
     traced: Traced,
     deadline: Instant,
     responder: Responder,
+    has_generated_id: bool,
     /// Keeps a generated id from being acknowledged.
     _generated: OpenIds,
 }
@@ -136,7 +137,7 @@ impl PendingRequests {
             return Err(responder);
         }
         let mut generated = self.session.open();
-        let id = id.unwrap_or_else(|| generated.next_id());
+        let (has_generated_id, id) = (id.is_none(), id.unwrap_or_else(|| generated.next_id()));
         let tag = self.next_tag;
         self.next_tag += 1;
         let is_probe = self.reachability.is_failing() && tag.is_multiple_of(PROBE_EVERY);
@@ -145,7 +146,7 @@ impl PendingRequests {
         self.open.insert(
             tag,
             deadline,
-            OpenRequest { id, traced, deadline, responder, _generated: generated },
+            OpenRequest { id, traced, deadline, responder, has_generated_id, _generated: generated },
         );
         self.leases.extend(lease_id.map(|id| (id, tag)));
         let queue = self.queues.of(via);
@@ -242,6 +243,13 @@ impl PendingRequests {
         sent.is_some_and(|&sent| self.reachability.record_unreachable(sent, now))
     }
 
+    /// The rollback to send if this is the late admission of a check that its failure mode has refused.
+    pub(super) fn take_rollback(&mut self, via: StreamChoice, answer: &Answer) -> Option<Operation> {
+        let abandoned = self.queues.of(via).abandoned.remove(&answer.tag)?;
+        let Outcome::Acquired(acquired) = &answer.outcome else { return None };
+        abandoned.rollback(acquired)
+    }
+
     /// Completes a request, and returns its response and latency. `None` if it is no longer open.
     pub(super) fn answered(
         &mut self,
@@ -265,7 +273,13 @@ impl PendingRequests {
             if self.queues.primary.in_flight.contains_key(&tag) {
                 self.queues.primary.overdue_since.get_or_insert(now);
             }
-            responders.extend(self.close(tag).map(|open| open.responder));
+            let open = self.close(tag).expect("a due request is open");
+            if open.has_generated_id
+                && let Some(queue) = self.queues.all().find(|queue| queue.in_flight.contains_key(&tag))
+            {
+                queue.abandoned.insert(tag, open.traced.operation);
+            }
+            responders.push(open.responder);
         }
         responders
     }

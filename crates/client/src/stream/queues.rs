@@ -12,6 +12,8 @@ use leasehold_placement::Shards;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::pack::Operation;
+
 /// A direct stream with pending requests and no response for this long gets no new requests. It is
 /// about what a check may take behind a proxy.
 const BYPASS_AFTER: Duration = Duration::from_millis(10);
@@ -32,6 +34,8 @@ pub(super) struct Queue {
     pub(super) unsent: BTreeSet<u64>,
     /// Send times of unanswered requests on the current connection, including expired ones.
     pub(super) in_flight: BTreeMap<u64, Instant>,
+    /// The expired ones among them that no caller can retry.
+    pub(super) abandoned: BTreeMap<u64, Operation>,
     /// The last watermark sent to this node: the sidecar will not retry its own sequence numbers below it.
     pub(super) settled_below: u64,
     /// Since when the stream has had pending requests and no response.
@@ -107,6 +111,7 @@ impl Queues {
         self.close(via);
         let queue = self.of(via);
         let in_flight = std::mem::take(&mut queue.in_flight);
+        queue.abandoned.clear();
         (queue.settled_below, queue.silent_since, queue.overdue_since) = (0, None, None);
         self.primary.unsent.extend(in_flight.into_keys().filter(|&tag| open(tag)));
         if let StreamChoice::Direct(node) = via {

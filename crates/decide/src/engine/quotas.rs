@@ -6,21 +6,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_limit::check::{Request, Verdict};
-use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, Scope};
+use leasehold_limit::check::{Answer, Request, Verdict};
+use leasehold_limit::late::GRACE;
+use leasehold_limit::rules::{Matched, Rule, Scope};
 use leasehold_limit::{Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy, TokenRequest};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp};
-use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
-use tokio::time::{Instant, sleep};
+use leasehold_shard::LimitSpec;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{Engine, overloaded, require_domain_and_rule};
-use crate::deadline::CallResult;
+use super::owners::{OwnerDemand, apply, apply_after_grace, call_owners};
+use super::{Engine, require_domain_and_rule};
+use crate::deadline::Deadline;
 use crate::plan::CallerLimits;
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
 use crate::reservation::{Kind, ReservedCounter};
 use crate::{
-    Authority, CheckError, CheckOptions, Host, LeaseSettings, Proposal, Region, Reservation, Reserved,
-    RuleUsage, Settlement, bounds,
+    Authority, CheckError, CheckOptions, Host, Region, Reservation, Reserved, RuleUsage, Settlement, bounds,
 };
 
 /// Under this version, a counter keeps the limit that it was last charged under.
@@ -29,16 +30,6 @@ const KEEP_STORED_LIMIT: RulesVersion = RulesVersion(0);
 /// Middleware releases a slot after its response, which the end user's next request can overtake. That request is therefore
 /// tried again after this long.
 const RELEASE_WAIT: Duration = Duration::from_millis(25);
-
-/// Disables leases and fallback.
-const OWNER_ONLY: LeaseSettings = LeaseSettings {
-    lease: Lease::Never,
-    scope: Scope::Global,
-    on_unavailable: OnUnavailable::Deny,
-    local: None,
-    overshoot: None,
-    edges: 0,
-};
 
 impl<A: Authority, H: Host> Engine<A, H> {
     pub(super) async fn open_reservation(
@@ -54,7 +45,23 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
         options.reservation_nonce =
             Some(request.request_id.map_or_else(|| self.host.nonce(), |id| nonce_of(id, request)));
-        let started = Instant::now();
+        let (started, deadline) = (Instant::now(), self.timing(&options).deadline);
+        let (region, secret) =
+            (active.region.as_ref(), active.book.domains.get(request.domain).map(|domain| &domain.secret));
+        let reserved_parts = |answer: &Answer| {
+            let plan = self.planner(&active, request, &options, self.timing(&options)).plan();
+            plan.map(|plan| plan.reserved_parts(answer, region))
+        };
+        let cancel_if_late = |answer: &Answer| {
+            // Under a request id, the charges stay for the retry.
+            if request.request_id.is_none()
+                && deadline.left(Instant::now()).is_zero()
+                && let (Ok(parts), Some(secret)) = (reserved_parts(answer), secret)
+            {
+                let cancel = |part: &ReservedCounter| part.is_late.then(|| part.settlement(Some(0)));
+                self.cancel_in_background(demands_for(&parts, cancel, secret, region));
+            }
+        };
         let mut answer = self.check_with_rules(Some(Arc::clone(&active)), request, options).await?;
         let lacks_slot =
             answer.verdict == Verdict::OverLimit && answer.violated().all(|one| one.rule.is_concurrency());
@@ -65,20 +72,23 @@ impl<A: Authority, H: Host> Engine<A, H> {
             && options.budget.is_none_or(|budget| budget > 4 * elapsed_at_retry)
         {
             sleep(RELEASE_WAIT).await;
+            let mut options = options;
             options.budget = options.budget.map(|budget| budget - elapsed_at_retry);
             let second = self.check_with_rules(Some(Arc::clone(&active)), request, options).await;
-            answer = second.ok().filter(|second| !second.degraded).unwrap_or(answer);
+            match second {
+                Ok(second) if second.degraded => cancel_if_late(&second),
+                Ok(second) => answer = second,
+                Err(_) => {}
+            }
         }
-        if !answer.is_allowed()
-            || (options.reserves_only_slots && !answer.matched().any(|one| one.rule.is_concurrency()))
-        {
+        if !answer.is_allowed() {
+            cancel_if_late(&answer);
             return Ok(Reserved { answer, reservation: None });
         }
-        let parts = self
-            .planner(&active, request, &options, self.timing(&options))
-            .plan()?
-            .reserved_parts(&answer, active.region.as_ref());
-        let secret = active.book.domains.get(request.domain).map(|domain| &domain.secret);
+        if options.reserves_only_slots && !answer.matched().any(|one| one.rule.is_concurrency()) {
+            return Ok(Reserved { answer, reservation: None });
+        }
+        let parts = reserved_parts(&answer)?;
         let reservation = (!options.reserves_only_slots || !parts.is_empty())
             .then(|| Reservation::new(request.domain, parts, secret));
         Ok(Reserved { answer, reservation })
@@ -114,15 +124,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 "the reservation has several descriptors; send costs, by rule",
             ));
         }
-        let settle = |part: &ReservedCounter| {
-            let cost = match part.kind {
-                Kind::Tokens => named(part).or(cost).unwrap_or(part.reserved),
-                Kind::Slot => 0,
-                // A shadow rule refused, so there is only a hold to remove.
-                Kind::Uncharged => part.reserved,
-            };
-            Some(Operation::Settle { hold: part.hold, cost })
-        };
+        let settle = |part: &ReservedCounter| Some(part.settlement(named(part).or(cost)));
         let were_open = self.apply_to_parts(reservation, settle, budget).await?;
         Ok(were_open.is_empty() || were_open.contains(&true))
     }
@@ -155,25 +157,34 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 "it was altered, or comes from another cluster; send the id that reserve returned",
             ));
         }
-        let demands = reservation.parts.iter().filter_map(|part| {
-            let (key, limit) = current_counter(active.region.as_ref(), part)
-                .unwrap_or_else(|| (part.key, part.limit.clone()));
-            let spec = LimitSpec {
-                tenant: domain.secret.tenant(),
-                version: KEEP_STORED_LIMIT,
-                since: Stamp::ZERO,
-                limit: limit.with_operation(operation(part)?),
-            };
-            Some((
-                key,
-                spec,
-                // Settling reads these two numbers from the demand; they are no range.
-                TokenRequest { min: part.reserved, max: part.usage_after },
-                if part.region.is_some() { Scope::Region } else { Scope::Global },
-            ))
+        let demands = demands_for(&reservation.parts, operation, &domain.secret, active.region.as_ref());
+        let deadline = self.timing(&CheckOptions::within(budget)).deadline;
+        let were_open = apply(&*self.authority, &demands, deadline).await;
+        if were_open.as_ref().is_ok_and(|were_open| !were_open.contains(&false))
+            || !reservation.parts.iter().any(|part| part.is_late)
+        {
+            return were_open;
+        }
+        let (again, were_open) = (apply_after_grace(&self.authority, demands), were_open?);
+        let left = deadline.left(Instant::now());
+        if left > GRACE
+            && let Ok(Ok(Ok(now_open))) = timeout(left, again).await
+        {
+            return Ok(were_open.into_iter().zip(now_open).map(|(first, second)| first || second).collect());
+        }
+        Ok(were_open)
+    }
+
+    /// Cancels a reservation that was refused for being late. Its caller has no id to settle it with.
+    fn cancel_in_background(&self, demands: Vec<OwnerDemand>) {
+        let authority = Arc::clone(&self.authority);
+        tokio::spawn(async move {
+            let were_open =
+                apply(&*authority, &demands, Deadline::within(Instant::now(), authority.patience())).await;
+            if !were_open.is_ok_and(|were_open| !were_open.contains(&false)) {
+                apply_after_grace(&authority, demands);
+            }
         });
-        let demands: Vec<_> = demands.collect();
-        Ok(self.call_owners(&demands, budget).await?.iter().map(|decision| decision.granted > 0).collect())
     }
 
     pub(super) async fn read_usage(
@@ -217,49 +228,38 @@ impl<A: Authority, H: Host> Engine<A, H> {
             ))
         });
         let demands: Vec<_> = demands.collect();
-        let decisions = self.call_owners(&demands, options.budget).await?;
+        let decisions = call_owners(&*self.authority, &demands, self.timing(&options).deadline).await?;
         Ok(matches
             .into_iter()
             .zip(decisions)
             .map(|(matched, decision)| rule_usage(matched, decision))
             .collect())
     }
+}
 
-    /// The owners' decisions. No failure mode applies, so an unreachable owner is an error.
-    async fn call_owners(
-        &self,
-        demands: &[(Key, LimitSpec, TokenRequest, Scope)],
-        budget: Option<Duration>,
-    ) -> Result<Vec<Decision>, CheckError> {
-        let Some((.., first, _)) = demands.first() else { return Ok(Vec::new()) };
-        // A node redirects a sidecar's global counters to their regional copies, so the scope must be right.
-        let terms: Vec<_> =
-            demands.iter().map(|&(.., scope)| LeaseSettings { scope, ..OWNER_ONLY }).collect();
-        let (demands, limits): (Vec<_>, Vec<_>) = (0..)
-            .zip(demands)
-            .map(|(limit, &(key, ref spec, ask, _))| {
-                (Demand { key, limit, ask, shadow: false }, spec.clone())
-            })
-            .unzip();
-        let acquire = Acquire { id: None, remember_denial: true, demands };
-        let deadline = self.timing(&CheckOptions::within(budget)).deadline;
-        let result = if first.is_peek() {
-            deadline.call(|| self.authority.preview(&limits, &terms, &acquire, deadline.0)).await?
-        } else {
-            let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };
-            deadline.call(|| self.authority.propose(Proposal { batch, terms }, deadline.0)).await?
+fn demands_for(
+    parts: &[ReservedCounter],
+    operation: impl Fn(&ReservedCounter) -> Option<Operation>,
+    secret: &DomainSecret,
+    region: Option<&Region>,
+) -> Vec<OwnerDemand> {
+    let demands = parts.iter().filter_map(|part| {
+        let (key, limit) = current_counter(region, part).unwrap_or_else(|| (part.key, part.limit.clone()));
+        let spec = LimitSpec {
+            tenant: secret.tenant(),
+            version: KEEP_STORED_LIMIT,
+            since: Stamp::ZERO,
+            limit: limit.with_operation(operation(part)?),
         };
-        let CallResult::Answered(proposed) = result else {
-            return Err(overloaded("the counter's owner is unavailable; it is safe to retry"));
-        };
-        match proposed.reply {
-            Reply::Acquired(acquired) => Ok(acquired.decisions),
-            Reply::Refused(Refusal::Malformed) | Reply::Refunded(_) | Reply::Reset(_) | Reply::Leased(_) => {
-                Err(needs_upgrade())
-            }
-            Reply::Refused(refusal) => Err(overloaded(refusal)),
-        }
-    }
+        Some((
+            key,
+            spec,
+            // Settling reads these two numbers from the demand; they are no range.
+            TokenRequest { min: part.reserved, max: part.usage_after },
+            if part.region.is_some() { Scope::Region } else { Scope::Global },
+        ))
+    });
+    demands.collect()
 }
 
 /// The same for every retry. It depends on the costs, so that an old reservation under a reused id cannot settle a smaller one.

@@ -81,6 +81,7 @@ impl Plan {
             Some(ReservedCounter {
                 rule: Arc::clone(&matched.rule.name),
                 kind,
+                is_late: decision.is_none(),
                 key: demand.key,
                 hold,
                 reserved: demand.ask.max,

@@ -81,8 +81,8 @@ fn may_refuse_early(limits: &[LimitSpec], acquire: &Acquire) -> bool {
 }
 
 const fn is_check(operation: Operation) -> bool {
-    use Operation::{Bind, Check, CheckWithin, Count, Overdraw, Refuse};
-    matches!(operation, Check | CheckWithin(_) | Overdraw | Count | Bind | Refuse(_))
+    use Operation::{Bind, Check, CheckWithin, Count, Hold, Overdraw, Refuse};
+    matches!(operation, Check | CheckWithin(_) | Overdraw | Count | Hold | Bind | Refuse(_))
 }
 
 fn only_charges(queued: &QueuedCommand<'_>) -> bool {

@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use leasehold_control::Control;
-use leasehold_limit::{Operation, late};
+use leasehold_limit::Operation;
 use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Settled};
 
 use super::split::append_digest;
-use crate::{Host, Router, Time};
+use crate::{Host, Router, Time, late};
 
 /// A registration may take one part in this many of the time that its request has left.
 const REGISTRATION_TIME_DIVISOR: u32 = 4;
@@ -65,7 +65,7 @@ pub(super) fn choose_ids_and_denial_caching(batch: &mut Batch, random: impl Fn()
 /// each part gets its own. One id for all would have to be revoked by a rollback, so its denials too would wait for a commit.
 /// Returns whether the check is now this node's own to roll back.
 pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) -> bool {
-    let is_hurried_check = late::is_short(timeout)
+    let is_hurried_check = late::may_be_late(&batch.limits, timeout)
         && batch.limits.iter().all(|spec| {
             matches!(
                 spec.limit.operation(),

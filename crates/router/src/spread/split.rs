@@ -124,7 +124,8 @@ pub(super) fn peek_charge_shadow_order(demands: &[Demand]) -> u8 {
     }
 }
 
-/// Merges the parts' outcomes into one reply. Its `at` is the timestamp of the last decided part.
+/// Merges the parts' outcomes into one reply. Its `at` is the earliest of an admitted request's parts, so that a
+/// rollback credits no shard too much, and otherwise that of the last decided part.
 pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
     let demands = parts.iter().map(|part| part.indexes_in_request.len()).sum();
     let mut merged =
@@ -133,7 +134,8 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
         let acquired = match outcome {
             Outcome::Decided(acquired) => {
                 merged.admitted &= acquired.admitted;
-                merged.at = acquired.at;
+                let keeps_earliest = merged.admitted && merged.at > Stamp::ZERO;
+                merged.at = if keeps_earliest { merged.at.min(acquired.at) } else { acquired.at };
                 acquired
             }
             Outcome::RolledBack(acquired) | Outcome::Previewed(acquired) => {

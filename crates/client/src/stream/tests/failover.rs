@@ -1,5 +1,9 @@
 //! A primary node that stays connected and stops answering.
 
+use leasehold_limit::late::WhenLate;
+use leasehold_limit::{Decision, TokenRequest};
+use leasehold_shard::{Acquired, Demand, RefundItem};
+
 use super::*;
 
 async fn connect() -> Fixture {
@@ -52,4 +56,35 @@ async fn a_node_that_answers_during_the_search_is_kept() {
     with_timeout(other.responses.closed()).await;
 
     assert_eq!(fixture.stream.counts().connections, 1);
+}
+
+#[tokio::test]
+async fn a_late_admission_is_rolled_back_unless_it_failed_open_or_may_be_retried() {
+    let callers_id = Some(RequestId { session: 5, seq: 0 });
+    for (when_late, id, rolls_back) in [
+        (WhenLate::RollBack, None, true),
+        (WhenLate::Charge, None, false),
+        (WhenLate::RollBack, callers_id, false),
+    ] {
+        let Fixture { mut server, stream, node: _node, .. } = connect().await;
+        eventually(|| stream.peer().is_some()).await;
+        let UpstreamRequest { spec, terms, .. } = lease_request(&stream, 0);
+        let limits = vec![LimitSpec { limit: spec.limit.clone().with_when_late(when_late), ..*spec }];
+        let demands = vec![Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(7), shadow: false }];
+        let commands = vec![Command::Acquire(Acquire { id, demands, ..Acquire::default() })];
+        let proposal = Proposal { batch: Batch { limits, commands, ..Batch::default() }, terms: vec![terms] };
+        let reply = stream.propose(proposal, Instant::now() + Duration::from_millis(250)).await;
+        assert_eq!(reply, Err(ProposeError::Unreachable));
+
+        let tag = server.receive_asks().await.asks[0].tag;
+        let decisions = vec![Decision { granted: 7, ..Decision::NOT_EVALUATED }];
+        server.answer(tag, Outcome::Acquired(Acquired { admitted: true, at: Stamp(9), decisions })).await;
+
+        if rolls_back {
+            let items = vec![RefundItem { key: Key::MIN, cost: 7, charged_at: Stamp(9) }];
+            assert_eq!(server.receive_asks().await.asks[0].what, RequestKind::Refund(items));
+        } else {
+            assert!(server.is_quiet().await);
+        }
+    }
 }

@@ -1,0 +1,81 @@
+//! Sends settlements, renewals and usage queries, which only a counter's owner can answer.
+
+use std::sync::Arc;
+
+use leasehold_limit::late::GRACE;
+use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
+use leasehold_limit::{Decision, TokenRequest};
+use leasehold_model::Key;
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::overloaded;
+use super::quotas::needs_upgrade;
+use crate::deadline::{CallResult, Deadline};
+use crate::{Authority, CheckError, LeaseSettings, Proposal};
+
+pub(super) type OwnerDemand = (Key, LimitSpec, TokenRequest, Scope);
+
+/// Disables leases and fallback.
+const OWNER_ONLY: LeaseSettings = LeaseSettings {
+    lease: Lease::Never,
+    scope: Scope::Global,
+    on_unavailable: OnUnavailable::Deny,
+    local: None,
+    overshoot: None,
+    edges: 0,
+};
+
+/// The owners' decisions. No failure mode applies, so an unreachable owner is an error.
+pub(super) async fn call_owners(
+    authority: &impl Authority,
+    demands: &[OwnerDemand],
+    deadline: Deadline,
+) -> Result<Vec<Decision>, CheckError> {
+    let Some((.., first, _)) = demands.first() else { return Ok(Vec::new()) };
+    // A node redirects a sidecar's global counters to their regional copies, so the scope must be right.
+    let terms: Vec<_> = demands.iter().map(|&(.., scope)| LeaseSettings { scope, ..OWNER_ONLY }).collect();
+    let (demands, limits): (Vec<_>, Vec<_>) = (0..)
+        .zip(demands)
+        .map(|(limit, &(key, ref spec, ask, _))| (Demand { key, limit, ask, shadow: false }, spec.clone()))
+        .unzip();
+    let acquire = Acquire { id: None, remember_denial: true, demands };
+    let result = if first.is_peek() {
+        deadline.call(|| authority.preview(&limits, &terms, &acquire, deadline.0)).await?
+    } else {
+        let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };
+        deadline.call(|| authority.propose(Proposal { batch, terms }, deadline.0)).await?
+    };
+    let CallResult::Answered(proposed) = result else {
+        return Err(overloaded("the counter's owner is unavailable; it is safe to retry"));
+    };
+    match proposed.reply {
+        Reply::Acquired(acquired) => Ok(acquired.decisions),
+        Reply::Refused(Refusal::Malformed) | Reply::Refunded(_) | Reply::Reset(_) | Reply::Leased(_) => {
+            Err(needs_upgrade())
+        }
+        Reply::Refused(refusal) => Err(overloaded(refusal)),
+    }
+}
+
+/// Settles or renews. Returns, for each demand, whether its reservation was still open.
+pub(super) async fn apply(
+    authority: &impl Authority,
+    demands: &[OwnerDemand],
+    deadline: Deadline,
+) -> Result<Vec<bool>, CheckError> {
+    Ok(call_owners(authority, demands, deadline).await?.iter().map(|decision| decision.granted > 0).collect())
+}
+
+/// Repeats an attempt that may have overtaken a late reservation, once that has reached all its shards.
+pub(super) fn apply_after_grace(
+    authority: &Arc<impl Authority>,
+    demands: Vec<OwnerDemand>,
+) -> JoinHandle<Result<Vec<bool>, CheckError>> {
+    let authority = Arc::clone(authority);
+    tokio::spawn(async move {
+        sleep(GRACE).await;
+        apply(&*authority, &demands, Deadline::within(Instant::now(), authority.patience())).await
+    })
+}

@@ -1,0 +1,81 @@
+//! Limits and reservations hold when a distant or stalled owner answers after the deadline, at any timeout.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use leasehold_decide::{Decider as _, Settlement};
+
+use crate::world::{Call, World, pause, rules};
+use crate::{Rng, expect, sweep};
+
+const QUOTA: &str = "limit: 1000/year, algorithm: fixed_window";
+
+/// Three regions, or one with a slow disk, and a call of cost 100 whose timeout they may miss.
+fn late_cluster(rng: &mut Rng, fields: &[&str]) -> (World, Call) {
+    let (regions, commit_ms, timeout_ms) = rng.pick(&[
+        (1, 12, 20),
+        (1, 40, 20),
+        (1, 40, 100),
+        (3, 1, 20),
+        (3, 1, 100),
+        (3, 1, 150),
+        (3, 1, 250),
+    ]);
+    let world = World::new(regions, rng.below(u64::MAX), &rules(fields));
+    world.cluster.commit_ms.store(commit_ms, Relaxed);
+    (world, Call { timeout: Some(Duration::from_millis(timeout_ms)), ..Call::check("a", 100) })
+}
+
+async fn used(world: &World) -> Vec<u64> {
+    pause(3_000).await;
+    Call::check("a", 0).used(&world.processes[0]).await.into_iter().map(|(used, ..)| used).collect()
+}
+
+#[test]
+fn a_limit_fills_although_its_checks_fail_open() {
+    sweep(60, async |mut rng| {
+        let (world, call) =
+            late_cluster(&mut rng, &["limit: 400/year, algorithm: fixed_window, lease: never", QUOTA]);
+        let (process, mut admitted) = (rng.index(world.processes.len()), 0);
+        for _ in 0..10 {
+            admitted += u64::from(world.send(process, &call).await.is_allowed());
+            pause(600).await;
+        }
+        let used = used(&world).await;
+        expect(
+            admitted == 4 && used == [400, 400],
+            (world.cluster.regions, call.timeout, process, admitted, used),
+        )
+    });
+}
+
+#[test]
+fn a_late_reservation_costs_what_it_is_settled_for_or_nothing() {
+    sweep(120, async |mut rng| {
+        let (mode, has_slots) = (rng.pick(&["allow", "deny"]), rng.one_in(2));
+        let first = format!(
+            "{}, lease: never, on_unavailable: {mode}",
+            if has_slots { "concurrency: 3" } else { QUOTA }
+        );
+        let count = 1 + rng.index(2);
+        let (world, call) = late_cluster(&mut rng, &[&first, QUOTA][..count]);
+        let (place, work_ms, mut settled) = (rng.index(world.processes.len()), rng.pick(&[0, 500]), 0);
+        let process = &world.processes[place];
+        for _ in 0..5 {
+            if let Some(id) = call.reserve(process).await.expect("an answer").reservation {
+                pause(work_ms).await;
+                let id = id.to_string().parse().expect("an id");
+                expect(
+                    process.settle(&id, Settlement::new(Some(10), &[]), None).await == Ok(true),
+                    ("not settled", call.timeout, &first),
+                )?;
+                settled += 10;
+            }
+            pause(600).await;
+        }
+        let used = used(&world).await;
+        let is_right = used == [if has_slots { 0 } else { settled }, settled][..count]
+            && (settled == 50 || mode == "deny");
+        expect(is_right, (world.cluster.regions, call.timeout, place, first, work_ms, settled, used))
+    });
+}

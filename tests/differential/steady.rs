@@ -1,0 +1,93 @@
+//! Leases do not cost a steady caller its rate, whatever its costs and the bucket's burst.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::future::join_all;
+use leasehold_limit::check::Source;
+
+use crate::world::{Call, World, pause, rules};
+use crate::{expect, sweep};
+
+fn bucket(rate: u64, burst: u64) -> String {
+    rules(&[&format!("limit: {rate}/s, burst: {burst}")])
+}
+
+#[test]
+fn a_caller_that_leaves_a_third_of_the_burst_is_never_refused() {
+    sweep(60, async |mut rng| {
+        let (rate, burst, costs) = rng.pick(&[
+            (50, 6, &[1][..]),
+            (50, 12, &[1]),
+            (100, 9, &[1]),
+            (100, 30, &[1]),
+            (100, 100, &[1]),
+            (300, 15, &[1]),
+            (300, 60, &[1]),
+            (1_000, 100, &[1, 5, 9]),
+            (1_000, 1_000, &[10, 20, 80]),
+            (1_000, 1_000, &[5, 5, 5, 5, 5, 5, 5, 5, 5, 400]),
+        ]);
+        let (regions, is_hurried, percent) = (rng.pick(&[1, 1, 3]), rng.one_in(2), rng.pick(&[60, 95]));
+        let (world, smaller) = (
+            World::new(regions, rng.below(u64::MAX), &bucket(rate, burst)),
+            World::new(1, 0, &bucket(rate, burst * 2 / 3)),
+        );
+        let processes = rng.pick(&[&[0][..], &[3], &[0, 3]]);
+        let gap_us = 100_000_000 * costs.iter().sum::<u64>() / costs.len() as u64 / rate / percent;
+        let calls = (0..4_000_000 / gap_us).map(|_| (rng.below(4_000), rng.pick(processes), rng.pick(costs)));
+        let is_refused = async |(at_ms, process, cost)| {
+            pause(at_ms).await;
+            let call = if is_hurried { Call::check("a", cost).hurried() } else { Call::check("a", cost) };
+            call.send(&smaller.oracle).await.expect("an answer").is_allowed()
+                && !world.send(process, &call).await.is_allowed()
+        };
+
+        let answers = join_all(calls.map(is_refused)).await;
+
+        let refused = answers.iter().filter(|&&is_refused| is_refused).count();
+        expect(
+            refused == 0,
+            (rate, burst, costs.last(), regions, is_hurried, percent, processes, refused, answers.len()),
+        )
+    });
+}
+
+#[test]
+fn a_flood_gets_the_rate_of_a_bucket_with_a_small_burst() {
+    sweep(24, async |mut rng| {
+        let (rate, burst, is_hurried) = (rng.pick(&[50, 100, 400]), rng.pick(&[5, 10, 30]), rng.one_in(2));
+        let world = World::new(1, rng.below(u64::MAX), &bucket(rate, burst));
+        let processes = rng.pick(&[&[0][..], &[3], &[0, 1, 2]]);
+        let call = if is_hurried { Call::check("a", 1).hurried() } else { Call::check("a", 1) };
+        let send = async |(nth, &process): (u64, &usize)| {
+            pause(nth * 500 / rate).await;
+            u64::from(world.send(process, &call).await.is_allowed())
+        };
+
+        let admitted: u64 =
+            join_all((0..6 * rate).zip(processes.iter().cycle()).map(send)).await.iter().sum();
+
+        expect(
+            (27 * rate / 10..=3 * rate + burst + 2).contains(&admitted),
+            (rate, burst, is_hurried, processes, admitted),
+        )
+    });
+}
+
+#[test]
+fn a_busy_key_is_served_from_leases_at_any_cost() {
+    sweep(24, async |mut rng| {
+        let limits = ["limit: 10000000/day, algorithm: fixed_window", "limit: 6000000/min"];
+        let limits = rng.pick(&[&limits[..], &limits[..1], &limits[1..]]);
+        let world = World::new(1, rng.below(u64::MAX), &rules(limits));
+        world.cluster.commit_ms.store(3, Relaxed);
+        let (costs, gap_ms) = (rng.pick(&[&[1][..], &[10], &[100], &[20, 50, 100]]), rng.pick(&[12, 40]));
+        let mut misses = 0;
+        for nth in 0..250 {
+            let answer = world.send(0, &Call::check("a", rng.pick(costs)).hurried()).await;
+            misses += u32::from(nth >= 50 && answer.matched().any(|rule| rule.source != Source::Lease));
+            pause(gap_ms).await;
+        }
+        expect(misses <= 10, (limits, costs, gap_ms, misses))
+    });
+}
