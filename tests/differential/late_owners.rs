@@ -79,3 +79,19 @@ fn a_late_reservation_costs_what_it_is_settled_for_or_nothing() {
         expect(is_right, (world.cluster.regions, call.timeout, place, first, work_ms, settled, used))
     });
 }
+
+#[test]
+fn a_reservation_that_fails_open_after_200_ms_is_settled_on_all_its_limits() {
+    sweep(12, async |mut rng| {
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[QUOTA, QUOTA]));
+        world.cluster.commit_ms.store(160, Relaxed);
+        let process = &world.processes[rng.pick(&[0, 3])];
+        let call = Call { timeout: Some(Duration::from_millis(200)), ..Call::check("a", 100) };
+
+        let id = call.reserve(process).await.expect("an answer").reservation.expect("it fails open");
+        let settled = process.settle(&id, Settlement::new(Some(10), &[]), None).await;
+
+        let used = used(&world).await;
+        expect(settled == Ok(true) && used == [10, 10], (settled, used))
+    });
+}

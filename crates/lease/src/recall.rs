@@ -27,7 +27,7 @@ const GATE_LEASED_OUT: Nanos = Nanos::from_millis(500);
 const GATE_JITTER_MAX: Nanos = Nanos::from_millis(40);
 /// A counter that refills sooner than this gets no fair shares. It would overflow during a gate, or before a large lease
 /// is reported.
-const SHARED_FILL_MIN: Nanos = Nanos::from_millis(250);
+const SHARED_FILL_MIN: Nanos = Nanos::from_millis(200);
 /// How long a counter stays overloaded after the last sign of it.
 const OVERLOAD: Nanos = Nanos::from_secs(1);
 /// A denial is a sign of overload when at most this fraction (1/n) of the capacity is unspent. One large request is not.
@@ -60,7 +60,7 @@ pub enum Notice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefillSpeed {
     /// Below 50 tokens a second. Once the counter runs low, its owner can decide every admission itself.
-    /// Also any limit that refills its whole capacity within a quarter of a second: its tokens are as scarce.
+    /// Also any limit that refills its whole capacity in less than 200 ms: its tokens are as scarce.
     Slow,
     /// Below 200 a second. Under overload, holders need fair shares to keep their calls to the owner few.
     Medium,

@@ -9,8 +9,9 @@ use crate::{Limit, Operation};
 
 /// A few commits in turn can take longer than this on a network disk.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
-/// The same for round trips to owners in other regions.
-const SHORT_TIMEOUT_ACROSS_REGIONS: Duration = Duration::from_millis(400);
+/// The same for round trips to owners in other regions. It also holds for reservations, which must reach all their
+/// counters to be settled in full.
+const SHORT_TIMEOUT_EXTENDED: Duration = Duration::from_millis(400);
 /// How long after its deadline a late check is still followed up. A longer delay is an outage.
 pub const GRACE: Duration = Duration::from_millis(200);
 
@@ -38,12 +39,14 @@ impl WhenLate {
     }
 }
 
-/// As [`is_short`], for a check under limits whose owners may be in other regions.
+/// As [`is_short`], but allows for reservations and for owners in other regions.
 pub fn is_short_for<'a>(mut limits: impl Iterator<Item = &'a Limit>, timeout: Duration) -> bool {
     let may_be_remote = |limit: &Limit| {
         limit.region_copy().is_some_and(|copy| copy.regions() > 1) && !limit.is_multi_writer()
     };
-    is_short(timeout) || (timeout < SHORT_TIMEOUT_ACROSS_REGIONS && limits.any(may_be_remote))
+    is_short(timeout)
+        || (timeout < SHORT_TIMEOUT_EXTENDED
+            && limits.any(|limit| may_be_remote(limit) || limit.operation() == Operation::Hold))
 }
 
 /// Whether a check with this much time left can be late although its owners are healthy.

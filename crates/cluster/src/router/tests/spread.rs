@@ -277,7 +277,7 @@ async fn a_charge_that_stays_unknown_counts_as_an_abandoned_rollback() {
     nodes.nodes[&2].network_stall.set(true);
     nodes.nodes[&3].network_stall.set(true);
     let outcome =
-        acquire_within(&router, one_token_per_counter(None, &demanded), Duration::from_millis(100)).await;
+        acquire_within(&router, one_token_per_counter(None, &demanded), Duration::from_millis(200)).await;
     assert_eq!(outcome, Err(RequestError::Deadline));
     assert_eq!(router.counts().of(ABANDONED_ROLLBACKS), 0);
     router.stop();
