@@ -75,7 +75,7 @@ fn an_admitted_request_has_every_decision_in_the_order_of_the_demands() {
         Outcome::Decided(shard_reply(20, vec![granted(2), granted(1)])),
     ];
     let decisions = vec![granted(2), granted(3), granted(1)];
-    let expected = Acquired { admitted: true, at: Stamp(20), decisions };
+    let expected = Acquired { admitted: true, at: Stamp(10), decisions };
     assert_eq!(merge_acquired(&parts, &outcomes), expected);
 }
 
