@@ -144,12 +144,13 @@ impl<U: Upstream> LeaseAuthority<U> {
                 && decision.remaining <= limit.cap() / 2
                 && self.holder.has_cell(key)
         };
+        // Only misses are counted, and a larger cost misses at the end of a lease without queueing for the next.
+        let has_missed_lease = || cost > 1 && self.holder.has_cell(key);
         let is_quiet = || {
             self.is_leased_only_when_hot(key, terms)
                 && !self.hot_keys.count_and_is_hot(key, limit, cost, self.holder.now())
                 && !needs_share()
-                // Only misses are counted, and a larger cost misses at the end of a lease without queueing for the next.
-                && !(cost > 1 && self.holder.has_cell(key))
+                && !has_missed_lease()
         };
         if decision.allowed && is_nearly_empty() {
             // On a slow disk, a check that fails closed can pass only by a lease.
