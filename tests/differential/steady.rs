@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use leasehold_limit::check::Source;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, sweep};
+use crate::{expect, sweep, sweep_with};
 
 fn bucket(rate: u64, burst: u64) -> String {
     rules(&[&format!("limit: {rate}/s, burst: {burst}")])
@@ -14,7 +14,7 @@ fn bucket(rate: u64, burst: u64) -> String {
 
 #[test]
 fn a_caller_that_leaves_a_third_of_the_burst_is_never_refused() {
-    sweep(60, async |mut rng| {
+    sweep_with(60, &[211, 354, 355, 402, 705, 714, 1_013, 1_548], async |mut rng| {
         let (rate, burst, costs) = rng.pick(&[
             (50, 6, &[1][..]),
             (50, 12, &[1]),
@@ -34,7 +34,12 @@ fn a_caller_that_leaves_a_third_of_the_burst_is_never_refused() {
         );
         let processes = rng.pick(&[&[0][..], &[3], &[0, 3]]);
         let gap_us = 100_000_000 * costs.iter().sum::<u64>() / costs.len() as u64 / rate / percent;
-        let calls = (0..4_000_000 / gap_us).map(|_| (rng.below(4_000), rng.pick(processes), rng.pick(costs)));
+        let calls: Vec<_> = (0..4_000_000 / gap_us)
+            .map(|_| (rng.below(4_000), rng.pick(processes), rng.pick(costs)))
+            .collect();
+        if rng.one_in(4) {
+            world.cluster.commit_ms.store(7, Relaxed);
+        }
         let is_refused = async |(at_ms, process, cost)| {
             pause(at_ms).await;
             let call = if is_hurried { Call::check("a", cost).hurried() } else { Call::check("a", cost) };
@@ -42,7 +47,7 @@ fn a_caller_that_leaves_a_third_of_the_burst_is_never_refused() {
                 && !world.send(process, &call).await.is_allowed()
         };
 
-        let answers = join_all(calls.map(is_refused)).await;
+        let answers = join_all(calls.into_iter().map(is_refused)).await;
 
         let refused = answers.iter().filter(|&&is_refused| is_refused).count();
         expect(
@@ -58,6 +63,8 @@ fn a_flood_gets_the_rate_of_a_bucket_with_a_small_burst() {
         let (rate, burst, is_hurried) = (rng.pick(&[50, 100, 400]), rng.pick(&[5, 10, 30]), rng.one_in(2));
         let world = World::new(1, rng.below(u64::MAX), &bucket(rate, burst));
         let processes = rng.pick(&[&[0][..], &[3], &[0, 1, 2]]);
+        let commit_ms = rng.pick(&[1, 7]);
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
         let call = if is_hurried { Call::check("a", 1).hurried() } else { Call::check("a", 1) };
         let send = async |(nth, &process): (u64, &usize)| {
             pause(nth * 500 / rate).await;
@@ -69,8 +76,27 @@ fn a_flood_gets_the_rate_of_a_bucket_with_a_small_burst() {
 
         expect(
             (27 * rate / 10..=3 * rate + burst + 2).contains(&admitted),
-            (rate, burst, is_hurried, processes, admitted),
+            (rate, burst, is_hurried, commit_ms, processes, admitted),
         )
+    });
+}
+
+#[test]
+fn a_flood_on_a_small_burst_leaves_a_quiet_sidecar_most_of_its_requests() {
+    sweep(24, async |mut rng| {
+        let (rate, burst) = rng.pick(&[(100, 10), (100, 15), (200, 20), (400, 20), (400, 60)]);
+        let (world, is_hurried) = (World::new(1, rng.below(u64::MAX), &bucket(rate, burst)), rng.one_in(2));
+        let call = if is_hurried { Call::check("a", 1).hurried() } else { Call::check("a", 1) };
+        let send = async |at_ms, process| {
+            pause(at_ms).await;
+            u64::from(world.send(process, &call).await.is_allowed())
+        };
+
+        let flood = join_all((0..4_000).map(|at_ms| send(at_ms, 3)));
+        let (flood, quiet) = tokio::join!(flood, join_all((0..75).map(|nth| send(nth * 53, 5))));
+
+        let (flood, quiet) = (flood.iter().sum::<u64>(), quiet.iter().sum::<u64>());
+        expect(quiet >= 60 && flood + quiet >= 36 * rate / 10, (rate, burst, is_hurried, flood, quiet))
     });
 }
 

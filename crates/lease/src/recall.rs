@@ -25,9 +25,10 @@ const RETRY_LEASED_OUT: Nanos = Nanos::from_millis(100);
 const GATE_LEASED_OUT: Nanos = Nanos::from_millis(500);
 /// The gate of an empty counter is shortened by up to this much.
 const GATE_JITTER_MAX: Nanos = Nanos::from_millis(40);
-/// A counter that refills sooner than this gets no fair shares. It would overflow during a gate, or before a large lease
-/// is reported.
-const SHARED_FILL_MIN: Nanos = Nanos::from_millis(200);
+/// A gate lasts at most this fraction (1/n) of the counter's fill time, so that the counter does not overflow meanwhile.
+const GATES_PER_FILL: u64 = 3;
+/// A counter that refills sooner than this gets no fair shares, because a commit can outlast its gates.
+const SHARED_FILL_MIN: Nanos = Nanos::from_millis(40);
 /// How long a counter stays overloaded after the last sign of it.
 const OVERLOAD: Nanos = Nanos::from_secs(1);
 /// A denial is a sign of overload when at most this fraction (1/n) of the capacity is unspent. One large request is not.
@@ -60,7 +61,7 @@ pub enum Notice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefillSpeed {
     /// Below 50 tokens a second. Once the counter runs low, its owner can decide every admission itself.
-    /// Also any limit that refills its whole capacity in less than 200 ms: its tokens are as scarce.
+    /// Also any limit that refills its whole capacity in less than 40 ms: its tokens are as scarce.
     Slow,
     /// Below 200 a second. Under overload, holders need fair shares to keep their calls to the owner few.
     Medium,
@@ -132,6 +133,7 @@ impl Recalls {
         }
         // A gate shares the rate fairly by refusing requests that would fit, which is only right under overload.
         leased.gate = leased.gate.filter(|_| self.confirm_overload(counter));
+        leased.gate = leased.gate.map(|gate| gate.min(Nanos(counter.limit.fill_time().0 / GATES_PER_FILL)));
         if cause == Some(Cause::LeasedOut) {
             leased.gate = leased.gate.map(|gate| gate.min(GATE_LEASED_OUT));
         }

@@ -39,7 +39,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use leasehold_limit::Decision;
-use leasehold_model::{BootTime, Key, RequestId};
+use leasehold_model::{BootTime, Key, Nanos, RequestId};
 
 pub use self::answer::{
     Answer, CheckOutcome, Event, LeaseBalance, Outgoing, SubLeaseOutcome, TokenSource, Totals,
@@ -74,6 +74,8 @@ pub struct Wallet<L> {
     replies: Replies,
     /// See [`Wallet::shrinking`].
     refill_speed: fn(&L) -> RefillSpeed,
+    /// See [`Wallet::with_fill_time`].
+    fill_time: fn(&L) -> Nanos,
 }
 
 impl<L: Clone> Wallet<L> {
@@ -104,6 +106,7 @@ impl<L: Clone> Wallet<L> {
             in_flight_keys: BTreeMap::new(),
             replies: Replies::default(),
             refill_speed: |_| RefillSpeed::Fast,
+            fill_time: |_| Nanos::MAX,
         }
     }
 
@@ -112,6 +115,13 @@ impl<L: Clone> Wallet<L> {
     #[must_use]
     pub fn shrinking(self, refill_speed: fn(&L) -> RefillSpeed) -> Self {
         Self { refill_speed, ..self }
+    }
+
+    /// Keeps leases short beside the time in which their counter fills. Spent tokens refill only once they are reported, so a
+    /// longer lease costs a steady caller much of the burst.
+    #[must_use]
+    pub fn with_fill_time(self, fill_time: fn(&L) -> Nanos) -> Self {
+        Self { fill_time, ..self }
     }
 
     /// Denies a multi-token request that no lease covers, for a caller that then makes an exact check. By default the
@@ -504,6 +514,7 @@ impl<L: Clone> Wallet<L> {
             entry.limit = limit.clone();
             entry.is_limit_outdated = false;
             entry.refills_slowly = refills_slowly;
+            entry.fill_time = (self.fill_time)(limit);
             return true;
         }
         if self.keys.len() >= self.shared.settings.keys_max {
@@ -512,6 +523,7 @@ impl<L: Clone> Wallet<L> {
         let Some(held) = self.cell_allocator.allocate(key) else { return false };
         let mut entry = Entry::new(limit.clone(), held, now);
         entry.refills_slowly = refills_slowly;
+        entry.fill_time = (self.fill_time)(limit);
         if refill_speed == RefillSpeed::Medium {
             // For a while, size the new key's leases by what its counter has left.
             entry.expect_scarcity(now);

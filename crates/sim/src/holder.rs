@@ -72,7 +72,8 @@ impl Holder {
         Self {
             // `shrinking` sizes the leases of slowly refilling limits by what their counter has left.
             wallet: Wallet::new(EdgeId(session), session, settings)
-                .shrinking(|spec: &Rc<LimitSpec>| RefillSpeed::of(&spec.limit)),
+                .shrinking(|spec: &Rc<LimitSpec>| RefillSpeed::of(&spec.limit))
+                .with_fill_time(|spec| spec.limit.fill_time()),
             waiting: BTreeMap::new(),
             children: BTreeMap::new(),
             child_responses: BTreeMap::new(),

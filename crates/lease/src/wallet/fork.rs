@@ -26,6 +26,7 @@ impl<L: Clone> Clone for Wallet<L> {
             replies,
             cell_allocator,
             refill_speed,
+            fill_time,
         } = self;
         let cell_allocator = cell_allocator.clone();
         let copied = |(&key, entry): (&Key, &Entry<L>)| {
@@ -47,6 +48,7 @@ impl<L: Clone> Clone for Wallet<L> {
             replies: replies.clone(),
             cell_allocator,
             refill_speed: *refill_speed,
+            fill_time: *fill_time,
         }
     }
 }

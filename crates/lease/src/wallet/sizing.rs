@@ -50,6 +50,12 @@ impl Default for Settings {
 pub(super) const HELD_LEASES_MAX: usize = 8;
 /// While tokens are scarce, a holder keeps at most this fraction (1/n) of what the owner has left.
 pub(super) const SCARCE_LEASE_DIVISOR: u64 = 8;
+/// A lease covers the demand of at most this fraction (1/n) of its counter's fill time.
+const LEASES_PER_FILL: u64 = 5;
+/// A lease below this fraction (1/n) of what the owner has left may cover longer.
+const SMALL_LEASE_DIVISOR: u64 = 16;
+/// The longest round trip, with its commit, to an owner in the same region.
+const NEAR_ROUND_TRIP: Nanos = Nanos::from_millis(20);
 /// How long tokens count as scarce after a sign of it.
 pub(super) const SCARCITY_DURATION: Nanos = Nanos::from_millis(250);
 /// The longest period whose demand is leased ahead.
@@ -104,6 +110,14 @@ impl Settings {
     pub(super) fn prefetch_backoff(&self, round_trip: Nanos) -> Nanos {
         Nanos(round_trip.0.max(REPORT_MIN.0).min((self.horizon.0 / 2).max(1)))
     }
+}
+
+/// The most tokens to hold, so that all holders of a counter that is not overloaded hold a small part of its capacity.
+pub(super) fn held_max(rate: MilliRate, fill_time: Nanos, remaining: u64, round_trip: Nanos) -> u64 {
+    // A miss at a distant owner is late, so there a lease has to outlast the request for the next one.
+    let for_distance = round_trip.0.saturating_sub(NEAR_ROUND_TRIP.0).saturating_mul(4);
+    let covered = Nanos((fill_time.0 / LEASES_PER_FILL).max(for_distance));
+    demand::tokens_during(rate, covered).max(remaining / SMALL_LEASE_DIVISOR).max(2)
 }
 
 /// The time of the next attempt, after `tries` retries of which the last was at `sent`.
