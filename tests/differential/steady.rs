@@ -117,3 +117,31 @@ fn a_busy_key_is_served_from_leases_at_any_cost() {
         expect(misses <= 10, (limits, costs, gap_ms, misses))
     });
 }
+
+#[test]
+fn windows_admit_nearly_as_much_as_at_one_node() {
+    sweep_with(24, &[29, 64, 167, 231], async |mut rng| {
+        let algorithm = rng.pick(&["sliding_log", "sliding_counter", "fixed_window", "token_bucket"]);
+        let (rate, cost) = rng.pick(&[(60, 1), (150, 1), (400, 1), (2_000, 10)]);
+        let rules = rules(&[&format!("limit: {rate}/s, algorithm: {algorithm}")]);
+        let world = World::new(1, rng.below(u64::MAX), &rules);
+        let (percent, is_hurried) = (rng.pick(&[70, 90, 130, 250]), rng.one_in(2));
+        let processes = rng.pick(&[&[3][..], &[0, 3], &[0, 1, 2, 3, 4, 5]]);
+        let call = if is_hurried { Call::check("a", cost).hurried() } else { Call::check("a", cost) };
+        let calls = (0..6 * rate / cost * percent / 100).map(|_| (rng.below(6_000), rng.pick(processes)));
+        let send = async |(at_ms, process)| {
+            pause(at_ms).await;
+            let expected = call.send(&world.oracle).await.expect("an answer").is_allowed();
+            [expected, world.send(process, &call).await.is_allowed()]
+        };
+
+        let answers = join_all(calls.map(send)).await;
+
+        let [expected, admitted] = [0, 1].map(|side| answers.iter().filter(|both| both[side]).count());
+        let percent_min = if expected == answers.len() { 98 } else { 93 };
+        expect(
+            100 * admitted >= percent_min * expected,
+            (algorithm, percent, rate, is_hurried, processes.len(), admitted, expected),
+        )
+    });
+}

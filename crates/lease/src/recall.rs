@@ -25,8 +25,8 @@ const RETRY_LEASED_OUT: Nanos = Nanos::from_millis(100);
 const GATE_LEASED_OUT: Nanos = Nanos::from_millis(500);
 /// The gate of an empty counter is shortened by up to this much.
 const GATE_JITTER_MAX: Nanos = Nanos::from_millis(40);
-/// A gate lasts at most this fraction (1/n) of the counter's fill time, so that the counter does not overflow meanwhile.
-const GATES_PER_FILL: u64 = 3;
+/// A gate lasts at most this fraction (1/n) of [`Limit::lag_tolerance`].
+const GATE_LAG_DIVISOR: u64 = 3;
 /// A counter that refills sooner than this gets no fair shares, because a commit can outlast its gates.
 const SHARED_FILL_MIN: Nanos = Nanos::from_millis(40);
 /// How long a counter stays overloaded after the last sign of it.
@@ -133,7 +133,8 @@ impl Recalls {
         }
         // A gate shares the rate fairly by refusing requests that would fit, which is only right under overload.
         leased.gate = leased.gate.filter(|_| self.confirm_overload(counter));
-        leased.gate = leased.gate.map(|gate| gate.min(Nanos(counter.limit.fill_time().0 / GATES_PER_FILL)));
+        leased.gate =
+            leased.gate.map(|gate| gate.min(Nanos(counter.limit.lag_tolerance().0 / GATE_LAG_DIVISOR)));
         if cause == Some(Cause::LeasedOut) {
             leased.gate = leased.gate.map(|gate| gate.min(GATE_LEASED_OUT));
         }

@@ -74,8 +74,8 @@ pub struct Wallet<L> {
     replies: Replies,
     /// See [`Wallet::shrinking`].
     refill_speed: fn(&L) -> RefillSpeed,
-    /// See [`Wallet::with_fill_time`].
-    fill_time: fn(&L) -> Nanos,
+    /// See [`Wallet::with_lag_tolerance`].
+    lag_tolerance: fn(&L) -> Nanos,
 }
 
 impl<L: Clone> Wallet<L> {
@@ -106,7 +106,7 @@ impl<L: Clone> Wallet<L> {
             in_flight_keys: BTreeMap::new(),
             replies: Replies::default(),
             refill_speed: |_| RefillSpeed::Fast,
-            fill_time: |_| Nanos::MAX,
+            lag_tolerance: |_| Nanos::MAX,
         }
     }
 
@@ -117,11 +117,11 @@ impl<L: Clone> Wallet<L> {
         Self { refill_speed, ..self }
     }
 
-    /// Keeps leases short beside the time in which their counter fills. Spent tokens refill only once they are reported, so a
-    /// longer lease costs a steady caller much of the burst.
+    /// Keeps leases short beside their limit's [lag tolerance](leasehold_limit::Limit::lag_tolerance). Spent tokens refill
+    /// only once they are reported, so with longer leases callers within the limit are refused.
     #[must_use]
-    pub fn with_fill_time(self, fill_time: fn(&L) -> Nanos) -> Self {
-        Self { fill_time, ..self }
+    pub fn with_lag_tolerance(self, lag_tolerance: fn(&L) -> Nanos) -> Self {
+        Self { lag_tolerance, ..self }
     }
 
     /// Denies a multi-token request that no lease covers, for a caller that then makes an exact check. By default the
@@ -514,7 +514,7 @@ impl<L: Clone> Wallet<L> {
             entry.limit = limit.clone();
             entry.is_limit_outdated = false;
             entry.refills_slowly = refills_slowly;
-            entry.fill_time = (self.fill_time)(limit);
+            entry.lag_tolerance = (self.lag_tolerance)(limit);
             return true;
         }
         if self.keys.len() >= self.shared.settings.keys_max {
@@ -523,7 +523,7 @@ impl<L: Clone> Wallet<L> {
         let Some(held) = self.cell_allocator.allocate(key) else { return false };
         let mut entry = Entry::new(limit.clone(), held, now);
         entry.refills_slowly = refills_slowly;
-        entry.fill_time = (self.fill_time)(limit);
+        entry.lag_tolerance = (self.lag_tolerance)(limit);
         if refill_speed == RefillSpeed::Medium {
             // For a while, size the new key's leases by what its counter has left.
             entry.expect_scarcity(now);

@@ -438,13 +438,6 @@ impl Limit {
     pub const fn period(&self) -> Nanos {
         self.period
     }
-
-    /// How long the limit's rate takes to add its whole capacity.
-    #[must_use]
-    pub fn fill_time(&self) -> Nanos {
-        let nanos = u128::from(self.cap()) * u128::from(self.period.0) / u128::from(self.n.max(1));
-        u64::try_from(nanos).map_or(Nanos::MAX, Nanos)
-    }
 }
 
 impl Algorithm {

@@ -88,8 +88,8 @@ pub(super) struct Entry<L> {
     pub(super) retry_at: BootTime,
     /// The limit refills slowly, so its tokens are always scarce.
     pub(super) refills_slowly: bool,
-    /// How long the limit takes to refill its capacity.
-    pub(super) fill_time: Nanos,
+    /// See [`Limit::lag_tolerance`](leasehold_limit::Limit::lag_tolerance).
+    pub(super) lag_tolerance: Nanos,
     /// The rules have changed since `limit` was set. No tokens are held, so the next check misses and brings the new one.
     pub(super) is_limit_outdated: bool,
     /// Until when tokens count as scarce, even if the limit does not refill slowly.
@@ -132,7 +132,7 @@ impl<L> Entry<L> {
             denied_until: BootTime(0),
             retry_at: BootTime(0),
             refills_slowly: false,
-            fill_time: Nanos::MAX,
+            lag_tolerance: Nanos::MAX,
             is_limit_outdated: false,
             scarce_until: BootTime(0),
             no_lease_until: BootTime(0),
@@ -332,7 +332,7 @@ impl<L> Entry<L> {
         target.min(if scarce {
             remaining / SCARCE_LEASE_DIVISOR
         } else {
-            sizing::held_max(rate, self.fill_time, remaining, self.round_trip(shared))
+            sizing::held_max(rate, self.lag_tolerance, remaining, self.round_trip(shared))
         })
     }
 

@@ -50,8 +50,8 @@ impl Default for Settings {
 pub(super) const HELD_LEASES_MAX: usize = 8;
 /// While tokens are scarce, a holder keeps at most this fraction (1/n) of what the owner has left.
 pub(super) const SCARCE_LEASE_DIVISOR: u64 = 8;
-/// A lease covers the demand of at most this fraction (1/n) of its counter's fill time.
-const LEASES_PER_FILL: u64 = 5;
+/// A lease covers the demand of at most this fraction (1/n) of its limit's lag tolerance.
+const LEASE_LAG_DIVISOR: u64 = 5;
 /// A lease below this fraction (1/n) of what the owner has left may cover longer.
 const SMALL_LEASE_DIVISOR: u64 = 16;
 /// The longest round trip, with its commit, to an owner in the same region.
@@ -113,10 +113,10 @@ impl Settings {
 }
 
 /// The most tokens to hold, so that all holders of a counter that is not overloaded hold a small part of its capacity.
-pub(super) fn held_max(rate: MilliRate, fill_time: Nanos, remaining: u64, round_trip: Nanos) -> u64 {
+pub(super) fn held_max(rate: MilliRate, lag_tolerance: Nanos, remaining: u64, round_trip: Nanos) -> u64 {
     // A miss at a distant owner is late, so there a lease has to outlast the request for the next one.
     let for_distance = round_trip.0.saturating_sub(NEAR_ROUND_TRIP.0).saturating_mul(4);
-    let covered = Nanos((fill_time.0 / LEASES_PER_FILL).max(for_distance));
+    let covered = Nanos((lag_tolerance.0 / LEASE_LAG_DIVISOR).max(for_distance));
     demand::tokens_during(rate, covered).max(remaining / SMALL_LEASE_DIVISOR).max(2)
 }
 

@@ -30,6 +30,20 @@ impl Limit {
         }
     }
 
+    /// How long tokens may stay leased or unclaimed before callers lose much of the limit. A bucket loses nothing until it
+    /// is full, but in a sliding window every delay lengthens the window.
+    #[must_use]
+    pub fn lag_tolerance(&self) -> Nanos {
+        match self.algorithm() {
+            Algorithm::SlidingLog | Algorithm::SlidingCounter => Nanos(self.period().0 / 8),
+            Algorithm::FixedWindow(_) => self.period(),
+            Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
+                let fill = u128::from(self.cap()) * u128::from(self.period().0) / u128::from(self.n().max(1));
+                u64::try_from(fill).map_or(Nanos::MAX, Nanos)
+            }
+        }
+    }
+
     /// The longest duration of a lease granted at `at`: until the end of the window. `None` if there is no maximum.
     #[must_use]
     pub fn lease_max(&self, at: Stamp) -> Option<Nanos> {
