@@ -130,6 +130,18 @@ fn a_sidecar_uses_its_own_certificate_and_not_the_operators() {
 }
 
 #[test]
+fn lint_notes_a_share_of_less_than_one_token() {
+    let folder = tempfile::tempdir().unwrap();
+    for field in ["on_unavailable: local", "max_overshoot: 0.1"] {
+        let rules = format!("domain: web\nlimits:\n  - {{ name: x, limit: 100/s, {field} }}\n");
+        check_ok(
+            &["rules", "lint", &file(&folder, "rules.yaml", &rules)],
+            "less than one token; lower edges",
+        );
+    }
+}
+
+#[test]
 fn lint_exits_1_with_every_mistake_under_its_line() {
     let folder = tempfile::tempdir().unwrap();
     let good = file(&folder, "good.yaml", RULES);

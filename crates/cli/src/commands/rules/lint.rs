@@ -135,13 +135,22 @@ fn notes(domain: &Domain) -> impl Iterator<Item = String> {
             rule.name
         )
     });
+    let lacks_overshoot =
+        |rule: &&Arc<Rule>| rule.overshoot().is_some_and(|share| share.scale(&rule.limit).is_none());
+    let overshoots = domain.rules.iter().filter(lacks_overshoot).map(|rule| {
+        format!(
+            "{}: max_overshoot has no effect here, because the share of each of {} sidecars is less than one token; \
+             lower edges, or raise max_overshoot",
+            rule.name, rule.edges
+        )
+    });
     domain.rules.iter().filter(lacks_reserve).map(|rule| {
         format!(
             "{}: on_unavailable: local acts as deny here, because the share of each of {} sidecars is less than one token; \
              lower edges, or raise local_share",
             rule.name, rule.edges
         )
-    }).chain(slots)
+    }).chain(overshoots).chain(slots)
 }
 
 /// A domain's warnings, each with its line.
