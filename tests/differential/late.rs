@@ -108,6 +108,21 @@ fn a_legal_caller_is_charged_for_exactly_the_checks_that_pass() {
 }
 
 #[test]
+fn a_rule_with_a_reserve_is_charged_for_exactly_the_checks_that_pass() {
+    sweep(24, async |mut rng| {
+        let mode = rng.pick(&["local", "deny, max_overshoot: 0.1", "allow, max_overshoot: 0.1"]);
+        let limit = rng.pick(&["1000/day", "100000/month"]);
+        let text = rules(&[&format!("limit: {limit}, algorithm: fixed_window, on_unavailable: {mode}")]);
+        let (world, processes, commit_ms) = slow_cluster(&mut rng, &text, &[7, 12, 25]);
+        let gap_ms = rng.pick(&[3, 30, 1_000]);
+
+        let (admitted, used) = play(&world, processes, 40, gap_ms).await;
+
+        expect(used == [admitted], (limit, mode, commit_ms, gap_ms, processes, admitted, used[0]))
+    });
+}
+
+#[test]
 fn a_flood_gets_the_rate_of_its_bucket_and_pays_for_that_from_its_quota() {
     sweep_with(40, &[1_490, 1_663], async |mut rng| {
         let (rate, mode) = (rng.pick(&[2, 5, 20, 60]), rng.pick(&["allow", "best_effort"]));

@@ -11,6 +11,7 @@ mod generate;
 mod late;
 mod late_owners;
 mod legal;
+mod outages;
 mod process;
 mod quotas;
 mod ratelimit;

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
+use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::{Deadline, Http, Reply, TestEdge, TestNode, own_port};
 
 use crate::clients::{Client, Protocol, check};
@@ -25,6 +26,11 @@ async fn post(http: &Http, user: &str) -> Reply {
 async fn starts_without_a_node(node: SocketAddr, config: &str) -> TestEdge {
     let mut edge = TestEdge::launch(&[node], config);
     edge.wait_until_ready();
+    assert_declared_answers(&edge).await;
+    edge
+}
+
+async fn assert_declared_answers(edge: &TestEdge) {
     for (user, statuses) in [("closed", [503; 3]), ("open", [200; 3]), ("best", [200, 200, 429])] {
         for status in statuses {
             let reply = post(&edge.http(), user).await;
@@ -37,7 +43,6 @@ async fn starts_without_a_node(node: SocketAddr, config: &str) -> TestEdge {
     }
     let metrics = edge.admin_http().get("/metrics").await.text();
     assert!(metrics.contains(r#"rule="best",mode="best_effort"} 3"#), "{metrics}");
-    edge
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,4 +93,20 @@ async fn a_proxy_gets_the_declared_answers_while_the_sidecar_waits_for_a_silent_
     {
         assert_eq!(envoy.admits("api", &[("user", user)]).await, admitted, "{user}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_gives_the_declared_answers_at_a_node_that_restarts_without_a_quorum() {
+    let mut cluster = TestCluster::start(Plan::of_three(RULES)).await;
+    let edge = TestEdge::start(cluster.clients(0));
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.restart(0);
+    cluster.wait_until_unready(0, "", WITHIN).await;
+    let deadline = Deadline::after(WITHIN);
+    while !edge.admin_http().get("/metrics").await.text().contains("leasehold_upstream_connected 1") {
+        assert!(!deadline.passed(), "the sidecar did not reconnect");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    assert_declared_answers(&edge).await;
 }

@@ -118,7 +118,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Counts shards on which this holder requested a fallback slot and has none: all of a rule's `edges` slots are
-    /// taken, or it has sent that shard no request for most of an hour.
+    /// taken, or it has used no such rule for most of an hour.
     pub fn shards_without_share(&self) -> u64 {
         u64::try_from(self.holder.shards_without_share()).unwrap_or(u64::MAX)
     }
@@ -257,6 +257,19 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
+    /// Empty if a demand has no limit.
+    fn reserve_demands<'a>(
+        &self,
+        acquire: &Acquire,
+        limits: &'a [LimitSpec],
+        terms: &'a [LeaseSettings],
+    ) -> Vec<ReserveDemand<'a>> {
+        let on_reserve = |demand| {
+            limit_of(demand, limits, terms).map(|(spec, terms)| self.reserve_demand(demand, spec, *terms))
+        };
+        acquire.demands.iter().map(on_reserve).collect::<Option<_>>().unwrap_or_default()
+    }
+
     fn deadline_or_default(&self, deadline: Option<Instant>) -> Instant {
         deadline.unwrap_or_else(|| Instant::now() + self.timeout)
     }
@@ -321,17 +334,19 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         limits: &[LimitSpec],
         terms: &[LeaseSettings],
     ) -> Vec<Option<Decision>> {
-        let reserve_demands: Option<Vec<_>> = acquire
-            .demands
-            .iter()
-            .map(|demand| {
-                limit_of(demand, limits, terms).map(|(spec, terms)| self.reserve_demand(demand, spec, *terms))
-            })
-            .collect();
-        let Some(reserve_demands) = reserve_demands else { return Vec::new() };
-        let decisions = self.holder.reserves().fallback(&reserve_demands, self.holder.now());
+        let decisions =
+            self.holder.reserves().fallback(&self.reserve_demands(acquire, limits, terms), self.holder.now());
         decisions.iter().flatten().for_each(|_| self.meters.decided(Source::Fallback));
         decisions
+    }
+
+    fn preview_stand_in(
+        &self,
+        acquire: &Acquire,
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Vec<Option<Decision>> {
+        self.holder.reserves().preview(&self.reserve_demands(acquire, limits, terms), self.holder.now())
     }
 
     /// Always healthy: without its owners, a holder still answers by each rule's failure mode.

@@ -9,12 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use leasehold_decide::LeaseSettings;
 use leasehold_lease::{Allowances, SLOT_LIFETIME};
 use leasehold_limit::{Decision, Limit, RetryAfter};
-use leasehold_model::{BootTime, Key, ShardId};
+use leasehold_model::{BootTime, Key, Nanos, ShardId};
 use parking_lot::Mutex;
 
 /// Keys tracked per shard, at about 200 bytes each. A further key gets its rule's failure mode until another key's
 /// share has refilled.
 const KEYS_MAX: usize = 65_536;
+/// The retry time of a rule that fails closed.
+const RETRY_MAX: Nanos = Nanos::from_secs(1);
 
 /// Kept per shard, because each shard assigns its own fallback slots.
 #[derive(Debug, Default)]
@@ -100,6 +102,20 @@ impl Reserves {
 
     /// Decides demands whose owners are unreachable, charging all or none. A demand without a reserve gets `None`.
     pub(crate) fn fallback(&self, demands: &[ReserveDemand<'_>], now: BootTime) -> Vec<Option<Decision>> {
+        self.decide(demands, true, now)
+    }
+
+    /// As [`Self::fallback`], but charges nothing.
+    pub(crate) fn preview(&self, demands: &[ReserveDemand<'_>], now: BootTime) -> Vec<Option<Decision>> {
+        self.decide(demands, false, now)
+    }
+
+    fn decide(
+        &self,
+        demands: &[ReserveDemand<'_>],
+        may_charge: bool,
+        now: BootTime,
+    ) -> Vec<Option<Decision>> {
         let mut shards = self.shards.lock();
         let mut previews: Vec<Preview> = Vec::with_capacity(demands.len());
         for demand in demands {
@@ -108,10 +124,11 @@ impl Reserves {
                 .map_or(Preview::NOTHING, |shares| shares.preview(demand, &previews, now));
             previews.push(preview);
         }
-        let admitted = demands
-            .iter()
-            .zip(&previews)
-            .all(|(demand, preview)| demand.shadow || preview.passes(demand.terms));
+        let admitted = may_charge
+            && demands
+                .iter()
+                .zip(&previews)
+                .all(|(demand, preview)| demand.shadow || preview.passes(demand.terms));
         let decide = |(demand, preview): (&ReserveDemand<'_>, Preview)| {
             // A rule that fails open is not denied because its share is empty.
             let (kind, decision) =
@@ -125,7 +142,21 @@ impl Reserves {
             }
             shards.get_mut(&demand.shard)?.acquire(kind, demand, demand.cost, now)
         };
-        demands.iter().zip(previews).map(decide).collect()
+        let decisions = demands.iter().zip(previews).map(decide);
+        decisions.zip(demands).map(|(decision, demand)| Some(with_early_retry(decision?, demand))).collect()
+    }
+}
+
+/// A share's refusal says nothing about the counter, whose owner may be back at any moment.
+fn with_early_retry(decision: Decision, demand: &ReserveDemand<'_>) -> Decision {
+    if decision.allowed || demand.cost > demand.limit.cap() {
+        return decision;
+    }
+    Decision {
+        retry_after: decision.retry_after.min(Some(RetryAfter::In(RETRY_MAX))),
+        next_unit_after: decision.next_unit_after.min(RETRY_MAX),
+        reset_after: decision.reset_after.min(RETRY_MAX),
+        ..decision
     }
 }
 

@@ -66,6 +66,21 @@ pub trait Authority: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// As [`Self::stand_in`], but spends nothing. The default only peeks, and so overlooks a cost that does not fit.
+    fn preview_stand_in(
+        &self,
+        acquire: &Acquire,
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Vec<Option<Decision>> {
+        let peek = |demand: &Demand| Demand { ask: leasehold_limit::TokenRequest::PEEK, ..*demand };
+        self.stand_in(
+            &Acquire { demands: acquire.demands.iter().map(peek).collect(), ..*acquire },
+            limits,
+            terms,
+        )
+    }
+
     /// The shard of a counter. Counters of one shard share a circuit breaker.
     fn shard(&self, key: Key) -> ShardId {
         let _ = key;

@@ -21,7 +21,7 @@ const LOG_INTERVALS: u64 = 64;
 
 /// The limit that enforces a share locally.
 fn limit_for_share(limit: &Limit, share: Share) -> Option<Limit> {
-    let scaled = share.scale(limit)?;
+    let scaled = share.scale(&limit.stored())?;
     let spans = match scaled.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => return Some(scaled),
         Algorithm::Shaper { .. } => return None,
@@ -119,7 +119,9 @@ impl Allowances {
     ) -> Option<Decision> {
         let slot = self.slot.filter(|slot| now < slot.until && u32::from(slot.number) < edges)?;
         let (keys, keys_max) = (&mut self.keys, self.keys_max);
-        if keys.get(&key).is_none_or(|held| held.derived_from.0 != *limit || held.derived_from.1 != share) {
+        if keys.get(&key).is_none_or(|held| {
+            !held.derived_from.0.has_same_parameters(limit) || held.derived_from.1 != share
+        }) {
             if keys.len() >= keys_max && !keys.contains_key(&key) {
                 Self::make_room(keys, slot, now);
             }

@@ -3,7 +3,7 @@
 //! A lease costs commits and can waste tokens, so it has to save more than the owner's answers from memory would cost.
 //!
 //! A *slow* limit refills fewer than 50 tokens a second. An owner *is near* if it is in this region.
-//! A key is *hot* if it gets enough requests to be worth a lease, and *quiet* otherwise.
+//! A key is *hot* if it gets enough requests to be worth a lease, and *quiet* otherwise. A near owner decides quiet keys.
 
 use std::sync::Arc;
 
@@ -31,13 +31,8 @@ impl<U: Upstream> LeaseAuthority<U> {
         let owner_is_this_process = || self.upstream().is_here(key);
         // A leader's lease from itself would waste tokens in a crash, so limits that commit first
         // do not take one.
-        let may_lease_own = || limit.fits_allowance(1) && self.is_leased_only_when_hot(key, terms);
+        let may_lease_own = || limit.fits_allowance(1) && self.upstream().is_near(key);
         terms.lease == Lease::Auto && limit.is_leasable() && (may_lease_own() || !owner_is_this_process())
-    }
-
-    /// Whether the owner is in this region, so that a key with few requests is better served without the wallet.
-    fn is_leased_only_when_hot(&self, key: Key, terms: &LeaseSettings) -> bool {
-        !terms.has_reserve_or_overshoot() && self.upstream().is_near(key)
     }
 
     /// Whether the owner decides all of a demand's admissions, and only denials are cached. No request waits for the
@@ -78,7 +73,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let is_quiet = (!self.holder.has_cell(demand.key)
             || may_be_late()
             || self.is_cheaper_at_owner(demand.key, &spec.limit))
-            && self.is_leased_only_when_hot(demand.key, terms);
+            && self.upstream().is_near(demand.key);
         // A lease request may be granted in part, so a larger cost can take two round trips. Its retry time is for one token.
         let is_large = demand.ask.max > 1 && (is_slow || self.upstream().is_near(demand.key));
         (!is_quiet && !is_large && !self.is_shadow_quota(&demand, &spec.limit))
@@ -109,7 +104,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) {
         if let Some((cost, limit)) = self.leasable_cost_and_limit(demand, &batch.limits, terms)
             && let Some((spec, terms)) = limit_of(demand, &batch.limits, terms)
-            && self.is_leased_only_when_hot(demand.key, terms)
+            && self.upstream().is_near(demand.key)
         {
             // The lease's reply corrects the guess that an unknown counter is full.
             let CounterEstimate { beside, reset_after } = self.holder.estimate(demand.key, self.holder.now());
@@ -133,7 +128,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) {
         let (key, limit, cost) = (demand.key, &spec.limit, demand.ask.max);
         let is_nearly_empty = || {
-            (demands_in_request > 1 || (limit.allowance() == 0 && !terms.has_reserve_or_overshoot()))
+            (demands_in_request > 1 || limit.allowance() == 0)
                 && RefillSpeed::of(limit) == RefillSpeed::Slow
                 && decision.remaining / cost < LEASED_REQUESTS_MIN
                 && self.upstream().is_near(key)
@@ -147,7 +142,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         // Only misses are counted, and a larger cost misses at the end of a lease without queueing for the next.
         let has_missed_lease = || cost > 1 && self.holder.has_cell(key);
         let is_quiet = || {
-            self.is_leased_only_when_hot(key, terms)
+            self.upstream().is_near(key)
                 && !self.hot_keys.count_and_is_hot(key, limit, cost, self.holder.now())
                 && !needs_share()
                 && !has_missed_lease()

@@ -106,7 +106,10 @@ impl<U: Upstream> Shared<U> {
                 self.clock.boot(),
             );
         }
-        asks.iter_mut().for_each(|ask| self.add_slot_request(ask));
+        for ask in &mut asks {
+            self.add_slot_request(ask);
+            self.ensure_other_slots(ask.ask.key, &ask.spec, ask.terms);
+        }
         if let Some(settled) = settled {
             let lifetime = asks.iter().map(|ask| edge_lifetime(ask.ask.lifetime)).max().unwrap_or_default();
             let deadline = Instant::now() + Duration::from_nanos(lifetime.0);

@@ -1,6 +1,7 @@
 //! Acquires and releases fallback slots, each of which entitles a holder to a share of a shard's reserves.
 //!
-//! A slot is requested with a lease, or separately for rules that never lease.
+//! A slot is requested with a lease, or separately. A holder that uses one shard also takes slots on the others, where the
+//! keys of an outage may be.
 //!
 //! Invariant: a slot is requested only under a rule with a reserve, and released only once this holder can no longer
 //! use it.
@@ -9,9 +10,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_decide::LeaseSettings;
 use leasehold_lease::{FallbackSlotRequest, LIFETIME_DEFAULT, LeaseReply, LeaseRequest, MilliRate};
+use leasehold_limit::rules::Scope;
+use leasehold_limit::{Algorithm, Limit};
 use leasehold_model::{BootTime, Key, Nanos, RequestId, ShardId};
-use leasehold_shard::Settled;
+use leasehold_placement::Shards;
+use leasehold_shard::{LimitSpec, Settled};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
@@ -39,6 +44,8 @@ struct Requests {
     in_flight: BTreeMap<ShardId, InFlight>,
     /// The earliest retry time of each shard that has answered.
     retry_at: BTreeMap<ShardId, BootTime>,
+    /// When to look again for other shards without a slot.
+    next_scan: Option<BootTime>,
     /// The last key for which a slot was requested on each shard. The release needs it, because requests are routed by
     /// key.
     routing_keys: BTreeMap<ShardId, (Key, LeasePolicy)>,
@@ -92,6 +99,15 @@ impl SlotRequests {
         (all, settled)
     }
 
+    fn begin_scan(&self, now: BootTime) -> bool {
+        let next_scan = &mut self.requests.lock().next_scan;
+        let is_due = next_scan.is_none_or(|at| at <= now);
+        if is_due {
+            *next_scan = Some(BootTime(now.0.saturating_add(RETRY_DELAY.0)));
+        }
+        is_due
+    }
+
     fn delay_retry(&self, shard: ShardId, until: BootTime) {
         self.requests.lock().retry_at.insert(shard, until);
     }
@@ -107,8 +123,37 @@ impl<U: Upstream> Shared<U> {
         }
     }
 
-    /// Requests a slot on the key's shard, unless this holder has one.
+    /// Requests the missing slots for a key and its rule's other keys.
     pub(super) fn ensure_fallback_slot(&self, key: Key, policy: &LeasePolicy) {
+        self.ensure_slot_on_shard_of(key, policy);
+        self.ensure_other_slots(key, &policy.spec, policy.terms);
+    }
+
+    /// Requests the missing slots on all shards but the key's, at most once in [`RETRY_DELAY`].
+    pub(super) fn ensure_other_slots(&self, key: Key, spec: &LimitSpec, terms: LeaseSettings) {
+        if !terms.has_reserve_or_overshoot() || !self.fallback_slots.begin_scan(self.clock.boot()) {
+            return;
+        }
+        // The requests name no real counter. A plain regional limit keeps nodes from redirecting them to a region's copy.
+        let Ok(limit) = Limit::new(Algorithm::SlidingCounter, 1, RETRY_DELAY) else { return };
+        let policy = LeasePolicy {
+            spec: Arc::new(LimitSpec { limit, ..*spec }),
+            terms: LeaseSettings { scope: Scope::Region, ..terms },
+        };
+        let one_per_shard =
+            (0..Shards::MAX).map(|shard| (ShardId(shard), Key { high: 0, low: shard.into() }));
+        let own = self.upstream.shard(key);
+        // Otherwise the slots of another region are for its own processes.
+        let has_single_owner = terms.scope == Scope::Global && !spec.limit.is_multi_writer();
+        for (shard, other) in one_per_shard.take_while(|&(shard, other)| self.upstream.shard(other) == shard)
+        {
+            if shard != own && (has_single_owner || self.upstream.is_near(other)) {
+                self.ensure_slot_on_shard_of(other, &policy);
+            }
+        }
+    }
+
+    fn ensure_slot_on_shard_of(&self, key: Key, policy: &LeasePolicy) {
         let (shard, now) = (self.upstream.shard(key), self.clock.boot());
         if self.reserves.is_released() || self.reserves.has_slot(shard, policy.terms.edges, now) {
             return;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use leasehold_limit::KeySecret;
 use leasehold_limit::check::Attribute;
 use leasehold_limit::rules::{Matched, Rule, parse};
-use leasehold_model::Nanos;
 
 use super::*;
 

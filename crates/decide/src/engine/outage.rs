@@ -128,9 +128,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
 
     fn spend_reserve(&self, plan: &mut Plan, charge: bool) {
         if plan.has_reserve() {
-            let acquire = if charge { plan.as_reserve_demands() } else { plan.as_peeks() };
-            // `stand_in` decides from this process's fallback reserve.
-            let decisions = self.authority.stand_in(&acquire, plan.limits(), plan.terms());
+            let decide = if charge { A::stand_in } else { A::preview_stand_in };
+            let decisions = decide(&self.authority, &plan.as_reserve_demands(), plan.limits(), plan.terms());
             plan.record_reserve_decisions(&decisions);
         }
     }

@@ -133,6 +133,15 @@ impl Authority for ClusterAuthority {
         leases.map_or_else(Vec::new, |leases| leases.stand_in(acquire, limits, settings))
     }
 
+    fn preview_stand_in(
+        &self,
+        acquire: &Acquire,
+        limits: &[LimitSpec],
+        terms: &[LeaseSettings],
+    ) -> Vec<Option<Decision>> {
+        self.leases.as_ref().map_or_else(Vec::new, |leases| leases.preview_stand_in(acquire, limits, terms))
+    }
+
     fn shard(&self, key: Key) -> ShardId {
         self.cluster.shards().map_or(ShardId(0), |shards| shards.of(key))
     }
@@ -195,12 +204,12 @@ impl NodeAuthority for ClusterAuthority {
 
 pub(super) fn to_propose_error(unanswered: RequestError) -> ProposeError {
     match unanswered {
-        // A leader did not answer in time, or none was reached at all.
-        RequestError::Deadline | RequestError::Unreached => ProposeError::Unreachable,
+        // Only overload bypasses the failure mode. A node is also `Forming` after a restart without a quorum.
+        RequestError::Deadline | RequestError::Unreached | RequestError::Forming | RequestError::Stopping => {
+            ProposeError::Unreachable
+        }
         RequestError::Overloaded => {
             ProposeError::Overloaded("too many requests are waiting for the counters")
         }
-        RequestError::Forming => ProposeError::Overloaded("the cluster is forming"),
-        RequestError::Stopping => ProposeError::Overloaded("the node is stopping"),
     }
 }

@@ -1,0 +1,106 @@
+//! During an outage, a process admits its share of a reserve, or its `best_effort` count, for every kind of request.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use leasehold_decide::Usage;
+use leasehold_limit::RetryAfter;
+use leasehold_model::Nanos;
+
+use crate::world::{Call, World, pause, rules};
+use crate::{Rng, expect, sweep};
+
+/// Each gives a process ten tokens.
+const RESERVES: [&str; 2] = [
+    "limit: 120/10min, on_unavailable: local, local_share: 0.5, edges: 6",
+    "limit: 120/10min, on_unavailable: deny, max_overshoot: 0.5, edges: 6",
+];
+
+/// Every process has served one other user, long enough ago for its shares to fill.
+async fn with_full_shares(regions: usize, rng: &mut Rng, fields: &[&str]) -> World {
+    let world = World::new(regions, rng.below(u64::MAX), &rules(fields));
+    for process in 0..6 {
+        world.send(process, &Call::check("other", 1)).await;
+    }
+    pause(2_000).await;
+    world.cluster.clock.skip(Nanos::from_secs(1_500));
+    world
+}
+
+/// A cluster that commits nothing, and one of its processes.
+async fn outage(rng: &mut Rng, fields: &[&str]) -> (World, usize) {
+    let world = with_full_shares(rng.pick(&[1, 1, 3]), rng, fields).await;
+    world.cluster.commit_ms.store(1_000_000, Relaxed);
+    (world, rng.index(6))
+}
+
+#[test]
+fn a_new_user_gets_the_share_beside_any_other_requests() {
+    sweep(120, async |mut rng| {
+        let lease = rng.pick(&["auto", "auto", "never"]);
+        let rule = format!(
+            "{}, algorithm: {}, lease: {lease}",
+            rng.pick(&[RESERVES[0], RESERVES[1], "limit: 10/10min, on_unavailable: best_effort"]),
+            rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]),
+        );
+        let beside = rng
+            .pick(&[None, Some("limit: 1000/day"), Some(RESERVES[0])])
+            .map(|beside| format!("{beside}, lease: {lease}"));
+        let (world, process) =
+            outage(&mut rng, &[&*rule].into_iter().chain(beside.as_deref()).collect::<Vec<_>>()).await;
+        let (kind, cost) = (rng.pick(&["check", "id", "reserve", "peek", "refund"]), rng.pick(&[1, 2]));
+        let (process, mut admitted) = (&world.processes[process], 0);
+
+        if kind == "refund" {
+            drop(Call::check("a", 1).hurried().recording(Usage::Refund).send(process).await);
+        }
+        for nth in 0..15 {
+            let call = Call { id: (kind == "id").then_some(nth), ..Call::check("a", cost).hurried() };
+            if kind == "peek" {
+                Call::check("a", 0).hurried().send(process).await.expect("an answer");
+            }
+            let answer = match kind {
+                "reserve" => call.reserve(process).await.map(|reserved| reserved.answer),
+                _ => call.send(process).await,
+            };
+            admitted += cost * u64::from(answer.expect("an answer").is_allowed());
+            pause(50).await;
+        }
+
+        expect(admitted == 10, (kind, admitted, rule, beside, cost, world.cluster.regions))
+    });
+}
+
+#[test]
+fn a_refusal_by_a_share_can_be_retried_soon() {
+    sweep(12, async |mut rng| {
+        let (rule, cost) = (rng.pick(&RESERVES), rng.pick(&[1, 11]));
+        let (world, process) = outage(&mut rng, &[rule]).await;
+        world.send(process, &Call::check("a", 10).hurried()).await;
+
+        let answer = world.send(process, &Call::check("a", cost).hurried()).await;
+
+        expect(
+            answer.retry_after().is_some_and(|wait| wait <= RetryAfter::In(Nanos::from_secs(1))),
+            (rule, cost, answer.retry_after()),
+        )
+    });
+}
+
+#[test]
+fn a_request_that_its_share_refuses_costs_no_reachable_quota() {
+    sweep(40, async |mut rng| {
+        let (rule, cost) = (rng.pick(&RESERVES), rng.pick(&[1, 3, 11]));
+        let world = with_full_shares(1, &mut rng, &[rule, "limit: 1000/day, algorithm: fixed_window"]).await;
+        world.cluster.cut.lock().extend([(0, 1), (1, 0)]);
+        let mut admitted = 0;
+
+        for _ in 0..20 {
+            admitted += cost * u64::from(world.send(0, &Call::check("a", cost).hurried()).await.is_allowed());
+            pause(200).await;
+        }
+
+        pause(2_000).await;
+        let used = Call::check("a", 0).used(&world.processes[2]).await[1].0;
+        expect(used <= admitted, (rule, cost, admitted, used))
+    });
+}
