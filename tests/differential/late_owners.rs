@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use leasehold_decide::{Decider as _, Settlement};
 
 use crate::world::{Call, World, pause, rules};
@@ -93,5 +94,29 @@ fn a_reservation_that_fails_open_after_200_ms_is_settled_on_all_its_limits() {
 
         let used = used(&world).await;
         expect(settled == Ok(true) && used == [10, 10], (settled, used))
+    });
+}
+
+#[test]
+fn a_flood_far_from_its_owner_gets_its_rate_and_pays_only_for_that() {
+    sweep(16, async |mut rng| {
+        let (rate, percent) = (rng.pick(&[10, 30, 100]), rng.pick(&[130, 400]));
+        let bucket = format!("limit: {rate}/s, lease: never");
+        let text = rules(&[&bucket, "limit: 100000/day, algorithm: fixed_window"]);
+        let (world, processes) =
+            (World::new(3, rng.below(u64::MAX), &text), rng.pick(&[&[3][..], &[3, 4, 5]]));
+        let calls = (0..rate * percent / 10).map(|_| (rng.below(10_000), rng.pick(processes)));
+        let send = async |(at_ms, process)| {
+            pause(at_ms).await;
+            u64::from(world.send(process, &Call::check("a", 1).hurried()).await.is_allowed())
+        };
+
+        let admitted: u64 = join_all(calls.map(send)).await.iter().sum();
+
+        pause(3_000).await;
+        let used = Call::check("a", 0).used(&world.processes[3]).await[1].0;
+        // Checks fail open until the local copy has learned of them.
+        let legal = 9 * rate..=if percent > 200 { 28 * rate } else { 13 * rate };
+        expect(legal.contains(&admitted) && used <= admitted, (rate, percent, processes, admitted, used))
     });
 }

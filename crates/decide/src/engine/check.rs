@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
+use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos};
 use tokio::time::Instant;
 
@@ -63,7 +64,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 let status = match planner.plan_on_local_copies(&plan).map(Box::new) {
                     None => self.decide_by_owners(&planner, &mut plan, &down, timing.deadline).await,
                     Some(to_preview) => {
-                        Box::pin(self.decide_beside_preview(
+                        Box::pin(self.decide_after_preview(
                             &planner,
                             &mut plan,
                             *to_preview,
@@ -131,7 +132,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
 
     /// Asks owners in other regions. If they are late, a counter of `to_preview` that is used up refuses the request:
     /// late checks are still charged, and would otherwise all fail open.
-    async fn decide_beside_preview(
+    async fn decide_after_preview(
         &self,
         planner: &Planner<'_>,
         plan: &mut Plan,
@@ -139,18 +140,38 @@ impl<A: Authority, H: Host> Engine<A, H> {
         down: &[Key],
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
-        let soon =
-            Deadline::within(Instant::now(), Some(deadline.left(Instant::now()).min(LOCAL_COPY_TIMEOUT)));
-        let preview = self.preview(&to_preview, to_preview.as_preview(), soon);
-        let (status, previewed) = tokio::join!(self.decide_by_owners(planner, plan, down, deadline), preview);
-        match (status?, previewed.ok().and_then(decisions_of)) {
-            (PlanStatus::Unreachable, Some(denied)) if !denied.acquired.admitted => {
-                to_preview.record_decisions(&denied);
-                *plan = to_preview;
-                Ok(PlanStatus::Done)
+        let left = deadline.left(Instant::now());
+        let soon = Deadline::within(Instant::now(), Some((left / 2).min(LOCAL_COPY_TIMEOUT)));
+        let previewed = self.preview(&to_preview, to_preview.as_preview(), soon).await;
+        let Some(denied) = previewed.ok().and_then(decisions_of).filter(|local| !local.acquired.admitted)
+        else {
+            return self.decide_by_owners(planner, plan, down, deadline).await;
+        };
+        // A late check would be both refused and charged, so the owners first get a dry run. That starts no lockout.
+        let mut limits = plan.limits().iter().map(|spec| &spec.limit);
+        if down.is_empty()
+            && WhenLate::of(limits.clone(), left) == WhenLate::Charge
+            && limits.all(|limit| limit.block_for().is_none())
+        {
+            match decisions_of(self.preview(plan, plan.as_preview(), deadline).await?) {
+                Some(owners) if owners.acquired.admitted => {
+                    return self.decide_by_owners(planner, plan, down, deadline).await;
+                }
+                Some(owners) => {
+                    plan.record_decisions(&owners);
+                    return Ok(PlanStatus::Done);
+                }
+                None => {}
             }
-            (status, _) => Ok(status),
+        } else {
+            let status = self.decide_by_owners(planner, plan, down, deadline).await?;
+            if status != PlanStatus::Unreachable {
+                return Ok(status);
+            }
         }
+        to_preview.record_decisions(&denied);
+        *plan = to_preview;
+        Ok(PlanStatus::Done)
     }
 
     /// Asks the owners that are not known to be `down`.
