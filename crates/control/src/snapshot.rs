@@ -61,6 +61,8 @@ impl Snapshot {
     /// rules, the key secret and the shards' home regions stay. `what` goes into the audit log.
     pub fn prepare_for_new_cluster(&mut self, id: ClusterId, node: NodeRecord, at: Stamp, what: &str) {
         self.last = self.last.max(at);
+        // By this time, sidecars tell these rules from higher versions that were lost.
+        self.rules_since = self.rules_since.max(at);
         if let Some(cluster) = &mut self.cluster {
             cluster.id = id;
         }

@@ -10,6 +10,7 @@ use leasehold_tests::binary::leasehold;
 use leasehold_tests::clock::Timeline;
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::load::Outcome;
+use leasehold_tests::{Deadline, TestEdge};
 use serde_json::Value;
 
 use super::{
@@ -155,4 +156,36 @@ async fn a_node_of_the_old_cluster_cannot_join_the_restored_one() {
     new.wait_until_unready(1, "another cluster", DISCOVERY_TIMEOUT).await;
     let members = super::admin_json(&new, 0, "/v1/cluster").await["members"].as_array().map(Vec::len);
     assert_eq!(members, Some(1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_sidecar_returns_to_the_restored_rules() {
+    let mut cluster = prepare_cluster(1).await;
+    cluster.restart(0);
+    cluster.wait_until_ready(0).await;
+    let (archive, later) = (save(&cluster, "archive"), cluster.folder().join("later.yaml"));
+    fs::write(&later, RULES.replace("10/8760h", "900/8760h")).unwrap();
+    expect_success(&cluster.run_cli(0, &["rules", "apply", later.to_str().unwrap()]));
+    let edge = TestEdge::start(cluster.clients(0));
+    let wait_for_limit = async |n: u64| {
+        let (deadline, check) =
+            (Deadline::after(DISCOVERY_TIMEOUT), crate::clients::check("shop", &[("ten", "a")]));
+        loop {
+            let answer = edge.http().post("/v1/check", &check).await.json();
+            if answer["matched"][0]["n"] == n && answer["degraded"] == false {
+                return;
+            }
+            assert!(!deadline.passed(), "{answer}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    wait_for_limit(900).await;
+
+    cluster.kill(0);
+    cluster.wipe(0);
+    expect_success(&restore(&cluster, 0, &archive));
+    cluster.restart(0);
+
+    wait_for_limit(10).await;
+    assert!(remaining(&cluster, 0, "ten", "a").await < 10);
 }

@@ -93,6 +93,8 @@ impl KnownRules {
     fn supersedes(&self, known: &Self) -> bool {
         self.origin != known.origin
             || self.book.version > known.book.version
+            // A restored backup has a lower version that took effect later.
+            || self.book.since > known.book.since
             || self.book.version == known.book.version
                 && (self.book.since != known.book.since
                     || self.region != known.region

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use leasehold_lease::EdgeId;
-use leasehold_limit::rules::Scope;
-use leasehold_model::{Key, RequestId};
+use leasehold_limit::rules::{RuleBook, Scope};
+use leasehold_model::{Key, RequestId, RulesVersion};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refund, Reset, Settled, limit_index};
 use leasehold_wire::lease::{BatchedRequest, RequestKind, RequestedLimit};
 
@@ -114,6 +114,15 @@ impl Planner<'_> {
             demand.limit = limit_index(&mut limits, &limit_at(self.limits, demand.limit)?.spec);
         }
         Some(limits)
+    }
+}
+
+/// After a restore, a sidecar may still have rules that the backup lacks. Their higher version must not stick to counters.
+pub(super) fn demote_lost_versions(limits: &mut [RequestedLimit], book: &RuleBook) {
+    for RequestedLimit { spec, .. } in limits {
+        if spec.version > book.version && spec.since < book.since {
+            spec.version = RulesVersion(0);
+        }
     }
 }
 
