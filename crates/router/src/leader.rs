@@ -404,8 +404,12 @@ impl<T> Leader<T> {
     }
 
     /// Fails the waiting batches because the replica no longer serves. Their routers retry
-    /// elsewhere.
+    /// elsewhere. An entry stays in flight: if it commits after a stall, the standing lease needs no takeover.
     pub fn step_down(&mut self) {
+        let unanswered = self.in_flight.as_mut().map(|(_, waiters)| std::mem::take(waiters));
+        for waiter in unanswered.into_iter().flatten() {
+            self.finish(waiter.ticket, Err(AttemptError::Unknown));
+        }
         (self.commands_waiting, self.wants_tick) = (0, false);
         for waiter in std::mem::take(&mut self.waiting) {
             self.finish(waiter.ticket, Err(AttemptError::NotLeader));

@@ -425,9 +425,22 @@ impl Leaders {
     async fn commit(&self, led: &LedShard, entry: &Entry) {
         let proposed = Instant::now();
         let exchange = led.leader.lock().exchange().clone();
+        let term = self.local_groups.runner.term_led(led.group);
+        // Giving the entry up would charge the shard's counters as a crash does, so only its callers stop waiting.
+        let on_lapse = || {
+            let mut leader = led.leader.lock();
+            leader.step_down();
+            self.unlock_and_send(led, leader);
+            term.is_some() && self.local_groups.runner.term_led(led.group) == term
+        };
         let outcome = self
             .local_groups
-            .propose::<Vec<Reply>>(led.group, encode_entry(entry, &exchange), proposed + APPLY_TIMEOUT)
+            .propose_with::<Vec<Reply>>(
+                led.group,
+                encode_entry(entry, &exchange),
+                proposed + APPLY_TIMEOUT,
+                on_lapse,
+            )
             .await;
         let took = Nanos(u64::try_from(proposed.elapsed().as_nanos()).unwrap_or(u64::MAX));
         let level = self.control.borrow().feature_level();

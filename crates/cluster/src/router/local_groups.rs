@@ -92,6 +92,17 @@ impl LocalGroups {
         entry: Bytes,
         deadline: Instant,
     ) -> Result<A, AttemptError> {
+        self.propose_with(group, entry, deadline, || false).await
+    }
+
+    /// As [`Self::propose`], but waits on without a Raft lease for as long as `on_lapse` returns true.
+    pub(crate) async fn propose_with<A: Any>(
+        &self,
+        group: GroupId,
+        entry: Bytes,
+        deadline: Instant,
+        on_lapse: impl Fn() -> bool,
+    ) -> Result<A, AttemptError> {
         // A rule file can take longer to replicate, and a retry would append it again.
         let deadline =
             if group == GroupId::CONTROL { deadline } else { deadline.min(Instant::now() + APPLY_TIMEOUT) };
@@ -103,7 +114,7 @@ impl LocalGroups {
                     return Ok(*answer.expect("the group's machine answers so"));
                 }
                 () = sleep(LEADERSHIP_POLL) => {
-                    if !self.serves(group) && !self.runner.is_changing_leader(group) {
+                    if !self.serves(group) && !self.runner.is_changing_leader(group) && !on_lapse() {
                         return Err(AttemptError::Unknown);
                     }
                 }

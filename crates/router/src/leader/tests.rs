@@ -255,6 +255,20 @@ fn an_entry_of_unknown_fate_is_taken_over_like_a_crash() {
 }
 
 #[test]
+fn an_entry_that_commits_after_a_stall_costs_nothing() {
+    let mut group = LeaderAndShard::with_standing_lease();
+    group.leader.take_finished();
+    assert!(group.check_from_memory(&per_minute_bucket(), 1, 5));
+    assert!(!group.check_from_memory(&per_minute_bucket(), 2, 50) && group.propose());
+    group.leader.step_down();
+    assert_eq!(group.leader.take_finished(), [((), Err(AttemptError::Unknown))]);
+    group.now = group.now.after(Nanos::from_millis(400));
+    group.apply();
+    group.commit();
+    assert_eq!([1, 2, 3].map(|key_id| group.remaining(&per_minute_bucket(), key_id)), [95, 50, 100]);
+}
+
+#[test]
 fn a_handover_or_a_crash_while_idle_costs_nothing() {
     for is_handover in [true, false] {
         let mut group = LeaderAndShard::with_standing_lease();

@@ -148,9 +148,12 @@ impl Node {
         let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
         if !hosted.replica.holds_lease(now) {
             // The entry in flight may still be committed.
-            let unknown = hosted.in_flight.take().and_then(|in_flight| in_flight.caller);
+            let is_awaited = group != CONTROL_GROUP && hosted.replica.serves();
+            let unknown = hosted.in_flight.take_if(|_| !is_awaited).and_then(|in_flight| in_flight.caller);
             let unsent: Vec<_> = hosted.commands.drain(..).collect();
-            hosted.leader.failed(AttemptError::Unknown);
+            if !is_awaited {
+                hosted.leader.failed(AttemptError::Unknown);
+            }
             hosted.leader.step_down();
             unknown.into_iter().for_each(|caller| self.fail(group, caller, AttemptError::Unknown, ctx));
             unsent.into_iter().for_each(|(caller, _)| self.fail(group, caller, AttemptError::NotLeader, ctx));
