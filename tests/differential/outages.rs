@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use leasehold_decide::Usage;
+use leasehold_decide::{Decider as _, Settlement, Usage};
 use leasehold_limit::RetryAfter;
 use leasehold_model::Nanos;
 
@@ -102,5 +102,39 @@ fn a_request_that_its_share_refuses_costs_no_reachable_quota() {
         pause(2_000).await;
         let used = Call::check("a", 0).used(&world.processes[2]).await[1].0;
         expect(used <= admitted, (rule, cost, admitted, used))
+    });
+}
+
+#[test]
+fn best_effort_counts_what_a_reservation_is_settled_for() {
+    sweep(48, async |mut rng| {
+        let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+        let rule =
+            format!("limit: 1000/day, algorithm: {algorithm}, post_paid: true, on_unavailable: best_effort");
+        let world = World::new(rng.pick(&[1, 3]), rng.below(u64::MAX), &rules(&[&rule]));
+        let (process, outage_from) = (&world.processes[rng.index(6)], rng.below(3));
+        let (estimate, cost) = rng.pick(&[(700, 10), (10, 900), (1_000, 0)]);
+        let step =
+            |nth| world.cluster.commit_ms.store(if nth < outage_from { 1 } else { 1_000_000 }, Relaxed);
+
+        step(0);
+        let id = Call::check("a", estimate)
+            .reserve(process)
+            .await
+            .expect("an answer")
+            .reservation
+            .expect("it fits");
+        step(1);
+        for _ in 0..2 {
+            drop(process.settle(&id, Settlement::new(Some(cost), &[]), None).await);
+        }
+        step(2);
+
+        let answer = Call { id: Some(1), ..Call::check("a", 1) }.send(process).await.expect("an answer");
+        let left = answer.binding().map(|rule| (rule.degraded(), rule.remaining()));
+        expect(
+            left.is_some_and(|(is_local, left)| is_local && left.abs_diff(999 - cost) <= 1),
+            (algorithm, outage_from, estimate, cost, left),
+        )
     });
 }

@@ -110,3 +110,19 @@ async fn a_sidecar_gives_the_declared_answers_at_a_node_that_restarts_without_a_
 
     assert_declared_answers(&edge).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reservations_stay_valid_around_a_start_from_files() {
+    let (folder, rules) =
+        (tempfile::tempdir().unwrap(), "domain: api\nlimits: [{ name: a, limit: 9/day, post_paid: true }]");
+    fs::write(folder.path().join("api.yaml"), rules).unwrap();
+    let node = TestNode::start(rules);
+    let mut edge = TestEdge::launch(&[own_port()], &format!("rules: {{ files: [{:?}] }}", folder.path()));
+    edge.wait_until_ready();
+    for (reserving, settling, status) in [(node.http(), edge.http(), 503), (edge.http(), node.http(), 200)] {
+        let reserved = reserving.post("/v1/reserve", &check("api", &[("user", "a")])).await.json();
+        let settlement = serde_json::json!({ "reservation": reserved["reservation"], "cost": 2 });
+        let reply = settling.post("/v1/settle", &settlement).await;
+        assert_eq!(reply.status, status, "{}", reply.text());
+    }
+}

@@ -17,6 +17,8 @@ const STRIPES: u8 = 64;
 const GENERATION_BYTES_MAX: usize = 512 << 10;
 /// A counter with its share of the map.
 const COUNTER_BYTES: usize = 256;
+/// Open reservations in one generation. The estimate of a forgotten one stays charged.
+const RESERVATIONS_MAX: usize = 16 << 10;
 
 /// A charge against a local counter.
 #[derive(Clone, Debug)]
@@ -34,6 +36,16 @@ pub(crate) struct BestEffortCounters {
     stripes: Vec<Mutex<Stripe>>,
     /// Makes a decision over several stripes atomic. Taken only while an owner is unreachable.
     deciding: Mutex<()>,
+    /// A recent and an older generation, by hold and by the half of the key that all regions' copies share.
+    reservations: Mutex<[BTreeMap<(u64, u64), Estimate>; 2]>,
+}
+
+/// What an open reservation charged to a local counter.
+#[derive(Debug)]
+struct Estimate {
+    demand: BestEffortDemand,
+    charged_at: Stamp,
+    is_unreported: bool,
 }
 
 /// Two generations approximate least-recently-used order: using a counter moves it to `recent`.
@@ -56,7 +68,11 @@ struct Counter {
 
 impl BestEffortCounters {
     pub(crate) fn new() -> Self {
-        Self { stripes: (0..STRIPES).map(|_| Mutex::default()).collect(), deciding: Mutex::new(()) }
+        Self {
+            stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
+            deciding: Mutex::new(()),
+            reservations: Mutex::default(),
+        }
     }
 
     /// Whether every enforced demand fits. Charges nothing.
@@ -123,6 +139,30 @@ impl BestEffortCounters {
             } else {
                 counter.state = limit.fresh();
                 counter.perform(Operation::Report, limit.cap().saturating_sub(left), now);
+            }
+        });
+    }
+
+    /// Remembers that `demand` was charged as the estimate of a reservation.
+    pub(crate) fn reserved(&self, demand: BestEffortDemand, hold: u64, is_unreported: bool, now: Stamp) {
+        let [recent, older] = &mut *self.reservations.lock();
+        if recent.len() >= RESERVATIONS_MAX {
+            *older = mem::take(recent);
+        }
+        recent.insert((hold, demand.key.high), Estimate { demand, charged_at: now, is_unreported });
+    }
+
+    /// Replaces an estimate by the real cost, once, if this process made the reservation.
+    pub(crate) fn settle(&self, key: Key, hold: u64, cost: u64, now: Stamp) {
+        let open = self.reservations.lock().iter_mut().find_map(|open| open.remove(&(hold, key.high)));
+        let Some(Estimate { demand, charged_at, is_unreported }) = open else { return };
+        self.with_counter(&demand, now, |counter| {
+            let unused = demand.cost.saturating_sub(cost);
+            let credited = counter.limit.refund(&mut counter.state, now, unused, charged_at);
+            let excess = cost.saturating_sub(demand.cost);
+            counter.perform(Operation::Report, excess, now);
+            if is_unreported {
+                counter.unreported = counter.unreported.saturating_add(excess).saturating_sub(credited);
             }
         });
     }

@@ -82,7 +82,7 @@ impl ReservedCounter {
 }
 
 impl Reservation {
-    /// A domain without rules has no secret, and its reservations have no parts.
+    /// There is no secret for a domain without rules, or before a node has been reached.
     pub(crate) fn new(domain: &str, parts: Vec<ReservedCounter>, secret: Option<&DomainSecret>) -> Self {
         let unsigned = Self { domain: domain.to_owned(), parts, mac: 0 };
         // `session` is the domain's keyed hash.
@@ -99,6 +99,11 @@ impl Reservation {
     #[must_use]
     pub fn slot_ttl(&self) -> Option<Nanos> {
         self.parts.iter().filter(|part| part.kind == Kind::Slot).map(|part| part.limit.period()).min()
+    }
+
+    /// Whether it was made without a secret, so that no owner knows of it.
+    pub(crate) const fn is_unsigned(&self) -> bool {
+        self.mac == 0
     }
 
     pub(crate) fn is_signed_by(&self, secret: &DomainSecret) -> bool {

@@ -44,8 +44,8 @@ struct Requests {
     in_flight: BTreeMap<ShardId, InFlight>,
     /// The earliest retry time of each shard that has answered.
     retry_at: BTreeMap<ShardId, BootTime>,
-    /// When to look again for other shards without a slot.
-    next_scan: Option<BootTime>,
+    /// When to look again for other shards without a slot, by `edges` and by whether that includes other regions.
+    next_scan: BTreeMap<(u16, bool), BootTime>,
     /// The last key for which a slot was requested on each shard. The release needs it, because requests are routed by
     /// key.
     routing_keys: BTreeMap<ShardId, (Key, LeasePolicy)>,
@@ -99,11 +99,12 @@ impl SlotRequests {
         (all, settled)
     }
 
-    fn begin_scan(&self, now: BootTime) -> bool {
-        let next_scan = &mut self.requests.lock().next_scan;
-        let is_due = next_scan.is_none_or(|at| at <= now);
+    fn begin_scan(&self, kind: (u16, bool), now: BootTime) -> bool {
+        let mut requests = self.requests.lock();
+        let next_scan = requests.next_scan.entry(kind).or_insert(now);
+        let is_due = *next_scan <= now;
         if is_due {
-            *next_scan = Some(BootTime(now.0.saturating_add(RETRY_DELAY.0)));
+            *next_scan = BootTime(now.0.saturating_add(RETRY_DELAY.0));
         }
         is_due
     }
@@ -131,7 +132,11 @@ impl<U: Upstream> Shared<U> {
 
     /// Requests the missing slots on all shards but the key's, at most once in [`RETRY_DELAY`].
     pub(super) fn ensure_other_slots(&self, key: Key, spec: &LimitSpec, terms: LeaseSettings) {
-        if !terms.has_reserve_or_overshoot() || !self.fallback_slots.begin_scan(self.clock.boot()) {
+        // Otherwise the slots of another region are for its own processes.
+        let has_single_owner = terms.scope == Scope::Global && !spec.limit.is_multi_writer();
+        if !terms.has_reserve_or_overshoot()
+            || !self.fallback_slots.begin_scan((terms.edges, has_single_owner), self.clock.boot())
+        {
             return;
         }
         // The requests name no real counter. A plain regional limit keeps nodes from redirecting them to a region's copy.
@@ -143,8 +148,6 @@ impl<U: Upstream> Shared<U> {
         let one_per_shard =
             (0..Shards::MAX).map(|shard| (ShardId(shard), Key { high: 0, low: shard.into() }));
         let own = self.upstream.shard(key);
-        // Otherwise the slots of another region are for its own processes.
-        let has_single_owner = terms.scope == Scope::Global && !spec.limit.is_multi_writer();
         for (shard, other) in one_per_shard.take_while(|&(shard, other)| self.upstream.shard(other) == shard)
         {
             if shard != own && (has_single_owner || self.upstream.is_near(other)) {

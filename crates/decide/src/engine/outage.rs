@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use leasehold_limit::Operation;
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::Demand;
 use tokio::time::Instant;
@@ -51,11 +50,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if self.host.is_offline(planner.book) {
             return plan.demands().iter().map(|demand| demand.key).collect();
         }
-        // Reports and refunds go on past their deadline, so they survive a short outage.
-        let is_report_or_refund = |demand: &Demand| {
-            matches!(demand.operation(plan.limits()), Operation::Report | Operation::Refund)
-        };
-        if !self.breaker.is_probing() || plan.demands().iter().any(is_report_or_refund) {
+        if !self.breaker.is_probing() {
             return Vec::new();
         }
         let now = Instant::now();
@@ -66,6 +61,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
             planner.request.request_id.is_some()
                 || !self.authority.decides_locally(demand, plan.limits(), plan.terms())
         };
+        // Reports and refunds go on past their deadline, so they survive a short outage. Reachable checks do not wait for them.
+        let is_reachable_check = |demand: &Demand| {
+            !demand.operation(plan.limits()).is_unconditional() && !demand.ask.is_peek() && !is_open(&demand)
+        };
+        if plan.records_usage() && !plan.demands().iter().any(is_reachable_check) {
+            return Vec::new();
+        }
         plan.demands().iter().filter(is_open).filter(is_down).map(|demand| demand.key).collect()
     }
 

@@ -46,8 +46,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
         options.reservation_nonce =
             Some(request.request_id.map_or_else(|| self.host.nonce(), |id| nonce_of(id, request)));
         let (started, deadline) = (Instant::now(), self.timing(&options).deadline);
-        let (region, secret) =
-            (active.region.as_ref(), active.book.domains.get(request.domain).map(|domain| &domain.secret));
+        let domain = active.book.domains.get(request.domain).filter(|_| !self.host.is_offline(&active.book));
+        let (region, secret) = (active.region.as_ref(), domain.map(|domain| &domain.secret));
         let reserved_parts = |answer: &Answer| {
             let plan = self.planner(&active, request, &options, self.timing(&options)).plan();
             plan.map(|plan| plan.reserved_parts(answer, region))
@@ -151,11 +151,27 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let Some(domain) = active.book.domains.get(reservation.domain()) else {
             return Ok(vec![false; reservation.parts.len()]);
         };
-        if !reservation.parts.is_empty() && !reservation.is_signed_by(&domain.secret) {
+        if !reservation.is_unsigned()
+            && !reservation.parts.is_empty()
+            && !reservation.is_signed_by(&domain.secret)
+        {
+            if self.host.is_offline(&active.book) {
+                return Err(super::overloaded("no node has been reached yet; it is safe to retry"));
+            }
             return Err(bounds::invalid(
                 "reservation",
                 "it was altered, or comes from another cluster; send the id that reserve returned",
             ));
+        }
+        for part in &reservation.parts {
+            if let (Some(local), Some(Operation::Settle { hold, cost })) =
+                (self.best_effort.get(), operation(part))
+            {
+                local.counters.settle(part.key, hold, cost, local.stamp(Instant::now()));
+            }
+        }
+        if reservation.is_unsigned() {
+            return Ok(reservation.parts.iter().filter_map(operation).map(|_| false).collect());
         }
         let demands = demands_for(&reservation.parts, operation, &domain.secret, active.region.as_ref());
         let deadline = self.timing(&CheckOptions::within(budget)).deadline;

@@ -86,12 +86,19 @@ impl Plan {
                 counters.record(demand, decision, started, now);
             }
         }
-        if undecided.is_empty() {
-            return;
+        if !undecided.is_empty() {
+            let decisions = counters.decide(&undecided, self.is_admitted(), now);
+            for (position, decision) in positions.into_iter().zip(decisions) {
+                fall_back(self.answer_at_mut(position), decision);
+            }
         }
-        let decisions = counters.decide(&undecided, self.is_admitted(), now);
-        for (position, decision) in positions.into_iter().zip(decisions) {
-            fall_back(self.answer_at_mut(position), decision);
+        for (position, demand) in demands {
+            if let Some(hold) = position.hold
+                && let answer = self.answer_at(position)
+                && answer.decision().is_some_and(|decision| decision.granted > 0)
+            {
+                counters.reserved(demand, hold.get(), answer.degraded(), now);
+            }
         }
     }
 }

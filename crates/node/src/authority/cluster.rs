@@ -204,10 +204,9 @@ impl NodeAuthority for ClusterAuthority {
 
 pub(super) fn to_propose_error(unanswered: RequestError) -> ProposeError {
     match unanswered {
-        // Only overload bypasses the failure mode. A node is also `Forming` after a restart without a quorum.
-        RequestError::Deadline | RequestError::Unreached | RequestError::Forming | RequestError::Stopping => {
-            ProposeError::Unreachable
-        }
+        // A node is also `Forming` after a restart without a quorum, which is an outage.
+        RequestError::Deadline | RequestError::Unreached | RequestError::Forming => ProposeError::Unreachable,
+        RequestError::Stopping => ProposeError::Overloaded("the node is stopping"),
         RequestError::Overloaded => {
             ProposeError::Overloaded("too many requests are waiting for the counters")
         }

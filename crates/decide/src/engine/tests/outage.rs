@@ -273,3 +273,24 @@ async fn a_retry_in_health_counts_once_towards_best_effort() {
     set_down_by_rate(&engine, &[IP_RATE]);
     assert_eq!(admitted(&engine, IP, 9).await, 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn usage_for_a_dead_shard_leaves_the_other_limits_of_its_call_exact() {
+    for on_unavailable in ["allow", "deny"] {
+        let rules = format!(
+            "domain: d\nlimits:
+  - {{ name: user, per: [user], limit: 3/day, post_paid: true }}
+  - {{ name: ip, per: [ip], limit: 5/day, on_unavailable: {on_unavailable} }}"
+        );
+        let engine = engine_with_authority(
+            Cluster { counters: SingleShard::new(Bounds::default()), down: Mutex::default() },
+            &rules,
+        );
+        open_breaker(&engine).await;
+        let options = CheckOptions::within(Some(ENVOY_TIMEOUT)).with_hits(&[crate::Hits::OfDescriptor]);
+        for nth in 0..8 {
+            let answer = engine.check_with(&request_with_cost(BOTH, 1), options).await.unwrap();
+            assert_eq!(answer.is_allowed(), nth < 5, "{on_unavailable}");
+        }
+    }
+}
