@@ -226,9 +226,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
     fn handle_requests(&mut self, mut asks: RequestBatch) -> Result<(), Status> {
         let active = self.shared.rules.active();
         self.allowed_domains.check(&asks, active.as_ref())?;
-        if let Some(active) = &active {
-            super::plan::demote_lost_versions(&mut asks.limits, &active.book);
-        }
+        super::plan::demote_lost_versions(&mut asks.limits, active.as_ref().map(|active| &*active.book));
         if let Some(active) = &active
             && let Some(map) = active.region.as_ref().and_then(Region::share_map)
         {
