@@ -64,6 +64,8 @@ struct CommandLimit {
     seq: u64,
     limit: Limit,
     entry_charges: u64,
+    /// It is known to have replaced the counter's limit, being from newer rules.
+    is_newer: bool,
 }
 
 /// One counter's records, with the times of its last update and its last change of limit.
@@ -128,7 +130,7 @@ impl BoundedOvershoot {
 
     /// Records a command's charge under `limit`, of which `consumed` was used at once. Call [`Self::end_entry`] after the
     /// entry.
-    pub(crate) fn charged(&mut self, key: usize, consumed: Consumed, limit: Option<&Limit>) {
+    pub(crate) fn charged(&mut self, key: usize, consumed: Consumed, limit: Option<&Limit>, is_newer: bool) {
         let seq = self.next();
         let history = &mut self.keys[key];
         history.entry_start.get_or_insert(seq);
@@ -137,6 +139,7 @@ impl BoundedOvershoot {
                 seq,
                 limit: limit.clone(),
                 entry_charges: history.entry_charges,
+                is_newer,
             });
         }
         history.entry_charges += consumed.units;
@@ -155,6 +158,7 @@ impl BoundedOvershoot {
                 seq,
                 limit: limit.clone(),
                 entry_charges: history.entry_charges,
+                is_newer: false,
             });
         }
     }
@@ -183,6 +187,12 @@ impl BoundedOvershoot {
             let first = command_limits.iter().find(|command| command.limit == *limit);
             let (seq, before) = first.map_or((next, entry_charges), |first| (first.seq, first.entry_charges));
             let change = LimitChange { shard_time: at.1, limit: limit.clone(), outstanding, updated_at };
+            // Earlier commands of the entry may have had a version in between.
+            if let Some(between) = command_limits.iter().find(|command| command.is_newer && command.seq < seq)
+            {
+                let change = LimitChange { limit: between.limit.clone(), ..change };
+                history.record(at.0, between.seq, RecordKind::LimitChanged(change));
+            }
             history.record(at.0, seq, RecordKind::LimitChanged(change));
             held = (seq, used.saturating_sub(entry_charges - before));
             history.limit = limit.clone();
@@ -373,7 +383,7 @@ mod tests {
                 shard_time: Stamp(second * SECOND),
                 request: None,
             };
-            meter.charged(0, consumed, None);
+            meter.charged(0, consumed, None, false);
         }
         let used: u64 = consumed.iter().filter(|(second, _)| *second == 5).map(|(_, units)| units).sum();
         meter.end_entry(0, (5 * SECOND, Stamp(5 * SECOND)), &bucket(28), 0, used.min(28));
@@ -411,8 +421,19 @@ mod tests {
         for (taken, excess) in [(36, None), (37, Some(1))] {
             let mut meter = BoundedOvershoot::new(vec![bucket(10)], false);
             meter.usage_reported(0, &bucket(36));
-            meter.charged(0, units(taken), Some(&bucket(10)));
+            meter.charged(0, units(taken), Some(&bucket(10)), false);
             meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(36), 0, taken);
+            assert_eq!(worst_excess(meter, 10), excess);
+        }
+    }
+
+    #[test]
+    fn each_of_two_new_limits_in_one_entry_applies_to_its_commands() {
+        for (taken, is_newer, excess) in [(20, true, None), (21, true, Some(1)), (20, false, Some(10))] {
+            let mut meter = BoundedOvershoot::new(vec![bucket(10)], false);
+            meter.charged(0, units(taken), Some(&bucket(20)), is_newer);
+            meter.charged(0, units(1), Some(&bucket(30)), true);
+            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(30), 0, taken + 1);
             assert_eq!(worst_excess(meter, 10), excess);
         }
     }
@@ -422,7 +443,7 @@ mod tests {
     fn outstanding_tokens_stay_spendable_after_an_entry_lowers_the_burst() {
         for (spent, excess) in [(9, None), (10, Some(1))] {
             let mut meter = BoundedOvershoot::new(vec![bucket(94)], false);
-            meter.charged(0, units(18), Some(&bucket(94)));
+            meter.charged(0, units(18), Some(&bucket(94)), false);
             meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(17), 9, 8);
             meter.spent(0, units(spent));
             assert_eq!(worst_excess(meter, 94), excess);

@@ -1,4 +1,5 @@
-//! Supports P1: no process and no stored counter goes back to an older version of the rules.
+//! Supports P1: no process and no stored counter goes back to an older version of the rules. Only a rollback may undo
+//! a counter's latest change of version.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +13,18 @@ use crate::net::Endpoint;
 #[derive(Debug, Default)]
 pub(crate) struct RulesMonotonic {
     known: BTreeMap<(Endpoint, u64), RulesVersion>,
-    /// Each counter's version, and the shard time until which it cannot be evicted.
-    counters: BTreeMap<Key, (RulesVersion, Stamp)>,
+    counters: BTreeMap<Key, Versions>,
+}
+
+#[derive(Debug, Default)]
+struct Versions {
+    current: RulesVersion,
+    /// The oldest version that a rollback may restore.
+    previous: RulesVersion,
+    /// The shard time until which the counter cannot be evicted.
+    fresh_at: Stamp,
+    /// The current entry has a rollback for the counter.
+    is_rolled_back: bool,
 }
 
 impl RulesMonotonic {
@@ -33,6 +44,16 @@ impl RulesMonotonic {
         }
     }
 
+    /// A counter's version before the current entry.
+    pub(crate) fn version(&self, key: Key) -> RulesVersion {
+        self.counters.get(&key).map(|known| known.current).unwrap_or_default()
+    }
+
+    /// The current entry rolls back a charge of the counter.
+    pub(crate) fn rolled_back(&mut self, key: Key) {
+        self.counters.entry(key).or_default().is_rolled_back = true;
+    }
+
     /// Checks a counter at `at`. `held` is its version and when it equals a fresh counter, or `None` if it is not stored.
     pub(crate) fn counter(
         &mut self,
@@ -46,10 +67,34 @@ impl RulesMonotonic {
             self.counters.remove(&key);
             return;
         };
-        let (before, fresh) = self.counters.insert(key, (version, fresh_at)).unwrap_or_default();
+        let known = self.counters.entry(key).or_default();
+        let oldest = if known.is_rolled_back { known.previous } else { known.current };
         // A fresh counter is evicted, and its version with it.
-        if before > version && at < fresh {
-            findings.add("rules_monotonic", now, || format!("{key} went from rules {before} to {version}"));
+        if version < oldest && at < known.fresh_at {
+            findings.add("rules_monotonic", now, || {
+                format!("{key} went from rules {} to {version}", known.current)
+            });
+        }
+        let previous = if version == known.current { known.previous } else { known.current.min(version) };
+        *known = Versions { current: version, previous, fresh_at, is_rolled_back: false };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_rollback_lowers_a_version_and_only_to_the_previous_one() {
+        for (is_rolled_back, last, violations) in [(true, 2, 0), (true, 1, 1), (false, 2, 1)] {
+            let (mut rules, mut findings) = (RulesMonotonic::default(), Findings::default());
+            for (version, is_rolled_back) in [(1, false), (2, false), (3, true), (last, is_rolled_back)] {
+                if is_rolled_back {
+                    rules.rolled_back(Key::MIN);
+                }
+                rules.counter(Key::MIN, Stamp(0), Some((RulesVersion(version), Stamp(1))), 0, &mut findings);
+            }
+            assert_eq!(findings.all().len(), violations, "{is_rolled_back}, {last}");
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use leasehold_lease::LeaseRequest;
+use leasehold_lease::{LeaseReply, LeaseRequest};
 use leasehold_model::RequestId;
 use leasehold_shard::{Batch, Command, LeaseCommand, LimitSpec, Reply, Settled};
 
@@ -34,7 +34,10 @@ impl Node {
         let is_cross_region = leader.is_some_and(|leader| ctx.net.region(Endpoint::Node(leader)) != here);
         self.edges.insert(ask.edge, edge);
         self.broker.child_settled(settled);
-        if is_cross_region {
+        self.lease_refusals.retain(|id, _| id.session != settled.session || id.seq >= settled.below);
+        if let Some(&refusal) = self.lease_refusals.get(&id) {
+            self.lease_done(edge, id, Some(Reply::Leased(refusal)), ctx);
+        } else if is_cross_region {
             let now = self.boot_time(ctx);
             let mut output = HolderOutput::default();
             self.broker.handle_child_request((edge, id), ask, spec, now, &mut output, ctx);
@@ -56,6 +59,9 @@ impl Node {
             // The outcome is unknown, and the sidecar will retry.
             Some(_) | None => return,
         };
+        if let Some(refusal @ LeaseReply { granted: 0, sync: 0, .. }) = leased {
+            self.lease_refusals.insert(id, refusal);
+        }
         ctx.send(Endpoint::Node(self.id), Endpoint::Edge(edge), Message::LeaseResponse { id, leased });
     }
 

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use leasehold_lease::{EdgeId, Settings};
-use leasehold_model::{BootTime, Key, Nanos};
+use leasehold_lease::{EdgeId, LeaseReply, Settings};
+use leasehold_model::{BootTime, Key, Nanos, RequestId};
 use leasehold_router::{Leader, MessageId};
 use leasehold_shard::LimitSpec;
 
@@ -64,6 +64,9 @@ pub(crate) struct Node {
     /// The router's messages that have no response yet.
     awaited: BTreeSet<MessageId>,
     pending_lease_requests: BTreeSet<RoutedRequest>,
+    /// Refusals that sidecars have not acknowledged, which owners do not cache. A real stream delivers a request once, so
+    /// a retransmission must not be decided again.
+    lease_refusals: BTreeMap<RequestId, LeaseReply>,
     broker: Holder,
     /// The sidecars that have sent it lease requests.
     edges: BTreeMap<EdgeId, usize>,
@@ -91,6 +94,7 @@ impl Node {
             router_due: None,
             awaited: BTreeSet::new(),
             pending_lease_requests: BTreeSet::new(),
+            lease_refusals: BTreeMap::new(),
             broker: Holder::new(0, Settings::default(), Some(id)),
             rules: Rules::default(),
             edges: BTreeMap::new(),
@@ -140,6 +144,7 @@ impl Node {
         self.router_due = None;
         self.awaited.clear();
         self.pending_lease_requests.clear();
+        self.lease_refusals.clear();
         self.leader_hints.clear();
         self.refill = RefillLeaseState::default();
         self.edges.clear();
