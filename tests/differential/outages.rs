@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures_util::future::join_all;
 use leasehold_decide::{Decider as _, Settlement, Usage};
 use leasehold_limit::RetryAfter;
 use leasehold_model::Nanos;
@@ -87,21 +88,28 @@ fn a_refusal_by_a_share_can_be_retried_soon() {
 }
 
 #[test]
-fn a_request_that_its_share_refuses_costs_no_reachable_quota() {
-    sweep(40, async |mut rng| {
-        let (rule, cost) = (rng.pick(&RESERVES), rng.pick(&[1, 3, 11]));
+fn a_request_that_its_fallback_refuses_costs_no_reachable_quota() {
+    sweep(120, async |mut rng| {
+        let rule = rng.pick(&[RESERVES[0], RESERVES[1], "limit: 10/10min, on_unavailable: best_effort"]);
+        let (cost, together) = (rng.pick(&[1, 3, 11]), rng.pick(&[1, 4, 20]));
         let world = with_full_shares(1, &mut rng, &[rule, "limit: 1000/day, algorithm: fixed_window"]).await;
         world.cluster.cut.lock().extend([(0, 1), (1, 0)]);
-        let mut admitted = 0;
+        let (call, mut admitted) = (Call::check("a", cost).hurried(), 0);
 
-        for _ in 0..20 {
-            admitted += cost * u64::from(world.send(0, &Call::check("a", cost).hurried()).await.is_allowed());
+        for _ in 0..20 / together {
+            if together > 1 {
+                // Opens the circuit breaker.
+                world.send(0, &Call::check("a", 0).hurried()).await;
+                pause(300).await;
+            }
+            let answers = join_all((0..together).map(|_| world.send(0, &call))).await;
+            admitted += answers.iter().map(|answer| cost * u64::from(answer.is_allowed())).sum::<u64>();
             pause(200).await;
         }
 
         pause(2_000).await;
         let used = Call::check("a", 0).used(&world.processes[2]).await[1].0;
-        expect(used <= admitted, (rule, cost, admitted, used))
+        expect(used <= admitted && admitted + cost > 10, (rule, cost, together, admitted, used))
     });
 }
 

@@ -7,6 +7,7 @@ mod check;
 mod outage;
 mod owners;
 mod peek;
+mod pending_costs;
 mod quotas;
 
 use std::sync::{Arc, OnceLock};
@@ -22,6 +23,7 @@ use tracing::{Instrument as _, Span};
 
 use self::check::CheckProgress;
 use self::outage::BestEffort;
+use self::pending_costs::PendingCosts;
 use crate::breaker::Breaker;
 use crate::deadline::{CallResult, Deadline};
 use crate::plan::{Plan, Planner, SourcedDecisions};
@@ -49,6 +51,7 @@ pub struct Engine<A, H> {
     /// The answers that wait for a shaper's turn.
     delayed: DelayedAnswers,
     best_effort: OnceLock<BestEffort>,
+    pending_costs: PendingCosts,
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
@@ -61,6 +64,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             breaker: Breaker::new(),
             delayed: DelayedAnswers::new(),
             best_effort: OnceLock::new(),
+            pending_costs: PendingCosts::new(),
         }
     }
 

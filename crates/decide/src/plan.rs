@@ -36,7 +36,7 @@ fn take_exact<T>(few: &mut InlineVec<T>) -> Vec<T> {
 }
 
 /// The demands of one request, and their outcomes so far.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Plan {
     /// Outcomes are `Unavailable` until the counter has answered.
     descriptors: Vec<DescriptorAnswer>,
@@ -268,12 +268,12 @@ impl Plan {
         self.answer(index).rule.on_unavailable == OnUnavailable::Allow
     }
 
-    /// Records one decision per demand, in order, except for holds.
+    /// Records one decision per demand, in order.
     ///
     /// A cached reply may predate a change of a rule's `shadow` flag. The answer then shows the earlier flag, so that a
     /// retry is answered as it was charged.
     pub(crate) fn record_decisions(&mut self, reply: &SourcedDecisions) {
-        debug_assert!(reply.acquired.decisions.len() >= self.answer_positions.len());
+        debug_assert_eq!(reply.acquired.decisions.len(), self.answer_positions.len());
         self.record(reply.acquired.admitted, reply.decisions());
     }
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::Demand;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
+use super::pending_costs::PendingGuard;
 use super::{Engine, PlanStatus, nanos};
 use crate::best_effort::BestEffortCounters;
 use crate::breaker::Probe;
@@ -17,6 +18,7 @@ use crate::{Authority, CheckError, Host};
 
 /// A failure that took less than this, and less than half its timeout, needs no breaker: the authority already fails fast.
 const SLOW_FAILURE: Duration = Duration::from_millis(100);
+const PENDING_POLL: Duration = Duration::from_millis(1);
 
 /// The `best_effort` counters with their clock, which starts at wall time and never steps.
 #[derive(Debug)]
@@ -81,6 +83,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     ) -> Result<PlanStatus, CheckError> {
         let mut fallback = planner.plan()?;
         fallback.retain(|key| down.contains(key));
+        let _pending = self.await_pending_costs(&fallback, deadline).await;
         self.spend_reserve(&mut fallback, false);
         let is_refused = self.is_refused_by_best_effort(&fallback);
         let reachable = || {
@@ -104,6 +107,27 @@ impl<A: Authority, H: Host> Engine<A, H> {
             plan.copy_outcomes_from(&fallback);
         }
         Ok(status)
+    }
+
+    /// Waits, for most of the timeout, while requests in flight may use up the fallback. It would then refuse this request
+    /// after the owners have charged it.
+    async fn await_pending_costs(&self, fallback: &Plan, deadline: Deadline) -> Option<PendingGuard<'_>> {
+        let fits = |mut plan: Plan| {
+            self.spend_reserve(&mut plan, false);
+            plan.is_admitted() && !self.is_refused_by_best_effort(&plan)
+        };
+        let for_owners = deadline.left(Instant::now()) / 4;
+        let can_run_out = (fallback.has_reserve() || fallback.has_best_effort()) && !fallback.only_peeks();
+        while can_run_out && deadline.left(Instant::now()) > for_owners && fits(fallback.clone()) {
+            let added = self
+                .pending_costs
+                .try_add(fallback.demands(), |costs| fits(fallback.with_added_costs(costs)));
+            if added.is_some() {
+                return added;
+            }
+            sleep(PENDING_POLL).await;
+        }
+        None
     }
 
     /// The plan of a request that no owner decides.

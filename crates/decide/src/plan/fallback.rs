@@ -3,6 +3,8 @@
 //!
 //! A `Plan` holds the demands of one request, and their outcomes so far.
 
+use std::collections::BTreeMap;
+
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
 use leasehold_limit::{Decision, TokenRequest};
 use leasehold_model::{Key, Stamp};
@@ -24,6 +26,19 @@ impl Plan {
         for &position in &other.answer_positions {
             self.answer_at_mut(position).clone_from(other.answer_at(position));
         }
+    }
+
+    /// A copy for a dry run, whose demands also ask for the `costs` of their counters.
+    pub(crate) fn with_added_costs(&self, costs: &BTreeMap<Key, u64>) -> Self {
+        let mut plan = self.clone();
+        for (demand, position) in plan.demands.iter_mut().zip(&self.answer_positions) {
+            let cost = demand.ask.max.saturating_add(costs.get(&demand.key).copied().unwrap_or(0));
+            demand.ask = TokenRequest::exactly(cost);
+            for (_, local) in plan.best_effort_demands.iter_mut().filter(|(other, _)| other == position) {
+                local.cost = cost;
+            }
+        }
+        plan
     }
 
     /// Whether any demand may have a fallback reserve.

@@ -1,0 +1,50 @@
+//! The costs that requests in flight will charge to fallbacks, if their reachable limits admit them.
+
+use std::collections::BTreeMap;
+
+use leasehold_model::Key;
+use leasehold_shard::Demand;
+use parking_lot::Mutex;
+
+#[derive(Debug)]
+pub(super) struct PendingCosts(Mutex<BTreeMap<Key, u64>>);
+
+/// Removes a request's costs when it is dropped.
+pub(super) struct PendingGuard<'a> {
+    costs: &'a PendingCosts,
+    demands: Vec<Demand>,
+}
+
+impl PendingCosts {
+    pub(super) const fn new() -> Self {
+        Self(Mutex::new(BTreeMap::new()))
+    }
+
+    /// Adds the costs of `demands` if their counters have none pending, or if `fits` accepts those.
+    pub(super) fn try_add(
+        &self,
+        demands: &[Demand],
+        fits: impl FnOnce(&BTreeMap<Key, u64>) -> bool,
+    ) -> Option<PendingGuard<'_>> {
+        let mut costs = self.0.lock();
+        if demands.iter().any(|demand| costs.contains_key(&demand.key)) && !fits(&costs) {
+            return None;
+        }
+        for demand in demands {
+            let cost = costs.entry(demand.key).or_default();
+            *cost = cost.saturating_add(demand.ask.max);
+        }
+        Some(PendingGuard { costs: self, demands: demands.to_vec() })
+    }
+}
+
+impl Drop for PendingGuard<'_> {
+    fn drop(&mut self) {
+        let mut costs = self.costs.0.lock();
+        for demand in &self.demands {
+            if let Some(cost) = costs.remove(&demand.key).filter(|&cost| cost > demand.ask.max) {
+                costs.insert(demand.key, cost - demand.ask.max);
+            }
+        }
+    }
+}
