@@ -1,5 +1,6 @@
 //! What a decision engine runs in: a node or sidecar of the simulated cluster, or the standalone node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
 use leasehold_limit::check::Answer;
 use leasehold_limit::rules::RuleBook;
-use leasehold_model::{Key, Nanos, ShardId, WallTime};
+use leasehold_model::{Key, Nanos, RequestId, ShardId, WallTime};
 use leasehold_placement::Shards;
 use leasehold_router::{Router, Session, Time};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled, Shard};
@@ -34,6 +35,7 @@ pub(crate) struct Link {
     pub(crate) edge: EdgeId,
     pub(crate) is_sidecar: bool,
     pub(crate) session: Arc<Session>,
+    pub(crate) pending_leases: Arc<Mutex<BTreeSet<RequestId>>>,
 }
 
 /// One shard behind a lock.
@@ -95,6 +97,10 @@ impl Upstream for Link {
 
     fn lease(&self, asks: Vec<UpstreamRequest>, settled: Settled, deadline: Instant, answers: &AnswerSender) {
         for UpstreamRequest { id, spec, ask, .. } in asks {
+            let pending = Arc::clone(&self.pending_leases);
+            if !pending.lock().insert(id) {
+                continue;
+            }
             let batch = Batch::of_lease(id, Arc::unwrap_or_clone(spec), ask, Some(settled));
             let (router, answers, deadline) = (self.router.clone(), answers.clone(), self.time(deadline));
             tokio::spawn(async move {
@@ -102,6 +108,7 @@ impl Upstream for Link {
                     Ok(&[Reply::Leased(leased)]) => Ok(Grant { leased, slot_parts: 1 }),
                     _ => Err(LeaseError::Unreachable),
                 };
+                pending.lock().remove(&id);
                 answers.send(UpstreamAnswer { id, outcome })
             });
         }

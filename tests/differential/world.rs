@@ -68,7 +68,13 @@ impl World {
                 let name = if regions > 1 { node.to_string() } else { String::new() };
                 let region = Region::new(&name, SHARDS, cluster.control.map().at_home(&name));
                 let (edge, session) = (EdgeId(cluster.new_id()), Session::new(cluster.new_id()));
-                let link = Link { router: router.clone(), edge, is_sidecar, session };
+                let link = Link {
+                    router: router.clone(),
+                    edge,
+                    is_sidecar,
+                    session,
+                    pending_leases: Arc::default(),
+                };
                 let authority = LeaseAuthority::start(
                     Arc::new(link),
                     cluster.clock.clone(),

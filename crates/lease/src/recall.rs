@@ -275,9 +275,7 @@ impl RefillSpeed {
     /// The refill speed of a limit.
     #[must_use]
     pub fn of(limit: &Limit) -> Self {
-        if u128::from(limit.cap()) * u128::from(limit.period().0)
-            < u128::from(limit.n()) * u128::from(SHARED_FILL_MIN.0)
-        {
+        if limit.fill_time() < SHARED_FILL_MIN {
             return Self::Slow;
         }
         match u128::from(limit.n()) * u128::from(Nanos::from_secs(1).0) / u128::from(limit.period().0) {

@@ -234,7 +234,9 @@ impl Leaders {
             return Ok(control::Reply::Refused(control::Refusal::NeedsLevel(command.level())));
         }
         self.local_groups
-            .propose(GroupId::CONTROL, leasehold_wire::control::encode_command(at, command), deadline)
+            .propose(GroupId::CONTROL, leasehold_wire::control::encode_command(at, command), deadline, || {
+                false
+            })
             .await
     }
 
@@ -435,7 +437,7 @@ impl Leaders {
         };
         let outcome = self
             .local_groups
-            .propose_with::<Vec<Reply>>(
+            .propose::<Vec<Reply>>(
                 led.group,
                 encode_entry(entry, &exchange),
                 proposed + APPLY_TIMEOUT,

@@ -85,18 +85,8 @@ impl LocalGroups {
     }
 
     /// Proposes an entry, and returns the state machine's reply of type `A`. If the replica loses its Raft
-    /// lease first, the outcome is unknown: the entry may still commit.
+    /// lease first, it waits on while `on_lapse` returns true. After that the outcome is unknown: the entry may still commit.
     pub(crate) async fn propose<A: Any>(
-        &self,
-        group: GroupId,
-        entry: Bytes,
-        deadline: Instant,
-    ) -> Result<A, AttemptError> {
-        self.propose_with(group, entry, deadline, || false).await
-    }
-
-    /// As [`Self::propose`], but waits on without a Raft lease for as long as `on_lapse` returns true.
-    pub(crate) async fn propose_with<A: Any>(
         &self,
         group: GroupId,
         entry: Bytes,

@@ -134,7 +134,7 @@ impl Leaders {
             });
             let Some((change, region, at)) = next.flatten() else { continue };
             let (entry, deadline) = (encode_refill_change(at, change), Instant::now() + APPLY_TIMEOUT);
-            if self.local_groups.propose(GroupId::CONTROL, entry, deadline).await == Ok(true) {
+            if self.local_groups.propose(GroupId::CONTROL, entry, deadline, || false).await == Ok(true) {
                 tracing::info!(%region, phase = ?change.phase, "a region's refill changed phase");
             }
         }

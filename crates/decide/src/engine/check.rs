@@ -147,31 +147,38 @@ impl<A: Authority, H: Host> Engine<A, H> {
         else {
             return self.decide_by_owners(planner, plan, down, deadline).await;
         };
-        // A late check would be both refused and charged, so the owners first get a dry run. That starts no lockout.
-        let mut limits = plan.limits().iter().map(|spec| &spec.limit);
-        if down.is_empty()
-            && WhenLate::of(limits.clone(), left) == WhenLate::Charge
-            && limits.all(|limit| limit.block_for().is_none())
-        {
-            match decisions_of(self.preview(plan, plan.as_preview(), deadline).await?) {
-                Some(owners) if owners.acquired.admitted => {
-                    return self.decide_by_owners(planner, plan, down, deadline).await;
-                }
-                Some(owners) => {
-                    plan.record_decisions(&owners);
-                    return Ok(PlanStatus::Done);
-                }
-                None => {}
-            }
-        } else {
-            let status = self.decide_by_owners(planner, plan, down, deadline).await?;
-            if status != PlanStatus::Unreachable {
-                return Ok(status);
-            }
+        if let Some(status) = self.confirm_refusal(planner, plan, down, deadline).await? {
+            return Ok(status);
         }
         to_preview.record_decisions(&denied);
         *plan = to_preview;
         Ok(PlanStatus::Done)
+    }
+
+    /// Asks the owners about a request that a local copy refuses. `None`: they are late, and the refusal stands.
+    async fn confirm_refusal(
+        &self,
+        planner: &Planner<'_>,
+        plan: &mut Plan,
+        down: &[Key],
+        deadline: Deadline,
+    ) -> Result<Option<PlanStatus>, CheckError> {
+        // A late check would be both refused and charged, so the owners first get a dry run. That starts no lockout.
+        let mut limits = plan.limits().iter().map(|spec| &spec.limit);
+        let has_dry_run = down.is_empty()
+            && WhenLate::of(limits.clone(), deadline.left(Instant::now())) == WhenLate::Charge
+            && limits.all(|limit| limit.block_for().is_none());
+        if has_dry_run {
+            let Some(owners) = decisions_of(self.preview(plan, plan.as_preview(), deadline).await?) else {
+                return Ok(None);
+            };
+            if !owners.acquired.admitted {
+                plan.record_decisions(&owners);
+                return Ok(Some(PlanStatus::Done));
+            }
+        }
+        let status = self.decide_by_owners(planner, plan, down, deadline).await?;
+        Ok((has_dry_run || status != PlanStatus::Unreachable).then_some(status))
     }
 
     /// Asks the owners that are not known to be `down`.

@@ -21,7 +21,7 @@ const GATE_UNITS: u128 = 2;
 /// With a shorter gate, holders would send a request for every token.
 const GATE_MIN: Nanos = Nanos::from_millis(100);
 /// A gate lasts at most 1/n of the counter's refill time.
-const GATE_PER_FILL: u128 = 5;
+const GATE_PER_FILL: u64 = 5;
 /// Leasing is worthwhile only if the capacity has this many tokens per holder.
 const UNITS_PER_EDGE_MIN: u64 = 2;
 
@@ -92,15 +92,13 @@ pub(super) fn fair_rate(limit: &Limit, own: MilliRate, others: impl Iterator<Ite
 /// The gate after a reduced grant. A bucket refills gradually, so the holder waits for its share. A window refills all
 /// at once, so it waits at most until `next_unit_after`.
 pub(super) fn gate(limit: &Limit, fair_share: MilliRate, next_unit_after: Nanos) -> Nanos {
-    let fill = u128::from(limit.cap()) * u128::from(limit.period().0) / u128::from(limit.n().max(1));
+    let part_of_fill = Nanos(limit.fill_time().0 / GATE_PER_FILL);
     let longest = match limit.algorithm() {
-        Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => {
-            saturating_nanos(fill / GATE_PER_FILL)
-        }
+        Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => part_of_fill,
         Algorithm::Shaper { .. }
         | Algorithm::FixedWindow(_)
         | Algorithm::SlidingLog
-        | Algorithm::SlidingCounter => saturating_nanos(fill / GATE_PER_FILL).min(next_unit_after),
+        | Algorithm::SlidingCounter => part_of_fill.min(next_unit_after),
     };
     let share = match fair_share {
         MilliRate(0) => Nanos::MAX,

@@ -30,6 +30,13 @@ impl Limit {
         }
     }
 
+    /// How long its rate takes to refill its whole capacity.
+    #[must_use]
+    pub fn fill_time(&self) -> Nanos {
+        let fill = u128::from(self.cap()) * u128::from(self.period().0) / u128::from(self.n().max(1));
+        u64::try_from(fill).map_or(Nanos::MAX, Nanos)
+    }
+
     /// How long tokens may stay leased or unclaimed before callers lose much of the limit. A bucket loses nothing until it
     /// is full, but in a sliding window every delay lengthens the window.
     #[must_use]
@@ -38,8 +45,7 @@ impl Limit {
             Algorithm::SlidingLog | Algorithm::SlidingCounter => Nanos(self.period().0 / 8),
             Algorithm::FixedWindow(_) => self.period(),
             Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
-                let fill = u128::from(self.cap()) * u128::from(self.period().0) / u128::from(self.n().max(1));
-                u64::try_from(fill).map_or(Nanos::MAX, Nanos)
+                self.fill_time()
             }
         }
     }
