@@ -491,12 +491,10 @@ impl<T> Leader<T> {
         self.follow_refill(replica.shard);
     }
 
-    /// Drops the transfers of buckets when the refill rate changes, because their credits depend on
-    /// that rate.
     fn follow_refill(&mut self, shard: &Shard) {
         if !RefillLease::has_same_rate(self.refill, shard.standing().refill) {
             self.refill = shard.standing().refill;
-            self.transfers.forget_buckets();
+            self.transfers.refill_rate_changed(shard);
         }
     }
 

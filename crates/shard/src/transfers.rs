@@ -19,7 +19,7 @@ use leasehold_model::{Key, Nanos, Stamp};
 
 use self::key::TrackedShare;
 use self::peer::Link;
-use crate::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
+use crate::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Shard};
 
 /// Counters that one leader tracks, at under a kilobyte each with three regions. At the bound another counter has only its own share.
 const TRACKED_SHARES_MAX: usize = 16 << 10;
@@ -75,9 +75,17 @@ impl Transfers {
             Self { outbox: Outbox { last_id: self.outbox.last_id, ..Outbox::default() }, ..Self::default() };
     }
 
-    /// Forgets the transfers between shares of token and leaky buckets, whose credits assume one refill rate.
+    /// Forgets the transfers between shares of token and leaky buckets, which wastes their tokens in transit.
     pub fn forget_buckets(&mut self) {
         self.keys.retain(|_, tracked| !tracked.spec.limit.is_shared_bucket());
+    }
+
+    /// Carries the transfers of buckets over to the refill rate that `shard` has just changed to.
+    pub fn refill_rate_changed(&mut self, shard: &Shard) {
+        for tracked in self.keys.values_mut().filter(|tracked| tracked.spec.limit.is_shared_bucket()) {
+            let rate = shard.with_refill_rate(std::slice::from_ref(&tracked.spec))[0].limit.refill_rate();
+            tracked.set_refill_rate(rate, shard.last());
+        }
     }
 
     /// The transfers that reviews have started since the last call. Report each to [`Self::answered`].

@@ -15,7 +15,7 @@ use leasehold_limit::{
     Algorithm, CommitMode, Decision, Limit, Operation, RegionShare, Surplus, TokenRequest, TransferableUsage,
 };
 use leasehold_model::planted::shares::{self as planted, Bug};
-use leasehold_model::{Key, Nanos, Stamp};
+use leasehold_model::{Key, Nanos, RefillRate, Stamp};
 
 use super::peer::{
     LONG_RETRY_TIME, Link, PendingTransfer, REPLY_OVERDUE_AFTER, RemoteShare, TRANSFER_RETRY_DELAY,
@@ -108,6 +108,19 @@ impl TrackedShare {
             is_used_here: false,
             shortage: None,
             denied_until: Stamp::ZERO,
+        }
+    }
+
+    /// The rate has changed by `at`. Until then, the movable usage refills at the higher of the two.
+    pub(super) fn set_refill_rate(&mut self, rate: RefillRate, at: Stamp) {
+        let faster = self.spec.limit.clone().with_refill_rate(rate.max(self.spec.limit.refill_rate()));
+        if let Some(movable) = &mut self.movable {
+            faster.take_movable(movable, at, 0);
+        }
+        self.spec.limit = faster.with_refill_rate(rate);
+        self.surplus = self.spec.limit.surplus(at);
+        for peer in &mut self.peers {
+            peer.limit = peer.limit.clone().with_refill_rate(rate);
         }
     }
 

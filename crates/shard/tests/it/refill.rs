@@ -1,8 +1,9 @@
 //! A share refills at the rate of its shard's lease, and at the floor from the lease's expiry on.
 
+use leasehold_lease::recall::Recalls;
 use leasehold_limit::{RegionShare, Window};
 use leasehold_model::RefillRate;
-use leasehold_shard::{Entry, RefillLease};
+use leasehold_shard::{Entry, RefillLease, Transfers};
 
 use super::*;
 
@@ -112,4 +113,29 @@ fn a_higher_rate_does_not_speed_up_the_past_of_a_takeover_or_repeat_it() {
     assert_eq!((at_floor, bench.left(secs(10), 2)), (989, 989), "30 were charged, and 2 a second refilled");
     bench.limits = vec![bucket(600)];
     assert_eq!(bench.left(secs(10), 3), 600);
+}
+
+#[test]
+fn a_transfer_is_credited_across_a_change_of_rate_without_its_refill() {
+    // After the transfer of everything has begun, the share refills for a second at each rate, and 10 tokens are used.
+    for (percent, left) in [(20, 990), (140, 986)] {
+        let (mut bench, mut transfers, mut recalls) = (share(), Transfers::default(), Recalls::default());
+        let check = Acquire { demands: vec![take(1, 1)], ..Acquire::default() };
+        let mut refused = bench.acquire(secs(0), [take(1, 1)]);
+        transfers.review_acquire(&bench.shard, &mut recalls, &bench.limits, &check, &mut refused, START);
+        let at = START.after(secs(2));
+
+        renew(&mut bench, 1, percent, 10);
+        transfers.refill_rate_changed(&bench.shard);
+        assert!(bench.acquire(secs(2), [take(1, 10)]).admitted);
+        for transfer in transfers.take_started() {
+            let granted = Bench::new([transfer.spec.clone()]).acquire(secs(2), [take(1, transfer.ask.max)]);
+            transfers.answered(&mut recalls, &transfer, Some(&Reply::Acquired(granted)), at);
+        }
+        let mut entry = Entry { at, ..Entry::default() };
+        transfers.start_entry(&mut entry.batch, at, true);
+        bench.shard.apply_entry(&entry);
+
+        assert_eq!(bench.left(secs(2), 1), left, "{percent} %");
+    }
 }
