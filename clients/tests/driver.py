@@ -173,6 +173,7 @@ def serve(target: str, *, unprotected: bool = False, **options: Any) -> int:
 
 
 def connect(target: str, tls: Fields | None = None, **options: Any) -> None:
+    close()
     if tls:
         options["tls"] = ssl.create_default_context(cafile=tls["ca"])
         if "cert" in tls:
@@ -181,9 +182,17 @@ def connect(target: str, tls: Fields | None = None, **options: Any) -> None:
     warnings.flush()
 
 
-async def burst(calls: int, attributes: Fields) -> list[int]:
-    decisions = await asyncio.gather(*(current["client"].check(attributes) for _ in range(calls)))
-    return [decision.status for decision in decisions]
+async def burst(calls: int, attributes: Fields, stall_ms: int = 0) -> list[int]:
+    decisions = asyncio.gather(*(current["client"].check(attributes) for _ in range(calls)))
+    loop.call_soon(time.sleep, stall_ms / 1000)
+    return [decision.status for decision in await decisions]
+
+
+def close() -> None:
+    if isinstance(client := current.get("client"), AsyncClient):
+        asyncio.run_coroutine_threadsafe(client.aclose(), loop).result()
+    elif client:
+        client.close()
 
 
 def hold(
@@ -219,6 +228,9 @@ def run(do: str, **fields: Any) -> object:
             fields[name] = fields.pop(f"{name}_ms") / 1000
     if do == "connect":
         connect(**fields)
+        return None
+    if do == "close":
+        close()
         return None
     if do == "serve":
         return serve(**fields)

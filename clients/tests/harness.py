@@ -8,7 +8,9 @@ A driver is a program that uses one package. It reads a JSON command per line, a
     set_override, list_overrides, remove_override
     hold                                  works while `block` exists, sets `true_cost` and `costs`, and fails if `crash`;
                                           returns whether the reservation was lost, which ends the work
-    burst                                 makes `calls` checks at once, and returns their statuses
+    burst                                 makes `calls` checks at once, and returns their statuses;
+                                          blocks the event loop for `stall_ms` once they have started
+    close                                 closes the client
     warnings                              returns what it has logged
     serve                                 starts an application behind the middleware, and returns its port
 
@@ -184,6 +186,12 @@ class Relay(ThreadingHTTPServer):
         self.address = f"http://127.0.0.1:{self.server_port}"
         self.calls: list[Call] = []
         self.fault = ""
+        self.overloaded: bytes | None = None
+        """Calls whose body contains this get a 503."""
+        self.delays: dict[str, float] = {}
+        """Seconds, by path."""
+        self.refusals = 0
+        """This many reservations are charged, but answered as if a failure mode had refused them."""
         self.pause = threading.Lock()
         """Calls wait while a case holds it."""
         threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
@@ -206,13 +214,19 @@ class _RelayHandler(BaseHTTPRequestHandler):
         sent = json.loads(body).get("attributes", {})
         first_values = dict(reversed(sent)) if isinstance(sent, list) else sent
         self.server.calls.append(Call(self.path, headers, first_values, self.client_address[1], json.loads(body)))
-        if self.server.fault == "overload":
+        if self.server.fault == "overload" or ((text := self.server.overloaded) and text in body):
             self.send_error(503)
             return
+        time.sleep(self.server.delays.get(self.path, 0))
         with self.server.pause, closing(HTTPConnection(self.server.node)) as connection:
             connection.request("POST", self.path, body, headers)
             response = connection.getresponse()
             content = response.read()
+        if self.path == "/v1/reserve" and self.server.refusals:
+            self.server.refusals -= 1
+            refusal = {"verdict": "unavailable", "degraded": True, "retry_after_ms": 10}
+            response.status, content = 503, json.dumps(json.loads(content) | refusal).encode()
+            response.headers.replace_header("content-length", str(len(content)))
         if self.server.fault != "lose reply":
             self.send_response_only(response.status)
             for name, value in response.getheaders():

@@ -62,6 +62,14 @@ def test_queued_calls_end_during_an_outage(client: Subject) -> None:
         assert client.connect(addresses=[f"http://{address}"], timeout_ms=100).call("burst", calls=500) == [503] * 500
 
 
+@pytest.mark.parametrize("client", ["python-async", "node"], indirect=True)
+def test_a_blocked_event_loop_is_no_outage(client: Subject) -> None:
+    client.connect(timeout_ms=2000).call("peek")
+    # One call finds an idle connection, and one has to connect.
+    assert client.call("burst", calls=2, stall_ms=2100) == [200, 200]
+    assert client.call("peek")["remaining"] == [1]
+
+
 def test_it_fails_over_from_a_killed_node(client: Subject, node: str) -> None:
     with server(rules=RULES) as first:
         assert client.connect(addresses=[first, node]).call(cost=3)["remaining"] == [0]

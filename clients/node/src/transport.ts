@@ -12,6 +12,8 @@ import { urlToHttpOptions } from "node:url";
 const CONNECTIONS_MAX = 128;
 /** Room for the 10,000 overrides of a domain. A longer response fails the attempt. */
 const RESPONSE_LENGTH_MAX = 32 * 1024 * 1024;
+/** A timeout passes in this many timer ticks. However long the event loop is blocked, that costs the address one. */
+const TICKS = 10;
 
 export interface Response {
   status: number;
@@ -22,6 +24,7 @@ export interface Response {
 export class Endpoint {
   avoidUntil = 0;
   #answeredAt = 0;
+  #failedAt = 0;
   #calls = 0;
   readonly #queue: (() => void)[] = [];
   readonly #agent: http.Agent;
@@ -61,8 +64,11 @@ export class Endpoint {
     const queuedAt = performance.now();
     if (++this.#calls > CONNECTIONS_MAX) await new Promise<void>((resume) => this.#queue.push(resume));
     try {
-      if (performance.now() - Math.max(queuedAt, this.#answeredAt) >= timeoutMs) throw new Error("timed out");
-      const response = await this.#send(path, body, performance.now() + timeoutMs, signal);
+      if (this.#failedAt - Math.max(queuedAt, this.#answeredAt) >= timeoutMs) throw new Error("timed out");
+      const response = await this.#send(path, body, timeoutMs, signal).catch((error) => {
+        if (!signal?.aborted) this.#failedAt = performance.now();
+        throw error;
+      });
       this.#answeredAt = performance.now();
       return response;
     } finally {
@@ -71,20 +77,23 @@ export class Endpoint {
     }
   }
 
-  /** `deadline` is on the clock of `performance.now()`. */
-  #send(path: string, body: Buffer, deadline: number, signal?: AbortSignal): Promise<Response> {
+  #send(path: string, body: Buffer, remainingMs: number, signal?: AbortSignal): Promise<Response> {
     return new Promise((resolve, reject) => {
-      const timeoutMs = Math.max(1, Math.floor(deadline - performance.now()));
+      const timeoutMs = Math.max(1, Math.floor(remainingMs));
+      const tickMs = Math.ceil(timeoutMs / TICKS);
       const headers = { ...this.#headers, "content-length": body.length, "x-request-timeout-ms": timeoutMs };
       const request = http.request({ ...this.#target, path, headers, signal });
-      // After the event loop was blocked, timers run first. Read a response that has arrived before giving up.
-      const timer = setTimeout(() => setImmediate(() => request.destroy(new Error("timed out"))), timeoutMs);
-      request.on("close", () => clearTimeout(timer));
+      const timer = setInterval(() => {
+        remainingMs -= tickMs;
+        // Timers run before I/O. Read a response that has arrived before giving up.
+        if (remainingMs <= 0) setImmediate(() => request.destroy(new Error("timed out")));
+      }, tickMs);
+      request.on("close", () => clearInterval(timer));
       request.on("error", (error: NodeJS.ErrnoException) => {
         if (!request.reusedSocket || !(error.code === "ECONNRESET" || error.code === "EPIPE")) return reject(error);
         // The server closed this idle connection, and probably the others.
         this.closeIdle();
-        resolve(this.#send(path, body, deadline, signal));
+        resolve(this.#send(path, body, remainingMs, signal));
       });
       request.on("response", (response) => {
         let text = "";

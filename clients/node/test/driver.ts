@@ -17,6 +17,7 @@ import { rateLimit as plugin } from "leasehold/fastify";
 interface Command {
   do:
     | "connect"
+    | "close"
     | "serve"
     | "warnings"
     | "burst"
@@ -42,6 +43,7 @@ interface Command {
   tls?: Record<string, string>;
   attributes: Attributes;
   calls: number;
+  stall_ms?: number;
   cost?: number;
   rule: string;
   limits?: Limits;
@@ -187,8 +189,13 @@ async function run(command: Command): Promise<unknown> {
       return warnings.join("\n");
     case "serve":
       return command.target === "fastify" ? serveFastify(command) : serveExpress(command);
-    case "burst":
-      return Promise.all(Array.from({ length: command.calls }, async () => (await client.check(attributes)).status));
+    case "close":
+      return client.close();
+    case "burst": {
+      const statuses = Array.from({ length: command.calls }, async () => (await client.check(attributes)).status);
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, command.stall_ms ?? 0);
+      return Promise.all(statuses);
+    }
     case "check":
     case "reserve":
     case "peek": {

@@ -94,6 +94,8 @@ func run(ctx context.Context, c command) any {
 	switch c.Do {
 	case "connect":
 		connect(c)
+	case "close":
+		client.Close()
 	case "warnings":
 		warnings.Lock()
 		defer warnings.Unlock()

@@ -5,8 +5,8 @@ import os
 import socket
 import ssl
 from collections import deque
-from collections.abc import AsyncGenerator
-from contextlib import ExitStack, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager, suppress
 from time import monotonic
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -19,6 +19,8 @@ CONNECTIONS_MAX = 128
 # Room for the 10,000 overrides of a domain. A longer response fails the attempt.
 RESPONSE_BYTES_MAX = 32 * 1024 * 1024
 READ_BYTES = 16 * 1024
+# An asyncio timeout passes in this many ticks. However long the event loop is blocked, that costs the address one.
+TICKS = 10
 
 Response = tuple[int, dict[str, str], bytes]
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -52,8 +54,8 @@ class Endpoint:
 class Exchange:
     """One request and its response, without I/O."""
 
-    def __init__(self, endpoint: Endpoint, path: str, body: bytes, deadline: float) -> None:
-        timeout_ms = max(1, int(_remaining(deadline) * 1000))
+    def __init__(self, endpoint: Endpoint, path: str, body: bytes, timeout: float) -> None:
+        timeout_ms = max(1, int(timeout * 1000))
         headers = [*endpoint.headers, ("content-length", str(len(body))), ("x-request-timeout-ms", str(timeout_ms))]
         self._http = h11.Connection(h11.CLIENT)
         self.request = self._http.send(h11.Request(method="POST", target=path, headers=headers)) + body
@@ -128,7 +130,7 @@ class Pool:
     def _exchange(self, connection: socket.socket, path: str, body: bytes, deadline: float) -> Response:
         with ExitStack() as cleanup:
             cleanup.callback(connection.close)
-            exchange = Exchange(self._endpoint, path, body, deadline)
+            exchange = Exchange(self._endpoint, path, body, _remaining(deadline))
             connection.settimeout(_remaining(deadline))
             connection.sendall(exchange.request)
             while not (response := exchange.receive(connection.recv(READ_BYTES))):
@@ -152,6 +154,7 @@ class AsyncPool:
         self._endpoint = endpoint
         self._loops: dict[asyncio.AbstractEventLoop, _LoopState] = {}
         self._answered_at = 0.0
+        self._failed_at = 0.0
 
     async def post(self, path: str, body: bytes, timeout: float) -> Response:
         loop = asyncio.get_running_loop()
@@ -160,19 +163,23 @@ class AsyncPool:
             self._loops[loop] = _LoopState(await anext(lifetime), asyncio.Semaphore(CONNECTIONS_MAX), lifetime)
         state, queued_at = self._loops[loop], monotonic()
         async with state.permits:
-            if monotonic() - max(queued_at, self._answered_at) >= timeout:
+            if self._failed_at - max(queued_at, self._answered_at) >= timeout:
                 raise TimeoutError
-            response = await self._send(path, body, monotonic() + timeout, state.idle)
+            try:
+                response = await self._send(path, body, timeout, state.idle)
+            except OSError:
+                self._failed_at = monotonic()
+                raise
             self._answered_at = monotonic()
             return response
 
-    async def _send(self, path: str, body: bytes, deadline: float, idle: list[Stream]) -> Response:
-        async with asyncio.timeout(_remaining(deadline)):
+    async def _send(self, path: str, body: bytes, timeout: float, idle: list[Stream]) -> Response:
+        async with _ticking_timeout(timeout) as remaining:
             if idle:
                 # The server may have closed it.
                 with suppress(ConnectionError, ssl.SSLError):
-                    return await self._exchange(idle.pop(), Exchange(self._endpoint, path, body, deadline), idle)
-            return await self._exchange(await self._connect(), Exchange(self._endpoint, path, body, deadline), idle)
+                    return await self._exchange(idle.pop(), Exchange(self._endpoint, path, body, remaining()), idle)
+            return await self._exchange(await self._connect(), Exchange(self._endpoint, path, body, remaining()), idle)
 
     async def close(self) -> None:
         if state := self._loops.get(asyncio.get_running_loop()):
@@ -209,6 +216,28 @@ class AsyncPool:
                 cleanup.pop_all()
                 idle.append(stream)
         return response
+
+
+@asynccontextmanager
+async def _ticking_timeout(seconds: float) -> AsyncIterator[Callable[[], float]]:
+    """Yields a function that returns the remaining seconds."""
+    loop, ticks = asyncio.get_running_loop(), TICKS
+    timer: asyncio.TimerHandle
+
+    def tick() -> None:
+        nonlocal ticks, timer
+        ticks -= 1
+        if ticks:
+            timer = loop.call_later(seconds / TICKS, tick)
+        else:
+            timeout.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as timeout:
+        timer = loop.call_later(seconds / TICKS, tick)
+        try:
+            yield lambda: seconds * ticks / TICKS
+        finally:
+            timer.cancel()
 
 
 def _remaining(deadline: float) -> float:
