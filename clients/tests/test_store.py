@@ -2,7 +2,7 @@
 
 import pytest
 
-from harness import Subject
+from harness import Relay, Subject
 
 pytestmark = pytest.mark.parametrize("app", ["express"], indirect=True)
 
@@ -30,6 +30,12 @@ def test_failed_requests_are_refunded_but_denied_ones_are_not(app: Subject) -> N
     assert app.request(x_status=500).status == 500
     app.expect_remaining([3], key="127.0.0.1")
     assert [app.request().status for _ in range(13)] == [200] * 3 + [429] * 10
+
+
+def test_the_next_request_does_not_overtake_a_refund(app: Subject, relay: Relay) -> None:
+    relay.delays["/v1/refund"] = 0.05
+    serve(app.connect("store", addresses=[relay.address]), 1, skipSuccessfulRequests=True)
+    assert [app.request().status for _ in range(3)] == [200] * 3
 
 
 def test_an_outage_gets_the_declared_answer(app: Subject, down: str) -> None:

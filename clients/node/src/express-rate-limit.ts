@@ -24,6 +24,8 @@ export class LeaseholdStore implements Store {
   /** express-rate-limit also decrements hits that Leasehold never charged. Refunding those would lift the limit. */
   readonly #uncharged = new Map<string, { hits: number; until: number }>();
   #refundsPausedUntil = 0;
+  /** By key. express-rate-limit decrements after the response, so the next request could overtake the refund. */
+  readonly #refunding = new Map<string, Promise<unknown>>();
 
   constructor(options: StoreOptions) {
     if (!(options?.client instanceof Client)) throw new TypeError("client: pass { client: new Client(...) }");
@@ -38,6 +40,7 @@ export class LeaseholdStore implements Store {
   }
 
   async increment(key: string): Promise<ClientRateLimitInfo> {
+    await this.#refunding.get(key);
     const decision = await this.#client.check({ ...this.#attributes, key });
     const { totalHits, resetTime } = this.#usage(decision);
     if (!decision.allowed || decision.degraded) this.#rememberUncharged(key, resetTime.getTime() + RESPONSE_MS);
@@ -55,9 +58,14 @@ export class LeaseholdStore implements Store {
     if (uncharged && uncharged.until > Date.now()) {
       if (--uncharged.hits === 0) this.#uncharged.delete(key);
     } else if (this.#refundsPausedUntil <= Date.now()) {
-      await this.#client
+      const refund = this.#client
         .refund({ ...this.#attributes, key })
         .catch((error) => this.#client.warn("refund failed", error));
+      const refunds = Promise.all([this.#refunding.get(key), refund]).then(() => {
+        if (this.#refunding.get(key) === refunds) this.#refunding.delete(key);
+      });
+      this.#refunding.set(key, refunds);
+      await refunds;
     }
   }
 

@@ -1,12 +1,12 @@
 // What all middleware shares: a request's attributes, the response to a denial, and settling its reservation.
 
-import type { EventEmitter } from "node:events";
 import { type IncomingMessage, type ServerResponse, STATUS_CODES } from "node:http";
 import { AddressResolver } from "./address.js";
 import { Client } from "./client.js";
 import { Hold } from "./hold.js";
 import { type Attributes, type Limits, RejectedError } from "./messages.js";
 import { checkOptions, list } from "./options.js";
+import { settleBeforeResponse } from "./response.js";
 
 export interface MiddlewareOptions<Request> {
   client: Client;
@@ -86,7 +86,8 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
           await hold.cancel();
           return refusal(503);
         }
-        onEnd(request, response, (status) =>
+        const hasSlot = decision.matched.some((rule) => rule.algorithm === "concurrency");
+        settleBeforeResponse(request, response, hasSlot, (status) =>
           this.#settle(hold, status).catch((error) => client.warn("settling failed", error)),
         );
       }
@@ -126,23 +127,6 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
       await hold.release();
     }
   }
-}
-
-/** Calls `ended` once, with the status if one was sent. */
-function onEnd(
-  request: Pick<IncomingMessage, "socket">,
-  response: ServerResponse,
-  ended: (status?: number) => void,
-): void {
-  // A pipelined response that still waits for the socket gets no event when that closes.
-  const closing: EventEmitter = response.socket ? response : request.socket;
-  const end = () => {
-    response.off("finish", end);
-    closing.off("close", end);
-    ended(response.headersSent ? response.statusCode : undefined);
-  };
-  response.on("finish", end);
-  closing.on("close", end);
 }
 
 function abortOnClose(response: ServerResponse): AbortSignal {

@@ -1,8 +1,10 @@
 """What all middleware shares: a request's attributes, the response to a denial, and settling its reservation."""
 
 import json
+import math
 import re
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from inspect import isawaitable, iscoroutinefunction
@@ -140,6 +142,15 @@ class Gate(Generic[R]):
             "ip": self._addresses.resolve(incoming.peer, incoming.header(self._addresses.header) or ""),
             "api_key": incoming.header("x-api-key") or None,
         }
+
+
+def body_length(status: int, headers: Iterable[tuple[str | bytes, str | bytes]]) -> float:
+    """The bytes after which the end user has the whole response, and can send another request."""
+    for name, value in headers:
+        if name.lower() in ("content-length", b"content-length"):
+            with suppress(ValueError):
+                return int(value)
+    return 0 if status in (204, 304) else math.inf
 
 
 def with_braces(route: str) -> str:

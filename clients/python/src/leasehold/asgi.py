@@ -1,12 +1,13 @@
 """Middleware for FastAPI, Starlette and other ASGI applications."""
 
+import math
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping, MutableMapping
 from dataclasses import dataclass
 from typing import Any, Unpack
 
 from ._client import AsyncClient
-from ._middleware import Gate, Incoming, Options
+from ._middleware import Gate, Incoming, Options, body_length
 from ._operations import Steps
 
 __all__ = ["RateLimitMiddleware", "Request"]
@@ -55,14 +56,21 @@ class RateLimitMiddleware:
             if admission.hold:
                 await self._client._run_shielded(steps)
 
+        unsent = math.inf
+
         async def send_with_headers(message: Message) -> None:
+            nonlocal unsent
             if message["type"] in ("http.response.start", "websocket.http.response.start", "websocket.accept"):
                 await settle(self._gate.respond(admission, message.get("status", 101)))
                 message = {**message, "headers": [*message.get("headers", ()), *headers]}
-            await send(message)
-            if message["type"] == "http.response.body" and not message.get("more_body"):
-                # The application may go on with background tasks.
+            if admission.hold and message["type"] == "http.response.start":
+                unsent = body_length(message["status"], message["headers"])
+            elif message["type"] == "http.response.body":
+                unsent = unsent - len(message.get("body", b"")) if message.get("more_body") else 0
+            if unsent <= 0:
+                # Before the end user can send another request, and before the application's background tasks.
                 await settle(self._gate.finish(admission))
+            await send(message)
 
         try:
             await self.app(scope, receive, send_with_headers)

@@ -1,6 +1,7 @@
 """Rate limits for a Flask application or blueprint."""
 
 from collections.abc import Iterable
+from functools import partial
 from typing import Any, Unpack
 from wsgiref.types import StartResponse, WSGIEnvironment
 
@@ -23,7 +24,7 @@ def rate_limit(app: Flask | Blueprint, client: Client, **options: Unpack[Options
         inner = application.wsgi_app
 
         def wsgi_app(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
-            return run_and_settle(lambda: inner(environ, start_response), client, gate, environ.setdefault(key, []))
+            return run_and_settle(partial(inner, environ), start_response, client, gate, environ.setdefault(key, []))
 
         application.wsgi_app = wsgi_app
 

@@ -1,6 +1,7 @@
 """Middleware for any WSGI application. It knows no routes; leasehold.flask and leasehold.django do."""
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from http import HTTPStatus
 from typing import Any, Unpack
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
@@ -37,4 +38,4 @@ class RateLimitMiddleware:
             self._client._run(self._gate.respond(admission, int(status[:3])))
             return start_response(status, [*headers, *admission.headers.items()], exc_info)
 
-        return run_and_settle(lambda: self.app(environ, start), self._client, self._gate, [admission])
+        return run_and_settle(partial(self.app, environ), start, self._client, self._gate, [admission])

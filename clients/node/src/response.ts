@@ -1,0 +1,68 @@
+// Settles a request before its end user has the response, and so before they can send another.
+
+import type { EventEmitter } from "node:events";
+import type { IncomingMessage, ServerResponse } from "node:http";
+import type { Writable } from "node:stream";
+
+/** The settlements that each output waits for. A request may pass several limiters. */
+const waiting = new WeakMap<Writable, Promise<void>[]>();
+
+/**
+ * Calls `settle` once: when the status is known or, with a slot, when the response ends. After a disconnect there may
+ * be no status. `settle` must not reject.
+ */
+export function settleBeforeResponse(
+  request: Pick<IncomingMessage, "socket">,
+  response: ServerResponse & { stream?: Writable },
+  hasSlot: boolean,
+  settle: (status?: number) => Promise<void>,
+): void {
+  // A pipelined response that still waits for the socket gets no event when that closes.
+  const closing: EventEmitter = response.socket ? response : request.socket;
+  let settling: Promise<void> | undefined;
+  const start = (status?: number) => {
+    response.off("finish", ended);
+    closing.off("close", ended);
+    settling ??= settle(status);
+    return settling;
+  };
+  const ended = () => start(response.headersSent ? response.statusCode : undefined);
+  response.on("finish", ended);
+  closing.on("close", ended);
+
+  const method = hasSlot ? "end" : "writeHead";
+  const original = response[method];
+  response[method] = (...args: unknown[]) => {
+    // An HTTP/2 response has a stream of its own on a shared socket.
+    const output = response.stream ?? response.socket;
+    if (output?.cork && !settling) void bufferUntil(output, start(hasSlot ? response.statusCode : Number(args[0])));
+    return Reflect.apply(original, response, args);
+  };
+}
+
+/**
+ * To the application this looks like a slow network. Deferring `end` itself would leave `writableEnded` false, and
+ * Fastify would then run the handler of a request that a hook has refused.
+ */
+async function bufferUntil(output: Writable, settled: Promise<void>): Promise<void> {
+  const earlier = waiting.get(output);
+  if (earlier) return void earlier.push(settled);
+  const settlements = [settled];
+  waiting.set(output, settlements);
+  const { uncork, destroy } = output;
+  const flush = () => {
+    waiting.delete(output);
+    Object.assign(output, { uncork, destroy });
+    for (let corks = output.writableCorked; corks > 0; corks--) output.uncork();
+  };
+  output.cork();
+  // `end` uncorks fully, whoever has corked.
+  output.uncork = () => {};
+  // A server that shuts down destroys the socket of a response that has ended.
+  output.destroy = (...args) => {
+    flush();
+    return output.destroy(...args);
+  };
+  for (const settlement of settlements) await settlement;
+  flush();
+}

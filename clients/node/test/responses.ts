@@ -1,0 +1,52 @@
+// Responses that the shared application cannot give. Takes the address of a server that settles slowly.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { connect } from "node:http2";
+import type { AddressInfo } from "node:net";
+import { text } from "node:stream/consumers";
+import { test } from "node:test";
+import express from "express";
+import fastify from "fastify";
+import { Client } from "leasehold";
+import { rateLimit } from "leasehold/express";
+import { rateLimit as plugin } from "leasehold/fastify";
+
+/** Refuses a request while another is unsettled: "basic" for its tokens, and "quotas" for its slot. */
+function options(domain: string) {
+  const client = new Client({ addresses: String(process.argv[2]), domain, onUnavailable: "deny", timeoutMs: 60_000 });
+  const user = randomUUID();
+  return { client, attributes: () => ({ user }), cost: () => 3, countIf: { "*": () => false } };
+}
+
+test("a response passes two limiters, and outlives a shutdown", async (t) => {
+  const body = "x".repeat(1_000_000);
+  const server = express()
+    .use(rateLimit(options("basic")), rateLimit(options("quotas")))
+    .get("/", (_request, response) => response.send(body))
+    .get("/last", (_request, response) => {
+      response.send("last");
+      server.close();
+    })
+    .listen(0, "127.0.0.1");
+  t.after(() => server.close());
+  await once(server, "listening");
+  const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  assert.equal(await (await fetch(origin)).text(), body);
+  assert.equal(await (await fetch(`${origin}/last`)).text(), "last");
+});
+
+for (const domain of ["basic", "quotas"]) {
+  test(`a hook's refusal ends the request over HTTP/2 and inject (${domain})`, async (t) => {
+    const handler = t.mock.fn(async () => "handled");
+    const app = fastify({ http2: true });
+    await app.register(plugin, options(domain));
+    app.addHook("preHandler", async (_request, reply) => void reply.code(401).send("refused"));
+    const session = connect(await app.get("/", handler).listen({ port: 0, host: "127.0.0.1" }));
+    t.after(() => session.close(() => app.close()));
+    for (const _ of [1, 2]) assert.equal(await text(session.request()), "refused");
+    assert.equal((await app.inject("/")).body, "refused");
+    assert.equal(handler.mock.callCount(), 0);
+  });
+}
