@@ -51,6 +51,7 @@ type Config struct {
 type Client struct {
 	config    Config
 	endpoints []*endpoint
+	backlog   backlog
 	mu        sync.Mutex
 	warnedAt  map[string]time.Time
 }
@@ -72,6 +73,7 @@ func New(config Config) (*Client, error) {
 		return nil, errors.New("leasehold: APIKey: use the one line that `leasehold certs key` prints")
 	}
 	client := &Client{config: config, warnedAt: map[string]time.Time{}}
+	client.backlog.client = client
 	for _, address := range config.Addresses {
 		e, err := newEndpoint(strings.TrimSpace(address), config)
 		if err != nil {
@@ -110,7 +112,9 @@ func (c *Client) newCall(attributes Attributes, options []CallOption) call {
 
 // idempotent adds a request id, which keeps a failover from applying the call twice.
 func (c call) idempotent() call {
-	c.RequestID = cmp.Or(c.RequestID, cryptorand.Text())
+	if c.RequestID == "" {
+		c.RequestID, c.generatedID = cryptorand.Text(), true
+	}
 	return c
 }
 
@@ -130,7 +134,14 @@ func (c *Client) decide(ctx context.Context, once func(context.Context, call) (D
 	for attempt := 1; ; attempt++ {
 		decision, err := once(ctx, request)
 		remaining := time.Until(waitUntil)
-		if err != nil || decision.RetryAfter == 0 || decision.RetryAfter > remaining {
+		isLast := err != nil || decision.RetryAfter == 0 || decision.RetryAfter > remaining
+		callerCanRetry := isLast && attempt == 1 && id != "" && !request.generatedID
+		if !decision.Allowed && decision.Reservation != "" && !callerCanRetry {
+			// What a failure mode refused may still have been charged.
+			c.backlog.add(decision.Reservation, Cost(0))
+			decision.Reservation, decision.ExpiresIn = "", 0
+		}
+		if isLast {
 			return decision, err
 		}
 		if err := sleep(ctx, min(decision.RetryAfter+rand.N(jitter), remaining)); err != nil {
@@ -164,8 +175,9 @@ func (c *Client) Reset(ctx context.Context, attributes Attributes, options ...Ca
 	return err
 }
 
-// Close closes the idle connections.
+// Close stops retrying settlements and closes the idle connections.
 func (c *Client) Close() {
+	c.backlog.clear()
 	for _, e := range c.endpoints {
 		e.transport.CloseIdleConnections()
 	}

@@ -88,7 +88,7 @@ func (g *Gate) Admit(r *http.Request) *Admission {
 		decision.Status = http.StatusServiceUnavailable
 	}
 	admission := &Admission{Decision: decision}
-	if decision.Reservation != "" {
+	if decision.Allowed && decision.Reservation != "" {
 		admission.hold = g.client.keep(decision, nil)
 	}
 	return admission

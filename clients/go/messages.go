@@ -33,7 +33,8 @@ type Decision struct {
 	Matched    []MatchedRule
 	// Header is for the response to the end user.
 	Header http.Header
-	// Reservation is the id to settle. It is empty if nothing was reserved.
+	// Reservation is the id to settle. It is empty if nothing was reserved. A refusal under your own RequestID can
+	// have one too.
 	Reservation string
 	// ExpiresIn is how long the reservation lasts unless it is renewed.
 	ExpiresIn time.Duration
@@ -77,6 +78,7 @@ type call struct {
 	Limit       any            `json:"limit,omitempty"`
 	Burst       int            `json:"burst,omitempty"`
 	TTLMs       *int64         `json:"ttl_ms,omitempty"`
+	generatedID bool
 	maxWait     time.Duration
 }
 

@@ -140,24 +140,30 @@ func (c *Client) renewUntilDone(ctx context.Context, decision Decision, onLost f
 	}
 }
 
-// release only logs an outage, because the work is done.
+// release returns no error for an outage, because the work is done.
 func (c *Client) release(h *Hold) error {
 	h.stopRenewing()
-	_, err := c.Settle(context.Background(), h.Decision.Reservation, h.settlement...)
-	if errors.Is(err, ErrUnavailable) {
-		c.warn("settling failed", err)
-		return nil
-	}
+	err := c.settleOrRetry(h.Decision.Reservation, h.settlement...)
 	if err != nil {
 		// An invalid cost must not keep the slot.
-		_, _ = c.Settle(context.Background(), h.Decision.Reservation)
+		_ = c.settleOrRetry(h.Decision.Reservation)
 	}
 	return err
 }
 
 // cancel returns a reservation whose caller has gone.
 func (c *Client) cancel(reservation string) {
-	if _, err := c.Settle(context.Background(), reservation, Cost(0)); err != nil {
+	if err := c.settleOrRetry(reservation, Cost(0)); err != nil {
 		c.warn("settling failed", err)
 	}
+}
+
+func (c *Client) settleOrRetry(reservation string, options ...CallOption) error {
+	_, err := c.Settle(context.Background(), reservation, options...)
+	if !errors.Is(err, ErrUnavailable) {
+		return err
+	}
+	c.warn("settling failed", err)
+	c.backlog.add(reservation, options...)
+	return nil
 }

@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { ConnectionOptions } from "node:tls";
+import { Backlog } from "./backlog.js";
 import { Hold } from "./hold.js";
 import {
   type Attributes,
@@ -79,6 +80,8 @@ export interface OverrideOptions {
 
 /** Connects on first use. Share one in a process. */
 export class Client {
+  /** @internal */
+  readonly backlog = new Backlog(this);
   readonly #options: ClientOptions;
   readonly #timeoutMs: number;
   readonly #endpoints: Endpoint[];
@@ -191,8 +194,9 @@ export class Client {
     await this.#call("overrides/remove", { rule, attributes });
   }
 
-  /** Closes the idle connections. They never keep the process alive. */
+  /** Stops retrying settlements and closes the idle connections. The process can exit without it. */
   close(): void {
+    this.backlog.clear();
     for (const endpoint of this.#endpoints) endpoint.closeIdle();
   }
 
@@ -231,10 +235,16 @@ export class Client {
       const id = requestId && attempt > 0 ? `${requestId}#${attempt}` : requestId;
       const decision = await this.#decideOnce(operation, { ...call, cost, limits, request_id: id }, signal);
       const remainingMs = waitUntil - performance.now();
-      if (decision.retryAfterMs === undefined || decision.retryAfterMs > remainingMs) return decision;
-      await sleep(Math.min(decision.retryAfterMs + Math.random() * JITTER_MS, remainingMs, TIMER_MS_MAX), null, {
-        signal,
-      });
+      const { retryAfterMs } = decision;
+      const isLast = retryAfterMs === undefined || retryAfterMs > remainingMs;
+      const callerCanRetry = isLast && attempt === 0 && options.requestId;
+      if (!decision.allowed && decision.reservation && !callerCanRetry) {
+        // What a failure mode refused may still have been charged.
+        this.backlog.add(decision.reservation, { cost: 0 });
+        decision.reservation = decision.expiresInMs = undefined;
+      }
+      if (isLast) return decision;
+      await sleep(Math.min(retryAfterMs + Math.random() * JITTER_MS, remainingMs, TIMER_MS_MAX), null, { signal });
     }
   }
 

@@ -1,6 +1,6 @@
 // Keeps a reservation open while work runs.
 
-import type { Client } from "./client.js";
+import type { Client, SettleOptions } from "./client.js";
 import { type Decision, UnavailableError } from "./messages.js";
 import { TIMER_MS_MAX } from "./options.js";
 
@@ -31,16 +31,14 @@ export class Hold {
     return this.#lost.signal;
   }
 
-  /** @internal An outage is only logged, because the work is done. */
+  /** @internal An outage is no error, because the work is done. */
   async release(): Promise<void> {
     this.stopRenewing();
-    const { reservation } = this.decision;
     try {
-      await this.#client.settle(reservation, { cost: this.cost, costs: this.costs });
+      await this.#settle({ cost: this.cost, costs: this.costs });
     } catch (error) {
-      if (error instanceof UnavailableError) return this.#client.warn("settling failed", error);
       // An invalid cost must not keep the slot.
-      await this.#client.settle(reservation).catch(() => false);
+      await this.#settle({}).catch(() => {});
       throw error;
     }
   }
@@ -55,6 +53,17 @@ export class Hold {
   stopRenewing(): void {
     clearTimeout(this.#timer);
     this.#timer = undefined;
+  }
+
+  async #settle(options: SettleOptions): Promise<void> {
+    const { reservation = "" } = this.decision;
+    try {
+      await this.#client.settle(reservation, options);
+    } catch (error) {
+      if (!(error instanceof UnavailableError)) throw error;
+      this.#client.warn("settling failed", error);
+      this.#client.backlog.add(reservation, { ...options, costs: { ...options.costs } });
+    }
   }
 
   #schedule(ttlMs: number): void {

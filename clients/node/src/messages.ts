@@ -25,7 +25,7 @@ export interface Decision {
   matched: MatchedRule[];
   /** Headers for the response to the end user. */
   headers: Record<string, string>;
-  /** The id to settle. Absent if nothing was reserved. */
+  /** The id to settle. Absent if nothing was reserved. A refusal under your own `requestId` can have one too. */
   reservation?: string;
   /** How long the reservation lasts unless it is renewed. */
   expiresInMs?: number;

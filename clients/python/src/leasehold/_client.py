@@ -124,7 +124,8 @@ class Client(BaseClient):
         self._run(self._call("reset", attributes, rule=rule))
 
     def close(self) -> None:
-        """Closes the idle connections."""
+        """Stops retrying settlements and closes the idle connections."""
+        self._backlog.clear()
         for pool in self._pools.values():
             pool.close()
 
@@ -179,9 +180,16 @@ class Client(BaseClient):
         threading.Thread(target=renew, name="leasehold-renewal", daemon=True).start()
         return stopped.set
 
+    def _start_retrying(self, steps: Steps[None]) -> Callable[[], bool]:
+        thread = threading.Thread(target=self._run, args=[steps], name="leasehold-settling", daemon=True)
+        thread.start()
+        return thread.is_alive
+
 
 class AsyncClient(BaseClient):
     """An asyncio client. Share one between tasks."""
+
+    _retrying: asyncio.Task[None] | None = None
 
     async def check(
         self,
@@ -288,7 +296,11 @@ class AsyncClient(BaseClient):
         await self._run(self._call("reset", attributes, rule=rule))
 
     async def aclose(self) -> None:
-        """Closes the idle connections."""
+        """Stops retrying settlements and closes the idle connections."""
+        self._backlog.clear()
+        if (task := self._retrying) and task.get_loop() is asyncio.get_running_loop():
+            task.cancel()
+            await asyncio.wait([task])
         for pool in self._pools.values():
             await pool.close()
 
@@ -357,6 +369,10 @@ class AsyncClient(BaseClient):
                 await self._run(self._renew_hold(hold))
 
         return _spawn(renew()).cancel
+
+    def _start_retrying(self, steps: Steps[None]) -> Callable[[], bool]:
+        task = self._retrying = _spawn(self._run(steps))
+        return lambda: not task.done() and task.get_loop().is_running()
 
 
 def _spawn(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

@@ -75,7 +75,7 @@ class Decision:
     headers: Mapping[str, str] = field(default_factory=dict)
     """Headers for the response to the end user."""
     reservation: str | None = None
-    """The id to settle. None if nothing was reserved."""
+    """The id to settle. None if nothing was reserved. A refusal under your own `request_id` can have one too."""
     expires_in: float | None = None
     """Seconds for which the reservation lasts unless it is renewed."""
 

@@ -8,9 +8,11 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Literal, NamedTuple, TypeVar
 from uuid import uuid4
 
+from ._backlog import Backlog
 from ._messages import (
     Attributes,
     Decision,
@@ -109,6 +111,7 @@ class BaseClient(ABC):
         self._on_unavailable = on_unavailable
         self._timeout = timeout
         self._warned_at: dict[str, float] = {}
+        self._backlog = Backlog(self)
 
     def _decide(
         self,
@@ -117,15 +120,17 @@ class BaseClient(ABC):
         cost: int,
         request_id: str | None,
         max_wait: float,
+        *,
+        generated_id: str | None = None,
         **fields: object,
     ) -> Steps[Decision]:
         if not isinstance(max_wait, int | float) or math.isnan(max_wait):
             raise TypeError("max_wait: use a number of seconds, or math.inf")
         wait_until = time.monotonic() + max_wait
-        attempt = 0
+        first_id, attempt = request_id or generated_id, 0
         while True:
             # The server repeats a denial for the same id.
-            attempt_id = f"{request_id}#{attempt}" if request_id and attempt else request_id
+            attempt_id = f"{first_id}#{attempt}" if first_id and attempt else first_id
             try:
                 reply = yield from self._call(operation, attributes, cost=cost, request_id=attempt_id, **fields)
             except UnavailableError as error:
@@ -136,16 +141,22 @@ class BaseClient(ABC):
                 if decision.allowed and cost and reply.body.get("wait_ms"):
                     yield Turn(decision, reply.body["wait_ms"] / 1000)
             remaining = wait_until - time.monotonic()
-            if decision.retry_after is None or decision.retry_after > remaining:
+            is_last = decision.retry_after is None or decision.retry_after > remaining
+            caller_can_retry = is_last and attempt == 0 and request_id
+            if not decision.allowed and decision.reservation and not caller_can_retry:
+                # What a failure mode refused may still have been charged.
+                self._backlog.add(decision.reservation, 0)
+                decision = replace(decision, reservation=None, expires_in=None)
+            if is_last:
                 return decision
-            yield min(decision.retry_after + random.uniform(0, JITTER_SECONDS), remaining)
+            yield min((decision.retry_after or 0) + random.uniform(0, JITTER_SECONDS), remaining)
             attempt += 1
 
     def _reserve(
         self, attributes: Attributes, cost: int, limits: Limits | None, request_id: str | None, max_wait: float
     ) -> Steps[Decision]:
         # The id keeps a failover from reserving twice.
-        return self._decide("reserve", attributes, cost, request_id or uuid4().hex, max_wait, limits=limits)
+        return self._decide("reserve", attributes, cost, request_id, max_wait, generated_id=uuid4().hex, limits=limits)
 
     def _settle(
         self, reservation: str | None, cost: int | None = None, costs: Mapping[str, int] | None = None
@@ -172,6 +183,10 @@ class BaseClient(ABC):
     def _start_renewing(self, hold: Hold, interval: float) -> Callable[[], object]:
         """Runs `_renew_hold` in the background, until the returned function is called."""
 
+    @abstractmethod
+    def _start_retrying(self, steps: Steps[None]) -> Callable[[], bool]:
+        """Runs the steps in the background. The returned function tells whether they still run."""
+
     def _renew_hold(self, hold: Hold) -> Steps[None]:
         started = time.monotonic()
         try:
@@ -187,27 +202,36 @@ class BaseClient(ABC):
             self._warn("reservation lost", "it was not renewed within the rule's reservation_ttl")
 
     def _release(self, hold: Hold) -> Steps[None]:
-        """Only the first call has an effect. An outage is only logged, because the work is done."""
+        """Only the first call has an effect. An outage is no error, because the work is done."""
         if not hold._open:
             return
         hold._open = False
         hold._stop_renewing()
         try:
-            yield from self._settle(hold.decision.reservation, hold.cost, hold.costs)
-        except UnavailableError as error:
-            self._warn("settling failed", error)
+            yield from self._settle_or_retry(hold.decision.reservation, hold.cost, hold.costs)
         except (RejectedError, TypeError):
             # An invalid cost must not keep the slot.
             with suppress(LeaseholdError):
-                yield from self._settle(hold.decision.reservation)
+                yield from self._settle_or_retry(hold.decision.reservation)
             raise
 
     def _cancel(self, decision: Decision) -> Steps[None]:
         """Returns a reservation whose caller has gone."""
         try:
-            yield from self._settle(decision.reservation, 0)
+            yield from self._settle_or_retry(decision.reservation, 0)
         except LeaseholdError as error:
             self._warn("settling failed", error)
+
+    def _settle_or_retry(
+        self, reservation: str | None, cost: int | None = None, costs: Mapping[str, int] | None = None
+    ) -> Steps[None]:
+        if not reservation:
+            return
+        try:
+            yield from self._settle(reservation, cost, costs)
+        except UnavailableError as error:
+            self._warn("settling failed", error)
+            self._backlog.add(reservation, cost, dict(costs or {}))
 
     def _record(self, operation: str, attributes: Attributes, request_id: str | None, **fields: object) -> Steps[Reply]:
         # The id keeps a failover from applying it twice.
