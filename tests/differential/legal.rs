@@ -8,7 +8,7 @@ use leasehold_decide::Usage;
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, sweep, sweep_with};
+use crate::{Rng, expect, sweep, sweep_with};
 
 #[test]
 fn bursts_within_half_of_the_limits_are_admitted_in_20_ms() {
@@ -52,6 +52,44 @@ fn bursts_within_half_of_the_limits_are_admitted_in_20_ms() {
                 wrong.len()
             ))
         })
+    });
+}
+
+#[test]
+fn overlapping_calls_with_and_without_ids_get_the_whole_limit() {
+    sweep(150, async |mut rng| {
+        let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+        let (n, count) = (rng.pick(&[100, 100, 300]), rng.pick(&[1, 1, 2]));
+        let rule = format!("limit: {n}/day, algorithm: {algorithm}");
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[&rule, "limit: 5000/day"][..count]));
+        let (commit_ms, gap_ms, cost_max) =
+            (rng.pick(&[1, 4, 10]), rng.pick(&[2, 5, 12]), rng.pick(&[1, 1, 4]));
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        let (places, reserves) =
+            (rng.pick(&[&[0, 1, 2][..], &[3, 4, 5], &[0, 1, 2, 3, 4, 5]]), rng.one_in(3));
+        let (mut calls, mut at_ms, mut left) = (Vec::new(), 0, n);
+        while left > 0 {
+            let cost = left.min(1 + rng.below(cost_max));
+            calls.push((
+                at_ms,
+                rng.pick(places),
+                Call { id: rng.one_in(3).then_some(left), ..Call::check("a", cost) },
+            ));
+            (at_ms, left) = (at_ms + rng.below(gap_ms), left - cost);
+        }
+        let send = async |(at_ms, place, call): (u64, usize, Call)| {
+            pause(at_ms).await;
+            let answer = match call.id {
+                Some(_) if reserves => call.reserve(&world.processes[place]).await.expect("an answer").answer,
+                _ => world.send(place, &call).await,
+            };
+            (!answer.is_allowed() || answer.degraded)
+                .then(|| (at_ms, place, call.id, call.cost, describe(&answer)))
+        };
+
+        let wrong: Vec<_> = join_all(calls.into_iter().map(send)).await.into_iter().flatten().collect();
+
+        expect(wrong.is_empty(), (rule, count, commit_ms, gap_ms, reserves, wrong))
     });
 }
 

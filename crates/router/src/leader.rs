@@ -6,9 +6,9 @@
 //!
 //! The acquires of a batch are independent, and may be decided out of order. A batch with a refund or a reset is not.
 //!
-//! A *credit* lowers a counter's usage, as after a transfer. To *defer* a request is to return a provisional
-//! denial without caching it under the request id.
+//! A *credit* lowers a counter's usage, as after a transfer.
 
+mod defer;
 mod entries;
 mod prediction;
 mod retry;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use leasehold_control::FeatureLevels;
 use leasehold_lease::recall::{Notice, Recalls};
 use leasehold_limit::late::{GRACE, is_short};
-use leasehold_model::{Nanos, RequestId, Stamp};
+use leasehold_model::{Nanos, Stamp};
 use leasehold_shard::{
     Acquire, Batch, Bounds, Charge, Command, Entry, Exchange, Frame, LimitSpec, RefillLease, Reply, Shard,
     Streams, Topology, Transfer, Transfers, Uncommitted,
@@ -460,21 +460,6 @@ impl<T> Leader<T> {
         if let Reply::Acquired(acquired) = reply {
             self.transfers.review_acquire(shard, &mut self.recalls, limits, acquire, acquired, at);
         }
-    }
-
-    /// As [`Shard::defer`], with uncommitted usage and other regions. A request may be deferred again after each
-    /// credit, because other requests may have taken its tokens.
-    fn defer(&mut self, replica: Replica<'_>, limits: &[LimitSpec], acquire: &Acquire) -> Option<Reply> {
-        let id = acquire.id.filter(|_| acquire.remember_denial)?;
-        let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
-        if !matches!(&reply, Reply::Acquired(acquired) if !acquired.admitted) {
-            return None;
-        }
-        self.review_acquire(replica, limits, acquire, &mut reply);
-        reply.mark_deferred();
-        let credits_so_far = self.transfers.progress(acquire);
-        let attempt = RequestId { session: id.session ^ u128::from(credits_so_far), ..id };
-        (reply.is_provisional(limits, acquire) && self.recalls.defer(attempt, replica.at)).then_some(reply)
     }
 
     fn follow_replica(&mut self, replica: Replica<'_>) {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use leasehold_lease::recall::{Counter, PROVISIONAL, Recalls};
 use leasehold_limit::{CommitMode, Decision, Operation, RetryAfter, TokenRequest};
-use leasehold_model::{Key, Stamp};
+use leasehold_model::{Key, RequestId, Stamp};
 
 use crate::evaluate::LimitRef;
 use crate::{Acquire, Batch, Command, LimitSpec, Reply, Shard, Uncommitted};
@@ -132,7 +132,17 @@ impl Shard {
         }
         let mut reply = self.reviewed_preview(recalls, limits, acquire, at);
         reply.mark_deferred();
-        (reply.is_provisional(limits, acquire) && recalls.defer(id, at)).then_some(reply)
+        (reply.is_provisional(limits, acquire) && recalls.defer(self.attempt_id(id, acquire, at), at))
+            .then_some(reply)
+    }
+
+    /// The id under which a denial is [deferred once](Recalls::defer). It changes with the leases of the acquire's counters,
+    /// because other requests may have taken the tokens that came back.
+    #[must_use]
+    pub fn attempt_id(&self, id: RequestId, acquire: &Acquire, at: Stamp) -> RequestId {
+        let leases = acquire.demands.iter().flat_map(|demand| self.ledger.outstanding(demand.key, at).due());
+        let state = leases.flat_map(|lease| [lease.at.0, lease.units]);
+        RequestId { seq: state.fold(id.seq, |seq, word| seq.wrapping_mul(0x100_0000_01b3) ^ word), ..id }
     }
 
     /// Reviews an acquire's denials, against the counters with their `uncommitted` usage.

@@ -6,7 +6,7 @@ use leasehold_control::FeatureLevels;
 use leasehold_model::{Nanos, Stamp};
 use leasehold_shard::{Batch, Command, Entry, RefillLease};
 
-use super::{Leader, Next, Replica, Waiter};
+use super::{Leader, Next, Replica, Waiter, supports_recalls};
 use crate::merge::{BATCH_COMMANDS_MAX, BatchSize, Merger};
 use crate::{AttemptError, late};
 
@@ -45,7 +45,10 @@ impl<T> Leader<T> {
 
     fn build_entry(&mut self, replica: Replica<'_>) -> Next {
         let at = replica.at;
-        let waiters = self.gather(at);
+        let mut waiters = self.gather(at);
+        if supports_recalls(replica) {
+            self.defer_in_entry(replica, &mut waiters);
+        }
         if self.wants_tick {
             // Start transfers for shares that are still empty, without waiting for their next request.
             self.transfers.top_up(replica.shard, at);
