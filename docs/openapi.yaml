@@ -479,7 +479,7 @@ components:
         verdict: { type: string, enum: [allowed, over_limit, unavailable] }
         allowed: { type: boolean }
         unknown_domain: { type: boolean, description: True if the domain has no rules. }
-        reservation: { type: string, description: From /v1/reserve. }
+        reservation: { type: string, description: "From /v1/reserve. A degraded refusal under a `request_id` has one too: retry it, or settle for 0." }
         expires_in_ms: { type: integer, description: The lifetime of its slots. }
         would_allow: { type: boolean, description: Peeks only. }
         wait_ms: { type: integer, description: Shapers only. Wait this long before proceeding. }

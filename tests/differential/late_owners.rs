@@ -82,6 +82,23 @@ fn a_late_reservation_costs_what_it_is_settled_for_or_nothing() {
 }
 
 #[test]
+fn a_late_reservation_under_an_id_can_be_cancelled_although_it_was_refused() {
+    sweep(60, async |mut rng| {
+        let quota = format!("{QUOTA}, lease: never, on_unavailable: deny");
+        let (world, call) = late_cluster(&mut rng, &[&quota, "concurrency: 1, on_unavailable: deny"]);
+        let [process, settler] = [0; 2].map(|_| &world.processes[rng.index(6)]);
+
+        let reserved = Call { id: Some(1), ..call }.reserve(process).await.expect("an answer");
+        if let Some(id) = reserved.reservation {
+            settler.settle(&id, Settlement::new(Some(0), &[]), None).await.expect("the owners answer");
+        }
+
+        let used = used(&world).await;
+        expect(used == [0, 0], (world.cluster.regions, reserved.answer.verdict, used))
+    });
+}
+
+#[test]
 fn a_reservation_that_fails_open_after_200_ms_is_settled_on_all_its_limits() {
     sweep(12, async |mut rng| {
         let world = World::new(1, rng.below(u64::MAX), &rules(&[QUOTA, QUOTA]));

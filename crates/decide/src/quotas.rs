@@ -31,7 +31,8 @@ impl<'a> CallerLimit<'a> {
 pub struct Reserved {
     /// As for a check.
     pub answer: Answer,
-    /// Absent if the request was refused, or asked for slots only and needs none.
+    /// Absent if the request was refused, or asked for slots only and needs none. A degraded refusal under a request id
+    /// has one, because it may have been charged: retry the request, or settle it for 0.
     pub reservation: Option<Reservation>,
 }
 

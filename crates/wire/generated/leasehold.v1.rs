@@ -4366,7 +4366,8 @@ pub struct CallerLimit {
 pub struct ReserveResponse {
     #[prost(message, optional, tag = "1")]
     pub decision: ::core::option::Option<CheckResponse>,
-    /// The id. Empty if the request was refused, or asked for slots only and needs none.
+    /// The id. Empty if the request was refused, or asked for slots only and needs none. A degraded refusal under a
+    /// request id has one, because it may have been charged: retry the request, or settle it for 0.
     #[prost(string, tag = "2")]
     pub reservation: ::prost::alloc::string::String,
     /// Present if it holds slots: renew it within this time.

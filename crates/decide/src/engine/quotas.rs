@@ -81,7 +81,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 Err(_) => {}
             }
         }
-        if !answer.is_allowed() {
+        // Only the caller knows whether it will retry under its id, so it gets the means to cancel.
+        let may_be_charged = answer.degraded && request.request_id.is_some();
+        if !answer.is_allowed() && !may_be_charged {
             cancel_if_late(&answer);
             return Ok(Reserved { answer, reservation: None });
         }
