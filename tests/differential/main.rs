@@ -3,6 +3,7 @@
 
 mod busy;
 mod cases;
+mod claims;
 mod cluster;
 mod concurrent;
 mod cost;

@@ -18,6 +18,9 @@ use super::guard::{Guard, GuardContext, Regions};
 /// A claim is kept this long after its last request. A refused caller is told to retry within a second.
 const KEPT_FOR: Nanos = Nanos::from_millis(1_500);
 
+/// A request that has to wait within this time of an unserved one is taken for its retry.
+const RETRY_GAP_MAX: Nanos = Nanos::from_secs(6);
+
 /// How long an announcement is valid. It covers a lease, and bounds how long a lost region's claim blocks the others.
 const LIFETIME: Nanos = Nanos::from_secs(8);
 
@@ -62,6 +65,8 @@ pub(super) struct OwnClaim {
     /// When a request last began to wait.
     waited_at: Stamp,
     is_waiting: bool,
+    /// While the last wait is unserved: how long its caller was away before it. The claim is kept that much longer.
+    retry_gap: Option<Nanos>,
     claiming_since: Option<Stamp>,
 }
 
@@ -74,6 +79,7 @@ codec!(OwnClaim {
     requested_at,
     waited_at,
     is_waiting,
+    retry_gap,
     claiming_since
 });
 
@@ -89,11 +95,17 @@ impl OwnClaim {
         self.confirmed_until = self.confirmed_until.max(until);
     }
 
-    /// Notes a request that has to wait for a claim of `units`.
+    /// Notes a request that has to wait for a claim of `units`. A retry keeps its rank. Otherwise a caller that tries
+    /// the regions in turn would always queue behind the claims that it left in the others.
     pub(super) fn wait_for(&mut self, units: u64, at: Stamp) {
+        let (waited_at, retry_gap) = match self.expects_retry(at) {
+            true => (self.waited_at, at.since(self.requested_at)),
+            false => (at, Nanos::ZERO),
+        };
         self.note(0, at);
         if !self.is_waiting {
-            (self.need, self.waited_at, self.is_waiting) = (0, at, true);
+            (self.need, self.waited_at, self.retry_gap, self.is_waiting) =
+                (0, waited_at, Some(retry_gap), true);
         }
         self.need = self.need.max(units);
         self.claiming_since.get_or_insert(at);
@@ -121,7 +133,13 @@ impl OwnClaim {
 
     /// Whether it is to be updated as time passes.
     pub(super) fn is_active(&self, at: Stamp) -> bool {
-        self.claiming_since.is_some() && at.since(self.requested_at) < KEPT_FOR
+        let until = self.requested_at.after(KEPT_FOR).after(self.retry_gap.unwrap_or_default());
+        self.claiming_since.is_some() && at < until
+    }
+
+    /// Whether an unserved caller may still return.
+    pub(super) fn expects_retry(&self, at: Stamp) -> bool {
+        self.retry_gap.is_some() && at.since(self.requested_at) < RETRY_GAP_MAX
     }
 
     fn note(&mut self, units: u64, at: Stamp) {
@@ -160,7 +178,7 @@ impl Guard {
         own.note(units, context.at);
         own.units -= claimed;
         if units >= own.need || !own.is_waiting {
-            (own.need, own.is_waiting) = (units, false);
+            (own.need, own.is_waiting, own.retry_gap) = (units, false, None);
         }
         // `available` is what this side's regions have left together.
         // Claim ahead if the same request, or a burst like this one, would have to wait.
@@ -189,6 +207,7 @@ impl Guard {
         // A cost that no longer fits must not keep smaller ones from their claim.
         let fits = self.own_claim.need <= context.left.saturating_add(context.leased).max(1);
         self.own_claim.is_waiting &= is_active && fits;
+        self.own_claim.retry_gap.take_if(|_| !fits);
 
         let (target, own) = (self.target(context, is_alone), &mut self.own_claim);
         let may_grow = is_active && (own.requested_at == at || own.units < own.need);

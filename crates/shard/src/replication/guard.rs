@@ -30,7 +30,7 @@ const ACK_TIMEOUT: Nanos = Nanos::from_secs(2);
 pub(super) type Regions = u64;
 
 /// What a region knows about a strict counter besides its usage. It exists only while there are
-/// unstable events, claims or a partition.
+/// unstable events, claims, unserved callers or a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Guard {
     pub(super) spec: Arc<LimitSpec>,

@@ -163,10 +163,11 @@ impl Shard {
             guard.record_event((context.own_region, context.own_region), &event, at);
             self.replication.staged_events.push(event);
         }
-        if !guard.unstable_events.is_empty() || guard.own_claim.is_active(at) {
+        let expects_retry = guard.own_claim.expects_retry(at);
+        if !guard.unstable_events.is_empty() || guard.own_claim.is_active(at) || expects_retry {
             self.replication.waiting_guards.insert(key);
         }
-        if !guard.is_empty() {
+        if !guard.is_empty() || expects_retry {
             self.replication.guards.insert(key, guard);
         }
     }
