@@ -34,6 +34,10 @@ impl<T> Leader<T> {
 
     /// Defers the checks of the next entry whose tokens were taken while they waited, or go to commands ahead of them.
     pub(super) fn defer_in_entry(&mut self, replica: Replica<'_>, waiters: &mut [Waiter<T>]) {
+        let mut commands = waiters.iter().flat_map(|waiter| &waiter.batch.commands);
+        if !commands.any(|command| matches!(command, Command::Acquire(acquire) if acquire.remember_denial)) {
+            return;
+        }
         let (mut ahead, mut requested) = (Vec::new(), BTreeSet::new());
         for Waiter { batch, replies, .. } in waiters {
             for (command, reply) in batch.commands.iter().zip(replies).filter(|(_, reply)| reply.is_none()) {
