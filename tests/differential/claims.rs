@@ -1,7 +1,10 @@
 //! A caller that is refused while its region claims tokens gets them by retrying, wherever its retries land.
 
+use futures_util::future::join_all;
+
+use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, sweep};
+use crate::{expect, sweep, sweep_with};
 
 #[test]
 fn a_caller_that_retries_slowly_or_in_each_region_in_turn_gets_the_last_tokens() {
@@ -31,4 +34,72 @@ fn a_caller_that_retries_slowly_or_in_each_region_in_turn_gets_the_last_tokens()
 
         expect(tries <= 2 * visited + 1, (rule, regions, first_place, visited, is_hurried, gap_ms, tries))
     });
+}
+
+#[test]
+fn callers_that_keep_retrying_get_the_whole_of_several_limits() {
+    sweep_with(150, &[647, 1_336, 2_242, 9_362, 13_335], async |mut rng| {
+        let (regions, cost_max) = (rng.pick(&[1, 2, 3, 3]), rng.pick(&[1, 1, 40]));
+        let callers: Vec<_> = (0..=rng.below(3))
+            .map(|_| Caller {
+                place: rng.index(6),
+                step: rng.pick(&[0, 0, 1]),
+                cost: 1 + rng.below(cost_max),
+                requests: 1 + rng.below(3),
+                gap_ms: rng.pick(&[500, 1_000]) + rng.below(300),
+                is_hurried: rng.one_in(2),
+                first_id: rng.one_in(3).then(|| rng.below(1 << 60)),
+            })
+            .collect();
+        let total: u64 = callers.iter().map(|caller| caller.cost * caller.requests).sum();
+        let limits: Vec<_> = (0..=rng.below(3))
+            .map(|_| {
+                let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+                let (n, mode) =
+                    (total + rng.pick(&[0, 0, 1, 100]), rng.pick(&["deny", "deny", "deny", "allow"]));
+                let option = rng.pick(&["", "", "", ", post_paid: true", ", block_for: 1h"]);
+                format!("limit: {n}/day, algorithm: {algorithm}, on_unavailable: {mode}{option}")
+            })
+            .collect();
+        let file = rules(&limits.iter().map(String::as_str).collect::<Vec<_>>());
+        let world = World::new(regions, rng.below(u64::MAX), &file);
+        pause(2_000).await;
+
+        let results = join_all(callers.iter().map(|caller| caller.run(&world))).await;
+
+        expect(results.iter().all(Result::is_ok), (regions, limits, &callers, results))
+    });
+}
+
+#[derive(Debug)]
+struct Caller {
+    place: usize,
+    /// How many processes further each try goes.
+    step: usize,
+    cost: u64,
+    requests: u64,
+    gap_ms: u64,
+    is_hurried: bool,
+    first_id: Option<u64>,
+}
+
+impl Caller {
+    /// Fails with the last answer if its requests have not all passed after 100 tries.
+    async fn run(&self, world: &World) -> Result<(), String> {
+        let (mut left, mut id, mut last) = (self.requests, self.first_id, String::new());
+        for nth in 0..100 {
+            let call = Call { id, ..Call::check("a", self.cost) };
+            let call = if self.is_hurried { call.hurried() } else { call };
+            let answer = world.send((self.place + nth * self.step) % world.processes.len(), &call).await;
+            left -= u64::from(answer.is_allowed());
+            if left == 0 {
+                return Ok(());
+            }
+            // Only a request that may have been charged is retried under its id.
+            id = id.map(|id| id + u64::from(answer.is_allowed() || !answer.degraded));
+            last = describe(&answer);
+            pause(self.gap_ms).await;
+        }
+        Err(format!("{left} left, after {last}"))
+    }
 }

@@ -43,7 +43,7 @@ pub(super) struct Claim {
     pub(super) units: u64,
     /// The cost of one request. 0: the region wants nothing more.
     need: u64,
-    /// Lower goes first: the caller that has waited longest, then the region that was served last.
+    /// Lower goes first: a retry that missed its claim, the caller that has waited longest, then the region that was served last.
     rank: u64,
     /// Zero: the claim's expiry stays as it is.
     pub(super) lasts: Nanos,
@@ -65,8 +65,10 @@ pub(super) struct OwnClaim {
     /// When a request last began to wait.
     waited_at: Stamp,
     is_waiting: bool,
-    /// While the last wait is unserved: how long its caller was away before it. The claim is kept that much longer.
-    retry_gap: Option<Nanos>,
+    /// The last wait has not ended in an admission.
+    is_unserved: bool,
+    /// If the last request was a retry: how long its caller had been away. Its claim is kept that much longer.
+    retry_gap: Nanos,
     claiming_since: Option<Stamp>,
 }
 
@@ -79,6 +81,7 @@ codec!(OwnClaim {
     requested_at,
     waited_at,
     is_waiting,
+    is_unserved,
     retry_gap,
     claiming_since
 });
@@ -95,20 +98,23 @@ impl OwnClaim {
         self.confirmed_until = self.confirmed_until.max(until);
     }
 
-    /// Notes a request that has to wait for a claim of `units`. A retry keeps its rank. Otherwise a caller that tries
-    /// the regions in turn would always queue behind the claims that it left in the others.
+    /// Notes a request that has to wait for a claim of `units`.
     pub(super) fn wait_for(&mut self, units: u64, at: Stamp) {
-        let (waited_at, retry_gap) = match self.expects_retry(at) {
-            true => (self.waited_at, at.since(self.requested_at)),
-            false => (at, Nanos::ZERO),
-        };
+        let retry_gap = if self.expects_retry(at) { at.since(self.requested_at) } else { Nanos::ZERO };
         self.note(0, at);
         if !self.is_waiting {
-            (self.need, self.waited_at, self.retry_gap, self.is_waiting) =
-                (0, waited_at, Some(retry_gap), true);
+            (self.need, self.waited_at, self.retry_gap) = (0, at, retry_gap);
+            (self.is_waiting, self.is_unserved) = (true, true);
         }
         self.need = self.need.max(units);
         self.claiming_since.get_or_insert(at);
+    }
+
+    /// Resumes the wait of a retry whose charge is rolled back. It may have lacked only another counter's claim.
+    pub(super) fn roll_back(&mut self, charged_at: Stamp) {
+        if self.retry_gap > Nanos::ZERO && self.requested_at == charged_at {
+            (self.is_waiting, self.is_unserved) = (true, true);
+        }
     }
 
     /// Whether [`Self::wait_for`] would change nothing that matters.
@@ -133,13 +139,13 @@ impl OwnClaim {
 
     /// Whether it is to be updated as time passes.
     pub(super) fn is_active(&self, at: Stamp) -> bool {
-        let until = self.requested_at.after(KEPT_FOR).after(self.retry_gap.unwrap_or_default());
-        self.claiming_since.is_some() && at < until
+        let extension = if self.is_unserved { self.retry_gap } else { Nanos::ZERO };
+        self.claiming_since.is_some() && at < self.requested_at.after(KEPT_FOR).after(extension)
     }
 
     /// Whether an unserved caller may still return.
     pub(super) fn expects_retry(&self, at: Stamp) -> bool {
-        self.retry_gap.is_some() && at.since(self.requested_at) < RETRY_GAP_MAX
+        self.is_unserved && at.since(self.requested_at) < RETRY_GAP_MAX
     }
 
     fn note(&mut self, units: u64, at: Stamp) {
@@ -150,7 +156,13 @@ impl OwnClaim {
     }
 
     const fn rank(&self) -> u64 {
-        if self.is_waiting { self.waited_at.0 / 2 } else { u64::MAX - self.waited_at.0 / 2 }
+        match (self.is_waiting, self.retry_gap) {
+            (true, Nanos::ZERO) => self.waited_at.0 / 2,
+            // A caller that tries the regions in turn would otherwise always queue behind the claims that it left
+            // in the others. Ties go by region, so that all counters of a request favour the same one.
+            (true, _) => 0,
+            (false, _) => u64::MAX - self.waited_at.0 / 2,
+        }
     }
 }
 
@@ -177,8 +189,11 @@ impl Guard {
         let (available, own) = (self.available(context), &mut self.own_claim);
         own.note(units, context.at);
         own.units -= claimed;
+        if !own.is_waiting {
+            own.retry_gap = Nanos::ZERO;
+        }
         if units >= own.need || !own.is_waiting {
-            (own.need, own.is_waiting, own.retry_gap) = (units, false, None);
+            (own.need, own.is_waiting, own.is_unserved) = (units, false, false);
         }
         // `available` is what this side's regions have left together.
         // Claim ahead if the same request, or a burst like this one, would have to wait.
@@ -207,7 +222,7 @@ impl Guard {
         // A cost that no longer fits must not keep smaller ones from their claim.
         let fits = self.own_claim.need <= context.left.saturating_add(context.leased).max(1);
         self.own_claim.is_waiting &= is_active && fits;
-        self.own_claim.retry_gap.take_if(|_| !fits);
+        self.own_claim.is_unserved &= fits;
 
         let (target, own) = (self.target(context, is_alone), &mut self.own_claim);
         let may_grow = is_active && (own.requested_at == at || own.units < own.need);

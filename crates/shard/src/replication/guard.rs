@@ -178,6 +178,11 @@ impl Guard {
         let mut noted =
             UnstableEvents { origin, version: event.version, applied_at: at, ..UnstableEvents::default() };
         let (regions, regions_on_side, limit) = (self.regions(), self.regions_on_side(), &self.spec.limit);
+        if let Change::Rollback { charged_at, .. } = event.change
+            && origin == own_region
+        {
+            self.own_claim.roll_back(charged_at);
+        }
         match (&event.change, &mut self.side) {
             (Change::Charge { charge }, _) => {
                 (noted.units, noted.unclaimed_units) = (charge.units, charge.unclaimed_units);
