@@ -26,24 +26,24 @@ where
     S: Future<Output = Result<Vec<Reply>, E>>,
     P: Future<Output = Result<Reply, E>>,
 {
-    submit_until(timer, batch, || deadline, submit, preview).await
+    submit_until(timer, batch, || deadline, |_| submit(), preview).await
 }
 
-/// As [`submit`], with a deadline that is chosen when the wait begins.
+/// As [`submit`], with a deadline that is chosen when the wait begins. `submit` is told whether the wait is over.
 pub(crate) async fn submit_until<'a, E, S, P>(
     timer: &impl Timer,
     batch: &'a Batch,
     deadline: impl Fn() -> Option<Time>,
-    submit: impl Fn() -> S,
+    submit: impl Fn(bool) -> S,
     preview: impl Fn(&'a Acquire) -> P,
 ) -> Result<Vec<Reply>, E>
 where
     S: Future<Output = Result<Vec<Reply>, E>>,
     P: Future<Output = Result<Reply, E>>,
 {
-    let mut wait = None;
+    let (mut wait, mut is_last) = (None, false);
     loop {
-        let replies = submit().await?;
+        let replies = submit(is_last).await?;
         let ([Command::Acquire(acquire)], [reply]) = (&batch.commands[..], &replies[..]) else {
             return Ok(replies);
         };
@@ -59,7 +59,7 @@ where
         let wait = wait.get_or_insert_with(|| Wait::new(timer.now(), deadline()));
         let is_final = |reply: &Reply| !reply.is_provisional(&batch.limits, acquire);
         match Box::pin(wait.poll(timer, || preview(acquire), is_final)).await {
-            _ if reply.is_deferred() => {}
+            polled if reply.is_deferred() => is_last = polled.is_none(),
             // Another attempt could only turn this denial into a timeout, which may fail open.
             Some(Reply::Acquired(denied)) if !denied.admitted && !changes_when_refused(&batch.limits) => {
                 return Ok(vec![Reply::Acquired(denied)]);

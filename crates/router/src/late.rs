@@ -25,11 +25,30 @@ pub(crate) fn classify(batch: &mut Batch, timeout: Duration, level: u32) -> When
         }
         _ => WhenLate::Unspecified,
     };
+    mark(batch, when_late);
+    when_late
+}
+
+fn mark(batch: &mut Batch, when_late: WhenLate) {
     for LimitSpec { limit, .. } in batch.limits.iter_mut().filter(|spec| spec.limit.when_late() != when_late)
     {
         *limit = limit.clone().with_when_late(when_late);
     }
-    when_late
+}
+
+/// Whether a check's router waits out a deferred denial, and [says](as_last_attempt) when it can wait no longer.
+pub(crate) fn can_wait(limits: &[LimitSpec], acquire: &Acquire, level: u32) -> bool {
+    let mut specs = acquire.demands.iter().filter_map(|demand| demand.spec(limits));
+    level >= FeatureLevels::WRITE_BEHIND_FOR_ALL_RULES
+        && specs.all(|spec| spec.limit.when_late() == WhenLate::Unspecified)
+}
+
+/// Marks a check that [can wait](can_wait) as one with a short timeout, so that its leader decides it.
+pub(crate) fn as_last_attempt(batch: &Batch, level: u32) -> Option<Batch> {
+    let [Command::Acquire(acquire)] = &batch.commands[..] else { return None };
+    let mut last = can_wait(&batch.limits, acquire, level).then(|| batch.clone())?;
+    mark(&mut last, WhenLate::RollBack);
+    Some(last)
 }
 
 /// Whether a check under these limits can be late although its owners are healthy.

@@ -77,8 +77,13 @@ impl<H: Host> ShardCall<H> {
         if !fits(batch) {
             return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
         }
-        let span = router.host().span(*shard);
-        let submit = || async {
+        let span = &router.host().span(*shard);
+        let submit = |is_last: bool| async move {
+            let last = is_last
+                .then(|| late::as_last_attempt(batch, router.host().control().feature_level()))
+                .flatten()
+                .map(Arc::new);
+            let batch = last.as_ref().unwrap_or(batch);
             if let [command] = &batch.commands[..]
                 && let Some(reply) = router.host().answer_locally(*shard, &batch.limits, command)
             {

@@ -1,6 +1,7 @@
 //! *Defers* a check under a caller's id: returns its provisional denial without a commit, which would record it for good.
 //!
-//! Invariant: a check is deferred again only after its counters' leases or credits have changed.
+//! Invariant: a check is deferred again only while it [can wait](late::can_wait), or after its counters' leases or credits have changed.
+//! A leader cannot tell an overlapping retry from the attempt that it has deferred.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +10,7 @@ use leasehold_shard::{Acquire, Command, LimitSpec, QueuedCommand, Reply};
 
 use super::prediction::{dependencies, fits_behind, sharing_a_counter};
 use super::{Leader, Replica, Waiter, may_wait_for_regions};
+use crate::late;
 
 impl<T> Leader<T> {
     /// As [`leasehold_shard::Shard::defer`], with uncommitted usage and other regions. A request may be deferred again after each
@@ -29,7 +31,9 @@ impl<T> Leader<T> {
         let credits_so_far = self.transfers.progress(acquire);
         let id = replica.shard.attempt_id(id, acquire, replica.at);
         let attempt = RequestId { session: id.session ^ u128::from(credits_so_far), ..id };
-        (reply.is_provisional(limits, acquire) && self.recalls.defer(attempt, replica.at)).then_some(reply)
+        let is_deferred = reply.is_provisional(limits, acquire)
+            && (self.recalls.defer(attempt, replica.at) || late::can_wait(limits, acquire, replica.level));
+        is_deferred.then_some(reply)
     }
 
     /// Defers the checks of the next entry whose tokens were taken while they waited, or go to commands ahead of them.
