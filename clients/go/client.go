@@ -52,6 +52,7 @@ type Client struct {
 	config    Config
 	endpoints []*endpoint
 	backlog   backlog
+	admitted  admittedIDs
 	mu        sync.Mutex
 	warnedAt  map[string]time.Time
 }
@@ -131,25 +132,37 @@ func (c *Client) decide(ctx context.Context, once func(context.Context, call) (D
 	if deadline, ok := ctx.Deadline(); ok && deadline.Before(waitUntil) {
 		waitUntil = deadline
 	}
-	for attempt := 1; ; attempt++ {
+	var attempt int
+	var unresolved Decision
+	for {
+		request.RequestID = attemptID(id, attempt)
 		decision, err := once(ctx, request)
-		remaining := time.Until(waitUntil)
-		isLast := err != nil || decision.RetryAfter == 0 || decision.RetryAfter > remaining
-		callerCanRetry := isLast && attempt == 1 && id != "" && !request.generatedID
-		if !decision.Allowed && decision.Reservation != "" && !callerCanRetry {
+		if err != nil {
+			return Decision{}, err
+		}
+		if decision.Degraded && decision.Reservation == "" {
+			decision.Reservation, decision.ExpiresIn = unresolved.Reservation, unresolved.ExpiresIn
+		}
+		idIsSpent := needsNewID(decision)
+		if !request.hasCallerID() && !decision.Allowed && decision.Reservation != "" {
 			// What a failure mode refused may still have been charged.
 			c.backlog.add(decision.Reservation, Cost(0))
-			decision.Reservation, decision.ExpiresIn = "", 0
+			decision.Reservation, decision.ExpiresIn, idIsSpent = "", 0, true
 		}
-		if isLast {
-			return decision, err
+		remaining := time.Until(waitUntil)
+		if decision.RetryAfter == 0 || decision.RetryAfter > remaining {
+			if request.hasCallerID() {
+				decision.RequestID = request.RequestID
+				c.admitted.record(id, decision)
+			}
+			return decision, nil
 		}
 		if err := sleep(ctx, min(decision.RetryAfter+rand.N(jitter), remaining)); err != nil {
 			return Decision{}, err
 		}
-		if id != "" {
-			// The server repeats a denial for the same id.
-			request.RequestID = fmt.Sprintf("%s#%d", id, attempt)
+		unresolved = decision
+		if idIsSpent {
+			attempt, unresolved = attempt+1, Decision{}
 		}
 	}
 }
@@ -202,7 +215,9 @@ func (c *Client) conclude(ctx context.Context, request call, r *reply, err error
 		hold := c.keep(decision, nil)
 		defer hold.stopRenewing()
 		if err := sleep(ctx, r.WaitMs.duration()); err != nil {
-			go c.cancel(decision.Reservation)
+			if !request.hasCallerID() {
+				go c.cancel(decision.Reservation)
+			}
 			return Decision{}, err
 		}
 	}
@@ -210,7 +225,11 @@ func (c *Client) conclude(ctx context.Context, request call, r *reply, err error
 }
 
 func (c *Client) record(ctx context.Context, operation string, attributes Attributes, options []CallOption) error {
-	_, err := c.send(ctx, operation, c.newCall(attributes, options).idempotent())
+	request := c.newCall(attributes, options).idempotent()
+	if operation == "refund" {
+		request.RequestID = c.admitted.resolve(request.RequestID)
+	}
+	_, err := c.send(ctx, operation, request)
 	return err
 }
 

@@ -38,6 +38,8 @@ type Decision struct {
 	Reservation string
 	// ExpiresIn is how long the reservation lasts unless it is renewed.
 	ExpiresIn time.Duration
+	// RequestID is your RequestID, or the one derived from it after waiting. Another client needs it for a Refund.
+	RequestID string
 }
 
 // MatchedRule is one rule's part in a decision.
@@ -45,6 +47,7 @@ type MatchedRule struct {
 	Rule      string
 	Algorithm string
 	Allowed   bool
+	Shadow    bool
 	// Source is empty if no counter decided. The fields below are then zero.
 	Source    string
 	Remaining uint64
@@ -117,7 +120,7 @@ type reply struct {
 	UnknownDomain bool         `json:"unknown_domain"`
 	Matched       []struct {
 		Rule, Algorithm, Source string
-		Allowed                 bool
+		Allowed, Shadow         bool
 		Remaining               uint64
 		ResetAfterMs            milliseconds `json:"reset_after_ms"`
 	}
@@ -166,7 +169,7 @@ func (r *reply) decision() Decision {
 		ExpiresIn:   r.ExpiresInMs.duration(),
 	}
 	for _, m := range r.Matched {
-		d.Matched = append(d.Matched, MatchedRule{m.Rule, m.Algorithm, m.Allowed, m.Source, m.Remaining, m.ResetAfterMs.duration()})
+		d.Matched = append(d.Matched, MatchedRule{m.Rule, m.Algorithm, m.Allowed, m.Shadow, m.Source, m.Remaining, m.ResetAfterMs.duration()})
 	}
 	return d
 }

@@ -36,6 +36,7 @@ func (h *Hold) SettleWith(options ...CallOption) { h.settlement = options }
 func Costs(byRule map[string]int) CallOption { return func(c *call) { c.Costs = byRule } }
 
 // Reserve is like Check, but the cost is an estimate, and concurrency rules give a slot. Settle Decision.Reservation.
+// If ctx ends first, the reservation is cancelled, unless it has your RequestID: then it stays for your retry.
 func (c *Client) Reserve(ctx context.Context, attributes Attributes, options ...CallOption) (Decision, error) {
 	return c.decide(ctx, c.reserveOnce, c.newCall(attributes, options).idempotent())
 }
@@ -79,11 +80,15 @@ func (c *Client) Hold(ctx context.Context, attributes Attributes, work func(cont
 	return work(ctx, hold)
 }
 
-// reserveOnce reads the response even after ctx has ended, because only that has the id that releases a slot.
 func (c *Client) reserveOnce(ctx context.Context, request call) (Decision, error) {
 	if err := ctx.Err(); err != nil {
 		return Decision{}, err
 	}
+	if request.hasCallerID() {
+		r, err := c.send(ctx, "reserve", request)
+		return c.conclude(ctx, request, r, err)
+	}
+	// Only the response has the id that releases a slot, so it is read even after ctx has ended.
 	type result struct {
 		reply *reply
 		err   error

@@ -265,6 +265,7 @@ def describe(value: Decision | Usage | Override) -> Fields:
         "retry_ms": (value.retry_after or 0) * 1000,
         "remaining": [rule.remaining for rule in value.matched],
         **({"reservation": value.reservation} if value.reservation else {}),
+        **({"request_id": value.request_id} if value.request_id else {}),
     }
 
 

@@ -29,12 +29,15 @@ import sys
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPMessage
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any, NamedTuple
+
+import pytest
 
 HERE = Path(__file__).resolve().parent
 RULES = str(HERE / "rules.yaml")
@@ -53,6 +56,8 @@ FRAMEWORKS = (
     | dict.fromkeys(["express", "express4", "fastify"], "node")
     | dict.fromkeys(["net-http", "grpc", "grpc-stream"], "go")
 )
+
+cancellable = pytest.mark.parametrize("client", ["python-async", "node", "go"], indirect=True)
 
 
 class DriverError(Exception):
@@ -125,6 +130,15 @@ class Subject:
                 return
 
 
+@contextmanager
+def running(client: Subject, operation: str, block: str, **fields: object) -> Iterator[Future[Any]]:
+    with ThreadPoolExecutor(1) as pool:
+        try:
+            yield pool.submit(client.call, operation, block=block, **fields)
+        finally:
+            Path(block).unlink(missing_ok=True)
+
+
 def polling(what: str) -> Iterator[None]:
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < deadline:
@@ -192,6 +206,8 @@ class Relay(ThreadingHTTPServer):
         """Seconds, by path."""
         self.refusals = 0
         """This many reservations are charged, but answered as if a failure mode had refused them."""
+        self.degraded = False
+        """Replies are marked as if a failure mode had decided another rule."""
         self.pause = threading.Lock()
         """Calls wait while a case holds it."""
         threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
@@ -226,7 +242,9 @@ class _RelayHandler(BaseHTTPRequestHandler):
             self.server.refusals -= 1
             refusal = {"verdict": "unavailable", "degraded": True, "retry_after_ms": 10}
             response.status, content = 503, json.dumps(json.loads(content) | refusal).encode()
-            response.headers.replace_header("content-length", str(len(content)))
+        if self.server.degraded:
+            content = json.dumps(json.loads(content) | {"degraded": True}).encode()
+        response.headers.replace_header("content-length", str(len(content)))
         if self.server.fault != "lose reply":
             self.send_response_only(response.status)
             for name, value in response.getheaders():

@@ -24,6 +24,11 @@ domain: fast
 limits:
   - { name: fast, per: [user], limit: 1/100ms, algorithm: sliding_log }
 ---
+domain: paced
+limits:
+  - { name: budget, per: [user], limit: 100/hour, algorithm: sliding_log, lease: never }
+  - { name: pace, per: [user], limit: 10/s, algorithm: sliding_log, lease: never }
+---
 domain: shaped
 limits:
   - { name: shaped, per: [user], limit: 1/100ms, algorithm: shaper, queue: 5 }

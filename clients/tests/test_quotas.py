@@ -1,26 +1,11 @@
 """Reservations, customers' own limits and usage, in every client."""
 
 import time
-from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from harness import TIMEOUT_SECONDS, Driver, DriverError, Relay, Subject
-
-cancellable = pytest.mark.parametrize("client", ["python-async", "node", "go"], indirect=True)
-
-
-@contextmanager
-def running(client: Subject, operation: str, block: str) -> Iterator[Future[Any]]:
-    with ThreadPoolExecutor(1) as pool:
-        try:
-            yield pool.submit(client.call, operation, block=block)
-        finally:
-            Path(block).unlink(missing_ok=True)
+from harness import TIMEOUT_SECONDS, Driver, DriverError, Relay, Subject, cancellable, running
 
 
 def test_a_reservation_is_settled_once(client: Subject) -> None:

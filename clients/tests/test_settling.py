@@ -113,5 +113,5 @@ def test_a_refusal_under_the_callers_id_is_left_for_its_retry(client: Subject, r
 def test_waiting_cancels_the_refusals_that_it_leaves_behind(client: Subject, relay: Relay) -> None:
     relay.refusals = 2
     client.connect("basic", addresses=[relay.address])
-    assert client.call("reserve", request_id=client.user, max_wait_ms=60_000)["status"] == 200
+    assert client.call("reserve", max_wait_ms=60_000)["status"] == 200
     client.expect_remaining([2])

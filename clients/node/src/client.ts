@@ -24,6 +24,7 @@ import {
   usageOf,
 } from "./messages.js";
 import { checkOptions, list, TIMER_MS_MAX } from "./options.js";
+import { AdmittedIds, attemptId, needsNewId } from "./request-ids.js";
 import { Endpoint } from "./transport.js";
 
 /** An address that failed is tried last for this long. */
@@ -85,6 +86,7 @@ export class Client {
   readonly #options: ClientOptions;
   readonly #timeoutMs: number;
   readonly #endpoints: Endpoint[];
+  readonly #admittedIds = new AdmittedIds();
   readonly #warnedAt = new Map<string, number>();
 
   constructor(options: ClientOptions) {
@@ -230,32 +232,47 @@ export class Client {
       signal: "object",
     });
     const waitUntil = performance.now() + maxWaitMs;
-    for (let attempt = 0; ; attempt++) {
-      // The server repeats a denial for the same id.
-      const id = requestId && attempt > 0 ? `${requestId}#${attempt}` : requestId;
-      const decision = await this.#decideOnce(operation, { ...call, cost, limits, request_id: id }, signal);
-      const remainingMs = waitUntil - performance.now();
-      const { retryAfterMs } = decision;
-      const isLast = retryAfterMs === undefined || retryAfterMs > remainingMs;
-      const callerCanRetry = isLast && attempt === 0 && options.requestId;
-      if (!decision.allowed && decision.reservation && !callerCanRetry) {
+    // Under the caller's id, its retry may hold the same reservation.
+    const mayCancel = operation === "reserve" && !options.requestId;
+    let attempt = 0;
+    let unresolved: Decision | undefined;
+    for (;;) {
+      const id = attemptId(requestId, attempt);
+      const decision = await this.#decideOnce(operation, { ...call, cost, limits, request_id: id }, mayCancel, signal);
+      if (unresolved && decision.degraded && !decision.reservation) {
+        decision.reservation = unresolved.reservation;
+        decision.expiresInMs = unresolved.expiresInMs;
+      }
+      let idIsSpent = needsNewId(decision);
+      if (mayCancel && !decision.allowed && decision.reservation) {
         // What a failure mode refused may still have been charged.
         this.backlog.add(decision.reservation, { cost: 0 });
         decision.reservation = decision.expiresInMs = undefined;
+        idIsSpent = true;
       }
-      if (isLast) return decision;
+      const remainingMs = waitUntil - performance.now();
+      const { retryAfterMs } = decision;
+      if (retryAfterMs === undefined || retryAfterMs > remainingMs) {
+        if (options.requestId) {
+          decision.requestId = id;
+          this.#admittedIds.record(options.requestId, decision);
+        }
+        return decision;
+      }
       await sleep(Math.min(retryAfterMs + Math.random() * JITTER_MS, remainingMs, TIMER_MS_MAX), null, { signal });
+      if (idIsSpent) attempt++;
+      unresolved = idIsSpent ? undefined : decision;
     }
   }
 
-  async #decideOnce(operation: string, call: Call, signal?: AbortSignal): Promise<Decision> {
+  async #decideOnce(operation: string, call: Call, mayCancel: boolean, signal?: AbortSignal): Promise<Decision> {
     signal?.throwIfAborted();
     try {
       // Only the response has the id that releases a slot, so it is read even if the caller aborts.
-      const reply = await this.#call(operation, call, operation === "reserve" ? undefined : signal);
+      const reply = await this.#call(operation, call, mayCancel ? undefined : signal);
       const decision = decisionOf(reply);
       const waitMs = decision.allowed && call.cost ? (reply.body.wait_ms ?? 0) : 0;
-      if (waitMs || signal?.aborted) await this.#waitForTurn(decision, waitMs, signal);
+      if (waitMs || signal?.aborted) await this.#waitForTurn(decision, waitMs, mayCancel, signal);
       return decision;
     } catch (error) {
       if (!(error instanceof UnavailableError)) throw error;
@@ -265,14 +282,15 @@ export class Client {
     }
   }
 
-  async #waitForTurn(decision: Decision, waitMs: number, signal?: AbortSignal): Promise<void> {
+  async #waitForTurn(decision: Decision, waitMs: number, mayCancel: boolean, signal?: AbortSignal): Promise<void> {
     const hold = new Hold(this, decision);
     try {
       await sleep(Math.min(waitMs, TIMER_MS_MAX), null, { signal });
-      hold.stopRenewing();
     } catch (error) {
-      await hold.cancel();
+      if (mayCancel) await hold.cancel();
       throw error;
+    } finally {
+      hold.stopRenewing();
     }
   }
 
@@ -281,7 +299,8 @@ export class Client {
     const { cost = 1, limits, rule, requestId = randomUUID() } = options;
     checkCost(cost);
     checkOptions(options, { cost: "number", limits: "object", rule: "string", requestId: "string" });
-    await this.#call(operation, { attributes, cost, limits, rule, request_id: requestId });
+    const id = operation === "refund" ? this.#admittedIds.resolve(requestId) : requestId;
+    await this.#call(operation, { attributes, cost, limits, rule, request_id: id });
   }
 
   #call(operation: string, call: Call, signal?: AbortSignal): Promise<Reply> {

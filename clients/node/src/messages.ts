@@ -29,6 +29,8 @@ export interface Decision {
   reservation?: string;
   /** How long the reservation lasts unless it is renewed. */
   expiresInMs?: number;
+  /** Your `requestId`, or the one derived from it after waiting. Another client needs it for a refund. */
+  requestId?: string;
 }
 
 /** One rule's part in a decision. Optional fields are absent if no counter decided. */

@@ -124,9 +124,9 @@ async function use(hold: Hold, command: Command): Promise<boolean> {
   return hold.signal.aborted;
 }
 
-async function reserveAndCancel({ attributes, block }: Command): Promise<void> {
+async function reserveAndCancel({ attributes, block, request_id: requestId }: Command): Promise<void> {
   const controller = new AbortController();
-  client.reserve(attributes, { signal: controller.signal }).catch(() => {});
+  client.reserve(attributes, { requestId, signal: controller.signal }).catch(() => {});
   await whileExists(block);
   controller.abort();
 }
@@ -208,6 +208,7 @@ async function run(command: Command): Promise<unknown> {
         retry_ms: decision.retryAfterMs ?? 0,
         remaining,
         reservation: decision.reservation,
+        request_id: decision.requestId,
       };
     }
     case "settle":

@@ -164,6 +164,9 @@ func describe(d leasehold.Decision) any {
 	if d.Reservation != "" {
 		fields["reservation"] = d.Reservation
 	}
+	if d.RequestID != "" {
+		fields["request_id"] = d.RequestID
+	}
 	return fields
 }
 

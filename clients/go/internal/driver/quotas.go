@@ -19,7 +19,7 @@ func runQuotas(ctx context.Context, c command, options []leasehold.CallOption) a
 		}
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		go client.Reserve(ctx, c.Attributes)
+		go client.Reserve(ctx, c.Attributes, options...)
 		whileExists(ctx, c.Block, func() {})
 	case "settle":
 		return must(client.Settle(ctx, c.Reservation, append(options, leasehold.Costs(c.Costs))...))

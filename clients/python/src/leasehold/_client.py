@@ -165,7 +165,8 @@ class Client(BaseClient):
         try:
             time.sleep(turn.seconds)
         except BaseException:
-            self._run(self._cancel(turn.decision))
+            if turn.cancel_if_abandoned:
+                self._run(self._cancel(turn.decision))
             raise
         finally:
             hold._stop_renewing()
@@ -338,7 +339,7 @@ class AsyncClient(BaseClient):
 
     async def _post(self, step: Post) -> Response:
         posting = self._pools[step.endpoint].post(step.path, step.body, step.timeout)
-        if step.path != "/v1/reserve":
+        if not step.cancel_if_abandoned:
             return await posting
         # Only the response has the id that releases the slot, so it is read even if the caller is cancelled.
         task = _spawn(posting)
@@ -357,7 +358,8 @@ class AsyncClient(BaseClient):
         try:
             await asyncio.sleep(turn.seconds)
         except asyncio.CancelledError:
-            await self._run_shielded(self._cancel(turn.decision))
+            if turn.cancel_if_abandoned:
+                await self._run_shielded(self._cancel(turn.decision))
             raise
         finally:
             hold._stop_renewing()

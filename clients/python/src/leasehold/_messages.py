@@ -60,6 +60,7 @@ class MatchedRule:
     reset_after: float | None
     """Seconds until the counter equals a fresh one."""
     source: str | None
+    shadow: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -78,6 +79,8 @@ class Decision:
     """The id to settle. None if nothing was reserved. A refusal under your own `request_id` can have one too."""
     expires_in: float | None = None
     """Seconds for which the reservation lasts unless it is renewed."""
+    request_id: str | None = None
+    """Your `request_id`, or the one derived from it after waiting. Another client needs it for a refund."""
 
     @property
     def allowed(self) -> bool:
@@ -162,6 +165,7 @@ class Reply(NamedTuple):
                     remaining=rule.get("remaining"),
                     reset_after=_seconds(rule.get("reset_after_ms")),
                     source=rule.get("source"),
+                    shadow=rule.get("shadow", False),
                 )
                 for rule in self.body.get("matched", ())
             ),

@@ -27,6 +27,7 @@ from ._messages import (
     encode,
     fallback,
 )
+from ._request_ids import AdmittedIds, attempt_id, needs_new_id
 from ._transport import Endpoint
 
 # An address that failed is tried last for this long.
@@ -44,6 +45,7 @@ class Post(NamedTuple):
     path: str
     body: bytes
     timeout: float
+    cancel_if_abandoned: bool
 
 
 class Turn(NamedTuple):
@@ -51,6 +53,7 @@ class Turn(NamedTuple):
 
     decision: Decision
     seconds: float
+    cancel_if_abandoned: bool
 
 
 T = TypeVar("T")
@@ -112,6 +115,7 @@ class BaseClient(ABC):
         self._timeout = timeout
         self._warned_at: dict[str, float] = {}
         self._backlog = Backlog(self)
+        self._admitted_ids = AdmittedIds()
 
     def _decide(
         self,
@@ -127,30 +131,41 @@ class BaseClient(ABC):
         if not isinstance(max_wait, int | float) or math.isnan(max_wait):
             raise TypeError("max_wait: use a number of seconds, or math.inf")
         wait_until = time.monotonic() + max_wait
-        first_id, attempt = request_id or generated_id, 0
+        # Under the caller's id, its retry may hold the same reservation.
+        may_cancel = operation == "reserve" and not request_id
+        attempt = 0
+        unresolved: Decision | None = None
         while True:
-            # The server repeats a denial for the same id.
-            attempt_id = f"{first_id}#{attempt}" if first_id and attempt else first_id
-            try:
-                reply = yield from self._call(operation, attributes, cost=cost, request_id=attempt_id, **fields)
-            except UnavailableError as error:
-                self._warn(f"unavailable, so checks {self._on_unavailable}", error)
-                decision = fallback(allow=self._on_unavailable == "allow")
-            else:
-                decision = reply.decision()
-                if decision.allowed and cost and reply.body.get("wait_ms"):
-                    yield Turn(decision, reply.body["wait_ms"] / 1000)
-            remaining = wait_until - time.monotonic()
-            is_last = decision.retry_after is None or decision.retry_after > remaining
-            caller_can_retry = is_last and attempt == 0 and request_id
-            if not decision.allowed and decision.reservation and not caller_can_retry:
+            sent_id = attempt_id(request_id or generated_id, attempt)
+            call = {"domain": self._domain, "attributes": attributes, "cost": cost, "request_id": sent_id, **fields}
+            decision = yield from self._decide_once(operation, call, cancel_if_abandoned=may_cancel)
+            if unresolved is not None and decision.degraded and not decision.reservation:
+                decision = replace(decision, reservation=unresolved.reservation, expires_in=unresolved.expires_in)
+            id_is_spent = needs_new_id(decision)
+            if may_cancel and not decision.allowed and decision.reservation:
                 # What a failure mode refused may still have been charged.
                 self._backlog.add(decision.reservation, 0)
-                decision = replace(decision, reservation=None, expires_in=None)
-            if is_last:
-                return decision
-            yield min((decision.retry_after or 0) + random.uniform(0, JITTER_SECONDS), remaining)
-            attempt += 1
+                decision, id_is_spent = replace(decision, reservation=None, expires_in=None), True
+            remaining = wait_until - time.monotonic()
+            if decision.retry_after is None or decision.retry_after > remaining:
+                break
+            yield min(decision.retry_after + random.uniform(0, JITTER_SECONDS), remaining)
+            attempt, unresolved = (attempt + 1, None) if id_is_spent else (attempt, decision)
+        if request_id:
+            decision = replace(decision, request_id=sent_id)
+            self._admitted_ids.record(request_id, decision)
+        return decision
+
+    def _decide_once(self, operation: str, call: Mapping[str, object], *, cancel_if_abandoned: bool) -> Steps[Decision]:
+        try:
+            reply = yield from self._send_body(operation, encode(call), cancel_if_abandoned=cancel_if_abandoned)
+        except UnavailableError as error:
+            self._warn(f"unavailable, so checks {self._on_unavailable}", error)
+            return fallback(allow=self._on_unavailable == "allow")
+        decision = reply.decision()
+        if decision.allowed and call["cost"] and reply.body.get("wait_ms"):
+            yield Turn(decision, reply.body["wait_ms"] / 1000, cancel_if_abandoned)
+        return decision
 
     def _reserve(
         self, attributes: Attributes, cost: int, limits: Limits | None, request_id: str | None, max_wait: float
@@ -234,6 +249,8 @@ class BaseClient(ABC):
             self._backlog.add(reservation, cost, dict(costs or {}))
 
     def _record(self, operation: str, attributes: Attributes, request_id: str | None, **fields: object) -> Steps[Reply]:
+        if operation == "refund" and request_id:
+            request_id = self._admitted_ids.resolve(request_id)
         # The id keeps a failover from applying it twice.
         return self._call(operation, attributes, request_id=request_id or uuid4().hex, **fields)
 
@@ -257,7 +274,9 @@ class BaseClient(ABC):
         return self._send(operation, domain=self._domain, attributes=attributes, **fields)
 
     def _send(self, operation: str, **fields: object) -> Steps[Reply]:
-        body = encode(fields)
+        return self._send_body(operation, encode(fields))
+
+    def _send_body(self, operation: str, body: bytes, *, cancel_if_abandoned: bool = False) -> Steps[Reply]:
         now, remaining = time.monotonic(), self._timeout
         endpoints = sorted(self._endpoints, key=lambda endpoint: max(endpoint.avoid_until, now))
         failures = []
@@ -266,7 +285,7 @@ class BaseClient(ABC):
             timeout = remaining if endpoint is endpoints[-1] else remaining / 2
             started = time.monotonic()
             try:
-                status, headers, content = yield Post(endpoint, f"/v1/{operation}", body, timeout)
+                status, headers, content = yield Post(endpoint, f"/v1/{operation}", body, timeout, cancel_if_abandoned)
                 reply = decode(operation, status, headers, content)
             except OSError as error:
                 remaining -= min(timeout, time.monotonic() - started)
