@@ -8,6 +8,7 @@ mod cluster;
 mod concurrent;
 mod cost;
 mod denials;
+mod duplicates;
 mod generate;
 mod late;
 mod late_owners;

@@ -15,7 +15,24 @@ pub const REFUND_SALT: u128 = u128::from_be_bytes(*b"leasehold-refund");
 /// A cluster salts a refund's id again, to move it out of its session.
 pub const ROUTED_REFUND_SALT: u128 = u128::from_be_bytes(*b"refund-by-caller");
 
+/// The ids that a check's refund can have. Applied to a refund's id, it gives those of its check.
+pub(crate) fn refund_ids(id: RequestId) -> [RequestId; 2] {
+    [REFUND_SALT, REFUND_SALT ^ ROUTED_REFUND_SALT].map(|salt| RequestId { session: id.session ^ salt, ..id })
+}
+
 impl Shard {
+    pub(crate) fn is_refused_and_unreported(&self, check: RequestId, at: Stamp) -> bool {
+        let cached = |id: RequestId| {
+            // A reply that another region gave is cached under a derived id.
+            [id, peer_reply_id(id)]
+                .into_iter()
+                .find_map(|id| self.replies.unexpired(id, at, self.bounds.retry_window))
+                .map(|cached| &cached.reply)
+        };
+        matches!(cached(check), Some(Reply::Acquired(check)) if !check.admitted)
+            && cached(RequestId { session: check.session ^ REPORT_SALT, ..check }).is_none()
+    }
+
     /// The reply to a refund that credits nothing, because the check under its id was refused and no usage was reported.
     pub(crate) fn refund_of_refused_check(
         &self,
@@ -26,18 +43,7 @@ impl Shard {
     ) -> Option<Reply> {
         let is_refund = acquire.demands.first()?.operation(limits) == Operation::Refund;
         let id = acquire.id.filter(|_| is_refund && self.replication.has_feature_level_10())?;
-        let cached = |salt: u128| {
-            let id = RequestId { session: id.session ^ salt, ..id };
-            // A reply that another region gave is cached under a derived id.
-            [id, peer_reply_id(id)]
-                .into_iter()
-                .find_map(|id| self.replies.unexpired(id, at, self.bounds.retry_window))
-                .map(|cached| &cached.reply)
-        };
-        [REFUND_SALT, REFUND_SALT ^ ROUTED_REFUND_SALT].into_iter().find(|&salt| {
-            matches!(cached(salt), Some(Reply::Acquired(check)) if !check.admitted)
-                && cached(salt ^ REPORT_SALT).is_none()
-        })?;
+        refund_ids(id).into_iter().find(|&check| self.is_refused_and_unreported(check, at))?;
         let peeks: Vec<_> =
             acquire.demands.iter().map(|&demand| Demand { ask: TokenRequest::PEEK, ..demand }).collect();
         let mut acquired = self.evaluate(limits, &peeks, at, uncommitted).ok()?.acquired;

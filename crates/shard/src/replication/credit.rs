@@ -191,6 +191,13 @@ impl Shard {
         }
     }
 
+    /// Drops what is left of this region's refund at `refunded_at`, and returns its units.
+    pub(super) fn cancel_pending_credit(&mut self, key: Key, refunded_at: Stamp) -> Option<u64> {
+        let mut credits = self.replication.pending_credits.get_mut(&key)?.iter_mut();
+        let credit = credits.find(|credit| credit.is_local && credit.refunded_at == refunded_at)?;
+        Some(std::mem::take(&mut credit.units))
+    }
+
     /// Charges units again that two regions have both credited.
     pub(super) fn undo_credit(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) {
         if units > 0 {

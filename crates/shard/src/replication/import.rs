@@ -8,14 +8,13 @@
 
 use std::slice;
 
-use leasehold_limit::{Algorithm, Limit, Operation, Outstanding, State, TokenRequest};
-use leasehold_model::{Key, Nanos, RequestId, Stamp};
+use leasehold_limit::{Algorithm, Limit, Outstanding, State, TokenRequest};
+use leasehold_model::{Key, Nanos, Stamp};
 
-use super::event::{Change, Charge, Effect, Event};
-use super::export::may_retry_in_other_region;
-use super::{Exchange, Frame, Replication};
+use super::event::{Change, Charge, Event};
+use super::{Exchange, Frame, Replication, peer_reply_id};
 use crate::evaluate::TouchedCounter;
-use crate::{Acquire, CachedReply, LimitSpec, RefundItem, Reply, Shard};
+use crate::{CachedReply, LimitSpec, RefundItem, Shard};
 
 /// A charge that is older than this was delayed by a fault.
 const DELAYED: Nanos = Nanos::from_secs(2);
@@ -119,7 +118,10 @@ impl Shard {
                 // A refund may have arrived before this charge, whose tokens were spent at `since` or later.
                 self.apply_pending_credits(key, spec, charge.units, charge.since, at);
             }
-            &Change::Credit { units } => self.import_credit(event, units, at),
+            &Change::Credit { units } => {
+                self.undo_duplicate_settlement(from, event, at);
+                self.import_credit(event, units, at);
+            }
             // A shaper takes no credit, and has no concurrent charges to keep.
             Change::Reset { .. } if matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }) => {
                 self.change_counter(key, spec, at, |limit, state, out| {
@@ -166,58 +168,18 @@ impl Shard {
                         at,
                         ..CachedReply::clone(reply)
                     });
+                    self.undo_refund_if_refused(from, reply.id, at);
                 }
             }
             Change::Reply { .. } => {}
             // The peer has rolled that request back, so its cached reply no longer holds.
-            &Change::Revoke { id, charged_at } => self.replies.revoke(peer_reply_id(id), charged_at),
+            &Change::Revoke { id, charged_at } => {
+                self.replies.revoke(peer_reply_id(id), charged_at);
+                self.undo_refund_if_refused(from, id, at);
+            }
         }
         self.replies.expire(at, self.bounds.retry_window, 2);
         self.sweep_after_charge(at);
-    }
-
-    /// Undoes a request that a region with a lower index has applied too, before either knew of the other.
-    fn undo_duplicate(&mut self, theirs: &CachedReply, effects: &[Effect], at: Stamp) {
-        let Some(own) = self.cached_reply(theirs.id).filter(|own| own.fingerprint == theirs.fingerprint)
-        else {
-            return;
-        };
-        let (Reply::Acquired(own), Reply::Acquired(other)) = (&own.reply, &theirs.reply) else { return };
-        if own.admitted != other.admitted || self.cached_reply(undone_marker_id(theirs.id)).is_some() {
-            return;
-        }
-        let charged_at = own.at;
-        self.replies.remember(CachedReply { id: undone_marker_id(theirs.id), at, ..theirs.clone() });
-        for effect @ Effect { key, spec, units, .. } in effects.iter().filter(|effect| effect.units > 0) {
-            if effect.is_refund() {
-                self.undo_credit(*key, spec, *units, at);
-            } else {
-                self.roll_back_charge(&RefundItem { key: *key, cost: *units, charged_at }, at);
-            }
-        }
-    }
-
-    /// The reply that a peer gave to this acquire.
-    pub(crate) fn peer_reply(
-        &self,
-        limits: &[LimitSpec],
-        acquire: &Acquire,
-        fingerprint: u64,
-        at: Stamp,
-    ) -> Option<Reply> {
-        let id = acquire.id.filter(|_| may_retry_in_other_region(limits, acquire))?;
-        let reply =
-            self.replies.cached_reply(peer_reply_id(id), fingerprint, at, self.bounds.retry_window)?;
-        // The digest of a larger request differs between regions if it has regional counters.
-        let is_multi_shard =
-            matches!(acquire.demands.last()?.operation(limits), Operation::Bind | Operation::BindRefused);
-        (!is_multi_shard || matches!(reply, Reply::Acquired(_))).then_some(reply)
-    }
-
-    /// Whether the charge of the acquire `id` is another region's to roll back.
-    pub(crate) fn is_charged_in_other_region(&self, id: RequestId) -> bool {
-        self.cached_reply(undone_marker_id(id)).is_some()
-            || (self.cached_reply(peer_reply_id(id)).is_some() && self.cached_reply(id).is_none())
     }
 
     /// Changes a counter under its effective limit, and stores it.
@@ -300,14 +262,4 @@ pub(super) fn record_peer_charge(
     }
     limit.record_past(state, at, units, counted_from, out.units());
     charge.had_to_fit.min(units).saturating_sub(left.saturating_add(out.units()))
-}
-
-/// The id under which a peer's reply is kept.
-pub(crate) const fn peer_reply_id(id: RequestId) -> RequestId {
-    RequestId { session: id.session ^ u128::from_be_bytes(*b"reply-of-a-peer."), ..id }
-}
-
-/// The id that marks a request as undone in favour of a peer's copy.
-const fn undone_marker_id(id: RequestId) -> RequestId {
-    RequestId { session: id.session ^ u128::from_be_bytes(*b"duplicate-undone"), ..id }
 }

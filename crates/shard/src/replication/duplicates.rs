@@ -1,0 +1,118 @@
+//! Reconciles calls under one request id that reach several regions.
+//!
+//! Invariant: a region undoes only its own call, and at most once. What a peer had not seen when it sent an event is
+//! still in the link's `send_window`.
+
+use std::sync::Arc;
+
+use leasehold_limit::Operation;
+use leasehold_model::{RequestId, Stamp, TenantId};
+
+use super::event::{Change, Effect, Event};
+use super::export::may_retry_in_other_region;
+use super::hold_key;
+use crate::request_ids::refund_ids;
+use crate::{Acquire, CachedReply, LimitSpec, RefundItem, Reply, Shard};
+
+impl Shard {
+    /// Undoes a request that a region with a lower index has applied too, before either knew of the other.
+    pub(super) fn undo_duplicate(&mut self, theirs: &CachedReply, effects: &[Effect], at: Stamp) {
+        let Some(own) = self.cached_reply(theirs.id).filter(|own| own.fingerprint == theirs.fingerprint)
+        else {
+            return;
+        };
+        let (Reply::Acquired(own), Reply::Acquired(other)) = (&own.reply, &theirs.reply) else { return };
+        let charged_at = own.at;
+        if own.admitted != other.admitted || !self.mark_undone(theirs.id, theirs.tenant, at) {
+            return;
+        }
+        for effect @ Effect { key, spec, units, .. } in effects.iter().filter(|effect| effect.units > 0) {
+            if effect.is_refund() {
+                self.cancel_pending_credit(*key, charged_at);
+                self.undo_credit(*key, spec, *units, at);
+            } else {
+                self.roll_back_charge(&RefundItem { key: *key, cost: *units, charged_at }, at);
+            }
+        }
+    }
+
+    /// The same for a settlement, if `credit` removes a hold that this region has removed too.
+    pub(super) fn undo_duplicate_settlement(&mut self, from: usize, credit: &Event, at: Stamp) -> Option<()> {
+        let may_be_hold = credit.spec.limit.n() == 1 && from < self.replication.own_region();
+        let unseen = may_be_hold.then(|| self.replication.links[from].send_window.iter())?;
+        let own = unseen.skip_while(|own| own.key != credit.key).find(|own| {
+            matches!(own.spec.limit.operation(), Operation::Settle { hold, .. } if hold_key(own.key, hold) == credit.key)
+        });
+        let Event { key, spec, change, at: settled_at, .. } = own?.clone();
+        let id = RequestId { session: credit.key.high.into(), seq: settled_at.0 };
+        self.mark_undone(id, spec.tenant, at).then_some(())?;
+        if let Change::Charge { charge } = change {
+            self.roll_back_charge(&RefundItem { key, cost: charge.units, charged_at: settled_at }, at);
+        } else if let Change::Credit { units } | Change::Rollback { units, .. } = change {
+            let limit = spec.limit.clone().with_operation(Operation::Check);
+            self.undo_credit(key, &Arc::new(LimitSpec { limit, ..*spec }), units, at);
+        }
+        Some(())
+    }
+
+    /// Undoes the refund under the id of a check that a peer turns out to have refused.
+    pub(super) fn undo_refund_if_refused(&mut self, from: usize, check: RequestId, at: Stamp) -> Option<()> {
+        let id = refund_ids(check).into_iter().find(|&id| self.cached_reply(id).is_some())?;
+        let mut unseen = self
+            .is_refused_and_unreported(check, at)
+            .then(|| self.replication.links[from].send_window.iter())?;
+        let own = unseen.find(|own| own.reply_id() == Some(id))?.clone();
+        let Change::Reply { reply, effects } = own.change else { return None };
+        self.mark_undone(id, reply.tenant, at).then_some(())?;
+        for Effect { key, spec, units, uncredited_units, .. } in effects {
+            let credited_later = self
+                .cancel_pending_credit(key, own.at)
+                .map_or(0, |left| uncredited_units.saturating_sub(left));
+            self.undo_credit(key, &spec, units.saturating_add(credited_later), at);
+        }
+        Some(())
+    }
+
+    /// Returns false if the call was undone before.
+    fn mark_undone(&mut self, id: RequestId, tenant: TenantId, at: Stamp) -> bool {
+        let id = undone_marker_id(id);
+        let is_new = self.cached_reply(id).is_none();
+        if is_new {
+            self.replies.remember(CachedReply { id, at, fingerprint: 0, tenant, reply: Reply::Reset(0) });
+        }
+        is_new
+    }
+
+    /// The reply that a peer gave to this acquire.
+    pub(crate) fn peer_reply(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        fingerprint: u64,
+        at: Stamp,
+    ) -> Option<Reply> {
+        let id = acquire.id.filter(|_| may_retry_in_other_region(limits, acquire))?;
+        let reply =
+            self.replies.cached_reply(peer_reply_id(id), fingerprint, at, self.bounds.retry_window)?;
+        // The digest of a larger request differs between regions if it has regional counters.
+        let is_multi_shard =
+            matches!(acquire.demands.last()?.operation(limits), Operation::Bind | Operation::BindRefused);
+        (!is_multi_shard || matches!(reply, Reply::Acquired(_))).then_some(reply)
+    }
+
+    /// Whether the charge of the acquire `id` is another region's to roll back.
+    pub(crate) fn is_charged_in_other_region(&self, id: RequestId) -> bool {
+        self.cached_reply(undone_marker_id(id)).is_some()
+            || (self.cached_reply(peer_reply_id(id)).is_some() && self.cached_reply(id).is_none())
+    }
+}
+
+/// The id under which a peer's reply is kept.
+pub(crate) const fn peer_reply_id(id: RequestId) -> RequestId {
+    RequestId { session: id.session ^ u128::from_be_bytes(*b"reply-of-a-peer."), ..id }
+}
+
+/// The id that marks a request as undone in favour of a peer's copy.
+const fn undone_marker_id(id: RequestId) -> RequestId {
+    RequestId { session: id.session ^ u128::from_be_bytes(*b"duplicate-undone"), ..id }
+}

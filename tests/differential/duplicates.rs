@@ -1,0 +1,107 @@
+//! Calls under one request id count once, even if they overlap or reach regions that have not heard of each other's.
+
+use futures_util::future::join_all;
+use leasehold_decide::{Decider as _, Settlement, Usage};
+
+use crate::spaced::describe;
+use crate::world::{Call, World, pause, rules};
+use crate::{Rng, expect, sweep};
+
+/// Three regions in which the user `a` has used 200 of up to three limits of 1000. Also returns the rules.
+async fn partly_used(rng: &mut Rng, options: &[&str]) -> (World, Vec<String>) {
+    let limits: Vec<_> = (0..=rng.below(3))
+        .map(|_| {
+            let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+            format!("limit: 1000/day, algorithm: {algorithm}, on_unavailable: {}", rng.pick(options))
+        })
+        .collect();
+    let world =
+        World::new(3, rng.below(u64::MAX), &rules(&limits.iter().map(String::as_str).collect::<Vec<_>>()));
+    pause(2_000).await;
+    world.send(rng.index(6), &Call::check("a", 200)).await;
+    pause(3_000).await;
+    (world, limits)
+}
+
+/// The distinct usage figures of all rules in all regions, once any partition has healed.
+async fn final_usage(world: &World) -> Vec<u64> {
+    world.cluster.cut.lock().clear();
+    pause(5_000).await;
+    let mut usage = Vec::new();
+    for process in &world.processes {
+        usage.extend(Call::check("a", 0).used(process).await.into_iter().map(|(used, ..)| used));
+    }
+    usage.dedup();
+    usage
+}
+
+fn maybe_partition(world: &World, rng: &mut Rng) -> bool {
+    let is_cut = rng.one_in(3);
+    world.cluster.cut.lock().extend([(0, 1), (1, 0), (0, 2), (2, 0)].into_iter().filter(|_| is_cut));
+    is_cut
+}
+
+fn with_id(cost: u64) -> Call {
+    Call { id: Some(1), ..Call::check("a", cost) }
+}
+
+#[test]
+fn overlapping_retries_of_a_check_that_waits_for_other_regions_all_pass() {
+    sweep(150, async |mut rng| {
+        let (world, limits) = partly_used(&mut rng, &["deny", "deny", "deny, lease: never", "allow"]).await;
+        let tries: Vec<_> =
+            (0..2 + rng.below(2)).map(|_| (rng.index(6), rng.pick(&[0, 0, 5, 50, 150]))).collect();
+        let send = async |&(place, at_ms): &(usize, u64)| {
+            pause(at_ms).await;
+            Some(world.send(place, &with_id(700)).await).filter(|answer| !answer.is_allowed())
+        };
+
+        let refusals: Vec<_> =
+            join_all(tries.iter().map(send)).await.iter().flatten().map(describe).collect();
+
+        let usage = final_usage(&world).await;
+        expect(refusals.is_empty() && usage == [900], (limits, &tries, refusals, usage))
+    });
+}
+
+#[test]
+fn a_reservation_that_several_regions_made_is_settled_once() {
+    sweep(150, async |mut rng| {
+        let (world, limits) = partly_used(&mut rng, &["allow"]).await;
+        let (is_cut, cost, work_ms) =
+            (maybe_partition(&world, &mut rng), rng.pick(&[0, 30, 100, 150]), rng.pick(&[0, 50, 2_000]));
+        let tries: Vec<_> = (0..2 + rng.below(2))
+            .map(|nth| (rng.index(6), rng.pick(&[0, 0, 20]), nth == 0 || !rng.one_in(4)))
+            .collect();
+        let work = async |&(place, at_ms, settles): &(usize, u64, bool)| {
+            pause(at_ms).await;
+            let process = &world.processes[place];
+            let reservation = with_id(100).reserve(process).await.ok()?.reservation.filter(|_| settles)?;
+            pause(work_ms).await;
+            process.settle(&reservation, Settlement::new(Some(cost), &[]), None).await.ok()
+        };
+
+        let settled = join_all(tries.iter().map(work)).await;
+
+        let usage = final_usage(&world).await;
+        expect(usage == [200 + cost], (limits, is_cut, cost, work_ms, &tries, settled, usage))
+    });
+}
+
+#[test]
+fn the_refund_of_a_refused_check_credits_nothing_in_another_region() {
+    sweep(100, async |mut rng| {
+        let (world, limits) = partly_used(&mut rng, &["allow", "deny"]).await;
+        let (is_cut, gap_ms) = (maybe_partition(&world, &mut rng), rng.pick(&[0, 20, 500]));
+        let (cost, places) = (rng.pick(&[100, 900]), [0; 3].map(|_| rng.index(6)));
+
+        world.send(places[0], &with_id(900)).await;
+        pause(gap_ms).await;
+        for &place in &places[1..] {
+            world.send(place, &with_id(cost).recording(Usage::Refund)).await;
+        }
+
+        let usage = final_usage(&world).await;
+        expect(usage == [200], (limits, is_cut, gap_ms, cost, places, usage))
+    });
+}
