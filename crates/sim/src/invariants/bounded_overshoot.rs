@@ -19,6 +19,9 @@ const CLOCK_RATE_MAX: i128 = 10_021;
 /// Leases granted under a previous limit have expired after this long.
 pub(super) const OLD_LEASES_EXPIRE_AFTER: Time = 6 * SECOND;
 
+/// A counter's usage is given in this many parts of a token. Whole tokens would leave the reference up to one ahead.
+pub(super) const PARTS: u64 = 1_000_000;
+
 /// One use of tokens.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Consumed {
@@ -54,7 +57,7 @@ struct Record {
 enum RecordKind {
     Consumed(Consumed),
     LimitChanged(LimitChange),
-    /// The counter's own usage, which is clipped when its limit is lowered.
+    /// The counter's own usage in [`PARTS`], which is clipped when its limit is lowered.
     Used(u64),
 }
 
@@ -163,7 +166,7 @@ impl BoundedOvershoot {
         }
     }
 
-    /// Records a counter's limit, outstanding tokens and other usage after an entry. Returns whether the limit was lowered
+    /// Records a counter's limit, outstanding tokens and other usage (in [`PARTS`]) after an entry. Returns whether the limit was lowered
     /// to the usage or below.
     pub(crate) fn end_entry(
         &mut self,
@@ -178,10 +181,12 @@ impl BoundedOvershoot {
         let (entry_charges, command_limits) =
             (std::mem::take(&mut history.entry_charges), std::mem::take(&mut history.command_limits));
         // The usage before the entry, or when the limit changed.
-        let mut held = (history.entry_start.take().unwrap_or(last), used.saturating_sub(entry_charges));
+        let mut held =
+            (history.entry_start.take().unwrap_or(last), used.saturating_sub(entry_charges * PARTS));
         let mut lowered = false;
         if history.limit != *limit {
-            lowered = limit.cap() < history.limit.cap() && held.1 + outstanding >= limit.cap();
+            lowered =
+                limit.cap() < history.limit.cap() && held.1.div_ceil(PARTS) + outstanding >= limit.cap();
             let updated_at = history.updated_at;
             // The new limit applies from the first command that carried it.
             let first = command_limits.iter().find(|command| command.limit == *limit);
@@ -194,7 +199,7 @@ impl BoundedOvershoot {
                 history.record(at.0, between.seq, RecordKind::LimitChanged(change));
             }
             history.record(at.0, seq, RecordKind::LimitChanged(change));
-            held = (seq, used.saturating_sub(entry_charges - before));
+            held = (seq, used.saturating_sub((entry_charges - before) * PARTS));
             history.limit = limit.clone();
             history.limit_changed_at = at.0;
         }
@@ -306,7 +311,7 @@ impl CounterHistory {
                     used =
                         (used - more).max(0).min(i128::from(limit.cap().max(outstanding_at_change)) * unit);
                 }
-                RecordKind::Used(held) => used = used.min(i128::from(*held) * unit),
+                RecordKind::Used(held) => used = used.min(i128::from(*held) * unit / i128::from(PARTS)),
             }
         }
         worst
@@ -386,7 +391,7 @@ mod tests {
             meter.charged(0, consumed, None, false);
         }
         let used: u64 = consumed.iter().filter(|(second, _)| *second == 5).map(|(_, units)| units).sum();
-        meter.end_entry(0, (5 * SECOND, Stamp(5 * SECOND)), &bucket(28), 0, used.min(28));
+        meter.end_entry(0, (5 * SECOND, Stamp(5 * SECOND)), &bucket(28), 0, used.min(28) * PARTS);
         worst_excess(meter, 80)
     }
 
@@ -422,7 +427,7 @@ mod tests {
             let mut meter = BoundedOvershoot::new(vec![bucket(10)], false);
             meter.usage_reported(0, &bucket(36));
             meter.charged(0, units(taken), Some(&bucket(10)), false);
-            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(36), 0, taken);
+            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(36), 0, taken * PARTS);
             assert_eq!(worst_excess(meter, 10), excess);
         }
     }
@@ -433,7 +438,18 @@ mod tests {
             let mut meter = BoundedOvershoot::new(vec![bucket(10)], false);
             meter.charged(0, units(taken), Some(&bucket(20)), is_newer);
             meter.charged(0, units(1), Some(&bucket(30)), true);
-            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(30), 0, taken + 1);
+            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(30), 0, (taken + 1) * PARTS);
+            assert_eq!(worst_excess(meter, 10), excess);
+        }
+    }
+
+    #[test]
+    fn a_fraction_of_a_token_that_is_left_at_a_change_of_limit_counts() {
+        for (after_ms, excess) in [(500, None), (490, Some(1))] {
+            let mut meter = BoundedOvershoot::new(vec![bucket(10)], false);
+            meter.spent(0, units(10));
+            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(4), 0, 7 * PARTS / 2);
+            meter.spent(0, Consumed { at: SECOND + after_ms * SECOND / 1_000, ..units(1) });
             assert_eq!(worst_excess(meter, 10), excess);
         }
     }
@@ -444,7 +460,7 @@ mod tests {
         for (spent, excess) in [(9, None), (10, Some(1))] {
             let mut meter = BoundedOvershoot::new(vec![bucket(94)], false);
             meter.charged(0, units(18), Some(&bucket(94)), false);
-            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(17), 9, 8);
+            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(17), 9, 8 * PARTS);
             meter.spent(0, units(spent));
             assert_eq!(worst_excess(meter, 94), excess);
         }

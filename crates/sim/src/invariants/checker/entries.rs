@@ -10,7 +10,7 @@ use leasehold_shard::{Batch, Command, LimitSpec, Refund, Reply, Shard};
 use super::Checker;
 use crate::clocks::Time;
 use crate::coverage::State;
-use crate::invariants::bounded_overshoot::Consumed;
+use crate::invariants::bounded_overshoot::{Consumed, PARTS};
 use crate::invariants::lease_once::Record;
 use crate::log::{Body, Entry};
 
@@ -191,11 +191,12 @@ impl Checker {
         let used = match &state {
             Counter::Bucket(bucket) => {
                 let drained = u128::from(shard.last().since(bucket.at).0) * u128::from(limit.n());
-                bucket.used.saturating_sub(drained).div_ceil(u128::from(limit.period().0))
+                (bucket.used.saturating_sub(drained) * u128::from(PARTS))
+                    .div_ceil(u128::from(limit.period().0))
             }
             Counter::Queue(_) | Counter::Window(_) | Counter::Log(_) | Counter::Counter(_) => 0,
         };
-        let used = u64::try_from(used).unwrap_or(u64::MAX).saturating_sub(out);
+        let used = u64::try_from(used).unwrap_or(u64::MAX).saturating_sub(out * PARTS);
         let at = (entry.proposed.true_time, shard.last());
         if self.overshoot.end_entry(index, at, &stored_limit.spec.limit, out, used) {
             self.reached.note(State::LoweredBelowUsage);
