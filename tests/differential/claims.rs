@@ -38,7 +38,7 @@ fn a_caller_that_retries_slowly_or_in_each_region_in_turn_gets_the_last_tokens()
 
 #[test]
 fn callers_that_keep_retrying_get_the_whole_of_several_limits() {
-    sweep_with(150, &[647, 1_336, 2_242, 9_362, 13_335], async |mut rng| {
+    sweep_with(150, &[647, 1_336, 2_242, 3_253, 9_362, 13_335], async |mut rng| {
         let (regions, cost_max) = (rng.pick(&[1, 2, 3, 3]), rng.pick(&[1, 1, 40]));
         let callers: Vec<_> = (0..=rng.below(3))
             .map(|_| Caller {

@@ -222,7 +222,6 @@ impl Guard {
         // A cost that no longer fits must not keep smaller ones from their claim.
         let fits = self.own_claim.need <= context.left.saturating_add(context.leased).max(1);
         self.own_claim.is_waiting &= is_active && fits;
-        self.own_claim.is_unserved &= fits;
 
         let (target, own) = (self.target(context, is_alone), &mut self.own_claim);
         let may_grow = is_active && (own.requested_at == at || own.units < own.need);
