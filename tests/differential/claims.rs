@@ -103,3 +103,23 @@ impl Caller {
         Err(format!("{left} left, after {last}"))
     }
 }
+
+#[test]
+fn concurrent_checks_with_ids_wait_for_their_claims() {
+    sweep(100, async |mut rng| {
+        let beside = rng.pick(&["", ", lease: never", ", on_unavailable: deny"]);
+        let file = rules(&["limit: 10/day, on_unavailable: deny", &format!("limit: 1000/month{beside}")]);
+        let world = World::new(3, rng.below(u64::MAX), &file);
+        let (place, gap_ms) = (rng.index(6), rng.pick(&[0, 0, 1, 20]));
+        pause(2_000).await;
+        let send = async |nth: u64| {
+            pause(nth * gap_ms).await;
+            world.send(place, &Call { id: Some(nth), ..Call::check("a", 1) }).await.is_allowed()
+        };
+
+        let allowed = join_all((0..8).map(send)).await;
+
+        let left = world.remaining("a").await;
+        expect(allowed == [true; 8] && left == [2], (beside, place, gap_ms, allowed, left))
+    });
+}

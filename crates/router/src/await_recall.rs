@@ -47,11 +47,17 @@ where
         let ([Command::Acquire(acquire)], [reply]) = (&batch.commands[..], &replies[..]) else {
             return Ok(replies);
         };
+        let needs_last = !is_last && reply.awaits_last_attempt(&batch.limits, acquire);
+        if needs_last && !reply.is_provisional(&batch.limits, acquire) {
+            is_last = true;
+            continue;
+        }
+        let is_deferred = needs_last || reply.is_deferred();
         // A denial that is cached under its request id is final. A *deferred* one has not been cached yet.
         // Nor has one that `may_pass_on_retry`, because it only waits for other regions.
         let is_cached = acquire.id.is_some()
             && acquire.remember_denial
-            && !reply.is_deferred()
+            && !is_deferred
             && !reply.may_pass_on_retry(&batch.limits, acquire);
         if is_cached || !reply.is_provisional(&batch.limits, acquire) {
             return Ok(replies);
@@ -59,7 +65,7 @@ where
         let wait = wait.get_or_insert_with(|| Wait::new(timer.now(), deadline()));
         let is_final = |reply: &Reply| !reply.is_provisional(&batch.limits, acquire);
         match Box::pin(wait.poll(timer, || preview(acquire), is_final)).await {
-            polled if reply.is_deferred() => is_last = polled.is_none(),
+            polled if is_deferred => is_last = polled.is_none(),
             // Another attempt could only turn this denial into a timeout, which may fail open.
             Some(Reply::Acquired(denied)) if !denied.admitted && !changes_when_refused(&batch.limits) => {
                 return Ok(vec![Reply::Acquired(denied)]);

@@ -2,6 +2,7 @@
 //!
 //! The `export_*` calls queue a change for the other regions.
 
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{Limit, Operation, State};
 use leasehold_model::{Key, Nanos, RequestId, Stamp, TenantId};
 
@@ -99,6 +100,7 @@ impl Shard {
                 let cache_under = cache_under.filter(|&(_, _, tenant)| {
                     has_effect
                         || (!may_pass_on_retry(limits, acquire, &evaluation.acquired)
+                            && !awaits_last_attempt(limits, acquire, &evaluation.acquired)
                             && self.caches_denial(limits, acquire, tenant))
                 });
                 let has_holds =
@@ -337,7 +339,7 @@ impl Shard {
 }
 
 /// Whether a single-shard request is waiting for other regions. The denial of a multi-shard request
-/// is cached, because its other shards are rolled back.
+/// is cached [in the end](awaits_last_attempt), because its other shards are rolled back.
 pub(crate) fn may_pass_on_retry(
     limits: &[LimitSpec],
     acquire: &Acquire,
@@ -349,6 +351,16 @@ pub(crate) fn may_pass_on_retry(
             .iter()
             .zip(decisions)
             .any(|(demand, decision)| is_pending(limits, demand, decision))
+}
+
+/// Whether a part of a multi-shard request is waiting for other regions, and its router has time to send it again.
+pub(crate) fn awaits_last_attempt(limits: &[LimitSpec], acquire: &Acquire, acquired: &Acquired) -> bool {
+    acquire.remember_denial
+        && acquire.demands.last().is_some_and(|last| last.operation(limits) == Operation::Bind)
+        && acquire.demands.iter().zip(&acquired.decisions).any(|(demand, decision)| {
+            is_pending(limits, demand, decision)
+                && demand.spec(limits).is_some_and(|spec| spec.limit.when_late() == WhenLate::Unspecified)
+        })
 }
 
 /// The reply that [`Shard::evaluate_acquire`] gave, unless it refuses a full tenant: applying that makes the sweep look for room.

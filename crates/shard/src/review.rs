@@ -245,6 +245,12 @@ impl Reply {
         matches!(self, Self::Acquired(acquired) if crate::apply::may_pass_on_retry(limits, acquire, acquired))
     }
 
+    /// Whether this denial waits for other regions, and is recorded only by an attempt with a short timeout.
+    #[must_use]
+    pub fn awaits_last_attempt(&self, limits: &[LimitSpec], acquire: &Acquire) -> bool {
+        matches!(self, Self::Acquired(acquired) if crate::apply::awaits_last_attempt(limits, acquire, acquired))
+    }
+
     /// Marks a provisional denial as one that was not recorded under its request id.
     pub const fn mark_deferred(&mut self) {
         if let Self::Acquired(acquired) = self {

@@ -3,12 +3,13 @@
 //! The fixtures were recorded with the wall clock 60 years ahead. A shard's clock never runs backwards, so it resumes
 //! from there and nothing refills as the fixtures age.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use leasehold_tests::{Deadline, Http};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 /// How long tokens may take to come back from other regions and from leases.
 const TIMEOUT: Duration = Duration::from_secs(30);
