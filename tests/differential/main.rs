@@ -1,6 +1,7 @@
 //! Runs the shipped engine, lease client, router, leaders and shards as clusters and regions in virtual time, and compares
 //! their answers with a standalone node's. Raft, the transport and the sidecar's stream are modelled as delays.
 
+mod batches;
 mod busy;
 mod cases;
 mod claims;

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::calls::{Calls, Finished};
 use crate::permits::Permits;
-use crate::spread::RecentRefusals;
+use crate::spread::{ArrivalOrder, RecentRefusals};
 use crate::{Group, Host, Message, MessageId, Meters, Request, RequestError, Response, Time};
 
 /// Routes commands to the leaders of their groups. Clones share one router.
@@ -23,6 +23,7 @@ pub(crate) struct Shared<H> {
     pub(crate) calls: Mutex<Calls>,
     /// The counters that refused lately. A request over several shards tries them first.
     pub(crate) recent_refusals: Mutex<RecentRefusals>,
+    pub(crate) arrival_order: ArrivalOrder,
     /// For requests that are *spread* over several shards. Further ones are refused as overloaded.
     pub(crate) multi_shard_permits: Permits,
     /// For rollbacks. A rollback that gets no permit is dropped, which wastes its tokens.
@@ -64,6 +65,7 @@ impl<H: Host> Router<H> {
         let calls = Mutex::new(Calls::new(host.node(), host.random(), Arc::clone(&meters)));
         let (
             recent_refusals,
+            arrival_order,
             multi_shard_permits,
             rollback_permits,
             unknown_outcome_permits,
@@ -76,6 +78,7 @@ impl<H: Host> Router<H> {
             meters,
             calls,
             recent_refusals,
+            arrival_order,
             multi_shard_permits,
             rollback_permits,
             unknown_outcome_permits,

@@ -5,6 +5,7 @@
 //! be delivered; this never over-admits.
 
 mod acquire;
+mod arrival_order;
 mod hurried;
 mod refusers;
 mod request_id;
@@ -29,6 +30,7 @@ use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time, late};
 use acquire::MultiShardAcquire;
+pub(crate) use arrival_order::ArrivalOrder;
 pub(crate) use refusers::RecentRefusals;
 use split::{
     Outcome, Part, append_digest, merge_acquired, only_shard, split_acquire, split_refund, split_reset,
@@ -55,7 +57,7 @@ impl<H: Host> Router<H> {
         // counters.
         // The rare paths are boxed, so that the future of a plain check does not carry their size.
         if let Some(registration) = self.request_id_registration(&batch)
-            && Box::pin(self.is_request_id_reused(registration, deadline)).await
+            && Box::pin(self.is_request_id_reused(&batch, registration, deadline)).await
         {
             return Ok(vec![Reply::Refused(Refusal::RequestIdReused)]);
         }

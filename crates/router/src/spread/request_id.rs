@@ -12,10 +12,13 @@ use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Settled};
 
 use super::split::append_digest;
+use crate::time::timeout_at;
 use crate::{Host, Router, Time, late};
 
 /// A registration may take one part in this many of the time that its request has left.
 const REGISTRATION_TIME_DIVISOR: u32 = 4;
+/// The same with the wait for earlier requests. That ends later, so that those whose registrations time out still go first.
+const TURN_TIME_DIVISOR: u32 = 3;
 /// Keeps a registration apart from its request on a shard that has both.
 const REGISTRATION_SALT: u128 = u128::from_be_bytes(*b"claim-of-request");
 
@@ -85,16 +88,20 @@ pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) -> bool {
 }
 
 impl<H: Host> Router<H> {
-    /// Sends a registration, and returns whether another request holds the id.
+    /// Sends the registration of `batch`, and returns whether another request holds the id. Calls for the same counters
+    /// return in order.
     pub(super) async fn is_request_id_reused(
         &self,
+        batch: &Batch,
         (shard, registration): (ShardId, Batch),
         deadline: Time,
     ) -> bool {
         let now = self.host().now();
-        let deadline = now + deadline.since(now) / REGISTRATION_TIME_DIVISOR;
-        self.shard_call(shard, registration).reply(deadline).await
-            == Ok(Reply::Refused(Refusal::RequestIdReused))
+        let left = deadline.since(now);
+        let mut ticket = self.0.arrival_order.enqueue(batch.commands.iter().flat_map(Command::keys));
+        let reply = self.shard_call(shard, registration).reply(now + left / REGISTRATION_TIME_DIVISOR).await;
+        timeout_at(self.host(), now + left / TURN_TIME_DIVISOR, ticket.turn()).await;
+        reply == Ok(Reply::Refused(Refusal::RequestIdReused))
     }
 
     /// The registration of the caller's id of a batch's only command.

@@ -1,0 +1,46 @@
+//! The checks of a batch start in order and run concurrently. Those of one client get a standalone node's answers.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::future::join_all;
+use leasehold_decide::Decider;
+
+use crate::world::{Call, World, pause, rules};
+use crate::{expect, sweep};
+
+/// A `+` for each admitted call, and a `-` for each refused one.
+async fn verdicts(calls: &[Call], process: &impl Decider) -> String {
+    let answers = join_all(calls.iter().map(|call| call.send(process))).await;
+    answers
+        .into_iter()
+        .map(|answer| if answer.expect("an answer").is_allowed() { '+' } else { '-' })
+        .collect()
+}
+
+#[test]
+fn the_earlier_checks_of_a_client_get_its_last_tokens() {
+    sweep(200, async |mut rng| {
+        let rule = format!(
+            "limit: 10/day, algorithm: {}, {}",
+            rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]),
+            rng.pick(&["lease: auto", "lease: never", "block_for: 1h", "on_unavailable: best_effort"]),
+        );
+        let beside = rng.pick(&[None, Some("limit: 1000/day"), Some("limit: 1000/day, shard_with: r0")]);
+        let fields: Vec<_> = [&*rule].into_iter().chain(beside).collect();
+        let world = World::new(rng.pick(&[1, 1, 3]), rng.below(u64::MAX), &rules(&fields));
+        world.cluster.commit_ms.store(rng.pick(&[1, 5]), Relaxed);
+        let (has_ids, cost_max) = (!rng.one_in(3), rng.pick(&[1, 4]));
+        let calls: Vec<_> = (0..40)
+            .map(|nth| Call {
+                id: has_ids.then_some(nth),
+                ..Call::check(rng.pick(&["a", "b"]), 1 + rng.below(cost_max))
+            })
+            .collect();
+        pause(2_000).await;
+
+        let seen = verdicts(&calls, &world.processes[rng.index(6)]).await;
+
+        let expected = verdicts(&calls, &world.oracle).await;
+        expect(seen == expected, (has_ids, cost_max, world.cluster.regions, &fields, seen, expected))
+    });
+}
