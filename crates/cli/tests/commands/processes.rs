@@ -57,6 +57,24 @@ fn with_data_used_quota_survives_a_crash_and_rule_files_still_apply() {
 }
 
 #[test]
+fn applying_shard_with_warns_of_the_usage_that_undoing_it_restores() {
+    let folder = tempfile::tempdir().unwrap();
+    let [apart, together] =
+        [("apart.yaml", ""), ("together.yaml", ", shard_with: b")].map(|(name, field)| {
+            let limits = format!("{{ name: a, limit: 1/day{field} }}, {{ name: b, limit: 9/day }}");
+            file(&folder, name, &format!("domain: api\nlimits: [{limits}]"))
+        });
+    let (node, _) = start(&folder, &["node"], "rules: apart.yaml");
+    let warns =
+        |file| operate(&node.admin, &["rules", "apply", file]).1.contains("warning: api/a: shard_with");
+    assert_eq!(admitted(&node, 2), 1);
+
+    assert_eq!([warns(&apart), warns(&together), warns(&apart)], [false, true, true]);
+
+    assert_eq!(admitted(&node, 1), 0);
+}
+
+#[test]
 fn any_node_counts_a_sidecars_decisions_and_new_rules_are_no_fault() {
     let folder = tempfile::tempdir().unwrap();
     let (_cluster, nodes) = dev_cluster(&rules(&folder, "rules.yaml", 3), None);

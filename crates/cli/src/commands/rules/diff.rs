@@ -6,6 +6,7 @@ mod compare;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
@@ -99,6 +100,16 @@ async fn domain_of(remote: &Remote, name: &str) -> Result<Option<Domain>, Failur
         Failure::error(anyhow!("the server's rules for {name} can't be read by this program:\n{errors_text}"))
             .with_next_step("use the same version of leasehold as the server")
     })
+}
+
+/// The rules, as `domain/rule`, whose `shard_with` differs from the server's. `None` if they cannot be compared.
+pub(super) async fn resharded_rules(remote: &Remote, file: &str, text: &str) -> Option<Vec<String>> {
+    let ours = rules::parse(file, text, &DUMMY_KEY_SECRET).ok()?;
+    let theirs = domain_of(remote, &ours.name).await.ok()??;
+    let before: BTreeMap<_, _> = theirs.rules.iter().map(|rule| (&rule.name, rule.shard_with())).collect();
+    let resharded =
+        ours.rules.iter().filter(|rule| before.get(&rule.name).is_some_and(|&old| old != rule.shard_with()));
+    Some(resharded.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect())
 }
 
 fn is_same(found: &Diff) -> bool {
