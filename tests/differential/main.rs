@@ -15,6 +15,7 @@ mod late;
 mod late_owners;
 mod legal;
 mod outages;
+mod partial_outages;
 mod process;
 mod quotas;
 mod ratelimit;

@@ -162,6 +162,10 @@ impl Upstream for Link {
         self.cluster().regions == 1 || self.is_led_here(key)
     }
 
+    fn accepts_parts(&self) -> bool {
+        true
+    }
+
     fn notices(&self) -> Option<broadcast::Receiver<Notice>> {
         Some(self.cluster().notices[self.router.host().index].subscribe())
     }

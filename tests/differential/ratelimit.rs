@@ -7,7 +7,7 @@ use crate::world::{Call, World, pause};
 use crate::{simulate, sweep_with};
 
 /// The user `b` has a small limit.
-fn file(n: u64, unit: &str) -> String {
+pub(crate) fn file(n: u64, unit: &str) -> String {
     format!(
         "domain: api\ndescriptors:
   - {{ key: user, rate_limit: {{ unit: {unit}, requests_per_unit: {n} }} }}

@@ -6,8 +6,8 @@ use std::time::Duration;
 use leasehold_client::{AuthoritySettings, LeaseAuthority};
 use leasehold_control::FeatureLevels;
 use leasehold_decide::{
-    Authority as _, CallerLimit, CheckError, CheckOptions, Decider, Engine, Region, Reserved, ResetTarget,
-    RuleUsage, Usage,
+    Authority as _, CallerLimit, CheckError, CheckOptions, Decider, Engine, Hits, Region, Reserved,
+    ResetTarget, RuleUsage, Usage,
 };
 use leasehold_lease::EdgeId;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
@@ -40,6 +40,7 @@ pub(crate) struct Call {
     pub(crate) cost: u64,
     /// The user and cost of a second descriptor.
     pub(crate) second: Option<(&'static str, u64)>,
+    pub(crate) hits: &'static [Hits],
     pub(crate) slots_only: bool,
     pub(crate) id: Option<u64>,
     pub(crate) usage: Option<(Usage, Option<&'static str>)>,
@@ -185,6 +186,7 @@ impl Call {
     fn options(&self) -> CheckOptions<'_> {
         CheckOptions::within(self.timeout)
             .may_reset(true)
+            .with_hits(self.hits)
             .with_limits(&self.limits)
             .slots_only(self.slots_only)
     }

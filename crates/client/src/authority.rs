@@ -321,6 +321,10 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         self.upstream().shard(key)
     }
 
+    fn accepts_parts(&self) -> bool {
+        self.upstream().accepts_parts()
+    }
+
     fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[LeaseSettings]) -> bool {
         let decides = self.peek(demand, limits, terms).is_some();
         self.meters.undecided(usize::from(!decides));

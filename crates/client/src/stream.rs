@@ -30,7 +30,7 @@ use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Command, LimitSpec, Refusal, Reply, Settled};
-use leasehold_wire::lease::{Decisions, Outcome, RequestedLimit, UndecidedReason};
+use leasehold_wire::lease::{COPIES_LEVEL, Decisions, Outcome, RequestedLimit, UndecidedReason};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -345,6 +345,10 @@ impl Upstream for NodeStream {
     /// Whether the counter's owner is in the node's region.
     fn is_near(&self, key: Key) -> bool {
         self.shared.rules.borrow().as_ref().is_some_and(|known| known.is_in_nodes_region(key))
+    }
+
+    fn accepts_parts(&self) -> bool {
+        self.shared.status.peer().is_some_and(|peer| peer.feature_level >= COPIES_LEVEL)
     }
 
     fn away(&self) -> Option<UpstreamUnavailable> {

@@ -72,6 +72,11 @@ pub trait Upstream: Send + Sync + 'static {
         false
     }
 
+    /// As [`Authority::accepts_parts`](leasehold_decide::Authority::accepts_parts).
+    fn accepts_parts(&self) -> bool {
+        false
+    }
+
     /// `Some` if the upstream is known to be unavailable. Checks then use their failure mode without waiting.
     fn away(&self) -> Option<UpstreamUnavailable> {
         None

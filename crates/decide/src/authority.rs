@@ -93,6 +93,11 @@ pub trait Authority: Send + Sync + 'static {
         false
     }
 
+    /// Whether it can charge [a part](Acquire::is_part) of a request, so that a retry of the whole does not charge that again.
+    fn accepts_parts(&self) -> bool {
+        false
+    }
+
     /// Whether this authority can serve traffic. It is part of the process's readiness.
     ///
     /// # Errors
@@ -139,6 +144,18 @@ impl LeaseSettings {
             local: escrow.as_ref().map(|escrow| escrow.each),
             overshoot: rule.overshoot(),
             edges: rule.edges,
+        }
+    }
+
+    /// Disables leases and fallback.
+    pub(crate) const fn owner_only(scope: Scope) -> Self {
+        Self {
+            lease: Lease::Never,
+            scope,
+            on_unavailable: OnUnavailable::Deny,
+            local: None,
+            overshoot: None,
+            edges: 0,
         }
     }
 

@@ -10,7 +10,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Answer, DescriptorAnswer, Outcome, RuleAnswer, Source, Verdict};
-use leasehold_limit::rules::{OnUnavailable, Rule};
+use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
 use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec};
@@ -53,6 +53,8 @@ pub(crate) struct Plan {
     refused: bool,
     /// Some limit is strict, so a denial may be provisional while it waits for other regions.
     is_strict: bool,
+    /// The digest of the whole request, if it has an id and the demands are only some of it.
+    part_of: Option<u64>,
     rules_version: RulesVersion,
     /// When that version took effect.
     rules_since: Stamp,
@@ -174,12 +176,14 @@ impl Plan {
     /// The demands as a proposal, moved out of the plan.
     pub(crate) fn take_proposal(&mut self, id: Option<RequestId>) -> Proposal {
         self.add_holds();
-        let acquire = Acquire { id, demands: take_exact(&mut self.demands), remember_denial: true };
-        let batch = Batch {
-            limits: take_exact(&mut self.limits),
-            commands: vec![Command::Acquire(acquire)],
-            ..Batch::default()
-        };
+        let mut acquire = Acquire { id, demands: take_exact(&mut self.demands), remember_denial: true };
+        let mut limits = take_exact(&mut self.limits);
+        if let Some(digest) = self.part_of {
+            acquire.append_digest(&mut limits, Operation::Bind, digest);
+            // A node would redirect a global key.
+            self.terms.push(LeaseSettings::owner_only(Scope::Region));
+        }
+        let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };
         Proposal { batch, terms: take_exact(&mut self.terms) }
     }
 

@@ -28,13 +28,14 @@ pub enum WhenLate {
 }
 
 impl WhenLate {
-    /// For a request under all these limits, with `timeout` left. A reservation's holds follow their counters.
+    /// For a request under all these limits, with `timeout` left. Holds and digests follow their counters.
     #[must_use]
     pub fn of<'a>(limits: impl Iterator<Item = &'a Limit> + Clone, timeout: Duration) -> Self {
         let of_limit = |limit: &Limit| {
             if limit.operation().is_quota_operation() { Self::Unspecified } else { limit.when_late() }
         };
-        let counters = limits.clone().filter(|limit| limit.operation() != Operation::Hold);
+        let counters =
+            limits.clone().filter(|limit| !matches!(limit.operation(), Operation::Hold | Operation::Bind));
         counters.map(of_limit).min().filter(|_| is_short_for(limits, timeout)).unwrap_or_default()
     }
 }

@@ -6,15 +6,15 @@
 
 mod acquire;
 mod arrival_order;
-mod hurried;
+mod preview;
 mod refusers;
 mod request_id;
 mod rollback;
+mod running;
 mod split;
 
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
 use leasehold_control::FeatureLevels;
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::{CommitMode, Operation};
@@ -32,9 +32,7 @@ use crate::{Count, Host, RequestError, Router, Time, late};
 use acquire::MultiShardAcquire;
 pub(crate) use arrival_order::ArrivalOrder;
 pub(crate) use refusers::RecentRefusals;
-use split::{
-    Outcome, Part, append_digest, merge_acquired, only_shard, split_acquire, split_refund, split_reset,
-};
+use split::{only_shard, split_refund, split_reset};
 
 /// A usage report or refund is retried for this long, even after its caller has gone; then it is lost. Longer than an
 /// election, and well within the default retry window.
@@ -79,7 +77,9 @@ impl<H: Host> Router<H> {
                 .await
                 .unwrap_or(Err(RequestError::Deadline));
         }
-        match only_shard(batch.commands.iter().flat_map(Command::keys), shards) {
+        let is_plain = !matches!(&batch.commands[..], [Command::Acquire(acquire)]
+            if acquire.is_part(&batch.limits) || (!is_report && running::outlasts_outage(&batch.limits, acquire)));
+        match only_shard(batch.commands.iter().flat_map(Command::keys), shards).filter(|_| is_plain) {
             Some(shard) => {
                 let rolls_back =
                     when_late == WhenLate::RollBack && request_id::drop_sidecar_id(&mut batch, timeout);
@@ -133,66 +133,6 @@ impl<H: Host> Router<H> {
         DividedAmongShares::new(limits, acquire, || self.host().control().share_map()).map(Box::new)
     }
 
-    async fn preview_parts(
-        &self,
-        limits: &[LimitSpec],
-        acquire: &Acquire,
-        deadline: Time,
-    ) -> Result<Reply, RequestError> {
-        let (shards, level) = self.layout()?;
-        if has_unsupported_quota_operation(limits, level) {
-            return Ok(Reply::Refused(Refusal::Malformed));
-        }
-        if let Some(shard) = only_shard(acquire.demands.iter().map(|demand| demand.key), shards) {
-            return self.preview_shard(shard, limits, acquire, deadline).await;
-        }
-        let parts = split_acquire(limits, acquire, shards);
-        let _permit = self.multi_shard_permit()?;
-        let mut outcomes = Vec::with_capacity(parts.len());
-        let mut previews = Vec::with_capacity(parts.len());
-        for part in &parts {
-            previews.push(self.preview_shard(part.shard, &part.limits, &part.acquire, deadline));
-        }
-        for reply in try_join_all(previews).await? {
-            match reply {
-                Reply::Acquired(acquired) => outcomes.push(Outcome::Decided(acquired)),
-                other @ (Reply::Refused(_) | Reply::Refunded(_) | Reply::Reset(_) | Reply::Leased(_)) => {
-                    return Ok(other);
-                }
-            }
-        }
-        let is_refused =
-            outcomes.iter().any(|outcome| matches!(outcome, Outcome::Decided(part) if !part.admitted));
-        if is_refused && acquire.id.is_none() && self.supports_request_binding() {
-            let answer_by = self.refusal_deadline(deadline);
-            let previews = parts
-                .iter()
-                .zip(&mut outcomes)
-                .map(|(part, outcome)| self.preview_again(part, outcome, answer_by));
-            join_all(previews).await;
-        }
-        Ok(Reply::Acquired(merge_acquired(&parts, &outcomes)))
-    }
-
-    /// Previews a part of a refused request again, if its decisions do not tell what its counters have without the charge.
-    async fn preview_again(&self, part: &Part, outcome: &mut Outcome, deadline: Time) {
-        if !matches!(outcome, Outcome::Decided(acquired) if !part.demands_to_reread(acquired).is_empty()) {
-            return;
-        }
-        if let Ok(Reply::Acquired(acquired)) = self.preview_as_refused(part, deadline).await {
-            *outcome = Outcome::Previewed(acquired);
-        }
-    }
-
-    /// Previews a part of a request that another shard has refused.
-    async fn preview_as_refused(&self, part: &Part, deadline: Time) -> Result<Reply, RequestError> {
-        let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
-        if acquire.id.is_none() && self.supports_request_binding() {
-            append_digest(&mut limits, &mut acquire, Operation::BindRefused, 0);
-        }
-        self.preview_once(part.shard, &limits, &acquire, deadline).await
-    }
-
     fn multi_shard_permit(&self) -> Result<Permit, RequestError> {
         self.0.multi_shard_permits.try_acquire().ok_or_else(|| {
             self.0.meters.count(Count::Overloaded);
@@ -206,13 +146,12 @@ impl<H: Host> Router<H> {
         shards: Shards,
         deadline: Time,
     ) -> Result<Vec<Reply>, RequestError> {
-        if late::may_be_late(&batch.limits, deadline.since(self.host().now()))
-            && matches!(batch.commands[..], [Command::Acquire(_)])
+        if matches!(batch.commands[..], [Command::Acquire(_)])
             && !is_report(&batch)
             && self.supports_queries()
             && let Some(Command::Acquire(acquire)) = batch.commands.pop()
         {
-            return Ok(vec![Box::pin(self.run_hurried(batch, acquire, shards, deadline)).await?]);
+            return Ok(vec![Box::pin(self.run_check(batch, acquire, shards, deadline)).await?]);
         }
         self.run_across_shards(batch, shards, deadline, self.multi_shard_permit()?).await
     }

@@ -356,7 +356,7 @@ pub(crate) fn may_pass_on_retry(
 /// Whether a part of a multi-shard request is waiting for other regions, and its router has time to send it again.
 pub(crate) fn awaits_last_attempt(limits: &[LimitSpec], acquire: &Acquire, acquired: &Acquired) -> bool {
     acquire.remember_denial
-        && acquire.demands.last().is_some_and(|last| last.operation(limits) == Operation::Bind)
+        && acquire.is_part(limits)
         && acquire.demands.iter().zip(&acquired.decisions).any(|(demand, decision)| {
             is_pending(limits, demand, decision)
                 && demand.spec(limits).is_some_and(|spec| spec.limit.when_late() == WhenLate::Unspecified)

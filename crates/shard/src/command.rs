@@ -104,10 +104,28 @@ pub struct Acquire {
 }
 
 impl Acquire {
-    /// A hash of its counters and costs. A request id is bound to it.
+    /// A hash of the counters and costs of its whole request. A request id is bound to it.
     #[must_use]
     pub fn digest(&self, limits: &[LimitSpec]) -> u64 {
-        crate::hash::fingerprint_acquire(limits, self)
+        match self.demands.last() {
+            Some(last) if self.is_part(limits) => last.key.high,
+            Some(_) | None => crate::hash::fingerprint_acquire(limits, self),
+        }
+    }
+
+    /// Appends the demand that binds its id to the `digest` of a whole request. See [`Operation::Bind`].
+    pub fn append_digest(&mut self, limits: &mut Vec<LimitSpec>, marker: Operation, digest: u64) {
+        let (Some(first), Ok(limit)) = (limits.first(), u32::try_from(limits.len())) else { return };
+        let without_request_options = first.limit.stored();
+        limits.push(LimitSpec { limit: without_request_options.with_operation(marker), ..*first });
+        let key = Key { high: digest, low: 0 };
+        self.demands.push(Demand { key, limit, ask: TokenRequest::exactly(1), shadow: false });
+    }
+
+    /// Whether it has only some counters of a request, followed by its digest under [`Operation::Bind`].
+    #[must_use]
+    pub fn is_part(&self, limits: &[LimitSpec]) -> bool {
+        matches!(&self.demands[..], [_, .., last] if last.operation(limits) == Operation::Bind)
     }
 }
 

@@ -79,7 +79,8 @@ pub enum CounterOperation {
     Count = 4,
     /// Always credited and allowed.
     Refund = 5,
-    /// Between nodes: the key is the digest of a request over several shards. The demand gets no decision.
+    /// The key is the digest of a request over several shards. The demand is the last, and gets no decision.
+    /// From stream feature level 4, a sidecar sends it when it leaves out unreachable shards.
     Bind = 6,
     /// The same, for a request that another shard has refused.
     BindRefused = 7,
@@ -687,7 +688,7 @@ pub mod limiter_client {
                 .insert(GrpcMethod::new("leasehold.v1.Limiter", "Check"));
             self.inner.unary(req, path, codec).await
         }
-        /// Runs many independent checks in one message. Each is decided separately, in order.
+        /// Runs many independent checks in one message. Each is decided separately. They start in order and run concurrently.
         pub async fn check_batch(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckBatchRequest>,
@@ -821,7 +822,7 @@ pub mod limiter_server {
         ) -> std::result::Result<tonic::Response<super::CheckResponse>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Runs many independent checks in one message. Each is decided separately, in order.
+        /// Runs many independent checks in one message. Each is decided separately. They start in order and run concurrently.
         async fn check_batch(
             &self,
             request: tonic::Request<super::CheckBatchRequest>,

@@ -36,7 +36,7 @@ pub const FEATURE_LEVEL: u32 = 4;
 pub const SHARES_LEVEL: u32 = 2;
 /// The first level at which a node names shard leaders and accepts direct streams.
 pub const DIRECT_LEVEL: u32 = 3;
-/// The first level whose sidecars compute the keys of the regions' copies of a counter.
+/// The first level whose sidecars compute the keys of the regions' copies of a counter, and may send part of a request.
 pub const COPIES_LEVEL: u32 = 4;
 /// Ends the bytes of a replicated [`ShareMap`]. No region has this index.
 const REPLICATED: u8 = u8::MAX;

@@ -8,8 +8,8 @@ use std::slice;
 use futures_util::future::join_all;
 use leasehold_decide::{LeaseSettings, Proposal, ProposalReply, ProposeError};
 use leasehold_lease::recall::RefillSpeed;
-use leasehold_limit::Operation;
 use leasehold_limit::check::Source;
+use leasehold_limit::{Decision, Operation};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
 use tokio::time::Instant;
 
@@ -63,14 +63,23 @@ impl<U: Upstream> LeaseAuthority<U> {
             acquire.demands.iter().map(|demand| self.count_one(proposal, demand, deadline)).collect();
         let (mut all, mut sources) =
             (Acquired { admitted: true, at: NO_TIMESTAMP, decisions: Vec::new() }, Vec::new());
+        let mut failure = None;
         for counted in join_all(counts).await {
-            let counted = counted?;
+            let Ok(counted) = counted.map_err(|error| failure = Some(error)) else {
+                all.decisions.push(Decision::NOT_EVALUATED);
+                sources.push(Source::Owner);
+                continue;
+            };
             let Reply::Acquired(acquired) = counted.reply else { return Ok(counted) };
             all.admitted &= acquired.admitted;
             all.decisions.extend(acquired.decisions);
             sources.push(counted.sources.first().copied().unwrap_or(Source::Owner));
         }
-        Ok(ProposalReply { reply: Reply::Acquired(all), sources })
+        // A refusal stands without the other counts, whose error could fail open.
+        match failure {
+            Some(error) if all.admitted => Err(error),
+            Some(_) | None => Ok(ProposalReply { reply: Reply::Acquired(all), sources }),
+        }
     }
 
     async fn count_one(

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a fallback is charged last, and only if every reachable limit has admitted the request.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_model::{Key, Stamp};
@@ -83,11 +84,19 @@ impl<A: Authority, H: Host> Engine<A, H> {
     ) -> Result<PlanStatus, CheckError> {
         let mut fallback = planner.plan()?;
         fallback.retain(|key| down.contains(key));
+        let has_id = planner.request.request_id.is_some();
+        if !has_id && let Some(reports) = fallback.reports() {
+            let authority = Arc::clone(&self.authority);
+            tokio::spawn(async move { authority.propose(reports, deadline.0).await });
+        }
         let _pending = self.await_pending_costs(&fallback, deadline).await;
         self.spend_reserve(&mut fallback, false);
         let is_refused = self.is_refused_by_best_effort(&fallback);
         let reachable = || {
             let mut plan = planner.plan()?;
+            if has_id {
+                plan.bind_id();
+            }
             plan.retain(|key| !down.contains(key));
             plan.copy_outcomes_from(&fallback);
             if is_refused {
@@ -96,8 +105,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
             Ok(plan)
         };
         *plan = reachable()?;
-        if planner.request.request_id.is_some() {
-            // An id is bound to the whole request, so no part may be charged under it. A part can still refuse.
+        // A router may divide a cost among shares, which changes the request's digest.
+        let has_shares = plan.limits().iter().any(|spec| spec.limit.region_share().is_some());
+        if has_id && (has_shares || !self.authority.accepts_parts()) {
             let status = self.decide_without_charging(plan, deadline).await?;
             return Ok(if plan.is_admitted() { PlanStatus::Unreachable } else { status });
         }

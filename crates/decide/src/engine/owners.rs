@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leasehold_limit::late::GRACE;
-use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
+use leasehold_limit::rules::Scope;
 use leasehold_limit::{Decision, TokenRequest};
 use leasehold_model::Key;
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
@@ -17,16 +17,6 @@ use crate::{Authority, CheckError, LeaseSettings, Proposal};
 
 pub(super) type OwnerDemand = (Key, LimitSpec, TokenRequest, Scope);
 
-/// Disables leases and fallback.
-const OWNER_ONLY: LeaseSettings = LeaseSettings {
-    lease: Lease::Never,
-    scope: Scope::Global,
-    on_unavailable: OnUnavailable::Deny,
-    local: None,
-    overshoot: None,
-    edges: 0,
-};
-
 /// The owners' decisions. No failure mode applies, so an unreachable owner is an error.
 pub(super) async fn call_owners(
     authority: &impl Authority,
@@ -35,7 +25,7 @@ pub(super) async fn call_owners(
 ) -> Result<Vec<Decision>, CheckError> {
     let Some((.., first, _)) = demands.first() else { return Ok(Vec::new()) };
     // A node redirects a sidecar's global counters to their regional copies, so the scope must be right.
-    let terms: Vec<_> = demands.iter().map(|&(.., scope)| LeaseSettings { scope, ..OWNER_ONLY }).collect();
+    let terms: Vec<_> = demands.iter().map(|&(.., scope)| LeaseSettings::owner_only(scope)).collect();
     let (demands, limits): (Vec<_>, Vec<_>) = (0..)
         .zip(demands)
         .map(|(limit, &(key, ref spec, ask, _))| (Demand { key, limit, ask, shadow: false }, spec.clone()))

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
-use leasehold_limit::{Decision, TokenRequest};
+use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::Acquire;
 
 use super::{AnswerPosition, Plan};
+use crate::Proposal;
 use crate::best_effort::{BestEffortCounters, BestEffortDemand};
 
 impl Plan {
@@ -19,6 +20,20 @@ impl Plan {
         let mut demands = self.demands.iter();
         self.answer_positions.retain(|_| demands.next().is_some_and(|demand| keep(&demand.key)));
         self.demands.retain(|demand| keep(&demand.key));
+    }
+
+    /// Binds the request's id to the present demands, whichever of them are sent in the end.
+    pub(crate) fn bind_id(&mut self) {
+        let mut whole = self.clone();
+        whole.add_holds();
+        self.part_of = Some(whole.as_preview().digest(&whole.limits));
+    }
+
+    /// A proposal of only its usage reports, if it has any.
+    pub(crate) fn reports(&self) -> Option<Proposal> {
+        let mut reports = self.records_usage().then(|| self.clone())?;
+        reports.demands.retain(|demand| demand.operation(&self.limits) == Operation::Report);
+        (!reports.demands.is_empty()).then(|| reports.take_proposal(None))
     }
 
     /// Takes over the outcomes of the demands of `other`, another plan of the same request.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leasehold_limit::TokenRequest;
 use leasehold_limit::check::{Answer, Source};
-use leasehold_limit::rules::{Lease, OnUnavailable, Rule, Scope};
+use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
 use leasehold_shard::{Demand, hold_key};
 
 use super::Plan;
@@ -25,14 +25,9 @@ impl Plan {
             let (demand, rule) = (self.demands[index], &self.answer(index).rule);
             let hold_spec =
                 demand.spec(&self.limits).expect("a planned demand has a limit").hold(rule.reservation_ttl());
-            // Only the owner creates a hold, so it has no lease, fallback reserve (`local`) or fallback slots (`edges`).
             let terms = LeaseSettings {
-                lease: Lease::Never,
-                scope: rule.scope,
                 on_unavailable: rule.on_unavailable,
-                local: None,
-                overshoot: None,
-                edges: 0,
+                ..LeaseSettings::owner_only(rule.scope)
             };
             let limit = self.limit_index(hold_spec, terms);
             self.demands.push(Demand {

@@ -146,6 +146,10 @@ impl Authority for ClusterAuthority {
         self.cluster.shards().map_or(ShardId(0), |shards| shards.of(key))
     }
 
+    fn accepts_parts(&self) -> bool {
+        true
+    }
+
     fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], settings: &[LeaseSettings]) -> bool {
         self.leases.as_ref().is_some_and(|leases| leases.decides_locally(demand, limits, settings))
     }

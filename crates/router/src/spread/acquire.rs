@@ -21,11 +21,11 @@ use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply, is_pending};
 
-use super::hurried::HurriedCheck;
 use super::request_id::IdChosenBy;
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
+use super::running::RunningCheck;
 use super::single_command_batch;
-use super::split::{Outcome, Part, append_digest, merge_acquired, split_acquire};
+use super::split::{Outcome, Part, merge_acquired, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
@@ -46,7 +46,6 @@ enum Outlook {
 pub(super) struct MultiShardAcquire<'a, H> {
     router: &'a Router<H>,
     batch: &'a Batch,
-    acquire: &'a Acquire,
     id_chosen_by: IdChosenBy,
     /// The hash of the whole request, if the parts carry it.
     digest: Option<u64>,
@@ -54,27 +53,28 @@ pub(super) struct MultiShardAcquire<'a, H> {
     parts: Vec<Part>,
     /// The caller's.
     deadline: Time,
-    hurried: Option<&'a HurriedCheck>,
+    check: Option<&'a RunningCheck>,
 }
 
 impl<'a, H: Host> MultiShardAcquire<'a, H> {
     pub(super) fn new(
         router: &'a Router<H>,
         batch: &'a Batch,
-        acquire: &'a Acquire,
+        acquire: &Acquire,
         shards: Shards,
         deadline: Time,
-        hurried: Option<&'a HurriedCheck>,
+        check: Option<&'a RunningCheck>,
     ) -> Self {
         let mut parts = split_acquire(&batch.limits, acquire, shards);
         let id_chosen_by = IdChosenBy::of(acquire.id, &batch.settled);
-        let carries_digest =
-            id_chosen_by != IdChosenBy::Node && parts.len() > 1 && router.supports_request_binding();
+        let carries_digest = id_chosen_by != IdChosenBy::Node
+            && (parts.len() > 1 || acquire.is_part(&batch.limits))
+            && router.supports_request_binding();
         if carries_digest || id_chosen_by != IdChosenBy::Caller {
             router.0.recent_refusals.lock().sort(&mut parts, router.host().now());
         }
         let digest = carries_digest.then(|| acquire.digest(&batch.limits));
-        Self { router, batch, acquire, id_chosen_by, digest, parts, deadline, hurried }
+        Self { router, batch, id_chosen_by, digest, parts, deadline, check }
     }
 
     pub(super) async fn run(mut self) -> Result<Reply, RequestError> {
@@ -82,7 +82,12 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             // The metric of requests that span several shards.
             self.router.0.meters.count(Count::Spread);
         }
-        if self.acquire.demands.iter().all(|demand| demand.operation(&self.batch.limits).is_unconditional()) {
+        if self
+            .parts
+            .iter()
+            .flat_map(|part| &part.limits)
+            .all(|spec| spec.limit.operation().is_unconditional())
+        {
             self.all_at_once().await
         } else {
             if self.parts.iter().filter(|part| part.has_shaper()).count() > 1
@@ -152,13 +157,17 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         }
     }
 
+    fn has_short_timeout(&self) -> bool {
+        self.check.is_some_and(|check| check.has_short_timeout)
+    }
+
     fn calls_end(&self) -> Time {
-        self.hurried.map_or(self.deadline, |check| check.calls_end)
+        self.check.map_or(self.deadline, |check| check.calls_end)
     }
 
     fn record(&self, part: &Part, reply: &Result<Reply, RequestError>) {
         let Ok(Reply::Acquired(acquired)) = reply else { return };
-        if let Some(check) = self.hurried {
+        if let Some(check) = self.check {
             check.record(part.shard, acquired);
         }
         if is_denial(acquired) {
@@ -302,10 +311,10 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             let call = self.part_call(part, Operation::BindRefused, false);
             let router = self.router.clone();
             // A slow shard of an earlier round may have used up a short timeout.
-            let deadline = if self.hurried.is_some() {
-                self.deadline.max(router.host().now()) + GRACE
+            let deadline = if self.has_short_timeout() {
+                self.calls_end().max(self.deadline.max(router.host().now()) + GRACE)
             } else {
-                self.deadline
+                self.calls_end()
             };
             // An earlier attempt may have charged it, and the caller has no reason to retry.
             let retried = denial.map(|_| part.clone());
@@ -340,7 +349,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
         acquire.remember_denial |= after_charges && self.id_chosen_by == IdChosenBy::Sidecar;
         if self.digest.is_some() || marker == Operation::BindRefused {
-            append_digest(&mut limits, &mut acquire, marker, self.digest.unwrap_or_default());
+            acquire.append_digest(&mut limits, marker, self.digest.unwrap_or_default());
         }
         let settled = self.batch.settled.clone();
         self.router.shard_call(

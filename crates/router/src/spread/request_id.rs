@@ -11,7 +11,6 @@ use leasehold_limit::Operation;
 use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Settled};
 
-use super::split::append_digest;
 use crate::time::timeout_at;
 use crate::{Host, Router, Time, late};
 
@@ -117,7 +116,7 @@ impl<H: Host> Router<H> {
         let shard = registration_shard(&self.host().control(), self.host().node(), id)?;
         let mut limits = vec![spec.clone()];
         let mut registration = Acquire { id: Some(id), remember_denial: true, demands: Vec::new() };
-        append_digest(&mut limits, &mut registration, Operation::Bind, acquire.digest(&batch.limits));
+        registration.append_digest(&mut limits, Operation::Bind, acquire.digest(&batch.limits));
         Some((shard, super::single_command_batch(limits, Command::Acquire(registration))))
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_limit::{Algorithm, Decision, Operation, TokenRequest};
+use leasehold_limit::{Algorithm, Decision, Operation};
 use leasehold_model::{Key, Nanos, ShardId, Stamp};
 use leasehold_placement::Shards;
 use leasehold_shard::{
@@ -52,20 +52,6 @@ impl Part {
     }
 }
 
-/// Appends the demand that binds an acquire's id to the `digest` of a whole request. See [`Operation::Bind`].
-pub(super) fn append_digest(
-    limits: &mut Vec<LimitSpec>,
-    acquire: &mut Acquire,
-    marker: Operation,
-    digest: u64,
-) {
-    let (Some(first), Ok(limit)) = (limits.first(), u32::try_from(limits.len())) else { return };
-    let without_request_options = first.limit.stored();
-    limits.push(LimitSpec { limit: without_request_options.with_operation(marker), ..*first });
-    let key = Key { high: digest, low: 0 };
-    acquire.demands.push(Demand { key, limit, ask: TokenRequest::exactly(1), shadow: false });
-}
-
 /// How far a part got.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
@@ -87,10 +73,11 @@ pub(crate) fn only_shard(mut keys: impl Iterator<Item = Key>, shards: Shards) ->
 
 /// The parts of an acquire, in calling order. Peeks come first, because their refusal needs no
 /// rollback. Charges follow by ascending shard, so that concurrent requests use the same order.
-/// Parts with only shadow demands, which never refuse, come last.
+/// Parts with only shadow demands, which never refuse, come last. A digest is left out.
 pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Shards) -> Vec<Part> {
     let mut parts = Vec::<Part>::with_capacity(acquire.demands.len());
-    for (position, demand) in acquire.demands.iter().enumerate() {
+    let counters = acquire.demands.len() - usize::from(acquire.is_part(limits));
+    for (position, demand) in acquire.demands[..counters].iter().enumerate() {
         let shard = shards.of(demand.key);
         let index = parts.iter().position(|part| part.shard == shard).unwrap_or_else(|| {
             let acquire = Acquire { demands: Vec::with_capacity(1), ..*acquire };

@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, Either, join, join_all, select};
 use leasehold_limit::Operation;
 use leasehold_shard::Reply;
 
-use super::{HurriedCheck, MultiShardAcquire, Part};
+use super::{MultiShardAcquire, Part, RunningCheck};
 use crate::shard_call::ShardCall;
 use crate::{Host, RequestError, Time, late};
 
@@ -32,7 +32,7 @@ pub(super) enum Overlap {
 
 impl<H: Host> MultiShardAcquire<'_, H> {
     pub(super) fn overlap_from(&self, started: Time) -> Overlap {
-        if self.hurried.is_some() { Overlap::From(started + PREDICTION_INTERVAL) } else { Overlap::Never }
+        if self.has_short_timeout() { Overlap::From(started + PREDICTION_INTERVAL) } else { Overlap::Never }
     }
 
     /// Sends the round that begins with the part `first`, and those that overlap it. `lengths` begins with its length.
@@ -89,7 +89,7 @@ impl<H: Host> MultiShardAcquire<'_, H> {
             while !has_passed.load(Relaxed) {
                 let will_pass = Box::pin(call.will_pass(&part.acquire, self.deadline)).await;
                 // A refused check is still here while its refusal is stored. A late one's rounds may as well take turns.
-                if self.hurried.is_some_and(HurriedCheck::is_refused)
+                if self.check.is_some_and(RunningCheck::is_refused)
                     || (!will_pass && host.now() >= self.deadline)
                 {
                     return std::future::pending().await;

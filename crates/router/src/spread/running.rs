@@ -1,4 +1,4 @@
-//! Answers a multi-shard check within a short timeout, which its commits and rollbacks may outlast.
+//! Answers a multi-shard check by its deadline, which its commits and rollbacks may outlast.
 //!
 //! Invariant: the caller's answer never cuts the check short. It goes on in the background, and is charged on all of its
 //! shards or on none. Only under a caller's id do the charges of an unanswered check stay, for its retry.
@@ -9,29 +9,32 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::future::FutureExt as _;
+use leasehold_limit::Operation;
 use leasehold_limit::late::GRACE;
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, Reply};
+use leasehold_shard::{Acquire, Acquired, Batch, LimitSpec, Reply};
 use parking_lot::Mutex;
 
+use super::REPORT_MAX;
 use super::acquire::{MultiShardAcquire, is_denial};
 use super::split::{Outcome, Part, merge_acquired, split_acquire};
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
 use crate::{Host, RequestError, Router, Time, late};
 
-/// A check with a short timeout, and what its shards have replied so far.
-pub(super) struct HurriedCheck {
+/// A check, and what its shards have replied so far.
+pub(super) struct RunningCheck {
     /// Without commands.
     batch: Batch,
     acquire: Acquire,
-    /// When its calls give up: after the caller's deadline if the check [fails open](leasehold_limit::late).
+    pub(super) has_short_timeout: bool,
+    /// When its calls give up: after the caller's deadline if the check [fails open](leasehold_limit::late) or reports usage.
     pub(super) calls_end: Time,
     replies: Mutex<BTreeMap<ShardId, Acquired>>,
 }
 
-impl HurriedCheck {
+impl RunningCheck {
     pub(super) fn record(&self, shard: ShardId, acquired: &Acquired) {
         self.replies.lock().insert(shard, acquired.clone());
     }
@@ -55,20 +58,34 @@ impl HurriedCheck {
 }
 
 impl<H: Host> Router<H> {
-    /// A refusal waits for the other shards for half of the time at most. Near the deadline, a sidecar might fail open.
-    pub(super) async fn run_hurried(
+    /// A refusal waits for the other shards for half of a short timeout at most. Near the deadline, a sidecar might fail open.
+    pub(super) async fn run_check(
         &self,
         batch: Batch,
         acquire: Acquire,
         shards: Shards,
         deadline: Time,
     ) -> Result<Reply, RequestError> {
-        let (permit, calls_end) =
-            match late::is_urgent(&batch.limits).then(|| self.0.grace_permits.try_acquire()).flatten() {
-                Some(permit) => (permit, deadline + GRACE),
-                None => (self.multi_shard_permit()?, deadline),
-            };
-        let check = Arc::new(HurriedCheck { batch, acquire, calls_end, replies: Mutex::default() });
+        let now = self.host().now();
+        let (permit, calls_end) = if outlasts_outage(&batch.limits, &acquire)
+            && let Some(permit) = self.0.report_permits.try_acquire()
+        {
+            (permit, deadline.max(now + REPORT_MAX))
+        } else if late::is_urgent(&batch.limits)
+            && let Some(permit) = self.0.grace_permits.try_acquire()
+        {
+            (permit, deadline + GRACE)
+        } else {
+            (self.multi_shard_permit()?, deadline)
+        };
+        let has_short_timeout = late::may_be_late(&batch.limits, deadline.since(now));
+        let check = Arc::new(RunningCheck {
+            batch,
+            acquire,
+            has_short_timeout,
+            calls_end,
+            replies: Mutex::default(),
+        });
         let (host, router, running) = (self.host(), self.clone(), Arc::clone(&check));
         let mut work = Uncancellable::new(
             host,
@@ -87,8 +104,9 @@ impl<H: Host> Router<H> {
             }),
         );
 
-        let now = host.now();
-        let result = if let Some(result) = timeout_at(host, now + deadline.since(now) / 2, &mut work).await {
+        let refuse_from =
+            if has_short_timeout { now + deadline.since(now) / 2 } else { self.refusal_deadline(deadline) };
+        let result = if let Some(result) = timeout_at(host, refuse_from, &mut work).await {
             result
         } else {
             // Replies are recorded while `work` is polled, so they need no waker of their own.
@@ -105,4 +123,10 @@ impl<H: Host> Router<H> {
         };
         result.or_else(|error| check.refusal(shards).ok_or(error))
     }
+}
+
+/// Whether a check is retried like a report, because it has one, as Envoy's can. A late check that fails closed must not be charged.
+pub(super) fn outlasts_outage(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    acquire.demands.iter().any(|demand| demand.operation(limits) == Operation::Report)
+        && !late::rolls_back(limits, acquire)
 }
