@@ -44,3 +44,17 @@ fn the_earlier_checks_of_a_client_get_its_last_tokens() {
         expect(seen == expected, (has_ids, cost_max, world.cluster.regions, &fields, seen, expected))
     });
 }
+
+#[test]
+fn the_earlier_clients_get_the_last_tokens_of_a_shared_limit() {
+    sweep(20, async |mut rng| {
+        let text = rules(&["limit: 100/day"]) + "  - { name: shared, limit: 5/day }\n";
+        let world = World::new(1, rng.below(u64::MAX), &text);
+        let calls: Vec<_> =
+            (0..40).map(|id| Call { id: Some(id), ..Call::check(&format!("u{id}"), 1) }).collect();
+
+        let seen = verdicts(&calls, &world.processes[rng.index(6)]).await;
+
+        expect(seen.trim_end_matches('-') == "+++++", seen)
+    });
+}

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use leasehold_decide::{Hits, Usage};
+use leasehold_decide::{Decider as _, Hits, Settlement, Usage};
 use leasehold_limit::check::Answer;
+use leasehold_model::ShardId;
+use tokio::time::Instant;
 
+use crate::cluster::SHARDS;
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
 use crate::{Rng, expect, ratelimit, sweep};
@@ -106,7 +109,9 @@ fn a_used_up_limit_refuses_from_the_start_of_the_outage() {
         let timeout = Some(Duration::from_millis(timeout_ms));
         let call = Call { id, timeout, ..Call::check(&user, rng.pick(&[0, 1])) };
         world.send(2, &Call { usage: Some((Usage::Report, Some("r0"))), ..Call::check(&user, 100) }).await;
-        world.send(process, &Call::check(&user, 1)).await;
+        if rng.one_in(2) {
+            world.send(process, &Call::check(&user, 1)).await;
+        }
         pause(100).await;
         world.cluster.cut.lock().extend([(0, 1), (1, 0)]);
 
@@ -134,5 +139,62 @@ fn usage_that_envoy_sends_beside_a_check_outlasts_the_outage() {
 
         let used = Call::check("a", 0).used(&world.processes[2]).await[0].0;
         expect(used == 300, (process, is_known, timeout_ms, world.cluster.node_of(world.shard("a")), used))
+    });
+}
+
+#[test]
+fn the_retry_of_a_check_that_took_the_last_token_is_not_refused() {
+    sweep(60, async |mut rng| {
+        let (world, process, user) = setup(&mut rng, "limit: 100/day");
+        let timeout = Some(Duration::from_millis(rng.pick(&[20, 250])));
+        let call = Call { id: Some(1), timeout, ..Call::check(&user, 1) };
+        world.send(2, &Call { usage: Some((Usage::Report, Some("r0"))), ..Call::check(&user, 99) }).await;
+        world.send(process, &call).await;
+        pause(100).await;
+        world.cluster.cut.lock().extend([(0, 1), (1, 0)]);
+
+        let answer = world.send(process, &call).await;
+
+        expect(answer.is_allowed(), (timeout, process, describe(&answer)))
+    });
+}
+
+#[test]
+fn callers_stop_waiting_for_the_unreachable_shards_even_if_they_are_refused() {
+    sweep(60, async |mut rng| {
+        let (world, process, user) = setup(&mut rng, "limit: 1000/day, lease: never");
+        let (has_ids, used) = (rng.one_in(2), rng.pick(&[1, 1_000]));
+        world.send(2, &Call { usage: Some((Usage::Report, Some("r0"))), ..Call::check(&user, used) }).await;
+        world.cluster.cut.lock().extend([(0, 1), (1, 0)]);
+        let (timeout, mut slow) = (Some(Duration::from_millis(500)), Vec::new());
+
+        for id in 0..100 {
+            let started = Instant::now();
+            world.send(process, &Call { id: has_ids.then_some(id), timeout, ..Call::check(&user, 1) }).await;
+            slow.extend((started.elapsed() > Duration::from_millis(20)).then_some(id));
+            pause(100).await;
+        }
+
+        // It takes two requests to open the circuit breaker, and one to find each shard that registers no ids.
+        let unreachable = (0..SHARDS).filter(|&shard| world.cluster.node_of(ShardId(shard)) == 1).count();
+        expect(slow.len() <= 2 + unreachable, (has_ids, used, process, slow))
+    });
+}
+
+#[test]
+fn a_reservation_is_cancelled_by_the_answer_to_a_retry_that_failed_closed() {
+    sweep(60, async |mut rng| {
+        let fields = [rng.pick(&["limit: 10/day", "concurrency: 3"]), "limit: 50/day, on_unavailable: deny"];
+        let (world, place) = (World::new(1, rng.below(u64::MAX), &rules(&fields)), rng.pick(&[0, 3]));
+        let (call, process) = (Call { id: Some(1), ..Call::check("a", 5) }, &world.processes[place]);
+        call.reserve(process).await.expect("an answer");
+        cut_off(&world, place, "a").await;
+        let reservation = call.reserve(process).await.expect("an answer").reservation.expect("it is charged");
+        heal(&world).await;
+
+        process.settle(&reservation, Settlement::new(Some(0), &[]), None).await.expect("an answer");
+
+        let used = Call::check("a", 0).used(process).await;
+        expect(used.iter().all(|&(used, ..)| used == 0), (fields, used))
     });
 }

@@ -1,11 +1,12 @@
 //! The router of one node: callers start calls here, and the host moves their messages.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
 use futures_channel::oneshot;
 use leasehold_control as control;
-use leasehold_model::{NodeId, TraceContext};
+use leasehold_model::{NodeId, ShardId, TraceContext};
 use leasehold_placement::Shards;
 use parking_lot::Mutex;
 
@@ -24,6 +25,8 @@ pub(crate) struct Shared<H> {
     /// The counters that refused lately. A request over several shards tries them first.
     pub(crate) recent_refusals: Mutex<RecentRefusals>,
     pub(crate) arrival_order: ArrivalOrder,
+    /// The shards that did not answer their last registration of an id. No request waits for the next.
+    pub(crate) failed_registrations: Mutex<BTreeSet<ShardId>>,
     /// For requests that are *spread* over several shards. Further ones are refused as overloaded.
     pub(crate) multi_shard_permits: Permits,
     /// For rollbacks. A rollback that gets no permit is dropped, which wastes its tokens.
@@ -66,6 +69,7 @@ impl<H: Host> Router<H> {
         let (
             recent_refusals,
             arrival_order,
+            failed_registrations,
             multi_shard_permits,
             rollback_permits,
             unknown_outcome_permits,
@@ -79,6 +83,7 @@ impl<H: Host> Router<H> {
             calls,
             recent_refusals,
             arrival_order,
+            failed_registrations,
             multi_shard_permits,
             rollback_permits,
             unknown_outcome_permits,

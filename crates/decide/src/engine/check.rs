@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_limit::Decision;
 use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos};
@@ -75,6 +76,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
                     }
                 };
                 let answer = self.conclude(&planner, plan, status, timing)?;
+                if !answer.is_allowed()
+                    && answer.matched().any(|one| one.outcome == Outcome::Decided(Decision::NOT_EVALUATED))
+                {
+                    self.start_probing(&planner.plan()?, timing.started, timing.deadline);
+                }
                 self.record_metrics(&active, &planner, &answer, timing);
                 self.delay_until_turn(answer, timing).await
             })));

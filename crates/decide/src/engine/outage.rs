@@ -150,7 +150,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         Ok(plan)
     }
 
-    /// Starts probing the shards of a request that timed out.
+    /// Starts probing the shards of a request that timed out, on all or some of them.
     pub(super) fn start_probing(&self, plan: &Plan, started: Instant, deadline: Deadline) {
         if started.elapsed() < SLOW_FAILURE.min(deadline.left(started) / 2) {
             return;

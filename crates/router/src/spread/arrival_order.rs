@@ -1,4 +1,4 @@
-//! Keeps requests on the same counters in order while they wait for different shards to register their ids.
+//! Keeps requests that share a counter in order while they wait for different shards to register their ids.
 
 use std::collections::BTreeMap;
 
@@ -6,30 +6,35 @@ use futures_channel::oneshot;
 use leasehold_model::Key;
 use parking_lot::Mutex;
 
-/// For each set of counters, by its hash: a channel that the latest request closes when it goes on.
+/// For each counter, a channel that its latest request closes when it goes on.
 #[derive(Default)]
-pub(crate) struct ArrivalOrder(Mutex<BTreeMap<u64, oneshot::Receiver<()>>>);
+pub(crate) struct ArrivalOrder(Mutex<BTreeMap<Key, oneshot::Receiver<()>>>);
 
-/// A request's place in the order. Dropping it lets the next one go on.
+/// A request's place in the order. Dropping it lets the next ones go on.
 pub(super) struct Ticket<'a> {
     order: &'a ArrivalOrder,
-    counters: u64,
-    previous: Option<oneshot::Receiver<()>>,
-    next: oneshot::Sender<()>,
+    previous: Vec<oneshot::Receiver<()>>,
+    next: BTreeMap<Key, oneshot::Sender<()>>,
 }
 
 impl ArrivalOrder {
     pub(super) fn enqueue(&self, keys: impl Iterator<Item = Key>) -> Ticket<'_> {
-        let counters = keys.fold(0, |sum: u64, key| sum.wrapping_add(key.high));
-        let (next, closed) = oneshot::channel();
-        Ticket { order: self, counters, previous: self.0.lock().insert(counters, closed), next }
+        let (mut latest, mut previous, mut next) = (self.0.lock(), Vec::new(), BTreeMap::new());
+        for key in keys {
+            next.entry(key).or_insert_with(|| {
+                let (open, closed) = oneshot::channel();
+                previous.extend(latest.insert(key, closed));
+                open
+            });
+        }
+        Ticket { order: self, previous, next }
     }
 }
 
 impl Ticket<'_> {
-    /// Completes once the previous request has gone on or was cancelled.
+    /// Completes once the previous requests have gone on or were cancelled.
     pub(super) async fn turn(&mut self) {
-        if let Some(previous) = self.previous.take() {
+        while let Some(previous) = self.previous.pop() {
             let _ = previous.await;
         }
     }
@@ -38,8 +43,10 @@ impl Ticket<'_> {
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         let mut latest = self.order.0.lock();
-        if latest.get(&self.counters).is_some_and(|closed| self.next.is_connected_to(closed)) {
-            latest.remove(&self.counters);
+        for (key, open) in &self.next {
+            if latest.get(key).is_some_and(|closed| open.is_connected_to(closed)) {
+                latest.remove(key);
+            }
         }
     }
 }
@@ -57,7 +64,7 @@ mod tests {
         let order = ArrivalOrder::default();
         {
             let [first, mut second, mut other] =
-                [1, 1, 2].map(|high| order.enqueue([Key { high, low: 0 }].into_iter()));
+                [[1, 2], [2, 3], [4, 4]].map(|keys| order.enqueue(keys.into_iter().map(Key::from_u128)));
             let mut turn = pin!(second.turn());
 
             assert_eq!((turn.as_mut().now_or_never(), other.turn().now_or_never()), (None, Some(())));

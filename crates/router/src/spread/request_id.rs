@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use leasehold_control::Control;
 use leasehold_limit::Operation;
+use leasehold_limit::late::GRACE;
 use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Settled};
 
 use crate::time::timeout_at;
+use crate::uncancellable::Uncancellable;
 use crate::{Host, Router, Time, late};
 
 /// A registration may take one part in this many of the time that its request has left.
@@ -87,7 +89,7 @@ pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) -> bool {
 }
 
 impl<H: Host> Router<H> {
-    /// Sends the registration of `batch`, and returns whether another request holds the id. Calls for the same counters
+    /// Sends the registration of `batch`, and returns whether another request holds the id. Calls that share a counter
     /// return in order.
     pub(super) async fn is_request_id_reused(
         &self,
@@ -98,9 +100,24 @@ impl<H: Host> Router<H> {
         let now = self.host().now();
         let left = deadline.since(now);
         let mut ticket = self.0.arrival_order.enqueue(batch.commands.iter().flat_map(Command::keys));
-        let reply = self.shard_call(shard, registration).reply(now + left / REGISTRATION_TIME_DIVISOR).await;
+        let is_down = self.0.failed_registrations.lock().contains(&shard);
+        let wait_until = if is_down { now } else { now + left / REGISTRATION_TIME_DIVISOR };
+        let (router, call) = (self.clone(), self.shard_call(shard, registration));
+        // It outlives a short wait, to tell a slow shard from one that is down.
+        let register = async move {
+            let reply = call.reply(wait_until.max(now + GRACE)).await;
+            let mut failed = router.0.failed_registrations.lock();
+            if reply.is_ok() {
+                failed.remove(&shard);
+            } else {
+                failed.insert(shard);
+            }
+            reply
+        };
+        let reply =
+            timeout_at(self.host(), wait_until, Uncancellable::new(self.host(), Box::pin(register))).await;
         timeout_at(self.host(), now + left / TURN_TIME_DIVISOR, ticket.turn()).await;
-        reply == Ok(Reply::Refused(Refusal::RequestIdReused))
+        reply == Some(Ok(Reply::Refused(Refusal::RequestIdReused)))
     }
 
     /// The registration of the caller's id of a batch's only command.

@@ -22,7 +22,7 @@ pub(super) const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// A refusal waits this long for its rollbacks, so that the caller's next request can use the
 /// tokens.
 const ROLLBACK_WAIT: Duration = Duration::from_millis(100);
-/// For a timer that fires late, and the way to a sidecar.
+/// For a timer that fires late, and the way to a sidecar. With more time left, the margin is a quarter of it.
 const REFUSAL_MARGIN: Duration = Duration::from_millis(3);
 /// Pause before an overloaded shard is asked again.
 const ROLLBACK_PAUSE: Duration = Duration::from_millis(100);
@@ -41,7 +41,8 @@ impl<H: Host> Router<H> {
     /// When a request that is known to be refused is answered at the latest. At its deadline a sidecar would fail open.
     pub(super) fn refusal_deadline(&self, deadline: Time) -> Time {
         let now = self.host().now();
-        now + deadline.since(now).saturating_sub(REFUSAL_MARGIN)
+        let left = deadline.since(now);
+        now + left.saturating_sub(REFUSAL_MARGIN.max(left / 4))
     }
 
     /// Rolls back the charges in the background, and waits briefly for that.

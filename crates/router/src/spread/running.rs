@@ -8,18 +8,18 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
-use futures_util::future::FutureExt as _;
-use leasehold_limit::Operation;
+use futures_util::future::{FutureExt as _, join_all};
 use leasehold_limit::late::GRACE;
+use leasehold_limit::{Operation, RetryAfter};
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Acquired, Batch, LimitSpec, Reply, is_pending};
 use parking_lot::Mutex;
 
 use super::REPORT_MAX;
 use super::acquire::{MultiShardAcquire, is_denial};
 use super::split::{Outcome, Part, merge_acquired, split_acquire};
-use crate::time::timeout_at;
+use crate::time::{nanos, timeout_at};
 use crate::uncancellable::Uncancellable;
 use crate::{Host, RequestError, Router, Time, late};
 
@@ -31,25 +31,31 @@ pub(super) struct RunningCheck {
     pub(super) has_short_timeout: bool,
     /// When its calls give up: after the caller's deadline if the check [fails open](leasehold_limit::late) or reports usage.
     pub(super) calls_end: Time,
-    replies: Mutex<BTreeMap<ShardId, Acquired>>,
+    /// The shards that have been asked, or whose preview refuses.
+    replies: Mutex<BTreeMap<ShardId, Option<Acquired>>>,
 }
 
 impl RunningCheck {
+    /// Notes that a shard is being asked. Returns the refusal of its preview, if there was one.
+    pub(super) fn begin(&self, shard: ShardId) -> Option<Acquired> {
+        self.replies.lock().entry(shard).or_default().clone()
+    }
+
     pub(super) fn record(&self, shard: ShardId, acquired: &Acquired) {
-        self.replies.lock().insert(shard, acquired.clone());
+        self.replies.lock().insert(shard, Some(acquired.clone()));
     }
 
     pub(super) fn is_refused(&self) -> bool {
-        self.replies.lock().values().any(is_denial)
+        self.replies.lock().values().flatten().any(is_denial)
     }
 
     /// The answer from the replies so far, if one of them refuses.
     fn refusal(&self, shards: Shards) -> Option<Reply> {
         let replies = self.replies.lock();
-        replies.values().any(is_denial).then(|| {
+        replies.values().flatten().any(is_denial).then(|| {
             let outcome = |part: &Part| match replies.get(&part.shard) {
-                Some(acquired) => Outcome::Decided(acquired.clone()),
-                None => Outcome::Unanswered,
+                Some(Some(acquired)) => Outcome::Decided(acquired.clone()),
+                Some(None) | None => Outcome::Unanswered,
             };
             let parts = split_acquire(&self.batch.limits, &self.acquire, shards);
             Reply::Acquired(merge_acquired(&parts, &parts.iter().map(outcome).collect::<Vec<_>>()))
@@ -104,15 +110,23 @@ impl<H: Host> Router<H> {
             }),
         );
 
-        let refuse_from =
-            if has_short_timeout { now + deadline.since(now) / 2 } else { self.refusal_deadline(deadline) };
-        let result = if let Some(result) = timeout_at(host, refuse_from, &mut work).await {
+        let result = if let Some(result) = timeout_at(host, now + deadline.since(now) / 2, &mut work).await {
             result
         } else {
-            // Replies are recorded while `work` is polled, so they need no waker of their own.
-            let decided = poll_fn(|context| match work.poll_unpin(context) {
-                Poll::Pending => check.refusal(shards).map(Ok).map_or(Poll::Pending, Poll::Ready),
-                ready @ Poll::Ready(_) => ready,
+            let parts = split_acquire(&check.batch.limits, &check.acquire, shards);
+            let mut previews =
+                join_all(parts.into_iter().map(|part| self.preview_if_waiting(&check, part, deadline)))
+                    .fuse();
+            let refuse_from = if has_short_timeout { now } else { self.refusal_deadline(deadline) };
+            let mut timer = Box::pin(host.sleep_until(refuse_from)).fuse();
+            // Replies are recorded while `work` and `previews` are polled, so they need no waker of their own.
+            let decided = poll_fn(|context| {
+                if let ready @ Poll::Ready(_) = work.poll_unpin(context) {
+                    return ready;
+                }
+                let _ = (previews.poll_unpin(context), timer.poll_unpin(context));
+                let refusal = check.refusal(shards).filter(|_| host.now() >= refuse_from);
+                refusal.map(Ok).map_or(Poll::Pending, Poll::Ready)
             });
             if calls_end == deadline {
                 // The calls time out by themselves. An answer ahead of them could refuse a check that they then charge.
@@ -122,6 +136,31 @@ impl<H: Host> Router<H> {
             }
         };
         result.or_else(|error| check.refusal(shards).ok_or(error))
+    }
+
+    /// Finds out whether a part that still waits behind a slow shard is going to refuse.
+    async fn preview_if_waiting(&self, check: &RunningCheck, part: Part, deadline: Time) {
+        let Part { shard, mut limits, mut acquire, .. } = part;
+        // A slot may be released at any time, and under an id the refused request would then take it.
+        let may_leak =
+            acquire.id.is_some() && limits.iter().any(|spec| spec.limit.operation() == Operation::Hold);
+        if may_leak || check.is_refused() || check.replies.lock().contains_key(&shard) {
+            return;
+        }
+        if acquire.id.is_some() {
+            acquire.append_digest(&mut limits, Operation::Bind, check.acquire.digest(&check.batch.limits));
+        }
+        let Ok(Reply::Acquired(previewed)) = self.preview_once(shard, &limits, &acquire, deadline).await
+        else {
+            return;
+        };
+        let left = RetryAfter::In(nanos(check.calls_end.since(self.host().now())));
+        let outlasts_check = acquire.demands.iter().zip(&previewed.decisions).any(|(demand, decision)| {
+            !demand.shadow && decision.retry_after > Some(left) && !is_pending(&limits, demand, decision)
+        });
+        if outlasts_check && is_denial(&previewed) {
+            check.replies.lock().entry(shard).or_insert(Some(previewed));
+        }
     }
 }
 
