@@ -64,7 +64,8 @@ fn applying_shard_with_warns_of_the_usage_that_undoing_it_restores() {
             let limits = format!("{{ name: a, limit: 1/day{field} }}, {{ name: b, limit: 9/day }}");
             file(&folder, name, &format!("domain: api\nlimits: [{limits}]"))
         });
-    let (node, _) = start(&folder, &["node"], "rules: apart.yaml");
+    std::fs::copy(&apart, folder.path().join("rules.yaml")).unwrap();
+    let (node, _) = start(&folder, &["node"], "rules: rules.yaml");
     let warns =
         |file| operate(&node.admin, &["rules", "apply", file]).1.contains("warning: api/a: shard_with");
     assert_eq!(admitted(&node, 2), 1);
