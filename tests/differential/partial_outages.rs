@@ -109,7 +109,8 @@ fn a_used_up_limit_refuses_from_the_start_of_the_outage() {
         let timeout = Some(Duration::from_millis(timeout_ms));
         let call = Call { id, timeout, ..Call::check(&user, rng.pick(&[0, 1])) };
         world.send(2, &Call { usage: Some((Usage::Report, Some("r0"))), ..Call::check(&user, 100) }).await;
-        if rng.one_in(2) {
+        // A refusal under a caller's or a sidecar's id must be stored. Its shard is asked first once it has refused before.
+        if id.is_some() || (process == 0 && timeout_ms > 20) || rng.one_in(2) {
             world.send(process, &Call::check(&user, 1)).await;
         }
         pause(100).await;

@@ -181,13 +181,10 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     }
 
     async fn reply(&self, part: &Part, call: &ShardCall<H>) -> Result<Reply, RequestError> {
-        // The caller may already have the preview's refusal. Only one that must be stored is asked for again.
-        let previewed = self.check.and_then(|check| check.begin(part.shard));
-        let mut reply = match previewed {
-            Some(denied) if self.id_chosen_by == IdChosenBy::Node && !changes_when_refused(&part.limits) => {
-                Ok(Reply::Acquired(denied))
-            }
-            Some(_) | None => call.reply_by(self.deadline, self.calls_end()).await,
+        let mut reply = match self.check.and_then(|check| check.begin(part.shard)) {
+            // The caller may already have this refusal.
+            Some(previewed) => Ok(Reply::Acquired(previewed)),
+            None => call.reply_by(self.deadline, self.calls_end()).await,
         };
         self.record(part, &reply);
         if let Some(store) = reply.as_ref().ok().and_then(|reply| call.store_refusal(reply, self.deadline)) {

@@ -9,17 +9,18 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::future::{FutureExt as _, join_all};
+use leasehold_limit::Operation;
 use leasehold_limit::late::GRACE;
-use leasehold_limit::{Operation, RetryAfter};
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, LimitSpec, Reply, is_pending};
+use leasehold_shard::{Acquire, Acquired, Batch, LimitSpec, Reply};
 use parking_lot::Mutex;
 
 use super::REPORT_MAX;
 use super::acquire::{MultiShardAcquire, is_denial};
 use super::split::{Outcome, Part, merge_acquired, split_acquire};
-use crate::time::{nanos, timeout_at};
+use crate::await_recall::changes_when_refused;
+use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
 use crate::{Host, RequestError, Router, Time, late};
 
@@ -138,27 +139,19 @@ impl<H: Host> Router<H> {
         result.or_else(|error| check.refusal(shards).ok_or(error))
     }
 
-    /// Finds out whether a part that still waits behind a slow shard is going to refuse.
+    /// Lets a part refuse while it waits behind a slow shard, unless its refusal would have to be stored.
     async fn preview_if_waiting(&self, check: &RunningCheck, part: Part, deadline: Time) {
-        let Part { shard, mut limits, mut acquire, .. } = part;
-        // A slot may be released at any time, and under an id the refused request would then take it.
-        let may_leak =
-            acquire.id.is_some() && limits.iter().any(|spec| spec.limit.operation() == Operation::Hold);
-        if may_leak || check.is_refused() || check.replies.lock().contains_key(&shard) {
+        let Part { shard, limits, acquire, .. } = part;
+        let must_be_stored = acquire.id.is_some() || changes_when_refused(&limits);
+        if must_be_stored || check.is_refused() || check.replies.lock().contains_key(&shard) {
             return;
         }
-        if acquire.id.is_some() {
-            acquire.append_digest(&mut limits, Operation::Bind, check.acquire.digest(&check.batch.limits));
-        }
-        let Ok(Reply::Acquired(previewed)) = self.preview_once(shard, &limits, &acquire, deadline).await
-        else {
-            return;
-        };
-        let left = RetryAfter::In(nanos(check.calls_end.since(self.host().now())));
-        let outlasts_check = acquire.demands.iter().zip(&previewed.decisions).any(|(demand, decision)| {
-            !demand.shadow && decision.retry_after > Some(left) && !is_pending(&limits, demand, decision)
-        });
-        if outlasts_check && is_denial(&previewed) {
+        if let Ok(reply) = self.preview_once(shard, &limits, &acquire, deadline).await
+            && !reply.is_provisional(&limits, &acquire)
+            && !reply.may_pass_on_retry(&limits, &acquire)
+            && let Reply::Acquired(previewed) = reply
+            && is_denial(&previewed)
+        {
             check.replies.lock().entry(shard).or_insert(Some(previewed));
         }
     }
