@@ -140,7 +140,7 @@ impl<'a> FaultInjector<'a> {
             FaultKind::FlipByte => disks::flip_byte(self.testbed, targets).await,
             FaultKind::TruncateLog => rollback::truncate_log(self.testbed, targets)?,
             // Copies the data directory. When the fault ends, the node restarts on that stale copy.
-            FaultKind::RestoreVolume => rollback::copy_volume(self.testbed, targets).await?,
+            FaultKind::RestoreVolume => rollback::copy_volume(self.testbed, targets)?,
             FaultKind::SlowLink => {
                 let kbit_per_s = spec.kbit_per_s.map_or(0, |rate| rate.sample_integer(rng));
                 network::limit_bandwidth(self.testbed, targets, kbit_per_s)

@@ -3,15 +3,12 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use super::{ReportNote, node_indexes};
 use crate::kit::disk::newest_segment;
 use crate::net::Host;
 use crate::testbed::Testbed;
 
-/// Time for a stopped node's system calls to finish.
-const QUIESCE: Duration = Duration::from_millis(50);
 /// Truncation spares the start of a segment. A node refuses a damaged one, which `flip-byte` tests.
 const HEADER_BYTES_MAX: usize = 512;
 
@@ -32,10 +29,9 @@ pub(super) fn truncate_log(testbed: &mut Testbed, targets: &[Host]) -> io::Resul
 }
 
 /// Copies the nodes' data directories at one instant, as a volume snapshot does.
-pub(super) async fn copy_volume(testbed: &mut Testbed, targets: &[Host]) -> io::Result<ReportNote> {
+pub(super) fn copy_volume(testbed: &mut Testbed, targets: &[Host]) -> io::Result<ReportNote> {
     for node in node_indexes(targets) {
         testbed.cluster.pause(node);
-        tokio::time::sleep(QUIESCE).await;
         mirror(&testbed.cluster.data(node), &copy_of(testbed, node))?;
         testbed.cluster.resume(node);
     }

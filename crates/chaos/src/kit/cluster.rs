@@ -215,9 +215,9 @@ impl Cluster {
         status
     }
 
-    /// Suspends a node with SIGSTOP until [`Self::resume`].
+    /// Suspends a node with SIGSTOP until [`Self::resume`]. It handles no request that is sent after this returns.
     pub fn pause(&mut self, index: usize) {
-        self.nodes[index].running().signal(Signal::STOP);
+        self.nodes[index].running().pause();
         self.nodes[index].is_paused = true;
     }
 

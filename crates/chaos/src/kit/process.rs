@@ -133,7 +133,9 @@ impl Process {
         self.signal(Signal::STOP);
         let id =
             i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).expect("a process id is positive");
-        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
+        // `NOWAIT` keeps the status for a second pause, or for `wait`.
+        let options =
+            WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let is_stopped = || waitid(WaitId::Pid(id), options).ok().flatten();
         let stopped = Deadline::after(STOPS_WITHIN).poll(is_stopped);
         assert!(stopped.is_some(), "{} doesn't stop:\n{}", self.name, self.printed());
