@@ -22,6 +22,7 @@ mod ratelimit;
 mod refunds;
 mod resets;
 mod rule_changes;
+mod shadow;
 mod shapers;
 mod spaced;
 mod steady;

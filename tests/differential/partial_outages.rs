@@ -102,15 +102,19 @@ fn a_refused_descriptor_of_a_ratelimit_file_does_not_fail_open_with_another() {
 
 #[test]
 fn a_used_up_limit_refuses_from_the_start_of_the_outage() {
-    sweep(150, async |mut rng| {
-        let first = rng.pick(&["limit: 10/day", "limit: 100/day", "limit: 100/day, lease: never"]);
+    sweep(400, async |mut rng| {
+        let first = rng.pick(&[
+            "limit: 10/day",
+            "limit: 100/day",
+            "limit: 100/day, lease: never",
+            "limit: 100/day, block_for: 1h",
+        ]);
         let (world, process, user) = setup(&mut rng, first);
         let (id, timeout_ms) = (rng.pick(&[None, Some(1)]), rng.pick(&[20, 250]));
         let timeout = Some(Duration::from_millis(timeout_ms));
         let call = Call { id, timeout, ..Call::check(&user, rng.pick(&[0, 1])) };
         world.send(2, &Call { usage: Some((Usage::Report, Some("r0"))), ..Call::check(&user, 100) }).await;
-        // A refusal under a caller's or a sidecar's id must be stored. Its shard is asked first once it has refused before.
-        if id.is_some() || (process == 0 && timeout_ms > 20) || rng.one_in(2) {
+        if rng.one_in(2) {
             world.send(process, &Call::check(&user, 1)).await;
         }
         pause(100).await;

@@ -302,6 +302,10 @@ impl Plan {
                 decision.retry_after = decision.retry_after.map(leasehold_shard::pending_retry);
             }
             let answer = self.answer_mut(index);
+            if admitted && answer.rule.shadow && decision == Decision::NOT_EVALUATED {
+                // Its owner was late, so it stays unavailable.
+                continue;
+            }
             if answer.rule.is_concurrency()
                 && let Some(RetryAfter::In(wait)) = &mut decision.retry_after
             {

@@ -62,7 +62,7 @@ pub struct Decision {
 }
 
 impl Decision {
-    /// A non-blocking placeholder for a counter that was not consulted, because another limit had denied the request.
+    /// A non-blocking placeholder for a counter that was not consulted, because the verdict was known without it.
     pub const NOT_EVALUATED: Self = Self {
         allowed: true,
         granted: 0,

@@ -78,7 +78,9 @@ impl<H: Host> Router<H> {
                 .unwrap_or(Err(RequestError::Deadline));
         }
         let is_plain = !matches!(&batch.commands[..], [Command::Acquire(acquire)]
-            if acquire.is_part(&batch.limits) || (!is_report && running::outlasts_outage(&batch.limits, acquire)));
+            if acquire.is_part(&batch.limits)
+                || (!is_report && running::outlasts_outage(&batch.limits, acquire))
+                || split::has_shadow_that_can_fail_it(&batch.limits, acquire));
         match only_shard(batch.commands.iter().flat_map(Command::keys), shards).filter(|_| is_plain) {
             Some(shard) => {
                 let rolls_back =

@@ -73,14 +73,22 @@ impl<U: Upstream> PartialCheck<'_, U> {
         })
     }
 
-    /// The result when the owners are unreachable. A cached denial stands, whatever the other rules' failure modes are.
+    /// Whether there are enforced demands, and leases have admitted all of them.
+    fn enforced_demands_pass(&self, demands: &[Demand]) -> bool {
+        let mut enforced = (0..demands.len()).filter(|&index| !demands[index].shadow).peekable();
+        enforced.peek().is_some() && enforced.all(|index| !self.needs_owner(index))
+    }
+
+    /// The result when the owners are unreachable. A local verdict stands, whatever the other rules' failure modes are.
     fn without_owners(
         mut self,
         demands: &[Demand],
         error: ProposeError,
     ) -> Result<ProposalReply, ProposeError> {
         let mut enforced = demands.iter().zip(&self.decided).filter(|(demand, _)| !demand.shadow);
-        if !enforced.any(|(_, decided)| decided.is_some_and(|(decision, _)| !decision.allowed)) {
+        if !enforced.any(|(_, decided)| decided.is_some_and(|(decision, _)| !decision.allowed))
+            && !self.enforced_demands_pass(demands)
+        {
             return Err(error);
         }
         for decided in &mut self.decided {
@@ -133,7 +141,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) -> ProposalReply {
         let attempt = || async {
             let mut proposal = proposal.clone();
-            roll_back_if_late(&mut proposal.batch);
+            set_when_late(&mut proposal.batch, WhenLate::RollBack);
             self.acquire(&proposal, deadline).await
         };
         // The owner may have recorded this denial under the attempt's id, so it takes a new attempt to wait for the recall.
@@ -198,7 +206,9 @@ impl<U: Upstream> LeaseAuthority<U> {
             bounds: batch.bounds,
         };
         if partial.has_lasting_denial(demands) {
-            roll_back_if_late(&mut rest);
+            set_when_late(&mut rest, WhenLate::RollBack);
+        } else if partial.enforced_demands_pass(demands) {
+            set_when_late(&mut rest, WhenLate::Charge);
         }
         let when_late = WhenLate::of(
             rest.limits.iter().map(|spec| &spec.limit),
@@ -213,7 +223,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                             demands.iter().zip(&partial.decided).filter(|(_, decided)| decided.is_none());
                         undecided
                             .for_each(|(demand, _)| self.count_timed_out(demand, proposal, demands.len()));
-                        if when_late == WhenLate::Charge {
+                        if when_late == WhenLate::Charge && !partial.enforced_demands_pass(demands) {
                             partial.is_admitted = true;
                             return Err(error);
                         }
@@ -229,7 +239,9 @@ impl<U: Upstream> LeaseAuthority<U> {
             partial.decided[index] = Some((*decision, Source::Owner));
             let demand = &demands[index];
             let is_leasable = self.leasable_cost_and_limit(demand, &batch.limits, terms).is_some();
-            let Some(limit) = limit_of(demand, &batch.limits, terms).filter(|_| is_leasable) else {
+            let Some(limit) = limit_of(demand, &batch.limits, terms)
+                .filter(|_| is_leasable && *decision != Decision::NOT_EVALUATED)
+            else {
                 continue;
             };
             // The denial of a counter's second demand does not say that the counter is empty.
@@ -359,10 +371,10 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 }
 
-/// For a request that is refused unless its owners admit it in time.
-fn roll_back_if_late(batch: &mut Batch) {
+/// For a request whose verdict, should its owners be late, does not follow from its failure modes.
+fn set_when_late(batch: &mut Batch, when_late: WhenLate) {
     for LimitSpec { limit, .. } in &mut batch.limits {
-        *limit = limit.clone().with_when_late(WhenLate::RollBack);
+        *limit = limit.clone().with_when_late(when_late);
     }
 }
 

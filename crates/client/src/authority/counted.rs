@@ -64,8 +64,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         let (mut all, mut sources) =
             (Acquired { admitted: true, at: NO_TIMESTAMP, decisions: Vec::new() }, Vec::new());
         let mut failure = None;
-        for counted in join_all(counts).await {
-            let Ok(counted) = counted.map_err(|error| failure = Some(error)) else {
+        for (demand, counted) in acquire.demands.iter().zip(join_all(counts).await) {
+            let Ok(counted) = counted else {
+                failure = failure.or(counted.err().filter(|_| !demand.shadow));
                 all.decisions.push(Decision::NOT_EVALUATED);
                 sources.push(Source::Owner);
                 continue;

@@ -76,9 +76,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
                     }
                 };
                 let answer = self.conclude(&planner, plan, status, timing)?;
-                if !answer.is_allowed()
-                    && answer.matched().any(|one| one.outcome == Outcome::Decided(Decision::NOT_EVALUATED))
-                {
+                // The verdict did not wait for a late shard.
+                if answer.matched().any(|one| {
+                    one.outcome == Outcome::Decided(Decision::NOT_EVALUATED)
+                        || (one.rule.shadow && one.degraded())
+                }) {
                     self.start_probing(&planner.plan()?, timing.started, timing.deadline);
                 }
                 self.record_metrics(&active, &planner, &answer, timing);

@@ -1,7 +1,7 @@
 //! One acquire over several shards. Each shard's *part* of it is sent in one of several rounds,
 //! likeliest refusal first, and a refusal rolls back the other parts.
 //!
-//! Invariant: a request is admitted only if every shard holds a charge for it. Under a request id, several attempts may run
+//! Invariant: a request is admitted only if every enforced limit holds a charge for it. Under a request id, several attempts may run
 //! at once and in different orders, so:
 //!
 //! - every part carries the digest of the whole request, and no other request can use its cached reply;
@@ -19,7 +19,7 @@ use leasehold_lease::recall::PROVISIONAL;
 use leasehold_limit::late::GRACE;
 use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply, is_pending};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Refusal, Reply, is_pending};
 
 use super::request_id::IdChosenBy;
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
@@ -31,6 +31,7 @@ use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time};
+pub(super) use round::may_start_early;
 
 /// What the preview of a part shows, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -168,7 +169,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     fn record(&self, part: &Part, reply: &Result<Reply, RequestError>) {
         let Ok(Reply::Acquired(acquired)) = reply else { return };
         if let Some(check) = self.check {
-            check.record(part.shard, acquired);
+            check.record(part, acquired);
         }
         if is_denial(acquired) {
             // The caller's next request must ask this shard first, even while another part of this one is still waiting.
@@ -181,7 +182,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     }
 
     async fn reply(&self, part: &Part, call: &ShardCall<H>) -> Result<Reply, RequestError> {
-        let mut reply = match self.check.and_then(|check| check.begin(part.shard)) {
+        let mut reply = match self.check.and_then(|check| check.begin(part)) {
             // The caller may already have this refusal.
             Some(previewed) => Ok(Reply::Acquired(previewed)),
             None => call.reply_by(self.deadline, self.calls_end()).await,
@@ -213,19 +214,10 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 
     async fn in_rounds(&mut self) -> Result<Reply, RequestError> {
         let now = self.router.host().now();
-        let rounds = if self.router.supports_request_binding() {
-            self.router.0.recent_refusals.lock().round_lengths(&self.parts, now)
-        } else {
-            vec![1; self.parts.len()]
-        };
-        let (mut passed, mut end) = (Vec::<Acquired>::with_capacity(self.parts.len()), 0);
-        for (nth, length) in rounds.iter().enumerate() {
-            end += length;
+        let mut passed = Vec::<Acquired>::with_capacity(self.parts.len());
+        while passed.len() < self.parts.len() {
             let first = passed.len();
-            if end <= first {
-                continue;
-            }
-            let replies = self.round(first, &rounds[nth..], self.overlap_from(now)).await;
+            let replies = self.next_round(first, now).await;
             let (mut denied, mut failures) = (None, Vec::new());
             // The parts that passed move to the front, followed by the first that was denied.
             for (index, (call, reply)) in (first..).zip(replies) {
@@ -241,6 +233,13 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                     Ok(Reply::Acquired(_)) => {}
                     failure => failures.push((self.parts[index].clone(), call, failure)),
                 }
+            }
+            // Only shadow parts have failed, and the caller may already have been admitted.
+            if failures.iter().any(|(.., failure)| *failure != Ok(Reply::Refused(Refusal::RequestIdReused)))
+                && let Some(verdict) = self.check.and_then(RunningCheck::verdict)
+                && verdict.admitted
+            {
+                return Ok(Reply::Acquired(verdict));
             }
             // A router that has stopped sends no rollbacks either.
             let rolls_back = (self.id_chosen_by == IdChosenBy::Node

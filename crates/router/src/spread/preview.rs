@@ -1,4 +1,4 @@
-//! Previews an acquire on all its shards at once. A refusal stands even if other shards do not answer.
+//! Previews an acquire on all its shards at once. A verdict stands even if other shards do not answer.
 
 use futures_util::future::{FutureExt as _, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -6,7 +6,7 @@ use leasehold_limit::Operation;
 use leasehold_shard::{Acquire, LimitSpec, Refusal, Reply};
 
 use super::has_unsupported_quota_operation;
-use super::split::{Outcome, Part, merge_acquired, only_shard, split_acquire};
+use super::split::{Outcome, Part, enforced_parts_pass, merge_acquired, only_shard, split_acquire};
 use crate::time::timeout_at;
 use crate::{Host, RequestError, Router, Time};
 
@@ -35,8 +35,9 @@ impl<H: Host> Router<H> {
         let answer_by = self.refusal_deadline(deadline);
         let (mut outcomes, mut is_refused, mut failure) =
             (vec![Outcome::Unanswered; parts.len()], false, None);
+        let mut has_verdict = false;
         loop {
-            let next = if is_refused {
+            let next = if has_verdict {
                 timeout_at(self.host(), answer_by, previews.next()).await.flatten()
             } else {
                 previews.next().await
@@ -45,13 +46,14 @@ impl<H: Host> Router<H> {
                 Some((index, Ok(Reply::Acquired(acquired)))) => {
                     is_refused |= !acquired.admitted && !is_usage_query;
                     outcomes[index] = Outcome::Decided(acquired);
+                    has_verdict = is_refused || (!is_usage_query && enforced_parts_pass(&parts, &outcomes));
                 }
                 Some((_, Ok(other))) => return Ok(other),
                 Some((_, Err(error))) => failure = failure.or(Some(error)),
                 None => break,
             }
         }
-        if let Some(error) = failure.filter(|_| !is_refused) {
+        if let Some(error) = failure.filter(|_| !has_verdict) {
             return Err(error);
         }
         if is_refused && acquire.id.is_none() && self.supports_request_binding() {

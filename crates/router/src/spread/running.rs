@@ -1,24 +1,23 @@
 //! Answers a multi-shard check by its deadline, which its commits and rollbacks may outlast.
 //!
 //! Invariant: the caller's answer never cuts the check short. It goes on in the background, and is charged on all of its
-//! shards or on none. Only under a caller's id do the charges of an unanswered check stay, for its retry.
+//! shards or on none, shadow rules aside. Only under a caller's id do the charges of an unanswered check stay, for its retry.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use futures_util::future::{FutureExt as _, join_all};
 use leasehold_limit::Operation;
 use leasehold_limit::late::GRACE;
-use leasehold_model::ShardId;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, LimitSpec, Reply};
 use parking_lot::Mutex;
 
 use super::REPORT_MAX;
-use super::acquire::{MultiShardAcquire, is_denial};
-use super::split::{Outcome, Part, merge_acquired, split_acquire};
+use super::acquire::{MultiShardAcquire, is_denial, may_start_early};
+use super::split::{Outcome, Part, PartId, enforced_parts_pass, merge_acquired, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
@@ -32,40 +31,54 @@ pub(super) struct RunningCheck {
     pub(super) has_short_timeout: bool,
     /// When its calls give up: after the caller's deadline if the check [fails open](leasehold_limit::late) or reports usage.
     pub(super) calls_end: Time,
-    /// The shards that have been asked, or whose preview refuses.
-    replies: Mutex<BTreeMap<ShardId, Option<Acquired>>>,
+    shards: Shards,
+    /// The parts that have been sent, or whose preview refuses.
+    replies: Mutex<BTreeMap<PartId, Option<Acquired>>>,
+    /// A part whose preview refuses, and which is sent ahead of its turn so that the refusal is stored.
+    pub(super) overtaking: OnceLock<PartId>,
 }
 
 impl RunningCheck {
-    /// Notes that a shard is being asked. Returns the refusal of its preview, if there was one.
-    pub(super) fn begin(&self, shard: ShardId) -> Option<Acquired> {
-        self.replies.lock().entry(shard).or_default().clone()
+    /// Notes that a part is being sent. Returns its reply, if it got one ahead of its turn.
+    pub(super) fn begin(&self, part: &Part) -> Option<Acquired> {
+        self.replies.lock().entry(part.id()).or_default().clone()
     }
 
-    pub(super) fn record(&self, shard: ShardId, acquired: &Acquired) {
-        self.replies.lock().insert(shard, Some(acquired.clone()));
+    pub(super) fn has_begun(&self, part: &Part) -> bool {
+        self.replies.lock().contains_key(&part.id())
+    }
+
+    pub(super) fn record(&self, part: &Part, acquired: &Acquired) {
+        self.replies.lock().insert(part.id(), Some(acquired.clone()));
     }
 
     pub(super) fn is_refused(&self) -> bool {
         self.replies.lock().values().flatten().any(is_denial)
     }
 
-    /// The answer from the replies so far, if one of them refuses.
-    fn refusal(&self, shards: Shards) -> Option<Reply> {
-        let replies = self.replies.lock();
-        replies.values().flatten().any(is_denial).then(|| {
-            let outcome = |part: &Part| match replies.get(&part.shard) {
-                Some(Some(acquired)) => Outcome::Decided(acquired.clone()),
-                Some(None) | None => Outcome::Unanswered,
-            };
-            let parts = split_acquire(&self.batch.limits, &self.acquire, shards);
-            Reply::Acquired(merge_acquired(&parts, &parts.iter().map(outcome).collect::<Vec<_>>()))
-        })
+    /// The answer from the replies so far, if one of them refuses or only those of shadow rules are missing.
+    pub(super) fn verdict(&self) -> Option<Acquired> {
+        let outcome = |part: &Part| {
+            self.replies
+                .lock()
+                .get(&part.id())
+                .cloned()
+                .flatten()
+                .map_or(Outcome::Unanswered, Outcome::Decided)
+        };
+        let parts = self.parts();
+        let outcomes: Vec<_> = parts.iter().map(outcome).collect();
+        let merged = merge_acquired(&parts, &outcomes);
+        (self.is_refused() || (merged.admitted && enforced_parts_pass(&parts, &outcomes))).then_some(merged)
+    }
+
+    fn parts(&self) -> Vec<Part> {
+        split_acquire(&self.batch.limits, &self.acquire, self.shards)
     }
 }
 
 impl<H: Host> Router<H> {
-    /// A refusal waits for the other shards for half of a short timeout at most. Near the deadline, a sidecar might fail open.
+    /// A verdict waits for the other shards for half of a short timeout at most. Near the deadline, a sidecar might time out.
     pub(super) async fn run_check(
         &self,
         batch: Batch,
@@ -91,7 +104,9 @@ impl<H: Host> Router<H> {
             acquire,
             has_short_timeout,
             calls_end,
+            shards,
             replies: Mutex::default(),
+            overtaking: OnceLock::new(),
         });
         let (host, router, running) = (self.host(), self.clone(), Arc::clone(&check));
         let mut work = Uncancellable::new(
@@ -114,20 +129,20 @@ impl<H: Host> Router<H> {
         let result = if let Some(result) = timeout_at(host, now + deadline.since(now) / 2, &mut work).await {
             result
         } else {
-            let parts = split_acquire(&check.batch.limits, &check.acquire, shards);
-            let mut previews =
-                join_all(parts.into_iter().map(|part| self.preview_if_waiting(&check, part, deadline)))
-                    .fuse();
-            let refuse_from = if has_short_timeout { now } else { self.refusal_deadline(deadline) };
-            let mut timer = Box::pin(host.sleep_until(refuse_from)).fuse();
-            // Replies are recorded while `work` and `previews` are polled, so they need no waker of their own.
+            let mut previews = join_all(
+                check.parts().into_iter().map(|part| self.preview_if_waiting(&check, part, deadline)),
+            )
+            .fuse();
+            let answer_from = if has_short_timeout { now } else { self.refusal_deadline(deadline) };
+            let mut timer = Box::pin(host.sleep_until(answer_from)).fuse();
+            // `check` changes only while `previews` and `work` are polled, so it needs no waker of its own.
             let decided = poll_fn(|context| {
+                let _ = (previews.poll_unpin(context), timer.poll_unpin(context));
                 if let ready @ Poll::Ready(_) = work.poll_unpin(context) {
                     return ready;
                 }
-                let _ = (previews.poll_unpin(context), timer.poll_unpin(context));
-                let refusal = check.refusal(shards).filter(|_| host.now() >= refuse_from);
-                refusal.map(Ok).map_or(Poll::Pending, Poll::Ready)
+                let verdict = (host.now() >= answer_from).then(|| check.verdict()).flatten();
+                verdict.map_or(Poll::Pending, |verdict| Poll::Ready(Ok(Reply::Acquired(verdict))))
             });
             if calls_end == deadline {
                 // The calls time out by themselves. An answer ahead of them could refuse a check that they then charge.
@@ -136,23 +151,32 @@ impl<H: Host> Router<H> {
                 timeout_at(host, deadline, decided).await.unwrap_or(Err(RequestError::Deadline))
             }
         };
-        result.or_else(|error| check.refusal(shards).ok_or(error))
+        result.or_else(|error| check.verdict().map(Reply::Acquired).ok_or(error))
     }
 
-    /// Lets a part refuse while it waits behind a slow shard, unless its refusal would have to be stored.
-    async fn preview_if_waiting(&self, check: &RunningCheck, part: Part, deadline: Time) {
-        let Part { shard, limits, acquire, .. } = part;
-        let must_be_stored = acquire.id.is_some() || changes_when_refused(&limits);
-        if must_be_stored || check.is_refused() || check.replies.lock().contains_key(&shard) {
+    /// Lets a part refuse while it waits behind a slow shard.
+    async fn preview_if_waiting(&self, check: &RunningCheck, mut part: Part, deadline: Time) {
+        let must_be_stored = part.acquire.id.take().is_some() || changes_when_refused(&part.limits);
+        if part.is_shadow()
+            || (must_be_stored && !may_start_early(&part))
+            || check.is_refused()
+            || check.has_begun(&part)
+        {
             return;
         }
-        if let Ok(reply) = self.preview_once(shard, &limits, &acquire, deadline).await
-            && !reply.is_provisional(&limits, &acquire)
-            && !reply.may_pass_on_retry(&limits, &acquire)
+        let Part { shard, limits, acquire, .. } = &part;
+        if let Ok(reply) = self.preview_once(*shard, limits, acquire, deadline).await
+            && !reply.is_provisional(limits, acquire)
+            && !reply.may_pass_on_retry(limits, acquire)
             && let Reply::Acquired(previewed) = reply
             && is_denial(&previewed)
+            && !check.has_begun(&part)
         {
-            check.replies.lock().entry(shard).or_insert(Some(previewed));
+            if must_be_stored {
+                check.overtaking.get_or_init(|| part.id());
+            } else {
+                check.record(&part, &previewed);
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Splits a multi-shard request into one *part* per shard, and merges the shards' replies. Pure.
 //!
 //! Invariant: every demand is in exactly one part, in its original order. The merged reply has one
-//! decision per demand, in that order, and is admitted only if every part was.
+//! decision per demand, in that order, and is admitted only if every part was, apart from unanswered shadow parts.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,8 @@ use leasehold_shard::{
 };
 use smallvec::SmallVec;
 
+use crate::late;
+
 /// The demands of a request that go to one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
@@ -22,12 +24,26 @@ pub(crate) struct Part {
     indexes_in_request: SmallVec<[usize; 2]>,
 }
 
+/// The index in the request of a part's first demand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PartId(usize);
+
 impl Part {
     fn add(&mut self, position: usize, demand: &Demand, spec: Option<&LimitSpec>) {
         // An invalid index stays invalid.
         let limit = spec.map_or(u32::MAX, |spec| limit_index(&mut self.limits, spec));
         self.acquire.demands.push(Demand { limit, ..*demand });
         self.indexes_in_request.push(position);
+    }
+
+    /// Tells the parts of a request apart.
+    pub(super) fn id(&self) -> PartId {
+        PartId(self.indexes_in_request[0])
+    }
+
+    /// Whether the part has only shadow demands, so that the verdict does not depend on it.
+    pub(super) fn is_shadow(&self) -> bool {
+        self.acquire.demands.iter().all(|demand| demand.shadow)
     }
 
     /// Whether the part has a shaper, which cannot be rolled back because later requests are
@@ -61,7 +77,7 @@ pub(crate) enum Outcome {
     RolledBack(Acquired),
     /// Another shard refused first, so this part was only previewed.
     Previewed(Acquired),
-    /// Another shard refused first, and this one gave no decision.
+    /// The verdict is known without this part, which gave no decision.
     Unanswered,
 }
 
@@ -77,9 +93,13 @@ pub(crate) fn only_shard(mut keys: impl Iterator<Item = Key>, shards: Shards) ->
 pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Shards) -> Vec<Part> {
     let mut parts = Vec::<Part>::with_capacity(acquire.demands.len());
     let counters = acquire.demands.len() - usize::from(acquire.is_part(limits));
+    // Under a shared id, a shard can have only one part.
+    let is_shadow_apart = acquire.id.is_none() && has_shadow_that_can_fail_it(limits, acquire);
     for (position, demand) in acquire.demands[..counters].iter().enumerate() {
         let shard = shards.of(demand.key);
-        let index = parts.iter().position(|part| part.shard == shard).unwrap_or_else(|| {
+        let takes_it =
+            |part: &Part| part.shard == shard && (!is_shadow_apart || part.is_shadow() == demand.shadow);
+        let index = parts.iter().position(takes_it).unwrap_or_else(|| {
             let acquire = Acquire { demands: Vec::with_capacity(1), ..*acquire };
             parts.push(Part {
                 shard,
@@ -93,6 +113,20 @@ pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Sha
     }
     parts.sort_unstable_by_key(|part| (peek_charge_shadow_order(&part.acquire.demands), part.shard));
     parts
+}
+
+/// Whether a check would fail closed if it waited too long for the commit of a shadow demand.
+pub(super) fn has_shadow_that_can_fail_it(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    acquire.demands.iter().any(|demand| demand.shadow)
+        && acquire.demands.iter().any(|demand| !demand.shadow && !demand.ask.is_peek())
+        && late::rolls_back(limits, acquire)
+}
+
+/// Whether there are enforced parts, and all of them have passed.
+pub(super) fn enforced_parts_pass(parts: &[Part], outcomes: &[Outcome]) -> bool {
+    let mut enforced = parts.iter().zip(outcomes).filter(|(part, _)| !part.is_shadow()).peekable();
+    enforced.peek().is_some()
+        && enforced.all(|(_, outcome)| matches!(outcome, Outcome::Decided(acquired) if acquired.admitted))
 }
 
 pub(super) fn peek_charge_shadow_order(demands: &[Demand]) -> u8 {
@@ -130,7 +164,7 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
                 acquired
             }
             Outcome::Unanswered => {
-                merged.admitted = false;
+                merged.admitted &= part.is_shadow();
                 continue;
             }
         };

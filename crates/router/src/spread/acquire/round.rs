@@ -1,17 +1,20 @@
 //! Sends one round of a multi-shard acquire. Under a short timeout, the commits of successive rounds overlap.
 //!
 //! Invariant: a round starts only once every earlier part has passed, or its leader predicts that it will. Otherwise the
-//! requests of a burst could each take the tokens of a different limit, and all be refused.
+//! requests of a burst could each take the tokens of a different limit, and all be refused. Only a part that is expected to
+//! refuse may overtake others.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, join, join_all, select};
 use leasehold_limit::Operation;
 use leasehold_shard::Reply;
 
-use super::{MultiShardAcquire, Part, RunningCheck};
+use super::{IdChosenBy, MultiShardAcquire, Part, RunningCheck};
 use crate::shard_call::ShardCall;
 use crate::{Host, RequestError, Time, late};
 
@@ -23,7 +26,7 @@ type Replies<H> = Vec<(ShardCall<H>, Result<Reply, RequestError>)>;
 
 /// Whether a round's commit may overlap those of later rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Overlap {
+enum Overlap {
     Never,
     From(Time),
     /// An earlier round is still committing.
@@ -31,12 +34,45 @@ pub(super) enum Overlap {
 }
 
 impl<H: Host> MultiShardAcquire<'_, H> {
-    pub(super) fn overlap_from(&self, started: Time) -> Overlap {
-        if self.has_short_timeout() { Overlap::From(started + PREDICTION_INTERVAL) } else { Overlap::Never }
+    /// Sends the round that begins with the part `first`. A part that overtakes others meanwhile is moved to its end.
+    pub(super) async fn next_round(&mut self, first: usize, started: Time) -> Replies<H> {
+        let lengths = if self.router.supports_request_binding() {
+            self.router.0.recent_refusals.lock().round_lengths(&self.parts[first..], started)
+        } else {
+            vec![1; self.parts.len() - first]
+        };
+        let overlap = if self.has_short_timeout() {
+            Overlap::From(started + PREDICTION_INTERVAL)
+        } else {
+            Overlap::Never
+        };
+        // The task that names such a part polls this next.
+        let overtaking = poll_fn(|_| self.part_to_overtake().map_or(Poll::Pending, Poll::Ready));
+        let (index, call, (mut replies, reply)) =
+            match select(pin!(self.round(first, &lengths, overlap)), overtaking).await {
+                Either::Left((replies, _)) => return replies,
+                Either::Right((index, round)) => {
+                    let call = self.part_call(&self.parts[index], Operation::Bind, true);
+                    let results = join(round, Box::pin(self.reply(&self.parts[index], &call))).await;
+                    (index, call, results)
+                }
+            };
+        // Under a sidecar's id, the round's denial may not be remembered, and so permits no rollback of this part.
+        if self.id_chosen_by != IdChosenBy::Sidecar || !is_admission(&reply) {
+            self.parts[first + replies.len()..=index].rotate_right(1);
+            replies.push((call, reply));
+        }
+        replies
+    }
+
+    fn part_to_overtake(&self) -> Option<usize> {
+        let check = self.check?;
+        let id = *check.overtaking.get()?;
+        self.parts.iter().position(|part| part.id() == id && !check.has_begun(part))
     }
 
     /// Sends the round that begins with the part `first`, and those that overlap it. `lengths` begins with its length.
-    pub(super) async fn round(&self, first: usize, lengths: &[usize], overlap: Overlap) -> Replies<H> {
+    async fn round(&self, first: usize, lengths: &[usize], overlap: Overlap) -> Replies<H> {
         let (end, later_lengths) = (first + lengths[0], &lengths[1..]);
         let may_overlap = overlap != Overlap::Never
             && later_lengths
@@ -48,8 +84,7 @@ impl<H: Host> MultiShardAcquire<'_, H> {
         let replies =
             join_all(self.parts[first..].iter().zip(&calls).map(|(part, (call, has_passed))| async {
                 let reply = self.reply(part, call).await;
-                has_passed
-                    .store(matches!(&reply, Ok(Reply::Acquired(acquired)) if acquired.admitted), Relaxed);
+                has_passed.store(is_admission(&reply), Relaxed);
                 reply
             }));
         let (replies, later) = if may_overlap {
@@ -72,6 +107,10 @@ impl<H: Host> MultiShardAcquire<'_, H> {
     }
 
     fn overlapping_round<'a>(&'a self, first: usize, lengths: &'a [usize]) -> BoxFuture<'a, Replies<H>> {
+        if self.check.is_some_and(|check| check.overtaking.get().is_some()) {
+            // It could send the overtaking part a second time.
+            return Box::pin(std::future::ready(Vec::new()));
+        }
         Box::pin(self.round(first, lengths, Overlap::Begun))
     }
 
@@ -103,9 +142,13 @@ impl<H: Host> MultiShardAcquire<'_, H> {
     }
 }
 
+const fn is_admission(reply: &Result<Reply, RequestError>) -> bool {
+    matches!(reply, Ok(Reply::Acquired(acquired)) if acquired.admitted)
+}
+
 /// Whether a rollback undoes the part's charges, should a prediction be wrong. An urgent check risks its turn under a shaper,
 /// which it would otherwise pass unasked.
-fn may_start_early(part: &Part) -> bool {
+pub(in crate::spread) fn may_start_early(part: &Part) -> bool {
     (!part.has_shaper() || late::is_urgent(&part.limits))
         && !part.limits.iter().any(|spec| spec.limit.operation().is_unconditional())
 }
