@@ -1,4 +1,4 @@
-//! The chaos harness cleans up when it is interrupted or killed during a run.
+//! The chaos harness cleans up between scenarios, and when it is interrupted or killed during one.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -135,6 +135,33 @@ fn a_harness_that_is_killed_leaves_no_process_namespace_mount_or_file() {
 #[test]
 fn a_killed_harness_cleans_up_in_loopback_mode() {
     assert_eq!(end_midway(Signal::KILL, SCENARIO, &["--loopback"]), Some(None));
+}
+
+#[test]
+fn a_scenario_starts_while_packets_of_the_previous_one_are_still_delayed() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (distant, next) = (folder.path().join("distant.toml"), folder.path().join("next.toml"));
+    let scenario = SCENARIO
+        .replace(
+            "nodes = 1, shards = 1",
+            r#"nodes = 2, shards = 2, regions = ["a", "b"], between_regions_ms = 100"#,
+        )
+        .replace("trouble_s = 300", "faults_s = 1, steady_s = 1");
+    fs::write(&distant, scenario).expect("the folder is writable");
+    fs::write(&next, SCENARIO).expect("the folder is writable");
+    let mut command = Command::new(leasehold());
+    command.arg("chaos").args([&distant, &next]).arg("--out").arg(folder.path()).process_group(0);
+
+    let mut harness = Process::spawn("chaos", &mut command);
+
+    let history = folder.path().join("next-1/history.jsonl");
+    Deadline::after(WITHIN).poll(|| (history.exists() || !harness.is_running()).then_some(()));
+    assert!(history.exists(), "{}", harness.printed());
+    if !harness.printed().contains("in network namespaces") {
+        missing("namespaces");
+    }
+    harness.signal(Signal::INT);
+    harness.wait(WITHIN);
 }
 
 #[test]

@@ -8,7 +8,10 @@ pub(super) use tokio_tun::Tun;
 
 #[cfg(target_os = "linux")]
 pub(super) fn create(name: &str) -> io::Result<Arc<Tun>> {
-    let built = Tun::builder().name(name).build().map_err(io::Error::other)?;
+    let built = Tun::builder()
+        .name(name)
+        .build()
+        .map_err(|error| io::Error::other(format!("cannot create the TUN device {name}: {error}")))?;
     built.into_iter().next().map(Arc::new).ok_or_else(|| io::Error::other("no TUN device was created"))
 }
 

@@ -42,6 +42,7 @@ const ADMIN_PORT: u16 = 7_602;
 pub(crate) const GOSSIP_PORT: u16 = 7_603;
 
 const HARNESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+const HARNESS_DEVICE: &str = "lh0";
 const PREFIX: u8 = 16;
 
 #[derive(Debug)]
@@ -86,9 +87,9 @@ impl Switch {
             delay_permits: tokio::sync::Semaphore::new(DELAYED_MAX),
             lost: AtomicU64::new(0),
         });
+        let device = device::create(HARNESS_DEVICE)?;
         let mut switch = Self { shared, readers: JoinSet::new(), namespace_keepers: Vec::new(), seed };
-        let device = device::create("lh0")?;
-        run(Command::new("sh").args(["-c", &bring_up("lh0", HARNESS)]))?;
+        run(Command::new("sh").args(["-c", &bring_up(HARNESS_DEVICE, HARNESS)]))?;
         switch.plug(Host::Harness, HARNESS, device);
         Ok(switch)
     }
@@ -152,6 +153,14 @@ impl Switch {
         let number = u64::try_from(self.readers.len()).unwrap_or_default();
         let rng = SmallRng::seed_from_u64(self.seed ^ number.rotate_right(8));
         self.readers.spawn(read(Arc::clone(&self.shared), host, device, rng));
+    }
+}
+
+impl Drop for Switch {
+    /// Delayed packets keep the harness's device open, and the next scenario needs its name and address.
+    fn drop(&mut self) {
+        // If the device remains, creating the next one reports it.
+        let _ = run(Command::new("ip").args(["link", "delete", HARNESS_DEVICE]));
     }
 }
 
