@@ -10,6 +10,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Answer, DescriptorAnswer, Outcome, RuleAnswer, Source, Verdict};
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
 use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Nanos, RequestId, RulesVersion, Stamp};
@@ -144,6 +145,13 @@ impl Plan {
     /// Refuses it before its owners are asked, so that they charge nothing.
     pub(crate) const fn refuse(&mut self) {
         self.refused = true;
+    }
+
+    /// Has every limit wait for its owner, and be rolled back if that is late.
+    pub(crate) fn fail_closed(&mut self) {
+        for LimitSpec { limit, .. } in &mut self.limits {
+            *limit = limit.clone().with_when_late(WhenLate::RollBack);
+        }
     }
 
     /// For a refused request: keeps the unconditional demands, such as reports, and turns the others into peeks. Changes
@@ -302,7 +310,7 @@ impl Plan {
                 decision.retry_after = decision.retry_after.map(leasehold_shard::pending_retry);
             }
             let answer = self.answer_mut(index);
-            if admitted && answer.rule.shadow && decision == Decision::NOT_EVALUATED {
+            if admitted && decision == Decision::NOT_EVALUATED {
                 // Its owner was late, so it stays unavailable.
                 continue;
             }

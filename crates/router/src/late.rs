@@ -15,7 +15,7 @@ use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, Reply, limit
 pub(crate) const SEND_AGAIN: Reply =
     Reply::Acquired(Acquired { admitted: false, at: Stamp::ZERO, decisions: Vec::new() });
 
-/// Returns what holds for the batch as a whole, and marks all its limits with that.
+/// Returns what holds for the batch as a whole, and marks all its limits with that unless it is [mixed](is_mixed).
 pub(crate) fn classify(batch: &mut Batch, timeout: Duration, level: u32) -> WhenLate {
     let when_late = match &batch.commands[..] {
         [Command::Acquire(acquire)]
@@ -25,13 +25,16 @@ pub(crate) fn classify(batch: &mut Batch, timeout: Duration, level: u32) -> When
         }
         _ => WhenLate::Unspecified,
     };
-    mark(batch, when_late);
+    let keeps_marks = when_late == WhenLate::RollBack
+        && matches!(&batch.commands[..], [Command::Acquire(acquire)] if is_mixed(&batch.limits, acquire));
+    if !keeps_marks {
+        mark(&mut batch.limits, when_late);
+    }
     when_late
 }
 
-fn mark(batch: &mut Batch, when_late: WhenLate) {
-    for LimitSpec { limit, .. } in batch.limits.iter_mut().filter(|spec| spec.limit.when_late() != when_late)
-    {
+pub(crate) fn mark(limits: &mut [LimitSpec], when_late: WhenLate) {
+    for LimitSpec { limit, .. } in limits.iter_mut().filter(|spec| spec.limit.when_late() != when_late) {
         *limit = limit.clone().with_when_late(when_late);
     }
 }
@@ -47,7 +50,7 @@ pub(crate) fn can_wait(limits: &[LimitSpec], acquire: &Acquire, level: u32) -> b
 pub(crate) fn as_last_attempt(batch: &Batch, level: u32) -> Option<Batch> {
     let [Command::Acquire(acquire)] = &batch.commands[..] else { return None };
     let mut last = can_wait(&batch.limits, acquire, level).then(|| batch.clone())?;
-    mark(&mut last, WhenLate::RollBack);
+    mark(&mut last.limits, WhenLate::RollBack);
     Some(last)
 }
 
@@ -63,11 +66,13 @@ pub(crate) fn is_urgent(limits: &[LimitSpec]) -> bool {
 
 /// Whether a check has a short timeout and fails closed.
 pub(crate) fn rolls_back(limits: &[LimitSpec], acquire: &Acquire) -> bool {
-    acquire
-        .demands
-        .first()
-        .and_then(|demand| demand.spec(limits))
-        .is_some_and(|spec| spec.limit.when_late() == WhenLate::RollBack)
+    acquire.demands.iter().any(|demand| demand.when_late(limits) == WhenLate::RollBack)
+}
+
+/// Whether some limits of a check fail closed and others open. Each of its parts is then marked by its own limits.
+pub(crate) fn is_mixed(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    rolls_back(limits, acquire)
+        && acquire.demands.iter().any(|demand| demand.when_late(limits) == WhenLate::Charge)
 }
 
 /// Whether it has only hits of a ratelimit file, which count even if they are refused, and no caller's id.

@@ -80,9 +80,10 @@ impl<H: Host> Router<H> {
         let is_plain = !matches!(&batch.commands[..], [Command::Acquire(acquire)]
             if acquire.is_part(&batch.limits)
                 || (!is_report && running::outlasts_outage(&batch.limits, acquire))
-                || split::has_shadow_that_can_fail_it(&batch.limits, acquire));
+                || !split::keys_sent_apart(&batch.limits, acquire).is_empty());
         match only_shard(batch.commands.iter().flat_map(Command::keys), shards).filter(|_| is_plain) {
             Some(shard) => {
+                late::mark(&mut batch.limits, when_late);
                 let rolls_back =
                     when_late == WhenLate::RollBack && request_id::drop_sidecar_id(&mut batch, timeout);
                 let call = self.shard_call(shard, batch);

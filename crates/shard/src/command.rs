@@ -1,6 +1,7 @@
 //! The commands of a shard, and their replies.
 
 use leasehold_lease::{LeaseReply, LeaseRequest};
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{Decision, Limit, Operation, TokenRequest};
 use leasehold_model::{Key, RequestId, RulesVersion, Stamp, TenantId};
 
@@ -143,6 +144,12 @@ pub struct Demand {
 }
 
 impl Demand {
+    /// What becomes of its charge if its owner is late.
+    #[must_use]
+    pub fn when_late(&self, limits: &[LimitSpec]) -> WhenLate {
+        self.spec(limits).map(|spec| spec.limit.when_late()).unwrap_or_default()
+    }
+
     /// Its limit among those of its batch. `None` in a malformed command.
     #[must_use]
     pub fn spec<'a>(&self, limits: &'a [LimitSpec]) -> Option<&'a LimitSpec> {

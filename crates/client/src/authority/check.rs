@@ -73,21 +73,26 @@ impl<U: Upstream> PartialCheck<'_, U> {
         })
     }
 
-    /// Whether there are enforced demands, and leases have admitted all of them.
-    fn enforced_demands_pass(&self, demands: &[Demand]) -> bool {
-        let mut enforced = (0..demands.len()).filter(|&index| !demands[index].shadow).peekable();
-        enforced.peek().is_some() && enforced.all(|index| !self.needs_owner(index))
+    /// Whether leases have admitted all demands that fail closed, and nothing has refused. The request then passes even if
+    /// its owners are late.
+    fn is_covered_by_leases(&self, demands: &[Demand], limits: &[LimitSpec]) -> bool {
+        let fails_open = |demand: &Demand| demand.shadow || demand.when_late(limits) == WhenLate::Charge;
+        !demands.iter().all(fails_open)
+            && demands.iter().zip(&self.decided).all(|(demand, decided)| {
+                decided.map_or_else(|| fails_open(demand), |(decision, _)| decision.allowed || demand.shadow)
+            })
     }
 
     /// The result when the owners are unreachable. A local verdict stands, whatever the other rules' failure modes are.
     fn without_owners(
         mut self,
         demands: &[Demand],
+        limits: &[LimitSpec],
         error: ProposeError,
     ) -> Result<ProposalReply, ProposeError> {
         let mut enforced = demands.iter().zip(&self.decided).filter(|(demand, _)| !demand.shadow);
         if !enforced.any(|(_, decided)| decided.is_some_and(|(decision, _)| !decision.allowed))
-            && !self.enforced_demands_pass(demands)
+            && !(error == ProposeError::Unreachable && self.is_covered_by_leases(demands, limits))
         {
             return Err(error);
         }
@@ -205,9 +210,10 @@ impl<U: Upstream> LeaseAuthority<U> {
             settled: batch.settled.clone(),
             bounds: batch.bounds,
         };
+        let is_covered = partial.is_covered_by_leases(demands, &batch.limits);
         if partial.has_lasting_denial(demands) {
             set_when_late(&mut rest, WhenLate::RollBack);
-        } else if partial.enforced_demands_pass(demands) {
+        } else if is_covered {
             set_when_late(&mut rest, WhenLate::Charge);
         }
         let when_late = WhenLate::of(
@@ -223,12 +229,12 @@ impl<U: Upstream> LeaseAuthority<U> {
                             demands.iter().zip(&partial.decided).filter(|(_, decided)| decided.is_none());
                         undecided
                             .for_each(|(demand, _)| self.count_timed_out(demand, proposal, demands.len()));
-                        if when_late == WhenLate::Charge && !partial.enforced_demands_pass(demands) {
+                        if when_late == WhenLate::Charge && !is_covered {
                             partial.is_admitted = true;
                             return Err(error);
                         }
                     }
-                    return Ok((partial.without_owners(demands, error)?, Vec::new()));
+                    return Ok((partial.without_owners(demands, &batch.limits, error)?, Vec::new()));
                 }
             };
         let ProposalReply { reply: Reply::Acquired(acquired), .. } = answered else {
@@ -332,14 +338,14 @@ impl<U: Upstream> LeaseAuthority<U> {
             (0..demands.len()).filter(|&index| partial.decided[index].is_none()).collect();
         if !for_owners.is_empty() {
             if self.upstream().away().is_some() {
-                return partial.without_owners(demands, ProposeError::Unreachable);
+                return partial.without_owners(demands, limits, ProposeError::Unreachable);
             }
             let rest = for_owners.iter().map(|&index| demands[index]).collect();
             let rest = Acquire { id: *id, remember_denial: *remember_denial, demands: rest };
             self.meters.sent_to_owner();
             let reply = match self.upstream().preview(limits, terms, &rest, deadline).await {
                 Ok(reply) => reply,
-                Err(error) => return partial.without_owners(demands, error),
+                Err(error) => return partial.without_owners(demands, limits, error),
             };
             let Reply::Acquired(acquired) = reply else { return Ok(ProposalReply::by_owner(reply)) };
             for (&index, decision) in for_owners.iter().zip(&acquired.decisions) {

@@ -75,11 +75,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
                         .await
                     }
                 };
+                let is_done = status == Ok(PlanStatus::Done);
                 let answer = self.conclude(&planner, plan, status, timing)?;
                 // The verdict did not wait for a late shard.
                 if answer.matched().any(|one| {
-                    one.outcome == Outcome::Decided(Decision::NOT_EVALUATED)
-                        || (one.rule.shadow && one.degraded())
+                    one.outcome == Outcome::Decided(Decision::NOT_EVALUATED) || (is_done && one.degraded())
                 }) {
                     self.start_probing(&planner.plan()?, timing.started, timing.deadline);
                 }
@@ -171,6 +171,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         down: &[Key],
         deadline: Deadline,
     ) -> Result<Option<PlanStatus>, CheckError> {
+        if plan.limits().iter().any(|spec| spec.limit.when_late() == WhenLate::RollBack) {
+            plan.fail_closed();
+        }
         // A late check would be both refused and charged, so the owners first get a dry run. That starts no lockout.
         let mut limits = plan.limits().iter().map(|spec| &spec.limit);
         let has_dry_run = down.is_empty()

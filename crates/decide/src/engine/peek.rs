@@ -23,9 +23,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let Some(mut previewed) = decisions_of(result) else { return Ok(PlanStatus::Done) };
         if plan.only_peeks() {
             let decisions = &mut previewed.acquired.decisions;
-            let trials = plan.demands().iter().zip(decisions.iter().skip(plan.demands().len()));
-            let has_room = trials.filter(|(demand, trial)| demand.shadow || trial.granted > 0).count()
-                == plan.demands().len();
+            let trials = decisions.iter().skip(plan.demands().len());
+            let has_room =
+                trials.filter(|trial| trial.granted > 0 || **trial == Decision::NOT_EVALUATED).count()
+                    == plan.demands().len();
             decisions.truncate(plan.demands().len());
             let at_key_bound = if has_room {
                 Vec::new()

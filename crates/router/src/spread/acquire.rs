@@ -1,7 +1,7 @@
 //! One acquire over several shards. Each shard's *part* of it is sent in one of several rounds,
 //! likeliest refusal first, and a refusal rolls back the other parts.
 //!
-//! Invariant: a request is admitted only if every enforced limit holds a charge for it. Under a request id, several attempts may run
+//! Invariant: a request is admitted only if every required part holds a charge for it. Under a request id, several attempts may run
 //! at once and in different orders, so:
 //!
 //! - every part carries the digest of the whole request, and no other request can use its cached reply;
@@ -30,7 +30,7 @@ use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
-use crate::{Count, Host, RequestError, Router, Time};
+use crate::{Count, Host, RequestError, Router, Time, late};
 pub(super) use round::may_start_early;
 
 /// What the preview of a part shows, worst first.
@@ -185,6 +185,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         let mut reply = match self.check.and_then(|check| check.begin(part)) {
             // The caller may already have this refusal.
             Some(previewed) => Ok(Reply::Acquired(previewed)),
+            None if late::rolls_back(&part.limits, &part.acquire) => call.reply(self.deadline).await,
             None => call.reply_by(self.deadline, self.calls_end()).await,
         };
         self.record(part, &reply);
@@ -234,12 +235,15 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                     failure => failures.push((self.parts[index].clone(), call, failure)),
                 }
             }
-            // Only shadow parts have failed, and the caller may already have been admitted.
-            if failures.iter().any(|(.., failure)| *failure != Ok(Reply::Refused(Refusal::RequestIdReused)))
-                && let Some(verdict) = self.check.and_then(RunningCheck::verdict)
-                && verdict.admitted
-            {
-                return Ok(Reply::Acquired(verdict));
+            if let Some(check) = self.check.filter(|_| denied.is_some() || !failures.is_empty()) {
+                let only_shadows_failed = denied.is_none()
+                    && failures.iter().all(|(part, _, failure)| {
+                        part.is_shadow() && *failure != Ok(Reply::Refused(Refusal::RequestIdReused))
+                    });
+                if (only_shadows_failed && !check.is_refused() && check.verdict().is_some()) || !check.abort()
+                {
+                    return check.verdict().map(Reply::Acquired).ok_or(RequestError::Deadline);
+                }
             }
             // A router that has stopped sends no rollbacks either.
             let rolls_back = (self.id_chosen_by == IdChosenBy::Node
@@ -262,7 +266,10 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             if let Some(denied) = denied {
                 return Ok(Reply::Acquired(Box::pin(self.refused(passed, denied)).await));
             }
-            let Some(failure) = worst else { continue };
+            let has_failed_closed = self.check.is_some_and(RunningCheck::is_aborted);
+            let Some(failure) = worst.or(has_failed_closed.then_some(Err(RequestError::Deadline))) else {
+                continue;
+            };
             if rolls_back {
                 Box::pin(self.router.roll_back(
                     self.parts.iter().zip(&passed).collect(),

@@ -6,7 +6,7 @@ use leasehold_limit::Operation;
 use leasehold_shard::{Acquire, LimitSpec, Refusal, Reply};
 
 use super::has_unsupported_quota_operation;
-use super::split::{Outcome, Part, enforced_parts_pass, merge_acquired, only_shard, split_acquire};
+use super::split::{Outcome, Part, merge_acquired, only_shard, required_parts_pass, split_acquire};
 use crate::time::timeout_at;
 use crate::{Host, RequestError, Router, Time};
 
@@ -46,7 +46,7 @@ impl<H: Host> Router<H> {
                 Some((index, Ok(Reply::Acquired(acquired)))) => {
                     is_refused |= !acquired.admitted && !is_usage_query;
                     outcomes[index] = Outcome::Decided(acquired);
-                    has_verdict = is_refused || (!is_usage_query && enforced_parts_pass(&parts, &outcomes));
+                    has_verdict = is_refused || (!is_usage_query && required_parts_pass(&parts, &outcomes));
                 }
                 Some((_, Ok(other))) => return Ok(other),
                 Some((_, Err(error))) => failure = failure.or(Some(error)),

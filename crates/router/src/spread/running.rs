@@ -1,7 +1,8 @@
 //! Answers a multi-shard check by its deadline, which its commits and rollbacks may outlast.
 //!
 //! Invariant: the caller's answer never cuts the check short. It goes on in the background, and is charged on all of its
-//! shards or on none, shadow rules aside. Only under a caller's id do the charges of an unanswered check stay, for its retry.
+//! shards or on none. But the charges of an unanswered check stay under a caller's id, for its retry, and those of a check
+//! that was admitted without its [optional](Part::is_optional) parts stay whatever these reply.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -17,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::REPORT_MAX;
 use super::acquire::{MultiShardAcquire, is_denial, may_start_early};
-use super::split::{Outcome, Part, PartId, enforced_parts_pass, merge_acquired, split_acquire};
+use super::split::{Outcome, Part, PartId, merge_acquired, required_parts_pass, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
@@ -31,11 +32,15 @@ pub(super) struct RunningCheck {
     pub(super) has_short_timeout: bool,
     /// When its calls give up: after the caller's deadline if the check [fails open](leasehold_limit::late) or reports usage.
     pub(super) calls_end: Time,
+    /// From when it no longer lets a slow part hold up the others.
+    pub(super) halfway: Time,
     shards: Shards,
     /// The parts that have been sent, or whose preview refuses.
     replies: Mutex<BTreeMap<PartId, Option<Acquired>>>,
     /// A part whose preview refuses, and which is sent ahead of its turn so that the refusal is stored.
     pub(super) overtaking: OnceLock<PartId>,
+    /// Set by whichever comes first: an admission without optional parts, or a failure.
+    is_admitted: OnceLock<bool>,
 }
 
 impl RunningCheck {
@@ -56,7 +61,16 @@ impl RunningCheck {
         self.replies.lock().values().flatten().any(is_denial)
     }
 
-    /// The answer from the replies so far, if one of them refuses or only those of shadow rules are missing.
+    pub(super) fn is_aborted(&self) -> bool {
+        self.is_admitted.get() == Some(&false)
+    }
+
+    /// Rules out an admission, so that the charges may be rolled back. Returns `false` if the check is already admitted.
+    pub(super) fn abort(&self) -> bool {
+        !self.is_admitted.get_or_init(|| false)
+    }
+
+    /// The answer from the replies so far, if one of them refuses or only optional ones are missing. An admission is final.
     pub(super) fn verdict(&self) -> Option<Acquired> {
         let outcome = |part: &Part| {
             self.replies
@@ -69,7 +83,8 @@ impl RunningCheck {
         let parts = self.parts();
         let outcomes: Vec<_> = parts.iter().map(outcome).collect();
         let merged = merge_acquired(&parts, &outcomes);
-        (self.is_refused() || (merged.admitted && enforced_parts_pass(&parts, &outcomes))).then_some(merged)
+        let passes = merged.admitted && required_parts_pass(&parts, &outcomes);
+        (self.is_refused() || (passes && *self.is_admitted.get_or_init(|| true))).then_some(merged)
     }
 
     fn parts(&self) -> Vec<Part> {
@@ -78,7 +93,7 @@ impl RunningCheck {
 }
 
 impl<H: Host> Router<H> {
-    /// A verdict waits for the other shards for half of a short timeout at most. Near the deadline, a sidecar might time out.
+    /// A refusal waits for the other shards for half of a short timeout at most. Near the deadline, a sidecar might time out.
     pub(super) async fn run_check(
         &self,
         batch: Batch,
@@ -104,9 +119,11 @@ impl<H: Host> Router<H> {
             acquire,
             has_short_timeout,
             calls_end,
+            halfway: now + deadline.since(now) / 2,
             shards,
             replies: Mutex::default(),
             overtaking: OnceLock::new(),
+            is_admitted: OnceLock::new(),
         });
         let (host, router, running) = (self.host(), self.clone(), Arc::clone(&check));
         let mut work = Uncancellable::new(
@@ -126,14 +143,14 @@ impl<H: Host> Router<H> {
             }),
         );
 
-        let result = if let Some(result) = timeout_at(host, now + deadline.since(now) / 2, &mut work).await {
+        let result = if let Some(result) = timeout_at(host, check.halfway, &mut work).await {
             result
         } else {
             let mut previews = join_all(
                 check.parts().into_iter().map(|part| self.preview_if_waiting(&check, part, deadline)),
             )
             .fuse();
-            let answer_from = if has_short_timeout { now } else { self.refusal_deadline(deadline) };
+            let answer_from = self.refusal_deadline(deadline);
             let mut timer = Box::pin(host.sleep_until(answer_from)).fuse();
             // `check` changes only while `previews` and `work` are polled, so it needs no waker of its own.
             let decided = poll_fn(|context| {
@@ -141,7 +158,8 @@ impl<H: Host> Router<H> {
                 if let ready @ Poll::Ready(_) = work.poll_unpin(context) {
                     return ready;
                 }
-                let verdict = (host.now() >= answer_from).then(|| check.verdict()).flatten();
+                let is_due = host.now() >= answer_from || (has_short_timeout && check.is_refused());
+                let verdict = is_due.then(|| check.verdict()).flatten();
                 verdict.map_or(Poll::Pending, |verdict| Poll::Ready(Ok(Reply::Acquired(verdict))))
             });
             if calls_end == deadline {
@@ -151,7 +169,11 @@ impl<H: Host> Router<H> {
                 timeout_at(host, deadline, decided).await.unwrap_or(Err(RequestError::Deadline))
             }
         };
-        result.or_else(|error| check.verdict().map(Reply::Acquired).ok_or(error))
+        let result = result.or_else(|error| check.verdict().map(Reply::Acquired).ok_or(error));
+        if result.is_err() && late::is_mixed(&check.batch.limits, &check.acquire) {
+            check.abort();
+        }
+        result
     }
 
     /// Lets a part refuse while it waits behind a slow shard.

@@ -1,10 +1,11 @@
 //! Splits a multi-shard request into one *part* per shard, and merges the shards' replies. Pure.
 //!
 //! Invariant: every demand is in exactly one part, in its original order. The merged reply has one
-//! decision per demand, in that order, and is admitted only if every part was, apart from unanswered shadow parts.
+//! decision per demand, in that order, and is admitted only if every part was, apart from unanswered optional parts.
 
 use std::collections::BTreeMap;
 
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{Algorithm, Decision, Operation};
 use leasehold_model::{Key, Nanos, ShardId, Stamp};
 use leasehold_placement::Shards;
@@ -21,6 +22,9 @@ pub(crate) struct Part {
     pub(crate) shard: ShardId,
     pub(crate) limits: Vec<LimitSpec>,
     pub(crate) acquire: Acquire,
+    /// The request may be admitted without this part's reply: it has only shadow demands, or it fails open while another
+    /// part fails closed.
+    pub(super) is_optional: bool,
     indexes_in_request: SmallVec<[usize; 2]>,
 }
 
@@ -41,7 +45,7 @@ impl Part {
         PartId(self.indexes_in_request[0])
     }
 
-    /// Whether the part has only shadow demands, so that the verdict does not depend on it.
+    /// Whether the part has only shadow demands, and so never refuses.
     pub(super) fn is_shadow(&self) -> bool {
         self.acquire.demands.iter().all(|demand| demand.shadow)
     }
@@ -94,39 +98,61 @@ pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Sha
     let mut parts = Vec::<Part>::with_capacity(acquire.demands.len());
     let counters = acquire.demands.len() - usize::from(acquire.is_part(limits));
     // Under a shared id, a shard can have only one part.
-    let is_shadow_apart = acquire.id.is_none() && has_shadow_that_can_fail_it(limits, acquire);
+    let keys_apart = if acquire.id.is_none() { keys_sent_apart(limits, acquire) } else { Vec::new() };
+    let (is_apart, is_mixed) = (|key| keys_apart.contains(&key), late::is_mixed(limits, acquire));
     for (position, demand) in acquire.demands[..counters].iter().enumerate() {
         let shard = shards.of(demand.key);
-        let takes_it =
-            |part: &Part| part.shard == shard && (!is_shadow_apart || part.is_shadow() == demand.shadow);
+        let takes_it = |part: &Part| {
+            part.shard == shard && is_apart(part.acquire.demands[0].key) == is_apart(demand.key)
+        };
         let index = parts.iter().position(takes_it).unwrap_or_else(|| {
             let acquire = Acquire { demands: Vec::with_capacity(1), ..*acquire };
             parts.push(Part {
                 shard,
                 limits: Vec::with_capacity(1),
                 acquire,
+                is_optional: false,
                 indexes_in_request: SmallVec::new(),
             });
             parts.len() - 1
         });
         parts[index].add(position, demand, demand.spec(limits));
     }
+    for part in &mut parts {
+        let fails_open = is_mixed && !late::rolls_back(&part.limits, &part.acquire);
+        part.is_optional = fails_open || part.is_shadow();
+        if is_mixed {
+            late::mark(&mut part.limits, if fails_open { WhenLate::Charge } else { WhenLate::RollBack });
+        }
+    }
     parts.sort_unstable_by_key(|part| (peek_charge_shadow_order(&part.acquire.demands), part.shard));
     parts
 }
 
-/// Whether a check would fail closed if it waited too long for the commit of a shadow demand.
-pub(super) fn has_shadow_that_can_fail_it(limits: &[LimitSpec], acquire: &Acquire) -> bool {
-    acquire.demands.iter().any(|demand| demand.shadow)
-        && acquire.demands.iter().any(|demand| !demand.shadow && !demand.ask.is_peek())
-        && late::rolls_back(limits, acquire)
+/// The counters that fail open and need a commit, if those that fail closed need none. They get their own part even on the
+/// same shard, so that a slow disk does not fail the check.
+pub(super) fn keys_sent_apart(limits: &[LimitSpec], acquire: &Acquire) -> Vec<Key> {
+    if acquire.remember_denial || !late::is_mixed(limits, acquire) {
+        return Vec::new();
+    }
+    let commits =
+        |demand: &&Demand| demand.spec(limits).is_some_and(|spec| !spec.limit.fits_allowance(demand.ask.max));
+    // A hold and its charge must be in one command.
+    let may_go_apart = |demand: &Demand| {
+        demand.when_late(limits) == WhenLate::Charge && demand.operation(limits) != Operation::Hold
+    };
+    let committing = acquire.demands.iter().filter(|demand| !demand.ask.is_peek()).filter(commits);
+    committing
+        .map(|demand| may_go_apart(demand).then_some(demand.key))
+        .collect::<Option<_>>()
+        .unwrap_or_default()
 }
 
-/// Whether there are enforced parts, and all of them have passed.
-pub(super) fn enforced_parts_pass(parts: &[Part], outcomes: &[Outcome]) -> bool {
-    let mut enforced = parts.iter().zip(outcomes).filter(|(part, _)| !part.is_shadow()).peekable();
-    enforced.peek().is_some()
-        && enforced.all(|(_, outcome)| matches!(outcome, Outcome::Decided(acquired) if acquired.admitted))
+/// Whether some parts are not optional, and all of those have passed.
+pub(super) fn required_parts_pass(parts: &[Part], outcomes: &[Outcome]) -> bool {
+    let mut required = parts.iter().zip(outcomes).filter(|(part, _)| !part.is_optional).peekable();
+    required.peek().is_some()
+        && required.all(|(_, outcome)| matches!(outcome, Outcome::Decided(acquired) if acquired.admitted))
 }
 
 pub(super) fn peek_charge_shadow_order(demands: &[Demand]) -> u8 {
@@ -164,7 +190,7 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
                 acquired
             }
             Outcome::Unanswered => {
-                merged.admitted &= part.is_shadow();
+                merged.admitted &= part.is_optional;
                 continue;
             }
         };

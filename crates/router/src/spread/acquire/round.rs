@@ -1,6 +1,6 @@
 //! Sends one round of a multi-shard acquire. Under a short timeout, the commits of successive rounds overlap.
 //!
-//! Invariant: a round starts only once every earlier part has passed, or its leader predicts that it will. Otherwise the
+//! Invariant: a round starts only once every earlier part has passed, or its leader predicts that it will, or it is optional and slow. Otherwise the
 //! requests of a burst could each take the tokens of a different limit, and all be refused. Only a part that is expected to
 //! refuse may overtake others.
 
@@ -125,8 +125,10 @@ impl<H: Host> MultiShardAcquire<'_, H> {
             host.sleep_until(start).await;
         }
         for (part, (call, has_passed)) in self.parts[first..].iter().zip(calls) {
+            let until = self.check.filter(|_| part.is_optional).map_or(self.deadline, |check| check.halfway);
             while !has_passed.load(Relaxed) {
-                let will_pass = Box::pin(call.will_pass(&part.acquire, self.deadline)).await;
+                let will_pass = Box::pin(call.will_pass(&part.acquire, until)).await
+                    || (part.is_optional && host.now() >= until);
                 // A refused check is still here while its refusal is stored. A late one's rounds may as well take turns.
                 if self.check.is_some_and(RunningCheck::is_refused)
                     || (!will_pass && host.now() >= self.deadline)

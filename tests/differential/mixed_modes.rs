@@ -1,0 +1,137 @@
+//! A slow, distant or unreachable rule that fails open, or a shadow rule, does not make another rule fail closed.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_decide::Usage;
+
+use crate::spaced::describe;
+use crate::world::{Call, World, pause, rules};
+use crate::{expect, sweep};
+
+const OPEN: &[&str] = &["shadow: true", "on_unavailable: allow", "on_unavailable: best_effort"];
+
+#[test]
+fn a_rule_that_waits_for_a_slow_disk_refuses_nobody() {
+    sweep(24, async |mut rng| {
+        let enforced = format!("limit: {}, on_unavailable: deny", rng.pick(&["200/s", "10000/s"]));
+        let open = format!(
+            "limit: 1000/day, algorithm: fixed_window, lease: never, {}{}",
+            rng.pick(OPEN),
+            rng.pick(&["", ", shard_with: r0"])
+        );
+        let (seed, process) = (rng.below(u64::MAX), rng.pick(&[0, 3]));
+        let play = async |fields: &[&str]| {
+            let (world, mut refused) = (World::new(1, seed, &rules(fields)), 0);
+            for nth in 0..200 {
+                world.cluster.commit_ms.store(if nth < 100 { 1 } else { 12 }, Relaxed);
+                let call = Call::check("a", 1).hurried();
+                refused += u64::from(!tokio::join!(world.send(process, &call), pause(25)).0.is_allowed());
+            }
+            pause(1_000).await;
+            (refused, Call::check("a", 0).used(&world.processes[2]).await)
+        };
+
+        let ((alone, _), (refused, used)) = (play(&[&enforced]).await, play(&[&enforced, &open]).await);
+
+        expect(
+            refused <= alone && used[1].0 == 200 - refused,
+            (&enforced, &open, process, alone, refused, used),
+        )
+    });
+}
+
+#[test]
+fn an_unreachable_rule_changes_no_verdict_from_the_start_of_the_outage() {
+    sweep(200, async |mut rng| {
+        let n = rng.pick(&[10, 1_000]);
+        let enforced = format!("limit: {n}/day, on_unavailable: deny");
+        let (mode, timeout_ms) = if rng.one_in(3) { ("shadow: true", 250) } else { (rng.pick(OPEN), 30) };
+        let open = format!("limit: {}, {mode}", rng.pick(&["50/day", "500/s"]));
+        let world =
+            World::new(1, rng.below(u64::MAX), &rules(&[&*enforced, &open, &open][..2 + rng.index(2)]));
+        let user =
+            (0..99).map(|nth| format!("u{nth}")).find(|user| world.cluster.node_of(world.shard(user)) != 1);
+        let (user, process) = (user.expect("two thirds of the shards are elsewhere"), rng.pick(&[0, 3]));
+        let (has_ids, reserves) = (rng.one_in(3), rng.one_in(4));
+        let (process, mut used) = (&world.processes[process], n - 4);
+        world.send(2, &Call { usage: Some((Usage::Report, Some("r0"))), ..Call::check(&user, used) }).await;
+        world.cluster.cut.lock().extend([(0, 1), (1, 0)]);
+
+        for id in 0..10 {
+            let cost = u64::from(reserves || !rng.one_in(4));
+            let timeout = Some(Duration::from_millis(timeout_ms));
+            let call = Call { id: has_ids.then_some(id), timeout, ..Call::check(&user, cost) };
+            let answer = if reserves {
+                call.reserve(process).await.expect("an answer").answer
+            } else {
+                call.send(process).await.expect("an answer")
+            };
+            expect(
+                answer.is_allowed() == (used < n),
+                (&open, n, id, reserves, call.id, cost, describe(&answer)),
+            )?;
+            used = n.min(used + cost);
+            pause(50).await;
+        }
+
+        world.cluster.cut.lock().clear();
+        pause(3_000).await;
+        let charged = Call::check(&user, 0).used(&world.processes[2]).await[0].0;
+        expect(charged == used, (has_ids, reserves, timeout_ms, charged, used))
+    });
+}
+
+#[test]
+fn both_limits_hold_far_from_the_owner_of_the_one_that_fails_open() {
+    sweep(60, async |mut rng| {
+        let (closed, open) = rng.pick(&[(5, 12), (12, 5), (5_000, 5), (5, 5_000)]);
+        let text = rules(&[
+            &format!("limit: {closed}/year, algorithm: fixed_window, scope: region, on_unavailable: deny"),
+            &format!("limit: {open}/year, algorithm: fixed_window, lease: never"),
+        ]);
+        let (world, process, mut verdicts) =
+            (World::new(3, rng.below(u64::MAX), &text), rng.index(6), Vec::new());
+
+        for _ in 0..8 {
+            verdicts.push(world.send(process, &Call::check("a", 1).hurried()).await.is_allowed());
+            pause(600).await;
+        }
+
+        let used = Call::check("a", 0).used(&world.processes[process]).await;
+        let is_right = verdicts.iter().copied().eq((0..8).map(|nth| nth < 5));
+        expect(is_right && used.iter().all(|&(used, ..)| used == 5), (closed, open, process, verdicts, used))
+    });
+}
+
+#[test]
+fn a_rule_that_fails_closed_is_charged_for_exactly_the_admitted_checks_of_a_burst() {
+    sweep(60, async |mut rng| {
+        let (closed, open) = (rng.pick(&[20, 100_000]), rng.pick(&[10, 30, 100_000]));
+        let text = rules(&[
+            &format!("limit: {closed}/year, algorithm: fixed_window, on_unavailable: deny"),
+            &format!(
+                "limit: {open}/year, algorithm: fixed_window, lease: never{}",
+                rng.pick(&["", ", shadow: true", ", block_for: 1h"])
+            ),
+        ]);
+        let (world, commit_ms) = (World::new(1, rng.below(u64::MAX), &text), rng.pick(&[2, 4, 7, 12]));
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        let (span_ms, process) = (rng.pick(&[1, 100, 2_000]), 3 + rng.index(3));
+        let send = async |at_ms| {
+            pause(at_ms).await;
+            u64::from(world.send(process, &Call::check("a", 1).hurried()).await.is_allowed())
+        };
+
+        let admitted: u64 = join_all((0..60).map(|_| send(rng.below(span_ms)))).await.iter().sum();
+
+        pause(3_000).await;
+        let used = Call::check("a", 0).used(&world.processes[2]).await;
+        let holds = admitted <= open || text.contains("shadow");
+        expect(
+            holds && used[0].0 == admitted && used[1].0 <= admitted,
+            (text, commit_ms, span_ms, admitted, used),
+        )
+    });
+}
