@@ -179,6 +179,12 @@ impl<T> Leader<T> {
         if self.uncommitted.queued().len() > queued {
             self.note_check(at);
         }
+        // A refund or a refill may yet let the earlier attempt pass, and nobody would roll that back.
+        if matches!(&reply, Some(Reply::Acquired(acquired)) if !acquired.admitted)
+            && self.is_retry_of_one_in_flight(command)
+        {
+            return None;
+        }
         let reply = match (reply, command) {
             (reply, _) if !supports_recalls(replica) => reply,
             (None, Command::Acquire(acquire))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leasehold_control::FeatureLevels;
 use leasehold_model::{Nanos, Stamp};
-use leasehold_shard::{Batch, Command, Entry, RefillLease};
+use leasehold_shard::{Acquire, Batch, Command, Entry, RefillLease};
 
 use super::{Leader, Next, Replica, Waiter, supports_recalls};
 use crate::merge::{BATCH_COMMANDS_MAX, BatchSize, Merger};
@@ -84,6 +84,15 @@ impl<T> Leader<T> {
         let entry = Arc::new(Entry { at, batch, usage, holder, renew, refill });
         self.in_flight = Some((Arc::clone(&entry), waiters));
         Next::Propose(entry)
+    }
+
+    /// Whether the entry in flight has an acquire with the same generated id.
+    pub(super) fn is_retry_of_one_in_flight(&self, command: &Command) -> bool {
+        let Command::Acquire(Acquire { id: id @ Some(_), remember_denial: false, .. }) = command else {
+            return false;
+        };
+        let mut in_flight = self.in_flight.iter().flat_map(|(entry, _)| &entry.batch.commands);
+        in_flight.any(|other| matches!(other, Command::Acquire(other) if other.id == *id))
     }
 
     /// Drops a waiter whose deadline has passed. No entry may be in flight.
