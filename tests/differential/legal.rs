@@ -35,7 +35,10 @@ fn bursts_within_half_of_the_limits_are_admitted_in_20_ms() {
             pause(at_ms).await;
             call.send(&halved.oracle).await.expect("an answer").is_allowed().then_some(())?;
             let answer = world.send(place, &call).await;
-            (!answer.is_allowed() || answer.degraded).then(|| {
+            // So that a sidecar does not fail closed, the rules that fail open have 3 ms less there: too little for two such commits.
+            let may_degrade =
+                place < 3 && commit_ms == 4 && limits.iter().any(|(_, rest)| rest.contains("deny"));
+            (!answer.is_allowed() || (answer.degraded && !may_degrade)).then(|| {
                 format!(
                     "{place} at {at_ms} ms, cost {}: {}, degraded: {}",
                     call.cost,

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_decide::Usage;
+use leasehold_decide::{Hits, Usage};
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
@@ -54,7 +54,7 @@ fn an_unreachable_rule_changes_no_verdict_from_the_start_of_the_outage() {
         let user =
             (0..99).map(|nth| format!("u{nth}")).find(|user| world.cluster.node_of(world.shard(user)) != 1);
         let (user, process) = (user.expect("two thirds of the shards are elsewhere"), rng.pick(&[0, 3]));
-        let (has_ids, reserves) = (rng.one_in(3), rng.one_in(4));
+        let (has_ids, reserves) = (rng.one_in(2) && mode == "shadow: true", rng.one_in(4));
         let (process, mut used) = (&world.processes[process], n - 4);
         world.send(2, &Call { usage: Some((Usage::Report, Some("r0"))), ..Call::check(&user, used) }).await;
         world.cluster.cut.lock().extend([(0, 1), (1, 0)]);
@@ -133,5 +133,51 @@ fn a_rule_that_fails_closed_is_charged_for_exactly_the_admitted_checks_of_a_burs
             holds && used[0].0 == admitted && used[1].0 <= admitted,
             (text, commit_ms, span_ms, admitted, used),
         )
+    });
+}
+
+#[test]
+fn usage_beside_a_late_check_is_counted_once() {
+    sweep(150, async |mut rng| {
+        let post_paid = "limit: 1000/year, algorithm: fixed_window, post_paid: true, lease: never";
+        let closed = format!(
+            "limit: {}/year, algorithm: fixed_window, {}, on_unavailable: deny",
+            rng.pick(&[20, 5_000]),
+            rng.pick(&["scope: region", "lease: never"])
+        );
+        let open = format!("limit: {}/year, algorithm: fixed_window, lease: never", rng.pick(&[20, 5_000]));
+        let world = World::new(3, rng.below(u64::MAX), &rules(&[post_paid, &closed, &open]));
+        let process = rng.index(6);
+
+        for _ in 0..4 {
+            world
+                .send(process, &Call { hits: &[Hits::OfDescriptor], ..Call::check("a", 10).hurried() })
+                .await;
+            pause(600).await;
+        }
+
+        let used = Call::check("a", 0).used(&world.processes[process]).await;
+        expect(used[0].0 == 40, (closed, open, process, used))
+    });
+}
+
+#[test]
+fn a_reservation_that_a_late_best_effort_rule_refuses_holds_no_slot() {
+    sweep(40, async |mut rng| {
+        let fields = [
+            "concurrency: 9, scope: region, on_unavailable: deny",
+            "limit: 2/day, lease: never, on_unavailable: best_effort",
+        ];
+        let world = World::new(3, rng.below(u64::MAX), &rules(&fields));
+        let (process, mut admitted) = (&world.processes[rng.index(6)], 0);
+
+        for _ in 0..5 {
+            let reserved = Call::check("a", 1).hurried().reserve(process).await.expect("an answer");
+            admitted += u64::from(reserved.answer.is_allowed());
+        }
+
+        pause(2_000).await;
+        let used = Call::check("a", 0).used(process).await;
+        expect(admitted == 2 && used[0].0 == 2, (admitted, used))
     });
 }

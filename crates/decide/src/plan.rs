@@ -10,7 +10,6 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Answer, DescriptorAnswer, Outcome, RuleAnswer, Source, Verdict};
-use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
 use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Nanos, RequestId, RulesVersion, Stamp};
@@ -145,13 +144,6 @@ impl Plan {
     /// Refuses it before its owners are asked, so that they charge nothing.
     pub(crate) const fn refuse(&mut self) {
         self.refused = true;
-    }
-
-    /// Has every limit wait for its owner, and be rolled back if that is late.
-    pub(crate) fn fail_closed(&mut self) {
-        for LimitSpec { limit, .. } in &mut self.limits {
-            *limit = limit.clone().with_when_late(WhenLate::RollBack);
-        }
     }
 
     /// For a refused request: keeps the unconditional demands, such as reports, and turns the others into peeks. Changes

@@ -244,10 +244,14 @@ impl<U: Upstream> LeaseAuthority<U> {
         for (&index, decision) in for_owners.iter().zip(&acquired.decisions) {
             partial.decided[index] = Some((*decision, Source::Owner));
             let demand = &demands[index];
+            if *decision == Decision::NOT_EVALUATED {
+                if acquired.admitted {
+                    self.count_timed_out(demand, proposal, demands.len());
+                }
+                continue;
+            }
             let is_leasable = self.leasable_cost_and_limit(demand, &batch.limits, terms).is_some();
-            let Some(limit) = limit_of(demand, &batch.limits, terms)
-                .filter(|_| is_leasable && *decision != Decision::NOT_EVALUATED)
-            else {
+            let Some(limit) = limit_of(demand, &batch.limits, terms).filter(|_| is_leasable) else {
                 continue;
             };
             // The denial of a counter's second demand does not say that the counter is empty.

@@ -116,7 +116,15 @@ impl<A: Authority, H: Host> Engine<A, H> {
         Timing { wait_max, .. }: Timing,
     ) -> Planner<'a> {
         let (book, region) = (&*active.book, active.region.as_ref());
-        Planner { book, region, request, options, wait_max, demands_max: self.demands_max }
+        Planner {
+            book,
+            region,
+            request,
+            options,
+            wait_max,
+            demands_max: self.demands_max,
+            fails_closed: false,
+        }
     }
 
     /// Whether the plan needs no counter, or the authority has decided it without waiting.
@@ -171,8 +179,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
         down: &[Key],
         deadline: Deadline,
     ) -> Result<Option<PlanStatus>, CheckError> {
-        if plan.limits().iter().any(|spec| spec.limit.when_late() == WhenLate::RollBack) {
-            plan.fail_closed();
+        let fails_closed = plan.limits().iter().any(|spec| spec.limit.when_late() == WhenLate::RollBack);
+        let planner = &Planner { fails_closed, ..*planner };
+        if fails_closed {
+            *plan = planner.plan()?;
         }
         // A late check would be both refused and charged, so the owners first get a dry run. That starts no lockout.
         let mut limits = plan.limits().iter().map(|spec| &spec.limit);

@@ -53,12 +53,18 @@ impl<A: Authority, H: Host> Engine<A, H> {
             plan.map(|plan| plan.reserved_parts(answer, region))
         };
         let cancel_if_late = |answer: &Answer| {
+            // Some owners have admitted it without waiting for the others.
+            let is_charged = answer.degraded
+                && answer.matched().any(|one| {
+                    !one.degraded() && one.decision().is_some_and(|decision| decision.granted > 0)
+                });
             // Under a request id, the charges stay for the retry.
             if request.request_id.is_none()
-                && deadline.left(Instant::now()).is_zero()
+                && (is_charged || deadline.left(Instant::now()).is_zero())
                 && let (Ok(parts), Some(secret)) = (reserved_parts(answer), secret)
             {
-                let cancel = |part: &ReservedCounter| part.is_late.then(|| part.settlement(Some(0)));
+                let cancel =
+                    |part: &ReservedCounter| (is_charged || part.is_late).then(|| part.settlement(Some(0)));
                 self.cancel_in_background(demands_for(&parts, cancel, secret, region));
             }
         };
@@ -76,7 +82,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
             options.budget = options.budget.map(|budget| budget - elapsed_at_retry);
             let second = self.check_with_rules(Some(Arc::clone(&active)), request, options).await;
             match second {
-                Ok(second) if second.degraded => cancel_if_late(&second),
+                Ok(second) if second.matched().any(|one| one.degraded() && !one.rule.shadow) => {
+                    cancel_if_late(&second)
+                }
                 Ok(second) => answer = second,
                 Err(_) => {}
             }

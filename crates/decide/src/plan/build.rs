@@ -32,6 +32,8 @@ pub(crate) struct Planner<'a> {
     /// The longest wait that a shaper may give. `None`: the caller waits by itself.
     pub(crate) wait_max: Option<Nanos>,
     pub(crate) demands_max: usize,
+    /// The request is refused if any owner is late, whatever its rules declare.
+    pub(crate) fails_closed: bool,
 }
 
 impl Planner<'_> {
@@ -192,7 +194,11 @@ impl Planner<'_> {
         } else {
             rule.lease
         };
-        let limit = plan.limit(matched, limit.with_operation(operation), lease);
+        let fails_open = rule.on_unavailable == OnUnavailable::Allow
+            || shadow
+            || rule.ratelimit().is_some_and(|settings| !settings.declares_failure_mode());
+        let when_late = if fails_open && !self.fails_closed { WhenLate::Charge } else { WhenLate::RollBack };
+        let limit = plan.limit(matched, limit.with_operation(operation).with_when_late(when_late), lease);
         plan.demands.push(Demand { key, limit, ask: TokenRequest::exactly(cost), shadow });
         plan.answer_positions.push(position);
         if rule.best_effort() {
@@ -237,14 +243,7 @@ impl Planner<'_> {
 impl Plan {
     /// The batch index of the limit that the owner enforces. A batch carries equal limits once.
     fn limit(&mut self, matched: &Matched, limit: Limit, lease: Lease) -> u32 {
-        let fails_open = matched.rule.on_unavailable == OnUnavailable::Allow
-            || matched.rule.shadow
-            || matched.rule.ratelimit().is_some_and(|settings| !settings.declares_failure_mode());
-        let limit = with_commit_mode(&matched.rule, limit).with_when_late(if fails_open {
-            WhenLate::Charge
-        } else {
-            WhenLate::RollBack
-        });
+        let limit = with_commit_mode(&matched.rule, limit);
         let fallback_slots_of_copy = limit.own_slots(matched.rule.edges);
         let terms = LeaseSettings { lease, edges: fallback_slots_of_copy, ..LeaseSettings::of(matched) };
         self.is_strict |= limit.is_strict();

@@ -23,7 +23,7 @@ use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Refusal, Reply,
 
 use super::request_id::IdChosenBy;
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
-use super::running::RunningCheck;
+use super::running::{RunningCheck, has_report};
 use super::single_command_batch;
 use super::split::{Outcome, Part, merge_acquired, split_acquire};
 use crate::await_recall::changes_when_refused;
@@ -242,6 +242,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                     });
                 if (only_shadows_failed && !check.is_refused() && check.verdict().is_some()) || !check.abort()
                 {
+                    self.send_waiting_parts(Operation::Bind, |_| true);
                     return check.verdict().map(Reply::Acquired).ok_or(RequestError::Deadline);
                 }
             }
@@ -270,6 +271,12 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             let Some(failure) = worst.or(has_failed_closed.then_some(Err(RequestError::Deadline))) else {
                 continue;
             };
+            // Envoy does not send its usage again.
+            if self.id_chosen_by != IdChosenBy::Caller && self.router.host().now() >= self.deadline {
+                self.send_waiting_parts(Operation::BindRefused, |part| {
+                    has_report(&part.limits, &part.acquire)
+                });
+            }
             if rolls_back {
                 Box::pin(self.router.roll_back(
                     self.parts.iter().zip(&passed).collect(),
@@ -287,6 +294,16 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         }
         let outcomes: Vec<Outcome> = passed.into_iter().map(Outcome::Decided).collect();
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
+    }
+
+    /// Sends parts that have not had their turn in the background, once the caller has its answer.
+    fn send_waiting_parts(&self, marker: Operation, is_wanted: impl Fn(&Part) -> bool) {
+        let (host, Some(check)) = (self.router.host(), self.check) else { return };
+        let deadline = check.calls_end.max(host.now() + GRACE);
+        for part in self.parts.iter().filter(|part| is_wanted(part) && !check.has_begun(part)) {
+            let call = self.part_call(part, marker, false);
+            host.spawn(Box::pin(async move { drop(call.reply(deadline).await) }));
+        }
     }
 
     /// Rolls back the parts before the one that was denied, and completes the answer with those after it.
@@ -315,7 +332,11 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 
     /// A preview is enough, unless the shard has usage to record, a lockout to start, or an answer to keep for a retry.
     async fn after_refusal(&self, part: &Part, denial: Option<Denial>) -> Outcome {
-        let writes = changes_when_refused(&part.limits)
+        // A second call would have another id, and count the usage again.
+        let has_reported = self.id_chosen_by == IdChosenBy::Node
+            && has_report(&part.limits, &part.acquire)
+            && self.check.is_some_and(|check| check.has_begun(part));
+        let writes = (changes_when_refused(&part.limits) && !has_reported)
             || (self.id_chosen_by == IdChosenBy::Caller && self.digest.is_some());
         let reply = if writes {
             let call = self.part_call(part, Operation::BindRefused, false);

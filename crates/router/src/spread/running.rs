@@ -31,6 +31,7 @@ pub(super) struct RunningCheck {
     acquire: Acquire,
     pub(super) has_short_timeout: bool,
     /// When its calls give up: after the caller's deadline if the check [fails open](leasehold_limit::late) or reports usage.
+    /// A part that fails closed gives up at the deadline.
     pub(super) calls_end: Time,
     /// From when it no longer lets a slow part hold up the others.
     pub(super) halfway: Time,
@@ -102,7 +103,7 @@ impl<H: Host> Router<H> {
         deadline: Time,
     ) -> Result<Reply, RequestError> {
         let now = self.host().now();
-        let (permit, calls_end) = if outlasts_outage(&batch.limits, &acquire)
+        let (permit, calls_end) = if has_report(&batch.limits, &acquire)
             && let Some(permit) = self.0.report_permits.try_acquire()
         {
             (permit, deadline.max(now + REPORT_MAX))
@@ -150,7 +151,12 @@ impl<H: Host> Router<H> {
                 check.parts().into_iter().map(|part| self.preview_if_waiting(&check, part, deadline)),
             )
             .fuse();
-            let answer_from = self.refusal_deadline(deadline);
+            let may_be_from_sidecar = check.acquire.id.is_some() || !check.batch.settled.is_empty();
+            let answer_from = if has_short_timeout && !may_be_from_sidecar && calls_end > deadline {
+                deadline
+            } else {
+                self.refusal_deadline(deadline)
+            };
             let mut timer = Box::pin(host.sleep_until(answer_from)).fuse();
             // `check` changes only while `previews` and `work` are polled, so it needs no waker of its own.
             let decided = poll_fn(|context| {
@@ -170,7 +176,7 @@ impl<H: Host> Router<H> {
             }
         };
         let result = result.or_else(|error| check.verdict().map(Reply::Acquired).ok_or(error));
-        if result.is_err() && late::is_mixed(&check.batch.limits, &check.acquire) {
+        if result.is_err() && late::rolls_back(&check.batch.limits, &check.acquire) {
             check.abort();
         }
         result
@@ -205,6 +211,9 @@ impl<H: Host> Router<H> {
 
 /// Whether a check is retried like a report, because it has one, as Envoy's can. A late check that fails closed must not be charged.
 pub(super) fn outlasts_outage(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    has_report(limits, acquire) && !late::rolls_back(limits, acquire)
+}
+
+pub(super) fn has_report(limits: &[LimitSpec], acquire: &Acquire) -> bool {
     acquire.demands.iter().any(|demand| demand.operation(limits) == Operation::Report)
-        && !late::rolls_back(limits, acquire)
 }

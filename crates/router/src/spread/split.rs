@@ -118,8 +118,10 @@ pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Sha
         });
         parts[index].add(position, demand, demand.spec(limits));
     }
+    // A caller's retry could find a late part's denial, and would roll back the charges of an admitted request.
+    let has_callers_id = acquire.id.is_some() && acquire.remember_denial;
     for part in &mut parts {
-        let fails_open = is_mixed && !late::rolls_back(&part.limits, &part.acquire);
+        let fails_open = is_mixed && !has_callers_id && !late::rolls_back(&part.limits, &part.acquire);
         part.is_optional = fails_open || part.is_shadow();
         if is_mixed {
             late::mark(&mut part.limits, if fails_open { WhenLate::Charge } else { WhenLate::RollBack });

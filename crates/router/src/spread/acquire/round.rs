@@ -149,8 +149,12 @@ const fn is_admission(reply: &Result<Reply, RequestError>) -> bool {
 }
 
 /// Whether a rollback undoes the part's charges, should a prediction be wrong. An urgent check risks its turn under a shaper,
-/// which it would otherwise pass unasked.
+/// which it would otherwise pass unasked. A report counts whatever the verdict is.
 pub(in crate::spread) fn may_start_early(part: &Part) -> bool {
     (!part.has_shaper() || late::is_urgent(&part.limits))
-        && !part.limits.iter().any(|spec| spec.limit.operation().is_unconditional())
+        && part
+            .limits
+            .iter()
+            .map(|spec| spec.limit.operation())
+            .all(|operation| operation == Operation::Report || !operation.is_unconditional())
 }
