@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_decide::{Hits, Usage};
+use leasehold_decide::{Decider as _, Hits, Settlement, Usage};
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
@@ -95,7 +95,9 @@ fn both_limits_hold_far_from_the_owner_of_the_one_that_fails_open() {
             (World::new(3, rng.below(u64::MAX), &text), rng.index(6), Vec::new());
 
         for _ in 0..8 {
-            verdicts.push(world.send(process, &Call::check("a", 1).hurried()).await.is_allowed());
+            let answer = world.send(process, &Call::check("a", 1).hurried()).await;
+            expect(answer.violated().count() <= 1, describe(&answer))?;
+            verdicts.push(answer.is_allowed());
             pause(600).await;
         }
 
@@ -179,5 +181,56 @@ fn a_reservation_that_a_late_best_effort_rule_refuses_holds_no_slot() {
         pause(2_000).await;
         let used = Call::check("a", 0).used(process).await;
         expect(admitted == 2 && used[0].0 == 2, (admitted, used))
+    });
+}
+
+#[test]
+fn a_burst_beyond_a_distant_best_effort_limit_pays_only_for_what_passes() {
+    sweep(30, async |mut rng| {
+        let fields = [
+            "limit: 50/day, scope: region, on_unavailable: deny",
+            "limit: 3/day, lease: never, on_unavailable: best_effort",
+        ];
+        let (world, process) = (World::new(3, rng.below(u64::MAX), &rules(&fields)), rng.index(6));
+        let call = Call::check("a", 1).hurried();
+
+        let answers = join_all((0..8).map(|_| world.send(process, &call))).await;
+
+        pause(2_000).await;
+        let admitted = answers.iter().filter(|answer| answer.is_allowed()).count();
+        let used = Call::check("a", 0).used(&world.processes[process]).await;
+        expect(admitted == 3 && used[0].0 == 3, (process, admitted, used))
+    });
+}
+
+#[test]
+fn a_shaper_that_fails_closed_does_not_wait_for_a_distant_rule() {
+    sweep(20, async |mut rng| {
+        let fields = [
+            "limit: 10/s, algorithm: shaper, queue: 5, scope: region, on_unavailable: deny",
+            "limit: 50/day, lease: never",
+        ];
+        let world = World::new(3, rng.below(u64::MAX), &rules(&fields));
+        let answer = world.send(rng.index(6), &Call::check("a", 1).hurried()).await;
+        expect(answer.is_allowed(), describe(&answer))
+    });
+}
+
+#[test]
+fn a_distant_shadow_rule_is_settled() {
+    sweep(30, async |mut rng| {
+        let (shadow, expected) = rng.pick(&[("limit: 50/day", 2), ("concurrency: 5", 0)]);
+        let shadow = format!("{shadow}, lease: never, shadow: true");
+        let text = rules(&["limit: 50/day, scope: region, on_unavailable: deny", &shadow]);
+        let world = World::new(3, rng.below(u64::MAX), &text);
+        let process = &world.processes[rng.index(6)];
+        let reserved = Call::check("a", 5).hurried().reserve(process).await.expect("an answer");
+
+        let id = reserved.reservation.expect("it is admitted");
+        process.settle(&id, Settlement::new(Some(2), &[]), None).await.expect("an answer");
+
+        pause(2_000).await;
+        let used = Call::check("a", 0).used(process).await;
+        expect((used[0].0, used[1].0) == (2, expected), (shadow, used))
     });
 }

@@ -144,9 +144,9 @@ fn a_scenario_starts_while_packets_of_the_previous_one_are_still_delayed() {
     let scenario = SCENARIO
         .replace(
             "nodes = 1, shards = 1",
-            r#"nodes = 2, shards = 2, regions = ["a", "b"], between_regions_ms = 100"#,
+            r#"nodes = 2, shards = 2, regions = ["a", "b"], between_regions_ms = 40"#,
         )
-        .replace("trouble_s = 300", "faults_s = 1, steady_s = 1");
+        .replace("trouble_s = 300", "faults_s = 1, recovery_s = 1, steady_s = 1");
     fs::write(&distant, scenario).expect("the folder is writable");
     fs::write(&next, SCENARIO).expect("the folder is writable");
     let mut command = Command::new(leasehold());
@@ -155,7 +155,7 @@ fn a_scenario_starts_while_packets_of_the_previous_one_are_still_delayed() {
     let mut harness = Process::spawn("chaos", &mut command);
 
     let history = folder.path().join("next-1/history.jsonl");
-    Deadline::after(WITHIN).poll(|| (history.exists() || !harness.is_running()).then_some(()));
+    Deadline::after(3 * WITHIN).poll(|| (history.exists() || !harness.is_running()).then_some(()));
     assert!(history.exists(), "{}", harness.printed());
     if !harness.printed().contains("in network namespaces") {
         missing("namespaces");

@@ -91,9 +91,9 @@ impl<U: Upstream> PartialCheck<'_, U> {
         error: ProposeError,
     ) -> Result<ProposalReply, ProposeError> {
         let mut enforced = demands.iter().zip(&self.decided).filter(|(demand, _)| !demand.shadow);
-        if !enforced.any(|(_, decided)| decided.is_some_and(|(decision, _)| !decision.allowed))
-            && !(error == ProposeError::Unreachable && self.is_covered_by_leases(demands, limits))
-        {
+        let is_refused = enforced.any(|(_, decided)| decided.is_some_and(|(decision, _)| !decision.allowed));
+        let passes = error == ProposeError::Unreachable && self.is_covered_by_leases(demands, limits);
+        if !is_refused && !passes {
             return Err(error);
         }
         for decided in &mut self.decided {

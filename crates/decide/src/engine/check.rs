@@ -167,6 +167,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Ok(status);
         }
         to_preview.record_decisions(&denied);
+        to_preview.skip_undecided();
         *plan = to_preview;
         Ok(PlanStatus::Done)
     }
@@ -179,7 +180,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         down: &[Key],
         deadline: Deadline,
     ) -> Result<Option<PlanStatus>, CheckError> {
-        let fails_closed = plan.limits().iter().any(|spec| spec.limit.when_late() == WhenLate::RollBack);
+        let fails_closed = plan.fails_closed();
         let planner = &Planner { fails_closed, ..*planner };
         if fails_closed {
             *plan = planner.plan()?;
@@ -210,7 +211,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         down: &[Key],
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
-        if down.is_empty() {
+        if down.is_empty() && plan.has_best_effort() && plan.fails_closed() && !plan.only_peeks() {
+            Box::pin(self.decide_beside_best_effort(planner, plan, deadline)).await
+        } else if down.is_empty() {
             self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await
         } else if down.len() == plan.demands().len() {
             Ok(PlanStatus::Unreachable)

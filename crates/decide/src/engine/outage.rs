@@ -119,6 +119,27 @@ impl<A: Authority, H: Host> Engine<A, H> {
         Ok(status)
     }
 
+    /// Limits that fail closed may be charged without a late `best_effort` limit only if its local counter will have room.
+    pub(super) async fn decide_beside_best_effort(
+        &self,
+        planner: &Planner<'_>,
+        plan: &mut Plan,
+        deadline: Deadline,
+    ) -> Result<PlanStatus, CheckError> {
+        let pending = (!self.is_refused_by_best_effort(plan))
+            .then(|| {
+                self.pending_costs.try_add(plan.demands(), |costs| {
+                    !self.is_refused_by_best_effort(&plan.with_added_costs(costs))
+                })
+            })
+            .flatten();
+        let planner = &Planner { fails_closed: planner.fails_closed || pending.is_none(), ..*planner };
+        if pending.is_none() {
+            *plan = planner.plan()?;
+        }
+        self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await
+    }
+
     /// Waits, for most of the timeout, while requests in flight may use up the fallback. It would then refuse this request
     /// after the owners have charged it.
     async fn await_pending_costs(&self, fallback: &Plan, deadline: Deadline) -> Option<PendingGuard<'_>> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::Acquire;
@@ -40,6 +41,20 @@ impl Plan {
     pub(crate) fn copy_outcomes_from(&mut self, other: &Self) {
         for &position in &other.answer_positions {
             self.answer_at_mut(position).clone_from(other.answer_at(position));
+        }
+    }
+
+    /// Whether any limit refuses the request if its owner is late.
+    pub(crate) fn fails_closed(&self) -> bool {
+        self.limits.iter().any(|spec| spec.limit.when_late() == WhenLate::RollBack)
+    }
+
+    /// For a request that a limit has refused: the undecided limits that fail closed are not to blame.
+    pub(crate) fn skip_undecided(&mut self) {
+        for answer in self.descriptors.iter_mut().flat_map(|descriptor| &mut descriptor.matched) {
+            if answer.outcome == Outcome::Unavailable && answer.refused() {
+                answer.outcome = Outcome::Decided(Decision::NOT_EVALUATED);
+            }
         }
     }
 

@@ -155,7 +155,11 @@ impl<H: Host> Router<H> {
             let answer_from = if has_short_timeout && !may_be_from_sidecar && calls_end > deadline {
                 deadline
             } else {
-                self.refusal_deadline(deadline)
+                self.refusal_deadline(deadline).min(if has_short_timeout {
+                    now + deadline.since(now) / 4 * 3
+                } else {
+                    deadline
+                })
             };
             let mut timer = Box::pin(host.sleep_until(answer_from)).fuse();
             // `check` changes only while `previews` and `work` are polled, so it needs no waker of its own.
@@ -186,7 +190,7 @@ impl<H: Host> Router<H> {
     async fn preview_if_waiting(&self, check: &RunningCheck, mut part: Part, deadline: Time) {
         let must_be_stored = part.acquire.id.take().is_some() || changes_when_refused(&part.limits);
         if part.is_shadow()
-            || (must_be_stored && !may_start_early(&part))
+            || (must_be_stored && !may_start_early(&part, false))
             || check.is_refused()
             || check.has_begun(&part)
         {

@@ -74,10 +74,11 @@ impl<H: Host> MultiShardAcquire<'_, H> {
     /// Sends the round that begins with the part `first`, and those that overlap it. `lengths` begins with its length.
     async fn round(&self, first: usize, lengths: &[usize], overlap: Overlap) -> Replies<H> {
         let (end, later_lengths) = (first + lengths[0], &lengths[1..]);
+        let follows_optional = self.parts[..end].iter().any(|part| part.is_optional);
         let may_overlap = overlap != Overlap::Never
-            && later_lengths
-                .first()
-                .is_some_and(|&length| self.parts[end..end + length].iter().all(may_start_early));
+            && later_lengths.first().is_some_and(|&length| {
+                self.parts[end..end + length].iter().all(|part| may_start_early(part, follows_optional))
+            });
         let call =
             |part| (self.part_call(part, Operation::Bind, end > 1 || may_overlap), AtomicBool::new(false));
         let calls: Vec<_> = self.parts[first..end].iter().map(call).collect();
@@ -149,9 +150,10 @@ const fn is_admission(reply: &Result<Reply, RequestError>) -> bool {
 }
 
 /// Whether a rollback undoes the part's charges, should a prediction be wrong. An urgent check risks its turn under a shaper,
-/// which it would otherwise pass unasked. A report counts whatever the verdict is.
-pub(in crate::spread) fn may_start_early(part: &Part) -> bool {
-    (!part.has_shaper() || late::is_urgent(&part.limits))
+/// which it would otherwise pass unasked, and so does one that would fail closed behind an optional part.
+/// A report counts whatever the verdict is.
+pub(in crate::spread) fn may_start_early(part: &Part, follows_optional: bool) -> bool {
+    (!part.has_shaper() || follows_optional || late::is_urgent(&part.limits))
         && part
             .limits
             .iter()
