@@ -144,7 +144,7 @@ fn a_scenario_starts_while_packets_of_the_previous_one_are_still_delayed() {
     let scenario = SCENARIO
         .replace(
             "nodes = 1, shards = 1",
-            r#"nodes = 2, shards = 2, regions = ["a", "b"], between_regions_ms = 40"#,
+            r#"nodes = 2, shards = 2, regions = ["a", "b"], between_regions_ms = 75"#,
         )
         .replace("trouble_s = 300", "faults_s = 1, recovery_s = 1, steady_s = 1");
     fs::write(&distant, scenario).expect("the folder is writable");

@@ -75,11 +75,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
                         .await
                     }
                 };
-                let is_done = status == Ok(PlanStatus::Done);
+                let was_asked =
+                    status == Ok(PlanStatus::Done) && !timing.deadline.left(timing.started).is_zero();
                 let answer = self.conclude(&planner, plan, status, timing)?;
                 // The verdict did not wait for a late shard.
                 if answer.matched().any(|one| {
-                    one.outcome == Outcome::Decided(Decision::NOT_EVALUATED) || (is_done && one.degraded())
+                    one.outcome == Outcome::Decided(Decision::NOT_EVALUATED)
+                        || (was_asked && one.degraded() && !one.is_at_key_bound())
                 }) {
                     self.start_probing(&planner.plan()?, timing.started, timing.deadline);
                 }

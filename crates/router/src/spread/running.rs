@@ -152,14 +152,12 @@ impl<H: Host> Router<H> {
             )
             .fuse();
             let may_be_from_sidecar = check.acquire.id.is_some() || !check.batch.settled.is_empty();
-            let answer_from = if has_short_timeout && !may_be_from_sidecar && calls_end > deadline {
-                deadline
+            let answer_from = if !has_short_timeout {
+                self.refusal_deadline(deadline)
+            } else if may_be_from_sidecar || calls_end == deadline {
+                self.refusal_deadline(deadline).min(now + deadline.since(now) / 4 * 3)
             } else {
-                self.refusal_deadline(deadline).min(if has_short_timeout {
-                    now + deadline.since(now) / 4 * 3
-                } else {
-                    deadline
-                })
+                deadline
             };
             let mut timer = Box::pin(host.sleep_until(answer_from)).fuse();
             // `check` changes only while `previews` and `work` are polled, so it needs no waker of its own.

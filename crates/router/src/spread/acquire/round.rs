@@ -1,8 +1,8 @@
 //! Sends one round of a multi-shard acquire. Under a short timeout, the commits of successive rounds overlap.
 //!
-//! Invariant: a round starts only once every earlier part has passed, or its leader predicts that it will, or it is optional and slow. Otherwise the
-//! requests of a burst could each take the tokens of a different limit, and all be refused. Only a part that is expected to
-//! refuse may overtake others.
+//! Invariant: a round starts only once every earlier part has passed, is predicted to, or is optional and slow. Otherwise
+//! the requests of a burst could each take the tokens of a different limit, and all be refused. Only a part that is expected
+//! to refuse may overtake others.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -58,8 +58,9 @@ impl<H: Host> MultiShardAcquire<'_, H> {
                 }
             };
         // Under a sidecar's id, the round's denial may not be remembered, and so permits no rollback of this part.
-        if self.id_chosen_by != IdChosenBy::Sidecar || !is_admission(&reply) {
-            self.parts[first + replies.len()..=index].rotate_right(1);
+        let end = first + replies.len();
+        if index >= end && (self.id_chosen_by != IdChosenBy::Sidecar || !is_admission(&reply)) {
+            self.parts[end..=index].rotate_right(1);
             replies.push((call, reply));
         }
         replies
