@@ -1,10 +1,11 @@
 //! Hot keys of envoyproxy/ratelimit files, which are leased and still count every hit.
 
 use futures_util::future::join_all;
-use leasehold_limit::check::Source;
+use leasehold_decide::Hits::{self, Negative, OfDescriptor};
+use leasehold_limit::check::{Answer, Source};
 
 use crate::world::{Call, World, pause};
-use crate::{simulate, sweep_with};
+use crate::{expect, simulate, sweep, sweep_with};
 
 /// The user `b` has a small limit.
 pub(crate) fn file(n: u64, unit: &str) -> String {
@@ -67,5 +68,37 @@ fn hot_keys_admit_and_count_what_a_standalone_node_does() {
         (degraded == 0 && got.abs_diff(expected) <= tolerance && used[0] == used[1]).then_some(()).ok_or_else(|| {
             format!("{percent} % of {n}/{unit}, costs to {cost_max} at {places:?}: {got} of {expected}, {degraded} degraded, {used:?}")
         })
+    });
+}
+
+#[test]
+fn descriptors_on_one_counter_are_counted_in_their_order() {
+    const ORDERS: [&[Hits]; 3] = [
+        &[OfDescriptor; 3],
+        &[Negative, OfDescriptor, OfDescriptor],
+        &[OfDescriptor, Negative, OfDescriptor],
+    ];
+    sweep(200, async |mut rng| {
+        let world = World::new(1, rng.below(u64::MAX), &file(60_000, "minute"));
+        let ((user, limit), place) =
+            (rng.pick(&[("a", 60_000), ("b", 10)]), rng.index(world.processes.len()));
+        let first = Call::check(user, rng.pick(&[limit / 2, limit - 1, limit, limit + 1]));
+        let twice = Call {
+            second: Some((user, rng.pick(&[0, 1, 5, limit]))),
+            third: rng.pick(&[None, Some("c"), Some(user)]),
+            hits: rng.pick(&ORDERS),
+            ..Call::check(user, rng.pick(&[0, 1, 5, limit]))
+        };
+        let rules = |answer: Answer| -> Vec<_> {
+            answer.matched().map(|rule| (rule.refused(), rule.remaining())).collect()
+        };
+        for call in [first, twice, Call::check(user, 0)] {
+            // A lease makes `remaining` an estimate, until it is returned.
+            pause(2_000).await;
+            let expected = rules(call.send(&world.oracle).await.expect("an answer"));
+            let got = rules(world.send(place, &call).await);
+            expect(got == expected, (&call, place, &got, &expected))?;
+        }
+        Ok(())
     });
 }

@@ -40,6 +40,8 @@ pub(crate) struct Call {
     pub(crate) cost: u64,
     /// The user and cost of a second descriptor.
     pub(crate) second: Option<(&'static str, u64)>,
+    /// The user of a third descriptor, of cost 1.
+    pub(crate) third: Option<&'static str>,
     pub(crate) hits: &'static [Hits],
     pub(crate) slots_only: bool,
     pub(crate) id: Option<u64>,
@@ -171,7 +173,8 @@ impl Call {
             cost: self.cost,
             limit_override: self.limit.clone(),
         }];
-        descriptors.extend(self.second.map(|(user, cost)| Descriptor {
+        let further = self.second.into_iter().chain(self.third.map(|user| (user, 1)));
+        descriptors.extend(further.map(|(user, cost)| Descriptor {
             attributes: vec![Attribute { name: "user", value: user.as_bytes() }],
             cost,
             limit_override: None,

@@ -171,7 +171,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     async fn decide(&self, proposal: Proposal, deadline: Instant) -> Result<ProposalReply, ProposeError> {
         // The `Count` demands of envoyproxy/ratelimit files are decided independently of each other.
         match self.leasable_counts(&proposal) {
-            Some(acquire) => Box::pin(self.decide_counts(&proposal, acquire, deadline)).await,
+            Some(counts) => Box::pin(self.decide_counts(counts, deadline)).await,
             None => self.decide_together(proposal, deadline).await,
         }
     }
