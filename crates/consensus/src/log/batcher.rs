@@ -115,20 +115,21 @@ impl Batch {
 
 impl Task {
     async fn run(mut self) {
-        loop {
+        while self.has_next() {
             // Yield, so that groups that are about to append join this batch.
             tokio::task::yield_now().await;
-            let Some((all_done, _wake_on_drop)) = self.submit() else { return };
-            let _ = all_done.await;
+            let submitted = self.batcher.0.lock().submit();
+            if let Some((all_done, _wake_on_drop)) = submitted {
+                let _ = all_done.await;
+            }
         }
     }
 
-    fn submit(&mut self) -> Option<(oneshot::Receiver<()>, DropGuard)> {
+    fn has_next(&mut self) -> bool {
         let mut state = self.batcher.0.lock();
-        let submitted = state.submit();
-        self.finished = submitted.is_none();
-        state.has_task = !self.finished;
-        submitted
+        state.has_task = state.next.is_some();
+        self.finished = !state.has_task;
+        state.has_task
     }
 }
 
