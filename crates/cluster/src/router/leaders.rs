@@ -329,11 +329,11 @@ impl Leaders {
         let (term, at) = self.local_groups.term_and_stamp(led.group).filter(|_| !self.stop.is_cancelled())?;
         let (level, spans_regions) = {
             let control = self.control.borrow();
-            let mut regions = control.nodes().values().map(|node| &node.region);
-            (
-                control.feature_level(),
-                regions.next().is_some_and(|first| regions.any(|region| region != first)),
-            )
+            let (level, mut regions) =
+                (control.feature_level(), control.nodes().values().map(|node| &node.region));
+            // This runs for every check, and the scan grows with the cluster.
+            let is_read = level < FeatureLevels::REPLICATED_USAGE;
+            (level, is_read && regions.next().is_some_and(|first| regions.any(|region| region != first)))
         };
         let had_work = leader.has_work();
         let result = self.local_groups.runner.with_machine(led.group, |machine: &ShardMachine| {
