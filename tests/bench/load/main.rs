@@ -37,6 +37,9 @@ struct Options {
     /// Measured time of one round, after a second of warm-up.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
+    /// Requests per second of the `open`, `steady` and `via` rows. The goals are for the default, which saturates slower machines.
+    #[arg(long, default_value_t = rows::OPEN_RATE, value_parser = clap::value_parser!(u32).range(100..=100_000))]
+    rate: u32,
     /// The first of 40 loopback ports.
     #[arg(long, env = "PORT", default_value_t = 7800, value_parser = clap::value_parser!(u16).range(1024..65000))]
     port: u16,
@@ -75,7 +78,7 @@ struct Options {
 
 fn main() -> Result<()> {
     let options = Options::parse();
-    let mut rows = select(&options.rows)?;
+    let mut rows = select(&options.rows, options.rate)?;
     rows.iter_mut().for_each(|row| row.load.timeout_ms = options.timeout_ms);
     if options.list {
         rows.iter().for_each(|row| println!("{}", row.name));
@@ -102,8 +105,8 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn select(names: &[String]) -> Result<Vec<Row>> {
-    let mut rows = rows::all();
+fn select(names: &[String], open_rate: u32) -> Result<Vec<Row>> {
+    let mut rows = rows::all(open_rate);
     for name in names {
         ensure!(rows.iter().any(|row| row.is_selected_by(name)), "no row is called {name}; see --list");
     }
@@ -115,10 +118,11 @@ fn heading(options: &Options) -> Result<String> {
     let cpus = std::fs::read_to_string("/proc/cpuinfo").context("read /proc/cpuinfo")?;
     let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     Ok(format!(
-        "{} cores of {}, shared by servers and generator; medians of {} x {} s",
+        "{} cores of {}, shared by servers and generator; medians of {} x {} s; steady load {}/s",
         std::thread::available_parallelism()?,
         model.map_or("an unknown processor", |(_, model)| model),
         options.rounds,
-        options.seconds
+        options.seconds,
+        options.rate
     ))
 }

@@ -3,7 +3,7 @@
 use crate::protocol::Protocol;
 use crate::rules::{COMPARED, EXACT, FILE, FLOOD, FLOOD_EXACT, HOT, HOT_FILE, PLAN, RESIDENT, Rule, TAIL};
 
-/// Requests per second of the open-loop rows.
+/// The default requests per second of the open-loop rows.
 pub(crate) const OPEN_RATE: u32 = 3000;
 pub(crate) const FLOOD_RATE: u32 = 50_000;
 
@@ -80,7 +80,7 @@ impl Row {
     }
 }
 
-pub(crate) fn all() -> Vec<Row> {
+pub(crate) fn all(open_rate: u32) -> Vec<Row> {
     use Server::{
         EmptyAxum, EmptyTonic, Gubernator, Nodes, OldNodes, Ratelimit, Redis, Sidecar, Throttlecrab,
     };
@@ -94,7 +94,7 @@ pub(crate) fn all() -> Vec<Row> {
         pace: Pace::Closed,
         timeout_ms: None,
     };
-    let open = Load { pace: Pace::Open(OPEN_RATE), window: 128, ..tail };
+    let open = Load { pace: Pace::Open(open_rate), window: 128, ..tail };
     let hot = Load { rule: HOT, keys: 10, ..tail };
     let http = Load { protocol: Protocol::Http, connections: 16, window: 1, ..hot };
     let exact = Load { rule: EXACT, ..tail };
