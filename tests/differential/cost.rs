@@ -41,20 +41,45 @@ fn skewed(fields: &[&str], processes: &[usize]) -> (u64, usize) {
 /// Write-behind alone takes 160 entries in that second.
 #[test]
 fn keys_that_fit_the_allowance_take_few_leases_and_commits() {
-    for (limit, waited_max) in [
-        ("limit: 100/min", 45),
-        ("limit: 100000/month, algorithm: fixed_window", 45),
-        ("limit: 20/s", 90),
-        ("limit: 1000/s", 15),
+    for (limit, entries_max, waited_max) in [
+        ("limit: 100/min", 260, 20),
+        ("limit: 100000/month, algorithm: fixed_window", 260, 20),
+        ("limit: 20/s", 290, 30),
+        ("limit: 1000/s", 260, 15),
     ] {
         for processes in [&[0][..], &[3, 4, 5]] {
             let (entries, waited) = skewed(&[limit], processes);
 
             assert!(
-                entries <= 260 && waited <= waited_max,
+                entries <= entries_max && waited <= waited_max,
                 "{limit} at {processes:?}: {entries} entries, {waited} waited"
             );
         }
+    }
+}
+
+/// The allowance is one token. Where commits are fast, its checks wait for them instead, which takes fewer entries.
+#[test]
+fn on_a_slow_disk_a_busy_counter_is_flushed_before_its_next_check() {
+    for (commit_ms, waited_max, entries_max) in [(1, 75, 120), (COMMIT_MS, 5, 180)] {
+        let (waited, entries) = simulate(async {
+            let world = World::new(1, 1, &rules(&["limit: 1000/hour"]));
+            world.cluster.commit_ms.store(commit_ms, Relaxed);
+            // 25 a second, which is too few for a lease at any of the processes.
+            let waits = async |nth: usize| {
+                pause(40 * nth as u64).await;
+                let sent = Instant::now();
+                world.send(nth % world.processes.len(), &Call::check("a", 1)).await;
+                sent.elapsed().as_millis() >= commit_ms.into()
+            };
+            let waited = join_all((0..150).map(waits)).await.into_iter().filter(|&waited| waited).count();
+            assert_eq!(Call::check("a", 0).used(&world.processes[0]).await[0].1, 851);
+            (waited, world.cluster.entries.load(Relaxed))
+        });
+        assert!(
+            waited <= waited_max && entries <= entries_max,
+            "{commit_ms} ms: {waited} waited, {entries} entries"
+        );
     }
 }
 

@@ -8,6 +8,7 @@
 //!
 //! A *credit* lowers a counter's usage, as after a transfer.
 
+mod busy;
 mod defer;
 mod entries;
 mod prediction;
@@ -27,6 +28,7 @@ use leasehold_shard::{
     Streams, Topology, Transfer, Transfers, Uncommitted,
 };
 
+use self::busy::BusyCounters;
 use crate::merge::COMMANDS_WAITING_MAX;
 use crate::preview::Query;
 use crate::time::nanos;
@@ -40,6 +42,7 @@ const CLOSED_FOR: Nanos = Nanos::from_secs(2);
 /// callers just answered can join it. Otherwise the callers would split into two groups that commit
 /// alternately. It does not wait if a deadline is near.
 const BATCH_DELAY: Nanos = Nanos::from_millis(1);
+/// From this duration on, waiting for a commit takes much of a proxy's timeout.
 const SLOW_COMMIT: Nanos = Nanos::from_millis(2);
 
 /// A replica that serves its shard: it leads, holds its Raft lease, and has applied all earlier terms.
@@ -53,7 +56,7 @@ pub struct Replica<'a> {
     pub at: Stamp,
     /// The cluster's feature level.
     pub level: u32,
-    /// Whether the cluster has nodes in several regions.
+    /// Whether the cluster has nodes in several regions. It is read only below [`FeatureLevels::REPLICATED_USAGE`].
     pub spans_regions: bool,
 }
 
@@ -92,6 +95,11 @@ pub struct Leader<T> {
     /// When the last two checks arrived that can use a standing lease.
     recent_checks: [Option<Stamp>; 2],
     uncommitted: Uncommitted,
+    busy: BusyCounters,
+    /// A busy counter has used up its allowance since the last entry, so the next does not wait for the flush round.
+    wants_flush: bool,
+    /// Whether the last entry took [`SLOW_COMMIT`].
+    is_slow: bool,
     recalls: Recalls,
     /// The usage streams to and from the shard's peers.
     streams: Streams,
@@ -142,6 +150,9 @@ impl<T> Leader<T> {
             closed_until: Stamp::ZERO,
             recent_checks: [None; 2],
             uncommitted: Uncommitted::default(),
+            busy: BusyCounters::default(),
+            wants_flush: false,
+            is_slow: false,
             recalls: Recalls::default(),
             streams: Streams::default(),
             topology: None,
@@ -178,6 +189,12 @@ impl<T> Leader<T> {
             self.uncommitted.answer(shard, self.lease_renewed.then_some(self.holder), limits, command, at);
         if self.uncommitted.queued().len() > queued {
             self.note_check(at);
+        }
+        if self.is_slow && matches!(&reply, Some(Reply::Acquired(acquired)) if acquired.admitted) {
+            for charge in &self.uncommitted.queued()[queued..] {
+                self.wants_flush |=
+                    self.uncommitted.has_used_allowance(charge) && self.busy.note(charge.key, at);
+            }
         }
         // A refund or a refill may yet let the earlier attempt pass, and nobody would roll that back.
         if matches!(&reply, Some(Reply::Acquired(acquired)) if !acquired.admitted)
@@ -331,6 +348,7 @@ impl<T> Leader<T> {
         self.in_flight.is_none()
             && (!self.waiting.is_empty()
                 || self.wants_tick
+                || self.wants_flush
                 || self.transfers.has_credits()
                 || self.uncommitted.queued().len() >= FLUSH_CHARGES)
     }
@@ -387,7 +405,8 @@ impl<T> Leader<T> {
         let has_time = |waiter: &Waiter<T>| {
             !late::is_urgent(&waiter.batch.limits) && waiter.deadline >= delay_end.after(took).after(took)
         };
-        if waiters.len() > 1 && took >= SLOW_COMMIT && self.waiting.iter().all(has_time) {
+        self.is_slow = took >= SLOW_COMMIT;
+        if waiters.len() > 1 && self.is_slow && self.waiting.iter().all(has_time) {
             self.delayed_until = delay_end;
         }
         let mut logged = replies.into_iter();

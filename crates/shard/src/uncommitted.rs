@@ -49,6 +49,13 @@ struct Counter {
     lease_ends: Option<Stamp>,
 }
 
+impl Counter {
+    /// How far it would be ahead of the log after `units` more.
+    const fn ahead_with(&self, units: u64) -> u64 {
+        self.queued.saturating_add(self.in_flight).saturating_add(units)
+    }
+}
+
 impl Acquire {
     /// Whether a leader may answer this before it commits it. A caller's own id has to outlive a crash, so it rules that out.
     #[must_use]
@@ -90,6 +97,14 @@ impl Uncommitted {
     #[must_use]
     pub fn queued(&self) -> &[Charge] {
         &self.usage.charges
+    }
+
+    /// Whether one more such charge to its counter would have to wait for a commit.
+    #[must_use]
+    pub fn has_used_allowance(&self, charge: &Charge) -> bool {
+        self.counters
+            .get(&charge.key)
+            .is_some_and(|counter| counter.ahead_with(charge.units) > counter.limit.allowance())
     }
 
     /// The reply to a command that needs no commit first, because it changes nothing or because `holder` has a standing
@@ -281,9 +296,8 @@ impl Uncommitted {
             return false;
         }
         if let Some(counter) = self.counters.get(&key) {
-            let ahead = counter.queued.saturating_add(counter.in_flight).saturating_add(ask.max);
             let fits = !decision.allowed
-                || ahead <= spec.limit.allowance()
+                || counter.ahead_with(ask.max) <= spec.limit.allowance()
                 || planted::is(Bug::UncommittedUnbounded);
             return fits
                 && counter.lease_ends.is_none_or(|end| at < end)

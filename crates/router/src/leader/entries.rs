@@ -45,6 +45,7 @@ impl<T> Leader<T> {
 
     fn build_entry(&mut self, replica: Replica<'_>) -> Next {
         let at = replica.at;
+        self.wants_flush = false;
         let mut waiters = self.gather(at);
         if supports_recalls(replica) {
             self.defer_in_entry(replica, &mut waiters);
