@@ -1,5 +1,7 @@
 //! Hot keys of envoyproxy/ratelimit files, which are leased and still count every hit.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use futures_util::future::join_all;
 use leasehold_decide::Hits::{self, Negative, OfDescriptor};
 use leasehold_limit::check::{Answer, Source};
@@ -100,5 +102,20 @@ fn descriptors_on_one_counter_are_counted_in_their_order() {
             expect(got == expected, (&call, place, &got, &expected))?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn every_hit_of_a_late_call_on_one_counter_is_counted() {
+    sweep(40, async |mut rng| {
+        let world = World::new(1, rng.below(u64::MAX), &file(60_000, "minute"));
+        world.cluster.commit_ms.store(rng.pick(&[12, 25]), Relaxed);
+        let (place, costs) = (rng.index(world.processes.len()), [0; 2].map(|_| rng.pick(&[1, 5_000])));
+        let call = Call { second: Some(("a", costs[1])), third: Some("a"), ..Call::check("a", costs[0]) };
+
+        let is_allowed = world.send(place, &call.hurried()).await.is_allowed();
+
+        let remaining = world.remaining("a").await;
+        expect(is_allowed && remaining == [60_000 - costs[0] - costs[1] - 1], (place, costs, remaining))
     });
 }

@@ -64,26 +64,19 @@ impl<U: Upstream> LeaseAuthority<U> {
         if !batch.limits.iter().all(|spec| spec.limit.operation().is_unconditional()) {
             return None;
         }
-        let count = |(position, &demand)| {
-            limit_of(&demand, &batch.limits, terms).map(|(spec, terms)| Count {
-                position,
-                demand,
-                spec,
-                terms,
-            })
+        let is_leasable = |demand: &&Demand| {
+            limit_of(demand, &batch.limits, terms)
+                .is_some_and(|(spec, terms)| self.limit_as_plain_check(demand, spec, terms).is_some())
         };
-        let counts = || demands.iter().enumerate().map(count);
-        let mut groups: Groups<'_> = counts()
-            .flatten()
-            .filter(|count| self.limit_as_plain_check(&count.demand, count.spec, count.terms).is_some())
-            .map(|count| (Some(count.demand.key), Vec::new()))
-            .collect();
+        let mut groups: Groups<'_> =
+            demands.iter().filter(is_leasable).map(|demand| (Some(demand.key), Vec::new())).collect();
         if groups.is_empty() {
             return None;
         }
-        for count in counts() {
-            let leased_key = Some(count?.demand.key).filter(|&key| groups.contains_key(&Some(key)));
-            groups.entry(leased_key).or_default().push(count?);
+        for (position, &demand) in demands.iter().enumerate() {
+            let (spec, terms) = limit_of(&demand, &batch.limits, terms)?;
+            let leased_key = Some(demand.key).filter(|&key| groups.contains_key(&Some(key)));
+            groups.entry(leased_key).or_default().push(Count { position, demand, spec, terms });
         }
         Some(groups)
     }
@@ -97,15 +90,14 @@ impl<U: Upstream> LeaseAuthority<U> {
         let mut all =
             Acquired { admitted: true, at: NO_TIMESTAMP, decisions: vec![Decision::NOT_EVALUATED; total] };
         let (mut sources, mut failure) = (vec![Source::Owner; total], None);
-        let decided: Vec<_> =
-            groups.iter().map(|(key, counts)| self.count_in_order(key.is_some(), counts, deadline)).collect();
-        for (counts, result) in join_all(decided).await.into_iter().flatten() {
+        let decided: Vec<_> = groups.values().map(|counts| self.decide_group(counts, deadline)).collect();
+        for (counts, result) in groups.values().zip(join_all(decided).await) {
             match result {
                 Ok(ProposalReply { reply: Reply::Acquired(acquired), sources: by }) => {
                     all.admitted &= acquired.admitted;
-                    for (count, decision) in counts.iter().zip(acquired.decisions) {
+                    for (index, (count, decision)) in counts.iter().zip(acquired.decisions).enumerate() {
                         all.decisions[count.position] = decision;
-                        sources[count.position] = by.first().copied().unwrap_or(Source::Owner);
+                        sources[count.position] = by.get(index).copied().unwrap_or(Source::Owner);
                     }
                 }
                 Ok(other) => return Ok(other),
@@ -120,28 +112,20 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    /// Decides a leased counter's counts one after the other. The others go in one command, which keeps their order.
-    async fn count_in_order<'a>(
+    /// Tries a group as one check. If that is refused or impossible, the owner gets its counts in one command.
+    async fn decide_group(
         &self,
-        is_leased: bool,
-        counts: &'a [Count<'a>],
+        counts: &[Count<'_>],
         deadline: Instant,
-    ) -> Vec<(&'a [Count<'a>], Result<ProposalReply, ProposeError>)> {
-        if !is_leased {
-            return vec![(counts, self.forward_to_owners(proposal_of(counts), deadline).await)];
-        }
-        let mut results = Vec::with_capacity(counts.len());
-        for count in counts {
-            results.push((slice::from_ref(count), self.count_one(*count, deadline).await));
-        }
-        results
-    }
-
-    async fn count_one(&self, count: Count<'_>, deadline: Instant) -> Result<ProposalReply, ProposeError> {
+    ) -> Result<ProposalReply, ProposeError> {
+        let as_check = |count: &Count<'_>| {
+            // A check charges the shadow demands that fit, and the owner would count those again.
+            let is_all_or_none = counts.len() == 1 || !count.demand.shadow;
+            self.limit_as_plain_check(&count.demand, count.spec, count.terms).filter(|_| is_all_or_none)
+        };
         let mut denial = None;
-        if let Some(spec) = &self.limit_as_plain_check(&count.demand, count.spec, count.terms) {
-            // Take the path of an ordinary all-or-none check, which tries the lease first.
-            let checked = self.decide_together(proposal_of(&[Count { spec, ..count }]), deadline).await?;
+        if let Some(limits) = counts.iter().map(as_check).collect() {
+            let checked = self.decide_together(proposal_of(counts, limits), deadline).await?;
             if let Reply::Acquired(acquired) = &checked.reply {
                 if acquired.decisions.iter().all(|decision| decision.allowed) {
                     return Ok(checked);
@@ -149,14 +133,18 @@ impl<U: Upstream> LeaseAuthority<U> {
                 denial = Some(checked);
             }
         }
+        let limits = counts.iter().map(|count| count.spec.clone()).collect();
         // If the owner does not answer, keep the check's denial, because an error could fail open.
-        self.forward_to_owners(proposal_of(&[count]), deadline).await.or_else(|error| denial.ok_or(error))
+        self.forward_to_owners(proposal_of(counts, limits), deadline)
+            .await
+            .or_else(|error| denial.ok_or(error))
     }
 }
 
-fn proposal_of(counts: &[Count<'_>]) -> Proposal {
+/// `limits` has one limit for each count.
+fn proposal_of(counts: &[Count<'_>], limits: Vec<LimitSpec>) -> Proposal {
     let demands = (0..).zip(counts).map(|(limit, count)| Demand { limit, ..count.demand }).collect();
     let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
-    let (limits, terms) = counts.iter().map(|count| (count.spec.clone(), *count.terms)).unzip();
+    let terms = counts.iter().map(|count| *count.terms).collect();
     Proposal { batch: Batch { limits, commands, ..Batch::default() }, terms }
 }
