@@ -22,6 +22,7 @@ mod quotas;
 mod ratelimit;
 mod refunds;
 mod resets;
+mod retries;
 mod rule_changes;
 mod shapers;
 mod spaced;

@@ -7,11 +7,11 @@ use std::time::Duration;
 use leasehold_client::{AnswerSender, Grant, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest};
 use leasehold_decide::{
     Active, Authority, Host, LeaseSettings, Proposal, ProposalReply, ProposeError, Readiness, Region,
+    RuleHistory,
 };
 use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
 use leasehold_limit::check::Answer;
-use leasehold_limit::rules::RuleBook;
 use leasehold_model::{Key, Nanos, RequestId, ShardId, WallTime};
 use leasehold_placement::Shards;
 use leasehold_router::{Router, Session, Time};
@@ -24,7 +24,7 @@ use crate::cluster::{Clock, Cluster, Node, SHARDS};
 
 pub(crate) struct Rules {
     pub(crate) rng: Mutex<oorandom::Rand64>,
-    pub(crate) book: Arc<Mutex<Arc<RuleBook>>>,
+    pub(crate) history: RuleHistory<()>,
     pub(crate) region: Option<Region>,
     pub(crate) clock: Arc<Clock>,
 }
@@ -52,11 +52,11 @@ impl Host for Rules {
     }
 
     fn active(&self) -> Option<Arc<Active<()>>> {
-        Some(Arc::new(Active {
-            book: Arc::clone(&self.book.lock()),
-            meters: (),
-            region: self.region.clone(),
-        }))
+        self.history.active()
+    }
+
+    fn replaced(&self) -> Vec<Arc<Active<()>>> {
+        self.history.replaced()
     }
 
     fn readiness(&self) -> Readiness {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use leasehold_client::{AuthoritySettings, LeaseAuthority};
 use leasehold_control::FeatureLevels;
 use leasehold_decide::{
-    Authority as _, CallerLimit, CheckError, CheckOptions, Decider, Engine, Hits, Region, Reserved,
-    ResetTarget, RuleUsage, Usage,
+    Active, Authority as _, CallerLimit, CheckError, CheckOptions, Decider, Engine, Hits, Region, Reserved,
+    ResetTarget, RuleHistory, RuleUsage, Usage,
 };
 use leasehold_lease::EdgeId;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
@@ -28,7 +28,7 @@ pub(crate) struct World {
     /// The sidecars by node, then the nodes.
     pub(crate) processes: Vec<Engine<LeaseAuthority<Link>, Rules>>,
     pub(crate) oracle: Engine<Standalone, Rules>,
-    book: Arc<Mutex<Arc<RuleBook>>>,
+    book: Mutex<Arc<RuleBook>>,
     secret: KeySecret,
 }
 
@@ -58,10 +58,10 @@ impl World {
     }
 
     pub(crate) fn at_level(level: u32, regions: usize, seed: u64, text: &str) -> Self {
-        let ((cluster, routers), book) = (Cluster::start(regions, level), Arc::default());
+        let ((cluster, routers), book) = (Cluster::start(regions, level), Mutex::default());
         let rules = |region| Rules {
             rng: Mutex::new(oorandom::Rand64::new(cluster.new_id())),
-            book: Arc::clone(&book),
+            history: RuleHistory::default(),
             region,
             clock: Arc::clone(&cluster.clock),
         };
@@ -107,6 +107,10 @@ impl World {
         let next = RuleBook::new(RulesVersion(book.version.0 + 1), vec![("rules".into(), domain)])
             .expect("one domain");
         *book = Arc::new(RuleBook { since: self.cluster.clock.stamp(), ..next });
+        for host in self.processes.iter().map(Engine::host).chain([self.oracle.host()]) {
+            let region = host.region.clone();
+            host.history.activate(Arc::new(Active { book: Arc::clone(&book), meters: (), region }));
+        }
         self.processes.iter().for_each(|process| process.authority().rules_changed());
     }
 

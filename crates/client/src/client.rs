@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use leasehold_decide::{
     Active, CheckError, CheckOptions, Decider, Engine, Host, Readiness, Reservation, Reserved, ResetTarget,
-    RuleUsage, Settlement, Usage, bounds, top_keys,
+    RuleHistory, RuleUsage, Settlement, Usage, bounds, top_keys,
 };
 use leasehold_identity::Credentials;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
@@ -367,7 +366,7 @@ async fn follow_rules<U: Upstream>(
 /// The rule set that the client currently applies.
 #[derive(Debug, Default)]
 pub(crate) struct ActiveRules {
-    active: ArcSwapOption<Active<()>>,
+    history: RuleHistory<()>,
     /// Incremented for each new rule set, so that a [`Handle`] can tell when it is stale.
     generation: AtomicU64,
     /// Present if the upstream collects key samples.
@@ -377,7 +376,7 @@ pub(crate) struct ActiveRules {
 impl ActiveRules {
     fn activate(&self, known: &KnownRules) {
         let active = Active { book: Arc::clone(&known.book), meters: (), region: known.region.clone() };
-        self.active.store(Some(Arc::new(active)));
+        self.history.activate(Arc::new(active));
         self.generation.fetch_add(1, Ordering::Release);
     }
 
@@ -397,11 +396,15 @@ impl Host for ActiveRules {
     type Meters = ();
 
     fn active(&self) -> Option<Arc<Active<()>>> {
-        self.active.load_full()
+        self.history.active()
+    }
+
+    fn replaced(&self) -> Vec<Arc<Active<()>>> {
+        self.history.replaced()
     }
 
     fn readiness(&self) -> Readiness {
-        if self.active.load().is_some() {
+        if self.active().is_some() {
             return Readiness::Ready;
         }
         Readiness::NotReady("no node has sent its rules yet".to_owned())

@@ -9,6 +9,7 @@ mod owners;
 mod peek;
 mod pending_costs;
 mod quotas;
+mod retry;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -101,7 +102,10 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         request: &'a Request<'a>,
         options: CheckOptions<'a>,
     ) -> impl Future<Output = Result<Reserved, CheckError>> + Send + 'a {
-        self.open_reservation(request, options)
+        let attempt = move |rules, options| self.open_reservation(rules, request, options);
+        self.or_under_replaced_rules(request, options, attempt(None, options), move |rules, options| {
+            attempt(Some(rules), options)
+        })
     }
 
     fn settle<'a>(
@@ -196,8 +200,20 @@ impl<A: Authority, H: Host> Engine<A, H> {
             leasehold.degraded = tracing::field::Empty,
             leasehold.limits = tracing::field::Empty,
         );
+        let may_be_retry = rules.is_none() && request.request_id.is_some();
         let decided = match span.in_scope(|| self.begin(rules, request, options)) {
             Ok(CheckProgress::Decided(answer)) => Ok(answer),
+            Ok(CheckProgress::Waiting(rest)) if may_be_retry => {
+                let again = |rules, options| async move {
+                    match self.begin(Some(rules), request, options)? {
+                        CheckProgress::Decided(answer) => Ok(answer),
+                        CheckProgress::Waiting(rest) => rest.await,
+                    }
+                };
+                Box::pin(self.or_under_replaced_rules(request, options, rest, again))
+                    .instrument(span.clone())
+                    .await
+            }
             Ok(CheckProgress::Waiting(rest)) => rest.instrument(span.clone()).await,
             Err(error) => Err(error),
         };

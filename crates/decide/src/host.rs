@@ -20,6 +20,11 @@ pub trait Host: Send + Sync + 'static {
     /// The active rule set. `None` until it is loaded.
     fn active(&self) -> Option<Arc<Active<Self::Meters>>>;
 
+    /// The rule sets that were active recently, newest first. They answer retries of the requests that they decided.
+    fn replaced(&self) -> Vec<Arc<Active<Self::Meters>>> {
+        Vec::new()
+    }
+
     /// The rule set saved before a restart. Until [`Self::active`] is known, proxies are answered
     /// as it declares, because they may fail open on an error. Other callers get the error, and can
     /// try another server.

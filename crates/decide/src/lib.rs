@@ -11,6 +11,7 @@ mod deadline;
 mod decider;
 mod engine;
 pub mod headers;
+mod history;
 mod host;
 mod options;
 mod plan;
@@ -26,6 +27,7 @@ pub use authority::{Authority, LeaseSettings, LocalReply, Proposal, ProposalRepl
 pub use deadline::decision_budget;
 pub use decider::{CheckError, Decider, Readiness, ResetTarget};
 pub use engine::Engine;
+pub use history::RuleHistory;
 // `Active` is the rule set in force.
 pub use host::{Active, Host};
 // `Usage` turns a check into a report or a refund.

@@ -136,6 +136,12 @@ impl Plan {
         self.refused || self.answers().any(|(indices, answer)| answer.violated() && !is_pending(indices))
     }
 
+    /// Whether deciding it takes a command that carries the request's id, and not only a preview.
+    pub(crate) fn charges_owners(&self) -> bool {
+        let is_unconditional = |demand: &Demand| demand.operation(&self.limits).is_unconditional();
+        !self.only_peeks() && (!self.is_refused() || self.demands.iter().any(is_unconditional))
+    }
+
     /// Whether no limit is violated so far: none but shadow rules has refused.
     pub(crate) fn is_admitted(&self) -> bool {
         !self.refused && !self.answers().any(|(_, answer)| answer.violated())

@@ -9,7 +9,7 @@ use leasehold_client::{Clock, LeaseAuthority, NodeStream, SystemClock, Upstream}
 use leasehold_decide::top_keys::key_samples;
 use leasehold_decide::{
     CheckError, CheckOptions, Decider, Engine, Host, Readiness, Region, Reservation, Reserved, ResetTarget,
-    RuleUsage, Settlement, TopKeys,
+    RuleHistory, RuleUsage, Settlement, TopKeys,
 };
 use leasehold_identity::Credentials;
 use leasehold_limit::check::{Answer, Request};
@@ -54,7 +54,7 @@ pub(crate) struct SharedState {
 /// Supplies the engine with rules and readiness, and records its decisions.
 #[derive(Debug)]
 struct EngineHost {
-    active_rules: ArcSwapOption<ActiveRules>,
+    rules: RuleHistory<RuleMeters>,
     metrics: Arc<Metrics>,
     readiness_gate: Arc<ReadinessGate>,
     /// Logs, at a bounded rate, that a domain is at its key bound.
@@ -81,7 +81,7 @@ impl SharedState {
         let keep_attribute_values = false;
         let top_keys = Arc::new(TopKeys::new(keep_attribute_values));
         let host = EngineHost {
-            active_rules: ArcSwapOption::empty(),
+            rules: RuleHistory::default(),
             metrics: Arc::clone(&metrics),
             readiness_gate: Arc::clone(&readiness_gate),
             key_limit_log: KeyLimitLog::default(),
@@ -211,7 +211,7 @@ impl SharedState {
         let meters = self.metrics.meters(&book);
         let (version, domains) = (book.version, book.domains.len());
         let next = Arc::new(ActiveRules { book, meters, region });
-        let old = host.active_rules.swap(Some(Arc::clone(&next)));
+        let old = host.rules.activate(Arc::clone(&next));
         // Leases and cached denials do not apply under the new rules.
         self.authority.rules_changed();
         if let Some(old) = old.or_else(|| host.last_known()) {
@@ -241,7 +241,11 @@ impl Host for EngineHost {
     type Meters = RuleMeters;
 
     fn active(&self) -> Option<Arc<ActiveRules>> {
-        self.active_rules.load_full()
+        self.rules.active()
+    }
+
+    fn replaced(&self) -> Vec<Arc<ActiveRules>> {
+        self.rules.replaced()
     }
 
     fn last_known(&self) -> Option<Arc<ActiveRules>> {
@@ -250,7 +254,7 @@ impl Host for EngineHost {
 
     fn readiness(&self) -> Readiness {
         match self.readiness_gate.get() {
-            Readiness::Ready if self.active_rules.load().is_none() => {
+            Readiness::Ready if self.active().is_none() => {
                 let why = self.stream.away().map_or_else(String::new, |away| format!(": {away}"));
                 Readiness::NotReady(format!("waiting for a node to hand out its rules{why}"))
             }

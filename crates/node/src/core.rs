@@ -106,6 +106,10 @@ impl Host for EngineHost {
         self.rules.active()
     }
 
+    fn replaced(&self) -> Vec<Arc<ActiveRules>> {
+        self.rules.history.replaced()
+    }
+
     /// The rules saved before a restart, which answer proxies until any are active.
     fn last_known(&self) -> Option<Arc<ActiveRules>> {
         self.rules.cached.get().cloned()

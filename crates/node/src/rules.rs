@@ -17,8 +17,7 @@ mod watcher;
 
 use std::sync::{Arc, OnceLock};
 
-use arc_swap::ArcSwapOption;
-use leasehold_decide::Region;
+use leasehold_decide::{Region, RuleHistory};
 use leasehold_front::{AdminError, DomainStatus, RulesStatus};
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{
@@ -52,7 +51,7 @@ pub(crate) struct RulesInForce {
     metrics: Arc<Metrics>,
     /// The domain of requests that name none. Without rules they all pass, so the log warns of that.
     default_domain: Option<String>,
-    active: ArcSwapOption<ActiveRules>,
+    pub(crate) history: RuleHistory<RuleMeters>,
     /// What the [`RuleCache`] held at start. Its counter keys are not the cluster's.
     pub(crate) cached: OnceLock<Arc<ActiveRules>>,
     /// Publishes the version after each swap.
@@ -79,7 +78,7 @@ impl RulesInForce {
         metrics: Arc<Metrics>,
         default_domain: Option<String>,
     ) -> Self {
-        let (active, reload_history) = (ArcSwapOption::empty(), Mutex::default());
+        let (history, reload_history) = (RuleHistory::default(), Mutex::default());
         let changes = watch::Sender::new(RulesVersion(0));
         let secret = Mutex::new(secret);
         Self {
@@ -87,7 +86,7 @@ impl RulesInForce {
             secret,
             metrics,
             default_domain,
-            active,
+            history,
             cached: OnceLock::new(),
             changes,
             reload_history,
@@ -96,7 +95,7 @@ impl RulesInForce {
 
     /// The rule set in force. `None`: it isn't known yet.
     pub(crate) fn active(&self) -> Option<Arc<ActiveRules>> {
-        self.active.load_full()
+        self.history.active()
     }
 
     /// Subscribes to the version of the active rules.
@@ -110,7 +109,7 @@ impl RulesInForce {
 
     /// The version in force; 0 while none is.
     pub(crate) fn version(&self) -> RulesVersion {
-        self.active.load().as_ref().map_or(RulesVersion(0), |active| active.book.version)
+        self.active().map_or(RulesVersion(0), |active| active.book.version)
     }
 
     /// The active rules and the result of the last reload.
@@ -187,7 +186,7 @@ impl RulesInForce {
     fn swap(&self, next: ActiveRules) -> RulesVersion {
         let version = next.book.version;
         let next = Arc::new(next);
-        let old = self.active.swap(Some(Arc::clone(&next)));
+        let old = self.history.activate(Arc::clone(&next));
         if let Some(old) = &old {
             self.metrics.forget_rules_missing_from(&old.book, &next.book);
         }

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use http::Method;
-use leasehold_tests::cluster::{Status, TestCluster};
+use leasehold_tests::cluster::{Plan, Status, TestCluster};
+use leasehold_tests::{Deadline, Http, TestEdge};
+use serde_json::{Value, json};
 
 use super::{SETTLES_WITHIN, start_three_nodes, take};
 
@@ -57,4 +59,35 @@ async fn rule_changes_reach_every_node_and_preserve_usage() {
     cluster.wait_until_all_ready().await;
     wait_for_version(&cluster, version + 4).await;
     assert!(take(&cluster, 2, "ten", "a").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_and_sidecars_repeat_the_first_answer_after_a_rule_is_added() {
+    let one_rule =
+        "domain: shop\nlimits:\n  - { name: daily, per: [user], limit: 10/8760h, algorithm: fixed_window }\n";
+    let cluster = TestCluster::start(Plan::of_three(one_rule)).await;
+    let edge = TestEdge::start(cluster.all_clients()[0]);
+    let check = async |server: Http, cost: u64, id: Option<&str>| {
+        let body = json!({ "domain": "shop", "attributes": { "user": "a" }, "cost": cost, "request_id": id });
+        let reply = server.post("/v1/check", &body).await;
+        let body: Value = serde_json::from_str(&reply.text()).expect("JSON");
+        let rules = body["matched"].as_array().into_iter().flatten();
+        (reply.status.as_u16(), rules.filter_map(|rule| rule["remaining"].as_u64()).collect::<Vec<_>>())
+    };
+    assert_eq!(check(cluster.http(0), 3, Some("first")).await, (200, vec![7]));
+
+    let two_rules = format!("{one_rule}  - {{ name: added, per: [user], limit: 50/hour }}\n");
+    let put = cluster.admin_http(0).send(Method::PUT, "/v1/rules/shop", &[], Bytes::from(two_rules)).await;
+    assert_eq!(put.status, 200, "{}", put.text());
+
+    for server in [cluster.http(1), edge.http()] {
+        let deadline = Deadline::after(SETTLES_WITHIN);
+        while check(server.clone(), 0, None).await != (200, vec![7, 50]) {
+            assert!(!deadline.passed(), "the new rule has not arrived");
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+        assert_eq!(check(server.clone(), 3, Some("first")).await, (200, vec![7]));
+        assert_eq!(check(server.clone(), 4, Some("first")).await.0, 422);
+        assert_eq!(check(server, 0, None).await, (200, vec![7, 50]));
+    }
 }

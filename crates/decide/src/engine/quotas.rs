@@ -21,7 +21,8 @@ use crate::plan::CallerLimits;
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
 use crate::reservation::{Kind, ReservedCounter};
 use crate::{
-    Authority, CheckError, CheckOptions, Host, Region, Reservation, Reserved, RuleUsage, Settlement, bounds,
+    Active, Authority, CheckError, CheckOptions, Host, Region, Reservation, Reserved, RuleUsage, Settlement,
+    bounds,
 };
 
 /// Under this version, a counter keeps the limit that it was last charged under.
@@ -32,8 +33,10 @@ const KEEP_STORED_LIMIT: RulesVersion = RulesVersion(0);
 const RELEASE_WAIT: Duration = Duration::from_millis(25);
 
 impl<A: Authority, H: Host> Engine<A, H> {
+    /// Reserves under `rules`, or else the active ones.
     pub(super) async fn open_reservation(
         &self,
+        rules: Option<Arc<Active<H::Meters>>>,
         request: &Request<'_>,
         mut options: CheckOptions<'_>,
     ) -> Result<Reserved, CheckError> {
@@ -42,7 +45,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         {
             return Err(bounds::invalid("cost", "a reservation needs an estimate; send at least 1"));
         }
-        let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
+        let active = rules.or_else(|| self.host.active()).ok_or_else(|| self.no_rules_error())?;
         options.reservation_nonce =
             Some(request.request_id.map_or_else(|| self.host.nonce(), |id| nonce_of(id, request)));
         let (started, deadline) = (Instant::now(), self.timing(&options).deadline);

@@ -1,0 +1,114 @@
+//! A request id keeps its first answer when the rules change between two attempts.
+
+use leasehold_decide::{CheckError, Decider, Settlement, Usage};
+
+use crate::spaced::describe;
+use crate::world::{Call, World, pause};
+use crate::{Rng, expect, simulate, sweep};
+
+/// The names and fields of rules, in file order.
+type Rules = Vec<(u64, String)>;
+
+fn file(rules: &Rules) -> String {
+    let lines =
+        rules.iter().map(|(name, fields)| format!("  - {{ name: r{name}, per: [user], {fields} }}\n"));
+    format!("domain: api\nlimits:\n{}", lines.collect::<String>())
+}
+
+fn fields(rng: &mut Rng) -> String {
+    let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log"]);
+    let option = rng.pick(&["", "", ", on_unavailable: deny", ", lease: never", ", shadow: true"]);
+    format!("limit: 100/day, algorithm: {algorithm}{option}")
+}
+
+/// Adds, removes or moves a rule. The rule `r0` stays.
+fn change(rules: &mut Rules, new_name: u64, rng: &mut Rng) {
+    match (rng.below(3), rules.iter().rposition(|&(name, _)| name != 0)) {
+        (0, Some(other)) => drop(rules.remove(other)),
+        (1, Some(_)) => rules.rotate_left(1),
+        _ => rules.insert(rng.index(rules.len() + 1), (new_name, fields(rng))),
+    }
+}
+
+/// The answer in words, or the error. A reservation's id is part of its answer.
+async fn attempt(call: &Call, is_reservation: bool, to: &impl Decider) -> Result<String, CheckError> {
+    if is_reservation {
+        let reserved = call.reserve(to).await?;
+        Ok(format!("{} {:?}", describe(&reserved.answer), reserved.reservation.map(|id| id.to_string())))
+    } else {
+        call.send(to).await.map(|answer| describe(&answer))
+    }
+}
+
+#[test]
+fn a_retry_after_rules_were_added_removed_or_moved_gets_the_first_answer() {
+    sweep(150, async |mut rng| {
+        let mut rules: Rules = vec![(0, "limit: 100/day, algorithm: fixed_window".into())];
+        rules.extend((1..=rng.below(3)).map(|name| (name, fields(&mut rng))));
+        let (regions, mut story) = (rng.pick(&[1, 1, 3]), vec![file(&rules)]);
+        let world = World::new(regions, rng.below(u64::MAX), &story[0]);
+        let (kind, cost) = (rng.pick(&["check", "check", "report", "reserve"]), rng.pick(&[1, 7, 101]));
+        let usage = (kind == "report").then_some((Usage::Report, None));
+        let call = Call { id: Some(1), usage, ..Call::check("a", cost) };
+        // Another region repeats a reply only once it has heard of it, and its `remaining` can differ.
+        let first_place = rng.index(6);
+        let second_place = if regions == 1 { rng.index(6) } else { (first_place + 3) % 6 };
+        pause(2_000).await;
+
+        let first = attempt(&call, kind == "reserve", &world.processes[first_place]).await;
+        for new_name in 10..=10 + rng.below(3) {
+            change(&mut rules, new_name, &mut rng);
+            story.push(file(&rules));
+            world.set_rules(&file(&rules));
+            pause(rng.pick(&[0, 500, 10_000])).await;
+        }
+        let second = attempt(&call, kind == "reserve", &world.processes[second_place]).await;
+        let other = Call { cost: cost + 1, ..call };
+        let reused = attempt(&other, kind == "reserve", &world.processes[second_place]).await;
+
+        pause(3_000).await;
+        let charged = if cost > 100 && kind != "report" { 0 } else { cost };
+        let usage = Call::check("a", 0).usage(&world.processes[0]).await;
+        let used: Vec<_> = usage.iter().map(|usage| (&*usage.rule.name, usage.used)).collect();
+        let is_charged_once =
+            used.contains(&("r0", charged)) && used.iter().all(|&(_, used)| used <= charged);
+        expect(
+            first.is_ok() && first == second && reused == Err(CheckError::RequestIdReused) && is_charged_once,
+            (regions, kind, cost, &story, &first, &second, &reused, &used),
+        )
+    });
+}
+
+#[test]
+fn a_reservation_that_is_retried_under_new_rules_can_be_settled() {
+    simulate(async {
+        let rule = |name| (name, "limit: 100/day, algorithm: fixed_window".to_owned());
+        let (world, call) =
+            (World::new(1, 1, &file(&vec![rule(0)])), Call { id: Some(1), ..Call::check("a", 50) });
+        call.reserve(&world.processes[0]).await.expect("an answer");
+        world.set_rules(&file(&vec![rule(0), rule(1)]));
+
+        let id = call.reserve(&world.processes[4]).await.expect("an answer").reservation.expect("admitted");
+
+        assert_eq!(world.processes[2].settle(&id, Settlement::new(Some(20), &[]), None).await, Ok(true));
+        assert_eq!(world.remaining("a").await, [80]);
+    });
+}
+
+#[test]
+fn a_reused_id_is_refused_although_the_replaced_rules_would_need_no_counter() {
+    for earlier in
+        ["per: [path], limit: 5/day", "per: [user], limit: unlimited", "per: [user], limit: blocked"]
+    {
+        simulate(async {
+            let world = World::new(1, 1, &format!("domain: api\nlimits: [{{ name: r0, {earlier} }}]"));
+            world.set_rules(&file(&vec![(0, "limit: 5/day".into())]));
+            let with_id = |cost| Call { id: Some(1), ..Call::check("a", cost) };
+            world.send(0, &with_id(1)).await;
+
+            let reused = with_id(100).send(&world.processes[0]).await;
+
+            assert_eq!(reused.unwrap_err(), CheckError::RequestIdReused, "{earlier}");
+        });
+    }
+}
