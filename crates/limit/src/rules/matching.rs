@@ -3,6 +3,7 @@
 //! [`NormalizedAttributes`] has each attribute's `normal` form, and the `readings` of an ambiguous path: the other ways in
 //! which servers may interpret it. `all_spellings` is both of those plus the values as sent.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -64,8 +65,22 @@ impl Rule {
         let conditions =
             rule.conditions().filter(|(name, _)| values_named(attributes, name).next().is_some());
         let view = RuleView { conditions, keys: &rule.keys, common: SharedFields::of(rule) };
-        rule.options.normalizers.with_normalized(attributes, |values| {
-            rule.per.iter().find_map(|dimension| view.value(values, &dimension.attribute))?;
+        // A part that is given by its name stands for what the rule would capture, unless its source is given too.
+        let normalizers = &rule.options.normalizers;
+        let is_given = |name| values_named(attributes, name).next().is_some();
+        let as_captured = |&Attribute { name, value }: &Attribute<'_>| {
+            let has_source =
+                rule.predicates().iter().any(|one| one.captures(name) && is_given(one.attribute()));
+            normalizers.as_captured(rule.predicates(), name, value).filter(|_| !has_source)
+        };
+        let parts: Vec<_> = attributes.iter().map(as_captured).collect();
+        let attributes: Vec<_> = attributes
+            .iter()
+            .zip(&parts)
+            .map(|(given, part)| Attribute { value: part.as_deref().unwrap_or(given.value), ..*given })
+            .collect();
+        normalizers.with_normalized(&attributes, |values| {
+            rule.per.iter().find_map(|dimension| view.value(rule, values, &dimension.attribute))?;
             view.test(rule, values).ok()
         })
     }
@@ -151,17 +166,18 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
     ) -> Result<Matched, Miss<'r>> {
         self.check_conditions(values)?;
         let SharedFields { per, limit, escrow, overrides, written, .. } = self.common;
-        let mut parts = [None; PER_MAX];
+        let mut parts = [const { None }; PER_MAX];
         let mut refused = false;
         for (part, dimension) in parts.iter_mut().zip(per) {
-            *part = self.value(values, &dimension.attribute);
-            match (*part, dimension.absent) {
+            *part = self.value(rule, values, &dimension.attribute);
+            match (&*part, dimension.absent) {
                 (None, Absent::Skip) => return Err(Miss::Other(Mismatch::Absent(dimension))),
                 (None, Absent::Deny) => refused = true,
                 // All requests without the attribute share one counter.
                 (None, Absent::Share) | (Some(_), _) => {}
             }
         }
+        let parts = parts.each_ref().map(Option::as_deref);
         let parts = &parts[..per.len().min(PER_MAX)];
         let key = (!refused).then(|| self.keys.key(parts.iter().copied()));
         let overridden = key.and_then(|key| match overrides {
@@ -188,19 +204,19 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
     }
 
     /// What a name in `per` stands for: a part that a condition captures, or else the first attribute of that name.
-    fn value<'a>(&self, values: NormalizedAttributes<'a>, name: &str) -> Option<&'a [u8]> {
+    fn value<'a>(&self, rule: &Rule, values: NormalizedAttributes<'a>, name: &str) -> Option<Cow<'a, [u8]>> {
         let captured = self.conditions.clone().find_map(|(attribute, comparison)| {
             comparison.capture(
                 values_named(values.readings, attribute).chain(values_named(values.all_spellings, attribute)),
                 name,
             )
         });
-        captured.or_else(|| {
+        captured.map(|part| rule.options.normalizers.normalize_captured(name, part)).or_else(|| {
             let normal = values_named(values.normal, name).next()?;
             // If the rule matches only an alternative interpretation of an ambiguous path, that
             // interpretation selects the counter.
             let reading = values_named(values.readings, name).find(|reading| self.accepts(name, reading));
-            Some(reading.filter(|_| !self.accepts(name, normal)).unwrap_or(normal))
+            Some(reading.filter(|_| !self.accepts(name, normal)).unwrap_or(normal).into())
         })
     }
 

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{expect_map, expect_text, field_path, one_or_many};
 use super::path;
-use super::pattern::value_as_network;
+use super::pattern::{Predicate, value_as_network};
 use super::rule::DeclaredAttributes;
 use super::yaml::Node;
 use crate::address::network_text;
@@ -85,6 +85,21 @@ impl Normalizers {
 
     pub(super) fn steps(&self, name: &str) -> NormalizeSteps {
         self.configured_steps(name).unwrap_or_else(|| NormalizeSteps::default_for(name))
+    }
+
+    /// What one of `predicates` captures as `name` where a request has `value`. `None` if none captures that name.
+    pub(super) fn as_captured(&self, predicates: &[Predicate], name: &str, value: &[u8]) -> Option<Vec<u8>> {
+        let source = self.steps(predicates.iter().find(|predicate| predicate.captures(name))?.attribute());
+        let mut part = if source.as_url_path { path::decode_segments(value) } else { value.to_vec() };
+        if source.lowercase {
+            part.make_ascii_lowercase();
+        }
+        Some(self.normalize_captured(name, &part).into_owned())
+    }
+
+    /// A captured part has had the steps of its attribute. This adds those that the file lists for its own name.
+    pub(super) fn normalize_captured<'v>(&self, name: &str, part: &'v [u8]) -> Cow<'v, [u8]> {
+        self.configured_steps(name).map_or(Cow::Borrowed(part), |steps| steps.apply(part))
     }
 
     /// Calls `then` with the attributes normalized.

@@ -17,7 +17,7 @@ use super::limit_fields::read_unlimited_or_blocked;
 use super::normalize::Normalizers;
 use super::rule::ParsedRule;
 use super::yaml::Node;
-use super::{OVERRIDES_MAX, Override};
+use super::{Dimension, OVERRIDES_MAX, Override};
 use crate::{Limit, RuleKeys};
 
 /// The most overrides that builds below feature level 4 accept.
@@ -40,6 +40,13 @@ enum Setting {
     RateOrCapacity(Limit),
     /// Only `billing_day`, on which a monthly window starts, or `block_for`. Both also apply to a caller's limit.
     Timing(Limit),
+}
+
+/// An override from the API wins over those in the file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    File,
+    Api,
 }
 
 /// The overrides of all rules, collected during parsing.
@@ -85,7 +92,7 @@ pub(super) fn read(
             && let Some(setting) = setting
         {
             total += values.len() / target.parsed.per.len();
-            if !target.add(&values, setting, &mut collected, normalizers) {
+            if !target.add(&values, setting, Origin::File, &mut collected, normalizers) {
                 let message = format!("a second override of {} for these values", target.parsed.name);
                 report.add(fields.position("values"), &fields.path("values"), message, "keep one of them");
             }
@@ -103,11 +110,10 @@ pub(super) fn read(
             && let Some(values) = stored.values(&target.parsed.per, normalizers)
             && let Ok(limit) = target.parsed.limit_fields.limit_with(&stored.limit, stored.burst)
         {
-            let in_file =
-                collected.exact.by_key.get(&target.keys.key(values.iter().map(|value| Some(&**value))));
+            let in_file = collected.exact.by_key.get(&target.key_as_captured(&values, normalizers));
             // An override from the API keeps the `billing_day` and `block_for` of one in the file.
             let limit = in_file.into_iter().fold(limit, |limit, shared| limit.with_timing_of(&shared.limit));
-            target.add(&values, Setting::RateOrCapacity(limit), &mut collected, normalizers);
+            target.add(&values, Setting::RateOrCapacity(limit), Origin::Api, &mut collected, normalizers);
         }
     }
     collected.exact
@@ -118,11 +124,23 @@ impl RuleWithOverrides {
         Self { parsed, keys, overrides: BTreeMap::new(), networks: ByNetwork::default() }
     }
 
+    /// The counter of these values, if those that a condition can capture are captured and not sent as attributes.
+    fn key_as_captured(&self, values: &[Box<[u8]>], normalizers: &Normalizers) -> Key {
+        let normalize = |(Dimension { attribute, .. }, value): (&Dimension, &[u8])| {
+            let captured = normalizers.as_captured(&self.parsed.when.predicates, attribute, value);
+            captured.unwrap_or_else(|| normalizers.steps(attribute).apply(value).into_owned())
+        };
+        let normal: Vec<_> =
+            self.parsed.per.iter().zip(values.iter().map(|value| &**value)).map(normalize).collect();
+        self.keys.key(normal.iter().map(|value| Some(&**value)))
+    }
+
     /// Returns `false` if it replaces an earlier override.
     fn add(
         &mut self,
         values: &[Box<[u8]>],
         setting: Setting,
+        origin: Origin,
         Collected { exact, interned }: &mut Collected,
         normalizers: &Normalizers,
     ) -> bool {
@@ -150,9 +168,12 @@ impl RuleWithOverrides {
                 pairs.map(|(per, value)| normalizers.steps(&per.attribute).apply(value)).collect();
             let normal: Vec<_> = normal.iter().map(|value| Some(&**value)).collect();
             // Of two spellings of one value, the normal one wins, or else the first.
-            let normal_key = self.keys.key(normal.iter().copied());
-            if normal_key == key || !exact.by_key.contains_key(&normal_key) {
-                exact.by_key.insert(normal_key, Arc::clone(shared));
+            for normal_key in
+                [self.keys.key(normal.iter().copied()), self.key_as_captured(values, normalizers)]
+            {
+                if normal_key == key || origin == Origin::Api || !exact.by_key.contains_key(&normal_key) {
+                    exact.by_key.insert(normal_key, Arc::clone(shared));
+                }
             }
             let takes_precedence = !is_new;
             self.networks.insert(&self.keys, &normal, shared, takes_precedence);

@@ -58,7 +58,7 @@ pub(super) fn readings(target: &[u8]) -> Option<Readings> {
     let (servlet, whatwg) = (without_parameters(&plain), resolve_as_whatwg(&plain));
     let mut destinations = [plain, slashed, servlet, whatwg].map(|path| remove_dot_segments(&path)).to_vec();
     destinations.dedup();
-    let decoded = destinations.iter().map(|path| decode(path, |byte| !b"%/?#".contains(&byte)));
+    let decoded = destinations.iter().map(|path| decode_segments(path));
     let mut spellings: Vec<_> = decoded.flat_map(|path| [path.clone(), encode(&path)]).collect();
     spellings.dedup();
     if !query.is_empty() {
@@ -69,6 +69,11 @@ pub(super) fn readings(target: &[u8]) -> Option<Readings> {
         destinations = with_query(&destinations);
     }
     Some(Readings { destinations, spellings })
+}
+
+/// Decodes all escapes that leave the segments as they are.
+pub(super) fn decode_segments(path: &[u8]) -> Vec<u8> {
+    decode(path, |byte| !b"%/?#".contains(&byte))
 }
 
 fn without_parameters(path: &[u8]) -> Vec<u8> {

@@ -113,3 +113,63 @@ fn ipv6_counts_by_network_while_conditions_see_the_address() {
     assert_eq!(of("::ffff:10.0.0.1"), of("10.0.0.1"));
     assert_eq!((of("2001:db8::7").len(), of("2001:db8::8").len()), (0, 1));
 }
+
+const POSTS: &str = "when: { path: '/users/{id}/posts' }, per: [id]";
+
+#[test]
+fn the_steps_for_a_name_apply_to_the_part_that_a_condition_captures() {
+    for (step, spellings) in [("lowercase", ["ann", "Ann"]), ("ip", ["2001:db8::1", "2001:db8::2"])] {
+        for fields in [POSTS, "when: { path: { regex: '^/users/(?<id>[^/]+)' } }, per: [id]"] {
+            let book = with(&format!("normalize: {{ id: {step} }}"), fields);
+            let rule = &book.domains["api"].rules[0];
+            for id in spellings {
+                let by_name = [Attribute { name: "id", value: spellings[0].as_bytes() }];
+                let counter = rules::Rule::of_customer(rule, &by_name).unwrap().key;
+                assert_eq!(
+                    keys(&book, &[("path", &format!("/users/{id}/posts"))]),
+                    [counter],
+                    "{id}, {fields}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn an_override_applies_to_a_captured_part_however_that_is_normalized() {
+    for (steps, value, sent) in [
+        ("{ path: lowercase }", "Mallory", ["Mallory", "mallory"]),
+        ("{ id: lowercase }", "Mallory", ["Mallory", "mallory"]),
+        ("{ path: lowercase }", "M%40x.com", ["m@x.com", "M%40x.com"]),
+        ("{ id: trim }", "m%40x.com", ["m@x.com", "m%40x.com"]),
+    ] {
+        let in_file =
+            |set| format!("normalize: {steps}\noverrides: [{{ limit: a, values: ['{value}'], set: {set} }}]");
+        let mut stored = rules::StoredOverrides::default();
+        let replaced = file(&in_file("{ limit: 5/s }"), POSTS);
+        stored.set(
+            &book(&replaced).domains["api"],
+            rules::StoredOverride::new("a".into(), [("id".into(), value.into())].into(), "blocked".into()),
+        );
+        for book in [with(&in_file("blocked"), POSTS), book(&stored.append_to(&replaced).unwrap())] {
+            for id in sent {
+                assert_eq!(
+                    names(&book, &[("path", &format!("/users/{id}/posts"))]),
+                    "a blocked",
+                    "{steps} {id}"
+                );
+            }
+            assert_eq!(names(&book, &[("path", "/users/ann/posts")]), "a 1/s");
+        }
+    }
+}
+
+#[test]
+fn a_customer_is_found_by_a_captured_name_in_any_spelling() {
+    let book = with("normalize: { path: lowercase }", POSTS);
+    for id in ["Ann@x.com", "ann@x.com", "Ann%40x.com"] {
+        let by_name = [Attribute { name: "id", value: id.as_bytes() }];
+        let counter = rules::Rule::of_customer(&book.domains["api"].rules[0], &by_name).unwrap().key;
+        assert_eq!(keys(&book, &[("path", "/users/Ann@x.com/posts")]), [counter], "{id}");
+    }
+}
