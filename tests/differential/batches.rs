@@ -58,3 +58,27 @@ fn the_earlier_clients_get_the_last_tokens_of_a_shared_limit() {
         expect(seen.trim_end_matches('-') == "+++++", seen)
     });
 }
+
+#[test]
+fn a_cost_that_never_fits_one_limit_takes_no_tokens_of_another() {
+    sweep(100, async |mut rng| {
+        let small =
+            rng.pick(&["10/s", "10/min, algorithm: sliding_log", "10/s, algorithm: shaper, queue: 10"]);
+        let large = rng.pick(&["token_bucket", "fixed_window", "fixed_window, block_for: 1h"]);
+        let cap = rng.pick(&[20, 1_000]);
+        let (small, large) = (format!("limit: {small}"), format!("limit: {cap}/day, algorithm: {large}"));
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[&small, &large]));
+        world.cluster.commit_ms.store(rng.pick(&[1, 5]), Relaxed);
+        let (has_ids, delay_ms, places) = (rng.one_in(2), rng.below(8), [0; 2].map(|_| rng.index(6)));
+        let call = |nth: u64, cost| Call { id: has_ids.then_some(nth), ..Call::check("a", cost) };
+        let (oversized, legal) = (call(1, cap), call(2, 1));
+
+        let answers = tokio::join!(world.send(places[0], &oversized), async {
+            pause(delay_ms).await;
+            world.send(places[1], &legal).await
+        });
+
+        let verdicts = [answers.0.is_allowed(), answers.1.is_allowed()];
+        expect(verdicts == [false, true], (small, large, has_ids, delay_ms, places, verdicts))
+    });
+}

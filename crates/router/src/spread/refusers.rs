@@ -58,7 +58,7 @@ impl RecentRefusals {
         }
     }
 
-    /// Sorts the parts that charge: recent refusers first, then slower limits, which run out sooner
+    /// Sorts the parts that charge: those whose cost can never fit first, then recent refusers, then slower limits, which run out sooner
     /// and lose less in a rollback. Post-paid costs above 1 follow, whose debt would refuse others
     /// meanwhile, and then shapers, which return nothing. Refunds come last, because a request that
     /// finds no room on another shard is proposed again.
@@ -98,7 +98,8 @@ impl RecentRefusals {
                 .max();
             let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
             // Parts that only peek go before those that charge, and parts with only shadow charges after them.
-            (refunds, peek_charge_shadow_order(&part.acquire.demands), part.has_shaper(), Reverse(likeliest))
+            let order = peek_charge_shadow_order(&part.acquire.demands);
+            (refunds, order, !never_fits(part), part.has_shaper(), Reverse(likeliest))
         });
     }
 
@@ -118,7 +119,7 @@ impl RecentRefusals {
                     && !self.refuses(demand.key, now)
             };
             let (may_share_round, is_non_ample) = (
-                !part.has_shaper() && demands.clone().all(is_plain),
+                !part.has_shaper() && !never_fits(part) && demands.clone().all(is_plain),
                 !demands.all(|demand| is_ample(part, demand)),
             );
             match rounds
@@ -141,6 +142,15 @@ impl RecentRefusals {
         let (known, until) = self.0[table_index(key)];
         known == key && now < until
     }
+}
+
+/// Whether a cost exceeds the capacity of an enforced limit, so that the part is sure to refuse.
+fn never_fits(part: &Part) -> bool {
+    part.acquire.demands.iter().any(|demand| {
+        !demand.shadow
+            && matches!(demand.operation(&part.limits), Operation::Check | Operation::CheckWithin(_))
+            && demand.spec(&part.limits).is_some_and(|spec| demand.ask.min > spec.limit.cap())
+    })
 }
 
 /// Whether a demand rarely refuses, and a rollback returns nearly all of its charge.
