@@ -1,7 +1,8 @@
 //! Resets that race with what other regions do to the same key.
 
 use futures_util::future::join_all;
-use leasehold_decide::Usage;
+use leasehold_decide::{Decider as _, ResetTarget, Usage};
+use leasehold_limit::check::Attribute;
 use leasehold_model::Nanos;
 
 use crate::world::{Call, World, pause, rules};
@@ -161,5 +162,20 @@ fn concurrent_resets_do_not_credit_charges_that_a_bucket_has_refilled() {
         pause(3_000).await;
         let left = world.remaining("a").await;
         assert!(left.iter().all(|left| (39..=41).contains(left)), "{left:?}");
+    });
+}
+
+#[test]
+fn a_named_rule_is_reset_without_the_attributes_of_its_conditions() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["when: { path: /login }, limit: 1/day, block_for: 1h"]));
+        let login = Call { path: Some("/login"), ..Call::check("a", 1) };
+        world.send(0, &login).await;
+        assert!(!world.send(0, &login).await.is_allowed());
+        let attributes = &[Attribute { name: "user", value: b"a" }];
+        let reset = |rule| world.processes[0].reset(ResetTarget { domain: "api", attributes, rule });
+
+        assert_eq!([reset(None).await, reset(Some("r0")).await], [Ok(0), Ok(1)]);
+        assert!(world.send(0, &login).await.is_allowed());
     });
 }

@@ -451,7 +451,11 @@ fn reset_keys(
 ) -> Result<Vec<(Key, Vec<Key>)>, CheckError> {
     let domain = require_domain_and_rule(book, target.domain, target.rule)?;
     let named = |rule: &&Arc<Rule>| target.rule.is_none_or(|name| *rule.name == *name);
-    let matched = domain.rules.iter().filter(named).filter_map(|rule| Rule::matched(rule, target.attributes));
+    // A rule that is named need not be selected by its conditions.
+    let of_customer = |rule| target.rule.and_then(|_| Rule::of_customer(rule, target.attributes));
+    let matched = domain.rules.iter().filter(named);
+    let matched =
+        matched.filter_map(|rule| Rule::matched(rule, target.attributes).or_else(|| of_customer(rule)));
     let keys = |matched: Matched| {
         let key = key_in_rule_scope(region, &matched.rule, matched.key?);
         Some((key, region::reset_keys(region, &matched, key)))

@@ -57,7 +57,7 @@ pub(crate) struct PeekArgs {
 pub(crate) struct ResetArgs {
     #[command(flatten)]
     descriptor: Descriptor,
-    /// Only this rule's counter.
+    /// Only this rule's counter. The attributes of its `per` are then enough.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     rule: Option<String>,
 }
@@ -158,6 +158,9 @@ pub(super) fn reset(args: &ResetArgs, format: Format) -> Result<Outcome, Failure
     match format {
         Format::Json => output::json(&json!({ "reset": answer.reset })),
         Format::Table | Format::Svg => output::line(match answer.reset {
+            0 if args.rule.is_none() => {
+                "nothing to reset: no matching counter held anything; for a rule with `when`, add its attributes or --rule".to_owned()
+            }
             0 => "nothing to reset: no counter held anything".to_owned(),
             1 => "1 counter was reset".to_owned(),
             more => format!("{more} counters were reset"),
