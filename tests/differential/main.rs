@@ -21,6 +21,7 @@ mod process;
 mod quotas;
 mod ratelimit;
 mod refunds;
+mod reports;
 mod resets;
 mod retries;
 mod rule_changes;

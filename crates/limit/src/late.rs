@@ -21,6 +21,8 @@ pub enum WhenLate {
     /// It may or may not be charged.
     #[default]
     Unspecified,
+    /// A usage report whose caller has time, so that it may wait for others to share its commit.
+    Unhurried,
     /// The request is refused.
     RollBack,
     /// The request passes.

@@ -64,6 +64,11 @@ pub(crate) fn is_urgent(limits: &[LimitSpec]) -> bool {
     limits.iter().any(|spec| spec.limit.when_late() == WhenLate::Charge)
 }
 
+/// Whether a batch of reports that may wait for a round has these limits. They too are batched only with each other.
+pub(crate) fn is_unhurried(limits: &[LimitSpec]) -> bool {
+    limits.iter().any(|spec| spec.limit.when_late() == WhenLate::Unhurried)
+}
+
 /// Whether a check has a short timeout and fails closed.
 pub(crate) fn rolls_back(limits: &[LimitSpec], acquire: &Acquire) -> bool {
     acquire.demands.iter().any(|demand| demand.when_late(limits) == WhenLate::RollBack)

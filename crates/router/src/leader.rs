@@ -12,6 +12,7 @@ mod busy;
 mod defer;
 mod entries;
 mod prediction;
+mod reports;
 mod retry;
 mod urgent;
 
@@ -29,7 +30,7 @@ use leasehold_shard::{
 };
 
 use self::busy::BusyCounters;
-use crate::merge::COMMANDS_WAITING_MAX;
+use crate::merge::{BATCH_COMMANDS_MAX, COMMANDS_WAITING_MAX};
 use crate::preview::Query;
 use crate::time::nanos;
 use crate::{AttemptError, Count, Meters, late};
@@ -122,6 +123,8 @@ pub struct Leader<T> {
     /// One of the periodic times at which all of the node's leaders *flush*, that is commit, their usage.
     flush_round: Option<Stamp>,
     delayed_until: Stamp,
+    /// When the next entry is due, if only unhurried reports wait for it.
+    reports_due: Option<Stamp>,
     finished: Vec<(T, Result<Vec<Reply>, AttemptError>)>,
 }
 
@@ -168,6 +171,7 @@ impl<T> Leader<T> {
             proposed_at: Stamp::ZERO,
             flush_round: None,
             delayed_until: Stamp::ZERO,
+            reports_due: None,
             finished: Vec::new(),
         }
     }
@@ -177,11 +181,18 @@ impl<T> Leader<T> {
         if let Some((query, acquire)) = Query::of(command) {
             let acquire = Acquire { id: None, ..acquire.clone() };
             return Some(match query {
-                Query::Preview => self.preview(replica, limits, &acquire),
+                Query::Preview => self
+                    .refusal_behind_reports(replica, limits, command, &acquire)
+                    .unwrap_or_else(|| self.preview(replica, limits, &acquire)),
                 Query::Prediction(fingerprint) => self.predict(replica, limits, &acquire, fingerprint),
             });
         }
         self.follow_replica(replica);
+        if let Command::Acquire(acquire) = command
+            && self.refusal_behind_reports(replica, limits, command, acquire).is_some()
+        {
+            return None;
+        }
         let Replica { shard, at, .. } = replica;
         let limits = &*shard.with_refill_rate(limits);
         let queued = self.uncommitted.queued().len();
@@ -341,12 +352,15 @@ impl<T> Leader<T> {
     /// Whether to poll now.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        self.needs_entry() || (self.in_flight.is_none() && self.streams.has_new_input())
+        let has_unscheduled_reports = !self.waiting.is_empty() && self.reports_due.is_none();
+        self.needs_entry()
+            || (self.in_flight.is_none() && (has_unscheduled_reports || self.streams.has_new_input()))
     }
 
     fn needs_entry(&self) -> bool {
         self.in_flight.is_none()
-            && (!self.waiting.is_empty()
+            && (self.commands_waiting >= BATCH_COMMANDS_MAX
+                || !self.waiting.iter().all(Waiter::is_unhurried)
                 || self.wants_tick
                 || self.wants_flush
                 || self.transfers.has_credits()
@@ -435,7 +449,7 @@ impl<T> Leader<T> {
         for waiter in unanswered.into_iter().flatten() {
             self.finish(waiter.ticket, Err(AttemptError::Unknown));
         }
-        (self.commands_waiting, self.wants_tick) = (0, false);
+        (self.commands_waiting, self.wants_tick, self.reports_due) = (0, false, None);
         for waiter in std::mem::take(&mut self.waiting) {
             self.finish(waiter.ticket, Err(AttemptError::NotLeader));
         }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::calls::{Calls, Finished};
 use crate::permits::Permits;
-use crate::spread::{ArrivalOrder, RecentRefusals};
+use crate::spread::{ArrivalOrder, RecentRefusals, RecentReports};
 use crate::{Group, Host, Message, MessageId, Meters, Request, RequestError, Response, Time};
 
 /// Routes commands to the leaders of their groups. Clones share one router.
@@ -38,6 +38,7 @@ pub(crate) struct Shared<H> {
     pub(crate) grace_permits: Permits,
     /// For usage reports to outlive their deadline.
     pub(crate) report_permits: Permits,
+    pub(crate) recent_reports: Mutex<RecentReports>,
     pub(crate) transfer_permits: Permits,
 }
 
@@ -88,6 +89,7 @@ impl<H: Host> Router<H> {
             rollback_permits,
             unknown_outcome_permits,
             grace_permits,
+            recent_reports: Mutex::default(),
             report_permits,
             transfer_permits,
         }))

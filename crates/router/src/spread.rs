@@ -8,21 +8,18 @@ mod acquire;
 mod arrival_order;
 mod preview;
 mod refusers;
+mod reports;
 mod request_id;
 mod rollback;
 mod running;
 mod split;
 
-use std::time::Duration;
-
 use leasehold_control::FeatureLevels;
+use leasehold_limit::CommitMode;
 use leasehold_limit::late::WhenLate;
-use leasehold_limit::{CommitMode, Operation};
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
-use leasehold_shard::{
-    Acquire, Batch, Command, Demand, LeaseCommand, LimitSpec, Refund, Refusal, Reply, Reset,
-};
+use leasehold_shard::{Acquire, Batch, Command, LeaseCommand, LimitSpec, Refund, Refusal, Reply, Reset};
 
 use crate::permits::Permit;
 use crate::shares::DividedAmongShares;
@@ -32,11 +29,9 @@ use crate::{Count, Host, RequestError, Router, Time, late};
 use acquire::MultiShardAcquire;
 pub(crate) use arrival_order::ArrivalOrder;
 pub(crate) use refusers::RecentRefusals;
+pub(crate) use reports::RecentReports;
+use reports::{REPORT_MAX, is_report};
 use split::{only_shard, split_refund, split_reset};
-
-/// A usage report or refund is retried for this long, even after its caller has gone; then it is lost. Longer than an
-/// election, and well within the default retry window.
-const REPORT_MAX: Duration = Duration::from_secs(30);
 
 impl<H: Host> Router<H> {
     /// Applies a batch to the shards of its counters; one reply a command, in order. Commands of several shards are
@@ -71,6 +66,9 @@ impl<H: Host> Router<H> {
             return Ok(replies);
         }
         if is_report && let Some(permit) = self.0.report_permits.try_acquire() {
+            if self.may_wait_for_round(&batch, timeout, level) {
+                late::mark(&mut batch.limits, WhenLate::Unhurried);
+            }
             let report =
                 self.run_across_shards(batch, shards, deadline.max(self.host().now() + REPORT_MAX), permit);
             return Box::pin(timeout_at(self.host(), deadline, report))
@@ -287,17 +285,6 @@ fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
             .with_commit_mode(CommitMode::Unspecified);
     }
     fits
-}
-
-/// Whether the batch is one request that only reports, refunds or settles usage.
-fn is_report(batch: &Batch) -> bool {
-    let reports = |demand: &Demand| {
-        matches!(
-            demand.operation(&batch.limits),
-            Operation::Report | Operation::Refund | Operation::Settle { .. }
-        )
-    };
-    matches!(&batch.commands[..], [Command::Acquire(Acquire { demands, .. })] if !demands.is_empty() && demands.iter().all(reports))
 }
 
 pub(crate) fn single_command_batch(limits: Vec<LimitSpec>, command: Command) -> Batch {

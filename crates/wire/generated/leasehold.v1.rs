@@ -26,7 +26,8 @@ pub struct LimitOptions {
     /// Which share, from 0.
     #[prost(uint32, tag = "7")]
     pub region: u32,
-    /// Units; for COUNTER_OPERATION_TRANSFER_IN. From feature level 10, 1 if a check fails open and 2 if it fails closed.
+    /// Units; for COUNTER_OPERATION_TRANSFER_IN. From feature level 10, 1 if a check fails open, 2 if it fails closed,
+    /// and 3 if a report may wait for others.
     #[prost(uint64, tag = "8")]
     pub keep: u64,
 }
@@ -332,7 +333,7 @@ pub struct ResetRequest {
     /// As in CheckRequest: every counter that such a check would be charged to is reset.
     #[prost(message, repeated, tag = "2")]
     pub attributes: ::prost::alloc::vec::Vec<crate::attribute::Attribute>,
-    /// When not empty: only this rule's counter.
+    /// When not empty: only this rule's counter. The attributes of its `per` are then enough.
     #[prost(string, tag = "3")]
     pub rule: ::prost::alloc::string::String,
 }

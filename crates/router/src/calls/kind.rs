@@ -24,13 +24,14 @@ pub(super) enum Kind {
     AfterCommit,
     /// Either way. The leader [returns](late::SEND_AGAIN) the checks that would hold up the others.
     Urgent,
-
+    /// With the leader's next round of reports.
+    Unhurried,
     /// At once, without changing anything. These are sent last, so that they see the commands that are sent with them.
     Preview,
 }
 
 impl Kind {
-    pub(super) const COUNT: usize = 5;
+    pub(super) const COUNT: usize = 6;
 
     pub(super) fn of(request: &Request) -> Self {
         let batch = match request {
@@ -41,6 +42,7 @@ impl Kind {
         let kind = |command: &Command| match command {
             _ if is_query(command) => Self::Preview,
             _ if late::is_urgent(&batch.limits) => Self::Urgent,
+            _ if late::is_unhurried(&batch.limits) => Self::Unhurried,
             // An acquire that `fits_allowances` may be answered under the standing lease.
             Command::Acquire(acquire) if acquire.id.is_none() || acquire.fits_allowances(&batch.limits) => {
                 Self::FromMemory
@@ -56,7 +58,7 @@ impl Kind {
     pub(super) const fn in_flight_max(self) -> usize {
         match self {
             Self::Urgent | Self::Returned => 256,
-            Self::FromMemory | Self::AfterCommit | Self::Preview => 16,
+            Self::FromMemory | Self::AfterCommit | Self::Unhurried | Self::Preview => 16,
         }
     }
 
@@ -66,7 +68,7 @@ impl Kind {
             Self::FromMemory | Self::Preview => BATCH_DELAY_MAX,
             Self::Returned => Duration::ZERO,
             Self::Urgent => BATCH_DELAY_MIN,
-            Self::AfterCommit => BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier)),
+            Self::AfterCommit | Self::Unhurried => BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier)),
         }
     }
 }

@@ -20,9 +20,9 @@ const DEMAND_WINDOW: Nanos = Nanos::from_millis(200);
 impl<T> Leader<T> {
     pub(super) fn poll_entry(&mut self, replica: Replica<'_>) -> Next {
         let Replica { shard, at, .. } = replica;
-        let flush = self
-            .lease_renewed
-            .then(|| next_flush(self.proposed_at, self.flush_round.unwrap_or(self.proposed_at)));
+        let (earliest, round) =
+            (self.proposed_at.after(FLUSH_GAP_MIN), self.flush_round.unwrap_or(self.proposed_at));
+        let flush = self.lease_renewed.then(|| next_round(earliest, round, FLUSH_INTERVAL));
         let due = match () {
             () if self.in_flight.is_some() => return Next::Idle,
             () if self.commands_waiting >= BATCH_COMMANDS_MAX
@@ -31,10 +31,13 @@ impl<T> Leader<T> {
                 at
             }
             () if self.needs_entry() => self.delayed_until,
-            () => match flush.into_iter().chain(self.streams.entry_due()).min() {
-                Some(due) => due,
-                None => return Next::Idle,
-            },
+            () => {
+                match [flush, self.schedule_reports(at), self.streams.entry_due()].into_iter().flatten().min()
+                {
+                    Some(due) => due,
+                    None => return Next::Idle,
+                }
+            }
         };
         // A takeover must be dated after everything that the former holder can have admitted.
         // `standing()` is the shard's replicated standing lease and refill lease.
@@ -45,7 +48,7 @@ impl<T> Leader<T> {
 
     fn build_entry(&mut self, replica: Replica<'_>) -> Next {
         let at = replica.at;
-        self.wants_flush = false;
+        (self.wants_flush, self.reports_due) = (false, None);
         let mut waiters = self.gather(at);
         if supports_recalls(replica) {
             self.defer_in_entry(replica, &mut waiters);
@@ -126,8 +129,7 @@ impl<T> Leader<T> {
     }
 }
 
-/// The first flush after an entry, a whole number of intervals before or after `flush_round`.
-fn next_flush(proposed_at: Stamp, flush_round: Stamp) -> Stamp {
-    let (earliest, interval) = (proposed_at.after(FLUSH_GAP_MIN), FLUSH_INTERVAL.0);
-    earliest.after(Nanos((interval + flush_round.0 % interval - earliest.0 % interval) % interval))
+/// The first time from `earliest` on that is a whole number of intervals before or after `round`.
+pub(super) const fn next_round(earliest: Stamp, round: Stamp, Nanos(interval): Nanos) -> Stamp {
+    earliest.after(Nanos((interval + round.0 % interval - earliest.0 % interval) % interval))
 }

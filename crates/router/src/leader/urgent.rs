@@ -75,7 +75,7 @@ impl<T> Leader<T> {
     }
 }
 
-fn may_refuse_early(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+pub(super) fn may_refuse_early(limits: &[LimitSpec], acquire: &Acquire) -> bool {
     acquire.demands.iter().all(|demand| is_check(demand.operation(limits)))
         && !may_wait_for_regions(limits, acquire)
 }

@@ -16,8 +16,8 @@ use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, LimitSpec, Reply};
 use parking_lot::Mutex;
 
-use super::REPORT_MAX;
 use super::acquire::{MultiShardAcquire, is_denial, may_start_early};
+use super::reports::REPORT_MAX;
 use super::split::{Outcome, Part, PartId, merge_acquired, required_parts_pass, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::time::timeout_at;

@@ -68,6 +68,7 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
                 WhenLate::Unspecified => 0,
                 WhenLate::Charge => 1,
                 WhenLate::RollBack => 2,
+                WhenLate::Unhurried => 3,
             }
         },
     };
@@ -89,11 +90,12 @@ pub(crate) fn apply_to_limit(limit: Limit, options: Option<LimitOptions>) -> Res
         .with_block_for(Nanos(options.block_for))
         .with_commit_mode(commit_mode)
         .with_when_late(match (operation, options.keep) {
-            (Operation::TransferIn { .. } | Operation::Settle { .. }, _) | (_, 0 | 3..) => {
+            (Operation::TransferIn { .. } | Operation::Settle { .. }, _) | (_, 0 | 4..) => {
                 WhenLate::Unspecified
             }
             (_, 1) => WhenLate::Charge,
             (_, 2) => WhenLate::RollBack,
+            (_, 3) => WhenLate::Unhurried,
         });
     let limit = match (options.region, options.regions) {
         (_, 0) => limit,

@@ -59,7 +59,12 @@ fn limit_with_options() -> impl Strategy<Value = Limit> {
         prop::sample::select(operations),
         0..3u64,
         1..=31u8,
-        prop::sample::select(vec![WhenLate::Unspecified, WhenLate::Charge, WhenLate::RollBack]),
+        prop::sample::select(vec![
+            WhenLate::Unspecified,
+            WhenLate::Charge,
+            WhenLate::RollBack,
+            WhenLate::Unhurried,
+        ]),
     )
         .prop_map(|(limit, operation, block_for, day, when_late)| {
             let limit =

@@ -1,0 +1,54 @@
+//! Commits [unhurried](late::is_unhurried) usage reports in rounds, which all shards of a node share. Any earlier entry
+//! takes them along.
+//!
+//! Invariant: no check or peek passes on the tokens that such a report has used. Envoy does not wait for its reports.
+
+use leasehold_model::{Nanos, Stamp};
+use leasehold_shard::{Acquire, Command, LimitSpec, QueuedCommand, Reply};
+
+use super::entries::next_round;
+use super::prediction::{sharing_a_counter, unanswered};
+use super::urgent::may_refuse_early;
+use super::{Leader, Replica, Waiter};
+use crate::late;
+
+/// A quarter of the flush interval. Longer rounds save little more CPU, and slow down the callers that wait.
+const REPORT_INTERVAL: Nanos = Nanos::from_millis(25);
+
+impl<T> Waiter<T> {
+    pub(super) fn is_unhurried(&self) -> bool {
+        late::is_unhurried(&self.batch.limits)
+    }
+}
+
+impl<T> Leader<T> {
+    /// When the waiting reports are committed, if there are any.
+    pub(super) fn schedule_reports(&mut self, at: Stamp) -> Option<Stamp> {
+        let next = || next_round(at, self.flush_round.unwrap_or(Stamp::ZERO), REPORT_INTERVAL);
+        self.reports_due = (!self.waiting.is_empty()).then(|| self.reports_due.unwrap_or_else(next));
+        self.reports_due
+    }
+
+    /// The refusal that `acquire` gets after the uncommitted reports on its counters.
+    pub(super) fn refusal_behind_reports(
+        &mut self,
+        Replica { shard, at, .. }: Replica<'_>,
+        limits: &[LimitSpec],
+        command: &Command,
+        acquire: &Acquire,
+    ) -> Option<Reply> {
+        // The shard has an entry a moment before its leader is told.
+        let in_flight = self.in_flight.iter().filter(|(entry, _)| shard.last() < entry.at);
+        let waiters = in_flight.flat_map(|(_, waiters)| waiters).chain(&self.waiting);
+        let reports = waiters
+            .filter(|waiter| waiter.is_unhurried())
+            .flat_map(|waiter| unanswered(&waiter.batch, &waiter.replies, at));
+        let ahead = sharing_a_counter(reports, acquire);
+        if ahead.is_empty() || !may_refuse_early(limits, acquire) {
+            return None;
+        }
+        let projected = self.uncommitted.projected(shard, &ahead, QueuedCommand { limits, command, at });
+        let reply = projected.reviewed_preview(&mut self.recalls, limits, acquire, at);
+        matches!(&reply, Reply::Acquired(acquired) if !acquired.admitted).then_some(reply)
+    }
+}
