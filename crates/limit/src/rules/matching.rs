@@ -206,12 +206,12 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
     /// What a name in `per` stands for: a part that a condition captures, or else the first attribute of that name.
     fn value<'a>(&self, rule: &Rule, values: NormalizedAttributes<'a>, name: &str) -> Option<Cow<'a, [u8]>> {
         let captured = self.conditions.clone().find_map(|(attribute, comparison)| {
-            comparison.capture(
-                values_named(values.readings, attribute).chain(values_named(values.all_spellings, attribute)),
-                name,
-            )
+            let spellings =
+                values_named(values.readings, attribute).chain(values_named(values.all_spellings, attribute));
+            let part = comparison.capture(spellings, name)?;
+            Some(rule.options.normalizers.normalize_captured(attribute, name, part))
         });
-        captured.map(|part| rule.options.normalizers.normalize_captured(name, part)).or_else(|| {
+        captured.or_else(|| {
             let normal = values_named(values.normal, name).next()?;
             // If the rule matches only an alternative interpretation of an ambiguous path, that
             // interpretation selects the counter.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use super::Dimension;
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{expect_map, expect_text, field_path, one_or_many};
 use super::path;
@@ -89,17 +90,30 @@ impl Normalizers {
 
     /// What one of `predicates` captures as `name` where a request has `value`. `None` if none captures that name.
     pub(super) fn as_captured(&self, predicates: &[Predicate], name: &str, value: &[u8]) -> Option<Vec<u8>> {
-        let source = self.steps(predicates.iter().find(|predicate| predicate.captures(name))?.attribute());
-        let mut part = if source.as_url_path { path::decode_segments(value) } else { value.to_vec() };
-        if source.lowercase {
-            part.make_ascii_lowercase();
-        }
-        Some(self.normalize_captured(name, &part).into_owned())
+        let source = predicates.iter().find(|predicate| predicate.captures(name))?.attribute();
+        let part = if self.steps(source).as_url_path { path::decode_segments(value) } else { value.to_vec() };
+        Some(self.normalize_captured(source, name, &part).into_owned())
     }
 
-    /// A captured part has had the steps of its attribute. This adds those that the file lists for its own name.
-    pub(super) fn normalize_captured<'v>(&self, name: &str, part: &'v [u8]) -> Cow<'v, [u8]> {
-        self.configured_steps(name).map_or(Cow::Borrowed(part), |steps| steps.apply(part))
+    /// The values of a counter, in the order of `per`. Those that `predicates` can capture are taken as captured.
+    pub(super) fn counted_as(
+        &self,
+        predicates: &[Predicate],
+        per: &[Dimension],
+        values: &[Box<[u8]>],
+    ) -> Vec<Vec<u8>> {
+        let normalize = |Dimension { attribute, .. }: &Dimension, value: &[u8]| {
+            let captured = self.as_captured(predicates, attribute, value);
+            captured.unwrap_or_else(|| self.steps(attribute).apply(value).into_owned())
+        };
+        per.iter().zip(values).map(|(dimension, value)| normalize(dimension, value)).collect()
+    }
+
+    /// The normal form of the part `name` of the attribute `source`. A regular expression may match that only as it was sent.
+    pub(super) fn normalize_captured<'v>(&self, source: &str, name: &str, part: &'v [u8]) -> Cow<'v, [u8]> {
+        let [source, own] = [source, name].map(|name| self.configured_steps(name).unwrap_or_default());
+        let (lowercase, trim) = (own.lowercase || source.lowercase, own.trim || source.trim);
+        NormalizeSteps { lowercase, trim, ..own }.apply(part)
     }
 
     /// Calls `then` with the attributes normalized.

@@ -17,7 +17,7 @@ use super::limit_fields::read_unlimited_or_blocked;
 use super::normalize::Normalizers;
 use super::rule::ParsedRule;
 use super::yaml::Node;
-use super::{Dimension, OVERRIDES_MAX, Override};
+use super::{OVERRIDES_MAX, Override};
 use crate::{Limit, RuleKeys};
 
 /// The most overrides that builds below feature level 4 accept.
@@ -110,7 +110,9 @@ pub(super) fn read(
             && let Some(values) = stored.values(&target.parsed.per, normalizers)
             && let Ok(limit) = target.parsed.limit_fields.limit_with(&stored.limit, stored.burst)
         {
-            let in_file = collected.exact.by_key.get(&target.key_as_captured(&values, normalizers));
+            let counted = normalizers.counted_as(&target.parsed.when.predicates, &target.parsed.per, &values);
+            let in_file =
+                collected.exact.by_key.get(&target.keys.key(counted.iter().map(|value| Some(&**value))));
             // An override from the API keeps the `billing_day` and `block_for` of one in the file.
             let limit = in_file.into_iter().fold(limit, |limit, shared| limit.with_timing_of(&shared.limit));
             target.add(&values, Setting::RateOrCapacity(limit), Origin::Api, &mut collected, normalizers);
@@ -122,17 +124,6 @@ pub(super) fn read(
 impl RuleWithOverrides {
     pub(super) fn new(keys: RuleKeys, parsed: ParsedRule) -> Self {
         Self { parsed, keys, overrides: BTreeMap::new(), networks: ByNetwork::default() }
-    }
-
-    /// The counter of these values, if those that a condition can capture are captured and not sent as attributes.
-    fn key_as_captured(&self, values: &[Box<[u8]>], normalizers: &Normalizers) -> Key {
-        let normalize = |(Dimension { attribute, .. }, value): (&Dimension, &[u8])| {
-            let captured = normalizers.as_captured(&self.parsed.when.predicates, attribute, value);
-            captured.unwrap_or_else(|| normalizers.steps(attribute).apply(value).into_owned())
-        };
-        let normal: Vec<_> =
-            self.parsed.per.iter().zip(values.iter().map(|value| &**value)).map(normalize).collect();
-        self.keys.key(normal.iter().map(|value| Some(&**value)))
     }
 
     /// Returns `false` if it replaces an earlier override.
@@ -163,20 +154,22 @@ impl RuleWithOverrides {
                 escrow: shared.escrow.clone(),
             };
             is_new &= self.overrides.insert(key, written).is_none();
-            let pairs = self.parsed.per.iter().zip(values);
-            let normal: Vec<_> =
-                pairs.map(|(per, value)| normalizers.steps(&per.attribute).apply(value)).collect();
-            let normal: Vec<_> = normal.iter().map(|value| Some(&**value)).collect();
-            // Of two spellings of one value, the normal one wins, or else the first.
-            for normal_key in
-                [self.keys.key(normal.iter().copied()), self.key_as_captured(values, normalizers)]
-            {
+            // A part that a condition can capture may also be sent as an attribute.
+            let mut forms = Vec::from(
+                [&[][..], &self.parsed.when.predicates]
+                    .map(|predicates| normalizers.counted_as(predicates, &self.parsed.per, values)),
+            );
+            forms.dedup();
+            for normal in &forms {
+                let normal: Vec<_> = normal.iter().map(|value| Some(&**value)).collect();
+                // Of two spellings of one value, the normal one wins, or else the first.
+                let normal_key = self.keys.key(normal.iter().copied());
                 if normal_key == key || origin == Origin::Api || !exact.by_key.contains_key(&normal_key) {
                     exact.by_key.insert(normal_key, Arc::clone(shared));
                 }
+                let takes_precedence = origin == Origin::Api;
+                self.networks.insert(&self.keys, &normal, shared, takes_precedence);
             }
-            let takes_precedence = !is_new;
-            self.networks.insert(&self.keys, &normal, shared, takes_precedence);
         }
         is_new
     }

@@ -158,7 +158,10 @@ impl StoredOverrides {
     /// Removes the override for the counter that `target` names, and returns whether there was one.
     pub fn remove(&mut self, domain: &Domain, target: &StoredOverride) -> bool {
         let rule = target.rule_in(domain);
-        let values = |one: &StoredOverride| one.values(&rule?.per, &rule?.options.normalizers);
+        let values = |one: &StoredOverride| {
+            let (per, normalizers) = (&rule?.per, &rule?.options.normalizers);
+            Some(normalizers.counted_as(rule?.predicates(), per, &one.values(per, normalizers)?))
+        };
         let (wanted, before) = (values(target), self.0.len());
         let is_same = |one: &StoredOverride| {
             one.attributes == target.attributes || (wanted.is_some() && values(one) == wanted)

@@ -173,3 +173,38 @@ fn a_customer_is_found_by_a_captured_name_in_any_spelling() {
         assert_eq!(keys(&book, &[("path", "/users/Ann@x.com/posts")]), [counter], "{id}");
     }
 }
+
+#[test]
+fn a_part_that_is_captured_from_the_value_as_sent_has_the_steps_of_its_attribute() {
+    let book = with(
+        "normalize: { auth: [trim, lowercase] }",
+        "when: { auth: { regex: '^Bearer (?<id>.+)$' } }, per: [id]",
+    );
+    let by_name = [Attribute { name: "id", value: b"Tok" }];
+    let counter = rules::Rule::of_customer(&book.domains["api"].rules[0], &by_name).unwrap().key;
+    for auth in ["Bearer tok", "Bearer Tok", "Bearer TOK "] {
+        assert_eq!(keys(&book, &[("auth", auth)]), [counter], "{auth}");
+    }
+}
+
+#[test]
+fn an_override_of_a_network_applies_beside_a_captured_part() {
+    let top =
+        "normalize: { path: lowercase }\noverrides: [{ limit: a, values: [Acme, 10.0.0.0/8], set: blocked }]";
+    let book = with(top, "when: { path: '/users/{id}' }, per: [id, ip]");
+    let limits = ["10.1.1.1", "11.1.1.1"].map(|ip| names(&book, &[("path", "/users/Acme"), ("ip", ip)]));
+    assert_eq!(limits, ["a blocked", "a 1/s"]);
+}
+
+#[test]
+fn the_spellings_of_a_captured_part_share_one_stored_override() {
+    let book = with("normalize: { path: lowercase }", POSTS);
+    let (domain, mut stored) = (&book.domains["api"], rules::StoredOverrides::default());
+    let of = |id: &str, limit: &str| {
+        rules::StoredOverride::new("a".into(), [("id".into(), id.into())].into(), limit.into())
+    };
+    stored.set(domain, of("Acme", "blocked"));
+    stored.set(domain, of("acme", "5/day"));
+    assert_eq!(stored.iter().collect::<Vec<_>>(), [&of("acme", "5/day")]);
+    assert!(stored.remove(domain, &of("ACME", "")));
+}
