@@ -61,6 +61,9 @@ fn a_retry_after_rules_were_added_removed_or_moved_gets_the_first_answer() {
             story.push(file(&rules));
             world.set_rules(&file(&rules));
             pause(rng.pick(&[0, 500, 10_000])).await;
+            for user in (0..rng.pick(&[0, 0, 5])).filter(|_| rules[0].0 == 0) {
+                world.set_override(&format!("other{user}"), "7/day");
+            }
         }
         let second = attempt(&call, kind == "reserve", &world.processes[second_place]).await;
         let other = Call { cost: cost + 1, ..call };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use leasehold_limit::rules::{Domain, RuleBook};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -13,7 +14,7 @@ use crate::Active;
 
 /// The default retry window.
 const KEPT_FOR: Duration = Duration::from_secs(60);
-/// A set can take many megabytes, and each stored override makes a new one.
+/// A set can take many megabytes.
 const REPLACED_MAX: usize = 4;
 
 /// Each with the time until which it is kept, newest first.
@@ -44,7 +45,13 @@ impl<M: Send + Sync + 'static> RuleHistory<M> {
         let mut replaced = self.replaced.lock();
         let old = self.active.swap(Some(next))?;
         replaced.push_front((Instant::now() + KEPT_FOR, Arc::clone(&old)));
-        replaced.truncate(REPLACED_MAX);
+        if replaced.len() > REPLACED_MAX {
+            // Each stored override makes a new set, but seldom changes a request's counters.
+            let has_rules_of_next =
+                |&index: &usize| has_same_files(&replaced[index].1.book, &replaced[index - 1].1.book);
+            let least_useful = (1..replaced.len()).rfind(has_rules_of_next).unwrap_or(REPLACED_MAX);
+            replaced.remove(least_useful);
+        }
         // Without a runtime, the memory is freed by a later call.
         if let Ok(runtime) = Handle::try_current() {
             let replaced = Arc::downgrade(&self.replaced);
@@ -67,6 +74,10 @@ impl<M: Send + Sync + 'static> RuleHistory<M> {
     }
 }
 
+fn has_same_files(one: &RuleBook, other: &RuleBook) -> bool {
+    one.domains.values().map(Domain::written_source).eq(other.domains.values().map(Domain::written_source))
+}
+
 fn drop_expired<M>(replaced: &mut Replaced<M>) {
     let now = Instant::now();
     replaced.retain(|&(until, _)| now < until);
@@ -74,7 +85,6 @@ fn drop_expired<M>(replaced: &mut Replaced<M>) {
 
 #[cfg(test)]
 mod tests {
-    use leasehold_limit::rules::RuleBook;
     use leasehold_model::RulesVersion;
 
     use super::*;

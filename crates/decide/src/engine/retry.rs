@@ -3,7 +3,7 @@
 //! A request id is bound to the request's counters, which the rules select. Once a matching rule is added, removed or
 //! moved, shards take an identical retry for another request. Under the rules of its first attempt they give it the first reply.
 //!
-//! Invariant: replaced rules decide a request only if they send its id to a shard, which refuses any other request.
+//! Invariant: replaced rules decide a request only if they send its id to a shard, which refuses it for other counters or costs.
 
 use std::sync::Arc;
 
