@@ -37,7 +37,8 @@ struct Options {
     /// Measured time of one round, after a second of warm-up.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Requests per second of the `open`, `steady` and `via` rows. The goals are for the default, which saturates slower machines.
+    /// Requests per second of the `open`, `steady`, `via` and `restart` rows, and of the probe in `keys`. Goals are judged only at the
+    /// default, which saturates slower machines.
     #[arg(long, default_value_t = rows::OPEN_RATE, value_parser = clap::value_parser!(u32).range(100..=100_000))]
     rate: u32,
     /// The first of 40 loopback ports.
@@ -100,7 +101,10 @@ fn main() -> Result<()> {
             results.add(row.name, result);
         }
     }
-    println!("{}\n\n{}\n{}", heading(&options)?, results.table(), goals::table(&results));
+    println!("{}\n\n{}", heading(&options)?, results.table());
+    if options.rate == rows::OPEN_RATE {
+        println!("{}", goals::table(&results));
+    }
     ensure!(!results.has_failures(), "some rows could not be measured");
     Ok(())
 }
