@@ -306,6 +306,12 @@ impl Cluster {
         self.0.health()
     }
 
+    /// Whether the control state has caught up since the start. Until then it can be older than it was before.
+    #[must_use]
+    pub fn is_control_caught_up(&self) -> bool {
+        self.0.readiness.is_control_caught_up()
+    }
+
     /// Announces through gossip which rules version this node uses.
     pub fn set_rules(&self, version: RulesVersion) {
         self.0.gossip.set_rules(version);

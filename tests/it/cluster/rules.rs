@@ -1,10 +1,12 @@
 //! Rule changes made through any node reach all nodes atomically and in order.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use http::Method;
 use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use leasehold_tests::{Deadline, Http, TestEdge};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{SETTLES_WITHIN, start_three_nodes, take};
 
@@ -70,7 +72,7 @@ async fn nodes_and_sidecars_repeat_the_first_answer_after_a_rule_is_added() {
     let check = async |server: Http, cost: u64, id: Option<&str>| {
         let body = json!({ "domain": "shop", "attributes": { "user": "a" }, "cost": cost, "request_id": id });
         let reply = server.post("/v1/check", &body).await;
-        let body: Value = serde_json::from_str(&reply.text()).expect("JSON");
+        let body = reply.json();
         let rules = body["matched"].as_array().into_iter().flatten();
         (reply.status.as_u16(), rules.filter_map(|rule| rule["remaining"].as_u64()).collect::<Vec<_>>())
     };
@@ -84,10 +86,38 @@ async fn nodes_and_sidecars_repeat_the_first_answer_after_a_rule_is_added() {
         let deadline = Deadline::after(SETTLES_WITHIN);
         while check(server.clone(), 0, None).await != (200, vec![7, 50]) {
             assert!(!deadline.passed(), "the new rule has not arrived");
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
         assert_eq!(check(server.clone(), 3, Some("first")).await, (200, vec![7]));
         assert_eq!(check(server.clone(), 4, Some("first")).await.0, 422);
         assert_eq!(check(server, 0, None).await, (200, vec![7, 50]));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_replays_its_log_decides_nothing_under_older_rules() {
+    let mut cluster = start_three_nodes().await;
+    for limit in 1..=200 {
+        let (status, text) = put(&cluster, 1, limit, None).await;
+        assert_eq!(status, 200, "{text}");
+    }
+    let version = cluster.status().await.expect("the cluster reports its status").rules_version;
+    wait_for_version(&cluster, version).await;
+    cluster.kill(0);
+
+    cluster.restart(0);
+
+    let (deadline, body) =
+        (Deadline::after(SETTLES_WITHIN), json!({ "domain": "other", "attributes": { "a": "b" } }));
+    let first_answer = loop {
+        let headers = [("content-type", "application/json")];
+        let reply =
+            cluster.http(0).try_send(Method::POST, "/v1/check", &headers, body.to_string().into()).await;
+        if let Some(reply) = reply.ok().filter(|reply| reply.status == 200) {
+            break reply.json();
+        }
+        assert!(!deadline.passed(), "the node does not answer:\n{}", cluster.printed(0));
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    };
+    assert_eq!(first_answer["rules_version"], version);
 }

@@ -57,6 +57,9 @@ pub(super) async fn watch(inner: Arc<Inner>) {
                     REPEATED_ALARM_DURATION,
                 );
             }
+            if progress.control_caught_up_at.is_some() {
+                inner.readiness.set_control_caught_up();
+            }
             inner.readiness.set_caught_up(state);
             sleep(CHECK_EVERY).await;
         }

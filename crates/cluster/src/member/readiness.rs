@@ -30,6 +30,8 @@ struct State {
     dead: Option<String>,
     /// Whether the replicas have caught up since the start or the reinstatement; `None` before the first check.
     caught_up: Option<Result<(), String>>,
+    /// Whether the control group's replica has caught up since the start.
+    control_caught_up: bool,
     /// The newest rules version, and when it arrived.
     rules: Option<(RulesVersion, BootTime)>,
 }
@@ -75,6 +77,14 @@ impl Readiness {
 
     pub(super) fn is_caught_up(&self) -> bool {
         self.0.lock().caught_up == Some(Ok(()))
+    }
+
+    pub(super) fn is_control_caught_up(&self) -> bool {
+        self.0.lock().control_caught_up
+    }
+
+    pub(super) fn set_control_caught_up(&self) {
+        self.0.lock().control_caught_up = true;
     }
 
     pub(super) fn set_caught_up(&self, state: Result<(), String>) {

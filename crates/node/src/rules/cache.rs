@@ -1,8 +1,8 @@
 //! A copy of the cluster's rules in a node's data directory.
 //!
 //! A node that restarts without a quorum cannot tell which entries of its log are committed, so it
-//! has no rules. The copy says what to answer proxies meanwhile. It never becomes the active rule
-//! set, and a node starts without it too.
+//! has no rules, or only the older ones of a snapshot. The copy says what to answer proxies meanwhile. It
+//! never becomes the active rule set, and a node starts without it too.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use leasehold_control::{Control, RulesChange};
 use leasehold_decide::Region;
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{RuleBook, RuleError, StoredOverrides, unsupported_at};
+use leasehold_limit::rules::{RuleBook, RuleError, StoredOverrides, join_documents, unsupported_at};
 use leasehold_model::RulesVersion;
 use tokio::sync::watch;
 
@@ -78,6 +78,14 @@ impl ClusterRules {
     /// Whether this version or a later one has been processed.
     pub(crate) fn has_processed(&self, version: RulesVersion) -> bool {
         self.processed_version.borrow().is_some_and(|processed| processed >= version)
+    }
+
+    /// Whether no rules are active yet, and those of `control` are not the ones that this node had before its restart.
+    pub(crate) fn differs_from_cached(&self, control: &Control) -> bool {
+        self.in_force.cached.get().filter(|_| self.in_force.active().is_none()).is_some_and(|cached| {
+            join_documents(cached.book.domains.values().map(|domain| &*domain.source))
+                != join_documents(control.rules().values().map(|rules| &*rules.text))
+        })
     }
 
     /// Activates the control group's rules if they are newer. Blocks while it parses them all.

@@ -1,7 +1,7 @@
 //! Watches the control group's state, activates its rules on this node, and sets the node's readiness.
 //!
 //! Invariant: the node is not ready before it has the cluster's rules, including a new cluster's initial ones. A request
-//! without rules would be allowed.
+//! without rules would be allowed. After a restart, the older rules in its snapshot and log are not activated.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +18,8 @@ use crate::rules::{ClusterRules, ConfiguredRules, RuleFileSync};
 
 /// How long the bootstrapping node has to propose the initial rules before this node does.
 const INITIAL_RULES_DELAY: Duration = Duration::from_secs(1);
+/// How often a restarted node checks whether it has caught up, while it holds back its rules.
+const CATCH_UP_POLL: Duration = Duration::from_millis(50);
 /// The timeout for proposing one domain's rules.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -29,6 +31,8 @@ pub(crate) struct ControlWatcher {
     initial: ConfiguredRules,
     /// Whether the cluster still lacks its initial rules. `None`: its state is not known yet.
     awaiting: Option<bool>,
+    /// Whether the rules that it last saw may be older than those from before the restart.
+    is_replaying: bool,
     sighups: Option<Signal>,
 }
 
@@ -46,6 +50,7 @@ impl ControlWatcher {
             readiness_gate,
             initial,
             awaiting: None,
+            is_replaying: false,
             sighups: signal(SignalKind::hangup()).ok(),
         }
     }
@@ -64,6 +69,7 @@ impl ControlWatcher {
                 () = stop.cancelled() => break,
                 changed = phase.changed() => if changed.is_err() { break },
                 () = sleep(INITIAL_RULES_DELAY), if self.awaiting == Some(true) => self.propose_initial_rules().await,
+                () = sleep(CATCH_UP_POLL), if self.is_replaying => {}
                 () = next_sighup(&mut self.sighups), if self.rules.rule_file_sync.get().is_none() => {
                     tracing::info!("the cluster keeps the rules: change them by `leasehold rules apply`");
                 }
@@ -102,6 +108,13 @@ impl ControlWatcher {
             Phase::Waiting(why) => return Readiness::NotReady(why),
             Phase::Member(control) => control,
         };
+        self.is_replaying = !self.cluster.is_control_caught_up() && self.rules.differs_from_cached(&control);
+        if self.is_replaying {
+            let why = self.cluster.health().err();
+            return Readiness::NotReady(
+                why.unwrap_or_else(|| "this node's rules are catching up".to_owned()),
+            );
+        }
         if let Some(rule_file_sync) = self.rules.rule_file_sync.get().cloned() {
             if self.awaits_files(&control, &rule_file_sync) {
                 let why =
