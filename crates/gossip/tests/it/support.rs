@@ -1,4 +1,5 @@
-//! Test nodes. Concurrency is limited so that tests do not distort each other's timings.
+//! Test nodes. Tests take turns: they share keys and node ids, and one test's nodes go on sending to a closed port that
+//! the system may give to another's.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use leasehold_model::NodeId;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-static TURNS: Semaphore = Semaphore::const_new(3);
+static TURNS: Semaphore = Semaphore::const_new(1);
 
 pub(crate) async fn turn() -> SemaphorePermit<'static> {
     TURNS.acquire().await.expect("never closed")
