@@ -8,7 +8,7 @@ use leasehold_limit::Operation;
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, QueuedCommand, Reply};
 
-use super::{Leader, Replica};
+use super::{Leader, Replica, Waiter};
 use crate::preview::fingerprint;
 
 /// Only this many commands at the front of the queue are searched.
@@ -50,12 +50,21 @@ impl<T> Leader<T> {
 
     /// The commands that the shard has yet to apply, in order.
     pub(super) fn queued<'a>(&'a self, replica: Replica<'a>) -> impl Iterator<Item = QueuedCommand<'a>> {
+        self.queued_of(replica, |_| true)
+    }
+
+    /// The same for some of the waiting batches.
+    pub(super) fn queued_of<'a>(
+        &'a self,
+        replica: Replica<'a>,
+        is_wanted: fn(&Waiter<T>) -> bool,
+    ) -> impl Iterator<Item = QueuedCommand<'a>> {
         // The shard has an entry a moment before its leader is told.
         let in_flight = self.in_flight.iter().filter(|(entry, _)| replica.shard.last() < entry.at);
         in_flight
             .flat_map(|(entry, waiters)| waiters.iter().map(|waiter| (waiter, entry.at)))
             .chain(self.waiting.iter().map(move |waiter| (waiter, replica.at)))
-            .filter(|(waiter, at)| waiter.deadline > *at)
+            .filter(move |(waiter, at)| waiter.deadline > *at && is_wanted(waiter))
             .flat_map(|(waiter, at)| unanswered(&waiter.batch, &waiter.replies, at))
     }
 }

@@ -1,13 +1,14 @@
 //! Commits [unhurried](late::is_unhurried) usage reports in rounds, which all shards of a node share. Any earlier entry
 //! takes them along.
 //!
-//! Invariant: no check or peek passes on the tokens that such a report has used. Envoy does not wait for its reports.
+//! Invariant: no check or peek that this leader decides alone passes on the tokens that such a report has used, because Envoy does
+//! not wait for its reports. Leases and strict rules across regions see only committed ones.
 
 use leasehold_model::{Nanos, Stamp};
 use leasehold_shard::{Acquire, Command, LimitSpec, QueuedCommand, Reply};
 
 use super::entries::next_round;
-use super::prediction::{sharing_a_counter, unanswered};
+use super::prediction::sharing_a_counter;
 use super::urgent::may_refuse_early;
 use super::{Leader, Replica, Waiter};
 use crate::late;
@@ -32,21 +33,15 @@ impl<T> Leader<T> {
     /// The refusal that `acquire` gets after the uncommitted reports on its counters.
     pub(super) fn refusal_behind_reports(
         &mut self,
-        Replica { shard, at, .. }: Replica<'_>,
+        replica: Replica<'_>,
         limits: &[LimitSpec],
         command: &Command,
         acquire: &Acquire,
     ) -> Option<Reply> {
-        // The shard has an entry a moment before its leader is told.
-        let in_flight = self.in_flight.iter().filter(|(entry, _)| shard.last() < entry.at);
-        let waiters = in_flight.flat_map(|(_, waiters)| waiters).chain(&self.waiting);
-        let reports = waiters
-            .filter(|waiter| waiter.is_unhurried())
-            .flat_map(|waiter| unanswered(&waiter.batch, &waiter.replies, at));
-        let ahead = sharing_a_counter(reports, acquire);
-        if ahead.is_empty() || !may_refuse_early(limits, acquire) {
-            return None;
-        }
+        let Replica { shard, at, .. } = replica;
+        let ahead = may_refuse_early(limits, acquire)
+            .then(|| sharing_a_counter(self.queued_of(replica, Waiter::is_unhurried), acquire))
+            .filter(|ahead| !ahead.is_empty())?;
         let projected = self.uncommitted.projected(shard, &ahead, QueuedCommand { limits, command, at });
         let reply = projected.reviewed_preview(&mut self.recalls, limits, acquire, at);
         matches!(&reply, Reply::Acquired(acquired) if !acquired.admitted).then_some(reply)
