@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
 use leasehold_decide::Hits::{self, Negative, OfDescriptor};
-use leasehold_limit::check::{Answer, Source};
+use leasehold_limit::check::{Answer, RuleAnswer, Source};
 
 use crate::world::{Call, World, pause};
 use crate::{expect, simulate, sweep, sweep_with};
@@ -100,6 +100,24 @@ fn descriptors_on_one_counter_are_counted_in_their_order() {
             let expected = rules(call.send(&world.oracle).await.expect("an answer"));
             let got = rules(world.send(place, &call).await);
             expect(got == expected, (&call, place, &got, &expected))?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_hit_that_fits_passes_before_a_larger_one_while_the_counter_is_leased() {
+    sweep(60, async |mut rng| {
+        let world = World::new(1, rng.below(u64::MAX), &file(20_000_000, "day"));
+        let (place, gap_ms) = (rng.index(world.processes.len()), rng.pick(&[1, 20, 150]));
+        let refusals = |answer: Answer| -> Vec<_> { answer.matched().map(RuleAnswer::refused).collect() };
+        let millions = [rng.pick(&[2, 4]), rng.pick(&[4, 6]), rng.pick(&[1, 6]), 12];
+        for cost in millions.map(|millions| millions * 1_000_000) {
+            let call = Call { second: Some(("a", cost)), ..Call::check("a", 1) };
+            let expected = refusals(call.send(&world.oracle).await.expect("an answer"));
+            let got = refusals(world.send(place, &call).await);
+            expect(got == expected, (place, gap_ms, millions, cost, &got, &expected))?;
+            pause(gap_ms).await;
         }
         Ok(())
     });

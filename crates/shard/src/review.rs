@@ -160,14 +160,14 @@ impl Shard {
         if acquired.at < at {
             return;
         }
-        let decided = acquire.demands.iter().zip(&mut acquired.decisions);
-        for (demand, decision) in decided.filter(|(_, decision)| !decision.allowed) {
+        let decided = acquire.demands.iter().zip(&mut acquired.decisions).enumerate();
+        for (index, (demand, decision)) in decided.filter(|(_, (_, decision))| !decision.allowed) {
             let is_leased_count = demand.operation(limits) == Operation::Count && self.is_leased(demand.key);
             let spec = demand.spec(limits).filter(|spec| spec.limit.is_leasable() || is_leased_count);
             if let Some((counter, _)) =
                 spec.and_then(|spec| self.counter_with(uncommitted, demand.key, spec, at))
             {
-                let same = acquire.demands.iter().filter(|other| other.key == demand.key);
+                let same = acquire.demands[..=index].iter().filter(|other| other.key == demand.key);
                 let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
                 let mut reviewed = *decision;
                 recalls.review_denial(counter, need, &mut reviewed);

@@ -8,7 +8,7 @@ use std::slice;
 
 use futures_util::future::join_all;
 use leasehold_decide::{LeaseSettings, Proposal, ProposalReply, ProposeError};
-use leasehold_lease::recall::RefillSpeed;
+use leasehold_lease::recall::{PROVISIONAL, RefillSpeed};
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Operation};
 use leasehold_model::Key;
@@ -30,6 +30,9 @@ pub(super) struct Count<'a> {
 
 /// A request's counts by counter. Those of all counters that no lease may pay are under `None`.
 type Groups<'a> = BTreeMap<Option<Key>, Vec<Count<'a>>>;
+
+/// Some counts, and the result of their command.
+type Decided<'a> = (&'a [Count<'a>], Result<ProposalReply, ProposeError>);
 
 impl<U: Upstream> LeaseAuthority<U> {
     /// The limit under which a count is first tried as a check. Below 200 tokens a second, limits keep their exact `remaining` instead.
@@ -91,7 +94,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             Acquired { admitted: true, at: NO_TIMESTAMP, decisions: vec![Decision::NOT_EVALUATED; total] };
         let (mut sources, mut failure) = (vec![Source::Owner; total], None);
         let decided: Vec<_> = groups.values().map(|counts| self.decide_group(counts, deadline)).collect();
-        for (counts, result) in groups.values().zip(join_all(decided).await) {
+        for (counts, result) in join_all(decided).await.into_iter().flatten() {
             match result {
                 Ok(ProposalReply { reply: Reply::Acquired(acquired), sources: by }) => {
                     all.admitted &= acquired.admitted;
@@ -112,33 +115,44 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    /// Tries a group as one check. If that is refused or impossible, the owner gets its counts in one command.
-    async fn decide_group(
-        &self,
-        counts: &[Count<'_>],
-        deadline: Instant,
-    ) -> Result<ProposalReply, ProposeError> {
+    /// Tries a group as one check, and then the counts before the first that does not fit, which may need leased tokens. The
+    /// owner gets the rest in one command.
+    async fn decide_group<'a>(&self, counts: &'a [Count<'a>], deadline: Instant) -> Vec<Decided<'a>> {
         let as_check = |count: &Count<'_>| {
             // A check charges the shadow demands that fit, and the owner would count those again.
             let is_all_or_none = counts.len() == 1 || !count.demand.shadow;
             self.limit_as_plain_check(&count.demand, count.spec, count.terms).filter(|_| is_all_or_none)
         };
-        let mut denial = None;
-        if let Some(limits) = counts.iter().map(as_check).collect() {
-            let checked = self.decide_together(proposal_of(counts, limits), deadline).await?;
-            if let Reply::Acquired(acquired) = &checked.reply {
-                if acquired.decisions.iter().all(|decision| decision.allowed) {
-                    return Ok(checked);
-                }
-                denial = Some(checked);
+        let (mut tried, mut rest, mut decided, mut denial) = (counts, counts, Vec::new(), None);
+        while let Some(limits) =
+            tried.iter().map(as_check).collect::<Option<_>>().filter(|_| !tried.is_empty())
+        {
+            let checked = self.decide_together(proposal_of(tried, limits), deadline).await;
+            let Some(fitting) = checked.as_ref().ok().and_then(fitting_before_refusal) else {
+                rest = &counts[tried.len()..];
+                decided.push((tried, checked));
+                break;
+            };
+            denial = denial.or(checked.ok());
+            tried = &tried[..fitting.min(tried.len() - 1)];
+        }
+        if !rest.is_empty() {
+            let limits = rest.iter().map(|count| count.spec.clone()).collect();
+            match (self.forward_to_owners(proposal_of(rest, limits), deadline).await, denial) {
+                // An error could fail open.
+                (Err(_), Some(denial)) => decided.insert(0, (counts, Ok(denial))),
+                (counted, _) => decided.push((rest, counted)),
             }
         }
-        let limits = counts.iter().map(|count| count.spec.clone()).collect();
-        // If the owner does not answer, keep the check's denial, because an error could fail open.
-        self.forward_to_owners(proposal_of(counts, limits), deadline)
-            .await
-            .or_else(|error| denial.ok_or(error))
+        decided
     }
+}
+
+/// If a check was refused: how many of its first demands fit, or would after a recall.
+fn fitting_before_refusal(checked: &ProposalReply) -> Option<usize> {
+    let Reply::Acquired(Acquired { decisions, .. }) = &checked.reply else { return None };
+    let may_fit = |decision: &&Decision| decision.allowed || decision.retry_after == Some(PROVISIONAL);
+    decisions.iter().any(|decision| !decision.allowed).then(|| decisions.iter().take_while(may_fit).count())
 }
 
 /// `limits` has one limit for each count.
