@@ -37,6 +37,45 @@ fn a_caller_that_retries_slowly_or_in_each_region_in_turn_gets_the_last_tokens()
 }
 
 #[test]
+fn a_caller_that_returns_minutes_later_finds_its_claim() {
+    sweep(60, async |mut rng| {
+        let (regions, cost) = (rng.pick(&[2, 3, 3]), rng.pick(&[1, 1, 60]));
+        let limits: Vec<_> = (0..=rng.below(3))
+            .map(|_| {
+                let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+                format!("limit: {}/day, algorithm: {algorithm}, on_unavailable: deny", cost + rng.below(cost))
+            })
+            .collect();
+        let file = rules(&limits.iter().map(String::as_str).collect::<Vec<_>>());
+        let world = World::new(regions, rng.below(u64::MAX), &file);
+        let (place, gap_ms) = (rng.index(world.processes.len()), rng.pick(&[7_000, 20_000, 150_000]));
+        pause(2_000).await;
+
+        let mut tries = 1;
+        while tries < 6 && !world.send(place, &Call::check("a", cost).hurried()).await.is_allowed() {
+            tries += 1;
+            pause(gap_ms).await;
+        }
+
+        expect(tries <= 1 + limits.len(), (limits, regions, place, gap_ms, tries))
+    });
+}
+
+#[test]
+fn a_claim_whose_caller_has_gone_gives_way_to_another_region() {
+    sweep(20, async |mut rng| {
+        let world = World::new(3, rng.below(u64::MAX), &rules(&["limit: 60/day, on_unavailable: deny"]));
+        pause(2_000).await;
+        let gone = world.send(0, &Call::check("a", 60).hurried()).await;
+        pause(rng.pick(&[2_000, 20_000])).await;
+
+        let other = world.send(1, &Call::check("a", rng.pick(&[1, 60]))).await;
+
+        expect(!gone.is_allowed() && other.is_allowed(), (describe(&gone), describe(&other)))
+    });
+}
+
+#[test]
 fn callers_that_keep_retrying_get_the_whole_of_several_limits() {
     sweep_with(150, &[647, 1_336, 2_242, 3_253, 9_362, 13_335], async |mut rng| {
         let (regions, cost_max) = (rng.pick(&[1, 2, 3, 3]), rng.pick(&[1, 1, 40]));

@@ -9,6 +9,7 @@
 //! A [`Guard`] is a region's record of one strict counter. Its *side* is the regions that it reaches during a
 //! partition, and the others are *excluded*.
 
+use leasehold_limit::TokenRequest;
 use leasehold_model::{Nanos, Stamp};
 
 use super::codec::codec;
@@ -24,7 +25,7 @@ const RETRY_GAP_MAX: Nanos = Nanos::from_secs(6);
 /// How long an announcement is valid. It covers a lease, and bounds how long a lost region's claim blocks the others.
 const LIFETIME: Nanos = Nanos::from_secs(8);
 
-/// The longest claim on the last units of a limit. It spares a lone caller the round trip when it returns.
+/// The longest claim on the last units of a limit, or for an unserved caller. It spares a lone caller the round trip when it returns.
 const IDLE_LIFETIME_MAX: Nanos = Nanos::from_secs(3_600);
 
 /// A region stops using its claim one part in this many early, for the rate error of clocks.
@@ -210,20 +211,28 @@ impl Guard {
             && self.own_claim.claiming_since.is_some_and(|since| context.at.since(since) > KEPT_FOR)
     }
 
-    /// Resizes this region's claim, and returns its announcement if the others need one.
-    pub(super) fn resize_claim(&mut self, context: GuardContext<'_>, reset_after: Nanos) -> Option<Change> {
+    /// Resizes this region's claim, and returns its announcement if the others need one. `has_room`: the shard can keep it for an
+    /// unserved caller.
+    pub(super) fn resize_claim(
+        &mut self,
+        context: GuardContext<'_>,
+        reset_after: Nanos,
+        has_room: bool,
+    ) -> Option<Change> {
         let (at, announced) = (context.at, self.claims[context.own_region]);
         let is_alone = self.rivals(context.own_region).next().is_none();
         let claims_last_units = is_alone && self.own_claim.need == 1 && context.left < self.regions_on_side();
         let is_active = self.own_claim.is_active(at);
-        if !is_active && (!claims_last_units || announced.until <= at) {
+        let kept_until = self.kept_for_caller_until().filter(|&until| is_alone && at < until);
+        if !is_active && ((!claims_last_units && kept_until.is_none()) || announced.until <= at) {
             self.own_claim.claiming_since = None;
         }
         // A cost that no longer fits must not keep smaller ones from their claim.
         let fits = self.own_claim.need <= context.left.saturating_add(context.leased).max(1);
         self.own_claim.is_waiting &= is_active && fits;
 
-        let (target, own) = (self.target(context, is_alone), &mut self.own_claim);
+        let (target, own) =
+            (self.target(context, is_alone, is_active || kept_until.is_some()), &mut self.own_claim);
         let may_grow = is_active && (own.requested_at == at || own.units < own.need);
         let claim_increase = if may_grow { target.saturating_sub(own.units) } else { 0 };
         let mut lowered = own.units.saturating_sub(target);
@@ -241,7 +250,13 @@ impl Guard {
         };
         let renews =
             own.units > 0 && own.requested_at == at && announced.until.since(at).0 < lifetime.0 / 4 * 3;
-        let lasts = if claim_increase > 0 || renews { lifetime } else { Nanos::ZERO };
+        let lasts = match kept_until {
+            _ if claim_increase > 0 || renews => lifetime,
+            Some(until) if has_room && !is_active && own.units > 0 && announced.until < until => {
+                until.since(at)
+            }
+            Some(_) | None => Nanos::ZERO,
+        };
         let units = own.units.saturating_add(context.leased);
         if units == 0 {
             // The others may now forget the claim, and its expiry with it.
@@ -256,9 +271,18 @@ impl Guard {
         })
     }
 
+    /// Until when a claim is kept for an unserved caller: as long as its cost would have counted, so that the claim of a lost
+    /// region blocks the others no longer than an admission.
+    fn kept_for_caller_until(&self) -> Option<Stamp> {
+        let (OwnClaim { need, requested_at, is_unserved, .. }, limit) = (self.own_claim, &self.spec.limit);
+        let counted_for =
+            || limit.decide(&limit.fresh(), requested_at, TokenRequest::exactly(need)).reset_after;
+        is_unserved.then(|| requested_at.after(counted_for().min(IDLE_LIFETIME_MAX)))
+    }
+
     /// Each claimant gets one request's cost by rank, and an equal part of three quarters of the rest. The last quarter is for
     /// regions without a claim.
-    fn target(&self, context: GuardContext<'_>, is_alone: bool) -> u64 {
+    fn target(&self, context: GuardContext<'_>, is_alone: bool, is_wanted: bool) -> u64 {
         let own = &self.own_claim;
         if own.claiming_since.is_none() {
             return 0;
@@ -282,7 +306,7 @@ impl Guard {
         }
         let extra = ((pool - pool / 4) / claimants.len() as u64).min(own.recent.saturating_mul(2));
         let last_units = if is_alone && own.need == 1 { self.regions_on_side() - 1 } else { 0 };
-        if base > 0 && own.is_active(context.at) { (base + extra).max(last_units) } else { last_units }
+        if base > 0 && is_wanted { (base + extra).max(last_units) } else { last_units }
     }
 
     /// The other reachable regions that want tokens.

@@ -20,6 +20,9 @@ pub(super) const PENDING_RETRY: RetryAfter = RetryAfter::In(Nanos::from_millis(5
 /// A lease ends this long before its claim, and is not granted for less.
 const LEASE_MARGIN: Nanos = Nanos::from_millis(500);
 
+/// Guards of refused callers have no counters, so the bound on keys does not cover them. Beyond this many, their claims are not extended.
+const GUARDS_WITHOUT_COUNTER_MAX: usize = 1 << 10;
+
 /// The retry time for the caller of a strict limit, in place of one that only says that the denial is provisional.
 #[must_use]
 pub fn pending_retry(retry: RetryAfter) -> RetryAfter {
@@ -158,7 +161,8 @@ impl Shard {
         let spec = Arc::clone(&guard.spec);
         let (context, peek) = self.guard_context(key, &spec, at);
         guard.apply_acks_and_timeouts(context, || self.read_counter(key, &spec, at));
-        if let Some(change) = guard.resize_claim(context, peek.reset_after) {
+        let has_room = self.replication.guards.len() < self.keys() + GUARDS_WITHOUT_COUNTER_MAX;
+        if let Some(change) = guard.resize_claim(context, peek.reset_after, has_room) {
             let event = Event { key, spec, version: self.replication.next_version(), at, change };
             guard.record_event((context.own_region, context.own_region), &event, at);
             self.replication.staged_events.push(event);
