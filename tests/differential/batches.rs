@@ -1,16 +1,19 @@
-//! The checks of a batch start in order and run concurrently. Those of one client get a standalone node's answers.
+//! The checks of a batch run concurrently, and get the verdicts of a standalone node, which decides them in order.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_decide::Decider;
+use leasehold_decide::{BatchOrder, Decider};
+use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
 use crate::{expect, sweep};
 
 /// A `+` for each admitted call, and a `-` for each refused one.
 async fn verdicts(calls: &[Call], process: &impl Decider) -> String {
-    let answers = join_all(calls.iter().map(|call| call.send(process))).await;
+    let order = BatchOrder::default();
+    let answers = join_all(calls.iter().map(|call| call.send_in(&order, process))).await;
     answers
         .into_iter()
         .map(|answer| if answer.expect("an answer").is_allowed() { '+' } else { '-' })
@@ -42,6 +45,61 @@ fn the_earlier_checks_of_a_client_get_its_last_tokens() {
 
         let expected = verdicts(&calls, &world.oracle).await;
         expect(seen == expected, (has_ids, cost_max, world.cluster.regions, &fields, seen, expected))
+    });
+}
+
+#[test]
+fn checks_that_match_different_rules_or_differ_in_having_an_id_keep_their_order() {
+    sweep(200, async |mut rng| {
+        let regions = rng.pick(&[1, 1, 3]);
+        // Beside a single-owner rule, a check with an id uses the copies of another region, which lag.
+        let exact = if regions == 1 { "lease: never" } else { "on_unavailable: deny" };
+        let mut rule = |when: &str| {
+            format!(
+                "limit: {}/day, algorithm: {}, {}{when}",
+                rng.pick(&[3, 10, 25, 1_000]),
+                rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]),
+                rng.pick(&["lease: auto", exact, "block_for: 1h", "post_paid: true", "shadow: true"]),
+            )
+        };
+        let fields = [rule(""), rule(", when: { path: /a }"), rule(", when: { path: /b }")];
+        let shared =
+            rng.pick(&["", "  - { name: shared, limit: 30/day }\n", "  - { name: shared, limit: 1M/s }\n"]);
+        let text = rules(&fields.each_ref().map(String::as_str)) + shared;
+        let world = World::new(regions, rng.below(u64::MAX), &text);
+        world.cluster.commit_ms.store(rng.pick(&[1, 5]), Relaxed);
+        let calls: Vec<_> = (0..40)
+            .map(|nth| Call {
+                id: rng.one_in(2).then_some(nth),
+                path: Some(rng.pick(&["/", "/a", "/b"])),
+                timeout: Some(Duration::from_secs(30)),
+                ..Call::check(rng.pick(&["a", "b", "c"]), rng.pick(&[0, 1, 1, 1, 2, 4]))
+            })
+            .collect();
+        pause(2_000).await;
+
+        let seen = verdicts(&calls, &world.processes[rng.index(6)]).await;
+
+        let expected = verdicts(&calls, &world.oracle).await;
+        expect(seen == expected, (regions, text, seen, expected))
+    });
+}
+
+#[test]
+fn checks_whose_order_cannot_matter_share_their_commits() {
+    sweep(20, async |mut rng| {
+        let text =
+            rules(&["limit: 50/day, lease: never"]) + "  - { name: shared, limit: 120/day, lease: never }\n";
+        let (world, users) = (World::new(1, rng.below(u64::MAX), &text), rng.pick(&[1, 4, 100]));
+        world.cluster.commit_ms.store(5, Relaxed);
+        let calls: Vec<_> = (0..200).map(|nth| Call::check(&format!("u{}", nth * users / 200), 1)).collect();
+        let started = Instant::now();
+
+        let seen = verdicts(&calls, &world.processes[rng.index(6)]).await;
+
+        // One after the other, they would take two seconds.
+        let is_quick = started.elapsed() < Duration::from_millis(200);
+        expect(is_quick && seen == verdicts(&calls, &world.oracle).await, (users, started.elapsed(), seen))
     });
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use leasehold_client::{AuthoritySettings, LeaseAuthority};
 use leasehold_control::FeatureLevels;
 use leasehold_decide::{
-    Active, Authority as _, CallerLimit, CheckError, CheckOptions, Decider, Engine, Hits, Region, Reserved,
-    ResetTarget, RuleHistory, RuleUsage, Usage,
+    Active, Authority as _, BatchOrder, CallerLimit, CheckError, CheckOptions, Decider, Engine, Hits, Region,
+    Reserved, ResetTarget, RuleHistory, RuleUsage, Usage,
 };
 use leasehold_lease::EdgeId;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
@@ -216,6 +216,10 @@ impl Call {
         let (request, options) = (self.request(to), self.options());
         to.check_with(&request, self.usage.map_or(options, |(usage, rule)| options.recording(usage, rule)))
             .await
+    }
+
+    pub(crate) async fn send_in(&self, order: &BatchOrder, to: &impl Decider) -> Result<Answer, CheckError> {
+        to.check_with(&self.request(to), self.options().in_order(order)).await
     }
 
     pub(crate) async fn reset(&self, to: &impl Decider) -> u32 {

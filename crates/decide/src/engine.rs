@@ -191,8 +191,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
         &'a self,
         rules: Option<Arc<Active<H::Meters>>>,
         request: &'a Request<'a>,
-        options: CheckOptions<'a>,
+        mut options: CheckOptions<'a>,
     ) -> Result<Answer, CheckError> {
+        // An authority that never waits decides in order anyway.
+        let turn = match options.order.filter(|_| self.authority.patience().is_some()) {
+            Some(order) => Box::pin(self.await_turn(order, request, &mut options)).await,
+            None => None,
+        };
         let span = leasehold_observe::child!(
             "decide",
             leasehold.domain = tracing::field::Empty,
@@ -217,6 +222,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
             Ok(CheckProgress::Waiting(rest)) => rest.instrument(span.clone()).await,
             Err(error) => Err(error),
         };
+        if let Some(turn) = turn {
+            turn.end(decided.as_ref().ok());
+        }
         if !span.is_none() {
             self.record_span(&span, request, &decided);
         }
@@ -295,9 +303,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if plan.demands().is_empty() {
             return Ok(PlanStatus::Done);
         }
-        if plan.only_peeks() || (plan.is_refused() && !plan.reduce_to_unconditional()) {
+        if !plan.charges_owners() {
             // Boxed, so that the future of a plain check does not carry its size.
             return Box::pin(self.decide_without_charging(plan, deadline)).await;
+        }
+        if plan.is_refused() {
+            plan.reduce_to_unconditional();
         }
         self.charge(plan, id, deadline).await
     }

@@ -4,6 +4,7 @@
 //! counters (an [`Authority`]) and in how they keep rules and metrics (a [`Host`]). This crate does no network or file I/O.
 
 mod authority;
+mod batch_order;
 mod best_effort;
 pub mod bounds;
 mod breaker;
@@ -24,6 +25,7 @@ pub mod sketch;
 pub mod top_keys;
 
 pub use authority::{Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError};
+pub use batch_order::BatchOrder;
 pub use deadline::decision_budget;
 pub use decider::{CheckError, Decider, Readiness, ResetTarget};
 pub use engine::Engine;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::CallerLimit;
+use crate::{BatchOrder, CallerLimit};
 
 /// How [`Decider::check_with`](crate::Decider::check_with) treats a request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,6 +19,7 @@ pub struct CheckOptions<'a> {
     pub(crate) ratelimit_without_leases: bool,
     /// Present for a reservation, and different for each.
     pub(crate) reservation_nonce: Option<u64>,
+    pub(crate) order: Option<&'a BatchOrder>,
 }
 
 /// What the cost of one descriptor of an Envoy request stands for.
@@ -103,6 +104,13 @@ impl<'a> CheckOptions<'a> {
     #[must_use]
     pub const fn exact_counts(self, exact_counts: bool) -> Self {
         Self { ratelimit_without_leases: exact_counts, ..self }
+    }
+
+    /// For a check of a batch. It gets the verdict that it would get after the checks that were first polled before it, unless
+    /// waiting for those takes half of its time.
+    #[must_use]
+    pub const fn in_order(self, order: &'a BatchOrder) -> Self {
+        Self { order: Some(order), ..self }
     }
 
     pub(crate) fn hits(&self, descriptor: usize) -> Option<Hits> {

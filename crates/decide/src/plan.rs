@@ -16,6 +16,7 @@ use leasehold_model::{Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec};
 use smallvec::SmallVec;
 
+use crate::batch_order::CounterUse;
 use crate::best_effort::BestEffortDemand;
 use crate::{LeaseSettings, LocalReply, Proposal};
 // This `Planner` builds a request's plan. It is unrelated to the one that moves replicas.
@@ -121,6 +122,14 @@ impl Plan {
         &self.demands
     }
 
+    pub(crate) fn counter_uses(&self) -> impl Iterator<Item = CounterUse> {
+        self.demands.iter().zip(&self.answer_positions).map(|(demand, position)| CounterUse {
+            key: demand.key,
+            cost: demand.ask.max,
+            position: position.indices(),
+        })
+    }
+
     pub(crate) fn only_peeks(&self) -> bool {
         self.demands.iter().all(|demand| demand.ask.is_peek())
     }
@@ -152,17 +161,13 @@ impl Plan {
         self.refused = true;
     }
 
-    /// For a refused request: keeps the unconditional demands, such as reports, and turns the others into peeks. Changes
-    /// nothing and returns false if none is unconditional.
-    pub(crate) fn reduce_to_unconditional(&mut self) -> bool {
-        let is_kept = |demand: &Demand| demand.operation(&self.limits).is_unconditional();
-        let any = self.demands.iter().any(is_kept);
+    /// For a refused request: keeps the unconditional demands, such as reports, and turns the others into peeks.
+    pub(crate) fn reduce_to_unconditional(&mut self) {
         for (demand, position) in self.demands.iter_mut().zip(&mut self.answer_positions) {
-            if any && !is_kept(demand) {
+            if !demand.operation(&self.limits).is_unconditional() {
                 (demand.ask, position.peek) = (TokenRequest::PEEK, true);
             }
         }
-        any
     }
 
     /// Every match with its descriptor and match indices, repeats aside.

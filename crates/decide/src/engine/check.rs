@@ -11,12 +11,13 @@ use leasehold_limit::Decision;
 use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Engine, PlanStatus, decisions_of, nanos, overloaded, require_domain_and_rule};
+use crate::batch_order::Turn;
 use crate::deadline::{Deadline, decision_budget};
 use crate::plan::{Plan, Planner};
-use crate::{Active, Authority, CheckError, CheckOptions, Host, shaping};
+use crate::{Active, Authority, BatchOrder, CheckError, CheckOptions, Host, shaping};
 
 /// The most that a peek at a local copy can delay an answer, while its shard has no leader.
 const LOCAL_COPY_TIMEOUT: Duration = Duration::from_millis(50);
@@ -95,6 +96,22 @@ impl<A: Authority, H: Host> Engine<A, H> {
             None => CheckProgress::Decided(answer),
             Some(_) => CheckProgress::Waiting(Box::pin(self.delay_until_turn(answer, timing))),
         })
+    }
+
+    /// Waits for the earlier checks of a batch, and takes that time from the budget. `None`: it has no plan, and will fail.
+    pub(super) async fn await_turn<'a>(
+        &self,
+        order: &'a BatchOrder,
+        request: &Request<'_>,
+        options: &mut CheckOptions<'_>,
+    ) -> Option<Turn<'a>> {
+        let (timing, active) = (self.timing(options), self.host.active()?);
+        let mut turn =
+            order.enqueue(self.planner(&active, request, options, timing).plan().ok()?.counter_uses());
+        // A verdict out of order is better than a late one.
+        let _ = timeout(timing.deadline.left(timing.started) / 2, turn.wait()).await;
+        options.budget = options.budget.map(|budget| budget.saturating_sub(timing.started.elapsed()));
+        Some(turn)
     }
 
     pub(super) fn timing(&self, options: &CheckOptions<'_>) -> Timing {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::request::Parts;
 use hyper::body::Body;
-use leasehold_decide::{CheckOptions, Usage};
+use leasehold_decide::{BatchOrder, CheckOptions, Usage};
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::{Answer, Descriptor, Request, Verdict};
 use leasehold_wire::check::{attributes, descriptor, peek_descriptor, usage_descriptor};
@@ -48,7 +48,8 @@ impl<D: Decider> Limiter for LimiterService<D> {
     ) -> Result<Response<v1::CheckResponse>, Status> {
         let (metadata, extensions, message) = request.into_parts();
         let headers = metadata.into_headers();
-        self.check_one(&message, &extensions, budget(&headers), wants_denials_as_errors(&headers))
+        let options = CheckOptions::within(budget(&headers));
+        self.check_one(&message, &extensions, options, wants_denials_as_errors(&headers))
             .await
             .map(Response::new)
     }
@@ -68,7 +69,8 @@ impl<D: Decider> Limiter for LimiterService<D> {
         let (metadata, extensions, message) = request.into_parts();
         let headers = metadata.into_headers();
         let validated = self.request(&message.domain, &extensions, peek_descriptor(&message), "");
-        self.decide(validated, budget(&headers), wants_denials_as_errors(&headers)).await.map(Response::new)
+        let options = CheckOptions::within(budget(&headers));
+        self.decide(validated, options, wants_denials_as_errors(&headers)).await.map(Response::new)
     }
 
     async fn reset(
@@ -121,7 +123,8 @@ impl<D: Decider> LimiterService<D> {
             let Parts { headers, extensions, .. } = &parts;
             let message =
                 v1::CheckRequest::decode(unary::read(headers, body).await?).map_err(unary::undecodable)?;
-            self.check_one(&message, extensions, budget(headers), wants_denials_as_errors(headers)).await
+            let options = CheckOptions::within(budget(headers));
+            self.check_one(&message, extensions, options, wants_denials_as_errors(headers)).await
         }
         .await;
         unary::respond(parts.headers, result)
@@ -154,11 +157,11 @@ impl<D: Decider> LimiterService<D> {
         &self,
         message: &v1::CheckRequest,
         extensions: &Extensions,
-        budget: Option<Duration>,
+        options: CheckOptions<'_>,
         denials_as_errors: bool,
     ) -> Result<v1::CheckResponse, Status> {
         let validated = self.request(&message.domain, extensions, descriptor(message), &message.request_id);
-        self.decide(validated, budget, denials_as_errors).await
+        self.decide(validated, options, denials_as_errors).await
     }
 
     async fn batch(
@@ -174,9 +177,11 @@ impl<D: Decider> LimiterService<D> {
             .map_err(|error| check_status(&error))?;
         let denials_as_errors = wants_denials_as_errors(headers);
         let deadline = budget(headers).and_then(|budget| Instant::now().checked_add(budget));
+        let order = &BatchOrder::default();
         let items = checks.iter().map(|check| async move {
             let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            self.check_one(check, extensions, left, denials_as_errors).await
+            self.check_one(check, extensions, CheckOptions::within(left).in_order(order), denials_as_errors)
+                .await
         });
         let count_matched_limits = |decided: &Result<v1::CheckResponse, Status>| {
             decided.as_ref().map_or(0, |response| response.matched.len())
@@ -221,11 +226,12 @@ impl<D: Decider> LimiterService<D> {
     async fn decide(
         &self,
         validated: Result<Request<'_>, CheckError>,
-        budget: Option<Duration>,
+        options: CheckOptions<'_>,
         denials_as_errors: bool,
     ) -> Result<v1::CheckResponse, Status> {
         let request = validated.map_err(|error| check_status(&error))?;
-        let answer = self.decider.check(&request, budget).await.map_err(|error| check_status(&error))?;
+        let answer =
+            self.decider.check_with(&request, options).await.map_err(|error| check_status(&error))?;
         match denial_status(&answer) {
             Some(denial_status) if denials_as_errors => Err(denial_status),
             Some(_) | None => Ok(self.response(&request, &answer)),

@@ -13,6 +13,7 @@ use axum::routing::{MethodFilter, any, get, on};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use leasehold_decide::{BatchOrder, CheckOptions};
 use serde::Serialize;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -131,7 +132,7 @@ async fn decide<D: Decider>(
             if let Some(key) = key {
                 check.set_request_id(key)?;
             }
-            let decided = Decided::of(api, &parts.extensions, &check, budget).await?;
+            let decided = Decided::of(api, &parts.extensions, &check, check.options(budget)).await?;
             Ok(answer::respond(&decided.body(), &api.config))
         }
         Body::Batch(_) if key.is_some() => Err(Problem::field(
@@ -154,9 +155,10 @@ async fn batch<D: Decider>(
     budget: Option<Duration>,
 ) -> Response {
     let deadline = budget.map(|budget| Instant::now() + budget);
+    let order = &BatchOrder::default();
     let items = checks.into_iter().map(|check| async move {
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        item(api, extensions, check, left).await
+        item(api, extensions, check, left, order).await
     });
     let batch_full_error =
         || Item::Refused(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, bounds::BATCH_FULL_MESSAGE));
@@ -170,8 +172,12 @@ async fn item<D: Decider>(
     extensions: &Extensions,
     check: Result<Check<'_>, CheckError>,
     budget: Option<Duration>,
+    order: &BatchOrder,
 ) -> Item {
-    let decided = async { Decided::of(api, extensions, &check?, budget).await };
+    let decided = async {
+        let check = check?;
+        Decided::of(api, extensions, &check, check.options(budget).in_order(order)).await
+    };
     decided.await.map_or_else(|error| Item::Refused(error.into()), Item::Decided)
 }
 
@@ -187,11 +193,11 @@ impl Decided {
         api: &JsonApi<D>,
         extensions: &Extensions,
         check: &Check<'_>,
-        budget: Option<Duration>,
+        options: CheckOptions<'_>,
     ) -> Result<Self, CheckError> {
         let request = check.request(&*api.decider)?;
         may_use_domain(extensions, request.domain)?;
-        let answer = api.decider.check_with(&request, check.options(budget)).await?;
+        let answer = api.decider.check_with(&request, options).await?;
         let unknown_domain = is_unknown_domain(&*api.decider, request.domain, &answer);
         Ok(Self { answer, is_peek: check.is_peek(), unknown_domain })
     }

@@ -1,6 +1,6 @@
 //! Decides the items of a batch concurrently, with bounded concurrency.
 //!
-//! Invariant: items start in order, so checks of one counter keep their order, and results are in item order. An item that
+//! Invariant: items start in order, which a `BatchOrder` relies on, and results are in item order. An item that
 //! is ready at once finishes before the next starts. An item's own timeout runs only once it has started.
 
 use std::future::Future;

@@ -1,0 +1,130 @@
+//! Gives the concurrent checks of a batch the verdicts that they would get one after the other.
+//!
+//! Invariant: checks use a counter at the same time only if their order cannot matter: all of them fit, none does, or all
+//! only read. Each check queues for all its counters at once and waits only for earlier ones, so there is no deadlock.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use leasehold_limit::Decision;
+use leasehold_limit::check::Answer;
+use leasehold_model::Key;
+use tokio::sync::watch;
+
+/// The order of one batch's checks. See [`CheckOptions::in_order`](crate::CheckOptions::in_order).
+#[derive(Debug, Default)]
+pub struct BatchOrder(Mutex<BTreeMap<Key, Counter>>);
+
+/// What a check asks of one counter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CounterUse {
+    pub(crate) key: Key,
+    /// 0 for a peek.
+    pub(crate) cost: u64,
+    /// The indices of the descriptor and of its match in the answer.
+    pub(crate) position: (usize, usize),
+}
+
+/// What the batch's earlier answers say about a check of a counter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Outlook {
+    Reads,
+    Fits,
+    Exceeds,
+    /// It has to use the counter alone.
+    #[default]
+    Unknown,
+}
+
+#[derive(Debug, Default)]
+struct Counter {
+    /// What it had left at the last answer, less the costs that were let in since.
+    room: u64,
+    /// The cost that it last refused.
+    refused: Option<u64>,
+    /// How many checks use it, and the outlook that they share.
+    users: (usize, Outlook),
+    /// Each waiting check's cost, and the sender that lets it in.
+    waiting: VecDeque<(u64, watch::Sender<bool>)>,
+}
+
+/// A check's place in the queues of its counters.
+pub(crate) struct Turn<'a> {
+    order: &'a BatchOrder,
+    counters: Vec<(CounterUse, watch::Receiver<bool>)>,
+}
+
+impl BatchOrder {
+    pub(crate) fn enqueue(&self, uses: impl Iterator<Item = CounterUse>) -> Turn<'_> {
+        let mut merged = BTreeMap::<Key, CounterUse>::new();
+        for next in uses {
+            let earlier = merged.get(&next.key).map_or(0, |earlier| earlier.cost);
+            merged.insert(next.key, CounterUse { cost: next.cost.saturating_add(earlier), ..next });
+        }
+        let mut counters = self.lock();
+        let enqueue = |wanted: CounterUse| {
+            let (counter, (sender, receiver)) =
+                (counters.entry(wanted.key).or_default(), watch::channel(false));
+            counter.waiting.push_back((wanted.cost, sender));
+            counter.let_in();
+            (wanted, receiver)
+        };
+        Turn { order: self, counters: merged.into_values().map(enqueue).collect() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Counter>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Counter {
+    fn let_in(&mut self) {
+        while let Some((cost, sender)) = self.waiting.front() {
+            let outlook = match *cost {
+                0 => Outlook::Reads,
+                cost if cost <= self.room => Outlook::Fits,
+                cost if self.refused.is_some_and(|refused| cost >= refused) => Outlook::Exceeds,
+                _ => Outlook::Unknown,
+            };
+            if self.users.0 > 0 && (outlook != self.users.1 || outlook == Outlook::Unknown) {
+                return;
+            }
+            if sender.send(true).is_ok() {
+                self.users = (self.users.0 + 1, outlook);
+                // A refusal can start a lockout.
+                self.room = self.room.saturating_sub(*cost);
+            }
+            self.waiting.pop_front();
+        }
+    }
+
+    fn leave(&mut self, cost: u64, decision: Option<&Decision>) {
+        self.users.0 -= 1;
+        if let Some(decision) = decision
+            && self.users.1 == Outlook::Unknown
+        {
+            self.room = if decision.allowed { decision.remaining } else { 0 };
+            self.refused = if decision.allowed { self.refused } else { Some(cost) };
+        }
+        self.let_in();
+    }
+}
+
+impl Turn<'_> {
+    pub(crate) async fn wait(&mut self) {
+        for (_, is_let_in) in &mut self.counters {
+            drop(is_let_in.wait_for(|&is_let_in| is_let_in).await);
+        }
+    }
+
+    /// Lets the next checks in. A turn that is only dropped holds them up until they stop waiting.
+    pub(crate) fn end(self, answer: Option<&Answer>) {
+        let mut counters = self.order.lock();
+        for (CounterUse { key, cost, position: (descriptor, index) }, is_let_in) in self.counters {
+            let decision = || answer?.descriptors.get(descriptor)?.matched.get(index)?.decision();
+            if let Some(counter) = counters.get_mut(&key).filter(|_| *is_let_in.borrow()) {
+                counter.leave(cost, decision());
+            }
+        }
+    }
+}
