@@ -689,7 +689,8 @@ pub mod limiter_client {
                 .insert(GrpcMethod::new("leasehold.v1.Limiter", "Check"));
             self.inner.unary(req, path, codec).await
         }
-        /// Runs many independent checks in one message. Each is decided separately. They start in order and run concurrently.
+        /// Runs many independent checks in one message. Each is decided separately, in order.
+        /// A check waits for earlier ones for at most half of its time, and only if their order can change a verdict.
         pub async fn check_batch(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckBatchRequest>,
@@ -823,7 +824,8 @@ pub mod limiter_server {
         ) -> std::result::Result<tonic::Response<super::CheckResponse>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Runs many independent checks in one message. Each is decided separately. They start in order and run concurrently.
+        /// Runs many independent checks in one message. Each is decided separately, in order.
+        /// A check waits for earlier ones for at most half of its time, and only if their order can change a verdict.
         async fn check_batch(
             &self,
             request: tonic::Request<super::CheckBatchRequest>,

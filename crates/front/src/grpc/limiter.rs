@@ -3,7 +3,6 @@
 pub(super) mod quotas;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::BoxError;
 use bytes::Bytes;
