@@ -1,9 +1,10 @@
-//! Counters whose rule changes twice, with a request between the changes that leaves no usage.
+//! Counters whose limit changes while they hold usage.
 
-use leasehold_decide::Usage;
+use leasehold_decide::{CallerLimit, Decider, Settlement, Usage};
+use leasehold_limit::RetryAfter;
 
-use crate::simulate;
 use crate::world::{Call, World, pause, rules};
+use crate::{expect, simulate, sweep};
 
 const SLOW: &str = "limit: 20/day";
 const FAST: &str = "limit: 1000/s, burst: 20";
@@ -47,5 +48,125 @@ fn a_charge_that_is_rolled_back_carries_no_copy_over() {
             let call = Call { id: (seed % 2 == 0).then_some(1), ..Call::check("a", 6) };
             assert_eq!(simulate(remaining_after(seed, &[limit, shaper], &call)), [5], "{limit}, seed {seed}");
         }
+    }
+}
+
+const ALGORITHMS: [&str; 4] = ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"];
+
+#[test]
+fn later_changes_of_other_limits_do_not_delay_a_new_one() {
+    sweep(60, async |mut rng| {
+        let option = rng.pick(&["", ", block_for: 1h", ", shard_with: r1", ", on_unavailable: local"]);
+        let algorithm = if option.contains("local") { "token_bucket" } else { rng.pick(&ALGORITHMS) };
+        let file = |own: &str, other: u64| {
+            rules(&[&format!("limit: {own}, algorithm: {algorithm}{option}"), &format!("limit: {other}/s")])
+        };
+        let world = World::new(rng.pick(&[1, 3]), rng.below(u64::MAX), &file("100/day", 1_000));
+        let (place, is_override) = (rng.index(6), rng.one_in(2));
+        world.send(place, &Call::check("a", 80)).await;
+        pause(2_000).await;
+        if is_override {
+            world.set_override("a", "100/4s");
+        } else {
+            world.set_rules(&file("100/4s", 1_000));
+        }
+        for nth in 0..5 {
+            pause(2_000).await;
+            if is_override || nth > 2 {
+                world.set_override("b", &format!("{}/day", 200 + nth));
+            } else {
+                world.set_rules(&file("100/4s", 2_000 + nth));
+            }
+        }
+
+        let used = Call::check("a", 0).used(&world.processes[place]).await[0].0;
+        let is_allowed = world.send(place, &Call::check("a", 80)).await.is_allowed();
+
+        expect(used == 0 && is_allowed, (algorithm, option, is_override, used, is_allowed))
+    });
+}
+
+#[test]
+fn an_override_that_is_added_long_after_its_rule_applies_from_then() {
+    sweep(20, async |mut rng| {
+        let option = rng.pick(&["", ", shard_with: r1"]);
+        let rule =
+            format!("limit: 100/day, algorithm: {}{option}", rng.pick(&["token_bucket", "fixed_window"]));
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[&rule, "limit: 1000/s"]));
+        world.send(0, &Call::check("a", 100)).await;
+        world.set_override("b", "5/s");
+        pause(70_000).await;
+
+        world.set_override("a", "100/min");
+        world.set_override("b", "6/s");
+
+        let used = Call::check("a", 0).used(&world.processes[0]).await[0].0;
+        expect(used == 100, (rule, used))
+    });
+}
+
+#[test]
+fn a_callers_shorter_period_admits_after_its_retry_time() {
+    sweep(20, async |mut rng| {
+        let rule = format!("limit: 10/day, algorithm: {}, caller_limit: true", rng.pick(&ALGORITHMS));
+        let (world, place) =
+            (World::new(rng.pick(&[1, 3]), rng.below(u64::MAX), &rules(&[&rule])), rng.index(6));
+        world.send(place, &Call::check("a", 10)).await;
+        let limits = vec![CallerLimit::new("r0", "10/2s", None)];
+        let call = Call { limits, ..Call::check("a", 1) };
+
+        let mut answer = world.send(place, &call).await;
+        if let Some(RetryAfter::In(wait)) = answer.retry_after() {
+            pause(wait.0.div_ceil(1_000_000)).await;
+            answer = world.send(place, &call).await;
+        }
+
+        expect(answer.is_allowed(), (rule, answer.retry_after()))
+    });
+}
+
+#[test]
+fn a_lockout_in_shadow_mode_refuses_nobody_once_the_rule_is_enforced() {
+    sweep(8, async |mut rng| {
+        let shadow = rules(&["limit: 2/day, block_for: 1h, shadow: true"]);
+        let world = World::new(rng.pick(&[1, 3]), rng.below(u64::MAX), &shadow);
+        let is_locked = async |user| Call::check(user, 0).used(&world.processes[1]).await[0].2;
+        for (user, cost) in [("a", 2), ("a", 1), ("b", 2), ("b", 1)] {
+            world.send(0, &Call::check(user, cost)).await;
+        }
+        pause(2_000).await;
+        Call::check("b", 0).reset(&world.processes[0]).await;
+        pause(2_000).await;
+        let in_shadow = [is_locked("a").await, is_locked("b").await];
+
+        world.set_rules(&rules(&["limit: 200/day, block_for: 1h"]));
+
+        let is_allowed = world.send(rng.index(6), &Call::check("a", 1)).await.is_allowed();
+        expect(in_shadow == [true, false] && is_allowed && !is_locked("a").await, (in_shadow, is_allowed))
+    });
+}
+
+#[test]
+fn settling_under_a_lower_burst_keeps_the_debt_of_other_requests() {
+    for (reported_before, used) in [(false, 50), (true, 51)] {
+        simulate(async {
+            let world = World::new(1, 1, &rules(&["limit: 100/day"]));
+            let (process, report) =
+                (&world.processes[0], |cost| Call::check("a", cost).recording(Usage::Report));
+            let reserved = Call::check("a", 80).reserve(process).await.expect("an answer");
+            if reported_before {
+                world.send(0, &report(50)).await;
+            }
+            world.set_override("a", "10/day");
+            world.send(0, &report(if reported_before { 1 } else { 50 })).await;
+
+            let settlement = Settlement::new(Some(0), &[]);
+            process
+                .settle(&reserved.reservation.expect("a reservation"), settlement, None)
+                .await
+                .expect("an answer");
+
+            assert_eq!(Call::check("a", 0).used(process).await[0].0, used);
+        });
     }
 }

@@ -106,7 +106,9 @@ impl World {
         let mut book = self.book.lock();
         let next = RuleBook::new(RulesVersion(book.version.0 + 1), vec![("rules".into(), domain)])
             .expect("one domain");
-        *book = Arc::new(RuleBook { since: self.cluster.clock.stamp(), ..next });
+        let mut next = RuleBook { since: self.cluster.clock.stamp(), ..next };
+        next.follow(&book);
+        *book = Arc::new(next);
         for host in self.processes.iter().map(Engine::host).chain([self.oracle.host()]) {
             let region = host.region.clone();
             host.history.activate(Arc::new(Active { book: Arc::clone(&book), meters: (), region }));

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use leasehold_limit::check::{Answer, DescriptorAnswer, Outcome, RuleAnswer, Source, Verdict};
 use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
 use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
-use leasehold_model::{Nanos, RequestId, RulesVersion, Stamp};
+use leasehold_model::{Nanos, RequestId, RulesVersion};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec};
 use smallvec::SmallVec;
 
@@ -57,8 +57,6 @@ pub(crate) struct Plan {
     /// The digest of the whole request, if it has an id and the demands are only some of it.
     part_of: Option<u64>,
     rules_version: RulesVersion,
-    /// When that version took effect.
-    rules_since: Stamp,
 }
 
 /// An acquire's decisions, with their sources.

@@ -173,7 +173,10 @@ impl RulesInForce {
     }
 
     /// Puts a changed set in force.
-    fn accept(&self, next: ActiveRules) -> RulesVersion {
+    fn accept(&self, mut next: ActiveRules) -> RulesVersion {
+        if let Some(previous) = self.active() {
+            Arc::make_mut(&mut next.book).follow(&previous.book);
+        }
         let version = self.swap(next);
         self.metrics.reload_accepted();
         let mut reload_history = self.reload_history.lock();

@@ -9,6 +9,7 @@ use leasehold_model::{Key, Nanos, RequestId, Stamp, TenantId};
 use crate::evaluate::{Evaluation, LimitRef, TouchedCounter};
 use crate::hash::{fingerprint_acquire, fingerprint_refund};
 use crate::intern::StoredLimit;
+use crate::lockout::shadow_key;
 use crate::replication::is_pending;
 use crate::replies::{CachedReply, cache_slots};
 use crate::table::StateRef;
@@ -258,11 +259,15 @@ impl Shard {
         }
         let mut had_usage: u32 = 0;
         for &key in &reset.keys {
-            let locked = self.locked_for(key, Nanos::MAX, at).is_some();
+            let lockable = [key, shadow_key(key)];
+            let locked = lockable.iter().any(|&key| self.locked_for(key, Nanos::MAX, at).is_some());
             had_usage =
                 had_usage.saturating_add(u32::from(locked || self.tenant_if_in_use(key, at).is_some()));
             self.export_reset(key, at);
-            self.unlock(key);
+            for key in lockable {
+                self.export_unlock(key, at);
+                self.unlock(key);
+            }
             self.replication.conversions.remove(&key);
             let Some(id) = self.table.get(key).map(|counter| counter.limit) else { continue };
             self.drop_expired_leases(key, at);

@@ -47,7 +47,7 @@ pub struct LimitSpec {
     pub tenant: TenantId,
     /// The rule set that defines this limit. A counter never returns to an older version.
     pub version: RulesVersion,
-    /// When that rule set took effect on the shard's clock; [`Stamp::ZERO`] means always.
+    /// When this limit took effect on the shard's clock, at the latest with that rule set; [`Stamp::ZERO`] means always.
     ///
     /// An older counter is converted as of that time, clamped between its last change and now, so that answers do not
     /// depend on when it is next used.

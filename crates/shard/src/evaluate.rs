@@ -180,10 +180,11 @@ impl Shard {
             return TouchedCounter { state: Some(state), ..stored };
         }
         // Another rate under the same rules version comes from the caller, and applies from the counter's last
-        // change. Refused requests would otherwise keep the old refill.
+        // change. Refused requests would otherwise keep the old refill, or carry the old count into every shorter window.
         let is_callers_rate = spec.version == stored_limit.version
             && self.replication.has_feature_level_10()
-            && matches!(state, State::Bucket(_) | State::Queue(_))
+            && (matches!(state, State::Bucket(_) | State::Queue(_))
+                || spec.limit.period() < stored_limit.limit.period())
             && out.units() == 0;
         let since = if is_callers_rate { Stamp::ZERO } else { effective_at(stored_limit, spec, at) };
         spec.limit.carry_over_with_leases(&stored_limit.limit, &mut state, since, out);
@@ -251,7 +252,8 @@ impl<'a> Evaluator<'a> {
         let Some(block_for) = spec.limit.block_for().filter(|_| operation != Operation::Refund) else {
             return Ok(self.perform(i, demand, operation));
         };
-        if let Some(left) = self.shard.locked_for(demand.key, block_for, self.at) {
+        let locked_key = self.shard.locked_key(demand);
+        if let Some(left) = self.shard.locked_for(locked_key, block_for, self.at) {
             // An uncharged demand still gets the retry time of its own cost.
             let is_denied = operation == Operation::Check && !self.decide(i, demand.ask).allowed;
             let ask = if is_denied || operation.is_unconditional() { demand.ask } else { TokenRequest::PEEK };
@@ -270,9 +272,9 @@ impl<'a> Evaluator<'a> {
         {
             return Ok(decision);
         }
-        self.lockouts.push((demand.key, limit_index));
+        self.lockouts.push((locked_key, limit_index));
         // A refusal that a takeover's charge may have caused is excused: it starts no lockout.
-        Ok(if decision.allowed || self.shard.is_refusal_excused(demand.key, spec, self.at) {
+        Ok(if decision.allowed || self.shard.is_refusal_excused(locked_key, spec, self.at) {
             decision
         } else {
             locked(decision, block_for)
@@ -283,8 +285,10 @@ impl<'a> Evaluator<'a> {
     /// takeovers have left in a key that was never used.
     fn inspect(&mut self, i: usize, demand: &Demand, spec: &LimitSpec) -> Decision {
         let (shard, at, usage) = (self.shard, self.at, self.perform(i, demand, Operation::Inspect));
-        let locked_for =
-            spec.limit.block_for().and_then(|block_for| shard.locked_for(demand.key, block_for, at));
+        let locked_for = spec
+            .limit
+            .block_for()
+            .and_then(|block_for| shard.locked_for(shard.locked_key(demand), block_for, at));
         let spec = self.spec(self.touched[i].limit_ref);
         let crash_charge = spec.limit.charged(&shard.unused_counter_state(demand.key, spec, at), at, 0);
         Decision {

@@ -10,14 +10,25 @@
 use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use crate::{LimitSpec, Shard, StoredLimit};
+use crate::{Demand, LimitSpec, Shard, StoredLimit};
 
 /// Derives a lockout's key from its counter's. The low half selects the shard and stays.
 const KEY_SALT: u64 = u64::from_be_bytes(*b"lockouts");
 /// The same for the count of its excused refusals.
 const EXCUSED_SALT: u64 = u64::from_be_bytes(*b"excusals");
+/// The same for the key that a shadow rule locks.
+const SHADOW_SALT: u64 = u64::from_be_bytes(*b"shadowed");
 
 impl Shard {
+    /// The key whose lockout applies to a demand. A shadow rule has its own, which refuses nobody once the rule is enforced.
+    pub(crate) fn locked_key(&self, demand: &Demand) -> Key {
+        if demand.shadow && self.replication.has_feature_level_10() {
+            shadow_key(demand.key)
+        } else {
+            demand.key
+        }
+    }
+
     /// How long `key` stays locked out. Lowering `block_for` shortens running lockouts; raising it does not extend them.
     pub(crate) fn locked_for(&self, key: Key, block_for: Nanos, at: Stamp) -> Option<Nanos> {
         let counter = self.table.get(lockout_key(key))?;
@@ -107,6 +118,10 @@ pub(crate) fn locked(decision: Decision, left: Nanos) -> Decision {
 
 pub(crate) const fn lockout_key(key: Key) -> Key {
     Key { high: key.high ^ KEY_SALT, low: key.low }
+}
+
+pub(crate) const fn shadow_key(key: Key) -> Key {
+    Key { high: key.high ^ SHADOW_SALT, low: key.low }
 }
 
 pub(crate) const fn excused_key(key: Key) -> Key {

@@ -117,7 +117,14 @@ fn collect_domains(
 }
 
 /// Activates `next` if it supersedes the current rules, and returns whether it did.
-pub(super) fn activate_if_newer(rules: &watch::Sender<Option<Arc<KnownRules>>>, next: KnownRules) -> bool {
+pub(super) fn activate_if_newer(
+    rules: &watch::Sender<Option<Arc<KnownRules>>>,
+    mut next: KnownRules,
+) -> bool {
+    let previous = rules.borrow().clone();
+    if let Some(previous) = previous {
+        Arc::make_mut(&mut next.book).follow(&previous.book);
+    }
     rules.send_if_modified(|known| {
         if known.as_ref().is_some_and(|known| !next.supersedes(known)) {
             return false;

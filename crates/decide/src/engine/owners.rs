@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
+use leasehold_limit::Decision;
 use leasehold_limit::late::GRACE;
 use leasehold_limit::rules::Scope;
-use leasehold_limit::{Decision, TokenRequest};
-use leasehold_model::Key;
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -15,7 +14,8 @@ use super::quotas::needs_upgrade;
 use crate::deadline::{CallResult, Deadline};
 use crate::{Authority, CheckError, LeaseSettings, Proposal};
 
-pub(super) type OwnerDemand = (Key, LimitSpec, TokenRequest, Scope);
+/// The demand's index of its limit is set when it is sent.
+pub(super) type OwnerDemand = (Demand, LimitSpec, Scope);
 
 /// The owners' decisions. No failure mode applies, so an unreachable owner is an error.
 pub(super) async fn call_owners(
@@ -23,15 +23,15 @@ pub(super) async fn call_owners(
     demands: &[OwnerDemand],
     deadline: Deadline,
 ) -> Result<Vec<Decision>, CheckError> {
-    let Some((.., first, _)) = demands.first() else { return Ok(Vec::new()) };
+    let Some((first, ..)) = demands.first() else { return Ok(Vec::new()) };
     // A node redirects a sidecar's global counters to their regional copies, so the scope must be right.
     let terms: Vec<_> = demands.iter().map(|&(.., scope)| LeaseSettings::owner_only(scope)).collect();
     let (demands, limits): (Vec<_>, Vec<_>) = (0..)
         .zip(demands)
-        .map(|(limit, &(key, ref spec, ask, _))| (Demand { key, limit, ask, shadow: false }, spec.clone()))
+        .map(|(limit, (demand, spec, _))| (Demand { limit, ..*demand }, spec.clone()))
         .unzip();
     let acquire = Acquire { id: None, remember_denial: true, demands };
-    let result = if first.is_peek() {
+    let result = if first.ask.is_peek() {
         deadline.call(|| authority.preview(&limits, &terms, &acquire, deadline.0)).await?
     } else {
         let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };

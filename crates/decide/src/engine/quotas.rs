@@ -9,9 +9,11 @@ use std::time::Duration;
 use leasehold_limit::check::{Answer, Request, Verdict};
 use leasehold_limit::late::GRACE;
 use leasehold_limit::rules::{Matched, Rule, Scope};
-use leasehold_limit::{Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy, TokenRequest};
+use leasehold_limit::{
+    Algorithm, Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy, TokenRequest,
+};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp};
-use leasehold_shard::LimitSpec;
+use leasehold_shard::{Demand, LimitSpec};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::owners::{OwnerDemand, apply, apply_after_grace, call_owners};
@@ -245,14 +247,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 matched.fixed(0).is_some() || (rule.caller_limit() && sent.get(&rule.name).is_none());
             let version = if is_charged_otherwise { KEEP_STORED_LIMIT } else { book.version };
             Some((
-                key,
+                Demand { key, limit: 0, ask: TokenRequest::PEEK, shadow: rule.shadow },
                 LimitSpec {
                     tenant: rule.tenant,
                     version,
-                    since: book.since,
+                    since: book.since_of(request.domain, matched),
                     limit: crate::plan::with_commit_mode(rule, limit).with_operation(Operation::Inspect),
                 },
-                TokenRequest::PEEK,
                 rule.scope,
             ))
         });
@@ -280,11 +281,11 @@ fn demands_for(
             since: Stamp::ZERO,
             limit: limit.with_operation(operation(part)?),
         };
+        // Settling reads these two numbers from the demand; they are no range.
+        let ask = TokenRequest { min: part.reserved, max: part.usage_after };
         Some((
-            key,
+            Demand { key, limit: 0, ask, shadow: false },
             spec,
-            // Settling reads these two numbers from the demand; they are no range.
-            TokenRequest { min: part.reserved, max: part.usage_after },
             if part.region.is_some() { Scope::Region } else { Scope::Global },
         ))
     });
@@ -326,7 +327,9 @@ fn rule_usage(matched: Matched, inspected: Decision) -> RuleUsage {
     // `Operation::Inspect` answers in these fields of a decision.
     let Decision { remaining: used, granted: crash_charge, reset_after, next_unit_after: locked_for, .. } =
         inspected;
-    let remaining = if locked_for > Nanos::ZERO { 0 } else { matched.owner().cap().saturating_sub(used) };
+    // A shaper's first unit has left its queue.
+    let held = used.saturating_sub(matches!(matched.limit.algorithm(), Algorithm::Shaper { .. }).into());
+    let remaining = if locked_for > Nanos::ZERO { 0 } else { matched.owner().cap().saturating_sub(held) };
     RuleUsage {
         rule: matched.rule,
         limit: matched.limit,

@@ -10,7 +10,7 @@ use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, Rul
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, RuleBook, drop_replaced};
 use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RuleKeys, TokenRequest};
-use leasehold_model::{Key, Nanos};
+use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
 
 use super::{AnswerPosition, CallerLimits, InlineVec, Plan};
@@ -83,8 +83,7 @@ impl Planner<'_> {
         let goes_home = self.request.request_id.is_some()
             && (id_needs_home_region(self.region, matches.iter().flatten()) || is_strict_reservation());
         let copy_choice = if goes_home { CopyChoice::Home } else { copy_choice };
-        let mut plan =
-            Plan { rules_version: self.book.version, rules_since: self.book.since, ..Plan::default() };
+        let mut plan = Plan { rules_version: self.book.version, ..Plan::default() };
         plan.descriptors.reserve_exact(descriptors.len());
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
             let mut answers = Vec::with_capacity(matches.len());
@@ -198,7 +197,8 @@ impl Planner<'_> {
             || shadow
             || rule.ratelimit().is_some_and(|settings| !settings.declares_failure_mode());
         let when_late = if fails_open && !self.fails_closed { WhenLate::Charge } else { WhenLate::RollBack };
-        let limit = plan.limit(matched, limit.with_operation(operation).with_when_late(when_late), lease);
+        let limit = limit.with_operation(operation).with_when_late(when_late);
+        let limit = plan.limit(matched, limit, lease, self.book.since_of(self.request.domain, matched));
         plan.demands.push(Demand { key, limit, ask: TokenRequest::exactly(cost), shadow });
         plan.answer_positions.push(position);
         if rule.best_effort() {
@@ -242,17 +242,12 @@ impl Planner<'_> {
 
 impl Plan {
     /// The batch index of the limit that the owner enforces. A batch carries equal limits once.
-    fn limit(&mut self, matched: &Matched, limit: Limit, lease: Lease) -> u32 {
+    fn limit(&mut self, matched: &Matched, limit: Limit, lease: Lease, since: Stamp) -> u32 {
         let limit = with_commit_mode(&matched.rule, limit);
         let fallback_slots_of_copy = limit.own_slots(matched.rule.edges);
         let terms = LeaseSettings { lease, edges: fallback_slots_of_copy, ..LeaseSettings::of(matched) };
         self.is_strict |= limit.is_strict();
-        let spec = LimitSpec {
-            tenant: matched.rule.tenant,
-            version: self.rules_version,
-            since: self.rules_since,
-            limit,
-        };
+        let spec = LimitSpec { tenant: matched.rule.tenant, version: self.rules_version, since, limit };
         self.limit_index(spec, terms)
     }
 

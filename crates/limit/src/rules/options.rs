@@ -11,6 +11,7 @@ use super::normalize::Normalizers;
 use super::overrides::OverrideTable;
 use super::quota_fields::QuotaFields;
 use super::ratelimit::{RatelimitRule, Tree};
+use super::since::ChangeTimes;
 use super::{Domain, OnUnavailable, Predicate, Rule, RuleError, Scope};
 use crate::{Algorithm, Consistency, Limit};
 
@@ -48,6 +49,8 @@ pub struct DomainOptions {
     /// The first syntax in the file that needs feature level 4, as the error for a cluster below it.
     pub(super) error_below_level_4: Option<RuleError>,
     pub(super) error_below_level_10: Option<RuleError>,
+    /// `None`: all limits took effect with their rule set.
+    pub(super) change_times: Option<Arc<ChangeTimes>>,
 }
 
 /// How a domain finds the rules of a descriptor.

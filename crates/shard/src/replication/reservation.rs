@@ -150,6 +150,10 @@ impl Shard {
             .saturating_sub(self.credited_since(key, charged_at))
             .max(ask.min)
             .saturating_sub(refilled);
+        // A lower burst has clipped the charge, unless the bucket was in debt.
+        let burst =
+            self.stored_spec(key).filter(|_| self.refundable_usage(key, spec, at) <= spec.limit.cap());
+        let lowest = burst.map_or(lowest, |stored| lowest.min(stored.limit.cap()));
         let units = self.credit(key, spec, unused.min(lowest), at);
         self.log_credit_for_reservations(key, spec, units, at);
         self.export(key, spec, at, Change::Credit { units });

@@ -114,7 +114,6 @@ impl Shard {
             let received_count = self.replication.links.iter().map(|link| link.received_count).collect();
             self.export(key, &spec, at, Change::Reset { total, id, received_count });
         }
-        self.export_unlock(key, at);
     }
 
     /// When a counter was last reset, if the usage of that time would still count. Otherwise zero.
@@ -123,7 +122,7 @@ impl Shard {
         total.filter(|total| at < total.until).map_or(Stamp::ZERO, |total| total.at)
     }
 
-    fn export_unlock(&mut self, key: Key, at: Stamp) {
+    pub(crate) fn export_unlock(&mut self, key: Key, at: Stamp) {
         if let Some(spec) = self.spec_if_replicated(lockout_key(key)) {
             self.export(key, &spec, at, Change::Lockout { is_locked: false });
         }

@@ -15,7 +15,7 @@ use crate::rules::table::PrehashedMap;
 use crate::{Limit, RuleKeys};
 
 /// The limit and reserve that an override sets.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(in crate::rules) struct OverrideLimit {
     pub(in crate::rules) limit: Arc<Limit>,
     pub(in crate::rules) escrow: Option<Escrow>,
@@ -112,6 +112,23 @@ impl OverrideTable {
     /// limit may be equal.
     pub(in crate::rules) fn sets_rate_or_capacity(&self, limit: &Arc<Limit>) -> bool {
         self.exact.with_rate_or_capacity.get(limit).is_some_and(|interned| Arc::ptr_eq(interned, limit))
+    }
+
+    pub(in crate::rules) const fn has_networks(&self) -> bool {
+        self.networks.is_some()
+    }
+
+    /// The counters of the whole domain that have an exact override here, and another or none in `other`.
+    pub(in crate::rules) fn exact_keys_that_differ_in(
+        &self,
+        other: Option<&Self>,
+    ) -> impl Iterator<Item = Key> {
+        let in_other = move |key| other.and_then(|other| other.exact.by_key.get(key));
+        self.exact
+            .by_key
+            .iter()
+            .filter(move |&(key, limit)| in_other(key) != Some(limit))
+            .map(|(key, _)| *key)
     }
 
     pub(in crate::rules) fn find(

@@ -1,0 +1,85 @@
+//! When each limit last changed. A counter is converted to a new limit as of that time, which a later change of other
+//! rules or overrides must not move.
+//!
+//! Only a process that saw the change knows it. Any other takes the time of its first rule set.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leasehold_model::{Key, Stamp};
+
+use super::table::PrehashedMap;
+use super::{Domain, Matched, Rule, RuleBook};
+
+/// Beyond this many changed overrides of a domain, all its limits count as changed.
+const CHANGED_OVERRIDES_MAX: usize = 32 << 10;
+
+/// When a domain's limits last changed.
+#[derive(Debug, Default)]
+pub(super) struct ChangeTimes {
+    by_rule: BTreeMap<Arc<str>, Stamp>,
+    /// Of the overrides that were added, changed or removed.
+    by_counter: PrehashedMap<Key, Stamp>,
+}
+
+impl RuleBook {
+    /// Keeps the times at which the limits that equal those of `previous` took effect. Set [`Self::since`] first.
+    pub fn follow(&mut self, previous: &Self) {
+        for (name, domain) in &mut self.domains {
+            let Some(old) = previous.domains.get(name).filter(|old| old.secret == domain.secret) else {
+                continue;
+            };
+            domain.options.change_times = match &old.options.change_times {
+                Some(times) if old.source == domain.source => Some(Arc::clone(times)),
+                Some(_) | None => {
+                    ChangeTimes::between((old, previous.since), (domain, self.since)).map(Arc::new)
+                }
+            };
+        }
+    }
+
+    /// When the limit of a match took effect.
+    #[must_use]
+    pub fn since_of(&self, domain: &str, Matched { rule, key, .. }: &Matched) -> Stamp {
+        let known = || {
+            let times = self.domains.get(domain)?.options.change_times.as_ref()?;
+            let of_override = key.and_then(|key| times.by_counter.get(&key));
+            times.by_rule.get(&rule.name).map(|of_rule| *of_rule.max(of_override.unwrap_or(of_rule)))
+        };
+        known().unwrap_or(self.since)
+    }
+}
+
+impl ChangeTimes {
+    /// Each domain comes with the time of its rule set.
+    fn between((old, old_since): (&Domain, Stamp), (new, since): (&Domain, Stamp)) -> Option<Self> {
+        let known = old.options.change_times.as_deref();
+        let old_rules: BTreeMap<_, _> = old.rules.iter().map(|rule| (&rule.name, rule)).collect();
+        let of_rule = |rule: &Arc<Rule>| {
+            let is_unchanged = old_rules.get(&rule.name).is_some_and(|old| has_same_limits(old, rule));
+            let before = known.and_then(|known| known.by_rule.get(&rule.name)).unwrap_or(&old_since);
+            (Arc::clone(&rule.name), if is_unchanged { *before } else { since })
+        };
+        let mut by_counter = known.map(|known| known.by_counter.clone()).unwrap_or_default();
+        let [old_table, table] =
+            [old, new].map(|domain| domain.rules.iter().find_map(|rule| rule.options.overrides.as_ref()));
+        for (one, other) in [(old_table, table), (table, old_table)] {
+            let changed = one.into_iter().flat_map(|one| one.exact_keys_that_differ_in(other));
+            by_counter.extend(changed.take(CHANGED_OVERRIDES_MAX + 1).map(|key| (key, since)));
+        }
+        (by_counter.len() <= CHANGED_OVERRIDES_MAX)
+            .then(|| Self { by_rule: new.rules.iter().map(of_rule).collect(), by_counter })
+    }
+}
+
+/// Leaves out the overrides of exact values. Those of networks have no counter of their own.
+fn has_same_limits(old: &Rule, new: &Rule) -> bool {
+    let [of_old_networks, of_networks] = [old, new].map(|rule| {
+        let has_networks = rule.options.overrides.as_ref().is_some_and(|table| table.has_networks());
+        let overrides = rule.overrides.iter().take_while(move |_| has_networks);
+        overrides
+            .filter(|(_, one)| one.values.iter().any(|value| value.contains(&b'/')))
+            .map(|(key, one)| (key, &one.limit))
+    });
+    old.limit == new.limit && old.escrow == new.escrow && of_old_networks.eq(of_networks)
+}
