@@ -146,7 +146,10 @@ impl RuleWithOverrides {
                 Arc::new(OverrideLimit { escrow: fallback.escrow(&limit), limit })
             },
         );
-        for values in values.chunks(self.parsed.per.len()) {
+        let (per, predicates) = (&self.parsed.per, &self.parsed.when.predicates[..]);
+        let has_captures =
+            per.iter().any(|one| predicates.iter().any(|predicate| predicate.captures(&one.attribute)));
+        for values in values.chunks(per.len()) {
             let key = self.keys.key(values.iter().map(|value| Some(&**value)));
             let written = Override {
                 values: values.to_vec(),
@@ -155,10 +158,9 @@ impl RuleWithOverrides {
             };
             is_new &= self.overrides.insert(key, written).is_none();
             // A part that a condition can capture may also be sent as an attribute.
-            let mut forms = Vec::from(
-                [&[][..], &self.parsed.when.predicates]
-                    .map(|predicates| normalizers.counted_as(predicates, &self.parsed.per, values)),
-            );
+            let form = |predicates| normalizers.counted_as(predicates, per, values);
+            let mut forms = vec![form(&[])];
+            forms.extend(has_captures.then(|| form(predicates)));
             forms.dedup();
             for normal in &forms {
                 let normal: Vec<_> = normal.iter().map(|value| Some(&**value)).collect();
