@@ -9,7 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use leasehold_limit::Decision;
 use leasehold_limit::check::Answer;
 use leasehold_model::Key;
-use tokio::sync::watch;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
 
 /// The order of one batch's checks. See [`CheckOptions::in_order`](crate::CheckOptions::in_order).
 #[derive(Debug, Default)]
@@ -42,16 +43,18 @@ struct Counter {
     room: u64,
     /// The cost that it last refused.
     refused: Option<u64>,
-    /// How many checks use it, and the outlook that they share.
-    users: (usize, Outlook),
+    /// How many checks use it.
+    users: usize,
+    /// The one that they share.
+    outlook: Outlook,
     /// Each waiting check's cost, and the sender that lets it in.
-    waiting: VecDeque<(u64, watch::Sender<bool>)>,
+    waiting: VecDeque<(u64, oneshot::Sender<()>)>,
 }
 
 /// A check's place in the queues of its counters.
 pub(crate) struct Turn<'a> {
     order: &'a BatchOrder,
-    counters: Vec<(CounterUse, watch::Receiver<bool>)>,
+    counters: Vec<(CounterUse, oneshot::Receiver<()>)>,
 }
 
 impl BatchOrder {
@@ -63,8 +66,7 @@ impl BatchOrder {
         }
         let mut counters = self.lock();
         let enqueue = |wanted: CounterUse| {
-            let (counter, (sender, receiver)) =
-                (counters.entry(wanted.key).or_default(), watch::channel(false));
+            let (counter, (sender, receiver)) = (counters.entry(wanted.key).or_default(), oneshot::channel());
             counter.waiting.push_back((wanted.cost, sender));
             counter.let_in();
             (wanted, receiver)
@@ -79,29 +81,28 @@ impl BatchOrder {
 
 impl Counter {
     fn let_in(&mut self) {
-        while let Some((cost, sender)) = self.waiting.front() {
-            let outlook = match *cost {
+        while let Some(&(cost, _)) = self.waiting.front() {
+            let outlook = match cost {
                 0 => Outlook::Reads,
-                cost if cost <= self.room => Outlook::Fits,
-                cost if self.refused.is_some_and(|refused| cost >= refused) => Outlook::Exceeds,
+                _ if cost <= self.room => Outlook::Fits,
+                _ if self.refused.is_some_and(|refused| cost >= refused) => Outlook::Exceeds,
                 _ => Outlook::Unknown,
             };
-            if self.users.0 > 0 && (outlook != self.users.1 || outlook == Outlook::Unknown) {
+            if self.users > 0 && (outlook != self.outlook || outlook == Outlook::Unknown) {
                 return;
             }
-            if sender.send(true).is_ok() {
-                self.users = (self.users.0 + 1, outlook);
-                // A refusal can start a lockout.
-                self.room = self.room.saturating_sub(*cost);
+            if self.waiting.pop_front().is_some_and(|(_, sender)| sender.send(()).is_ok()) {
+                (self.users, self.outlook) = (self.users + 1, outlook);
+                // One that exceeds it leaves no room, because a refusal can start a lockout.
+                self.room = self.room.saturating_sub(cost);
             }
-            self.waiting.pop_front();
         }
     }
 
     fn leave(&mut self, cost: u64, decision: Option<&Decision>) {
-        self.users.0 -= 1;
+        self.users -= 1;
         if let Some(decision) = decision
-            && self.users.1 == Outlook::Unknown
+            && self.outlook == Outlook::Unknown
         {
             self.room = if decision.allowed { decision.remaining } else { 0 };
             self.refused = if decision.allowed { self.refused } else { Some(cost) };
@@ -112,17 +113,18 @@ impl Counter {
 
 impl Turn<'_> {
     pub(crate) async fn wait(&mut self) {
-        for (_, is_let_in) in &mut self.counters {
-            drop(is_let_in.wait_for(|&is_let_in| is_let_in).await);
+        for (_, receiver) in &mut self.counters {
+            let _ = receiver.await;
         }
     }
 
     /// Lets the next checks in. A turn that is only dropped holds them up until they stop waiting.
     pub(crate) fn end(self, answer: Option<&Answer>) {
         let mut counters = self.order.lock();
-        for (CounterUse { key, cost, position: (descriptor, index) }, is_let_in) in self.counters {
+        for (CounterUse { key, cost, position: (descriptor, index) }, mut receiver) in self.counters {
             let decision = || answer?.descriptors.get(descriptor)?.matched.get(index)?.decision();
-            if let Some(counter) = counters.get_mut(&key).filter(|_| *is_let_in.borrow()) {
+            let was_let_in = receiver.try_recv() != Err(TryRecvError::Empty);
+            if let Some(counter) = counters.get_mut(&key).filter(|_| was_let_in) {
                 counter.leave(cost, decision());
             }
         }

@@ -441,7 +441,7 @@ impl Connection<'_> {
                 );
             }
             if let Some((completed, took)) = completed {
-                // The round-trip time sizes leases, which use only the primary stream.
+                // The gauge shows the distance to the configured node.
                 if via == StreamChoice::Primary {
                     self.shared.note_round_trip(took);
                 }

@@ -1,5 +1,7 @@
 //! The gRPC response or status for each result of a check, and the requests that reach the decider.
 
+use std::time::Duration;
+
 use leasehold_limit::check::{Outcome, RETRY_UNDECIDED};
 use leasehold_model::Nanos;
 use tonic::metadata::MetadataValue;
