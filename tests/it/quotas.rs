@@ -86,6 +86,41 @@ async fn overrides_and_reservations_survive_a_crash_of_all_nodes() {
     after_restart(&cluster.http(1), &cluster.admin_http(2), id).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_override_of_another_customer_does_not_delay_a_shorter_period() {
+    let rules = "{ domain: api, limits: [{ name: tokens, per: [user], limit: 900/8760h }] }";
+    let cluster = TestCluster::start(Plan::of_three(rules)).await;
+    let sidecar = TestEdge::start(cluster.clients(0));
+    let (admin, processes) = (cluster.admin_http(0), [sidecar.http(), cluster.http(1)]);
+    assert_eq!(post(&processes[0], "/v1/check", &request("a", 900)).await["allowed"], true);
+    let shorter =
+        json!({ "domain": "api", "rule": "tokens", "attributes": { "user": "a" }, "limit": "900/2s" });
+    post(&admin, "/v1/overrides/set", &shorter).await;
+    for process in &processes {
+        wait_for_remaining(process, "a", 900).await;
+    }
+
+    set_override(admin, "b", None).await;
+
+    for process in &processes {
+        wait_for_remaining(process, "b", 2_000).await;
+        assert_eq!(post(process, "/v1/usage", &request("a", 0)).await["usage"][0]["remaining"], 900);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_checks_of_a_batch_get_the_quota_although_only_they_have_ids() {
+    let rules = "{ domain: api, limits: [{ name: tokens, per: [user], limit: 5/8760h, lease: never }] }";
+    let cluster = TestCluster::start(Plan::of_three(rules)).await;
+    let mut checks = vec![request("a", 1); 20];
+    (0..5).for_each(|nth| checks[nth]["request_id"] = nth.to_string().into());
+
+    let answer = post(&cluster.http(0), "/v1/check", &json!({ "checks": checks })).await;
+
+    let statuses: Vec<_> = (0..20).map(|nth| answer["results"][nth]["status"].clone()).collect();
+    assert_eq!(statuses, [vec![200; 5], vec![429; 15]].concat());
+}
+
 #[tokio::test]
 async fn a_standalone_node_persists_overrides_and_reservations() {
     let data = tempfile::tempdir().unwrap();

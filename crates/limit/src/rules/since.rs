@@ -83,3 +83,45 @@ fn has_same_limits(old: &Rule, new: &Rule) -> bool {
     });
     old.limit == new.limit && old.escrow == new.escrow && of_old_networks.eq(of_networks)
 }
+
+#[cfg(test)]
+mod tests {
+    use leasehold_model::RulesVersion;
+
+    use super::*;
+    use crate::KeySecret;
+    use crate::check::Attribute;
+    use crate::rules::parse;
+
+    /// When the limit of the address took effect, after rule sets with these limits and overridden values at the times 1, 2 and so on.
+    fn since(sets: &[(&str, &str)], address: &str) -> u64 {
+        let mut book = RuleBook::default();
+        for (time, (limit, values)) in (1..).zip(sets) {
+            let text = format!(
+                "{{ domain: api, limits: [{{ name: r, per: [ip], limit: {limit} }}],
+                overrides: [{{ limit: r, values: [other, {values}], set: {{ limit: 9/s }} }}] }}"
+            );
+            let domains = vec![(String::new(), parse("", &text, &KeySecret::new([0; 16])).unwrap())];
+            let mut next =
+                RuleBook { since: Stamp(time), ..RuleBook::new(RulesVersion(time), domains).unwrap() };
+            next.follow(&book);
+            book = next;
+        }
+        let matched = book.matching("api", &[Attribute { name: "ip", value: address.as_bytes() }]).unwrap();
+        book.since_of("api", &matched[0]).0
+    }
+
+    #[test]
+    fn only_a_change_of_its_rule_or_override_moves_the_time_of_a_counter() {
+        let sets =
+            [("1/s", "10.0.0.1"), ("2/s", "10.0.0.1"), ("2/s", "10.0.0.2"), ("2/s", "10.0.0.2, 10.0.0.3")];
+        let times = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"].map(|address| since(&sets, address));
+        assert_eq!(times, [3, 3, 4, 2]);
+    }
+
+    #[test]
+    fn a_changed_network_counts_as_a_change_of_its_rule() {
+        let sets = [("1/s", "a"), ("1/s", "10.0.0.0/8"), ("1/s", "10.0.0.0/8, a")];
+        assert_eq!(since(&sets, "10.0.0.1"), 2);
+    }
+}

@@ -119,6 +119,7 @@ impl OverrideTable {
     }
 
     /// The counters of the whole domain that have an exact override here, and another or none in `other`.
+    #[expect(clippy::disallowed_methods, reason = "the keys go into a set")]
     pub(in crate::rules) fn exact_keys_that_differ_in(
         &self,
         other: Option<&Self>,
