@@ -4,11 +4,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_decide::{BatchOrder, Decider};
+use leasehold_decide::{BatchOrder, CallerLimit, Decider};
 use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, sweep};
+use crate::{expect, simulate, sweep};
 
 /// A `+` for each admitted call, and a `-` for each refused one.
 async fn verdicts(calls: &[Call], process: &impl Decider) -> String {
@@ -82,6 +82,49 @@ fn checks_that_match_different_rules_or_differ_in_having_an_id_keep_their_order(
 
         let expected = verdicts(&calls, &world.oracle).await;
         expect(seen == expected, (regions, text, seen, expected))
+    });
+}
+
+#[test]
+fn checks_that_send_different_limits_keep_their_order() {
+    sweep(40, async |mut rng| {
+        let text = rules(&[
+            "limit: 5/day, algorithm: fixed_window, caller_limit: true",
+            "limit: 1000/day, when: { path: /a }",
+        ]);
+        let world = World::new(1, rng.below(u64::MAX), &text);
+        let calls: Vec<_> = (0..30)
+            .map(|nth| Call {
+                id: rng.one_in(3).then_some(nth),
+                path: Some(rng.pick(&["/", "/a"])),
+                limits: vec![CallerLimit::new(
+                    "r0",
+                    ["100/day", "5/day", "9/day"][usize::from(nth > 0) + usize::from(nth > 15)],
+                    None,
+                )],
+                ..Call::check("a", 1)
+            })
+            .collect();
+
+        let seen = verdicts(&calls, &world.processes[rng.index(6)]).await;
+
+        expect(seen == verdicts(&calls, &world.oracle).await, seen)
+    });
+}
+
+#[test]
+fn checks_that_start_late_do_not_wait_for_half_of_what_is_left() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 1000/day, lease: never"]));
+        world.cluster.commit_ms.store(20, Relaxed);
+        let (order, started, timeout) = (BatchOrder::default(), Instant::now(), Duration::from_secs(2));
+        for _ in 0..4 {
+            let call =
+                |nth: u64| Call { timeout: Some(timeout - started.elapsed()), ..Call::check("a", nth % 2) };
+            let calls: Vec<_> = (0..200).map(call).collect();
+            join_all(calls.iter().map(|call| call.send_in(&order, &world.processes[3]))).await;
+        }
+        assert!(started.elapsed() < timeout * 2 / 3, "{:?}", started.elapsed());
     });
 }
 

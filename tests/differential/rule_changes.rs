@@ -2,6 +2,7 @@
 
 use leasehold_decide::{CallerLimit, Decider, Settlement, Usage};
 use leasehold_limit::RetryAfter;
+use leasehold_model::Nanos;
 
 use crate::world::{Call, World, pause, rules};
 use crate::{expect, simulate, sweep};
@@ -122,6 +123,26 @@ fn a_callers_shorter_period_admits_after_its_retry_time() {
         }
 
         expect(answer.is_allowed(), (rule, answer.retry_after()))
+    });
+}
+
+#[test]
+fn a_caller_that_alternates_two_periods_stays_within_the_shorter() {
+    sweep(20, async |mut rng| {
+        let rule = format!("limit: 10/day, algorithm: {}, caller_limit: true", rng.pick(&ALGORITHMS));
+        let (world, place) =
+            (World::new(rng.pick(&[1, 3]), rng.below(u64::MAX), &rules(&[&rule])), rng.index(6));
+        world.cluster.clock.skip(Nanos::from_secs(30 * 3_600 + 600));
+        let (other, mut admitted) = (rng.pick(&["10/hour", "10/month"]), 0);
+        for nth in 0..40 {
+            let limits = Vec::from_iter((nth % 2 == 1).then(|| CallerLimit::new("r0", other, None)));
+            admitted +=
+                u64::from(world.send(place, &Call { limits, ..Call::check("a", 1) }).await.is_allowed());
+            pause(100).await;
+        }
+
+        // The first change to the shorter window can drop what was used before it.
+        expect((10..=12).contains(&admitted), (rule, other, admitted))
     });
 }
 

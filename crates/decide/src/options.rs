@@ -107,7 +107,7 @@ impl<'a> CheckOptions<'a> {
     }
 
     /// For a check of a batch. It gets the verdict that it would get after the checks that were first polled before it, unless
-    /// waiting for those takes half of its time.
+    /// half of its time has passed: of the first check's budget, or else of its own timeout.
     #[must_use]
     pub const fn in_order(self, order: &'a BatchOrder) -> Self {
         Self { order: Some(order), ..self }

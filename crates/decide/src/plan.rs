@@ -122,7 +122,8 @@ impl Plan {
 
     pub(crate) fn counter_uses(&self) -> impl Iterator<Item = CounterUse> {
         self.demands.iter().zip(&self.answer_positions).map(|(demand, position)| CounterUse {
-            key: demand.key,
+            key_high: demand.key.high,
+            limit: Arc::clone(&self.answer_at(*position).limit),
             cost: demand.ask.max,
             position: position.indices(),
         })

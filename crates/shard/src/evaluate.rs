@@ -179,14 +179,20 @@ impl Shard {
         if stored_limit.limit.has_same_parameters(&spec.limit) {
             return TouchedCounter { state: Some(state), ..stored };
         }
-        // Another rate under the same rules version comes from the caller, and applies from the counter's last
-        // change. Refused requests would otherwise keep the old refill, or carry the old count into every shorter window.
+        // Another rate under the same rules version comes from the caller. Refused requests store nothing, so it must
+        // apply from a fixed time.
         let is_callers_rate = spec.version == stored_limit.version
             && self.replication.has_feature_level_10()
-            && (matches!(state, State::Bucket(_) | State::Queue(_))
-                || spec.limit.period() < stored_limit.limit.period())
             && out.units() == 0;
-        let since = if is_callers_rate { Stamp::ZERO } else { effective_at(stored_limit, spec, at) };
+        let since = match state {
+            // From the counter's last change.
+            State::Bucket(_) | State::Queue(_) if is_callers_rate => Stamp::ZERO,
+            // A window does not know when it last changed. Its last conversion keeps alternating periods from resetting it.
+            _ if is_callers_rate && spec.limit.period() < stored_limit.limit.period() => {
+                spec.since.max(*carried).min(at)
+            }
+            _ => effective_at(stored_limit, spec, at),
+        };
         spec.limit.carry_over_with_leases(&stored_limit.limit, &mut state, since, out);
         TouchedCounter { state: Some(state), carried: carried_at(at), ..stored }
     }

@@ -690,7 +690,7 @@ pub mod limiter_client {
             self.inner.unary(req, path, codec).await
         }
         /// Runs many independent checks in one message. Each is decided separately, in order.
-        /// A check waits for earlier ones for at most half of its time, and only if their order can change a verdict.
+        /// Checks run concurrently where their order cannot change a verdict, and once half of the timeout has passed.
         pub async fn check_batch(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckBatchRequest>,
@@ -825,7 +825,7 @@ pub mod limiter_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Runs many independent checks in one message. Each is decided separately, in order.
-        /// A check waits for earlier ones for at most half of its time, and only if their order can change a verdict.
+        /// Checks run concurrently where their order cannot change a verdict, and once half of the timeout has passed.
         async fn check_batch(
             &self,
             request: tonic::Request<super::CheckBatchRequest>,

@@ -11,7 +11,7 @@ use leasehold_limit::Decision;
 use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use super::{Engine, PlanStatus, decisions_of, nanos, overloaded, require_domain_and_rule};
 use crate::batch_order::Turn;
@@ -21,6 +21,9 @@ use crate::{Active, Authority, BatchOrder, CheckError, CheckOptions, Host, shapi
 
 /// The most that a peek at a local copy can delay an answer, while its shard has no leader.
 const LOCAL_COPY_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// A longer timeout counts as this one in the wait for a batch's earlier checks.
+const TURN_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// How far a check got without waiting.
 pub(super) enum CheckProgress<'a> {
@@ -109,7 +112,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let mut turn =
             order.enqueue(self.planner(&active, request, options, timing).plan().ok()?.counter_uses());
         // A verdict out of order is better than a late one.
-        let _ = timeout(timing.deadline.left(timing.started) / 2, turn.wait()).await;
+        let halfway = timing.started + timing.deadline.left(timing.started).min(TURN_TIMEOUT_MAX) / 2;
+        let until = options.budget.map_or(halfway, |_| *order.waits_end.get_or_init(|| halfway));
+        let _ = timeout_at(until, turn.wait()).await;
         options.budget = options.budget.map(|budget| budget.saturating_sub(timing.started.elapsed()));
         Some(turn)
     }

@@ -17,6 +17,8 @@ const CHANGED_OVERRIDES_MAX: usize = 32 << 10;
 /// When a domain's limits last changed.
 #[derive(Debug, Default)]
 pub(super) struct ChangeTimes {
+    /// Of the overrides that have not changed.
+    first: Stamp,
     by_rule: BTreeMap<Arc<str>, Stamp>,
     /// Of the overrides that were added, changed or removed.
     by_counter: PrehashedMap<Key, Stamp>,
@@ -43,8 +45,10 @@ impl RuleBook {
     pub fn since_of(&self, domain: &str, Matched { rule, key, .. }: &Matched) -> Stamp {
         let known = || {
             let times = self.domains.get(domain)?.options.change_times.as_ref()?;
-            let of_override = key.and_then(|key| times.by_counter.get(&key));
-            times.by_rule.get(&rule.name).map(|of_rule| *of_rule.max(of_override.unwrap_or(of_rule)))
+            let (key, of_rule) = ((*key)?, *times.by_rule.get(&rule.name)?);
+            let of_override = *times.by_counter.get(&key).unwrap_or(&times.first);
+            let is_overridden = rule.options.overrides.as_ref().is_some_and(|table| table.has_exact(key));
+            Some(if is_overridden { of_override } else { of_rule.max(of_override) })
         };
         known().unwrap_or(self.since)
     }
@@ -54,6 +58,7 @@ impl ChangeTimes {
     /// Each domain comes with the time of its rule set.
     fn between((old, old_since): (&Domain, Stamp), (new, since): (&Domain, Stamp)) -> Option<Self> {
         let known = old.options.change_times.as_deref();
+        let first = known.map_or(old_since, |known| known.first);
         let old_rules: BTreeMap<_, _> = old.rules.iter().map(|rule| (&rule.name, rule)).collect();
         let of_rule = |rule: &Arc<Rule>| {
             let is_unchanged = old_rules.get(&rule.name).is_some_and(|old| has_same_limits(old, rule));
@@ -67,8 +72,11 @@ impl ChangeTimes {
             let changed = one.into_iter().flat_map(|one| one.exact_keys_that_differ_in(other));
             by_counter.extend(changed.take(CHANGED_OVERRIDES_MAX + 1).map(|key| (key, since)));
         }
-        (by_counter.len() <= CHANGED_OVERRIDES_MAX)
-            .then(|| Self { by_rule: new.rules.iter().map(of_rule).collect(), by_counter })
+        (by_counter.len() <= CHANGED_OVERRIDES_MAX).then(|| Self {
+            first,
+            by_rule: new.rules.iter().map(of_rule).collect(),
+            by_counter,
+        })
     }
 }
 
@@ -81,7 +89,7 @@ fn has_same_limits(old: &Rule, new: &Rule) -> bool {
             .filter(|(_, one)| one.values.iter().any(|value| value.contains(&b'/')))
             .map(|(key, one)| (key, &one.limit))
     });
-    old.limit == new.limit && old.escrow == new.escrow && of_old_networks.eq(of_networks)
+    old.limit.has_same_parameters(&new.limit) && old.escrow == new.escrow && of_old_networks.eq(of_networks)
 }
 
 #[cfg(test)]
@@ -117,6 +125,13 @@ mod tests {
             [("1/s", "10.0.0.1"), ("2/s", "10.0.0.1"), ("2/s", "10.0.0.2"), ("2/s", "10.0.0.2, 10.0.0.3")];
         let times = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"].map(|address| since(&sets, address));
         assert_eq!(times, [3, 3, 4, 2]);
+    }
+
+    #[test]
+    fn neither_a_hidden_limit_nor_a_lockout_moves_it() {
+        let sets = [("1/s", "a"), ("2/s", "a"), ("2/s, block_for: 1h", "a")];
+        assert_eq!(["a", "b"].map(|value| since(&sets[..2], value)), [1, 2]);
+        assert_eq!(since(&sets, "b"), 2);
     }
 
     #[test]

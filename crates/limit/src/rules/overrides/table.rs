@@ -114,6 +114,10 @@ impl OverrideTable {
         self.exact.with_rate_or_capacity.get(limit).is_some_and(|interned| Arc::ptr_eq(interned, limit))
     }
 
+    pub(in crate::rules) fn has_exact(&self, key: Key) -> bool {
+        self.exact.by_key.contains_key(&key)
+    }
+
     pub(in crate::rules) const fn has_networks(&self) -> bool {
         self.networks.is_some()
     }
