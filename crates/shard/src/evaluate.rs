@@ -184,14 +184,14 @@ impl Shard {
         let is_callers_rate = spec.version == stored_limit.version
             && self.replication.has_feature_level_10()
             && out.units() == 0;
-        let since = match state {
+        let since = if is_callers_rate && matches!(state, State::Bucket(_) | State::Queue(_)) {
             // From the counter's last change.
-            State::Bucket(_) | State::Queue(_) if is_callers_rate => Stamp::ZERO,
+            Stamp::ZERO
+        } else if is_callers_rate && spec.limit.period() < stored_limit.limit.period() {
             // A window does not know when it last changed. Its last conversion keeps alternating periods from resetting it.
-            _ if is_callers_rate && spec.limit.period() < stored_limit.limit.period() => {
-                spec.since.max(*carried).min(at)
-            }
-            _ => effective_at(stored_limit, spec, at),
+            spec.since.max(*carried).min(at)
+        } else {
+            effective_at(stored_limit, spec, at)
         };
         spec.limit.carry_over_with_leases(&stored_limit.limit, &mut state, since, out);
         TouchedCounter { state: Some(state), carried: carried_at(at), ..stored }
