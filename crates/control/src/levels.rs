@@ -50,6 +50,8 @@ impl FeatureLevels {
     pub const WRITE_BEHIND_FOR_ALL_RULES: u32 = 10;
     /// A leader sends an entry while it writes it, which is safe only if it cannot restart as an older release.
     pub const EARLY_APPENDS: u32 = 10;
+    /// The log may hold writes that only its journals have synced, which an older release would lose.
+    pub const OVERLAPPING_SYNCS: u32 = 10;
     /// The first level with reservations, usage queries and overrides that are set through the API.
     pub const QUOTAS: u32 = 10;
 

@@ -200,6 +200,7 @@ async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<(R
     let runner =
         Runner::open(config, log.clone(), transport, machines).await.map_err(|error| error.to_string())?;
     runner.enable_early_appends();
+    log.enable_overlapping_syncs();
     let voters: BTreeSet<NodeId> = NODES.map(NodeId).into();
     for group in ALL_GROUPS {
         match runner.create_group(group, &voters).await {

@@ -2,7 +2,7 @@
  *
  * LEASEHOLD_CHAOS_DISK names a file that is read at every sync: "fail" makes it fail with EIO, "slow N" makes it take N ms
  * longer, anything else leaves it alone. LEASEHOLD_CHAOS_UNSYNCED names a file that lists what was written to log segments
- * and not synced yet, a line each: offset, length, path. A simulated power loss erases those.
+ * or journals and not synced yet, a line each: offset, length, path. A simulated power loss erases those.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -54,6 +54,12 @@ static void write_list(void)
     syscall(SYS_ftruncate, file, (long)end);
 }
 
+static int ends_with(const char *text, long size, const char *end)
+{
+    long length = (long)strlen(end);
+    return size > length && memcmp(text + size - length, end, (size_t)length) == 0;
+}
+
 static void note_write(int fd, unsigned long long length, long long offset)
 {
     char link[64], path[256];
@@ -61,7 +67,7 @@ static void note_write(int fd, unsigned long long length, long long offset)
         return;
     sprintf(link, "/proc/self/fd/%d", fd);
     long size = readlink(link, path, sizeof path - 1);
-    if (size < 5 || memcmp(path + size - 4, ".seg", 4) != 0)
+    if (!ends_with(path, size, ".seg") && !ends_with(path, size, ".journal"))
         return;
     path[size] = 0;
     pthread_mutex_lock(&lock);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold_consensus::election::Timing;
 use leasehold_consensus::runner::{CreateError, Runner, RunnerConfig};
 use leasehold_consensus::types::GroupId;
-use leasehold_control::NodeRecord;
+use leasehold_control::{FeatureLevels, NodeRecord};
 use leasehold_model::NodeId;
 use leasehold_wire::peer::BootstrapRecord;
 use parking_lot::Mutex;
@@ -256,12 +256,15 @@ async fn watch_disk_full(inner: Arc<Inner>) {
     }
 }
 
-/// Forwards each new control state to gossip, the readiness state and the node's phase.
+/// Forwards each new control state to the log, gossip, the readiness state and the node's phase.
 async fn publish_control(inner: Arc<Inner>) {
     let mut control = inner.control.subscribe();
     control.mark_changed();
     while control.changed().await.is_ok() {
         let control = Arc::clone(&control.borrow_and_update());
+        if control.feature_level() >= FeatureLevels::OVERLAPPING_SYNCS {
+            inner.log.enable_overlapping_syncs();
+        }
         if control.cluster().is_some() {
             inner.gossip.update_contacts(&control);
             inner.readiness.record_rules_version(control.rules_version(), inner.clock.boot());

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::engine::Request;
+use super::sync::Overlap;
 #[cfg(feature = "simulated")]
 use super::task::WriterHandle;
 #[cfg(not(feature = "simulated"))]
@@ -27,8 +28,11 @@ struct State {
     /// None once the log is closed.
     writer: Option<WriterHandle>,
     next: Option<Batch>,
-    /// Whether a task will submit `next`.
-    has_task: bool,
+    /// Whether a task is about to submit `next`.
+    is_claimed: bool,
+    /// Each has at most one batch at the writer.
+    tasks: usize,
+    overlap: Arc<Overlap>,
 }
 
 #[derive(Debug)]
@@ -40,15 +44,16 @@ struct Batch {
     wake_callers: CancellationToken,
 }
 
-/// The task that submits batches while there are any.
+/// A task that submits batches while there are any.
 struct Task {
     batcher: Batcher,
     finished: bool,
 }
 
 impl Batcher {
-    pub(super) fn new(writer: WriterHandle) -> Self {
-        Self(Arc::new(Mutex::new(State { writer: Some(writer), next: None, has_task: false })))
+    pub(super) fn new(writer: WriterHandle, overlap: Arc<Overlap>) -> Self {
+        let state = State { writer: Some(writer), next: None, is_claimed: false, tasks: 0, overlap };
+        Self(Arc::new(Mutex::new(state)))
     }
 
     /// Adds a change to the next batch. The caller must await the returned cancellation token first, and only
@@ -70,9 +75,9 @@ impl Batcher {
             drop(pending);
         });
         batch.requests.push(Request { group, change, done });
-        let had_task = std::mem::replace(&mut state.has_task, true);
+        let needs_task = state.claim();
         drop(state);
-        if !had_task {
+        if needs_task {
             leasehold_task::spawn(Task { batcher: self.clone(), finished: false }.run());
         }
         Ok(wake_callers)
@@ -91,8 +96,17 @@ impl Batcher {
 }
 
 impl State {
+    /// Counts a task for the next batch, if that needs one and another sync may begin.
+    fn claim(&mut self) -> bool {
+        let claims = self.next.is_some() && !self.is_claimed && self.tasks < self.overlap.syncs_max();
+        self.is_claimed |= claims;
+        self.tasks += usize::from(claims);
+        claims
+    }
+
     /// Passes the next batch to the writer. Its callers are released when the guard is dropped.
     fn submit(&mut self) -> Option<(oneshot::Receiver<()>, DropGuard)> {
+        self.is_claimed = false;
         let Batch { requests, all_done, wake_callers, .. } = self.next.take()?;
         if let Some(writer) = &self.writer {
             writer.send(requests);
@@ -115,21 +129,17 @@ impl Batch {
 
 impl Task {
     async fn run(mut self) {
-        while self.has_next() {
+        while !self.finished {
             // Yield, so that groups that are about to append join this batch.
             tokio::task::yield_now().await;
             let submitted = self.batcher.0.lock().submit();
             if let Some((all_done, _wake_on_drop)) = submitted {
                 let _ = all_done.await;
             }
+            let mut state = self.batcher.0.lock();
+            state.tasks -= 1;
+            self.finished = !state.claim();
         }
-    }
-
-    fn has_next(&mut self) -> bool {
-        let mut state = self.batcher.0.lock();
-        state.has_task = state.next.is_some();
-        self.finished = !state.has_task;
-        state.has_task
     }
 }
 
@@ -139,7 +149,7 @@ impl Drop for Task {
         if !self.finished {
             let mut state = self.batcher.0.lock();
             state.submit();
-            state.has_task = false;
+            state.tasks -= 1;
         }
     }
 }

@@ -1,50 +1,44 @@
-//! The log's synchronous write path: validates changes, appends them to segment files, syncs and compacts. A
-//! thread or task drives it.
+//! The log's synchronous write path: validates changes, appends them to segment files, syncs and compacts. Threads
+//! or tasks drive it.
 //!
 //! Invariant: a change is checked before a byte of it is written, written and synced before it is seen by readers, and
 //! seen by readers before it is acknowledged. After a failed write or sync nothing is acknowledged any more.
 //!
-//! Changes are *staged* in memory until the next flush. A `Run` is consecutive entries in one record, and an
-//! entry is *live* until it is purged or truncated. Each write starts with a sync *marker*, which proves that
-//! everything before it was synced. A group's *tail* is its cached newest entries.
+//! Changes are *staged* in memory until the next write. A `Run` is consecutive entries in one record. Each write starts
+//! with a sync *marker*, which says how far the segment was synced. A group's *tail* is its cached newest entries.
 
-use std::collections::BTreeMap;
+mod compaction;
+mod flush;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_model::planted::{self, Bug};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use self::flush::Written;
 use super::index::{Effect, Index, Run, SegmentFile};
-use super::read::{Reader, read_run};
+use super::journal::{JOURNALS, Journal};
+use super::read::Reader;
 use super::record::{self, Kind, Location, MARKER_BYTES, RecordBatch};
 use super::recover;
 use super::rollback::LostWrites;
 use super::segment::{self, Segment};
+use super::sync::{FinishedSync, Overlap, PendingSync};
 use super::{Change, Entry, EntryId, GroupId, LogConfig, OnFatal, OpenError, RECORD_BYTES_MAX, WriteError};
-use crate::clock;
 use crate::disk::Disk;
 
 /// A batch is flushed at this size even if more changes are queued, which bounds memory and latency.
 const FLUSH_BYTES: u64 = 4 << 20;
-/// The buffer of a write is used for the next, unless it has grown beyond this. Growing a new one for each write would leave
-/// the allocator with megabytes of free blocks of every size.
-const BUFFER_BYTES_MAX: usize = 256 << 10;
-/// Compaction copies live entries out of old segments in steps of about this size, between regular writes.
-const MOVE_BYTES: u64 = 1 << 20;
-/// A step has at most this many records, because each costs a read.
-const MOVE_RECORDS_MAX: usize = 256;
-/// A log with fewer segments than this is not compacted by copying, because there is little to gain.
-const MOVE_ABOVE_SEGMENTS: u64 = 4;
 /// How often to check a full disk for free space.
 const PROBE_EVERY: Duration = Duration::from_millis(250);
 /// An upper bound on the size of any record without entries.
 const SMALL_BYTES: u64 = 96;
 
-/// Called when a change is durable or has failed. It runs on the writer's thread, so it must be quick.
+/// Called when a change is durable or has failed. It runs on a writer thread, so it must be quick.
 pub type Done = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
 
 /// A change and its completion callback.
@@ -74,6 +68,14 @@ pub struct Engine {
     last_sequence: u64,
     last_end: u64,
     staged: Option<Staged>,
+    /// Oldest first.
+    written: VecDeque<Written>,
+    /// The syncs of segments that have begun and are not finished.
+    segment_syncs: usize,
+    idle_journals: Vec<Journal>,
+    /// How many of the last writes in a row were slow.
+    slow_writes: u32,
+    overlap: Arc<Overlap>,
     buffer: Vec<u8>,
     /// The segment that is being emptied, and the group and index before which it has no live entries.
     moved_until: Option<(u64, (GroupId, u64))>,
@@ -91,20 +93,20 @@ impl fmt::Debug for Engine {
     }
 }
 
-/// The pending write.
+/// The next write.
 struct Staged {
     batch: RecordBatch,
+    changes: Changes,
+}
+
+/// The changes of one write.
+#[derive(Default)]
+struct Changes {
     /// The changes to make to the index once the write is durable.
     effects: Vec<(GroupId, Effect)>,
     callbacks: Vec<Done>,
     /// The last entry of each affected group after the write.
     last_entries: BTreeMap<GroupId, Option<EntryId>>,
-}
-
-/// Whether a planted bug skips the sync for these effects.
-fn skips_sync(effects: &[(GroupId, Effect)]) -> bool {
-    let votes = || effects.iter().all(|(_, effect)| matches!(effect, Effect::Vote(_)));
-    (planted::is(Bug::VoteNotSynced) && votes()) || (planted::is(Bug::AckBeforeSync) && !votes())
 }
 
 impl Engine {
@@ -131,6 +133,7 @@ impl Engine {
         let mut index = recovered.index;
         index.cache_bytes_max = config.tail_bytes_max;
         let mut engine = Self {
+            idle_journals: Journal::all(&disk),
             disk,
             config,
             on_fatal,
@@ -139,6 +142,10 @@ impl Engine {
             last_sequence: recovered.last_sequence,
             last_end: recovered.last_end,
             staged: None,
+            written: VecDeque::new(),
+            segment_syncs: 0,
+            slow_writes: 0,
+            overlap: Arc::default(),
             buffer: Vec::new(),
             moved_until: None,
             full: false,
@@ -173,6 +180,10 @@ impl Engine {
         self.full_sender.subscribe()
     }
 
+    pub(super) fn overlap(&self) -> Arc<Overlap> {
+        Arc::clone(&self.overlap)
+    }
+
     #[cfg(feature = "simulated")]
     pub(super) fn sync_delay(&self) -> Duration {
         self.disk.sync_delay()
@@ -180,7 +191,9 @@ impl Engine {
 
     /// How long to wait for changes before calling [`Self::probe`]; `None` means indefinitely.
     pub(super) const fn free_space_poll_interval(&self) -> Option<Duration> {
-        if self.full { Some(PROBE_EVERY) } else { None }
+        // The compaction after a sync in progress may fill the disk.
+        let is_syncing = self.segment_syncs > 0 || self.idle_journals.len() < JOURNALS;
+        if self.full || is_syncing { Some(PROBE_EVERY) } else { None }
     }
 
     /// Whether a write or a sync failed.
@@ -197,11 +210,20 @@ impl Engine {
 
     /// Writes these changes in order, with as few syncs as possible. Every callback has run when it returns.
     pub fn process(&mut self, requests: impl IntoIterator<Item = Request>) {
+        if let Some(sync) = self.begin(requests) {
+            self.finish(sync.run());
+        }
+    }
+
+    /// Writes these changes in order, and returns the sync that they still need. Run it, and pass its result to [`Self::finish`].
+    ///
+    /// Further changes may begin meanwhile. Releases without feature level 10 cannot open the log after that.
+    pub fn begin(&mut self, requests: impl IntoIterator<Item = Request>) -> Option<PendingSync> {
         for request in requests {
             let Request { group, change, done } = request;
             match self.stage(group, change) {
                 Ok(()) => match self.staged.as_mut() {
-                    Some(staged) => staged.callbacks.push(done),
+                    Some(staged) => staged.changes.callbacks.push(done),
                     None => done(Ok(())),
                 },
                 Err(error) => done(Err(error)),
@@ -210,13 +232,26 @@ impl Engine {
                 self.flush();
             }
         }
-        self.flush();
+        let sync = self.begin_sync();
+        if sync.is_none() {
+            self.maintain();
+        }
+        self.publish_full();
+        sync
+    }
+
+    /// Acknowledges the writes that have become durable.
+    pub fn finish(&mut self, sync: FinishedSync) {
+        self.end_sync(sync);
         self.maintain();
         self.publish_full();
     }
 
     /// Retries creating a segment if the disk was full.
     pub fn probe(&mut self) {
+        if self.full {
+            self.flush();
+        }
         if self.full && !self.stopped {
             match self.start_segment(0) {
                 Err(error) if is_full(&error) => {}
@@ -236,17 +271,21 @@ impl Engine {
         self.flush();
         if let Some(active) = self.active.as_ref().filter(|_| !self.stopped) {
             let mut batch = RecordBatch::new(active.sequence, active.end);
-            batch.marker();
+            batch.marker(active.synced);
             if active.end + batch.len() <= active.len {
                 let written = active.file.write_at(batch.bytes(), active.end);
                 // Everything acknowledged is already synced, so a failure loses nothing.
-                let _ = written.and_then(|()| active.file.sync_data());
+                let _ = written.and_then(|()| active.syncer.sync());
             }
         }
     }
 
     /// Validates a change, reserves space and adds its records to the pending write.
     fn stage(&mut self, group: GroupId, change: Change) -> Result<(), WriteError> {
+        // A change is checked against the index and the staged changes only.
+        if self.written.iter().any(|write| write.changes.last_entries.contains_key(&group)) {
+            self.flush();
+        }
         if self.stopped {
             return Err(WriteError::Stopped);
         }
@@ -274,7 +313,7 @@ impl Engine {
     /// The result of a truncation, purge or clear is computed from the index, so the group's staged changes must be
     /// flushed first.
     fn flush_before_removal(&mut self, group: GroupId) {
-        if self.staged.as_ref().is_some_and(|staged| staged.last_entries.contains_key(&group)) {
+        if self.staged.as_ref().is_some_and(|staged| staged.changes.last_entries.contains_key(&group)) {
             self.flush();
         }
     }
@@ -292,9 +331,9 @@ impl Engine {
         for run in entries.chunk_by(|a, b| (a.id.term, a.id.node) == (b.id.term, b.id.node)) {
             let location = staged.batch.entries(group, Kind::Entries, run);
             let effect = Effect::Append { run: run_at(run, location), entries: run.to_vec() };
-            staged.effects.push((group, effect));
+            staged.changes.effects.push((group, effect));
         }
-        staged.last_entries.insert(group, Some(last));
+        staged.changes.last_entries.insert(group, Some(last));
         Ok(())
     }
 
@@ -308,7 +347,7 @@ impl Engine {
             Effect::Clear => staged.batch.clear(group),
             Effect::Append { .. } | Effect::Moved(_) => unreachable!("entries are staged with their bytes"),
         }
-        staged.effects.push((group, effect));
+        staged.changes.effects.push((group, effect));
         Ok(())
     }
 
@@ -320,12 +359,12 @@ impl Engine {
         last: Option<EntryId>,
     ) -> Result<(), WriteError> {
         self.stage_small(group, effect)?;
-        self.staged()?.last_entries.insert(group, last);
+        self.staged()?.changes.last_entries.insert(group, last);
         Ok(())
     }
 
     fn check_contiguous(&self, group: GroupId, entries: &[Entry]) -> Result<(), WriteError> {
-        let staged = self.staged.as_ref().and_then(|staged| staged.last_entries.get(&group));
+        let staged = self.staged.as_ref().and_then(|staged| staged.changes.last_entries.get(&group));
         let last = match staged {
             Some(last) => *last,
             None => self.index.lock().groups.get(&group).and_then(|log| log.last()),
@@ -374,12 +413,12 @@ impl Engine {
         Ok(self.staged.get_or_insert_with(|| {
             let mut batch =
                 RecordBatch::in_buffer(std::mem::take(&mut self.buffer), active.sequence, active.end);
-            batch.marker();
-            Staged { batch, effects: Vec::new(), callbacks: Vec::new(), last_entries: BTreeMap::new() }
+            batch.marker(active.synced);
+            Staged { batch, changes: Changes::default() }
         }))
     }
 
-    /// Starts the next segment. Nothing may be staged.
+    /// Starts the next segment. Flush first.
     fn start_segment(&mut self, bytes: u64) -> io::Result<()> {
         let free_bytes = bytes + self.config.reserve_bytes + MARKER_BYTES as u64;
         let sequence = self.last_sequence + 1;
@@ -403,114 +442,6 @@ impl Engine {
         Ok(())
     }
 
-    /// Writes and syncs the staged changes, updates the index, then runs their callbacks.
-    fn flush(&mut self) {
-        let Some(staged) = self.staged.take() else { return };
-        let active = self.active.as_mut().expect("nothing is staged without a segment");
-        let began = clock::now();
-        match active.file.write_at(staged.batch.bytes(), active.end) {
-            Ok(()) => {}
-            Err(error) if is_full(&error) => {
-                // The write may have been partial, so nothing may follow it in this segment.
-                self.active = None;
-                self.full = true;
-                return complete(staged.callbacks, &Err(WriteError::Full));
-            }
-            Err(error) => {
-                self.fail(&error);
-                return complete(staged.callbacks, &Err(WriteError::Stopped));
-            }
-        }
-        let syncs = !skips_sync(&staged.effects);
-        if syncs && let Err(error) = active.file.sync_data() {
-            self.fail(&error);
-            return complete(staged.callbacks, &Err(WriteError::Stopped));
-        }
-        active.end += staged.batch.len();
-        self.last_end = active.end;
-        if let Some(lost_writes) = self.lost_writes.as_ref().filter(|_| syncs) {
-            lost_writes.advance(self.position());
-        }
-        self.buffer = Some(staged.batch.into_buffer())
-            .filter(|buffer| buffer.capacity() <= BUFFER_BYTES_MAX)
-            .unwrap_or_default();
-        let mut index = self.index.lock();
-        // The number of syncs, and their total nanoseconds.
-        index.syncs = (index.syncs.0 + 1, index.syncs.1.saturating_add(clock::now().since(began).0));
-        for (group, effect) in staged.effects {
-            index.apply(group, effect);
-        }
-        drop(index);
-        complete(staged.callbacks, &Ok(()));
-    }
-
-    /// Compacts the log: removes segments without live entries, and empties the oldest if most of the log is garbage.
-    fn maintain(&mut self) {
-        if self.stopped {
-            return;
-        }
-        let compacted = self.prune().and_then(|()| self.move_oldest()).and_then(|()| self.prune());
-        if let Err(error) = compacted {
-            self.fail(&error);
-        }
-    }
-
-    /// Removes the oldest segments that have no live entries. Each removal is synced before the next, because recovery
-    /// treats a gap as a lost segment.
-    fn prune(&mut self) -> io::Result<()> {
-        loop {
-            let mut index = self.index.lock();
-            let Some((&oldest, _)) = index.files.first_key_value() else { return Ok(()) };
-            if oldest == self.last_sequence || index.live.of(oldest).entries > 0 {
-                return Ok(());
-            }
-            index.files.remove(&oldest);
-            index.live.forget(oldest);
-            drop(index);
-            self.disk.remove(&segment::name(oldest))?;
-            self.disk.sync_dir()?;
-        }
-    }
-
-    fn move_oldest(&mut self) -> io::Result<()> {
-        let Some((file, runs)) = self.next_move() else { return Ok(()) };
-        for (group, run) in runs {
-            let entries = read_run(group, &run, &file).map_err(io::Error::other)?;
-            if self.ensure_space(record::entries_bytes(&entries), true).is_err() {
-                break;
-            }
-            let Ok(staged) = self.staged() else { break };
-            let location = staged.batch.entries(group, Kind::Moved, &entries);
-            staged.effects.push((group, Effect::Moved(Run { location: Some(location), ..run })));
-        }
-        self.flush();
-        Ok(())
-    }
-
-    /// The next live runs to copy out of the oldest segment, if more than half of the log is garbage. The log is copied
-    /// at most once each time it doubles, so write amplification is at most 2.
-    fn next_move(&mut self) -> Option<(SegmentFile, Vec<(GroupId, Run)>)> {
-        let index = self.index.lock();
-        let slack = self.config.segment_bytes.saturating_mul(MOVE_ABOVE_SEGMENTS);
-        let (&oldest, file) = index.files.first_key_value()?;
-        let live = index.live.bytes().saturating_mul(2).saturating_add(slack);
-        if oldest == self.last_sequence || index.disk_bytes() <= live {
-            return None;
-        }
-        let mut bytes = 0;
-        let resumed = self.moved_until.filter(|&(segment, _)| segment == oldest);
-        let here = index.runs_in(oldest, resumed.map_or((GroupId(0), 0), |(_, start)| start));
-        let step = here.take(MOVE_RECORDS_MAX).take_while(|(_, run)| {
-            let fits = bytes < MOVE_BYTES;
-            bytes += run.location.map_or(0, |location| u64::from(location.len));
-            fits
-        });
-        let step: Vec<_> = step.collect();
-        // The step's first run, because the step may fail.
-        self.moved_until = step.first().map(|(group, run)| (oldest, (*group, run.low)));
-        Some((file.clone(), step))
-    }
-
     fn fail(&mut self, error: &io::Error) {
         // Stop writing, so that no later record overwrites the failed one.
         self.active = None;
@@ -518,8 +449,9 @@ impl Engine {
             self.stopped = true;
             (self.on_fatal)(error);
         }
-        if let Some(staged) = self.staged.take() {
-            complete(staged.callbacks, &Err(WriteError::Stopped));
+        let written = self.written.drain(..).map(|write| write.changes);
+        for changes in written.chain(self.staged.take().map(|staged| staged.changes)) {
+            complete(changes.callbacks, &Err(WriteError::Stopped));
         }
     }
 }

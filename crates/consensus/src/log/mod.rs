@@ -1,13 +1,13 @@
 //! The Raft log of all groups of a node, stored in one directory of segment files.
 //!
-//! Invariant: an acknowledged change has been synced, and is either read back intact or reported as corrupt. One thread
-//! writes the queued changes of all groups with one sync. Entries are opaque here; [`openraft_store`] adapts the log to
+//! Invariant: an acknowledged change has been synced, and is either read back intact or reported as corrupt. The queued
+//! changes of all groups share one write and one sync. Entries are opaque here; [`openraft_store`] adapts the log to
 //! openraft.
 //!
 //! A segment, `<sequence>.seg`, is a series of records. Its header, the *head*, holds the previous segment's end offset
 //! and every group's vote and log bounds, so old segments can be deleted once they have no live entries. Each later
-//! write starts with a sync *marker*, which proves that everything before it was synced. An unreadable record before a
-//! marker is therefore corrupt, and one after the last marker may be a torn write.
+//! write starts with a sync *marker*, which says how far the segment was synced. An unreadable record before that
+//! point is therefore corrupt, and a later one may be a torn write.
 
 // When this replica received each entry.
 pub(crate) mod arrivals;
@@ -16,6 +16,7 @@ mod cache;
 pub mod codec;
 mod engine;
 mod index;
+mod journal;
 pub mod openraft_store;
 mod read;
 mod record;
@@ -23,6 +24,7 @@ mod recover;
 // Detects a log that has lost synced writes, as when an older copy of its disk is restored.
 mod rollback;
 mod segment;
+mod sync;
 #[cfg(feature = "simulated")]
 mod task;
 #[cfg(not(feature = "simulated"))]
@@ -41,6 +43,7 @@ pub(crate) use engine::is_full;
 pub use engine::{Done, Engine, Request};
 // `Usage` is the log's disk usage.
 pub use read::{ReadError, Reader, Usage};
+pub use sync::{FinishedSync, PendingSync};
 pub use writer::Log;
 
 /// The longest record, in bytes: an append that doesn't fit is refused before a byte is written.

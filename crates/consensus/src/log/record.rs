@@ -36,7 +36,7 @@ pub(super) enum Kind {
     Purge = 7,
     /// Removes all of a group's entries, and keeps its vote.
     Clear = 8,
-    /// A sync marker: everything before it was synced before it was written.
+    /// A sync marker: the segment was synced up to an offset before it was written. That is its own, unless syncs overlap.
     Marker = 9,
 }
 
@@ -173,8 +173,7 @@ impl RecordBatch {
         });
     }
 
-    pub(super) fn marker(&mut self) {
-        let synced = self.start + self.len();
+    pub(super) fn marker(&mut self, synced: u64) {
         self.put(GroupId::default(), Kind::Marker, |out| out.put_u64_le(synced));
     }
 
@@ -246,25 +245,32 @@ pub(super) fn entries_bytes(entries: &[Entry]) -> u64 {
 /// Decodes the record at the start of `bytes`, which were read from `offset` of `segment`. Also returns its padded
 /// length.
 pub(super) fn decode(bytes: &Bytes, segment: u64, offset: u64) -> Option<(GroupId, Record, u64)> {
+    let (group, kind, end) = verify(bytes, segment, offset)?;
+    let record = payload(kind, bytes.slice(HEADER_BYTES..end))?;
+    Some((group, record, u64::try_from(end.next_multiple_of(8)).ok()?))
+}
+
+/// The padded length of the record at the start of `bytes`, if its checksum is right.
+pub(super) fn valid_len(bytes: &[u8], segment: u64, offset: u64) -> Option<usize> {
+    verify(bytes, segment, offset).map(|(.., end)| end.next_multiple_of(8))
+}
+
+/// The synced offset of the marker at the start of `bytes`. This must be cheap, because recovery tests every eighth offset.
+pub(super) fn marker(bytes: &[u8], segment: u64, offset: u64) -> Option<u64> {
+    let bytes = bytes.get(..MARKER_BYTES).filter(|bytes| bytes[0] == 8)?;
+    let (_, kind, _) = verify(bytes, segment, offset)?;
+    (kind == Kind::Marker).then(|| (&bytes[HEADER_BYTES..]).get_u64_le())
+}
+
+/// The group and kind of the record at the start of `bytes`, and the end of its payload.
+fn verify(bytes: &[u8], segment: u64, offset: u64) -> Option<(GroupId, Kind, usize)> {
     let mut header = bytes.get(..HEADER_BYTES)?;
     let length = header.get_u32_le();
     let crc = header.get_u32_le();
     let group = GroupId(header.get_u32_le());
     let kind = Kind::of(header.get_u32_le())?;
     let end = HEADER_BYTES.checked_add(usize::try_from(length).ok()?)?;
-    let covered = bytes.get(8..end)?;
-    if checksum(segment, offset, length, covered) != crc {
-        return None;
-    }
-    let record = payload(kind, bytes.slice(HEADER_BYTES..end))?;
-    Some((group, record, u64::try_from(end.next_multiple_of(8)).ok()?))
-}
-
-/// Whether `bytes` start with a valid sync marker. This must be cheap, because recovery tests every eighth offset.
-pub(super) fn is_marker(bytes: &[u8], segment: u64, offset: u64) -> bool {
-    let Some(bytes) = bytes.get(..MARKER_BYTES) else { return false };
-    let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-    word(0) == 8 && word(12) == Kind::Marker as u32 && checksum(segment, offset, 8, &bytes[8..]) == word(4)
+    (checksum(segment, offset, length, bytes.get(8..end)?) == crc).then_some((group, kind, end))
 }
 
 fn payload(kind: Kind, mut from: Bytes) -> Option<Record> {

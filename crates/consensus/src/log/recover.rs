@@ -1,7 +1,7 @@
 //! Log recovery: replays every segment and distinguishes a torn write from corruption.
 //!
-//! Invariant: the result is a prefix of the writes that includes every acknowledged one, unless the last write itself
-//! was corrupted. Anything else is an error, because a node that may have lost data must not vote.
+//! Invariant: the result is a prefix of the writes that includes every acknowledged one, unless the corruption
+//! is in the last writes, which no marker covers. Anything else is an error, because a node that may have lost data must not vote.
 //!
 //! A segment's *head* is its header. The next segment *seals* it, by recording where it ends. A `Run` is
 //! consecutive entries in one record, and `Moved` entries are those that compaction copied.
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::index::{Effect, Index, Run, SegmentFile};
+use super::journal::FoundJournals;
 use super::record::{self, Entries, HEAD_BYTES, Head, Location, Record};
 use super::segment;
 use super::{GroupId, OpenError};
@@ -38,12 +39,16 @@ pub(super) fn recover(disk: &dyn Disk) -> Result<Recovered, OpenError> {
     segment::remove_unfinished(disk)?;
     let names = disk.list()?;
     let sequences: Vec<u64> = names.iter().filter_map(|name| segment::sequence(name)).collect();
+    let journals = FoundJournals::read(disk, &names)?;
+    let open = |sequence: &u64| {
+        Scan::open(disk, *sequence, Some(&journals).filter(|_| Some(sequence) == sequences.last()))
+    };
 
     let mut recovered = Recovered::default();
-    let mut next = sequences.first().map(|first| Scan::open(disk, *first)).transpose()?;
+    let mut next = sequences.first().map(open).transpose()?;
     for at in 0..sequences.len() {
         let Some(scan) = next.take() else { break };
-        next = sequences.get(at + 1).map(|sequence| Scan::open(disk, *sequence)).transpose()?;
+        next = sequences.get(at + 1).map(open).transpose()?;
         let sealed_at = next.as_ref().map(|next| next.head.previous_end);
         if let Some(gap) = next.as_ref().filter(|next| next.sequence != scan.sequence + 1) {
             return Err(damaged(gap.sequence, 0, "the segment before it is missing"));
@@ -51,16 +56,20 @@ pub(super) fn recover(disk: &dyn Disk) -> Result<Recovered, OpenError> {
         recovered.replay(&scan, at == 0, sealed_at)?;
     }
     recovered.check_complete()?;
+    journals.remove(disk)?;
     disk.sync_dir()?;
     Ok(recovered)
 }
 
 impl Scan {
-    fn open(disk: &dyn Disk, sequence: u64) -> Result<Self, OpenError> {
+    fn open(disk: &dyn Disk, sequence: u64, journals: Option<&FoundJournals>) -> Result<Self, OpenError> {
         let file = disk.open(&segment::name(sequence))?;
         let len = usize::try_from(file.len()?).map_err(io::Error::other)?;
         let mut bytes = vec![0; len];
         file.read_at(&mut bytes, 0)?;
+        if let Some(journals) = journals {
+            journals.restore(sequence, file.as_ref(), &mut bytes)?;
+        }
         let bytes = Bytes::from(bytes);
         match record::decode(&bytes, sequence, 0) {
             Some((_, Record::Head(head), _)) if head.segment == sequence => {
@@ -79,12 +88,12 @@ impl Scan {
         record::decode(&self.bytes.slice(start..), self.sequence, offset)
     }
 
-    /// Finds a sync marker after `offset`, which proves that the bytes at `offset` were synced.
+    /// Finds a sync marker which proves that the bytes at `offset` were synced.
     fn marker_after(&self, offset: u64) -> Option<u64> {
         let offsets = (offset.next_multiple_of(8)..self.len()).step_by(8).skip(1);
         let mut markers = offsets.filter(|at| {
             let start = usize::try_from(*at).unwrap_or(usize::MAX);
-            self.bytes.get(start..).is_some_and(|bytes| record::is_marker(bytes, self.sequence, *at))
+            self.bytes.get(start..).and_then(|bytes| record::marker(bytes, self.sequence, *at)) > Some(offset)
         });
         markers.next()
     }
@@ -93,7 +102,7 @@ impl Scan {
 impl Recovered {
     fn replay(&mut self, scan: &Scan, first: bool, sealed_at: Option<u64>) -> Result<(), OpenError> {
         let mut offset = HEAD_BYTES as u64;
-        let mut last_marker = scan.head.head_bytes;
+        let mut known_synced = scan.head.head_bytes;
         let end = loop {
             if sealed_at == Some(offset) {
                 break offset;
@@ -102,8 +111,10 @@ impl Recovered {
                 break scan.end_at(offset, sealed_at)?;
             };
             if offset >= scan.head.head_bytes {
-                if matches!(record, Record::Marker { synced } if synced == offset) {
-                    last_marker = offset;
+                if let Record::Marker { synced } = record
+                    && synced <= offset
+                {
+                    known_synced = synced;
                 } else {
                     let location = location(scan.sequence, offset, len);
                     let replayed = self.replay_record(group, record, location);
@@ -117,7 +128,7 @@ impl Recovered {
             offset += len;
         };
         if sealed_at.is_none() {
-            scan.write_back(last_marker, end)?;
+            scan.write_back(known_synced, end)?;
         }
         (self.last_sequence, self.last_end) = (scan.sequence, end);
         self.index.files.insert(scan.sequence, SegmentFile { file: Arc::clone(&scan.file), len: scan.len() });
@@ -204,7 +215,7 @@ impl Scan {
         }
     }
 
-    /// Rewrites and syncs the last write. If its sync failed or never ran, it may exist only in the page cache.
+    /// Rewrites and syncs the last writes. If their sync failed or never ran, they may exist only in the page cache.
     fn write_back(&self, from: u64, to: u64) -> io::Result<()> {
         let range = usize::try_from(from).map_err(io::Error::other)?
             ..usize::try_from(to).map_err(io::Error::other)?;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::GroupId;
 use super::index::GroupLog;
 use super::record::{HEAD_BYTES, Head, RecordBatch};
+use super::sync::SegmentSyncer;
 use crate::disk::{Disk, DiskFile};
 
 /// The temporary name of a new segment.
@@ -24,6 +25,9 @@ pub(super) struct Segment {
     pub(super) len: u64,
     /// Where the next record goes.
     pub(super) end: u64,
+    /// How far the file is synced. Later writes may be durable in a journal.
+    pub(super) synced: u64,
+    pub(super) syncer: SegmentSyncer,
 }
 
 pub(super) fn name(sequence: u64) -> String {
@@ -57,7 +61,7 @@ pub(super) fn create(disk: &dyn Disk, head: &RecordBatch, len: u64, free_bytes: 
     // The rename may be durable even on error, and the new header fixes where the previous segment ends. So hide
     // the error kind: after "disk full" the caller would keep appending to that segment.
     disk.rename(UNFINISHED, &name(sequence)).and_then(|()| disk.sync_dir()).map_err(io::Error::other)?;
-    Ok(Segment { file, sequence, len, end })
+    Ok(Segment { syncer: SegmentSyncer::new(Arc::clone(&file)), file, sequence, len, end, synced: end })
 }
 
 /// Encodes a segment header with the end offset of the previous segment, and each group's vote and log bounds.

@@ -7,7 +7,8 @@ use std::io;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::time::{sleep, timeout};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::OnFatal;
 use super::engine::{Engine, Request};
@@ -38,19 +39,23 @@ impl WriterHandle {
 }
 
 async fn run(mut engine: Engine, mut requests: UnboundedReceiver<Vec<Request>>) {
+    let (overlap, mut syncs) = (engine.overlap(), JoinSet::new());
     loop {
-        let next = match engine.free_space_poll_interval() {
-            Some(interval) => timeout(interval, requests.recv()).await,
-            None => Ok(requests.recv().await),
-        };
-        match next {
-            Ok(Some(batch)) => {
-                sleep(SYNC + engine.sync_delay()).await;
-                engine.process(batch);
+        let poll_interval = engine.free_space_poll_interval();
+        tokio::select! {
+            biased;
+            Some(Ok(finished)) = syncs.join_next() => engine.finish(finished),
+            batch = requests.recv(), if syncs.len() < overlap.syncs_max() => {
+                let Some(batch) = batch else { return engine.close() };
+                if let Some(sync) = engine.begin(batch) {
+                    let duration = SYNC + engine.sync_delay();
+                    syncs.spawn(async move {
+                        sleep(duration).await;
+                        sync.run()
+                    });
+                }
             }
-            Ok(None) => return engine.close(),
-            // The disk was full: check for free space.
-            Err(_) => engine.probe(),
+            () = sleep(poll_interval.unwrap_or_default()), if poll_interval.is_some() => engine.probe(),
         }
     }
 }

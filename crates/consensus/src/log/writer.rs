@@ -6,6 +6,7 @@
 use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
@@ -14,6 +15,7 @@ use super::engine::Engine;
 use super::read::Reader;
 use super::record::entries_bytes;
 use super::rollback::LostWrites;
+use super::sync::Overlap;
 #[cfg(feature = "simulated")]
 use super::task::start;
 #[cfg(not(feature = "simulated"))]
@@ -32,6 +34,7 @@ pub struct Log(Arc<Shared>);
 struct Shared {
     reader: Reader,
     batcher: Batcher,
+    overlap: Arc<Overlap>,
     /// Detects a disk that has lost synced writes, as when an older copy of it is restored.
     lost_writes: Arc<LostWrites>,
     capacity: Arc<Semaphore>,
@@ -67,11 +70,12 @@ impl Log {
         let engine =
             Engine::open_checked(disk, config, Arc::clone(&on_fatal), Some(Arc::clone(&lost_writes)))?;
         let reader = engine.reader();
-        let full = engine.full();
+        let (full, overlap) = (engine.full(), engine.overlap());
         let writer = start(engine, on_fatal)?;
         Ok(Self(Arc::new(Shared {
             reader,
-            batcher: Batcher::new(writer),
+            batcher: Batcher::new(writer, Arc::clone(&overlap)),
+            overlap,
             lost_writes,
             capacity: Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize)),
             full,
@@ -94,6 +98,12 @@ impl Log {
         let batch_finished = self.0.batcher.push(group, change, done)?;
         batch_finished.cancelled().await;
         receiver.await.unwrap_or(Err(WriteError::Stopped))
+    }
+
+    /// Lets a write on a slow disk be synced beside the syncs in progress, instead of after them. Call it only once no release
+    /// without feature level 10 can start on this log.
+    pub fn enable_overlapping_syncs(&self) {
+        self.0.overlap.is_enabled.store(true, Relaxed);
     }
 
     /// Whether the log refuses entries because the disk is full. The writer polls for free space.

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::common::{Rng, entry, process, with_seeds};
+use crate::common::{Rng, entry, process, process_overlapping, with_seeds};
 use leasehold_consensus::disk::sim::SimDisk;
 use leasehold_consensus::log::{
     Change, Engine, EntryId, GroupId, GroupState, LogConfig, OnFatal, OpenError, Vote, WriteError,
@@ -134,9 +134,14 @@ type Possible = BTreeMap<GroupId, Vec<Model>>;
 fn run_until_power_cut(engine: &mut Engine, rng: &mut Rng) -> Possible {
     let mut models: BTreeMap<GroupId, Model> = groups().map(|group| (group, found(engine, group))).collect();
     let mut possible: Possible = models.iter().map(|(group, model)| (*group, vec![model.clone()])).collect();
+    let overlaps = rng.below(2) == 0;
     for _ in 0..SEEDS {
         let changes = random_changes(&models, rng);
-        let results = process(engine, changes.clone());
+        let results = if overlaps {
+            process_overlapping(engine, changes.clone(), rng)
+        } else {
+            process(engine, changes.clone())
+        };
         for ((group, change), result) in changes.into_iter().zip(results) {
             let model = models.entry(group).or_default();
             let before = model.clone();

@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leasehold_consensus::log::{Change, Engine, Entry, EntryId, GroupId, OnFatal, Request, WriteError};
+use leasehold_consensus::log::{
+    Change, Engine, Entry, EntryId, GroupId, OnFatal, PendingSync, Request, WriteError,
+};
 use parking_lot::Mutex;
 
 /// SplitMix64, the tests' only source of randomness. A failure prints the seed.
@@ -24,6 +26,10 @@ impl Rng {
 
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
+    }
+
+    pub(crate) fn index(&mut self, len: usize) -> usize {
+        usize::try_from(self.below(len as u64)).expect("it is below a length")
     }
 }
 
@@ -46,6 +52,36 @@ pub(crate) fn process(
     engine: &mut Engine,
     changes: impl IntoIterator<Item = (GroupId, Change)>,
 ) -> Vec<Result<(), WriteError>> {
+    with_requests(changes, |requests| engine.process(requests))
+}
+
+/// The same in several batches, whose syncs overlap and end in a random order.
+pub(crate) fn process_overlapping(
+    engine: &mut Engine,
+    changes: impl IntoIterator<Item = (GroupId, Change)>,
+    rng: &mut Rng,
+) -> Vec<Result<(), WriteError>> {
+    with_requests(changes, |mut requests| {
+        let (mut pending, mut finished) = (Vec::<PendingSync>::new(), Vec::new());
+        while !(requests.is_empty() && pending.is_empty() && finished.is_empty()) {
+            match rng.below(3) {
+                0 if !requests.is_empty() => {
+                    let count = 1 + rng.index(requests.len().min(2));
+                    pending.extend(engine.begin(requests.drain(..count)));
+                }
+                1 if !pending.is_empty() => finished.push(pending.remove(rng.index(pending.len())).run()),
+                2 if !finished.is_empty() => engine.finish(finished.remove(rng.index(finished.len()))),
+                _ => {}
+            }
+        }
+    })
+}
+
+/// The results of the requests that `run` processes.
+pub(crate) fn with_requests(
+    changes: impl IntoIterator<Item = (GroupId, Change)>,
+    run: impl FnOnce(Vec<Request>),
+) -> Vec<Result<(), WriteError>> {
     let results = Arc::new(Mutex::new(Vec::new()));
     let mut requests = Vec::new();
     for (at, (group, change)) in changes.into_iter().enumerate() {
@@ -57,7 +93,7 @@ pub(crate) fn process(
         });
     }
     let asked = requests.len();
-    engine.process(requests);
+    run(requests);
     let mut results = results.lock().clone();
     results.sort_by_key(|(at, _)| *at);
     assert_eq!(results.len(), asked, "everyone who waits is told once");
