@@ -63,13 +63,17 @@ impl Drop for SmallDisk {
 /// When there is none.
 #[must_use]
 pub fn newest_segment(data: &Path) -> PathBuf {
-    let files = fs::read_dir(data.join("log")).expect("a node keeps its log there");
-    let paths = files.map(|entry| entry.expect("the folder can be read").path());
-    let segments = paths.filter(|path| path.extension().is_some_and(|extension| extension == "seg"));
-    segments.max().expect("a log has a segment")
+    files_ending_in(&data.join("log"), "seg").max().expect("a log has a segment")
 }
 
-/// Flips a bit in the middle of what was written to a file that is preallocated with zeros.
+fn files_ending_in(folder: &Path, extension: &str) -> impl Iterator<Item = PathBuf> {
+    let files = fs::read_dir(folder).expect("the folder exists");
+    let paths = files.map(|entry| entry.expect("the folder can be read").path());
+    paths.filter(move |path| path.extension().is_some_and(|found| found == extension))
+}
+
+/// Flips a bit in the middle of what was written to a file that is preallocated with zeros. Removes the journals beside
+/// it, which might repair it.
 ///
 /// # Panics
 /// When nothing was written to it.
@@ -79,4 +83,7 @@ pub fn damage(path: &Path) {
     let at = (written / 2..written).find(|at| bytes[*at] != 0).expect("not all of it is zeros");
     bytes[at] ^= 1;
     fs::write(path, bytes).expect("the segment can be written");
+    for journal in files_ending_in(&path.with_file_name("."), "journal") {
+        fs::remove_file(journal).expect("a journal can be removed");
+    }
 }

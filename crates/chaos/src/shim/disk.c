@@ -20,6 +20,7 @@
 
 struct range {
     int fd;
+    unsigned long long number;
     long long offset;
     unsigned long long length;
     char path[256];
@@ -27,6 +28,7 @@ struct range {
 
 static struct range unsynced[UNSYNCED_MAX];
 static int unsynced_count;
+static unsigned long long writes;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
 static int list_file(void)
@@ -74,6 +76,7 @@ static void note_write(int fd, unsigned long long length, long long offset)
     if (unsynced_count < UNSYNCED_MAX) {
         struct range *one = &unsynced[unsynced_count++];
         one->fd = fd;
+        one->number = writes++;
         one->offset = offset;
         one->length = length;
         memcpy(one->path, path, (size_t)size + 1);
@@ -82,12 +85,13 @@ static void note_write(int fd, unsigned long long length, long long offset)
     pthread_mutex_unlock(&lock);
 }
 
-static void note_sync(int fd)
+/* A sync covers only the writes from before it began. */
+static void note_sync(int fd, unsigned long long writes_before)
 {
     int kept = 0;
     pthread_mutex_lock(&lock);
     for (int place = 0; place < unsynced_count; place++)
-        if (unsynced[place].fd != fd)
+        if (unsynced[place].fd != fd || unsynced[place].number >= writes_before)
             unsynced[kept++] = unsynced[place];
     if (kept != unsynced_count) {
         unsynced_count = kept;
@@ -117,13 +121,16 @@ static int is_to_fail(void)
 
 static int synced(int fd, long call)
 {
+    pthread_mutex_lock(&lock);
+    unsigned long long writes_before = writes;
+    pthread_mutex_unlock(&lock);
     if (is_to_fail()) {
         errno = EIO;
         return -1;
     }
     long result = syscall(call, fd);
     if (result == 0)
-        note_sync(fd);
+        note_sync(fd, writes_before);
     return (int)result;
 }
 

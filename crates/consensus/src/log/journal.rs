@@ -14,8 +14,8 @@ use std::sync::Arc;
 use super::record::{self, HEAD_BYTES};
 use crate::disk::{Disk, DiskFile};
 
-/// With two, a write rarely finds them all busy. More would only make the batches smaller.
-pub(super) const JOURNALS: usize = 2;
+/// At 300 commits a second and 5 ms syncs, few writes find these all busy. Beyond that, sharing a sync saves CPU.
+pub(super) const JOURNALS: usize = 3;
 const JOURNAL_BYTES: u64 = 256 << 10;
 
 /// One journal. Its file is created on first use, so a fast disk has none.

@@ -85,17 +85,17 @@ fn a_write_is_not_acknowledged_behind_a_failed_sync() {
     let disk = SimDisk::new();
     let mut engine = open(&disk).unwrap();
     let changes =
-        [0, 1, 2, 3].map(|group| (GroupId(group), Change::Append(vec![entry(GroupId(group), 1, 0)])));
+        [0, 1, 2, 3, 4].map(|group| (GroupId(group), Change::Append(vec![entry(GroupId(group), 1, 0)])));
     let results = with_requests(changes, |requests| {
         let mut syncs: Vec<_> = requests.into_iter().filter_map(|request| engine.begin([request])).collect();
         disk.fail_sync_after(0);
         let failed = syncs.remove(0).run();
-        // Two go to the journals, and the third to the segment.
+        // Three go to the journals, and the last to the segment.
         disk.fail_sync_after(u64::MAX);
         syncs.into_iter().for_each(|sync| engine.finish(sync.run()));
         engine.finish(failed);
     });
-    assert_eq!(results, vec![Err(WriteError::Stopped); 4]);
+    assert_eq!(results, vec![Err(WriteError::Stopped); 5]);
 }
 
 #[test]
