@@ -1,7 +1,12 @@
-//! A cached denial refuses only what the owner would.
+//! Leases and cached denials refuse only what the owner would, and tell its times.
 
-use crate::simulate;
+use leasehold_limit::RetryAfter;
+use leasehold_model::Nanos;
+use tokio::time::Instant;
+
+use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
+use crate::{expect, simulate, sweep};
 
 #[test]
 fn a_refused_cost_leaves_the_last_leased_tokens_to_cheaper_checks() {
@@ -18,6 +23,56 @@ fn a_refused_cost_leaves_the_last_leased_tokens_to_cheaper_checks() {
             assert!(world.send(1, &Call::check("a", cost)).await.is_allowed());
             assert!(!world.send(1, &refused).await.is_allowed());
             assert!(world.send(1, &small).await.is_allowed(), "after {cost} and {refused:?}");
+        });
+    }
+}
+
+#[test]
+fn a_lone_caller_passes_once_it_has_waited_its_retry_time() {
+    sweep(80, async |mut rng| {
+        let (limit, cost) = rng.pick(&[
+            ("100/s", 1),
+            ("100/s", 3),
+            ("100/s", 10),
+            ("100/s", 40),
+            ("1000/s", 50),
+            ("10000/min, burst: 1000", 200),
+        ]);
+        let first = format!("limit: {limit}");
+        let fields = [&first, "limit: 1M/day"];
+        // At cost 1 it gets a fair share, whose time is known only to a round trip, and only to a check that waits for a lease.
+        let (limits, slack_ms) = if cost == 1 { (1, 3) } else { (1 + rng.index(2), rng.pick(&[0, 3, 20])) };
+        let world = World::new(1, rng.below(u64::MAX), &rules(&fields[..limits]));
+        let process = rng.index(world.processes.len());
+        let (started, mut last_refusal) = (Instant::now(), None);
+        while started.elapsed().as_secs() < 6 {
+            let answer = world.send(process, &Call::check("a", cost)).await;
+            let Some(RetryAfter::In(wait)) = answer.retry_after() else {
+                last_refusal = None;
+                pause(1).await;
+                continue;
+            };
+            let refused_before = last_refusal.replace(describe(&answer));
+            expect(refused_before.is_none(), (limit, cost, slack_ms, refused_before, &last_refusal))?;
+            pause(wait.millis_ceil() + slack_ms).await;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn the_time_until_a_counter_is_full_leaves_out_the_lifetime_of_its_leases() {
+    for (algorithm, reset_max_ms) in
+        [("token_bucket", 500), ("fixed_window", 1_000), ("sliding_log", 1_000), ("sliding_counter", 2_000)]
+    {
+        simulate(async {
+            let world = World::new(1, 1, &rules(&[&format!("limit: 1000/s, algorithm: {algorithm}")]));
+            for request in 0..300 {
+                let answer = world.send(request % 2, &Call::check("a", 1)).await;
+                let reset_after = answer.matched().find_map(|rule| Some(rule.decision()?.reset_after));
+                assert!(reset_after.unwrap() <= Nanos::from_millis(reset_max_ms), "{algorithm}: {answer:?}");
+                pause(5).await;
+            }
         });
     }
 }

@@ -321,6 +321,7 @@ impl Plan {
             {
                 *wait = CONCURRENCY_RETRY.min(*wait);
             }
+            decision.reset_after = answer.owners_limit().reset_without_leases(&decision);
             answer.outcome = Outcome::Decided(decision);
             answer.source = source;
             refused |= answer.violated();

@@ -1,12 +1,13 @@
 //! The request and answer types that all APIs share.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use leasehold_model::{Nanos, RequestId, RulesVersion};
 
 use crate::rules::{OnUnavailable, Rule};
-use crate::{Decision, Limit, RetryAfter};
+use crate::{Decision, Limit, RetryAfter, Share};
 
 /// The retry delay for an undecided request: about the time that a failover takes.
 pub const RETRY_UNDECIDED: Nanos = Nanos::from_secs(1);
@@ -137,6 +138,15 @@ pub enum Outcome {
 }
 
 impl RuleAnswer {
+    /// The limit that the owner enforces: [`Self::limit`], less the fallback reserve.
+    #[must_use]
+    pub fn owners_limit(&self) -> Cow<'_, Limit> {
+        let reserve = Some(self.rule.local_share_ppm).filter(|&ppm| ppm > 0);
+        reserve
+            .and_then(|ppm| Share::without(ppm).scale(&self.limit))
+            .map_or(Cow::Borrowed(&self.limit), Cow::Owned)
+    }
+
     /// Whether this limit refused, shadow rules included.
     #[must_use]
     pub fn refused(&self) -> bool {

@@ -75,7 +75,7 @@ fn max_cost(answer: &Answer) -> Option<u64> {
     let never = |matched: &&RuleAnswer| {
         matched.decision().is_some_and(|decision| decision.retry_after == Some(RetryAfter::Never))
     };
-    answer.violated().filter(never).map(|matched| matched.limit.cap()).min()
+    answer.violated().filter(never).map(|matched| matched.owners_limit().cap()).min()
 }
 
 /// Adds the configured rate limit headers.

@@ -24,6 +24,7 @@ limits:
   - { name: burst, limit: 10/s, burst: 30 }
   - { name: queue, limit: 10/s, algorithm: shaper, queue: 20 }
   - { name: closed, limit: 5/min, on_unavailable: deny }
+  - { name: reserved, limit: 1000/hour, on_unavailable: local }
   - { name: tried, limit: 5/min, shadow: true }
 ";
 

@@ -97,6 +97,12 @@ async fn a_cost_above_the_cap_is_429_without_retry_after_and_names_the_largest_c
 }
 
 #[tokio::test]
+async fn the_largest_cost_leaves_out_a_fallback_reserve() {
+    let reply = check(Verdict::OverLimit, &[("reserved", refused(900, RetryAfter::Never, 0, 0))]).await;
+    assert_eq!(reply.json()["max_cost"], json!(900));
+}
+
+#[tokio::test]
 async fn all_limits_are_reported_and_the_longest_wait_counts() {
     let reply = check(
         Verdict::OverLimit,

@@ -102,6 +102,8 @@ pub(super) struct Entry<L> {
     pub(super) wants_prefetch: bool,
     /// The recent cost of such checks. They spend only from the cell, so fewer tokens there are of no use to them.
     pub(super) bypassing_cost: u64,
+    /// The owner refused the last of them.
+    pub(super) was_refused: bool,
     /// No prefetch before this time.
     pub(super) prefetch_after: BootTime,
     /// `false` if the owner last had tokens but leased none, as at the end of a window. Only a check then asks for a lease.
@@ -139,6 +141,7 @@ impl<L> Entry<L> {
             gate_ends_at: None,
             wants_prefetch: false,
             bypassing_cost: 1,
+            was_refused: false,
             prefetch_after: BootTime(0),
             is_leasable: true,
             is_supply_short: false,

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use leasehold_model::{BootTime, Key};
 
+use super::entry::{Entry, Shared};
 use super::serve::after;
 use super::{Wallet, sizing};
 use crate::recall::Notice;
@@ -24,21 +25,15 @@ impl<L: Clone> Wallet<L> {
     /// Returns spare tokens of a key and takes no new lease for a few round trips, because it would soon be recalled.
     pub fn pause_leasing(&mut self, key: Key, now: BootTime) {
         let Some(entry) = self.keys.get_mut(&key) else { return };
-        entry.no_lease_until = after(now, sizing::pause_after_recall(entry.round_trip(&self.shared)));
+        entry.pause_leasing(&self.shared, now);
         self.run_due_work(key, now);
     }
 
     fn recall(&mut self, key: Key, now: BootTime) -> Vec<Notice> {
         let Some(entry) = self.keys.get_mut(&key) else { return Vec::new() };
-        entry.leases.recall();
-        if let Some(in_flight) = &mut entry.in_flight {
-            in_flight.is_recalled = true;
-        }
-        entry.expect_scarcity(now);
+        entry.recall(&self.shared, now);
         let children: BTreeSet<_> = entry.children.holders().collect();
-        // The recalled tokens are to go to the request that waits for them.
-        self.pause_leasing(key, now);
-
+        self.run_due_work(key, now);
         children.into_iter().map(|holder| Notice::Recall { key, holder }).collect()
     }
 
@@ -52,5 +47,21 @@ impl<L: Clone> Wallet<L> {
         for key in credited {
             self.run_due_work(key, now);
         }
+    }
+}
+
+impl<L> Entry<L> {
+    /// Marks all tokens for return, and leaves them to the request that waits for them.
+    pub(super) fn recall(&mut self, shared: &Shared, now: BootTime) {
+        self.leases.recall();
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.is_recalled = true;
+        }
+        self.expect_scarcity(now);
+        self.pause_leasing(shared, now);
+    }
+
+    fn pause_leasing(&mut self, shared: &Shared, now: BootTime) {
+        self.no_lease_until = after(now, sizing::pause_after_recall(self.round_trip(shared)));
     }
 }

@@ -230,7 +230,8 @@ impl<L> Entry<L> {
         let wait = RetryAfter::In(leased.gate.unwrap_or(RETRY_UNKNOWN));
         // A zero retry time only says that one token is available, not enough for this request.
         let reported = leased.retry_after.filter(|&reported| reported > RetryAfter::In(Nanos::ZERO));
-        let retry_after = reported.unwrap_or(wait);
+        // An earlier retry would get the cached denial.
+        let retry_after = reported.unwrap_or(wait).max(RetryAfter::In(self.denied_until.since(now)));
         Answer::Denied { retry_after, reset_after: self.owner_state.reset_at.since(now), asked: true }
     }
 
@@ -250,6 +251,16 @@ impl<L> Entry<L> {
         shared: &mut Shared,
         now: BootTime,
     ) {
+        let is_refused_again =
+            std::mem::replace(&mut self.was_refused, !decision.allowed) && !decision.allowed;
+        // A lease would split the refill in two parts that are both too small. Only a holder that keeps losing it needs a share.
+        if (2..=self.bypassing_cost).contains(&cost)
+            && decision.remaining.max(self.leases.held(now)) < cost
+            && !is_refused_again
+        {
+            self.recall(shared, now);
+            self.forget_denial();
+        }
         self.return_remainder(cost.saturating_sub(1), shared, now);
         if decision.allowed {
             self.bypassing_cost = cost.max(self.bypassing_cost / 2);

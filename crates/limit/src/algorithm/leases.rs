@@ -37,6 +37,24 @@ impl Limit {
         u64::try_from(fill).map_or(Nanos::MAX, Nanos)
     }
 
+    /// When the counter of `decision` is fresh if its leased tokens are reported now. Its `reset_after` allows for their expiry.
+    #[must_use]
+    pub fn reset_without_leases(&self, decision: &Decision) -> Nanos {
+        let period = u128::from(self.period().0);
+        let after_next_unit = match self.algorithm() {
+            Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => {
+                let missing = self.cap().saturating_sub(decision.remaining.max(1));
+                (u128::from(missing) * period).div_ceil(self.n().max(1).into())
+            }
+            Algorithm::SlidingLog => period,
+            Algorithm::SlidingCounter => 2 * period,
+            // A window's leases end with it, and a shaper has none.
+            Algorithm::FixedWindow(_) | Algorithm::Shaper { .. } => return decision.reset_after,
+        };
+        let bound = after_next_unit + u128::from(decision.next_unit_after.0);
+        u64::try_from(bound).map_or(Nanos::MAX, Nanos).min(decision.reset_after)
+    }
+
     /// How long tokens may stay leased or unclaimed before callers lose much of the limit. A bucket loses nothing until it
     /// is full, but in a sliding window every delay lengthens the window.
     #[must_use]

@@ -127,6 +127,7 @@ impl Both {
     }
 
     fn probe_fresh(&self, decision: &Decision) -> TestCaseResult {
+        prop_assert_eq!(self.limit.reset_without_leases(decision), decision.reset_after);
         let fresh_at = self.limit.fresh_at(&self.state);
         let end = self.at.0.checked_add(decision.reset_after.0);
         prop_assert_eq!(
