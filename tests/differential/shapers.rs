@@ -1,7 +1,7 @@
 //! Refused requests under shapers, whose charges cannot be rolled back.
 
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, sweep};
+use crate::{expect, simulate, sweep};
 
 #[test]
 fn a_shaper_beside_a_limit_that_waits_for_other_regions_is_not_charged_for_a_refusal() {
@@ -18,5 +18,17 @@ fn a_shaper_beside_a_limit_that_waits_for_other_regions_is_not_charged_for_a_ref
         pause(2_000).await;
         let used = Call::check("b", 0).used(&world.processes[1]).await;
         expect(used[1].0 == 0, used)
+    });
+}
+
+#[test]
+fn a_usage_query_and_a_check_agree_on_the_room_in_a_queue() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 10/day, algorithm: shaper, queue: 5"]));
+        for _ in 0..7 {
+            let answer = world.send(0, &Call::check("a", 1)).await;
+            let usage = Call::check("a", 0).usage(&world.processes[1]).await;
+            assert_eq!(answer.matched().next().map(|rule| rule.remaining()), Some(usage[0].remaining));
+        }
     });
 }

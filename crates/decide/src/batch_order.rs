@@ -35,7 +35,7 @@ pub(crate) struct CounterUse {
 
 /// What the batch's earlier answers say about a check of a counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Outlook {
+enum Forecast {
     Reads,
     Fits,
     Exceeds,
@@ -55,7 +55,7 @@ struct Counter {
     /// How many checks use it.
     users: usize,
     /// The one that they share.
-    outlook: Outlook,
+    forecast: Forecast,
     /// Each waiting check's cost and limit, and the sender that lets it in.
     waiting: VecDeque<(u64, Arc<Limit>, oneshot::Sender<()>)>,
 }
@@ -92,18 +92,18 @@ impl BatchOrder {
 impl Counter {
     fn let_in(&mut self) {
         while let Some(&(cost, ref limit, _)) = self.waiting.front() {
-            let outlook = match cost {
-                0 => Outlook::Reads,
-                _ if self.limit.as_ref() != Some(limit) => Outlook::Unknown,
-                _ if cost <= self.room => Outlook::Fits,
-                _ if self.refused.is_some_and(|refused| cost >= refused) => Outlook::Exceeds,
-                _ => Outlook::Unknown,
+            let forecast = match cost {
+                0 => Forecast::Reads,
+                _ if self.limit.as_ref() != Some(limit) => Forecast::Unknown,
+                _ if cost <= self.room => Forecast::Fits,
+                _ if self.refused.is_some_and(|refused| cost >= refused) => Forecast::Exceeds,
+                _ => Forecast::Unknown,
             };
-            if self.users > 0 && (outlook != self.outlook || outlook == Outlook::Unknown) {
+            if self.users > 0 && (forecast != self.forecast || forecast == Forecast::Unknown) {
                 return;
             }
             if self.waiting.pop_front().is_some_and(|(.., sender)| sender.send(()).is_ok()) {
-                (self.users, self.outlook) = (self.users + 1, outlook);
+                (self.users, self.forecast) = (self.users + 1, forecast);
                 // One that exceeds it leaves no room, because a refusal can start a lockout.
                 self.room = self.room.saturating_sub(cost);
             }
@@ -113,7 +113,7 @@ impl Counter {
     fn leave(&mut self, CounterUse { cost, limit, .. }: CounterUse, decision: Option<&Decision>) {
         self.users -= 1;
         if let Some(decision) = decision
-            && self.outlook == Outlook::Unknown
+            && self.forecast == Forecast::Unknown
         {
             let refused_before = self.refused.filter(|_| self.limit.as_ref() == Some(&limit));
             (self.room, self.refused) =

@@ -57,7 +57,7 @@ pub(crate) struct PeekArgs {
 pub(crate) struct ResetArgs {
     #[command(flatten)]
     descriptor: Descriptor,
-    /// Only this rule's counter. The attributes of its `per` are then enough.
+    /// Only this rule's counter, as for one customer. The attributes of its `per` are then enough.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     rule: Option<String>,
 }

@@ -77,7 +77,7 @@ enum Command {
     Check(check::CheckArgs),
     /// Show what a check would answer without charging; exits 3 when it would be denied.
     Peek(check::PeekArgs),
-    /// Reset the counters that match these attributes.
+    /// Reset every counter that a check with these attributes uses, even those that all clients share.
     Reset(check::ResetArgs),
     /// Show what a customer has used of each rule.
     Usage(usage::Args),
