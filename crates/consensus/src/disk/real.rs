@@ -23,8 +23,8 @@ const SMALL_WRITE_BYTES: usize = ZEROS_BYTES / 8;
 #[derive(Debug)]
 pub struct RealDisk {
     root: PathBuf,
-    /// Kept open for [`Disk::sync_dir`].
-    dir: File,
+    /// Kept open for [`Disk::sync_dir`]. `None` after that has failed, because only one caller is told of a lost change.
+    dir: Mutex<Option<File>>,
 }
 
 impl RealDisk {
@@ -38,7 +38,7 @@ impl RealDisk {
         if let Some(parent) = root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             File::open(parent)?.sync_all()?;
         }
-        Ok(Self { root: root.to_owned(), dir })
+        Ok(Self { root: root.to_owned(), dir: Mutex::new(Some(dir)) })
     }
 }
 
@@ -76,7 +76,11 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.dir.sync_all()
+        let mut healthy = self.dir.lock();
+        let dir = healthy.take().ok_or_else(|| io::Error::other("a sync of the directory has failed"))?;
+        dir.sync_all()?;
+        *healthy = Some(dir);
+        Ok(())
     }
 }
 

@@ -43,7 +43,8 @@ impl Journal {
             None => self.file.insert(create(self.disk.as_ref(), self.number)?),
         };
         file.write_at(bytes, offset % JOURNAL_BYTES)?;
-        file.sync_data()
+        // Only a write can be refused for lack of space. A failed sync stops the log, whatever its kind.
+        file.sync_data().map_err(io::Error::other)
     }
 }
 
@@ -51,7 +52,7 @@ impl Journal {
 fn create(disk: &dyn Disk, number: usize) -> io::Result<Arc<dyn DiskFile>> {
     let file = disk.create(&name(number))?;
     file.write_at(&vec![0; to_usize(JOURNAL_BYTES)], 0)?;
-    disk.sync_dir()?;
+    disk.sync_dir().map_err(io::Error::other)?;
     Ok(file)
 }
 

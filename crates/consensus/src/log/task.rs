@@ -49,7 +49,12 @@ async fn run(mut engine: Engine, mut requests: UnboundedReceiver<Vec<Request>>) 
                 let Some(batch) = batch else { return engine.close() };
                 if let Some(sync) = engine.begin(batch) {
                     let duration = SYNC + engine.sync_delay();
+                    // A sync at the end of its time would cover the writes that overlap it, which then need no journal.
+                    let is_early = syncs.is_empty() && overlap.syncs_max() > 1;
                     syncs.spawn(async move {
+                        if is_early {
+                            return tokio::join!(async { sync.run() }, sleep(duration)).0;
+                        }
                         sleep(duration).await;
                         sync.run()
                     });

@@ -4,16 +4,14 @@
 //! any. It keeps the receiver while syncs may not overlap, so the other threads sleep. They exit when the channel closes.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::OnFatal;
 use super::engine::{Engine, Request};
-use super::sync::Overlap;
+use super::sync::{Overlap, PendingSync};
 
 #[derive(Debug)]
 pub(super) struct WriterHandle {
@@ -35,8 +33,8 @@ pub(super) fn start(engine: Engine, on_fatal: OnFatal) -> io::Result<WriterHandl
         Builder::new().name("raft-log".to_owned()).spawn(move || {
             let _guard = FatalOnPanic(on_fatal);
             writer.run();
-            if let Some(last) = Arc::into_inner(writer) {
-                last.engine.into_inner().close();
+            if let Some(engine) = Arc::into_inner(writer).and_then(|last| last.engine.into_inner().ok()) {
+                engine.close();
             }
         })
     };
@@ -61,22 +59,23 @@ impl WriterHandle {
 }
 
 impl Writer {
-    fn run(&self) {
-        let mut held = None;
+    /// `None`: another thread has panicked, and may have left the engine half changed.
+    fn run(&self) -> Option<()> {
+        let (engine, mut held) = (|| self.engine.lock().ok(), None);
         loop {
-            let requests = held.get_or_insert_with(|| self.requests.lock());
-            let poll_interval = self.engine.lock().free_space_poll_interval();
-            match next(requests, poll_interval) {
-                Ok(batch) => {
-                    let Some(sync) = self.engine.lock().begin(batch) else { continue };
-                    if self.overlap.syncs_max() > 1 {
-                        held = None;
-                    }
-                    let finished = sync.run();
-                    self.engine.lock().finish(finished);
+            let requests = held.take().or_else(|| self.requests.lock().ok())?;
+            let poll_interval = engine()?.free_space_poll_interval();
+            let sync = match next(&requests, poll_interval) {
+                Ok(batch) => engine()?.begin(batch),
+                Err(RecvTimeoutError::Timeout) => {
+                    engine()?.probe();
+                    None
                 }
-                Err(RecvTimeoutError::Timeout) => self.engine.lock().probe(),
-                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Disconnected) => return Some(()),
+            };
+            held = Some(requests).filter(|_| sync.is_none() || self.overlap.syncs_max() == 1);
+            if let Some(finished) = sync.map(PendingSync::run) {
+                engine()?.finish(finished);
             }
         }
     }
