@@ -29,7 +29,9 @@ use crate::kit::tools::{find_faketime, on_path};
 use crate::machine::OverloadMonitor;
 use crate::recorder::{HistoryRecorder, Progress};
 use crate::report::{Report, Verdict};
-use crate::scenario::{Capability, FaultKind, LimitSpec, Scenario, Settings, millis, plan, rules_yaml};
+use crate::scenario::{
+    Capability, FaultKind, LimitSpec, LoadSpec, Scenario, Settings, millis, plan, rules_yaml,
+};
 use crate::testbed::Testbed;
 use crate::traffic::Traffic;
 use crate::traffic::player::{Endpoint, WorkloadSender};
@@ -40,6 +42,8 @@ const HISTORY: &str = "history.jsonl";
 
 /// By then every load has begun and every sidecar holds a lease.
 const WARM_UP: Duration = Duration::from_secs(2);
+const FIRST_COUNTER_CHARGES_MAX: u32 = 20;
+const FIRST_COUNTER_WAIT: Duration = Duration::from_secs(3);
 
 /// A limit with at least this period barely refills during a run, so its usage is compared with what was admitted.
 const QUOTA_PERIOD_MIN_S: u64 = 3_600;
@@ -337,9 +341,7 @@ async fn with_loads(
     let admins = testbed.poller().nodes.into_iter().map(|(_, admin)| admin).collect();
     let (nodes, edges) = (testbed.node_listeners(), testbed.edge_listeners());
     let mut traffic = Traffic::new(recorder.clone(), nodes, edges, admins, &scenario.limits, seed);
-    // Faults that target `leader` go to this counter's owner.
-    traffic.charge_first_counter(&scenario.loads[0]).await;
-    testbed.find_first_counter_shard().await;
+    locate_first_counter(&traffic, &scenario.loads[0], testbed).await?;
     for (number, load) in scenario.loads.iter().enumerate() {
         traffic.start(number, load);
     }
@@ -359,6 +361,18 @@ async fn with_loads(
         scenario.limits.iter().filter(|limit| limit.period_s >= QUOTA_PERIOD_MIN_S).collect();
     traffic.peek(&scenario.loads, &quotas).await;
     Ok(())
+}
+
+/// Finds the counter whose owner the faults with the target `leader` go to.
+async fn locate_first_counter(traffic: &Traffic, load: &LoadSpec, testbed: &mut Testbed) -> io::Result<()> {
+    // A fast limit's counter can refill and be evicted before any status shows it.
+    for _ in 0..FIRST_COUNTER_CHARGES_MAX {
+        traffic.charge_first_counter(load).await;
+        if testbed.find_first_counter_shard(FIRST_COUNTER_WAIT).await {
+            return Ok(());
+        }
+    }
+    Err(io::Error::other("no shard reports the counter of the first load; see the nodes' logs"))
 }
 
 fn topology(scenario: &Scenario) -> String {
