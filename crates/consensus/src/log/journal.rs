@@ -16,7 +16,9 @@ use crate::disk::{Disk, DiskFile};
 
 /// At 300 commits a second and 5 ms syncs, few writes find these all busy. Beyond that, sharing a sync saves CPU.
 pub(super) const JOURNALS: usize = 3;
+/// Part of the stored format, unlike their number.
 const JOURNAL_BYTES: u64 = 256 << 10;
+const SUFFIX: &str = ".journal";
 
 /// One journal. Its file is created on first use, so a fast disk has none.
 #[derive(Debug)]
@@ -50,14 +52,10 @@ impl Journal {
 
 /// Writes every block once, so that later syncs change no metadata.
 fn create(disk: &dyn Disk, number: usize) -> io::Result<Arc<dyn DiskFile>> {
-    let file = disk.create(&name(number))?;
+    let file = disk.create(&format!("{number}{SUFFIX}"))?;
     file.write_at(&vec![0; to_usize(JOURNAL_BYTES)], 0)?;
     disk.sync_dir().map_err(io::Error::other)?;
     Ok(file)
-}
-
-fn name(number: usize) -> String {
-    format!("{number}.journal")
 }
 
 /// The contents of the journals that a start finds.
@@ -66,18 +64,13 @@ pub(super) struct FoundJournals(Vec<(String, Vec<u8>)>);
 impl FoundJournals {
     /// `names` are the disk's files.
     pub(super) fn read(disk: &dyn Disk, names: &[String]) -> io::Result<Self> {
-        let read = |name: String| {
-            let file = disk.open(&name)?;
+        let read = |name: &String| {
+            let file = disk.open(name)?;
             let mut bytes = vec![0; to_usize(file.len()?.min(JOURNAL_BYTES))];
             file.read_at(&mut bytes, 0)?;
-            Ok((name, bytes))
+            Ok((name.clone(), bytes))
         };
-        (0..JOURNALS)
-            .map(name)
-            .filter(|name| names.contains(name))
-            .map(read)
-            .collect::<Result<_, _>>()
-            .map(Self)
+        names.iter().filter(|name| name.ends_with(SUFFIX)).map(read).collect::<Result<_, _>>().map(Self)
     }
 
     /// Writes the records that only a journal has into a segment's `file`, and into `bytes`, its contents. The caller syncs.

@@ -81,6 +81,28 @@ fn without_its_journal_such_a_write_can_be_lost() {
 }
 
 #[test]
+fn a_journal_of_any_number_is_restored() {
+    for seed in 0..10 {
+        let disk = SimDisk::new();
+        append_pair(&mut open(&disk).unwrap(), 0);
+        disk.crash(seed);
+        disk.rename(&journals(&disk)[0], "17.journal").unwrap();
+        assert_has_pairs(&open(&disk).unwrap(), 1);
+    }
+}
+
+#[test]
+fn a_failed_sync_of_a_journal_stops_the_log() {
+    let disk = SimDisk::new();
+    let mut engine = open(&disk).unwrap();
+    append_pair(&mut engine, 0);
+    // The segment's sync comes first.
+    disk.fail_sync_after(1);
+    assert_eq!(append_pair(&mut engine, 1), [Err(WriteError::Stopped), Err(WriteError::Stopped)]);
+    assert!(engine.is_stopped());
+}
+
+#[test]
 fn a_write_is_not_acknowledged_behind_a_failed_sync() {
     let disk = SimDisk::new();
     let mut engine = open(&disk).unwrap();
