@@ -78,9 +78,7 @@ impl Policy {
         let quota = limit.cap();
         let window = match limit.algorithm() {
             Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
-                let nanos = u128::from(quota) * u128::from(limit.period().0);
-                let refill = nanos.div_ceil(u128::from(limit.n().max(1)));
-                Nanos(u64::try_from(refill).unwrap_or(u64::MAX))
+                limit.refill_time(quota)
             }
             Algorithm::FixedWindow(_) | Algorithm::SlidingLog | Algorithm::SlidingCounter => limit.period(),
         };

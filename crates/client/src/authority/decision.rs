@@ -39,10 +39,7 @@ pub(super) fn cached_denial(limit: &Limit, cost: u64, denial: Denial) -> Decisio
 pub(super) fn wait_after_first_token(limit: &Limit, cost: u64) -> Option<Nanos> {
     match limit.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
-            let tokens_times_period = u128::from(cost.saturating_sub(1)) * u128::from(limit.period().0);
-            Some(Nanos(
-                u64::try_from(tokens_times_period.div_ceil(limit.n().max(1).into())).unwrap_or(u64::MAX),
-            ))
+            Some(limit.refill_time(cost.saturating_sub(1)))
         }
         Algorithm::FixedWindow(_) => Some(Nanos::ZERO),
         Algorithm::SlidingLog | Algorithm::SlidingCounter => (cost <= 1).then_some(Nanos::ZERO),
@@ -86,7 +83,7 @@ pub(super) fn with_grant_undone(decision: Decision) -> Decision {
 fn next_token_wait_max(limit: &Limit, reset_after: Nanos) -> Nanos {
     match limit.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
-            reset_after.min(Nanos(limit.period().0.div_ceil(limit.n().max(1))))
+            reset_after.min(limit.refill_time(1))
         }
         Algorithm::FixedWindow(_) | Algorithm::SlidingLog | Algorithm::SlidingCounter => reset_after,
     }

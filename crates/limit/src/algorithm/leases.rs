@@ -37,22 +37,26 @@ impl Limit {
         u64::try_from(fill).map_or(Nanos::MAX, Nanos)
     }
 
+    /// How long the rate takes to yield `units`, rounded up.
+    #[must_use]
+    pub fn refill_time(&self, units: u64) -> Nanos {
+        let time = (u128::from(units) * u128::from(self.period().0)).div_ceil(self.n().max(1).into());
+        u64::try_from(time).map_or(Nanos::MAX, Nanos)
+    }
+
     /// When the counter of `decision` is fresh if its leased tokens are reported now. Its `reset_after` allows for their expiry.
     #[must_use]
     pub fn reset_without_leases(&self, decision: &Decision) -> Nanos {
-        let period = u128::from(self.period().0);
         let after_next_unit = match self.algorithm() {
             Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => {
-                let missing = self.cap().saturating_sub(decision.remaining.max(1));
-                (u128::from(missing) * period).div_ceil(self.n().max(1).into())
+                self.refill_time(self.cap().saturating_sub(decision.remaining.max(1))).0
             }
-            Algorithm::SlidingLog => period,
-            Algorithm::SlidingCounter => 2 * period,
+            Algorithm::SlidingLog => self.period().0,
+            Algorithm::SlidingCounter => self.period().0.saturating_mul(2),
             // A window's leases end with it, and a shaper has none.
             Algorithm::FixedWindow(_) | Algorithm::Shaper { .. } => return decision.reset_after,
         };
-        let bound = after_next_unit + u128::from(decision.next_unit_after.0);
-        u64::try_from(bound).map_or(Nanos::MAX, Nanos).min(decision.reset_after)
+        Nanos(after_next_unit.saturating_add(decision.next_unit_after.0)).min(decision.reset_after)
     }
 
     /// How long tokens may stay leased or unclaimed before callers lose much of the limit. A bucket loses nothing until it
