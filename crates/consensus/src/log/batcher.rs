@@ -18,6 +18,7 @@ use super::task::WriterHandle;
 #[cfg(not(feature = "simulated"))]
 use super::thread::WriterHandle;
 use super::{Change, Done, GroupId, WriteError};
+use crate::clock;
 
 /// Clones share the same queue.
 #[derive(Clone, Debug)]
@@ -131,8 +132,13 @@ impl Task {
     async fn run(mut self) {
         while !self.finished {
             // Yield, so that groups that are about to append join this batch.
+            let yielded_at = clock::now();
             tokio::task::yield_now().await;
-            let submitted = self.batcher.0.lock().submit();
+            let submitted = {
+                let mut state = self.batcher.0.lock();
+                state.overlap.note_scheduling_delay(clock::now().since(yielded_at));
+                state.submit()
+            };
             if let Some((all_done, _wake_on_drop)) = submitted {
                 let _ = all_done.await;
             }

@@ -5,13 +5,22 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use leasehold_model::Nanos;
 use parking_lot::Mutex;
 
 use super::is_full;
 use super::journal::{JOURNALS, Journal};
 use crate::disk::DiskFile;
+
+/// CPU is scarce while ready tasks wait longer than this on average. Overlapping syncs would make that worse, because each
+/// smaller batch costs its own wake-ups and messages.
+const SCHEDULING_DELAY_MAX: Nanos = Nanos(400_000);
+/// The average covers about this many batches.
+const DELAY_SAMPLES: u64 = 32;
+/// A longer delay counts as this, so that one stall does not look like scarce CPU.
+const DELAY_SAMPLE_MAX: Nanos = Nanos::from_millis(2);
 
 /// How many syncs may run at once. The engine, its writer and the batcher share it.
 #[derive(Debug, Default)]
@@ -19,6 +28,8 @@ pub(super) struct Overlap {
     pub(super) is_enabled: AtomicBool,
     /// On a fast disk, a write loses little by waiting, and shares its sync with more others.
     pub(super) is_disk_slow: AtomicBool,
+    /// A moving average, in nanoseconds.
+    scheduling_delay: AtomicU64,
 }
 
 impl Overlap {
@@ -26,7 +37,15 @@ impl Overlap {
     pub(super) const SYNCS_MAX: usize = 1 + JOURNALS;
 
     pub(super) fn syncs_max(&self) -> usize {
-        if self.is_enabled.load(Relaxed) && self.is_disk_slow.load(Relaxed) { Self::SYNCS_MAX } else { 1 }
+        let has_spare_cpu = self.scheduling_delay.load(Relaxed) <= SCHEDULING_DELAY_MAX.0;
+        let overlaps = self.is_enabled.load(Relaxed) && self.is_disk_slow.load(Relaxed) && has_spare_cpu;
+        if overlaps { Self::SYNCS_MAX } else { 1 }
+    }
+
+    /// Notes how long a task that yielded has waited for its next turn.
+    pub(super) fn note_scheduling_delay(&self, delay: Nanos) {
+        let earlier = self.scheduling_delay.load(Relaxed) * (DELAY_SAMPLES - 1);
+        self.scheduling_delay.store((earlier + delay.min(DELAY_SAMPLE_MAX).0) / DELAY_SAMPLES, Relaxed);
     }
 }
 
@@ -89,5 +108,22 @@ impl PendingSync {
             None => segment.as_ref().map_or(Ok(()), SegmentSyncer::sync).map(|()| SyncedIn::Segment),
         };
         FinishedSync { position, journal: copy.map(|(journal, _)| journal), result }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn syncs_stop_overlapping_while_tasks_keep_waiting_for_the_cpu() {
+        let overlap = Overlap { is_enabled: true.into(), is_disk_slow: true.into(), ..Overlap::default() };
+        let syncs_after = |batches, delay| {
+            (0..batches).for_each(|_| overlap.note_scheduling_delay(delay));
+            overlap.syncs_max()
+        };
+        assert_eq!(syncs_after(1, Nanos::from_secs(1)), Overlap::SYNCS_MAX);
+        assert_eq!(syncs_after(20, Nanos::from_millis(1)), 1);
+        assert_eq!(syncs_after(20, Nanos(100_000)), Overlap::SYNCS_MAX);
     }
 }
