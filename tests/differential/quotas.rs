@@ -309,6 +309,22 @@ fn a_customer_keeps_their_billing_day_under_other_numbers() {
 }
 
 #[test]
+fn a_rule_that_changes_between_a_rate_and_concurrency_counts_them_apart() {
+    for option in ["", ", shard_with: r1"] {
+        let (rate, slots) = (format!("limit: 1000/day{option}"), format!("concurrency: 2{option}"));
+        simulate(async {
+            let world = &World::new(1, 0, &rules(&[&rate, "limit: 9000/day"]));
+            assert!(world.send(0, &Call::check("a", 500)).await.is_allowed());
+            world.set_rules(&rules(&[&slots, "limit: 9000/day"]));
+            assert!(reserve(world, 1).await.is_some() && reserve(world, 1).await.is_some());
+            assert_eq!(reserve(world, 1).await, None);
+            world.set_rules(&rules(&[&rate, "limit: 9000/day"]));
+            assert_eq!(world.remaining("a").await, [500]);
+        });
+    }
+}
+
+#[test]
 fn a_request_that_overtakes_the_release_of_its_slot_is_admitted() {
     simulate(async {
         let world = World::new(1, 0, &rules(&["concurrency: 1"]));

@@ -157,6 +157,11 @@ impl RuleKeys {
         Self { salt: self.key0, ..other }
     }
 
+    /// The keys of a concurrency rule. A rate rule of the same name has others, so its usage never counts as held slots.
+    pub(crate) const fn for_slots(self) -> Self {
+        Self { salt: !self.salt, ..self }
+    }
+
     /// Begins one key.
     #[inline]
     #[must_use]
