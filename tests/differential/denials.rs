@@ -76,3 +76,24 @@ fn the_time_until_a_counter_is_full_leaves_out_the_lifetime_of_its_leases() {
         });
     }
 }
+
+#[test]
+fn a_local_rule_tells_the_reset_time_of_its_owners_part() {
+    // A reserve of less than a token for each process is not set aside.
+    for (limit, token_secs) in [("20/hour", 180), ("100/hour", 36), ("400/hour", 10)] {
+        for is_override in [false, true] {
+            simulate(async {
+                let own = if is_override { "4000/hour" } else { limit };
+                let world = World::new(1, 1, &rules(&[&format!("limit: {own}, on_unavailable: local")]));
+                if is_override {
+                    world.set_override("a", limit);
+                }
+                for used in 1..=3 {
+                    let answer = world.send(0, &Call::check("a", 1)).await;
+                    let reset_after = answer.matched().find_map(|rule| Some(rule.decision()?.reset_after));
+                    assert_eq!(reset_after.unwrap().secs_ceil(), used * token_secs, "{limit}");
+                }
+            });
+        }
+    }
+}

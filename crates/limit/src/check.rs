@@ -7,7 +7,7 @@ use std::sync::Arc;
 use leasehold_model::{Nanos, RequestId, RulesVersion};
 
 use crate::rules::{OnUnavailable, Rule};
-use crate::{Decision, Limit, RetryAfter, Share};
+use crate::{Decision, Limit, RetryAfter};
 
 /// The retry delay for an undecided request: about the time that a failover takes.
 pub const RETRY_UNDECIDED: Nanos = Nanos::from_secs(1);
@@ -141,10 +141,7 @@ impl RuleAnswer {
     /// The limit that the owner enforces: [`Self::limit`], less the fallback reserve.
     #[must_use]
     pub fn owners_limit(&self) -> Cow<'_, Limit> {
-        let reserve = Some(self.rule.local_share_ppm).filter(|&ppm| ppm > 0);
-        reserve
-            .and_then(|ppm| Share::without(ppm).scale(&self.limit))
-            .map_or(Cow::Borrowed(&self.limit), Cow::Owned)
+        self.rule.owners_part(&self.limit)
     }
 
     /// Whether this limit refused, shadow rules included.

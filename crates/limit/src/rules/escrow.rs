@@ -3,12 +3,13 @@
 //! Invariant: the owner's part and all sidecars' parts together never exceed the declared limit. If a sidecar's part would
 //! be less than one token, nothing is reserved.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::OnUnavailable;
 use super::error::Report;
 use super::fields::{Fields, expect_whole_number};
 use super::limit_fields::{is_blocked, is_unlimited, read_fraction_ppm};
+use super::{OnUnavailable, Rule};
 use crate::{Limit, Share};
 
 /// The default `local_share` under `on_unavailable: local`, in parts per million.
@@ -27,6 +28,30 @@ pub struct Escrow {
     pub owner: Arc<Limit>,
     /// Each sidecar's reserve, as a fraction of `owner`.
     pub each: Share,
+}
+
+impl Escrow {
+    fn of(limit: &Limit, local_share_ppm: u32, edges: u16) -> Option<Self> {
+        if local_share_ppm == 0 || is_unlimited(limit) || is_blocked(limit) {
+            return None;
+        }
+        // The owner's limit lacks the reserve, and each sidecar's part is a fraction of that smaller limit.
+        // A `Share` is such a fraction, and `scale` applies it to a limit. It has nothing to do with regions.
+        let owner = Share::without(local_share_ppm).scale(limit)?;
+        let each = Share::each_of_rest(local_share_ppm, u32::from(edges));
+        each.scale(&owner).map(|_| Self { owner: Arc::new(owner), each })
+    }
+}
+
+impl Rule {
+    /// What the owner enforces of `limit`, which is the rule's own or an override's.
+    pub(crate) fn owners_part<'a>(&'a self, limit: &'a Arc<Limit>) -> Cow<'a, Limit> {
+        if Arc::ptr_eq(limit, &self.limit) {
+            return Cow::Borrowed(self.escrow.as_ref().map_or(limit, |escrow| &escrow.owner));
+        }
+        let escrow = Escrow::of(limit, self.local_share_ppm, self.edges);
+        escrow.map_or(Cow::Borrowed(limit), |escrow| Cow::Owned(Arc::unwrap_or_clone(escrow.owner)))
+    }
 }
 
 /// A rule's fallback settings.
@@ -58,14 +83,7 @@ impl FallbackSettings {
 
     /// Splits off the limit's reserve, if it has one.
     pub(super) fn escrow(&self, limit: &Limit) -> Option<Escrow> {
-        if self.local_share_ppm == 0 || is_unlimited(limit) || is_blocked(limit) {
-            return None;
-        }
-        // The owner's limit lacks the reserve, and each sidecar's part is a fraction of that smaller limit.
-        // A `Share` is such a fraction, and `scale` applies it to a limit. It has nothing to do with regions.
-        let owner = Share::without(self.local_share_ppm).scale(limit)?;
-        let each = Share::each_of_rest(self.local_share_ppm, u32::from(self.edges));
-        each.scale(&owner).map(|_| Escrow { owner: Arc::new(owner), each })
+        Escrow::of(limit, self.local_share_ppm, self.edges)
     }
 }
 
