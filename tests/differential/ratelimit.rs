@@ -124,6 +124,29 @@ fn a_hit_that_fits_passes_before_a_larger_one_while_the_counter_is_leased() {
 }
 
 #[test]
+fn a_refused_hit_that_fills_the_counter_ends_its_leases() {
+    sweep(40, async |mut rng| {
+        let world = World::new(1, rng.below(u64::MAX), &file(20_000_000, "day"));
+        let (places, cost) = ([0; 2].map(|_| rng.index(world.processes.len())), rng.pick(&[1, 1_000]));
+        for hit in 0..120 {
+            // Quiet keys let the owners count refusals from memory.
+            let quiet_keys = (0..8).map(|number| Call::check(&format!("u{hit}-{number}"), 1));
+            join_all(quiet_keys.filter(|_| hit > 110).map(async |call| world.send(0, &call).await)).await;
+            world.send(places[hit % 2], &Call::check("a", cost)).await;
+            pause(rng.pick(&[5, 30])).await;
+        }
+        let too_large = Call::check("a", rng.pick(&[19_999_990, 20_000_001]));
+        expect(!world.send(places[0], &too_large).await.is_allowed(), places)?;
+        for hit in 0..6 {
+            pause(50).await;
+            let answer = world.send(places[hit % 2], &Call::check("a", 1)).await;
+            expect(!answer.is_allowed(), (places, cost, too_large.cost, hit))?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn every_hit_of_a_late_call_on_one_counter_is_counted() {
     sweep(40, async |mut rng| {
         let world = World::new(1, rng.below(u64::MAX), &file(60_000, "minute"));

@@ -178,9 +178,11 @@ impl Shard {
                 {
                     reviewed.next_unit_after = at_once;
                 }
-                // A refused count has been charged, so the recall only serves later requests.
                 if !is_leased_count {
                     *decision = reviewed;
+                } else if counter.left == 0 {
+                    // A refused count has been charged, and may have taken the leased tokens.
+                    recalls.recall(counter);
                 }
             }
         }
