@@ -383,7 +383,7 @@ fn a_quiet_cluster_with_slow_disks_decides_a_plan_in_20_ms() {
             let world = &World::new(1, 0, &rules(&plan));
             world.cluster.commit_ms.store(5, Relaxed);
             assert_eq!(
-                passed(world, 1_300, (0..20).map(|user| Call::check(&user.to_string(), 1).hurried())).await,
+                passed(world, 2_300, (0..20).map(|user| Call::check(&user.to_string(), 1).hurried())).await,
                 20
             );
         });

@@ -225,7 +225,7 @@ fn a_late_check_that_fails_closed_costs_a_short_limit_nothing() {
     let fields = ["limit: 100/min, algorithm: sliding_log, on_unavailable: deny", QUOTA];
     for count in 1..=2 {
         on_slow_disks(&rules(&fields[..count]), async |world, processes| {
-            let (admitted, used) = play(world, processes, 5, 1_000).await;
+            let (admitted, used) = play(world, processes, 5, 2_500).await;
             expect(used.iter().all(|&used| used == admitted), (admitted, used))
         });
     }

@@ -14,8 +14,9 @@ use crate::{AttemptError, late};
 const FLUSH_INTERVAL: Nanos = Nanos::from_millis(100);
 /// A flush round that comes sooner than this after an entry is skipped.
 const FLUSH_GAP_MIN: Nanos = Nanos::from_millis(25);
-/// A standing lease is kept while two checks that can use it arrive within this time. Fewer are cheaper to commit one by one.
-const DEMAND_WINDOW: Nanos = Nanos::from_millis(200);
+/// A standing lease is kept while two checks that can use it arrive within this time. Its renewals share their messages and
+/// syncs with those of other shards, so only very few checks are cheaper to commit one by one.
+const DEMAND_WINDOW: Nanos = Nanos::from_secs(2);
 
 impl<T> Leader<T> {
     pub(super) fn poll_entry(&mut self, replica: Replica<'_>) -> Next {

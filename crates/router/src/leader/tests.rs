@@ -144,6 +144,25 @@ fn a_lone_check_commits_first_and_opens_no_standing_lease() {
 }
 
 #[test]
+fn two_checks_a_second_keep_the_standing_lease_and_much_fewer_do_not() {
+    for (gap, commits) in [(Nanos::from_millis(500), 2), (Nanos::from_secs(3), 20)] {
+        let mut group = LeaderAndShard::new();
+        let mut must_commit = |key_id| {
+            let next_check = group.now.after(gap);
+            let waits = !group.check_from_memory(&per_minute_bucket(), key_id, 1);
+            while group.now < next_check && group.propose() {
+                group.apply();
+            }
+            group.now = group.now.max(next_check);
+            waits
+        };
+        assert_eq!((0..20).filter(|&key_id| must_commit(key_id)).count(), commits);
+        let entries_after_the_last = std::iter::from_fn(|| group.propose().then(|| group.apply())).take(100);
+        assert!(entries_after_the_last.count() < 20 && group.shard.standing().lease.is_none());
+    }
+}
+
+#[test]
 fn below_its_feature_level_a_leader_writes_only_what_older_replicas_read() {
     let mut group = LeaderAndShard { level: FeatureLevels::WRITE_BEHIND - 1, ..LeaderAndShard::new() };
     assert!((0..5).all(|key_id| !group.check_from_memory(&per_minute_bucket(), key_id, 1)));
@@ -270,16 +289,17 @@ fn an_entry_that_commits_after_a_stall_costs_nothing() {
 
 #[test]
 fn a_handover_or_a_crash_while_idle_costs_nothing() {
+    let window = limit(Algorithm::FixedWindow(Window::Epoch), CommitMode::WriteBehind);
     for is_handover in [true, false] {
         let mut group = LeaderAndShard::with_standing_lease();
-        assert!(group.check_from_memory(&per_minute_bucket(), 1, 2));
+        assert!(group.check_from_memory(&window, 1, 2));
         // Commit until the standing lease is closed: on request for a handover, otherwise for lack of checks.
         while if is_handover { !group.with_leader(Leader::close) } else { group.leader.is_writing_behind() } {
             group.commit();
         }
-        assert!(!group.check_from_memory(&per_minute_bucket(), 3, 1));
+        assert!(!group.check_from_memory(&window, 3, 1));
         group.fail_over();
-        assert_eq!([1, 2].map(|key_id| group.remaining(&per_minute_bucket(), key_id)), [98, 100]);
+        assert_eq!([1, 2].map(|key_id| group.remaining(&window, key_id)), [98, 100]);
     }
 }
 
