@@ -181,8 +181,9 @@ impl BoundedOvershoot {
         let (entry_charges, command_limits) =
             (std::mem::take(&mut history.entry_charges), std::mem::take(&mut history.command_limits));
         // The usage before the entry, or when the limit changed.
-        let mut held =
-            (history.entry_start.take().unwrap_or(last), used.saturating_sub(entry_charges * PARTS));
+        let used_before =
+            |earlier_charges: u64| used.saturating_sub((entry_charges - earlier_charges) * PARTS);
+        let mut held = (history.entry_start.take().unwrap_or(last), used_before(0));
         let mut lowered = false;
         if history.limit != *limit {
             lowered =
@@ -197,9 +198,10 @@ impl BoundedOvershoot {
             {
                 let change = LimitChange { limit: between.limit.clone(), ..change };
                 history.record(at.0, between.seq, RecordKind::LimitChanged(change));
+                history.record(at.0, between.seq, RecordKind::Used(used_before(between.entry_charges)));
             }
             history.record(at.0, seq, RecordKind::LimitChanged(change));
-            held = (seq, used.saturating_sub((entry_charges - before) * PARTS));
+            held = (seq, used_before(before));
             history.limit = limit.clone();
             history.limit_changed_at = at.0;
         }
@@ -440,6 +442,19 @@ mod tests {
             meter.charged(0, units(1), Some(&bucket(30)), true);
             meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(30), 0, (taken + 1) * PARTS);
             assert_eq!(worst_excess(meter, 10), excess);
+        }
+    }
+
+    /// The counter was clipped when that limit took effect, and has refilled to 10 since.
+    #[test]
+    fn a_lower_limit_within_an_entry_starts_from_the_counters_usage() {
+        for (taken, excess) in [(5, None), (6, Some(1))] {
+            let mut meter = BoundedOvershoot::new(vec![bucket(40)], false);
+            meter.spent(0, units(20));
+            meter.charged(0, units(taken), Some(&bucket(15)), true);
+            meter.charged(0, units(1), Some(&bucket(77)), true);
+            meter.end_entry(0, (SECOND, Stamp(SECOND)), &bucket(77), 0, (10 + taken + 1) * PARTS);
+            assert_eq!(worst_excess(meter, 40), excess);
         }
     }
 
