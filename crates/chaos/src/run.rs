@@ -365,14 +365,16 @@ async fn with_loads(
 
 /// Finds the counter whose owner the faults with the target `leader` go to.
 async fn locate_first_counter(traffic: &Traffic, load: &LoadSpec, testbed: &mut Testbed) -> io::Result<()> {
+    let mut last_status = None;
     // A fast limit's counter can refill and be evicted before any status shows it.
     for _ in 0..FIRST_COUNTER_CHARGES_MAX {
         traffic.charge_first_counter(load).await;
-        if testbed.find_first_counter_shard(FIRST_COUNTER_WAIT).await {
-            return Ok(());
+        match testbed.find_first_counter_shard(FIRST_COUNTER_WAIT).await {
+            Ok(()) => return Ok(()),
+            Err(status) => last_status = status,
         }
     }
-    Err(io::Error::other("no shard reports the counter of the first load; see the nodes' logs"))
+    Err(io::Error::other(format!("no shard reports the counter of the first load; {last_status:#?}")))
 }
 
 fn topology(scenario: &Scenario) -> String {

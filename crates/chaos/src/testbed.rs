@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::kit::cluster::{Cluster, Plan, ShardStatus};
+use crate::kit::cluster::{Cluster, Plan, ShardStatus, Status};
 use crate::kit::faketime::Clocks;
 use crate::kit::process_setup::listen;
 use crate::kit::tools::find_faketime;
@@ -269,19 +269,12 @@ impl Testbed {
         self.edges[index].running.as_ref()
     }
 
-    /// Looks for the shard of the first counter, while no other exists. Returns whether one reports a counter in time.
-    pub(crate) async fn find_first_counter_shard(&mut self, within: Duration) -> bool {
-        let holds = |shard: &ShardStatus| shard.group.keys.is_some_and(|keys| keys > 0);
-        let deadline = Deadline::after(within);
-        loop {
-            let status = self.cluster.status().await;
-            self.first_counter_shard =
-                status.and_then(|status| status.shards.into_iter().find(holds)).map(|shard| shard.shard);
-            if self.first_counter_shard.is_some() || deadline.passed() {
-                return self.first_counter_shard.is_some();
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    /// Looks for the shard of the first counter, while no other exists. If none reports one in time, returns the last status.
+    pub(crate) async fn find_first_counter_shard(&mut self, within: Duration) -> Result<(), Option<Status>> {
+        let holds = |shard: &&ShardStatus| shard.group.keys.is_some_and(|keys| keys > 0);
+        let holder = |status: &Status| status.shards.iter().find(holds).map(|shard| shard.shard);
+        self.first_counter_shard = Some(self.cluster.poll_status(None, within, holder).await?);
+        Ok(())
     }
 
     /// Removes partitions, restarts stopped processes and waits until all are ready. Returns the problems left at the

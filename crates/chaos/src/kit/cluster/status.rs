@@ -218,6 +218,17 @@ impl Cluster {
         within: Duration,
         wanted: impl Fn(&Status) -> Option<T>,
     ) -> T {
+        let found = self.poll_status(index, within, wanted).await;
+        found.unwrap_or_else(|status| panic!("{what}: not within {within:?}; {status:#?}"))
+    }
+
+    /// Polls one node, or any, until `wanted` finds something. A timeout returns the last status.
+    pub(crate) async fn poll_status<T>(
+        &self,
+        index: Option<usize>,
+        within: Duration,
+        wanted: impl Fn(&Status) -> Option<T>,
+    ) -> Result<T, Option<Status>> {
         let deadline = Deadline::after(within);
         loop {
             let status = match index {
@@ -225,9 +236,11 @@ impl Cluster {
                 None => self.status().await,
             };
             if let Some(found) = status.as_ref().and_then(&wanted) {
-                return found;
+                return Ok(found);
             }
-            assert!(!deadline.passed(), "{what}: not within {within:?}; {status:#?}");
+            if deadline.passed() {
+                return Err(status);
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
