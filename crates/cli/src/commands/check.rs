@@ -204,7 +204,7 @@ fn to_table(answer: &pb::CheckResponse, peek: bool) -> String {
     }
     if answer.matched.is_empty() {
         return format!(
-            "{verdict}{degraded}: no rule matched; `leasehold rules status` lists the domains, `rules explain` says why\n"
+            "{verdict}{degraded}: no rule matched, or only with an unlimited rate; `leasehold rules status` lists the domains, `rules explain` says why\n"
         );
     }
     let columns = [
