@@ -106,6 +106,13 @@ impl Limit {
         Some(rate.units_floor(refilled_token_fractions))
     }
 
+    /// How long the rate takes to yield `units`, rounded up.
+    #[must_use]
+    pub fn refill_time(&self, units: u64) -> Nanos {
+        let time = (u128::from(units) * u128::from(self.period().0)).div_ceil(self.n().max(1).into());
+        u64::try_from(time).map_or(Nanos::MAX, Nanos)
+    }
+
     /// Charges that bring a fresh counter to `state` at `at`, oldest first, without its `out` leased units. A part of a
     /// unit counts as one.
     #[must_use]

@@ -30,18 +30,11 @@ impl Limit {
         }
     }
 
-    /// How long its rate takes to refill its whole capacity.
+    /// How long its rate takes to refill its whole capacity. It is rounded down, and replicas size leases by it.
     #[must_use]
     pub fn fill_time(&self) -> Nanos {
         let fill = u128::from(self.cap()) * u128::from(self.period().0) / u128::from(self.n().max(1));
         u64::try_from(fill).map_or(Nanos::MAX, Nanos)
-    }
-
-    /// How long the rate takes to yield `units`, rounded up.
-    #[must_use]
-    pub fn refill_time(&self, units: u64) -> Nanos {
-        let time = (u128::from(units) * u128::from(self.period().0)).div_ceil(self.n().max(1).into());
-        u64::try_from(time).map_or(Nanos::MAX, Nanos)
     }
 
     /// When the counter of `decision` is fresh if its leased tokens are reported now. Its `reset_after` allows for their expiry.

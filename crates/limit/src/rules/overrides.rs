@@ -123,6 +123,7 @@ pub(super) fn read(
 
 impl RuleWithOverrides {
     pub(super) fn new(keys: RuleKeys, parsed: ParsedRule) -> Self {
+        let keys = if parsed.limit_fields.is_concurrency() { keys.for_slots() } else { keys };
         Self { parsed, keys, overrides: BTreeMap::new(), networks: ByNetwork::default() }
     }
 

@@ -35,7 +35,7 @@ pub(super) fn keys(
     report: &mut Report<'_>,
 ) -> Vec<RuleKeys> {
     let by_name: BTreeMap<&str, &ParsedRule> = rules.iter().map(|rule| (&*rule.name, rule)).collect();
-    let mut keys = |rule: &ParsedRule| {
+    let keys = |rule: &ParsedRule| {
         let own = RuleKeys::new(secret, &rule.name);
         let Some(ShardWith { rule: other, at, path }) = &rule.shard_with else { return own };
         let mut refuse = |problem: &str, fix: &str| {
@@ -64,10 +64,7 @@ pub(super) fn keys(
         }
         own.sharded_with(RuleKeys::new(secret, other))
     };
-    let of_kind = |rule: &ParsedRule| {
-        if rule.limit_fields.is_concurrency() { keys(rule).for_slots() } else { keys(rule) }
-    };
-    rules.iter().map(of_kind).collect()
+    rules.iter().map(keys).collect()
 }
 
 fn attributes(rule: &ParsedRule) -> impl Iterator<Item = &str> {

@@ -164,8 +164,7 @@ fn is_ample(part: &Part, demand: &Demand) -> bool {
 
 /// The time in which a demand's limit earns one unit.
 fn unit_time(part: &Part, demand: &Demand) -> Option<Nanos> {
-    let limit = &demand.spec(&part.limits)?.limit;
-    Some(limit.period().0.checked_div(limit.n()).map_or(Nanos::MAX, Nanos))
+    Some(demand.spec(&part.limits)?.limit.refill_time(1))
 }
 
 fn table_index(key: Key) -> usize {

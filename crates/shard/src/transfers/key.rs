@@ -491,6 +491,5 @@ fn time_to_earn(limit: &Limit, units: u64) -> Nanos {
     if units > 0 && matches!(limit.algorithm(), Algorithm::FixedWindow(_)) {
         return Nanos::MAX;
     }
-    let time = u128::from(units) * u128::from(limit.period().0) / u128::from(limit.n().max(1));
-    Nanos(u64::try_from(time).unwrap_or(u64::MAX))
+    limit.refill_time(units)
 }
