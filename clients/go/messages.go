@@ -55,8 +55,21 @@ type MatchedRule struct {
 	ResetAfter time.Duration
 }
 
-// ErrUnavailable means that no address answered. The call may still have been applied.
+// ErrUnavailable means that no address answered, or that the owner did not confirm a report or refund. The call may
+// still have been applied.
 var ErrUnavailable = errors.New("leasehold is unavailable")
+
+// UnconfirmedError wraps the ErrUnavailable of a Report or Refund, and has the id under which to retry it.
+type UnconfirmedError struct {
+	RequestID string
+	cause     error
+}
+
+func (e *UnconfirmedError) Error() string {
+	return fmt.Sprintf("%v; it is safe to retry under the request id %s", e.cause, e.RequestID)
+}
+
+func (e *UnconfirmedError) Unwrap() error { return e.cause }
 
 // RejectedError means that a call is malformed or not authorised. Retrying does not help, and it never fails open.
 type RejectedError struct {

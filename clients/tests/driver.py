@@ -279,5 +279,5 @@ if __name__ == "__main__":
                 result = asyncio.run_coroutine_threadsafe(result, loop).result()
             reply = {"result": result}
         except (LeaseholdError, TypeError, ValueError) as error:
-            reply = {"error": f"{type(error).__name__}: {error}"}
+            reply = {"error": f"{type(error).__name__}: {error}", "request_id": getattr(error, "request_id", None)}
         print(json.dumps(reply, default=describe), flush=True)

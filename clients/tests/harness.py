@@ -1,6 +1,7 @@
 """Servers and drivers for the shared cases.
 
-A driver is a program that uses one package. It reads a JSON command per line, and prints {"result"} or {"error"}:
+A driver is a program that uses one package. It reads a JSON command per line, and prints {"result"} or
+{"error", "request_id"}:
 
     connect                               creates the client that later commands use
     check, peek, report, refund, reset    call it
@@ -63,6 +64,10 @@ cancellable = pytest.mark.parametrize("client", ["python-async", "node", "go"], 
 class DriverError(Exception):
     """The package raised or returned an error."""
 
+    def __init__(self, message: str, request_id: str | None) -> None:
+        super().__init__(message)
+        self.request_id = request_id
+
 
 class Driver:
     def __init__(self, language: str) -> None:
@@ -73,7 +78,7 @@ class Driver:
         print(json.dumps({"do": do, **fields}), file=self._process.stdin, flush=True)
         reply = json.loads(self._process.stdout.readline())
         if "error" in reply:
-            raise DriverError(reply["error"])
+            raise DriverError(reply["error"], reply.get("request_id"))
         return reply.get("result")
 
     def close(self) -> None:

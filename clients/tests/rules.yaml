@@ -56,6 +56,11 @@ domain: store
 limits:
   - { name: store, per: [user, key], limit: 3/hour, algorithm: sliding_log }
 ---
+domain: best-effort
+limits:
+  - { name: tokens, per: [user], limit: 100/hour, algorithm: sliding_log, on_unavailable: best_effort }
+  - { name: trial, per: [team], limit: 100/hour, on_unavailable: best_effort, shadow: true }
+---
 domain: bench
 limits:
   - { name: bench, per: [ip], limit: 1M/s }

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from harness import Driver, Relay, Subject, cancellable, polling, running
+from harness import Driver, DriverError, Relay, Subject, cancellable, polling, running
 
 
 @pytest.fixture
@@ -89,6 +89,32 @@ def test_waiting_charges_a_lost_reply_once(client: Subject, relay: Relay, operat
         relay.wait_for(operation, 2)
         relay.fault = ""
     assert (decision.result()["status"], client.call("peek")["remaining"]) == (200, [2])
+
+
+@pytest.mark.parametrize("operation", ["report", "refund"])
+def test_usage_that_only_a_sidecar_counted_is_an_error(
+    client: Subject, cut_off_sidecar: str, relay: Relay, operation: str
+) -> None:
+    client.connect("best-effort", addresses=[cut_off_sidecar, relay.address], on_unavailable="allow")
+    with pytest.raises(DriverError, match=f"(?i)unavailable.*owner has not recorded.*safe to retry.*{client.user}"):
+        client.call(operation, request_id=client.user)
+    assert relay.calls == []
+    # A shadow rule has no effect on the caller.
+    client.call(operation, attributes={"team": client.user})
+
+
+@pytest.mark.parametrize(("operation", "remaining"), [("report", 45), ("refund", 55)])
+@pytest.mark.parametrize("fault", ["lose reply", "degraded"])
+def test_an_error_has_the_generated_id_for_a_retry(
+    client: Subject, cut_off_sidecar: str, relay: Relay, operation: str, remaining: int, fault: str
+) -> None:
+    client.connect("best-effort").call("report", cost=50)
+    relay.fault = fault
+    client.connect("best-effort", addresses=[cut_off_sidecar if fault == "degraded" else relay.address])
+    with pytest.raises(DriverError) as raised:
+        client.call(operation, cost=5)
+    client.connect("best-effort").call(operation, cost=5, request_id=raised.value.request_id)
+    assert raised.value.request_id and client.call("peek")["remaining"] == [remaining]
 
 
 def test_a_degraded_denial_by_an_owner_is_retried_under_a_new_id(client: Subject, relay: Relay) -> None:

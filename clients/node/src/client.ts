@@ -295,12 +295,19 @@ export class Client {
   }
 
   async #record(operation: string, attributes: Attributes, options: ReportOptions): Promise<void> {
+    const { cost = 1, limits, rule } = options;
     // The id keeps a failover from applying it twice.
-    const { cost = 1, limits, rule, requestId = randomUUID() } = options;
+    const requestId = options.requestId || randomUUID();
     checkCost(cost);
     checkOptions(options, { cost: "number", limits: "object", rule: "string", requestId: "string" });
     const id = operation === "refund" ? this.#admittedIds.resolve(requestId) : requestId;
-    await this.#call(operation, { attributes, cost, limits, rule, request_id: id });
+    const { body } = await this.#call(operation, { attributes, cost, limits, rule, request_id: id }).catch((error) => {
+      throw error instanceof UnavailableError ? new UnavailableError(error.message, id) : error;
+    });
+    // No failover: this server keeps trying the owner, and another region may not know the id.
+    if (body.matched.some(({ source, shadow }) => source === "fallback" && !shadow)) {
+      throw new UnavailableError(`the owner has not recorded the ${operation}`, id);
+    }
   }
 
   #call(operation: string, call: Call, signal?: AbortSignal): Promise<Reply> {

@@ -97,11 +97,22 @@ export class RejectedError extends Error {
   }
 }
 
-/** No address answered. The call may still have been applied. Express and Fastify turn this error into a 503. */
+/**
+ * No address answered, or the owner did not confirm a report or refund. The call may still have been applied.
+ * Express and Fastify turn this error into a 503.
+ */
 export class UnavailableError extends Error {
   override name = "UnavailableError";
   readonly status = 503;
   readonly headers = { "retry-after": "1" };
+
+  constructor(
+    detail: string,
+    /** The id under which to retry a report or refund. */
+    readonly requestId?: string,
+  ) {
+    super(requestId ? `${detail}; it is safe to retry under the request id ${requestId}` : detail);
+  }
 }
 
 interface Body {

@@ -244,6 +244,6 @@ createInterface(process.stdin)
   .on("line", (line) =>
     run(JSON.parse(line)).then(
       (result) => console.log(JSON.stringify({ result })),
-      (error) => console.log(JSON.stringify({ error: String(error) })),
+      (error) => console.log(JSON.stringify({ error: String(error), request_id: error.requestId })),
     ),
   );

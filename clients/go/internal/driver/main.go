@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -78,6 +79,9 @@ func answer(c command) (reply map[string]any) {
 	defer func() {
 		if err := recover(); err != nil {
 			reply = map[string]any{"error": fmt.Sprint(err)}
+			if unconfirmed, ok := err.(*leasehold.UnconfirmedError); ok && errors.Is(unconfirmed, leasehold.ErrUnavailable) {
+				reply["request_id"] = unconfirmed.RequestID
+			}
 		}
 	}()
 	return map[string]any{"result": run(context.Background(), c)}

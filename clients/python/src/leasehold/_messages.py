@@ -35,7 +35,10 @@ class RejectedError(LeaseholdError):
 
 
 class UnavailableError(LeaseholdError):
-    """No address answered. The call may still have been applied."""
+    """No address answered, or the owner did not confirm a report or refund. The call may still have been applied."""
+
+    request_id: str | None = None
+    """The id under which to retry a report or refund."""
 
 
 class DeniedError(LeaseholdError):

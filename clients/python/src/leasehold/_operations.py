@@ -248,11 +248,20 @@ class BaseClient(ABC):
             self._warn("settling failed", error)
             self._backlog.add(reservation, cost, dict(costs or {}))
 
-    def _record(self, operation: str, attributes: Attributes, request_id: str | None, **fields: object) -> Steps[Reply]:
+    def _record(self, operation: str, attributes: Attributes, request_id: str | None, **fields: object) -> Steps[None]:
         if operation == "refund" and request_id:
             request_id = self._admitted_ids.resolve(request_id)
         # The id keeps a failover from applying it twice.
-        return self._call(operation, attributes, request_id=request_id or uuid4().hex, **fields)
+        request_id = request_id or uuid4().hex
+        try:
+            reply = yield from self._call(operation, attributes, request_id=request_id, **fields)
+            # No failover: this server keeps trying the owner, and another region may not know the id.
+            if any(rule.get("source") == "fallback" and not rule.get("shadow") for rule in reply.body["matched"]):
+                raise UnavailableError(f"the owner has not recorded the {operation}")
+        except UnavailableError as error:
+            error.args = (f"{error}; it is safe to retry under the request id {request_id}",)
+            error.request_id = request_id
+            raise
 
     def _usage(self, attributes: Attributes, limits: Limits | None) -> Steps[list[Usage]]:
         reply = yield from self._call("usage", attributes, limits=limits)
