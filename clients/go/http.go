@@ -5,9 +5,10 @@ package leasehold
 import (
 	"bufio"
 	"fmt"
-	"maps"
 	"net"
 	"net/http"
+	"strconv"
+	"strings"
 )
 
 // Handler checks each request before next, which is a ServeMux or any other handler. It panics on invalid options.
@@ -22,7 +23,7 @@ func (c *Client) Handler(next http.Handler, options Options) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		admission := gate.Admit(r)
 		defer gate.Finish(admission)
-		maps.Copy(w.Header(), admission.Header)
+		addHeaders(w.Header(), admission.Header)
 		switch {
 		case !admission.Allowed:
 			w.Header().Set("Content-Type", "application/problem+json")
@@ -39,6 +40,20 @@ func (c *Client) Handler(next http.Handler, options Options) http.Handler {
 			respond(http.StatusOK)
 		}
 	})
+}
+
+// addHeaders keeps what another limiter has set: its list items, and its X-RateLimit-* if it has less remaining.
+func addHeaders(response, own http.Header) {
+	others, err := strconv.ParseUint(response.Get("X-Ratelimit-Remaining"), 10, 64)
+	remaining, _ := strconv.ParseUint(own.Get("X-Ratelimit-Remaining"), 10, 64)
+	isLooser := err == nil && others < remaining
+	for name, values := range own {
+		if name == "Ratelimit" || name == "Ratelimit-Policy" {
+			response.Set(name, strings.Join(append(response[name], values...), ", "))
+		} else if !isLooser || !strings.HasPrefix(name, "X-Ratelimit-") {
+			response[name] = values
+		}
+	}
 }
 
 // statusWriter passes on the status as soon as it is known.

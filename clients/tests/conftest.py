@@ -52,6 +52,12 @@ def cut_off_sidecar(down: str) -> Iterator[str]:
         yield address
 
 
+@pytest.fixture(scope="session")
+def x_rate_limit_node() -> Iterator[str]:
+    with server(rules=RULES, http={"x_rate_limit": "delta_seconds"}) as address:
+        yield address
+
+
 @pytest.fixture
 def relay(node: str) -> Iterator[Relay]:
     with Relay(node) as running:

@@ -53,7 +53,7 @@ async def async_stream(header: Callable[[str], str | None]) -> AsyncIterator[byt
         yield chunk
 
 
-def fastapi_app(options: Fields) -> Any:
+def fastapi_app(limiters: list[Fields]) -> Any:
     def handle(request: fastapi.Request) -> fastapi.Response:
         if "x-stream" in request.headers:
             return fastapi.responses.StreamingResponse(async_stream(request.headers.get), work(request.headers.get))
@@ -68,12 +68,12 @@ def fastapi_app(options: Fields) -> Any:
     app.mount("/admin", admin)
     app.get("/items")(handle)
     app.get("/users/{id:str}")(handle)
-    if options:
+    for options in reversed(limiters):
         app.add_middleware(asgi.RateLimitMiddleware, **options)
     return app
 
 
-def flask_app(options: Fields) -> Any:
+def flask_app(limiters: list[Fields]) -> Any:
     def handle(**_: str) -> tuple[str | Iterator[bytes], int]:
         header = flask.request.headers.get
         return stream(header) if header("x-stream") else "handled", work(header)
@@ -85,13 +85,13 @@ def flask_app(options: Fields) -> Any:
     app.post("/admin/login")(handle)
     for rule in ("/items", "/users/<string:id>", "/myOrgs/<org>/apiKeys"):
         app.get(rule)(handle)
-    if options:
+    for options in limiters:
         rate_limit(app, **options)
     return app
 
 
-def wsgi_app(options: Fields) -> Any:
-    return wsgi.RateLimitMiddleware(flask_app({}), **options) if options else flask_app({})
+def wsgi_app(limiters: list[Fields]) -> Any:
+    return wsgi.RateLimitMiddleware(wsgi_app(limiters[1:]), **limiters[0]) if limiters else flask_app([])
 
 
 def view(request: HttpRequest, **_: str) -> HttpResponseBase:
@@ -111,18 +111,32 @@ urlpatterns = [
 ]
 
 
-def django_app(options: Fields, build: Callable[[], Any] = get_wsgi_application) -> Any:
-    settings.MIDDLEWARE = ["leasehold.django.RateLimitMiddleware"] if options else []
-    settings.LEASEHOLD = options
+def direct_check(get_response: Callable[[HttpRequest], HttpResponse]) -> Callable[[HttpRequest], HttpResponse]:
+    """Django has one LEASEHOLD setting, so an application writes its second limiter itself."""
+
+    def middleware(request: HttpRequest) -> HttpResponse:
+        options = settings.LIMITERS[1]
+        decision = options["client"].check(options["attributes"](request), limits=options["limits"](request))
+        response = get_response(request) if decision else HttpResponse(status=decision.status)
+        for name, value in decision.headers.items():
+            response[name] = value
+        return response
+
+    return middleware
+
+
+def django_app(limiters: list[Fields], build: Callable[[], Any] = get_wsgi_application) -> Any:
+    settings.MIDDLEWARE = ["leasehold.django.RateLimitMiddleware", f"{__name__}.direct_check"][: len(limiters)]
+    settings.LEASEHOLD, settings.LIMITERS = limiters[0] if limiters else {}, limiters
     return build()
 
 
-BUILDERS: dict[str, Callable[[Fields], Any]] = {
+BUILDERS: dict[str, Callable[[list[Fields]], Any]] = {
     "fastapi": fastapi_app,
     "flask": flask_app,
     "wsgi": wsgi_app,
     "django": django_app,
-    "django-asgi": lambda options: django_app(options, get_asgi_application),
+    "django-asgi": lambda limiters: django_app(limiters, get_asgi_application),
 }
 current: Fields = {}
 warnings = BufferingHandler(1000)
@@ -149,7 +163,7 @@ def listen(*, is_asgi: bool, slot: str) -> int:
     return int(listener.getsockname()[1])
 
 
-def serve(target: str, *, unprotected: bool = False, **options: Any) -> int:
+def serve(target: str, *, unprotected: bool = False, stacked: bool = False, **options: Any) -> int:
     def headers(request: Any) -> Any:
         return (flask.Request(request) if target == "wsgi" else request).headers
 
@@ -167,8 +181,9 @@ def serve(target: str, *, unprotected: bool = False, **options: Any) -> int:
         "skip": lambda request: "x-skip" in headers(request),
         "count_if": {rule: statuses.__contains__ for rule, statuses in options.get("count_if", {}).items()},
     }
+    inner = options | {"attributes": lambda request: {"inner": headers(request).get("x-user")}}
     slot = "unprotected" if unprotected else "protected"
-    current[slot] = BUILDERS[target]({} if unprotected else options)
+    current[slot] = BUILDERS[target]([] if unprotected else [options, inner] if stacked else [options])
     return listen(is_asgi=target in ("fastapi", "django-asgi"), slot=slot)
 
 

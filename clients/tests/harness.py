@@ -19,7 +19,7 @@ Every application has the routes POST /api/v1/login, POST /admin/login, GET /ite
 GET /myOrgs/{org}/apiKeys. They sleep for x-sleep-ms, then answer "handled" with x-status, or fail if that is "crash".
 They wait while the file x-block exists. With x-stream, they stream while that file exists, and "crash" comes afterwards.
 The middleware takes the attribute `user` from x-user, the cost from x-cost and the limit of the rule `tokens` from
-x-limit. It skips requests with x-skip.
+x-limit. It skips requests with x-skip. With `stacked`, a second limiter follows, which sends x-user as `inner`.
 """
 
 import json

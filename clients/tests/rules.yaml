@@ -61,6 +61,11 @@ limits:
   - { name: tokens, per: [user], limit: 100/hour, algorithm: sliding_log, on_unavailable: best_effort }
   - { name: trial, per: [team], limit: 100/hour, on_unavailable: best_effort, shadow: true }
 ---
+domain: stacked
+limits:
+  - { name: outer, per: [user], limit: 3/hour, algorithm: sliding_log }
+  - { name: tokens, per: [inner], limit: 100/hour, algorithm: sliding_log, caller_limit: true }
+---
 domain: bench
 limits:
   - { name: bench, per: [ip], limit: 1M/s }

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -24,6 +25,19 @@ def test_limits_and_their_headers_reach_the_end_user(app: Subject) -> None:
     assert denied.status == 429 and 3000 < int(denied.headers["retry-after"]) <= 3600
     assert (never.status, never.headers["retry-after"]) == (429, None)
     assert app.request(x_skip=1).status == 200
+
+
+def test_stacked_limiters_both_reach_the_end_user(app: Subject, x_rate_limit_node: str) -> None:
+    app.connect("stacked", addresses=[x_rate_limit_node]).serve(stacked=True)
+    for limit, status, outer, inner, tighter in [(100, 200, 2, 99, ("3", "2")), (1, 429, 1, 0, ("1", "0"))]:
+        response = app.request(x_limit=f"{limit}/hour")
+        items = ", ".join(response.headers.get_all("ratelimit", []) + response.headers.get_all("ratelimit-policy", []))
+        expected = [f'"outer";r={outer}', f'"tokens";r={inner}', '"outer";q=3', f'"tokens";q={limit}']
+        assert (response.status, sorted(re.findall(r'"\w+";[rq]=\d+', items))) == (status, sorted(expected))
+        # An interceptor cannot replace another's trailers.
+        if app.target not in GRPC:
+            for name, value in zip(("limit", "remaining"), tighter, strict=True):
+                assert response.headers.get_all(f"x-ratelimit-{name}") == [value]
 
 
 @pytest.mark.parametrize("app", HTTP, indirect=True)

@@ -2,7 +2,7 @@
 
 import type { Request, RequestHandler } from "express";
 import { pathAndRoute } from "./express-route.js";
-import { Gate, type MiddlewareOptions } from "./middleware.js";
+import { Gate, headersToSet, type MiddlewareOptions } from "./middleware.js";
 
 /** Checks each request. Use it on an application, a router or one route, before the handlers. */
 export function rateLimit(options: MiddlewareOptions<Request>): RequestHandler {
@@ -13,7 +13,7 @@ export function rateLimit(options: MiddlewareOptions<Request>): RequestHandler {
       .then(({ headers, refusal }) => {
         // Other middleware, such as a timeout, may have answered meanwhile.
         if (response.headersSent) return;
-        for (const [name, value] of Object.entries(headers)) response.setHeader(name, value);
+        for (const [name, value] of Object.entries(headersToSet(headers, response))) response.setHeader(name, value);
         if (refusal) response.status(refusal.status).end(refusal.body);
         else next();
       })

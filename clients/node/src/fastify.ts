@@ -1,7 +1,7 @@
 // A plugin for Fastify.
 
 import type { FastifyPluginAsync, FastifyRequest, onRequestHookHandler } from "fastify";
-import { Gate, type MiddlewareOptions } from "./middleware.js";
+import { Gate, headersToSet, type MiddlewareOptions } from "./middleware.js";
 import { respell, withBraces } from "./path.js";
 
 export interface PluginOptions extends MiddlewareOptions<FastifyRequest> {
@@ -17,7 +17,7 @@ export const rateLimit: FastifyPluginAsync<PluginOptions> = async (app, { hook =
     gate
       .admit(request, reply.raw)
       .then(({ headers, refusal }) => {
-        reply.headers(headers);
+        reply.headers(headersToSet(headers, reply));
         if (refusal) reply.code(refusal.status).send(refusal.body);
         else done();
       })

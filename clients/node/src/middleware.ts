@@ -129,6 +129,20 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
   }
 }
 
+/** Keeps what another limiter has set: its list items, and its X-RateLimit-* if it has less remaining. */
+export function headersToSet(
+  own: Record<string, string>,
+  response: { getHeader(name: string): unknown },
+): Record<string, string> {
+  const isLooser = Number(response.getHeader("x-ratelimit-remaining")) < Number(own["x-ratelimit-remaining"]);
+  const headers: Record<string, string> = {};
+  for (const [name, value] of Object.entries(own)) {
+    const items = (name === "ratelimit" || name === "ratelimit-policy") && response.getHeader(name);
+    if (!(isLooser && name.startsWith("x-ratelimit-"))) headers[name] = items ? `${items}, ${value}` : value;
+  }
+  return headers;
+}
+
 function abortOnClose(response: ServerResponse): AbortSignal {
   const controller = new AbortController();
   response.once("close", () => controller.abort());

@@ -63,6 +63,7 @@ interface Command {
   ipv6_prefix?: number;
   store?: Partial<Options>;
   unprotected?: boolean;
+  stacked?: boolean;
 }
 
 type Request = Pick<express.Request, "headers">;
@@ -83,11 +84,11 @@ function connect(command: Command): Client {
   });
 }
 
-function options(command: Command): MiddlewareOptions<Request> {
+function options(command: Command, attribute = "user"): MiddlewareOptions<Request> {
   const counted = Object.entries(command.count_if ?? {});
   return {
     client,
-    attributes: ({ headers }) => ({ user: headers["x-user"] }),
+    attributes: ({ headers }) => ({ [attribute]: headers["x-user"] }),
     cost: ({ headers }) => Number(headers["x-cost"] ?? 1),
     limits: async ({ headers }) => ({ tokens: headers["x-limit"]?.toString() }),
     skip: ({ headers }) => "x-skip" in headers,
@@ -148,6 +149,7 @@ async function serveExpress(command: Command): Promise<number> {
   } else if (!command.unprotected) {
     app.use(rateLimit(options(command)));
   }
+  if (command.stacked) app.use(rateLimit(options(command, "inner")));
   app.all(command.target === "express4" ? "/api/*" : "/api/*rest", (_request, _response, next) => next());
   app.use("/api/v1", framework.Router().post("/login", handler));
   app.use("/myOrgs/:org", framework.Router().get("/apiKeys", handler));
@@ -168,6 +170,7 @@ async function serveFastify(command: Command): Promise<number> {
   const handler: RouteHandlerMethod = async (request, reply) =>
     reply.code(await work(request)).send(request.headers["x-stream"] ? Readable.from(stream(request)) : "handled");
   if (!command.unprotected) app.register(plugin, options(command));
+  if (command.stacked) app.register(plugin, options(command, "inner"));
   app.register(async (group) => group.post("/login", handler), { prefix: "/api/v1" });
   app.register(async (group) => group.get("/apiKeys", handler), { prefix: "/myOrgs/:org" });
   app.register(async (group) => group.get("/", handler), { prefix: "/items" });

@@ -55,10 +55,16 @@ func (s service) Watch(request *health.HealthCheckRequest, stream health.Health_
 
 func grpcGateway(c command) http.Handler {
 	var interceptors []grpc.ServerOption
-	if !c.Unprotected {
+	limit := func(attribute string) {
 		interceptors = append(interceptors,
-			grpc.UnaryInterceptor(leaseholdgrpc.Unary(client, middlewareOptions(c))),
-			grpc.StreamInterceptor(leaseholdgrpc.Stream(client, middlewareOptions(c))))
+			grpc.ChainUnaryInterceptor(leaseholdgrpc.Unary(client, middlewareOptions(c, attribute))),
+			grpc.ChainStreamInterceptor(leaseholdgrpc.Stream(client, middlewareOptions(c, attribute))))
+	}
+	if !c.Unprotected {
+		limit("user")
+	}
+	if c.Stacked {
+		limit("inner")
 	}
 	server := grpc.NewServer(interceptors...)
 	health.RegisterHealthServer(server, service{})
@@ -86,7 +92,7 @@ func grpcGateway(c command) http.Handler {
 		err := connection.Invoke(ctx, method, &health.HealthCheckRequest{}, &health.HealthCheckResponse{}, grpc.Trailer(&trailer))
 		trailer.Delete("grpc-status-details-bin")
 		for name, values := range trailer {
-			w.Header().Set(name, values[0])
+			w.Header()[http.CanonicalHeaderKey(name)] = values
 		}
 		for _, detail := range status.Convert(err).Details() {
 			w.Header().Set("retry-info-seconds", fmt.Sprint(detail.(*errdetails.RetryInfo).RetryDelay.Seconds))

@@ -33,7 +33,7 @@ type command struct {
 	Burst                    int
 	Costs                    map[string]int
 	Crash                    bool
-	Unprotected              bool
+	Unprotected, Stacked     bool
 	TLS                      *struct{ CA, Cert, Key string }
 
 	OnUnavailable   leasehold.FailureMode `json:"on_unavailable"`
@@ -174,14 +174,14 @@ func describe(d leasehold.Decision) any {
 	return fields
 }
 
-func middlewareOptions(c command) leasehold.Options {
+func middlewareOptions(c command, attribute string) leasehold.Options {
 	countIf := map[string]func(int) bool{}
 	for rule, statuses := range c.CountIf {
 		countIf[rule] = func(status int) bool { return slices.Contains(statuses, status) }
 	}
 	return leasehold.Options{
 		Attributes: func(r *http.Request) leasehold.Attributes {
-			return leasehold.Attributes{"user": r.Header.Get("x-user")}
+			return leasehold.Attributes{attribute: r.Header.Get("x-user")}
 		},
 		Limits: func(r *http.Request) leasehold.Limits {
 			if rate := r.Header.Get("x-limit"); rate != "" {
@@ -245,7 +245,11 @@ func application(c command) http.Handler {
 	if c.Unprotected {
 		return mux
 	}
-	protected := client.Handler(mux, middlewareOptions(c))
+	var protected http.Handler = mux
+	if c.Stacked {
+		protected = client.Handler(protected, middlewareOptions(c, "inner"))
+	}
+	protected = client.Handler(protected, middlewareOptions(c, "user"))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
 			if recover() != nil {

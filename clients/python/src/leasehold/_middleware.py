@@ -57,6 +57,21 @@ class Admission:
     """The reservation, until it is settled. Every way out of the request must then reach `Gate.finish`."""
     response_status: int | None = None
 
+    def headers_to_set(self, present: Iterable[tuple[str, str]]) -> dict[str, str]:
+        """Keeps what another limiter has set: its list items, and its X-RateLimit-* if it has less remaining."""
+        headers = dict(self.headers)
+        for name, value in ((name.lower(), value) for name, value in present if name.lower() in headers):
+            if name in ("ratelimit", "ratelimit-policy"):
+                headers[name] += f", {value}"
+            elif name == "x-ratelimit-remaining" and value.isdecimal() and int(value) < int(headers[name]):
+                for field_name in ("limit", "remaining", "reset"):
+                    headers.pop(f"x-ratelimit-{field_name}", None)
+        return headers
+
+    def added_to(self, present: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
+        headers = self.headers_to_set(present)
+        return [*(line for line in present if line[0].lower() not in headers), *headers.items()]
+
 
 class Gate(Generic[R]):
     def __init__(self, client: BaseClient, expected: type[BaseClient], options: Options[R]) -> None:

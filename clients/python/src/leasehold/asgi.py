@@ -2,7 +2,7 @@
 
 import math
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping
 from dataclasses import dataclass
 from typing import Any, Unpack
 
@@ -42,8 +42,8 @@ class RateLimitMiddleware:
             await self.app(scope, receive, send)
             return
         admission = await self._client._run(self._gate.admit(*self._describe(scope)))
-        headers = [(name.encode(), value.encode("latin-1")) for name, value in admission.headers.items()]
         if admission.refusal:
+            headers = _encode(admission.headers.items())
             kind = "http.response" if scope["type"] == "http" else "websocket.http.response"
             if scope["type"] == "http" or kind in (scope.get("extensions") or {}):
                 await send({"type": f"{kind}.start", "status": admission.status, "headers": headers})
@@ -62,7 +62,7 @@ class RateLimitMiddleware:
             nonlocal unsent
             if message["type"] in ("http.response.start", "websocket.http.response.start", "websocket.accept"):
                 await settle(self._gate.respond(admission, message.get("status", 101)))
-                message = {**message, "headers": [*message.get("headers", ()), *headers]}
+                message = {**message, "headers": _encode(admission.added_to(_decode(message.get("headers", ()))))}
             if admission.hold and message["type"] == "http.response.start":
                 unsent = body_length(message["status"], message["headers"])
             elif message["type"] == "http.response.body":
@@ -81,7 +81,7 @@ class RateLimitMiddleware:
             await settle(self._gate.finish(admission))
 
     def _describe(self, scope: Scope) -> tuple[Request, Incoming]:
-        lines = [(name.decode("latin-1").lower(), value.decode("latin-1")) for name, value in scope["headers"]]
+        lines = [(name.lower(), value) for name, value in _decode(scope["headers"])]
 
         def header(wanted: str) -> str:
             values = [value for name, value in lines if name == wanted]
@@ -111,6 +111,14 @@ class _Headers(Mapping[str, str]):
 
     def __len__(self) -> int:
         return len(self._first)
+
+
+def _decode(headers: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, str]]:
+    return [(name.decode("latin-1"), value.decode("latin-1")) for name, value in headers]
+
+
+def _encode(headers: Iterable[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
+    return [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
 
 
 def _route(routes: Any, scope: Scope) -> str | None:

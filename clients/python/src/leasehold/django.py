@@ -41,8 +41,8 @@ class RateLimitMiddleware:
         admission = request.META.pop(_ADMISSION)
         if admission and not admission.refusal:
             self._client._run(self._gate.respond(admission, response.status_code))
-            for name, value in admission.headers.items():
-                response.setdefault(name, value)
+            for name, value in admission.headers_to_set(response.items()).items():
+                response[name] = value
             if admission.hold and isinstance(response, StreamingHttpResponse):
                 self._finish_after_stream(admission, response)
             else:

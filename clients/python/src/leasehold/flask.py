@@ -45,7 +45,7 @@ def rate_limit(app: Flask | Blueprint, client: Client, **options: Unpack[Options
         @after_this_request
         def respond(response: Response) -> Response:
             client._run(gate.respond(admission, response.status_code))
-            response.headers.extend(admission.headers)
+            response.headers.update(admission.headers_to_set(response.headers))
             return response
 
         return None

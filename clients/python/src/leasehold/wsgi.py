@@ -36,6 +36,6 @@ class RateLimitMiddleware:
 
         def start(status: str, headers: list[tuple[str, str]], exc_info: Any = None) -> Callable[[bytes], object]:
             self._client._run(self._gate.respond(admission, int(status[:3])))
-            return start_response(status, [*headers, *admission.headers.items()], exc_info)
+            return start_response(status, admission.added_to(headers), exc_info)
 
         return run_and_settle(partial(self.app, environ), start, self._client, self._gate, [admission])
