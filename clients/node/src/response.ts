@@ -35,8 +35,22 @@ export function settleBeforeResponse(
   response[method] = (...args: unknown[]) => {
     // An HTTP/2 response has a stream of its own on a shared socket.
     const output = response.stream ?? response.socket;
-    if (output?.cork && !settling) void bufferUntil(output, start(hasSlot ? response.statusCode : Number(args[0])));
+    if (output?.cork && !settling) {
+      const settled = start(hasSlot ? response.statusCode : Number(args[0]));
+      if ("_lightMyRequest" in response) finishAfter(response, settled);
+      else void bufferUntil(output, settled);
+    }
     return Reflect.apply(original, response, args);
+  };
+}
+
+/** Fastify's `inject` ignores the socket. It returns the response at "finish", and fails if "close" comes first. */
+function finishAfter(response: EventEmitter, settled: Promise<void>): void {
+  const emit = response.emit.bind(response);
+  response.emit = (event, ...args) => {
+    if (event !== "finish" && event !== "close") return emit(event, ...args);
+    void settled.then(() => emit(event, ...args));
+    return true;
   };
 }
 

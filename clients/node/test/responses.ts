@@ -38,6 +38,14 @@ test("a response passes two limiters, and outlives a shutdown", async (t) => {
 });
 
 for (const domain of ["basic", "quotas"]) {
+  test(`an injected request does not overtake a settlement (${domain})`, async () => {
+    const app = fastify().register(plugin, options(domain)).register(plugin, options("quotas"));
+    app.get("/", async () => "handled");
+    for (const payloadAsStream of [false, true, false]) {
+      assert.equal(await text((await app.inject({ url: "/", payloadAsStream })).stream()), "handled");
+    }
+  });
+
   test(`a hook's refusal ends the request over HTTP/2 and inject (${domain})`, async (t) => {
     const handler = t.mock.fn(async () => "handled");
     const app = fastify({ http2: true });
