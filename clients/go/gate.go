@@ -62,6 +62,10 @@ func (c *Client) Gate(options Options) *Gate {
 
 // Admit checks a request. Defer Finish, or its slots are renewed for ever.
 func (g *Gate) Admit(r *http.Request) *Admission {
+	return g.admit(r, g.client.reserveOnce)
+}
+
+func (g *Gate) admit(r *http.Request, once func(context.Context, call) (Decision, error)) *Admission {
 	if g.options.Skip != nil && g.options.Skip(r) {
 		return &Admission{Decision: Decision{Allowed: true, Status: http.StatusOK}}
 	}
@@ -76,7 +80,7 @@ func (g *Gate) Admit(r *http.Request) *Admission {
 	request := g.client.newCall(attributes, options)
 	// Without a request id and a full reservation, a sidecar can answer from its leases.
 	request.SlotsOnly = len(g.options.CountIf) == 0 || cost == 0
-	decision, err := g.client.decide(r.Context(), g.client.reserveOnce, request)
+	decision, err := g.client.decide(r.Context(), once, request)
 	var rejected *RejectedError
 	if errors.As(err, &rejected) {
 		g.client.warn("request refused", err)

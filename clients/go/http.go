@@ -4,6 +4,7 @@ package leasehold
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"net"
 	"net/http"
@@ -21,7 +22,7 @@ func (c *Client) Handler(next http.Handler, options Options) http.Handler {
 	}
 	gate := c.Gate(options)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		admission := gate.Admit(r)
+		admission := gate.admit(r, c.reserveDespiteCancel)
 		defer gate.Finish(admission)
 		addHeaders(w.Header(), admission.Header)
 		switch {
@@ -40,6 +41,13 @@ func (c *Client) Handler(next http.Handler, options Options) http.Handler {
 			respond(http.StatusOK)
 		}
 	})
+}
+
+// reserveDespiteCancel lets ctx end only a wait, because net/http also cancels it when a caller half-closes its
+// connection and still reads the response.
+func (c *Client) reserveDespiteCancel(ctx context.Context, request call) (Decision, error) {
+	r, err := c.send(context.WithoutCancel(ctx), "reserve", request)
+	return c.conclude(ctx, request, r, err)
 }
 
 // addHeaders keeps what another limiter has set: its list items, and its X-RateLimit-* if it has less remaining.

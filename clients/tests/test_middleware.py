@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -56,6 +57,16 @@ def test_grpc_limits_by_method_and_sends_retry_info(app: Subject, relay: Relay) 
     assert int(app.request().headers["retry-info-seconds"]) > 3000
     method = "Check" if app.target == "grpc" else "Watch"
     assert relay.calls[0].attributes["path"] == f"/grpc.health.v1.Health/{method}"
+
+
+@pytest.mark.parametrize("app", ["net-http"], indirect=True)
+def test_a_half_closed_connection_gets_the_limiters_decision(app: Subject, relay: Relay) -> None:
+    relay.delays["/v1/reserve"] = 0.05
+    app.connect(addresses=[relay.address]).serve()
+    for status in (200, 429):
+        with app.start(x_cost=3) as connection:
+            connection.sock.shutdown(socket.SHUT_WR)
+            assert connection.getresponse().status == status
 
 
 def test_a_missing_or_odd_header_is_no_error(app: Subject) -> None:
