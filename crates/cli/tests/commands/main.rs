@@ -139,6 +139,9 @@ fn lint_notes_a_share_of_less_than_one_token() {
             "less than one token; lower edges",
         );
     }
+    let rule = "{ name: x, limit: 5/s, on_unavailable: local, max_overshoot: 0.5, edges: 2 }";
+    let rules = file(&folder, "rules.yaml", &format!("domain: web\nlimits: [{rule}]"));
+    check_ok(&["rules", "lint", &rules], "local admits only its max_overshoot");
 }
 
 #[test]

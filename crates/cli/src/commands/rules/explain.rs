@@ -247,8 +247,9 @@ fn describe_reserve(matched: &Matched) -> Option<String> {
             describe(matched.owner())
         )),
         None if rule.on_unavailable == OnUnavailable::Local => Some(format!(
-            "nothing: the share of each of {} sidecars is less than one token, so local acts as deny",
-            rule.edges
+            "nothing: the share of each of {} sidecars is less than one token, so local {}",
+            rule.edges,
+            super::lint::without_reserve(rule, &matched.limit)
         )),
         None => None,
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use leasehold_limit::KeySecret;
+use leasehold_limit::Limit;
 use leasehold_limit::rules::{Domain, FILE_BYTES_MAX, OnUnavailable, Rule, RuleBook, RuleError};
 use leasehold_model::RulesVersion;
 use leasehold_node::files::read_text;
@@ -146,11 +147,19 @@ fn notes(domain: &Domain) -> impl Iterator<Item = String> {
     });
     domain.rules.iter().filter(lacks_reserve).map(|rule| {
         format!(
-            "{}: on_unavailable: local acts as deny here, because the share of each of {} sidecars is less than one token; \
+            "{}: on_unavailable: local {} here, because the share of each of {} sidecars is less than one token; \
              lower edges, or raise local_share",
-            rule.name, rule.edges
+            rule.name, without_reserve(rule, &rule.limit), rule.edges
         )
     }).chain(overshoots).chain(slots)
+}
+
+/// What `on_unavailable: local` does if `limit` is too small for a reserve.
+pub(super) fn without_reserve(rule: &Rule, limit: &Limit) -> &'static str {
+    match rule.overshoot().and_then(|share| share.scale(limit)) {
+        Some(_) => "admits only its max_overshoot",
+        None => "acts as deny",
+    }
 }
 
 /// A domain's warnings, each with its line.
