@@ -168,6 +168,18 @@ async fn over_grpc_only_the_exact_id_settles() {
     }
     assert!(client.renew(v1::RenewRequest { reservation: id.clone() }).await.unwrap().into_inner().renewed);
     assert!(client.settle(settle(id, 100)).await.unwrap().into_inner().settled);
+    let with_rule = v1::QuotaRequest { rule: "tokens".into(), ..request.clone() };
+    let slots_only = v1::QuotaRequest { slots_only: true, ..request.clone() };
+    for (field, status) in [
+        ("rule", client.check(with_rule.clone()).await.unwrap_err()),
+        ("rule", client.reserve(with_rule).await.unwrap_err()),
+        ("slots_only", client.report(slots_only).await.unwrap_err()),
+    ] {
+        assert!(
+            status.code() == tonic::Code::InvalidArgument && status.message().contains(field),
+            "{status}"
+        );
+    }
     client.check(request.clone()).await.unwrap();
     client.report(request.clone()).await.unwrap();
     client.refund(request.clone()).await.unwrap();

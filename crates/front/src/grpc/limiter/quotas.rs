@@ -35,6 +35,16 @@ struct Call<'a> {
     headers: &'a HeaderMap,
 }
 
+/// Decides which fields of a `QuotaRequest` may be set.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Method {
+    /// Also a usage query.
+    Check,
+    /// A report or a refund.
+    Record,
+    Reserve,
+}
+
 impl Call<'_> {
     fn options(&self) -> CheckOptions<'_> {
         CheckOptions::within(budget(self.headers)).with_limits(&self.limits)
@@ -44,7 +54,7 @@ impl Call<'_> {
 #[tonic::async_trait]
 impl<D: Decider> Quotas for QuotasService<D> {
     async fn check(&self, request: Request<v1::QuotaRequest>) -> Result<Response<v1::CheckResponse>, Status> {
-        let call = self.call(&request)?;
+        let call = self.call(Method::Check, &request)?;
         let answer = self.0.decider.check_with(&call.request, call.options()).await.map_err(error_status)?;
         self.decision(&call, &answer).map(Response::new)
     }
@@ -67,7 +77,7 @@ impl<D: Decider> Quotas for QuotasService<D> {
         &self,
         request: Request<v1::QuotaRequest>,
     ) -> Result<Response<v1::ReserveResponse>, Status> {
-        let call = self.call(&request)?;
+        let call = self.call(Method::Reserve, &request)?;
         // With `slots_only`, only concurrency rules are reserved, and the others are checked as usual.
         let options = call.options().slots_only(request.get_ref().slots_only);
         let Reserved { answer, reservation, .. } =
@@ -111,7 +121,7 @@ impl<D: Decider> Quotas for QuotasService<D> {
         &self,
         request: Request<v1::QuotaRequest>,
     ) -> Result<Response<v1::GetUsageResponse>, Status> {
-        let call = self.call(&request)?;
+        let call = self.call(Method::Check, &request)?;
         let usage = self.0.decider.usage(&call.request, call.options()).await.map_err(error_status)?;
         let usage = usage.iter().map(|usage| v1::RuleUsage {
             rule: usage.rule.name.to_string(),
@@ -127,8 +137,17 @@ impl<D: Decider> Quotas for QuotasService<D> {
 }
 
 impl<D: Decider> QuotasService<D> {
-    fn call<'a>(&self, request: &'a Request<v1::QuotaRequest>) -> Result<Call<'a>, Status> {
+    fn call<'a>(&self, method: Method, request: &'a Request<v1::QuotaRequest>) -> Result<Call<'a>, Status> {
         let message = request.get_ref();
+        if !message.rule.is_empty() && method != Method::Record {
+            return Err(error_status(bounds::invalid(
+                "rule",
+                "only Report and Refund take it; leave it out",
+            )));
+        }
+        if message.slots_only && method != Method::Reserve {
+            return Err(error_status(bounds::invalid("slots_only", "only Reserve takes it; leave it out")));
+        }
         bounds::at_most("limits", message.limits.len(), RULES_MAX, "limits").map_err(error_status)?;
         let descriptor = Descriptor {
             attributes: attributes(&message.attributes),
@@ -161,8 +180,10 @@ impl<D: Decider> QuotasService<D> {
         usage: Usage,
         request: &Request<v1::QuotaRequest>,
     ) -> Result<Response<v1::UsageResponse>, Status> {
-        let (call, rule) =
-            (self.call(request)?, Some(&*request.get_ref().rule).filter(|rule| !rule.is_empty()));
+        let (call, rule) = (
+            self.call(Method::Record, request)?,
+            Some(&*request.get_ref().rule).filter(|rule| !rule.is_empty()),
+        );
         let options = call
             .options()
             .recording(usage, rule)
