@@ -245,7 +245,9 @@ fn denial_status(answer: &Answer) -> Option<Status> {
         Verdict::OverLimit => (Code::ResourceExhausted, "over the limit"),
         Verdict::Unavailable => (Code::Unavailable, answer.unavailable_reason()),
     };
-    let names: Vec<_> = answer.violated().map(|matched| &*matched.rule.name).collect();
+    let is_cause = crate::http::causes_of_denial(answer);
+    let names: Vec<_> =
+        answer.matched().filter(|matched| is_cause(matched)).map(|matched| &*matched.rule.name).collect();
     let message = format!("{what}: {}", names.join(", "));
     Some(match answer.retry_after() {
         Some(RetryAfter::In(time)) => status::with_retry(code, &message, time),

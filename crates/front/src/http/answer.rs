@@ -142,7 +142,7 @@ impl<'a> DecisionBody<'a> {
                 }
             }
         }
-        map.member("violated-policies", &RuleNames { answer, of: RuleAnswer::violated });
+        map.member("violated-policies", &RuleNames { answer, of: causes_of_denial(answer) });
     }
 
     pub(super) fn to_json(&self) -> Vec<u8> {
@@ -181,6 +181,12 @@ impl<'a> DecisionBody<'a> {
         map.member("degraded", &answer.degraded);
         map.member("rules_version", &answer.rules_version.0);
     }
+}
+
+/// Selects the limits that a denial names. Undecided ones that fail closed are left out if another limit has refused.
+pub(crate) fn causes_of_denial(answer: &Answer) -> fn(&RuleAnswer) -> bool {
+    let has_refused = |matched: &RuleAnswer| matched.violated() && matched.outcome != Outcome::Unavailable;
+    if answer.matched().any(has_refused) { has_refused } else { RuleAnswer::violated }
 }
 
 /// How long an allowed request must wait for its turn: the longest of all shapers.
@@ -314,7 +320,7 @@ impl fmt::Display for Detail<'_> {
             Verdict::Unavailable => write!(f, "{}; failing closed: ", self.answer.unavailable_reason())?,
             Verdict::Allowed | Verdict::OverLimit => f.write_str("over the limit of ")?,
         }
-        let names = RuleNames { answer: self.answer, of: RuleAnswer::violated };
+        let names = RuleNames { answer: self.answer, of: causes_of_denial(self.answer) };
         for (index, name) in names.iter().enumerate() {
             write!(f, "{}{name}", if index == 0 { "" } else { ", " })?;
         }

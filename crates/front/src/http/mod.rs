@@ -34,6 +34,7 @@ mod usage;
 // Names the caller for the audit log.
 pub(crate) use admin::actor;
 pub use admin::admin_routes;
+pub(crate) use answer::causes_of_denial;
 pub(crate) use config::RESET_DISABLED_MESSAGE;
 pub use config::{AuthorizeConfig, ForwardedBy, HttpConfig};
 pub use leasehold_decide::headers::{RateLimitFields, XRateLimit};

@@ -172,6 +172,14 @@ async fn declared_fail_closed_is_503_with_retry_after() {
 }
 
 #[tokio::test]
+async fn a_429_does_not_name_an_undecided_limit_as_exceeded() {
+    let login = refused(0, retry(12 * SECOND), 60 * SECOND, 12 * SECOND);
+    let body = check(Verdict::OverLimit, &[("login", login), ("closed", Outcome::Unavailable)]).await.json();
+    assert_eq!(body["violated-policies"], json!(["login"]));
+    assert_eq!(body["detail"], "over the limit of login; retry in 12000 ms");
+}
+
+#[tokio::test]
 async fn a_shadow_rule_never_refuses_and_appears_only_in_the_body() {
     let outcome = refused(0, retry(12 * SECOND), 60 * SECOND, 12 * SECOND);
     let reply = check(Verdict::Allowed, &[("tried", outcome)]).await;
