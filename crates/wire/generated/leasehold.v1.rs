@@ -177,7 +177,7 @@ pub struct CheckRequest {
     /// The namespace of rules; at most 128 bytes, not empty.
     #[prost(string, tag = "1")]
     pub domain: ::prost::alloc::string::String,
-    /// At least one, at most 64. If a name is repeated, the first value is used.
+    /// At least one, at most 64. If a name is repeated, a condition tries each value, and `per` uses the first.
     #[prost(message, repeated, tag = "2")]
     pub attributes: ::prost::alloc::vec::Vec<crate::attribute::Attribute>,
     /// Tokens that this request costs. Absent = 1; 0 = peek.
@@ -202,7 +202,7 @@ pub struct CheckResponse {
     /// What to do with the request as a whole.
     #[prost(enumeration = "Verdict", tag = "1")]
     pub verdict: i32,
-    /// Every rule that matched, in the order of the rule file; empty when none did.
+    /// Every rule that matched, in the order of the rule file, without those that are unlimited for this request.
     #[prost(message, repeated, tag = "2")]
     pub matched: ::prost::alloc::vec::Vec<MatchedRule>,
     /// A counter's owner was unavailable, so the rule's fallback (`on_unavailable`) decided.
@@ -257,7 +257,8 @@ pub mod matched_rule {
     /// Present exactly when the counter refused.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Retry {
-        /// The request is admitted after exactly this long, unless other requests take tokens first.
+        /// The request is admitted after exactly this long, unless other requests take tokens first. A concurrency rule,
+        /// or a fallback that waits for its owner, gives the time after which to try again.
         #[prost(message, tag = "7")]
         RetryAfter(::prost_types::Duration),
         /// Always true: the cost exceeds the limit's capacity.
@@ -268,6 +269,7 @@ pub mod matched_rule {
 /// The parameters of a limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Limit {
+    /// A concurrency rule has a sliding log. A blocked one has a fixed window whose `n` is 0.
     #[prost(enumeration = "Algorithm", tag = "1")]
     pub algorithm: i32,
     /// Tokens per period.
