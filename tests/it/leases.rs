@@ -8,6 +8,7 @@ mod fallback;
 mod faults;
 mod fleet;
 mod paused;
+mod reports;
 mod sharing;
 mod traffic;
 

@@ -28,6 +28,7 @@ use tracing::Instrument as _;
 use crate::counts::Meters;
 use crate::holder::{Holder, LeasePolicy, Spent, SubLeaseState};
 use crate::reserves::ReserveDemand;
+use crate::upstream::outlasts_deadline;
 use crate::{Clock, Counts, LeaseError, Upstream, UpstreamRequest};
 
 use heat::HotKeyDetector;
@@ -203,10 +204,13 @@ impl<U: Upstream> LeaseAuthority<U> {
             Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => 0,
         };
         let reset_or_refunded_keys = reset_or_refunded_keys(&proposal);
-        if self.upstream().away().is_some() {
+        let is_away = self.upstream().away().is_some();
+        if is_away && (demands == 0 || !proposal.batch.limits.iter().all(outlasts_deadline)) {
             self.meters.undecided(demands);
             return Err(ProposeError::Unreachable);
         }
+        // A report waits for the next connection, but its caller does not.
+        let deadline = if is_away { Instant::now() } else { deadline };
         self.meters.sent_to_owner();
         self.ensure_fallback_slots(&proposal);
         let reply = self.upstream().propose(proposal, deadline).await;

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
 use leasehold_lease::recall::Notice;
 use leasehold_lease::{EdgeId, LeaseReply, LeaseRequest};
+use leasehold_limit::Operation;
+use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_shard::{Acquire, Demand, LimitSpec, Refusal, Reply, Settled};
 use tokio::sync::{broadcast, mpsc};
@@ -153,4 +155,10 @@ pub struct UpstreamUnavailable {
     pub since: Instant,
     /// The error of the last connection attempt.
     pub why: Arc<str>,
+}
+
+/// Whether this is the limit of a report or refund that the engine wants recorded even late.
+pub(crate) fn outlasts_deadline(LimitSpec { limit, .. }: &LimitSpec) -> bool {
+    matches!(limit.operation(), Operation::Report | Operation::Refund)
+        && limit.when_late() != WhenLate::Unspecified
 }

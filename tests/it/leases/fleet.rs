@@ -87,6 +87,10 @@ impl Fleet {
         sum
     }
 
+    pub(super) fn address(&self, index: usize) -> SocketAddr {
+        addresses(&self.edges)[index]
+    }
+
     pub(super) fn http(&self, index: usize) -> Http {
         self.edges[index].http()
     }

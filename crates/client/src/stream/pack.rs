@@ -14,6 +14,8 @@ use leasehold_wire::lease::{
 };
 use smallvec::SmallVec;
 
+use crate::upstream::outlasts_deadline;
+
 /// Upper bound on an encoded limit, including its time zone.
 const LIMIT_BYTES: usize = 160;
 /// Upper bound on an encoded request, excluding its list items.
@@ -77,6 +79,12 @@ impl Operation {
         let Self::Exact { what, .. } = self else { return None };
         let (first, others) = demands(what).split_first()?;
         others.iter().all(|other| other.key.low == first.key.low).then_some(first.key)
+    }
+
+    /// Whether it is a report or refund that is still sent after its deadline.
+    pub(super) fn outlasts_deadline(&self) -> bool {
+        matches!(self, Self::Exact { limits, what: RequestKind::Acquire(_) }
+            if limits.iter().all(|limit| outlasts_deadline(&limit.spec)))
     }
 
     /// The rollback of a check that was admitted too late, unless it failed open. The engine cancels late reservations.

@@ -1,7 +1,7 @@
 //! Tracks pending requests and chooses which to send next. It does no I/O and reads no clock.
 //!
-//! Invariant: a request is open until it is answered or its deadline passes. If its connection is lost, it is resent
-//! unchanged under the same id, but only while it is open. Lease requests are deduplicated by id.
+//! Invariant: a request is open until it is answered or its deadline passes, and a usage report for longer. If its connection
+//! is lost, it is resent unchanged under the same id, but only while it is open. Lease requests are deduplicated by id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +27,11 @@ const OPEN_REQUESTS_MAX: usize = 64 << 10;
 /// cached replies longer.
 const UNSENT_WATERMARKS_MAX: usize = 512;
 
+/// A usage report stays open this long after its deadline. With a node's own retries, that is within the default retry window.
+const REPORT_KEPT_FOR: Duration = Duration::from_secs(20);
+/// No report is kept beside this many open requests, so that checks have half of a stream's window after an outage.
+const KEPT_REPORTS_MAX: usize = 2 << 10;
+
 /// While the primary node reaches no owner, one check in this many skips the direct streams. That node may otherwise
 /// get only the checks of a failed shard, and be wrongly abandoned.
 const PROBE_EVERY: u64 = 16;
@@ -51,7 +56,8 @@ struct OpenRequest {
     id: RequestId,
     traced: Traced,
     deadline: Instant,
-    responder: Responder,
+    /// `None` for a report whose caller has been answered at its deadline.
+    responder: Option<Responder>,
     has_generated_id: bool,
     /// Keeps a generated id from being acknowledged.
     _generated: OpenIds,
@@ -146,7 +152,14 @@ impl PendingRequests {
         self.open.insert(
             tag,
             deadline,
-            OpenRequest { id, traced, deadline, responder, has_generated_id, _generated: generated },
+            OpenRequest {
+                id,
+                traced,
+                deadline,
+                responder: Some(responder),
+                has_generated_id,
+                _generated: generated,
+            },
         );
         self.leases.extend(lease_id.map(|id| (id, tag)));
         let queue = self.queues.of(via);
@@ -250,7 +263,7 @@ impl PendingRequests {
         abandoned.rollback(acquired)
     }
 
-    /// Completes a request, and returns its response and latency. `None` if it is no longer open.
+    /// Completes a request, and returns its response and latency. `None` if nobody waits for it.
     pub(super) fn answered(
         &mut self,
         via: StreamChoice,
@@ -262,24 +275,33 @@ impl PendingRequests {
         queue.silent_since = (!queue.in_flight.is_empty()).then_some(now);
         queue.overdue_since = None;
         let open = self.close(answer.tag)?;
-        Some((Completed { responder: open.responder, outcome: answer.outcome }, now - sent))
+        Some((Completed { responder: open.responder?, outcome: answer.outcome }, now - sent))
     }
 
-    /// Removes expired requests and returns their responders. They are never resent, but may have been applied.
+    /// Returns the responders of expired requests, which may have been applied. Only usage reports stay open, and can be resent.
     pub(super) fn take_expired(&mut self, now: Instant) -> Vec<Responder> {
         let mut responders = Vec::new();
         while let Some((_, tag)) = self.open.first_due().filter(|&(deadline, _)| deadline <= now) {
-            self.queues.all().any(|queue| queue.unsent.remove(&tag));
             if self.queues.primary.in_flight.contains_key(&tag) {
                 self.queues.primary.overdue_since.get_or_insert(now);
             }
-            let open = self.close(tag).expect("a due request is open");
-            if open.has_generated_id
-                && let Some(queue) = self.queues.all().find(|queue| queue.in_flight.contains_key(&tag))
+            let mut open = self.close(tag).expect("a due request is open");
+            let responder = open.responder.take();
+            if responder.is_some()
+                && open.traced.operation.outlasts_deadline()
+                && self.open.count() < KEPT_REPORTS_MAX
             {
-                queue.abandoned.insert(tag, open.traced.operation);
+                open.deadline += REPORT_KEPT_FOR;
+                self.open.insert(tag, open.deadline, open);
+            } else {
+                self.queues.all().any(|queue| queue.unsent.remove(&tag));
+                if open.has_generated_id
+                    && let Some(queue) = self.queues.all().find(|queue| queue.in_flight.contains_key(&tag))
+                {
+                    queue.abandoned.insert(tag, open.traced.operation);
+                }
             }
-            responders.push(open.responder);
+            responders.extend(responder);
         }
         responders
     }

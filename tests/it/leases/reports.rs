@@ -1,0 +1,71 @@
+//! Usage that is reported to a sidecar during a short outage is recorded once, unless its caller is left to send it again.
+
+use std::time::Duration;
+
+use leasehold_tests::{Deadline, TestNode};
+use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
+use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::Entry;
+use leasehold_wire::proto::envoy::service::ratelimit::v3::RateLimitRequest;
+use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_client::RateLimitServiceClient;
+use serde_json::json;
+
+use super::fleet::Fleet;
+
+const RULES: &str = "
+domain: llm
+limits:
+  - { name: open, per: [open], limit: 9000/year, algorithm: sliding_log, post_paid: true }
+  - { name: closed, per: [closed], limit: 9000/year, algorithm: sliding_log, post_paid: true, on_unavailable: deny }
+  - { name: own, per: [own], limit: 9000/year, algorithm: sliding_log, post_paid: true, on_unavailable: best_effort }
+";
+
+async fn report_as_envoy(fleet: &Fleet, rule: &str, cost: u32) {
+    let entries = vec![Entry { key: rule.into(), value: "a".into() }];
+    let descriptors = vec![RateLimitDescriptor { entries, ..RateLimitDescriptor::default() }];
+    let mut request =
+        tonic::Request::new(RateLimitRequest { domain: "llm".into(), descriptors, hits_addend: cost });
+    request.set_timeout(Duration::from_millis(500));
+    let mut envoy = RateLimitServiceClient::connect(format!("http://{}", fleet.address(0))).await.unwrap();
+    envoy.should_rate_limit(request).await.unwrap();
+}
+
+async fn report(fleet: &Fleet, rule: &str, cost: u64, id: Option<&str>) -> u16 {
+    let body = json!({ "domain": "llm", "attributes": { rule: "a" }, "cost": cost, "request_id": id });
+    fleet.http(0).post("/v1/report", &body).await.status.as_u16()
+}
+
+async fn used(node: &TestNode) -> Vec<u64> {
+    let body = json!({ "domain": "llm", "attributes": { "open": "a", "closed": "a", "own": "a" } });
+    let usage = node.http().post("/v1/usage", &body).await.json();
+    usage["usage"].as_array().unwrap().iter().map(|rule| rule["used"].as_u64().unwrap()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_delivers_reports_after_a_partition() {
+    let node = TestNode::start(RULES);
+    let fleet = Fleet::start(&[node.clients], 1).await;
+    fleet.cut_off(0);
+    report_as_envoy(&fleet, "open", 2).await;
+    let noticed = Deadline::after(Duration::from_secs(10));
+    while fleet.degraded(0).await.is_none() {
+        assert!(!noticed.passed(), "the sidecar did not detect the partition");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    report_as_envoy(&fleet, "closed", 30).await;
+    assert_eq!(report(&fleet, "own", 400, None).await, 200);
+    for _ in 0..2 {
+        assert_eq!(report(&fleet, "open", 10, Some("retried")).await, 503);
+        // A caller without an id cannot have its retries recognised.
+        assert_eq!(report(&fleet, "open", 1_000, None).await, 503);
+    }
+    fleet.heal();
+    fleet.wait_until_none_is_degraded().await;
+
+    // It is sent after all the others.
+    assert_eq!(report(&fleet, "own", 1, None).await, 200);
+    let delivered = Deadline::after(Duration::from_secs(5));
+    while used(&node).await != [12, 30, 401] {
+        assert!(!delivered.passed(), "{:?}", used(&node).await);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
