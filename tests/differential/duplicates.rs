@@ -95,13 +95,20 @@ fn the_refund_of_a_refused_check_credits_nothing_in_another_region() {
         let (is_cut, gap_ms) = (maybe_partition(&world, &mut rng), rng.pick(&[0, 20, 500]));
         let (cost, places) = (rng.pick(&[100, 900]), [0; 3].map(|_| rng.index(6)));
 
-        world.send(places[0], &with_id(900)).await;
+        let is_blocked = rng.one_in(3);
+        if is_blocked {
+            let blocked = "  - { name: admin, when: { path: /admin }, limit: blocked }";
+            world.set_rules(&format!("{}{blocked}", world.domain().source));
+        }
+        let check = if is_blocked { Call { path: Some("/admin"), ..with_id(100) } } else { with_id(900) };
+
+        world.send(places[0], &check).await;
         pause(gap_ms).await;
         for &place in &places[1..] {
             world.send(place, &with_id(cost).recording(Usage::Refund)).await;
         }
 
         let usage = final_usage(&world).await;
-        expect(usage == [200], (limits, is_cut, gap_ms, cost, places, usage))
+        expect(usage == [200], (limits, is_cut, is_blocked, gap_ms, cost, places, usage))
     });
 }

@@ -9,6 +9,7 @@ mod cluster;
 mod concurrent;
 mod cost;
 mod denials;
+mod descriptors;
 mod duplicates;
 mod generate;
 mod late;

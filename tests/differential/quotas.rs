@@ -293,6 +293,59 @@ fn a_refund_under_the_id_of_a_refused_check_credits_nothing() {
 }
 
 #[test]
+fn a_refund_credits_nothing_either_if_its_check_was_refused_without_a_counter() {
+    for refuser in ["limit: blocked", "limit: 5/day, per: [team], absent: deny"] {
+        for (regions, mode) in [(1, "allow"), (3, "allow"), (3, "deny")] {
+            let limits = rules(&["limit: 10/day", "limit: 20/day, block_for: 1h", "limit: 2000/s"]);
+            let admin = format!("  - {{ name: admin, when: {{ path: /admin }}, {refuser} }}");
+            let with_id = |id, path| Call { id: Some(id), path, ..Call::check("a", 1) };
+            // The second id is used again for a check that passes, and that one is refunded.
+            let calls = [
+                (Call::check("a", 7), true, 7),
+                (with_id(1, Some("/admin")), false, 7),
+                (with_id(1, None).recording(Usage::Refund), true, 7),
+                (with_id(2, Some("/admin")), false, 7),
+                (with_id(2, None), true, 8),
+                (with_id(2, None).recording(Usage::Refund), true, 7),
+            ];
+            simulate(async {
+                let world = World::new(regions, 0, &format!("on_unavailable: {mode}\n{limits}{admin}"));
+                for (nth, (call, is_allowed, used)) in calls.iter().enumerate() {
+                    assert_eq!(world.send(nth % 2, call).await.is_allowed(), *is_allowed, "{call:?}");
+                    call.send(&world.oracle).await.unwrap();
+                    pause(1_000).await;
+                    for usage in [call.used(&world.processes[1]).await, call.used(&world.oracle).await] {
+                        assert_eq!([usage[0].0, usage[1].0], [*used; 2], "{regions} {mode} {call:?}");
+                    }
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn a_lockout_ends_if_a_reservation_that_caused_it_is_settled_for_less() {
+    for algorithm in ALGORITHMS {
+        for (cost, stays_locked) in [(0, false), (1, true)] {
+            everywhere(&[&format!("limit: 2/day, algorithm: {algorithm}, block_for: 1h")], async |world| {
+                let is_locked = async |process| Call::check("a", 0).used(process).await[0].2;
+                let (failed, open) = (reserve(world, 1).await.unwrap(), reserve(world, 1).await.unwrap());
+                settle(world, &failed, 1).await;
+                assert_eq!(reserve(world, 1).await, None);
+                assert!(is_locked(&world.processes[0]).await);
+                pause(1_000).await;
+                settle(world, &open, cost).await;
+                pause(1_000).await;
+                for process in &world.processes {
+                    assert_eq!(is_locked(process).await, stays_locked, "{algorithm}");
+                }
+                assert_eq!(reserve(world, 1).await.is_none(), stays_locked);
+            });
+        }
+    }
+}
+
+#[test]
 fn a_customer_keeps_their_billing_day_under_other_numbers() {
     simulate(async {
         let text = rules(&["limit: 100/month, algorithm: fixed_window, billing_day: 17, caller_limit: true"]);

@@ -47,6 +47,7 @@ pub(crate) struct Call {
     pub(crate) id: Option<u64>,
     pub(crate) usage: Option<(Usage, Option<&'static str>)>,
     pub(crate) limit: Option<Limit>,
+    pub(crate) second_limit: Option<Limit>,
     pub(crate) limits: Vec<CallerLimit<'static>>,
     pub(crate) timeout: Option<Duration>,
 }
@@ -179,11 +180,12 @@ impl Call {
             cost: self.cost,
             limit_override: self.limit.clone(),
         }];
-        let further = self.second.into_iter().chain(self.third.map(|user| (user, 1)));
-        descriptors.extend(further.map(|(user, cost)| Descriptor {
+        let further = self.second.map(|(user, cost)| (user, cost, self.second_limit.clone()));
+        let further = further.into_iter().chain(self.third.map(|user| (user, 1, None)));
+        descriptors.extend(further.map(|(user, cost, limit_override)| Descriptor {
             attributes: vec![Attribute { name: "user", value: user.as_bytes() }],
             cost,
-            limit_override: None,
+            limit_override,
         }));
         Request {
             domain: "api",

@@ -305,7 +305,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         if !plan.charges_owners() {
             // Boxed, so that the future of a plain check does not carry its size.
-            return Box::pin(self.decide_without_charging(plan, deadline)).await;
+            return Box::pin(self.preview_or_refuse(plan, id, deadline)).await;
         }
         if plan.is_refused() {
             plan.reduce_to_unconditional();

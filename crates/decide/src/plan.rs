@@ -9,11 +9,13 @@ use std::mem;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use leasehold_limit::check::{Answer, DescriptorAnswer, Outcome, RuleAnswer, Source, Verdict};
+use leasehold_limit::check::{
+    Answer, DescriptorAnswer, Outcome, RETRY_UNDECIDED, RuleAnswer, Source, Verdict,
+};
 use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
 use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Nanos, RequestId, RulesVersion};
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, refusal_id};
 use smallvec::SmallVec;
 
 use crate::batch_order::CounterUse;
@@ -197,6 +199,25 @@ impl Plan {
         Proposal { batch, terms: take_exact(&mut self.terms) }
     }
 
+    /// A proposal that makes the owners of its counters remember a refusal under the check's `id`, and changes nothing else.
+    pub(crate) fn refusal_to_record(&self, id: RequestId) -> Proposal {
+        // Without `block_for`, it starts no lockout. Nobody reads its retry time.
+        let refusing = |spec: &LimitSpec| LimitSpec {
+            limit: spec.limit.stored().with_operation(Operation::Refuse(RETRY_UNDECIDED)),
+            ..*spec
+        };
+        let enforced = |demand: &Demand| Demand { shadow: false, ..*demand };
+        let acquire = Acquire {
+            id: Some(refusal_id(id)),
+            demands: self.demands.iter().map(enforced).collect(),
+            remember_denial: true,
+        };
+        let (limits, commands) =
+            (self.limits.iter().map(refusing).collect(), vec![Command::Acquire(acquire)]);
+        let terms = self.terms.iter().map(|terms| LeaseSettings::owner_only(terms.scope)).collect();
+        Proposal { batch: Batch { limits, commands, ..Batch::default() }, terms }
+    }
+
     /// The demands as an acquire that is only previewed.
     pub(crate) fn as_preview(&self) -> Acquire {
         Acquire { id: None, demands: self.demands.to_vec(), remember_denial: true }
@@ -371,7 +392,15 @@ impl Plan {
 
     pub(crate) fn into_answer(mut self) -> Answer {
         for (repeat, first) in mem::take(&mut self.repeats) {
-            *self.answer_at_mut(repeat) = self.answer_at(first).clone();
+            let mut answer = self.answer_at(first).clone();
+            // A peek needs only one token.
+            if let Outcome::Decided(decision) = &mut answer.outcome
+                && repeat.peek
+                && decision.remaining > 0
+            {
+                (decision.allowed, decision.retry_after) = (true, None);
+            }
+            *self.answer_at_mut(repeat) = answer;
         }
         // Rules in quota mode are alternatives: they refuse only when all of them do.
         let has_quota = self.answers().any(|(_, answer)| answer.rule.quota_mode() && !answer.violated());

@@ -9,7 +9,7 @@ use leasehold_model::{Key, Nanos, RequestId, Stamp, TenantId};
 use crate::evaluate::{Evaluation, LimitRef, TouchedCounter};
 use crate::hash::{fingerprint_acquire, fingerprint_refund};
 use crate::intern::StoredLimit;
-use crate::lockout::shadow_key;
+use crate::lockout::lockable_keys;
 use crate::replication::is_pending;
 use crate::replies::{CachedReply, cache_slots};
 use crate::table::StateRef;
@@ -250,6 +250,9 @@ impl Shard {
         let returned = refund(limit, &mut state, at, item.cost, item.charged_at, out);
         self.export_rollback(item, at);
         self.store_counter(item.key, id, state, at);
+        if has_level_10 {
+            self.end_lockouts(item.key, item.charged_at, at);
+        }
         returned
     }
 
@@ -259,15 +262,11 @@ impl Shard {
         }
         let mut had_usage: u32 = 0;
         for &key in &reset.keys {
-            let lockable = [key, shadow_key(key)];
-            let locked = lockable.iter().any(|&key| self.locked_for(key, Nanos::MAX, at).is_some());
+            let locked = lockable_keys(key).iter().any(|&key| self.locked_for(key, Nanos::MAX, at).is_some());
             had_usage =
                 had_usage.saturating_add(u32::from(locked || self.tenant_if_in_use(key, at).is_some()));
             self.export_reset(key, at);
-            for key in lockable {
-                self.export_unlock(key, at);
-                self.unlock(key);
-            }
+            self.end_lockouts(key, Stamp::ZERO, at);
             self.replication.conversions.remove(&key);
             let Some(id) = self.table.get(key).map(|counter| counter.limit) else { continue };
             self.drop_expired_leases(key, at);

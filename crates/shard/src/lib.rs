@@ -51,7 +51,7 @@ pub use replication::{
     Encoded, Exchange, Frame, Replication, Streams, Topology, hold_key, is_pending, pending_retry,
 };
 pub use replies::CachedReply;
-pub use request_ids::{REFUND_SALT, REPORT_SALT, ROUTED_REFUND_SALT};
+pub use request_ids::{REFUND_SALT, REPORT_SALT, ROUTED_REFUND_SALT, refusal_id};
 // A `View` freezes the state for saving, and a `Loader` reads it back. The `Head` is all but its counters and
 // replies.
 pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};

@@ -92,6 +92,21 @@ impl Shard {
         );
     }
 
+    /// Ends a counter's lockout, here and at the peers, if it began at `since` or later. A charge that was made then and is now
+    /// undone may have caused it.
+    pub(crate) fn end_lockouts(&mut self, counter: Key, since: Stamp, at: Stamp) {
+        for key in lockable_keys(counter) {
+            let began_since = self.table.get(lockout_key(key)).is_some_and(|lockout| {
+                let State::Log(log) = lockout.state.get() else { return true };
+                log.entries().back().is_none_or(|&(began, _)| began >= since)
+            });
+            if began_since {
+                self.export_unlock(key, at);
+                self.unlock(key);
+            }
+        }
+    }
+
     pub(crate) fn unlock(&mut self, key: Key) {
         let key = lockout_key(key);
         // A snapshot with a lease on a missing counter could not be restored.
@@ -120,7 +135,12 @@ pub(crate) const fn lockout_key(key: Key) -> Key {
     Key { high: key.high ^ KEY_SALT, low: key.low }
 }
 
-pub(crate) const fn shadow_key(key: Key) -> Key {
+/// The keys that a counter's enforced rule and its shadow rule lock.
+pub(crate) const fn lockable_keys(counter: Key) -> [Key; 2] {
+    [counter, shadow_key(counter)]
+}
+
+const fn shadow_key(key: Key) -> Key {
     Key { high: key.high ^ SHADOW_SALT, low: key.low }
 }
 

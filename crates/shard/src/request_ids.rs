@@ -15,6 +15,12 @@ pub const REFUND_SALT: u128 = u128::from_be_bytes(*b"leasehold-refund");
 /// A cluster salts a refund's id again, to move it out of its session.
 pub const ROUTED_REFUND_SALT: u128 = u128::from_be_bytes(*b"refund-by-caller");
 
+/// The id that records a check's refusal if no counter was asked. Its own id stays free for a retry. Applied again, it gives the check's.
+#[must_use]
+pub const fn refusal_id(check: RequestId) -> RequestId {
+    RequestId { session: check.session ^ u128::from_be_bytes(*b"refused-outright"), ..check }
+}
+
 /// The ids that a check's refund can have. Applied to a refund's id, it gives those of its check.
 pub(crate) fn refund_ids(id: RequestId) -> [RequestId; 2] {
     [REFUND_SALT, REFUND_SALT ^ ROUTED_REFUND_SALT].map(|salt| RequestId { session: id.session ^ salt, ..id })
@@ -29,7 +35,8 @@ impl Shard {
                 .find_map(|id| self.replies.unexpired(id, at, self.bounds.retry_window))
                 .map(|cached| &cached.reply)
         };
-        matches!(cached(check), Some(Reply::Acquired(check)) if !check.admitted)
+        let reply = cached(check).or_else(|| cached(refusal_id(check)));
+        matches!(reply, Some(Reply::Acquired(check)) if !check.admitted)
             && cached(RequestId { session: check.session ^ REPORT_SALT, ..check }).is_none()
     }
 

@@ -3,6 +3,7 @@
 //! A peek predicts a check of cost 1, which at the domain's key limit may find no room for a new counter.
 
 use leasehold_limit::Decision;
+use leasehold_model::RequestId;
 
 use super::{Engine, PlanStatus, decisions_of, is_at_key_limit};
 use crate::deadline::{CallResult, Deadline};
@@ -10,6 +11,22 @@ use crate::plan::{Plan, SourcedDecisions};
 use crate::{Authority, CheckError, Host};
 
 impl<A: Authority, H: Host> Engine<A, H> {
+    /// As [`Self::decide_without_charging`]. The owners also learn that a check with an `id` was refused, so that a refund
+    /// under that id credits nothing.
+    pub(super) async fn preview_or_refuse(
+        &self,
+        plan: &mut Plan,
+        id: Option<RequestId>,
+        deadline: Deadline,
+    ) -> Result<PlanStatus, CheckError> {
+        let status = self.decide_without_charging(plan, deadline).await?;
+        if let Some(id) = id.filter(|_| !plan.only_peeks()) {
+            // The refusal stands, whatever the owners reply.
+            let _ = deadline.call(|| self.authority.propose(plan.refusal_to_record(id), deadline.0)).await;
+        }
+        Ok(status)
+    }
+
     pub(super) async fn decide_without_charging(
         &self,
         plan: &mut Plan,

@@ -3,6 +3,7 @@
 //! Envoy sends a cost for the whole request (`Hits::OfRequest`), for one descriptor (`OfDescriptor`), or as a refund
 //! (`Negative`). Of a counter's regional copies, the *home* one is in the region that its key selects.
 
+use std::cmp::Reverse;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -66,6 +67,9 @@ impl Planner<'_> {
             descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
         // In an envoyproxy/ratelimit file, a limit switches off those that it lists under `replaces`.
         drop_replaced(&mut matches);
+        if descriptors.len() > 1 && descriptors.iter().any(|descriptor| descriptor.limit_override.is_some()) {
+            self.use_lowest_sent_limits(&mut matches);
+        }
         // The caller may send its own rate and burst for rules with `caller_limit: true`.
         if !self.options.caller_limits.is_empty() {
             let limits =
@@ -159,19 +163,9 @@ impl Planner<'_> {
         let (key, limit) = copy_or_share(self.region, matched, counter, copy_choice)
             .unwrap_or_else(|| (counter, Limit::clone(limit_less_reserve)));
         let (rule, shadow) = (&matched.rule, matched.rule.shadow);
-        let counts_once_per_request = |position: &AnswerPosition| {
-            rule.is_concurrency() || self.options.hits(position.descriptor) == Some(Hits::OfRequest)
-        };
-        // envoyproxy/ratelimit counts every descriptor.
-        if counts_once_per_request(&position) && rule.ratelimit().is_none() {
-            let mut planned = plan.demands.iter().zip(&plan.answer_positions);
-            if let Some((_, first)) = planned.find(|(demand, first)| {
-                demand.key == key && counts_once_per_request(first) && (position.peek || !first.peek)
-            }) {
-                // This match needs no demand: the answer repeats the outcome of the first.
-                plan.repeats.push((position, *first));
-                return Ok(());
-            }
+        if let Some(earlier) = self.earlier_demand_to_repeat(plan, matched, key, position) {
+            plan.repeats.push((position, earlier));
+            return Ok(());
         }
         let cost = if rule.is_concurrency() {
             (!position.peek).into()
@@ -196,7 +190,15 @@ impl Planner<'_> {
         let fails_open = rule.on_unavailable == OnUnavailable::Allow
             || shadow
             || rule.ratelimit().is_some_and(|settings| !settings.declares_failure_mode());
-        let when_late = if fails_open && !self.fails_closed { WhenLate::Charge } else { WhenLate::RollBack };
+        // A late report gets an error, and without an id its retry would count too.
+        let may_be_sent_again = self.options.report_or_refund.is_some()
+            && self.request.request_id.is_none()
+            && !rule.best_effort();
+        let when_late = match () {
+            () if may_be_sent_again => WhenLate::Unspecified,
+            () if fails_open && !self.fails_closed => WhenLate::Charge,
+            () => WhenLate::RollBack,
+        };
         let limit = limit.with_operation(operation).with_when_late(when_late);
         let limit = plan.limit(matched, limit, lease, self.book.since_of(self.request.domain, matched));
         plan.demands.push(Demand { key, limit, ask: TokenRequest::exactly(cost), shadow });
@@ -207,6 +209,54 @@ impl Planner<'_> {
                 .push((position, BestEffortDemand { key: counter, limit, operation, cost, shadow }));
         }
         Ok(())
+    }
+
+    /// The earlier demand on the same counter whose outcome a match repeats, so that it needs none of its own.
+    fn earlier_demand_to_repeat(
+        &self,
+        plan: &Plan,
+        Matched { rule, limit, .. }: &Matched,
+        key: Key,
+        position: AnswerPosition,
+    ) -> Option<AnswerPosition> {
+        // envoyproxy/ratelimit counts every descriptor.
+        if rule.ratelimit().is_some() {
+            return None;
+        }
+        let counts_once_per_request = |position: &AnswerPosition| {
+            rule.is_concurrency() || self.options.hits(position.descriptor) == Some(Hits::OfRequest)
+        };
+        let mut planned =
+            plan.demands.iter().zip(&plan.answer_positions).filter(|(demand, _)| demand.key == key);
+        let earlier = if position.peek && !rule.is_concurrency() {
+            // A peek behind the request's own charge would miss the token that this takes.
+            planned.next_back().filter(|(demand, last)| {
+                !demand.operation(&plan.limits).is_unconditional() && plan.answer_at(**last).limit == *limit
+            })
+        } else {
+            planned.find(|(_, first)| {
+                counts_once_per_request(&position)
+                    && counts_once_per_request(first)
+                    && (position.peek || !first.peek)
+            })
+        };
+        earlier.map(|(_, earlier)| *earlier)
+    }
+
+    /// The request's own hit counts once per counter. If its descriptors send several limits for one, the lowest applies.
+    fn use_lowest_sent_limits(&self, matches: &mut [Vec<Matched>]) {
+        let is_requests_hit = |descriptor: usize| self.options.hits(descriptor) == Some(Hits::OfRequest);
+        let of_requests_hit =
+            matches.iter_mut().enumerate().filter(|(descriptor, _)| is_requests_hit(*descriptor));
+        let mut counted: Vec<_> = of_requests_hit
+            .flat_map(|(_, matches)| matches)
+            .filter(|matched| matched.key.is_some() && matched.rule.ratelimit().is_none())
+            .collect();
+        counted.sort_by_key(|matched| (matched.key, matched.limit.cap(), Reverse(matched.limit.period())));
+        for on_one_counter in counted.chunk_by_mut(|one, other| one.key == other.key) {
+            let lowest = on_one_counter[0].clone();
+            on_one_counter.iter_mut().for_each(|matched| Matched::clone_from(matched, &lowest));
+        }
     }
 
     fn operation(&self, matched: &Matched, hits: Option<Hits>, cost: u64) -> Result<Operation, CheckError> {

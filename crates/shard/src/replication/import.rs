@@ -14,6 +14,7 @@ use leasehold_model::{Key, Nanos, Stamp};
 use super::event::{Change, Charge, Event};
 use super::{Exchange, Frame, Replication, peer_reply_id};
 use crate::evaluate::TouchedCounter;
+use crate::refusal_id;
 use crate::{CachedReply, LimitSpec, RefundItem, Shard};
 
 /// A charge that is older than this was delayed by a fault.
@@ -168,7 +169,9 @@ impl Shard {
                         at,
                         ..CachedReply::clone(reply)
                     });
-                    self.undo_refund_if_refused(from, reply.id, at);
+                    for check in [reply.id, refusal_id(reply.id)] {
+                        self.undo_refund_if_refused(from, check, at);
+                    }
                 }
             }
             Change::Reply { .. } => {}

@@ -88,8 +88,11 @@ impl Shard {
             // `ask.min` is the reserved estimate, and `cost` the true one.
             if cost > demand.ask.min {
                 self.charge_and_export(key, &spec, cost - demand.ask.min, at, at);
-            } else if cost < demand.ask.min && self.still_counts(key, &spec, charged_at, at) {
-                self.release(demand, &spec, demand.ask.min - cost, charged_at, at);
+            } else if cost < demand.ask.min {
+                if self.still_counts(key, &spec, charged_at, at) {
+                    self.release(demand, &spec, demand.ask.min - cost, charged_at, at);
+                }
+                self.end_lockouts(key, charged_at, at);
             }
         } else {
             self.release(demand, &spec, 1, charged_at, at);

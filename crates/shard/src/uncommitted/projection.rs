@@ -6,7 +6,7 @@ use leasehold_model::{Key, Stamp};
 
 use super::Uncommitted;
 use crate::evaluate::LimitRef;
-use crate::lockout::{excused_key, lockout_key, shadow_key};
+use crate::lockout::{excused_key, lockable_keys, lockout_key};
 use crate::{Acquire, Command, LimitSpec, Shard, StoredLimit};
 
 /// A command that waits for its commit.
@@ -70,7 +70,7 @@ impl Uncommitted {
             copy.ledger.drop_expired(key, at);
             copy.table.put(key, copy.limits.intern(&StoredLimit { spec, carried: loaded.carried }), state);
         }
-        for key in [key, shadow_key(key)].into_iter().flat_map(|key| [lockout_key(key), excused_key(key)]) {
+        for key in lockable_keys(key).into_iter().flat_map(|key| [lockout_key(key), excused_key(key)]) {
             if let Some((limit, state)) = shard.counter(key) {
                 copy.table.put(key, copy.limits.intern(limit), state);
             }
