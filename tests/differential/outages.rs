@@ -72,6 +72,39 @@ fn a_new_user_gets_the_share_beside_any_other_requests() {
 }
 
 #[test]
+fn a_best_effort_count_has_a_retried_request_once() {
+    sweep(60, async |mut rng| {
+        let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+        let rule = format!("limit: 10/day, algorithm: {algorithm}, on_unavailable: best_effort");
+        let world = with_full_shares(1, &mut rng, &[&rule]).await;
+        let (process, kind) = (&world.processes[rng.index(6)], rng.pick(&["check", "reserve", "report"]));
+        let (call, attempts_before) = (Call { id: Some(1), ..Call::check("a", 6).hurried() }, rng.below(3));
+
+        let mut retries_pass = true;
+        for attempt in 0..4 {
+            if attempt == attempts_before {
+                world.cluster.commit_ms.store(1_000_000, Relaxed);
+                world.cluster.cut.lock().extend((0..3).flat_map(|from| (0..3).map(move |to| (from, to))));
+            }
+            let answer = match kind {
+                "check" => call.send(process).await,
+                "reserve" => call.reserve(process).await.map(|reserved| reserved.answer),
+                _ => call.clone().recording(Usage::Report).send(process).await,
+            };
+            retries_pass &= answer.expect("an answer").is_allowed();
+            pause(50).await;
+        }
+        let mut admitted = 0;
+        for id in 2..10 {
+            let next = Call { id: Some(id), ..Call::check("a", 1).hurried() };
+            admitted += u64::from(next.send(process).await.expect("an answer").is_allowed());
+        }
+
+        expect(retries_pass && admitted == 4, (kind, algorithm, attempts_before, retries_pass, admitted))
+    });
+}
+
+#[test]
 fn a_refusal_by_a_share_can_be_retried_soon() {
     sweep(12, async |mut rng| {
         let (rule, cost) = (rng.pick(&RESERVES), rng.pick(&[1, 11]));

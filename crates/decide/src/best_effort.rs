@@ -8,7 +8,7 @@ use std::mem;
 use std::sync::Arc;
 
 use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, State, TokenRequest};
-use leasehold_model::{Key, Stamp};
+use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use parking_lot::{Mutex, MutexGuard};
 
 /// Locks that the counters are spread over. It also keeps a generation small enough to drop within a request.
@@ -17,8 +17,11 @@ const STRIPES: u8 = 64;
 const GENERATION_BYTES_MAX: usize = 512 << 10;
 /// A counter with its share of the map.
 const COUNTER_BYTES: usize = 256;
-/// Open reservations in one generation. The estimate of a forgotten one stays charged.
-const RESERVATIONS_MAX: usize = 16 << 10;
+/// Open reservations, or charges under request ids, in one generation. The estimate of a forgotten reservation stays charged,
+/// and the retry of a forgotten charge counts again.
+const REMEMBERED_MAX: usize = 16 << 10;
+/// The default retry window.
+const RETRY_WINDOW: Nanos = Nanos::from_secs(60);
 
 /// A charge against a local counter.
 #[derive(Clone, Debug)]
@@ -28,6 +31,17 @@ pub(crate) struct BestEffortDemand {
     pub(crate) operation: Operation,
     pub(crate) cost: u64,
     pub(crate) shadow: bool,
+    /// The request's id, and the index of the descriptor.
+    pub(crate) id: Option<(RequestId, usize)>,
+}
+
+/// What a demand has in common with its retries.
+type RetryKey = ((RequestId, usize), Key, Operation, u64);
+
+impl BestEffortDemand {
+    fn retry_key(&self) -> Option<RetryKey> {
+        Some((self.id?, self.key, self.operation, self.cost))
+    }
 }
 
 /// This process's `best_effort` counters, in a lock-striped table.
@@ -38,6 +52,8 @@ pub(crate) struct BestEffortCounters {
     deciding: Mutex<()>,
     /// A recent and an older generation, by hold and by the half of the key that all regions' copies share.
     reservations: Mutex<[BTreeMap<(u64, u64), Estimate>; 2]>,
+    /// When demands with an id were charged, in two such generations.
+    charged_ids: Mutex<[BTreeMap<RetryKey, Stamp>; 2]>,
 }
 
 /// What an open reservation charged to a local counter.
@@ -72,6 +88,7 @@ impl BestEffortCounters {
             stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
             deciding: Mutex::new(()),
             reservations: Mutex::default(),
+            charged_ids: Mutex::default(),
         }
     }
 
@@ -87,7 +104,7 @@ impl BestEffortCounters {
         let admitted = admitted && all_admit(demands, &decisions);
         for (demand, decision) in demands.iter().zip(&mut decisions) {
             let charge = admitted || demand.operation.is_unconditional();
-            if charge || decision.allowed {
+            if (charge || decision.allowed) && !self.is_retry(demand, now) {
                 let cost = if charge { demand.cost } else { 0 };
                 *decision = self.with_counter(demand, now, |counter| {
                     let decision = counter.perform(demand.operation, cost, now);
@@ -98,6 +115,9 @@ impl BestEffortCounters {
                     }
                     decision
                 });
+                if charge && (decision.allowed || demand.operation.is_unconditional()) {
+                    self.remember_id(demand, now);
+                }
             }
         }
         decisions
@@ -110,9 +130,25 @@ impl BestEffortCounters {
             let copy = copies
                 .entry(demand.key)
                 .or_insert_with(|| self.with_counter(demand, now, |counter| counter.clone()));
+            if self.is_retry(demand, now) {
+                let unchanged = copy.perform(Operation::Check, 0, now);
+                return Decision { allowed: true, granted: demand.cost, retry_after: None, ..unchanged };
+            }
             copy.perform(demand.operation, demand.cost, now)
         };
         demands.iter().map(decide).collect()
+    }
+
+    /// Whether its counter has its charge already.
+    fn is_retry(&self, demand: &BestEffortDemand, now: Stamp) -> bool {
+        let charged_at = |key| self.charged_ids.lock().iter().find_map(|charged| charged.get(&key).copied());
+        demand.retry_key().and_then(charged_at).is_some_and(|at| now.since(at) < RETRY_WINDOW)
+    }
+
+    fn remember_id(&self, demand: &BestEffortDemand, now: Stamp) {
+        if let Some(key) = demand.retry_key().filter(|_| demand.cost > 0) {
+            remember(&self.charged_ids, key, now);
+        }
     }
 
     /// Records what an owner or a lease charged to a request that began at `started`.
@@ -124,6 +160,12 @@ impl BestEffortCounters {
         } else {
             (Operation::Report, decided.granted)
         };
+        if self.is_retry(demand, now) {
+            return;
+        }
+        if cost > 0 {
+            self.remember_id(demand, now);
+        }
         self.with_counter(demand, now, |counter| {
             let is_latest = counter.charged_at <= started;
             let left = decided.remaining.saturating_sub(counter.unreported);
@@ -145,11 +187,8 @@ impl BestEffortCounters {
 
     /// Remembers that `demand` was charged as the estimate of a reservation.
     pub(crate) fn reserved(&self, demand: BestEffortDemand, hold: u64, is_unreported: bool, now: Stamp) {
-        let [recent, older] = &mut *self.reservations.lock();
-        if recent.len() >= RESERVATIONS_MAX {
-            *older = mem::take(recent);
-        }
-        recent.insert((hold, demand.key.high), Estimate { demand, charged_at: now, is_unreported });
+        let key = (hold, demand.key.high);
+        remember(&self.reservations, key, Estimate { demand, charged_at: now, is_unreported });
     }
 
     /// Replaces an estimate by the real cost, once, if this process made the reservation.
@@ -204,6 +243,15 @@ impl BestEffortCounters {
     fn stripe(&self, key: Key) -> MutexGuard<'_, Stripe> {
         self.stripes[usize::from(key.high.to_le_bytes()[0] % STRIPES)].lock()
     }
+}
+
+/// Inserts into the recent one of two generations. When that is full, the older one is forgotten.
+fn remember<K: Ord, V>(generations: &Mutex<[BTreeMap<K, V>; 2]>, key: K, value: V) {
+    let [recent, older] = &mut *generations.lock();
+    if recent.len() >= REMEMBERED_MAX {
+        *older = mem::take(recent);
+    }
+    recent.insert(key, value);
 }
 
 fn all_admit(demands: &[&BestEffortDemand], decisions: &[Decision]) -> bool {
@@ -270,6 +318,7 @@ mod tests {
                 operation: Operation::Check,
                 cost: 1,
                 shadow: false,
+                id: None,
             };
             counters.decide(&[&demand], true, Stamp(1))[0].allowed
         };

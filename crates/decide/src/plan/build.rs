@@ -205,8 +205,9 @@ impl Planner<'_> {
         plan.answer_positions.push(position);
         if rule.best_effort() {
             let limit = Arc::clone(&matched.limit);
+            let id = self.request.request_id.map(|id| (id, position.descriptor));
             plan.best_effort_demands
-                .push((position, BestEffortDemand { key: counter, limit, operation, cost, shadow }));
+                .push((position, BestEffortDemand { key: counter, limit, operation, cost, shadow, id }));
         }
         Ok(())
     }
