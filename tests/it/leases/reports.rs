@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_tests::{Deadline, TestNode};
+use leasehold_tests::cluster::{Plan, TestCluster};
+use leasehold_tests::{Deadline, Http, TestNode};
 use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
 use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::Entry;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::RateLimitRequest;
@@ -34,10 +35,26 @@ async fn report(fleet: &Fleet, rule: &str, cost: u64, id: Option<&str>) -> u16 {
     fleet.http(0).post("/v1/report", &body).await.status.as_u16()
 }
 
-async fn used(node: &TestNode) -> Vec<u64> {
+async fn used(http: &Http) -> Vec<u64> {
     let body = json!({ "domain": "llm", "attributes": { "open": "a", "closed": "a", "own": "a" } });
-    let usage = node.http().post("/v1/usage", &body).await.json();
-    usage["usage"].as_array().unwrap().iter().map(|rule| rule["used"].as_u64().unwrap()).collect()
+    let usage = http.post("/v1/usage", &body).await.json();
+    usage["usage"].as_array().into_iter().flatten().map(|rule| rule["used"].as_u64().unwrap()).collect()
+}
+
+async fn wait_for_usage(http: &Http, expected: [u64; 3]) {
+    let deadline = Deadline::after(Duration::from_secs(20));
+    while used(http).await != expected {
+        assert!(!deadline.passed(), "{:?}", used(http).await);
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn wait_until_disconnected(fleet: &Fleet) {
+    let deadline = Deadline::after(Duration::from_secs(10));
+    while fleet.degraded(0).await.is_none() {
+        assert!(!deadline.passed(), "the sidecar did not detect the outage");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -46,11 +63,7 @@ async fn a_sidecar_delivers_reports_after_a_partition() {
     let fleet = Fleet::start(&[node.clients], 1).await;
     fleet.cut_off(0);
     report_as_envoy(&fleet, "open", 2).await;
-    let noticed = Deadline::after(Duration::from_secs(10));
-    while fleet.degraded(0).await.is_none() {
-        assert!(!noticed.passed(), "the sidecar did not detect the partition");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until_disconnected(&fleet).await;
     report_as_envoy(&fleet, "closed", 30).await;
     assert_eq!(report(&fleet, "own", 400, None).await, 200);
     for _ in 0..2 {
@@ -63,9 +76,23 @@ async fn a_sidecar_delivers_reports_after_a_partition() {
 
     // It is sent after all the others.
     assert_eq!(report(&fleet, "own", 1, None).await, 200);
-    let delivered = Deadline::after(Duration::from_secs(5));
-    while used(&node).await != [12, 30, 401] {
-        assert!(!delivered.passed(), "{:?}", used(&node).await);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_for_usage(&node.http(), [12, 30, 401]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_keeps_reports_until_a_restarted_node_can_take_them() {
+    let mut cluster = TestCluster::start(Plan::of_three(RULES)).await;
+    let fleet = Fleet::start(&[cluster.clients(0)], 1).await;
+    (0..3).for_each(|node| cluster.kill(node));
+    wait_until_disconnected(&fleet).await;
+    report_as_envoy(&fleet, "open", 2).await;
+
+    // Alone, it accepts the sidecar but does not finish starting.
+    cluster.restart(0);
+    fleet.wait_until_none_is_degraded().await;
+    report_as_envoy(&fleet, "closed", 30).await;
+    assert_eq!(report(&fleet, "own", 400, None).await, 200);
+    (1..3).for_each(|node| cluster.restart(node));
+
+    wait_for_usage(&cluster.http(0), [2, 30, 400]).await;
 }

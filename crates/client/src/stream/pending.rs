@@ -29,6 +29,8 @@ const UNSENT_WATERMARKS_MAX: usize = 512;
 
 /// A usage report stays open this long after its deadline. With a node's own retries, that is within the default retry window.
 const REPORT_KEPT_FOR: Duration = Duration::from_secs(20);
+/// A report that a node could not take is sent again after this long.
+const REPORT_PAUSE: Duration = Duration::from_millis(250);
 /// No report is kept beside this many open requests, so that checks have half of a stream's window after an outage.
 const KEPT_REPORTS_MAX: usize = 2 << 10;
 
@@ -58,6 +60,8 @@ struct OpenRequest {
     deadline: Instant,
     /// `None` for a report whose caller has been answered at its deadline.
     responder: Option<Responder>,
+    /// It is in no queue until it is due.
+    is_paused: bool,
     has_generated_id: bool,
     /// Keeps a generated id from being acknowledged.
     _generated: OpenIds,
@@ -157,6 +161,7 @@ impl PendingRequests {
                 traced,
                 deadline,
                 responder: Some(responder),
+                is_paused: false,
                 has_generated_id,
                 _generated: generated,
             },
@@ -275,6 +280,12 @@ impl PendingRequests {
         queue.silent_since = (!queue.in_flight.is_empty()).then_some(now);
         queue.overdue_since = None;
         let open = self.close(answer.tag)?;
+        // The node has done nothing with it. After `Unreachable`, the node itself goes on trying.
+        if answer.outcome == Outcome::Unanswered(UndecidedReason::Overloaded) && self.may_keep(&open) {
+            let due = open.deadline.min(now + REPORT_PAUSE);
+            self.open.insert(answer.tag, due, OpenRequest { is_paused: true, ..open });
+            return None;
+        }
         Some((Completed { responder: open.responder?, outcome: answer.outcome }, now - sent))
     }
 
@@ -286,11 +297,14 @@ impl PendingRequests {
                 self.queues.primary.overdue_since.get_or_insert(now);
             }
             let mut open = self.close(tag).expect("a due request is open");
+            if std::mem::take(&mut open.is_paused) {
+                self.queues.primary.unsent.insert(tag);
+                self.queues.primary.wake.notify_one();
+                self.open.insert(tag, open.deadline, open);
+                continue;
+            }
             let responder = open.responder.take();
-            if responder.is_some()
-                && open.traced.operation.outlasts_deadline()
-                && self.open.count() < KEPT_REPORTS_MAX
-            {
+            if responder.is_some() && self.may_keep(&open) {
                 open.deadline += REPORT_KEPT_FOR;
                 self.open.insert(tag, open.deadline, open);
             } else {
@@ -321,6 +335,10 @@ impl PendingRequests {
 
     pub(super) fn open_count(&self) -> usize {
         self.open.count()
+    }
+
+    fn may_keep(&self, open: &OpenRequest) -> bool {
+        open.traced.operation.outlasts_deadline() && self.open.count() < KEPT_REPORTS_MAX
     }
 
     fn close(&mut self, tag: u64) -> Option<OpenRequest> {
