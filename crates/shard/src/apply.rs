@@ -140,8 +140,8 @@ impl Shard {
                 LimitRef::InBatch(_) | LimitRef::Stored(_) => self.store_touched(limits, touched, at),
             }
         }
-        for (key, limit_index) in lockouts {
-            self.record_refusal(key, &limits[limit_index], at);
+        for refusal in lockouts {
+            self.record_refusal(refusal, limits, at);
         }
         for demand in acquire.demands.iter().filter(|_| evaluated.has_holds) {
             demand.spec(limits).and_then(|spec| self.apply_to_reservation(demand, spec, at));
@@ -248,10 +248,11 @@ impl Shard {
         let out = self.ledger.charge_expired(item.key, limit, &mut state, at);
         let refund = if has_level_10 { Limit::roll_back } else { Limit::refund_with_leases };
         let returned = refund(limit, &mut state, at, item.cost, item.charged_at, out);
+        let counted = item.charged_at..limit.charge_expiry(item.cost, item.charged_at);
         self.export_rollback(item, at);
         self.store_counter(item.key, id, state, at);
         if has_level_10 {
-            self.end_lockouts(item.key, item.charged_at, at);
+            self.reduce_lockouts(item.key, item.cost, &counted, at);
         }
         returned
     }
@@ -266,7 +267,10 @@ impl Shard {
             had_usage =
                 had_usage.saturating_add(u32::from(locked || self.tenant_if_in_use(key, at).is_some()));
             self.export_reset(key, at);
-            self.end_lockouts(key, Stamp::ZERO, at);
+            for key in lockable_keys(key) {
+                self.export_unlock(key, at);
+                self.unlock(key);
+            }
             self.replication.conversions.remove(&key);
             let Some(id) = self.table.get(key).map(|counter| counter.limit) else { continue };
             self.drop_expired_leases(key, at);

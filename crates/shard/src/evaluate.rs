@@ -9,7 +9,7 @@ use leasehold_model::{Key, Nanos, Stamp, TenantId};
 use smallvec::SmallVec;
 
 use crate::intern::StoredLimit;
-use crate::lockout::locked;
+use crate::lockout::{LockingRefusal, locked};
 use crate::replication::{is_pending, pending, units_that_must_fit};
 use crate::table::StateRef;
 use crate::{Acquired, Demand, LimitSpec, Refusal, Shard, Uncommitted};
@@ -23,8 +23,7 @@ pub(crate) struct Evaluation {
     pub(crate) acquired: Acquired,
     /// What to store, one for each distinct counter. Of a refused request, only what its unconditional demands changed.
     pub(crate) touched: PerCounter<TouchedCounter>,
-    /// Counters that refused under `block_for`, each with the index of its limit.
-    pub(crate) lockouts: Vec<(Key, usize)>,
+    pub(crate) lockouts: Vec<LockingRefusal>,
 }
 
 /// One counter as the acquire would leave it.
@@ -82,7 +81,7 @@ struct Evaluator<'a> {
     limits: &'a [LimitSpec],
     at: Stamp,
     touched: PerCounter<TouchedCounter>,
-    lockouts: Vec<(Key, usize)>,
+    lockouts: Vec<LockingRefusal>,
 }
 
 impl Shard {
@@ -278,7 +277,10 @@ impl<'a> Evaluator<'a> {
         {
             return Ok(decision);
         }
-        self.lockouts.push((locked_key, limit_index));
+        let needed =
+            if matches!(operation, Operation::Overdraw | Operation::Report) { 1 } else { demand.ask.min };
+        let shortfall = needed.saturating_sub(decision.remaining).max(1);
+        self.lockouts.push(LockingRefusal { locked_key, limit_index, shortfall });
         // A refusal that a takeover's charge may have caused is excused: it starts no lockout.
         Ok(if decision.allowed || self.shard.is_refusal_excused(locked_key, spec, self.at) {
             decision

@@ -2,10 +2,13 @@
 //!
 //! A lockout is an ordinary counter beside the locked one: a sliding log of one unit per `block_for`. It is therefore
 //! snapshotted, hashed, bounded and swept like any other. Invariant: requests during a lockout do not extend it.
+//! Its entry holds the tokens that the refused request lacked. It ends early once that many are returned of the charges before it.
 //!
 //! After a takeover, a key may be refused only for the takeover's precautionary charge. One refusal
 //! per token of that charge is therefore *excused*: it starts no lockout, and is counted in a
 //! second such log.
+
+use std::ops::Range;
 
 use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::{Key, Nanos, Stamp};
@@ -18,6 +21,15 @@ const KEY_SALT: u64 = u64::from_be_bytes(*b"lockouts");
 const EXCUSED_SALT: u64 = u64::from_be_bytes(*b"excusals");
 /// The same for the key that a shadow rule locks.
 const SHADOW_SALT: u64 = u64::from_be_bytes(*b"shadowed");
+
+/// A refusal under `block_for`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LockingRefusal {
+    pub(crate) locked_key: Key,
+    pub(crate) limit_index: usize,
+    /// The tokens that it lacked.
+    pub(crate) shortfall: u64,
+}
 
 impl Shard {
     /// The key whose lockout applies to a demand. A shadow rule has its own, which refuses nobody once the rule is enforced.
@@ -57,25 +69,34 @@ impl Shard {
     }
 
     /// Starts a lockout, or counts the refusal as excused.
-    pub(crate) fn record_refusal(&mut self, key: Key, spec: &LimitSpec, at: Stamp) {
+    pub(crate) fn record_refusal(&mut self, refusal: LockingRefusal, limits: &[LimitSpec], at: Stamp) {
+        let (key, spec) = (refusal.locked_key, &limits[refusal.limit_index]);
         if self.is_refusal_excused(key, spec, at) {
-            self.charge_log(excused_key(key), spec, (self.excused_max(spec, at), UNCOMMITTED_LOSS_MAX), at);
+            self.charge_log(
+                excused_key(key),
+                spec,
+                (self.excused_max(spec, at), UNCOMMITTED_LOSS_MAX),
+                1,
+                at,
+            );
         } else {
-            self.lock_out(key, spec, at);
+            // Older replicas store one token, and must reach the same state.
+            let shortfall = if self.replication.has_feature_level_10() { refusal.shortfall } else { 1 };
+            self.lock_out(key, spec, shortfall, at);
             self.export_lockout(key, spec, at);
         }
     }
 
     /// Starts a lockout. A tenant at its key bound gets none; the limit itself still holds.
-    pub(crate) fn lock_out(&mut self, key: Key, spec: &LimitSpec, at: Stamp) {
+    pub(crate) fn lock_out(&mut self, key: Key, spec: &LimitSpec, shortfall: u64, at: Stamp) {
         self.unlock(key);
         if let Some(length) = spec.limit.block_for() {
-            self.charge_log(lockout_key(key), spec, (1, length), at);
+            self.charge_log(lockout_key(key), spec, (1, length), shortfall, at);
         }
     }
 
-    /// Adds a unit to the sliding log at `key`, which belongs to a counter under `spec`.
-    fn charge_log(&mut self, key: Key, spec: &LimitSpec, (n, period): (u64, Nanos), at: Stamp) {
+    /// Adds units to the sliding log at `key`, which belongs to a counter under `spec`.
+    fn charge_log(&mut self, key: Key, spec: &LimitSpec, (n, period): (u64, Nanos), units: u64, at: Stamp) {
         let limit = Limit::new(Algorithm::SlidingLog, n, period).ok();
         let Some(limit) = limit.filter(|_| self.has_room_for_key(spec.tenant, &[])) else { return };
         let limit = spec.limit.region_copy().into_iter().fold(limit, Limit::with_region_copy);
@@ -83,7 +104,7 @@ impl Shard {
             self.table.get(key).filter(|_| !self.is_leased(key)).map(|counter| counter.state.into_owned());
         let mut state =
             stored.filter(|state| matches!(state, State::Log(_))).unwrap_or_else(|| limit.fresh());
-        limit.charge(&mut state, at, 1);
+        limit.charge(&mut state, at, units);
         let never_carried_over = Stamp::ZERO;
         self.put_counter(
             key,
@@ -92,15 +113,21 @@ impl Shard {
         );
     }
 
-    /// Ends a counter's lockout, here and at the peers, if it began at `since` or later. A charge that was made then and is now
-    /// undone may have caused it.
-    pub(crate) fn end_lockouts(&mut self, counter: Key, since: Stamp, at: Stamp) {
+    /// Takes undone `units` off the shortfall of a lockout that began while they `counted`. If none is left, the lockout ends
+    /// here and at the peers.
+    pub(crate) fn reduce_lockouts(&mut self, counter: Key, units: u64, counted: &Range<Stamp>, at: Stamp) {
         for key in lockable_keys(counter) {
-            let began_since = self.table.get(lockout_key(key)).is_some_and(|lockout| {
-                let State::Log(log) = lockout.state.get() else { return true };
-                log.entries().back().is_none_or(|&(began, _)| began >= since)
-            });
-            if began_since {
+            let Some(lockout) = self.table.get(lockout_key(key)) else { continue };
+            let (id, mut state) = (lockout.limit, lockout.state.into_owned());
+            let State::Log(log) = &state else { continue };
+            let Some(&(began, shortfall)) = log.entries().back().filter(|(began, _)| counted.contains(began))
+            else {
+                continue;
+            };
+            if units < shortfall {
+                self.limits.get(id).spec.limit.refund(&mut state, at, units, began);
+                self.table.put(lockout_key(key), id, state);
+            } else {
                 self.export_unlock(key, at);
                 self.unlock(key);
             }

@@ -151,7 +151,7 @@ impl Shard {
                 // Of concurrent lockouts, every region keeps the last.
                 let started = event.at.min(at);
                 if self.locked_for(key, Nanos::MAX, started) < spec.limit.block_for() {
-                    self.lock_out(key, spec, started);
+                    self.lock_out(key, spec, 1, started);
                 }
             }
             Change::Lockout { is_locked: false } => self.unlock(key),

@@ -89,10 +89,14 @@ impl Shard {
             if cost > demand.ask.min {
                 self.charge_and_export(key, &spec, cost - demand.ask.min, at, at);
             } else if cost < demand.ask.min {
+                let unused = demand.ask.min - cost;
                 if self.still_counts(key, &spec, charged_at, at) {
-                    self.release(demand, &spec, demand.ask.min - cost, charged_at, at);
+                    self.release(demand, &spec, unused, charged_at, at);
                 }
-                self.end_lockouts(key, charged_at, at);
+                if !self.was_reset_since(key, charged_at) {
+                    let counted = charged_at..spec.limit.charge_expiry(demand.ask.min, charged_at);
+                    self.reduce_lockouts(key, unused, &counted, at);
+                }
             }
         } else {
             self.release(demand, &spec, 1, charged_at, at);
@@ -111,8 +115,11 @@ impl Shard {
         discriminant(&then.fresh()) == discriminant(counter.state.get())
             && (!has_windows || expiry(then) == expiry(now))
             && at < expiry(then).min(expiry(now))
-            // The counter has not been reset since the charge.
-            && self.replication.resets.get(&key).is_none_or(|resets| resets.total.at < charged_at)
+            && !self.was_reset_since(key, charged_at)
+    }
+
+    fn was_reset_since(&self, key: Key, since: Stamp) -> bool {
+        self.replication.resets.get(&key).is_some_and(|resets| resets.total.at >= since)
     }
 
     /// Charges units even into debt, and exports them as spent at `since` or later.
@@ -156,8 +163,8 @@ impl Shard {
         // A lower burst has clipped the charge, unless the bucket was in debt.
         let burst =
             self.stored_spec(key).filter(|_| self.refundable_usage(key, spec, at) <= spec.limit.cap());
-        let lowest = burst.map_or(lowest, |stored| lowest.min(stored.limit.cap()));
-        let units = self.credit(key, spec, unused.min(lowest), at);
+        let clipped = burst.map_or(0, |stored| lowest.saturating_sub(stored.limit.cap()));
+        let units = self.credit(key, spec, unused.min(lowest).saturating_sub(clipped), at);
         self.log_credit_for_reservations(key, spec, units, at);
         self.export(key, spec, at, Change::Credit { units });
     }

@@ -63,13 +63,15 @@ fn a_reset_or_a_milder_rule_ends_a_lockout() {
 }
 
 #[test]
-fn a_rollback_ends_only_a_lockout_that_began_while_its_tokens_were_held() {
-    for (charged_after, left) in [(0, None), (2, Some(898))] {
+fn a_rollback_ends_only_a_lockout_that_its_tokens_caused() {
+    for (charged_after, refused_cost, returned, is_ended) in
+        [(0, 1, 1, true), (0, 2, 2, true), (0, 2, 1, false), (2, 1, 2, false)]
+    {
         let mut bench = Bench::new([locking(900)]);
         bench.shard = Shard::standalone(bench.bounds);
         assert_eq!(retry_after(&mut bench, 0, 2), None);
-        assert_eq!(retry_after(&mut bench, 1, 1), Some(RetryAfter::In(secs(900))));
-        bench.one(secs(2), refund_as(1, 1, 2, START.after(secs(charged_after))));
-        assert_eq!(retry_after(&mut bench, 3, 1), left.map(|left| RetryAfter::In(secs(left))));
+        assert_eq!(retry_after(&mut bench, 1, refused_cost), Some(RetryAfter::In(secs(900))));
+        bench.one(secs(2), refund_as(1, 1, returned, START.after(secs(charged_after))));
+        assert_eq!(retry_after(&mut bench, 100, 1), (!is_ended).then_some(RetryAfter::In(secs(801))));
     }
 }
