@@ -1,7 +1,7 @@
 //! Several descriptors of one request on the same counter.
 
 use leasehold_decide::Hits;
-use leasehold_limit::{Algorithm, Limit, Window};
+use leasehold_limit::{Algorithm, Limit, RetryAfter, Window};
 use leasehold_model::Nanos;
 
 use crate::simulate;
@@ -58,4 +58,14 @@ fn the_requests_hit_must_fit_every_limit_that_is_sent_for_its_counter() {
             });
         }
     }
+}
+
+#[test]
+fn costs_that_together_exceed_the_limit_never_fit_and_start_no_lockout() {
+    simulate(async {
+        let world = World::new(1, 0, &rules(&["limit: 10/day, block_for: 1h"]));
+        let answer = world.send(0, &Call { second: Some(("a", 6)), ..Call::check("a", 6) }).await;
+        assert_eq!(answer.retry_after(), Some(RetryAfter::Never));
+        assert!(world.send(0, &Call { second: Some(("a", 4)), ..Call::check("a", 6) }).await.is_allowed());
+    });
 }

@@ -346,6 +346,65 @@ fn a_lockout_ends_if_a_reservation_that_caused_it_is_settled_for_less() {
 }
 
 #[test]
+fn a_reservation_that_no_longer_counted_ends_no_lockout() {
+    for algorithm in ALGORITHMS {
+        for (limit, is_reset) in [("5/2s", false), ("5/day", true)] {
+            everywhere(&[&format!("limit: {limit}, algorithm: {algorithm}, block_for: 1h")], async |world| {
+                let stale = reserve(world, 1).await.unwrap();
+                if is_reset {
+                    Call::check("a", 0).reset(&world.processes[0]).await;
+                }
+                pause(20_000).await;
+                assert!(reserve(world, 5).await.is_some() && reserve(world, 1).await.is_none());
+                settle(world, &stale, 0).await;
+                pause(1_000).await;
+                assert!(Call::check("a", 0).used(&world.processes[0]).await[0].2, "{limit} {algorithm}");
+            });
+        }
+    }
+}
+
+#[test]
+fn reports_and_refunds_count_while_a_customer_is_blocked() {
+    for algorithm in ALGORITHMS {
+        for before in [0, 500] {
+            everywhere(
+                &[&format!("limit: 100/day, algorithm: {algorithm}, post_paid: true")],
+                async |world| {
+                    let record = async |usage, cost| {
+                        world.send(0, &Call::check("a", cost).recording(usage)).await;
+                        pause(1_000).await;
+                    };
+                    world.set_override("a", "1000/day");
+                    record(Usage::Report, before).await;
+                    world.set_override("a", "blocked");
+                    record(Usage::Report, 60).await;
+                    record(Usage::Refund, 20).await;
+                    assert!(!world.send(0, &Call::check("a", 1)).await.is_allowed());
+                    world.set_override("a", "1000/day");
+                    assert_eq!(used(world).await, before + 40, "{algorithm}");
+                },
+            );
+        }
+    }
+}
+
+#[test]
+fn a_settlement_does_not_credit_what_a_lower_burst_has_clipped() {
+    everywhere(&["limit: 1000/day"], async |world| {
+        assert!(world.send(0, &Call::check("a", 150)).await.is_allowed());
+        pause(1_000).await;
+        let open = reserve(world, 400).await.unwrap();
+        pause(1_000).await;
+        world.set_override("a", "200/day");
+        world.send(1, &Call::check("a", 1).recording(Usage::Report)).await;
+        pause(1_000).await;
+        settle(world, &open, 10).await;
+        assert_eq!(used(world).await, 161);
+    });
+}
+
+#[test]
 fn a_customer_keeps_their_billing_day_under_other_numbers() {
     simulate(async {
         let text = rules(&["limit: 100/month, algorithm: fixed_window, billing_day: 17, caller_limit: true"]);

@@ -25,6 +25,9 @@ use crate::{LeaseSettings, LocalReply, Proposal};
 pub(crate) use build::{Planner, with_commit_mode};
 pub(crate) use caller_limits::CallerLimits;
 
+/// Under this version, a counter keeps the limit that it was last charged under.
+pub(crate) const KEEP_STORED_LIMIT: RulesVersion = RulesVersion(0);
+
 /// The longest retry time under a concurrency rule. Slots are usually released long before they expire.
 const CONCURRENCY_RETRY: Nanos = Nanos::from_secs(1);
 

@@ -59,7 +59,7 @@ pub(crate) struct RestoreArgs {
     /// The data directory, absent or empty, instead of the configuration's.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Resume at the snapshot's time, so that the time since then refills no limit.
+    /// Resume at the snapshot's time, so that the time since then refills no limit. Windows then end late by that time.
     #[arg(long)]
     as_saved: bool,
 }

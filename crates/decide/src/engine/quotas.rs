@@ -12,23 +12,20 @@ use leasehold_limit::rules::{Matched, Rule, Scope};
 use leasehold_limit::{
     Algorithm, Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy, TokenRequest,
 };
-use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp};
+use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::owners::{OwnerDemand, apply, apply_after_grace, call_owners};
 use super::{Engine, require_domain_and_rule};
 use crate::deadline::Deadline;
-use crate::plan::CallerLimits;
+use crate::plan::{CallerLimits, KEEP_STORED_LIMIT};
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
 use crate::reservation::{Kind, ReservedCounter};
 use crate::{
     Active, Authority, CheckError, CheckOptions, Host, Region, Reservation, Reserved, RuleUsage, Settlement,
     bounds,
 };
-
-/// Under this version, a counter keeps the limit that it was last charged under.
-const KEEP_STORED_LIMIT: RulesVersion = RulesVersion(0);
 
 /// Middleware releases a slot after its response, which the end user's next request can overtake. That request is therefore
 /// tried again after this long.

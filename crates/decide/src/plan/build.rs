@@ -11,10 +11,10 @@ use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, Rul
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, RuleBook, drop_replaced};
 use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RuleKeys, TokenRequest};
-use leasehold_model::{Key, Nanos, Stamp};
+use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
 
-use super::{AnswerPosition, CallerLimits, InlineVec, Plan};
+use super::{AnswerPosition, CallerLimits, InlineVec, KEEP_STORED_LIMIT, Plan};
 use crate::best_effort::BestEffortDemand;
 use crate::region::{CopyChoice, copy_or_share, id_needs_home_region, key_in_rule_scope};
 use crate::{CheckError, CheckOptions, Hits, LeaseSettings, Region, Usage, bounds};
@@ -92,6 +92,10 @@ impl Planner<'_> {
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
             let mut answers = Vec::with_capacity(matches.len());
             for matched in matches {
+                let (matched, version) = match self.unblocked_for_usage(&matched) {
+                    Some(unblocked) => (unblocked, KEEP_STORED_LIMIT),
+                    None => (matched, self.book.version),
+                };
                 let is_concurrency = matched.rule.is_concurrency();
                 // A reservation's nonce keeps its holds apart from those of other reservations.
                 let nonce = self
@@ -122,6 +126,7 @@ impl Planner<'_> {
                             key_in_rule_scope(self.region, &matched.rule, key),
                             position,
                             copy_choice,
+                            version,
                         )?;
                         Outcome::Unavailable
                     }
@@ -151,6 +156,16 @@ impl Planner<'_> {
         matches
     }
 
+    /// A report or refund counts even while an override blocks its customer. The rule's own limit serves if there is no counter yet.
+    fn unblocked_for_usage(&self, matched: &Matched) -> Option<Matched> {
+        let is_blocked = || matched.fixed(0).is_some_and(|decision| !decision.allowed);
+        let Matched { rule, key, .. } =
+            Some(matched).filter(|_| self.options.report_or_refund.is_some() && is_blocked())?;
+        let (limit, escrow) = (Arc::clone(&rule.limit), rule.escrow.clone());
+        Some(Matched { rule: Arc::clone(rule), limit, escrow, key: *key })
+            .filter(|own| own.fixed(0).is_none())
+    }
+
     fn add(
         &self,
         plan: &mut Plan,
@@ -158,6 +173,7 @@ impl Planner<'_> {
         counter: Key,
         position: AnswerPosition,
         copy_choice: CopyChoice,
+        version: RulesVersion,
     ) -> Result<(), CheckError> {
         let limit_less_reserve = matched.owner();
         let (key, limit) = copy_or_share(self.region, matched, counter, copy_choice)
@@ -174,6 +190,14 @@ impl Planner<'_> {
         };
         let operation = self.operation(matched, self.options.hits(position.descriptor), cost)?;
         let cost = if operation == Operation::Overdraw { cost.min(overdraft_max(&limit)) } else { cost };
+        // Descriptors that can never fit together are refused like one such cost: without a retry time or a lockout.
+        let on_counter = plan
+            .demands
+            .iter()
+            .filter(|demand| demand.key == key && demand.operation(&plan.limits) == operation);
+        let total = on_counter.fold(cost, |total, demand| total.saturating_add(demand.ask.max));
+        let is_check = cost > 0 && matches!(operation, Operation::Check | Operation::CheckWithin(_));
+        let cost = if is_check && total > limit_less_reserve.cap() { total } else { cost };
         let is_files_own_limit = self.request.descriptors[position.descriptor].limit_override.is_none();
         let lease = if position.hold.is_some() {
             // A hold and its charge must be in one command.
@@ -200,7 +224,8 @@ impl Planner<'_> {
             () => WhenLate::RollBack,
         };
         let limit = limit.with_operation(operation).with_when_late(when_late);
-        let limit = plan.limit(matched, limit, lease, self.book.since_of(self.request.domain, matched));
+        let limit =
+            plan.limit(matched, limit, lease, version, self.book.since_of(self.request.domain, matched));
         plan.demands.push(Demand { key, limit, ask: TokenRequest::exactly(cost), shadow });
         plan.answer_positions.push(position);
         if rule.best_effort() {
@@ -293,12 +318,19 @@ impl Planner<'_> {
 
 impl Plan {
     /// The batch index of the limit that the owner enforces. A batch carries equal limits once.
-    fn limit(&mut self, matched: &Matched, limit: Limit, lease: Lease, since: Stamp) -> u32 {
+    fn limit(
+        &mut self,
+        matched: &Matched,
+        limit: Limit,
+        lease: Lease,
+        version: RulesVersion,
+        since: Stamp,
+    ) -> u32 {
         let limit = with_commit_mode(&matched.rule, limit);
         let fallback_slots_of_copy = limit.own_slots(matched.rule.edges);
         let terms = LeaseSettings { lease, edges: fallback_slots_of_copy, ..LeaseSettings::of(matched) };
         self.is_strict |= limit.is_strict();
-        let spec = LimitSpec { tenant: matched.rule.tenant, version: self.rules_version, since, limit };
+        let spec = LimitSpec { tenant: matched.rule.tenant, version, since, limit };
         self.limit_index(spec, terms)
     }
 
