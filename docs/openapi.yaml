@@ -59,7 +59,7 @@ paths:
         fills its queue and drops the rest. Sidecars can still spend the tokens that they hold. At the bound on keys, only
         existing counters record usage. Without a leader the answer is 503, and the node keeps trying for 30 s, for up to 4,096
         reports. A sidecar that reaches no node answers 503 too, and keeps a report with an id for 20 s. A `best_effort` rule instead records locally and answers 200,
-        degraded: retry that under its id if the owner must have it. A sidecar's report without an id may be recorded twice if the leader fails.
+        degraded: retry that under its id if the owner must have it. A sidecar's report without an id may be recorded twice if it got 503 and the leader fails.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }
         - { $ref: "#/components/parameters/IdempotencyKey" }

@@ -26,8 +26,9 @@ async fn report_as_envoy(fleet: &Fleet, rule: &str, cost: u32) {
     let mut request =
         tonic::Request::new(RateLimitRequest { domain: "llm".into(), descriptors, hits_addend: cost });
     request.set_timeout(Duration::from_millis(500));
-    let mut envoy = RateLimitServiceClient::connect(format!("http://{}", fleet.address(0))).await.unwrap();
-    envoy.should_rate_limit(request).await.unwrap();
+    let mut envoy =
+        RateLimitServiceClient::connect(format!("http://{}", fleet.address(0))).await.expect("it listens");
+    envoy.should_rate_limit(request).await.expect("an answer");
 }
 
 async fn report(fleet: &Fleet, rule: &str, cost: u64, id: Option<&str>) -> u16 {
@@ -38,7 +39,7 @@ async fn report(fleet: &Fleet, rule: &str, cost: u64, id: Option<&str>) -> u16 {
 async fn used(http: &Http) -> Vec<u64> {
     let body = json!({ "domain": "llm", "attributes": { "open": "a", "closed": "a", "own": "a" } });
     let usage = http.post("/v1/usage", &body).await.json();
-    usage["usage"].as_array().into_iter().flatten().map(|rule| rule["used"].as_u64().unwrap()).collect()
+    usage["usage"].as_array().into_iter().flatten().filter_map(|rule| rule["used"].as_u64()).collect()
 }
 
 async fn wait_for_usage(http: &Http, expected: [u64; 3]) {

@@ -12,8 +12,8 @@ use leasehold_decide::top_keys;
 use leasehold_model::{NodeId, RequestId};
 use leasehold_placement::ShareMap;
 use leasehold_wire::lease::{
-    Answer, COPIES_LEVEL, FEATURE_LEVEL, Hello, KeySample, LeaseProtoError, NAME_BYTES_MAX, Outcome, RuleSet,
-    StreamRequest, StreamResponse, UndecidedReason, Welcome,
+    Answer, COPIES_LEVEL, FEATURE_LEVEL, Hello, KeySample, LeaseProtoError, NAME_BYTES_MAX, RuleSet,
+    StreamRequest, StreamResponse, Welcome,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use tokio::sync::{mpsc, oneshot};
@@ -426,14 +426,14 @@ impl Connection<'_> {
             if via == StreamChoice::Primary && pending.should_switch_node(&answer, now) {
                 return Err(Ended::NoOwner);
             }
-            let is_declined = answer.outcome == Outcome::Unanswered(UndecidedReason::Overloaded);
+            let earliest_deadline = pending.next_deadline();
             let rollback = pending.take_rollback(via, &answer);
             let completed = pending.answered(via, answer, now);
-            drop(pending);
-            if is_declined {
-                // A report may now be due again before every deadline.
+            if pending.next_deadline().is_some_and(|due| Some(due) < earliest_deadline) {
+                // A report is due again.
                 self.shared.earlier_deadline.notify_one();
             }
+            drop(pending);
             // An older node dates a check by its last shard, so the others could credit too much.
             if let Some(rollback) = rollback.filter(|_| self.welcome.feature_level >= COPIES_LEVEL) {
                 // A session that is never acknowledged, so that a duplicate finds its cached reply.

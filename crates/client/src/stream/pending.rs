@@ -29,8 +29,10 @@ const UNSENT_WATERMARKS_MAX: usize = 512;
 
 /// A usage report stays open this long after its deadline. With a node's own retries, that is within the default retry window.
 const REPORT_KEPT_FOR: Duration = Duration::from_secs(20);
-/// A report that a node could not take is sent again after this long.
+/// A report that a node could not confirm is sent again after this long.
 const REPORT_PAUSE: Duration = Duration::from_millis(250);
+/// Its id stays unacknowledged this long after it is confirmed, because the node may still be retrying the earlier copy.
+const COPIES_END_WITHIN: Duration = Duration::from_secs(1);
 /// No report is kept beside this many open requests, so that checks have half of a stream's window after an outage.
 const KEPT_REPORTS_MAX: usize = 2 << 10;
 
@@ -60,11 +62,21 @@ struct OpenRequest {
     deadline: Instant,
     /// `None` for a report whose caller has been answered at its deadline.
     responder: Option<Responder>,
-    /// It is in no queue until it is due.
-    is_paused: bool,
+    stage: Stage,
     has_generated_id: bool,
     /// Keeps a generated id from being acknowledged.
     _generated: OpenIds,
+}
+
+/// Only a usage report gets beyond the first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    First,
+    /// A node has not confirmed it. It is in no queue until it is due.
+    Paused,
+    Repeated,
+    /// It is in no queue, and only keeps its id from being acknowledged.
+    Confirmed,
 }
 
 /// Where a response is delivered.
@@ -161,7 +173,7 @@ impl PendingRequests {
                 traced,
                 deadline,
                 responder: Some(responder),
-                is_paused: false,
+                stage: Stage::First,
                 has_generated_id,
                 _generated: generated,
             },
@@ -192,11 +204,10 @@ impl PendingRequests {
     /// late copy, which would refund what another shard charged for the admitted one.
     pub(super) fn requeue_after_disconnect(&mut self, via: StreamChoice) {
         let mut in_flight = self.queues.of(via).in_flight.keys().filter_map(|&tag| self.open.get(tag));
-        if let Some(Settled { session, .. }) = self.session.settled()
-            && in_flight.any(|open| open.id.session == session)
-        {
-            self.session = Session::new(session.wrapping_add(1));
-            self.queues.all().for_each(|queue| queue.settled_below = 0);
+        let current = self.session.settled().map(|settled| settled.session);
+        if let Some(open) = in_flight.find(|open| Some(open.id.session) == current) {
+            let id = open.id;
+            self.never_acknowledge(id);
         }
         if via == StreamChoice::Primary {
             self.reachability.disconnected();
@@ -279,14 +290,28 @@ impl PendingRequests {
         let sent = queue.in_flight.remove(&answer.tag)?;
         queue.silent_since = (!queue.in_flight.is_empty()).then_some(now);
         queue.overdue_since = None;
-        let open = self.close(answer.tag)?;
-        // The node has done nothing with it. After `Unreachable`, the node itself goes on trying.
-        if answer.outcome == Outcome::Unanswered(UndecidedReason::Overloaded) && self.may_keep(&open) {
-            let due = open.deadline.min(now + REPORT_PAUSE);
-            self.open.insert(answer.tag, due, OpenRequest { is_paused: true, ..open });
-            return None;
+        let (mut open, mut outcome) = (self.close(answer.tag)?, answer.outcome);
+        let responder = open.responder.take();
+        let is_unanswered = matches!(outcome, Outcome::Unanswered(_));
+        if is_unanswered && open.stage == Stage::Repeated {
+            // In an outage, the node keeps retrying its copies for longer than this report stays open.
+            self.never_acknowledge(open.id);
         }
-        Some((Completed { responder: open.responder?, outcome: answer.outcome }, now - sent))
+        if is_unanswered && self.may_keep(&open) {
+            if responder.is_some() {
+                open.deadline += REPORT_KEPT_FOR;
+            }
+            // `Overloaded` would tell the caller that it is not recorded.
+            outcome = Outcome::Unanswered(UndecidedReason::Unreachable);
+            self.open.insert(answer.tag, now + REPORT_PAUSE, OpenRequest { stage: Stage::Paused, ..open });
+        } else if open.stage == Stage::Repeated {
+            self.open.insert(
+                answer.tag,
+                now + COPIES_END_WITHIN,
+                OpenRequest { stage: Stage::Confirmed, ..open },
+            );
+        }
+        Some((Completed { responder: responder?, outcome }, now - sent))
     }
 
     /// Returns the responders of expired requests, which may have been applied. Only usage reports stay open, and can be resent.
@@ -297,10 +322,10 @@ impl PendingRequests {
                 self.queues.primary.overdue_since.get_or_insert(now);
             }
             let mut open = self.close(tag).expect("a due request is open");
-            if std::mem::take(&mut open.is_paused) {
+            if open.stage == Stage::Paused {
                 self.queues.primary.unsent.insert(tag);
                 self.queues.primary.wake.notify_one();
-                self.open.insert(tag, open.deadline, open);
+                self.open.insert(tag, open.deadline, OpenRequest { stage: Stage::Repeated, ..open });
                 continue;
             }
             let responder = open.responder.take();
@@ -335,6 +360,14 @@ impl PendingRequests {
 
     pub(super) fn open_count(&self) -> usize {
         self.open.count()
+    }
+
+    /// If `id` is of the current session, begins a new one. Shards then keep its reply for the whole retry window.
+    fn never_acknowledge(&mut self, id: RequestId) {
+        if self.session.settled().is_some_and(|settled| settled.session == id.session) {
+            self.session = Session::new(id.session.wrapping_add(1));
+            self.queues.all().for_each(|queue| queue.settled_below = 0);
+        }
     }
 
     fn may_keep(&self, open: &OpenRequest) -> bool {

@@ -12,7 +12,7 @@ use leasehold_decide::{
 };
 use leasehold_front::AdminError;
 use leasehold_lease::EdgeId;
-use leasehold_limit::{Decision, Operation};
+use leasehold_limit::Decision;
 use leasehold_model::{Key, ShardId, TenantId};
 use leasehold_shard::{Acquire, Batch, Demand, LeaseStats, LimitSpec, Reply};
 use leasehold_wire::peer::LeaseFlow;
@@ -62,23 +62,8 @@ impl ClusterAuthority {
     }
 
     /// Proposes a batch to the leaders of its counters' shards.
-    async fn submit(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
+    pub(crate) async fn submit(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
         self.cluster.propose(batch, deadline).await.map_err(to_propose_error)
-    }
-
-    /// The same for a sidecar, which sends a report again only if it is told that nothing was done.
-    pub(crate) async fn submit_for_sidecar(
-        &self,
-        batch: Batch,
-        deadline: Instant,
-    ) -> Result<Vec<Reply>, ProposeError> {
-        let records_usage =
-            |spec: &LimitSpec| matches!(spec.limit.operation(), Operation::Report | Operation::Refund);
-        let is_report = !batch.limits.is_empty() && batch.limits.iter().all(records_usage);
-        self.cluster.propose(batch, deadline).await.map_err(|error| match error {
-            RequestError::Forming if is_report => ProposeError::Overloaded("the node is starting"),
-            error => to_propose_error(error),
-        })
     }
 
     /// Previews an acquire without charging it.

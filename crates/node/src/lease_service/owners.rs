@@ -132,7 +132,7 @@ impl Owners for ClusterAuthority {
     }
 
     async fn apply(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
-        self.submit_for_sidecar(batch, deadline).await
+        self.submit(batch, deadline).await
     }
 
     async fn peek(

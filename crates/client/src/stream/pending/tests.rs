@@ -330,3 +330,47 @@ fn a_primary_node_that_reaches_no_owner_gets_some_checks_of_healthy_shards() {
     pending.should_switch_node(&answer(tag), now);
     assert_eq!(checks_on_primary(&mut pending), 0);
 }
+
+/// Sends a command at `now`, answers it, and returns the watermarks that went with it.
+fn watermarks(pending: &mut PendingRequests, now: Instant) -> Vec<Settled> {
+    enqueue_command(pending, later(now, 1));
+    let sent = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap();
+    pending.answered(StreamChoice::Primary, answer(sent.asks[0].tag), now);
+    sent.settled
+}
+
+#[test]
+fn an_unconfirmed_report_is_repeated_and_not_acknowledged_while_a_node_may_retry_it() {
+    for is_outage in [false, true] {
+        let (mut pending, now) = pending();
+        let mut limit = global(5);
+        limit.spec.limit = limit.spec.limit.with_operation(leasehold_limit::Operation::Report);
+        limit.spec.limit = limit.spec.limit.with_when_late(leasehold_limit::late::WhenLate::Charge);
+        let demands = vec![Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
+        let report = Operation::Exact { limits: vec![limit], what: RequestKind::Acquire(demands) };
+        pending.enqueue(None, report, (now, later(now, 1)), Responder::Caller(oneshot::channel().0)).unwrap();
+        let attempt = |pending: &mut PendingRequests, second, is_confirmed| {
+            let now = later(now, second);
+            assert!(pending.take_expired(now).is_empty());
+            let sent = &pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().asks[0];
+            let unanswered =
+                Answer { tag: sent.tag, outcome: Outcome::Unanswered(UndecidedReason::Unreachable) };
+            let reply = if is_confirmed { answer(sent.tag) } else { unanswered };
+            (sent.id, pending.answered(StreamChoice::Primary, reply, now).is_some())
+        };
+
+        let (id, has_caller) = attempt(&mut pending, 0, false);
+        assert!(has_caller);
+        if is_outage {
+            assert_eq!(attempt(&mut pending, 2, false), (id, false));
+        }
+        assert_eq!(attempt(&mut pending, 4, true), (id, false));
+
+        let acknowledges =
+            |sent: Vec<Settled>| sent.iter().any(|one| one.session == id.session && one.below > id.seq);
+        assert!(!acknowledges(watermarks(&mut pending, later(now, 4))));
+        pending.take_expired(later(now, 6));
+        assert_eq!(pending.open_count(), 0);
+        assert_eq!(acknowledges(watermarks(&mut pending, later(now, 6))), !is_outage);
+    }
+}
