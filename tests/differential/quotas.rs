@@ -4,6 +4,8 @@ use std::cell::{Cell, RefCell};
 
 use futures_util::future::{join, join_all};
 use leasehold_decide::{CallerLimit, CheckError, Decider, Reservation, Settlement, Usage};
+use leasehold_limit::{Algorithm, Limit};
+use leasehold_model::Nanos;
 use tokio::time::Instant;
 
 use crate::concurrent::{disturb, fork};
@@ -380,7 +382,11 @@ fn reports_and_refunds_count_while_a_customer_is_blocked() {
                     world.set_override("a", "blocked");
                     record(Usage::Report, 60).await;
                     record(Usage::Refund, 20).await;
-                    assert!(!world.send(0, &Call::check("a", 1)).await.is_allowed());
+                    let limit = Limit::new(Algorithm::SlidingLog, 5_000, Nanos::from_secs(86_400)).ok();
+                    for check in [Call::check("a", 1), Call { limit, ..Call::check("a", 1) }] {
+                        assert!(!world.send(0, &check).await.is_allowed());
+                    }
+                    assert_eq!(used(world).await, before + 40, "{algorithm}");
                     world.set_override("a", "1000/day");
                     assert_eq!(used(world).await, before + 40, "{algorithm}");
                 },

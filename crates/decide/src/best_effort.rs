@@ -8,7 +8,8 @@ use std::mem;
 use std::sync::Arc;
 
 use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, State, TokenRequest};
-use leasehold_model::{Key, Nanos, RequestId, Stamp};
+use leasehold_model::{Key, RequestId, Stamp};
+use leasehold_shard::Bounds;
 use parking_lot::{Mutex, MutexGuard};
 
 /// Locks that the counters are spread over. It also keeps a generation small enough to drop within a request.
@@ -20,8 +21,6 @@ const COUNTER_BYTES: usize = 256;
 /// Open reservations, or charges under request ids, in one generation. The estimate of a forgotten reservation stays charged,
 /// and the retry of a forgotten charge counts again.
 const REMEMBERED_MAX: usize = 16 << 10;
-/// The default retry window.
-const RETRY_WINDOW: Nanos = Nanos::from_secs(60);
 
 /// A charge against a local counter.
 #[derive(Clone, Debug)]
@@ -142,7 +141,10 @@ impl BestEffortCounters {
     /// Whether its counter has its charge already.
     fn is_retry(&self, demand: &BestEffortDemand, now: Stamp) -> bool {
         let charged_at = |key| self.charged_ids.lock().iter().find_map(|charged| charged.get(&key).copied());
-        demand.retry_key().and_then(charged_at).is_some_and(|at| now.since(at) < RETRY_WINDOW)
+        demand
+            .retry_key()
+            .and_then(charged_at)
+            .is_some_and(|at| now.since(at) < Bounds::default().retry_window)
     }
 
     fn remember_id(&self, demand: &BestEffortDemand, now: Stamp) {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::owners::{OwnerDemand, apply, apply_after_grace, call_owners};
 use super::{Engine, require_domain_and_rule};
 use crate::deadline::Deadline;
-use crate::plan::{CallerLimits, KEEP_STORED_LIMIT};
+use crate::plan::{CallerLimits, KEEP_STORED_LIMIT, unblocked};
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
 use crate::reservation::{Kind, ReservedCounter};
 use crate::{
@@ -235,9 +235,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         bounds::at_most("attributes", matches.len(), self.demands_max, "counters")?;
         let demands = matches.iter().filter_map(|matched| {
             let (rule, key) = (&matched.rule, key_in_rule_scope(region, &matched.rule, matched.key?));
-            let limit_less_reserve = matched.owner();
-            let (key, limit) = copy_or_share(region, matched, key, CopyChoice::LocalUnlessSingleOwner)
-                .unwrap_or_else(|| (key, Limit::clone(limit_less_reserve)));
+            let counted = unblocked(matched).unwrap_or_else(|| matched.clone());
+            let (key, limit) = copy_or_share(region, &counted, key, CopyChoice::LocalUnlessSingleOwner)
+                .unwrap_or_else(|| (key, Limit::clone(counted.owner())));
             // The counter may be stored under another limit: this one is `fixed` (blocked or unlimited), or callers
             // send their own.
             let is_charged_otherwise =

@@ -3,7 +3,6 @@
 //! Envoy sends a cost for the whole request (`Hits::OfRequest`), for one descriptor (`OfDescriptor`), or as a refund
 //! (`Negative`). Of a counter's regional copies, the *home* one is in the region that its key selects.
 
-use std::cmp::Reverse;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -92,7 +91,9 @@ impl Planner<'_> {
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
             let mut answers = Vec::with_capacity(matches.len());
             for matched in matches {
-                let (matched, version) = match self.unblocked_for_usage(&matched) {
+                // A report or refund counts even while an override blocks its customer.
+                let (matched, version) = match self.options.report_or_refund.and_then(|_| unblocked(&matched))
+                {
                     Some(unblocked) => (unblocked, KEEP_STORED_LIMIT),
                     None => (matched, self.book.version),
                 };
@@ -156,16 +157,6 @@ impl Planner<'_> {
         matches
     }
 
-    /// A report or refund counts even while an override blocks its customer. The rule's own limit serves if there is no counter yet.
-    fn unblocked_for_usage(&self, matched: &Matched) -> Option<Matched> {
-        let is_blocked = || matched.fixed(0).is_some_and(|decision| !decision.allowed);
-        let Matched { rule, key, .. } =
-            Some(matched).filter(|_| self.options.report_or_refund.is_some() && is_blocked())?;
-        let (limit, escrow) = (Arc::clone(&rule.limit), rule.escrow.clone());
-        Some(Matched { rule: Arc::clone(rule), limit, escrow, key: *key })
-            .filter(|own| own.fixed(0).is_none())
-    }
-
     fn add(
         &self,
         plan: &mut Plan,
@@ -190,14 +181,7 @@ impl Planner<'_> {
         };
         let operation = self.operation(matched, self.options.hits(position.descriptor), cost)?;
         let cost = if operation == Operation::Overdraw { cost.min(overdraft_max(&limit)) } else { cost };
-        // Descriptors that can never fit together are refused like one such cost: without a retry time or a lockout.
-        let on_counter = plan
-            .demands
-            .iter()
-            .filter(|demand| demand.key == key && demand.operation(&plan.limits) == operation);
-        let total = on_counter.fold(cost, |total, demand| total.saturating_add(demand.ask.max));
-        let is_check = cost > 0 && matches!(operation, Operation::Check | Operation::CheckWithin(_));
-        let cost = if is_check && total > limit_less_reserve.cap() { total } else { cost };
+        let cost = plan.total_if_it_never_fits(key, operation, cost, limit_less_reserve).unwrap_or(cost);
         let is_files_own_limit = self.request.descriptors[position.descriptor].limit_override.is_none();
         let lease = if position.hold.is_some() {
             // A hold and its charge must be in one command.
@@ -235,54 +219,6 @@ impl Planner<'_> {
                 .push((position, BestEffortDemand { key: counter, limit, operation, cost, shadow, id }));
         }
         Ok(())
-    }
-
-    /// The earlier demand on the same counter whose outcome a match repeats, so that it needs none of its own.
-    fn earlier_demand_to_repeat(
-        &self,
-        plan: &Plan,
-        Matched { rule, limit, .. }: &Matched,
-        key: Key,
-        position: AnswerPosition,
-    ) -> Option<AnswerPosition> {
-        // envoyproxy/ratelimit counts every descriptor.
-        if rule.ratelimit().is_some() {
-            return None;
-        }
-        let counts_once_per_request = |position: &AnswerPosition| {
-            rule.is_concurrency() || self.options.hits(position.descriptor) == Some(Hits::OfRequest)
-        };
-        let mut planned =
-            plan.demands.iter().zip(&plan.answer_positions).filter(|(demand, _)| demand.key == key);
-        let earlier = if position.peek && !rule.is_concurrency() {
-            // A peek behind the request's own charge would miss the token that this takes.
-            planned.next_back().filter(|(demand, last)| {
-                !demand.operation(&plan.limits).is_unconditional() && plan.answer_at(**last).limit == *limit
-            })
-        } else {
-            planned.find(|(_, first)| {
-                counts_once_per_request(&position)
-                    && counts_once_per_request(first)
-                    && (position.peek || !first.peek)
-            })
-        };
-        earlier.map(|(_, earlier)| *earlier)
-    }
-
-    /// The request's own hit counts once per counter. If its descriptors send several limits for one, the lowest applies.
-    fn use_lowest_sent_limits(&self, matches: &mut [Vec<Matched>]) {
-        let is_requests_hit = |descriptor: usize| self.options.hits(descriptor) == Some(Hits::OfRequest);
-        let of_requests_hit =
-            matches.iter_mut().enumerate().filter(|(descriptor, _)| is_requests_hit(*descriptor));
-        let mut counted: Vec<_> = of_requests_hit
-            .flat_map(|(_, matches)| matches)
-            .filter(|matched| matched.key.is_some() && matched.rule.ratelimit().is_none())
-            .collect();
-        counted.sort_by_key(|matched| (matched.key, matched.limit.cap(), Reverse(matched.limit.period())));
-        for on_one_counter in counted.chunk_by_mut(|one, other| one.key == other.key) {
-            let lowest = on_one_counter[0].clone();
-            on_one_counter.iter_mut().for_each(|matched| Matched::clone_from(matched, &lowest));
-        }
     }
 
     fn operation(&self, matched: &Matched, hits: Option<Hits>, cost: u64) -> Result<Operation, CheckError> {
@@ -345,6 +281,14 @@ impl Plan {
     }
 }
 
+/// A match that an override blocks, under its rule's own limit instead. That serves if its counter stores no other.
+pub(crate) fn unblocked(matched @ Matched { rule, key, .. }: &Matched) -> Option<Matched> {
+    matched.fixed(0).filter(|decision| !decision.allowed)?;
+    let (limit, escrow) = (Arc::clone(&rule.limit), rule.escrow.clone());
+    let own = Matched { rule: Arc::clone(rule), limit, escrow, key: *key };
+    own.fixed(0).is_none().then_some(own)
+}
+
 /// A takeover's charge must not distort a `lease: never` quota, or start a lockout long after the crash.
 pub(crate) fn with_commit_mode(rule: &Rule, limit: Limit) -> Limit {
     let commits_first = rule.is_exact() || limit.has_slow_lockout();
@@ -368,7 +312,9 @@ fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit:
         // If several post-paid rules match, the sent limit is meant for those with the same period.
         let has_period = |matched: &Matched| matched.limit.period() == limit.period();
         let any_has_period = post_paid.iter().any(has_period);
-        for matched in post_paid.iter_mut().filter(|matched| !any_has_period || has_period(matched)) {
+        // A blocked customer stays blocked.
+        let counted = post_paid.iter_mut().filter(|matched| matched.fixed(0).is_none());
+        for matched in counted.filter(|matched| !any_has_period || has_period(matched)) {
             matched.limit = Arc::new(matched.limit.with_rate_of(limit));
         }
         return post_paid;
