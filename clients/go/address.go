@@ -33,9 +33,9 @@ func newAddressResolver(options Options) (*addressResolver, error) {
 		if entry = strings.TrimSpace(entry); entry == "unix" {
 			a.trustsUnix = true
 		} else if address, err := netip.ParseAddr(entry); err == nil {
-			a.networks = append(a.networks, netip.PrefixFrom(address, address.BitLen()))
+			a.networks = append(a.networks, unmap(netip.PrefixFrom(address, address.BitLen())))
 		} else if network, err := netip.ParsePrefix(entry); err == nil {
-			a.networks = append(a.networks, network)
+			a.networks = append(a.networks, unmap(network))
 		} else if entry != "" {
 			return nil, fmt.Errorf("leasehold: TrustedProxies: cannot use %q; write a network such as 10.0.0.0/8, or unix", entry)
 		}
@@ -43,10 +43,20 @@ func newAddressResolver(options Options) (*addressResolver, error) {
 	return a, nil
 }
 
+func unmap(network netip.Prefix) netip.Prefix {
+	if address := network.Masked().Addr(); address.Is4In6() {
+		return netip.PrefixFrom(address.Unmap(), network.Bits()-96)
+	}
+	return network
+}
+
 // resolve walks the header from the right, up to the first entry that is not a trusted proxy.
 func (a *addressResolver) resolve(r *http.Request) string {
 	client := parseAddress(r.RemoteAddr)
 	for entry := range splitFromRight(strings.Join(r.Header[a.header], ","), ',') {
+		if entry == "" {
+			continue
+		}
 		if a.header == "Forwarded" {
 			entry = forwardedFor(entry)
 		}

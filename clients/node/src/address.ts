@@ -24,6 +24,7 @@ export class AddressResolver {
   resolve(peer: string, forwarded: string): string {
     let client = parse(peer);
     for (const entry of splitFromRight(forwarded, ",")) {
+      if (!entry) continue;
       const hop = this.#trusts(client) && parse(this.header === "forwarded" ? forwardedFor(entry) : entry);
       if (!hop) break;
       client = hop;
@@ -43,15 +44,23 @@ export class AddressResolver {
 function parseNetwork(text: string): [Address, number] {
   const family = isIP(text.replace(/\/\d+$/, ""));
   const network = text.includes("/") ? text : `${text}/${family === 4 ? 32 : 128}`;
-  if (family && ipaddr.isValidCIDR(network)) return ipaddr.parseCIDR(network);
+  if (family && ipaddr.isValidCIDR(network)) {
+    const [address, bits] = ipaddr.parseCIDR(unambiguous(network));
+    const isMapped = address instanceof ipaddr.IPv6 && address.isIPv4MappedAddress() && bits >= 96;
+    return isMapped ? [address.toIPv4Address(), bits - 96] : [address, bits];
+  }
   throw new TypeError(`trustedProxies: cannot use "${text}"; write a network such as 10.0.0.0/8, or unix`);
 }
 
 function parse(text: string): Address | undefined {
   const bare = text.replace(/^\[(.+)\](?::\w+)?$|^([^:]+):\w+$/, "$1$2").replace(/%.*/, "");
   if (isIP(bare) === 0) return undefined;
-  // ipaddr.js would read ::1.2.3.4 as IPv4-mapped.
-  return ipaddr.process(bare.replace(/^::(?=\d+\.)/, "::0:"));
+  return ipaddr.process(unambiguous(bare));
+}
+
+/** ipaddr.js would read ::1.2.3.4 as IPv4-mapped. */
+function unambiguous(text: string): string {
+  return text.replace(/^::(?=\d+\.)/, "::0:");
 }
 
 function forwardedFor(element: string): string {

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterator, Sequence
-from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
 Address = IPv4Address | IPv6Address
 
@@ -13,7 +13,7 @@ class AddressResolver:
             trusted_proxies = trusted_proxies.split(",")
         entries = [entry.strip() for entry in trusted_proxies]
         try:
-            self._networks = [ip_network(entry, strict=False) for entry in entries if entry not in ("", "unix")]
+            self._networks = [_parse_network(entry) for entry in entries if entry not in ("", "unix")]
         except ValueError as error:
             raise ValueError(f"trusted_proxies: {error}; write a network such as 10.0.0.0/8, or unix") from None
         if ipv6_prefix not in range(1, 129):
@@ -25,7 +25,7 @@ class AddressResolver:
     def resolve(self, peer: str, forwarded: str) -> str:
         """Walks the header from the right, up to the first entry that is not a trusted proxy."""
         client = _parse(peer)
-        for entry in _split_from_right(forwarded, ","):
+        for entry in filter(None, _split_from_right(forwarded, ",")):
             if not self._trusts(client):
                 break
             hop = _parse(_forwarded_for(entry) if self.header == "forwarded" else entry)
@@ -38,6 +38,13 @@ class AddressResolver:
 
     def _trusts(self, address: Address | None) -> bool:
         return self._trusts_unix if address is None else any(address in network for network in self._networks)
+
+
+def _parse_network(text: str) -> IPv4Network | IPv6Network:
+    network = ip_network(text, strict=False)
+    if isinstance(network, IPv6Network) and (mapped := network.network_address.ipv4_mapped):
+        return IPv4Network((mapped, network.prefixlen - 96))
+    return network
 
 
 def _parse(text: str) -> Address | None:
