@@ -59,6 +59,13 @@ def test_grpc_limits_by_method_and_sends_retry_info(app: Subject, relay: Relay) 
     assert relay.calls[0].attributes["path"] == f"/grpc.health.v1.Health/{method}"
 
 
+@pytest.mark.parametrize("app", GRPC, indirect=True)
+def test_grpc_counts_a_context_error_by_the_status_that_the_caller_gets(app: Subject) -> None:
+    app.connect("statuses").serve(count_if={"failures": [504], "all": [500]})
+    assert app.request(x_status="deadline").status == 504
+    assert app.call("peek")["remaining"] == [2, 20]
+
+
 @pytest.mark.parametrize("app", ["net-http"], indirect=True)
 def test_a_half_closed_connection_gets_the_limiters_decision(app: Subject, relay: Relay) -> None:
     relay.delays["/v1/reserve"] = 0.05

@@ -62,7 +62,12 @@ func intercept(ctx context.Context, gate *leasehold.Gate, method string, handle 
 	code := codes.Internal // if the handler panics
 	defer func() { gate.Respond(ctx, admission, cmp.Or(httpStatuses[code], http.StatusInternalServerError)) }()
 	err := handle()
-	code = status.Code(err)
+	// As the server converts it.
+	result, ok := status.FromError(err)
+	if !ok {
+		result = status.FromContextError(err)
+	}
+	code = result.Code()
 	return err
 }
 

@@ -22,7 +22,7 @@ import (
 
 var statuses = map[codes.Code]int{
 	codes.OK: 200, codes.Canceled: 499, codes.InvalidArgument: 400, codes.Unauthenticated: 401,
-	codes.ResourceExhausted: 429, codes.Internal: 500, codes.Unavailable: 503,
+	codes.ResourceExhausted: 429, codes.Internal: 500, codes.Unavailable: 503, codes.DeadlineExceeded: 504,
 }
 
 type service struct {
@@ -31,6 +31,9 @@ type service struct {
 
 func (service) Check(ctx context.Context, _ *health.HealthCheckRequest) (*health.HealthCheckResponse, error) {
 	header := func(name string) string { return strings.Join(metadata.ValueFromIncomingContext(ctx, name), ",") }
+	if header("x-status") == "deadline" {
+		return nil, fmt.Errorf("query: %w", context.DeadlineExceeded)
+	}
 	if header("x-status") != "crash" {
 		wanted := work(header)
 		for code, equivalent := range statuses {
