@@ -90,8 +90,19 @@ func (w *statusWriter) FlushError() error {
 }
 
 func (w *statusWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
-	w.respond(http.StatusSwitchingProtocols)
-	return http.NewResponseController(w.ResponseWriter).Hijack()
+	connection, buffers, err := http.NewResponseController(w.ResponseWriter).Hijack()
+	if err == nil {
+		w.respond(http.StatusSwitchingProtocols)
+	}
+	return connection, buffers, err
+}
+
+// CloseNotify is deprecated in net/http, but Gin's Context.Stream panics without it.
+func (w *statusWriter) CloseNotify() <-chan bool {
+	if notifier, ok := w.ResponseWriter.(http.CloseNotifier); ok {
+		return notifier.CloseNotify()
+	}
+	return nil
 }
 
 func (w *statusWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

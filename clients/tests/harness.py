@@ -18,6 +18,7 @@ A driver is a program that uses one package. It reads a JSON command per line, a
 Every application has the routes POST /api/v1/login, POST /admin/login, GET /items, GET /users/{id} and
 GET /myOrgs/{org}/apiKeys. They sleep for x-sleep-ms, then answer "handled" with x-status, or fail if that is "crash".
 They wait while the file x-block exists. With x-stream, they stream while that file exists, and "crash" comes afterwards.
+In Node and Go, a request with Upgrade gets a 101 on the bare socket, which stays open until the end user closes it.
 The middleware takes the attribute `user` from x-user, the cost from x-cost and the limit of the rule `tokens` from
 x-limit. It skips requests with x-skip. With `stacked`, a second limiter follows, which sends x-user as `inner`.
 """

@@ -6,7 +6,7 @@ import { Client } from "./client.js";
 import { Hold } from "./hold.js";
 import { type Attributes, type Limits, RejectedError } from "./messages.js";
 import { checkOptions, list } from "./options.js";
-import { settleBeforeResponse } from "./response.js";
+import { closeIfUpgrade, settleBeforeResponse } from "./response.js";
 
 export interface MiddlewareOptions<Request> {
   client: Client;
@@ -67,6 +67,12 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
   }
 
   async admit(request: Request, response: ServerResponse): Promise<Admission> {
+    const admission = await this.#decide(request, response);
+    if (admission.refusal) closeIfUpgrade(response);
+    return admission;
+  }
+
+  async #decide(request: Request, response: ServerResponse): Promise<Admission> {
     const { options } = this;
     const { client, maxWaitMs } = options;
     if (options.skip && (await options.skip(request))) return { headers: {} };

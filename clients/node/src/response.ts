@@ -26,9 +26,14 @@ export function settleBeforeResponse(
     settling ??= settle(status);
     return settling;
   };
-  const ended = () => start(response.headersSent ? response.statusCode : undefined);
+  let switched: 101 | undefined;
+  const ended = () => start(response.headersSent ? response.statusCode : switched);
   response.on("finish", ended);
   closing.on("close", ended);
+  beforeSwitch(response, (socket) => {
+    switched = 101;
+    if (!hasSlot) void bufferUntil(socket, start(switched));
+  });
 
   const method = hasSlot ? "end" : "writeHead";
   const original = response[method];
@@ -41,6 +46,30 @@ export function settleBeforeResponse(
       else void bufferUntil(output, settled);
     }
     return Reflect.apply(original, response, args);
+  };
+}
+
+/** Node has handed over the socket of an upgrade, and so neither closes it nor times it out. */
+export function closeIfUpgrade(response: ServerResponse): void {
+  const socket = upgradeSocket(response);
+  if (!socket) return;
+  response.shouldKeepAlive = false;
+  response.once("finish", () => socket.destroy());
+}
+
+function upgradeSocket({ req, socket }: ServerResponse): Writable | null {
+  return req && "upgrade" in req && req.upgrade ? socket : null;
+}
+
+/** A WebSocket library writes its 101 to the socket, and leaves the response unused. */
+function beforeSwitch(response: ServerResponse, listener: (socket: Writable) => void): void {
+  const socket = upgradeSocket(response);
+  if (!socket) return;
+  const { write } = socket;
+  socket.write = (...args: unknown[]) => {
+    socket.write = write;
+    if (String(args[0]).startsWith("HTTP/1.1 101")) listener(socket);
+    return Reflect.apply(write, socket, args);
   };
 }
 

@@ -2,7 +2,8 @@
 
 import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";
-import type { AddressInfo } from "node:net";
+import { type RequestListener, type Server, ServerResponse } from "node:http";
+import type { AddressInfo, Socket } from "node:net";
 import { createInterface } from "node:readline";
 import { pipeline, Readable } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -117,6 +118,20 @@ async function* stream({ headers }: Request): AsyncGenerator<string> {
   if (headers["x-status"] === "crash") throw new Error("crash");
 }
 
+/** Routes upgrades as @fastify/websocket does. */
+function routeUpgrades(server: Server, route: RequestListener): void {
+  server.on("upgrade", (request, socket: Socket) => {
+    const response = new ServerResponse(request);
+    response.assignSocket(socket.on("error", () => {}));
+    route(request, response);
+  });
+}
+
+function upgrade(socket: Socket): void {
+  socket.write("HTTP/1.1 101 Switching Protocols\r\n\r\n");
+  socket.on("end", () => socket.end()).resume();
+}
+
 async function use(hold: Hold, command: Command): Promise<boolean> {
   await whileExists(command.block, hold.signal);
   hold.cost = command.true_cost;
@@ -136,6 +151,7 @@ async function serveExpress(command: Command): Promise<number> {
   const framework: typeof express = command.target === "express4" ? require("express4") : express;
   const app = framework().set("env", "test");
   const handler: express.RequestHandler = (request, response, next) => {
+    if (request.headers.upgrade) return upgrade(request.socket);
     work(request)
       .then((status) => {
         if (request.headers["x-stream"]) pipeline(stream(request), response, () => {});
@@ -161,14 +177,19 @@ async function serveExpress(command: Command): Promise<number> {
   app.get("/reports/:name.json", handler);
   app.get(/^\/old.*x$/i, handler);
   const server = app.listen(0, "127.0.0.1");
+  routeUpgrades(server, app);
   await once(server, "listening");
   return (server.address() as AddressInfo).port;
 }
 
 async function serveFastify(command: Command): Promise<number> {
   const app = fastify({ routerOptions: { caseSensitive: false, ignoreDuplicateSlashes: true } });
-  const handler: RouteHandlerMethod = async (request, reply) =>
-    reply.code(await work(request)).send(request.headers["x-stream"] ? Readable.from(stream(request)) : "handled");
+  const handler: RouteHandlerMethod = async (request, reply) => {
+    if (request.headers.upgrade) return upgrade(reply.hijack().request.socket);
+    reply.code(await work(request));
+    return reply.send(request.headers["x-stream"] ? Readable.from(stream(request)) : "handled");
+  };
+  routeUpgrades(app.server, app.routing);
   if (!command.unprotected) app.register(plugin, options(command));
   if (command.stacked) app.register(plugin, options(command, "inner"));
   app.register(async (group) => group.post("/login", handler), { prefix: "/api/v1" });

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -224,11 +225,31 @@ func sendChunk(w http.ResponseWriter) {
 	w.(http.Flusher).Flush()
 }
 
+func upgrade(w http.ResponseWriter) {
+	connection, _, err := w.(http.Hijacker).Hijack()
+	if err != nil {
+		w.WriteHeader(http.StatusNotImplemented)
+		return
+	}
+	defer connection.Close()
+	fmt.Fprint(connection, "HTTP/1.1 101 Switching Protocols\r\n\r\n")
+	_, _ = io.Copy(io.Discard, connection)
+}
+
 func application(c command) http.Handler {
 	if c.Target != "net-http" {
 		return grpcGateway(c)
 	}
 	handle := func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("upgrade") != "" {
+			upgrade(w)
+			return
+		}
+		if r.Header.Get("x-close-notify") != "" {
+			closed := w.(http.CloseNotifier).CloseNotify()
+			sendChunk(w)
+			<-closed
+		}
 		w.WriteHeader(work(r.Header.Get))
 		whileExists(r.Context(), r.Header.Get("x-stream"), func() { sendChunk(w) })
 		if r.Header.Get("x-status") == "crash" {
@@ -256,6 +277,9 @@ func application(c command) http.Handler {
 				w.WriteHeader(http.StatusInternalServerError)
 			}
 		}()
+		if r.Header.Get("x-plain-writer") != "" {
+			w = struct{ http.ResponseWriter }{w}
+		}
 		protected.ServeHTTP(w, r)
 	})
 }

@@ -63,10 +63,14 @@ class RateLimitMiddleware:
             if message["type"] in ("http.response.start", "websocket.http.response.start", "websocket.accept"):
                 await settle(self._gate.respond(admission, message.get("status", 101)))
                 message = {**message, "headers": _encode(admission.added_to(_decode(message.get("headers", ()))))}
-            if admission.hold and message["type"] == "http.response.start":
+            if admission.hold and message["type"] in ("http.response.start", "websocket.http.response.start"):
                 unsent = body_length(message["status"], message["headers"])
-            elif message["type"] == "http.response.body":
+            elif message["type"] in ("http.response.body", "websocket.http.response.body"):
                 unsent = unsent - len(message.get("body", b"")) if message.get("more_body") else 0
+            elif message["type"] == "websocket.close":
+                # The server answers 403, unless the handshake already has its status.
+                await settle(self._gate.respond(admission, 403))
+                unsent = 0
             if unsent <= 0:
                 # Before the end user can send another request, and before the application's background tasks.
                 await settle(self._gate.finish(admission))
