@@ -1,5 +1,6 @@
 //! Leases and cached denials refuse only what the owner would, and tell its times.
 
+use leasehold_decide::Usage;
 use leasehold_limit::RetryAfter;
 use leasehold_model::Nanos;
 use tokio::time::Instant;
@@ -96,4 +97,24 @@ fn a_local_rule_tells_the_reset_time_of_its_owners_part() {
             });
         }
     }
+}
+
+#[test]
+fn a_refused_peek_and_a_refused_check_give_the_longer_retry_time() {
+    sweep(60, async |mut rng| {
+        let text = "{ domain: api, limits: [
+            { name: plain, when: { user: a }, per: [user], limit: 4/day },
+            { name: tokens, when: { user: b }, per: [user], limit: 1000/min, algorithm: sliding_log, post_paid: true }] }";
+        let (world, place) = (World::new(1, rng.below(u64::MAX), text), rng.index(6));
+        let request = Call { second: Some(("b", 0)), ..Call::check("a", 1) };
+        for _ in 0..4 {
+            world.send(place, &request).await;
+            world.send(place, &Call::check("b", 300).recording(Usage::Report)).await;
+            pause(100).await;
+        }
+
+        let answer = world.send(place, &request).await;
+
+        expect(answer.violated().count() == 2, (place, describe(&answer)))
+    });
 }

@@ -363,6 +363,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                 reply
             };
             Uncancellable::new(self.router.host(), Box::pin(write)).await
+        } else if let Some(denied) = self.check.and_then(|check| check.denial_of(part)) {
+            // It was refused in the same round. To a preview, its cached reply would look like a reused id.
+            return Outcome::Decided(denied);
         } else {
             self.router.preview_as_refused(part, self.deadline).await
         };

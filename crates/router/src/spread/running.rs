@@ -58,6 +58,10 @@ impl RunningCheck {
         self.replies.lock().insert(part.id(), Some(acquired.clone()));
     }
 
+    pub(super) fn denial_of(&self, part: &Part) -> Option<Acquired> {
+        self.replies.lock().get(&part.id())?.clone().filter(is_denial)
+    }
+
     pub(super) fn is_refused(&self) -> bool {
         self.replies.lock().values().flatten().any(is_denial)
     }
