@@ -21,7 +21,7 @@ use leasehold_limit::check::Source;
 
 use leasehold_limit::{Decision, Operation};
 use leasehold_model::{BootTime, Key, ShardId, Stamp};
-use leasehold_shard::{Acquire, Command, Demand, LimitSpec, Reply, Settled};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -204,13 +204,14 @@ impl<U: Upstream> LeaseAuthority<U> {
             Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => 0,
         };
         let reset_or_refunded_keys = reset_or_refunded_keys(&proposal);
-        let is_away = self.upstream().away().is_some();
-        if is_away && (demands == 0 || !proposal.batch.limits.iter().all(outlasts_deadline)) {
+        if self.upstream().away().is_some() {
+            if let Some(usage) = usage_to_keep(proposal) {
+                // It waits for the next connection, but its caller does not.
+                let _ = self.upstream().propose(usage, Instant::now()).await;
+            }
             self.meters.undecided(demands);
             return Err(ProposeError::Unreachable);
         }
-        // A report waits for the next connection, but its caller does not.
-        let deadline = if is_away { Instant::now() } else { deadline };
         self.meters.sent_to_owner();
         self.ensure_fallback_slots(&proposal);
         let reply = self.upstream().propose(proposal, deadline).await;
@@ -371,6 +372,16 @@ fn limit_of<'a>(
 ) -> Option<(&'a LimitSpec, &'a LeaseSettings)> {
     let index = usize::try_from(demand.limit).ok()?;
     limits.get(index).zip(terms.get(index))
+}
+
+/// The reports and refunds of a proposal that cannot be sent now, without the checks beside them.
+fn usage_to_keep(mut proposal: Proposal) -> Option<Proposal> {
+    let Batch { limits, commands, .. } = &mut proposal.batch;
+    let Some(Command::Acquire(Acquire { id, demands, .. })) = commands.first_mut() else { return None };
+    let all = demands.len();
+    demands.retain(|demand| demand.spec(limits).is_some_and(outlasts_deadline));
+    // Under an id, a part would make the caller's retry count as another request.
+    (!demands.is_empty() && (id.is_none() || demands.len() == all)).then_some(proposal)
 }
 
 fn reset_or_refunded_keys(Proposal { batch, .. }: &Proposal) -> Vec<Key> {

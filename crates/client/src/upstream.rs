@@ -6,7 +6,6 @@ use std::sync::Arc;
 use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
 use leasehold_lease::recall::Notice;
 use leasehold_lease::{EdgeId, LeaseReply, LeaseRequest};
-use leasehold_limit::Operation;
 use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_shard::{Acquire, Demand, LimitSpec, Refusal, Reply, Settled};
@@ -159,6 +158,5 @@ pub struct UpstreamUnavailable {
 
 /// Whether this is the limit of a report or refund that the engine wants recorded even late.
 pub(crate) fn outlasts_deadline(LimitSpec { limit, .. }: &LimitSpec) -> bool {
-    matches!(limit.operation(), Operation::Report | Operation::Refund)
-        && limit.when_late() != WhenLate::Unspecified
+    limit.operation().is_report_or_refund() && limit.when_late() != WhenLate::Unspecified
 }

@@ -65,6 +65,12 @@ impl Operation {
             || self.hold().is_some()
     }
 
+    /// Whether it records or credits usage that the caller knows of.
+    #[must_use]
+    pub const fn is_report_or_refund(self) -> bool {
+        matches!(self, Self::Report | Self::Refund)
+    }
+
     /// The hold that it settles or renews.
     #[must_use]
     pub const fn hold(self) -> Option<u64> {

@@ -90,7 +90,7 @@ pub(crate) fn fingerprint_acquire(limits: &[LimitSpec], acquire: &Acquire) -> u6
     // The caller chooses these two; the other operations follow from the rules.
     for (index, demand) in acquire.demands.iter().enumerate() {
         let operation = demand.operation(limits);
-        if matches!(operation, Operation::Report | Operation::Refund) {
+        if operation.is_report_or_refund() {
             feed.len(index);
             feed.u64(u64::from(operation == Operation::Refund));
         }

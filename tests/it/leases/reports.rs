@@ -42,7 +42,7 @@ async fn used(http: &Http) -> Vec<u64> {
     usage["usage"].as_array().into_iter().flatten().filter_map(|rule| rule["used"].as_u64()).collect()
 }
 
-async fn wait_for_usage(http: &Http, expected: [u64; 3]) {
+async fn wait_for_usage<const N: usize>(http: &Http, expected: [u64; N]) {
     let deadline = Deadline::after(Duration::from_secs(20));
     while used(http).await != expected {
         assert!(!deadline.passed(), "{:?}", used(http).await);
@@ -96,4 +96,18 @@ async fn a_sidecar_keeps_reports_until_a_restarted_node_can_take_them() {
     (1..3).for_each(|node| cluster.restart(node));
 
     wait_for_usage(&cluster.http(0), [2, 30, 400]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_keeps_usage_that_shares_a_call_with_a_check() {
+    let checks = "  - { name: plain, per: [open], limit: 9000/year }\n  - { name: strict, per: [closed], limit: 9000/year, on_unavailable: deny }";
+    let node = TestNode::start(&format!("{RULES}{checks}"));
+    let fleet = Fleet::start(&[node.clients], 1).await;
+    fleet.cut_off(0);
+    wait_until_disconnected(&fleet).await;
+    report_as_envoy(&fleet, "open", 2).await;
+    report_as_envoy(&fleet, "closed", 30).await;
+    fleet.heal();
+
+    wait_for_usage(&node.http(), [2, 30, 0, 0, 0]).await;
 }

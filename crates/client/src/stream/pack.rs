@@ -81,10 +81,14 @@ impl Operation {
         others.iter().all(|other| other.key.low == first.key.low).then_some(first.key)
     }
 
-    /// Whether it is a report or refund that is still sent after its deadline.
+    /// Whether it is still sent after its deadline: it has such a report or refund, and at most peeks beside those.
     pub(super) fn outlasts_deadline(&self) -> bool {
-        matches!(self, Self::Exact { limits, what: RequestKind::Acquire(_) }
-            if limits.iter().all(|limit| outlasts_deadline(&limit.spec)))
+        let Self::Exact { limits, what: RequestKind::Acquire(demands) } = self else { return false };
+        let outlasts = |demand: &Demand| {
+            let limit = usize::try_from(demand.limit).ok().and_then(|index| limits.get(index));
+            limit.is_some_and(|limit| outlasts_deadline(&limit.spec))
+        };
+        demands.iter().any(outlasts) && demands.iter().all(|demand| outlasts(demand) || demand.ask.is_peek())
     }
 
     /// The rollback of a check that was admitted too late, unless it failed open. The engine cancels late reservations.
