@@ -348,6 +348,22 @@ fn a_lockout_ends_if_a_reservation_that_caused_it_is_settled_for_less() {
 }
 
 #[test]
+fn a_lockout_stays_if_another_reservation_took_the_tokens_that_are_returned() {
+    for algorithm in ALGORITHMS {
+        for (higher, stays_locked) in [(7, false), (8, true)] {
+            everywhere(&[&format!("limit: 10/day, algorithm: {algorithm}, block_for: 1h")], async |world| {
+                let (first, second) = (reserve(world, 5).await.unwrap(), reserve(world, 5).await.unwrap());
+                pause(1_000).await;
+                assert_eq!(reserve(world, 2).await, None);
+                settle(world, &first, higher).await;
+                settle(world, &second, 1).await;
+                assert_eq!(Call::check("a", 0).used(&world.processes[0]).await[0].2, stays_locked);
+            });
+        }
+    }
+}
+
+#[test]
 fn a_reservation_that_no_longer_counted_ends_no_lockout() {
     for algorithm in ALGORITHMS {
         for (limit, is_reset) in [("5/2s", false), ("5/day", true)] {

@@ -191,3 +191,28 @@ fn settling_under_a_lower_burst_keeps_the_debt_of_other_requests() {
         });
     }
 }
+
+#[test]
+fn the_retry_time_under_a_slower_limit_is_exact() {
+    sweep(60, async |mut rng| {
+        let option = rng.pick(&["", ", post_paid: true", ", lease: never"]);
+        let (algorithm, n) = (rng.pick(&ALGORITHMS), rng.pick(&[10, 6_000]));
+        let file = |limit: String| rules(&[&format!("limit: {limit}, algorithm: {algorithm}{option}")]);
+        let world = World::new(1, rng.below(u64::MAX), &file(format!("{n}/5s")));
+        let place = rng.index(6);
+        world.send(place, &Call::check("a", n * rng.pick(&[1, 3])).recording(Usage::Report)).await;
+        world.set_rules(&file(format!("{}/day", n / 10)));
+        let check = Call::check("a", rng.below(2));
+
+        let retry_after = world.send(place, &check).await.retry_after();
+        let Some(RetryAfter::In(wait @ Nanos(100_000_000..=15_000_000_000))) = retry_after else {
+            return Err(format!("{algorithm}{option}: {retry_after:?}"));
+        };
+
+        pause(wait.0 / 1_000_000 - 100).await;
+        let before = world.send(place, &check).await.is_allowed();
+        pause(110).await;
+        let after = world.send(place, &check).await.is_allowed();
+        expect(!before && after, (algorithm, option, n, wait, before, after))
+    });
+}

@@ -252,7 +252,7 @@ impl Shard {
         self.export_rollback(item, at);
         self.store_counter(item.key, id, state, at);
         if has_level_10 {
-            self.reduce_lockouts(item.key, item.cost, &counted, at);
+            self.correct_lockouts(item.key, (item.cost, 0), &counted, at);
         }
         returned
     }

@@ -39,6 +39,8 @@ pub(crate) struct TouchedCounter {
     /// When the counter was last carried over, that is converted, from a different limit.
     pub(crate) carried: Stamp,
     pub(crate) stored: bool,
+    /// If it was converted: the time until it is fresh under its stored limit, unless the conversion is stored.
+    expires_in: Option<Nanos>,
     changed: bool,
     has_non_shadow_grant: bool,
 }
@@ -54,8 +56,23 @@ impl TouchedCounter {
             deferred_charge: 0,
             carried: Stamp::ZERO,
             stored,
+            expires_in: None,
             changed: false,
             has_non_shadow_grant: false,
+        }
+    }
+
+    /// Shortens the times of an answer that stores nothing to the counter's expiry.
+    pub(crate) fn end_at_expiry<'a>(
+        &self,
+        retry_after: &'a mut Option<RetryAfter>,
+        others: impl IntoIterator<Item = &'a mut Nanos>,
+    ) {
+        let Some(expires_in) = self.expires_in else { return };
+        let retry_after = if let Some(RetryAfter::In(wait)) = retry_after { Some(wait) } else { None };
+        // `Nanos::MAX` stands for never.
+        for time in retry_after.into_iter().chain(others).filter(|time| **time != Nanos::MAX) {
+            *time = expires_in.min(*time);
         }
     }
 
@@ -160,7 +177,8 @@ impl Shard {
         let StoredLimit { spec: stored_limit, carried } = self.limits.get(counter.limit);
         let current = self.after_lease_expiry(key, &stored_limit.limit, counter.state, at);
         let out = self.ledger.outstanding(key, at);
-        if out.units() == 0 && stored_limit.limit.fresh_at(current.get()) <= at {
+        let expiry = (out.units() == 0).then(|| stored_limit.limit.fresh_at(current.get()));
+        if expiry.is_some_and(|expiry| expiry <= at) {
             return fresh(true);
         }
         let stored = TouchedCounter {
@@ -193,7 +211,10 @@ impl Shard {
             effective_at(stored_limit, spec, at)
         };
         spec.limit.carry_over_with_leases(&stored_limit.limit, &mut state, since, out);
-        TouchedCounter { state: Some(state), carried: carried_at(at), ..stored }
+        // Older replicas cache other times.
+        let expires_in =
+            expiry.filter(|_| self.replication.has_feature_level_10()).map(|expiry| expiry.since(at));
+        TouchedCounter { state: Some(state), carried: carried_at(at), expires_in, ..stored }
     }
 
     /// Whether `tenant` may add a counter in addition to the `new` ones.
@@ -307,9 +328,20 @@ impl<'a> Evaluator<'a> {
     }
 
     fn perform(&mut self, i: usize, demand: &Demand, operation: Operation) -> Decision {
-        if operation == Operation::Check {
-            return self.check(i, demand);
+        let mut decision = if operation == Operation::Check {
+            self.check(i, demand)
+        } else {
+            self.change(i, demand, operation)
+        };
+        let touched = &self.touched[i];
+        if !touched.changed {
+            let Decision { retry_after, reset_after, next_unit_after, .. } = &mut decision;
+            touched.end_at_expiry(retry_after, [reset_after, next_unit_after]);
         }
+        decision
+    }
+
+    fn change(&mut self, i: usize, demand: &Demand, operation: Operation) -> Decision {
         let (limit, at) = (&self.spec(self.touched[i].limit_ref).limit, self.at);
         let out = self.shard.ledger.outstanding(demand.key, at);
         let decision = limit.perform(operation, self.owned_state(i), at, demand.ask, out);

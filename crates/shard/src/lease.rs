@@ -36,10 +36,12 @@ impl Shard {
             (self.ledger.totals().spent, self.ledger.oldest_reported_grant(ask, at));
         // A strict limit may give less than was requested.
         let restricted = self.restrict_strict_lease(spec, ask, at);
-        let outcome = self.ledger.ask(limit, state, at, &restricted, self.leases_max());
+        let mut outcome = self.ledger.ask(limit, state, at, &restricted, self.leases_max());
         let is_counter_changed = outcome.counter;
         if is_counter_changed {
             self.store_touched(limits, touched, at);
+        } else {
+            touched.end_at_expiry(&mut outcome.leased.retry_after, [&mut outcome.leased.reset_after]);
         }
         let spent = u64::try_from(self.ledger.totals().spent - spent_before).unwrap_or(u64::MAX);
         // Other regions learn of the reported usage, and of the tokens that were charged immediately (`sync`).
@@ -69,8 +71,9 @@ impl Shard {
         let (spec, ask) = (&limits[limit_index], &command.ask);
         let restricted = self.restrict_strict_lease(spec, ask, at);
         // `None` unless the ledger would deny the request and stay unchanged.
-        let denial =
+        let mut denial =
             self.ledger.settled(limit, touched.state.as_ref()?, at, &restricted, self.leases_max())?;
+        touched.end_at_expiry(&mut denial.retry_after, [&mut denial.reset_after]);
         (denial.remaining == 0 || !self.starts_claim(spec, ask, at))
             .then(|| Reply::Leased(self.with_strict_retry_time(spec, ask, denial)))
     }

@@ -113,9 +113,15 @@ impl Shard {
         );
     }
 
-    /// Takes undone `units` off the shortfall of a lockout that began while they `counted`. If none is left, the lockout ends
-    /// here and at the peers.
-    pub(crate) fn reduce_lockouts(&mut self, counter: Key, units: u64, counted: &Range<Stamp>, at: Stamp) {
+    /// Corrects the shortfall of a lockout that began while a charge of `before` tokens `counted`, which are now `after`. If none is
+    /// left, the lockout ends here and at the peers.
+    pub(crate) fn correct_lockouts(
+        &mut self,
+        counter: Key,
+        (before, after): (u64, u64),
+        counted: &Range<Stamp>,
+        at: Stamp,
+    ) {
         for key in lockable_keys(counter) {
             let Some(lockout) = self.table.get(lockout_key(key)) else { continue };
             let (id, mut state) = (lockout.limit, lockout.state.into_owned());
@@ -124,13 +130,17 @@ impl Shard {
             else {
                 continue;
             };
-            if units < shortfall {
-                self.limits.get(id).spec.limit.refund(&mut state, at, units, began);
-                self.table.put(lockout_key(key), id, state);
+            let limit = &self.limits.get(id).spec.limit;
+            if after >= before {
+                limit.record_past(&mut state, at, after - before, began, 0);
+            } else if before - after < shortfall {
+                limit.refund(&mut state, at, before - after, began);
             } else {
                 self.export_unlock(key, at);
                 self.unlock(key);
+                continue;
             }
+            self.table.put(lockout_key(key), id, state);
         }
     }
 

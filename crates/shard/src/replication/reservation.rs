@@ -88,15 +88,12 @@ impl Shard {
             // `ask.min` is the reserved estimate, and `cost` the true one.
             if cost > demand.ask.min {
                 self.charge_and_export(key, &spec, cost - demand.ask.min, at, at);
-            } else if cost < demand.ask.min {
-                let unused = demand.ask.min - cost;
-                if self.still_counts(key, &spec, charged_at, at) {
-                    self.release(demand, &spec, unused, charged_at, at);
-                }
-                if !self.was_reset_since(key, charged_at) {
-                    let counted = charged_at..spec.limit.charge_expiry(demand.ask.min, charged_at);
-                    self.reduce_lockouts(key, unused, &counted, at);
-                }
+            } else if cost < demand.ask.min && self.still_counts(key, &spec, charged_at, at) {
+                self.release(demand, &spec, demand.ask.min - cost, charged_at, at);
+            }
+            if !self.was_reset_since(key, charged_at) {
+                let counted = charged_at..spec.limit.charge_expiry(demand.ask.min, charged_at);
+                self.correct_lockouts(key, (demand.ask.min, cost), &counted, at);
             }
         } else {
             self.release(demand, &spec, 1, charged_at, at);
