@@ -2,6 +2,7 @@
 //! their answers with a standalone node's. Raft, the transport and the sidecar's stream are modelled as delays.
 
 mod batches;
+mod blocks;
 mod busy;
 mod cases;
 mod claims;

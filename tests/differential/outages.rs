@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
-use leasehold_decide::{Decider as _, Settlement, Usage};
+use leasehold_decide::{Decider as _, Hits, Settlement, Usage};
 use leasehold_limit::RetryAfter;
 use leasehold_model::Nanos;
 
@@ -177,5 +177,44 @@ fn best_effort_counts_what_a_reservation_is_settled_for() {
             left.is_some_and(|(is_local, left)| is_local && left.abs_diff(999 - cost) <= 1),
             (algorithm, outage_from, estimate, cost, left),
         )
+    });
+}
+
+#[test]
+fn a_best_effort_count_has_a_report_before_its_timeout() {
+    sweep(30, async |mut rng| {
+        let rule = "limit: 1000/day, post_paid: true, on_unavailable: best_effort";
+        let beside = rng.pick(&[None, Some("limit: 9000/day, post_paid: true")]);
+        let fields: Vec<_> = [rule].into_iter().chain(beside).collect();
+        let world = World::new(1, rng.below(u64::MAX), &rules(&fields));
+        let owner = world.cluster.node_of(world.shard("a"));
+        let node = (owner + 1) % 3;
+        world.cluster.cut.lock().extend([(node, owner), (owner, node)]);
+        let process = node + rng.pick(&[0, 3]);
+        for _ in 0..3 {
+            world.send(process, &Call::check("a", 1)).await;
+        }
+        let has_ids = rng.one_in(2);
+
+        // Envoy does not wait for its report before it passes on the client's next request.
+        let requests = (0..20).map(async |nth| {
+            pause(50 * nth).await;
+            let is_allowed = world.send(process, &Call::check("a", 1)).await.is_allowed();
+            if is_allowed {
+                let report = if has_ids {
+                    Call { id: Some(nth), ..Call::check("a", 300).recording(Usage::Report) }
+                } else {
+                    Call { hits: &[Hits::OfDescriptor], ..Call::check("a", 300) }
+                };
+                drop(report.send(&world.processes[process]).await);
+            }
+            usize::from(is_allowed)
+        });
+
+        let admitted: usize = join_all(requests).await.into_iter().sum();
+        world.cluster.cut.lock().clear();
+        pause(5_000).await;
+        let used = Call::check("a", 0).used(&world.processes[owner]).await[0].0;
+        expect(admitted == 4 && (1_200..1_300).contains(&used), (admitted, used, beside, has_ids, process))
     });
 }

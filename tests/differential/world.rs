@@ -50,6 +50,8 @@ pub(crate) struct Call {
     pub(crate) second_limit: Option<Limit>,
     pub(crate) limits: Vec<CallerLimit<'static>>,
     pub(crate) timeout: Option<Duration>,
+    /// It cannot wait for a shaper's turn by itself.
+    pub(crate) is_proxy: bool,
 }
 
 impl World {
@@ -123,12 +125,16 @@ impl World {
 
     /// Overrides the first rule for a user, as a node does.
     pub(crate) fn set_override(&self, user: &str, limit: &str) {
+        self.set_override_for(user, limit, None);
+    }
+
+    /// The same, with the seconds until it expires. Nothing here removes it then.
+    pub(crate) fn set_override_for(&self, user: &str, limit: &str, ttl: Option<u64>) {
         let domain = self.domain();
         let mut stored = StoredOverrides::of(&domain.source);
-        stored.set(
-            &domain,
-            StoredOverride::new("r0".into(), [("user".into(), user.into())].into(), limit.into()),
-        );
+        let mut new = StoredOverride::new("r0".into(), [("user".into(), user.into())].into(), limit.into());
+        new.expires_at_ms = ttl.map(|ttl| self.cluster.clock.stamp().0 / 1_000_000 + ttl * 1_000);
+        stored.set(&domain, new);
         self.set_rules(&stored.append_to(&domain.source).expect("few overrides"));
     }
 
@@ -195,11 +201,12 @@ impl Call {
     }
 
     fn options(&self) -> CheckOptions<'_> {
-        CheckOptions::within(self.timeout)
+        let options = CheckOptions::within(self.timeout)
             .may_reset(true)
             .with_hits(self.hits)
             .with_limits(&self.limits)
-            .slots_only(self.slots_only)
+            .slots_only(self.slots_only);
+        self.timeout.filter(|_| self.is_proxy).map_or(options, |timeout| options.for_proxy(timeout))
     }
 
     pub(crate) async fn reserve(&self, to: &impl Decider) -> Result<Reserved, CheckError> {

@@ -19,6 +19,7 @@ use leasehold_model::{Nanos, RequestId, RulesVersion};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, refusal_id};
 use smallvec::SmallVec;
 
+use self::same_counter::SharedDemand;
 use crate::batch_order::CounterUse;
 use crate::best_effort::BestEffortDemand;
 use crate::{LeaseSettings, LocalReply, Proposal};
@@ -53,10 +54,12 @@ pub(crate) struct Plan {
     demands: InlineVec<Demand>,
     /// Where each demand's outcome goes.
     answer_positions: InlineVec<AnswerPosition>,
-    /// Matches without a demand of their own, each with the earlier match on the same counter whose outcome it shows.
-    repeats: Vec<(AnswerPosition, AnswerPosition)>,
+    /// Until the answer is built, only the last match of each has an outcome. The others show `NOT_EVALUATED`.
+    shared: Vec<SharedDemand>,
+    /// Usage that is recorded although an override blocks its customer, with the answer that it gets.
+    blocked: Vec<(AnswerPosition, RuleAnswer)>,
     best_effort_demands: Vec<(AnswerPosition, BestEffortDemand)>,
-    /// A `best_effort` counter refuses the request, which no outcome shows yet.
+    /// A `best_effort` counter or a block refuses the request, which no outcome shows yet.
     refused: bool,
     /// Some limit is strict, so a denial may be provisional while it waits for other regions.
     is_strict: bool,
@@ -101,12 +104,17 @@ struct AnswerPosition {
     descriptor: usize,
     /// The index among the descriptor's matched rules.
     match_index: usize,
-    peek: bool,
+    /// What this match adds to its counter.
+    cost: u64,
     /// In a reservation, the number that derives the hold's key from the counter's.
     hold: Option<NonZeroU64>,
 }
 
 impl AnswerPosition {
+    const fn is_peek(self) -> bool {
+        self.cost == 0
+    }
+
     const fn indices(self) -> (usize, usize) {
         (self.descriptor, self.match_index)
     }
@@ -141,7 +149,7 @@ impl Plan {
 
     /// Whether any demand is a report or a refund.
     pub(crate) fn records_usage(&self) -> bool {
-        self.limits.iter().any(|spec| matches!(spec.limit.operation(), Operation::Report | Operation::Refund))
+        self.limits.iter().any(|spec| spec.limit.operation().is_report_or_refund())
     }
 
     /// Whether the request is refused regardless of the pending demands.
@@ -170,22 +178,19 @@ impl Plan {
     pub(crate) fn reduce_to_unconditional(&mut self) {
         for (demand, position) in self.demands.iter_mut().zip(&mut self.answer_positions) {
             if !demand.operation(&self.limits).is_unconditional() {
-                (demand.ask, position.peek) = (TokenRequest::PEEK, true);
+                (demand.ask, position.cost) = (TokenRequest::PEEK, 0);
             }
         }
     }
 
-    /// Every match with its descriptor and match indices, repeats aside.
+    /// Every match with its descriptor and match indices.
     fn answers(&self) -> impl Iterator<Item = ((usize, usize), &RuleAnswer)> {
-        let all = self.descriptors.iter().enumerate().flat_map(|(descriptor, answer)| {
+        self.descriptors.iter().enumerate().flat_map(|(descriptor, answer)| {
             answer
                 .matched
                 .iter()
                 .enumerate()
                 .map(move |(match_index, answer)| ((descriptor, match_index), answer))
-        });
-        all.filter(|(indices, _)| {
-            self.repeats.binary_search_by_key(indices, |(position, _)| position.indices()).is_err()
         })
     }
 
@@ -295,7 +300,7 @@ impl Plan {
     }
 
     fn would_create_counter(&self, index: usize, peek: &Decision) -> bool {
-        self.may_need_new_counter(index, peek) && !self.answer_positions[index].peek
+        self.may_need_new_counter(index, peek) && !self.answer_positions[index].is_peek()
     }
 
     /// Whether an enforced demand may need a new counter. A peek cannot tell a missing counter from an unused one.
@@ -359,7 +364,7 @@ impl Plan {
     /// In an admitted request, an enforced demand without a grant has hit the key limit.
     fn mark_uncharged(&mut self, admitted: bool) {
         for index in 0..self.answer_positions.len() {
-            let is_check = admitted && !self.answer_positions[index].peek;
+            let is_check = admitted && !self.answer_positions[index].is_peek();
             let answer = self.answer_mut(index);
             let nothing =
                 matches!(answer.outcome, Outcome::Decided(Decision { allowed: true, granted: 0, .. }));
@@ -395,25 +400,17 @@ impl Plan {
     }
 
     pub(crate) fn into_answer(mut self) -> Answer {
-        for (repeat, first) in mem::take(&mut self.repeats) {
-            let mut answer = self.answer_at(first).clone();
-            // A peek needs only one token.
-            if let Outcome::Decided(decision) = &mut answer.outcome
-                && repeat.peek
-                && decision.remaining > 0
-            {
-                (decision.allowed, decision.retry_after) = (true, None);
-            }
-            *self.answer_at_mut(repeat) = answer;
+        self.answer_shared_demands();
+        let degraded = self.answers().any(|(_, answer)| answer.degraded());
+        for (position, blocked) in mem::take(&mut self.blocked) {
+            *self.answer_at_mut(position) = blocked;
         }
         // Rules in quota mode are alternatives: they refuse only when all of them do.
         let has_quota = self.answers().any(|(_, answer)| answer.rule.quota_mode() && !answer.violated());
         // A `best_effort` counter may have refilled since it refused, but the other limits were not charged.
         let mut verdict = if self.refused { Verdict::OverLimit } else { Verdict::Allowed };
-        let mut degraded = false;
         for (_, answer) in self.answers() {
             let unavailable = answer.outcome == Outcome::Unavailable;
-            degraded |= answer.degraded();
             // Over the limit takes precedence over unavailable.
             if answer.violated() && verdict != Verdict::OverLimit && !(has_quota && answer.rule.quota_mode())
             {

@@ -7,9 +7,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_limit::Decision;
 use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_limit::late::WhenLate;
+use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use tokio::time::{Instant, timeout_at};
 
@@ -24,6 +24,9 @@ const LOCAL_COPY_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A longer timeout counts as this one in the wait for a batch's earlier checks.
 const TURN_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// The time for a node to remove an expired override, and for all processes to learn of it.
+const OVERRIDE_REMOVAL: Duration = Duration::from_secs(1);
 
 /// How far a check got without waiting.
 pub(super) enum CheckProgress<'a> {
@@ -235,7 +238,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         down: &[Key],
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
-        if down.is_empty() && plan.has_best_effort() && plan.fails_closed() && !plan.only_peeks() {
+        if down.is_empty() && self.record_in_background(planner, plan, deadline) {
+            Ok(PlanStatus::Unreachable)
+        } else if down.is_empty() && plan.has_best_effort() && plan.fails_closed() && !plan.only_peeks() {
             Box::pin(self.decide_beside_best_effort(planner, plan, deadline)).await
         } else if down.is_empty() {
             self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await
@@ -269,10 +274,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
             }
             Err(error) => return Err(error),
         }
-        if options.report_or_refund.is_some() && plan.has_unrecorded_demand() {
-            return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
-        }
-        if plan.has_best_effort() {
+        let must_be_retried = options.report_or_refund.is_some() && plan.has_unrecorded_demand();
+        // Without an id, the retry would count too.
+        if plan.has_best_effort() && (!must_be_retried || planner.request.request_id.is_some()) {
             let best_effort = self.best_effort();
             plan.decide_best_effort(
                 &best_effort.counters,
@@ -280,12 +284,32 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 best_effort.stamp(Instant::now()),
             );
         }
-        let answer = plan.into_answer();
+        if must_be_retried {
+            return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
+        }
+        let mut answer = plan.into_answer();
+        self.show_ends_of_blocks(&mut answer);
         let is_uncounted =
             || answer.matched().any(|one| one.outcome == Outcome::Unavailable && !one.rule.shadow);
         match status {
             Err(error) if answer.verdict == Verdict::Allowed && is_uncounted() => Err(error),
             Ok(_) | Err(_) => Ok(answer),
+        }
+    }
+
+    /// Gives a retry time to each refusal by a block that expires.
+    fn show_ends_of_blocks(&self, answer: &mut Answer) {
+        for one in answer.descriptors.iter_mut().flat_map(|descriptor| &mut descriptor.matched) {
+            if let Outcome::Decided(decision) = &mut one.outcome
+                && decision.retry_after == Some(RetryAfter::Never)
+                && let Some(end_ms) = one.rule.block_end_ms(&one.limit)
+            {
+                let left =
+                    Duration::from_millis(end_ms).saturating_sub(Duration::from_nanos(self.host.wall().0));
+                let wait = nanos(left.saturating_add(OVERRIDE_REMOVAL));
+                decision.retry_after = Some(RetryAfter::In(wait));
+                (decision.reset_after, decision.next_unit_after) = (wait, wait);
+            }
         }
     }
 

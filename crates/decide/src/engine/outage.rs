@@ -10,7 +10,7 @@ use leasehold_shard::Demand;
 use tokio::time::{Instant, sleep};
 
 use super::pending_costs::PendingGuard;
-use super::{Engine, PlanStatus, nanos};
+use super::{Engine, PlanStatus, nanos, salted_by_operation};
 use crate::best_effort::BestEffortCounters;
 use crate::breaker::Probe;
 use crate::deadline::Deadline;
@@ -72,6 +72,28 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Vec::new();
         }
         plan.demands().iter().filter(is_open).filter(is_down).map(|demand| demand.key).collect()
+    }
+
+    /// Sends a plan's reports and refunds without waiting, if a `best_effort` counter stands in for one of their owners. Checks
+    /// are then decided at once, and would overlook usage that waits for its timeout. Returns whether it did.
+    pub(super) fn record_in_background(
+        &self,
+        planner: &Planner<'_>,
+        plan: &mut Plan,
+        deadline: Deadline,
+    ) -> bool {
+        let is_open = |key| {
+            let now = Instant::now();
+            self.breaker.is_open(self.authority.shard(key), deadline.left(now), now)
+        };
+        if !self.breaker.is_probing() || !plan.keys_with_best_effort_usage().any(is_open) {
+            return false;
+        }
+        plan.reduce_to_unconditional();
+        let id = planner.request.request_id.map(|id| salted_by_operation(id, planner));
+        let (authority, proposal) = (Arc::clone(&self.authority), plan.take_proposal(id));
+        tokio::spawn(async move { authority.propose(proposal, deadline.0).await });
+        true
     }
 
     /// Decides the `down` counters by fallback and the rest by their owners.

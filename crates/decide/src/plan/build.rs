@@ -13,6 +13,7 @@ use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, Rule
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
 
+use super::same_counter::use_lowest_sent_limits;
 use super::{AnswerPosition, CallerLimits, InlineVec, KEEP_STORED_LIMIT, Plan};
 use crate::best_effort::BestEffortDemand;
 use crate::region::{CopyChoice, copy_or_share, id_needs_home_region, key_in_rule_scope};
@@ -67,7 +68,7 @@ impl Planner<'_> {
         // In an envoyproxy/ratelimit file, a limit switches off those that it lists under `replaces`.
         drop_replaced(&mut matches);
         if descriptors.len() > 1 && descriptors.iter().any(|descriptor| descriptor.limit_override.is_some()) {
-            self.use_lowest_sent_limits(&mut matches);
+            use_lowest_sent_limits(&mut matches);
         }
         // The caller may send its own rate and burst for rules with `caller_limit: true`.
         if !self.options.caller_limits.is_empty() {
@@ -91,12 +92,6 @@ impl Planner<'_> {
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
             let mut answers = Vec::with_capacity(matches.len());
             for matched in matches {
-                // A report or refund counts even while an override blocks its customer.
-                let (matched, version) = match self.options.report_or_refund.and_then(|_| unblocked(&matched))
-                {
-                    Some(unblocked) => (unblocked, KEEP_STORED_LIMIT),
-                    None => (matched, self.book.version),
-                };
                 let is_concurrency = matched.rule.is_concurrency();
                 // A reservation's nonce keeps its holds apart from those of other reservations.
                 let nonce = self
@@ -105,38 +100,17 @@ impl Planner<'_> {
                     .filter(|_| sent.cost > 0 && (is_concurrency || !self.options.reserves_only_slots));
                 let hold = nonce.map(|nonce| NonZeroU64::MIN | (nonce ^ ((descriptor as u64) << 1)));
                 // Only a reservation can release a concurrency slot, so nothing else takes one.
-                let position = AnswerPosition {
-                    descriptor,
-                    match_index: answers.len(),
-                    peek: sent.cost == 0 || (is_concurrency && hold.is_none()),
-                    hold,
-                };
-                let copy_choice = if is_concurrency && position.peek && !goes_home {
+                let cost = if is_concurrency { hold.is_some().into() } else { sent.cost };
+                let position = AnswerPosition { descriptor, match_index: answers.len(), cost, hold };
+                let copy_choice = if is_concurrency && position.is_peek() && !goes_home {
                     CopyChoice::Local
                 } else {
                     copy_choice
                 };
-                // `fixed` decides a blocked or unlimited limit. There is no key if a required attribute is absent.
-                let outcome = match (matched.fixed(sent.cost), matched.key) {
-                    (Some(decision), _) => Outcome::Decided(decision),
-                    (None, None) => Outcome::Unidentified,
-                    (None, Some(key)) => {
-                        self.add(
-                            &mut plan,
-                            &matched,
-                            key_in_rule_scope(self.region, &matched.rule, key),
-                            position,
-                            copy_choice,
-                            version,
-                        )?;
-                        Outcome::Unavailable
-                    }
-                };
-                let Matched { rule, limit, .. } = matched;
-                answers.push(RuleAnswer { rule, limit, outcome, source: Source::Owner });
+                answers.push(self.answer_or_add(&mut plan, matched, position, copy_choice)?);
             }
             plan.descriptors.push(DescriptorAnswer { matched: answers });
-            let holds = plan.answer_positions.iter().filter(|position| position.hold.is_some()).count();
+            let holds = self.options.reservation_nonce.map_or(0, |_| plan.holds().count());
             bounds::at_most("descriptors", plan.demands.len() + holds, self.demands_max, "counters")?;
         }
         Ok(plan)
@@ -157,31 +131,50 @@ impl Planner<'_> {
         matches
     }
 
+    /// The answer of a match so far. Adds its demand, if it needs one.
+    fn answer_or_add(
+        &self,
+        plan: &mut Plan,
+        matched: Matched,
+        position: AnswerPosition,
+        copy_choice: CopyChoice,
+    ) -> Result<RuleAnswer, CheckError> {
+        let answer =
+            |Matched { rule, limit, .. }, outcome| RuleAnswer { rule, limit, outcome, source: Source::Owner };
+        // There is no key if a required attribute is absent.
+        let Some(key) = matched.key else { return Ok(answer(matched, Outcome::Unidentified)) };
+        let key = key_in_rule_scope(self.region, &matched.rule, key);
+        // `fixed` decides a blocked or unlimited limit.
+        let Some(fixed) = matched.fixed(self.request.descriptors[position.descriptor].cost) else {
+            let outcome = self.add(plan, &matched, key, position, copy_choice, self.book.version)?;
+            return Ok(answer(matched, outcome));
+        };
+        let counted = self.usage(&matched.rule, position).and_then(|_| unblocked(&matched));
+        let fixed = answer(matched, Outcome::Decided(fixed));
+        let Some(counted) = counted else { return Ok(fixed) };
+        plan.refused |= fixed.violated();
+        plan.blocked.push((position, fixed));
+        let outcome = self.add(plan, &counted, key, position, copy_choice, KEEP_STORED_LIMIT)?;
+        Ok(answer(counted, outcome))
+    }
+
+    /// Returns the outcome that the match has until its counter answers.
     fn add(
         &self,
         plan: &mut Plan,
         matched: &Matched,
         counter: Key,
-        position: AnswerPosition,
+        mut position: AnswerPosition,
         copy_choice: CopyChoice,
         version: RulesVersion,
-    ) -> Result<(), CheckError> {
-        let limit_less_reserve = matched.owner();
+    ) -> Result<Outcome, CheckError> {
         let (key, limit) = copy_or_share(self.region, matched, counter, copy_choice)
-            .unwrap_or_else(|| (counter, Limit::clone(limit_less_reserve)));
+            .unwrap_or_else(|| (counter, Limit::clone(matched.owner())));
         let (rule, shadow) = (&matched.rule, matched.rule.shadow);
-        if let Some(earlier) = self.earlier_demand_to_repeat(plan, matched, key, position) {
-            plan.repeats.push((position, earlier));
-            return Ok(());
+        let operation = self.operation(matched, position)?;
+        if operation == Operation::Overdraw {
+            position.cost = position.cost.min(overdraft_max(&limit));
         }
-        let cost = if rule.is_concurrency() {
-            (!position.peek).into()
-        } else {
-            self.request.descriptors[position.descriptor].cost
-        };
-        let operation = self.operation(matched, self.options.hits(position.descriptor), cost)?;
-        let cost = if operation == Operation::Overdraw { cost.min(overdraft_max(&limit)) } else { cost };
-        let cost = plan.total_if_it_never_fits(key, operation, cost, limit_less_reserve).unwrap_or(cost);
         let is_files_own_limit = self.request.descriptors[position.descriptor].limit_override.is_none();
         let lease = if position.hold.is_some() {
             // A hold and its charge must be in one command.
@@ -210,7 +203,12 @@ impl Planner<'_> {
         let limit = limit.with_operation(operation).with_when_late(when_late);
         let limit =
             plan.limit(matched, limit, lease, version, self.book.since_of(self.request.domain, matched));
-        plan.demands.push(Demand { key, limit, ask: TokenRequest::exactly(cost), shadow });
+        let cost = position.cost;
+        let demand = Demand { key, limit, ask: TokenRequest::exactly(cost), shadow };
+        if let Some(outcome) = self.join_earlier_demand(plan, rule, &demand, position) {
+            return Ok(outcome);
+        }
+        plan.demands.push(demand);
         plan.answer_positions.push(position);
         if rule.best_effort() {
             let limit = Arc::clone(&matched.limit);
@@ -218,18 +216,27 @@ impl Planner<'_> {
             plan.best_effort_demands
                 .push((position, BestEffortDemand { key: counter, limit, operation, cost, shadow, id }));
         }
-        Ok(())
+        Ok(Outcome::Unavailable)
     }
 
-    fn operation(&self, matched: &Matched, hits: Option<Hits>, cost: u64) -> Result<Operation, CheckError> {
+    /// What a match records whatever the verdict is, if anything.
+    fn usage(&self, rule: &Rule, AnswerPosition { descriptor, cost, .. }: AnswerPosition) -> Option<Usage> {
+        let hits = self.options.hits(descriptor);
+        if hits == Some(Hits::Negative) {
+            return Some(Usage::Refund);
+        }
+        // Envoy has no call for reports: it sends usage as hits when the stream ends.
+        let is_envoy_usage = (hits == Some(Hits::OfDescriptor) && cost > 0) || (hits.is_some() && cost > 1);
+        self.options
+            .report_or_refund
+            .or_else(|| (is_envoy_usage && rule.post_paid()).then_some(Usage::Report))
+    }
+
+    fn operation(&self, matched: &Matched, position: AnswerPosition) -> Result<Operation, CheckError> {
         let Matched { rule, limit, .. } = matched;
         let is_ratelimit = rule.ratelimit().is_some();
-        let usage =
-            if hits == Some(Hits::Negative) { Some(Usage::Refund) } else { self.options.report_or_refund };
-        // Envoy has no call for reports: it sends usage as hits when the stream ends.
-        let is_envoy_usage = hits == Some(Hits::OfDescriptor) || (hits.is_some() && cost > 1);
         let is_shaper = matches!(limit.algorithm(), Algorithm::Shaper { .. });
-        Ok(match usage {
+        Ok(match self.usage(rule, position) {
             Some(Usage::Refund) if self.options.may_reset || rule.post_paid() || is_ratelimit => {
                 Operation::Refund
             }
@@ -243,8 +250,7 @@ impl Planner<'_> {
             Some(Usage::Report) => Operation::Report,
             // Charged even if refused.
             None if is_ratelimit => Operation::Count,
-            None if cost == 0 => Operation::Check,
-            None if rule.post_paid() && is_envoy_usage => Operation::Report,
+            None if position.is_peek() => Operation::Check,
             // Allowed while one token is left, and charged in full.
             None if rule.post_paid() => Operation::Overdraw,
             None => self.wait_max.filter(|_| is_shaper).map_or(Operation::Check, Operation::CheckWithin),
@@ -296,7 +302,7 @@ pub(crate) fn with_commit_mode(rule: &Rule, limit: Limit) -> Limit {
 }
 
 /// The largest post-paid cost that is charged. A larger one could saturate its counter, and its rollback erase real usage.
-fn overdraft_max(limit: &Limit) -> u64 {
+pub(super) fn overdraft_max(limit: &Limit) -> u64 {
     const CENTURY: Nanos = Nanos::from_secs(100 * 365 * 86_400);
     limit.refill_in(CENTURY).unwrap_or(u64::MAX).min(u64::MAX / 2).max(limit.cap())
 }

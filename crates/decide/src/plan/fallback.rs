@@ -103,6 +103,15 @@ impl Plan {
         !self.best_effort_demands.is_empty()
     }
 
+    /// The counters of the reports and refunds under `best_effort` rules.
+    pub(crate) fn keys_with_best_effort_usage(&self) -> impl Iterator<Item = Key> {
+        let demands = self.demands.iter().zip(&self.answer_positions).filter(|(demand, position)| {
+            demand.operation(&self.limits).is_report_or_refund()
+                && self.answer_at(**position).rule.best_effort()
+        });
+        demands.map(|(demand, _)| demand.key)
+    }
+
     /// Whether an enforced demand is undecided and has no local counter either.
     pub(crate) fn has_unrecorded_demand(&self) -> bool {
         let undecided =
@@ -137,12 +146,14 @@ impl Plan {
                 fall_back(self.answer_at_mut(position), decision);
             }
         }
-        for (position, demand) in demands {
-            if let Some(hold) = position.hold
-                && let answer = self.answer_at(position)
-                && answer.decision().is_some_and(|decision| decision.granted > 0)
-            {
-                counters.reserved(demand, hold.get(), answer.degraded(), now);
+        for (last, demand) in demands.iter().filter(|(last, _)| last.hold.is_some()) {
+            let answer = self.answer_at(*last);
+            let is_charged = answer.decision().is_some_and(|decision| decision.granted > 0);
+            for AnswerPosition { cost, hold, .. } in self.matches_with(*last).filter(|_| is_charged) {
+                if let Some(hold) = hold {
+                    let estimate = BestEffortDemand { cost, ..demand.clone() };
+                    counters.reserved(estimate, hold.get(), answer.degraded(), now);
+                }
             }
         }
     }

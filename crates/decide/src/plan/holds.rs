@@ -1,6 +1,7 @@
 //! Turns a plan into a reservation. Each reserved counter gets a *hold*, a one-token counter that
 //! marks the reservation as open.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use leasehold_limit::TokenRequest;
@@ -8,7 +9,7 @@ use leasehold_limit::check::{Answer, Source};
 use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
 use leasehold_shard::{Demand, hold_key};
 
-use super::Plan;
+use super::{AnswerPosition, Plan};
 use crate::reservation::{Kind, ReservedCounter};
 use crate::{LeaseSettings, Region};
 
@@ -17,11 +18,17 @@ impl Plan {
         self.answer_positions.iter().any(|position| position.hold.is_some())
     }
 
+    /// Each match that is reserved, with the index of its demand and the number that derives its hold's key.
+    pub(super) fn holds(&self) -> impl Iterator<Item = (usize, AnswerPosition, NonZeroU64)> {
+        let reserved = self.answer_positions.iter().enumerate().filter(|(_, last)| last.hold.is_some());
+        reserved.flat_map(|(index, &last)| {
+            self.matches_with(last).filter_map(move |position| Some((index, position, position.hold?)))
+        })
+    }
+
     /// Appends the demands that create the holds. The answer does not show them.
     pub(super) fn add_holds(&mut self) {
-        for index in 0..self.answer_positions.len() {
-            // Each demand has a position in the answer. A reserved one also has a number, which derives its hold's key.
-            let Some(hold) = self.answer_positions[index].hold else { continue };
+        for (index, _, hold) in self.holds().collect::<Vec<_>>() {
             let (demand, rule) = (self.demands[index], &self.answer(index).rule);
             let hold_spec =
                 demand.spec(&self.limits).expect("a planned demand has a limit").hold(rule.reservation_ttl());
@@ -56,8 +63,8 @@ impl Plan {
 
     /// What the request reserved of each counter. Call it on a rebuilt plan: getting `answer` consumed the demands.
     pub(crate) fn reserved_parts(&self, answer: &Answer, region: Option<&Region>) -> Vec<ReservedCounter> {
-        let parts = self.demands.iter().zip(&self.answer_positions).filter_map(|(demand, position)| {
-            let hold = position.hold?.get();
+        let parts = self.holds().filter_map(|(index, position, hold)| {
+            let demand = &self.demands[index];
             // Settling brings its own operation, so keep only what a counter stores of its limit.
             let limit = demand.spec(&self.limits)?.limit.stored();
             let matched = &answer.descriptors[position.descriptor].matched[position.match_index];
@@ -74,14 +81,14 @@ impl Plan {
             };
             let usage_after = decision
                 .map_or(0, |decision| limit.cap().saturating_sub(decision.remaining))
-                .max(demand.ask.max);
+                .max(position.cost);
             Some(ReservedCounter {
                 rule: Arc::clone(&matched.rule.name),
                 kind,
                 is_late: decision.is_none(),
                 key: demand.key,
-                hold,
-                reserved: demand.ask.max,
+                hold: hold.get(),
+                reserved: position.cost,
                 usage_after,
                 region: (matched.rule.scope == Scope::Region).then(|| region.map_or(0, Region::id)),
                 limit,

@@ -1,80 +1,161 @@
 //! Plans the descriptors of one request that reach the same counter.
+//!
+//! Their costs are decided as one demand under one limit, so that its retry time, turn and lockout are those of the sum.
+//! Each descriptor still shows the counter as it was after its own cost.
 
 use std::cmp::Reverse;
+use std::mem;
 
-use leasehold_limit::rules::Matched;
-use leasehold_limit::{Limit, Operation};
-use leasehold_model::Key;
+use leasehold_limit::check::{Outcome, RuleAnswer};
+use leasehold_limit::rules::{Matched, Rule};
+use leasehold_limit::{Decision, TokenRequest};
+use leasehold_model::Nanos;
+use leasehold_shard::{Demand, LimitSpec};
 
+use super::build::overdraft_max;
 use super::{AnswerPosition, Plan, Planner};
 use crate::Hits;
 
+/// The outcome of a match that will take its own from a later or earlier one.
+const NO_DEMAND: Outcome = Outcome::Decided(Decision::NOT_EVALUATED);
+
+/// A demand that stands for several matches.
+#[derive(Clone, Debug)]
+pub(super) struct SharedDemand {
+    /// The last match that added to its cost, which gets the outcome.
+    last: AnswerPosition,
+    others: Vec<Part>,
+}
+
+/// One of the other matches of a [`SharedDemand`].
+#[derive(Clone, Copy, Debug)]
+struct Part {
+    position: AnswerPosition,
+    /// Its cost and those before it.
+    total: u64,
+}
+
 impl Planner<'_> {
-    /// The earlier demand on the same counter whose outcome a match repeats, so that it needs none of its own.
-    pub(super) fn earlier_demand_to_repeat(
+    /// Makes the match at `position` part of the last demand on its counter, in place of its own `demand`, if it can be.
+    /// Returns the outcome that it then has for now.
+    pub(super) fn join_earlier_demand(
         &self,
-        plan: &Plan,
-        Matched { rule, limit, .. }: &Matched,
-        key: Key,
+        plan: &mut Plan,
+        rule: &Rule,
+        demand: &Demand,
         position: AnswerPosition,
-    ) -> Option<AnswerPosition> {
-        // envoyproxy/ratelimit counts every descriptor.
-        if rule.ratelimit().is_some() {
+    ) -> Option<Outcome> {
+        let on_counter = || (0..plan.demands.len()).filter(|&index| plan.demands[index].key == demand.key);
+        // envoyproxy/ratelimit counts every descriptor by itself.
+        let last = on_counter().next_back().filter(|_| rule.ratelimit().is_none())?;
+        let counts_once = |one: &AnswerPosition| {
+            rule.is_concurrency() || self.options.hits(one.descriptor) == Some(Hits::OfRequest)
+        };
+        let counted = on_counter().filter(|_| counts_once(&position)).find_map(|index| {
+            let mut parts = plan.parts(index);
+            let same =
+                parts.find(|part| counts_once(&part.position) && part.position.cost == position.cost)?;
+            Some((index, same.total))
+        });
+        let (earlier, previous) = (plan.demands[last], plan.answer_positions[last]);
+        let is_conditional = !earlier.operation(&plan.limits).is_unconditional();
+        // A peek behind the request's own charge would miss the token that this takes.
+        let peeked = (position.is_peek() && is_conditional).then_some((last, earlier.ask.max));
+        if let Some((index, total)) = counted.or(peeked) {
+            let part = Part { position: AnswerPosition { hold: None, ..position }, total };
+            plan.share(index).others.push(part);
+            return Some(NO_DEMAND);
+        }
+        let total = earlier.ask.max.saturating_add(position.cost);
+        let overdraws_too_far = |spec: &LimitSpec| rule.post_paid() && total > overdraft_max(&spec.limit);
+        if !is_conditional
+            || previous.is_peek()
+            || earlier.limit != demand.limit
+            || demand.spec(&plan.limits).is_some_and(overdraws_too_far)
+        {
             return None;
         }
-        let counts_once_per_request = |position: &AnswerPosition| {
-            rule.is_concurrency() || self.options.hits(position.descriptor) == Some(Hits::OfRequest)
-        };
-        let mut planned =
-            plan.demands.iter().zip(&plan.answer_positions).filter(|(demand, _)| demand.key == key);
-        let earlier = if position.peek && !rule.is_concurrency() {
-            // A peek behind the request's own charge would miss the token that this takes.
-            planned.next_back().filter(|(demand, last)| {
-                !demand.operation(&plan.limits).is_unconditional() && plan.answer_at(**last).limit == *limit
-            })
-        } else {
-            planned.find(|(_, first)| {
-                counts_once_per_request(&position)
-                    && counts_once_per_request(first)
-                    && (position.peek || !first.peek)
-            })
-        };
-        earlier.map(|(_, earlier)| *earlier)
-    }
-
-    /// The request's own hit counts once per counter. If its descriptors send several limits for one, the lowest applies.
-    pub(super) fn use_lowest_sent_limits(&self, matches: &mut [Vec<Matched>]) {
-        let is_requests_hit = |descriptor: usize| self.options.hits(descriptor) == Some(Hits::OfRequest);
-        let of_requests_hit =
-            matches.iter_mut().enumerate().filter(|(descriptor, _)| is_requests_hit(*descriptor));
-        let mut counted: Vec<_> = of_requests_hit
-            .flat_map(|(_, matches)| matches)
-            .filter(|matched| matched.key.is_some() && matched.rule.ratelimit().is_none())
-            .collect();
-        counted.sort_by_key(|matched| (matched.key, matched.limit.cap(), Reverse(matched.limit.period())));
-        for on_one_counter in counted.chunk_by_mut(|one, other| one.key == other.key) {
-            let lowest = on_one_counter[0].clone();
-            on_one_counter.iter_mut().for_each(|matched| Matched::clone_from(matched, &lowest));
+        let shared = plan.share(last);
+        shared.others.push(Part { position: previous, total: earlier.ask.max });
+        shared.last = position;
+        (plan.demands[last].ask, plan.answer_positions[last]) = (TokenRequest::exactly(total), position);
+        plan.answer_at_mut(previous).outcome = NO_DEMAND;
+        for (at, local) in plan.best_effort_demands.iter_mut().filter(|(at, _)| *at == previous) {
+            (*at, local.cost) = (position, total);
         }
+        Some(Outcome::Unavailable)
+    }
+}
+
+/// If descriptors send several limits for one counter, the lowest applies.
+pub(super) fn use_lowest_sent_limits(matches: &mut [Vec<Matched>]) {
+    let mut counted: Vec<_> = matches
+        .iter_mut()
+        .flatten()
+        .filter(|matched| matched.key.is_some() && matched.rule.ratelimit().is_none())
+        .collect();
+    counted.sort_by_key(|matched| (matched.key, matched.limit.cap(), Reverse(matched.limit.period())));
+    for on_one_counter in counted.chunk_by_mut(|one, other| one.key == other.key) {
+        let lowest = on_one_counter[0].clone();
+        on_one_counter.iter_mut().for_each(|matched| Matched::clone_from(matched, &lowest));
     }
 }
 
 impl Plan {
-    /// The sum of a check's `cost` and the earlier ones on its counter, if that exceeds the limit. Asking for the sum gets the
-    /// refusal of one such cost, which has no retry time and starts no lockout.
-    pub(super) fn total_if_it_never_fits(
-        &self,
-        key: Key,
-        operation: Operation,
-        cost: u64,
-        limit: &Limit,
-    ) -> Option<u64> {
-        let earlier = self
-            .demands
-            .iter()
-            .filter(|demand| demand.key == key && demand.operation(&self.limits) == operation);
-        let total = earlier.fold(cost, |total, demand| total.saturating_add(demand.ask.max));
-        let is_check = cost > 0 && matches!(operation, Operation::Check | Operation::CheckWithin(_));
-        (is_check && total > limit.cap()).then_some(total)
+    /// The matches of the demand whose outcome goes to `last`.
+    pub(super) fn matches_with(&self, last: AnswerPosition) -> impl Iterator<Item = AnswerPosition> {
+        self.other_parts(last).iter().map(|part| part.position).chain([last])
+    }
+
+    /// Gives the other matches of each shared demand their outcomes.
+    pub(super) fn answer_shared_demands(&mut self) {
+        for SharedDemand { last, others } in mem::take(&mut self.shared) {
+            for part in others {
+                *self.answer_at_mut(part.position) = part.answer(self.answer_at(last).clone());
+            }
+            if let Outcome::Decided(decision) = &mut self.answer_at_mut(last).outcome {
+                decision.granted = decision.granted.min(last.cost);
+            }
+        }
+    }
+
+    fn parts(&self, index: usize) -> impl Iterator<Item = Part> {
+        let last = Part { position: self.answer_positions[index], total: self.demands[index].ask.max };
+        self.other_parts(last.position).iter().copied().chain([last])
+    }
+
+    fn other_parts(&self, last: AnswerPosition) -> &[Part] {
+        let shared = self.shared.iter().find(|shared| shared.last.indices() == last.indices());
+        shared.map_or(&[], |shared| &shared.others)
+    }
+
+    fn share(&mut self, index: usize) -> &mut SharedDemand {
+        let last = self.answer_positions[index];
+        let at = self.shared.iter().position(|shared| shared.last == last).unwrap_or_else(|| {
+            self.shared.push(SharedDemand { last, others: Vec::new() });
+            self.shared.len() - 1
+        });
+        &mut self.shared[at]
+    }
+}
+
+impl Part {
+    /// Its own answer, from that of the whole demand.
+    fn answer(self, mut whole: RuleAnswer) -> RuleAnswer {
+        if let Outcome::Decided(decision) = &mut whole.outcome {
+            // A debt does not say what was left before it.
+            if decision.remaining > 0 || !whole.rule.post_paid() {
+                let later_costs = decision.granted.saturating_sub(self.total);
+                decision.remaining = decision.remaining.saturating_add(later_costs);
+            }
+            decision.granted = decision.granted.min(self.position.cost);
+            if decision.remaining >= if self.position.is_peek() { 1 } else { self.total } {
+                (decision.allowed, decision.retry_after) = (true, None);
+            }
+            if decision.remaining > 0 {
+                decision.next_unit_after = Nanos::ZERO;
+            }
+        }
+        whole
     }
 }

@@ -107,6 +107,14 @@ impl Rule {
     }
 }
 
+impl Rule {
+    /// The Unix time in milliseconds at which a block expires, if `limit` is that of a match under such an override.
+    #[must_use]
+    pub fn block_end_ms(&self, limit: &Arc<Limit>) -> Option<u64> {
+        self.options.overrides.as_ref()?.block_end_ms(limit)
+    }
+}
+
 impl Matched {
     /// Whether the rate, burst and queue come from the rule. They do under an override that sets only `billing_day` or
     /// `block_for`, but not under one that repeats the rule's numbers.

@@ -13,7 +13,7 @@ use self::table::{ByNetwork, OverrideLimit};
 pub(super) use self::table::{ExactOverrides, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{Fields, collect_all_or_none, expect_list, expect_text};
-use super::limit_fields::read_unlimited_or_blocked;
+use super::limit_fields::{is_blocked, read_unlimited_or_blocked};
 use super::normalize::Normalizers;
 use super::rule::ParsedRule;
 use super::yaml::Node;
@@ -40,6 +40,8 @@ enum Setting {
     RateOrCapacity(Limit),
     /// Only `billing_day`, on which a monthly window starts, or `block_for`. Both also apply to a caller's limit.
     Timing(Limit),
+    /// `blocked`, until this Unix time in milliseconds.
+    BlockUntil(Limit, u64),
 }
 
 /// An override from the API wins over those in the file.
@@ -115,7 +117,11 @@ pub(super) fn read(
                 collected.exact.by_key.get(&target.keys.key(counted.iter().map(|value| Some(&**value))));
             // An override from the API keeps the `billing_day` and `block_for` of one in the file.
             let limit = in_file.into_iter().fold(limit, |limit, shared| limit.with_timing_of(&shared.limit));
-            target.add(&values, Setting::RateOrCapacity(limit), Origin::Api, &mut collected, normalizers);
+            let setting = match stored.expires_at_ms.filter(|_| is_blocked(&limit)) {
+                Some(end_ms) => Setting::BlockUntil(limit, end_ms),
+                None => Setting::RateOrCapacity(limit),
+            };
+            target.add(&values, setting, Origin::Api, &mut collected, normalizers);
         }
     }
     collected.exact
@@ -143,6 +149,7 @@ impl RuleWithOverrides {
                 let limit = match setting {
                     Setting::RateOrCapacity(limit) => exact.intern(limit),
                     Setting::Timing(limit) => Arc::new(limit.clone()),
+                    Setting::BlockUntil(limit, end_ms) => exact.block_until(limit, *end_ms),
                 };
                 Arc::new(OverrideLimit { escrow: fallback.escrow(&limit), limit })
             },

@@ -28,6 +28,8 @@ pub(in crate::rules) struct ExactOverrides {
     pub(super) by_key: PrehashedMap<Key, Arc<OverrideLimit>>,
     /// The limits of all overrides that set a rate, burst or queue.
     with_rate_or_capacity: BTreeSet<Arc<Limit>>,
+    /// The limits of blocks that expire, by their address, each with its Unix time in milliseconds.
+    block_ends: BTreeMap<usize, (Arc<Limit>, u64)>,
 }
 
 /// The overrides of one rule that name networks, grouped by the positions in `per` that hold addresses.
@@ -66,6 +68,13 @@ impl ExactOverrides {
             self.with_rate_or_capacity.get(limit).cloned().unwrap_or_else(|| Arc::new(limit.clone()));
         self.with_rate_or_capacity.insert(Arc::clone(&interned));
         interned
+    }
+
+    /// Allocates the limit of a block that expires, so that [`OverrideTable::block_end_ms`] recognizes it.
+    pub(super) fn block_until(&mut self, limit: &Limit, end_ms: u64) -> Arc<Limit> {
+        let limit = Arc::new(limit.clone());
+        self.block_ends.insert(Arc::as_ptr(&limit).addr(), (Arc::clone(&limit), end_ms));
+        limit
     }
 }
 
@@ -112,6 +121,11 @@ impl OverrideTable {
     /// limit may be equal.
     pub(in crate::rules) fn sets_rate_or_capacity(&self, limit: &Arc<Limit>) -> bool {
         self.exact.with_rate_or_capacity.get(limit).is_some_and(|interned| Arc::ptr_eq(interned, limit))
+            || self.block_end_ms(limit).is_some()
+    }
+
+    pub(in crate::rules) fn block_end_ms(&self, limit: &Arc<Limit>) -> Option<u64> {
+        self.exact.block_ends.get(&Arc::as_ptr(limit).addr()).map(|&(_, end_ms)| end_ms)
     }
 
     pub(in crate::rules) fn has_exact(&self, key: Key) -> bool {

@@ -1,0 +1,55 @@
+//! Customers that an override blocks.
+
+use leasehold_decide::{CallerLimit, Hits, Usage};
+use leasehold_limit::RetryAfter;
+use leasehold_limit::check::Verdict;
+
+use crate::simulate;
+use crate::world::{Call, World, pause, rules};
+
+#[test]
+fn usage_is_recorded_and_answered_as_blocked() {
+    let with_hits = |cost, hits| Call { hits, ..Call::check("a", cost) };
+    let calls = [
+        (Call::check("a", 60).recording(Usage::Report), [60, 60]),
+        (with_hits(30, &[Hits::OfDescriptor]), [90, 60]),
+        (with_hits(5, &[Hits::OfRequest]), [95, 60]),
+        (with_hits(1, &[Hits::OfRequest]), [95, 60]),
+        (with_hits(20, &[Hits::Negative]), [75, 40]),
+    ];
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 100/day, post_paid: true", "limit: 100/day"]));
+        world.set_override("a", "blocked");
+        for (call, expected) in calls {
+            let answer = world.send(0, &call).await;
+
+            assert_eq!((answer.verdict, answer.retry_after()), (Verdict::OverLimit, Some(RetryAfter::Never)));
+            let used = Call::check("a", 0).used(&world.processes[1]).await;
+            assert_eq!([used[0].0, used[1].0], expected, "{call:?}");
+        }
+    });
+}
+
+#[test]
+fn a_block_that_expires_has_a_retry_time() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 100/day, caller_limit: true"]));
+        for (user, ttl) in [("a", Some(60)), ("b", Some(90)), ("c", None), ("10.0.0.0/8", Some(30))] {
+            world.set_override_for(user, "blocked", ttl);
+        }
+        let retry_seconds = async |user, cost| {
+            let limits = vec![CallerLimit::new("r0", "5/s", None)];
+            match world.send(0, &Call { limits, ..Call::check(user, cost) }).await.retry_after() {
+                Some(RetryAfter::In(wait)) => Some(wait.secs_ceil()),
+                Some(RetryAfter::Never) => None,
+                None => panic!("{user} is not blocked"),
+            }
+        };
+        pause(10_000).await;
+        for (user, expected) in [("a", Some(51)), ("b", Some(81)), ("c", None), ("10.1.2.3", Some(21))] {
+            assert_eq!(retry_seconds(user, 1).await, expected, "{user}");
+        }
+        pause(60_000).await;
+        assert_eq!(retry_seconds("a", 0).await, Some(1), "until a node has removed it");
+    });
+}
