@@ -19,6 +19,7 @@ mod legal;
 mod mixed_modes;
 mod outages;
 mod partial_outages;
+mod partitions;
 mod process;
 mod quotas;
 mod ratelimit;

@@ -241,7 +241,7 @@ impl Shard {
                 };
                 (units, credit.units) = (units - credited, credit.units - credited);
                 if credit.is_local && credited > 0 {
-                    self.export(key, spec, at, Change::Credit { units: credited });
+                    self.export(key, spec, at, Change::credit(credited));
                 }
             }
         }

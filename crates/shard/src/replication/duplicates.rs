@@ -48,7 +48,7 @@ impl Shard {
         self.mark_undone(id, spec.tenant, at).then_some(())?;
         if let Change::Charge { charge } = change {
             self.roll_back_charge(&RefundItem { key, cost: charge.units, charged_at: settled_at }, at);
-        } else if let Change::Credit { units } | Change::Rollback { units, .. } = change {
+        } else if let Change::Credit { units, .. } | Change::Rollback { units, .. } = change {
             let limit = spec.limit.clone().with_operation(Operation::Check);
             self.undo_credit(key, &Arc::new(LimitSpec { limit, ..*spec }), units, at);
         }

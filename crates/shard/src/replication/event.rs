@@ -30,6 +30,8 @@ pub(super) enum Change {
     /// A refund, as the units that it removed at the sender. It therefore commutes with concurrent charges.
     Credit {
         units: u64,
+        /// If it settles a reservation in a bucket: when that was charged.
+        reserved_at: Option<Stamp>,
     },
     /// The same for a reset.
     Reset {
@@ -140,7 +142,7 @@ pub struct Exchange {
 codec!(Event { key, spec, version, at, change });
 codec!(enum Change {
     0 => Charge { charge },
-    1 => Credit { units },
+    1 => Credit { units, reserved_at },
     2 => Rollback { units, charged_at },
     3 => Lockout { is_locked },
     4 => Claim { claim, claim_increase, replaces_earlier_claim },
@@ -166,11 +168,15 @@ codec!(ClaimRequest { spec, units });
 codec!(Exchange { topology, frames, claim_requests });
 
 impl Change {
+    pub(super) const fn credit(units: u64) -> Self {
+        Self::Credit { units, reserved_at: None }
+    }
+
     /// The units that it charges, or minus those that it credits. Resets do not count.
     pub(super) fn net_units(&self) -> i128 {
         match *self {
             Self::Charge { charge } => charge.units.into(),
-            Self::Credit { units } | Self::Rollback { units, .. } => -i128::from(units),
+            Self::Credit { units, .. } | Self::Rollback { units, .. } => -i128::from(units),
             Self::Reset { .. }
             | Self::ResetCorrection { .. }
             | Self::ResetTotal { .. }
@@ -223,7 +229,7 @@ impl Event {
         let limit = &self.spec.limit;
         match self.change {
             Change::Charge { charge: Charge { units, .. } }
-            | Change::Credit { units }
+            | Change::Credit { units, .. }
             | Change::Rollback { units, .. } => units == 0 || limit.charge_expiry(units, self.at) <= now,
             // The end of a lockout has the lockout's own limit, whose period is its length.
             Change::Lockout { .. } => now.since(self.at) >= limit.block_for().unwrap_or(limit.period()),
@@ -254,6 +260,7 @@ impl Frame {
         for event in &mut self.events {
             shift(&mut event.at);
             if let Change::Charge { charge: Charge { since: stamp, .. } }
+            | Change::Credit { reserved_at: Some(stamp), .. }
             | Change::Rollback { charged_at: stamp, .. } = &mut event.change
             {
                 shift(stamp);

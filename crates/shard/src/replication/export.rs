@@ -91,7 +91,7 @@ impl Shard {
             if *units > 0
                 || self.table.get(*key).is_some_and(|counter| self.limits.get(counter.limit).carried >= at)
             {
-                self.export(*key, spec, at, Change::Credit { units: *units });
+                self.export(*key, spec, at, Change::credit(*units));
             }
             self.log_credit_for_reservations(*key, spec, *units, at);
             if self.is_exported(*key, spec) || self.is_leased(*key) {

@@ -6,7 +6,7 @@
 //! - further units if the limit holds with them, and with all unstable unclaimed units, counted R times.
 //!
 //! During a partition nothing becomes stable. The k regions that still reach each other then agree on a *side*, and run the
-//! same test among themselves on a second counter, in which every unit counts R/k times. A side therefore gets k/R of the limit.
+//! same test among themselves on a second counter, in which each of their units counts R/k times. A side therefore gets k/R of the limit.
 //!
 //! Invariant: a side only shrinks until everything that it admitted is stable, so two sides never count on the same region.
 
@@ -177,7 +177,12 @@ impl Guard {
     pub(super) fn record_event(&mut self, (origin, own_region): (usize, usize), event: &Event, at: Stamp) {
         let mut noted =
             UnstableEvents { origin, version: event.version, applied_at: at, ..UnstableEvents::default() };
-        let (regions, regions_on_side, limit) = (self.regions(), self.regions_on_side(), &self.spec.limit);
+        let (regions_on_side, limit) = (self.regions_on_side(), &self.spec.limit);
+        // Usage outside the side counts once, like that from before the partition.
+        let weight = if self.excluded() >> origin & 1 == 1 { regions_on_side } else { self.regions() };
+        let as_charged = |units: u64, charged_at: Option<Stamp>, side: &Side| {
+            if charged_at > Some(side.since) { units.saturating_mul(weight) / regions_on_side } else { units }
+        };
         if let Change::Rollback { charged_at, .. } = event.change
             && origin == own_region
         {
@@ -186,7 +191,7 @@ impl Guard {
         match (&event.change, &mut self.side) {
             (Change::Charge { charge }, _) => {
                 (noted.units, noted.unclaimed_units) = (charge.units, charge.unclaimed_units);
-                self.charge_side(*charge, event.at, at);
+                self.charge_side(*charge, weight, event.at, at);
             }
             (&Change::Claim { claim, claim_increase, .. }, _) => {
                 let announced = &mut self.claims[origin];
@@ -200,24 +205,14 @@ impl Guard {
                     (noted.claim_increase, noted.until) = (claim_increase, usable_until(&claim, at));
                 }
             }
-            // A caller's refund.
-            (&Change::Credit { units }, Some(side)) => {
-                limit.perform(
-                    Operation::Refund,
-                    &mut side.counter,
-                    at,
-                    TokenRequest::exactly(units),
-                    Outstanding::NONE,
-                );
+            (&Change::Credit { units, reserved_at }, Some(side)) => {
+                let units = TokenRequest::exactly(as_charged(units, reserved_at, side));
+                limit.perform(Operation::Refund, &mut side.counter, at, units, Outstanding::NONE);
                 return;
             }
-            // Undoes the charge of a request that another shard refused.
+            // Undoes the charge of a request that another shard refused, or a part of a reservation.
             (&Change::Rollback { units, charged_at }, Some(side)) => {
-                let units = if charged_at > side.since {
-                    units.saturating_mul(regions) / regions_on_side
-                } else {
-                    units
-                };
+                let units = as_charged(units, Some(charged_at), side);
                 limit.refund(&mut side.counter, at, units, charged_at);
                 return;
             }
@@ -403,20 +398,21 @@ impl Guard {
             if is_excluded && !announced.is_written_off && announced.until <= at {
                 announced.is_written_off = true;
                 let charge = Charge::new(announced.claim.units, 0, at);
-                self.charge_side(charge, at, at);
+                self.charge_side(charge, self.regions(), at, at);
             }
         }
     }
 
-    fn charge_side(&mut self, charge: Charge, charged_at: Stamp, at: Stamp) {
-        let (regions, regions_on_side) = (u128::from(self.regions()), u128::from(self.regions_on_side()));
+    /// Each unit counts `weight`/k times.
+    fn charge_side(&mut self, charge: Charge, weight: u64, charged_at: Stamp, at: Stamp) {
+        let (weight, regions_on_side) = (u128::from(weight), u128::from(self.regions_on_side()));
         if let Some(side) = &mut self.side {
-            let parts = u128::from(charge.units) * regions + u128::from(side.remainder);
+            let parts = u128::from(charge.units) * weight + u128::from(side.remainder);
             side.remainder = saturate(parts % regions_on_side);
             // Checked units had to fit the limit, whereas reported usage may become debt.
             let (units, had_to_fit) = (
                 saturate(parts / regions_on_side),
-                saturate((u128::from(charge.had_to_fit) * regions).div_ceil(regions_on_side)),
+                saturate((u128::from(charge.had_to_fit) * weight).div_ceil(regions_on_side)),
             );
             record_peer_charge(
                 &self.spec.limit,

@@ -119,7 +119,7 @@ impl Shard {
                 // A refund may have arrived before this charge, whose tokens were spent at `since` or later.
                 self.apply_pending_credits(key, spec, charge.units, charge.since, at);
             }
-            &Change::Credit { units } => {
+            &Change::Credit { units, .. } => {
                 self.undo_duplicate_settlement(from, event, at);
                 self.import_credit(event, units, at);
             }

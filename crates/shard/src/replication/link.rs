@@ -112,7 +112,7 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
                 charge.add(*old);
                 old.remove(u64::MAX);
             }
-            (Change::Charge { charge }, Change::Credit { units })
+            (Change::Charge { charge }, Change::Credit { units, .. })
                 if limit.charge_expiry(charge.units, earlier.at) > at =>
             {
                 *units -= charge.remove(*units)
@@ -122,7 +122,10 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
             {
                 *units -= charge.remove(*units)
             }
-            (Change::Credit { units: old }, Change::Credit { units }) if limit.merges(earlier.at, at) => {
+            (Change::Credit { units: old, reserved_at: first }, Change::Credit { units, reserved_at })
+                if limit.merges(earlier.at, at) =>
+            {
+                *first = (*first).min(*reserved_at);
                 *old = old.saturating_add(std::mem::take(units));
             }
             (

@@ -80,7 +80,7 @@ impl Shard {
         let (spec, hold_spec) = (Arc::new(spec.clone()), self.stored_spec(hold)?);
         // Two regions may both have applied a retried reservation.
         let units = self.credit(hold, &hold_spec, u64::MAX, at);
-        self.export(hold, &hold_spec, at, Change::Credit { units });
+        self.export(hold, &hold_spec, at, Change::credit(units));
         if let Operation::Settle { cost, .. } = operation {
             if !self.is_leased(hold) {
                 self.drop_counter(hold);
@@ -163,7 +163,7 @@ impl Shard {
         let clipped = burst.map_or(0, |stored| lowest.saturating_sub(stored.limit.cap()));
         let units = self.credit(key, spec, unused.min(lowest).saturating_sub(clipped), at);
         self.log_credit_for_reservations(key, spec, units, at);
-        self.export(key, spec, at, Change::Credit { units });
+        self.export(key, spec, at, Change::Credit { units, reserved_at: Some(charged_at) });
     }
 
     /// Starts the log of credits for each bucket in which a new reservation waits for earlier usage to refill.

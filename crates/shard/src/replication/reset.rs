@@ -245,5 +245,5 @@ fn saturate(units: i128) -> u64 {
 }
 
 fn credit_event(key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) -> Event {
-    Event { key, spec: Arc::clone(spec), version: 0, at, change: Change::Credit { units } }
+    Event { key, spec: Arc::clone(spec), version: 0, at, change: Change::credit(units) }
 }

@@ -236,7 +236,7 @@ impl Streams {
             let is_recallable =
                 shard.is_leased(event.key) && RefillSpeed::of(&event.spec.limit) == RefillSpeed::Slow;
             let scarce = match event.change {
-                Change::Credit { units } | Change::Rollback { units, .. } => {
+                Change::Credit { units, .. } | Change::Rollback { units, .. } => {
                     // Only an empty counter has cached denials. Both amounts are rounded down,
                     // hence the extra unit.
                     let sum = credited.entry(event.key).or_insert(1);
