@@ -150,3 +150,18 @@ fn each_descriptor_of_a_reservation_on_one_counter_is_settled() {
         }
     }
 }
+
+#[test]
+fn a_peek_under_a_lower_limit_erases_no_reported_usage() {
+    simulate(async {
+        let world = World::new(1, 0, &rules(&["limit: 10/hour, post_paid: true"]));
+        let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 1_000, Nanos::from_secs(86_400)).ok();
+        let report =
+            |cost| Call { limit: limit.clone(), hits: &[Hits::OfDescriptor; 2], ..Call::check("a", cost) };
+        world.send(0, &report(900)).await;
+
+        world.send(0, &Call { second: Some(("a", 0)), ..report(5) }).await;
+
+        assert_eq!(world.send(0, &report(0)).await.matched().next().map(|rule| rule.remaining()), Some(95));
+    });
+}

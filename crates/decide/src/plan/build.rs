@@ -13,7 +13,6 @@ use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, Rule
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
 
-use super::same_counter::use_lowest_sent_limits;
 use super::{AnswerPosition, CallerLimits, InlineVec, KEEP_STORED_LIMIT, Plan};
 use crate::best_effort::BestEffortDemand;
 use crate::region::{CopyChoice, copy_or_share, id_needs_home_region, key_in_rule_scope};
@@ -68,7 +67,7 @@ impl Planner<'_> {
         // In an envoyproxy/ratelimit file, a limit switches off those that it lists under `replaces`.
         drop_replaced(&mut matches);
         if descriptors.len() > 1 && descriptors.iter().any(|descriptor| descriptor.limit_override.is_some()) {
-            use_lowest_sent_limits(&mut matches);
+            self.use_lowest_sent_limits(&mut matches);
         }
         // The caller may send its own rate and burst for rules with `caller_limit: true`.
         if !self.options.caller_limits.is_empty() {
@@ -89,6 +88,7 @@ impl Planner<'_> {
         let copy_choice = if goes_home { CopyChoice::Home } else { copy_choice };
         let mut plan = Plan { rules_version: self.book.version, ..Plan::default() };
         plan.descriptors.reserve_exact(descriptors.len());
+        let mut counters = 0;
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
             let mut answers = Vec::with_capacity(matches.len());
             for matched in matches {
@@ -107,11 +107,14 @@ impl Planner<'_> {
                 } else {
                     copy_choice
                 };
-                answers.push(self.answer_or_add(&mut plan, matched, position, copy_choice)?);
+                let answer = self.answer_or_add(&mut plan, matched, position, copy_choice)?;
+                if answer.outcome == Outcome::Unavailable {
+                    counters += 1 + usize::from(hold.is_some());
+                }
+                answers.push(answer);
             }
             plan.descriptors.push(DescriptorAnswer { matched: answers });
-            let holds = self.options.reservation_nonce.map_or(0, |_| plan.holds().count());
-            bounds::at_most("descriptors", plan.demands.len() + holds, self.demands_max, "counters")?;
+            bounds::at_most("descriptors", counters, self.demands_max, "counters")?;
         }
         Ok(plan)
     }
@@ -205,7 +208,7 @@ impl Planner<'_> {
             plan.limit(matched, limit, lease, version, self.book.since_of(self.request.domain, matched));
         let cost = position.cost;
         let demand = Demand { key, limit, ask: TokenRequest::exactly(cost), shadow };
-        if let Some(outcome) = self.join_earlier_demand(plan, rule, &demand, position) {
+        if let Some(outcome) = self.join_earlier_demand(plan, matched, &demand, position) {
             return Ok(outcome);
         }
         plan.demands.push(demand);

@@ -19,7 +19,7 @@ impl Plan {
     }
 
     /// Each match that is reserved, with the index of its demand and the number that derives its hold's key.
-    pub(super) fn holds(&self) -> impl Iterator<Item = (usize, AnswerPosition, NonZeroU64)> {
+    fn holds(&self) -> impl Iterator<Item = (usize, AnswerPosition, NonZeroU64)> {
         let reserved = self.answer_positions.iter().enumerate().filter(|(_, last)| last.hold.is_some());
         reserved.flat_map(|(index, &last)| {
             self.matches_with(last).filter_map(move |position| Some((index, position, position.hold?)))

@@ -1,13 +1,13 @@
 //! Plans the descriptors of one request that reach the same counter.
 //!
 //! Their costs are decided as one demand under one limit, so that its retry time, turn and lockout are those of the sum.
-//! Each descriptor still shows the counter as it was after its own cost.
+//! Each descriptor still shows what was left after its own cost.
 
 use std::cmp::Reverse;
 use std::mem;
 
 use leasehold_limit::check::{Outcome, RuleAnswer};
-use leasehold_limit::rules::{Matched, Rule};
+use leasehold_limit::rules::Matched;
 use leasehold_limit::{Decision, TokenRequest};
 use leasehold_model::Nanos;
 use leasehold_shard::{Demand, LimitSpec};
@@ -41,7 +41,7 @@ impl Planner<'_> {
     pub(super) fn join_earlier_demand(
         &self,
         plan: &mut Plan,
-        rule: &Rule,
+        Matched { rule, limit, .. }: &Matched,
         demand: &Demand,
         position: AnswerPosition,
     ) -> Option<Outcome> {
@@ -60,7 +60,9 @@ impl Planner<'_> {
         let (earlier, previous) = (plan.demands[last], plan.answer_positions[last]);
         let is_conditional = !earlier.operation(&plan.limits).is_unconditional();
         // A peek behind the request's own charge would miss the token that this takes.
-        let peeked = (position.is_peek() && is_conditional).then_some((last, earlier.ask.max));
+        let is_same_question =
+            position.is_peek() && is_conditional && plan.answer_at(previous).limit == *limit;
+        let peeked = is_same_question.then_some((last, earlier.ask.max));
         if let Some((index, total)) = counted.or(peeked) {
             let part = Part { position: AnswerPosition { hold: None, ..position }, total };
             plan.share(index).others.push(part);
@@ -85,19 +87,22 @@ impl Planner<'_> {
         }
         Some(Outcome::Unavailable)
     }
-}
 
-/// If descriptors send several limits for one counter, the lowest applies.
-pub(super) fn use_lowest_sent_limits(matches: &mut [Vec<Matched>]) {
-    let mut counted: Vec<_> = matches
-        .iter_mut()
-        .flatten()
-        .filter(|matched| matched.key.is_some() && matched.rule.ratelimit().is_none())
-        .collect();
-    counted.sort_by_key(|matched| (matched.key, matched.limit.cap(), Reverse(matched.limit.period())));
-    for on_one_counter in counted.chunk_by_mut(|one, other| one.key == other.key) {
-        let lowest = on_one_counter[0].clone();
-        on_one_counter.iter_mut().for_each(|matched| Matched::clone_from(matched, &lowest));
+    /// If descriptors send several limits for one counter, the lowest applies. A post-paid rule's usage and peeks keep their own:
+    /// its counter would store the lower one, and could lose usage.
+    pub(super) fn use_lowest_sent_limits(&self, matches: &mut [Vec<Matched>]) {
+        let of_descriptors = matches.iter_mut().enumerate().flat_map(|(descriptor, matches)| {
+            let is_requests_hit = self.options.hits(descriptor) == Some(Hits::OfRequest);
+            matches.iter_mut().filter(move |matched| is_requests_hit || !matched.rule.post_paid())
+        });
+        let mut counted: Vec<_> = of_descriptors
+            .filter(|matched| matched.key.is_some() && matched.rule.ratelimit().is_none())
+            .collect();
+        counted.sort_by_key(|matched| (matched.key, matched.limit.cap(), Reverse(matched.limit.period())));
+        for on_one_counter in counted.chunk_by_mut(|one, other| one.key == other.key) {
+            let lowest = on_one_counter[0].clone();
+            on_one_counter.iter_mut().for_each(|matched| Matched::clone_from(matched, &lowest));
+        }
     }
 }
 
