@@ -1,9 +1,9 @@
-//! Refunds that overtake their charge on its way to another region.
+//! Refunds that overtake their charge on its way to another region or its owner.
 
 use leasehold_decide::Usage;
 
-use crate::simulate;
 use crate::world::{Call, World, pause, rules};
+use crate::{expect, simulate, sweep};
 
 async fn record(world: &World, region: usize, usage: Usage, cost: u64) {
     world.send(region, &Call::check("a", cost).recording(usage)).await;
@@ -29,4 +29,26 @@ fn a_refund_counts_although_a_later_one_has_credited_its_charge() {
             assert_eq!(world.remaining("a").await, [97], "{algorithm}");
         });
     }
+}
+
+#[test]
+fn a_refund_does_not_overtake_its_report_in_an_outage() {
+    sweep(40, async |mut rng| {
+        let rule = "limit: 100/year, post_paid: true, on_unavailable: best_effort";
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[rule]));
+        let owner = world.cluster.node_of(world.shard("a"));
+        let node = (owner + 1) % 3;
+        world.cluster.cut.lock().extend([(node, owner), (owner, node)]);
+        let (process, has_ids) = (node + rng.pick(&[0, 3]), rng.one_in(2));
+        for (id, usage, cost) in [(1, Usage::Report, 3), (2, Usage::Report, 5), (3, Usage::Refund, 7)] {
+            let call = Call { id: has_ids.then_some(id), ..Call::check("a", cost).recording(usage) };
+            world.send(process, &call.hurried()).await;
+            pause(rng.below(200)).await;
+        }
+        world.cluster.cut.lock().clear();
+        pause(5_000).await;
+
+        let remaining = world.remaining("a").await;
+        expect(remaining == [99], (remaining, process, has_ids))
+    });
 }

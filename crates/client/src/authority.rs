@@ -379,9 +379,11 @@ fn usage_to_keep(mut proposal: Proposal) -> Option<Proposal> {
     let Batch { limits, commands, .. } = &mut proposal.batch;
     let Some(Command::Acquire(Acquire { id, demands, .. })) = commands.first_mut() else { return None };
     let all = demands.len();
-    demands.retain(|demand| demand.spec(limits).is_some_and(outlasts_deadline));
+    demands.retain(|demand| demand.operation(limits).is_report_or_refund());
+    let is_kept = !demands.is_empty()
+        && demands.iter().all(|demand| demand.spec(limits).is_some_and(outlasts_deadline));
     // Under an id, a part would make the caller's retry count as another request.
-    (!demands.is_empty() && (id.is_none() || demands.len() == all)).then_some(proposal)
+    (is_kept && (id.is_none() || demands.len() == all)).then_some(proposal)
 }
 
 fn reset_or_refunded_keys(Proposal { batch, .. }: &Proposal) -> Vec<Key> {

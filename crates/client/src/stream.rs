@@ -233,7 +233,7 @@ impl Shared {
             let mut pending = self.pending.lock();
             let before = pending.next_deadline();
             let queued = pending.enqueue(id, traced, (Instant::now(), deadline), responder);
-            if before.is_none_or(|before| deadline < before) {
+            if pending.next_deadline() != before {
                 self.earlier_deadline.notify_one();
             }
             queued

@@ -42,6 +42,11 @@ impl<T: Copy + Ord, V> Pending<T, V> {
         self.requests.get_mut(&number).map(|(_, request)| request)
     }
 
+    /// The requests with a lower number.
+    pub fn before(&self, number: u64) -> impl Iterator<Item = &V> {
+        self.requests.range(..number).map(|(_, (_, request))| request)
+    }
+
     /// The time and number of the request that is due first.
     #[must_use]
     pub fn first_due(&self) -> Option<(T, u64)> {

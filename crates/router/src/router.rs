@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::calls::{Calls, Finished};
 use crate::permits::Permits;
-use crate::spread::{ArrivalOrder, RecentRefusals, RecentReports};
+use crate::spread::{ArrivalOrder, OpenReports, RecentRefusals, RecentReports};
 use crate::{Group, Host, Message, MessageId, Meters, Request, RequestError, Response, Time};
 
 /// Routes commands to the leaders of their groups. Clones share one router.
@@ -39,6 +39,7 @@ pub(crate) struct Shared<H> {
     /// For usage reports to outlive their deadline.
     pub(crate) report_permits: Permits,
     pub(crate) recent_reports: Mutex<RecentReports>,
+    pub(crate) open_reports: Mutex<OpenReports>,
     pub(crate) transfer_permits: Permits,
 }
 
@@ -90,6 +91,7 @@ impl<H: Host> Router<H> {
             unknown_outcome_permits,
             grace_permits,
             recent_reports: Mutex::default(),
+            open_reports: Mutex::default(),
             report_permits,
             transfer_permits,
         }))

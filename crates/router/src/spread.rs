@@ -29,7 +29,7 @@ use crate::{Count, Host, RequestError, Router, Time, late};
 use acquire::MultiShardAcquire;
 pub(crate) use arrival_order::ArrivalOrder;
 pub(crate) use refusers::RecentRefusals;
-pub(crate) use reports::RecentReports;
+pub(crate) use reports::{OpenReports, RecentReports};
 use reports::{REPORT_MAX, is_report};
 use split::{only_shard, split_refund, split_reset};
 

@@ -71,6 +71,8 @@ async fn a_sidecar_delivers_reports_after_a_partition() {
         assert_eq!(report(&fleet, "open", 10, Some("retried")).await, 503);
         // A caller without an id cannot have its retries recognised.
         assert_eq!(report(&fleet, "open", 1_000, None).await, 503);
+        let both = json!({ "domain": "llm", "attributes": { "open": "a", "own": "a" }, "cost": 1_000 });
+        assert_eq!(fleet.http(0).post("/v1/report", &both).await.status, 503);
     }
     fleet.heal();
     fleet.wait_until_none_is_degraded().await;

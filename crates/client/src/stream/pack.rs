@@ -7,7 +7,7 @@ use std::time::Duration;
 use leasehold_lease::LeaseRequest;
 use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos, RequestId, TraceContext};
-use leasehold_shard::{Acquired, Command, Demand, RefundItem, limit_index};
+use leasehold_shard::{Acquired, Command, Demand, LimitSpec, RefundItem, limit_index};
 use leasehold_wire::lease::{
     BATCH_REQUESTS_MAX, BatchedRequest, ITEMS_MAX, REQUEST_BYTES_MAX, RequestBatch, RequestKind,
     RequestedLease, RequestedLimit, USAGE_MAX,
@@ -84,11 +84,20 @@ impl Operation {
     /// Whether it is still sent after its deadline: it has such a report or refund, and at most peeks beside those.
     pub(super) fn outlasts_deadline(&self) -> bool {
         let Self::Exact { limits, what: RequestKind::Acquire(demands) } = self else { return false };
-        let outlasts = |demand: &Demand| {
-            let limit = usize::try_from(demand.limit).ok().and_then(|index| limits.get(index));
-            limit.is_some_and(|limit| outlasts_deadline(&limit.spec))
-        };
+        let outlasts = |demand: &Demand| limit_of(demand, limits).is_some_and(outlasts_deadline);
         demands.iter().any(outlasts) && demands.iter().all(|demand| outlasts(demand) || demand.ask.is_peek())
+    }
+
+    /// The counters to which it applies `operation`.
+    pub(super) fn keys_under(&self, operation: leasehold_limit::Operation) -> impl Iterator<Item = Key> {
+        let (limits, demands) = match self {
+            Self::Exact { limits, what: RequestKind::Acquire(demands) } => (&limits[..], &demands[..]),
+            Self::Exact { .. } | Self::Lease { .. } => (&[][..], &[][..]),
+        };
+        let has_operation = move |demand: &&Demand| {
+            limit_of(demand, limits).is_some_and(|spec| spec.limit.operation() == operation)
+        };
+        demands.iter().filter(has_operation).map(|demand| demand.key)
     }
 
     /// The rollback of a check that was admitted too late, unless it failed open. The engine cancels late reservations.
@@ -128,6 +137,10 @@ impl Operation {
         };
         ASK_BYTES + limits * LIMIT_BYTES + item_count * ITEM_BYTES
     }
+}
+
+fn limit_of<'a>(demand: &Demand, limits: &'a [RequestedLimit]) -> Option<&'a LimitSpec> {
+    Some(&limits.get(usize::try_from(demand.limit).ok()?)?.spec)
 }
 
 fn demands(what: &RequestKind) -> &[Demand] {

@@ -68,11 +68,18 @@ struct OpenRequest {
     _generated: OpenIds,
 }
 
+impl OpenRequest {
+    /// Keeps a report open without its caller, who must be answered now.
+    fn release_caller(&mut self) -> Option<Responder> {
+        self.responder.take().inspect(|_| self.deadline += REPORT_KEPT_FOR)
+    }
+}
+
 /// Only a usage report gets beyond the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     First,
-    /// A node has not confirmed it. It is in no queue until it is due.
+    /// A node has not confirmed it, or the report that it refunds. It is in no queue until it is due.
     Paused,
     Repeated,
     /// It is in no queue, and only keeps its id from being acknowledged.
@@ -165,19 +172,18 @@ impl PendingRequests {
         let is_probe = self.reachability.is_failing() && tag.is_multiple_of(PROBE_EVERY);
         let key = traced.operation.routing_key().filter(|_| !is_probe);
         let via = key.map_or(StreamChoice::Primary, |key| self.queues.route(key, now));
-        self.open.insert(
-            tag,
-            deadline,
-            OpenRequest {
-                id,
-                traced,
-                deadline,
-                responder: Some(responder),
-                stage: Stage::First,
-                has_generated_id,
-                _generated: generated,
-            },
-        );
+        let (responder, stage) = (Some(responder), Stage::First);
+        let mut open =
+            OpenRequest { id, traced, deadline, responder, stage, has_generated_id, _generated: generated };
+        if self.follows_kept_report(tag, &open)
+            && self.may_keep(&open)
+            && let Some(caller) = open.release_caller()
+        {
+            caller.respond(Outcome::Unanswered(UndecidedReason::Unreachable));
+            self.pause(tag, open, now);
+            return Ok(());
+        }
+        self.open.insert(tag, deadline, open);
         self.leases.extend(lease_id.map(|id| (id, tag)));
         let queue = self.queues.of(via);
         // The stream's task drains the queue, so only the first request needs to wake it.
@@ -291,19 +297,17 @@ impl PendingRequests {
         queue.silent_since = (!queue.in_flight.is_empty()).then_some(now);
         queue.overdue_since = None;
         let (mut open, mut outcome) = (self.close(answer.tag)?, answer.outcome);
-        let responder = open.responder.take();
         let is_unanswered = matches!(outcome, Outcome::Unanswered(_));
         if is_unanswered && open.stage == Stage::Repeated {
             // In an outage, the node keeps retrying its copies for longer than this report stays open.
             self.never_acknowledge(open.id);
         }
-        if is_unanswered && self.may_keep(&open) {
-            if responder.is_some() {
-                open.deadline += REPORT_KEPT_FOR;
-            }
+        let is_kept = is_unanswered && self.may_keep(&open);
+        let responder = if is_kept { open.release_caller() } else { open.responder.take() };
+        if is_kept {
             // `Overloaded` would tell the caller that it is not recorded.
             outcome = Outcome::Unanswered(UndecidedReason::Unreachable);
-            self.open.insert(answer.tag, now + REPORT_PAUSE, OpenRequest { stage: Stage::Paused, ..open });
+            self.pause(answer.tag, open, now);
         } else if open.stage == Stage::Repeated {
             self.open.insert(
                 answer.tag,
@@ -322,17 +326,24 @@ impl PendingRequests {
                 self.queues.primary.overdue_since.get_or_insert(now);
             }
             let mut open = self.close(tag).expect("a due request is open");
+            if open.stage == Stage::Paused
+                && now + REPORT_PAUSE < open.deadline
+                && self.follows_kept_report(tag, &open)
+            {
+                self.pause(tag, open, now);
+                continue;
+            }
             if open.stage == Stage::Paused {
                 self.queues.primary.unsent.insert(tag);
                 self.queues.primary.wake.notify_one();
                 self.open.insert(tag, open.deadline, OpenRequest { stage: Stage::Repeated, ..open });
                 continue;
             }
-            let responder = open.responder.take();
-            if responder.is_some() && self.may_keep(&open) {
-                open.deadline += REPORT_KEPT_FOR;
+            if open.responder.is_some() && self.may_keep(&open) {
+                responders.extend(open.release_caller());
                 self.open.insert(tag, open.deadline, open);
             } else {
+                responders.extend(open.responder);
                 self.queues.all().any(|queue| queue.unsent.remove(&tag));
                 if open.has_generated_id
                     && let Some(queue) = self.queues.all().find(|queue| queue.in_flight.contains_key(&tag))
@@ -340,7 +351,6 @@ impl PendingRequests {
                     queue.abandoned.insert(tag, open.traced.operation);
                 }
             }
-            responders.extend(responder);
         }
         responders
     }
@@ -372,6 +382,20 @@ impl PendingRequests {
 
     fn may_keep(&self, open: &OpenRequest) -> bool {
         open.traced.operation.outlasts_deadline() && self.open.count() < KEPT_REPORTS_MAX
+    }
+
+    /// Whether it refunds a counter with an earlier report that is still unconfirmed. Sent now, it could find nothing to credit.
+    fn follows_kept_report(&self, tag: u64, open: &OpenRequest) -> bool {
+        open.traced.operation.keys_under(leasehold_limit::Operation::Refund).any(|refunded| {
+            let kept =
+                self.open.before(tag).filter(|one| one.responder.is_none() && one.stage != Stage::Confirmed);
+            kept.flat_map(|one| one.traced.operation.keys_under(leasehold_limit::Operation::Report))
+                .any(|key| key == refunded)
+        })
+    }
+
+    fn pause(&mut self, tag: u64, open: OpenRequest, now: Instant) {
+        self.open.insert(tag, now + REPORT_PAUSE, OpenRequest { stage: Stage::Paused, ..open });
     }
 
     fn close(&mut self, tag: u64) -> Option<OpenRequest> {

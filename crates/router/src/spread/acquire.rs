@@ -201,9 +201,12 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     async fn all_at_once(&self) -> Result<Reply, RequestError> {
         let calls: Vec<_> =
             self.parts.iter().map(|part| self.part_call(part, Operation::Bind, false)).collect();
+        let replies = self.parts.iter().zip(&calls).map(|(part, call)| async move {
+            let _open = self.router.follow_reports(part, self.deadline).await;
+            self.reply(part, call).await
+        });
         let mut outcomes = Vec::with_capacity(calls.len());
-        for reply in join_all(self.parts.iter().zip(&calls).map(|(part, call)| self.reply(part, call))).await
-        {
+        for reply in join_all(replies).await {
             match reply {
                 Ok(Reply::Acquired(acquired)) => outcomes.push(Outcome::Decided(acquired)),
                 Ok(other) => return Ok(other),

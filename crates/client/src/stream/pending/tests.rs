@@ -62,6 +62,14 @@ fn reset(keys: usize) -> Option<Operation> {
     Operation::exact(Vec::new(), Command::Reset(Reset { keys: vec![Key::MIN; keys] }))
 }
 
+fn usage(operation: leasehold_limit::Operation, key: Key) -> Operation {
+    let mut limit = global(5);
+    limit.spec.limit =
+        limit.spec.limit.with_operation(operation).with_when_late(leasehold_limit::late::WhenLate::Charge);
+    let demands = vec![Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
+    Operation::Exact { limits: vec![limit], what: RequestKind::Acquire(demands) }
+}
+
 fn id(seq: u64) -> RequestId {
     RequestId { session: WALLET_SESSION, seq }
 }
@@ -343,11 +351,7 @@ fn watermarks(pending: &mut PendingRequests, now: Instant) -> Vec<Settled> {
 fn an_unconfirmed_report_is_repeated_and_not_acknowledged_while_a_node_may_retry_it() {
     for is_outage in [false, true] {
         let (mut pending, now) = pending();
-        let mut limit = global(5);
-        limit.spec.limit = limit.spec.limit.with_operation(leasehold_limit::Operation::Report);
-        limit.spec.limit = limit.spec.limit.with_when_late(leasehold_limit::late::WhenLate::Charge);
-        let demands = vec![Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
-        let report = Operation::Exact { limits: vec![limit], what: RequestKind::Acquire(demands) };
+        let report = usage(leasehold_limit::Operation::Report, Key::MIN);
         pending.enqueue(None, report, (now, later(now, 1)), Responder::Caller(oneshot::channel().0)).unwrap();
         let attempt = |pending: &mut PendingRequests, second, is_confirmed| {
             let now = later(now, second);
@@ -373,4 +377,26 @@ fn an_unconfirmed_report_is_repeated_and_not_acknowledged_while_a_node_may_retry
         assert_eq!(pending.open_count(), 0);
         assert_eq!(acknowledges(watermarks(&mut pending, later(now, 6))), !is_outage);
     }
+}
+
+#[test]
+fn a_refund_waits_until_the_kept_report_of_its_counter_is_confirmed() {
+    use leasehold_limit::Operation::{Refund, Report};
+
+    let (mut pending, now) = pending();
+    for (second, operation, key) in [(0, Report, 1), (1, Refund, 1), (2, Refund, 2)] {
+        let (now, caller) = (later(now, second), Responder::Caller(oneshot::channel().0));
+        pending.enqueue(None, usage(operation, Key::from_u128(key)), (now, now), caller).unwrap();
+        pending.take_expired(now);
+    }
+    let tags_sent = |pending: &mut PendingRequests, second| {
+        pending.take_expired(later(now, second));
+        let batch = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, later(now, second));
+        batch.into_iter().flat_map(|batch| batch.asks).map(|ask| ask.tag).collect::<Vec<_>>()
+    };
+
+    assert_eq!(tags_sent(&mut pending, 3), [1, 3]);
+    assert!(tags_sent(&mut pending, 4).is_empty());
+    pending.answered(StreamChoice::Primary, answer(1), later(now, 4));
+    assert_eq!(tags_sent(&mut pending, 5), [2]);
 }
