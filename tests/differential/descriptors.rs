@@ -152,16 +152,37 @@ fn each_descriptor_of_a_reservation_on_one_counter_is_settled() {
 }
 
 #[test]
-fn a_peek_under_a_lower_limit_erases_no_reported_usage() {
-    simulate(async {
-        let world = World::new(1, 0, &rules(&["limit: 10/hour, post_paid: true"]));
-        let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 1_000, Nanos::from_secs(86_400)).ok();
-        let report =
-            |cost| Call { limit: limit.clone(), hits: &[Hits::OfDescriptor; 2], ..Call::check("a", cost) };
-        world.send(0, &report(900)).await;
+fn a_peek_under_another_limit_erases_no_reported_usage() {
+    let sent =
+        |n, seconds| Limit::new(Algorithm::FixedWindow(Window::Epoch), n, Nanos::from_secs(seconds)).ok();
+    let report =
+        |cost| Call { limit: sent(1_000, 86_400), hits: &[Hits::OfDescriptor; 2], ..Call::check("a", cost) };
+    for algorithm in ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"] {
+        for peeked in [None, sent(20, 86_400), sent(20, 1)] {
+            let peek_last = Call { second: Some(("a", 0)), second_limit: peeked.clone(), ..report(5) };
+            let peek_first = Call {
+                limit: peeked,
+                second: Some(("a", 5)),
+                second_limit: sent(1_000, 86_400),
+                ..report(0)
+            };
+            for (call, index) in [(peek_last, 0), (peek_first, 1)] {
+                simulate(async {
+                    let world = World::new(
+                        1,
+                        0,
+                        &rules(&[&format!("limit: 10/hour, algorithm: {algorithm}, post_paid: true")]),
+                    );
+                    world.send(0, &report(900)).await;
+                    pause(2_000).await;
 
-        world.send(0, &Call { second: Some(("a", 0)), ..report(5) }).await;
+                    let shown = world.send(0, &call).await.matched().nth(index).map(|rule| rule.remaining());
 
-        assert_eq!(world.send(0, &report(0)).await.matched().next().map(|rule| rule.remaining()), Some(95));
-    });
+                    pause(3_000).await;
+                    let later = world.send(0, &report(0)).await.matched().next().map(|rule| rule.remaining());
+                    assert_eq!([shown, later], [Some(95); 2], "{algorithm}: {call:?}");
+                });
+            }
+        }
+    }
 }

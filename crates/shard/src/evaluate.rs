@@ -27,7 +27,7 @@ pub(crate) struct Evaluation {
 }
 
 /// One counter as the acquire would leave it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct TouchedCounter {
     pub(crate) key: Key,
     pub(crate) limit_ref: LimitRef,
@@ -247,7 +247,25 @@ fn is_older(spec: &LimitSpec, stored_limit: &LimitSpec) -> bool {
 }
 
 impl<'a> Evaluator<'a> {
+    /// A demand that changes nothing must not convert its counter for the others, which can drop usage.
     fn demand(&mut self, demand: &Demand) -> Result<Decision, Refusal> {
+        let earlier = self.touched.iter().position(|touched| touched.key == demand.key);
+        // Older replicas convert it, and must reach the same state.
+        let Some(i) = earlier.filter(|_| self.shard.replication.has_feature_level_10()) else {
+            return self.decide_demand(demand);
+        };
+        if !self.touched[i].changed {
+            self.touched.remove(i);
+        } else if demand.ask.is_peek() {
+            let before = self.touched[i].clone();
+            let decision = self.decide_demand(demand);
+            self.touched[i] = before;
+            return decision;
+        }
+        self.decide_demand(demand)
+    }
+
+    fn decide_demand(&mut self, demand: &Demand) -> Result<Decision, Refusal> {
         let limit_index = usize::try_from(demand.limit).map_err(|_| Refusal::Malformed)?;
         let spec = self.limits.get(limit_index).ok_or(Refusal::Malformed)?;
         let operation = spec.limit.operation();
