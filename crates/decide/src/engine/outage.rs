@@ -15,7 +15,7 @@ use crate::best_effort::BestEffortCounters;
 use crate::breaker::Probe;
 use crate::deadline::Deadline;
 use crate::plan::{Plan, Planner};
-use crate::{Authority, CheckError, Host};
+use crate::{Authority, CheckError, Host, Proposal};
 
 /// A failure that took less than this, and less than half its timeout, needs no breaker: the authority already fails fast.
 const SLOW_FAILURE: Duration = Duration::from_millis(100);
@@ -91,9 +91,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         plan.reduce_to_unconditional();
         let id = planner.request.request_id.map(|id| salted_by_operation(id, planner));
-        let (authority, proposal) = (Arc::clone(&self.authority), plan.take_proposal(id));
-        tokio::spawn(async move { authority.propose(proposal, deadline.0).await });
+        self.propose_in_background(plan.take_proposal(id), deadline);
         true
+    }
+
+    fn propose_in_background(&self, proposal: Proposal, deadline: Deadline) {
+        let authority = Arc::clone(&self.authority);
+        tokio::spawn(async move { authority.propose(proposal, deadline.0).await });
     }
 
     /// Decides the `down` counters by fallback and the rest by their owners.
@@ -108,8 +112,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         fallback.retain(|key| down.contains(key));
         let has_id = planner.request.request_id.is_some();
         if !has_id && let Some(reports) = fallback.reports() {
-            let authority = Arc::clone(&self.authority);
-            tokio::spawn(async move { authority.propose(reports, deadline.0).await });
+            self.propose_in_background(reports, deadline);
         }
         let _pending = self.await_pending_costs(&fallback, deadline).await;
         self.spend_reserve(&mut fallback, false);
