@@ -25,6 +25,7 @@ x-limit. It skips requests with x-skip. With `stacked`, a second limiter follows
 
 import json
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -81,6 +82,16 @@ class Driver:
         if "error" in reply:
             raise DriverError(reply["error"], reply.get("request_id"))
         return reply.get("result")
+
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Meanwhile, the kernel queues connections to the driver's applications."""
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            os.waitpid(self._process.pid, os.WUNTRACED)
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
 
     def close(self) -> None:
         self._process.kill()

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import socket
+import struct
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -188,6 +189,20 @@ def test_the_client_is_the_first_untrusted_address_from_the_right(app: Subject, 
         for lines, expected in cases.items():
             app.request("GET /items", **{options.get("forwarded_header", "x-forwarded-for"): lines.split("\n")})
             assert relay.calls.pop().attributes["ip"] == expected, lines
+
+
+@pytest.mark.parametrize("app", HTTP, indirect=True)
+@pytest.mark.parametrize("options", [{}, {"trusted_proxies": ["unix"]}], ids=["direct", "unix"])
+def test_a_reset_connection_counts_under_no_other_address(app: Subject, relay: Relay, options: dict[str, Any]) -> None:
+    app.connect(addresses=[relay.address]).serve(**options)
+    assert app.request(x_cost=0).status == 200
+    with app.driver.suspended():
+        for _ in range(5):
+            with app.start(x_cost=0, x_forwarded_for="192.0.2.1") as connection:
+                connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    # Round trips, in which the server handles the queued requests.
+    assert [app.request(x_cost=0).status for _ in range(3)] == [200] * 3
+    assert {call.attributes["ip"] for call in relay.calls} == {"127.0.0.1"}
 
 
 def test_an_outage_gets_the_declared_answer(app: Subject, down: str) -> None:

@@ -76,6 +76,7 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
     const { options } = this;
     const { client, maxWaitMs } = options;
     if (options.skip && (await options.skip(request))) return { headers: {} };
+    if (hasLostPeer(request.socket)) return refusal(503);
     const attributes = { ...this.#attributes(request), ...(await options.attributes?.(request)) };
     const cost = (await options.cost?.(request)) ?? 1;
     const limits = await options.limits?.(request);
@@ -147,6 +148,11 @@ export function headersToSet(
     if (!(isLooser && name.startsWith("x-ratelimit-"))) headers[name] = items ? `${items}, ${value}` : value;
   }
   return headers;
+}
+
+/** A reset or closed TCP connection has no peer address, and must not pass for a Unix socket. */
+function hasLostPeer(socket: IncomingMessage["socket"]): boolean {
+  return !socket.remoteAddress && (socket.destroyed || Boolean(socket.localAddress));
 }
 
 function abortOnClose(response: ServerResponse): AbortSignal {

@@ -1,8 +1,9 @@
 """The end user's address behind trusted proxies, spelled as the server's /v1/authorize spells it."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from typing import Any
 
 Address = IPv4Address | IPv6Address
 
@@ -38,6 +39,12 @@ class AddressResolver:
 
     def _trusts(self, address: Address | None) -> bool:
         return self._trusts_unix if address is None else any(address in network for network in self._networks)
+
+
+def has_lost_peer(scope: Mapping[str, Any]) -> bool:
+    """In ASGI, a reset TCP connection has no client, and must not pass for a Unix socket."""
+    server = scope.get("server")
+    return bool(not scope.get("client") and server and _parse(server[0]))
 
 
 def _parse_network(text: str) -> IPv4Network | IPv6Network:

@@ -43,7 +43,8 @@ class Incoming(NamedTuple):
     path: str
     """Percent-decoded."""
     route: str | None
-    peer: str
+    peer: str | None
+    """None if the connection was reset before the server read its address."""
     header: Callable[[str], str | None]
 
 
@@ -99,7 +100,9 @@ class Gate(Generic[R]):
         options = self._options
         if "skip" in options and options["skip"](request):
             return Admission()
-        attributes = self._attributes(incoming)
+        if incoming.peer is None:
+            return _refusal(503, {})
+        attributes = self._attributes(incoming, incoming.peer)
         if "attributes" in options:
             attributes = {**attributes, **options["attributes"](request)}
         cost = options["cost"](request) if "cost" in options else 1
@@ -141,7 +144,7 @@ class Gate(Generic[R]):
             except RejectedError as error:
                 self._client._warn("settling failed", error)
 
-    def _attributes(self, incoming: Incoming) -> Attributes:
+    def _attributes(self, incoming: Incoming, peer: str) -> Attributes:
         method, path, route = incoming.method.upper(), incoming.path, incoming.route
         if route:
             path = path.rstrip("/") + ("/" if route.endswith("/") else "")
@@ -154,7 +157,7 @@ class Gate(Generic[R]):
             "path": quote(path or "/", safe="/!$&'()*+,;=:@", errors="replace"),
             "route": route,
             "host": re.sub(r"\.?(:\d*)?$", "", incoming.header("host") or "").lower() or None,
-            "ip": self._addresses.resolve(incoming.peer, incoming.header(self._addresses.header) or ""),
+            "ip": self._addresses.resolve(peer, incoming.header(self._addresses.header) or ""),
             "api_key": incoming.header("x-api-key") or None,
         }
 

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Mu
 from dataclasses import dataclass
 from typing import Any, Unpack
 
+from ._address import has_lost_peer
 from ._client import AsyncClient
 from ._middleware import Gate, Incoming, Options, body_length
 from ._operations import Steps
@@ -98,7 +99,8 @@ class RateLimitMiddleware:
         router = scope.get("router") or scope.get("app") or self.app
         route = _route(getattr(router, "routes", ()), {**scope, "root_path": root})
         request = Request(scope.get("method", "GET"), path, _Headers(lines), scope)
-        return request, Incoming(request.method, path, route, (scope.get("client") or ("",))[0], header)
+        peer = None if has_lost_peer(scope) else (scope.get("client") or ("",))[0]
+        return request, Incoming(request.method, path, route, peer, header)
 
 
 class _Headers(Mapping[str, str]):

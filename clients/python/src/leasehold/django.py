@@ -11,6 +11,7 @@ from django.core.signals import request_finished
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
 from django.urls import LocalePrefixPattern
 
+from ._address import has_lost_peer
 from ._client import Client
 from ._middleware import Admission, Gate, Incoming, with_braces
 
@@ -53,7 +54,8 @@ class RateLimitMiddleware:
         # If an option's function raises, __call__ must not run it again.
         request.META[_ADMISSION] = None
         path, route = _path_and_route(request)
-        incoming = Incoming(request.method or "", path, route, request.META.get("REMOTE_ADDR", ""), request.headers.get)
+        peer = None if has_lost_peer(getattr(request, "scope", {})) else request.META.get("REMOTE_ADDR", "")
+        incoming = Incoming(request.method or "", path, route, peer, request.headers.get)
         admission = request.META[_ADMISSION] = self._client._run(self._gate.admit(request, incoming))
         if admission.refusal:
             return HttpResponse(admission.refusal, status=admission.status, headers=dict(admission.headers))
