@@ -8,7 +8,7 @@ use leasehold_decide::{BatchOrder, CallerLimit, Decider};
 use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, simulate, sweep};
+use crate::{ALGORITHMS, expect, simulate, sweep};
 
 /// A `+` for each admitted call, and a `-` for each refused one.
 async fn verdicts(calls: &[Call], process: &impl Decider) -> String {
@@ -25,7 +25,7 @@ fn the_earlier_checks_of_a_client_get_its_last_tokens() {
     sweep(200, async |mut rng| {
         let rule = format!(
             "limit: 10/day, algorithm: {}, {}",
-            rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]),
+            rng.pick(&ALGORITHMS),
             rng.pick(&["lease: auto", "lease: never", "block_for: 1h", "on_unavailable: best_effort"]),
         );
         let beside = rng.pick(&[None, Some("limit: 1000/day"), Some("limit: 1000/day, shard_with: r0")]);
@@ -58,7 +58,7 @@ fn checks_that_match_different_rules_or_differ_in_having_an_id_keep_their_order(
             format!(
                 "limit: {}/day, algorithm: {}, {}{when}",
                 rng.pick(&[3, 10, 25, 1_000]),
-                rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]),
+                rng.pick(&ALGORITHMS),
                 rng.pick(&["lease: auto", exact, "block_for: 1h", "post_paid: true", "shadow: true"]),
             )
         };

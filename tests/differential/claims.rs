@@ -4,13 +4,13 @@ use futures_util::future::join_all;
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, sweep, sweep_with};
+use crate::{ALGORITHMS, expect, sweep, sweep_with};
 
 #[test]
 fn a_caller_that_retries_slowly_or_in_each_region_in_turn_gets_the_last_tokens() {
     sweep(120, async |mut rng| {
         let (regions, cost) = (rng.pick(&[2, 3, 3]), rng.pick(&[1, 1, 60]));
-        let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+        let algorithm = rng.pick(&ALGORITHMS);
         let rule = format!("limit: {cost}/day, algorithm: {algorithm}, on_unavailable: deny");
         let world = World::new(regions, rng.below(u64::MAX), &rules(&[&rule]));
         let (first_place, is_hurried) = (rng.pick(&[0, world.processes.len() / 2]), rng.one_in(2));
@@ -42,7 +42,7 @@ fn a_caller_that_returns_minutes_later_finds_its_claim() {
         let (regions, cost) = (rng.pick(&[2, 3, 3]), rng.pick(&[1, 1, 60]));
         let limits: Vec<_> = (0..=rng.below(3))
             .map(|_| {
-                let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+                let algorithm = rng.pick(&ALGORITHMS);
                 format!("limit: {}/day, algorithm: {algorithm}, on_unavailable: deny", cost + rng.below(cost))
             })
             .collect();
@@ -93,7 +93,7 @@ fn callers_that_keep_retrying_get_the_whole_of_several_limits() {
         let total: u64 = callers.iter().map(|caller| caller.cost * caller.requests).sum();
         let limits: Vec<_> = (0..=rng.below(3))
             .map(|_| {
-                let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+                let algorithm = rng.pick(&ALGORITHMS);
                 let (n, mode) =
                     (total + rng.pick(&[0, 0, 1, 100]), rng.pick(&["deny", "deny", "deny", "allow"]));
                 let option = rng.pick(&["", "", "", ", post_paid: true", ", block_for: 1h"]);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::cluster::SHARDS;
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, simulate, sweep, sweep_with};
+use crate::{ALGORITHMS, Rng, simulate, sweep, sweep_with};
 
 /// Cuts random links, and replaces leaders if `crashes`. It ends with everything healed.
 pub(crate) async fn disturb(world: &World, mut rng: Rng, crashes: bool) {
@@ -42,7 +42,7 @@ fn once_quiet_usage_is_what_was_admitted_less_what_was_refunded() {
     sweep_with(80, &[2_064, 2_817], async |mut rng| {
         let (regions, n) = (rng.pick(&[1, 2, 3, 5]), rng.pick(&[30, 900, 9_000]));
         let has_cuts = rng.one_in(3) && regions > 1;
-        let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+        let algorithm = rng.pick(&ALGORITHMS);
         let (mode, option) =
             (rng.pick(&["allow", "deny", "best_effort"]), rng.pick(&["", "", "", ", post_paid: true"]));
         let quota = format!("limit: {n}/year, algorithm: {algorithm}, on_unavailable: {mode}{option}");
@@ -243,7 +243,7 @@ fn a_busy_key_gets_its_rate_wherever_its_callers_are() {
 #[test]
 fn under_a_strict_post_paid_limit_only_one_request_overdraws() {
     sweep(60, async |mut rng| {
-        let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+        let algorithm = rng.pick(&ALGORITHMS);
         let rule = format!("limit: 1000/year, algorithm: {algorithm}, post_paid: true, on_unavailable: deny");
         let (regions, cost, is_cut) = (rng.pick(&[2, 3, 5]), rng.pick(&[30, 170, 600, 5_000]), rng.one_in(3));
         let world = World::new(regions, rng.below(u64::MAX), &rules(&[&rule]));

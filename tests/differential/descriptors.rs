@@ -4,8 +4,8 @@ use leasehold_decide::{Decider as _, Hits, Settlement};
 use leasehold_limit::{Algorithm, Limit, RetryAfter, Window};
 use leasehold_model::Nanos;
 
-use crate::simulate;
 use crate::world::{Call, World, pause, rules};
+use crate::{ALGORITHMS, simulate};
 
 async fn admitted(world: &World, call: &Call, calls: usize) -> usize {
     let mut admitted = 0;
@@ -157,7 +157,7 @@ fn a_peek_under_another_limit_erases_no_reported_usage() {
         |n, seconds| Limit::new(Algorithm::FixedWindow(Window::Epoch), n, Nanos::from_secs(seconds)).ok();
     let report =
         |cost| Call { limit: sent(1_000, 86_400), hits: &[Hits::OfDescriptor; 2], ..Call::check("a", cost) };
-    for algorithm in ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"] {
+    for algorithm in ALGORITHMS {
         for peeked in [None, sent(20, 86_400), sent(20, 1)] {
             let peek_last = Call { second: Some(("a", 0)), second_limit: peeked.clone(), ..report(5) };
             let peek_first = Call {

@@ -5,13 +5,13 @@ use leasehold_decide::{Decider as _, Settlement, Usage};
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, expect, sweep};
+use crate::{ALGORITHMS, Rng, expect, sweep};
 
 /// Three regions in which the user `a` has used 200 of up to three limits of 1000. Also returns the rules.
 async fn partly_used(rng: &mut Rng, options: &[&str]) -> (World, Vec<String>) {
     let limits: Vec<_> = (0..=rng.below(3))
         .map(|_| {
-            let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+            let algorithm = rng.pick(&ALGORITHMS);
             format!("limit: 1000/day, algorithm: {algorithm}, on_unavailable: {}", rng.pick(options))
         })
         .collect();

@@ -8,7 +8,7 @@ use leasehold_decide::Usage;
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, expect, sweep, sweep_with};
+use crate::{ALGORITHMS, Rng, expect, sweep, sweep_with};
 
 #[test]
 fn bursts_within_half_of_the_limits_are_admitted_in_20_ms() {
@@ -61,7 +61,7 @@ fn bursts_within_half_of_the_limits_are_admitted_in_20_ms() {
 #[test]
 fn overlapping_calls_with_and_without_ids_get_the_whole_limit() {
     sweep(150, async |mut rng| {
-        let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+        let algorithm = rng.pick(&ALGORITHMS);
         let (n, count) = (rng.pick(&[100, 100, 300]), rng.pick(&[1, 1, 2]));
         let rule = format!("limit: {n}/day, algorithm: {algorithm}");
         let world = World::new(1, rng.below(u64::MAX), &rules(&[&rule, "limit: 5000/day"][..count]));
@@ -130,7 +130,7 @@ fn after_a_partition_every_region_has_what_a_standalone_bucket_has() {
 /// A rule's number of tokens, and its text from the period on.
 fn rule(index: u64, regions: usize, rng: &mut Rng) -> (u64, String) {
     let (period, per) = (rng.pick(&["s", "s", "min", "day"]), rng.pick(&["[user]", "[user]", "[]"]));
-    let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+    let algorithm = rng.pick(&ALGORITHMS);
     let option = rng.pick(&["", "", "", ", block_for: 1m", ", post_paid: true"]);
     // Across regions, a burst under `deny` may have to be retried.
     let mode = if regions == 1 && rng.one_in(2) { "deny" } else { "allow" };

@@ -38,6 +38,8 @@ use std::ops::Range;
 
 use oorandom::Rand64;
 
+const ALGORITHMS: [&str; 4] = ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"];
+
 /// Runs a test in virtual time.
 fn simulate<T>(test: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()

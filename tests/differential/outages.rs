@@ -8,7 +8,7 @@ use leasehold_limit::RetryAfter;
 use leasehold_model::Nanos;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, expect, sweep};
+use crate::{ALGORITHMS, Rng, expect, sweep};
 
 /// Each gives a process ten tokens.
 const RESERVES: [&str; 2] = [
@@ -41,7 +41,7 @@ fn a_new_user_gets_the_share_beside_any_other_requests() {
         let rule = format!(
             "{}, algorithm: {}, lease: {lease}",
             rng.pick(&[RESERVES[0], RESERVES[1], "limit: 10/10min, on_unavailable: best_effort"]),
-            rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]),
+            rng.pick(&ALGORITHMS),
         );
         let beside = rng
             .pick(&[None, Some("limit: 1000/day"), Some(RESERVES[0])])
@@ -74,7 +74,7 @@ fn a_new_user_gets_the_share_beside_any_other_requests() {
 #[test]
 fn a_best_effort_count_has_a_retried_request_once() {
     sweep(60, async |mut rng| {
-        let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+        let algorithm = rng.pick(&ALGORITHMS);
         let rule = format!("limit: 10/day, algorithm: {algorithm}, on_unavailable: best_effort");
         let world = with_full_shares(1, &mut rng, &[&rule]).await;
         let (process, kind) = (&world.processes[rng.index(6)], rng.pick(&["check", "reserve", "report"]));
@@ -149,7 +149,7 @@ fn a_request_that_its_fallback_refuses_costs_no_reachable_quota() {
 #[test]
 fn best_effort_counts_what_a_reservation_is_settled_for() {
     sweep(48, async |mut rng| {
-        let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+        let algorithm = rng.pick(&ALGORITHMS);
         let rule =
             format!("limit: 1000/day, algorithm: {algorithm}, post_paid: true, on_unavailable: best_effort");
         let world = World::new(rng.pick(&[1, 3]), rng.below(u64::MAX), &rules(&[&rule]));

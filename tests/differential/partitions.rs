@@ -2,10 +2,8 @@
 
 use leasehold_decide::{Decider as _, Settlement};
 
-use crate::simulate;
 use crate::world::{Call, World, pause, rules};
-
-const ALGORITHMS: [&str; 4] = ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"];
+use crate::{ALGORITHMS, simulate};
 
 fn strict(algorithm: &str) -> World {
     World::new(3, 1, &rules(&[&format!("limit: 900/year, algorithm: {algorithm}, on_unavailable: deny")]))

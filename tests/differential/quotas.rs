@@ -10,9 +10,7 @@ use tokio::time::Instant;
 
 use crate::concurrent::{disturb, fork};
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, simulate, sweep};
-
-const ALGORITHMS: [&str; 4] = ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"];
+use crate::{ALGORITHMS, Rng, simulate, sweep};
 
 fn everywhere(fields: &[&str], test: impl AsyncFn(&World)) {
     for (seed, (regions, mode)) in (0..).zip([(1, "allow"), (3, "allow"), (3, "deny")]) {

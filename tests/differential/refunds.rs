@@ -3,7 +3,7 @@
 use leasehold_decide::Usage;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, simulate, sweep};
+use crate::{ALGORITHMS, expect, simulate, sweep};
 
 async fn record(world: &World, region: usize, usage: Usage, cost: u64) {
     world.send(region, &Call::check("a", cost).recording(usage)).await;
@@ -12,7 +12,7 @@ async fn record(world: &World, region: usize, usage: Usage, cost: u64) {
 
 #[test]
 fn a_refund_counts_although_a_later_one_has_credited_its_charge() {
-    for algorithm in ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"] {
+    for algorithm in ALGORITHMS {
         simulate(async {
             let rule = format!("limit: 100/year, algorithm: {algorithm}, on_unavailable: allow");
             let world = World::new(3, 1, &rules(&[&rule]));

@@ -6,11 +6,11 @@ use leasehold_limit::check::Attribute;
 use leasehold_model::Nanos;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, simulate, sweep};
+use crate::{ALGORITHMS, Rng, simulate, sweep};
 
 /// A world in which the user has used 20 of 100, and no region reaches another.
 async fn partitioned(option: &str, rng: &mut Rng) -> World {
-    let algorithm = rng.pick(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"]);
+    let algorithm = rng.pick(&ALGORITHMS);
     let rule = format!(
         "limit: 100/year, algorithm: {algorithm}, on_unavailable: {}{option}",
         rng.pick(&["allow", "deny"])

@@ -5,7 +5,7 @@ use leasehold_limit::RetryAfter;
 use leasehold_model::Nanos;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, simulate, sweep};
+use crate::{ALGORITHMS, expect, simulate, sweep};
 
 const SLOW: &str = "limit: 20/day";
 const FAST: &str = "limit: 1000/s, burst: 20";
@@ -51,8 +51,6 @@ fn a_charge_that_is_rolled_back_carries_no_copy_over() {
         }
     }
 }
-
-const ALGORITHMS: [&str; 4] = ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"];
 
 #[test]
 fn later_changes_of_other_limits_do_not_delay_a_new_one() {

@@ -57,8 +57,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Vec::new();
         }
         let now = Instant::now();
-        let timeout = deadline.left(now);
-        let is_open = |demand: &&Demand| self.breaker.is_open(self.authority.shard(demand.key), timeout, now);
+        let is_open = |demand: &&Demand| self.is_breaker_open(demand.key, deadline, now);
         // Leases never decide a request with an id.
         let is_down = |demand: &&Demand| {
             planner.request.request_id.is_some()
@@ -82,10 +81,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         plan: &mut Plan,
         deadline: Deadline,
     ) -> bool {
-        let is_open = |key| {
-            let now = Instant::now();
-            self.breaker.is_open(self.authority.shard(key), deadline.left(now), now)
-        };
+        let is_open = |key| self.is_breaker_open(key, deadline, Instant::now());
         if !self.breaker.is_probing() || !plan.keys_with_best_effort_usage().any(is_open) {
             return false;
         }
@@ -93,6 +89,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let id = planner.request.request_id.map(|id| salted_by_operation(id, planner));
         self.propose_in_background(plan.take_proposal(id), deadline);
         true
+    }
+
+    fn is_breaker_open(&self, key: Key, deadline: Deadline, now: Instant) -> bool {
+        self.breaker.is_open(self.authority.shard(key), deadline.left(now), now)
     }
 
     fn propose_in_background(&self, proposal: Proposal, deadline: Deadline) {

@@ -105,9 +105,7 @@ impl Rule {
         let plain = self.when.iter().map(|one| (&*one.attribute, one.pattern.comparison()));
         plain.chain(self.predicates().iter().map(|one| (one.attribute(), one.matcher.comparison())))
     }
-}
 
-impl Rule {
     /// The Unix time in milliseconds at which a block expires, if `limit` is that of a match under such an override.
     #[must_use]
     pub fn block_end_ms(&self, limit: &Arc<Limit>) -> Option<u64> {
