@@ -19,7 +19,7 @@ const WHILE_RUNNING: &str = ": it was still running";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "without {name} there is no quorum for {groups}, so its replicas cannot be rebuilt. Restart the nodes that are down \
-     and keep their data directories. If that data is lost, restore a snapshot; \
+     and keep their data directories. If that data is lost, restore a snapshot, or retire the region if others remain; \
      `leasehold members dead {node} --force` removes the node but recovers nothing"
 )]
 pub struct QuorumLoss {

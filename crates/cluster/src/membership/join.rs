@@ -15,7 +15,7 @@ use leasehold_consensus::transport::{Access, Incoming, Refusal as Refused, Trans
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{ClusterId, Command, Control, NodeRecord, Refusal, Reply};
 use leasehold_model::NodeId;
-use leasehold_placement::NodeState;
+use leasehold_placement::{NodeState, rehome};
 use leasehold_wire::peer::{BootstrapStateRequest, JoinReply, JoinRequest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -110,6 +110,18 @@ pub(crate) fn decide_admission(
     }
 }
 
+/// Whether a retired region is still a home. A new node would keep it one, and its empty shards would never get the usage that
+/// other regions have.
+fn is_being_retired(control: &Control, region: &str) -> bool {
+    let mut nodes = control.nodes().values().filter(|node| *node.region == *region).peekable();
+    nodes.peek().is_some()
+        && nodes.all(NodeRecord::is_retired)
+        && !control.map().at_home(region).is_empty()
+        && control
+            .layout()
+            .is_some_and(|layout| rehome(control.map(), &control.members(), layout.replicas).is_some())
+}
+
 /// Registers the `JOIN` handler. It serves until `join_handler` is dropped.
 pub(crate) fn serve(join_handler: &Arc<JoinHandler>) {
     let weak: Weak<JoinHandler> = Arc::downgrade(join_handler);
@@ -152,6 +164,10 @@ impl JoinHandler {
         let JoinRequest { name, record } = request;
         match decide_admission(&self.name, &control, &name, &record) {
             Admission::Refuse(why) => JoinReply::Refused(why),
+            Admission::Register if is_being_retired(&control, &record.region) => JoinReply::Later(format!(
+                "the region {:?} was retired, and its shards must first move to other regions",
+                record.region
+            )),
             Admission::Register => self.register(cluster, record.id, Command::Register(record)).await,
             Admission::Reinstate => {
                 // It stays out only if every group has a quorum without it.

@@ -4,7 +4,6 @@
 //! all its nodes are permanently banned, and only if no other node has a replica of it. Otherwise two groups could have the
 //! same id.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leasehold_consensus::types::GroupId;
@@ -37,14 +36,16 @@ pub enum RetireError {
     NoSuchRegion(String),
     /// A node of the region is still running.
     #[error(
-        "{0} is in that region and is running. To remove a running region without loss, run `leasehold decommission` on each of its nodes"
+        "{0} is in that region and is running. To remove a running region, run `leasehold decommission` on each of its nodes"
     )]
     Running(Arc<str>),
     /// An unreachable node of another region may hold replicas of the lost shards.
     #[error("{0} is unreachable and not in that region; start it, or declare it dead")]
     Unreachable(Arc<str>),
     /// The control group has lost its quorum.
-    #[error("the control group has no quorum; restore a snapshot with `leasehold snapshot restore`")]
+    #[error(
+        "the control group has no quorum; start the nodes that are down, or restore a snapshot with `leasehold snapshot restore`"
+    )]
     NoControlQuorum,
     /// A shard lost its quorum, but not all its replicas.
     #[error(
@@ -78,11 +79,7 @@ impl Rehomer {
             }
         }
         for &shard in &retirement.shards {
-            let created = self
-                .context
-                .runner
-                .create_group(GroupId::of_shard(shard), &BTreeSet::from([self.context.node]))
-                .await;
+            let created = self.context.runner.recreate_group(GroupId::of_shard(shard)).await;
             created.map_err(|error| RetireError::Create(shard, error.to_string()))?;
         }
         Ok(retirement)
@@ -119,13 +116,13 @@ fn plan(report: &Report, region: &str) -> Result<Retirement, RetireError> {
     if let Some(member) = inside.iter().find(|member| member.answered) {
         return Err(RetireError::Running(Arc::clone(&member.record.name)));
     }
+    if report.control.leader.is_none() {
+        return Err(RetireError::NoControlQuorum);
+    }
     if let Some(member) =
         outside.iter().find(|member| !member.answered && member.record.standing != NodeState::Dead)
     {
         return Err(RetireError::Unreachable(Arc::clone(&member.record.name)));
-    }
-    if report.control.leader.is_none() {
-        return Err(RetireError::NoControlQuorum);
     }
     if report.feature_level < FeatureLevels::REGION_SHARES {
         return Err(RetireError::Refused(Refusal::NeedsLevel(FeatureLevels::REGION_SHARES)));

@@ -15,7 +15,7 @@ use openraft::LogId;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::group::Group;
+use super::group::{Group, IfEmpty};
 use super::leader_lease::has_majority;
 use super::recovery::set_lost_writes;
 use super::{CreateError, Inner, Runner, messages};
@@ -130,5 +130,5 @@ async fn replace(runner: &Arc<Inner>, group: GroupId) -> Result<(), CreateError>
         (runner.config.on_fatal)(group, "its state was corrupt; start the node again to rebuild it");
         return Ok(());
     }
-    runner.create(group, None).await
+    runner.create(group, IfEmpty::Join).await
 }

@@ -77,11 +77,22 @@ pub(super) struct Group {
     pub(super) highest_append_term: tokio::sync::Mutex<u64>,
 }
 
+/// What a replica without a log does when it starts.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum IfEmpty<'a> {
+    /// Waits for a leader.
+    Join,
+    /// Bootstraps the group with these voters, unless the node had a replica before.
+    Bootstrap(&'a BTreeSet<u64>),
+    /// Bootstraps it in any case, as its only voter.
+    Recreate,
+}
+
 impl Group {
-    /// Starts the replica from its stored state. If it has none, `initial_voters` bootstraps the group.
+    /// Starts the replica from its stored state.
     pub(super) async fn start(
         id: GroupId,
-        initial_voters: Option<&BTreeSet<u64>>,
+        if_empty: IfEmpty<'_>,
         runner: &Inner,
     ) -> Result<Arc<Self>, CreateError> {
         let Inner { config, log, transport, .. } = runner;
@@ -102,9 +113,11 @@ impl Group {
         // A removed replica keeps its vote, and must not bootstrap again: two of them would be a majority of the
         // initial voters.
         let has_voted = stored.vote.is_some_and(|vote| vote != log::Vote::default());
-        let pristine = stored.last.is_none() && applied.is_none() && !has_voted;
-        if let Some(initial_voters) = initial_voters.filter(|_| pristine) {
-            bootstrap(&mut store, initial_voters).await?;
+        let is_empty = stored.last.is_none() && applied.is_none();
+        match if_empty {
+            IfEmpty::Bootstrap(voters) if is_empty && !has_voted => bootstrap(&mut store, voters).await?,
+            IfEmpty::Recreate if is_empty => bootstrap(&mut store, &[me].into()).await?,
+            IfEmpty::Join | IfEmpty::Bootstrap(_) | IfEmpty::Recreate => {}
         }
         if led.is_some() && !was_leaving(me, &mut store, &mut machine).await? {
             store.forbid_resuming_leadership();

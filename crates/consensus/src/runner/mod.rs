@@ -48,7 +48,7 @@ use crate::log::{Change, Log};
 use crate::machine::{Answer, Machine};
 use crate::transport::Transport;
 use crate::types::{GroupId, Proposal};
-use group::Group;
+use group::{Group, IfEmpty};
 use snapshots::sync_dir;
 
 // `store_founded` is a former name.
@@ -216,7 +216,7 @@ impl Runner {
         // Registered first, so that peers learn what the log holds while snapshots load.
         serve::register_recovery(&transport, &inner);
         for group in inner.stored_groups()? {
-            inner.start(group, None).await?;
+            inner.start(group, IfEmpty::Join).await?;
         }
         serve::register(&transport, &inner);
         let (driven, stop) = (Arc::clone(&inner), inner.stop.clone());
@@ -242,7 +242,16 @@ impl Runner {
             return Err(CreateError::NotFounder);
         }
         let voters = voters.iter().map(|node| node.0).collect();
-        self.0.add(group, Some(&voters)).await
+        self.0.add(group, IfEmpty::Bootstrap(&voters)).await
+    }
+
+    /// Bootstraps a lost group again with this node as its only voter, even if the node once had a replica of it. The caller
+    /// must ensure that no other replica is left.
+    ///
+    /// # Errors
+    /// See [`CreateError`].
+    pub async fn recreate_group(&self, group: GroupId) -> Result<(), CreateError> {
+        self.0.add(group, IfEmpty::Recreate).await
     }
 
     /// Starts an empty replica, which waits for a leader to [make it a learner](Self::add_learner).
@@ -250,7 +259,7 @@ impl Runner {
     /// # Errors
     /// See [`CreateError`].
     pub async fn join_group(&self, group: GroupId) -> Result<(), CreateError> {
-        self.0.add(group, None).await
+        self.0.add(group, IfEmpty::Join).await
     }
 
     /// Stops a replica and deletes all its data except its vote. The caller must ensure that this node is no longer a
@@ -385,16 +394,12 @@ impl Inner {
         self.groups.read().values().map(Arc::clone).collect()
     }
 
-    async fn add(
-        self: &Arc<Self>,
-        group: GroupId,
-        initial_voters: Option<&BTreeSet<u64>>,
-    ) -> Result<(), CreateError> {
+    async fn add(self: &Arc<Self>, group: GroupId, if_empty: IfEmpty<'_>) -> Result<(), CreateError> {
         let _locked = self.add_remove_lock.lock().await;
         if self.groups.read().contains_key(&group) {
             return Err(CreateError::Exists);
         }
-        self.create(group, initial_voters).await
+        self.create(group, if_empty).await
     }
 
     /// The caller holds `add_remove_lock`.
@@ -407,14 +412,10 @@ impl Inner {
     }
 
     /// The caller holds `add_remove_lock`.
-    async fn create(
-        self: &Arc<Self>,
-        group: GroupId,
-        initial_voters: Option<&BTreeSet<u64>>,
-    ) -> Result<(), CreateError> {
+    async fn create(self: &Arc<Self>, group: GroupId, if_empty: IfEmpty<'_>) -> Result<(), CreateError> {
         fs::create_dir_all(self.config.group_dir(group))?;
         sync_dir(&self.config.dir)?;
-        self.start(group, initial_voters).await
+        self.start(group, if_empty).await
     }
 
     /// Boxed, so that openraft is compiled in this crate. An `async fn` is compiled again in every crate that awaits it.
@@ -422,17 +423,17 @@ impl Inner {
     fn start<'a>(
         self: &'a Arc<Self>,
         id: GroupId,
-        initial_voters: Option<&'a BTreeSet<u64>>,
+        if_empty: IfEmpty<'a>,
     ) -> Pin<Box<dyn Future<Output = Result<(), CreateError>> + Send + 'a>> {
-        Box::pin(self.start_and_watch(id, initial_voters))
+        Box::pin(self.start_and_watch(id, if_empty))
     }
 
     async fn start_and_watch(
         self: &Arc<Self>,
         id: GroupId,
-        initial_voters: Option<&BTreeSet<u64>>,
+        if_empty: IfEmpty<'_>,
     ) -> Result<(), CreateError> {
-        let group = Group::start(id, initial_voters, self).await?;
+        let group = Group::start(id, if_empty, self).await?;
         self.groups.write().insert(id, Arc::clone(&group));
         let (inner, recovering) = (Arc::clone(self), Arc::clone(&group));
         leasehold_task::spawn(group.stopped.clone().run_until_cancelled_owned(async move {

@@ -116,11 +116,17 @@ pub(super) fn check_capacity(cluster: &pb::ClusterResponse, member: &MemberArgs)
 
 /// Polls the member and prints each change in progress, until `remaining` returns `None`.
 fn wait(target: &MemberArgs, remaining: impl Fn(&pb::Member) -> Option<String>) -> Result<(), Failure> {
-    let mut last_printed = String::new();
+    let (mut last_printed, mut server_is_exiting) = (String::new(), false);
     loop {
-        // The queried node may be the one that is leaving.
-        let cluster = fetch_cluster(&target.server)?;
+        let cluster = match fetch_cluster(&target.server) {
+            Err(_) if server_is_exiting => return Ok(()),
+            cluster => cluster?,
+        };
         let member = cluster.members.iter().find(|member| has_name_or_id(member, &target.node));
+        // The queried node may be the one that is leaving.
+        server_is_exiting = member.is_some_and(|member| {
+            member.id == cluster.node && member.standing() == pb::Standing::Leaving && member.replicas == 0
+        });
         let Some(text) = member.and_then(&remaining) else { return Ok(()) };
         if text != last_printed {
             output::note(format_args!("{} {text}", visible(&target.node)));
