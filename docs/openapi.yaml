@@ -318,7 +318,7 @@ components:
         application/json:
           schema: { type: object, required: [settled], properties: { settled: { type: boolean } } }
     Renewed:
-      description: False if a slot is lost.
+      description: False if the slot of an enforced rule is lost.
       content:
         application/json:
           schema: { type: object, required: [renewed], properties: { renewed: { type: boolean } } }

@@ -162,6 +162,51 @@ fn a_retry_at_another_process_is_the_same_reservation() {
 }
 
 #[test]
+fn a_reservations_id_cannot_be_reused_with_other_limits() {
+    everywhere(&["limit: 5/day, caller_limit: true"], async |world| {
+        let call = |limit| Call {
+            id: Some(1),
+            limits: vec![CallerLimit::new("r0", limit, None)],
+            ..Call::check("a", 7)
+        };
+        call("10/day").reserve(&world.processes[0]).await.unwrap();
+        pause(1_000).await;
+        assert_eq!(
+            call("100/day").reserve(&world.processes[0]).await.unwrap_err(),
+            CheckError::RequestIdReused
+        );
+        let id = call("10/day").reserve(&world.processes[0]).await.unwrap().reservation.unwrap();
+        assert!(settle(world, &id, 1).await);
+        assert_eq!(used(world).await, 1);
+    });
+}
+
+#[test]
+fn a_shadow_slot_is_renewed_but_its_loss_fails_no_renewal() {
+    everywhere(&["concurrency: 1, shadow: true, reservation_ttl: 5s", "concurrency: 1"], async |world| {
+        let id = reserve(world, 1).await.unwrap();
+        for (pause_ms, shadow_slots) in [(3_000, 1), (3_000, 1), (6_000, 0)] {
+            pause(pause_ms).await;
+            assert_eq!(world.processes[2].renew(&id, None).await, Ok(true));
+            assert_eq!(used(world).await, shadow_slots);
+        }
+        pause(31_000).await;
+        assert_eq!(world.processes[2].renew(&id, None).await, Ok(false));
+    });
+}
+
+#[test]
+fn a_report_or_refund_that_names_a_concurrency_rule_is_invalid() {
+    everywhere(&["concurrency: 1"], async |world| {
+        for usage in [Usage::Report, Usage::Refund] {
+            let call = Call { usage: Some((usage, Some("r0"))), ..Call::check("a", 1) };
+            let error = call.send(&world.processes[0]).await.unwrap_err().to_string();
+            assert!(error.starts_with("rule: ") && error.contains("settle"), "{error}");
+        }
+    });
+}
+
+#[test]
 fn slots_are_released_renewed_and_expire() {
     everywhere(&["concurrency: 2", "limit: 100/day"], async |world| {
         assert!(

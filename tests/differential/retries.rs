@@ -4,7 +4,7 @@ use leasehold_decide::{CheckError, Decider, Settlement, Usage};
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause};
-use crate::{Rng, expect, simulate, sweep};
+use crate::{ALGORITHMS, Rng, expect, simulate, sweep};
 
 /// The names and fields of rules, in file order.
 type Rules = Vec<(u64, String)>;
@@ -84,18 +84,29 @@ fn a_retry_after_rules_were_added_removed_or_moved_gets_the_first_answer() {
 
 #[test]
 fn a_reservation_that_is_retried_under_new_rules_can_be_settled() {
-    simulate(async {
-        let rule = |name| (name, "limit: 100/day, algorithm: fixed_window".to_owned());
-        let (world, call) =
-            (World::new(1, 1, &file(&vec![rule(0)])), Call { id: Some(1), ..Call::check("a", 50) });
-        call.reserve(&world.processes[0]).await.expect("an answer");
-        world.set_rules(&file(&vec![rule(0), rule(1)]));
+    let changes: [&[&str]; 4] = [&["100/day", "100/day"], &["900/day"], &["60/day"], &["100/month"]];
+    for (algorithm, limits) in ALGORITHMS.into_iter().flat_map(|one| changes.map(|limits| (one, limits))) {
+        simulate(async {
+            let rules = |limits: &[&str]| {
+                file(
+                    &(0..)
+                        .zip(limits.iter().map(|one| format!("limit: {one}, algorithm: {algorithm}")))
+                        .collect(),
+                )
+            };
+            let (world, call) =
+                (World::new(1, 1, &rules(&["100/day"])), Call { id: Some(1), ..Call::check("a", 50) });
+            let first = call.reserve(&world.processes[0]).await.expect("an answer").reservation;
+            world.set_rules(&rules(limits));
 
-        let id = call.reserve(&world.processes[4]).await.expect("an answer").reservation.expect("admitted");
+            let id =
+                call.reserve(&world.processes[4]).await.expect("an answer").reservation.expect("admitted");
 
-        assert_eq!(world.processes[2].settle(&id, Settlement::new(Some(20), &[]), None).await, Ok(true));
-        assert_eq!(world.remaining("a").await, [80]);
-    });
+            assert_eq!(world.processes[2].settle(&id, Settlement::new(Some(20), &[]), None).await, Ok(true));
+            assert_eq!(call.used(&world.processes[2]).await[0].0, 20, "{algorithm}, {limits:?}");
+            assert_eq!(first, Some(id), "{algorithm}, {limits:?}");
+        });
+    }
 }
 
 #[test]

@@ -138,7 +138,7 @@ pub enum CheckError {
     #[error("{0}")]
     Forbidden(String),
     /// The request id belongs to a different request. Send a new id.
-    #[error("request_id: it was used for a different request within the retry window; send a new one")]
+    #[error("request_id: it was used for a different request, or for an earlier reservation; send a new one")]
     RequestIdReused,
     /// The server is overloaded. Retry after the given time.
     #[error("overloaded: {reason}")]

@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use leasehold_limit::check::Request;
 use leasehold_limit::{
     Algorithm, CalendarUnit, CommitMode, Consistency, DomainSecret, Limit, Operation, RegionCopy, Window,
     Zone,
 };
-use leasehold_model::{Key, Nanos};
+use leasehold_model::{Key, Nanos, RequestId};
 
 use crate::{CheckError, bounds};
 
@@ -32,7 +33,7 @@ const CONSISTENCIES: [Consistency; 3] =
     [Consistency::Eventual, Consistency::Strict, Consistency::SingleOwner];
 /// Under `WriteThrough`, every request on the counter commits before it is answered. Otherwise some may not.
 const COMMIT_MODES: [CommitMode; 2] = [CommitMode::Unspecified, CommitMode::WriteThrough];
-const KINDS: [Kind; 3] = [Kind::Tokens, Kind::Slot, Kind::Uncharged];
+const KINDS: [Kind; 4] = [Kind::Tokens, Kind::Slot, Kind::Uncharged, Kind::ShadowSlot];
 
 /// The id of a reservation. Pass it to another process as text.
 #[derive(Clone, PartialEq, Eq)]
@@ -67,14 +68,20 @@ pub(crate) enum Kind {
     Slot,
     /// A shadow rule refused, so there is only a hold to remove.
     Uncharged,
+    /// A slot under a shadow rule, whose loss must not stop the caller's work.
+    ShadowSlot,
 }
 
 impl ReservedCounter {
+    pub(crate) const fn is_slot(&self) -> bool {
+        matches!(self.kind, Kind::Slot | Kind::ShadowSlot)
+    }
+
     /// Settles it for `cost`, or else for its estimate.
     pub(crate) fn settlement(&self, cost: Option<u64>) -> Operation {
         let cost = match self.kind {
             Kind::Tokens => cost.unwrap_or(self.reserved),
-            Kind::Slot => 0,
+            Kind::Slot | Kind::ShadowSlot => 0,
             Kind::Uncharged => self.reserved,
         };
         Operation::Settle { hold: self.hold, cost }
@@ -98,7 +105,7 @@ impl Reservation {
     /// How long its concurrency slots last after it was made or renewed. `None` if it has none.
     #[must_use]
     pub fn slot_ttl(&self) -> Option<Nanos> {
-        self.parts.iter().filter(|part| part.kind == Kind::Slot).map(|part| part.limit.period()).min()
+        self.parts.iter().filter(|part| part.is_slot()).map(|part| part.limit.period()).min()
     }
 
     /// Whether it was made without a secret, so that no owner knows of it.
@@ -179,6 +186,23 @@ impl FromStr for Reservation {
             },
         )
     }
+}
+
+/// The nonce of a reservation with an id, which is the same for every retry.
+///
+/// It depends on the costs, so that an old reservation under a reused id cannot settle a smaller one. It depends on the
+/// `limits`, because the first reply's figures would be wrong under others.
+pub(crate) fn nonce_of(
+    id: RequestId,
+    request: &Request<'_>,
+    limits: impl Iterator<Item = Arc<Limit>>,
+) -> u64 {
+    let mut to = Writer(Vec::new());
+    to.numbers([id.seq]);
+    request.descriptors.iter().for_each(|sent| to.numbers([sent.cost]));
+    limits.for_each(|limit| to.limit(&limit.stored()));
+    let keyed_hash = DomainSecret::new(id.session.to_le_bytes()).session(&to.0);
+    Key::from_u128(keyed_hash).low
 }
 
 fn index<T: PartialEq>(all: &[T], one: &T) -> u64 {

@@ -17,7 +17,7 @@ use super::{Engine, PlanStatus, decisions_of, nanos, overloaded, require_domain_
 use crate::batch_order::Turn;
 use crate::deadline::{Deadline, decision_budget};
 use crate::plan::{Plan, Planner};
-use crate::{Active, Authority, BatchOrder, CheckError, CheckOptions, Host, shaping};
+use crate::{Active, Authority, BatchOrder, CheckError, CheckOptions, Host, bounds, shaping};
 
 /// The most that a peek at a local copy can delay an answer, while its shard has no leader.
 const LOCAL_COPY_TIMEOUT: Duration = Duration::from_millis(50);
@@ -60,8 +60,14 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let last_known = || options.proxy_timeout.and_then(|_| self.host.last_known());
         let active =
             rules.or_else(|| self.host.active()).or_else(last_known).ok_or_else(|| self.no_rules_error())?;
-        if options.rule.is_some() {
-            require_domain_and_rule(&active.book, request.domain, options.rule)?;
+        if let Some(name) = options.rule {
+            let domain = require_domain_and_rule(&active.book, request.domain, options.rule)?;
+            if domain.rules.iter().any(|rule| rule.is_concurrency() && *rule.name == *name) {
+                return Err(bounds::invalid(
+                    "rule",
+                    "it limits concurrency; settle the reservation to release a slot",
+                ));
+            }
         }
         let planner = self.planner(&active, request, &options, timing);
         let mut plan = planner.plan()?;

@@ -1,6 +1,7 @@
 //! Sends settlements, renewals and usage queries, which only a counter's owner can answer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_limit::Decision;
 use leasehold_limit::late::GRACE;
@@ -13,6 +14,9 @@ use super::overloaded;
 use super::quotas::needs_upgrade;
 use crate::deadline::{CallResult, Deadline};
 use crate::{Authority, CheckError, LeaseSettings, Proposal};
+
+/// The pauses before the further attempts of [`apply_after_migration`]. A small cluster is copied within seconds.
+const MIGRATION_PAUSES_SECS: [u64; 7] = [1, 2, 2, 4, 8, 16, 32];
 
 /// The demand's index of its limit is set when it is sent.
 pub(super) type OwnerDemand = (Demand, LimitSpec, Scope);
@@ -68,4 +72,29 @@ pub(super) fn apply_after_grace(
         sleep(GRACE).await;
         apply(&*authority, &demands, Deadline::within(Instant::now(), authority.patience())).await
     })
+}
+
+/// Repeats an attempt on counters that a change of the regions has moved. A reservation that was made during the change
+/// reaches them only at its end.
+pub(super) fn apply_after_migration(authority: &Arc<impl Authority>, mut demands: Vec<OwnerDemand>) {
+    let authority = Arc::clone(authority);
+    tokio::spawn(async move {
+        for pause in MIGRATION_PAUSES_SECS.map(Duration::from_secs) {
+            sleep(pause).await;
+            match apply(&*authority, &demands, Deadline::within(Instant::now(), authority.patience())).await {
+                Ok(were_open) if !were_open.contains(&false) => break,
+                Ok(were_open) => demands = not_open(&demands, &were_open),
+                Err(_) => {}
+            }
+        }
+    });
+}
+
+pub(super) fn not_open(demands: &[OwnerDemand], were_open: &[bool]) -> Vec<OwnerDemand> {
+    demands
+        .iter()
+        .zip(were_open)
+        .filter(|(_, was_open)| !**was_open)
+        .map(|(demand, _)| demand.clone())
+        .collect()
 }

@@ -12,16 +12,16 @@ use leasehold_limit::rules::{Matched, Rule, Scope};
 use leasehold_limit::{
     Algorithm, Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy, TokenRequest,
 };
-use leasehold_model::{Key, Nanos, RequestId, Stamp};
+use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::owners::{OwnerDemand, apply, apply_after_grace, call_owners};
+use super::owners::{OwnerDemand, apply, apply_after_grace, apply_after_migration, call_owners, not_open};
 use super::{Engine, require_domain_and_rule};
 use crate::deadline::Deadline;
 use crate::plan::{CallerLimits, KEEP_STORED_LIMIT, unblocked};
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
-use crate::reservation::{Kind, ReservedCounter};
+use crate::reservation::{Kind, ReservedCounter, nonce_of};
 use crate::{
     Active, Authority, CheckError, CheckOptions, Host, Region, Reservation, Reserved, RuleUsage, Settlement,
     bounds,
@@ -45,8 +45,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Err(bounds::invalid("cost", "a reservation needs an estimate; send at least 1"));
         }
         let active = rules.or_else(|| self.host.active()).ok_or_else(|| self.no_rules_error())?;
-        options.reservation_nonce =
-            Some(request.request_id.map_or_else(|| self.host.nonce(), |id| nonce_of(id, request)));
+        options.reservation_nonce = Some(match request.request_id {
+            None => self.host.nonce(),
+            Some(id) => {
+                let plan = self.planner(&active, request, &options, self.timing(&options)).plan()?;
+                nonce_of(id, request, plan.counter_uses().map(|counter| counter.limit))
+            }
+        });
         let (started, deadline) = (Instant::now(), self.timing(&options).deadline);
         let domain = active.book.domains.get(request.domain).filter(|_| !self.host.is_offline(&active.book));
         let (region, secret) = (active.region.as_ref(), domain.map(|domain| &domain.secret));
@@ -146,10 +151,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
         reservation: &Reservation,
         budget: Option<Duration>,
     ) -> Result<bool, CheckError> {
-        let renew = |part: &ReservedCounter| {
-            (part.kind == Kind::Slot).then_some(Operation::Renew { hold: part.hold })
-        };
-        Ok(!self.apply_to_parts(reservation, renew, budget).await?.contains(&false))
+        let renew = |part: &ReservedCounter| part.is_slot().then_some(Operation::Renew { hold: part.hold });
+        let were_open = self.apply_to_parts(reservation, renew, budget).await?;
+        let slots = reservation.parts.iter().filter(|part| part.is_slot());
+        Ok(slots.zip(were_open).all(|(part, was_open)| was_open || part.kind == Kind::ShadowSlot))
     }
 
     /// Returns, for each part with an operation, whether it was still open.
@@ -188,6 +193,15 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let demands = demands_for(&reservation.parts, operation, &domain.secret, active.region.as_ref());
         let deadline = self.timing(&CheckOptions::within(budget)).deadline;
         let were_open = apply(&*self.authority, &demands, deadline).await;
+        let has_moved =
+            |part| current_counter(active.region.as_ref(), part).is_some_and(|(key, _)| key != part.key);
+        if let Ok(were_open) = &were_open
+            && were_open.contains(&false)
+            && reservation.parts.iter().any(has_moved)
+            && self.host.replaced().iter().any(|recent| recent.region != active.region)
+        {
+            apply_after_migration(&self.authority, not_open(&demands, were_open));
+        }
         if were_open.as_ref().is_ok_and(|were_open| !were_open.contains(&false))
             || !reservation.parts.iter().any(|part| part.is_late)
         {
@@ -287,14 +301,6 @@ fn demands_for(
         ))
     });
     demands.collect()
-}
-
-/// The same for every retry. It depends on the costs, so that an old reservation under a reused id cannot settle a smaller one.
-fn nonce_of(id: RequestId, request: &Request<'_>) -> u64 {
-    let words = request.descriptors.iter().map(|sent| sent.cost).chain([id.seq]);
-    let bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
-    let keyed_hash = DomainSecret::new(id.session.to_le_bytes()).session(&bytes);
-    Key::from_u128(keyed_hash).low
 }
 
 pub(super) fn needs_upgrade() -> CheckError {

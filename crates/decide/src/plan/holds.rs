@@ -75,7 +75,7 @@ impl Plan {
             let kind = if decision.is_some_and(|decision| decision.granted == 0) {
                 Kind::Uncharged
             } else if matched.rule.is_concurrency() {
-                Kind::Slot
+                if matched.rule.shadow { Kind::ShadowSlot } else { Kind::Slot }
             } else {
                 Kind::Tokens
             };
