@@ -4,12 +4,14 @@
 //!
 //! Both events change the keys of per-region counters. Usage is copied to the new keys before the control
 //! group *switches* to the new map or feature level, and what the old counters gained meanwhile is added
-//! afterwards. Invariant: nothing here lowers a counter that is in use, so a step that fails or is repeated can only
+//! afterwards. Invariant: only a settlement lowers a counter that is in use, so a step that fails or is repeated can only
 //! over-count. If the node stops between the switch and the second copy, usage during the first is forgotten.
 
+mod changes;
 mod copy;
 mod retire;
 mod targets;
+mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,16 @@
 //! Regions that come and go while the cluster runs. Nothing here refills while a test runs.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
 use leasehold_tests::cluster::Status;
 use leasehold_tests::machine::is_nightly;
 use leasehold_tests::regions::{NAMES, Regions};
+use leasehold_tests::{Deadline, Http};
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::{GLOBAL_RULES, LIMIT, RULES, WITHIN, check_with_retries, request, spend, spend_until};
 
@@ -101,24 +108,109 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
     }
 }
 
+fn counter(rule: &str, user: &str) -> Value {
+    json!({ "domain": "shop", "attributes": { rule: user } })
+}
+
+async fn wait_until_used(http: &Http, rule: &str, user: &str, expected: u64) {
+    let deadline = Deadline::after(WITHIN);
+    loop {
+        let usage = http.post("/v1/usage", &counter(rule, user)).await.json();
+        if usage["usage"][0]["used"] == expected {
+            return;
+        }
+        assert!(!deadline.passed(), "{user} has not used {expected}: {usage}");
+        sleep(Duration::from_millis(200)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reset_outlasts_a_return_to_the_former_regions() {
+async fn resets_refunds_and_debt_outlast_a_return_to_the_former_regions() {
     let mut regions = Regions::prepare(2, 1, Some(4), RULES).await;
     regions.start().await;
-    let node = regions.cluster.http(0);
-    assert_eq!(check_with_retries(&node, &request("window", "a", 30)).await.status, 200);
+    let (node, users) = (regions.cluster.http(0), ["reset", "refund", "report"]);
+    for user in users {
+        assert_eq!(check_with_retries(&node, &request("window", user, 30)).await.status, 200);
+    }
     let changes: usize = (0..2).map(|node| regions.cluster.carry_overs(node)).sum();
     regions.add_region().await;
     wait_until_homes_are(&regions, &[0, 1, 2], changes + 1).await;
-    assert_eq!(
-        node.post("/v1/reset", &json!({ "domain": "shop", "attributes": { "window": "a" } })).await.status,
-        200
-    );
+    assert_eq!(node.post("/v1/reset", &counter("window", "reset")).await.status, 200);
+    assert_eq!(node.post("/v1/refund", &request("window", "refund", 1)).await.status, 200);
+    assert_eq!(node.post("/v1/report", &request("window", "report", 470)).await.status, 200);
     regions.wait_until_replicated().await;
-    let (succeeded, message) = run_cli(&regions, 0, &["decommission", "n2"]);
+    let (succeeded, message) = run_cli(&regions, 2, &["decommission", "n2"]);
     assert!(succeeded, "{message}");
     wait_until_homes_are(&regions, &[0, 1], 0).await;
-    assert_eq!(check_with_retries(&node, &request("window", "a", LIMIT)).await.status, 200);
+    for (user, expected) in users.into_iter().zip([0, 29, 500]) {
+        wait_until_used(&node, "window", user, expected).await;
+    }
+}
+
+/// Reserves and cancels until `is_done`.
+async fn cancel_reservations(
+    node: Http,
+    (rule, user): (&str, &str),
+    delay: Duration,
+    is_done: Arc<AtomicBool>,
+) {
+    const WORK: Duration = Duration::from_millis(400);
+    sleep(delay).await;
+    while !is_done.load(Relaxed) {
+        let reservation =
+            node.post("/v1/reserve", &request(rule, user, 5)).await.json()["reservation"].clone();
+        sleep(WORK).await;
+        let (settlement, deadline) =
+            (json!({ "reservation": reservation, "cost": 0 }), Deadline::after(WITHIN));
+        while reservation.is_string() && node.post("/v1/settle", &settlement).await.status != 200 {
+            assert!(!deadline.passed(), "{rule} cannot be settled");
+        }
+        if rule == "window" {
+            // Settling again must not credit the earlier usage.
+            sleep(WORK).await;
+            node.post("/v1/settle", &settlement).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reservations_are_settled_while_a_region_is_added_and_it_can_be_retired() {
+    let mut regions = Regions::prepare(1, 1, Some(4), RULES).await;
+    regions.start().await;
+    let node = regions.cluster.http(0);
+    let counters = ["0", "1", "2", "3"]
+        .map(|user| ["bucket", "window", "exact", "regional"].map(|rule| (rule, user)))
+        .concat();
+    let (mut workers, is_added) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
+    for (nth, &(rule, user)) in (0..).zip(&counters) {
+        assert_eq!(check_with_retries(&node, &request(rule, user, 20)).await.status, 200);
+        // Staggered, so that some reserve or settle between the first copy and the switch.
+        let delay = Duration::from_millis(25) * nth;
+        workers.spawn(cancel_reservations(
+            regions.cluster.http(0),
+            (rule, user),
+            delay,
+            Arc::clone(&is_added),
+        ));
+    }
+
+    regions.add_region().await;
+    wait_until_homes_are(&regions, &[0, 1], 1).await;
+    is_added.store(true, Relaxed);
+    workers.join_all().await;
+
+    for (rule, user) in counters {
+        wait_until_used(&node, rule, user, 20).await;
+    }
+
+    // The first node has had a replica of each of the second's shards, and an empty replacement waits to join.
+    regions.cluster.kill(1);
+    regions.cluster.wipe(1);
+    regions.cluster.restart(1);
+    let (succeeded, message) = run_cli(&regions, 0, &["members", "retire-region", NAMES[1], "--yes"]);
+    assert!(succeeded, "{message}");
+    wait_until_homes_are(&regions, &[0, 1], 3).await;
+    wait_until_used(&regions.cluster.http(1), "window", "0", 20).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,7 +17,9 @@ use leasehold_task::spawn_blocking;
 use leasehold_wire::snapshot::decode_snapshot;
 use tokio::time::Instant;
 
-use super::targets::{Counter, Migration, Target, Targets};
+use super::changes::{Change, Settlement, settlements};
+use super::targets::Migration;
+use super::usage::{Counter, Target, Targets};
 use super::{RehomeError, Rehomer};
 use crate::archive::gather;
 
@@ -40,8 +42,11 @@ impl Rehomer {
         migration: &Arc<Migration>,
         copied: Option<&Arc<Targets>>,
     ) -> Result<Targets, RehomeError> {
-        let (mut targets, mut counter_counts, mut stale_copies) =
-            (Targets::new(), CounterCounts::new(), Vec::new());
+        // A target whose sources are gone by the second pass inherits nothing.
+        let earlier = copied.into_iter().flat_map(|copied| copied.iter());
+        let mut targets: Targets =
+            earlier.map(|(&key, target)| (key, Target::new(target.spec.clone()))).collect();
+        let (mut counter_counts, mut found) = (CounterCounts::new(), Vec::new());
         for shard in migration.shards.iter() {
             let bytes = self.state(shard).await?;
             let (migration, copied) = (Arc::clone(migration), copied.cloned());
@@ -56,31 +61,34 @@ impl Rehomer {
                 let is_copy = |key: &Key| copied.as_ref().is_some_and(|copied| copied.contains_key(key));
                 for counter in snapshot.counters.into_iter().filter(|counter| !is_copy(&counter.key)) {
                     let spec = snapshot.limits.get(usize::try_from(counter.limit).ok()?)?.spec.clone();
-                    if copied.is_none() && migration.is_stale_copy_at_new_key(counter.key, &spec) {
-                        stale_copies.push((
-                            counter.key,
-                            spec.limit.charged(&counter.state, taken_at, 0),
-                            taken_at,
-                        ));
-                        continue;
+                    let (key, leased) = (counter.key, leased.get(&counter.key).copied().unwrap_or(0));
+                    let counter = Arc::new(Counter { key, spec, state: counter.state, leased });
+                    if !migration.is_stale_copy_at_new_key(key, &counter.spec) {
+                        *counter_counts.entry((shard, counter.spec.tenant)).or_default() += 1;
+                        migration.add(&mut targets, &counter);
                     }
-                    *counter_counts.entry((shard, spec.tenant)).or_default() += 1;
-                    let leased = leased.get(&counter.key).copied().unwrap_or(0);
-                    migration.add(&mut targets, counter.key, Counter { spec, state: counter.state, leased });
+                    found.extend(
+                        (copied.is_none() && migration.is_replicated()).then_some((counter, taken_at)),
+                    );
                 }
-                Some((targets, counter_counts, stale_copies))
+                Some((targets, counter_counts, found))
             });
-            (targets, counter_counts, stale_copies) =
-                added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
+            (targets, counter_counts, found) = added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
         }
         if copied.is_none() {
             self.check_room(migration, &targets, counter_counts)?;
-            // Reset only copies that have used more than they would inherit. The rest may come from a
-            // concurrent migration, which rounds a bucket's usage up by one token.
-            stale_copies.retain(|&(key, used, at)| {
-                targets.get(&key).is_none_or(|target| target.usage(at) < used.saturating_sub(1))
-            });
-            self.reset(migration, stale_copies.into_iter().map(|(key, ..)| key).collect()).await?;
+            let mut stale = Vec::new();
+            for (counter, at) in found {
+                let is_stale_copy = migration.is_stale_copy_at_new_key(counter.key, &counter.spec);
+                // A copy that only lags is kept, because a concurrent migration may rely on it.
+                match targets.get_mut(&counter.key) {
+                    Some(target) if !is_stale_copy || target.begins_with(&counter, at) => {
+                        target.leftover = Some(counter)
+                    }
+                    Some(_) | None => stale.extend(is_stale_copy.then_some(counter.key)),
+                }
+            }
+            self.reset(migration, stale).await?;
         }
         Ok(targets)
     }
@@ -133,7 +141,7 @@ impl Rehomer {
         Ok(())
     }
 
-    /// The first pass raises each new counter to its inherited usage. The second adds the usage since `copied` was read.
+    /// The first pass raises each new counter to its inherited usage. The second applies the changes since `copied` was read.
     pub(super) async fn charge_targets(
         &self,
         migration: &Migration,
@@ -142,13 +150,17 @@ impl Rehomer {
     ) -> Result<(), RehomeError> {
         let mut by_shard = BTreeMap::<ShardId, Vec<(Key, &Target)>>::new();
         for (&key, target) in targets {
-            if copied.and_then(|copied| copied.get(&key)) != Some(target) {
+            if copied
+                .and_then(|copied| copied.get(&key))
+                .is_none_or(|copied| copied.sources != target.sources)
+            {
                 by_shard.entry(migration.shards.of(key)).or_default().push((key, target));
             }
         }
         let mut writes = Vec::new();
-        for (&shard, targets) in &by_shard {
-            for chunk in targets.chunks(CHUNK) {
+        for (&shard, targets) in &mut by_shard {
+            targets.sort_unstable_by_key(|(key, _)| key.low);
+            for chunk in chunks_of_families(targets) {
                 writes.push(async move {
                     self.write_chunk(migration, chunk, copied).await.ok_or(RehomeError::Write(shard))
                 });
@@ -182,31 +194,49 @@ impl Rehomer {
         let Ok(Reply::Acquired(peeked)) = self.router.preview(&peeking, &acquire, deadline).await else {
             return None;
         };
-        let (mut limits, mut demands) = (Vec::new(), Vec::new());
-        for (&(key, target), decision) in targets.iter().zip(&peeked.decisions) {
-            let missing = match copied {
-                Some(copied) => target
-                    .usage(peeked.at)
-                    .saturating_sub(copied.get(&key).map_or(0, |copied| copied.usage(peeked.at))),
-                None if decision.reset_after == Nanos::ZERO => target.usage(peeked.at),
-                None => decision.remaining.saturating_sub(target.remaining(peeked.at)),
+        let (at, mut limits, mut demands) = (peeked.at, Vec::new(), Vec::new());
+        let mut write = |target, (key, operation, ask)| {
+            let limit = limits.len().try_into().expect("a chunk has few charges");
+            demands.push(Demand { key, limit, ask, shadow: true });
+            limits.push(spec_with(target, operation));
+        };
+        let charge = |key, (charged_at, units)| {
+            let operation = match copied {
+                // An import is not sent on to other regions.
+                _ if migration.is_replicated() => Operation::Import(charged_at),
+                // A usage report can go into debt, but also starts transfers, which need the new map.
+                Some(_) => Operation::Report,
+                // Charges only as much as the share has left.
+                None => Operation::TransferIn { keep: 0 },
             };
-            for (charged_at, units) in target.newest_charges(missing, peeked.at) {
-                let operation = match copied {
-                    // An import is not sent on to other regions.
-                    _ if migration.is_replicated() => Operation::Import(charged_at),
-                    // A usage report can go into debt, but also starts transfers, which need the new map.
-                    Some(_) => Operation::Report,
-                    // Charges only as much as the share has left.
-                    None => Operation::TransferIn { keep: 0 },
-                };
-                demands.push(Demand {
-                    key,
-                    limit: limits.len().try_into().ok()?,
-                    ask: TokenRequest::exactly(units),
-                    shadow: true,
-                });
-                limits.push(spec_with(target, operation));
+            (key, operation, TokenRequest::exactly(units))
+        };
+        let mut changes = Vec::new();
+        for (&(key, target), peek) in targets.iter().zip(&peeked.decisions) {
+            match copied {
+                None => target
+                    .missing_charges(peek, at)
+                    .into_iter()
+                    .for_each(|one| write(target, charge(key, one))),
+                Some(copied) => {
+                    let is_unused = peek.reset_after == Nanos::ZERO;
+                    changes.push(Change { key, before: copied.get(&key), now: target, is_unused });
+                }
+            }
+        }
+        for family in changes.chunk_by(|one, other| one.key.low == other.key.low) {
+            let settlements = settlements(family, at);
+            for change in family {
+                change
+                    .gains(&settlements, at)
+                    .into_iter()
+                    .for_each(|one| write(change.now, charge(change.key, one)));
+            }
+            // One may carry the credit of another, so none is applied if a caller has repeated any.
+            if settlements.iter().all(Settlement::is_open)
+                && family.iter().all(|change| takes_settlements(change, copied))
+            {
+                settlements.iter().for_each(|one| write(one.counter.now, one.demand(at)));
             }
         }
         if demands.is_empty() {
@@ -218,6 +248,25 @@ impl Rehomer {
         let replies = self.router.propose(batch, deadline).await.ok()?;
         replies.iter().all(|reply| matches!(reply, Reply::Acquired(_))).then_some(())
     }
+}
+
+/// Splits targets that are sorted by the low half of their keys. A counter shares that with its holds, and a settlement must
+/// not find one without the other.
+fn chunks_of_families<T>(mut rest: &[(Key, T)]) -> impl Iterator<Item = &[(Key, T)]> {
+    std::iter::from_fn(move || {
+        let whole = rest
+            .get(CHUNK)
+            .map_or(rest.len(), |(next, _)| rest.partition_point(|(key, _)| key.low < next.low));
+        rest.split_off(..if whole > 0 { whole } else { CHUNK })
+    })
+}
+
+/// The first region's copy tells the others. A source that is a target too is not read again, and would seem to have lost
+/// everything.
+fn takes_settlements(change: &Change<'_>, copied: Option<&Targets>) -> bool {
+    let mut sources = change.before.iter().flat_map(|before| &before.sources);
+    change.now.spec.limit.region_copy().is_none_or(|copy| copy.region() == 0)
+        && !sources.any(|source| copied.is_some_and(|copied| copied.contains_key(&source.key)))
 }
 
 fn spec_with(target: &Target, operation: Operation) -> LimitSpec {

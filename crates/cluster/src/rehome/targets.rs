@@ -4,18 +4,17 @@
 //! A shard does not know the rule of a counter. A counter without a region share is therefore copied both as a global and
 //! as a regional counter, if its domain has such rules. The surplus copies are never used, and expire.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leasehold_control::Control;
 use leasehold_limit::rules::{Scope, UPLOADED_FILE_NAME, parse};
-use leasehold_limit::{CommitMode, Consistency, KeySecret, RegionCopy, RegionShare, State, TokenRequest};
-use leasehold_model::{Key, RulesVersion, ShardId, Stamp, TenantId};
+use leasehold_limit::{CommitMode, Consistency, KeySecret, RegionCopy, RegionShare};
+use leasehold_model::{Key, ShardId, TenantId};
 use leasehold_placement::{ShardMap, Shards, ShareMap};
 use leasehold_shard::LimitSpec;
 
-/// The copy of a sliding log starts with at most this many entries.
-const CHARGES_MAX: usize = 8;
+use super::usage::{Counter, Target, Targets};
 
 /// A change of the shards' home regions, or of how global limits are spread over regions.
 #[derive(Debug)]
@@ -29,24 +28,6 @@ pub(super) struct Migration {
     tenants_with_shares: BTreeSet<TenantId>,
     tenants_with_regional_rules: BTreeSet<TenantId>,
 }
-
-/// A stored counter.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Counter {
-    pub(super) spec: LimitSpec,
-    pub(super) state: State,
-    /// Leased tokens that `state` counts as used, but that are not inherited yet.
-    pub(super) leased: u64,
-}
-
-/// A new counter, and the old ones that it inherits from.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Target {
-    pub(super) spec: LimitSpec,
-    sources: Vec<Arc<Counter>>,
-}
-
-pub(super) type Targets = BTreeMap<Key, Target>;
 
 impl Migration {
     /// The change from the state of `control` to the home regions of `next`, at feature level `level`.
@@ -96,20 +77,19 @@ impl Migration {
         control.share_map() == self.old_shares
     }
 
-    /// Adds the counter `key` to the sources of its targets.
-    pub(super) fn add(&self, targets: &mut Targets, key: Key, counter: Counter) {
-        let counter = Arc::new(counter);
+    /// Adds a counter to the sources of its targets.
+    pub(super) fn add(&self, targets: &mut Targets, counter: &Arc<Counter>) {
+        let key = counter.key;
         for (key, spec) in self
             .copies_of(key, &counter.spec)
             .chain(self.shares_of(key, &counter.spec))
             .chain(self.regional_of(key, &counter.spec))
         {
-            let target =
-                targets.entry(key).or_insert_with(|| Target { spec: spec.clone(), sources: Vec::new() });
+            let target = targets.entry(key).or_insert_with(|| Target::new(spec.clone()));
             if target.spec.version < spec.version {
                 target.spec = spec;
             }
-            target.sources.push(Arc::clone(&counter));
+            target.sources.push(Arc::clone(counter));
         }
     }
 
@@ -165,60 +145,7 @@ impl Migration {
     }
 }
 
-impl Target {
-    /// The used tokens that the new counter inherits at `at`.
-    pub(super) fn usage(&self, at: Stamp) -> u64 {
-        let used = sum(&self.charges(at));
-        self.spec.limit.region_share().map_or(used, |share| share.part_of(used))
-    }
-
-    /// The tokens that the new counter has left after inheriting all usage.
-    pub(super) fn remaining(&self, at: Stamp) -> u64 {
-        let (limit, mut state) = (&self.spec.limit, self.spec.limit.fresh());
-        for (charged_at, units) in self.newest_charges(self.usage(at), at) {
-            limit.record_past(&mut state, at, units, charged_at, 0);
-        }
-        limit.decide(&state, at, TokenRequest::PEEK).remaining
-    }
-
-    /// The newest `units` tokens of the inherited usage, in at most [`CHARGES_MAX`] charges. Merged ones get
-    /// the later timestamp.
-    pub(super) fn newest_charges(&self, mut units: u64, at: Stamp) -> Vec<(Stamp, u64)> {
-        let charges = self.charges(at);
-        let merged = charges.rchunks(charges.len().div_ceil(CHARGES_MAX).max(1)).filter_map(|chunk| {
-            let taken = sum(chunk).min(units);
-            units -= taken;
-            chunk.last().filter(|_| taken > 0).map(|&(charged_at, _)| (charged_at, taken))
-        });
-        merged.collect()
-    }
-
-    /// The inherited charges. Sources that are regional shares are summed. Any others are copies of one
-    /// counter, so only the most used one with the newest rules counts.
-    fn charges(&self, at: Stamp) -> Vec<(Stamp, u64)> {
-        let (mut of_shares, mut whole) = ((RulesVersion::default(), 0_u64), Vec::new());
-        for Counter { spec: LimitSpec { limit, version, .. }, state, leased } in
-            self.sources.iter().map(Arc::as_ref)
-        {
-            let charges = limit.charges(state, at, *leased);
-            match limit.region_share() {
-                Some(_) => of_shares = (of_shares.0.max(*version), of_shares.1.saturating_add(sum(&charges))),
-                None => whole.push((*version, charges)),
-            }
-        }
-        whole.push((of_shares.0, vec![(at, of_shares.1)]));
-        whole
-            .into_iter()
-            .max_by_key(|(version, charges)| (*version, sum(charges)))
-            .map_or_else(Vec::new, |(_, charges)| charges)
-    }
-}
-
 /// Whether the counter is a region's share or copy of a global one.
 const fn is_share_or_copy(spec: &LimitSpec) -> bool {
     spec.limit.region_share().is_some() || spec.limit.region_copy().is_some()
-}
-
-fn sum(charges: &[(Stamp, u64)]) -> u64 {
-    charges.iter().fold(0, |sum, &(_, units)| sum.saturating_add(units))
 }

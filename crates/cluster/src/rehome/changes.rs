@@ -1,0 +1,173 @@
+//! What the second pass of a migration writes: the usage that old counters have gained since the first, and the settlements
+//! that they have had. Pure.
+//!
+//! Invariant: a credit needs an open *hold*, the marker of a reservation, and closes it. So it applies once, even if the caller
+//! settles again. Resets and refunds have no such marker, and are not passed on.
+
+use leasehold_limit::{Algorithm, Operation, TokenRequest};
+use leasehold_model::{Key, RulesVersion, Stamp};
+use leasehold_shard::hold_key;
+
+use super::usage::{Charges, Target};
+
+/// A target whose sources have changed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Change<'a> {
+    pub(super) key: Key,
+    /// As of the first pass.
+    pub(super) before: Option<&'a Target>,
+    pub(super) now: &'a Target,
+    /// Whether the new counter is without usage.
+    pub(super) is_unused: bool,
+}
+
+/// Closes a hold, and credits `units` to a counter.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Settlement<'a> {
+    pub(super) counter: Change<'a>,
+    hold: Change<'a>,
+    reserved_at: Stamp,
+    units: u64,
+}
+
+impl Change<'_> {
+    /// The charges that are new. Those that the `settlements` return may hide some in the sum.
+    pub(super) fn gains(&self, settlements: &[Settlement<'_>], at: Stamp) -> Charges {
+        let own = settlements.iter().filter(|settlement| settlement.counter.key == self.key);
+        let with_returned =
+            own.fold(self.now.usage(at), |sum, settlement| sum.saturating_add(settlement.units));
+        self.now.newest_charges(with_returned.saturating_sub(self.usage_before(at)), at)
+    }
+
+    fn usage_before(&self, at: Stamp) -> u64 {
+        self.before.map_or(0, |before| before.usage(at))
+    }
+
+    /// Holds and other bookkeeping belong to no version of the rules.
+    fn is_counter(&self) -> bool {
+        self.now.spec.version > RulesVersion(0)
+    }
+
+    /// When its reservation was made, if it is a hold that was closed.
+    fn closed_hold(&self, at: Stamp) -> Option<Stamp> {
+        let is_closed = !self.is_counter() && self.now.spec.limit.n() == 1 && self.now.usage(at) == 0;
+        Some(self.before.filter(|_| is_closed)?.dated_charges(at).last()?.0)
+    }
+
+    /// The tokens that it has lost. A log also knows when they were charged.
+    fn losses(&self, at: Stamp) -> Vec<(Option<Stamp>, u64)> {
+        let Some(before) = self.before.filter(|_| *self.now.spec.limit.algorithm() == Algorithm::SlidingLog)
+        else {
+            return vec![(None, self.usage_before(at).saturating_sub(self.now.usage(at)))];
+        };
+        let now = self.now.dated_charges(at);
+        let left =
+            |stamp| now.binary_search_by_key(&stamp, |charge| charge.0).map_or(0, |index| now[index].1);
+        before
+            .dated_charges(at)
+            .into_iter()
+            .map(|(stamp, units)| (Some(stamp), units.saturating_sub(left(stamp))))
+            .collect()
+    }
+}
+
+impl Settlement<'_> {
+    /// Whether nobody has repeated it at the new counter.
+    pub(super) const fn is_open(&self) -> bool {
+        !self.hold.is_unused
+    }
+
+    /// The key, operation and numbers of its demand.
+    pub(super) fn demand(&self, at: Stamp) -> (Key, Operation, TokenRequest) {
+        if self.units == 0 {
+            // Settling for the estimate changes no counter, so any will do.
+            return (
+                hold_key(self.hold.key, 1),
+                Operation::Settle { hold: 1, cost: 1 },
+                TokenRequest::exactly(1),
+            );
+        }
+        let refilled = self.counter.now.spec.limit.refill_in(at.since(self.reserved_at)).unwrap_or(0);
+        let usage_after = self.counter.usage_before(at).saturating_add(refilled).max(self.units);
+        let operation = Operation::Settle { hold: self.counter.key.high ^ self.hold.key.high, cost: 0 };
+        (self.counter.key, operation, TokenRequest { min: self.units, max: usage_after })
+    }
+}
+
+/// One settlement for each hold that was closed. `family` has the keys with one low half, which a counter shares with its holds.
+///
+/// A hold does not name its counter or cost. Each loss therefore goes with the oldest hold that may have caused it.
+pub(super) fn settlements<'a>(family: &[Change<'a>], at: Stamp) -> Vec<Settlement<'a>> {
+    let without_credit = |&hold: &Change<'a>| {
+        Some(Settlement { counter: hold, hold, reserved_at: hold.closed_hold(at)?, units: 0 })
+    };
+    let mut settlements: Vec<_> = family.iter().filter_map(without_credit).collect();
+    settlements.sort_by_key(|settlement| settlement.reserved_at);
+    for &counter in family.iter().filter(|change| change.is_counter()) {
+        for (stamp, units) in counter.losses(at).into_iter().filter(|&(_, units)| units > 0) {
+            let fits = |one: &&mut Settlement<'_>| {
+                one.units == 0 && stamp.is_none_or(|stamp| stamp == one.reserved_at)
+            };
+            if let Some(settlement) = settlements.iter_mut().find(fits) {
+                (settlement.counter, settlement.units) = (counter, units);
+            }
+        }
+    }
+    settlements
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_limit::Window;
+    use leasehold_model::Nanos;
+
+    use super::*;
+    use crate::rehome::usage::tests::{counter, second, target};
+
+    const COUNTER: Key = Key { high: 8, low: 0 };
+
+    /// The gains and the demands after a counter has changed, and the holds of these seconds were closed.
+    fn second_pass(
+        algorithm: &Algorithm,
+        charges: [&[(u64, u64)]; 2],
+        closed: &[u64],
+    ) -> (Charges, Vec<(Key, Operation, u64)>) {
+        let [before, now] = charges.map(|charges| target(&counter(algorithm, 900, charges)));
+        let hold = |at| {
+            let mut hold = target(&counter(&Algorithm::SlidingLog, 1, &[(at, 1)]));
+            hold.spec = now.spec.hold(Nanos::from_secs(3_600));
+            (Target::new(hold.spec.clone()), hold)
+        };
+        let holds: Vec<_> = closed.iter().map(|&at| (hold_key(COUNTER, 16 * at), hold(at))).collect();
+        let change = |key, before, now| Change { key, before: Some(before), now, is_unused: false };
+        let mut family = vec![change(COUNTER, &before, &now)];
+        family.extend(holds.iter().map(|(key, (now, before))| change(*key, before, now)));
+        let (settlements, at) = (settlements(&family, second(60)), second(60));
+        let demands = settlements
+            .iter()
+            .map(|one| one.demand(at))
+            .map(|(key, operation, ask)| (key, operation, ask.min));
+        (family[0].gains(&settlements, at), demands.collect())
+    }
+
+    #[test]
+    fn a_loss_is_credited_once_and_only_with_a_hold() {
+        let (window, charges) = (Algorithm::FixedWindow(Window::Epoch), [&[(1, 700)][..], &[(1, 100)]]);
+        assert_eq!(second_pass(&window, charges, &[]), (vec![], vec![]));
+        let expected = [
+            (COUNTER, Operation::Settle { hold: 16, cost: 0 }, 600),
+            (hold_key(COUNTER, 33), Operation::Settle { hold: 1, cost: 1 }, 1),
+        ];
+        assert_eq!(second_pass(&window, charges, &[2, 1]), (vec![], expected.to_vec()));
+    }
+
+    #[test]
+    fn a_log_loses_the_entry_of_its_hold_and_gains_one_that_took_its_place() {
+        let changed =
+            second_pass(&Algorithm::SlidingLog, [&[(1, 1), (2, 1), (3, 1)], &[(1, 1), (3, 1), (9, 1)]], &[2]);
+        assert_eq!(
+            changed,
+            (vec![(second(9), 1)], vec![(COUNTER, Operation::Settle { hold: 32, cost: 0 }, 1)])
+        );
+    }
+}

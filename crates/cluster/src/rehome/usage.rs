@@ -1,0 +1,147 @@
+//! The usage that a new counter (a *target*) inherits from old ones (its *sources*), as dated charges. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leasehold_limit::{BucketState, Decision, QueueState, State, TokenRequest};
+use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
+use leasehold_shard::LimitSpec;
+
+/// The copy of a longer sliding log merges entries that are close in time.
+const EXACT_CHARGES_MAX: usize = 16;
+
+/// Tokens with the time of their charge.
+pub(super) type Charges = Vec<(Stamp, u64)>;
+
+/// A stored counter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Counter {
+    pub(super) key: Key,
+    pub(super) spec: LimitSpec,
+    pub(super) state: State,
+    /// Leased tokens that `state` counts as used, but that are not inherited yet.
+    pub(super) leased: u64,
+}
+
+/// A new counter, and the old ones that it inherits from.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    pub(super) spec: LimitSpec,
+    pub(super) sources: Vec<Arc<Counter>>,
+    /// The counter that was at its key before the first pass.
+    pub(super) leftover: Option<Arc<Counter>>,
+}
+
+pub(super) type Targets = BTreeMap<Key, Target>;
+
+impl Counter {
+    fn charges(&self, at: Stamp) -> Charges {
+        self.spec.limit.charges(&self.state, at, self.leased)
+    }
+
+    /// The one charge that gives a fresh bucket or shaper this state. It is dated before the counter's last change, so that
+    /// a part of a token is not rounded up, and a newer limit still applies from when it took effect.
+    fn as_one_charge(&self) -> Option<(Stamp, u64)> {
+        let (State::Bucket(BucketState { at, .. }) | State::Queue(QueueState { at, .. })) = self.state else {
+            return None;
+        };
+        let (limit, units) = (&self.spec.limit, sum(&self.charges(at)));
+        (self.leased == 0 && limit.region_share().is_none())
+            .then(|| (limit.fresh_at(&self.state).before(limit.refill_time(units)), units))
+    }
+}
+
+impl Target {
+    pub(super) const fn new(spec: LimitSpec) -> Self {
+        Self { spec, sources: Vec::new(), leftover: None }
+    }
+
+    /// The used tokens that the new counter inherits at `at`.
+    pub(super) fn usage(&self, at: Stamp) -> u64 {
+        let used = sum(&self.dated_charges(at));
+        self.spec.limit.region_share().map_or(used, |share| share.part_of(used))
+    }
+
+    /// The inherited charges, oldest first.
+    pub(super) fn dated_charges(&self, at: Stamp) -> Charges {
+        self.charges(at).0
+    }
+
+    /// Whether `counter` has only the oldest of the inherited charges, so that adding the newer ones gives all.
+    pub(super) fn begins_with(&self, counter: &Counter, at: Stamp) -> bool {
+        let (mut inherited, mut spare) = (self.dated_charges(at).into_iter(), 0_u64);
+        counter.charges(at).into_iter().all(|(charged_at, units)| {
+            // An entry of a log may stand for earlier ones.
+            let is_found = inherited.any(|(inherited_at, units)| {
+                spare = spare.saturating_add(units);
+                inherited_at == charged_at
+            });
+            is_found && spare.checked_sub(units).map(|rest| spare = rest).is_some()
+        })
+    }
+
+    /// The charges that raise the new counter to its inherited usage, given a `peek` at it.
+    pub(super) fn missing_charges(&self, peek: &Decision, at: Stamp) -> Charges {
+        let missing = if peek.reset_after == Nanos::ZERO {
+            let source = self.charges(at).1.filter(|_| self.spec.limit.region_share().is_none());
+            if let Some(charge) = source.and_then(Counter::as_one_charge) {
+                return vec![charge];
+            }
+            self.usage(at)
+        } else if let Some(leftover) = &self.leftover {
+            // A peek does not show debt.
+            self.usage(at).saturating_sub(sum(&leftover.charges(at)))
+        } else {
+            // Another migration has written it.
+            peek.remaining.saturating_sub(self.remaining(at))
+        };
+        self.newest_charges(missing, at)
+    }
+
+    /// The newest `units` tokens of the inherited usage. Merged charges get the later timestamp.
+    pub(super) fn newest_charges(&self, mut units: u64, at: Stamp) -> Charges {
+        let charges = self.dated_charges(at);
+        let is_long = charges.len() > EXACT_CHARGES_MAX;
+        let chunks = charges.chunk_by(|earlier, later| is_long && self.spec.limit.merges(earlier.0, later.0));
+        let merged = chunks.rev().filter_map(|chunk| {
+            let taken = sum(chunk).min(units);
+            units -= taken;
+            chunk.last().filter(|_| taken > 0).map(|&(charged_at, _)| (charged_at, taken))
+        });
+        merged.collect()
+    }
+
+    /// The tokens that the new counter has left after inheriting all usage.
+    fn remaining(&self, at: Stamp) -> u64 {
+        let (limit, mut state) = (&self.spec.limit, self.spec.limit.fresh());
+        for (charged_at, units) in self.newest_charges(self.usage(at), at) {
+            limit.record_past(&mut state, at, units, charged_at, 0);
+        }
+        limit.decide(&state, at, TokenRequest::PEEK).remaining
+    }
+
+    /// The inherited charges, and their source if they have only one. Sources that are regional shares are summed. Any others
+    /// are copies of one counter, so only the most used one with the newest rules counts.
+    fn charges(&self, at: Stamp) -> (Charges, Option<&Counter>) {
+        let (mut of_shares, mut whole) = ((RulesVersion::default(), 0_u64), Vec::new());
+        for source in self.sources.iter().map(Arc::as_ref) {
+            let (version, charges) = (source.spec.version, source.charges(at));
+            match source.spec.limit.region_share() {
+                Some(_) => of_shares = (of_shares.0.max(version), of_shares.1.saturating_add(sum(&charges))),
+                None => whole.push((version, charges, Some(source))),
+            }
+        }
+        whole.push((of_shares.0, vec![(at, of_shares.1)], None));
+        whole
+            .into_iter()
+            .max_by_key(|(version, charges, _)| (*version, sum(charges)))
+            .map_or((Vec::new(), None), |(_, charges, source)| (charges, source))
+    }
+}
+
+fn sum(charges: &[(Stamp, u64)]) -> u64 {
+    charges.iter().fold(0, |sum, &(_, units)| sum.saturating_add(units))
+}
+
+#[cfg(test)]
+pub(super) mod tests;

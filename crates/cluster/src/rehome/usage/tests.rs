@@ -1,0 +1,97 @@
+use leasehold_limit::{Algorithm, Limit, Window};
+use leasehold_model::TenantId;
+
+use super::*;
+
+const START: Stamp = Stamp(1_000_000 * 3_600_000_000_000);
+
+pub(in crate::rehome) fn second(seconds: u64) -> Stamp {
+    START.after(Nanos::from_secs(seconds))
+}
+
+/// A counter of `n` an hour, with charges at these seconds.
+pub(in crate::rehome) fn counter(algorithm: &Algorithm, n: u64, charges: &[(u64, u64)]) -> Arc<Counter> {
+    let limit = Limit::new(algorithm.clone(), n, Nanos::from_secs(3_600)).unwrap();
+    let mut state = limit.fresh();
+    charges.iter().for_each(|&(at, units)| limit.record_past(&mut state, second(at), units, second(at), 0));
+    let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
+    Arc::new(Counter { key: Key::MIN, spec, state, leased: 0 })
+}
+
+pub(in crate::rehome) fn target(source: &Arc<Counter>) -> Target {
+    Target { sources: vec![Arc::clone(source)], ..Target::new(source.spec.clone()) }
+}
+
+/// The state that the first pass leaves.
+fn copy(source: &Arc<Counter>, leftover: Option<Arc<Counter>>, at: Stamp) -> State {
+    let limit = &source.spec.limit;
+    let mut state = leftover.as_ref().map_or_else(|| limit.fresh(), |leftover| leftover.state.clone());
+    let peek = limit.decide(&state, at, TokenRequest::PEEK);
+    for (charged_at, units) in (Target { leftover, ..target(source) }).missing_charges(&peek, at) {
+        limit.record_past(&mut state, at, units, charged_at, 0);
+    }
+    state
+}
+
+fn algorithms() -> [Algorithm; 5] {
+    [
+        Algorithm::TokenBucket { burst: 3 },
+        Algorithm::Shaper { queue: 3 },
+        Algorithm::FixedWindow(Window::Epoch),
+        Algorithm::SlidingLog,
+        Algorithm::SlidingCounter,
+    ]
+}
+
+#[test]
+fn a_copy_gives_the_answers_of_its_source() {
+    for algorithm in algorithms() {
+        let source = counter(&algorithm, 3, &[(0, 1), (70, 1), (100, 1)]);
+        let answer = |state| source.spec.limit.decide(state, second(700), TokenRequest::exactly(2));
+        assert_eq!(answer(&copy(&source, None, second(600))), answer(&source.state), "{algorithm:?}");
+    }
+}
+
+#[test]
+fn a_copied_bucket_refills_at_a_new_rate_from_when_that_took_effect() {
+    let bucket = Algorithm::TokenBucket { burst: 100 };
+    let (source, faster) =
+        (counter(&bucket, 1, &[(0, 100)]), counter(&bucket, 3_600, &[]).spec.limit.clone());
+    let mut state = copy(&source, None, second(60));
+    faster.carry_over(&source.spec.limit, &mut state, second(10));
+    assert_eq!(faster.decide(&state, second(60), TokenRequest::PEEK).remaining, 50);
+}
+
+#[test]
+fn a_long_log_is_copied_in_few_charges_that_are_little_later() {
+    let charges: Vec<_> = [0].into_iter().chain(1_000..1_079).map(|at| (at, 1)).collect();
+    let copied = target(&counter(&Algorithm::SlidingLog, 80, &charges)).newest_charges(80, second(1_100));
+    assert_eq!(copied, [(second(1_078), 79), (second(0), 1)]);
+}
+
+#[test]
+fn a_leftover_is_raised_into_debt() {
+    for algorithm in [
+        Algorithm::TokenBucket { burst: 3 },
+        Algorithm::FixedWindow(Window::Epoch),
+        Algorithm::SlidingCounter,
+    ] {
+        let source = counter(&algorithm, 3, &[(0, 1), (5, 499)]);
+        let state = copy(&source, Some(counter(&algorithm, 3, &[(0, 1)])), second(10));
+        assert_eq!(source.spec.limit.charged(&state, second(10), 0), 500, "{algorithm:?}");
+    }
+}
+
+#[test]
+fn a_leftover_only_lags_if_it_has_the_oldest_charges() {
+    let lags = |algorithm: Algorithm, leftover: &[(u64, u64)]| {
+        target(&counter(&algorithm, 9, &[(1, 1), (2, 1), (3, 1)]))
+            .begins_with(&counter(&algorithm, 9, leftover), second(9))
+    };
+    assert_eq!(
+        [2, 3, 4].map(|units| lags(Algorithm::FixedWindow(Window::Epoch), &[(0, units)])),
+        [true, true, false]
+    );
+    let logs: [&[_]; 4] = [&[(1, 1)], &[(2, 2)], &[(0, 1)], &[(1, 2)]];
+    assert_eq!(logs.map(|leftover| lags(Algorithm::SlidingLog, leftover)), [true, true, false, false]);
+}
