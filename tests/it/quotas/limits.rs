@@ -80,3 +80,24 @@ async fn explain_applies_a_callers_limit_as_the_server_does() {
         );
     }
 }
+
+#[tokio::test]
+async fn apply_warns_of_stored_overrides_that_the_new_rules_switch_off() {
+    let node = TestNode::start(RULES);
+    let run = |args: &[&str]| {
+        let output = Command::new(binary::leasehold())
+            .args(args)
+            .args(["--admin", &format!("http://{}", node.admin)])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    run(&["overrides", "set", "api", "tokens", "user=a", "--limit", "blocked"]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (per, is_off) in [("[user]", false), ("[account]", true)] {
+        std::fs::write(&file, RULES.replace("[user]", per)).unwrap();
+        let printed = run(&["rules", "apply", file.path().to_str().unwrap()]);
+        assert_eq!(printed.contains("1 stored override without effect"), is_off, "{printed}");
+    }
+}

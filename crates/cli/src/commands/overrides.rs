@@ -34,7 +34,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         server: AdminServer,
     },
-    /// Put a customer back under the rule's own limit.
+    /// Remove a customer's newest override.
     Remove(Target),
 }
 

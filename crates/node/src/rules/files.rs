@@ -16,6 +16,7 @@ use leasehold_limit::rules::{RuleBook, RuleError, UPLOADED_FILE_NAME, documents,
 use leasehold_model::{RulesVersion, Stamp};
 use parking_lot::Mutex;
 
+use super::overrides::now_ms;
 use super::source::{ReadError, RuleFile, Source};
 use super::{RulesInForce, atomic_file};
 use crate::authority::ShardClock;
@@ -86,7 +87,7 @@ impl FileRules {
             data.map_or(Ok(Versions::InMemory(None)), Versions::stored_in).map_err(LoadError::Read)?;
         let files = source.read().map_err(LoadError::Read)?;
         let in_force = RulesInForce::without_rules(source.to_string(), secret, metrics, default_domain);
-        let overrides = OverrideFile::open(data).map_err(LoadError::Read)?;
+        let overrides = OverrideFile::open(data, now_ms()).map_err(LoadError::Read)?;
         let (mut first, domain_files) =
             build(&in_force, &overrides, &files, versions.first()).map_err(LoadError::Mistakes)?;
         versions.persist(versions.first()).map_err(LoadError::Mistakes)?;

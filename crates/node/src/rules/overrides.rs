@@ -142,7 +142,7 @@ impl RuleStore {
 
 type Edit = dyn Fn(&Domain, &mut StoredOverrides) -> Result<(), AdminError> + Send + Sync;
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     clock::wall().0 / 1_000_000
 }
 

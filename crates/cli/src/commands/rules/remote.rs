@@ -3,14 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use leasehold_limit::rules::{RuleError, UPLOADED_FILE_NAME, documents, parse};
-use leasehold_limit::{Consistency, KeySecret};
+use leasehold_limit::Consistency;
+use leasehold_limit::rules::{Domain, RuleError, UPLOADED_FILE_NAME, documents, parse};
 use leasehold_wire::proto::leasehold::v1 as pb;
 use leasehold_wire::status::rule_errors;
 use pb::admin_client::AdminClient;
+use pb::overrides_client::OverridesClient;
 use serde_json::json;
 
-use super::lint::{self, mistake_json, print_rendered, read_file, render_all};
+use super::lint::{self, DUMMY_KEY_SECRET, mistake_json, print_rendered, read_file, render_all};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, number, text as text_column};
 use crate::remote::{AdminServer, Remote, block_on};
@@ -137,7 +138,10 @@ pub(super) fn apply(args: &ApplyArgs, format: Format) -> Result<Outcome, Failure
             }
             version = Some(applied);
         }
-        warn_of_round_trips(&remote, &texts).await;
+        let parsed = texts.iter().filter_map(|(name, text)| parse(name, text, &DUMMY_KEY_SECRET).ok());
+        let domains: Vec<_> = parsed.collect();
+        warn_of_round_trips(&remote, &domains).await;
+        warn_of_inactive_overrides(&remote, &domains).await;
         Ok(version)
     })?;
     if format == Format::Json {
@@ -147,10 +151,10 @@ pub(super) fn apply(args: &ApplyArgs, format: Format) -> Result<Outcome, Failure
 }
 
 /// Names the rules with a single owner, if the cluster has several regions. A standalone node has no members to report.
-async fn warn_of_round_trips(remote: &Remote, texts: &[(String, String)]) {
-    let domains = texts.iter().filter_map(|(name, text)| parse(name, text, &KeySecret::new([0; 16])).ok());
+async fn warn_of_round_trips(remote: &Remote, domains: &[Domain]) {
     let rules = domains
-        .flat_map(|domain| domain.rules)
+        .iter()
+        .flat_map(|domain| &domain.rules)
         .filter(|rule| rule.consistency(&rule.limit) == Some(Consistency::SingleOwner));
     let names: Vec<_> = rules.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect();
     if !names.is_empty()
@@ -164,6 +168,24 @@ async fn warn_of_round_trips(remote: &Remote, texts: &[(String, String)]) {
              allow for that in callers' timeouts, or set scope: region",
             names.join(", ")
         ));
+    }
+}
+
+/// Counts the stored overrides that do not fit the new rules. An older server has none.
+async fn warn_of_inactive_overrides(remote: &Remote, domains: &[Domain]) {
+    for domain in domains {
+        let request = remote.request(pb::ListOverridesRequest { domain: domain.name.to_string() });
+        let Ok(listed) = OverridesClient::new(remote.channel.clone()).list_overrides(request).await else {
+            continue;
+        };
+        let inactive = listed.get_ref().overrides.iter().filter(|one| !one.active).count();
+        if inactive > 0 {
+            output::note(format!(
+                "warning: these rules leave {} without effect; see `leasehold overrides list {}`",
+                output::plural(inactive, "stored override"),
+                domain.name
+            ));
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::rules::error::{did_you_mean, quoted};
+use crate::rules::limit_fields::is_blocked;
 use crate::rules::normalize::Normalizers;
 use crate::rules::{Dimension, Domain, FILE_BYTES_MAX, Rule};
 
@@ -31,7 +32,7 @@ pub struct StoredOverride {
     pub expires_at_ms: Option<u64>,
 }
 
-/// The overrides of one domain, oldest first.
+/// The overrides of one domain, oldest first. Of several for one counter, the newest applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredOverrides(Vec<StoredOverride>);
 
@@ -76,6 +77,20 @@ impl StoredOverride {
 
     fn rule_in<'d>(&self, domain: &'d Domain) -> Option<&'d Rule> {
         domain.rules.iter().find(|rule| *rule.name == *self.rule).map(|rule| &**rule)
+    }
+
+    /// A test of whether another override is for its counter, in any spelling.
+    fn has_same_counter(&self, domain: &Domain) -> impl Fn(&Self) -> bool {
+        let rule = self.rule_in(domain);
+        let values = move |one: &Self| {
+            let (per, normalizers) = (&rule?.per, &rule?.options.normalizers);
+            Some(normalizers.counted_as(rule?.predicates(), per, &one.values(per, normalizers)?))
+        };
+        let own = values(self);
+        move |one| {
+            one.rule == self.rule
+                && (one.attributes == self.attributes || (own.is_some() && values(one) == own))
+        }
     }
 
     /// Its normalized values in the order of `per`, if it has exactly those attributes.
@@ -147,27 +162,27 @@ impl StoredOverrides {
         self.0.iter()
     }
 
-    /// Adds an override, in place of any other for its counter.
+    /// Adds an override, in place of any other for its counter. But one with other numbers that lasts longer stays, and applies
+    /// again after it, unless it is a block.
     pub fn set(&mut self, domain: &Domain, new: StoredOverride) {
-        if !self.0.contains(&new) {
-            self.remove(domain, &new);
-            self.0.push(new);
+        let is_same = new.has_same_counter(domain);
+        if self.0.iter().rfind(|one| is_same(one)) == Some(&new) {
+            return;
         }
+        let rule = new.rule_in(domain);
+        let limit = |one: &StoredOverride| rule?.limit_with(&one.limit, one.burst).ok();
+        let end = |one: &StoredOverride| one.expires_at_ms.unwrap_or(u64::MAX);
+        let stays = |one: &StoredOverride| {
+            end(one) > end(&new)
+                && limit(one).is_some_and(|own| !is_blocked(&own) && Some(own) != limit(&new))
+        };
+        self.0.retain(|one| !is_same(one) || stays(one));
+        self.0.push(new.clone());
     }
 
-    /// Removes the override for the counter that `target` names, and returns whether there was one.
+    /// Removes the newest override for the counter that `target` names, and returns whether there was one.
     pub fn remove(&mut self, domain: &Domain, target: &StoredOverride) -> bool {
-        let rule = target.rule_in(domain);
-        let values = |one: &StoredOverride| {
-            let (per, normalizers) = (&rule?.per, &rule?.options.normalizers);
-            Some(normalizers.counted_as(rule?.predicates(), per, &one.values(per, normalizers)?))
-        };
-        let (wanted, before) = (values(target), self.0.len());
-        let is_same = |one: &StoredOverride| {
-            one.attributes == target.attributes || (wanted.is_some() && values(one) == wanted)
-        };
-        self.0.retain(|one| one.rule != target.rule || !is_same(one));
-        self.0.len() < before
+        self.0.iter().rposition(target.has_same_counter(domain)).map(|index| self.0.remove(index)).is_some()
     }
 
     /// Removes those that have expired at this Unix time.
@@ -222,6 +237,34 @@ mod tests {
         let mut stored = StoredOverrides(vec![nine_per_second("A")]);
         stored.set(&domain(RULES), nine_per_second("a"));
         assert_eq!(stored.0, [nine_per_second("a")]);
+    }
+
+    #[test]
+    fn a_temporary_override_keeps_the_plan_beneath_it() {
+        let with = |limit: &str, expires_at_ms| StoredOverride {
+            limit: limit.into(),
+            expires_at_ms,
+            ..nine_per_second("a")
+        };
+        let in_force = |stored: &StoredOverrides| {
+            let domain = domain(&stored.append_to(RULES).unwrap());
+            Rule::matched(&domain.rules[0], &[Attribute { name: "user", value: b"a" }]).unwrap().limit.n()
+        };
+        for (first, second, during, after) in [
+            (with("9/s", None), with("blocked", Some(5)), 0, 9),
+            (with("9/s", Some(9)), with("50/s", Some(5)), 50, 9),
+            (with("9/s", None), with("9 per second", Some(5)), 9, 2),
+            (with("blocked", None), with("50/s", Some(5)), 50, 2),
+            (with("blocked", Some(9)), with("50/s", None), 50, 2),
+        ] {
+            let mut stored = StoredOverrides::default();
+            [&first, &second, &second].into_iter().for_each(|one| stored.set(&domain(RULES), one.clone()));
+            let (mut expired, mut removed) = (stored.clone(), stored.clone());
+            expired.expire(5);
+            assert!(removed.remove(&domain(RULES), &second));
+            assert_eq!([&stored, &removed].map(in_force), [during, after], "{first:?}, {second:?}");
+            assert!(expired == removed || second.expires_at_ms.is_none());
+        }
     }
 
     #[test]

@@ -23,7 +23,8 @@ pub(super) struct OverrideFile {
 }
 
 impl OverrideFile {
-    pub(super) fn open(data: Option<&Path>) -> Result<Self, ReadError> {
+    /// Leaves out the overrides that have expired at this Unix time.
+    pub(super) fn open(data: Option<&Path>, now_ms: u64) -> Result<Self, ReadError> {
         let path = data.map(|data| data.join("overrides"));
         let text = match path.as_ref().map(|path| (path, std::fs::read_to_string(path))) {
             Some((_, Ok(text))) => text,
@@ -35,10 +36,12 @@ impl OverrideFile {
         let paragraphs = text
             .split_inclusive("\n\n")
             .map(|lines| StoredOverrides::split(lines.strip_suffix('\n').unwrap_or(lines)));
-        Ok(Self {
-            path,
-            appended: paragraphs.map(|(domain, appended)| (domain.to_owned(), appended.to_owned())).collect(),
-        })
+        let unexpired = |(domain, appended): (&str, &str)| {
+            let mut stored = StoredOverrides::of(appended);
+            stored.expire(now_ms);
+            (domain.to_owned(), stored.append_to("").unwrap_or_else(|_| appended.to_owned()))
+        };
+        Ok(Self { path, appended: paragraphs.map(unexpired).collect() })
     }
 
     /// Takes a domain's overrides from its text.
@@ -63,5 +66,26 @@ impl OverrideFile {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_override_that_expired_while_the_node_was_down_is_not_loaded() {
+        let data = tempfile::tempdir().unwrap();
+        let mut file = OverrideFile::open(Some(data.path()), 0).unwrap();
+        file.set("api", "\n#leasehold:overrides:1\n# r blocked - 5 user=a\n# r 9/s - - user=b\n");
+        file.save().unwrap();
+
+        let loaded = |now_ms| {
+            StoredOverrides::of(&OverrideFile::open(Some(data.path()), now_ms).unwrap().appended["api"])
+                .iter()
+                .count()
+        };
+
+        assert_eq!([4, 5].map(loaded), [2, 1]);
     }
 }
