@@ -1,5 +1,7 @@
 //! Refused requests under shapers, whose charges cannot be rolled back.
 
+use futures_util::future::join_all;
+
 use crate::world::{Call, World, pause, rules};
 use crate::{expect, simulate, sweep};
 
@@ -30,5 +32,20 @@ fn a_usage_query_and_a_check_agree_on_the_room_in_a_queue() {
             let usage = Call::check("a", 0).usage(&world.processes[1]).await;
             assert_eq!(answer.matched().next().map(|rule| rule.remaining()), Some(usage[0].remaining));
         }
+    });
+}
+
+#[test]
+fn a_burst_that_one_shaper_refuses_takes_no_turns_of_another() {
+    sweep(20, async |mut rng| {
+        let (small, large) = rng.pick(&[("2/min", "1/hour"), ("1/hour", "2/min"), ("2/s", "1/hour")]);
+        let shapers = [(small, 2), (large, 10)]
+            .map(|(limit, queue)| format!("limit: {limit}, algorithm: shaper, queue: {queue}"));
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[&shapers[0], &shapers[1]]));
+        let (process, call) = (rng.index(world.processes.len()), Call::check("a", 1));
+        let answers = join_all((0..12).map(|_| world.send(process, &call))).await;
+        let admitted = answers.iter().filter(|answer| answer.is_allowed()).count();
+        let used = call.used(&world.processes[0]).await;
+        expect((admitted, used[1].0) == (3, 3), (admitted, used))
     });
 }

@@ -25,6 +25,8 @@ pub(crate) struct Shared<H> {
     /// The counters that refused lately. A request over several shards tries them first.
     pub(crate) recent_refusals: Mutex<RecentRefusals>,
     pub(crate) arrival_order: ArrivalOrder,
+    /// The requests under several shapers, which take turns.
+    pub(crate) shaper_order: ArrivalOrder,
     /// The shards that did not answer their last registration of an id. No request waits for the next.
     pub(crate) failed_registrations: Mutex<BTreeSet<ShardId>>,
     /// For requests that are *spread* over several shards. Further ones are refused as overloaded.
@@ -71,6 +73,7 @@ impl<H: Host> Router<H> {
         let (
             recent_refusals,
             arrival_order,
+            shaper_order,
             failed_registrations,
             multi_shard_permits,
             rollback_permits,
@@ -85,6 +88,7 @@ impl<H: Host> Router<H> {
             calls,
             recent_refusals,
             arrival_order,
+            shaper_order,
             failed_registrations,
             multi_shard_permits,
             rollback_permits,

@@ -18,9 +18,11 @@ use futures_util::future::{FutureExt as _, join, join_all};
 use leasehold_lease::recall::PROVISIONAL;
 use leasehold_limit::late::GRACE;
 use leasehold_limit::{Decision, Operation, TokenRequest};
+use leasehold_model::Nanos;
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Refusal, Reply, is_pending};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refusal, Reply, is_pending};
 
+use super::arrival_order::Ticket;
 use super::request_id::IdChosenBy;
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
 use super::running::{RunningCheck, has_report};
@@ -32,6 +34,9 @@ use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time, late};
 pub(super) use round::may_start_early;
+
+/// Requests that take turns could not keep up with a shaper that is faster than this per token.
+const ORDERED_SHAPER_UNIT_TIME: Nanos = Nanos::from_millis(20);
 
 /// What the preview of a part shows, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,13 +96,29 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         {
             self.all_at_once().await
         } else {
+            let mut _turn = None;
             if self.parts.iter().filter(|part| part.has_shaper()).count() > 1
                 && self.router.supports_request_binding()
             {
+                _turn = Some(Box::pin(self.await_turn_at_shapers()).await);
                 Box::pin(self.put_full_shaper_first()).await;
             }
             self.in_rounds().await
         }
+    }
+
+    /// Waits, for a part of a long timeout, for earlier requests under the shapers that are not asked first. A burst would otherwise
+    /// pass their previews together, and waste turns of the first.
+    async fn await_turn_at_shapers(&self) -> Ticket<'a> {
+        let later = self.parts.iter().filter(|part| part.has_shaper()).skip(1);
+        let slow =
+            later.flat_map(|part| part.acquire.demands.iter().filter(|demand| can_take_turns(part, demand)));
+        let (host, mut ticket) =
+            (self.router.host(), self.router.0.shaper_order.enqueue(slow.map(|demand| demand.key)));
+        if !self.has_short_timeout() {
+            timeout_at(host, host.now() + self.deadline.since(host.now()) / 4, ticket.turn()).await;
+        }
+        ticket
     }
 
     /// Only one shaper can be asked last, so several are previewed before any is charged.
@@ -394,6 +415,13 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             Batch { settled, ..single_command_batch(limits, Command::Acquire(acquire)) },
         )
     }
+}
+
+/// Whether requests can wait for each other on this counter, and still reach its rate. Calls between regions take too long.
+fn can_take_turns(part: &Part, demand: &Demand) -> bool {
+    let is_near = |spec: &LimitSpec| spec.limit.region_copy().is_none_or(|copy| copy.regions() == 1);
+    part.limits.iter().all(is_near)
+        && demand.spec(&part.limits).is_some_and(|spec| spec.limit.refill_time(1) >= ORDERED_SHAPER_UNIT_TIME)
 }
 
 /// Whether a limit of this part refused. A part that only remembers another shard's denial is not admitted either.

@@ -1,4 +1,4 @@
-//! Keeps requests that share a counter in order while they wait for different shards to register their ids.
+//! Keeps requests that share a counter in order while they wait for different shards.
 
 use std::collections::BTreeMap;
 
