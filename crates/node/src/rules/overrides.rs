@@ -8,6 +8,7 @@ use leasehold_front::AdminError;
 use leasehold_limit::rules::{Domain, RuleError, StoredOverride, StoredOverrides};
 use leasehold_model::RulesVersion;
 use leasehold_wire::proto::leasehold::v1::{ListedOverride, RemoveOverrideRequest, SetOverrideRequest};
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::RuleStore;
@@ -48,12 +49,7 @@ impl RuleStore {
         actor: &str,
     ) -> Result<RulesVersion, AdminError> {
         let target = StoredOverride::new(request.rule, request.attributes, String::new());
-        let remove = move |domain: &Domain, stored: &mut StoredOverrides| {
-            let missing =
-                || AdminError::NotFound("no override was set for this rule and these attributes".into());
-            stored.remove(domain, &target).then_some(()).ok_or_else(missing)
-        };
-        self.edit_overrides(&request.domain, actor, Arc::new(remove)).await
+        self.edit_overrides(&request.domain, actor, removal(target)).await
     }
 
     pub(crate) async fn overrides(&self, domain: &str) -> Result<Vec<ListedOverride>, AdminError> {
@@ -142,6 +138,21 @@ impl RuleStore {
 
 type Edit = dyn Fn(&Domain, &mut StoredOverrides) -> Result<(), AdminError> + Send + Sync;
 
+/// An edit is made again if the reply to it is lost. This one must not go on to remove the override beneath.
+fn removal(target: StoredOverride) -> Arc<Edit> {
+    let last_result = Mutex::new(None);
+    Arc::new(move |domain, stored| {
+        let mut last_result = last_result.lock();
+        if last_result.as_ref() != Some(&*stored) && !stored.remove(domain, &target) {
+            return Err(AdminError::NotFound(
+                "no override was set for this rule and these attributes".into(),
+            ));
+        }
+        *last_result = Some(stored.clone());
+        Ok(())
+    })
+}
+
 pub(super) fn now_ms() -> u64 {
     clock::wall().0 / 1_000_000
 }
@@ -155,4 +166,26 @@ fn invalid((field, message): (&str, String)) -> AdminError {
         message,
         fix: String::new(),
     }])
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_limit::KeySecret;
+    use leasehold_limit::rules::parse;
+
+    use super::*;
+
+    #[test]
+    fn a_removal_that_is_made_again_leaves_the_override_beneath() {
+        let rules = "{ domain: api, limits: [{ name: r, per: [user], limit: 1/s }] }";
+        let domain = parse("rules", rules, &KeySecret::new([0; 16])).unwrap();
+        let mut stored =
+            StoredOverrides::of("\n#leasehold:overrides:1\n# r 9/s - - user=a\n# r blocked - 5 user=a\n");
+        let plan = stored.iter().next().unwrap().clone();
+        let remove = removal(plan.clone());
+
+        (0..2).for_each(|_| remove(&domain, &mut stored).unwrap());
+
+        assert_eq!(stored.iter().collect::<Vec<_>>(), [&plan]);
+    }
 }
