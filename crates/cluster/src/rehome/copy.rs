@@ -12,7 +12,7 @@ use futures_util::stream::{self, StreamExt as _};
 use leasehold_consensus::types::GroupId;
 use leasehold_limit::{Operation, TokenRequest};
 use leasehold_model::{Key, Nanos, ShardId, TenantId};
-use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Reset};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply, Reset};
 use leasehold_task::spawn_blocking;
 use leasehold_wire::snapshot::decode_snapshot;
 use tokio::time::Instant;
@@ -194,50 +194,10 @@ impl Rehomer {
         let Ok(Reply::Acquired(peeked)) = self.router.preview(&peeking, &acquire, deadline).await else {
             return None;
         };
-        let (at, mut limits, mut demands) = (peeked.at, Vec::new(), Vec::new());
-        let mut write = |target, (key, operation, ask)| {
-            let limit = limits.len().try_into().expect("a chunk has few charges");
-            demands.push(Demand { key, limit, ask, shadow: true });
+        let (mut limits, mut demands) = (Vec::new(), Vec::new());
+        for (target, (key, operation, ask)) in writes(migration, targets, copied, &peeked) {
+            demands.push(Demand { key, limit: limits.len().try_into().ok()?, ask, shadow: true });
             limits.push(spec_with(target, operation));
-        };
-        let charge = |key, (charged_at, units)| {
-            let operation = match copied {
-                // An import is not sent on to other regions.
-                _ if migration.is_replicated() => Operation::Import(charged_at),
-                // A usage report can go into debt, but also starts transfers, which need the new map.
-                Some(_) => Operation::Report,
-                // Charges only as much as the share has left.
-                None => Operation::TransferIn { keep: 0 },
-            };
-            (key, operation, TokenRequest::exactly(units))
-        };
-        let mut changes = Vec::new();
-        for (&(key, target), peek) in targets.iter().zip(&peeked.decisions) {
-            match copied {
-                None => target
-                    .missing_charges(peek, at)
-                    .into_iter()
-                    .for_each(|one| write(target, charge(key, one))),
-                Some(copied) => {
-                    let is_unused = peek.reset_after == Nanos::ZERO;
-                    changes.push(Change { key, before: copied.get(&key), now: target, is_unused });
-                }
-            }
-        }
-        for family in changes.chunk_by(|one, other| one.key.low == other.key.low) {
-            let settlements = settlements(family, at);
-            for change in family {
-                change
-                    .gains(&settlements, at)
-                    .into_iter()
-                    .for_each(|one| write(change.now, charge(change.key, one)));
-            }
-            // One may carry the credit of another, so none is applied if a caller has repeated any.
-            if settlements.iter().all(Settlement::is_open)
-                && family.iter().all(|change| takes_settlements(change, copied))
-            {
-                settlements.iter().for_each(|one| write(one.counter.now, one.demand(at)));
-            }
         }
         if demands.is_empty() {
             return Some(());
@@ -248,6 +208,57 @@ impl Rehomer {
         let replies = self.router.propose(batch, deadline).await.ok()?;
         replies.iter().all(|reply| matches!(reply, Reply::Acquired(_))).then_some(())
     }
+}
+
+/// What a pass does to the targets, given a peek at each.
+fn writes<'a>(
+    migration: &Migration,
+    targets: &[(Key, &'a Target)],
+    copied: Option<&'a Targets>,
+    Acquired { at, decisions, .. }: &Acquired,
+) -> Vec<(&'a Target, (Key, Operation, TokenRequest))> {
+    let (at, peeked, mut writes) = (*at, targets.iter().zip(decisions), Vec::new());
+    let charge = |key, target, (charged_at, units)| {
+        let operation = match copied {
+            // An import is not sent on to other regions.
+            _ if migration.is_replicated() => Operation::Import(charged_at),
+            // A usage report can go into debt, but also starts transfers, which need the new map.
+            Some(_) => Operation::Report,
+            // Charges only as much as the share has left.
+            None => Operation::TransferIn { keep: 0 },
+        };
+        (target, (key, operation, TokenRequest::exactly(units)))
+    };
+    let Some(copied) = copied else {
+        for (&(key, target), peek) in peeked {
+            let missing = target.missing_charges(peek, migration.is_replicated(), at);
+            writes.extend(missing.into_iter().map(|one| charge(key, target, one)));
+        }
+        return writes;
+    };
+    let changes: Vec<_> = peeked
+        .map(|(&(key, now), peek)| Change {
+            key,
+            before: copied.get(&key),
+            now,
+            is_unused: peek.reset_after == Nanos::ZERO,
+        })
+        .collect();
+    for family in changes.chunk_by(|one, other| one.key.low == other.key.low) {
+        let settlements = settlements(family, at);
+        for change in family {
+            writes.extend(
+                change.gains(&settlements, at).into_iter().map(|one| charge(change.key, change.now, one)),
+            );
+        }
+        // One may carry the credit of another, so none is applied if a caller has repeated any.
+        if settlements.iter().all(Settlement::is_open)
+            && family.iter().all(|change| takes_settlements(change, copied))
+        {
+            writes.extend(settlements.iter().map(|one| (one.counter.now, one.demand(at))));
+        }
+    }
+    writes
 }
 
 /// Splits targets that are sorted by the low half of their keys. A counter shares that with its holds, and a settlement must
@@ -263,10 +274,10 @@ fn chunks_of_families<T>(mut rest: &[(Key, T)]) -> impl Iterator<Item = &[(Key, 
 
 /// The first region's copy tells the others. A source that is a target too is not read again, and would seem to have lost
 /// everything.
-fn takes_settlements(change: &Change<'_>, copied: Option<&Targets>) -> bool {
+fn takes_settlements(change: &Change<'_>, copied: &Targets) -> bool {
     let mut sources = change.before.iter().flat_map(|before| &before.sources);
     change.now.spec.limit.region_copy().is_none_or(|copy| copy.region() == 0)
-        && !sources.any(|source| copied.is_some_and(|copied| copied.contains_key(&source.key)))
+        && !sources.any(|source| copied.contains_key(&source.key))
 }
 
 fn spec_with(target: &Target, operation: Operation) -> LimitSpec {

@@ -1,5 +1,5 @@
-//! Maps old counters (*sources*) to the new ones that inherit their usage (*targets*) when regions change.
-//! Pure.
+//! Maps the keys of old counters (*sources*) to those of the new ones that inherit their usage (*targets*) when regions
+//! change. Pure.
 //!
 //! A shard does not know the rule of a counter. A counter without a region share is therefore copied both as a global and
 //! as a regional counter, if its domain has such rules. The surplus copies are never used, and expire.

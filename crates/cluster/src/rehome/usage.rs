@@ -80,10 +80,11 @@ impl Target {
         })
     }
 
-    /// The charges that raise the new counter to its inherited usage, given a `peek` at it.
-    pub(super) fn missing_charges(&self, peek: &Decision, at: Stamp) -> Charges {
+    /// The charges that raise the new counter to its inherited usage, given a `peek` at it. `keeps_dates`: it can be
+    /// charged in the past.
+    pub(super) fn missing_charges(&self, peek: &Decision, keeps_dates: bool, at: Stamp) -> Charges {
         let missing = if peek.reset_after == Nanos::ZERO {
-            let source = self.charges(at).1.filter(|_| self.spec.limit.region_share().is_none());
+            let source = self.charges(at).1.filter(|_| keeps_dates);
             if let Some(charge) = source.and_then(Counter::as_one_charge) {
                 return vec![charge];
             }

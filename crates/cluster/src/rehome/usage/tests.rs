@@ -27,7 +27,7 @@ fn copy(source: &Arc<Counter>, leftover: Option<Arc<Counter>>, at: Stamp) -> Sta
     let limit = &source.spec.limit;
     let mut state = leftover.as_ref().map_or_else(|| limit.fresh(), |leftover| leftover.state.clone());
     let peek = limit.decide(&state, at, TokenRequest::PEEK);
-    for (charged_at, units) in (Target { leftover, ..target(source) }).missing_charges(&peek, at) {
+    for (charged_at, units) in (Target { leftover, ..target(source) }).missing_charges(&peek, true, at) {
         limit.record_past(&mut state, at, units, charged_at, 0);
     }
     state
@@ -60,6 +60,13 @@ fn a_copied_bucket_refills_at_a_new_rate_from_when_that_took_effect() {
     let mut state = copy(&source, None, second(60));
     faster.carry_over(&source.spec.limit, &mut state, second(10));
     assert_eq!(faster.decide(&state, second(60), TokenRequest::PEEK).remaining, 50);
+}
+
+#[test]
+fn a_bucket_that_cannot_be_charged_in_the_past_gets_its_present_usage() {
+    let source = counter(&Algorithm::TokenBucket { burst: 100 }, 3_600, &[(0, 100)]);
+    let peek = source.spec.limit.decide(&source.spec.limit.fresh(), second(60), TokenRequest::PEEK);
+    assert_eq!(target(&source).missing_charges(&peek, false, second(60)), [(second(60), 40)]);
 }
 
 #[test]
