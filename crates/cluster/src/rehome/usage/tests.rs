@@ -1,3 +1,5 @@
+//! Copies of counters under every algorithm, into fresh and leftover ones.
+
 use leasehold_limit::{Algorithm, Limit, Window};
 use leasehold_model::TenantId;
 
