@@ -8,12 +8,12 @@ image:
 # Nodes, three or more. Decommission a node before you lower it.
 replicas: 3
 
-# Rule files by name, each as text or as YAML. Without any, all requests pass.
+# Rule files by name, each as text or as YAML with the attributes' values in quotes. Without any, all requests pass.
 rules: {}
 # Or a ConfigMap of rule files that you manage.
 rulesConfigMap: ""
 
-# Merged into the nodes' configuration: leasehold node --print-default-config.
+# Merged into the nodes' configuration: leasehold node --print-default-config. Helm reads off as false, so quote it.
 config: {}
 # More variables for the nodes, such as OTEL_EXPORTER_OTLP_ENDPOINT.
 env: {}

@@ -182,7 +182,11 @@ def check_values(lab: Lab) -> None:
     assert "limits-2" in nodes[0].execute("leasehold", "members")
     for pod in pods:
         pod.stop()
-    for value, field in ("rules.api.yaml=text", "rules.api"), ("config.drain_seconds=2m", "drain_seconds"):
+    for value, field in (
+        ("rules.api.yaml=text", "rules.api"),
+        ("rules.api.domain=api,rules.api.limits[0].when.country=false", "rules.api.limits.0.when.country"),
+        ("config.drain_seconds=2m", "drain_seconds"),
+    ):
         done = subprocess.run(["helm", "template", CHART, "--set", value], capture_output=True, text=True, check=False)
         assert done.returncode and field in done.stderr, done.stderr
     print("ok: other values")

@@ -113,6 +113,21 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
+{{/*
+Refuses an attribute's value that Helm has not read as text: (list PATH NODE IS_VALUE). It reads NO as false and 010 as 8, and
+rounds long numbers, so the rule would match other requests.
+*/}}
+{{- define "leasehold.requireText" -}}
+{{- $path := index . 0 }}{{ $node := index . 1 }}{{ $isValue := index . 2 }}
+{{- if or (kindIs "map" $node) (kindIs "slice" $node) }}
+{{- range $key, $child := $node }}
+{{- include "leasehold.requireText" (list (printf "%s.%v" $path $key) $child (or $isValue (has $key (list "when" "unless" "value" "values" "key")))) }}
+{{- end }}
+{{- else if and $isValue (not (kindIs "string" $node)) (not (kindIs "invalid" $node)) }}
+{{- fail (printf "%s was read as %s; put it in quotes, or use --set-string or --set-file" $path (toJson $node)) }}
+{{- end }}
+{{- end }}
+
 {{/* A ConfigMap of rule files, unless the values name one: (list NAME VALUES). */}}
 {{- define "leasehold.rules" -}}
 {{- $values := last . }}
@@ -126,6 +141,7 @@ metadata:
 {{- $files := dict }}
 {{- range $name, $file := $values.rules }}
 {{- if or (kindIs "string" $file) (and (kindIs "map" $file) (hasKey $file "domain")) }}
+{{- include "leasehold.requireText" (list (print "rules." $name) $file false) }}
 {{- $_ := set $files (printf "%s.yaml" (trimSuffix ".yaml" $name)) (ternary $file (toYaml $file) (kindIs "string" $file)) }}
 {{- else if $file }}
 {{- fail (printf "rules.%s is not a rule file with a domain; use --set-file rules.NAME=FILE, with no dot in NAME" $name) }}
