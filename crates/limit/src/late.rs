@@ -44,12 +44,9 @@ impl WhenLate {
 
 /// As [`is_short`], but allows for reservations and for owners in other regions.
 pub fn is_short_for<'a>(mut limits: impl Iterator<Item = &'a Limit>, timeout: Duration) -> bool {
-    let may_be_remote = |limit: &Limit| {
-        limit.region_copy().is_some_and(|copy| copy.regions() > 1) && !limit.is_multi_writer()
-    };
     is_short(timeout)
         || (timeout < SHORT_TIMEOUT_EXTENDED
-            && limits.any(|limit| may_be_remote(limit) || limit.operation() == Operation::Hold))
+            && limits.any(|limit| limit.has_owner_region() || limit.operation() == Operation::Hold))
 }
 
 /// Whether a check with this much time left can be late although its owners are healthy.

@@ -61,17 +61,28 @@ impl RegionCopy {
 }
 
 impl Limit {
+    /// How it is decided, if other regions have copies of it.
+    #[must_use]
+    pub fn consistency_across_regions(&self) -> Option<Consistency> {
+        self.region_copy().filter(|copy| copy.regions > 1).map(RegionCopy::consistency)
+    }
+
     /// Whether other regions admit requests on the same counter.
     #[must_use]
     pub fn is_multi_writer(&self) -> bool {
-        self.region_copy()
-            .is_some_and(|copy| copy.regions > 1 && copy.consistency != Consistency::SingleOwner)
+        self.consistency_across_regions().is_some_and(|consistency| consistency != Consistency::SingleOwner)
+    }
+
+    /// Whether one of several regions decides for all of them.
+    #[must_use]
+    pub fn has_owner_region(&self) -> bool {
+        self.consistency_across_regions() == Some(Consistency::SingleOwner)
     }
 
     /// Whether an admission must leave room for what other regions may be admitting.
     #[must_use]
     pub fn is_strict(&self) -> bool {
-        self.region_copy().is_some_and(|copy| copy.regions > 1 && copy.consistency == Consistency::Strict)
+        self.consistency_across_regions() == Some(Consistency::Strict)
     }
 
     /// How many of a rule's fallback `slots` belong to this copy. Each copy assigns slots by itself, so they are divided.

@@ -20,7 +20,7 @@ use leasehold_limit::late::GRACE;
 use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_model::Nanos;
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refusal, Reply, is_pending};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Refusal, Reply, is_pending};
 
 use super::arrival_order::Ticket;
 use super::request_id::IdChosenBy;
@@ -419,8 +419,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 
 /// Whether requests can wait for each other on this counter, and still reach its rate. Calls between regions take too long.
 fn can_take_turns(part: &Part, demand: &Demand) -> bool {
-    let is_near = |spec: &LimitSpec| spec.limit.region_copy().is_none_or(|copy| copy.regions() == 1);
-    part.limits.iter().all(is_near)
+    part.limits.iter().all(|spec| spec.limit.consistency_across_regions().is_none())
         && demand.spec(&part.limits).is_some_and(|spec| spec.limit.refill_time(1) >= ORDERED_SHAPER_UNIT_TIME)
 }
 
