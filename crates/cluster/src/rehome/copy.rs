@@ -63,13 +63,14 @@ impl Rehomer {
                     let spec = snapshot.limits.get(usize::try_from(counter.limit).ok()?)?.spec.clone();
                     let (key, leased) = (counter.key, leased.get(&counter.key).copied().unwrap_or(0));
                     let counter = Arc::new(Counter { key, spec, state: counter.state, leased });
-                    if !migration.is_stale_copy_at_new_key(key, &counter.spec) {
+                    let is_stale_copy = migration.is_stale_copy_at_new_key(key, &counter.spec);
+                    if !is_stale_copy {
                         *counter_counts.entry((shard, counter.spec.tenant)).or_default() += 1;
                         migration.add(&mut targets, &counter);
                     }
-                    found.extend(
-                        (copied.is_none() && migration.is_replicated()).then_some((counter, taken_at)),
-                    );
+                    if copied.is_none() && migration.is_replicated() {
+                        found.push((counter, is_stale_copy, taken_at));
+                    }
                 }
                 Some((targets, counter_counts, found))
             });
@@ -78,8 +79,7 @@ impl Rehomer {
         if copied.is_none() {
             self.check_room(migration, &targets, counter_counts)?;
             let mut stale = Vec::new();
-            for (counter, at) in found {
-                let is_stale_copy = migration.is_stale_copy_at_new_key(counter.key, &counter.spec);
+            for (counter, is_stale_copy, at) in found {
                 // A copy that only lags is kept, because a concurrent migration may rely on it.
                 match targets.get_mut(&counter.key) {
                     Some(target) if !is_stale_copy || target.begins_with(&counter, at) => {

@@ -46,8 +46,7 @@ impl Counter {
             return None;
         };
         let (limit, units) = (&self.spec.limit, sum(&self.charges(at)));
-        (self.leased == 0 && limit.region_share().is_none())
-            .then(|| (limit.fresh_at(&self.state).before(limit.refill_time(units)), units))
+        (self.leased == 0).then(|| (limit.fresh_at(&self.state).before(limit.refill_time(units)), units))
     }
 }
 
@@ -70,14 +69,19 @@ impl Target {
     /// Whether `counter` has only the oldest of the inherited charges, so that adding the newer ones gives all.
     pub(super) fn begins_with(&self, counter: &Counter, at: Stamp) -> bool {
         let (mut inherited, mut spare) = (self.dated_charges(at).into_iter(), 0_u64);
-        counter.charges(at).into_iter().all(|(charged_at, units)| {
+        for (charged_at, units) in counter.charges(at) {
             // An entry of a log may stand for earlier ones.
-            let is_found = inherited.any(|(inherited_at, units)| {
-                spare = spare.saturating_add(units);
-                inherited_at == charged_at
-            });
-            is_found && spare.checked_sub(units).map(|rest| spare = rest).is_some()
-        })
+            loop {
+                let Some((inherited_at, inherited_units)) = inherited.next() else { return false };
+                spare = spare.saturating_add(inherited_units);
+                if inherited_at == charged_at {
+                    break;
+                }
+            }
+            let Some(rest) = spare.checked_sub(units) else { return false };
+            spare = rest;
+        }
+        true
     }
 
     /// The charges that raise the new counter to its inherited usage, given a `peek` at it. `keeps_dates`: it can be
