@@ -11,6 +11,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use crate::rules::error::{did_you_mean, quoted};
 use crate::rules::limit_fields::is_blocked;
 use crate::rules::normalize::Normalizers;
+use crate::rules::pattern::value_as_network;
 use crate::rules::{Dimension, Domain, FILE_BYTES_MAX, Rule};
 
 const MARKER: &str = "\n#leasehold:overrides:1\n";
@@ -84,7 +85,11 @@ impl StoredOverride {
         let rule = self.rule_in(domain);
         let values = move |one: &Self| {
             let (per, normalizers) = (&rule?.per, &rule?.options.normalizers);
-            Some(normalizers.counted_as(rule?.predicates(), per, &one.values(per, normalizers)?))
+            let counted = normalizers.counted_as(rule?.predicates(), per, &one.values(per, normalizers)?);
+            // A network is the same whichever of its addresses is written.
+            let network_or_text =
+                |value: Vec<u8>| value_as_network(&value).map(|net| net.trunc()).ok_or(value);
+            Some(counted.into_iter().map(network_or_text).collect::<Vec<_>>())
         };
         let own = values(self);
         move |one| {
@@ -234,9 +239,17 @@ mod tests {
 
     #[test]
     fn two_spellings_of_a_value_are_one_override() {
-        let mut stored = StoredOverrides(vec![nine_per_second("A")]);
-        stored.set(&domain(RULES), nine_per_second("a"));
-        assert_eq!(stored.0, [nine_per_second("a")]);
+        for (first, second, are_one) in [
+            ("A", "a", true),
+            ("12.0.0.1/8", "12.0.0.0/8", true),
+            ("12.0.0.1", "12.0.0.1/32", true),
+            ("2001:db8::1/48", "2001:db8:0::/48", true),
+            ("12.0.0.0/9", "12.0.0.0/8", false),
+        ] {
+            let mut stored = StoredOverrides(vec![nine_per_second(first)]);
+            stored.set(&domain(RULES), nine_per_second(second));
+            assert_eq!(stored.0 == [nine_per_second(second)], are_one, "{first}, {second}");
+        }
     }
 
     #[test]
