@@ -16,7 +16,7 @@ pub struct Gauges {
     pub replicas: u64,
     /// The number of shards that it serves as leader.
     pub leads: u64,
-    /// Shards that have a replica on this node, but no known leader.
+    /// Shards that have a replica on this node, but no leader that it is in contact with.
     pub leaderless: u64,
     /// Whether it leads the control group.
     pub leads_control: bool,
@@ -71,7 +71,7 @@ impl Cluster {
         for group in services.runner.groups().into_iter().filter(|group| group.shard().is_some()) {
             gauges.replicas += 1;
             gauges.leads += u64::from(services.runner.is_leader(group));
-            gauges.leaderless += u64::from(services.runner.leader(group).is_none());
+            gauges.leaderless += u64::from(!services.runner.has_live_leader(group));
         }
         gauges
     }

@@ -233,6 +233,13 @@ impl Group {
         self.successor().or_else(|| self.leadership.borrow().leader)
     }
 
+    /// Whether this replica serves, or has heard from another that leads within the last lease.
+    pub(super) fn has_live_leader(&self, now: Stamp) -> bool {
+        let heard_at = self.leader_lease.last_leader_contact();
+        self.serves(now)
+            || (self.leader_hint().is_some() && now < heard_at.after(self.leader_lease.duration()))
+    }
+
     /// The leader to redirect callers to.
     pub(super) fn leader_hint(&self) -> Option<NodeId> {
         self.leader().filter(|leader| leader.0 != self.me)

@@ -329,7 +329,13 @@ impl Runner {
         self.0.groups.read().get(&group)?.term_led()
     }
 
-    /// Who leads a group, as far as this node knows.
+    /// Whether this node serves the group, or is in contact with its leader.
+    #[must_use]
+    pub fn has_live_leader(&self, group: GroupId) -> bool {
+        self.0.groups.read().get(&group).is_some_and(|group| group.has_live_leader(clock::now()))
+    }
+
+    /// Who leads a group, as far as this node knows. Without a quorum there is no election, so it stays the last leader.
     #[must_use]
     pub fn leader(&self, group: GroupId) -> Option<NodeId> {
         self.0.groups.read().get(&group)?.leader()

@@ -69,7 +69,7 @@ fn gauges(gauges: Gauges) -> [Row; 8] {
         ("leasehold_cluster_shards_led", "Shards that this node leads and serves", leads),
         (
             "leasehold_cluster_shards_leaderless",
-            "Shards with a replica on this node and no known leader",
+            "Shards with a replica on this node and no leader that it is in contact with",
             leaderless,
         ),
         ("leasehold_cluster_control_led", "Whether this node leads the control group", leads_control.into()),

@@ -166,6 +166,20 @@ async fn all_nodes_share_one_counter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_quorum_counts_its_shards_as_leaderless() {
+    let mut three = ThreeNodes::start(&daily_limit_per_user(1)).await;
+    for node in three.nodes[..2].iter_mut().filter_map(Option::take) {
+        node.drain().await;
+    }
+    wait_until_nothing_missing(async || {
+        let (_, page) = three.admin_request(2, "GET", "/metrics", "").await;
+        (!page.contains("\nleasehold_cluster_shards_leaderless 4\n")).then_some(page)
+    })
+    .await;
+    three.nodes[2].take().expect("it runs").drain().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_changes_reach_all_nodes_in_order_and_a_stale_version_conflicts() {
     let three = ThreeNodes::start(&daily_limit_per_user(1)).await;
     for (index, n) in (0..3).zip(2_u64..) {
