@@ -437,21 +437,13 @@ pub(crate) fn overloaded(reason: impl ToString) -> CheckError {
     CheckError::Overloaded { reason: reason.to_string(), retry_after: RETRY_UNDECIDED }
 }
 
-/// The domain, which must have the named rule.
-fn require_domain_and_rule<'a>(
-    book: &'a RuleBook,
-    domain: &str,
-    rule: Option<&str>,
-) -> Result<&'a Domain, CheckError> {
-    let Some(domain) = book.domains.get(domain) else {
-        return Err(bounds::invalid("domain", "no rules are loaded for it"));
-    };
-    if let Some(name) = rule
-        && !domain.rules.iter().any(|rule| *rule.name == *name)
-    {
-        return Err(bounds::invalid("rule", "the domain has no rule of this name"));
-    }
-    Ok(domain)
+fn require_domain<'a>(book: &'a RuleBook, domain: &str) -> Result<&'a Domain, CheckError> {
+    book.domains.get(domain).ok_or_else(|| bounds::invalid("domain", "no rules are loaded for it"))
+}
+
+fn require_rule<'a>(book: &'a RuleBook, domain: &str, name: &str) -> Result<&'a Arc<Rule>, CheckError> {
+    let rule = require_domain(book, domain)?.rules.iter().find(|rule| *rule.name == *name);
+    rule.ok_or_else(|| bounds::invalid("rule", "the domain has no rule of this name"))
 }
 
 /// For each counter, its key and the keys of its regional copies or shares.
@@ -460,13 +452,14 @@ fn reset_keys(
     region: Option<&Region>,
     target: ResetTarget<'_>,
 ) -> Result<Vec<(Key, Vec<Key>)>, CheckError> {
-    let domain = require_domain_and_rule(book, target.domain, target.rule)?;
-    let named = |rule: &&Arc<Rule>| target.rule.is_none_or(|name| *rule.name == *name);
+    let rules = match target.rule {
+        Some(name) => std::slice::from_ref(require_rule(book, target.domain, name)?),
+        None => &require_domain(book, target.domain)?.rules[..],
+    };
     // A rule that is named need not be selected by its conditions.
     let of_customer = |rule| target.rule.and_then(|_| Rule::of_customer(rule, target.attributes));
-    let matched = domain.rules.iter().filter(named);
     let matched =
-        matched.filter_map(|rule| Rule::matched(rule, target.attributes).or_else(|| of_customer(rule)));
+        rules.iter().filter_map(|rule| Rule::matched(rule, target.attributes).or_else(|| of_customer(rule)));
     let keys = |matched: Matched| {
         let key = key_in_rule_scope(region, &matched.rule, matched.key?);
         Some((key, region::reset_keys(region, &matched, key)))

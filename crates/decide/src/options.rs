@@ -13,6 +13,7 @@ pub struct CheckOptions<'a> {
     pub(crate) report_or_refund: Option<Usage>,
     pub(crate) rule: Option<&'a str>,
     pub(crate) may_reset: bool,
+    pub(crate) is_peek: bool,
     hits: &'a [Hits],
     pub(crate) caller_limits: &'a [CallerLimit<'a>],
     pub(crate) reserves_only_slots: bool,
@@ -85,6 +86,12 @@ impl<'a> CheckOptions<'a> {
     #[must_use]
     pub const fn may_reset(self, may_reset: bool) -> Self {
         Self { may_reset, ..self }
+    }
+
+    /// Whether the caller only looks. Otherwise a check of cost 0 under a post-paid rule counts as a decision in metrics.
+    #[must_use]
+    pub const fn peeking(self, is_peek: bool) -> Self {
+        Self { is_peek, ..self }
     }
 
     /// Uses the caller's rate and burst for rules with `caller_limit: true`. Never take them from

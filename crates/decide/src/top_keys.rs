@@ -204,7 +204,7 @@ fn for_each_key<'a>(
     mut record: impl FnMut(&'a Descriptor<'_>, &'a RuleAnswer, Key),
 ) {
     for (descriptor, answered) in request.descriptors.iter().zip(&answer.descriptors) {
-        for answered in answered.matched.iter().filter(|_| descriptor.cost > 0) {
+        for answered in answered.matched.iter().filter(|one| descriptor.cost > 0 || one.rule.post_paid()) {
             if let Some(key) = counter_key(region, descriptor, answered) {
                 record(descriptor, answered, key);
             }

@@ -13,7 +13,7 @@ use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Engine, PlanStatus, decisions_of, nanos, overloaded, require_domain_and_rule};
+use super::{Engine, PlanStatus, decisions_of, nanos, overloaded, require_rule};
 use crate::batch_order::Turn;
 use crate::deadline::{Deadline, decision_budget};
 use crate::plan::{Plan, Planner};
@@ -60,14 +60,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let last_known = || options.proxy_timeout.and_then(|_| self.host.last_known());
         let active =
             rules.or_else(|| self.host.active()).or_else(last_known).ok_or_else(|| self.no_rules_error())?;
-        if let Some(name) = options.rule {
-            let domain = require_domain_and_rule(&active.book, request.domain, options.rule)?;
-            if domain.rules.iter().any(|rule| rule.is_concurrency() && *rule.name == *name) {
-                return Err(bounds::invalid(
-                    "rule",
-                    "it limits concurrency; settle the reservation to release a slot",
-                ));
-            }
+        if let Some(name) = options.rule
+            && require_rule(&active.book, request.domain, name)?.is_concurrency()
+        {
+            return Err(bounds::invalid(
+                "rule",
+                "it limits concurrency; settle the reservation to release a slot",
+            ));
         }
         let planner = self.planner(&active, request, &options, timing);
         let mut plan = planner.plan()?;
@@ -326,14 +325,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         answer: &Answer,
         timing: Timing,
     ) {
-        let Planner { request, options, .. } = planner;
+        let request = planner.request;
         if answer.matched().next().is_none() {
             self.host.unmatched(active.book.domains.contains_key(request.domain));
         }
-        // Peeks, reports and refunds do not count as decisions.
-        if options.report_or_refund.is_none()
-            && request.descriptors.iter().any(|descriptor| descriptor.cost > 0)
-        {
+        if planner.asks_for_admission(answer) {
             self.host.decided(&active.meters, answer, nanos(timing.started.elapsed()));
             // Samples the request for the list of top keys.
             self.host.asked(active, request, answer);

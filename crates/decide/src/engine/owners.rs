@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_limit::Decision;
-use leasehold_limit::late::GRACE;
 use leasehold_limit::rules::Scope;
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
 use tokio::task::JoinHandle;
@@ -14,9 +13,6 @@ use super::overloaded;
 use super::quotas::needs_upgrade;
 use crate::deadline::{CallResult, Deadline};
 use crate::{Authority, CheckError, LeaseSettings, Proposal};
-
-/// The pauses before the further attempts of [`apply_after_migration`]. A small cluster is copied within seconds.
-const MIGRATION_PAUSES_SECS: [u64; 7] = [1, 2, 2, 4, 8, 16, 32];
 
 /// The demand's index of its limit is set when it is sent.
 pub(super) type OwnerDemand = (Demand, LimitSpec, Scope);
@@ -62,39 +58,32 @@ pub(super) async fn apply(
     Ok(call_owners(authority, demands, deadline).await?.iter().map(|decision| decision.granted > 0).collect())
 }
 
-/// Repeats an attempt that may have overtaken a late reservation, once that has reached all its shards.
-pub(super) fn apply_after_grace(
+/// After each pause, applies in the background the demands whose reservation has not been found open. `were_open` is the
+/// result of an earlier [`apply`], or empty. Returns that result for all attempts together.
+pub(super) fn apply_again<const N: usize>(
     authority: &Arc<impl Authority>,
     demands: Vec<OwnerDemand>,
-) -> JoinHandle<Result<Vec<bool>, CheckError>> {
-    let authority = Arc::clone(authority);
+    were_open: &[bool],
+    pauses: [Duration; N],
+) -> JoinHandle<Vec<bool>> {
+    let (authority, mut were_open) = (Arc::clone(authority), were_open.to_vec());
+    were_open.resize(demands.len(), false);
     tokio::spawn(async move {
-        sleep(GRACE).await;
-        apply(&*authority, &demands, Deadline::within(Instant::now(), authority.patience())).await
-    })
-}
-
-/// Repeats an attempt on counters that a change of the regions has moved. A reservation that was made during the change
-/// reaches them only at its end.
-pub(super) fn apply_after_migration(authority: &Arc<impl Authority>, mut demands: Vec<OwnerDemand>) {
-    let authority = Arc::clone(authority);
-    tokio::spawn(async move {
-        for pause in MIGRATION_PAUSES_SECS.map(Duration::from_secs) {
-            sleep(pause).await;
-            match apply(&*authority, &demands, Deadline::within(Instant::now(), authority.patience())).await {
-                Ok(were_open) if !were_open.contains(&false) => break,
-                Ok(were_open) => demands = not_open(&demands, &were_open),
-                Err(_) => {}
+        for pause in pauses {
+            let missed = demands.iter().cloned().zip(&mut were_open).filter(|(_, was_open)| !**was_open);
+            let (missed, results): (Vec<_>, Vec<_>) = missed.unzip();
+            if missed.is_empty() {
+                break;
+            }
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+            let deadline = Deadline::within(Instant::now(), authority.patience());
+            let now_open = apply(&*authority, &missed, deadline).await.unwrap_or_default();
+            for (result, is_open) in results.into_iter().zip(now_open) {
+                *result = is_open;
             }
         }
-    });
-}
-
-pub(super) fn not_open(demands: &[OwnerDemand], were_open: &[bool]) -> Vec<OwnerDemand> {
-    demands
-        .iter()
-        .zip(were_open)
-        .filter(|(_, was_open)| !**was_open)
-        .map(|(demand, _)| demand.clone())
-        .collect()
+        were_open
+    })
 }

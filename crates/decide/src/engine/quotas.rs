@@ -16,9 +16,8 @@ use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::owners::{OwnerDemand, apply, apply_after_grace, apply_after_migration, call_owners, not_open};
-use super::{Engine, require_domain_and_rule};
-use crate::deadline::Deadline;
+use super::owners::{OwnerDemand, apply, apply_again, call_owners};
+use super::{Engine, require_domain, require_rule};
 use crate::plan::{CallerLimits, KEEP_STORED_LIMIT, unblocked};
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
 use crate::reservation::{Kind, ReservedCounter, nonce_of};
@@ -30,6 +29,9 @@ use crate::{
 /// Middleware releases a slot after its response, which the end user's next request can overtake. That request is therefore
 /// tried again after this long.
 const RELEASE_WAIT: Duration = Duration::from_millis(25);
+/// The pauses between attempts on counters that a change of the regions has moved. A reservation that was made during the
+/// change reaches them only at its end, which in a small cluster is within seconds.
+const MIGRATION_PAUSES_SECS: [u64; 7] = [1, 2, 2, 4, 8, 16, 32];
 
 impl<A: Authority, H: Host> Engine<A, H> {
     /// Reserves under `rules`, or else the active ones.
@@ -72,7 +74,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
             {
                 let cancel =
                     |part: &ReservedCounter| (is_charged || part.is_late).then(|| part.settlement(Some(0)));
-                self.cancel_in_background(demands_for(&parts, cancel, secret, region));
+                // Its caller has no id to settle it with.
+                let demands = demands_for(&parts, cancel, secret, region);
+                apply_again(&self.authority, demands, &[], [Duration::ZERO, GRACE]);
             }
         };
         let mut answer = self.check_with_rules(Some(Arc::clone(&active)), request, options).await?;
@@ -121,7 +125,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let is_known = |name: &str| {
             reservation.parts.is_empty()
                 || reservation.parts.iter().any(|part| *part.rule == *name)
-                || require_domain_and_rule(&active.book, reservation.domain(), Some(name)).is_ok()
+                || require_rule(&active.book, reservation.domain(), name).is_ok()
         };
         if let Some((name, _)) = by_rule.iter().find(|(name, _)| !is_known(name)) {
             return Err(bounds::invalid(format!("costs.{name:.64}"), "the domain has no rule of this name"));
@@ -200,33 +204,23 @@ impl<A: Authority, H: Host> Engine<A, H> {
             && reservation.parts.iter().any(has_moved)
             && self.host.replaced().iter().any(|recent| recent.region != active.region)
         {
-            apply_after_migration(&self.authority, not_open(&demands, were_open));
+            let pauses = MIGRATION_PAUSES_SECS.map(Duration::from_secs);
+            apply_again(&self.authority, demands.clone(), were_open, pauses);
         }
         if were_open.as_ref().is_ok_and(|were_open| !were_open.contains(&false))
             || !reservation.parts.iter().any(|part| part.is_late)
         {
             return were_open;
         }
-        let (again, were_open) = (apply_after_grace(&self.authority, demands), were_open?);
-        let left = deadline.left(Instant::now());
+        // The attempt may have overtaken the reservation.
+        let again = apply_again(&self.authority, demands, were_open.as_deref().unwrap_or_default(), [GRACE]);
+        let (were_open, left) = (were_open?, deadline.left(Instant::now()));
         if left > GRACE
-            && let Ok(Ok(Ok(now_open))) = timeout(left, again).await
+            && let Ok(Ok(by_now)) = timeout(left, again).await
         {
-            return Ok(were_open.into_iter().zip(now_open).map(|(first, second)| first || second).collect());
+            return Ok(by_now);
         }
         Ok(were_open)
-    }
-
-    /// Cancels a reservation that was refused for being late. Its caller has no id to settle it with.
-    fn cancel_in_background(&self, demands: Vec<OwnerDemand>) {
-        let authority = Arc::clone(&self.authority);
-        tokio::spawn(async move {
-            let were_open =
-                apply(&*authority, &demands, Deadline::within(Instant::now(), authority.patience())).await;
-            if !were_open.is_ok_and(|were_open| !were_open.contains(&false)) {
-                apply_after_grace(&authority, demands);
-            }
-        });
     }
 
     pub(super) async fn read_usage(
@@ -236,7 +230,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     ) -> Result<Vec<RuleUsage>, CheckError> {
         let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
         let (book, region) = (&active.book, active.region.as_ref());
-        let domain = require_domain_and_rule(book, request.domain, None)?;
+        let domain = require_domain(book, request.domain)?;
         let (sent, mut matches) = (CallerLimits::new(Some(domain), options.caller_limits)?, Vec::new());
         // Finds every counter that these attributes name, ignoring the rules' conditions on other attributes.
         for descriptor in &request.descriptors {

@@ -6,7 +6,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
+use leasehold_limit::check::{Answer, Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, RuleBook, drop_replaced};
 use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RuleKeys, TokenRequest};
@@ -47,12 +47,8 @@ impl Planner<'_> {
 
     /// The demands of `plan` whose single owner is in another region, on the local copies. `None` if there are none.
     pub(crate) fn plan_on_local_copies(&self, plan: &Plan) -> Option<Plan> {
-        // A limit is *multi-writer* if several regions admit requests on the same counter.
-        let has_single_owner = |spec: &LimitSpec| {
-            spec.limit.region_copy().is_some_and(|copy| copy.regions() > 1) && !spec.limit.is_multi_writer()
-        };
         // A request with an id may be the retry of one that took the last token, which a local copy would refuse.
-        let applies = plan.limits.iter().any(has_single_owner)
+        let applies = plan.limits.iter().any(|spec| spec.limit.has_owner_region())
             && self.request.request_id.is_none()
             && !plan.records_usage();
         let mut local = applies.then(|| self.plan_by(CopyChoice::Local))?.ok()?;
@@ -152,7 +148,8 @@ impl Planner<'_> {
             let outcome = self.add(plan, &matched, key, position, copy_choice, self.book.version)?;
             return Ok(answer(matched, outcome));
         };
-        let counted = self.usage(&matched.rule, position).and_then(|_| unblocked(&matched));
+        let counted =
+            self.usage(&matched.rule, position.descriptor, position.cost).and_then(|_| unblocked(&matched));
         let fixed = answer(matched, Outcome::Decided(fixed));
         let Some(counted) = counted else { return Ok(fixed) };
         plan.refused |= fixed.violated();
@@ -222,8 +219,22 @@ impl Planner<'_> {
         Ok(Outcome::Unavailable)
     }
 
+    /// Whether the request that got `answer` asked to be admitted. Peeks, reports and refunds do not.
+    pub(crate) fn asks_for_admission(&self, answer: &Answer) -> bool {
+        let mut descriptors = self.request.descriptors.iter().zip(&answer.descriptors).enumerate();
+        self.options.report_or_refund.is_none()
+            && descriptors.any(|(index, (sent, DescriptorAnswer { matched, .. }))| match sent.cost {
+                // A post-paid rule learns the cost later.
+                0 => !self.options.is_peek && matched.iter().any(|one| one.rule.post_paid()),
+                cost => {
+                    matched.is_empty()
+                        || matched.iter().any(|one| self.usage(&one.rule, index, cost).is_none())
+                }
+            })
+    }
+
     /// What a match records whatever the verdict is, if anything.
-    fn usage(&self, rule: &Rule, AnswerPosition { descriptor, cost, .. }: AnswerPosition) -> Option<Usage> {
+    fn usage(&self, rule: &Rule, descriptor: usize, cost: u64) -> Option<Usage> {
         let hits = self.options.hits(descriptor);
         if hits == Some(Hits::Negative) {
             return Some(Usage::Refund);
@@ -239,7 +250,7 @@ impl Planner<'_> {
         let Matched { rule, limit, .. } = matched;
         let is_ratelimit = rule.ratelimit().is_some();
         let is_shaper = matches!(limit.algorithm(), Algorithm::Shaper { .. });
-        Ok(match self.usage(rule, position) {
+        Ok(match self.usage(rule, position.descriptor, position.cost) {
             Some(Usage::Refund) if self.options.may_reset || rule.post_paid() || is_ratelimit => {
                 Operation::Refund
             }

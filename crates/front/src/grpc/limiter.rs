@@ -68,7 +68,7 @@ impl<D: Decider> Limiter for LimiterService<D> {
         let (metadata, extensions, message) = request.into_parts();
         let headers = metadata.into_headers();
         let validated = self.request(&message.domain, &extensions, peek_descriptor(&message), "");
-        let options = CheckOptions::within(budget(&headers));
+        let options = CheckOptions::within(budget(&headers)).peeking(true);
         self.decide(validated, options, wants_denials_as_errors(&headers)).await.map(Response::new)
     }
 

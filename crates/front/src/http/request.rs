@@ -31,6 +31,7 @@ pub(super) struct Check<'a> {
     descriptors_sent: Vec<ParsedDescriptor<'a>>,
     request_id: Option<Cow<'a, str>>,
     limits: Vec<CallerLimit<'a>>,
+    mode: Mode,
 }
 
 /// One descriptor of a check.
@@ -141,11 +142,12 @@ impl<'a> Check<'a> {
             descriptors_sent,
             request_id,
             limits: limits.map(limits_of).transpose()?.unwrap_or_default(),
+            mode,
         })
     }
 
     pub(super) fn options(&self, budget: Option<Duration>) -> CheckOptions<'_> {
-        CheckOptions::within(budget).with_limits(&self.limits)
+        CheckOptions::within(budget).with_limits(&self.limits).peeking(self.mode == Mode::Peek)
     }
 
     /// Sets the request id from the `Idempotency-Key` header.

@@ -1,5 +1,6 @@
 //! The metrics, readiness and traces that a node's decisions produce.
 
+use leasehold_decide::{Hits, Usage};
 use leasehold_limit::check::{Attribute, Descriptor, Verdict};
 use leasehold_limit::{Algorithm, KeySecret, Limit, Window};
 use leasehold_shard::Bounds;
@@ -56,6 +57,24 @@ async fn checks_are_counted_and_peeks_are_not() {
     }
     assert_eq!(core.metrics.totals(), Totals { allowed: 1, over_limit: 1, unavailable: 0 });
     assert_eq!(core.authority.key_counts().keys, 1);
+}
+
+#[tokio::test]
+async fn a_post_paid_request_is_counted_once_whatever_its_cost() {
+    let core = standalone_core(10, "{domain: d, limits: [{name: a, limit: 10/day, post_paid: true}]}");
+    let plain = CheckOptions::default();
+    for (cost, options, allowed, over_limit) in [
+        (0, plain, 1, 0),
+        (0, plain.peeking(true), 1, 0),
+        (1, plain.with_hits(&[Hits::OfRequest]), 2, 0),
+        (1, plain.with_hits(&[Hits::Negative]), 2, 0),
+        (5, plain.with_hits(&[Hits::OfDescriptor]), 2, 0),
+        (9, plain.recording(Usage::Report, None), 2, 0),
+        (0, plain, 2, 1),
+    ] {
+        core.check_with(&request(&[("user", "u")], cost), options).await.unwrap();
+        assert_eq!(core.metrics.totals(), Totals { allowed, over_limit, unavailable: 0 }, "{options:?}");
+    }
 }
 
 #[tokio::test]
