@@ -72,6 +72,33 @@ fn a_new_user_gets_the_share_beside_any_other_requests() {
 }
 
 #[test]
+fn only_a_reserve_that_has_grown_starts_empty() {
+    sweep(40, async |mut rng| {
+        let rule = |(n, share): (u64, &str)| {
+            format!(
+                "limit: {n}/10min, algorithm: sliding_log, on_unavailable: local, local_share: {share}, edges: 6"
+            )
+        };
+        let (before, expected) = rng.pick(&[((120, "0.5"), 10), ((60, "0.5"), 10), ((120, "0.1"), 0)]);
+        let (before, steady) = (rule(before), rule((120, "0.5")));
+        let world = with_full_shares(1, &mut rng, &[&before, &steady]).await;
+
+        // A later change must neither hide the growth nor pass for it.
+        world.set_rules(&rules(&[&steady, &steady]));
+        pause(1_000).await;
+        world.set_rules(&rules(&[&steady, &steady, "limit: 1000/s"]));
+        world.cluster.commit_ms.store(1_000_000, Relaxed);
+        let (process, mut admitted) = (rng.index(6), 0);
+        for _ in 0..15 {
+            admitted += u64::from(world.send(process, &Call::check("a", 1).hurried()).await.is_allowed());
+            pause(50).await;
+        }
+
+        expect(admitted == expected, (admitted, before))
+    });
+}
+
+#[test]
 fn a_best_effort_count_has_a_retried_request_once() {
     sweep(60, async |mut rng| {
         let algorithm = rng.pick(&ALGORITHMS);

@@ -116,7 +116,7 @@ impl World {
             let region = host.region.clone();
             host.history.activate(Arc::new(Active { book: Arc::clone(&book), meters: (), region }));
         }
-        self.processes.iter().for_each(|process| process.authority().rules_changed());
+        self.processes.iter().for_each(|process| process.authority().rules_changed_to(&book));
     }
 
     pub(crate) fn domain(&self) -> Domain {

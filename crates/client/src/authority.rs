@@ -19,6 +19,7 @@ use leasehold_lease::recall::Notice;
 use leasehold_lease::{CellHandle, KeyCell, LeaseReply, Settings as WalletSettings};
 use leasehold_limit::check::Source;
 
+use leasehold_limit::rules::RuleBook;
 use leasehold_limit::{Decision, Operation};
 use leasehold_model::{BootTime, Key, ShardId, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled};
@@ -81,6 +82,13 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// Clears cached denials and returns leases after a rule change.
     pub fn rules_changed(&self) {
         self.holder.rules_changed();
+    }
+
+    /// As [`Self::rules_changed`]. Also empties the shares of a fallback reserve that has grown in `book`, because its owner may
+    /// have admitted those tokens already.
+    pub fn rules_changed_to(&self, book: &RuleBook) {
+        self.holder.reserves().record_rules(book, self.holder.now());
+        self.rules_changed();
     }
 
     /// Acts on an owner's notice, and returns the recalls to pass on to the children that hold sub-leases.
@@ -256,6 +264,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             shard: self.upstream().shard(demand.key),
             key: demand.key,
             limit: &spec.limit,
+            reserved_since: self.holder.reserves().reserved_since(spec.since),
             terms,
             cost: demand.ask.max,
             shadow: demand.shadow,

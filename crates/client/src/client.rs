@@ -358,7 +358,7 @@ async fn follow_rules<U: Upstream>(
         let known = rules.borrow_and_update().clone();
         if let Some(known) = known {
             engine.host().activate(&known);
-            engine.authority().rules_changed();
+            engine.authority().rules_changed_to(&known.book);
         }
     }
 }

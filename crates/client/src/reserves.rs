@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leasehold_decide::LeaseSettings;
-use leasehold_lease::{Allowances, SLOT_LIFETIME};
+use leasehold_lease::{Allowances, ReserveShare, SLOT_LIFETIME};
+use leasehold_limit::rules::RuleBook;
 use leasehold_limit::{Decision, Limit, RetryAfter};
-use leasehold_model::{BootTime, Key, Nanos, ShardId};
+use leasehold_model::{BootTime, Key, Nanos, ShardId, Stamp};
 use parking_lot::Mutex;
 
 /// Keys tracked per shard, at about 200 bytes each. A further key gets its rule's failure mode until another key's
@@ -24,6 +25,16 @@ pub(crate) struct Reserves {
     shards: Mutex<BTreeMap<ShardId, Shares>>,
     /// Set under the lock.
     released: AtomicBool,
+    rule_times: Mutex<Option<RuleTimes>>,
+}
+
+/// The times of the newest rule set.
+#[derive(Clone, Copy, Debug)]
+struct RuleTimes {
+    /// When it took effect, by the cluster's clock.
+    since: Stamp,
+    arrived_at: BootTime,
+    reserve_grown_at: Stamp,
 }
 
 /// One counter's part of a request.
@@ -32,6 +43,8 @@ pub(crate) struct ReserveDemand<'a> {
     pub(crate) shard: ShardId,
     pub(crate) key: Key,
     pub(crate) limit: &'a Limit,
+    /// See [`Reserves::reserved_since`].
+    pub(crate) reserved_since: BootTime,
     pub(crate) terms: LeaseSettings,
     pub(crate) cost: u64,
     pub(crate) shadow: bool,
@@ -52,6 +65,19 @@ enum Kind {
 }
 
 impl Reserves {
+    pub(crate) fn record_rules(&self, book: &RuleBook, now: BootTime) {
+        *self.rule_times.lock() =
+            Some(RuleTimes { since: book.since, arrived_at: now, reserve_grown_at: book.reserve_grown_at() });
+    }
+
+    /// Since when, at the latest, owners have kept back the whole reserve of a limit that last changed at `changed_at`.
+    pub(crate) fn reserved_since(&self, changed_at: Stamp) -> BootTime {
+        let Some(RuleTimes { since, arrived_at, reserve_grown_at }) = *self.rule_times.lock() else {
+            return BootTime(0);
+        };
+        BootTime(arrived_at.0.saturating_sub(since.since(changed_at.min(reserve_grown_at)).0))
+    }
+
     /// Records a fallback slot, granted for a request sent at `sent_at`.
     pub(crate) fn record_slot(
         &self,
@@ -219,12 +245,14 @@ impl Shares {
         cost: u64,
         now: BootTime,
     ) -> Option<Decision> {
-        let (allowances, share) = match kind {
-            Kind::Reserve => (&mut self.reserve, demand.terms.local?),
-            Kind::Overshoot => (&mut self.overshoot, demand.terms.overshoot?),
+        let (allowances, share, reserved_since) = match kind {
+            Kind::Reserve => (&mut self.reserve, demand.terms.local?, demand.reserved_since),
+            // It is on top of the limit, so the owner has never had it.
+            Kind::Overshoot => (&mut self.overshoot, demand.terms.overshoot?, BootTime(0)),
         };
-        let edges = u32::from(demand.terms.edges);
-        allowances.acquire(demand.key, demand.limit, share.split(self.share_divisor), edges, cost, now)
+        let (share, edges) = (share.split(self.share_divisor), u32::from(demand.terms.edges));
+        let share = ReserveShare { limit: demand.limit, share, edges, reserved_since };
+        allowances.acquire_from(demand.key, share, cost, now)
     }
 }
 

@@ -60,6 +60,19 @@ pub struct Allowances {
     keys_max: usize,
 }
 
+/// A holder's share of one key's reserve.
+#[derive(Clone, Copy, Debug)]
+pub struct ReserveShare<'a> {
+    /// The limit that `share` is a fraction of.
+    pub limit: &'a Limit,
+    /// This holder's fraction.
+    pub share: Share,
+    /// The rule's number of shares.
+    pub edges: u32,
+    /// Since when the owner has kept the reserve back. It may have admitted those tokens before.
+    pub reserved_since: BootTime,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     number: u16,
@@ -106,14 +119,25 @@ impl Allowances {
         self.slot.filter(|slot| now < slot.until).map(|slot| slot.number)
     }
 
-    /// Charges `cost` tokens to this holder's share. `None` if it has no slot below the rule's number of
-    /// shares (`edges`), the share rounds to zero, or the key table is full.
+    /// As [`Self::acquire_from`], for a reserve that is older than the slot.
     pub fn acquire(
         &mut self,
         key: Key,
         limit: &Limit,
         share: Share,
         edges: u32,
+        cost: u64,
+        now: BootTime,
+    ) -> Option<Decision> {
+        self.acquire_from(key, ReserveShare { limit, share, edges, reserved_since: BootTime(0) }, cost, now)
+    }
+
+    /// Charges `cost` tokens to this holder's share. `None` if it has no slot below the rule's number of
+    /// shares (`edges`), the share rounds to zero, or the key table is full.
+    pub fn acquire_from(
+        &mut self,
+        key: Key,
+        ReserveShare { limit, share, edges, reserved_since }: ReserveShare<'_>,
         cost: u64,
         now: BootTime,
     ) -> Option<Decision> {
@@ -128,8 +152,10 @@ impl Allowances {
             if keys.len() >= keys_max && !keys.contains_key(&key) {
                 return None;
             }
-            let allowance = Allowance::new(limit, share, slot.since, keys.get(&key), now)?;
-            keys.insert(key, allowance);
+            // What was spent under another limit or share is not converted.
+            let empty_at =
+                if keys.contains_key(&key) { now } else { slot.since.max(reserved_since.min(now)) };
+            keys.insert(key, Allowance::new(limit, share, empty_at)?);
         }
         let allowance = keys.get_mut(&key)?;
         let at = allowance.stamp(now);
@@ -147,19 +173,12 @@ impl Allowances {
 }
 
 impl Allowance {
-    /// Starts empty at the time the slot was acquired, or at `now` if the limit or share has changed.
-    fn new(
-        limit: &Limit,
-        share: Share,
-        since: BootTime,
-        before: Option<&Self>,
-        now: BootTime,
-    ) -> Option<Self> {
+    fn new(limit: &Limit, share: Share, empty_at: BootTime) -> Option<Self> {
         let scaled = limit_for_share(limit, share)?;
         let mut allowance =
             Self { derived_from: (limit.clone(), share), state: scaled.fresh(), limit: scaled };
         if !planted::is(Bug::FallbackStartsFull) {
-            allowance.state = allowance.empty_at(if before.is_some() { now } else { since });
+            allowance.state = allowance.empty_at(empty_at);
         }
         Some(allowance)
     }

@@ -28,7 +28,7 @@ mod sync;
 mod tests;
 pub mod wallet;
 
-pub use allowance::Allowances;
+pub use allowance::{Allowances, ReserveShare};
 pub use cell::{CounterEstimate, Denial, Generation, KeyCell, Spend};
 pub use cells::{CellHandle, Cells};
 pub use ledger::{Ledger, LedgerOutcome};

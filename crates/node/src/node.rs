@@ -27,7 +27,7 @@ use crate::boot::{self, StartError};
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
 use crate::lease_service::{Broker, LeaseService, NoSubLeases, NodeInfo, Owners, SubLeaser};
-use crate::rules::{self, ControlWatcher, FileRules, RuleFileWatcher, RuleStore};
+use crate::rules::{self, ControlWatcher, FileRules, RuleFileWatcher, RuleStore, RulesInForce};
 use crate::{StartOptions, clock};
 
 /// How often an idle standalone shard evicts counters that equal a fresh one.
@@ -225,7 +225,12 @@ impl Node {
             node.leases = Some(Arc::clone(leases));
             spawn_tracked(
                 &node.background,
-                clear_cached_denials(core.rules.changes(), Arc::clone(leases), node.stop.clone()),
+                clear_cached_denials(
+                    core.rules.changes(),
+                    Arc::clone(&core.rules),
+                    Arc::clone(leases),
+                    node.stop.clone(),
+                ),
             );
         }
         let (clients, admin, addresses) = (node.clients.addr, node.admin.addr, cluster.addresses());
@@ -456,12 +461,15 @@ async fn bind(field: &'static str, addr: SocketAddr) -> Result<(TcpListener, Soc
 
 /// Clears cached denials whenever the rules change, because the new rules may allow those requests.
 async fn clear_cached_denials(
-    mut rules: watch::Receiver<RulesVersion>,
+    mut changes: watch::Receiver<RulesVersion>,
+    rules: Arc<RulesInForce>,
     leases: Arc<NodeLeases>,
     stop: CancellationToken,
 ) {
-    while let Some(Ok(())) = stop.run_until_cancelled(rules.changed()).await {
-        leases.rules_changed();
+    while let Some(Ok(())) = stop.run_until_cancelled(changes.changed()).await {
+        if let Some(active) = rules.active() {
+            leases.rules_changed_to(&active.book);
+        }
     }
 }
 

@@ -22,6 +22,8 @@ pub(super) struct ChangeTimes {
     by_rule: BTreeMap<Arc<str>, Stamp>,
     /// Of the overrides that were added, changed or removed.
     by_counter: PrehashedMap<Key, Stamp>,
+    /// Of the last change that may have moved tokens from an owner to its fallback reserve.
+    reserve_grown_at: Stamp,
 }
 
 impl RuleBook {
@@ -38,6 +40,15 @@ impl RuleBook {
                 }
             };
         }
+    }
+
+    /// When a fallback reserve last grew as a part of its limit, at the latest.
+    #[must_use]
+    pub fn reserve_grown_at(&self) -> Stamp {
+        let of_domain = |domain: &Domain| {
+            domain.options.change_times.as_ref().map_or(self.since, |times| times.reserve_grown_at)
+        };
+        self.domains.values().map(of_domain).max().unwrap_or(Stamp::ZERO)
     }
 
     /// When the limit of a match took effect.
@@ -72,12 +83,28 @@ impl ChangeTimes {
             let changed = one.into_iter().flat_map(|one| one.exact_keys_that_differ_in(other));
             by_counter.extend(changed.take(CHANGED_OVERRIDES_MAX + 1).map(|key| (key, since)));
         }
+        let has_grown = new
+            .rules
+            .iter()
+            .any(|rule| old_rules.get(&rule.name).is_some_and(|old| may_reserve_more(old, rule)));
         (by_counter.len() <= CHANGED_OVERRIDES_MAX).then(|| Self {
             first,
             by_rule: new.rules.iter().map(of_rule).collect(),
             by_counter,
+            reserve_grown_at: if has_grown {
+                since
+            } else {
+                known.map_or(old_since, |known| known.reserve_grown_at)
+            },
         })
     }
+}
+
+/// Fewer `edges` can give a reserve to a limit that was too small for one.
+const fn may_reserve_more(old: &Rule, new: &Rule) -> bool {
+    new.local_share_ppm > old.local_share_ppm
+        || new.edges < old.edges
+        || (old.escrow.is_none() && new.escrow.is_some())
 }
 
 /// Leaves out the overrides of exact values. Those of networks have no counter of their own.
