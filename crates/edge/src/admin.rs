@@ -55,6 +55,9 @@ impl Admin for SharedState {
     }
 
     fn rules_status(&self) -> RulesStatus {
+        if let Some(own) = &self.own_rules {
+            return (own.status)();
+        }
         let book = self.book();
         let domains = book.iter().flat_map(|book| book.domains.values()).map(|domain| DomainStatus {
             name: domain.name.to_string(),
@@ -131,6 +134,9 @@ impl Admin for SharedState {
     }
 
     fn metrics(&self) -> String {
+        if let Some(own) = &self.own_rules {
+            self.metrics.set_reloads_refused((own.status)().reloads_refused);
+        }
         let evicted_keys = 0;
         self.metrics.page(self.authority.counts().keys, evicted_keys)
     }

@@ -46,6 +46,8 @@ pub(crate) struct SharedState {
     pub(crate) events: Arc<EventLog>,
     /// Recent verdicts per rule.
     pub(crate) traffic: TrafficLog,
+    /// `None`: the rules come from the nodes.
+    pub(crate) own_rules: Option<OwnRules>,
     /// The certificate lists the allowed domains. `None`: all are allowed.
     credentials: Option<Credentials>,
     engine: Engine<LeaseAuthority<NodeStream>, EngineHost>,
@@ -76,6 +78,7 @@ impl SharedState {
         metrics: Arc<Metrics>,
         credentials: Option<Credentials>,
         startup: Option<StartupRules>,
+        own_rules: Option<OwnRules>,
     ) -> Self {
         let readiness_gate = Arc::new(ReadinessGate::closed("starting"));
         let keep_attribute_values = false;
@@ -108,6 +111,7 @@ impl SharedState {
             top_keys,
             events,
             traffic,
+            own_rules,
             credentials,
             engine,
         }
@@ -213,7 +217,7 @@ impl SharedState {
         let next = Arc::new(ActiveRules { book, meters, region });
         let old = host.rules.activate(Arc::clone(&next));
         // Leases and cached denials do not apply under the new rules.
-        self.authority.rules_changed();
+        self.authority.rules_changed_to(&next.book);
         if let Some(old) = old.or_else(|| host.last_known()) {
             self.metrics.forget_rules_missing_from(&old.book, &next.book);
         }

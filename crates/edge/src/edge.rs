@@ -12,7 +12,7 @@ use leasehold_decide::Decider as _;
 use leasehold_front::emulation::Backend;
 use leasehold_front::events::EventKind;
 use leasehold_front::{
-    Authenticator, ClientHandler, ListenerOptions, Readiness, RulesStatus, SocketError, SocketListener,
+    Admin, Authenticator, ClientHandler, ListenerOptions, Readiness, SocketError, SocketListener,
     admin_router,
 };
 use leasehold_identity::{Credentials, Domains, Role};
@@ -144,9 +144,15 @@ impl Edge {
         let metrics = Arc::new(metrics(&authority));
         let credentials_watcher =
             Watch::new(security.clone(), metrics.certificates(), Arc::new(clock::epoch_seconds));
-        let core =
-            SharedState::new(stream, Arc::clone(&authority), metrics, security.credentials.clone(), startup);
-        let core = Arc::new(core);
+        let (credentials, own_rules) = (security.credentials.clone(), options.own_rules.clone());
+        let core = Arc::new(SharedState::new(
+            stream,
+            Arc::clone(&authority),
+            metrics,
+            credentials,
+            startup,
+            own_rules,
+        ));
         // Startup no longer holds readiness back. The sidecar still reports not ready until it has rules.
         core.readiness_gate.set(Readiness::Ready);
         let stop = CancellationToken::new();
@@ -224,10 +230,12 @@ impl Edge {
         }
     }
 
-    /// This sidecar as a backend for the listeners of envoyproxy/ratelimit. `rules` reports how its rules have loaded.
+    /// This sidecar as a backend for the listeners of envoyproxy/ratelimit.
     #[must_use]
-    pub fn ratelimit_backend(&self, rules: Box<dyn Fn() -> RulesStatus + Send + Sync>) -> Backend {
-        Backend::new(Arc::clone(&self.core), rules)
+    pub fn ratelimit_backend(&self) -> Backend {
+        let [for_rules, for_metrics] = [&self.core; 2].map(Arc::clone);
+        Backend::new(Arc::clone(&self.core), move || Admin::rules_status(&*for_rules))
+            .with_metrics(move || Admin::metrics(&*for_metrics))
     }
 
     /// Decision and lease statistics since startup.

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use leasehold_client::KnownRules;
+use leasehold_front::RulesStatus;
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleBook, UPLOADED_FILE_NAME, parse};
 use tokio::sync::watch;
@@ -15,14 +16,20 @@ use tokio::sync::watch;
 #[derive(Clone)]
 pub struct OwnRules {
     pub(crate) books: watch::Receiver<Option<Arc<RuleBook>>>,
+    pub(crate) status: Arc<dyn Fn() -> RulesStatus + Send + Sync>,
     key_prefix: String,
 }
 
 impl OwnRules {
     /// Follows `books`, which hold envoyproxy/ratelimit domains parsed with any secret. Checks fail until the first arrives.
+    /// `status` reports how they have loaded.
     #[must_use]
-    pub const fn new(books: watch::Receiver<Option<Arc<RuleBook>>>, key_prefix: String) -> Self {
-        Self { books, key_prefix }
+    pub fn new(
+        books: watch::Receiver<Option<Arc<RuleBook>>>,
+        status: impl Fn() -> RulesStatus + Send + Sync + 'static,
+        key_prefix: String,
+    ) -> Self {
+        Self { books, status: Arc::new(status), key_prefix }
     }
 
     /// `book` with the counter keys of the cluster that sent `node_rules`. Takes as long as parsing it.

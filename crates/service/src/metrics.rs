@@ -233,6 +233,11 @@ impl Metrics {
         self.reloads_refused.inc();
     }
 
+    /// Takes over the count of rejected rule sets from a loader that keeps its own.
+    pub fn set_reloads_refused(&self, total: u64) {
+        self.reloads_refused.inner().fetch_max(total, Relaxed);
+    }
+
     /// Renders the page, with the current numbers of stored and evicted keys.
     pub fn page(&self, keys: u64, evicted: u64) -> String {
         self.keys.set(keys);

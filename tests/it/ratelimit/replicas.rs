@@ -39,6 +39,32 @@ async fn replicas_share_counters_keep_their_own_rules_and_outlive_the_cluster() 
 }
 
 #[tokio::test]
+async fn a_replica_shows_the_metrics_that_the_alerts_need() {
+    let (node, admin) = (TestNode::start(NATIVE), localhost_port());
+    let variables =
+        [("LEASEHOLD_UPSTREAM", &*node.clients.to_string()), ("DEBUG_PORT", &*admin.port().to_string())];
+    let replica = Service::start(&[CONFIG], &variables);
+    wait_for_limit(replica.http, Some(3)).await;
+
+    write_files(&replica.folder.path().join("ratelimit/config"), &["typo: ["]);
+    let deadline = Deadline::after(STARTED_WITHIN);
+    let page = loop {
+        let page = Http::new(replica.metrics).get("/metrics").await;
+        if page.metric(r#"leasehold_rules_reloads_total{result="refused"}"#) == 1 {
+            break page;
+        }
+        assert!(!deadline.passed(), "{}", page.text());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+
+    assert_eq!(page.metric("leasehold_upstream_connected"), 1);
+    assert_eq!(page.text().matches("# TYPE leasehold_http2_errors_total counter\n").count(), 1);
+    assert!(!page.text().contains(" info\n") && !page.text().contains("# EOF"), "{}", page.text());
+    let status = Http::new(admin).get("/v1/rules").await.json();
+    assert!(status["errors"][0]["file"].as_str().is_some_and(|file| file.ends_with("0.yaml")), "{status}");
+}
+
+#[tokio::test]
 async fn a_limit_of_zero_is_never_among_the_spared_limits() {
     let node = TestNode::start(NATIVE);
     let variables = [

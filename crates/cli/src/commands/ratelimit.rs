@@ -105,7 +105,7 @@ async fn start(args: &Args, config: Config, settings: &Settings) -> Result<Runni
         if settings.xds.is_none() {
             tasks.spawn(replica.follow_files(settings.rules.clone())?);
         }
-        (replica.backend(), Arc::new(Server::Replica(Box::new(replica))))
+        (replica.edge.ratelimit_backend(), Arc::new(Server::Replica(Box::new(replica))))
     } else {
         let node = start_node(args, config, settings).await?;
         (node.ratelimit_backend(), Arc::new(Server::Node(Box::new(node))))

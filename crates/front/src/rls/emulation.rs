@@ -1,6 +1,6 @@
 //! The listeners of envoyproxy/ratelimit, for a process that replaces it.
 //!
-//! Invariant: they authenticate nobody, so they serve only what that program serves: no reset, no lease, no admin call.
+//! Invariant: they authenticate nobody, so they serve only checks, health and metrics, as that program does: no reset, no lease, no admin call.
 
 mod metrics;
 
@@ -30,6 +30,8 @@ const OTHER_PATHS: [&str; 4] =
 pub struct Backend {
     routes: Arc<dyn Fn() -> Router + Send + Sync>,
     rules: Arc<dyn Fn() -> RulesStatus + Send + Sync>,
+    /// A page of OpenMetrics text.
+    own_metrics: Arc<dyn Fn() -> String + Send + Sync>,
 }
 
 /// Answers on the gRPC and HTTP ports.
@@ -52,7 +54,17 @@ impl Backend {
     pub fn new<D: Decider>(decider: Arc<D>, rules: impl Fn() -> RulesStatus + Send + Sync + 'static) -> Self {
         let routes =
             move || client_router(Arc::clone(&decider), HttpConfig { reset: false, ..HttpConfig::default() });
-        Self { routes: Arc::new(routes), rules: Arc::new(rules) }
+        Self {
+            routes: Arc::new(routes),
+            rules: Arc::new(rules),
+            own_metrics: Arc::new(metrics::http2_errors),
+        }
+    }
+
+    /// Adds a page of OpenMetrics text to the Prometheus port, for a process whose admin port cannot be scraped.
+    #[must_use]
+    pub fn with_metrics(self, page: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        Self { own_metrics: Arc::new(page), ..self }
     }
 
     /// Usage beyond `near_limit_ratio` of a limit counts in the `near_limit` metric.
@@ -75,7 +87,9 @@ impl Emulation {
     pub fn prometheus(&self, path: String) -> impl Handler + use<> {
         let shared = Arc::clone(&self.shared);
         Router::<()>::new().fallback(move |uri: Uri| {
-            let page = (uri.path() == path).then(|| shared.metrics.render(&(shared.backend.rules)()));
+            let Backend { rules, own_metrics, .. } = &shared.backend;
+            let render = || shared.metrics.render(&rules()) + &metrics::to_prometheus_text(&own_metrics());
+            let page = (uri.path() == path).then(render);
             let page = page.map(|page| ([(CONTENT_TYPE, "text/plain; version=0.0.4")], page));
             std::future::ready(page.ok_or(StatusCode::NOT_FOUND))
         })

@@ -10,7 +10,6 @@ use std::time::Duration;
 use anyhow::anyhow;
 use leasehold_edge::config::Flags;
 use leasehold_edge::{Config, Edge, OwnRules, StartOptions};
-use leasehold_front::emulation::Backend;
 use leasehold_front::{DomainStatus, RulesStatus};
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleBook, RuleError};
@@ -58,14 +57,10 @@ impl Replica {
         (config.clients.listen, config.admin.listen, config.admin.plaintext) = (None, admin, true);
         config.name = format!("ratelimit {}", leasehold_platform::host_name().trim());
         let (loader, mut options) = (Loader::default(), StartOptions::default());
-        options.own_rules = Some(OwnRules::new(loader.books.subscribe(), upstream.key_prefix.clone()));
+        let (books, for_status) = (loader.books.subscribe(), loader.clone());
+        options.own_rules =
+            Some(OwnRules::new(books, move || for_status.status(), upstream.key_prefix.clone()));
         Ok(Self { edge: Edge::start_with(config, options).await.map_err(edge::start_failure)?, loader })
-    }
-
-    /// What the listeners that emulate envoyproxy/ratelimit answer from.
-    pub(super) fn backend(&self) -> Backend {
-        let loader = self.loader.clone();
-        self.edge.ratelimit_backend(Box::new(move || loader.status()))
     }
 
     pub(super) fn replace_rules(&self, files: RuleFiles) -> Result<(), Vec<RuleError>> {

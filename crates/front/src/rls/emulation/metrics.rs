@@ -119,12 +119,28 @@ impl Metrics {
         let loads = rules.reloads_accepted + u64::from(rules.version.0 > 0);
         family("config_load_success", "counter", &[format!(" {loads}")]);
         family("config_load_error", "counter", &[format!(" {}", rules.reloads_refused)]);
-        page.push_str("# TYPE leasehold_http2_errors_total counter\n");
-        for (reason, count) in crate::http2_errors() {
-            let _ = writeln!(page, "leasehold_http2_errors_total{{reason=\"{reason}\"}} {count}");
-        }
         page
     }
+}
+
+/// The HTTP/2 errors of this process, as OpenMetrics text.
+pub(super) fn http2_errors() -> String {
+    let mut page = "# TYPE leasehold_http2_errors counter\n".to_owned();
+    for (reason, count) in crate::http2_errors() {
+        let _ = writeln!(page, "leasehold_http2_errors_total{{reason=\"{reason}\"}} {count}");
+    }
+    page
+}
+
+/// Converts OpenMetrics text to this page's format, which has no `info` type and names a counter as its samples do.
+pub(super) fn to_prometheus_text(open_metrics: &str) -> String {
+    let convert = |line: &str| match line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
+        Some((name, "counter")) => Some(format!("# TYPE {name}_total counter\n")),
+        Some((name, "info")) => Some(format!("# TYPE {name}_info gauge\n")),
+        None if line.starts_with('#') => None,
+        Some(_) | None => Some(format!("{line}\n")),
+    };
+    open_metrics.lines().filter_map(convert).collect()
 }
 
 impl Counts {
