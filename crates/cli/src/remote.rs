@@ -56,7 +56,7 @@ pub(crate) struct AdminServer {
 /// How long to wait for a server.
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct TimeoutArg {
-    /// The total timeout, such as 500ms or 2s.
+    /// The timeout of each call to the server, such as 500ms or 2s.
     #[arg(long, default_value = "5s", value_parser = parse_duration, value_name = "TIME")]
     timeout: Duration,
 }

@@ -57,6 +57,9 @@ pub(crate) enum LevelCommand {
 /// Moves all leadership away from a node.
 pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
+    if !args.no_wait {
+        check_successors(&fetch_cluster(&member.server)?, &member.node)?;
+    }
     set_node_state(member, pb::Standing::Draining)?;
     if args.no_wait {
         let what = "is draining: it may still lead shards; watch it with `leasehold members --watch`";
@@ -72,6 +75,23 @@ pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Out
         &member.node,
         "is drained: not ready, leads nothing, until it is restarted or activated",
     ))
+}
+
+/// Fails if a shard of the node has no other replica that may lead. The drain would never finish.
+pub(super) fn check_successors(cluster: &pb::ClusterResponse, node: &str) -> Result<(), Failure> {
+    let Some(own) = cluster.members.iter().find(|member| has_name_or_id(member, node)) else { return Ok(()) };
+    let may_lead = |member: &&pb::Member| {
+        member.id != own.id && !matches!(member.standing(), pb::Standing::Draining | pb::Standing::Dead)
+    };
+    let holds = |shard: &pb::ShardStatus, id| shard.replicas.iter().any(|replica| replica.node == id);
+    let has_no_successor = |shard: &&pb::ShardStatus| {
+        holds(shard, own.id) && !cluster.members.iter().filter(may_lead).any(|other| holds(shard, other.id))
+    };
+    match cluster.shards.iter().filter(has_no_successor).count() {
+        0 => Ok(()),
+        shards => Err(Failure::error(anyhow!("only {} can lead {}", visible(node), plural(shards, "shard")))
+            .with_next_step("end another node's drain first, with `leasehold members activate NODE`")),
+    }
 }
 
 /// Moves a node's replicas elsewhere, after which it exits.

@@ -234,3 +234,12 @@ fn json_has_the_format_of_the_admin_api() {
     assert_eq!(json["cluster"]["members"][1]["standing"], "leaving");
     assert_eq!(json["cluster"]["shards"][1]["leader"], serde_json::Value::Null);
 }
+
+#[test]
+fn the_last_node_that_can_lead_a_shard_is_not_drained() {
+    let mut cluster = cluster();
+    assert!(lifecycle::check_successors(&cluster, "node-1").is_ok());
+    cluster.members[1].standing = pb::Standing::Draining.into();
+    assert!(lifecycle::check_successors(&cluster, "node-1").is_err());
+    assert!(lifecycle::check_successors(&cluster, "node-3").is_ok());
+}
