@@ -6,7 +6,6 @@ mod compare;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
@@ -102,14 +101,10 @@ async fn domain_of(remote: &Remote, name: &str) -> Result<Option<Domain>, Failur
     })
 }
 
-/// The rules, as `domain/rule`, whose `shard_with` differs from the server's. `None` if they cannot be compared.
-pub(super) async fn resharded_rules(remote: &Remote, file: &str, text: &str) -> Option<Vec<String>> {
+/// Warnings about the usage that applying `text` would lose. `None` if it cannot be compared with the server's rules.
+pub(super) async fn usage_warnings(remote: &Remote, file: &str, text: &str) -> Option<Vec<String>> {
     let ours = rules::parse(file, text, &DUMMY_KEY_SECRET).ok()?;
-    let theirs = domain_of(remote, &ours.name).await.ok()??;
-    let before: BTreeMap<_, _> = theirs.rules.iter().map(|rule| (&rule.name, rule.shard_with())).collect();
-    let resharded =
-        ours.rules.iter().filter(|rule| before.get(&rule.name).is_some_and(|&old| old != rule.shard_with()));
-    Some(resharded.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect())
+    Some(compare::usage_warnings(&domain_of(remote, &ours.name).await.ok()??, &ours))
 }
 
 fn is_same(found: &Diff) -> bool {
@@ -147,7 +142,12 @@ fn domain_text(domain: &DomainDiff) -> String {
     let changed = count(|change| matches!(change, Change::Changed(_)));
     let mut text = format!("domain {}, {}: ", domain.domain, domain.file);
     if domain.changes.is_empty() {
-        text.push_str("no rule differs, only comments, order or layout\n");
+        // Not every setting is a field of a rule. An entry of a ratelimit file that has no limit is not even a rule.
+        text.push_str(if domain.has_other_settings {
+            "the rules' limits and conditions are as before; other lines differ, and may change answers\n"
+        } else {
+            "no rule differs, only comments, order or layout\n"
+        });
         return text;
     }
     let new = if domain.is_new { "the server has no such domain; " } else { "" };

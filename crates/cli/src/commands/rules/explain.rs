@@ -66,7 +66,8 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         Format::Table | Format::Svg => {
             output::raw(&output::visible(&to_text(&request, &verdicts, server_answer.is_none())));
             if let Some(answer) = &server_answer {
-                output::line("\nthe server says:");
+                let for_cost = if request.cost > 1 { ", for a cost of 1" } else { "" };
+                output::line(format!("\nthe server says{for_cost}:"));
                 check::show(answer, true, format);
             }
         }
@@ -137,9 +138,9 @@ fn evaluate<'a>(
     Ok(verdicts.collect())
 }
 
-/// The decision of an unused counter. A request needs one concurrency slot, whatever its cost.
+/// The decision of an unused counter. Whatever its cost, a request needs one concurrency slot or post-paid token.
 fn decide_fresh(matched: &Matched, cost: u64) -> Option<Decision> {
-    let ask = if cost <= 1 || matched.rule.is_concurrency() {
+    let ask = if cost <= 1 || matched.rule.is_concurrency() || matched.rule.post_paid() {
         TokenRequest::PEEK
     } else {
         TokenRequest::exactly(cost)
@@ -249,7 +250,7 @@ fn describe_reserve(matched: &Matched) -> Option<String> {
         None if rule.on_unavailable == OnUnavailable::Local => Some(format!(
             "nothing: the share of each of {} sidecars is less than one token, so local {}",
             rule.edges,
-            super::lint::without_reserve(rule, &matched.limit)
+            super::notes::without_reserve(rule, &matched.limit)
         )),
         None => None,
     }
@@ -294,4 +295,19 @@ fn to_json(request: &Request, verdicts: &[Verdict<'_>], server_answer: Option<&p
         "rules": rules.collect::<Vec<_>>(),
         "server": server_answer.map(check::to_json),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_limit::rules::parse;
+
+    use super::*;
+
+    #[test]
+    fn only_a_post_paid_rule_allows_a_cost_above_its_limit() {
+        let text = "{ domain: d, limits: [{ name: a, limit: 10/day }, { name: b, limit: 10/day, post_paid: true }] }";
+        let domain = parse("rules", text, &lint::DUMMY_KEY_SECRET).unwrap();
+        let allows = |rule| decide_fresh(&Rule::matched(rule, &[]).unwrap(), 50).unwrap().allowed;
+        assert_eq!(domain.rules.iter().map(allows).collect::<Vec<_>>(), [false, true]);
+    }
 }

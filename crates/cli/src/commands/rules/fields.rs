@@ -51,7 +51,7 @@ pub(in crate::commands) fn rule_fields(rule: &Rule, values: Values) -> Vec<NameA
 }
 
 /// All conditions of the rule. Its *predicates* are those with a route, wildcard or regular expression.
-fn when(rule: &Rule, values: Values) -> String {
+pub(super) fn when(rule: &Rule, values: Values) -> String {
     let mut conditions: Vec<_> = rule
         .when
         .iter()
@@ -104,8 +104,8 @@ fn override_text(rule: &Rule, entry: &Override, values: Values) -> String {
 /// A pattern as rules write it.
 pub(super) fn pattern(pattern: &Pattern, values: Values) -> String {
     match pattern {
-        Pattern::Exact(value) => shown(value, values),
-        Pattern::Prefix(value) => format!("{}*", shown(value, values)),
+        Pattern::Exact(value) => literal(value, values),
+        Pattern::Prefix(value) => format!("{}*", literal(value, values)),
         Pattern::OneOf(patterns) if values == Values::Hidden => format!("one of {}", patterns.len()),
         Pattern::OneOf(patterns) => {
             let any: Vec<_> = patterns.iter().map(|one| self::pattern(one, values)).collect();
@@ -119,6 +119,12 @@ pub(super) fn pattern(pattern: &Pattern, values: Values) -> String {
             format!("in {}", any.join(" or "))
         }
     }
+}
+
+/// Quotes text that would read as a pattern or a list.
+fn literal(value: &[u8], values: Values) -> String {
+    let text = shown(value, values);
+    if text.contains(['*', ',', ' ', '{']) { format!("\"{text}\"") } else { text }
 }
 
 fn shown(value: &[u8], values: Values) -> String {
@@ -140,7 +146,7 @@ const fn lease(lease: Lease) -> &'static str {
     }
 }
 
-const fn scope(scope: Scope) -> &'static str {
+pub(super) const fn scope(scope: Scope) -> &'static str {
     match scope {
         Scope::Global => "global",
         Scope::Region => "region",

@@ -1,16 +1,15 @@
 //! `leasehold rules lint`: prints every error with its location, source line and fix, as a compiler does.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use leasehold_limit::KeySecret;
-use leasehold_limit::Limit;
-use leasehold_limit::rules::{Domain, FILE_BYTES_MAX, OnUnavailable, Rule, RuleBook, RuleError};
+use leasehold_limit::rules::{Domain, FILE_BYTES_MAX, RuleBook, RuleError};
 use leasehold_model::RulesVersion;
 use leasehold_node::files::read_text;
 use serde_json::{Value, json};
 
+use super::notes::notes;
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, plural};
 
@@ -119,47 +118,6 @@ fn report(files: usize, domains: &[FileAndDomain], mistakes: &[RuleError]) -> St
     let mut text = render_all(mistakes, local_text);
     text.push_str(&format!("{} in {}\n", plural(mistakes.len(), "mistake"), plural(files, "file")));
     text
-}
-
-/// Notes on rules that are valid but surprising: a fallback share that rounds down to zero.
-fn notes(domain: &Domain) -> impl Iterator<Item = String> {
-    let lacks_reserve =
-        |rule: &&Arc<Rule>| rule.on_unavailable == OnUnavailable::Local && rule.escrow.is_none();
-    let slots = domain.rules.iter().filter(|rule| rule.is_concurrency()).map(|rule| {
-        let outage = if rule.on_unavailable == OnUnavailable::Allow {
-            "; it does not limit during an outage"
-        } else {
-            ""
-        };
-        format!(
-            "{}: only middleware and reservations take slots, not a proxy or a plain check{outage}",
-            rule.name
-        )
-    });
-    let lacks_overshoot =
-        |rule: &&Arc<Rule>| rule.overshoot().is_some_and(|share| share.scale(&rule.limit).is_none());
-    let overshoots = domain.rules.iter().filter(lacks_overshoot).map(|rule| {
-        format!(
-            "{}: max_overshoot has no effect here, because the share of each of {} sidecars is less than one token; \
-             lower edges, or raise max_overshoot",
-            rule.name, rule.edges
-        )
-    });
-    domain.rules.iter().filter(lacks_reserve).map(|rule| {
-        format!(
-            "{}: on_unavailable: local {} here, because the share of each of {} sidecars is less than one token; \
-             lower edges, or raise local_share",
-            rule.name, without_reserve(rule, &rule.limit), rule.edges
-        )
-    }).chain(overshoots).chain(slots)
-}
-
-/// What `on_unavailable: local` does if `limit` is too small for a reserve.
-pub(super) fn without_reserve(rule: &Rule, limit: &Limit) -> &'static str {
-    match rule.overshoot().and_then(|share| share.scale(limit)) {
-        Some(_) => "admits only its max_overshoot",
-        None => "acts as deny",
-    }
 }
 
 /// A domain's warnings, each with its line.

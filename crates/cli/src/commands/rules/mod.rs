@@ -5,6 +5,7 @@ mod diff;
 mod explain;
 pub(in crate::commands) mod fields;
 pub(in crate::commands) mod lint;
+mod notes;
 mod remote;
 mod request;
 

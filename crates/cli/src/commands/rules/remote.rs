@@ -122,19 +122,15 @@ pub(super) fn apply(args: &ApplyArgs, format: Format) -> Result<Outcome, Failure
         for (name, text) in &texts {
             let request =
                 pb::PutRulesRequest { text: text.clone(), expected_version: args.expect.and(version) };
-            let resharded = super::diff::resharded_rules(&remote, name, text).await.unwrap_or_default();
+            let warnings = super::diff::usage_warnings(&remote, name, text).await.unwrap_or_default();
             let answer = client.put_rules(remote.request(request)).await;
             let applied =
                 answer.map_err(|status| not_applied(&remote, name, text, &status))?.into_inner().version;
             if format != Format::Json {
                 output::line(format!("{name} is in force as version {applied}"));
             }
-            if !resharded.is_empty() {
-                output::note(format!(
-                    "warning: {}: shard_with has changed, so the usage so far no longer counts; \
-                     change it back to restore that usage",
-                    resharded.join(", ")
-                ));
+            for warning in warnings {
+                output::note(format!("warning: {warning}"));
             }
             version = Some(applied);
         }

@@ -19,6 +19,8 @@ pub(super) struct DomainDiff {
     pub(super) is_new: bool,
     /// Empty when the texts are the same.
     pub(super) unified: String,
+    /// Whether the texts differ in more than comment lines and blank lines.
+    pub(super) has_other_settings: bool,
     /// By rule: those of the file in its order, then those that are gone.
     pub(super) changes: Vec<(String, Change)>,
     /// The number of identical rules.
@@ -61,13 +63,43 @@ impl DomainDiff {
         let new_rules = by_name(Some(ours));
         let gone = old_rules.values().filter(|rule| !new_rules.contains_key(&*rule.name));
         changes.extend(gone.map(|rule| (rule.name.to_string(), Change::Removed(summary(rule)))));
-        Self { domain: ours.name.to_string(), file, is_new: theirs.is_none(), unified, changes, unchanged }
+        let has_other_settings = settings(old).ne(settings(&ours.source));
+        let (domain, is_new) = (ours.name.to_string(), theirs.is_none());
+        Self { domain, file, is_new, unified, has_other_settings, changes, unchanged }
     }
 
     /// Whether applying the file would change nothing, not even a comment.
     pub(super) const fn is_same(&self) -> bool {
         self.unified.is_empty()
     }
+}
+
+/// Warns of the changes after which usage no longer counts, although its rule stays.
+pub(super) fn usage_warnings(old: &Domain, new: &Domain) -> Vec<String> {
+    let old_rules = by_name(Some(old));
+    let warning = |is_affected: fn(&Rule, &Rule) -> bool, effect: &str| {
+        let affected = new
+            .rules
+            .iter()
+            .filter(|rule| old_rules.get(&*rule.name).is_some_and(|old| is_affected(old, rule)));
+        let names: Vec<_> = affected.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect();
+        (!names.is_empty()).then(|| format!("{}: {effect}", names.join(", ")))
+    };
+    let resharded = warning(
+        |old, new| old.shard_with() != new.shard_with(),
+        "shard_with has changed, so the usage so far no longer counts; change it back to restore that usage",
+    );
+    let shortened = warning(
+        |old, new| {
+            old.is_concurrency() && new.is_concurrency() && new.reservation_ttl() < old.reservation_ttl()
+        },
+        "reservation_ttl is shorter for open slots too, so those that are not renewed that often no longer count",
+    );
+    resharded.into_iter().chain(shortened).collect()
+}
+
+fn settings(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().filter(|line| !matches!(line.trim_start().chars().next(), None | Some('#')))
 }
 
 fn by_name(domain: Option<&Domain>) -> BTreeMap<&str, &Arc<Rule>> {

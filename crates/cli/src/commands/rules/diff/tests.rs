@@ -97,3 +97,35 @@ fn an_override_of_a_concurrency_rule_is_not_shown_as_a_rate() {
     let text = to_text(&compared(&new), true);
     assert!(text.contains("10.0.0.1: 8 in flight"), "{text}");
 }
+
+#[test]
+fn a_change_that_affects_answers_is_never_called_a_comment() {
+    let native =
+        |when: &str| format!("{{ domain: api, limits: [{{ name: r, limit: 1/s, when: {{ p: {when} }} }}] }}");
+    let ratelimit = |more: &str| {
+        format!(
+            "{{ domain: api, descriptors: [{{ key: u, rate_limit: {{ unit: day, requests_per_unit: 1 }} }}{more}] }}"
+        )
+    };
+    for (texts, expected) in [
+        (["'a*'", "{ exact: 'a*' }"].map(native), "1 changed"),
+        (["['a*', b]", "{ one_of: ['a*', b] }"].map(native), "1 changed"),
+        (["['GET, HEAD', c]", "[GET, HEAD, c]"].map(native), "1 changed"),
+        ([", { key: u, value: vip }", ""].map(ratelimit), "may change answers"),
+    ] {
+        let [old, new] = texts.each_ref().map(|text| rules::parse("f", text, &DUMMY_KEY_SECRET).unwrap());
+        let text = domain_text(&DomainDiff::new("new.yaml".to_owned(), &new, Some(&old)));
+        assert!(text.contains(expected), "{texts:?}: {text}");
+    }
+}
+
+#[test]
+fn only_a_shorter_lifetime_of_slots_gets_a_warning() {
+    let domain = |ttl: &str| {
+        let text =
+            format!("{{ domain: api, limits: [{{ name: r, concurrency: 1, reservation_ttl: {ttl} }}] }}");
+        rules::parse("f", &text, &DUMMY_KEY_SECRET).unwrap()
+    };
+    assert!(compare::usage_warnings(&domain("5s"), &domain("1m")).is_empty());
+    assert!(compare::usage_warnings(&domain("1m"), &domain("5s"))[0].starts_with("api/r: reservation_ttl"));
+}

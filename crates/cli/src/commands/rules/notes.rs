@@ -1,0 +1,112 @@
+//! Notes on rules that are valid, but may not do what their author expects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use leasehold_limit::Limit;
+use leasehold_limit::rules::{Domain, OnUnavailable, Rule};
+
+use super::fields::{self, Values};
+
+/// The notes on a domain, each starting with the names of its rules.
+pub(super) fn notes(domain: &Domain) -> impl Iterator<Item = String> {
+    let on_rule = |rule: &Rule| {
+        let notes = [no_reserve(rule), no_overshoot(rule), slots(rule)];
+        notes.map(|note| Some(format!("{}: {}", rule.name, note?)))
+    };
+    domain.rules.iter().flat_map(move |rule| on_rule(rule)).flatten().chain(separate_shards(domain))
+}
+
+/// What `on_unavailable: local` does if `limit` is too small for a reserve.
+pub(super) fn without_reserve(rule: &Rule, limit: &Limit) -> &'static str {
+    match rule.overshoot().and_then(|share| share.scale(limit)) {
+        Some(_) => "admits only its max_overshoot",
+        None => "acts as deny",
+    }
+}
+
+fn no_reserve(rule: &Rule) -> Option<String> {
+    (rule.on_unavailable == OnUnavailable::Local && rule.escrow.is_none()).then(|| {
+        format!(
+            "on_unavailable: local {} here, because the share of each of {} sidecars is less than one token; \
+             lower edges, or raise local_share",
+            without_reserve(rule, &rule.limit),
+            rule.edges
+        )
+    })
+}
+
+fn no_overshoot(rule: &Rule) -> Option<String> {
+    rule.overshoot()?.scale(&rule.limit).is_none().then(|| {
+        format!(
+            "max_overshoot has no effect here, because the share of each of {} sidecars is less than one token; \
+             lower edges, or raise max_overshoot",
+            rule.edges
+        )
+    })
+}
+
+fn slots(rule: &Rule) -> Option<String> {
+    let outage =
+        if rule.on_unavailable == OnUnavailable::Allow { "; it does not limit during an outage" } else { "" };
+    rule.is_concurrency()
+        .then(|| format!("only middleware and reservations take slots, not a proxy or a plain check{outage}"))
+}
+
+/// Suggests `shard_with` for rules that count the same client on the same requests.
+fn separate_shards(domain: &Domain) -> impl Iterator<Item = String> {
+    let already_named: BTreeSet<_> = domain.rules.iter().filter_map(|rule| rule.shard_with()).collect();
+    let mut groups = BTreeMap::<_, Vec<&Rule>>::new();
+    for rule in &domain.rules {
+        if !rule.per.is_empty() && rule.ratelimit().is_none() && rule.shard_with().is_none() {
+            let per: Vec<_> = rule.per.iter().map(|dimension| &dimension.attribute).collect();
+            let group = (fields::when(rule, Values::Unredacted), per, fields::scope(rule.scope));
+            groups.entry(group).or_default().push(rule);
+        }
+    }
+    groups.into_values().filter_map(move |rules| {
+        let is_named = |rule: &Rule| already_named.contains(&*rule.name);
+        // The named rule keeps its counts, which matter most over a long period.
+        let named = rules.iter().max_by_key(|rule| (is_named(rule), rule.limit.period()))?;
+        let may_move = |rule: &&&Rule| {
+            rule.name != named.name && !is_named(rule) && rule.limit.period() <= named.limit.period()
+        };
+        let names: Vec<_> = rules.iter().filter(may_move).map(|rule| &*rule.name).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "{}: shard_with: {} would decide a client's limits in one hop; \
+                 adding it restarts a rule's counts, and needs up-to-date sidecars",
+                names.join(", "),
+                named.name
+            )
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_limit::rules::parse;
+
+    use super::*;
+    use crate::commands::rules::lint::DUMMY_KEY_SECRET;
+
+    #[test]
+    fn shard_with_is_suggested_only_for_rules_of_one_client_that_match_together() {
+        let daily = "name: daily, per: [user], limit: 9/day";
+        let is_paid = "when: { plan: paid }";
+        for (first, second, is_suggested) in [
+            ("per: [user]", daily.to_owned(), true),
+            (&format!("per: [user], {is_paid}"), format!("{daily}, {is_paid}"), true),
+            ("per: [user], when: { plan: free }", format!("{daily}, {is_paid}"), false),
+            ("per: [user], shard_with: daily", daily.to_owned(), false),
+            ("per: [user]", format!("{daily}, shard_with: burst"), false),
+            ("per: [user], scope: region", daily.to_owned(), false),
+            ("per: [ip]", daily.to_owned(), false),
+        ] {
+            let text =
+                format!("domain: api\nlimits: [{{ name: burst, limit: 5/s, {first} }}, {{ {second} }}]");
+            let notes: Vec<_> = notes(&parse("rules", &text, &DUMMY_KEY_SECRET).unwrap()).collect();
+            assert_eq!(notes.len(), usize::from(is_suggested), "{text}: {notes:?}");
+            assert!(notes.iter().all(|note| note.starts_with("burst: shard_with: daily ")), "{notes:?}");
+        }
+    }
+}
