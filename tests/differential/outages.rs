@@ -83,10 +83,10 @@ fn only_a_reserve_that_has_grown_starts_empty() {
         let (before, steady) = (rule(before), rule((120, "0.5")));
         let world = with_full_shares(1, &mut rng, &[&before, &steady]).await;
 
-        // A later change must neither hide the growth nor pass for it.
         world.set_rules(&rules(&[&steady, &steady]));
         pause(1_000).await;
-        world.set_rules(&rules(&[&steady, &steady, "limit: 1000/s"]));
+        // Another rule's reserve must neither hide that change, nor pass for it.
+        world.set_rules(&rules(&[&steady, &steady, &format!("{steady}, when: {{ other: x }}")]));
         world.cluster.commit_ms.store(1_000_000, Relaxed);
         let (process, mut admitted) = (rng.index(6), 0);
         for _ in 0..15 {

@@ -141,7 +141,7 @@ impl<U: Upstream> Client<U> {
             ActiveRules { samples: authority.upstream().asked_keys(), ..ActiveRules::default() };
         let engine = Arc::new(Engine::new(active_rules, authority, DEMANDS_MAX));
         let known = rules.borrow_and_update().clone();
-        known.into_iter().for_each(|known| engine.host().activate(&known));
+        known.into_iter().for_each(|known| activate(&engine, &known));
         let follow_rules = AbortOnDropHandle::new(tokio::spawn(follow_rules(rules, Arc::clone(&engine))));
         Self { inner: Arc::new(Inner { engine, _follow_rules: follow_rules }) }
     }
@@ -356,11 +356,13 @@ async fn follow_rules<U: Upstream>(
 ) {
     while rules.changed().await.is_ok() {
         let known = rules.borrow_and_update().clone();
-        if let Some(known) = known {
-            engine.host().activate(&known);
-            engine.authority().rules_changed_to(&known.book);
-        }
+        known.into_iter().for_each(|known| activate(&engine, &known));
     }
+}
+
+fn activate<U: Upstream>(engine: &Engine<LeaseAuthority<U>, ActiveRules>, known: &KnownRules) {
+    engine.host().activate(known);
+    engine.authority().rules_changed_to(&known.book);
 }
 
 /// The rule set that the client currently applies.

@@ -10,7 +10,7 @@ use leasehold_decide::LeaseSettings;
 use leasehold_lease::{Allowances, ReserveShare, SLOT_LIFETIME};
 use leasehold_limit::rules::RuleBook;
 use leasehold_limit::{Decision, Limit, RetryAfter};
-use leasehold_model::{BootTime, Key, Nanos, ShardId, Stamp};
+use leasehold_model::{BootTime, Key, Nanos, RulesVersion, ShardId};
 use parking_lot::Mutex;
 
 /// Keys tracked per shard, at about 200 bytes each. A further key gets its rule's failure mode until another key's
@@ -25,16 +25,8 @@ pub(crate) struct Reserves {
     shards: Mutex<BTreeMap<ShardId, Shares>>,
     /// Set under the lock.
     released: AtomicBool,
-    rule_times: Mutex<Option<RuleTimes>>,
-}
-
-/// The times of the newest rule set.
-#[derive(Clone, Copy, Debug)]
-struct RuleTimes {
-    /// When it took effect, by the cluster's clock.
-    since: Stamp,
-    arrived_at: BootTime,
-    reserve_grown_at: Stamp,
+    /// When each [version of a reserve](RuleBook::reserve_version) arrived here.
+    arrivals: Mutex<BTreeMap<RulesVersion, BootTime>>,
 }
 
 /// One counter's part of a request.
@@ -66,16 +58,15 @@ enum Kind {
 
 impl Reserves {
     pub(crate) fn record_rules(&self, book: &RuleBook, now: BootTime) {
-        *self.rule_times.lock() =
-            Some(RuleTimes { since: book.since, arrived_at: now, reserve_grown_at: book.reserve_grown_at() });
+        let mut arrivals = self.arrivals.lock();
+        let rules = book.domains.values().flat_map(|domain| &domain.rules);
+        let with_arrival = |version| (version, arrivals.get(&version).copied().unwrap_or(now));
+        *arrivals = rules.map(|rule| book.reserve_version(rule)).map(with_arrival).collect();
     }
 
-    /// Since when, at the latest, owners have kept back the whole reserve of a limit that last changed at `changed_at`.
-    pub(crate) fn reserved_since(&self, changed_at: Stamp) -> BootTime {
-        let Some(RuleTimes { since, arrived_at, reserve_grown_at }) = *self.rule_times.lock() else {
-            return BootTime(0);
-        };
-        BootTime(arrived_at.0.saturating_sub(since.since(changed_at.min(reserve_grown_at)).0))
+    /// Since when owners have kept back the reserve of this version, at the latest.
+    pub(crate) fn reserved_since(&self, version: RulesVersion) -> BootTime {
+        self.arrivals.lock().get(&version).copied().unwrap_or(BootTime(0))
     }
 
     /// Records a fallback slot, granted for a request sent at `sent_at`.

@@ -55,7 +55,8 @@ pub trait Authority: Send + Sync + 'static {
     /// Decides an acquire from this process's fallback reserve, after [`ProposeError::Unreachable`]. Returns one entry per
     /// demand, with `None` for a demand without a reserve. An empty vector means that no demand has one.
     ///
-    /// Charges all or nothing: nothing if an enforced demand is denied, or has no reserve and fails closed.
+    /// Charges all or nothing: nothing if an enforced demand is denied, or has no reserve and fails closed. Each limit has the
+    /// [version of its reserve](leasehold_limit::rules::RuleBook::reserve_version).
     fn stand_in(
         &self,
         acquire: &Acquire,

@@ -84,6 +84,8 @@ struct Slot {
 #[derive(Debug)]
 struct Allowance {
     derived_from: (Limit, Share),
+    /// Its state includes everything until then.
+    used_at: BootTime,
     limit: Limit,
     state: State,
 }
@@ -143,8 +145,9 @@ impl Allowances {
     ) -> Option<Decision> {
         let slot = self.slot.filter(|slot| now < slot.until && u32::from(slot.number) < edges)?;
         let (keys, keys_max) = (&mut self.keys, self.keys_max);
-        if keys.get(&key).is_none_or(|held| {
-            !held.derived_from.0.has_same_parameters(limit) || held.derived_from.1 != share
+        let used_at = keys.get(&key).map_or(slot.since, |held| held.used_at);
+        if keys.get(&key).is_none_or(|Allowance { derived_from, .. }| {
+            !derived_from.0.has_same_parameters(limit) || derived_from.1 != share || used_at < reserved_since
         }) {
             if keys.len() >= keys_max && !keys.contains_key(&key) {
                 Self::make_room(keys, slot, now);
@@ -153,11 +156,10 @@ impl Allowances {
                 return None;
             }
             // What was spent under another limit or share is not converted.
-            let empty_at =
-                if keys.contains_key(&key) { now } else { slot.since.max(reserved_since.min(now)) };
-            keys.insert(key, Allowance::new(limit, share, empty_at)?);
+            keys.insert(key, Allowance::new(limit, share, used_at.max(reserved_since.min(now)))?);
         }
         let allowance = keys.get_mut(&key)?;
+        allowance.used_at = allowance.used_at.max(now);
         let at = allowance.stamp(now);
         Some(allowance.limit.acquire(&mut allowance.state, at, TokenRequest::exactly(cost)))
     }
@@ -175,8 +177,12 @@ impl Allowances {
 impl Allowance {
     fn new(limit: &Limit, share: Share, empty_at: BootTime) -> Option<Self> {
         let scaled = limit_for_share(limit, share)?;
-        let mut allowance =
-            Self { derived_from: (limit.clone(), share), state: scaled.fresh(), limit: scaled };
+        let mut allowance = Self {
+            derived_from: (limit.clone(), share),
+            used_at: empty_at,
+            state: scaled.fresh(),
+            limit: scaled,
+        };
         if !planted::is(Bug::FallbackStartsFull) {
             allowance.state = allowance.empty_at(empty_at);
         }

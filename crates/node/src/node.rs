@@ -466,6 +466,8 @@ async fn clear_cached_denials(
     leases: Arc<NodeLeases>,
     stop: CancellationToken,
 ) {
+    // The leases must know the first rules too.
+    changes.mark_changed();
     while let Some(Ok(())) = stop.run_until_cancelled(changes.changed()).await {
         if let Some(active) = rules.active() {
             leases.rules_changed_to(&active.book);

@@ -209,9 +209,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     fn spend_reserve(&self, plan: &mut Plan, charge: bool) {
-        if plan.has_reserve() {
+        if plan.has_reserve()
+            && let Some(active) = self.host.active()
+        {
+            let limits = plan.reserve_limits(&active.book);
             let decide = if charge { A::stand_in } else { A::preview_stand_in };
-            let decisions = decide(&self.authority, &plan.as_reserve_demands(), plan.limits(), plan.terms());
+            let decisions = decide(&self.authority, &plan.as_reserve_demands(), &limits, plan.terms());
             plan.record_reserve_decisions(&decisions);
         }
     }

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
 use leasehold_limit::late::WhenLate;
+use leasehold_limit::rules::RuleBook;
 use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_model::{Key, Stamp};
-use leasehold_shard::Acquire;
+use leasehold_shard::{Acquire, LimitSpec};
 
 use super::{AnswerPosition, Plan};
 use crate::Proposal;
@@ -85,6 +86,18 @@ impl Plan {
             }
         }
         acquire
+    }
+
+    /// The limits of [`Self::as_reserve_demands`], each with the [version of its reserve](RuleBook::reserve_version).
+    pub(crate) fn reserve_limits(&self, book: &RuleBook) -> Vec<LimitSpec> {
+        let mut limits = self.limits.to_vec();
+        for (index, spec) in (0..).zip(&mut limits) {
+            let own =
+                self.demands.iter().zip(&self.answer_positions).filter(|(demand, _)| demand.limit == index);
+            let versions = own.map(|(_, &position)| book.reserve_version(&self.answer_at(position).rule));
+            spec.version = versions.max().unwrap_or(spec.version);
+        }
+        limits
     }
 
     /// Records the decisions of fallback reserves, one entry per demand.

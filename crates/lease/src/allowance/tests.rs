@@ -116,3 +116,21 @@ fn a_share_does_not_fill_while_its_slot_request_is_in_flight() {
     allowances.handle_slot(3, secs(0), secs(5));
     assert_eq!(admitted(&mut allowances, &limit, share, 20, 5), 0);
 }
+
+#[test]
+fn a_share_that_was_used_before_fills_from_when_its_reserve_grew() {
+    let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
+    let mut allowances = holding_slot_3();
+    assert_eq!(admitted(&mut allowances, &limit, share, 1, 20), 1);
+    let grown = ReserveShare { limit: &limit, share, edges: SHARES, reserved_since: secs(100) };
+    assert_eq!(allowances.acquire_from(KEY, grown, 0, secs(103)).unwrap().remaining, 3);
+}
+
+#[test]
+fn a_share_under_another_limit_fills_from_its_last_use() {
+    let ([old, new], share) =
+        ([100, 200].map(|burst| bucket(burst, 10, Nanos::from_secs(1))), Share::each(800_000, 8));
+    let mut allowances = holding_slot_3();
+    assert_eq!(admitted(&mut allowances, &old, share, 20, 20), 10);
+    assert_eq!(admitted(&mut allowances, &new, share, 20, 25), 5);
+}

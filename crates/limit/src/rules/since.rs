@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leasehold_model::{Key, Stamp};
+use leasehold_model::{Key, RulesVersion, Stamp};
 
 use super::table::PrehashedMap;
 use super::{Domain, Matched, Rule, RuleBook};
@@ -22,8 +22,8 @@ pub(super) struct ChangeTimes {
     by_rule: BTreeMap<Arc<str>, Stamp>,
     /// Of the overrides that were added, changed or removed.
     by_counter: PrehashedMap<Key, Stamp>,
-    /// Of the last change that may have moved tokens from an owner to its fallback reserve.
-    reserve_grown_at: Stamp,
+    /// For each rule, the last rule set that may have moved tokens from its owners to its fallback reserve.
+    reserve_versions: BTreeMap<Arc<str>, RulesVersion>,
 }
 
 impl RuleBook {
@@ -35,20 +35,20 @@ impl RuleBook {
             };
             domain.options.change_times = match &old.options.change_times {
                 Some(times) if old.source == domain.source => Some(Arc::clone(times)),
-                Some(_) | None => {
-                    ChangeTimes::between((old, previous.since), (domain, self.since)).map(Arc::new)
-                }
+                Some(_) | None => ChangeTimes::between(
+                    (old, previous.since, previous.version),
+                    (domain, self.since, self.version),
+                )
+                .map(Arc::new),
             };
         }
     }
 
-    /// When a fallback reserve last grew as a part of its limit, at the latest.
+    /// The version since which owners have kept back all of the rule's fallback reserve, at the latest.
     #[must_use]
-    pub fn reserve_grown_at(&self) -> Stamp {
-        let of_domain = |domain: &Domain| {
-            domain.options.change_times.as_ref().map_or(self.since, |times| times.reserve_grown_at)
-        };
-        self.domains.values().map(of_domain).max().unwrap_or(Stamp::ZERO)
+    pub fn reserve_version(&self, rule: &Rule) -> RulesVersion {
+        let times = self.domains.get(&rule.domain).and_then(|domain| domain.options.change_times.as_ref());
+        times.and_then(|times| times.reserve_versions.get(&rule.name)).copied().unwrap_or(self.version)
     }
 
     /// When the limit of a match took effect.
@@ -66,8 +66,11 @@ impl RuleBook {
 }
 
 impl ChangeTimes {
-    /// Each domain comes with the time of its rule set.
-    fn between((old, old_since): (&Domain, Stamp), (new, since): (&Domain, Stamp)) -> Option<Self> {
+    /// Each domain comes with the time and version of its rule set.
+    fn between(
+        (old, old_since, old_version): (&Domain, Stamp, RulesVersion),
+        (new, since, version): (&Domain, Stamp, RulesVersion),
+    ) -> Option<Self> {
         let known = old.options.change_times.as_deref();
         let first = known.map_or(old_since, |known| known.first);
         let old_rules: BTreeMap<_, _> = old.rules.iter().map(|rule| (&rule.name, rule)).collect();
@@ -83,19 +86,18 @@ impl ChangeTimes {
             let changed = one.into_iter().flat_map(|one| one.exact_keys_that_differ_in(other));
             by_counter.extend(changed.take(CHANGED_OVERRIDES_MAX + 1).map(|key| (key, since)));
         }
-        let has_grown = new
-            .rules
-            .iter()
-            .any(|rule| old_rules.get(&rule.name).is_some_and(|old| may_reserve_more(old, rule)));
+        let reserve_version = |rule: &Arc<Rule>| {
+            // A rule that is added may still have the counters of an earlier one of its name.
+            let has_grown = old_rules.get(&rule.name).is_none_or(|old| may_reserve_more(old, rule));
+            let before =
+                known.and_then(|known| known.reserve_versions.get(&rule.name)).unwrap_or(&old_version);
+            (Arc::clone(&rule.name), if has_grown { version } else { *before })
+        };
         (by_counter.len() <= CHANGED_OVERRIDES_MAX).then(|| Self {
             first,
             by_rule: new.rules.iter().map(of_rule).collect(),
             by_counter,
-            reserve_grown_at: if has_grown {
-                since
-            } else {
-                known.map_or(old_since, |known| known.reserve_grown_at)
-            },
+            reserve_versions: new.rules.iter().map(reserve_version).collect(),
         })
     }
 }
@@ -121,8 +123,6 @@ fn has_same_limits(old: &Rule, new: &Rule) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use leasehold_model::RulesVersion;
-
     use super::*;
     use crate::KeySecret;
     use crate::check::Attribute;
