@@ -81,7 +81,9 @@ pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Out
 pub(super) fn check_successors(cluster: &pb::ClusterResponse, node: &str) -> Result<(), Failure> {
     let Some(own) = cluster.members.iter().find(|member| has_name_or_id(member, node)) else { return Ok(()) };
     let may_lead = |member: &&pb::Member| {
-        member.id != own.id && !matches!(member.standing(), pb::Standing::Draining | pb::Standing::Dead)
+        member.id != own.id
+            && member.answers
+            && !matches!(member.standing(), pb::Standing::Draining | pb::Standing::Dead)
     };
     let holds = |shard: &pb::ShardStatus, id| shard.replicas.iter().any(|replica| replica.node == id);
     let has_no_successor = |shard: &&pb::ShardStatus| {
@@ -90,7 +92,9 @@ pub(super) fn check_successors(cluster: &pb::ClusterResponse, node: &str) -> Res
     match cluster.shards.iter().filter(has_no_successor).count() {
         0 => Ok(()),
         shards => Err(Failure::error(anyhow!("only {} can lead {}", visible(node), plural(shards, "shard")))
-            .with_next_step("end another node's drain first, with `leasehold members activate NODE`")),
+            .with_next_step(
+                "start or activate another node that holds them (leasehold shards), or use --no-wait",
+            )),
     }
 }
 

@@ -242,4 +242,6 @@ fn the_last_node_that_can_lead_a_shard_is_not_drained() {
     cluster.members[1].standing = pb::Standing::Draining.into();
     assert!(lifecycle::check_successors(&cluster, "node-1").is_err());
     assert!(lifecycle::check_successors(&cluster, "node-3").is_ok());
+    (cluster.members[1].standing, cluster.members[1].answers) = (pb::Standing::Active.into(), false);
+    assert!(lifecycle::check_successors(&cluster, "node-1").is_err());
 }

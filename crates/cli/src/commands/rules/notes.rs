@@ -3,9 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_limit::Limit;
-use leasehold_limit::rules::{Domain, OnUnavailable, Rule};
+use leasehold_limit::rules::{Domain, OnUnavailable, Rule, is_unlimited};
+use leasehold_model::Nanos;
 
 use super::fields::{self, Values};
+
+const UNKNOWN: Nanos = Nanos(u64::MAX);
 
 /// The notes on a domain, each starting with the names of its rules.
 pub(super) fn notes(domain: &Domain) -> impl Iterator<Item = String> {
@@ -66,9 +69,12 @@ fn separate_shards(domain: &Domain) -> impl Iterator<Item = String> {
     groups.into_values().filter_map(move |rules| {
         let is_named = |rule: &Rule| already_named.contains(&*rule.name);
         // The named rule keeps its counts, which matter most over a long period.
-        let named = rules.iter().max_by_key(|rule| (is_named(rule), rule.limit.period()))?;
+        let named = rules.iter().max_by_key(|rule| (is_named(rule), longest_period(rule)))?;
         let may_move = |rule: &&&Rule| {
-            rule.name != named.name && !is_named(rule) && rule.limit.period() <= named.limit.period()
+            rule.name != named.name
+                && !is_named(rule)
+                && longest_period(rule) <= longest_period(named)
+                && longest_period(rule) != UNKNOWN
         };
         let names: Vec<_> = rules.iter().filter(may_move).map(|rule| &*rule.name).collect();
         (!names.is_empty()).then(|| {
@@ -80,6 +86,14 @@ fn separate_shards(domain: &Domain) -> impl Iterator<Item = String> {
             )
         })
     })
+}
+
+/// Also of its overrides. [`UNKNOWN`] if customers' limits are set elsewhere.
+fn longest_period(rule: &Rule) -> Nanos {
+    if rule.caller_limit() || is_unlimited(&rule.limit) || rule.limit.n() == 0 {
+        return UNKNOWN;
+    }
+    rule.overrides.values().map(|one| one.limit.period()).fold(rule.limit.period(), Nanos::max)
 }
 
 #[cfg(test)]
@@ -95,6 +109,7 @@ mod tests {
         let is_paid = "when: { plan: paid }";
         for (first, second, is_suggested) in [
             ("per: [user]", daily.to_owned(), true),
+            ("per: [user]", daily.replace("9/day", "unlimited"), true),
             (&format!("per: [user], {is_paid}"), format!("{daily}, {is_paid}"), true),
             ("per: [user], when: { plan: free }", format!("{daily}, {is_paid}"), false),
             ("per: [user], shard_with: daily", daily.to_owned(), false),

@@ -168,10 +168,17 @@ fn shards(cluster: &pb::ClusterResponse) -> Vec<Problem> {
             by_state.entry(problem).or_default().push(shard.shard.to_string());
         }
     }
+    let spans_regions = cluster.shards.windows(2).any(|pair| pair[0].home != pair[1].home);
     let describe = |(problem, shards): (ShardProblem, Vec<String>)| {
         let count = plural(shards.len(), "shard");
         let name_list = name_list(&shards);
         match problem {
+            ShardProblem::QuorumLost if spans_regions => Problem::new(
+                Severity::Failure,
+                "shards",
+                format!("{count} without a quorum that this node reaches: {name_list}"),
+                "check the network between the regions; one that is only cut off keeps deciding",
+            ),
             ShardProblem::QuorumLost => Problem::new(
                 Severity::Failure,
                 "shards",
