@@ -76,6 +76,25 @@ tests:
     - { labels: '{alertname="LeaseholdEdgeCutOff"}', value: 1 }
     - { labels: '{alertname="LeaseholdStranded"}', value: 1 }
 
+- name: a partition, a full table of request ids, a file that stays broken, and leader changes with few and many shards
+  interval: 1m
+  input_series:
+  - { series: 'leasehold_cluster_members_unreachable{instance="a"}', values: '3x30' }
+  - { series: 'leasehold_rejected_requests_total{instance="a"}', values: '0+60x30' }
+  - { series: 'leasehold_rules_errors{instance="a"}', values: '1x30' }
+  - { series: 'leasehold_cluster_leader_changes_total{instance="a"}', values: '0+8x30' }
+  - { series: 'leasehold_cluster_replicas{instance="a"}', values: '16x30' }
+  - { series: 'leasehold_cluster_leader_changes_total{instance="b"}', values: '0+8x30' }
+  - { series: 'leasehold_cluster_replicas{instance="b"}', values: '64x30' }
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 25m
+    exp_samples:
+    - { labels: '{alertname="LeaseholdMembersUnreachable"}', value: 1 }
+    - { labels: '{alertname="LeaseholdRejections"}', value: 1 }
+    - { labels: '{alertname="LeaseholdRulesRefused"}', value: 1 }
+    - { labels: '{alertname="LeaseholdLeadersMove"}', value: 1 }
+
 - name: a healthy cluster
   interval: 1m
   input_series:

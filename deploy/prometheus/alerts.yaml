@@ -16,6 +16,20 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} knows no leader of {{ $value }} of its shards"
       description: Counters of these shards are unavailable. An election takes less than a second; this has lasted for thirty.
+  - alert: LeaseholdMembersUnreachable
+    expr: leasehold_cluster_members_unreachable > 0
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} does not hear from {{ $value }} nodes"
+      description: They are down, or the network is partitioned. Regions that are cut off can each admit a whole eventual limit.
+  - alert: LeaseholdRejections
+    expr: rate(leasehold_rejected_requests_total[2m]) > 0 or rate(leasehold_rejected_connections_total[2m]) > 0
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} rejects requests or connections without a decision"
+      description: It is at a bound, or owners are unreachable. A proxy may let those requests pass.
   - alert: LeaseholdNotMember
     expr: leasehold_cluster_member == 0
     for: 5m
@@ -24,7 +38,9 @@ groups:
       summary: "{{ $labels.instance }} has not joined its cluster"
       description: Its log and /readyz name the peers that it waits for.
   - alert: LeaseholdLeadersMove
-    expr: sum by (instance) (increase(leasehold_cluster_leader_changes_total[15m])) > 60
+    expr: |
+      sum by (instance) (increase(leasehold_cluster_leader_changes_total[15m]))
+        > 4 * sum by (instance) (clamp_min(leasehold_cluster_replicas, 15))
     for: 5m
     labels: { severity: warning }
     annotations:
@@ -82,7 +98,7 @@ groups:
       summary: "{{ $labels.instance }} receives requests for a domain without rules, and allows them all"
       description: A domain is spelled wrongly by a caller, or its rules were never applied.
   - alert: LeaseholdRulesRefused
-    expr: increase(leasehold_rules_reloads_total{result="refused"}[10m]) > 0
+    expr: leasehold_rules_errors > 0 or ignoring (result) increase(leasehold_rules_reloads_total{result="refused"}[10m]) > 0
     labels: { severity: warning }
     annotations:
       summary: "{{ $labels.instance }} refused a rule set; the old one stays in force"

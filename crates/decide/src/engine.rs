@@ -225,6 +225,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if let Some(turn) = turn {
             turn.end(decided.as_ref().ok());
         }
+        if matches!(decided, Err(CheckError::Overloaded { .. })) {
+            self.host.rejected();
+        }
         if !span.is_none() {
             self.record_span(&span, request, &decided);
         }

@@ -65,6 +65,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// Counts a request that hit the domain's key limit.
     fn full(&self, domain: &str);
+
+    /// Counts a valid request that got [`CheckError::Overloaded`](crate::CheckError::Overloaded) instead of a decision.
+    fn rejected(&self) {}
 }
 
 /// An active rule set, with the data prepared for it.

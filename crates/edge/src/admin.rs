@@ -134,9 +134,7 @@ impl Admin for SharedState {
     }
 
     fn metrics(&self) -> String {
-        if let Some(own) = &self.own_rules {
-            self.metrics.set_reloads_refused((own.status)().reloads_refused);
-        }
+        self.metrics.set_rules_status(&self.rules_status());
         let evicted_keys = 0;
         self.metrics.page(self.authority.counts().keys, evicted_keys)
     }

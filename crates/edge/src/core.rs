@@ -297,6 +297,10 @@ impl Host for EngineHost {
         self.metrics.unmatched(domain_known);
     }
 
+    fn rejected(&self) {
+        self.metrics.rejected();
+    }
+
     /// Records that a new key was refused, because the domain is at its limit on counters.
     fn full(&self, domain: &str) {
         self.key_limit_log.note(domain, SystemClock.boot());

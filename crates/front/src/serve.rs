@@ -18,7 +18,7 @@ mod traced;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -137,6 +137,13 @@ struct RefusedConnectionLog {
     logged_at: Option<Instant>,
 }
 
+static REFUSED_CONNECTIONS: AtomicU64 = AtomicU64::new(0);
+
+/// The connections that this process's listeners have closed at once because of a bound.
+pub fn refused_connections() -> u64 {
+    REFUSED_CONNECTIONS.load(Ordering::Relaxed)
+}
+
 impl RefusedConnectionLog {
     fn of(limits: &ServerLimits) -> Self {
         let &ServerLimits { connections_max, connections_per_source_max, .. } = limits;
@@ -144,6 +151,7 @@ impl RefusedConnectionLog {
     }
 
     fn record(&mut self, full: Full) {
+        REFUSED_CONNECTIONS.fetch_add(1, Ordering::Relaxed);
         self.unlogged += 1;
         self.of_one_source += u64::from(full == Full::Source);
         if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REFUSAL_LOG_PERIOD) {

@@ -142,6 +142,7 @@ impl<A: NodeAuthority> Admin for Core<A> {
     fn metrics(&self) -> String {
         let key_counts = self.authority.key_counts();
         self.metrics.set_lease_stats(self.authority.lease_stats());
+        self.metrics.set_rules_status(&self.rules_status());
         self.metrics.page(key_counts.keys, key_counts.evicted)
     }
 

@@ -14,6 +14,7 @@ mod spans;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use leasehold_front::RulesStatus;
 use leasehold_limit::check::{Answer, Verdict};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{Nanos, RulesVersion};
@@ -43,6 +44,8 @@ pub struct Metrics {
     reloads_accepted: Counter,
     reloads_refused: Counter,
     rules_version: GaugeU64,
+    rule_errors: GaugeU64,
+    rejected: Counter,
     keys: GaugeU64,
     certificates: CertificateMeters,
     evictions: Counter,
@@ -131,12 +134,18 @@ impl Metrics {
             gauge
         };
         let rules_version = gauge("leasehold_rules_version", "Version of the rules in force");
+        let rule_errors = gauge("leasehold_rules_errors", "Errors that keep the newest rules out of force");
         let keys = gauge("leasehold_keys", keys_help);
         let evictions = Counter::default();
         let help = "Idle counters evicted because they equalled new ones";
         registry.register("leasehold_evictions", help, evictions.clone());
+        let rejected = Counter::default();
+        let help = "Valid requests that got an error instead of a decision, as at a bound or in an outage";
+        registry.register("leasehold_rejected_requests", help, rejected.clone());
         Self {
             rules,
+            rule_errors,
+            rejected,
             duration,
             reloads_accepted: reloads.get_or_create_owned(&ReloadLabels { result: ReloadResult::accepted }),
             reloads_refused: reloads.get_or_create_owned(&ReloadLabels { result: ReloadResult::refused }),
@@ -190,6 +199,11 @@ impl Metrics {
         if domain_known { &self.no_rule } else { &self.no_domain }.inc();
     }
 
+    /// Counts one valid request that got an error instead of a decision.
+    pub fn rejected(&self) {
+        self.rejected.inc();
+    }
+
     /// Requests decided since start.
     pub fn totals(&self) -> Totals {
         let Tally { allowed, over_limit, unavailable, .. } = &self.tally;
@@ -233,9 +247,10 @@ impl Metrics {
         self.reloads_refused.inc();
     }
 
-    /// Takes over the count of rejected rule sets from a loader that keeps its own.
-    pub fn set_reloads_refused(&self, total: u64) {
-        self.reloads_refused.inner().fetch_max(total, Relaxed);
+    /// Takes over the errors and the refused rule sets of the process's loader.
+    pub fn set_rules_status(&self, status: &RulesStatus) {
+        self.rule_errors.set(status.errors.len() as u64);
+        self.reloads_refused.inner().fetch_max(status.reloads_refused, Relaxed);
     }
 
     /// Renders the page, with the current numbers of stored and evicted keys.

@@ -58,6 +58,7 @@ async fn a_replica_shows_the_metrics_that_the_alerts_need() {
     };
 
     assert_eq!(page.metric("leasehold_upstream_connected"), 1);
+    assert_ne!(page.metric("leasehold_rules_errors"), 0);
     assert_eq!(page.text().matches("# TYPE leasehold_http2_errors_total counter\n").count(), 1);
     assert!(!page.text().contains(" info\n") && !page.text().contains("# EOF"), "{}", page.text());
     let status = Http::new(admin).get("/v1/rules").await.json();

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use leasehold_consensus::types::GroupId;
 use leasehold_model::RefillRate;
+use leasehold_placement::NodeState;
 
 use super::{Cluster, Phase};
 
@@ -48,6 +49,15 @@ impl Cluster {
     #[must_use]
     pub fn refill_rate(&self) -> RefillRate {
         self.0.services.get().map_or(RefillRate::NORMAL, |services| services.router.leaders().refill_rate())
+    }
+
+    /// How many members that are not declared dead are silent in gossip.
+    #[must_use]
+    pub fn unreachable_members(&self) -> u64 {
+        let heard = self.0.gossip.members();
+        let Phase::Member(control) = &*self.0.phase.borrow() else { return 0 };
+        let expected = control.nodes().iter().filter(|(_, node)| node.standing != NodeState::Dead);
+        expected.filter(|(id, _)| !heard.live().any(|member| member.id == **id)).count() as u64
     }
 
     /// Reads the node's current gauges.

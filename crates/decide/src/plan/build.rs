@@ -221,16 +221,18 @@ impl Planner<'_> {
 
     /// Whether the request that got `answer` asked to be admitted. Peeks, reports and refunds do not.
     pub(crate) fn asks_for_admission(&self, answer: &Answer) -> bool {
-        let mut descriptors = self.request.descriptors.iter().zip(&answer.descriptors).enumerate();
-        self.options.report_or_refund.is_none()
-            && descriptors.any(|(index, (sent, DescriptorAnswer { matched, .. }))| match sent.cost {
-                // A post-paid rule learns the cost later.
-                0 => !self.options.is_peek && matched.iter().any(|one| one.rule.post_paid()),
-                cost => {
-                    matched.is_empty()
-                        || matched.iter().any(|one| self.usage(&one.rule, index, cost).is_none())
-                }
-            })
+        let descriptors = || self.request.descriptors.iter().zip(&answer.descriptors).enumerate();
+        let is_check = |index, cost, rule: &Rule| {
+            // A post-paid rule learns the cost later.
+            (cost > 0 || (rule.post_paid() && !self.options.is_peek))
+                && self.usage(rule, index, cost).is_none()
+        };
+        if answer.matched().next().is_none() {
+            return !self.options.reports_or_refunds() && descriptors().any(|(_, (sent, _))| sent.cost > 0);
+        }
+        descriptors().any(|(index, (sent, answered))| {
+            answered.matched.iter().any(|one| is_check(index, sent.cost, &one.rule))
+        })
     }
 
     /// What a match records whatever the verdict is, if anything.

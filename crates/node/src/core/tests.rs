@@ -15,13 +15,16 @@ const DEMANDS_MAX: usize = 256;
 
 /// A node with room for this many counters.
 fn standalone_core(keys: u32, rules: &str) -> Core<LocalAuthority> {
+    core_within(Bounds { keys_per_tenant_max: keys, ..Bounds::default() }, rules)
+}
+
+fn core_within(bounds: Bounds, rules: &str) -> Core<LocalAuthority> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("rules.yaml");
     std::fs::write(&path, rules).expect("written");
     let metrics = Arc::new(Metrics::new());
     let secret = KeySecret::new([7; 16]);
     let rules = FileRules::load(Source::File(path), secret, Arc::clone(&metrics), None).expect("valid rules");
-    let bounds = Bounds { keys_per_tenant_max: keys, ..Bounds::default() };
     Core::new(
         RuleStore::Files(Arc::new(rules)),
         LocalAuthority::new(bounds),
@@ -68,6 +71,7 @@ async fn a_post_paid_request_is_counted_once_whatever_its_cost() {
         (0, plain.peeking(true), 1, 0),
         (1, plain.with_hits(&[Hits::OfRequest]), 2, 0),
         (1, plain.with_hits(&[Hits::Negative]), 2, 0),
+        (0, plain.with_hits(&[Hits::Negative]), 2, 0),
         (5, plain.with_hits(&[Hits::OfDescriptor]), 2, 0),
         (9, plain.recording(Usage::Report, None), 2, 0),
         (0, plain, 2, 1),
@@ -75,6 +79,17 @@ async fn a_post_paid_request_is_counted_once_whatever_its_cost() {
         core.check_with(&request(&[("user", "u")], cost), options).await.unwrap();
         assert_eq!(core.metrics.totals(), Totals { allowed, over_limit, unavailable: 0 }, "{options:?}");
     }
+}
+
+#[tokio::test]
+async fn a_request_at_the_bound_on_ids_is_counted_as_rejected() {
+    let core = core_within(Bounds { replies_per_tenant_max: 1, ..Bounds::default() }, ONE_PER_USER_A_DAY);
+    for (user, is_decided) in [("a", true), ("b", false)] {
+        let request =
+            Request { request_id: Some(core.request_id("d", user)), ..request(&[("user", user)], 1) };
+        assert_eq!(core.check(&request, None).await.is_ok(), is_decided);
+    }
+    assert_metric(&core, "leasehold_rejected_requests_total 1");
 }
 
 #[tokio::test]

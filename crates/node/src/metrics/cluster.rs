@@ -26,7 +26,12 @@ impl Collector for ClusterCollector {
             MetricType::Gauge,
         )?)?;
         encode_replication(&self.0, &mut encoder)?;
-        for (name, help, value) in gauges(current_gauges) {
+        let unreachable = (
+            "leasehold_cluster_members_unreachable",
+            "Members that are not declared dead, and whose gossip does not arrive here",
+            self.0.unreachable_members(),
+        );
+        for (name, help, value) in gauges(current_gauges).into_iter().chain([unreachable]) {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }

@@ -153,6 +153,7 @@ async fn all_nodes_share_one_counter() {
         "leasehold_cluster_member 1",
         "leasehold_cluster_replicas 4",
         "leasehold_cluster_shards_leaderless 0",
+        "leasehold_cluster_members_unreachable 0",
         "leasehold_cluster_log_full 0",
         r#"leasehold_cluster_gossip_dropped_total{reason="forged"} 0"#,
     ];
@@ -166,14 +167,15 @@ async fn all_nodes_share_one_counter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_quorum_counts_its_shards_as_leaderless() {
+async fn a_node_without_a_quorum_shows_that_in_its_metrics() {
     let mut three = ThreeNodes::start(&daily_limit_per_user(1)).await;
     for node in three.nodes[..2].iter_mut().filter_map(Option::take) {
         node.drain().await;
     }
     wait_until_nothing_missing(async || {
         let (_, page) = three.admin_request(2, "GET", "/metrics", "").await;
-        (!page.contains("\nleasehold_cluster_shards_leaderless 4\n")).then_some(page)
+        let lines = ["leasehold_cluster_shards_leaderless 4", "leasehold_cluster_members_unreachable 2"];
+        (!lines.iter().all(|line| page.lines().any(|found| found == *line))).then_some(page)
     })
     .await;
     three.nodes[2].take().expect("it runs").drain().await;
