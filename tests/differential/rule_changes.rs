@@ -214,3 +214,23 @@ fn the_retry_time_under_a_slower_limit_is_exact() {
         expect(!before && after, (algorithm, option, n, wait, before, after))
     });
 }
+
+#[test]
+fn tokens_that_are_still_leased_start_no_lockout_under_a_new_block_for() {
+    sweep(24, async |mut rng| {
+        let rule = format!("limit: 10000/day, algorithm: {}", rng.pick(&ALGORITHMS));
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[&rule]));
+        let (hot, other) = (rng.index(6), rng.index(6));
+        for _ in 0..300 {
+            world.send(hot, &Call::check("a", 1)).await;
+            pause(2).await;
+        }
+
+        world.set_rules(&rules(&[&format!("{rule}, block_for: 1h")]));
+        let answer = world.send(other, &Call::check("a", 10_000 - 301)).await;
+        pause(2_000).await;
+        let next = world.send(other, &Call::check("a", 1)).await;
+
+        expect(answer.is_allowed() && next.is_allowed(), (rule, hot, other, answer.verdict, next.verdict))
+    });
+}

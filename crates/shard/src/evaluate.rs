@@ -319,6 +319,12 @@ impl<'a> Evaluator<'a> {
         let needed =
             if matches!(operation, Operation::Overdraw | Operation::Report) { 1 } else { demand.ask.min };
         let shortfall = needed.saturating_sub(decision.remaining).max(1);
+        // Leases from before the rule had `block_for` may come back unused.
+        if self.shard.replication.has_feature_level_10()
+            && shortfall <= self.shard.ledger.outstanding(demand.key, self.at).units()
+        {
+            return Ok(decision);
+        }
         self.lockouts.push(LockingRefusal { locked_key, limit_index, shortfall });
         // A refusal that a takeover's charge may have caused is excused: it starts no lockout.
         Ok(if decision.allowed || self.shard.is_refusal_excused(locked_key, spec, self.at) {

@@ -163,7 +163,15 @@ impl Shard {
         let decided = acquire.demands.iter().zip(&mut acquired.decisions).enumerate();
         for (index, (demand, decision)) in decided.filter(|(_, (_, decision))| !decision.allowed) {
             let is_leased_count = demand.operation(limits) == Operation::Count && self.is_leased(demand.key);
-            let spec = demand.spec(limits).filter(|spec| spec.limit.is_leasable() || is_leased_count);
+            // A rule that has just got `block_for` may still have leases.
+            let has_former_leases = |spec: &LimitSpec| {
+                spec.limit.block_for().is_some()
+                    && demand.operation(limits) == Operation::Check
+                    && self.is_leased(demand.key)
+            };
+            let spec = demand
+                .spec(limits)
+                .filter(|spec| spec.limit.is_leasable() || is_leased_count || has_former_leases(spec));
             if let Some((counter, _)) =
                 spec.and_then(|spec| self.counter_with(uncommitted, demand.key, spec, at))
             {
