@@ -264,7 +264,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             shard: self.upstream().shard(demand.key),
             key: demand.key,
             limit: &spec.limit,
-            reserved_since: self.holder.reserves().reserved_since(spec.version),
+            reserve_version: spec.version,
             terms,
             cost: demand.ask.max,
             shadow: demand.shadow,

@@ -35,8 +35,8 @@ pub(crate) struct ReserveDemand<'a> {
     pub(crate) shard: ShardId,
     pub(crate) key: Key,
     pub(crate) limit: &'a Limit,
-    /// See [`Reserves::reserved_since`].
-    pub(crate) reserved_since: BootTime,
+    /// See [`RuleBook::reserve_version`]. Overshoot ignores it.
+    pub(crate) reserve_version: RulesVersion,
     pub(crate) terms: LeaseSettings,
     pub(crate) cost: u64,
     pub(crate) shadow: bool,
@@ -52,7 +52,8 @@ struct Shares {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    Reserve,
+    /// Owners have kept it back since this time.
+    Reserve(BootTime),
     Overshoot,
 }
 
@@ -65,7 +66,7 @@ impl Reserves {
     }
 
     /// Since when owners have kept back the reserve of this version, at the latest.
-    pub(crate) fn reserved_since(&self, version: RulesVersion) -> BootTime {
+    fn reserved_since(&self, version: RulesVersion) -> BootTime {
         self.arrivals.lock().get(&version).copied().unwrap_or(BootTime(0))
     }
 
@@ -136,9 +137,10 @@ impl Reserves {
         let mut shards = self.shards.lock();
         let mut previews: Vec<Preview> = Vec::with_capacity(demands.len());
         for demand in demands {
+            let reserve = Kind::Reserve(self.reserved_since(demand.reserve_version));
             let preview = shards
                 .get_mut(&demand.shard)
-                .map_or(Preview::NOTHING, |shares| shares.preview(demand, &previews, now));
+                .map_or(Preview::NOTHING, |shares| shares.preview(reserve, demand, &previews, now));
             previews.push(preview);
         }
         let admitted = may_charge
@@ -199,9 +201,15 @@ impl Preview {
 
 impl Shares {
     /// Picks the first allowance that has enough tokens after the demands in `before`, or else the first that exists.
-    fn preview(&mut self, demand: &ReserveDemand<'_>, before: &[Preview], now: BootTime) -> Preview {
+    fn preview(
+        &mut self,
+        reserve: Kind,
+        demand: &ReserveDemand<'_>,
+        before: &[Preview],
+        now: BootTime,
+    ) -> Preview {
         let mut first = None;
-        for kind in [Kind::Reserve, Kind::Overshoot] {
+        for kind in [reserve, Kind::Overshoot] {
             let Some(mut decision) = self.acquire(kind, demand, 0, now) else { continue };
             let same = |preview: &&Preview| {
                 preview.key == Some(demand.key) && preview.kind_and_decision.is_some_and(|(of, _)| of == kind)
@@ -237,7 +245,7 @@ impl Shares {
         now: BootTime,
     ) -> Option<Decision> {
         let (allowances, share, reserved_since) = match kind {
-            Kind::Reserve => (&mut self.reserve, demand.terms.local?, demand.reserved_since),
+            Kind::Reserve(since) => (&mut self.reserve, demand.terms.local?, since),
             // It is on top of the limit, so the owner has never had it.
             Kind::Overshoot => (&mut self.overshoot, demand.terms.overshoot?, BootTime(0)),
         };

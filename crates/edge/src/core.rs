@@ -135,8 +135,16 @@ impl SharedState {
         self.engine.host().active().map(|active| Arc::clone(&active.book))
     }
 
-    /// Activates every rule set from a node and writes it to `cache`, until `stop`.
-    pub(crate) async fn apply_node_rules(self: Arc<Self>, cache: Option<PathBuf>, stop: CancellationToken) {
+    /// Activates every new rule set, until `stop`.
+    pub(crate) async fn apply_rules(self: Arc<Self>, cache: Option<PathBuf>, stop: CancellationToken) {
+        match &self.own_rules {
+            Some(own) => self.apply_own_rules(own.clone(), stop).await,
+            None => self.apply_node_rules(cache, stop).await,
+        }
+    }
+
+    /// Activates every rule set from a node and writes it to `cache`.
+    async fn apply_node_rules(&self, cache: Option<PathBuf>, stop: CancellationToken) {
         let mut rules = self.stream.rules();
         if let Some(startup) = &self.engine.host().startup {
             self.await_first_rules().await;
@@ -169,7 +177,7 @@ impl SharedState {
     }
 
     /// Like [`Self::apply_node_rules`], with the sidecar's own rules in place of the cluster's.
-    pub(crate) async fn apply_own_rules(self: Arc<Self>, mut own: OwnRules, stop: CancellationToken) {
+    async fn apply_own_rules(&self, mut own: OwnRules, stop: CancellationToken) {
         let mut rules = self.stream.rules();
         self.await_first_rules().await;
         loop {

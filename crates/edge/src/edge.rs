@@ -144,7 +144,7 @@ impl Edge {
         let metrics = Arc::new(metrics(&authority));
         let credentials_watcher =
             Watch::new(security.clone(), metrics.certificates(), Arc::new(clock::epoch_seconds));
-        let (credentials, own_rules) = (security.credentials.clone(), options.own_rules.clone());
+        let (credentials, own_rules) = (security.credentials.clone(), options.own_rules);
         let core = Arc::new(SharedState::new(
             stream,
             Arc::clone(&authority),
@@ -157,12 +157,8 @@ impl Edge {
         core.readiness_gate.set(Readiness::Ready);
         let stop = CancellationToken::new();
         let event_recorder = leasehold_task::spawn(record_events(Arc::clone(&core), stop.clone()));
-        let rule_watcher = match options.own_rules {
-            Some(own) => leasehold_task::spawn(Arc::clone(&core).apply_own_rules(own, stop.clone())),
-            None => leasehold_task::spawn(
-                Arc::clone(&core).apply_node_rules(config.rules.cache.clone(), stop.clone()),
-            ),
-        };
+        let rule_watcher =
+            leasehold_task::spawn(Arc::clone(&core).apply_rules(config.rules.cache.clone(), stop.clone()));
         leasehold_task::spawn(credentials_watcher.run(stop.clone()));
         let http = || {
             let unix_clock = Arc::new(clock::epoch_seconds);

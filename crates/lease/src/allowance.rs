@@ -8,6 +8,7 @@
 //! least that length: usage that fits every such interval fits every window.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use leasehold_limit::{Algorithm, CalendarUnit, Decision, Limit, Share, State, TokenRequest, Window};
 use leasehold_model::planted::shares::{self as planted, Bug};
@@ -145,20 +146,28 @@ impl Allowances {
     ) -> Option<Decision> {
         let slot = self.slot.filter(|slot| now < slot.until && u32::from(slot.number) < edges)?;
         let (keys, keys_max) = (&mut self.keys, self.keys_max);
-        let used_at = keys.get(&key).map_or(slot.since, |held| held.used_at);
-        if keys.get(&key).is_none_or(|Allowance { derived_from, .. }| {
-            !derived_from.0.has_same_parameters(limit) || derived_from.1 != share || used_at < reserved_since
-        }) {
-            if keys.len() >= keys_max && !keys.contains_key(&key) {
-                Self::make_room(keys, slot, now);
-            }
-            if keys.len() >= keys_max && !keys.contains_key(&key) {
+        if keys.len() >= keys_max && !keys.contains_key(&key) {
+            Self::make_room(keys, slot, now);
+            if keys.len() >= keys_max {
                 return None;
             }
-            // What was spent under another limit or share is not converted.
-            keys.insert(key, Allowance::new(limit, share, used_at.max(reserved_since.min(now)))?);
         }
-        let allowance = keys.get_mut(&key)?;
+        let empty_at = |used_at: BootTime| Allowance::new(limit, share, used_at.max(reserved_since.min(now)));
+        let allowance = match keys.entry(key) {
+            Entry::Vacant(unseen) => unseen.insert(empty_at(slot.since)?),
+            Entry::Occupied(held) => {
+                let held = held.into_mut();
+                let (held_limit, held_share) = &held.derived_from;
+                if !held_limit.has_same_parameters(limit)
+                    || *held_share != share
+                    || held.used_at < reserved_since
+                {
+                    // What was spent under another limit or share is not converted.
+                    *held = empty_at(held.used_at)?;
+                }
+                held
+            }
+        };
         allowance.used_at = allowance.used_at.max(now);
         let at = allowance.stamp(now);
         Some(allowance.limit.acquire(&mut allowance.state, at, TokenRequest::exactly(cost)))

@@ -225,7 +225,7 @@ impl Node {
             node.leases = Some(Arc::clone(leases));
             spawn_tracked(
                 &node.background,
-                clear_cached_denials(
+                tell_leases_of_rules(
                     core.rules.changes(),
                     Arc::clone(&core.rules),
                     Arc::clone(leases),
@@ -459,8 +459,8 @@ async fn bind(field: &'static str, addr: SocketAddr) -> Result<(TcpListener, Soc
     listeners::bind(addr).await.map_err(|source| StartError::Bind { field, addr, source })
 }
 
-/// Clears cached denials whenever the rules change, because the new rules may allow those requests.
-async fn clear_cached_denials(
+/// Passes each rule set to the node's leases, whose tokens, cached denials and fallback shares depend on it.
+async fn tell_leases_of_rules(
     mut changes: watch::Receiver<RulesVersion>,
     rules: Arc<RulesInForce>,
     leases: Arc<NodeLeases>,

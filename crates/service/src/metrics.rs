@@ -5,7 +5,7 @@
 
 mod certificates;
 mod duration;
-mod http2;
+mod listeners;
 mod meters;
 mod process;
 mod recent;
@@ -117,7 +117,7 @@ impl Metrics {
             durations: Arc::clone(&duration),
         }));
         registry.register_collector(Box::new(spans::SpanCollector));
-        registry.register_collector(Box::new(http2::Errors));
+        registry.register_collector(Box::new(listeners::Errors));
         registry.register_collector(Box::new(process::Process));
         let reloads = Family::<ReloadLabels, Counter>::default();
         registry.register("leasehold_rules_reloads", "Rule reloads", reloads.clone());

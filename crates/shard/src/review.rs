@@ -162,16 +162,13 @@ impl Shard {
         }
         let decided = acquire.demands.iter().zip(&mut acquired.decisions).enumerate();
         for (index, (demand, decision)) in decided.filter(|(_, (_, decision))| !decision.allowed) {
-            let is_leased_count = demand.operation(limits) == Operation::Count && self.is_leased(demand.key);
-            // A rule that has just got `block_for` may still have leases.
-            let has_former_leases = |spec: &LimitSpec| {
-                spec.limit.block_for().is_some()
-                    && demand.operation(limits) == Operation::Check
-                    && self.is_leased(demand.key)
-            };
+            let meets_leases =
+                |operation| demand.operation(limits) == operation && self.is_leased(demand.key);
+            let is_leased_count = meets_leases(Operation::Count);
+            // Leases can outlast the rule that allowed them.
             let spec = demand
                 .spec(limits)
-                .filter(|spec| spec.limit.is_leasable() || is_leased_count || has_former_leases(spec));
+                .filter(|spec| spec.limit.is_leasable() || is_leased_count || meets_leases(Operation::Check));
             if let Some((counter, _)) =
                 spec.and_then(|spec| self.counter_with(uncommitted, demand.key, spec, at))
             {

@@ -27,7 +27,7 @@ fn demand(matched: &Matched, cost: u64) -> ReserveDemand<'_> {
         shard: SHARD,
         key: matched.key.expect("a counter"),
         limit: limit_without_reserve,
-        reserved_since: BootTime(0),
+        reserve_version: RulesVersion(0),
         terms: LeaseSettings::of(matched),
         cost,
         shadow: false,

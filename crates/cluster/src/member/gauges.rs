@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use leasehold_consensus::types::GroupId;
+use leasehold_gossip::Member;
 use leasehold_model::RefillRate;
 use leasehold_placement::NodeState;
 
@@ -57,7 +58,7 @@ impl Cluster {
         let heard = self.0.gossip.members();
         let Phase::Member(control) = &*self.0.phase.borrow() else { return 0 };
         let expected = control.nodes().iter().filter(|(_, node)| node.standing != NodeState::Dead);
-        expected.filter(|(id, _)| !heard.live().any(|member| member.id == **id)).count() as u64
+        expected.filter(|(id, _)| !heard.get(**id).is_some_and(Member::is_live)).count() as u64
     }
 
     /// Reads the node's current gauges.
