@@ -75,6 +75,7 @@ async fn one_source_cannot_take_all_connections() {
     let config = "intake: { connections_max: 20, connections_per_source_max: 10 }\n";
     let node = TestNode::start_with(own_port(), RULES, config);
     assert_another_source_is_served(node.clients, 30).await;
+    assert_eq!(metric(&node, "leasehold_rejected_connections_total").await, 20);
     assert_another_source_is_served(node.admin, 300).await;
 }
 

@@ -377,11 +377,12 @@ impl Inner {
         {
             return Err(why);
         }
-        if let Phase::Waiting(why) = &*self.phase.borrow() {
-            return Err(why.clone());
-        }
+        // Comes first, because a node that starts with a full disk also waits in vain for a leader.
         if *self.log.full().borrow() {
             return Err("the disk is full: free space for the log, nothing else is needed".to_owned());
+        }
+        if let Phase::Waiting(why) = &*self.phase.borrow() {
+            return Err(why.clone());
         }
         if self.drained.load(Ordering::SeqCst) {
             return Err(

@@ -1,4 +1,4 @@
-//! Scrapes the metrics of a real cluster, a sidecar and a node with TLS.
+//! Scrapes the metrics of a real cluster, a sidecar, and one of each with TLS.
 
 use std::fs;
 use std::process::Command;
@@ -47,8 +47,12 @@ impl Scrape {
         for index in 1..3 {
             node.merge(page(&cluster.admin_http(index)).await);
         }
-        node.merge(tls_node_page().await);
-        Self { node, edge: page(&edge.admin_http()).await }
+        node.merge(tls_page("node", &[], "").await);
+        let mut edge = page(&edge.admin_http()).await;
+        edge.merge(
+            tls_page("edge", &["--domain", "api"], &format!("upstreams: ['https://{}']", own_port())).await,
+        );
+        Self { node, edge }
     }
 
     /// The node and sidecar metrics, merged.
@@ -59,23 +63,23 @@ impl Scrape {
     }
 }
 
-/// The metrics of a node with certificates, scraped over a plaintext listener.
-async fn tls_node_page() -> Page {
+/// The metrics of a node or sidecar with certificates, scraped over a plaintext listener.
+async fn tls_page(role: &str, issue_flags: &[&str], settings: &str) -> Page {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let certs = folder.path().join("certs").display().to_string();
-    for arguments in [&["init", "--cluster", "test"][..], &["issue", "node", "n"]] {
+    for arguments in [&["init", "--cluster", "test"][..], &[&["issue", role, "n"], issue_flags].concat()] {
         let mut command = Command::new(leasehold());
         let result = command.arg("certs").args(arguments).args(["--dir", &certs]).output();
         assert!(result.expect("leasehold can be started").status.success(), "{arguments:?}");
     }
-    let (clients, admin, config) = (own_port(), own_port(), folder.path().join("node.yaml"));
+    let (clients, admin, config) = (own_port(), own_port(), folder.path().join("config.yaml"));
     let text = format!(
         "clients: {{ listen: '{clients}', plaintext: true }}\nadmin: {{ listen: '{admin}', plaintext: true }}\n\
-         tls: {{ ca: '{certs}/ca.pem', certificate: '{certs}/node-n.pem', key: '{certs}/node-n.key' }}\n"
+         tls: {{ ca: '{certs}/ca.pem', certificate: '{certs}/{role}-n.pem', key: '{certs}/{role}-n.key' }}\n{settings}"
     );
     fs::write(&config, text).expect("the temporary folder can be written to");
-    let mut node = Process::spawn("node", Command::new(leasehold()).args(["node", "--config"]).arg(config));
-    node.wait_for_port(admin, Duration::from_secs(30));
+    let mut server = Process::spawn(role, Command::new(leasehold()).args([role, "--config"]).arg(config));
+    server.wait_for_port(admin, Duration::from_secs(30));
     // Its listeners open before its certificates' expiry is known.
     wait_for_metric(&Http::new(admin), "leasehold_certificate_expiry_timestamp_seconds").await
 }

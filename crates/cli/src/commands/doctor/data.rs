@@ -1,7 +1,7 @@
 //! Checks the data directory: write access, fsync latency, free space and file system type.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -68,13 +68,23 @@ pub(super) fn check_directory(path: &Path, findings: &mut Findings) {
         Err(error) => {
             let message =
                 format!("{}{will_be_made}: {} can't be written: {error}", path.display(), existing.display());
-            let next_step = format!("as root: install -d -o USER -m 750 {}", path.display());
-            findings.fail("data", message, next_step);
+            findings.fail("data", message, fix_for(error.kind(), path));
         }
     }
     match disk(existing) {
         Ok(disk) => check_disk(disk, findings),
         Err(error) => findings.warn("disk", format!("{}: {error}", existing.display()), ""),
+    }
+}
+
+/// What to do about a write that failed.
+pub(super) fn fix_for(error: ErrorKind, path: &Path) -> String {
+    if error == ErrorKind::PermissionDenied {
+        format!("as root: install -d -o USER -m 750 {}", path.display())
+    } else if matches!(error, ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+        "free or add space".to_owned()
+    } else {
+        "name a directory on a writable disk with cluster.data, or --data".to_owned()
     }
 }
 

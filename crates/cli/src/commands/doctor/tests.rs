@@ -84,6 +84,19 @@ fn a_data_directory_or_its_nearest_ancestor_is_checked() {
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "something was left behind");
 }
 
+#[test]
+fn the_fix_for_a_failed_write_depends_on_its_cause() {
+    use std::io::ErrorKind::{NotADirectory, PermissionDenied, ReadOnlyFilesystem, StorageFull};
+    for (error, fix) in [
+        (PermissionDenied, "install -d"),
+        (StorageFull, "add space"),
+        (ReadOnlyFilesystem, "writable disk"),
+        (NotADirectory, "name a directory"),
+    ] {
+        assert!(data::fix_for(error, "data".as_ref()).contains(fix), "{error}");
+    }
+}
+
 #[tokio::test]
 async fn a_port_is_free_or_in_use_by_another_process() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -100,3 +100,22 @@ async fn a_node_whose_disk_is_full_leaves_service_and_leads_again_when_there_is_
     assert_eq!(setups[2].fatal_error(), None);
     stop_all(&nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_starts_with_a_full_disk_says_so() {
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(3);
+    let Some(disk) = SmallDisk::mount(&setups[2].config.data) else { return };
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    stop_all(&nodes).await;
+    drop(nodes);
+    disk.fill();
+    // Enough for the metadata, but not for a new log segment.
+    let ballast = File::options().write(true).open(disk.ballast()).unwrap();
+    ballast.set_len(ballast.metadata().unwrap().len() - (2 << 20)).unwrap();
+    let alone = setups[2].start().await;
+    let is_full = async || alone.health().is_err_and(|why| why.starts_with("the disk is full"));
+    until("it names the disk", is_full).await;
+    stop_all(&[alone]).await;
+}

@@ -64,6 +64,7 @@ pub(in crate::commands) fn find_problems(report: &ServerReport) -> Vec<Problem> 
     problems.extend(ready(report, Severity::Failure));
     problems.extend(counters(report, Severity::Failure));
     problems.extend(disk(report));
+    problems.extend(refused_rules(report));
     problems.extend(clocks(report));
     problems.extend(refill(report));
     if let Some(cluster) = &report.cluster {
@@ -89,6 +90,7 @@ pub(in crate::commands) fn find_own_problems(report: &ServerReport) -> Vec<Probl
     problems.extend(ready(report, severity));
     problems.extend(counters(report, Severity::Warning));
     problems.extend(disk(report));
+    problems.extend(refused_rules(report));
     problems.sort_by_key(|problem| problem.severity);
     problems
 }
@@ -244,6 +246,13 @@ fn rules(cluster: &pb::ClusterResponse, names: &NodeNames) -> Option<Problem> {
     let message = format!("version {} is in force, {}", cluster.rules_version, name_list(&differing));
     let next_step = "run `leasehold rules status` on that node";
     (!differing.is_empty()).then(|| Problem::new(Severity::Failure, "rules", message, next_step))
+}
+
+/// Rules that the queried process could not load.
+fn refused_rules(report: &ServerReport) -> Option<Problem> {
+    let has_errors = report.metrics.value("leasehold_rules_errors")? > 0.0;
+    let message = "its newest rules have errors, and are not in force";
+    has_errors.then(|| Problem::new(Severity::Warning, "rules", message, "leasehold rules status"))
 }
 
 /// Decommissions that cannot finish.

@@ -80,6 +80,20 @@ fn a_missing_leader_and_a_lost_quorum_are_different_problems() {
 }
 
 #[test]
+fn a_region_that_this_node_does_not_reach_may_still_be_deciding() {
+    check(
+        |cluster| {
+            cluster.shards[1].home = "eu".into();
+            make_unreachable(cluster, &[1, 2]);
+        },
+        &[
+            "Failure nodes: node-2, node-3 do not answer",
+            "Failure shards: 2 shards without a quorum that this node reaches: 0, 1",
+        ],
+    );
+}
+
+#[test]
 fn a_cluster_without_a_control_leader_is_unhealthy() {
     check(
         |cluster| cluster.control = None,
@@ -94,6 +108,17 @@ fn nodes_with_outdated_rules_are_listed_with_their_version() {
         &["Failure rules: version 4 is in force, node-2 has 3"],
     );
     check(|cluster| cluster.members[1].rules_version = None, &[]);
+}
+
+#[test]
+fn rules_that_were_refused_are_a_warning() {
+    for (page, expected) in
+        [("leasehold_rules_errors 0", &[][..]), ("leasehold_rules_errors 2", &["Warning rules"])]
+    {
+        check_this_node(|report| report.metrics = MetricsPage::read(page), expected);
+        let problems = find_problems(&report(|report| report.metrics = MetricsPage::read(page)));
+        assert!(problems.len() == expected.len() && is_healthy(&problems), "{problems:?}");
+    }
 }
 
 #[test]
