@@ -1,5 +1,6 @@
 //! Reservations and overrides on real processes: both APIs, restarts and bounds.
 
+mod closing;
 mod limits;
 mod streaming;
 

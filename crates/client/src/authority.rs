@@ -34,6 +34,9 @@ use crate::{Clock, Counts, LeaseError, Upstream, UpstreamRequest};
 
 use heat::HotKeyDetector;
 
+/// A longer timeout counts as this one, because its deadline could overflow the clock.
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
+
 /// How a [`LeaseAuthority`] behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthoritySettings {
@@ -70,7 +73,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             holder: Holder::start(upstream, clock, wallet),
             hot_keys: HotKeyDetector::default(),
             meters: Meters::default(),
-            timeout: patience,
+            timeout: patience.min(TIMEOUT_MAX),
         }
     }
 

@@ -2,8 +2,9 @@
 //!
 //! Invariant: leased tokens are returned by [`Client::close`], or expire with their leases.
 
+use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_decide::{
@@ -14,9 +15,10 @@ use leasehold_identity::Credentials;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
 use leasehold_model::{Nanos, RequestId};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::authority::TIMEOUT_MAX;
 use crate::handle::Handle;
 use crate::stream::{Address, StreamConfig};
 use crate::{
@@ -114,13 +116,15 @@ impl Client {
         Ok(Self::over(Arc::new(stream), rules, Arc::new(SystemClock), authority))
     }
 
-    /// Returns all leases and closes the connection. The result says whether that finished in time; leases that were
-    /// not returned expire. Later checks fail as overloaded.
+    /// Returns all leases, waits for the slots that are being released, and closes the connection. The result says whether
+    /// that finished in time; leases and slots that were not returned expire. Later checks fail as overloaded.
     pub async fn close(&self, within: Duration) -> bool {
-        let deadline = Instant::now() + within;
-        let returned = self.return_all(deadline).await;
+        let deadline = Instant::now() + within.min(TIMEOUT_MAX);
+        let settled = timeout_at(deadline, self.inner.engine.finish_settlements());
+        let (returned, settled) = tokio::join!(self.return_all(deadline), settled);
+        self.active_rules().close();
         let left = deadline.saturating_duration_since(Instant::now());
-        self.authority().upstream().close(left).await && returned
+        self.authority().upstream().close(left).await && returned && settled.is_ok()
     }
 }
 
@@ -189,6 +193,7 @@ impl<U: Upstream> Client<U> {
     }
 
     /// Charges an estimate, and takes a slot of each concurrency rule. See [`SlotGuard`](crate::SlotGuard).
+    /// Dropping the future cancels the reservation.
     ///
     /// # Errors
     /// The request is malformed, or the client is overloaded.
@@ -301,6 +306,10 @@ impl<U: Upstream> Decider for Client<U> {
         self.inner.engine.settle(reservation, settlement, budget)
     }
 
+    fn spawn_settlement(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        self.inner.engine.spawn_settlement(task);
+    }
+
     fn renew<'a>(
         &'a self,
         reservation: &'a Reservation,
@@ -373,6 +382,8 @@ pub(crate) struct ActiveRules {
     generation: AtomicU64,
     /// Present if the upstream collects key samples.
     samples: Option<Arc<KeySamples>>,
+    /// A closed client has no rules, or their failure modes would go on deciding.
+    is_closed: AtomicBool,
 }
 
 impl ActiveRules {
@@ -380,6 +391,15 @@ impl ActiveRules {
         let active = Active { book: Arc::clone(&known.book), meters: (), region: known.region.clone() };
         self.history.activate(Arc::new(active));
         self.generation.fetch_add(1, Ordering::Release);
+    }
+
+    fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.generation.fetch_add(1, Ordering::Release);
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
     }
 
     /// The sample buffer, if the current request is chosen for sampling.
@@ -398,7 +418,7 @@ impl Host for ActiveRules {
     type Meters = ();
 
     fn active(&self) -> Option<Arc<Active<()>>> {
-        self.history.active()
+        self.history.active().filter(|_| !self.is_closed())
     }
 
     fn replaced(&self) -> Vec<Arc<Active<()>>> {
@@ -409,7 +429,8 @@ impl Host for ActiveRules {
         if self.active().is_some() {
             return Readiness::Ready;
         }
-        Readiness::NotReady("no node has sent its rules yet".to_owned())
+        let why = if self.is_closed() { "the client was closed" } else { "no node has sent its rules yet" };
+        Readiness::NotReady(why.to_owned())
     }
 
     /// A client records no metrics here, or below for a request that matches no rule.

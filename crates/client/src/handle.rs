@@ -1,7 +1,7 @@
 //! A fast path for repeated checks of one counter, which is resolved only once.
 //!
 //! Invariant: a handle admits nothing that [`Client::check`] would deny. It falls back to the general path if the rules
-//! change, several limits match, or the limit cannot be leased.
+//! change, several limits match, the limit cannot be leased, or it is `best_effort`, whose local counter must see every charge.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,11 +10,12 @@ use arc_swap::ArcSwap;
 use leasehold_decide::top_keys::KeySample;
 use leasehold_decide::{CheckError, Host, LeaseSettings, bounds};
 use leasehold_lease::CellHandle;
-use leasehold_limit::check::{Answer, Attribute, Verdict};
+use leasehold_limit::check::{Answer, Attribute};
 use leasehold_limit::rules::{Rule, Scope};
 use leasehold_model::{Key, Nanos};
 
 use crate::holder::Spent;
+use crate::wait::await_turn;
 use crate::{Client, KeySamples, Upstream};
 
 /// Checks requests with a fixed set of attributes. Keep it and share it between tasks.
@@ -97,7 +98,7 @@ impl<U: Upstream> Handle<U> {
         self.look_up(&resolved, cost)
     }
 
-    /// Tries [`Handle::spend`], then falls back to [`Handle::check`].
+    /// Tries [`Handle::spend`], then falls back to [`Handle::check`]. Under a shaper it sleeps until the request's turn.
     ///
     /// # Errors
     /// As [`Client::check`].
@@ -105,7 +106,13 @@ impl<U: Upstream> Handle<U> {
         match self.spend(cost) {
             LocalDecision::Allowed { .. } => Ok(true),
             LocalDecision::Denied { .. } => Ok(false),
-            LocalDecision::Unknown => Ok(self.check(cost).await?.verdict == Verdict::Allowed),
+            LocalDecision::Unknown => {
+                let answer = self.check(cost).await?;
+                if answer.is_allowed() {
+                    await_turn(&answer).await;
+                }
+                Ok(answer.is_allowed())
+            }
         }
     }
 
@@ -177,7 +184,9 @@ fn resolve<U: Upstream>(client: &Client<U>, domain: &str, attributes: &[(String,
         let [only] = &matched[..] else { return None };
         // `owner()` is the limit that the owner enforces: the rule's, less any fallback reserve.
         let leasable = |key: &Key| {
-            !only.rule.shadow && client.authority().is_leasable(*key, only.owner(), &LeaseSettings::of(only))
+            !only.rule.shadow
+                && !only.rule.best_effort()
+                && client.authority().is_leasable(*key, only.owner(), &LeaseSettings::of(only))
         };
         rule = Some(Arc::clone(&only.rule));
         global_key = only.key.filter(|_| only.rule.scope == Scope::Global);

@@ -12,7 +12,7 @@
 //!
 //! Concurrency slots are held until the service has returned its response or was cancelled. To hold them while a body streams,
 //! use [`RateLimitLayer::streaming`]. For work that outlives the body, such as a WebSocket, take the [`SlotGuard`] from the
-//! request's extensions.
+//! request's extensions. It has the slots of all layers around the service.
 
 mod streaming;
 
@@ -21,18 +21,18 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use leasehold_decide::headers::{self, RateLimitFields, XRateLimit};
 use leasehold_decide::{CallerLimit, CheckError, CheckOptions, Decider, Reserved};
-use leasehold_limit::check::{Answer, Attribute, RuleAnswer, Verdict};
+use leasehold_limit::check::{Answer, Attribute, Verdict};
 use tower_layer::Layer;
 use tower_service::Service;
 
 pub use self::streaming::{ResponseBody, Streaming};
 use crate::SlotGuard;
+use crate::wait::await_turn;
 
 const GRPC: &str = "application/grpc";
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -191,11 +191,10 @@ impl<S, D, F> RateLimit<S, D, F> {
             };
             let slots = reservation.map(|reservation| SlotGuard::new(decider, reservation));
             if let Some(slots) = &slots {
-                request.extensions_mut().insert(slots.clone());
+                let of_outer_layers = request.extensions_mut().remove();
+                request.extensions_mut().insert(slots.clone().and(of_outer_layers));
             }
-            if let Some(wait) = shaper_delay(&answer) {
-                tokio::time::sleep(wait).await;
-            }
+            await_turn(&answer).await;
             let mut response = inner.call(request).await?;
             insert_rate_limit_headers(&answer, response.headers_mut());
             Ok(response.map(|body| wrap(body, slots)))
@@ -219,16 +218,18 @@ async fn decide(
         .await
 }
 
-/// How long an admitted request waits for its turn: the longest of all shapers.
-fn shaper_delay(answer: &Answer) -> Option<Duration> {
-    let enforced = answer.matched().filter(|matched| !matched.rule.shadow);
-    let longest = enforced.filter_map(RuleAnswer::decision).filter_map(|decision| decision.wait).max();
-    longest.map(|wait| Duration::from_nanos(wait.0))
-}
-
-/// Adds the `RateLimit` headers of IETF draft 11, without the older `X-RateLimit-*` ones.
+/// Adds the `RateLimit` headers of IETF draft 11, without the older `X-RateLimit-*` ones. They are lists, so those of an
+/// inner layer stay.
 fn insert_rate_limit_headers(answer: &Answer, headers: &mut HeaderMap) {
-    headers::insert(answer, RateLimitFields::Draft11, &XRateLimit::Off, headers);
+    let mut own = HeaderMap::new();
+    headers::insert(answer, RateLimitFields::Draft11, &XRateLimit::Off, &mut own);
+    for (name, value) in &own {
+        if name.as_str().starts_with("ratelimit") {
+            headers.append(name, value.clone());
+        } else {
+            headers.insert(name, value.clone());
+        }
+    }
 }
 
 fn refusal<B, R: Default>(request: &Request<B>, answer: &Answer) -> Response<R> {

@@ -1,11 +1,13 @@
 //! Keeps a reservation's concurrency slots for as long as a value lives.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::{Decider, Reservation, Settlement};
+use tokio::runtime::Handle;
 use tokio::time::sleep;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
 
 /// Renewals per slot lifetime, so that a slot survives one failed renewal.
 const RENEWALS_PER_TTL: u64 = 3;
@@ -13,31 +15,59 @@ const RENEWALS_PER_TTL: u64 = 3;
 const RELEASE_ATTEMPTS: u32 = 3;
 
 /// Renews a reservation's slots. When its last clone is dropped, it settles the reservation at its estimate, unless that was settled before.
-#[derive(Clone, Debug)]
+///
+/// [`Client::close`](crate::Client::close) waits for that. The slots of a guard that outlives it expire.
+#[derive(Clone)]
 pub struct SlotGuard {
-    _release: Arc<DropGuard>,
+    /// The settlement is in its destructor.
+    _held: Arc<dyn Send + Sync>,
+}
+
+struct Held<D: Decider> {
+    reserved: Arc<(D, Reservation)>,
+    runtime: Handle,
+    _renewal: AbortOnDropHandle<()>,
 }
 
 impl SlotGuard {
-    /// Starts a task that renews and releases.
+    /// Starts a task that renews the slots.
     ///
     /// # Panics
     /// Outside a tokio runtime.
     #[must_use]
     pub fn new(decider: impl Decider, reservation: Reservation) -> Self {
-        let dropped = CancellationToken::new();
-        let guard = Self { _release: Arc::new(dropped.clone().drop_guard()) };
-        tokio::spawn(async move {
-            dropped.run_until_cancelled(renew(&decider, &reservation)).await;
-            dropped.cancelled().await;
-            for _ in 0..RELEASE_ATTEMPTS {
-                if decider.settle(&reservation, Settlement::default(), None).await.is_ok() {
-                    break;
-                }
-                sleep(Duration::from_secs(1)).await;
-            }
-        });
-        guard
+        let reserved = Arc::new((decider, reservation));
+        let renewed = Arc::clone(&reserved);
+        let _renewal =
+            AbortOnDropHandle::new(tokio::spawn(async move { renew(&renewed.0, &renewed.1).await }));
+        Self { _held: Arc::new(Held { reserved, runtime: Handle::current(), _renewal }) }
+    }
+
+    /// A guard that also holds the slots of `other`.
+    pub(crate) fn and(self, other: Option<Self>) -> Self {
+        Self { _held: Arc::new((self, other)) }
+    }
+}
+
+impl fmt::Debug for SlotGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SlotGuard").finish_non_exhaustive()
+    }
+}
+
+impl<D: Decider> Drop for Held<D> {
+    fn drop(&mut self) {
+        let (reserved, _in_runtime) = (Arc::clone(&self.reserved), self.runtime.enter());
+        self.reserved.0.spawn_settlement(Box::pin(async move { release(&reserved.0, &reserved.1).await }));
+    }
+}
+
+async fn release(decider: &impl Decider, reservation: &Reservation) {
+    for _ in 0..RELEASE_ATTEMPTS {
+        if decider.settle(reservation, Settlement::default(), None).await.is_ok() {
+            break;
+        }
+        sleep(Duration::from_secs(1)).await;
     }
 }
 

@@ -53,7 +53,8 @@ impl<U: Upstream> Client<U> {
     }
 }
 
-async fn await_turn(answer: &Answer) {
+/// Sleeps until an admitted request's turn under the slowest shaper, if it has one.
+pub(crate) async fn await_turn(answer: &Answer) {
     let enforced = answer.matched().filter(|matched| !matched.rule.shadow);
     if let Some(wait) = enforced.filter_map(|matched| matched.decision()?.wait).max() {
         sleep(Duration::from_nanos(wait.0)).await;

@@ -1,6 +1,7 @@
 //! The [`Decider`] trait, which the APIs call, and the errors of a check.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::time::Duration;
 
 use leasehold_limit::check::{Answer, Attribute, Request};
@@ -58,6 +59,11 @@ pub trait Decider: Send + Sync + 'static {
     ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
         let _ = (reservation, settlement, budget);
         async { Err(only_plain_checks_error()) }
+    }
+
+    /// Spawns a task that settles a reservation on behalf of a destructor. A client that closes waits for it.
+    fn spawn_settlement(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        tokio::spawn(task);
     }
 
     /// Restarts the expiry of a reservation's slots. Returns `false` if one is lost.

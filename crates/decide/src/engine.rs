@@ -11,7 +11,8 @@ mod pending_costs;
 mod quotas;
 mod retry;
 
-use std::sync::{Arc, OnceLock};
+use std::pin::Pin;
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use leasehold_limit::KeySecret;
@@ -20,6 +21,7 @@ use leasehold_limit::rules::{Domain, Matched, Rule, RuleBook};
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_shard::{Acquire, Batch, Command, REFUND_SALT, REPORT_SALT, Refusal, Reply, Reset};
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 use tracing::{Instrument as _, Span};
 
 use self::check::CheckProgress;
@@ -53,6 +55,8 @@ pub struct Engine<A, H> {
     delayed: DelayedAnswers,
     best_effort: OnceLock<BestEffort>,
     pending_costs: PendingCosts,
+    /// The tasks that settle reservations in the background.
+    settlements: LazyLock<TaskTracker>,
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
@@ -66,6 +70,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             delayed: DelayedAnswers::new(),
             best_effort: OnceLock::new(),
             pending_costs: PendingCosts::new(),
+            settlements: LazyLock::new(TaskTracker::new),
         }
     }
 
@@ -77,6 +82,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
     /// The authority that holds the counters.
     pub const fn authority(&self) -> &Arc<A> {
         &self.authority
+    }
+
+    /// Waits until no reservation is being settled in the background.
+    pub async fn finish_settlements(&self) {
+        self.settlements.close();
+        self.settlements.wait().await;
     }
 }
 
@@ -115,6 +126,10 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         budget: Option<Duration>,
     ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
         self.close_reservation(reservation, settlement, budget)
+    }
+
+    fn spawn_settlement(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        self.settlements.spawn(task);
     }
 
     fn renew<'a>(

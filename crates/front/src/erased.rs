@@ -97,6 +97,7 @@ erase! {
     Decider as DynDecider: Send for AnyDecider, AnyAdmin;
     {
         fn knows_domain(domain: &str) -> bool;
+        fn spawn_settlement(task: BoxFuture<'static, ()>) -> ();
         fn request_id(domain: &str, text: &str) -> RequestId;
         fn readiness() -> Readiness;
     }

@@ -52,3 +52,29 @@ async fn a_handle_finds_its_key_again_after_a_pause() {
         assert_eq!(client.counts().keys, 0);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn what_a_handle_admitted_counts_in_an_outage() {
+    let rules = "  - { name: some, per: [user], limit: 1000/8760h, on_unavailable: best_effort }";
+    let world = World::new(rules, Faults::default());
+    let handle = world.client(1).handle("api", &[("user", "a")]).expect("a handle");
+    let mut admitted = 0_u64;
+    for request in 0..2_000 {
+        world.owner.set(|faults| faults.away = request >= 700);
+        admitted += u64::from(handle.is_allowed(1).await.expect("an answer"));
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(admitted, 1000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handle_waits_for_its_turn_under_a_shaper() {
+    let world =
+        World::new("  - { name: turns, limit: 2/s, algorithm: shaper, queue: 20 }", Faults::default());
+    let handle = world.client(1).handle("api", &[("user", "a")]).expect("a handle");
+    let started = tokio::time::Instant::now();
+    for _ in 0..5 {
+        assert!(handle.is_allowed(1).await.expect("an answer"));
+    }
+    assert_eq!(started.elapsed().as_secs(), 2);
+}

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use http::{Request, Response};
+use leasehold_client::SlotGuard;
 use leasehold_client::layer::{Attributes, RateLimitLayer};
 use tower::{ServiceBuilder, ServiceExt, service_fn};
 
@@ -126,4 +127,51 @@ async fn a_slot_is_held_until_its_request_is_cancelled() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(call(&client, &[("user", "a")]).await.status(), 200);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_is_cancelled_at_any_moment_leaves_no_slot_or_estimate() {
+    let rules = "  - { name: one, per: [user], concurrency: 1 }\n  - { name: tokens, per: [user], limit: 1000/8760h }";
+    for millis in [0, 5, 15, 25, 40, 60] {
+        let world = World::new(rules, Faults { delay: Duration::from_millis(10), ..Faults::default() });
+        let (client, user, patience) = (world.client(1), [("user", "a")], Duration::from_millis(millis));
+        if let Ok(reserved) = tokio::time::timeout(patience, client.reserve("api", &user, 700)).await {
+            let reservation = reserved.expect("an answer").reservation.expect("it fits");
+            client.settle(&reservation, 0).await.expect("an answer");
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert_eq!((world.left("one", &user), world.left("tokens", &user)), (1, 1000), "{millis} ms");
+        let _ = tokio::time::timeout(patience, call(&client, &user)).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert_eq!(world.left("one", &user), 1, "{millis} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stacked_layers_keep_each_others_headers_and_slots() {
+    let rules =
+        "  - { name: outer, per: [ip], concurrency: 2 }\n  - { name: inner, per: [user], concurrency: 1 }";
+    let world = World::new(rules, Faults::default());
+    let client = world.client(1);
+    let layer = |name| {
+        RateLimitLayer::new(client.clone(), "api", move |_: &Request<()>| {
+            Some(Attributes::new().with(name, "a"))
+        })
+    };
+    let keeps_guard = service_fn(|mut request: Request<()>| async move {
+        Ok::<_, Infallible>(Response::new(request.extensions_mut().remove::<SlotGuard>()))
+    });
+    let service = ServiceBuilder::new().layer(layer("ip")).layer(layer("user")).service(keeps_guard);
+    let left = async || {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        (world.left("outer", &[("ip", "a")]), world.left("inner", &[("user", "a")]))
+    };
+    let served = service.clone().oneshot(Request::new(())).await.expect("a response");
+    let refused = service.oneshot(Request::new(())).await.expect("a response");
+    let listed =
+        refused.headers().get_all("ratelimit").iter().map(|value| &value.to_str().expect("text")[..7]);
+    assert_eq!((refused.status().as_u16(), listed.collect()), (429, vec!["\"inner\"", "\"outer\""]));
+    assert_eq!(left().await, (1, 0));
+    drop(served);
+    assert_eq!(left().await, (2, 1));
 }

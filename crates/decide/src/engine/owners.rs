@@ -9,10 +9,10 @@ use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::overloaded;
 use super::quotas::needs_upgrade;
+use super::{Engine, overloaded};
 use crate::deadline::{CallResult, Deadline};
-use crate::{Authority, CheckError, LeaseSettings, Proposal};
+use crate::{Authority, CheckError, Host, LeaseSettings, Proposal};
 
 /// The demand's index of its limit is set when it is sent.
 pub(super) type OwnerDemand = (Demand, LimitSpec, Scope);
@@ -58,32 +58,34 @@ pub(super) async fn apply(
     Ok(call_owners(authority, demands, deadline).await?.iter().map(|decision| decision.granted > 0).collect())
 }
 
-/// After each pause, applies in the background the demands whose reservation has not been found open. `were_open` is the
-/// result of an earlier [`apply`], or empty. Returns that result for all attempts together.
-pub(super) fn apply_again<const N: usize>(
-    authority: &Arc<impl Authority>,
-    demands: Vec<OwnerDemand>,
-    were_open: &[bool],
-    pauses: [Duration; N],
-) -> JoinHandle<Vec<bool>> {
-    let (authority, mut were_open) = (Arc::clone(authority), were_open.to_vec());
-    were_open.resize(demands.len(), false);
-    tokio::spawn(async move {
-        for pause in pauses {
-            let missed = demands.iter().cloned().zip(&mut were_open).filter(|(_, was_open)| !**was_open);
-            let (missed, results): (Vec<_>, Vec<_>) = missed.unzip();
-            if missed.is_empty() {
-                break;
+impl<A: Authority, H: Host> Engine<A, H> {
+    /// After each pause, applies in the background the demands whose reservation has not been found open. `were_open` is the
+    /// result of an earlier [`apply`], or empty. Returns that result for all attempts together.
+    pub(super) fn apply_again(
+        &self,
+        demands: Vec<OwnerDemand>,
+        were_open: &[bool],
+        pauses: Vec<Duration>,
+    ) -> JoinHandle<Vec<bool>> {
+        let (authority, mut were_open) = (Arc::clone(&self.authority), were_open.to_vec());
+        were_open.resize(demands.len(), false);
+        self.settlements.spawn(async move {
+            for pause in pauses {
+                let missed = demands.iter().cloned().zip(&mut were_open).filter(|(_, was_open)| !**was_open);
+                let (missed, results): (Vec<_>, Vec<_>) = missed.unzip();
+                if missed.is_empty() {
+                    break;
+                }
+                if !pause.is_zero() {
+                    sleep(pause).await;
+                }
+                let deadline = Deadline::within(Instant::now(), authority.patience());
+                let now_open = apply(&*authority, &missed, deadline).await.unwrap_or_default();
+                for (result, is_open) in results.into_iter().zip(now_open) {
+                    *result = is_open;
+                }
             }
-            if !pause.is_zero() {
-                sleep(pause).await;
-            }
-            let deadline = Deadline::within(Instant::now(), authority.patience());
-            let now_open = apply(&*authority, &missed, deadline).await.unwrap_or_default();
-            for (result, is_open) in results.into_iter().zip(now_open) {
-                *result = is_open;
-            }
-        }
-        were_open
-    })
+            were_open
+        })
+    }
 }

@@ -14,9 +14,11 @@ use leasehold_limit::{
 };
 use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
+use scopeguard::ScopeGuard;
+use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::owners::{OwnerDemand, apply, apply_again, call_owners};
+use super::owners::{OwnerDemand, apply, call_owners};
 use super::{Engine, require_domain, require_rule};
 use crate::plan::{CallerLimits, KEEP_STORED_LIMIT, unblocked};
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
@@ -34,7 +36,7 @@ const RELEASE_WAIT: Duration = Duration::from_millis(25);
 const MIGRATION_PAUSES_SECS: [u64; 7] = [1, 2, 2, 4, 8, 16, 32];
 
 impl<A: Authority, H: Host> Engine<A, H> {
-    /// Reserves under `rules`, or else the active ones.
+    /// Reserves under `rules`, or else the active ones. Dropping the future cancels a reservation without a request id.
     pub(super) async fn open_reservation(
         &self,
         rules: Option<Arc<Active<H::Meters>>>,
@@ -57,9 +59,22 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let (started, deadline) = (Instant::now(), self.timing(&options).deadline);
         let domain = active.book.domains.get(request.domain).filter(|_| !self.host.is_offline(&active.book));
         let (region, secret) = (active.region.as_ref(), domain.map(|domain| &domain.secret));
-        let reserved_parts = |answer: &Answer| {
-            let plan = self.planner(&active, request, &options, self.timing(&options)).plan();
-            plan.map(|plan| plan.reserved_parts(answer, region))
+        let plan = || self.planner(&active, request, &options, self.timing(&options)).plan();
+        let reserved_parts = |answer: &Answer| plan().map(|plan| plan.reserved_parts(answer, region));
+        // Cancels the parts without an owner's reply, or all, for a caller that gets no reservation to settle.
+        let cancel = |answer: &Answer, all: bool| {
+            // Under a request id, the charges stay for the retry.
+            if request.request_id.is_none()
+                && let (Ok(parts), Some(secret)) = (reserved_parts(answer), secret)
+            {
+                let cancel = |part: &ReservedCounter| (all || part.is_late).then(|| part.settlement(Some(0)));
+                // An attempt may overtake the reservation until that is past its deadline.
+                let in_flight =
+                    deadline.left(Instant::now()).min(self.authority.patience().unwrap_or_default());
+                let pauses =
+                    [Duration::ZERO, GRACE].into_iter().chain((!in_flight.is_zero()).then_some(in_flight));
+                self.apply_again(demands_for(&parts, cancel, secret, region), &[], pauses.collect());
+            }
         };
         let cancel_if_late = |answer: &Answer| {
             // Some owners have admitted it without waiting for the others.
@@ -67,19 +82,22 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 && answer.matched().any(|one| {
                     !one.degraded() && one.decision().is_some_and(|decision| decision.granted > 0)
                 });
-            // Under a request id, the charges stay for the retry.
-            if request.request_id.is_none()
-                && (is_charged || deadline.left(Instant::now()).is_zero())
-                && let (Ok(parts), Some(secret)) = (reserved_parts(answer), secret)
-            {
-                let cancel =
-                    |part: &ReservedCounter| (is_charged || part.is_late).then(|| part.settlement(Some(0)));
-                // Its caller has no id to settle it with.
-                let demands = demands_for(&parts, cancel, secret, region);
-                apply_again(&self.authority, demands, &[], [Duration::ZERO, GRACE]);
+            if is_charged || deadline.left(Instant::now()).is_zero() {
+                cancel(answer, is_charged);
             }
         };
-        let mut answer = self.check_with_rules(Some(Arc::clone(&active)), request, options).await?;
+        let (active_rules, plan, cancel) = (&active, &plan, &cancel);
+        let attempt = move |options| async move {
+            let cancel_on_drop = scopeguard::guard((), |()| {
+                if let (Ok(plan), Ok(_)) = (plan(), Handle::try_current()) {
+                    cancel(&plan.into_answer(), true);
+                }
+            });
+            let answer = self.check_with_rules(Some(Arc::clone(active_rules)), request, options).await;
+            ScopeGuard::into_inner(cancel_on_drop);
+            answer
+        };
+        let mut answer = attempt(options).await?;
         let lacks_slot =
             answer.verdict == Verdict::OverLimit && answer.violated().all(|one| one.rule.is_concurrency());
         let elapsed_at_retry = started.elapsed() + RELEASE_WAIT;
@@ -91,8 +109,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             sleep(RELEASE_WAIT).await;
             let mut options = options;
             options.budget = options.budget.map(|budget| budget - elapsed_at_retry);
-            let second = self.check_with_rules(Some(Arc::clone(&active)), request, options).await;
-            match second {
+            match attempt(options).await {
                 Ok(second) if second.matched().any(|one| one.degraded() && !one.rule.shadow) => {
                     cancel_if_late(&second)
                 }
@@ -204,8 +221,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
             && reservation.parts.iter().any(has_moved)
             && self.host.replaced().iter().any(|recent| recent.region != active.region)
         {
-            let pauses = MIGRATION_PAUSES_SECS.map(Duration::from_secs);
-            apply_again(&self.authority, demands.clone(), were_open, pauses);
+            let pauses = MIGRATION_PAUSES_SECS.map(Duration::from_secs).into();
+            self.apply_again(demands.clone(), were_open, pauses);
         }
         if were_open.as_ref().is_ok_and(|were_open| !were_open.contains(&false))
             || !reservation.parts.iter().any(|part| part.is_late)
@@ -213,7 +230,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return were_open;
         }
         // The attempt may have overtaken the reservation.
-        let again = apply_again(&self.authority, demands, were_open.as_deref().unwrap_or_default(), [GRACE]);
+        let again = self.apply_again(demands, were_open.as_deref().unwrap_or_default(), vec![GRACE]);
         let (were_open, left) = (were_open?, deadline.left(Instant::now()));
         if left > GRACE
             && let Ok(Ok(by_now)) = timeout(left, again).await
