@@ -83,6 +83,43 @@ fn a_retry_after_rules_were_added_removed_or_moved_gets_the_first_answer() {
 }
 
 #[test]
+fn a_retry_in_another_region_is_charged_once_after_the_rules_have_changed() {
+    sweep(150, async |mut rng| {
+        let mut rules: Rules = vec![(0, "limit: 100/day, algorithm: fixed_window".into())];
+        let other_rule = |rng: &mut Rng| rng.pick(&["limit: 100/day", "concurrency: 3"]).to_owned();
+        rules.extend((1..=rng.below(3)).map(|name| (name, other_rule(&mut rng))));
+        let before = file(&rules);
+        let world = World::new(3, rng.below(u64::MAX), &before);
+        let kind = rng.pick(&["check", "report", "reserve"]);
+        let usage = (kind == "report").then_some((Usage::Report, None));
+        let (call, place) = (Call { id: Some(1), usage, ..Call::check("a", 7) }, rng.index(6));
+        pause(2_000).await;
+
+        let mut answers = vec![attempt(&call, kind == "reserve", &world.processes[place]).await];
+        match rng.below(3) {
+            0 => rules[0].1 = rules[0].1.replace("100", "200"),
+            1 if rules.len() > 1 => drop(rules.pop()),
+            _ => rules.push((9, other_rule(&mut rng))),
+        }
+        world.set_rules(&file(&rules));
+        for _ in 0..2 {
+            pause(3_000).await;
+            answers.push(attempt(&call, kind == "reserve", &world.processes[(place + 1) % 6]).await);
+        }
+
+        pause(3_000).await;
+        let usage = Call::check("a", 0).usage(&world.processes[0]).await;
+        let used: Vec<_> = usage.iter().map(|usage| (usage.rule.is_concurrency(), usage.used)).collect();
+        let is_charged_once =
+            used[0].1 == 7 && used.iter().all(|&(is_slot, used)| used <= if is_slot { 1 } else { 7 });
+        expect(
+            answers.iter().all(Result::is_ok) && is_charged_once,
+            (kind, &before, &file(&rules), &answers, &used),
+        )
+    });
+}
+
+#[test]
 fn a_reservation_that_is_retried_under_new_rules_can_be_settled() {
     let changes: [&[&str]; 4] = [&["100/day", "100/day"], &["900/day"], &["60/day"], &["100/month"]];
     for (algorithm, limits) in ALGORITHMS.into_iter().flat_map(|one| changes.map(|limits| (one, limits))) {

@@ -14,6 +14,8 @@ mod rollback;
 mod running;
 mod split;
 
+use std::time::Duration;
+
 use leasehold_control::FeatureLevels;
 use leasehold_limit::CommitMode;
 use leasehold_limit::late::WhenLate;
@@ -33,6 +35,17 @@ pub(crate) use reports::{OpenReports, RecentReports};
 use reports::{REPORT_MAX, is_report};
 use split::{only_shard, split_refund, split_reset};
 
+/// What is known of a batch when it arrives.
+#[derive(Clone, Copy, Debug)]
+struct Routing {
+    shards: Shards,
+    level: u32,
+    timeout: Duration,
+    deadline: Time,
+    is_report: bool,
+    when_late: WhenLate,
+}
+
 impl<H: Host> Router<H> {
     /// Applies a batch to the shards of its counters; one reply a command, in order. Commands of several shards are
     /// carried out one after the other. A batch that needs a higher feature level is refused as malformed.
@@ -46,14 +59,19 @@ impl<H: Host> Router<H> {
         }
         let (timeout, is_report) = (deadline.since(self.host().now()), is_report(&batch));
         let when_late = late::classify(&mut batch, if is_report { REPORT_MAX } else { timeout }, level);
+        let routing = Routing { shards, level, timeout, deadline, is_report, when_late };
         // A caller's id is first recorded on a shard that the id selects, which detects its reuse for other
         // counters.
         // The rare paths are boxed, so that the future of a plain check does not carry their size.
-        if let Some(registration) = self.request_id_registration(&batch)
-            && Box::pin(self.is_request_id_reused(&batch, registration, deadline)).await
-        {
-            return Ok(vec![Reply::Refused(Refusal::RequestIdReused)]);
+        match self.request_id_registration(&batch) {
+            Some(registration) => Box::pin(self.register_and_dispatch(batch, registration, routing)).await,
+            None => self.dispatch(batch, routing).await,
         }
+    }
+
+    /// Sends a batch to its only shard, or spreads it over several.
+    async fn dispatch(&self, mut batch: Batch, routing: Routing) -> Result<Vec<Reply>, RequestError> {
+        let Routing { shards, level, timeout, deadline, is_report, when_late } = routing;
         request_id::choose_ids_and_denial_caching(&mut batch, || self.host().random());
         if let [Command::Acquire(acquire)] = &batch.commands[..]
             && let Some(divided) = self.divide_among_shares(&batch.limits, acquire)

@@ -104,13 +104,23 @@ pub struct Acquire {
     pub demands: Vec<Demand>,
 }
 
+/// In the digest of a request with counters that every region admits on, this bit says that it has no others.
+pub(crate) const SAME_IN_ALL_REGIONS: u64 = 1;
+
 impl Acquire {
     /// A hash of the counters and costs of its whole request. A request id is bound to it.
     #[must_use]
     pub fn digest(&self, limits: &[LimitSpec]) -> u64 {
-        match self.demands.last() {
-            Some(last) if self.is_part(limits) => last.key.high,
-            Some(_) | None => crate::hash::fingerprint_acquire(limits, self),
+        if let Some(last) = self.demands.last().filter(|_| self.is_part(limits)) {
+            return last.key.high;
+        }
+        let hash = crate::hash::fingerprint_acquire(limits, self);
+        let is_shared =
+            |demand: &&Demand| demand.spec(limits).is_some_and(|spec| spec.limit.is_multi_writer());
+        match self.demands.iter().filter(is_shared).count() {
+            0 => hash,
+            shared if shared == self.demands.len() => hash | SAME_IN_ALL_REGIONS,
+            _ => hash & !SAME_IN_ALL_REGIONS,
         }
     }
 

@@ -10,11 +10,12 @@ use leasehold_control::Control;
 use leasehold_limit::Operation;
 use leasehold_limit::late::GRACE;
 use leasehold_model::{NodeId, RequestId, ShardId};
-use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Settled};
+use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Reset, Settled};
 
+use super::Routing;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
-use crate::{Host, Router, Time, late};
+use crate::{Host, RequestError, Router, Time, late};
 
 /// A registration may take one part in this many of the time that its request has left.
 const REGISTRATION_TIME_DIVISOR: u32 = 4;
@@ -22,6 +23,16 @@ const REGISTRATION_TIME_DIVISOR: u32 = 4;
 const TURN_TIME_DIVISOR: u32 = 3;
 /// Keeps a registration apart from its request on a shard that has both.
 const REGISTRATION_SALT: u128 = u128::from_be_bytes(*b"claim-of-request");
+
+const REUSED: Reply = Reply::Refused(Refusal::RequestIdReused);
+
+/// The batch that registers a caller's id, as `id` on `shard`.
+#[derive(Debug)]
+pub(super) struct Registration {
+    shard: ShardId,
+    id: RequestId,
+    batch: Batch,
+}
 
 /// Who chose the id of an acquire, and so who may send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,12 +100,37 @@ pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) -> bool {
 }
 
 impl<H: Host> Router<H> {
+    /// Dispatches `batch` unless another request has registered its id.
+    pub(super) async fn register_and_dispatch(
+        &self,
+        batch: Batch,
+        registration: Registration,
+        routing: Routing,
+    ) -> Result<Vec<Reply>, RequestError> {
+        let (shard, id, deadline) = (registration.shard, registration.id, routing.deadline);
+        if self.is_request_id_reused(&batch, registration, deadline).await {
+            return Ok(vec![REUSED]);
+        }
+        let replies = self.dispatch(batch, routing).await?;
+        if replies == [REUSED] {
+            // The id's first request was registered in another region, or not at all. This registration would refuse its
+            // retries. A reset of nothing carries the acknowledgement that drops it.
+            let settled = vec![Settled { session: id.session, below: id.seq.saturating_add(1) }];
+            let nothing = super::single_command_batch(Vec::new(), Command::Reset(Reset { keys: Vec::new() }));
+            let (call, now) = (self.shard_call(shard, Batch { settled, ..nothing }), self.host().now());
+            let withdraw = async move { call.reply(deadline + GRACE).await };
+            let until = now + deadline.since(now) / REGISTRATION_TIME_DIVISOR;
+            timeout_at(self.host(), until, Uncancellable::new(self.host(), Box::pin(withdraw))).await;
+        }
+        Ok(replies)
+    }
+
     /// Sends the registration of `batch`, and returns whether another request holds the id. Calls that share a counter
     /// return in order.
-    pub(super) async fn is_request_id_reused(
+    async fn is_request_id_reused(
         &self,
         batch: &Batch,
-        (shard, registration): (ShardId, Batch),
+        Registration { shard, batch: registration, .. }: Registration,
         deadline: Time,
     ) -> bool {
         let now = self.host().now();
@@ -117,11 +153,11 @@ impl<H: Host> Router<H> {
         let reply =
             timeout_at(self.host(), wait_until, Uncancellable::new(self.host(), Box::pin(register))).await;
         timeout_at(self.host(), now + left / TURN_TIME_DIVISOR, ticket.turn()).await;
-        reply == Some(Ok(Reply::Refused(Refusal::RequestIdReused)))
+        reply == Some(Ok(REUSED))
     }
 
     /// The registration of the caller's id of a batch's only command.
-    pub(super) fn request_id_registration(&self, batch: &Batch) -> Option<(ShardId, Batch)> {
+    pub(super) fn request_id_registration(&self, batch: &Batch) -> Option<Registration> {
         let [Command::Acquire(acquire)] = &batch.commands[..] else { return None };
         if IdChosenBy::of(acquire.id, &batch.settled) != IdChosenBy::Caller
             || !self.supports_request_binding()
@@ -134,7 +170,11 @@ impl<H: Host> Router<H> {
         let mut limits = vec![spec.clone()];
         let mut registration = Acquire { id: Some(id), remember_denial: true, demands: Vec::new() };
         registration.append_digest(&mut limits, Operation::Bind, acquire.digest(&batch.limits));
-        Some((shard, super::single_command_batch(limits, Command::Acquire(registration))))
+        Some(Registration {
+            shard,
+            id,
+            batch: super::single_command_batch(limits, Command::Acquire(registration)),
+        })
     }
 }
 

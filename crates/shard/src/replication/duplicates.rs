@@ -11,6 +11,7 @@ use leasehold_model::{RequestId, Stamp, TenantId};
 use super::event::{Change, Effect, Event};
 use super::export::may_retry_in_other_region;
 use super::hold_key;
+use crate::command::SAME_IN_ALL_REGIONS;
 use crate::request_ids::refund_ids;
 use crate::{Acquire, CachedReply, LimitSpec, RefundItem, Reply, Shard};
 
@@ -95,9 +96,10 @@ impl Shard {
         let reply =
             self.replies.cached_reply(peer_reply_id(id), fingerprint, at, self.bounds.retry_window)?;
         // The digest of a larger request differs between regions if it has regional counters.
-        let is_multi_shard =
-            matches!(acquire.demands.last()?.operation(limits), Operation::Bind | Operation::BindRefused);
-        (!is_multi_shard || matches!(reply, Reply::Acquired(_))).then_some(reply)
+        let last = acquire.demands.last()?;
+        let may_differ = matches!(last.operation(limits), Operation::Bind | Operation::BindRefused)
+            && last.key.high & SAME_IN_ALL_REGIONS == 0;
+        (!may_differ || matches!(reply, Reply::Acquired(_))).then_some(reply)
     }
 
     /// Whether the charge of the acquire `id` is another region's to roll back.

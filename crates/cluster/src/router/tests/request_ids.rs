@@ -49,6 +49,17 @@ async fn an_id_is_refused_for_any_other_request_whichever_shards_they_share() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_was_not_registered_keeps_its_id_after_another_has_tried_it() {
+    let nodes = TestCluster::with_shards(2).await;
+    let router = nodes.router(1);
+    let counters = [0, 1].map(|shard| (key_on_shard(shard, 1), hourly_limit(5)));
+    let first = || one_token_per_counter(request_id(1), &counters[..1]);
+    let answer = acquire(&router, from_sidecar(first())).await;
+    assert_eq!(reply(&router, one_token_per_counter(request_id(1), &counters)).await, REUSED);
+    assert_eq!(acquire(&router, first()).await, answer);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolled_back_charge_admits_nothing_even_if_its_id_is_not_registered() {
     let nodes = TestCluster::with_shards(2).await;
     let router = nodes.router(1);
