@@ -83,7 +83,7 @@ const SYNONYMS: [&[&str]; 10] = [
     &["user", "remoteuser", "csusername"],
     &["useragent", "httpuseragent", "csuseragent", "clientrequestuseragent"],
     &["apikey", "xapikey", "httpxapikey"],
-    &["status", "statuscode", "responsecode", "scstatus", "edgeresponsestatus"],
+    &["status", "statuscode", "responsecode", "scstatus", "edgeresponsestatus", "downstreamstatus"],
 ];
 
 /// The synonyms of `ip`.
@@ -119,8 +119,8 @@ pub struct Fields {
     time: TimeFormat,
     v6_prefix: u8,
     proxies: Proxies,
-    /// Whether a time has been read. From then on, a number that could be a date is a count of seconds like the others.
-    has_time: bool,
+    /// The last time read. Once there is one, a number that could be a date is a count of seconds like the others.
+    last_time: Option<Stamp>,
     /// Requests whose client was chosen from a list with several public addresses.
     ambiguous_clients: u64,
     /// Requests that were counted by a private peer although `X-Forwarded-For` names another client.
@@ -193,7 +193,7 @@ impl Fields {
             time,
             v6_prefix: AddressConfig::default().v6_prefix,
             proxies: Proxies::new(&[]),
-            has_time: false,
+            last_time: None,
             ambiguous_clients: 0,
             proxied_clients: 0,
             has_absolute_path: false,
@@ -251,7 +251,7 @@ impl Fields {
             }
         }
         let at = self.time_of(best[TIME], best[DATE])?;
-        self.has_time = true;
+        self.last_time = Some(at);
         for ((slot, found), header) in self.slots.iter_mut().zip(&mut best).zip(&mut forwarded) {
             let has_value = found.is_some() || slot.default.is_some();
             slot.seen |= has_value;
@@ -311,14 +311,18 @@ impl Fields {
             date.filter(|date| may_be_a_date(date) && matches!(time.split(['.', ',']).next(), Some("0")));
         let joined = day.map(|day| format!("{day}{}", &time[1..]));
         let time = joined.as_deref().unwrap_or(time);
-        if !self.has_time && self.time.layout.is_none() && unit_exponent.is_none() && may_be_a_date(time) {
+        if self.last_time.is_none()
+            && self.time.layout.is_none()
+            && unit_exponent.is_none()
+            && may_be_a_date(time)
+        {
             return Err(format!(
                 "{time:.30} in the column {name:?} could be a date or a count of seconds; give --time-format \
                  spreadsheet, unix, or a layout such as %Y%m%d%H%M"
             ));
         }
-        self.time.parse(time, unit_exponent).or_else(|error| match date {
-            Some(date) => self.time.parse(&format!("{date} {time}"), None),
+        self.time.parse_after(self.last_time, time, unit_exponent).or_else(|error| match date {
+            Some(date) => self.time.parse_after(self.last_time, &format!("{date} {time}"), None),
             None => Err(error),
         })
     }

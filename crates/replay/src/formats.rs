@@ -49,7 +49,7 @@ impl Parser {
         } else if message.starts_with('{') {
             fields.record(json::split(message)?.iter().map(|(name, value)| (&**name, &**value)))?
         } else if let Some(found) = text::split(trimmed) {
-            fields.record(found)?
+            fields.record(found.iter().map(|(name, value)| (*name, &**value)))?
         } else if !self.has_requests
             && let Some(csv) = Csv::with_header(line, fields)
         {

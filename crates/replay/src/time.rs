@@ -1,7 +1,7 @@
 //! Timestamps as logs write them. A date whose day and month could be swapped needs `--time-format`.
 
 use jiff::fmt::{rfc2822, strtime};
-use jiff::tz::TimeZone;
+use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp, civil};
 use leasehold_model::Stamp;
 
@@ -34,7 +34,7 @@ pub struct TimeFormat {
 
 impl TimeFormat {
     /// Reads a timestamp. A number counts units of 10^`unit` ns; without a unit, its size tells which.
-    pub(super) fn parse(&self, text: &str, unit: Option<u32>) -> Result<Stamp, String> {
+    fn parse(&self, text: &str, unit: Option<u32>) -> Result<Stamp, String> {
         let nanos = |time: Timestamp| u64::try_from(time.as_nanosecond()).ok();
         let parsed = match self.layout.as_deref() {
             Some("spreadsheet") => serial_date(text, &self.zone).and_then(nanos),
@@ -45,6 +45,26 @@ impl TimeFormat {
         parsed.map(Stamp).ok_or_else(|| {
             format!("cannot read the time \"{text:.60}\"; give its layout, such as --time-format '%d/%m/%Y %H:%M:%S'")
         })
+    }
+
+    /// As [`Self::parse`]. Of a local time that occurs twice, as when summer time ends, it takes the one nearer to `previous`.
+    pub(super) fn parse_after(
+        &self,
+        previous: Option<Stamp>,
+        text: &str,
+        unit: Option<u32>,
+    ) -> Result<Stamp, String> {
+        let first = self.parse(text, unit)?;
+        let nearer = || {
+            let local = self.zone.to_datetime(Timestamp::from_nanosecond(first.0.into()).ok()?);
+            let AmbiguousOffset::Fold { after, .. } = self.zone.to_ambiguous_timestamp(local).offset() else {
+                return None;
+            };
+            // A time that has its own offset ignores this zone.
+            let second = Self { zone: TimeZone::fixed(after), ..self.clone() }.parse(text, unit).ok()?;
+            (second.0.abs_diff(previous?.0) < first.0.abs_diff(previous?.0)).then_some(second)
+        };
+        Ok(nearer().unwrap_or(first))
     }
 
     fn detect(&self, text: &str) -> Option<Timestamp> {

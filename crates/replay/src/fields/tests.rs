@@ -40,3 +40,42 @@ fn a_repeated_method_is_not_the_path() {
         check(&nginx(request, "-"), None, ("method", "POST"), None);
     }
 }
+
+#[test]
+fn escapes_in_an_access_log_are_decoded() {
+    for (logged, path) in [
+        (r"/caf\xC3\xA9", "/café"),
+        (r"/a\x5Cb\\c", r"/a\b\c"),
+        (r#"/\"a\""#, r#"/"a""#),
+        (r"/caf\xE9", r"/caf\xE9"),
+        (r"/\xyz\x4", r"/\xyz\x4"),
+    ] {
+        check(&nginx(&format!("GET {logged}"), "-"), None, ("path", path), None);
+    }
+}
+
+#[test]
+fn a_wrapped_line_wins_over_the_fields_of_its_shipper() {
+    let line = serde_json::json!({ "path": "/var/log/access.log", "message": nginx("GET /login", "-") });
+    check(&line.to_string(), None, ("path", "/login"), None);
+    check(r#"{"ts":1772618400,"path":"/login","message":"path=/a took=3"}"#, None, ("path", "/login"), None);
+}
+
+#[test]
+fn a_local_hour_that_occurs_twice_takes_two_hours() {
+    let zone = jiff::tz::TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+    let local = ["01:50", "02:10", "02:35", "02:55", "02:05", "02:30", "02:50", "03:10"];
+    let minutes = [0, 20, 45, 65, 75, 100, 120, 140];
+    for is_descending in [false, true] {
+        let time = TimeFormat { layout: None, zone: zone.clone() };
+        let mut fields = Fields::new(&BTreeSet::new(), &[], &[], time).unwrap();
+        let mut lines: Vec<_> = local.into_iter().zip(minutes).collect();
+        if is_descending {
+            lines.reverse();
+        }
+        for (time, minute) in lines {
+            let record = fields.record([("time", &*format!("2026-10-25 {time}:00"))]).unwrap();
+            assert_eq!(record.at.0 / 1_000_000_000, 1_792_885_800 + minute * 60, "{time}");
+        }
+    }
+}

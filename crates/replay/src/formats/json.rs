@@ -21,7 +21,10 @@ pub(super) fn split(line: &str) -> Result<Vec<(String, String)>, String> {
         // Docker's time should count only if the wrapped line has none. A nested name has that lower priority.
         fields.iter_mut().filter(|(name, _)| name == "time").for_each(|(name, _)| name.insert_str(0, "log."));
     }
-    fields.extend(wrapped.into_iter().flatten());
+    // Of equal names the first counts. Around a whole log line, `path` and `time` are the shipper's.
+    let wrapped = wrapped.unwrap_or_default();
+    let at = if wrapped.iter().any(|(name, _)| name == "time") { 0 } else { fields.len() };
+    fields.splice(at..at, wrapped);
     Ok(fields)
 }
 
@@ -42,8 +45,8 @@ fn members(line: &str) -> Result<Vec<(String, String)>, String> {
     Ok(flat)
 }
 
-fn owned(pairs: text::Pairs<'_>) -> Vec<(String, String)> {
-    pairs.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+fn owned(pairs: Vec<(&str, impl Into<String>)>) -> Vec<(String, String)> {
+    pairs.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect()
 }
 
 /// Nested names are joined with dots. Of a list, such as a header's values, the first item counts.

@@ -1,14 +1,39 @@
 //! Splits the text formats of proxies and load balancers into named fields.
 
+use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 
 /// Names and values, in the order of the line.
-pub(super) type Pairs<'a> = Vec<(&'a str, &'a str)>;
+type Pairs<'a> = Vec<(&'a str, &'a str)>;
 
 /// The fields of a line in any of these formats.
-pub(super) fn split(line: &str) -> Option<Pairs<'_>> {
+pub(super) fn split(line: &str) -> Option<Vec<(&str, Cow<'_, str>)>> {
     let message = without_prefix(line);
-    access_log(message).or_else(|| haproxy(line)).or_else(|| aws(line)).or_else(|| logfmt(line))
+    let found =
+        access_log(message).or_else(|| haproxy(line)).or_else(|| aws(line)).or_else(|| logfmt(line))?;
+    Some(found.into_iter().map(|(name, value)| (name, unescaped(value))).collect())
+}
+
+/// Decodes `\xHH`, `\"` and `\\`, as nginx and Apache write them. A value that would not be UTF-8 stays as it is.
+fn unescaped(value: &str) -> Cow<'_, str> {
+    if !value.contains('\\') {
+        return value.into();
+    }
+    let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
+    let (mut rest, mut bytes) = (value.as_bytes(), Vec::new());
+    while let [first, after @ ..] = rest {
+        let escape = match rest {
+            [b'\\', b'x', high, low, after @ ..] => {
+                digit(high).zip(digit(low)).map(|(high, low)| (high << 4 | low, after))
+            }
+            [b'\\', byte @ (b'"' | b'\\'), after @ ..] => Some((*byte, after)),
+            _ => None,
+        };
+        let (byte, after) = escape.unwrap_or((*first, after));
+        bytes.push(byte);
+        rest = after;
+    }
+    String::from_utf8(bytes).map_or(value.into(), Cow::Owned)
 }
 
 /// Removes what Docker Compose, kubectl, a CRI runtime or syslog puts before a program's output.
