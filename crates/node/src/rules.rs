@@ -31,7 +31,7 @@ use crate::metrics::{Metrics, RuleMeters};
 pub(crate) use cache::RuleCache;
 pub(crate) use cluster::{ClusterRules, ConfiguredRules};
 pub(crate) use control_watcher::ControlWatcher;
-pub(crate) use files::{FileRules, LoadError};
+pub(crate) use files::{FileRules, LoadError, is_standalone_data};
 pub(crate) use follower::RuleFileSync;
 pub(crate) use rule_store::RuleStore;
 pub(crate) use source::Source;

@@ -10,7 +10,7 @@ use leasehold_lease::EdgeId;
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::RuleBook;
 
-use super::{StartError, demands_max, from_hex, random, random_secret, shard_bounds};
+use super::{StartError, demands_max, durable, from_hex, random, random_secret, shard_bounds};
 use crate::StartOptions;
 use crate::authority::ClusterAuthority;
 use crate::config::{ClusterConfig, Config, GossipConfig, check_node_name};
@@ -18,7 +18,7 @@ use crate::core::Core;
 use crate::files::read_text;
 use crate::lease_service::NodeInfo;
 use crate::metrics::Metrics;
-use crate::rules::{ClusterRules, ConfiguredRules, RuleCache, RuleFileSync, RuleStore};
+use crate::rules::{ClusterRules, ConfiguredRules, RuleCache, RuleFileSync, RuleStore, is_standalone_data};
 
 /// Length of a gossip key. Its file has two hexadecimal digits per byte.
 const KEY_BYTES: usize = 32;
@@ -54,6 +54,7 @@ pub(crate) fn read_startup_inputs(
     cluster: &ClusterConfig,
     options: StartOptions,
 ) -> Result<StartupInputs, StartError> {
+    check_not_standalone(cluster)?;
     let secret = random_secret()?;
     let (source, rule_cache) = (options.source(config), RuleCache::in_directory(&cluster.data));
     if options.follow_rules && config.rules.is_none() {
@@ -87,6 +88,23 @@ pub(crate) fn read_startup_inputs(
         gossip_key,
         gossip_key_other,
     })
+}
+
+/// A standalone node's counters have rule versions that a cluster does not continue, and its overrides are in a file.
+fn check_not_standalone(cluster: &ClusterConfig) -> Result<(), StartError> {
+    if !is_standalone_data(&cluster.data) {
+        return Ok(());
+    }
+    let message = format!(
+        "{} belongs to a standalone node, whose counters and overrides a cluster cannot take over; name an empty directory",
+        cluster.data.display()
+    );
+    // Earlier releases started under this name, so such clusters may exist.
+    if cluster.name == durable::NAME {
+        tracing::warn!("{message}");
+        return Ok(());
+    }
+    Err(StartError::Setting { field: "cluster.data", message })
 }
 
 /// The configuration for the `cluster` crate. `clients` is the bound address of the client listener.

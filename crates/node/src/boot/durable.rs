@@ -22,7 +22,7 @@ use crate::metrics::Metrics;
 use crate::rules::{FileRules, RuleStore, Source};
 
 /// The name of the private cluster, and of its node.
-const NAME: &str = "standalone";
+pub(super) const NAME: &str = "standalone";
 /// Log entries kept behind a snapshot. No follower needs them.
 const KEPT_ENTRIES: u64 = 100;
 /// How often the start checks whether the log has been replayed.

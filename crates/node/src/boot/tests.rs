@@ -37,6 +37,24 @@ fn keys_are_stable_across_restarts_only_with_a_configured_secret() {
 }
 
 #[test]
+fn a_cluster_does_not_take_over_a_standalone_nodes_directory() {
+    let (data, config) = (tempfile::tempdir().expect("a temporary folder"), Config::default());
+    let source = StartOptions::default().source(&config);
+    FileRules::load_with_data_dir(
+        source,
+        KeySecret::new([1; 16]),
+        Arc::new(Metrics::new()),
+        None,
+        Some(data.path()),
+    )
+    .expect("valid rules");
+    let cluster = crate::config::ClusterConfig::new("shop", data.path(), Vec::new());
+    let error =
+        cluster::read_startup_inputs(&config, &cluster, StartOptions::default()).err().expect("refused");
+    assert!(error.to_string().contains("belongs to a standalone node"), "{error}");
+}
+
+#[test]
 fn the_default_configuration_matches_the_default_listener_limits() {
     let config = Config::default();
     let connection_and_request_limits = &config.intake;

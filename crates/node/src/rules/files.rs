@@ -23,6 +23,7 @@ use crate::authority::ShardClock;
 use crate::metrics::Metrics;
 use overrides::OverrideFile;
 use versions::Versions;
+pub(crate) use versions::is_standalone_data;
 
 /// Loads, reloads and edits a standalone node's rule files.
 #[derive(Debug)]
@@ -91,10 +92,9 @@ impl FileRules {
         let (mut first, domain_files) =
             build(&in_force, &overrides, &files, versions.first()).map_err(LoadError::Mistakes)?;
         versions.persist(versions.first()).map_err(LoadError::Mistakes)?;
-        // `since` is when a rule set takes effect.
-        first.since = versions.now();
         // *Pushed* rules have no files: the embedding process, such as an xDS client, passes them to `replace`.
         if source != Source::Pushed {
+            first.since = versions.effective_since(&first);
             in_force.activate_initial(in_force.with_meters(first, None));
         }
         let state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
@@ -316,7 +316,8 @@ impl FileRules {
 
     fn accept(&self, next: RuleBook) -> RulesVersion {
         let mut next = self.in_force.with_meters(next, None);
-        Arc::make_mut(&mut next.book).since = self.versions.now();
+        let since = self.versions.effective_since(&next.book);
+        Arc::make_mut(&mut next.book).since = since;
         self.in_force.accept(next)
     }
 

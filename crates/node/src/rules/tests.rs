@@ -68,6 +68,26 @@ fn rename_over(path: &Path, text: &str) {
 }
 
 #[test]
+fn a_restart_dates_the_rules_anew_unless_counters_are_stored_and_the_rules_are_unchanged() {
+    let ((_folder, path, first), data) =
+        (one_file(&rule_yaml("d", 5)), tempfile::tempdir().expect("a folder"));
+    let start = |data| {
+        let (source, secret) = (Source::path_or_built_in(Some(&path)), KeySecret::new([1; 16]));
+        FileRules::load_with_data_dir(source, secret, Arc::new(Metrics::new()), None, data)
+            .expect("valid rules")
+    };
+    assert!(book(&start(None)).since > book(&first).since);
+
+    let stored = start(Some(data.path()));
+    let before = book(&stored).since;
+    stored.put(&rule_yaml("d", 6), None).expect("valid rules");
+    assert!(book(&stored).since > before);
+    assert_eq!(book(&start(Some(data.path()))).since, book(&stored).since);
+    fs::write(&path, rule_yaml("d", 7)).expect("written");
+    assert!(book(&start(Some(data.path()))).since > book(&stored).since);
+}
+
+#[test]
 fn the_built_in_examples_are_valid_and_read_only() {
     let rules = load(Source::path_or_built_in(None));
     assert_eq!(rules.in_force().status().source, "built in");
@@ -398,11 +418,10 @@ async fn puts_and_the_watcher_dont_race() {
 }
 
 #[test]
-fn initial_rules_date_from_zero_and_later_ones_from_their_activation() {
+fn changed_rules_date_from_their_activation_by_the_shards_clock() {
     let (_folder, path, rules) = one_file(&rule_yaml("d", 1));
     let shard_clock = LocalAuthority::new(Bounds::default()).shard_clock();
     let rules = rules.with_clock(shard_clock.clone());
-    assert_eq!(book(&rules).since, Stamp::ZERO);
     let before = shard_clock.now();
     fs::write(&path, rule_yaml("d", 2)).expect("written");
     assert_eq!(rules.reload(), Reload::Accepted(RulesVersion(2)));

@@ -6,13 +6,17 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use leasehold_limit::rules::RuleError;
+use leasehold_limit::rules::{RuleBook, RuleError};
 use leasehold_model::{RulesVersion, Stamp};
 
 use crate::authority::ShardClock;
 use crate::clock;
 use crate::rules::atomic_file;
 use crate::rules::source::ReadError;
+
+const VERSION_FILE: &str = "rules-version";
+/// A digest of the last rule set, and the Unix time in nanoseconds at which it took effect.
+const SINCE_FILE: &str = "rules-since";
 
 /// The source of rule versions and activation times.
 #[derive(Debug)]
@@ -26,7 +30,7 @@ pub(super) enum Versions {
 impl Versions {
     /// Continues after the last version that the data directory has seen.
     pub(super) fn stored_in(data: &Path) -> Result<Self, ReadError> {
-        let file = data.join("rules-version");
+        let file = data.join(VERSION_FILE);
         let last = match std::fs::read_to_string(&file) {
             Ok(text) => text.trim().parse::<u64>().map_err(std::io::Error::other),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
@@ -58,12 +62,29 @@ impl Versions {
         })
     }
 
-    /// The time from which a new rule set applies.
-    pub(super) fn now(&self) -> Stamp {
-        match self {
-            Self::InMemory(clock) => clock.as_ref().map_or(Stamp::ZERO, ShardClock::now),
-            // The shard's clock follows wall time.
-            Self::Stored { .. } => Stamp(clock::wall().0),
+    /// The time from which a rule set that is about to be activated applies. Sidecars tell a restarted node's rules from the
+    /// earlier ones by it. With stored counters, unchanged rules keep their time, from which those counters refill.
+    pub(super) fn effective_since(&self, book: &RuleBook) -> Stamp {
+        // The shard's clock follows wall time.
+        let now = Stamp(clock::wall().0);
+        let file = match self {
+            Self::InMemory(clock) => return clock.as_ref().map_or(now, ShardClock::now),
+            Self::Stored { file, .. } => file.with_file_name(SINCE_FILE),
+        };
+        let hashes = book.domains.values().map(|domain| domain.secret.session(domain.source.as_bytes()));
+        let digest = format!("{:032x} ", hashes.fold(0, u128::wrapping_add));
+        let stored = std::fs::read_to_string(&file).unwrap_or_default();
+        if let Some(Ok(since)) = stored.strip_prefix(&digest).map(|since| since.trim().parse()) {
+            return Stamp(since);
         }
+        if let Err(error) = atomic_file::write(&file, &format!("{digest}{}\n", now.0)) {
+            tracing::warn!(%error, "after a restart, these rules will count as changed");
+        }
+        now
     }
+}
+
+/// Whether a standalone node has used this data directory.
+pub(crate) fn is_standalone_data(data: &Path) -> bool {
+    data.join(VERSION_FILE).exists()
 }
