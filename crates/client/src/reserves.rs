@@ -10,7 +10,7 @@ use leasehold_decide::LeaseSettings;
 use leasehold_lease::{Allowances, ReserveShare, SLOT_LIFETIME};
 use leasehold_limit::rules::RuleBook;
 use leasehold_limit::{Decision, Limit, RetryAfter};
-use leasehold_model::{BootTime, Key, Nanos, RulesVersion, ShardId};
+use leasehold_model::{BootTime, Key, Nanos, RulesVersion, ShardId, Stamp};
 use parking_lot::Mutex;
 
 /// Keys tracked per shard, at about 200 bytes each. A further key gets its rule's failure mode until another key's
@@ -27,6 +27,8 @@ pub(crate) struct Reserves {
     released: AtomicBool,
     /// When each [version of a reserve](RuleBook::reserve_version) arrived here.
     arrivals: Mutex<BTreeMap<RulesVersion, BootTime>>,
+    /// The version of the last rule set, and when that took effect.
+    last_rules: Mutex<(RulesVersion, Stamp)>,
 }
 
 /// One counter's part of a request.
@@ -59,6 +61,11 @@ enum Kind {
 
 impl Reserves {
     pub(crate) fn record_rules(&self, book: &RuleBook, now: BootTime) {
+        let (version, since) = std::mem::replace(&mut *self.last_rules.lock(), (book.version, book.since));
+        if book.version <= version && book.since != since {
+            // The cluster was restored or made anew, and may give this holder's slots to another.
+            self.shards.lock().clear();
+        }
         let mut arrivals = self.arrivals.lock();
         let rules = book.domains.values().flat_map(|domain| &domain.rules);
         let with_arrival = |version| (version, arrivals.get(&version).copied().unwrap_or(now));

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
-use leasehold_identity::Credentials;
+use leasehold_identity::{Credentials, Name};
 use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
 use leasehold_limit::rules::Scope;
@@ -241,6 +241,11 @@ impl Shared {
         if let Err(responder) = refused {
             responder.respond(Outcome::Unanswered(UndecidedReason::Overloaded));
         }
+    }
+
+    /// The identity in the current certificate.
+    fn identity(&self) -> Option<Arc<Name>> {
+        self.config.credentials.as_ref()?.name()
     }
 
     fn is_closed(&self) -> bool {

@@ -11,7 +11,7 @@ use leasehold_decide::{
     CheckError, CheckOptions, Decider, Engine, Host, Readiness, Region, Reservation, Reserved, ResetTarget,
     RuleHistory, RuleUsage, Settlement, TopKeys,
 };
-use leasehold_identity::Credentials;
+use leasehold_identity::{Credentials, Name};
 use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos, RequestId};
@@ -50,6 +50,8 @@ pub(crate) struct SharedState {
     pub(crate) own_rules: Option<OwnRules>,
     /// The certificate lists the allowed domains. `None`: all are allowed.
     credentials: Option<Credentials>,
+    /// The identity under which the active rules arrived. A new certificate's domains wait for their rules.
+    rules_identity: ArcSwapOption<Name>,
     engine: Engine<LeaseAuthority<NodeStream>, EngineHost>,
 }
 
@@ -113,6 +115,7 @@ impl SharedState {
             traffic,
             own_rules,
             credentials,
+            rules_identity: ArcSwapOption::empty(),
             engine,
         }
     }
@@ -121,9 +124,10 @@ impl SharedState {
     /// pass.
     fn authorize_domain(&self, domain: &str) -> Result<(), CheckError> {
         let Some(name) = self.credentials.as_ref().and_then(Credentials::name) else { return Ok(()) };
-        if name.domains.has(domain) {
+        let of_rules = self.rules_identity.load();
+        let Some(name) = of_rules.iter().chain([&name]).rfind(|name| !name.domains.has(domain)) else {
             return Ok(());
-        }
+        };
         Err(CheckError::Forbidden(format!(
             "domain: this sidecar, {}, may use {}, not {domain:?}; use another, or issue it a certificate for that domain",
             name.name, name.domains
@@ -158,6 +162,7 @@ impl SharedState {
             let node_rules = rules.borrow_and_update().clone();
             if let Some(node_rules) = node_rules {
                 self.activate(&node_rules.book, node_rules.region.clone());
+                self.rules_identity.store(node_rules.identity().cloned());
                 if let Some(path) = cache.clone()
                     && let Ok(Err(error)) =
                         leasehold_task::spawn_blocking(move || write_cache(&path, &node_rules)).await

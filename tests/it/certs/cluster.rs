@@ -31,6 +31,28 @@ async fn a_cluster_forms_over_mtls_and_a_sidecar_serves_only_its_domains() {
     assert!(reply.text().contains("may use domain shop"), "{}", reply.text());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_domain_that_a_sidecars_new_certificate_allows_is_limited_from_its_first_check() {
+    let node = TlsNode::start("").await;
+    let old = node.certs.section(OTHER_EDGE);
+    let mut edge = TestEdge::launch_over_tls(&[node.cluster.clients(0)], &old);
+    edge.wait_until_ready();
+    // The quoted paths of the certificate and its key follow that of the CA.
+    for (new, old) in node.certs.section(EDGE).split('\'').zip(old.split('\'')).skip(3).step_by(2) {
+        std::fs::rename(new, old).expect("both exist");
+    }
+    let (deadline, request) =
+        (Deadline::after(READY_WITHIN), json!({ "domain": "shop", "attributes": { "user": "bob" } }));
+    loop {
+        let reply = edge.http().post("/v1/check", &request).await;
+        if reply.status != 403 {
+            break assert_eq!(reply.json()["matched"][0]["rule"], "per-user", "{}", reply.text());
+        }
+        assert!(!deadline.passed(), "{}", reply.text());
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
 async fn server_certificate(node: &TlsNode) -> Vec<u8> {
     let stream = TcpStream::connect(node.cluster.clients(0)).await.expect("it listens");
     let stream = node.certs.credentials(ClientCert::Absent).connect(Callee::Server, stream).await;

@@ -57,6 +57,21 @@ fn there_is_no_reserve_without_a_fallback_slot() {
 }
 
 #[test]
+fn slots_are_dropped_when_the_history_of_rules_starts_over() {
+    for (version, since, is_kept) in [(5, 50, true), (6, 60, true), (5, 60, false), (1, 60, false)] {
+        let book = |version, since| RuleBook {
+            version: RulesVersion(version),
+            since: Stamp(since),
+            ..RuleBook::default()
+        };
+        let reserves = with_slot();
+        reserves.record_rules(&book(5, 50), at_secs(1));
+        reserves.record_rules(&book(version, since), at_secs(2));
+        assert_eq!(reserves.has_slot(SHARD, DEFAULT_EDGES, at_secs(3)), is_kept, "{version}, {since}");
+    }
+}
+
+#[test]
 fn one_key_wanted_twice_pays_for_both_or_neither() {
     // This holder's share has a burst of ten.
     let rule = matched("limit: 3200/s, on_unavailable: local", "a");

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::top_keys;
+use leasehold_identity::Name;
 use leasehold_model::{NodeId, RequestId};
 use leasehold_placement::ShareMap;
 use leasehold_wire::lease::{
@@ -79,6 +80,8 @@ pub(super) enum Ended {
     GoAway,
     #[error("a node of the local region answers again")]
     LocalNodeBack,
+    #[error("this process has a certificate for another name or other domains")]
+    NewIdentity,
     #[error("this process is shutting down")]
     Bye,
 }
@@ -92,7 +95,7 @@ impl From<tonic::Status> for Ended {
 impl Ended {
     /// Whether reconnecting to the same node may work, so that there is no reason to leave its region.
     const fn is_transient(&self) -> bool {
-        matches!(self, Self::ClosedByNode | Self::Status(_) | Self::NoOwner)
+        matches!(self, Self::ClosedByNode | Self::Status(_) | Self::NoOwner | Self::NewIdentity)
     }
 }
 
@@ -154,7 +157,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
             return;
         }
         // A planned stop must not cost checks their deadline. The node that stops refuses a second connection, so this cannot spin.
-        if next.is_none() && !matches!(ended, Ended::GoAway) {
+        if next.is_none() && !matches!(ended, Ended::GoAway | Ended::NewIdentity) {
             sleep(backoff.next(rand::random())).await;
         }
     }
@@ -180,6 +183,8 @@ pub(super) struct Connection<'a> {
     /// Index into the configured addresses.
     index: usize,
     welcome: Welcome,
+    /// From the certificate that the node has seen. It decides which domains the node serves.
+    identity: Option<Arc<Name>>,
     /// The duration of the handshake.
     took: Duration,
     /// The most requests in flight.
@@ -207,7 +212,7 @@ pub(super) async fn handshake(
 }
 
 async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Connection<'_>, Ended> {
-    let begun = Instant::now();
+    let (begun, identity) = (Instant::now(), shared.identity());
     let address = &shared.config.addresses[index];
     let mut client = address.connect(shared.config.credentials.as_ref()).await?;
     let (requests, sent) = mpsc::channel(MESSAGES_WAITING_MAX);
@@ -229,6 +234,7 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
         shared,
         index,
         welcome,
+        identity,
         took,
         asks_max,
         samples_sent_at: begun,
@@ -323,7 +329,11 @@ impl Connection<'_> {
                 }
                 () = wake.notified() => {}
                 () = &mut closing, if !is_closing => is_closing = true,
-                () = &mut timer => {}
+                () = &mut timer => {
+                    if shared.identity() != self.identity {
+                        self.draining.get_or_insert((Instant::now() + DRAIN_TIMEOUT, Ended::NewIdentity));
+                    }
+                }
             }
         }
     }
@@ -460,12 +470,13 @@ impl Connection<'_> {
     /// Parses and activates rules on a blocking thread, because parsing is slow.
     fn activate_rules(&self, set: RuleSet) {
         let shared = Arc::clone(self.shared);
-        let (region, share_map) = (self.welcome.region.clone(), self.share_map.clone());
+        let (region, share_map, identity) =
+            (self.welcome.region.clone(), self.share_map.clone(), self.identity.clone());
         tokio::task::spawn_blocking(move || match KnownRules::read(&set, &region) {
             // The stream moved to another region during parsing, so these rules are stale.
             Ok(_) if shared.status.peer().is_some_and(|peer| peer.region != region) => {}
             Ok(known) => {
-                if activate_if_newer(&shared.rules, known.with_shares(share_map)) {
+                if activate_if_newer(&shared.rules, known.with_shares(share_map).sent_to(identity)) {
                     tracing::info!(version = %set.version, "the node's rules are in force");
                 }
             }

@@ -8,6 +8,7 @@ mod cache;
 use std::sync::Arc;
 
 use leasehold_decide::Region;
+use leasehold_identity::Name;
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{Domain, RuleBook, RuleError, UPLOADED_FILE_NAME, parse, parse_one};
 use leasehold_model::{Key, RulesVersion};
@@ -31,6 +32,8 @@ pub struct KnownRules {
     origin: [u8; 16],
     /// The set as a node sent it, and that node's region.
     source_set_and_region: Option<Arc<(RuleSet, String)>>,
+    /// See [`Self::identity`].
+    identity: Option<Arc<Name>>,
 }
 
 impl KnownRules {
@@ -47,13 +50,30 @@ impl KnownRules {
         let domains =
             collect_domains(domains.into_iter().map(|text| parse(UPLOADED_FILE_NAME, &text, &secret)))?;
         let book = Arc::new(RuleBook::new(version, domains)?);
-        Ok(Self { book, region: None, shards: 0, origin: secret.origin(), source_set_and_region: None })
+        Ok(Self {
+            book,
+            region: None,
+            shards: 0,
+            origin: secret.origin(),
+            source_set_and_region: None,
+            identity: None,
+        })
     }
 
     /// The value that identifies the cluster's key space.
     #[must_use]
     pub const fn origin(&self) -> [u8; 16] {
         self.origin
+    }
+
+    /// The identity in the certificate under which a node sent the set. The set has only the domains that it allows.
+    #[must_use]
+    pub const fn identity(&self) -> Option<&Arc<Name>> {
+        self.identity.as_ref()
+    }
+
+    pub(super) fn sent_to(self, identity: Option<Arc<Name>>) -> Self {
+        Self { identity, ..self }
     }
 
     /// Whether the home region of the counter's shard is the node's, or there are no regions.
@@ -81,6 +101,7 @@ impl KnownRules {
             shards: set.shards,
             origin: set.origin,
             source_set_and_region,
+            identity: None,
         })
     }
 
@@ -98,7 +119,8 @@ impl KnownRules {
             || self.book.version == known.book.version
                 && (self.book.since != known.book.since
                     || self.region != known.region
-                    || self.shards != known.shards)
+                    || self.shards != known.shards
+                    || self.identity != known.identity)
     }
 }
 
@@ -123,6 +145,11 @@ pub(super) fn activate_if_newer(
 ) -> bool {
     let previous = rules.borrow().clone();
     if let Some(previous) = previous {
+        if previous.origin != next.origin {
+            tracing::warn!(
+                "these rules are from another cluster, or from one that lost its data: all counts start anew"
+            );
+        }
         Arc::make_mut(&mut next.book).follow(&previous.book);
     }
     rules.send_if_modified(|known| {

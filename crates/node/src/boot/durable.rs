@@ -73,7 +73,12 @@ pub(crate) async fn open(
         clock_offset_max: Duration::from_millis(defaults.clock_offset_max_ms),
     };
     let store =
-        Cluster::start_on(listener, member_config, Arc::new(SystemClock), exit_on_fatal_error()).await?;
+        Cluster::start_on(listener, member_config, Arc::new(SystemClock), exit_on_fatal_error()).await;
+    if let Err(leasehold_cluster::StartError::Setting { field: "cluster.name", .. }) = store {
+        let message = format!("{} belongs to a node of a cluster; name an empty directory", data.display());
+        return Err(StartError::Setting { field: "data", message });
+    }
+    let store = store?;
     let mut logged = String::new();
     loop {
         match recovered(&store).await {

@@ -118,10 +118,10 @@ impl Planner<'_> {
 }
 
 /// After a restore, a sidecar may still have rules that the backup lacks. Their higher version must not stick to counters.
-/// A node that is still loading its rules cannot tell which those are.
+/// A node cannot tell those from rules that it has not received yet, so these too take effect only once it has them.
 pub(super) fn demote_lost_versions(limits: &mut [RequestedLimit], book: Option<&RuleBook>) {
     for RequestedLimit { spec, .. } in limits {
-        if book.is_none_or(|book| spec.version > book.version && spec.since < book.since) {
+        if book.is_none_or(|book| spec.version > book.version) {
             spec.version = RulesVersion(0);
         }
     }

@@ -128,3 +128,14 @@ fn the_newest_session_is_known_however_many_came_before() {
         "a caller's own id"
     );
 }
+
+#[test]
+fn no_version_that_the_node_lacks_reaches_a_counter_whenever_it_took_effect() {
+    let book = RuleBook { version: RulesVersion(5), since: Stamp(50), ..RuleBook::default() };
+    for (version, since, expected) in [(4, 40, 4), (5, 50, 5), (6, 40, 0), (6, 60, 0)] {
+        let mut limits = limits();
+        (limits[0].spec.version, limits[0].spec.since) = (RulesVersion(version), Stamp(since));
+        demote_lost_versions(&mut limits, Some(&book));
+        assert_eq!(limits[0].spec.version, RulesVersion(expected));
+    }
+}
