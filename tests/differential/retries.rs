@@ -109,12 +109,54 @@ fn a_retry_in_another_region_is_charged_once_after_the_rules_have_changed() {
 
         pause(3_000).await;
         let usage = Call::check("a", 0).usage(&world.processes[0]).await;
-        let used: Vec<_> = usage.iter().map(|usage| (usage.rule.is_concurrency(), usage.used)).collect();
-        let is_charged_once =
-            used[0].1 == 7 && used.iter().all(|&(is_slot, used)| used <= if is_slot { 1 } else { 7 });
+        let used: Vec<_> = usage.iter().map(|usage| usage.used).collect();
+        let expected = |(name, fields): &(u64, String)| match (name, fields.contains("concurrency")) {
+            (9, _) => 0,
+            (_, true) => u64::from(kind == "reserve"),
+            (_, false) => 7,
+        };
+        // A report is never rolled back, so it may count under the new rule too.
+        let is_charged_once = rules
+            .iter()
+            .zip(&used)
+            .all(|(rule, &used)| used == expected(rule) || (kind == "report" && used == 7));
         expect(
             answers.iter().all(Result::is_ok) && is_charged_once,
             (kind, &before, &file(&rules), &answers, &used),
+        )
+    });
+}
+
+#[test]
+fn a_reservation_with_an_id_passes_once_and_its_refused_successors_charge_nothing() {
+    sweep(150, async |mut rng| {
+        let kinds = ["limit: 100/day", "limit: 100/day, on_unavailable: deny", "concurrency: 3"];
+        let mut rules: Rules =
+            (0..2 + rng.below(2)).map(|name| (name, rng.pick(&kinds).to_owned())).collect();
+        let (regions, place) = (rng.pick(&[1, 3]), rng.index(6));
+        let world = World::new(regions, rng.below(u64::MAX), &file(&rules));
+        let (process, with_id) =
+            (&world.processes[place], |user| Call { id: Some(1), ..Call::check(user, 7) });
+        pause(2_000).await;
+        let first = with_id("a").reserve(process).await.map(|reserved| reserved.reservation);
+        let Ok(Some(reservation)) = &first else { return expect(false, (file(&rules), &first)) };
+        let settled = process.settle(reservation, Settlement::new(Some(0), &[]), None).await;
+
+        let mut later = vec![with_id("a").reserve(process).await.err()];
+        rules.extend([(8, kinds[0].to_owned()), (9, kinds[2].to_owned())]);
+        world.set_rules(&file(&rules));
+        for user in ["a", "b"] {
+            later.push(with_id(user).reserve(process).await.err());
+        }
+
+        pause(3_000).await;
+        let mut used = Call::check("a", 0).used(process).await;
+        used.extend(Call::check("b", 0).used(process).await);
+        expect(
+            settled == Ok(true)
+                && later.iter().all(|error| *error == Some(CheckError::RequestIdReused))
+                && used.iter().all(|&(used, ..)| used == 0),
+            (regions, file(&rules), &settled, &later, &used),
         )
     });
 }

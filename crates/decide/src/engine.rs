@@ -414,7 +414,7 @@ fn record_reply(
 ) -> Result<PlanStatus, CheckError> {
     match reply {
         Reply::Acquired(mut acquired) => {
-            // A hold refuses only while an earlier reservation under the same request id is open.
+            // A hold refuses only if an earlier reservation under the same request id is open, or this one is closed.
             if acquired.decisions.iter().skip(plan.demands_without_holds()).any(|hold| !hold.allowed) {
                 return Err(CheckError::RequestIdReused);
             }

@@ -67,17 +67,14 @@ impl Shard {
         let fingerprint = acquire.id.map_or(0, |_| fingerprint_acquire(limits, acquire));
         // A retry gets its first reply, from this region or another. The refund of a refused check is void.
         if let Some(id) = acquire.id
-            && let Some(reply) = self
+            && let Some(mut reply) = self
                 .replies
                 .cached_reply(id, fingerprint, at, self.bounds.retry_window)
                 .or_else(|| self.peer_reply(limits, acquire, fingerprint, at))
                 .or_else(|| self.refund_of_refused_check(limits, acquire, at, uncommitted))
         {
-            return if self.is_closed_reservation(limits, acquire, &reply, at) {
-                refused(Refusal::RequestIdReused)
-            } else {
-                Err(reply)
-            };
+            self.mark_closed_holds(limits, acquire, &mut reply, at);
+            return Err(reply);
         }
         let mut cache_under = None;
         if let Some(id) = acquire.id

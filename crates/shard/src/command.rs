@@ -104,8 +104,9 @@ pub struct Acquire {
     pub demands: Vec<Demand>,
 }
 
-/// In the digest of a request with counters that every region admits on, this bit says that it has no others.
-pub(crate) const SAME_IN_ALL_REGIONS: u64 = 1;
+/// A bit in the digest of a request with counters that every region admits on. It says that the request has no others, and names
+/// one region's copies. Its parts are then the same in whichever region it arrives.
+pub(crate) const ONLY_COPIES_OF_ONE_REGION: u64 = 1;
 
 impl Acquire {
     /// A hash of the counters and costs of its whole request. A request id is bound to it.
@@ -115,12 +116,15 @@ impl Acquire {
             return last.key.high;
         }
         let hash = crate::hash::fingerprint_acquire(limits, self);
-        let is_shared =
-            |demand: &&Demand| demand.spec(limits).is_some_and(|spec| spec.limit.is_multi_writer());
-        match self.demands.iter().filter(is_shared).count() {
-            0 => hash,
-            shared if shared == self.demands.len() => hash | SAME_IN_ALL_REGIONS,
-            _ => hash & !SAME_IN_ALL_REGIONS,
+        let region_of_copy = |demand: &Demand| {
+            let limit = &demand.spec(limits)?.limit;
+            limit.region_copy().filter(|_| limit.is_multi_writer()).map(|copy| copy.region())
+        };
+        let mut regions = self.demands.iter().map(region_of_copy);
+        match regions.clone().flatten().next() {
+            None => hash,
+            first if regions.all(|region| region == first) => hash | ONLY_COPIES_OF_ONE_REGION,
+            Some(_) => hash & !ONLY_COPIES_OF_ONE_REGION,
         }
     }
 

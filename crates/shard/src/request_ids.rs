@@ -6,7 +6,7 @@ use leasehold_limit::{Operation, TokenRequest};
 use leasehold_model::{RequestId, Stamp};
 
 use crate::replication::peer_reply_id;
-use crate::{Acquire, Demand, LimitSpec, Reply, Shard, Uncommitted};
+use crate::{Acquire, Acquired, Demand, LimitSpec, Reply, Shard, Uncommitted};
 
 /// Derives the id of a report from its caller's.
 pub const REPORT_SALT: u128 = u128::from_be_bytes(*b"leasehold-report");
@@ -60,22 +60,21 @@ impl Shard {
         Some(Reply::Acquired(acquired))
     }
 
-    /// Whether a cached reply admitted a reservation that has been settled or has expired since. Repeating it would admit
-    /// work that nothing counts.
-    pub(crate) fn is_closed_reservation(
+    /// Marks as not allowed the holds of a cached reply that have been settled or have expired since. Repeating the reply would
+    /// admit work that nothing counts. It stays admitted, so that the reservation's other shards are not rolled back.
+    pub(crate) fn mark_closed_holds(
         &self,
         limits: &[LimitSpec],
         acquire: &Acquire,
-        reply: &Reply,
+        reply: &mut Reply,
         at: Stamp,
-    ) -> bool {
-        let Reply::Acquired(acquired) = reply else { return false };
-        acquired.admitted
-            && acquire.demands.iter().zip(&acquired.decisions).any(|(demand, decision)| {
-                demand.operation(limits) == Operation::Hold
-                    && decision.granted > 0
-                    // The hold's counter is gone or fresh again.
-                    && self.tenant_if_in_use(demand.key, at).is_none()
-            })
+    ) {
+        let Reply::Acquired(Acquired { admitted: true, decisions, .. }) = reply else { return };
+        for (demand, decision) in acquire.demands.iter().zip(decisions) {
+            let is_hold = demand.operation(limits) == Operation::Hold && decision.granted > 0;
+            if is_hold && self.tenant_if_in_use(demand.key, at).is_none() {
+                decision.allowed = false;
+            }
+        }
     }
 }

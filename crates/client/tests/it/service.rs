@@ -148,6 +148,17 @@ async fn a_request_that_is_cancelled_at_any_moment_leaves_no_slot_or_estimate() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cancelled_reservation_credits_no_shadow_rule_that_refused_it() {
+    let rules = "  - { name: trial, per: [user], limit: 35/8760h, shadow: true, lease: never }";
+    let world = World::new(rules, Faults { delay: Duration::from_millis(10), ..Faults::default() });
+    let (client, user) = (world.client(1), [("user", "a")]);
+    client.check("api", &user, 30).await.expect("an answer");
+    assert!(tokio::time::timeout(Duration::from_millis(15), client.reserve("api", &user, 20)).await.is_err());
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(world.left("trial", &user), 5);
+}
+
+#[tokio::test(start_paused = true)]
 async fn stacked_layers_keep_each_others_headers_and_slots() {
     let rules =
         "  - { name: outer, per: [ip], concurrency: 2 }\n  - { name: inner, per: [user], concurrency: 1 }";

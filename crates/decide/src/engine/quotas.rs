@@ -31,6 +31,8 @@ use crate::{
 /// Middleware releases a slot after its response, which the end user's next request can overtake. That request is therefore
 /// tried again after this long.
 const RELEASE_WAIT: Duration = Duration::from_millis(25);
+/// The longest that a cancellation waits for a reservation that may still be on its way.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(60);
 /// The pauses between attempts on counters that a change of the regions has moved. A reservation that was made during the
 /// change reaches them only at its end, which in a small cluster is within seconds.
 const MIGRATION_PAUSES_SECS: [u64; 7] = [1, 2, 2, 4, 8, 16, 32];
@@ -61,19 +63,18 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let (region, secret) = (active.region.as_ref(), domain.map(|domain| &domain.secret));
         let plan = || self.planner(&active, request, &options, self.timing(&options)).plan();
         let reserved_parts = |answer: &Answer| plan().map(|plan| plan.reserved_parts(answer, region));
-        // Cancels the parts without an owner's reply, or all, for a caller that gets no reservation to settle.
-        let cancel = |answer: &Answer, all: bool| {
+        // For a caller that gets no reservation to settle. `cost` is what a part is settled for, if at all.
+        let cancel = |answer: &Answer, cost: &dyn Fn(&ReservedCounter) -> Option<u64>| {
             // Under a request id, the charges stay for the retry.
             if request.request_id.is_none()
                 && let (Ok(parts), Some(secret)) = (reserved_parts(answer), secret)
             {
-                let cancel = |part: &ReservedCounter| (all || part.is_late).then(|| part.settlement(Some(0)));
+                let settle = |part: &ReservedCounter| Some(part.settlement(Some(cost(part)?)));
                 // An attempt may overtake the reservation until that is past its deadline.
-                let in_flight =
-                    deadline.left(Instant::now()).min(self.authority.patience().unwrap_or_default());
+                let in_flight = deadline.0.map(|_| deadline.left(Instant::now()).min(IN_FLIGHT_MAX));
                 let pauses =
-                    [Duration::ZERO, GRACE].into_iter().chain((!in_flight.is_zero()).then_some(in_flight));
-                self.apply_again(demands_for(&parts, cancel, secret, region), &[], pauses.collect());
+                    [Duration::ZERO, GRACE].into_iter().chain(in_flight.filter(|left| !left.is_zero()));
+                self.apply_again(demands_for(&parts, settle, secret, region), &[], pauses.collect());
             }
         };
         let cancel_if_late = |answer: &Answer| {
@@ -83,14 +84,19 @@ impl<A: Authority, H: Host> Engine<A, H> {
                     !one.degraded() && one.decision().is_some_and(|decision| decision.granted > 0)
                 });
             if is_charged || deadline.left(Instant::now()).is_zero() {
-                cancel(answer, is_charged);
+                cancel(answer, &|part| (is_charged || part.is_late).then_some(0));
             }
         };
         let (active_rules, plan, cancel) = (&active, &plan, &cancel);
         let attempt = move |options| async move {
             let cancel_on_drop = scopeguard::guard((), |()| {
                 if let (Ok(plan), Ok(_)) = (plan(), Handle::try_current()) {
-                    cancel(&plan.into_answer(), true);
+                    // A shadow rule has a hold even if it has refused, so a credit could be for nothing.
+                    let undecided = plan.into_answer();
+                    let is_shadow = |name: &str| {
+                        undecided.matched().any(|one| one.rule.shadow && *one.rule.name == *name)
+                    };
+                    cancel(&undecided, &|part| Some(if is_shadow(&part.rule) { part.reserved } else { 0 }));
                 }
             });
             let answer = self.check_with_rules(Some(Arc::clone(active_rules)), request, options).await;

@@ -5,7 +5,7 @@
 //! at once and in different orders, so:
 //!
 //! - every part carries the digest of the whole request, and no other request can use its cached reply;
-//! - a charge is rolled back only while a shard remembers the denial, which stops every attempt. After a refusal that is not
+//! - a charge is rolled back only while a shard remembers the denial or another request, which stops every attempt. After a refusal that is not
 //!   remembered (no room, no leader) the charges stay for the retry;
 //! - a rollback revokes the cached reply of its charge.
 //!
@@ -20,10 +20,10 @@ use leasehold_limit::late::GRACE;
 use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_model::Nanos;
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Refusal, Reply, is_pending};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply, is_pending};
 
 use super::arrival_order::Ticket;
-use super::request_id::IdChosenBy;
+use super::request_id::{IdChosenBy, REUSED};
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
 use super::running::{RunningCheck, has_report};
 use super::single_command_batch;
@@ -259,11 +259,10 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                     failure => failures.push((self.parts[index].clone(), call, failure)),
                 }
             }
+            let is_id_reused = failures.iter().any(|(.., failure)| *failure == Ok(REUSED));
             if let Some(check) = self.check.filter(|_| denied.is_some() || !failures.is_empty()) {
-                let only_shadows_failed = denied.is_none()
-                    && failures.iter().all(|(part, _, failure)| {
-                        part.is_shadow() && *failure != Ok(Reply::Refused(Refusal::RequestIdReused))
-                    });
+                let only_shadows_failed =
+                    denied.is_none() && !is_id_reused && failures.iter().all(|(part, ..)| part.is_shadow());
                 if (only_shadows_failed && !check.is_refused() && check.verdict().is_some()) || !check.abort()
                 {
                     self.send_waiting_parts(Operation::Bind, |_| true);
@@ -272,6 +271,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             }
             // A router that has stopped sends no rollbacks either.
             let rolls_back = (self.id_chosen_by == IdChosenBy::Node
+                || (is_id_reused && self.digest.is_some())
                 || (self.id_chosen_by == IdChosenBy::Sidecar && denied.is_some()))
                 && failures.iter().all(|(.., failure)| *failure != Err(RequestError::Stopping));
             let mut worst = None;

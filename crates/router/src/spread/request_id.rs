@@ -24,7 +24,7 @@ const TURN_TIME_DIVISOR: u32 = 3;
 /// Keeps a registration apart from its request on a shard that has both.
 const REGISTRATION_SALT: u128 = u128::from_be_bytes(*b"claim-of-request");
 
-const REUSED: Reply = Reply::Refused(Refusal::RequestIdReused);
+pub(super) const REUSED: Reply = Reply::Refused(Refusal::RequestIdReused);
 
 /// The batch that registers a caller's id, as `id` on `shard`.
 #[derive(Debug)]

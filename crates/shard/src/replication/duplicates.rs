@@ -11,7 +11,7 @@ use leasehold_model::{RequestId, Stamp, TenantId};
 use super::event::{Change, Effect, Event};
 use super::export::may_retry_in_other_region;
 use super::hold_key;
-use crate::command::SAME_IN_ALL_REGIONS;
+use crate::command::ONLY_COPIES_OF_ONE_REGION;
 use crate::request_ids::refund_ids;
 use crate::{Acquire, CachedReply, LimitSpec, RefundItem, Reply, Shard};
 
@@ -95,10 +95,10 @@ impl Shard {
         let id = acquire.id.filter(|_| may_retry_in_other_region(limits, acquire))?;
         let reply =
             self.replies.cached_reply(peer_reply_id(id), fingerprint, at, self.bounds.retry_window)?;
-        // The digest of a larger request differs between regions if it has regional counters.
+        // The reply may be to another part of this request, or to this part beside another region's regional counters.
         let last = acquire.demands.last()?;
         let may_differ = matches!(last.operation(limits), Operation::Bind | Operation::BindRefused)
-            && last.key.high & SAME_IN_ALL_REGIONS == 0;
+            && last.key.high & ONLY_COPIES_OF_ONE_REGION == 0;
         (!may_differ || matches!(reply, Reply::Acquired(_))).then_some(reply)
     }
 
