@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -30,6 +31,7 @@ type backlog struct {
 	mu      sync.Mutex
 	pending []settlement
 	stop    context.CancelFunc // nil while no worker runs
+	failing atomic.Bool        // the worker's last attempt met an outage
 }
 
 func (b *backlog) add(reservation string, options ...CallOption) {
@@ -52,8 +54,16 @@ func (b *backlog) push(ctx context.Context, s settlement) {
 	b.pending = append(b.pending, s)
 	if b.stop == nil {
 		ctx, b.stop = context.WithCancel(ctx)
+		b.failing.Store(false)
 		go b.drain(ctx)
 	}
+}
+
+// isAdvancing reports whether settlements are pending, and the last attempt met no outage.
+func (b *backlog) isAdvancing() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.stop != nil && !b.failing.Load()
 }
 
 func (b *backlog) clear() {
@@ -77,6 +87,7 @@ func (b *backlog) drain(ctx context.Context) {
 			return
 		}
 		_, err := b.client.send(ctx, "settle", s.request)
+		b.failing.Store(errors.Is(err, ErrUnavailable))
 		if err == nil || ctx.Err() != nil {
 			backoff = 0
 			continue

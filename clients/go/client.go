@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -23,6 +24,8 @@ const (
 	warningInterval = 10 * time.Second
 	// Spreads the retries of callers that wait for the same token.
 	jitter = 20 * time.Millisecond
+	// How often Close looks whether everything is settled.
+	closePoll = 5 * time.Millisecond
 )
 
 // FailureMode decides a check that no address answers.
@@ -52,6 +55,7 @@ type Client struct {
 	config    Config
 	endpoints []*endpoint
 	backlog   backlog
+	unsettled atomic.Int64 // the holds and goroutines that Close waits for
 	admitted  admittedIDs
 	mu        sync.Mutex
 	warnedAt  map[string]time.Time
@@ -188,12 +192,27 @@ func (c *Client) Reset(ctx context.Context, attributes Attributes, options ...Ca
 	return err
 }
 
-// Close stops retrying settlements and closes the idle connections.
+// Close waits up to Config.Timeout for holds to be settled, then stops retrying and closes the idle connections.
 func (c *Client) Close() {
+	// Open holds count too, because http.Server.Close does not wait for its handlers.
+	for started := time.Now(); c.unsettled.Load() > 0 || c.backlog.isAdvancing(); time.Sleep(closePoll) {
+		if time.Since(started) >= c.config.Timeout {
+			break
+		}
+	}
 	c.backlog.clear()
 	for _, e := range c.endpoints {
 		e.transport.CloseIdleConnections()
 	}
+}
+
+// finishBeforeClose runs work in a goroutine that Close waits for.
+func (c *Client) finishBeforeClose(work func()) {
+	c.unsettled.Add(1)
+	go func() {
+		defer c.unsettled.Add(-1)
+		work()
+	}()
 }
 
 func (c *Client) checkOnce(ctx context.Context, request call) (Decision, error) {
@@ -213,10 +232,10 @@ func (c *Client) conclude(ctx context.Context, request call, r *reply, err error
 	decision := r.decision()
 	if decision.Allowed && r.WaitMs > 0 && (request.Cost == nil || *request.Cost > 0) {
 		hold := c.keep(decision, nil)
-		defer hold.stopRenewing()
+		defer c.forget(hold)
 		if err := sleep(ctx, r.WaitMs.duration()); err != nil {
 			if !request.hasCallerID() {
-				go c.cancel(decision.Reservation)
+				c.finishBeforeClose(func() { c.cancel(decision.Reservation) })
 			}
 			return Decision{}, err
 		}

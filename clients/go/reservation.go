@@ -94,7 +94,7 @@ func (c *Client) reserveOnce(ctx context.Context, request call) (Decision, error
 		err   error
 	}
 	results := make(chan result)
-	go func() {
+	c.finishBeforeClose(func() {
 		r, err := c.send(context.WithoutCancel(ctx), "reserve", request)
 		select {
 		case results <- result{r, err}:
@@ -103,7 +103,7 @@ func (c *Client) reserveOnce(ctx context.Context, request call) (Decision, error
 				c.cancel(r.Reservation)
 			}
 		}
-	}()
+	})
 	select {
 	case r := <-results:
 		return c.conclude(ctx, request, r.reply, r.err)
@@ -112,13 +112,24 @@ func (c *Client) reserveOnce(ctx context.Context, request call) (Decision, error
 	}
 }
 
-// keep renews the decision's reservation, if it has one, until release. onLost may be nil.
+// keep renews the decision's reservation, if it has one, until release or forget. onLost may be nil.
 func (c *Client) keep(decision Decision, onLost func(error)) *Hold {
 	ctx, stop := context.WithCancel(context.Background())
 	if decision.Reservation != "" && decision.ExpiresIn > 0 {
 		go c.renewUntilDone(ctx, decision, onLost)
 	}
+	if decision.Reservation != "" {
+		c.unsettled.Add(1)
+	}
 	return &Hold{Decision: decision, stopRenewing: stop}
+}
+
+// forget ends a hold without settling it.
+func (c *Client) forget(h *Hold) {
+	h.stopRenewing()
+	if h.Decision.Reservation != "" {
+		c.unsettled.Add(-1)
+	}
 }
 
 func (c *Client) renewUntilDone(ctx context.Context, decision Decision, onLost func(error)) {
@@ -147,6 +158,7 @@ func (c *Client) renewUntilDone(ctx context.Context, decision Decision, onLost f
 
 // release returns no error for an outage, because the work is done.
 func (c *Client) release(h *Hold) error {
+	defer c.forget(h)
 	h.stopRenewing()
 	err := c.settleOrRetry(h.Decision.Reservation, h.settlement...)
 	if err != nil {

@@ -216,6 +216,8 @@ class Relay(ThreadingHTTPServer):
         self.node = node.removeprefix("http://")
         self.address = f"http://127.0.0.1:{self.server_port}"
         self.calls: list[Call] = []
+        self.answered: list[str] = []
+        """The paths of the calls that the node has answered."""
         self.fault = ""
         self.overloaded: bytes | None = None
         """Calls whose body contains this get a 503."""
@@ -255,6 +257,7 @@ class _RelayHandler(BaseHTTPRequestHandler):
             connection.request("POST", self.path, body, headers)
             response = connection.getresponse()
             content = response.read()
+        self.server.answered.append(self.path)
         if self.path == "/v1/reserve" and self.server.refusals:
             self.server.refusals -= 1
             refusal = {"verdict": "unavailable", "degraded": True, "retry_after_ms": 10}

@@ -1,12 +1,16 @@
 """Settlements arrive before the end user's next request, and outlast an outage."""
 
+import os
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import HERE, TIMEOUT_SECONDS, DriverError, Relay, Subject
+from harness import HERE, TIMEOUT_SECONDS, DriverError, Relay, Subject, cancellable, running
+
+one_per_client = pytest.mark.parametrize("app", ["fastapi", "flask", "express", "net-http"], indirect=True)
 
 
 @pytest.mark.parametrize(("domain", "cost", "count_if"), [("basic", 3, {"*": [401]}), ("quotas", 1, {})])
@@ -67,6 +71,50 @@ def test_retries_share_one_backoff_and_end_at_close(client: Subject, relay: Rela
     time.sleep(0.5)
     # One may have been on its way.
     assert len(relay.calls) <= calls + 1
+
+
+@cancellable
+def test_closing_waits_for_a_cancelled_call(client: Subject, relay: Relay, block: str) -> None:
+    relay.delays["/v1/settle"] = 0.1
+    with relay.pause, running(client.connect("quotas", addresses=[relay.address]), "reserve", block):
+        relay.wait_for("reserve")
+    client.driver("close")
+    assert "/v1/settle" in relay.answered
+
+
+@cancellable
+def test_closing_waits_for_a_cancelled_turn(client: Subject, relay: Relay, block: str) -> None:
+    relay.delays["/v1/settle"] = 0.1
+    client.connect("queued", addresses=[relay.address]).call()
+    with running(client, "reserve", block):
+        relay.wait_for("renew")
+    client.driver("close")
+    assert "/v1/settle" in relay.answered
+
+
+def test_closing_waits_for_the_cancellation_of_a_refusal(client: Subject, relay: Relay) -> None:
+    relay.refusals, relay.delays["/v1/settle"] = 1, 0.1
+    client.connect("quotas", addresses=[relay.address]).call("reserve")
+    client.driver("close")
+    assert "/v1/settle" in relay.answered
+
+
+@one_per_client
+def test_closing_waits_for_a_request_that_is_ending(app: Subject, relay: Relay, block: str) -> None:
+    relay.delays["/v1/settle"] = 0.1
+    app.connect("quotas", addresses=[relay.address]).serve()
+    with app.start(x_stream=block) as connection, connection.getresponse(), ThreadPoolExecutor(1) as pool:
+        closed = pool.submit(app.driver, "close")
+        os.remove(block)
+        closed.result()
+        assert "/v1/settle" in relay.answered
+
+
+@one_per_client
+def test_closing_gives_up_after_the_timeout(app: Subject, block: str) -> None:
+    app.connect("quotas", timeout_ms=300, on_unavailable="allow").serve()
+    with app.start(x_stream=block) as connection, connection.getresponse():
+        app.driver("close")
 
 
 PROGRAMS = {

@@ -20,8 +20,14 @@ interface Settlement {
 export class Backlog {
   /** Absent while no worker runs. A worker ends once this is no longer its own queue. */
   #pending?: Settlement[];
+  #backoffMs = 0;
 
   constructor(private readonly client: Client) {}
+
+  /** Settlements are pending, and the last attempt met no outage. */
+  get isAdvancing(): boolean {
+    return !!this.#pending && !this.#backoffMs;
+  }
 
   add(reservation: string, options: SettleOptions): void {
     const settlement = { reservation, options, until: performance.now() + RETRY_MS };
@@ -37,20 +43,20 @@ export class Backlog {
   }
 
   async #drain(pending: Settlement[]): Promise<void> {
-    for (let backoffMs = 0; ; ) {
-      await sleep((backoffMs * (1 + Math.random())) / 2, null, { ref: false });
+    for (this.#backoffMs = 0; ; ) {
+      await sleep((this.#backoffMs * (1 + Math.random())) / 2, null, { ref: false });
       if (pending !== this.#pending) return;
       const settlement = this.#next(pending);
       if (!settlement) return this.clear();
       try {
         await this.client.settle(settlement.reservation, settlement.options);
-        backoffMs = 0;
+        this.#backoffMs = 0;
       } catch (error) {
         this.client.warn("settling failed", error);
         if (error instanceof UnavailableError) {
           // To the back, because only its shard may be down.
           pending.push(settlement);
-          backoffMs = Math.min(backoffMs * 2 || BACKOFF_MS_MIN, BACKOFF_MS_MAX);
+          this.#backoffMs = Math.min(this.#backoffMs * 2 || BACKOFF_MS_MIN, BACKOFF_MS_MAX);
         } else if (settlement.options) {
           // An invalid cost must not keep the slot.
           pending.push({ ...settlement, options: undefined });

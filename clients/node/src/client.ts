@@ -33,6 +33,8 @@ const AVOID_MS = 5000;
 const WARNING_INTERVAL_MS = 10_000;
 /** Spreads the retries of callers that wait for the same token. */
 const JITTER_MS = 20;
+/** How often closing looks whether everything is settled. */
+const CLOSE_POLL_MS = 5;
 
 export interface ClientOptions {
   /** In order of preference. */
@@ -83,6 +85,8 @@ export interface OverrideOptions {
 export class Client {
   /** @internal */
   readonly backlog = new Backlog(this);
+  /** @internal The holds and calls that closing waits for. */
+  readonly unsettled = new Set<Hold | Call>();
   readonly #options: ClientOptions;
   readonly #timeoutMs: number;
   readonly #endpoints: Endpoint[];
@@ -196,8 +200,16 @@ export class Client {
     await this.#call("overrides/remove", { rule, attributes });
   }
 
-  /** Stops retrying settlements and closes the idle connections. The process can exit without it. */
-  close(): void {
+  /**
+   * Waits up to `timeoutMs` for holds to be settled, then stops retrying and closes the idle connections. It never
+   * rejects. Await it before `process.exit`; a process that ends by itself does not need it.
+   */
+  async close(): Promise<void> {
+    const deadline = performance.now() + this.#timeoutMs;
+    // Open holds count too, because a server reports that it has closed before its responses do.
+    while ((this.unsettled.size > 0 || this.backlog.isAdvancing) && performance.now() < deadline) {
+      await sleep(CLOSE_POLL_MS);
+    }
     this.backlog.clear();
     for (const endpoint of this.#endpoints) endpoint.closeIdle();
   }
@@ -267,6 +279,7 @@ export class Client {
 
   async #decideOnce(operation: string, call: Call, mayCancel: boolean, signal?: AbortSignal): Promise<Decision> {
     signal?.throwIfAborted();
+    if (mayCancel) this.unsettled.add(call);
     try {
       // Only the response has the id that releases a slot, so it is read even if the caller aborts.
       const reply = await this.#call(operation, call, mayCancel ? undefined : signal);
@@ -279,6 +292,8 @@ export class Client {
       signal?.throwIfAborted();
       this.warn(`unavailable, so checks ${this.#options.onUnavailable}`, error);
       return fallback(this.failsOpen);
+    } finally {
+      this.unsettled.delete(call);
     }
   }
 
@@ -291,6 +306,7 @@ export class Client {
       throw error;
     } finally {
       hold.stopRenewing();
+      this.unsettled.delete(hold);
     }
   }
 

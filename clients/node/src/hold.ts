@@ -23,7 +23,9 @@ export class Hold {
   constructor(client: Client, decision: Decision) {
     this.#client = client;
     this.decision = decision;
-    if (decision.reservation && decision.expiresInMs) this.#schedule(decision.expiresInMs);
+    if (!decision.reservation || !decision.expiresInMs) return;
+    client.unsettled.add(this);
+    this.#schedule(decision.expiresInMs);
   }
 
   /** Aborts if the reservation has expired, so that another caller may have its slot. */
@@ -40,6 +42,8 @@ export class Hold {
       // An invalid cost must not keep the slot.
       await this.#settle({}).catch(() => {});
       throw error;
+    } finally {
+      this.#client.unsettled.delete(this);
     }
   }
 

@@ -205,7 +205,7 @@ async function run(command: Command): Promise<unknown> {
   const { attributes, cost, limits, rule, request_id: requestId, max_wait_ms: maxWaitMs } = command;
   switch (command.do) {
     case "connect":
-      client?.close();
+      await client?.close();
       client = connect(command);
       warnings = [];
       return null;

@@ -40,6 +40,7 @@ class Backlog:
         self._pending: deque[Settlement] = deque()
         # A worker survives neither a fork nor its event loop.
         self._worker_runs: Callable[[], bool] | None = None
+        self._backoff = 0.0
 
     def add(self, reservation: str, cost: int | None = None, costs: dict[str, int] | None = None) -> None:
         with _lock:
@@ -48,28 +49,33 @@ class Backlog:
             else:
                 self._client._warn("settlement dropped", "too many are pending")
             if not (self._worker_runs and self._worker_runs()):
+                self._backoff = 0
                 self._worker_runs = self._client._start_retrying(self._drain(self._pending))
+
+    def is_advancing(self) -> bool:
+        """Settlements are pending, and the last attempt met no outage."""
+        with _lock:
+            return bool(self._worker_runs and self._worker_runs() and not self._backoff)
 
     def clear(self) -> None:
         with _lock:
             self._pending, self._worker_runs = deque(), None
 
     def _drain(self, pending: deque[Settlement]) -> "Steps[None]":
-        backoff = 0.0
         while settlement := self._next(pending):
             try:
                 yield from self._client._settle(settlement.reservation, settlement.cost, settlement.costs)
-                backoff = 0
+                self._backoff = 0
             except LeaseholdError as error:
                 self._client._warn("settling failed", error)
                 if isinstance(error, UnavailableError):
                     # To the back, because only its shard may be down.
                     pending.append(settlement)
-                    backoff = min(backoff * 2 or BACKOFF_SECONDS_MIN, BACKOFF_SECONDS_MAX)
+                    self._backoff = min(self._backoff * 2 or BACKOFF_SECONDS_MIN, BACKOFF_SECONDS_MAX)
                 elif settlement.cost is not None or settlement.costs:
                     # An invalid cost must not keep the slot.
                     pending.append(settlement._replace(cost=None, costs=None))
-            yield random.uniform(backoff / 2, backoff)
+            yield random.uniform(self._backoff / 2, self._backoff)
 
     def _next(self, pending: deque[Settlement]) -> Settlement | None:
         with _lock:

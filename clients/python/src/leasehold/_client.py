@@ -1,6 +1,7 @@
 """The blocking and the asyncio client, which do the I/O for the steps of _operations."""
 
 import asyncio
+import os
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
@@ -124,8 +125,8 @@ class Client(BaseClient):
         self._run(self._call("reset", attributes, rule=rule))
 
     def close(self) -> None:
-        """Stops retrying settlements and closes the idle connections."""
-        self._backlog.clear()
+        """Waits up to `timeout` for holds to be settled, then stops retrying and closes the idle connections."""
+        self._run(self._close())
         for pool in self._pools.values():
             pool.close()
 
@@ -170,6 +171,7 @@ class Client(BaseClient):
             raise
         finally:
             hold._stop_renewing()
+            self._forget(hold)
 
     def _start_renewing(self, hold: Hold, interval: float) -> Callable[[], object]:
         stopped = threading.Event()
@@ -297,8 +299,8 @@ class AsyncClient(BaseClient):
         await self._run(self._call("reset", attributes, rule=rule))
 
     async def aclose(self) -> None:
-        """Stops retrying settlements and closes the idle connections."""
-        self._backlog.clear()
+        """Waits up to `timeout` for holds to be settled, then stops retrying and closes the idle connections."""
+        await self._run(self._close())
         if (task := self._retrying) and task.get_loop() is asyncio.get_running_loop():
             task.cancel()
             await asyncio.wait([task])
@@ -335,18 +337,24 @@ class AsyncClient(BaseClient):
 
     async def _run_shielded(self, steps: Steps[None]) -> None:
         """Completes the steps even if the caller is cancelled."""
-        await asyncio.shield(_spawn(self._run(steps)))
+        await asyncio.shield(self._finish_before_close(self._run(steps)))
+
+    def _finish_before_close(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        task = _spawn(work)
+        self._unsettled[task] = os.getpid()
+        task.add_done_callback(self._forget)
+        return task
 
     async def _post(self, step: Post) -> Response:
         posting = self._pools[step.endpoint].post(step.path, step.body, step.timeout)
         if not step.cancel_if_abandoned:
             return await posting
         # Only the response has the id that releases the slot, so it is read even if the caller is cancelled.
-        task = _spawn(posting)
+        task = self._finish_before_close(posting)
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError:
-            _spawn(self._abandon(task))
+            self._finish_before_close(self._abandon(task))
             raise
 
     async def _abandon(self, reserving: asyncio.Task[Response]) -> None:
@@ -363,6 +371,7 @@ class AsyncClient(BaseClient):
             raise
         finally:
             hold._stop_renewing()
+            self._forget(hold)
 
     def _start_renewing(self, hold: Hold, interval: float) -> Callable[[], object]:
         async def renew() -> None:

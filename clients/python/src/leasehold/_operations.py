@@ -2,6 +2,7 @@
 
 import logging
 import math
+import os
 import random
 import ssl
 import time
@@ -38,6 +39,8 @@ WARNING_INTERVAL_SECONDS = 10
 JITTER_SECONDS = 0.02
 # A reservation outlives one failed renewal.
 RENEWALS_PER_TTL = 3
+# How often closing looks whether everything is settled.
+CLOSE_POLL_SECONDS = 0.005
 
 
 class Post(NamedTuple):
@@ -115,6 +118,8 @@ class BaseClient(ABC):
         self._timeout = timeout
         self._warned_at: dict[str, float] = {}
         self._backlog = Backlog(self)
+        # The holds and tasks that closing waits for, each with the id of its process.
+        self._unsettled: dict[object, int] = {}
         self._admitted_ids = AdmittedIds()
 
     def _decide(
@@ -191,6 +196,7 @@ class BaseClient(ABC):
         """Renews the decision's reservation, if it has one, until `_release`."""
         hold = Hold(decision)
         if decision.reservation and decision.expires_in:
+            self._unsettled[hold] = os.getpid()
             hold._stop_renewing = self._start_renewing(hold, decision.expires_in / RENEWALS_PER_TTL)
         return hold
 
@@ -229,6 +235,20 @@ class BaseClient(ABC):
             with suppress(LeaseholdError):
                 yield from self._settle_or_retry(hold.decision.reservation)
             raise
+        finally:
+            self._forget(hold)
+
+    def _forget(self, work: object) -> None:
+        self._unsettled.pop(work, None)
+
+    def _close(self) -> Steps[None]:
+        """Also waits for open holds, because a server that shuts down may not have unwound its requests yet."""
+        deadline = time.monotonic() + self._timeout
+        while os.getpid() in self._unsettled.copy().values() or self._backlog.is_advancing():
+            if time.monotonic() >= deadline:
+                break
+            yield CLOSE_POLL_SECONDS
+        self._backlog.clear()
 
     def _cancel(self, decision: Decision) -> Steps[None]:
         """Returns a reservation whose caller has gone."""
