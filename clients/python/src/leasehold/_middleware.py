@@ -58,6 +58,10 @@ class Admission:
     """The reservation, until it is settled. Every way out of the request must then reach `Gate.finish`."""
     response_status: int | None = None
 
+    @property
+    def has_slot(self) -> bool:
+        return bool(self.hold and any(rule.algorithm == "concurrency" for rule in self.hold.decision.matched))
+
     def headers_to_set(self, present: Iterable[tuple[str, str]]) -> dict[str, str]:
         """Keeps what another limiter has set: its list items, and its X-RateLimit-* if it has less remaining."""
         headers = dict(self.headers)
@@ -125,7 +129,7 @@ class Gate(Generic[R]):
     def respond(self, admission: Admission, status: int) -> Steps[None]:
         """Records the first status. A request without a slot is settled now, before the end user can send another."""
         admission.response_status = admission.response_status or status
-        if admission.hold and all(rule.algorithm != "concurrency" for rule in admission.hold.decision.matched):
+        if not admission.has_slot:
             yield from self.finish(admission)
 
     def finish(self, admission: Admission) -> Steps[None]:

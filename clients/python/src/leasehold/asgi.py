@@ -3,6 +3,7 @@
 import math
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Unpack
 
@@ -57,30 +58,50 @@ class RateLimitMiddleware:
             if admission.hold:
                 await self._client._run_shielded(steps)
 
+        async def respond(status: int) -> None:
+            # With a slot there is no call to shield, and yielding to the event loop would let a disconnect in.
+            await (self._client._run if admission.has_slot else settle)(self._gate.respond(admission, status))
+
         unsent = math.inf
+        withheld: Message | None = None
+        disconnected = False
 
         async def send_with_headers(message: Message) -> None:
-            nonlocal unsent
+            nonlocal unsent, withheld
             if message["type"] in ("http.response.start", "websocket.http.response.start", "websocket.accept"):
-                await settle(self._gate.respond(admission, message.get("status", 101)))
-                message = {**message, "headers": _encode(admission.added_to(_decode(message.get("headers", ()))))}
+                headers = _encode(admission.added_to(_decode(message.get("headers", ()))))
+                message = withheld = {**message, "headers": headers}
+                await respond(message.get("status", 101))
             if admission.hold and message["type"] in ("http.response.start", "websocket.http.response.start"):
                 unsent = body_length(message["status"], message["headers"])
             elif message["type"] in ("http.response.body", "websocket.http.response.body"):
                 unsent = unsent - len(message.get("body", b"")) if message.get("more_body") else 0
             elif message["type"] == "websocket.close":
                 # The server answers 403, unless the handshake already has its status.
-                await settle(self._gate.respond(admission, 403))
+                await respond(403)
                 unsent = 0
             if unsent <= 0:
                 # Before the end user can send another request, and before the application's background tasks.
                 await settle(self._gate.finish(admission))
+            withheld = None
             await send(message)
 
+        async def receive_and_note_disconnect() -> Message:
+            nonlocal disconnected
+            message = await receive()
+            disconnected |= message["type"] == "http.disconnect"
+            return message
+
         try:
-            await self.app(scope, receive, send_with_headers)
+            await self.app(scope, receive_and_note_disconnect, send_with_headers)
+            if withheld:
+                # A disconnect cancelled the response while it was settled. Outer middleware still needs its status.
+                with suppress(OSError):
+                    await send(withheld)
         except Exception:
-            await settle(self._gate.respond(admission, 500))
+            # An end user can make a request fail by disconnecting, which must not make it free.
+            if not disconnected:
+                await respond(500)
             raise
         finally:
             await settle(self._gate.finish(admission))

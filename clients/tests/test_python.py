@@ -1,0 +1,79 @@
+"""Cases that only Python has, run without a driver."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+from uuid import uuid4
+
+import pytest
+from fastapi import FastAPI, Request, Response
+from fastapi.responses import StreamingResponse
+from starlette.requests import ClientDisconnect
+
+from harness import TIMEOUT_SECONDS
+from leasehold import AsyncClient, Client
+from leasehold.asgi import RateLimitMiddleware
+
+
+def options(address: str, domain: str) -> dict[str, Any]:
+    return {"addresses": address, "domain": domain, "on_unavailable": "deny", "timeout": TIMEOUT_SECONDS}
+
+
+def used(node: str, domain: str, user: str) -> list[int]:
+    with Client(**options(node, domain)) as client:
+        return [usage.used for usage in client.usage({"user": user})]
+
+
+def limit(app: FastAPI, node: str, domain: str, user: str) -> None:
+    app.add_middleware(
+        RateLimitMiddleware,
+        client=AsyncClient(**options(node, domain)),
+        attributes=lambda _: {"user": user},
+        count_if={"*": lambda status: status < 500},
+    )
+
+
+def request_and_disconnect(app: FastAPI) -> None:
+    async def receive() -> dict[str, str]:
+        return {"type": "http.disconnect"}
+
+    async def send(_: object) -> None:
+        pass
+
+    scope = {"type": "http", "method": "GET", "path": "/", "query_string": b"", "headers": []}
+    asyncio.run(app(scope | {"client": ("127.0.0.1", 1)}, receive, send))
+
+
+@pytest.mark.parametrize("inner", ["quotas", "bucket"])
+def test_a_disconnect_does_not_hide_the_status_from_an_outer_limiter(node: str, inner: str) -> None:
+    app, user = FastAPI(), uuid4().hex
+
+    async def chunks() -> AsyncIterator[bytes]:
+        yield b"."
+
+    @app.get("/")
+    async def stream() -> Response:
+        return StreamingResponse(chunks())
+
+    async def between(request: Request, call_next: Callable[[Request], Awaitable[Response]]) -> Response:
+        return await call_next(request)
+
+    limit(app, node, inner, user)
+    app.middleware("http")(between)
+    limit(app, node, "basic", user)
+    request_and_disconnect(app)
+    assert used(node, "basic", user) == [1]
+
+
+def test_an_exception_after_a_disconnect_stays_charged(node: str) -> None:
+    app, user = FastAPI(), uuid4().hex
+
+    @app.get("/")
+    async def read(request: Request) -> None:
+        await request.body()
+
+    limit(app, node, "basic", user)
+    with suppress(ClientDisconnect):
+        request_and_disconnect(app)
+    assert used(node, "basic", user) == [1]
