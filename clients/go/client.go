@@ -262,11 +262,14 @@ func (c *Client) record(ctx context.Context, operation string, attributes Attrib
 // send gives the server Config.Timeout and not the context's deadline. A gRPC caller chooses that, and could force a
 // rule to fail open with a short one.
 func (c *Client) send(ctx context.Context, operation string, request call) (*reply, error) {
+	return c.sendWithin(ctx, operation, request, c.config.Timeout)
+}
+
+func (c *Client) sendWithin(ctx context.Context, operation string, request call, remaining time.Duration) (*reply, error) {
 	body, err := request.encode()
 	if err != nil {
 		return nil, err
 	}
-	remaining := c.config.Timeout
 	var failures []string
 	for index, e := range c.preferred() {
 		started, timeout := time.Now(), remaining

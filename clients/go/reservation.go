@@ -133,25 +133,38 @@ func (c *Client) forget(h *Hold) {
 }
 
 func (c *Client) renewUntilDone(ctx context.Context, decision Decision, onLost func(error)) {
-	renewedAt := time.Now()
-	for sleep(ctx, decision.ExpiresIn/renewalsPerTTL) == nil {
+	lose := func() {
+		// What a failure mode allowed may never have had a slot.
+		if ctx.Err() == nil && !decision.Degraded {
+			c.warn("reservation lost", "it was not renewed within the rule's reservation_ttl")
+			if onLost != nil {
+				onLost(ErrReservationLost)
+			}
+		}
+	}
+	ttl := decision.ExpiresIn
+	expiresAt := time.Now().Add(ttl)
+	expiry := time.AfterFunc(ttl, func() {
+		if c.config.OnUnavailable == Deny {
+			lose()
+		}
+	})
+	defer expiry.Stop()
+	for sleep(ctx, ttl/renewalsPerTTL) == nil {
 		started := time.Now()
-		open, err := c.Renew(ctx, decision.Reservation)
+		// An address that hangs must leave time for the next before the reservation expires.
+		timeout := min(c.config.Timeout, max(expiresAt.Sub(started), ttl/renewalsPerTTL))
+		r, err := c.sendWithin(ctx, "renew", call{Reservation: decision.Reservation}, timeout)
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
 			c.warn("renewal failed", err)
-			open = c.config.OnUnavailable == Allow || time.Since(renewedAt) < decision.ExpiresIn
+		case r.Renewed:
+			expiresAt = started.Add(ttl)
+			expiry.Reset(time.Until(expiresAt))
 		default:
-			renewedAt = started
-		}
-		// What a failure mode allowed may never have had a slot.
-		if !open && !decision.Degraded {
-			c.warn("reservation lost", "it was not renewed within the rule's reservation_ttl")
-			if onLost != nil {
-				onLost(ErrReservationLost)
-			}
+			lose()
 		}
 	}
 }

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from harness import TIMEOUT_SECONDS, Driver, DriverError, Relay, Subject, cancellable, running
+from harness import TIMEOUT_SECONDS, Driver, DriverError, Relay, Subject, cancellable, polling, running
 
 
 def test_a_reservation_is_settled_once(client: Subject) -> None:
@@ -68,7 +68,27 @@ def test_a_hold_retries_renewal_until_its_slot_has_expired(client: Subject, rela
         relay.wait_for("renew")
         relay.fault = "overload"
         assert lost.result(TIMEOUT_SECONDS)
-    assert all(kind in client.driver("warnings") for kind in ("renewal failed", "settling failed"))
+    assert all(kind in client.driver("warnings") for kind in ("reservation lost", "settling failed"))
+
+
+def test_a_slot_is_lost_while_its_renewal_hangs(client: Subject, relay: Relay, block: str) -> None:
+    client.connect("expiring", addresses=[relay.address], timeout_ms=3_600_000)
+    with running(client, "hold", block) as lost:
+        relay.wait_for("renew")
+        with relay.pause:
+            relay.wait_for("settle")
+        assert lost.result(TIMEOUT_SECONDS)
+
+
+def test_a_renewal_that_hangs_is_repeated(client: Subject, relay: Relay, block: str) -> None:
+    client.connect("expiring", addresses=[relay.address], on_unavailable="allow", timeout_ms=3_600_000)
+    with running(client, "hold", block):
+        relay.wait_for("renew")
+        with relay.pause:
+            for _ in polling("a renewal has timed out"):
+                if sum(call.path == "/v1/renew" for call in relay.calls) - relay.answered.count("/v1/renew") >= 2:
+                    break
+    assert "renewal failed" in client.driver("warnings")
 
 
 @cancellable

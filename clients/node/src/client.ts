@@ -140,8 +140,13 @@ export class Client {
   }
 
   /** Restarts the time until the reservation expires. False if it is not open. */
-  async renew(reservation: string | undefined): Promise<boolean> {
-    return !!reservation && (await this.#send("renew", { reservation })).body.renewed;
+  renew(reservation: string | undefined): Promise<boolean> {
+    return this.renewWithin(reservation, Infinity);
+  }
+
+  /** @internal */
+  async renewWithin(reservation: string | undefined, withinMs: number): Promise<boolean> {
+    return !!reservation && (await this.#send("renew", { reservation }, undefined, withinMs)).body.renewed;
   }
 
   /** Reserves, renews while `work` runs, and settles however it ends. Throws DeniedError if not allowed. */
@@ -330,10 +335,10 @@ export class Client {
     return this.#send(operation, { domain: this.#options.domain, ...call }, signal);
   }
 
-  async #send(operation: string, call: Call, signal?: AbortSignal): Promise<Reply> {
+  async #send(operation: string, call: Call, signal?: AbortSignal, withinMs = Infinity): Promise<Reply> {
     const body = encode(call);
     const now = performance.now();
-    let remainingMs = this.#timeoutMs;
+    let remainingMs = Math.min(this.#timeoutMs, withinMs);
     const endpoints = this.#endpoints.toSorted((a, b) => Math.max(a.avoidUntil, now) - Math.max(b.avoidUntil, now));
     const failures: string[] = [];
     for (const endpoint of endpoints) {

@@ -18,6 +18,7 @@ export class Hold {
   readonly #lost = new AbortController();
   #renewedAt = performance.now();
   #timer?: NodeJS.Timeout;
+  #expiry?: NodeJS.Timeout;
 
   /** @internal */
   constructor(client: Client, decision: Decision) {
@@ -26,6 +27,7 @@ export class Hold {
     if (!decision.reservation || !decision.expiresInMs) return;
     client.unsettled.add(this);
     this.#schedule(decision.expiresInMs);
+    this.#expectRenewal(decision.expiresInMs);
   }
 
   /** Aborts if the reservation has expired, so that another caller may have its slot. */
@@ -56,6 +58,7 @@ export class Hold {
   /** @internal */
   stopRenewing(): void {
     clearTimeout(this.#timer);
+    clearTimeout(this.#expiry);
     this.#timer = undefined;
   }
 
@@ -76,20 +79,31 @@ export class Hold {
 
   async #renew(ttlMs: number): Promise<void> {
     const started = performance.now();
-    let lost: boolean;
-    try {
-      lost = !(await this.#client.renew(this.decision.reservation));
-      this.#renewedAt = started;
-    } catch (error) {
-      this.#client.warn("renewal failed", error);
-      lost = !this.#client.failsOpen && performance.now() - this.#renewedAt >= ttlMs;
-    }
+    // An address that hangs must leave time for the next before the reservation expires.
+    const withinMs = Math.max(this.#renewedAt + ttlMs - started, ttlMs / RENEWALS_PER_TTL);
+    const renewed = await this.#client
+      .renewWithin(this.decision.reservation, withinMs)
+      .catch((error) => this.#client.warn("renewal failed", error));
     if (!this.#timer) return;
     this.#schedule(ttlMs);
+    if (renewed) {
+      this.#renewedAt = started;
+      this.#expectRenewal(ttlMs);
+    } else if (renewed === false) this.#lose();
+  }
+
+  #expectRenewal(ttlMs: number): void {
+    clearTimeout(this.#expiry);
+    if (this.#client.failsOpen) return;
+    const leftMs = this.#renewedAt + ttlMs - performance.now();
+    if (leftMs <= 0) this.#lose();
+    else this.#expiry = setTimeout(() => this.#expectRenewal(ttlMs), Math.min(leftMs, TIMER_MS_MAX)).unref();
+  }
+
+  #lose(): void {
     // What a failure mode allowed may never have had a slot.
-    if (lost && !this.decision.degraded) {
-      this.#client.warn("reservation lost", "it was not renewed within the rule's reservation_ttl");
-      this.#lost.abort(new Error("reservation lost"));
-    }
+    if (this.decision.degraded) return;
+    this.#client.warn("reservation lost", "it was not renewed within the rule's reservation_ttl");
+    this.#lost.abort(new Error("reservation lost"));
   }
 }

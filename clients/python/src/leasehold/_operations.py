@@ -67,7 +67,7 @@ Steps = Generator[Post | Turn | Awaitable[object] | float, Any, T]
 class Hold:
     """A reservation that is renewed while a block runs, and settled when it ends."""
 
-    __slots__ = ("_open", "_renewed_at", "_stop_renewing", "cost", "costs", "decision", "lost")
+    __slots__ = ("_lost_at", "_open", "_renewed_at", "_stop_renewing", "cost", "costs", "decision")
 
     def __init__(self, decision: Decision) -> None:
         self.decision = decision
@@ -75,11 +75,20 @@ class Hold:
         """Set it to the true cost. Otherwise the estimate stands."""
         self.costs: dict[str, int] = {}
         """The true cost for single rules."""
-        self.lost = False
-        """The reservation expired, so another caller may have its slot."""
+        self._lost_at = math.inf
         self._open = decision.reservation is not None
         self._renewed_at = time.monotonic()
         self._stop_renewing: Callable[[], object] = lambda: None
+
+    @property
+    def lost(self) -> bool:
+        """The reservation expired, so another caller may have its slot."""
+        return time.monotonic() >= self._lost_at
+
+    def _lose_at(self, moment: float) -> None:
+        # What a failure mode allowed may never have had a slot.
+        if self._open and not self.lost and not self.decision.degraded:
+            self._lost_at = moment
 
 
 class BaseClient(ABC):
@@ -186,10 +195,10 @@ class BaseClient(ABC):
         reply = yield from self._send("settle", reservation=reservation, cost=cost, costs=costs or None)
         return bool(reply.body["settled"])
 
-    def _renew(self, reservation: str | None) -> Steps[bool]:
+    def _renew(self, reservation: str | None, timeout: float | None = None) -> Steps[bool]:
         if not reservation:
             return False
-        reply = yield from self._send("renew", reservation=reservation)
+        reply = yield from self._send_body("renew", encode({"reservation": reservation}), timeout=timeout)
         return bool(reply.body["renewed"])
 
     def _keep(self, decision: Decision) -> Hold:
@@ -197,6 +206,7 @@ class BaseClient(ABC):
         hold = Hold(decision)
         if decision.reservation and decision.expires_in:
             self._unsettled[hold] = os.getpid()
+            self._expect_renewal(hold)
             hold._stop_renewing = self._start_renewing(hold, decision.expires_in / RENEWALS_PER_TTL)
         return hold
 
@@ -209,23 +219,33 @@ class BaseClient(ABC):
         """Runs the steps in the background. The returned function tells whether they still run."""
 
     def _renew_hold(self, hold: Hold) -> Steps[None]:
-        started = time.monotonic()
+        started, ttl = time.monotonic(), hold.decision.expires_in or 0
+        # An address that hangs must leave time for the next before the reservation expires.
+        timeout = min(self._timeout, max(hold._renewed_at + ttl - started, ttl / RENEWALS_PER_TTL))
         try:
-            lost = not (yield from self._renew(hold.decision.reservation))
-            hold._renewed_at = started
+            if (yield from self._renew(hold.decision.reservation, timeout)):
+                hold._renewed_at = started
+                self._expect_renewal(hold)
+            else:
+                hold._lose_at(started)
         except LeaseholdError as error:
             self._warn("renewal failed", error)
-            expired = time.monotonic() - hold._renewed_at >= (hold.decision.expires_in or 0)
-            lost = expired and self._on_unavailable == "deny"
-        # What a failure mode allowed may never have had a slot.
-        if lost and hold._open and not hold.decision.degraded:
-            hold.lost = True
+        self._warn_if_lost(hold)
+
+    def _expect_renewal(self, hold: Hold) -> None:
+        if self._on_unavailable == "deny":
+            hold._lose_at(hold._renewed_at + (hold.decision.expires_in or 0))
+
+    def _warn_if_lost(self, hold: Hold) -> None:
+        if hold.lost:
             self._warn("reservation lost", "it was not renewed within the rule's reservation_ttl")
 
     def _release(self, hold: Hold) -> Steps[None]:
         """Only the first call has an effect. An outage is no error, because the work is done."""
         if not hold._open:
             return
+        hold._lose_at(math.inf)
+        self._warn_if_lost(hold)
         hold._open = False
         hold._stop_renewing()
         try:
@@ -305,8 +325,10 @@ class BaseClient(ABC):
     def _send(self, operation: str, **fields: object) -> Steps[Reply]:
         return self._send_body(operation, encode(fields))
 
-    def _send_body(self, operation: str, body: bytes, *, cancel_if_abandoned: bool = False) -> Steps[Reply]:
-        now, remaining = time.monotonic(), self._timeout
+    def _send_body(
+        self, operation: str, body: bytes, *, timeout: float | None = None, cancel_if_abandoned: bool = False
+    ) -> Steps[Reply]:
+        now, remaining = time.monotonic(), timeout or self._timeout
         endpoints = sorted(self._endpoints, key=lambda endpoint: max(endpoint.avoid_until, now))
         failures = []
         for endpoint in endpoints:
