@@ -52,6 +52,11 @@ limits:
   - { name: shaped, per: [user], limit: 1/minute, algorithm: shaper, queue: 5 }
   - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1s }
 ---
+domain: stalled
+limits:
+  - { name: shaped, per: [user], limit: 1/hour, algorithm: shaper, queue: 5 }
+  - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1h }
+---
 domain: store
 limits:
   - { name: store, per: [user, key], limit: 3/hour, algorithm: sliding_log }

@@ -7,7 +7,7 @@ from http.client import IncompleteRead
 
 import pytest
 
-from harness import FRAMEWORKS, Relay, Subject
+from harness import FRAMEWORKS, Relay, Subject, polling
 
 streaming = pytest.mark.parametrize("app", [name for name in FRAMEWORKS if name != "grpc"], indirect=True)
 
@@ -80,6 +80,17 @@ def test_a_disconnect_while_reserving_releases_the_slot(app: Subject, relay: Rel
             relay.wait_for("reserve")
         app.request(x_skip=1)
     relay.wait_for("settle")
+
+
+@pytest.mark.parametrize("app", ["express", "fastify", "net-http"], indirect=True)
+def test_a_disconnect_ends_the_wait_for_a_shapers_turn(app: Subject, relay: Relay) -> None:
+    app.connect("stalled", addresses=[relay.address]).serve()
+    app.call()
+    with app.start():
+        for _ in polling("the request has its slot"):
+            if app.call("peek")["remaining"][1] == 0:
+                break
+    assert relay.wait_for("settle").body["cost"] == 0
 
 
 @pytest.mark.parametrize("app", ["express", "fastify"], indirect=True)

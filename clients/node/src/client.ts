@@ -232,12 +232,13 @@ export class Client {
     return this.#options.onUnavailable === "allow";
   }
 
-  /** @internal */
+  /** @internal `turnSignal` ends only the wait for a shaper's turn, and is made only if there is one. */
   async decide(
     operation: "check" | "reserve",
     call: Call,
     options: CheckOptions,
     requestId = options.requestId,
+    turnSignal?: () => AbortSignal,
   ): Promise<Decision> {
     const { cost = 1, limits, maxWaitMs = 0, signal } = options;
     checkCost(cost);
@@ -255,7 +256,8 @@ export class Client {
     let unresolved: Decision | undefined;
     for (;;) {
       const id = attemptId(requestId, attempt);
-      const decision = await this.#decideOnce(operation, { ...call, cost, limits, request_id: id }, mayCancel, signal);
+      const sent = { ...call, cost, limits, request_id: id };
+      const decision = await this.#decideOnce(operation, sent, mayCancel, signal, turnSignal);
       if (unresolved && decision.degraded && !decision.reservation) {
         decision.reservation = unresolved.reservation;
         decision.expiresInMs = unresolved.expiresInMs;
@@ -282,7 +284,13 @@ export class Client {
     }
   }
 
-  async #decideOnce(operation: string, call: Call, mayCancel: boolean, signal?: AbortSignal): Promise<Decision> {
+  async #decideOnce(
+    operation: string,
+    call: Call,
+    mayCancel: boolean,
+    signal?: AbortSignal,
+    turnSignal?: () => AbortSignal,
+  ): Promise<Decision> {
     signal?.throwIfAborted();
     if (mayCancel) this.unsettled.add(call);
     try {
@@ -290,7 +298,7 @@ export class Client {
       const reply = await this.#call(operation, call, mayCancel ? undefined : signal);
       const decision = decisionOf(reply);
       const waitMs = decision.allowed && call.cost ? (reply.body.wait_ms ?? 0) : 0;
-      if (waitMs || signal?.aborted) await this.#waitForTurn(decision, waitMs, mayCancel, signal);
+      if (waitMs || signal?.aborted) await this.#waitForTurn(decision, waitMs, mayCancel, signal ?? turnSignal?.());
       return decision;
     } catch (error) {
       if (!(error instanceof UnavailableError)) throw error;

@@ -82,9 +82,11 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
     const limits = await options.limits?.(request);
     // Without a request id and a full reservation, a sidecar can answer from its leases.
     const call = { attributes, slots_only: this.#countIf.size === 0 || cost === 0 };
-    const signal = maxWaitMs ? abortOnClose(response) : undefined;
+    let closed: AbortSignal | undefined;
+    const watchClose = () => (closed ??= abortOnClose(request.socket, response));
+    const signal = maxWaitMs ? watchClose() : undefined;
     try {
-      const decision = await client.decide("reserve", call, { cost, limits, maxWaitMs, signal });
+      const decision = await client.decide("reserve", call, { cost, limits, maxWaitMs, signal }, undefined, watchClose);
       if (!decision.allowed) return refusal(decision.status, decision.headers);
       if (decision.reservation) {
         const hold = new Hold(client, decision);
@@ -100,7 +102,7 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
       }
       return { headers: decision.headers };
     } catch (error) {
-      if (signal?.aborted) return refusal(503);
+      if (closed?.aborted) return refusal(503);
       if (!(error instanceof RejectedError)) throw error;
       client.warn("request refused", error);
       return refusal([400, 413].includes(error.serverStatus) ? 400 : 500);
@@ -155,7 +157,8 @@ function hasLostPeer(socket: IncomingMessage["socket"]): boolean {
   return !socket.remoteAddress && (socket.destroyed || Boolean(socket.localAddress));
 }
 
-function abortOnClose(response: ServerResponse): AbortSignal {
+function abortOnClose(socket: IncomingMessage["socket"], response: ServerResponse): AbortSignal {
+  if (socket.destroyed) return AbortSignal.abort();
   const controller = new AbortController();
   response.once("close", () => controller.abort());
   return controller.signal;
