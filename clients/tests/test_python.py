@@ -1,6 +1,9 @@
 """Cases that only Python has, run without a driver."""
 
 import asyncio
+import signal
+import subprocess
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -11,7 +14,7 @@ from fastapi import FastAPI, Request, Response
 from fastapi.responses import StreamingResponse
 from starlette.requests import ClientDisconnect
 
-from harness import TIMEOUT_SECONDS
+from harness import TIMEOUT_SECONDS, Relay, polling
 from leasehold import AsyncClient, Client
 from leasehold.asgi import RateLimitMiddleware
 
@@ -77,3 +80,32 @@ def test_an_exception_after_a_disconnect_stays_charged(node: str) -> None:
     with suppress(ClientDisconnect):
         request_and_disconnect(app)
     assert used(node, "basic", user) == [1]
+
+
+PROGRAM = """import leasehold, os, signal, sys
+signal.signal(signal.SIGINT, signal.default_int_handler)
+client = leasehold.Client(sys.argv[1], domain="quotas", on_unavailable="deny", timeout=60)
+with client, client.hold({"user": sys.argv[2]}, cost=70) as hold:
+    if not os.fork():
+        sys.exit()
+    os.wait()
+    hold.cost = 12"""
+
+
+def test_a_forked_child_does_not_settle_its_parents_hold(node: str) -> None:
+    user = uuid4().hex
+    subprocess.run([sys.executable, "-c", PROGRAM, node, user], check=True, timeout=TIMEOUT_SECONDS)
+    assert used(node, "quotas", user) == [12, 0]
+
+
+def test_an_interrupt_cancels_the_reservation(node: str, relay: Relay) -> None:
+    user = uuid4().hex
+    with subprocess.Popen([sys.executable, "-c", PROGRAM, relay.address, user], stderr=subprocess.DEVNULL) as process:
+        with relay.pause:
+            relay.wait_for("reserve")
+            process.send_signal(signal.SIGINT)
+            for _ in polling("the interrupt has arrived"):
+                if len(relay.calls) > 1 or process.poll() is not None:
+                    break
+        assert process.wait(TIMEOUT_SECONDS) == -signal.SIGINT
+    assert ("/v1/settle" in relay.answered, used(node, "quotas", user)) == (True, [0, 0])

@@ -1,6 +1,7 @@
 """The blocking and the asyncio client, which do the I/O for the steps of _operations."""
 
 import asyncio
+import json
 import os
 import threading
 import time
@@ -149,7 +150,7 @@ class Client(BaseClient):
                 return cast(T, done.value)
             if isinstance(step, Post):
                 try:
-                    result = self._pools[step.endpoint].post(step.path, step.body, step.timeout)
+                    result = self._post(step)
                 except OSError as error:
                     result = error
             elif isinstance(step, Turn):
@@ -160,6 +161,20 @@ class Client(BaseClient):
             else:
                 result = None
                 time.sleep(step)
+
+    def _post(self, step: Post) -> Response:
+        pool = self._pools[step.endpoint]
+        try:
+            return pool.post(step.path, step.body, step.timeout)
+        except OSError:
+            raise
+        except BaseException:
+            # Only the response has the id that releases the slot. The server repeats it for the same request id.
+            if step.cancel_if_abandoned and "request_id" in json.loads(step.body):
+                with suppress(OSError, LeaseholdError):
+                    response = pool.post(step.path, step.body, step.timeout)
+                    self._run(self._cancel(decode("reserve", *response).decision()))
+            raise
 
     def _wait(self, turn: Turn) -> None:
         hold = self._keep(turn.decision)

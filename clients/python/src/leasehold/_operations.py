@@ -67,7 +67,7 @@ Steps = Generator[Post | Turn | Awaitable[object] | float, Any, T]
 class Hold:
     """A reservation that is renewed while a block runs, and settled when it ends."""
 
-    __slots__ = ("_lost_at", "_open", "_renewed_at", "_stop_renewing", "cost", "costs", "decision")
+    __slots__ = ("_lost_at", "_open", "_pid", "_renewed_at", "_stop_renewing", "cost", "costs", "decision")
 
     def __init__(self, decision: Decision) -> None:
         self.decision = decision
@@ -77,6 +77,7 @@ class Hold:
         """The true cost for single rules."""
         self._lost_at = math.inf
         self._open = decision.reservation is not None
+        self._pid = os.getpid()
         self._renewed_at = time.monotonic()
         self._stop_renewing: Callable[[], object] = lambda: None
 
@@ -242,7 +243,8 @@ class BaseClient(ABC):
 
     def _release(self, hold: Hold) -> Steps[None]:
         """Only the first call has an effect. An outage is no error, because the work is done."""
-        if not hold._open:
+        # A forked child leaves the reservation to its parent.
+        if not hold._open or hold._pid != os.getpid():
             return
         hold._lose_at(math.inf)
         self._warn_if_lost(hold)
