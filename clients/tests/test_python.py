@@ -109,3 +109,10 @@ def test_an_interrupt_cancels_the_reservation(node: str, relay: Relay) -> None:
                     break
         assert process.wait(TIMEOUT_SECONDS) == -signal.SIGINT
     assert ("/v1/settle" in relay.answered, used(node, "quotas", user)) == (True, [0, 0])
+
+
+def test_a_timeout_either_works_or_is_rejected(node: str) -> None:
+    assert Client(**options(node, "basic") | {"timeout": 2_147_483}).check({"user": uuid4().hex})
+    for timeout in (1e10, sys.maxsize):
+        with pytest.raises(ValueError, match="timeout: .* at most 2147483"):
+            Client(**options(node, "basic") | {"timeout": timeout})

@@ -31,6 +31,8 @@ from ._messages import (
 from ._request_ids import AdmittedIds, attempt_id, needs_new_id
 from ._transport import Endpoint
 
+# A socket takes its timeout as 32 bits of milliseconds.
+TIMEOUT_SECONDS_MAX = 2_147_483
 # An address that failed is tried last for this long.
 AVOID_SECONDS = 5
 # Each kind of warning is logged at most once in this time.
@@ -114,8 +116,8 @@ class BaseClient(ABC):
             raise ValueError("domain: name the domain of your rules")
         if on_unavailable not in ("allow", "deny"):
             raise ValueError('on_unavailable: choose "allow" (fail open) or "deny" (fail closed)')
-        if not isinstance(timeout, int | float) or not 0 < timeout < math.inf:
-            raise ValueError("timeout: use a positive number of seconds")
+        if not isinstance(timeout, int | float) or not 0 < timeout <= TIMEOUT_SECONDS_MAX:
+            raise ValueError(f"timeout: use a positive number of seconds, at most {TIMEOUT_SECONDS_MAX}")
         if not isinstance(tls, ssl.SSLContext | None):
             raise TypeError('tls: use an SSLContext, such as ssl.create_default_context(cafile="ca.pem")')
         api_key = (api_key or "").strip()
