@@ -94,7 +94,7 @@ impl FileRules {
         versions.persist(versions.first()).map_err(LoadError::Mistakes)?;
         // *Pushed* rules have no files: the embedding process, such as an xDS client, passes them to `replace`.
         if source != Source::Pushed {
-            first.since = versions.effective_since(&first);
+            versions.date(&mut first);
             in_force.activate_initial(in_force.with_meters(first, None));
         }
         let state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
@@ -316,8 +316,7 @@ impl FileRules {
 
     fn accept(&self, next: RuleBook) -> RulesVersion {
         let mut next = self.in_force.with_meters(next, None);
-        let since = self.versions.effective_since(&next.book);
-        Arc::make_mut(&mut next.book).since = since;
+        self.versions.date(Arc::make_mut(&mut next.book));
         self.in_force.accept(next)
     }
 

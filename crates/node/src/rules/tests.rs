@@ -68,7 +68,7 @@ fn rename_over(path: &Path, text: &str) {
 }
 
 #[test]
-fn a_restart_dates_the_rules_anew_unless_counters_are_stored_and_the_rules_are_unchanged() {
+fn a_restart_dates_the_rule_set_anew_but_not_the_unchanged_limits_of_stored_counters() {
     let ((_folder, path, first), data) =
         (one_file(&rule_yaml("d", 5)), tempfile::tempdir().expect("a folder"));
     let start = |data| {
@@ -78,13 +78,17 @@ fn a_restart_dates_the_rules_anew_unless_counters_are_stored_and_the_rules_are_u
     };
     assert!(book(&start(None)).since > book(&first).since);
 
+    let limit_since = |rules: &FileRules| {
+        let book = book(rules);
+        book.since_of("d", &book.matching("d", &[]).expect("the domain")[0])
+    };
     let stored = start(Some(data.path()));
-    let before = book(&stored).since;
     stored.put(&rule_yaml("d", 6), None).expect("valid rules");
-    assert!(book(&stored).since > before);
-    assert_eq!(book(&start(Some(data.path()))).since, book(&stored).since);
+    let restarted = start(Some(data.path()));
+    assert!(book(&restarted).since > book(&stored).since);
+    assert_eq!(limit_since(&restarted), book(&stored).since);
     fs::write(&path, rule_yaml("d", 7)).expect("written");
-    assert!(book(&start(Some(data.path()))).since > book(&stored).since);
+    assert!(limit_since(&start(Some(data.path()))) > book(&restarted).since);
 }
 
 #[test]

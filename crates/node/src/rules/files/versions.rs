@@ -62,25 +62,24 @@ impl Versions {
         })
     }
 
-    /// The time from which a rule set that is about to be activated applies. Sidecars tell a restarted node's rules from the
-    /// earlier ones by it. With stored counters, unchanged rules keep their time, from which those counters refill.
-    pub(super) fn effective_since(&self, book: &RuleBook) -> Stamp {
-        // The shard's clock follows wall time.
-        let now = Stamp(clock::wall().0);
-        let file = match self {
-            Self::InMemory(clock) => return clock.as_ref().map_or(now, ShardClock::now),
-            Self::Stored { file, .. } => file.with_file_name(SINCE_FILE),
+    /// Dates a rule set that is about to be activated. By that time, sidecars tell a restarted node's rules from earlier ones.
+    /// With stored counters, the limits of unchanged rules keep their older time, from which those counters refill.
+    pub(super) fn date(&self, book: &mut RuleBook) {
+        let (clock, file) = match self {
+            Self::InMemory(clock) => (clock.as_ref(), None),
+            Self::Stored { file, .. } => (None, Some(file.with_file_name(SINCE_FILE))),
         };
+        // The shard's clock follows wall time.
+        book.since = clock.map_or_else(|| Stamp(clock::wall().0), ShardClock::now);
+        let Some(file) = file else { return };
         let hashes = book.domains.values().map(|domain| domain.secret.session(domain.source.as_bytes()));
         let digest = format!("{:032x} ", hashes.fold(0, u128::wrapping_add));
         let stored = std::fs::read_to_string(&file).unwrap_or_default();
         if let Some(Ok(since)) = stored.strip_prefix(&digest).map(|since| since.trim().parse()) {
-            return Stamp(since);
-        }
-        if let Err(error) = atomic_file::write(&file, &format!("{digest}{}\n", now.0)) {
+            book.follow(&RuleBook { since: Stamp(since), ..book.clone() });
+        } else if let Err(error) = atomic_file::write(&file, &format!("{digest}{}\n", book.since.0)) {
             tracing::warn!(%error, "after a restart, these rules will count as changed");
         }
-        now
     }
 }
 
