@@ -55,10 +55,16 @@ fn escapes_in_an_access_log_are_decoded() {
 }
 
 #[test]
-fn a_wrapped_line_wins_over_the_fields_of_its_shipper() {
-    let line = serde_json::json!({ "path": "/var/log/access.log", "message": nginx("GET /login", "-") });
+fn a_wrapped_line_wins_over_the_path_of_its_shipper() {
+    let line = serde_json::json!({ "path": "/var/log/access.log", "ip": "192.0.2.1", "message": nginx("GET /login", "-") });
     check(&line.to_string(), None, ("path", "/login"), None);
-    check(r#"{"ts":1772618400,"path":"/login","message":"path=/a took=3"}"#, None, ("path", "/login"), None);
+    check(&line.to_string(), None, ("ip", "192.0.2.1"), None);
+    check(
+        r#"{"time":1772618400,"path":"/login","message":"path=/a time=3"}"#,
+        None,
+        ("path", "/login"),
+        None,
+    );
 }
 
 #[test]

@@ -14,17 +14,17 @@ pub(super) fn split(line: &str) -> Result<Vec<(String, String)>, String> {
     let wrapped = MESSAGES.into_iter().filter_map(member).find_map(|message| {
         if message.starts_with('{') { members(message).ok() } else { text::split(message).map(owned) }
     });
-    if member("log").and(member("stream")).is_some() {
-        if wrapped.is_none() {
-            return Err("the container's output in `log` is not an access log line".to_owned());
-        }
-        // Docker's time should count only if the wrapped line has none. A nested name has that lower priority.
-        fields.iter_mut().filter(|(name, _)| name == "time").for_each(|(name, _)| name.insert_str(0, "log."));
+    let is_docker = member("log").and(member("stream")).is_some();
+    if is_docker && wrapped.is_none() {
+        return Err("the container's output in `log` is not an access log line".to_owned());
     }
-    // Of equal names the first counts. Around a whole log line, `path` and `time` are the shipper's.
-    let wrapped = wrapped.unwrap_or_default();
-    let at = if wrapped.iter().any(|(name, _)| name == "time") { 0 } else { fields.len() };
-    fields.splice(at..at, wrapped);
+    // A `time` without a colon is more likely a duration in an application's message.
+    if is_docker || wrapped.iter().flatten().any(|(name, value)| name == "time" && value.contains(':')) {
+        // These are the shipper's, and count only if the wrapped line has none. A nested name has that lower priority.
+        let of_shipper = fields.iter_mut().filter(|(name, _)| name == "time" || name == "path");
+        of_shipper.for_each(|(name, _)| name.insert_str(0, "log."));
+    }
+    fields.extend(wrapped.into_iter().flatten());
     Ok(fields)
 }
 
