@@ -19,8 +19,8 @@ from leasehold import AsyncClient, Client
 from leasehold.asgi import RateLimitMiddleware
 
 
-def options(address: str, domain: str) -> dict[str, Any]:
-    return {"addresses": address, "domain": domain, "on_unavailable": "deny", "timeout": TIMEOUT_SECONDS}
+def options(address: str, domain: str, timeout: float = TIMEOUT_SECONDS) -> dict[str, Any]:
+    return {"addresses": address, "domain": domain, "on_unavailable": "deny", "timeout": timeout}
 
 
 def used(node: str, domain: str, user: str) -> list[int]:
@@ -112,7 +112,7 @@ def test_an_interrupt_cancels_the_reservation(node: str, relay: Relay) -> None:
 
 
 def test_a_timeout_either_works_or_is_rejected(node: str) -> None:
-    assert Client(**options(node, "basic") | {"timeout": 2_147_483}).check({"user": uuid4().hex})
+    assert Client(**options(node, "basic", 2_147_483)).check({"user": uuid4().hex})
     for timeout in (1e10, sys.maxsize):
         with pytest.raises(ValueError, match="timeout: .* at most 2147483"):
-            Client(**options(node, "basic") | {"timeout": timeout})
+            Client(**options(node, "basic", timeout))

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from harness import TIMEOUT_SECONDS, Driver, DriverError, Relay, Subject, cancellable, polling, running
+from harness import TIMEOUT_SECONDS, Driver, DriverError, Relay, Subject, cancellable, running
 
 
 def test_a_reservation_is_settled_once(client: Subject) -> None:
@@ -57,37 +57,30 @@ def test_a_hold_renews_until_it_learns_of_a_lost_slot(
 ) -> None:
     language = "node" if client.target == "go" else "go"
     other = Subject(drivers[language], language, client.node).connect("expiring")
-    with running(client.connect("expiring", addresses=[relay.address]), "hold", block) as lost:
+    with running(client.connect("expiring", addresses=[relay.address], on_unavailable="allow"), "hold", block) as lost:
         other.driver("settle", reservation=relay.wait_for("renew").body["reservation"])
         assert lost.result(TIMEOUT_SECONDS)
     assert "reservation lost" in client.driver("warnings")
 
 
 def test_a_hold_retries_renewal_until_its_slot_has_expired(client: Subject, relay: Relay, block: str) -> None:
+    relay.overloaded = b'"reservation"'
     with running(client.connect("expiring", addresses=[relay.address]), "hold", block) as lost:
-        relay.wait_for("renew")
-        relay.fault = "overload"
         assert lost.result(TIMEOUT_SECONDS)
     assert all(kind in client.driver("warnings") for kind in ("reservation lost", "settling failed"))
 
 
 def test_a_slot_is_lost_while_its_renewal_hangs(client: Subject, relay: Relay, block: str) -> None:
-    client.connect("expiring", addresses=[relay.address], timeout_ms=3_600_000)
-    with running(client, "hold", block) as lost:
-        relay.wait_for("renew")
-        with relay.pause:
-            relay.wait_for("settle")
+    relay.delays["/v1/renew"] = 3600
+    with running(client.connect("expiring", addresses=[relay.address], timeout_ms=3_600_000), "hold", block) as lost:
         assert lost.result(TIMEOUT_SECONDS)
 
 
 def test_a_renewal_that_hangs_is_repeated(client: Subject, relay: Relay, block: str) -> None:
+    relay.delays["/v1/renew"] = 3600
     client.connect("expiring", addresses=[relay.address], on_unavailable="allow", timeout_ms=3_600_000)
     with running(client, "hold", block):
-        relay.wait_for("renew")
-        with relay.pause:
-            for _ in polling("a renewal has timed out"):
-                if sum(call.path == "/v1/renew" for call in relay.calls) - relay.answered.count("/v1/renew") >= 2:
-                    break
+        relay.wait_for("renew", 2)
     assert "renewal failed" in client.driver("warnings")
 
 
