@@ -5,8 +5,8 @@
 //! at once and in different orders, so:
 //!
 //! - every part carries the digest of the whole request, and no other request can use its cached reply;
-//! - a charge is rolled back only while a shard remembers the denial or another request, which stops every attempt. After a refusal that is not
-//!   remembered (no room, no leader) the charges stay for the retry;
+//! - a charge is rolled back only while a shard remembers the denial or another request, which stops every attempt. After a
+//!   refusal that is not remembered (no room, no leader) the charges stay for the retry;
 //! - a rollback revokes the cached reply of its charge.
 //!
 //! Digests and revocation are called *request binding*. Below feature level 4 there is neither, and a caller's id
