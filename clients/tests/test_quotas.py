@@ -76,8 +76,12 @@ def test_a_slot_is_lost_while_its_renewal_hangs(client: Subject, relay: Relay, b
         assert lost.result(TIMEOUT_SECONDS)
 
 
-def test_a_renewal_that_hangs_is_repeated(client: Subject, relay: Relay, block: str) -> None:
-    relay.delays["/v1/renew"] = 3600
+@pytest.mark.parametrize("fault", ["hang", "overload"])
+def test_a_renewal_that_fails_is_repeated(client: Subject, relay: Relay, block: str, fault: str) -> None:
+    if fault == "hang":
+        relay.delays["/v1/renew"] = 3600
+    else:
+        relay.overloaded = b'"reservation"'
     client.connect("expiring", addresses=[relay.address], on_unavailable="allow", timeout_ms=3_600_000)
     with running(client, "hold", block):
         relay.wait_for("renew", 2)

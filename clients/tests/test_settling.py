@@ -111,10 +111,11 @@ def test_closing_waits_for_a_request_that_is_ending(app: Subject, relay: Relay, 
 
 
 @one_per_client
-def test_closing_gives_up_after_the_timeout(app: Subject, block: str) -> None:
-    app.connect("quotas", timeout_ms=300, on_unavailable="allow").serve()
+def test_closing_gives_up_after_the_timeout(app: Subject, relay: Relay, block: str) -> None:
+    app.connect("quotas", addresses=[relay.address], timeout_ms=300, on_unavailable="allow").serve()
     with app.start(x_stream=block) as connection, connection.getresponse():
         app.driver("close")
+        assert "/v1/settle" not in relay.answered
 
 
 PROGRAMS = {
