@@ -79,13 +79,21 @@ async fn one_source_cannot_take_all_connections() {
     assert_another_source_is_served(node.admin, 300).await;
 }
 
-/// Holds `connections` open from one source address, and sends a request from another.
+/// Connects from another loopback address, which counts as another source.
+async fn connect_from(source: [u8; 4], server: SocketAddr) -> TcpStream {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind((source, 0).into()).expect("all of 127/8 is this machine's");
+    socket.connect(server).await.expect("the kernel accepts connections").into_std().expect("a socket")
+}
+
+/// Holds `connections` open from one source address, and sends a request from another. Neither is the address of the
+/// readiness probe, whose connection the node may not have closed yet.
 async fn assert_another_source_is_served(listener: SocketAddr, connections: usize) {
-    let held: Vec<TcpStream> = (0..connections).map(|_| connect(listener)).collect();
-    // Another loopback address counts as another source.
-    let other = tokio::net::TcpSocket::new_v4().expect("a socket");
-    other.bind("127.0.0.77:0".parse().expect("an address")).expect("all of 127/8 is this machine's");
-    let mut stream = other.connect(listener).await.expect("the node accepts").into_std().expect("a socket");
+    let mut held = Vec::with_capacity(connections);
+    for _ in 0..connections {
+        held.push(connect_from([127, 0, 0, 76], listener).await);
+    }
+    let mut stream = connect_from([127, 0, 0, 77], listener).await;
     stream.set_nonblocking(false).expect("a mode");
     stream.set_read_timeout(Some(ANSWERS_WITHIN * 5)).expect("a timeout can be set");
     stream
