@@ -318,8 +318,7 @@ export class Client {
       if (mayCancel) await hold.cancel();
       throw error;
     } finally {
-      hold.stopRenewing();
-      this.unsettled.delete(hold);
+      hold.forget();
     }
   }
 

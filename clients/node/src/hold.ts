@@ -37,7 +37,7 @@ export class Hold {
 
   /** @internal An outage is no error, because the work is done. */
   async release(): Promise<void> {
-    this.stopRenewing();
+    this.#stopRenewing();
     try {
       await this.#settle({ cost: this.cost, costs: this.costs });
     } catch (error) {
@@ -45,7 +45,7 @@ export class Hold {
       await this.#settle({}).catch(() => {});
       throw error;
     } finally {
-      this.#client.unsettled.delete(this);
+      this.forget();
     }
   }
 
@@ -55,8 +55,13 @@ export class Hold {
     return this.release();
   }
 
-  /** @internal */
-  stopRenewing(): void {
+  /** @internal Ends the hold without settling it. */
+  forget(): void {
+    this.#stopRenewing();
+    this.#client.unsettled.delete(this);
+  }
+
+  #stopRenewing(): void {
     clearTimeout(this.#timer);
     clearTimeout(this.#expiry);
     this.#timer = undefined;

@@ -185,7 +185,6 @@ class Client(BaseClient):
                 self._run(self._cancel(turn.decision))
             raise
         finally:
-            hold._stop_renewing()
             self._forget(hold)
 
     def _start_renewing(self, hold: Hold, interval: float) -> Callable[[], object]:
@@ -357,7 +356,7 @@ class AsyncClient(BaseClient):
     def _finish_before_close(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = _spawn(work)
         self._unsettled[task] = os.getpid()
-        task.add_done_callback(self._forget)
+        task.add_done_callback(self._unsettled.pop)
         return task
 
     async def _post(self, step: Post) -> Response:
@@ -385,7 +384,6 @@ class AsyncClient(BaseClient):
                 await self._run_shielded(self._cancel(turn.decision))
             raise
         finally:
-            hold._stop_renewing()
             self._forget(hold)
 
     def _start_renewing(self, hold: Hold, interval: float) -> Callable[[], object]:

@@ -205,7 +205,7 @@ class BaseClient(ABC):
         return bool(reply.body["renewed"])
 
     def _keep(self, decision: Decision) -> Hold:
-        """Renews the decision's reservation, if it has one, until `_release`."""
+        """Renews the decision's reservation, if it has one, until `_release` or `_forget`."""
         hold = Hold(decision)
         if decision.reservation and decision.expires_in:
             self._unsettled[hold] = os.getpid()
@@ -262,8 +262,10 @@ class BaseClient(ABC):
         finally:
             self._forget(hold)
 
-    def _forget(self, work: object) -> None:
-        self._unsettled.pop(work, None)
+    def _forget(self, hold: Hold) -> None:
+        """Ends a hold without settling it."""
+        hold._stop_renewing()
+        self._unsettled.pop(hold, None)
 
     def _close(self) -> Steps[None]:
         """Also waits for open holds, because a server that shuts down may not have unwound its requests yet."""
