@@ -9,6 +9,7 @@ mod owners;
 mod peek;
 mod pending_costs;
 mod quotas;
+mod reserve;
 mod retry;
 
 use std::pin::Pin;

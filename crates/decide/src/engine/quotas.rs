@@ -1,12 +1,11 @@
-//! Opens, settles and renews reservations, and reads usage.
+//! Settles and renews reservations, and reads usage.
 //!
 //! Invariant: a reservation is settled in the region that made it, so one shard orders all
 //! attempts. A *part* is what it reserved of one counter.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_limit::check::{Answer, Request, Verdict};
+use leasehold_limit::check::Request;
 use leasehold_limit::late::GRACE;
 use leasehold_limit::rules::{Matched, Rule, Scope};
 use leasehold_limit::{
@@ -14,130 +13,20 @@ use leasehold_limit::{
 };
 use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
-use scopeguard::ScopeGuard;
-use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::owners::{OwnerDemand, apply, call_owners};
 use super::{Engine, require_domain, require_rule};
 use crate::plan::{CallerLimits, KEEP_STORED_LIMIT, unblocked};
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
-use crate::reservation::{Kind, ReservedCounter, nonce_of};
-use crate::{
-    Active, Authority, CheckError, CheckOptions, Host, Region, Reservation, Reserved, RuleUsage, Settlement,
-    bounds,
-};
+use crate::reservation::{Kind, ReservedCounter};
+use crate::{Authority, CheckError, CheckOptions, Host, Region, Reservation, RuleUsage, Settlement, bounds};
 
-/// Middleware releases a slot after its response, which the end user's next request can overtake. That request is therefore
-/// tried again after this long.
-const RELEASE_WAIT: Duration = Duration::from_millis(25);
-/// The longest that a cancellation waits for a reservation that may still be on its way.
-const IN_FLIGHT_MAX: Duration = Duration::from_secs(60);
 /// The pauses between attempts on counters that a change of the regions has moved. A reservation that was made during the
 /// change reaches them only at its end, which in a small cluster is within seconds.
 const MIGRATION_PAUSES_SECS: [u64; 7] = [1, 2, 2, 4, 8, 16, 32];
 
 impl<A: Authority, H: Host> Engine<A, H> {
-    /// Reserves under `rules`, or else the active ones. Dropping the future cancels a reservation without a request id.
-    pub(super) async fn open_reservation(
-        &self,
-        rules: Option<Arc<Active<H::Meters>>>,
-        request: &Request<'_>,
-        mut options: CheckOptions<'_>,
-    ) -> Result<Reserved, CheckError> {
-        if options.reports_or_refunds()
-            || (!options.reserves_only_slots && request.descriptors.iter().all(|sent| sent.cost == 0))
-        {
-            return Err(bounds::invalid("cost", "a reservation needs an estimate; send at least 1"));
-        }
-        let active = rules.or_else(|| self.host.active()).ok_or_else(|| self.no_rules_error())?;
-        options.reservation_nonce = Some(match request.request_id {
-            None => self.host.nonce(),
-            Some(id) => {
-                let plan = self.planner(&active, request, &options, self.timing(&options)).plan()?;
-                nonce_of(id, request, plan.counter_uses().map(|counter| counter.limit))
-            }
-        });
-        let (started, deadline) = (Instant::now(), self.timing(&options).deadline);
-        let domain = active.book.domains.get(request.domain).filter(|_| !self.host.is_offline(&active.book));
-        let (region, secret) = (active.region.as_ref(), domain.map(|domain| &domain.secret));
-        let plan = || self.planner(&active, request, &options, self.timing(&options)).plan();
-        let reserved_parts = |answer: &Answer| plan().map(|plan| plan.reserved_parts(answer, region));
-        // For a caller that gets no reservation to settle. `cost` is what a part is settled for, if at all.
-        let cancel = |answer: &Answer, cost: &dyn Fn(&ReservedCounter) -> Option<u64>| {
-            // Under a request id, the charges stay for the retry.
-            if request.request_id.is_none()
-                && let (Ok(parts), Some(secret)) = (reserved_parts(answer), secret)
-            {
-                let settle = |part: &ReservedCounter| Some(part.settlement(Some(cost(part)?)));
-                // An attempt may overtake the reservation until that is past its deadline.
-                let in_flight = deadline.0.map(|_| deadline.left(Instant::now()).min(IN_FLIGHT_MAX));
-                let pauses =
-                    [Duration::ZERO, GRACE].into_iter().chain(in_flight.filter(|left| !left.is_zero()));
-                self.apply_again(demands_for(&parts, settle, secret, region), &[], pauses.collect());
-            }
-        };
-        let cancel_if_late = |answer: &Answer| {
-            // Some owners have admitted it without waiting for the others.
-            let is_charged = answer.degraded
-                && answer.matched().any(|one| {
-                    !one.degraded() && one.decision().is_some_and(|decision| decision.granted > 0)
-                });
-            if is_charged || deadline.left(Instant::now()).is_zero() {
-                cancel(answer, &|part| (is_charged || part.is_late).then_some(0));
-            }
-        };
-        let (active_rules, plan, cancel) = (&active, &plan, &cancel);
-        let attempt = move |options| async move {
-            let cancel_on_drop = scopeguard::guard((), |()| {
-                if let (Ok(plan), Ok(_)) = (plan(), Handle::try_current()) {
-                    // A shadow rule has a hold even if it has refused, so a credit could be for nothing.
-                    let undecided = plan.into_answer();
-                    let is_shadow = |name: &str| {
-                        undecided.matched().any(|one| one.rule.shadow && *one.rule.name == *name)
-                    };
-                    cancel(&undecided, &|part| Some(if is_shadow(&part.rule) { part.reserved } else { 0 }));
-                }
-            });
-            let answer = self.check_with_rules(Some(Arc::clone(active_rules)), request, options).await;
-            ScopeGuard::into_inner(cancel_on_drop);
-            answer
-        };
-        let mut answer = attempt(options).await?;
-        let lacks_slot =
-            answer.verdict == Verdict::OverLimit && answer.violated().all(|one| one.rule.is_concurrency());
-        let elapsed_at_retry = started.elapsed() + RELEASE_WAIT;
-        if lacks_slot
-            && options.reserves_only_slots
-            && request.request_id.is_none()
-            && options.budget.is_none_or(|budget| budget > 4 * elapsed_at_retry)
-        {
-            sleep(RELEASE_WAIT).await;
-            let mut options = options;
-            options.budget = options.budget.map(|budget| budget - elapsed_at_retry);
-            match attempt(options).await {
-                Ok(second) if second.matched().any(|one| one.degraded() && !one.rule.shadow) => {
-                    cancel_if_late(&second)
-                }
-                Ok(second) => answer = second,
-                Err(_) => {}
-            }
-        }
-        // Only the caller knows whether it will retry under its id, so it gets the means to cancel.
-        let may_be_charged = answer.degraded && request.request_id.is_some();
-        if !answer.is_allowed() && !may_be_charged {
-            cancel_if_late(&answer);
-            return Ok(Reserved { answer, reservation: None });
-        }
-        if options.reserves_only_slots && !answer.matched().any(|one| one.rule.is_concurrency()) {
-            return Ok(Reserved { answer, reservation: None });
-        }
-        let parts = reserved_parts(&answer)?;
-        let reservation = (!options.reserves_only_slots || !parts.is_empty())
-            .then(|| Reservation::new(request.domain, parts, secret));
-        Ok(Reserved { answer, reservation })
-    }
-
     pub(super) async fn close_reservation(
         &self,
         reservation: &Reservation,
@@ -295,7 +184,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 }
 
-fn demands_for(
+pub(super) fn demands_for(
     parts: &[ReservedCounter],
     operation: impl Fn(&ReservedCounter) -> Option<Operation>,
     secret: &DomainSecret,

@@ -1,0 +1,160 @@
+//! Opens reservations.
+//!
+//! Invariant: a caller without a request id gets either a reservation to settle, or its charges cancelled. Under a request
+//! id, the charges stay for the retry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_limit::DomainSecret;
+use leasehold_limit::check::{Answer, Request, Verdict};
+use leasehold_limit::late::GRACE;
+use scopeguard::ScopeGuard;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+
+use super::Engine;
+use super::quotas::demands_for;
+use crate::deadline::Deadline;
+use crate::plan::Plan;
+use crate::reservation::{ReservedCounter, nonce_of};
+use crate::{Active, Authority, CheckError, CheckOptions, Host, Reservation, Reserved, bounds};
+
+/// Middleware releases a slot after its response, which the end user's next request can overtake. That request is therefore
+/// tried again after this long.
+const RELEASE_WAIT: Duration = Duration::from_millis(25);
+/// The longest that a cancellation waits for a reservation that may still be on its way.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(60);
+
+impl<A: Authority, H: Host> Engine<A, H> {
+    /// Reserves under `rules`, or else the active ones. Dropping the future cancels a reservation without a request id.
+    pub(super) async fn open_reservation(
+        &self,
+        rules: Option<Arc<Active<H::Meters>>>,
+        request: &Request<'_>,
+        mut options: CheckOptions<'_>,
+    ) -> Result<Reserved, CheckError> {
+        if options.reports_or_refunds()
+            || (!options.reserves_only_slots && request.descriptors.iter().all(|sent| sent.cost == 0))
+        {
+            return Err(bounds::invalid("cost", "a reservation needs an estimate; send at least 1"));
+        }
+        let active = rules.or_else(|| self.host.active()).ok_or_else(|| self.no_rules_error())?;
+        options.reservation_nonce = Some(match request.request_id {
+            None => self.host.nonce(),
+            Some(id) => {
+                let plan = self.planner(&active, request, &options, self.timing(&options)).plan()?;
+                nonce_of(id, request, plan.counter_uses().map(|counter| counter.limit))
+            }
+        });
+        let deadline = self.timing(&options).deadline;
+        let pending = PendingReservation { engine: self, active, request, options, deadline };
+        let answer = pending.decide().await?;
+        // Only the caller knows whether it will retry under its id, so it gets the means to cancel.
+        let may_be_charged = answer.degraded && request.request_id.is_some();
+        if !answer.is_allowed() && !may_be_charged {
+            pending.cancel_if_late(&answer);
+            return Ok(Reserved { answer, reservation: None });
+        }
+        if options.reserves_only_slots && !answer.matched().any(|one| one.rule.is_concurrency()) {
+            return Ok(Reserved { answer, reservation: None });
+        }
+        let parts = pending.parts(&answer)?;
+        let reservation = (!options.reserves_only_slots || !parts.is_empty())
+            .then(|| Reservation::new(request.domain, parts, pending.secret()));
+        Ok(Reserved { answer, reservation })
+    }
+}
+
+/// A reservation that its caller has not received yet.
+struct PendingReservation<'a, A, H: Host> {
+    engine: &'a Engine<A, H>,
+    active: Arc<Active<H::Meters>>,
+    request: &'a Request<'a>,
+    options: CheckOptions<'a>,
+    deadline: Deadline,
+}
+
+impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
+    /// Tries once, and again after [`RELEASE_WAIT`] if middleware lacks nothing but a slot.
+    async fn decide(&self) -> Result<Answer, CheckError> {
+        let (started, mut options) = (Instant::now(), self.options);
+        let first = self.attempt(options).await?;
+        let lacks_slot =
+            first.verdict == Verdict::OverLimit && first.violated().all(|one| one.rule.is_concurrency());
+        let elapsed_at_retry = started.elapsed() + RELEASE_WAIT;
+        let tries_again = lacks_slot
+            && options.reserves_only_slots
+            && self.request.request_id.is_none()
+            && options.budget.is_none_or(|budget| budget > 4 * elapsed_at_retry);
+        if !tries_again {
+            return Ok(first);
+        }
+        sleep(RELEASE_WAIT).await;
+        options.budget = options.budget.map(|budget| budget - elapsed_at_retry);
+        let Ok(second) = self.attempt(options).await else { return Ok(first) };
+        if second.matched().any(|one| one.degraded() && !one.rule.shadow) {
+            self.cancel_if_late(&second);
+            return Ok(first);
+        }
+        Ok(second)
+    }
+
+    async fn attempt(&self, options: CheckOptions<'a>) -> Result<Answer, CheckError> {
+        let cancel_on_drop = scopeguard::guard(self, Self::cancel_undecided);
+        let answer =
+            self.engine.check_with_rules(Some(Arc::clone(&self.active)), self.request, options).await;
+        ScopeGuard::into_inner(cancel_on_drop);
+        answer
+    }
+
+    fn cancel_undecided(&self) {
+        let (Ok(plan), Ok(_)) = (self.plan(), Handle::try_current()) else { return };
+        // A shadow rule has a hold even if it has refused, so a credit could be for nothing.
+        let undecided = plan.into_answer();
+        let is_shadow =
+            |name: &str| undecided.matched().any(|one| one.rule.shadow && *one.rule.name == *name);
+        self.cancel(&undecided, &|part| Some(if is_shadow(&part.rule) { part.reserved } else { 0 }));
+    }
+
+    fn cancel_if_late(&self, answer: &Answer) {
+        // Some owners have admitted it without waiting for the others.
+        let is_charged = answer.degraded
+            && answer
+                .matched()
+                .any(|one| !one.degraded() && one.decision().is_some_and(|decision| decision.granted > 0));
+        if is_charged || self.deadline.left(Instant::now()).is_zero() {
+            self.cancel(answer, &|part| (is_charged || part.is_late).then_some(0));
+        }
+    }
+
+    /// Settles in the background each part for which there is a `cost`.
+    fn cancel(&self, answer: &Answer, cost: &dyn Fn(&ReservedCounter) -> Option<u64>) {
+        if self.request.request_id.is_some() {
+            return;
+        }
+        let (Ok(parts), Some(secret)) = (self.parts(answer), self.secret()) else { return };
+        let settle = |part: &ReservedCounter| Some(part.settlement(Some(cost(part)?)));
+        let demands = demands_for(&parts, settle, secret, self.active.region.as_ref());
+        // An attempt may overtake the reservation until that is past its deadline.
+        let in_flight = self.deadline.0.map(|_| self.deadline.left(Instant::now()).min(IN_FLIGHT_MAX));
+        let pauses = [Duration::ZERO, GRACE].into_iter().chain(in_flight.filter(|left| !left.is_zero()));
+        self.engine.apply_again(demands, &[], pauses.collect());
+    }
+
+    fn plan(&self) -> Result<Plan, CheckError> {
+        let Self { engine, active, request, options, .. } = self;
+        engine.planner(active, request, options, engine.timing(options)).plan()
+    }
+
+    fn parts(&self, answer: &Answer) -> Result<Vec<ReservedCounter>, CheckError> {
+        Ok(self.plan()?.reserved_parts(answer, self.active.region.as_ref()))
+    }
+
+    /// `None` if no owner has the domain's counters.
+    fn secret(&self) -> Option<&DomainSecret> {
+        let book = &self.active.book;
+        let domain = book.domains.get(self.request.domain).filter(|_| !self.engine.host.is_offline(book));
+        domain.map(|domain| &domain.secret)
+    }
+}
