@@ -108,9 +108,7 @@ impl<U: Upstream> Handle<U> {
             LocalDecision::Denied { .. } => Ok(false),
             LocalDecision::Unknown => {
                 let answer = self.check(cost).await?;
-                if answer.is_allowed() {
-                    await_turn(&answer).await;
-                }
+                await_turn(&answer).await;
                 Ok(answer.is_allowed())
             }
         }

@@ -218,18 +218,9 @@ async fn decide(
         .await
 }
 
-/// Adds the `RateLimit` headers of IETF draft 11, without the older `X-RateLimit-*` ones. They are lists, so those of an
-/// inner layer stay.
+/// Adds the `RateLimit` headers of IETF draft 11, without the older `X-RateLimit-*` ones.
 fn insert_rate_limit_headers(answer: &Answer, headers: &mut HeaderMap) {
-    let mut own = HeaderMap::new();
-    headers::insert(answer, RateLimitFields::Draft11, &XRateLimit::Off, &mut own);
-    for (name, value) in &own {
-        if name.as_str().starts_with("ratelimit") {
-            headers.append(name, value.clone());
-        } else {
-            headers.insert(name, value.clone());
-        }
-    }
+    headers::insert(answer, RateLimitFields::Draft11, &XRateLimit::Off, headers);
 }
 
 fn refusal<B, R: Default>(request: &Request<B>, answer: &Answer) -> Response<R> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_decide::CheckError;
+use leasehold_decide::{CheckError, shaper_turn};
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::Answer;
 use rand::Rng as _;
@@ -55,8 +55,7 @@ impl<U: Upstream> Client<U> {
 
 /// Sleeps until an admitted request's turn under the slowest shaper, if it has one.
 pub(crate) async fn await_turn(answer: &Answer) {
-    let enforced = answer.matched().filter(|matched| !matched.rule.shadow);
-    if let Some(wait) = enforced.filter_map(|matched| matched.decision()?.wait).max() {
+    if let Some(wait) = shaper_turn(answer) {
         sleep(Duration::from_nanos(wait.0)).await;
     }
 }

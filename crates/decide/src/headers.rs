@@ -97,6 +97,7 @@ pub const fn status(verdict: Verdict) -> StatusCode {
 }
 
 /// Adds the selected rate limit headers, `Retry-After`, the degraded marker, and `Cache-Control: no-store` on a denial.
+/// `RateLimit` and `RateLimit-Policy` are lists, so items that are there already stay.
 pub fn insert(answer: &Answer, fields: RateLimitFields, x_rate_limit: &XRateLimit, headers: &mut HeaderMap) {
     insert_limits(answer, fields, x_rate_limit, headers);
     if let Some(RetryAfter::In(wait)) = answer.retry_after() {
@@ -194,7 +195,7 @@ fn insert_draft(answer: &Answer, headers: &mut HeaderMap) {
             push_parameter(&mut text, ";w=", policy.window.secs_ceil().max(1));
         }
     }
-    insert_text(headers, RATE_LIMIT_POLICY, &text);
+    append_list(headers, RATE_LIMIT_POLICY, &text);
     text.clear();
     for item in &items {
         push_name(&mut text, &item.matched.rule.name);
@@ -203,7 +204,7 @@ fn insert_draft(answer: &Answer, headers: &mut HeaderMap) {
             push_parameter(&mut text, ";t=", reset_secs);
         }
     }
-    insert_text(headers, RATE_LIMIT, &text);
+    append_list(headers, RATE_LIMIT, &text);
 }
 
 /// Begins an item: a separator unless it is the first, then the name as a structured string.
@@ -226,9 +227,9 @@ fn push_parameter(list: &mut String, name: &str, value: u64) {
 }
 
 /// Rule names are ASCII, so the text is a valid header; were it not, no header is better than a broken answer.
-fn insert_text(headers: &mut HeaderMap, name: HeaderName, text: &str) {
+fn append_list(headers: &mut HeaderMap, name: HeaderName, text: &str) {
     if let Ok(value) = HeaderValue::from_str(text) {
-        headers.insert(name, value);
+        headers.append(name, value);
     }
 }
 

@@ -37,6 +37,7 @@ pub use options::{CheckOptions, Hits, Usage};
 pub use quotas::{CallerLimit, Reserved, RuleUsage, Settlement};
 pub use region::Region;
 pub use reservation::Reservation;
+pub use shaping::turn as shaper_turn;
 pub use top_keys::TopKeys;
 
 pub use renamed::*;

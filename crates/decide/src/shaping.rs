@@ -44,7 +44,8 @@ impl DelayedAnswers {
 }
 
 /// How long an admitted request has to wait for its turn, if at all.
-pub(crate) fn turn(answer: &Answer) -> Option<Nanos> {
+#[must_use]
+pub fn turn(answer: &Answer) -> Option<Nanos> {
     let enforced = answer.matched().filter(|matched| !matched.rule.shadow);
     let charged = enforced.filter_map(RuleAnswer::decision).filter(|decision| decision.granted > 0);
     let wait = charged.filter_map(|decision| decision.wait).max()?;
