@@ -384,12 +384,15 @@ pub(crate) struct ActiveRules {
     samples: Option<Arc<KeySamples>>,
     /// A closed client has no rules, or their failure modes would go on deciding.
     is_closed: AtomicBool,
+    /// Whether a domain that these rules lack has been logged.
+    warned_of_domain: AtomicBool,
 }
 
 impl ActiveRules {
     fn activate(&self, known: &KnownRules) {
         let active = Active { book: Arc::clone(&known.book), meters: (), region: known.region.clone() };
         self.history.activate(Arc::new(active));
+        self.warned_of_domain.store(false, Ordering::Relaxed);
         self.generation.fetch_add(1, Ordering::Release);
     }
 
@@ -436,8 +439,17 @@ impl Host for ActiveRules {
     /// A client records no metrics here, or below for a request that matches no rule.
     fn decided(&self, (): &(), _: &Answer, _: Nanos) {}
 
-    /// Samples the request's keys, for the node's list of top keys.
+    /// Warns of an unknown domain, and samples the request's keys for the node's list of top keys.
     fn asked(&self, active: &Active<()>, request: &Request<'_>, answer: &Answer) {
+        if answer.matched().next().is_none()
+            && !active.book.domains.contains_key(request.domain)
+            && !self.warned_of_domain.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                domain = request.domain,
+                "nothing is limited: the domain has no rules, or the client's certificate does not list it"
+            );
+        }
         if let Some(keys) = self.sampler() {
             let samples = top_keys::key_samples(active.region.as_ref(), request, answer);
             samples.into_iter().for_each(|key| keys.note(key));

@@ -44,3 +44,20 @@ async fn a_lease_is_returned_when_its_rule_stops_leasing() {
     assert_eq!(world.owner.leases(), 0);
     assert_eq!(world.left("some", &[("user", "a")]), 50);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_domain_without_rules_is_logged_once() {
+    // With a single subscriber, another test's thread could disable the event for all threads.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let (log, writer) = std::io::pipe().expect("a pipe");
+    let subscriber = tracing_subscriber::fmt().with_writer(std::sync::Mutex::new(writer)).finish();
+    let capture = tracing::subscriber::set_default(subscriber);
+    let client = World::new("  - { name: some, per: [user], limit: 9/s }", Faults::default()).client(1);
+    for domain in ["api", "apj", "apj"] {
+        assert!(client.check(domain, &[("path", "/")], 1).await.expect("an answer").is_allowed());
+    }
+    drop(capture);
+    let log = std::io::read_to_string(log).expect("text");
+    let warnings: Vec<_> = log.lines().filter(|line| line.contains("nothing is limited")).collect();
+    assert!(matches!(warnings[..], [only] if only.contains("apj")), "{log}");
+}
