@@ -242,6 +242,17 @@ async fn a_bootstrapping_node_names_the_missing_seeds_and_decides_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standalone_node_refuses_the_directory_of_a_clusters_node() {
+    let mut three = ThreeNodes::start(&daily_limit_per_user(1)).await;
+    assert!(three.nodes[0].take().expect("it runs").drain().await);
+    let mut config = three.configs[0].clone();
+    config.data = config.cluster.take().map(|cluster| cluster.data);
+    let error = Node::start(config).await.expect_err("refused").to_string();
+    assert!(error.starts_with("data: ") && error.contains("belongs to a node of a cluster"), "{error}");
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_proposes_its_rules_to_a_cluster_bootstrapped_without_any() {
     let mut three = ThreeNodes::configured(&daily_limit_per_user(1)).await;
     let rules_path = three.configs[2].rules.clone();
