@@ -129,7 +129,7 @@ pub(in crate::commands) fn load_limiter(path: &Path, wanted: Option<&str>) -> Re
         <[_; 1]>::try_from(load_domains(path, wanted)?).map_err(|several| choose_one(path, &several))?;
     for rule in domain.rules.iter().filter(|rule| rule.is_concurrency()) {
         output::note(format_args!(
-            "warning: {} is not simulated, because it limits requests in flight",
+            "warning: the limit of {} is not simulated, because it counts requests in flight",
             rule.name
         ));
     }
