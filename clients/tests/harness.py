@@ -19,6 +19,7 @@ Every application has the routes POST /api/v1/login, POST /admin/login, GET /ite
 GET /myOrgs/{org}/apiKeys. They sleep for x-sleep-ms, then answer "handled" with x-status, or fail if that is "crash".
 They wait while the file x-block exists. With x-stream, they stream while that file exists, and "crash" comes afterwards.
 In Node and Go, a request with Upgrade gets a 101 on the bare socket, which stays open until the end user closes it.
+With x-status, Node refuses it on the bare socket, as ws does, and Go calls WriteHeader first, as coder/websocket does.
 The middleware takes the attribute `user` from x-user, the cost from x-cost and the limit of the rule `tokens` from
 x-limit. It skips requests with x-skip. With `stacked`, a second limiter follows, which sends x-user as `inner`.
 """
@@ -248,8 +249,10 @@ class _RelayHandler(BaseHTTPRequestHandler):
         headers = {name.lower(): value for name, value in self.headers.items()}
         sent = json.loads(body).get("attributes", {})
         first_values = dict(reversed(sent)) if isinstance(sent, list) else sent
+        # Read first, so that a case which has seen this call changes only later ones.
+        fault, overloaded = self.server.fault, self.server.overloaded
         self.server.calls.append(Call(self.path, headers, first_values, self.client_address[1], json.loads(body)))
-        if self.server.fault == "overload" or ((text := self.server.overloaded) and text in body):
+        if fault == "overload" or (overloaded and overloaded in body):
             self.send_error(503)
             return
         time.sleep(self.server.delays.get(self.path, 0))
@@ -265,10 +268,10 @@ class _RelayHandler(BaseHTTPRequestHandler):
         if self.server.degraded:
             content = json.dumps(json.loads(content) | {"degraded": True}).encode()
         response.headers.replace_header("content-length", str(len(content)))
-        if self.server.fault != "lose reply":
+        if fault != "lose reply":
             self.send_response_only(response.status)
             for name, value in response.getheaders():
                 self.send_header(name, value)
             self.end_headers()
             self.wfile.write(content)
-        self.close_connection = bool(self.server.fault)
+        self.close_connection = bool(fault)

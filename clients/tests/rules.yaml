@@ -27,7 +27,8 @@ limits:
 domain: paced
 limits:
   - { name: budget, per: [user], limit: 100/hour, algorithm: sliding_log, lease: never }
-  - { name: pace, per: [user], limit: 10/s, algorithm: sliding_log, lease: never }
+  # Its denial asks for a retry in 1 s, and lasts until the case releases the slot.
+  - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1h }
 ---
 domain: shaped
 limits:
@@ -60,6 +61,7 @@ limits:
 domain: store
 limits:
   - { name: store, per: [user, key], limit: 3/hour, algorithm: sliding_log }
+  - { name: shared, per: [team], limit: 100/hour, algorithm: sliding_log }
 ---
 domain: best-effort
 limits:

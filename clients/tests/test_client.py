@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from harness import RULES, DriverError, Relay, Subject, reserved_address, server
+from harness import RULES, DriverError, Relay, Subject, polling, reserved_address, server
 
 
 def test_a_denial_is_a_decision(client: Subject) -> None:
@@ -39,7 +39,12 @@ def test_any_text_is_counted(client: Subject) -> None:
 def test_calls_share_a_connection_and_carry_their_deadline(client: Subject, relay: Relay) -> None:
     client.connect(addresses=[relay.address], timeout_ms=40_000)
     assert [client.call()["status"] for _ in range(5)] == [200, 200, 200, 429, 429]
-    assert len({call.source_port for call in relay.calls}) == 1
+    # Go drops a connection if its writing goroutine is held up for 50 ms.
+    for _ in polling("five calls in a row have shared a connection"):
+        if len({call.source_port for call in relay.calls[-5:]}) == 1:
+            break
+        assert client.target == "go"
+        client.call()
     assert all(20_000 < int(call.headers["x-request-timeout-ms"]) <= 40_000 for call in relay.calls)
 
 

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from harness import Driver, DriverError, Relay, Subject, cancellable, polling, running
+from harness import TIMEOUT_SECONDS, Driver, DriverError, Relay, Subject, cancellable, polling, running
+from leasehold import Client
 
 
 @pytest.fixture
@@ -25,9 +26,16 @@ def expect_no_settlement(relay: Relay) -> None:
 
 
 def check_after_a_denial(client: Subject, relay: Relay, request_id: str, max_wait_ms: int = 60_000) -> Any:
-    """Uses 10 tokens of the budget, and then asks for 4."""
-    client.connect("paced", addresses=[relay.address]).call(cost=10)
-    return client.call(cost=4, request_id=request_id, max_wait_ms=max_wait_ms)
+    """Uses 10 tokens of the budget, and then asks for 4. The slot is taken until that has been denied."""
+    reservation = client.connect("paced", addresses=[relay.address]).call("reserve", cost=10)["reservation"]
+    direct = Client(client.node, domain="paced", on_unavailable="deny", timeout=TIMEOUT_SECONDS)
+    with direct, ThreadPoolExecutor(1) as pool:
+        decision = pool.submit(client.call, cost=4, request_id=request_id, max_wait_ms=max_wait_ms)
+        for _ in polling("the check has been denied"):
+            if "/v1/check" in relay.answered:
+                break
+        assert direct.settle(reservation)
+        return decision.result()
 
 
 def budget_used(client: Subject) -> Any:
@@ -119,7 +127,7 @@ def test_an_error_has_the_generated_id_for_a_retry(
 
 def test_a_degraded_denial_by_an_owner_is_retried_under_a_new_id(client: Subject, relay: Relay) -> None:
     relay.degraded = True
-    assert check_after_a_denial(client, relay, client.user, max_wait_ms=5000)["status"] == 200
+    assert check_after_a_denial(client, relay, client.user)["status"] == 200
 
 
 def test_a_check_that_waited_is_refunded_once(client: Subject, other: Subject, relay: Relay) -> None:
@@ -142,7 +150,7 @@ def test_a_check_that_waited_in_vain_is_not_refunded(client: Subject, other: Sub
     check_after_a_denial(client, relay, client.user, max_wait_ms=0)
     other.connect("paced").call("report", cost=90, rule="budget")
     # This gets the recorded denial, waits, and finds the budget spent.
-    decision = client.call(cost=4, request_id=client.user, max_wait_ms=5000)
+    decision = client.call(cost=4, request_id=client.user, max_wait_ms=60_000)
     for request_id in (client.user, decision.get("request_id", client.user)):
         client.call("refund", cost=4, request_id=request_id)
     assert (decision["status"], budget_used(client)) == (429, 100)

@@ -18,9 +18,11 @@ func runQuotas(ctx context.Context, c command, options []leasehold.CallOption) a
 			return describe(must(client.Reserve(ctx, c.Attributes, options...)))
 		}
 		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		go client.Reserve(ctx, c.Attributes, options...)
-		whileExists(ctx, c.Block, func() {})
+		go func() {
+			whileExists(ctx, c.Block, func() {})
+			cancel()
+		}()
+		_, _ = client.Reserve(ctx, c.Attributes, options...)
 	case "settle":
 		return must(client.Settle(ctx, c.Reservation, append(options, leasehold.Costs(c.Costs))...))
 	case "renew":
