@@ -55,7 +55,7 @@ type Client struct {
 	config    Config
 	endpoints []*endpoint
 	backlog   backlog
-	unsettled atomic.Int64 // the holds and goroutines that Close waits for
+	unsettled atomic.Int64 // the holds, calls and goroutines that Close waits for
 	admitted  admittedIDs
 	mu        sync.Mutex
 	warnedAt  map[string]time.Time

@@ -80,6 +80,9 @@ func (g *Gate) admit(r *http.Request, once func(context.Context, call) (Decision
 	request := g.client.newCall(attributes, options)
 	// Without a request id and a full reservation, a sidecar can answer from its leases.
 	request.SlotsOnly = len(g.options.CountIf) == 0 || cost == 0
+	// Close also waits for a reservation that has no hold yet.
+	g.client.unsettled.Add(1)
+	defer g.client.unsettled.Add(-1)
 	decision, err := g.client.decide(r.Context(), once, request)
 	var rejected *RejectedError
 	if errors.As(err, &rejected) {

@@ -62,6 +62,9 @@ func (c *Client) Renew(ctx context.Context, reservation string) (bool, error) {
 // Hold reserves, renews while work runs, and settles however it ends. It returns a *DeniedError if not allowed.
 // The context of work is cancelled if the reservation is lost.
 func (c *Client) Hold(ctx context.Context, attributes Attributes, work func(context.Context, *Hold) error, options ...CallOption) (err error) {
+	// Close also waits for a reservation that has no hold yet.
+	c.unsettled.Add(1)
+	defer c.unsettled.Add(-1)
 	decision, err := c.Reserve(ctx, attributes, options...)
 	if err != nil {
 		return err

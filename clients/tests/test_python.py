@@ -84,7 +84,7 @@ def test_an_exception_after_a_disconnect_stays_charged(node: str) -> None:
 
 PROGRAM = """import leasehold, os, signal, sys
 signal.signal(signal.SIGINT, signal.default_int_handler)
-client = leasehold.Client(sys.argv[1], domain="quotas", on_unavailable="deny", timeout=60)
+client = leasehold.Client(sys.argv[1], domain="quotas", on_unavailable="deny", timeout=3600)
 with client, client.hold({"user": sys.argv[2]}, cost=70) as hold:
     if not os.fork():
         sys.exit()
@@ -109,6 +109,18 @@ def test_an_interrupt_cancels_the_reservation(node: str, relay: Relay) -> None:
                     break
         assert process.wait(TIMEOUT_SECONDS) == -signal.SIGINT
     assert ("/v1/settle" in relay.answered, used(node, "quotas", user)) == (True, [0, 0])
+
+
+def test_closing_does_not_wait_for_an_interrupted_settlement(relay: Relay) -> None:
+    relay.delays["/v1/settle"] = 3600
+    command = [sys.executable, "-c", PROGRAM, relay.address, uuid4().hex]
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as process:
+        try:
+            relay.wait_for("settle")
+            process.send_signal(signal.SIGINT)
+            assert process.wait(TIMEOUT_SECONDS) == -signal.SIGINT
+        finally:
+            process.kill()
 
 
 def test_a_timeout_either_works_or_is_rejected(node: str) -> None:

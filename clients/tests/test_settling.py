@@ -111,6 +111,16 @@ def test_closing_waits_for_a_request_that_is_ending(app: Subject, relay: Relay, 
 
 
 @one_per_client
+def test_closing_waits_for_a_request_that_is_being_checked(app: Subject, relay: Relay) -> None:
+    relay.delays["/v1/reserve"] = 0.1
+    app.connect("quotas", addresses=[relay.address]).serve()
+    with app.start():
+        relay.wait_for("reserve")
+        app.driver("close")
+        assert "/v1/settle" in relay.answered
+
+
+@one_per_client
 def test_closing_gives_up_after_the_timeout(app: Subject, relay: Relay, block: str) -> None:
     app.connect("quotas", addresses=[relay.address], timeout_ms=300, on_unavailable="allow").serve()
     with app.start(x_stream=block) as connection, connection.getresponse():

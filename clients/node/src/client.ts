@@ -86,7 +86,7 @@ export class Client {
   /** @internal */
   readonly backlog = new Backlog(this);
   /** @internal The holds and calls that closing waits for. */
-  readonly unsettled = new Set<Hold | Call>();
+  readonly unsettled = new Set<Hold | Call | Promise<unknown>>();
   readonly #options: ClientOptions;
   readonly #timeoutMs: number;
   readonly #endpoints: Endpoint[];
@@ -292,7 +292,7 @@ export class Client {
     turnSignal?: () => AbortSignal,
   ): Promise<Decision> {
     signal?.throwIfAborted();
-    if (mayCancel) this.unsettled.add(call);
+    if (operation === "reserve") this.unsettled.add(call);
     try {
       // Only the response has the id that releases a slot, so it is read even if the caller aborts.
       const reply = await this.#call(operation, call, mayCancel ? undefined : signal);

@@ -6,11 +6,11 @@ import os
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from functools import cached_property
 from typing import Any, Self, cast
 
-from ._messages import Attributes, Decision, DeniedError, LeaseholdError, Limits, Override, Usage, decode
+from ._messages import Attributes, Decision, LeaseholdError, Limits, Override, Usage, decode
 from ._operations import BaseClient, Hold, Post, Steps, T, Turn
 from ._transport import AsyncPool, Endpoint, Pool, Response
 
@@ -70,10 +70,7 @@ class Client(BaseClient):
         max_wait: float = 0,
     ) -> Iterator[Hold]:
         """Reserves, renews while the block runs, and settles however it ends. Raises DeniedError if not allowed."""
-        decision = self._run(self._reserve(attributes, cost, limits, request_id, max_wait))
-        if not decision:
-            raise DeniedError(decision)
-        hold = self._keep(decision)
+        hold = self._run(self._hold(attributes, cost, limits, request_id, max_wait))
         try:
             yield hold
         finally:
@@ -143,24 +140,26 @@ class Client(BaseClient):
 
     def _run(self, steps: Steps[T]) -> T:
         result: object = None
-        while True:
-            try:
-                step = steps.throw(result) if isinstance(result, OSError) else steps.send(result)
-            except StopIteration as done:
-                return cast(T, done.value)
-            if isinstance(step, Post):
+        # An interrupt or a cancellation must also run the steps' clean-up.
+        with closing(steps):
+            while True:
                 try:
-                    result = self._post(step)
-                except OSError as error:
-                    result = error
-            elif isinstance(step, Turn):
-                result = None
-                self._wait(step)
-            elif isinstance(step, Awaitable):
-                raise TypeError("limits: use a function of the request, without async")
-            else:
-                result = None
-                time.sleep(step)
+                    step = steps.throw(result) if isinstance(result, OSError) else steps.send(result)
+                except StopIteration as done:
+                    return cast(T, done.value)
+                if isinstance(step, Post):
+                    try:
+                        result = self._post(step)
+                    except OSError as error:
+                        result = error
+                elif isinstance(step, Turn):
+                    result = None
+                    self._wait(step)
+                elif isinstance(step, Awaitable):
+                    raise TypeError("limits: use a function of the request, without async")
+                else:
+                    result = None
+                    time.sleep(step)
 
     def _post(self, step: Post) -> Response:
         pool = self._pools[step.endpoint]
@@ -257,10 +256,7 @@ class AsyncClient(BaseClient):
         max_wait: float = 0,
     ) -> AsyncIterator[Hold]:
         """Reserves, renews while the block runs, and settles however it ends. Raises DeniedError if not allowed."""
-        decision = await self._run(self._reserve(attributes, cost, limits, request_id, max_wait))
-        if not decision:
-            raise DeniedError(decision)
-        hold = self._keep(decision)
+        hold = await self._run(self._hold(attributes, cost, limits, request_id, max_wait))
         try:
             yield hold
         finally:
@@ -333,21 +329,22 @@ class AsyncClient(BaseClient):
 
     async def _run(self, steps: Steps[T]) -> T:
         result: object = None
-        while True:
-            try:
-                step = steps.throw(result) if isinstance(result, OSError) else steps.send(result)
-            except StopIteration as done:
-                return cast(T, done.value)
-            if isinstance(step, Post):
+        with closing(steps):
+            while True:
                 try:
-                    result = await self._post(step)
-                except OSError as error:
-                    result = error
-            elif isinstance(step, Awaitable):
-                result = await step
-            else:
-                result = None
-                await (self._wait(step) if isinstance(step, Turn) else asyncio.sleep(step))
+                    step = steps.throw(result) if isinstance(result, OSError) else steps.send(result)
+                except StopIteration as done:
+                    return cast(T, done.value)
+                if isinstance(step, Post):
+                    try:
+                        result = await self._post(step)
+                    except OSError as error:
+                        result = error
+                elif isinstance(step, Awaitable):
+                    result = await step
+                else:
+                    result = None
+                    await (self._wait(step) if isinstance(step, Turn) else asyncio.sleep(step))
 
     async def _run_shielded(self, steps: Steps[None]) -> None:
         """Completes the steps even if the caller is cancelled."""

@@ -115,16 +115,18 @@ class Gate(Generic[R]):
             limits = yield limits
         # Without a request id and a full reservation, a sidecar can answer from its leases.
         slots_only = not (self._count_if and cost)
-        try:
-            decision = yield from self._client._decide(
-                "reserve", attributes, cost, None, options.get("max_wait", 0), limits=limits, slots_only=slots_only
-            )
-        except RejectedError as error:
-            self._client._warn("request refused", error)
-            return _refusal(400 if error.status in (400, 413) else 500, {})
-        if not decision.allowed:
-            return _refusal(decision.status, decision.headers)
-        return Admission(decision.headers, hold=self._client._keep(decision) if decision.reservation else None)
+        max_wait = options.get("max_wait", 0)
+        with self._client._delaying_close():
+            try:
+                decision = yield from self._client._decide(
+                    "reserve", attributes, cost, None, max_wait, limits=limits, slots_only=slots_only
+                )
+            except RejectedError as error:
+                self._client._warn("request refused", error)
+                return _refusal(400 if error.status in (400, 413) else 500, {})
+            if not decision.allowed:
+                return _refusal(decision.status, decision.headers)
+            return Admission(decision.headers, hold=self._client._keep(decision) if decision.reservation else None)
 
     def respond(self, admission: Admission, status: int) -> Steps[None]:
         """Records the first status. A request without a slot is settled now, before the end user can send another."""

@@ -7,8 +7,8 @@ import random
 import ssl
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Any, Literal, NamedTuple, TypeVar
 from uuid import uuid4
@@ -17,6 +17,7 @@ from ._backlog import Backlog
 from ._messages import (
     Attributes,
     Decision,
+    DeniedError,
     LeaseholdError,
     Limits,
     Override,
@@ -130,7 +131,7 @@ class BaseClient(ABC):
         self._timeout = timeout
         self._warned_at: dict[str, float] = {}
         self._backlog = Backlog(self)
-        # The holds and tasks that closing waits for, each with the id of its process.
+        # The holds, calls and tasks that closing waits for, each with the id of its process.
         self._unsettled: dict[object, int] = {}
         self._admitted_ids = AdmittedIds()
 
@@ -203,6 +204,25 @@ class BaseClient(ABC):
             return False
         reply = yield from self._send_body("renew", encode({"reservation": reservation}), timeout=timeout)
         return bool(reply.body["renewed"])
+
+    def _hold(
+        self, attributes: Attributes, cost: int, limits: Limits | None, request_id: str | None, max_wait: float
+    ) -> Steps[Hold]:
+        with self._delaying_close():
+            decision = yield from self._reserve(attributes, cost, limits, request_id, max_wait)
+            if not decision:
+                raise DeniedError(decision)
+            return self._keep(decision)
+
+    @contextmanager
+    def _delaying_close(self) -> Iterator[None]:
+        """Covers a reservation from its call until `_keep`."""
+        call = object()
+        self._unsettled[call] = os.getpid()
+        try:
+            yield
+        finally:
+            del self._unsettled[call]
 
     def _keep(self, decision: Decision) -> Hold:
         """Renews the decision's reservation, if it has one, until `_release` or `_forget`."""
