@@ -71,7 +71,7 @@ type statusWriter struct {
 }
 
 func (w *statusWriter) WriteHeader(status int) {
-	if status >= http.StatusOK {
+	if status >= http.StatusOK || status == http.StatusSwitchingProtocols {
 		w.respond(status)
 	}
 	w.ResponseWriter.WriteHeader(status)

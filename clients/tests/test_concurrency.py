@@ -82,11 +82,32 @@ def test_a_disconnect_while_reserving_releases_the_slot(app: Subject, relay: Rel
     relay.wait_for("settle")
 
 
-@pytest.mark.parametrize("app", ["express", "fastify", "net-http"], indirect=True)
+@pytest.mark.parametrize("app", ["express", "fastify", "net-http", "grpc", "grpc-stream"], indirect=True)
 def test_a_disconnect_ends_the_wait_for_a_shapers_turn(app: Subject, relay: Relay) -> None:
     app.connect("stalled", addresses=[relay.address]).serve()
     app.call()
     with app.start():
+        for _ in polling("the request has its slot"):
+            if app.call("peek")["remaining"][1] == 0:
+                break
+    assert relay.wait_for("settle").body["cost"] == 0
+
+
+@pytest.mark.parametrize("app", ["express", "fastify"], indirect=True)
+@pytest.mark.parametrize("kind", ["pipelined", "upgrade"])
+def test_a_disconnect_ends_a_wait_whose_response_gets_no_event(
+    app: Subject, relay: Relay, block: str, kind: str
+) -> None:
+    app.connect("stalled", addresses=[relay.address]).serve()
+    app.call()
+    own = f"x-user: {app.user}"
+    requests = {
+        "pipelined": [f"x-skip: 1\r\nx-block: {block}", own],
+        "upgrade": [f"{own}\r\nconnection: upgrade\r\nupgrade: websocket"],
+    }
+    with socket.create_connection(("127.0.0.1", app.port)) as connection:
+        for headers in requests[kind]:
+            connection.sendall(f"GET /items HTTP/1.1\r\nhost: test\r\n{headers}\r\n\r\n".encode())
         for _ in polling("the request has its slot"):
             if app.call("peek")["remaining"][1] == 0:
                 break

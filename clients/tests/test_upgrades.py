@@ -43,6 +43,28 @@ def test_a_refused_upgrade_is_closed(app: Subject) -> None:
         assert received.read().endswith(b'"status":429}')
 
 
+@pytest.mark.parametrize("app", NODE, indirect=True)
+@pytest.mark.parametrize(("domain", "remaining"), [("basic", [3]), ("quotas", [100, 1])])
+def test_a_refusal_on_the_bare_socket_counts_by_its_status(
+    app: Subject, relay: Relay, domain: str, remaining: list[int]
+) -> None:
+    relay.delays["/v1/settle"] = 0.05
+    app.connect(domain, addresses=[relay.address]).serve(count_if={"*": [101]})
+    with app.start(**UPGRADE, x_status=401) as connection:
+        assert connection.getresponse().status == 401
+        assert "/v1/settle" in relay.answered
+        assert app.call("peek")["remaining"] == remaining
+
+
+@go
+def test_a_101_before_the_hijack_is_settled_before_the_end_user_has_it(app: Subject, relay: Relay) -> None:
+    relay.delays["/v1/settle"] = 0.05
+    app.connect(addresses=[relay.address]).serve(count_if={"*": [401]})
+    with app.start(**UPGRADE, x_status=101) as connection:
+        assert connection.getresponse().status == 101
+        assert app.call("peek")["remaining"] == [3]
+
+
 @go
 def test_a_failed_hijack_counts_by_the_handlers_status(app: Subject) -> None:
     app.connect("statuses").serve(count_if={"failures": [501], "all": [101]})

@@ -1,12 +1,13 @@
 // What all middleware shares: a request's attributes, the response to a denial, and settling its reservation.
 
 import { type IncomingMessage, type ServerResponse, STATUS_CODES } from "node:http";
+import type { Socket } from "node:net";
 import { AddressResolver } from "./address.js";
 import { Client } from "./client.js";
 import { Hold } from "./hold.js";
 import { type Attributes, type Limits, RejectedError } from "./messages.js";
 import { checkOptions, list } from "./options.js";
-import { closeIfUpgrade, settleBeforeResponse } from "./response.js";
+import { abortOnClose, closeIfUpgrade, settleBeforeResponse } from "./response.js";
 
 export interface MiddlewareOptions<Request> {
   client: Client;
@@ -76,27 +77,29 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
     const { options } = this;
     const { client, maxWaitMs } = options;
     if (options.skip && (await options.skip(request))) return { headers: {} };
-    if (hasLostPeer(request.socket)) return refusal(503);
-    const attributes = { ...this.#attributes(request), ...(await options.attributes?.(request)) };
+    // A request from Fastify's `injectWS` has no socket.
+    const socket = request.socket ?? response.socket;
+    if (hasLostPeer(socket)) return refusal(503);
+    const attributes = { ...this.#attributes(request, socket), ...(await options.attributes?.(request)) };
     const cost = (await options.cost?.(request)) ?? 1;
     const limits = await options.limits?.(request);
     // Without a request id and a full reservation, a sidecar can answer from its leases.
     const call = { attributes, slots_only: this.#countIf.size === 0 || cost === 0 };
     let closed: AbortSignal | undefined;
-    const watchClose = () => (closed ??= abortOnClose(request.socket, response));
+    const watchClose = () => (closed ??= abortOnClose(socket, response));
     const signal = maxWaitMs ? watchClose() : undefined;
     try {
       const decision = await client.decide("reserve", call, { cost, limits, maxWaitMs, signal }, undefined, watchClose);
       if (!decision.allowed) return refusal(decision.status, decision.headers);
       if (decision.reservation) {
         const hold = new Hold(client, decision);
-        if (request.socket.destroyed || response.writableEnded) {
+        if (socket.destroyed || response.writableEnded) {
           // The events that would release the slot may have passed.
           await hold.cancel();
           return refusal(503);
         }
         const hasSlot = decision.matched.some((rule) => rule.algorithm === "concurrency");
-        settleBeforeResponse(request, response, hasSlot, (status) =>
+        settleBeforeResponse(socket, response, hasSlot, (status) =>
           this.#settle(hold, status).catch((error) => client.warn("settling failed", error)),
         );
       }
@@ -109,9 +112,9 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
     }
   }
 
-  #attributes(request: Request): Attributes {
+  #attributes(request: Request, socket: Socket): Attributes {
     const { headers, method } = request;
-    const peer = this.options.trustedProxies ? request.socket.remoteAddress : request.ip;
+    const peer = this.options.trustedProxies ? socket.remoteAddress : request.ip;
     return {
       // Frameworks answer HEAD with the GET handler.
       method: method === "HEAD" ? "GET" : method,
@@ -153,15 +156,8 @@ export function headersToSet(
 }
 
 /** A reset or closed TCP connection has no peer address, and must not pass for a Unix socket. */
-function hasLostPeer(socket: IncomingMessage["socket"]): boolean {
+function hasLostPeer(socket: Socket): boolean {
   return !socket.remoteAddress && (socket.destroyed || Boolean(socket.localAddress));
-}
-
-function abortOnClose(socket: IncomingMessage["socket"], response: ServerResponse): AbortSignal {
-  if (socket.destroyed) return AbortSignal.abort();
-  const controller = new AbortController();
-  response.once("close", () => controller.abort());
-  return controller.signal;
 }
 
 function refusal(status: number, headers: Record<string, string> = {}): Admission {

@@ -1,7 +1,8 @@
 // Settles a request before its end user has the response, and so before they can send another.
 
 import type { EventEmitter } from "node:events";
-import type { IncomingMessage, ServerResponse } from "node:http";
+import type { ServerResponse } from "node:http";
+import type { Socket } from "node:net";
 import type { Writable } from "node:stream";
 
 /** The settlements that each output waits for. A request may pass several limiters. */
@@ -12,13 +13,13 @@ const waiting = new WeakMap<Writable, Promise<void>[]>();
  * be no status. `settle` must not reject.
  */
 export function settleBeforeResponse(
-  request: Pick<IncomingMessage, "socket">,
+  socket: Socket,
   response: ServerResponse & { stream?: Writable },
   hasSlot: boolean,
   settle: (status?: number) => Promise<void>,
 ): void {
   // A pipelined response that still waits for the socket gets no event when that closes.
-  const closing: EventEmitter = response.socket ? response : request.socket;
+  const closing: EventEmitter = response.socket ? response : socket;
   let settling: Promise<void> | undefined;
   const start = (status?: number) => {
     response.off("finish", ended);
@@ -26,13 +27,13 @@ export function settleBeforeResponse(
     settling ??= settle(status);
     return settling;
   };
-  let switched: 101 | undefined;
-  const ended = () => start(response.headersSent ? response.statusCode : switched);
+  let bareStatus: number | undefined;
+  const ended = () => start(response.headersSent ? response.statusCode : bareStatus);
   response.on("finish", ended);
   closing.on("close", ended);
-  beforeSwitch(response, (socket) => {
-    switched = 101;
-    if (!hasSlot) void bufferUntil(socket, start(switched));
+  beforeBareStatus(response, (status, isLast) => {
+    bareStatus = status;
+    if (!hasSlot || isLast) void bufferUntil(socket, start(status));
   });
 
   const method = hasSlot ? "end" : "writeHead";
@@ -57,20 +58,41 @@ export function closeIfUpgrade(response: ServerResponse): void {
   response.once("finish", () => socket.destroy());
 }
 
-function upgradeSocket({ req, socket }: ServerResponse): Writable | null {
-  return req && "upgrade" in req && req.upgrade ? socket : null;
+/** Aborts when the end user has gone, or the response has ended. */
+export function abortOnClose(socket: Socket, response: ServerResponse): AbortSignal {
+  // Node does not close the socket of an upgrade when the end user does.
+  const upgrade = upgradeSocket(response);
+  if (socket.destroyed || upgrade?.readableEnded) return AbortSignal.abort();
+  const controller = new AbortController();
+  const abort = () => controller.abort();
+  upgrade?.once("end", abort);
+  response.once("close", abort);
+  if (!response.socket) {
+    // A pipelined response that still waits for the socket gets no event when that closes.
+    socket.once("close", abort);
+    response.once("close", () => socket.off("close", abort));
+  }
+  return controller.signal;
 }
 
-/** A WebSocket library writes its 101 to the socket, and leaves the response unused. */
-function beforeSwitch(response: ServerResponse, listener: (socket: Writable) => void): void {
+function upgradeSocket({ req, socket }: ServerResponse): Socket | null {
+  // A request from Fastify's `injectWS` has neither property.
+  return req && (("upgrade" in req && req.upgrade) || !req.socket) ? socket : null;
+}
+
+/** A WebSocket library writes its 101 or its refusal to the socket, and leaves the response unused. */
+function beforeBareStatus(response: ServerResponse, listener: (status: number, isLast: boolean) => void): void {
   const socket = upgradeSocket(response);
   if (!socket) return;
-  const { write } = socket;
-  socket.write = (...args: unknown[]) => {
-    socket.write = write;
-    if (String(args[0]).startsWith("HTTP/1.1 101")) listener(socket);
-    return Reflect.apply(write, socket, args);
-  };
+  const originals = { write: socket.write, end: socket.end };
+  for (const method of ["write", "end"] as const) {
+    socket[method] = (...args: unknown[]) => {
+      Object.assign(socket, originals);
+      const status = /^HTTP\/1\.1 (101|[2-5]\d\d)/.exec(String(args[0]))?.[1];
+      if (status) listener(Number(status), method === "end");
+      return Reflect.apply(originals[method], socket, args);
+    };
+  }
 }
 
 /** Fastify's `inject` ignores the socket. It returns the response at "finish", and fails if "close" comes first. */
@@ -93,14 +115,16 @@ async function bufferUntil(output: Writable, settled: Promise<void>): Promise<vo
   const settlements = [settled];
   waiting.set(output, settlements);
   const { uncork, destroy } = output;
+  // Counted here, because the stream of Fastify's `injectWS` has no `writableCorked`.
+  let uncorks = 1;
   const flush = () => {
     waiting.delete(output);
     Object.assign(output, { uncork, destroy });
-    for (let corks = output.writableCorked; corks > 0; corks--) output.uncork();
+    for (; uncorks > 0; uncorks--) output.uncork();
   };
   output.cork();
   // `end` uncorks fully, whoever has corked.
-  output.uncork = () => {};
+  output.uncork = () => void uncorks++;
   // A server that shuts down destroys the socket of a response that has ended.
   output.destroy = (...args) => {
     flush();

@@ -127,7 +127,11 @@ function routeUpgrades(server: Server, route: RequestListener): void {
   });
 }
 
-function upgrade(socket: Socket): void {
+function upgrade({ headers, socket }: Pick<express.Request, "headers" | "socket">): void {
+  if (headers["x-status"]) {
+    socket.once("finish", socket.destroy).end(`HTTP/1.1 ${headers["x-status"]} Refused\r\n\r\n`);
+    return;
+  }
   socket.write("HTTP/1.1 101 Switching Protocols\r\n\r\n");
   socket.on("end", () => socket.end()).resume();
 }
@@ -151,7 +155,7 @@ async function serveExpress(command: Command): Promise<number> {
   const framework: typeof express = command.target === "express4" ? require("express4") : express;
   const app = framework().set("env", "test");
   const handler: express.RequestHandler = (request, response, next) => {
-    if (request.headers.upgrade) return upgrade(request.socket);
+    if (request.headers.upgrade) return upgrade(request);
     work(request)
       .then((status) => {
         if (request.headers["x-stream"]) pipeline(stream(request), response, () => {});
@@ -185,7 +189,7 @@ async function serveExpress(command: Command): Promise<number> {
 async function serveFastify(command: Command): Promise<number> {
   const app = fastify({ routerOptions: { caseSensitive: false, ignoreDuplicateSlashes: true } });
   const handler: RouteHandlerMethod = async (request, reply) => {
-    if (request.headers.upgrade) return upgrade(reply.hijack().request.socket);
+    if (request.headers.upgrade) return upgrade(reply.hijack().request);
     reply.code(await work(request));
     return reply.send(request.headers["x-stream"] ? Readable.from(stream(request)) : "handled");
   };

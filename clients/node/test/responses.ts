@@ -3,8 +3,10 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
+import { type IncomingMessage, ServerResponse } from "node:http";
 import { connect } from "node:http2";
-import type { AddressInfo } from "node:net";
+import type { AddressInfo, Socket } from "node:net";
+import { PassThrough } from "node:stream";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import express from "express";
@@ -44,6 +46,23 @@ for (const domain of ["basic", "quotas"]) {
     for (const payloadAsStream of [false, true, false]) {
       assert.equal(await text((await app.inject({ url: "/", payloadAsStream })).stream()), "handled");
     }
+  });
+
+  test(`a handshake without a socket of its own, as from injectWS, is checked (${domain})`, async () => {
+    const limiter = options(domain);
+    const app = fastify().register(plugin, { ...limiter, countIf: { "*": (status) => status !== 101 } });
+    // The stream of @fastify/websocket lacks this property.
+    const socket = Object.defineProperty(new PassThrough(), "writableCorked", { value: undefined });
+    await app.get("/", (_request, reply) => void reply.hijack().raw.socket?.write("HTTP/1.1 101 ")).ready();
+    const request = { method: "GET", url: "/", headers: {} } as IncomingMessage;
+    const response = new ServerResponse(request);
+    response.assignSocket(socket as unknown as Socket);
+    app.routing(request, response);
+    assert.equal(String(await once(socket, "data")), "HTTP/1.1 101 ");
+    await once(socket.destroy(), "close");
+    await limiter.client.close();
+    const usage = await limiter.client.usage(limiter.attributes());
+    assert.deepEqual(new Set(usage.map(({ used }) => used)), new Set([0]));
   });
 
   test(`a hook's refusal ends the request over HTTP/2 and inject (${domain})`, async (t) => {

@@ -225,14 +225,19 @@ func sendChunk(w http.ResponseWriter) {
 	w.(http.Flusher).Flush()
 }
 
-func upgrade(w http.ResponseWriter) {
+func upgrade(w http.ResponseWriter, status string) {
+	if status != "" {
+		w.WriteHeader(must(strconv.Atoi(status)))
+	}
 	connection, _, err := w.(http.Hijacker).Hijack()
 	if err != nil {
 		w.WriteHeader(http.StatusNotImplemented)
 		return
 	}
 	defer connection.Close()
-	fmt.Fprint(connection, "HTTP/1.1 101 Switching Protocols\r\n\r\n")
+	if status == "" {
+		fmt.Fprint(connection, "HTTP/1.1 101 Switching Protocols\r\n\r\n")
+	}
 	_, _ = io.Copy(io.Discard, connection)
 }
 
@@ -242,7 +247,7 @@ func application(c command) http.Handler {
 	}
 	handle := func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("upgrade") != "" {
-			upgrade(w)
+			upgrade(w, r.Header.Get("x-status"))
 			return
 		}
 		if r.Header.Get("x-close-notify") != "" {
