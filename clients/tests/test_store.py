@@ -38,6 +38,21 @@ def test_the_next_request_does_not_overtake_a_refund(app: Subject, relay: Relay)
     assert [app.request().status for _ in range(3)] == [200] * 3
 
 
+def test_closing_waits_for_a_refund(app: Subject, relay: Relay) -> None:
+    relay.delays["/v1/refund"] = 0.1
+    serve(app.connect("store", addresses=[relay.address]), skipSuccessfulRequests=True)
+    app.request()
+    app.driver("close")
+    assert "/v1/refund" in relay.answered
+
+
+@pytest.mark.parametrize("limit", [3, 4])
+def test_the_hits_of_a_shared_rule_are_not_the_keys(app: Subject, limit: int) -> None:
+    app.connect("store").call("report", attributes={"team": app.user}, cost=98)
+    app.serve(store={"limit": limit}, attributes={"user": app.user, "team": app.user})
+    assert [app.request().status for _ in range(3)] == [200, 200, 429]
+
+
 def test_an_outage_gets_the_declared_answer(app: Subject, down: str) -> None:
     for mode, status, retry_after in [("allow", 200, None), ("deny", 503, "1")]:
         serve(app.connect("store", addresses=[down], on_unavailable=mode))

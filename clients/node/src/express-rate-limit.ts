@@ -63,7 +63,9 @@ export class LeaseholdStore implements Store {
         .catch((error) => this.#client.warn("refund failed", error));
       const refunds = Promise.all([this.#refunding.get(key), refund]).then(() => {
         if (this.#refunding.get(key) === refunds) this.#refunding.delete(key);
+        this.#client.unsettled.delete(refunds);
       });
+      this.#client.unsettled.add(refunds);
       this.#refunding.set(key, refunds);
       await refunds;
     }
@@ -77,12 +79,13 @@ export class LeaseholdStore implements Store {
     if (verdict === "unavailable") throw new UnavailableError("the rate limit cannot be decided");
     if (matched.length === 0 && !degraded)
       this.#client.warn("a key is not limited", "the store needs a rule with per: [key]");
-    const counted = matched.filter((rule) => !rule.shadow && rule.remaining !== undefined);
-    const [tightest] = counted.sort((a, b) => Number(a.remaining) - Number(b.remaining));
-    return {
-      totalHits: tightest ? tightest.capacity - Number(tightest.remaining) : 0,
-      resetTime: new Date(Date.now() + (retryAfterMs ?? tightest?.resetAfterMs ?? 0)),
-    };
+    const counted = matched
+      .filter((rule) => !rule.shadow && rule.remaining !== undefined)
+      .map((rule) => ({ ...rule, hits: rule.capacity - Number(rule.remaining) }))
+      .sort((a, b) => a.hits - b.hits);
+    // express-rate-limit compares the hits with `limit`, so those of a rule that other keys share would refuse this one.
+    const own = counted.find((rule) => rule.capacity === this.#options.limit) ?? counted[0];
+    return { totalHits: own?.hits ?? 0, resetTime: new Date(Date.now() + (retryAfterMs ?? own?.resetAfterMs ?? 0)) };
   }
 
   #rememberUncharged(key: string, until: number): void {
