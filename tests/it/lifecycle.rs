@@ -14,11 +14,23 @@ use crate::clients::check;
 
 const RULES: &str = "domain: api\nlimits:\n  - { name: per-user, per: [user], limit: 1000/hour }\n";
 
+/// Sends a check's headers and the start of its body of `length` bytes. The request is in flight when this returns.
+fn begin(node: &TestNode, length: usize, start: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(node.clients).expect("the node accepts connections");
+    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout can be set");
+    let head = "POST /v1/check HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\n";
+    write!(stream, "{head}expect: 100-continue\r\ncontent-length: {length}\r\n\r\n").expect("the node reads");
+    let mut interim = [0; 25];
+    stream.read_exact(&mut interim).expect("the node asks for the body");
+    assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
+    stream.write_all(start.as_bytes()).expect("the node reads");
+    stream
+}
+
 /// Sends the rest of a request and returns the response.
 fn finish(mut stream: TcpStream, rest: &[u8]) -> String {
     stream.write_all(rest).expect("the node still reads what is in flight");
     let mut answer = String::new();
-    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout can be set");
     stream.read_to_string(&mut answer).expect("the node answers and closes");
     answer
 }
@@ -29,15 +41,7 @@ async fn sigterm_finishes_requests_in_flight_refuses_new_ones_and_exits_0() {
     assert_eq!(node.http().get("/readyz").await.status, 200);
     let body = check("api", &[("user", "in-flight")]).to_string();
     let (sent, held_back) = body.split_at(10);
-    let mut stream = TcpStream::connect(node.clients).expect("the node accepts connections");
-    write!(
-        stream,
-        "POST /v1/check HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{sent}",
-        body.len()
-    )
-    .expect("the node reads");
-    // Until the node has read the headers the request isn't in flight.
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    let stream = begin(&node, body.len(), sent);
 
     node.process.signal(Signal::TERM);
     let deadline = Deadline::after(Duration::from_secs(5));
@@ -65,12 +69,9 @@ async fn is_ready(node: &TestNode) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_client_does_not_block_shutdown() {
     let mut node = TestNode::start_with(own_port(), RULES, "drain_seconds: 1\n");
-    let mut stream = TcpStream::connect(node.clients).expect("the node accepts connections");
-    let head = "POST /v1/check HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\n";
-    write!(stream, "{head}content-length: 100\r\n\r\n{{").expect("the node reads");
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    node.process.signal(Signal::TERM);
+    let _stream = begin(&node, 100, "{");
     let terminated = Deadline::after(Duration::from_secs(8));
+    node.process.signal(Signal::TERM);
     let status = node.process.wait(Duration::from_secs(8));
     // The node waits for `drain_seconds`, then exits with 1 because a request was unfinished.
     assert!(terminated.elapsed() >= Duration::from_secs(1), "{}", node.process.printed());

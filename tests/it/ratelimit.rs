@@ -63,10 +63,13 @@ impl Service {
     }
 }
 
+/// Replaces each file atomically, so that a server that watches the folder never reads an empty one.
 fn write_files(folder: &Path, files: &[&str]) {
     fs::create_dir_all(folder).expect("a new folder");
     for (index, text) in files.iter().enumerate() {
-        fs::write(folder.join(format!("{index}.yaml")), text).expect("a new file");
+        let hidden = folder.join(".new");
+        fs::write(&hidden, text).expect("a new file");
+        fs::rename(hidden, folder.join(format!("{index}.yaml"))).expect("the folder is writable");
     }
 }
 

@@ -82,7 +82,7 @@ async fn replacing_the_rule_file_under_traffic_fails_no_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bad_rule_file_leaves_the_old_rules_in_force_and_is_counted() {
-    let node = TestNode::start(&rules(100));
+    let mut node = TestNode::start(&rules(100));
     let (http, admin) = (node.http(), node.admin_http());
     rename_over(&node.rules_path(), "domain: api\nlimits:\n  - { name: per-user, limit: 5/fortnight }\n");
     let refused = |page: &str| {
@@ -94,11 +94,8 @@ async fn a_bad_rule_file_leaves_the_old_rules_in_force_and_is_counted() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert_eq!(matched(&http, "anybody", 0).await["n"], json!(100));
-    assert!(
-        node.process.printed().contains("fortnight"),
-        "the log must say why:\n{}",
-        node.process.printed()
-    );
+    // The log must say why.
+    node.process.wait_for_text("fortnight", RELOADED_WITHIN);
 
     rename_over(&node.rules_path(), &rules(70));
     assert!(wait_for(&http, 70).await, "the corrected file was not loaded:\n{}", node.process.printed());

@@ -11,6 +11,7 @@ use leasehold_limit::{Decision, KeySecret, RetryAfter};
 use leasehold_model::{Nanos, RequestId, RulesVersion, ShardId, WallTime};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::cluster::{AuditEntry, ClusterStatus, NodeState};
 use crate::events::EventsStatus;
@@ -24,6 +25,8 @@ use crate::{Admin, AdminError, CheckError, Decider, Readiness, ResetTarget, Rule
 pub(crate) struct FakeProcess {
     pub(crate) answer: Result<Answer, CheckError>,
     pub(crate) delay: Duration,
+    /// No check is answered until this is cancelled.
+    pub(crate) held_until: Option<CancellationToken>,
     pub(crate) readiness: Mutex<Readiness>,
     pub(crate) rules_change_result: Result<RulesVersion, AdminError>,
     pub(crate) received_checks: Mutex<Vec<ReceivedCheck>>,
@@ -47,6 +50,7 @@ impl FakeProcess {
         Self {
             answer,
             delay: Duration::ZERO,
+            held_until: None,
             readiness: Mutex::new(Readiness::Ready),
             rules_change_result: Ok(RulesVersion(8)),
             received_checks: Mutex::default(),
@@ -75,6 +79,9 @@ impl Decider for FakeProcess {
         });
         if self.delay > Duration::ZERO {
             tokio::time::sleep(self.delay).await;
+        }
+        if let Some(release) = &self.held_until {
+            release.cancelled().await;
         }
         self.answer.clone()
     }

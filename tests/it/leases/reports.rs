@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use hyper_util::client::legacy::Client as HyperClient;
+use hyper_util::rt::TokioExecutor;
 use leasehold_tests::cluster::{Plan, TestCluster};
-use leasehold_tests::{Deadline, Http, TestNode};
+use leasehold_tests::machine::speed_goal;
+use leasehold_tests::{Deadline, Http, TestNode, Timeline};
 use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
 use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::Entry;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::RateLimitRequest;
@@ -25,10 +28,17 @@ async fn report_as_envoy(fleet: &Fleet, rule: &str, cost: u32) {
     let descriptors = vec![RateLimitDescriptor { entries, ..RateLimitDescriptor::default() }];
     let mut request =
         tonic::Request::new(RateLimitRequest { domain: "llm".into(), descriptors, hits_addend: cost });
-    request.set_timeout(Duration::from_millis(500));
-    let mut envoy =
-        RateLimitServiceClient::connect(format!("http://{}", fleet.address(0))).await.expect("it listens");
-    envoy.should_rate_limit(request).await.expect("an answer");
+    let (timeout, timer) = (Duration::from_millis(500), Timeline::start());
+    request.set_timeout(timeout);
+    // A tonic channel would enforce the timeout too, and fail if the answer at the sidecar's deadline is 100 ms late.
+    let client =
+        HyperClient::builder(TokioExecutor::new()).http2_only(true).build_http::<tonic::body::Body>();
+    let origin = format!("http://{}", fleet.address(0)).parse().expect("an address");
+    let mut envoy = RateLimitServiceClient::with_origin(client, origin);
+    let answer = tokio::time::timeout(Duration::from_secs(3), envoy.should_rate_limit(request)).await;
+    answer.expect("the sidecar does not wait out the outage").expect("an answer");
+    let took = timer.elapsed();
+    speed_goal(took < timeout, &format!("a report was answered after {took:?}"));
 }
 
 async fn report(fleet: &Fleet, rule: &str, cost: u64, id: Option<&str>) -> u16 {

@@ -26,13 +26,22 @@ async fn low_disk_space_raises_a_warning() {
     let plan = Plan { founders: 1, replicas: 1, cluster_config, ..Plan::of_three(RULES) };
     let cluster = TestCluster::start(plan).await;
     wait_for_warning(&cluster, "MiB left for the node's data").await;
-    assert!(cluster.printed(0).contains("MiB left for the node's data"), "{}", cluster.printed(0));
+    // The log line and the event follow the warning: the node polls for new events four times a second.
+    let deadline = Deadline::after(WARNED_WITHIN);
+    let logged = deadline.poll(|| cluster.printed(0).contains("MiB left for the node's data").then_some(()));
+    assert!(logged.is_some(), "{}", cluster.printed(0));
     let metrics = cluster.admin_http(0).get("/metrics").await.text();
     for line in ["leasehold_disk_low 1\n", "leasehold_data_free_bytes ", "leasehold_clocks_apart 0\n"] {
         assert!(metrics.contains(line), "{line:?} in\n{metrics}");
     }
-    let events = admin_json(&cluster, 0, "/v1/events").await.to_string();
-    assert!(events.contains("disk_low"), "{events}");
+    loop {
+        let events = admin_json(&cluster, 0, "/v1/events").await.to_string();
+        if events.contains("disk_low") {
+            break;
+        }
+        assert!(!deadline.passed(), "{events}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     // Ignore the exit code, because shards may have no leader yet.
     let output = String::from_utf8_lossy(&cluster.run_cli(0, &["status"]).stdout).into_owned();
     assert!(output.contains("warning"), "{output}");

@@ -63,6 +63,13 @@ impl Server {
         Self::with_handler(ClientHandler::new(fake, HttpConfig::default()), limits).await
     }
 
+    async fn holding_checks(limits: ServerLimits) -> (Self, HeldChecks) {
+        let release = CancellationToken::new();
+        let fake = Arc::new(FakeProcess { held_until: Some(release.clone()), ..FakeProcess::allowing() });
+        let handler = ClientHandler::new(Arc::clone(&fake), HttpConfig::default());
+        (Self::with_handler(handler, limits).await, HeldChecks { fake, release })
+    }
+
     async fn connect(&self) -> TcpStream {
         TcpStream::connect(self.address).await.unwrap()
     }
@@ -76,6 +83,31 @@ impl Server {
         let mut stream = self.connect().await;
         stream.write_all(sent.as_bytes()).await.unwrap();
         read_until_closed(&mut stream).await
+    }
+}
+
+/// A server's checks, which stay in flight until they are released.
+struct HeldChecks {
+    fake: Arc<FakeProcess>,
+    release: CancellationToken,
+}
+
+impl HeldChecks {
+    fn received(&self) -> usize {
+        self.fake.received_checks.lock().len()
+    }
+
+    async fn wait_for(&self, count: usize) {
+        let arrived = async {
+            while self.received() < count {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, arrived).await.expect("the checks should reach the decider");
+    }
+
+    fn release(&self) {
+        self.release.cancel();
     }
 }
 
@@ -221,11 +253,11 @@ async fn a_message_past_its_bound_is_refused() {
 #[tokio::test]
 async fn requests_past_the_in_flight_limit_are_shed_with_retry_after() {
     let limits = ServerLimits { in_flight_max: 1, ..ServerLimits::default() };
-    let server = Server::with_check_delay(Duration::from_millis(300), limits).await;
+    let (server, checks) = Server::holding_checks(limits).await;
     let channel = server.grpc_channel().await;
     let mut held = server.connect().await;
     held.write_all(http_check_request("connection: close\r\n").as_bytes()).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    checks.wait_for(1).await;
     let shed = server.send_and_read_to_end(&http_check_request("connection: close\r\n")).await;
     assert_eq!(http_status(&shed), "503");
     assert!(shed.contains("retry-after: 1\r\n"), "{shed}");
@@ -235,6 +267,7 @@ async fn requests_past_the_in_flight_limit_are_shed_with_retry_after() {
         LimiterClient::new(channel).check(grpc_check_request()).await.unwrap_err().code(),
         Code::Unavailable
     );
+    checks.release();
     assert_eq!(http_status(&read_until_closed(&mut held).await), "200");
 }
 
@@ -301,13 +334,14 @@ async fn a_peer_that_never_reads_its_answers_is_cut() {
 
 #[tokio::test]
 async fn a_peer_that_reads_slowly_gets_all_of_its_answer() {
-    let write_timeout = Duration::from_millis(500);
+    // Longer than a stall of this thread, and shorter than the pauses between the 128 or more reads together.
+    let write_timeout = Duration::from_secs(2);
     let server = server_with_large_response(ServerLimits { write_timeout, ..ServerLimits::default() }).await;
     let mut stream = server.connect().await;
     stream.write_all(get_request("/").as_bytes()).await.unwrap();
     let (started, mut chunk, mut total) = (Instant::now(), vec![0; 256 * 1024], 0);
     loop {
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
         match stream.read(&mut chunk).await.unwrap() {
             0 => break,
             read => total += read,

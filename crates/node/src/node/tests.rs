@@ -107,9 +107,13 @@ async fn a_hung_request_does_not_block_shutdown() {
     let config = Config::dev(DevOptions { rules: None, clients: Some(any), admin: Some(any) });
     let node = Node::start(Config { drain_seconds: 0, ..config }).await.expect("it starts");
     let mut stuck = TcpStream::connect(node.client_addr()).await.expect("it accepts");
-    let request = "POST /v1/check HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\ncontent-length: 10\r\n\r\n";
+    let request = "POST /v1/check HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\n\
+                   expect: 100-continue\r\ncontent-length: 10\r\n\r\n";
     stuck.write_all(request.as_bytes()).await.expect("it reads");
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    // The node asks for the body once the request is in flight.
+    let mut interim = [0; 25];
+    stuck.read_exact(&mut interim).await.expect("it asks for the body");
+    assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
     let log = CapturedLog::capture();
     assert!(!node.drain().await, "cut off, and said to have finished");
     assert!(log.text().contains("cut_off=1"), "{}", log.text());

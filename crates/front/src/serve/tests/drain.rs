@@ -8,15 +8,16 @@ async fn connections_cut_off(task: JoinHandle<usize>) -> usize {
 
 #[tokio::test]
 async fn a_drain_lets_what_is_in_flight_finish() {
-    let server = Server::with_check_delay(Duration::from_millis(200), ServerLimits::default()).await;
+    let (server, checks) = Server::holding_checks(ServerLimits::default()).await;
     let mut client = LimiterClient::new(server.grpc_channel().await);
     let mut http = server.connect().await;
     let mut idle = server.connect().await;
     http.write_all(http_check_request("").as_bytes()).await.unwrap();
     let check = tokio::spawn(async move { client.check(grpc_check_request()).await });
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    checks.wait_for(2).await;
     server.shutdown.cancel();
     assert_eq!(read_until_closed(&mut idle).await, "");
+    checks.release();
     assert_eq!(check.await.unwrap().unwrap().get_ref().verdict(), v1::Verdict::Allowed);
     assert_eq!(http_status(&read_until_closed(&mut http).await), "200");
     assert_eq!(connections_cut_off(server.serve_task).await, 0);
@@ -26,10 +27,10 @@ async fn a_drain_lets_what_is_in_flight_finish() {
 #[tokio::test]
 async fn a_drain_ends_at_its_timeout_and_says_that_it_cut_something() {
     let limits = ServerLimits { drain_timeout: Duration::from_millis(50), ..ServerLimits::default() };
-    let server = Server::with_check_delay(TIMEOUT * 2, limits).await;
+    let (server, checks) = Server::holding_checks(limits).await;
     let mut http = server.connect().await;
     http.write_all(http_check_request("").as_bytes()).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    checks.wait_for(1).await;
     server.shutdown.cancel();
     assert_eq!(connections_cut_off(server.serve_task).await, 1, "a request was cut off");
     assert_eq!(read_until_closed(&mut http).await, "");
@@ -63,7 +64,7 @@ async fn a_drain_that_leaves_a_response_unread_is_not_clean() {
     let server = server_with_large_response(limits).await;
     let mut stream = server.connect().await;
     stream.write_all(get_request("/").as_bytes()).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    tokio::time::timeout(TIMEOUT, stream.peek(&mut [0])).await.expect("the response should begin").unwrap();
     server.shutdown.cancel();
     assert_eq!(connections_cut_off(server.serve_task).await, 1);
 }

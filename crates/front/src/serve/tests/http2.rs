@@ -86,22 +86,22 @@ async fn pending_bodies_hold_no_permit_and_a_late_one_is_answered() {
 
 #[tokio::test]
 async fn a_body_that_arrives_without_a_free_permit_is_shed() {
-    let fake = Arc::new(FakeProcess { delay: Duration::from_millis(300), ..FakeProcess::allowing() });
     let limits = ServerLimits { in_flight_max: 1, ..ServerLimits::default() };
-    let server =
-        Server::with_handler(ClientHandler::new(Arc::clone(&fake), HttpConfig::default()), limits).await;
+    let (server, checks) = Server::holding_checks(limits).await;
     let (mut requests, _connection) = connect(&server).await;
     let request = http::Request::post("http://a/v1/check").header("content-type", "application/json");
     let (answer, mut body) = requests.send_request(request.body(()).unwrap(), false).unwrap();
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    // A response on a later stream shows that the first request waits for its body.
+    assert_eq!(livez(&requests).await, 200);
     let mut held = server.connect().await;
     held.write_all(http_check_request("connection: close\r\n").as_bytes()).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    checks.wait_for(1).await;
     body.send_data(Bytes::from_static(br#"{"domain":"api","attributes":{"ip":"a"}}"#), true).unwrap();
     assert_eq!(answer.await.unwrap().status(), 503);
     assert_eq!(livez(&requests).await, 200, "probes need no permit");
+    checks.release();
     assert_eq!(http_status(&read_until_closed(&mut held).await), "200");
-    assert_eq!(fake.received_checks.lock().len(), 1);
+    assert_eq!(checks.received(), 1);
 }
 
 #[tokio::test]
