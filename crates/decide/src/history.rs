@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use leasehold_limit::rules::{Domain, RuleBook};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -46,11 +45,7 @@ impl<M: Send + Sync + 'static> RuleHistory<M> {
         let old = self.active.swap(Some(next))?;
         replaced.push_front((Instant::now() + KEPT_FOR, Arc::clone(&old)));
         if replaced.len() > REPLACED_MAX {
-            // Each stored override makes a new set, but seldom changes a request's counters.
-            let has_rules_of_next =
-                |&index: &usize| has_same_files(&replaced[index].1.book, &replaced[index - 1].1.book);
-            let least_useful = (1..replaced.len()).rfind(has_rules_of_next).unwrap_or(REPLACED_MAX);
-            replaced.remove(least_useful);
+            remove_least_useful(&mut replaced);
         }
         // Without a runtime, the memory is freed by a later call.
         if let Ok(runtime) = Handle::try_current() {
@@ -74,8 +69,26 @@ impl<M: Send + Sync + 'static> RuleHistory<M> {
     }
 }
 
-fn has_same_files(one: &RuleBook, other: &RuleBook) -> bool {
-    one.domains.values().map(Domain::written_source).eq(other.domains.values().map(Domain::written_source))
+/// Removes a set whose files are all in the sets beside it, or else the oldest.
+fn remove_least_useful<M>(replaced: &mut Replaced<M>) {
+    let has_files_in = |index: usize, others: &[usize]| {
+        replaced[index].1.book.domains.values().all(|domain| {
+            let mut same_domain =
+                others.iter().filter_map(|&at| replaced[at].1.book.domains.get(&domain.name));
+            same_domain.any(|other| other.written_source() == domain.written_source())
+        })
+    };
+    let oldest = replaced.len() - 1;
+    if let Some(index) = (1..=oldest).rfind(|&index| has_files_in(index, &[index - 1])) {
+        // Each stored override makes a new set, but seldom changes a request's counters.
+        replaced.remove(index);
+    } else if let Some(index) = (1..oldest).rfind(|&index| has_files_in(index, &[index - 1, index + 1])) {
+        // Applying a folder makes a set for each domain. The older neighbour must now last as long as this one.
+        replaced[index + 1].0 = replaced[index].0;
+        replaced.remove(index);
+    } else {
+        replaced.pop_back();
+    }
 }
 
 fn drop_expired<M>(replaced: &mut Replaced<M>) {
@@ -85,6 +98,8 @@ fn drop_expired<M>(replaced: &mut Replaced<M>) {
 
 #[cfg(test)]
 mod tests {
+    use leasehold_limit::KeySecret;
+    use leasehold_limit::rules::{RuleBook, parse};
     use leasehold_model::RulesVersion;
 
     use super::*;
@@ -102,6 +117,34 @@ mod tests {
         }
         let versions: Vec<_> = history.replaced().iter().map(|rules| rules.book.version.0).collect();
         assert_eq!(versions, [6, 5, 4, 3]);
+    }
+
+    /// Ten domains, of which the first `changed` have their new file.
+    fn during_a_change(changed: u64) -> Arc<Active<()>> {
+        let domains = (0..10).map(|index| {
+            let limit = if index < changed { "new" } else { "old" };
+            let text = format!("domain: d{index}\nlimits: [{{ name: {limit}, limit: 1/s }}]\n");
+            (index.to_string(), parse("rules.yaml", &text, &KeySecret::new([1; 16])).expect("valid rules"))
+        });
+        let book = RuleBook::new(RulesVersion(changed), domains.collect()).expect("different domains");
+        Arc::new(Active { book: Arc::new(book), meters: (), region: None })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn every_old_file_is_kept_for_a_minute_when_many_domains_change_in_turn() {
+        let (history, mut replaced_at) = (RuleHistory::default(), Vec::new());
+        history.activate(during_a_change(0));
+        for changed in 1..=10 {
+            history.activate(during_a_change(changed));
+            replaced_at.push(Instant::now());
+            sleep(Duration::from_secs(1)).await;
+        }
+        for (index, at) in replaced_at.into_iter().enumerate() {
+            tokio::time::sleep_until(at + KEPT_FOR - Duration::from_millis(1)).await;
+            let name = format!("d{index}");
+            let has_old_file = |rules: &Arc<Active<()>>| rules.book.domains[&*name].source.contains("old");
+            assert!(history.replaced().iter().any(has_old_file), "{name}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
