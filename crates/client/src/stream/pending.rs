@@ -3,7 +3,7 @@
 //! Invariant: a request is open until it is answered or its deadline passes, and a usage report for longer. If its connection
 //! is lost, it is resent unchanged under the same id, but only while it is open. Lease requests are deduplicated by id.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -233,19 +233,27 @@ impl PendingRequests {
         let room =
             asks_max.saturating_sub(queue.in_flight.len()).min(BATCH_REQUESTS_MAX).min(queue.unsent.len());
         let mut packer = Packer::with_capacity(room);
+        let (current_session, mut earlier_sessions) =
+            (self.session.settled().map(|settled| settled.session), BTreeSet::new());
         for _ in 0..room {
             let tag = *queue.unsent.first()?;
-            let OpenRequest { id, traced, deadline, .. } =
+            let OpenRequest { id, traced, deadline, has_generated_id, .. } =
                 self.open.get(tag).expect("an unsent request is open");
             if !packer.add(tag, *id, traced, time_left(*deadline, now)) {
                 break;
+            }
+            if *has_generated_id && Some(id.session) != current_session {
+                earlier_sessions.insert(id.session);
             }
             queue.unsent.pop_first();
             queue.in_flight.insert(tag, now);
             queue.silent_since.get_or_insert(now);
         }
         let asks = Some(packer.finish()).filter(|asks| !asks.asks.is_empty())?;
-        Some(RequestBatch { settled: self.take_watermarks(via), ..asks })
+        let mut settled = self.take_watermarks(via);
+        // These acknowledge nothing. Without them, the node would take a resent check for a caller's, and miss its first reply.
+        settled.extend(earlier_sessions.into_iter().map(|session| Settled { session, below: 1 }));
+        Some(RequestBatch { settled, ..asks })
     }
 
     /// The watermarks that this stream's node has not received yet.

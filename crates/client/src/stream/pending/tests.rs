@@ -228,6 +228,16 @@ fn a_request_sent_to_two_nodes_is_never_settled_but_later_ones_are() {
 }
 
 #[test]
+fn a_new_stream_learns_the_session_of_a_resent_request() {
+    let (mut pending, now) = pending();
+    enqueue_command(&mut pending, later(now, 5));
+    pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap();
+    pending.requeue_after_disconnect(StreamChoice::Primary);
+    let resent = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap();
+    assert_eq!(resent.settled, [Settled { session: resent.asks[0].id.session, below: 1 }]);
+}
+
+#[test]
 fn wallet_watermarks_are_sent_with_the_next_batch() {
     let (mut pending, now) = pending();
     pending.settle(Settled { session: WALLET_SESSION, below: 4 });
