@@ -1,10 +1,13 @@
 //! A sidecar fails over to another node while the cluster has a quorum (P5).
 
+use std::net::TcpListener;
 use std::time::Duration;
 
+use leasehold_client::NodeStream;
+use leasehold_client::stream::StreamConfig;
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::load::Answer;
-use leasehold_tests::{Deadline, TestEdge};
+use leasehold_tests::{Deadline, TestEdge, TestNode};
 
 use super::traffic::send_check;
 
@@ -53,4 +56,29 @@ async fn a_sidecar_fails_over_from_a_node_without_a_quorum() {
 async fn a_sidecar_fails_over_from_a_paused_node() {
     let took = measure_failover("lent", |cluster, node| cluster.pause(node)).await;
     println!("granted again after {took:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_connection_does_not_wait_for_a_silent_node_to_time_out() {
+    let node = TestNode::start(RULES);
+    // The kernel accepts its connections, as it does for a frozen process.
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let addresses = [silent.local_addr().expect("an address"), node.clients]
+        .map(|address| format!("http://{address}").parse().expect("an address"));
+    // Each picks its first address at random.
+    for number in 0..8 {
+        let name = number.to_string();
+        let stream = NodeStream::open(StreamConfig {
+            addresses: addresses.to_vec(),
+            region: None,
+            name,
+            credentials: None,
+        });
+        let mut rules = stream.rules();
+        tokio::time::timeout(FAILOVER_TIMEOUT, rules.wait_for(Option::is_some))
+            .await
+            .expect("in time")
+            .expect("rules");
+        assert_eq!(stream.counts().failures, 0);
+    }
 }

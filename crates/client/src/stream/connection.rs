@@ -25,7 +25,7 @@ use tonic::Streaming;
 use super::Shared;
 use super::address::ConnectFailure;
 use super::backoff::Backoff;
-use super::failover::find_better_node;
+use super::failover::{connect_to_next, find_better_node};
 use super::pending::Responder;
 use super::picker::NodePicker;
 use super::queues::StreamChoice;
@@ -121,10 +121,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
     loop {
         let (index, connected) = match next.take() {
             Some(connection) => (connection.index, Ok(connection)),
-            None => {
-                let index = picker.next(rand::random());
-                (index, handshake(shared, index, Role::Primary).await)
-            }
+            None => connect_to_next(shared, &mut picker).await,
         };
         let ended;
         match connected {

@@ -1,11 +1,15 @@
-//! Finds a better node for the primary stream: a local one while it uses another region, or any other once its node is silent.
+//! Finds a node for the primary stream, and later a better one: a local one while it uses another region, or any other once
+//! its node is silent.
 //!
 //! Invariant: the stream leaves its node only when the next one has completed a handshake. A pause of this process or of
 //! the whole cluster therefore moves nothing.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use leasehold_model::NodeId;
 use leasehold_wire::lease::COPIES_LEVEL;
 use tokio::time::{sleep, timeout};
@@ -21,6 +25,33 @@ const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// For a handshake with an alternative. A load balancer may choose the silent node again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// Connects to the picker's next address. While that is silent, others as near are tried too, one more every
+/// [`SILENCE_MAX`]. Returns the index of the first to complete a handshake, or that of the picked address and its error.
+pub(super) async fn connect_to_next<'a>(
+    shared: &'a Arc<Shared>,
+    picker: &mut NodePicker,
+) -> (usize, Result<Connection<'a>, Ended>) {
+    let picked = picker.next(rand::random());
+    let others = picker.alternatives(rand::random()).into_iter().filter(|&index| index != picked);
+    let attempts = (1..).zip(others).map(|(turn, index)| async move {
+        sleep(SILENCE_MAX * turn).await;
+        (index, handshake(shared, index, Role::Primary).await)
+    });
+    let is_remote = picker.is_remote();
+    let mut connected = attempts.collect::<FuturesUnordered<_>>().filter(|(_, attempt)| {
+        ready(attempt.as_ref().is_ok_and(|other| is_remote || is_local(shared, other)))
+    });
+    tokio::select! {
+        biased;
+        attempt = handshake(shared, picked, Role::Primary) => (picked, attempt),
+        Some(other) = connected.next() => other,
+    }
+}
+
+fn is_local(shared: &Shared, connection: &Connection<'_>) -> bool {
+    shared.config.region.as_deref().is_none_or(|own| own == connection.region())
+}
+
 /// Returns the connection that replaces the one to `current`, and the reason.
 pub(super) async fn find_better_node<'a>(
     shared: &'a Arc<Shared>,
@@ -28,10 +59,8 @@ pub(super) async fn find_better_node<'a>(
     current: NodeId,
 ) -> (Connection<'a>, Ended) {
     let (alternatives, is_remote) = (picker.alternatives(rand::random()), picker.is_remote());
-    let is_acceptable = |other: &Connection<'_>| {
-        other.node() != current
-            && (is_remote || shared.config.region.as_deref().is_none_or(|own| own == other.region()))
-    };
+    let is_acceptable =
+        |other: &Connection<'_>| other.node() != current && (is_remote || is_local(shared, other));
     // An older node would stop sending notices on this stream if the search reached it again.
     let may_search = shared.status.peer().is_some_and(|peer| peer.feature_level >= COPIES_LEVEL);
     tokio::select! {
