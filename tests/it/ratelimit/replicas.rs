@@ -39,6 +39,18 @@ async fn replicas_share_counters_keep_their_own_rules_and_outlive_the_cluster() 
 }
 
 #[tokio::test]
+async fn a_replica_that_has_reached_no_node_keeps_its_counts_across_a_reload() {
+    let file = |requests| per_user(requests) + "on_unavailable: best_effort\n";
+    let replica = Service::start(&[&file(3)], &[("LEASEHOLD_UPSTREAM", &localhost_port().to_string())]);
+    wait_for_limit(replica.http, Some(3)).await;
+    assert_eq!(codes(replica.http, 3, &[("user", "cy")]).await, "200, OK 0");
+
+    write_files(&replica.folder.path().join("ratelimit/config"), &[&file(5)]);
+    wait_for_limit(replica.http, Some(5)).await;
+    assert_eq!(codes(replica.http, 1, &[("user", "cy")]).await, "200, OK 1");
+}
+
+#[tokio::test]
 async fn a_replica_shows_the_metrics_that_the_alerts_need() {
     let (node, admin) = (TestNode::start(NATIVE), localhost_port());
     let variables =

@@ -36,8 +36,10 @@ pub(super) struct Replica {
     loader: Loader,
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Loader {
+    /// Derives the counter keys until a node has been reached, so it must outlast a reload.
+    secret: KeySecret,
     books: watch::Sender<Option<Arc<RuleBook>>>,
     stats: watch::Sender<LoadStats>,
 }
@@ -56,7 +58,7 @@ impl Replica {
         let mut config = config.map_err(|message| Failure::usage(anyhow!("LEASEHOLD_REGION: {message}")))?;
         (config.clients.listen, config.admin.listen, config.admin.plaintext) = (None, admin, true);
         config.name = format!("ratelimit {}", leasehold_platform::host_name().trim());
-        let (loader, mut options) = (Loader::default(), StartOptions::default());
+        let (loader, mut options) = (Loader::new(), StartOptions::default());
         let (books, for_status) = (loader.books.subscribe(), loader.clone());
         options.own_rules =
             Some(OwnRules::new(books, move || for_status.status(), upstream.key_prefix.clone()));
@@ -89,9 +91,14 @@ impl Replica {
 }
 
 impl Loader {
+    fn new() -> Self {
+        let (books, stats) = Default::default();
+        Self { secret: KeySecret::new(rand::random()), books, stats }
+    }
+
     fn load(&self, files: &Result<RuleFiles, RuleError>) -> Result<(), Vec<RuleError>> {
         let files = files.as_ref().map_err(|mistake| vec![mistake.clone()]);
-        let book = files.and_then(|files| block_in_place(|| parse(files)));
+        let book = files.and_then(|files| block_in_place(|| parse(files, &self.secret)));
         self.stats.send_modify(|stats| {
             let mistakes = book.as_ref().err().cloned().unwrap_or_default();
             stats.accepted += u64::from(book.is_ok());
@@ -122,9 +129,9 @@ impl Loader {
     }
 }
 
-fn parse(files: &RuleFiles) -> Result<RuleBook, Vec<RuleError>> {
+fn parse(files: &RuleFiles, secret: &KeySecret) -> Result<RuleBook, Vec<RuleError>> {
     let texts = files.iter().map(|(name, text)| (name.clone(), &**text));
-    let (domains, mut mistakes) = parse_rule_files(texts, &KeySecret::new(rand::random()));
+    let (domains, mut mistakes) = parse_rule_files(texts, secret);
     // Replicas can disagree on a limit, and only a fixed window keeps its count under both.
     mistakes.extend(domains.iter().filter(|(_, domain)| !domain.is_ratelimit()).map(|(file, _)| RuleError {
         file: file.clone(),
