@@ -12,6 +12,7 @@ mod policy;
 mod queued;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_decide::{Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError};
@@ -23,6 +24,7 @@ use leasehold_limit::rules::RuleBook;
 use leasehold_limit::{Decision, Operation};
 use leasehold_model::{BootTime, Key, ShardId, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled};
+use smallvec::SmallVec;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -59,6 +61,7 @@ pub struct LeaseAuthority<U: Upstream> {
     hot_keys: HotKeyDetector,
     meters: Meters,
     timeout: Duration,
+    rule_changes: AtomicU64,
 }
 
 impl<U: Upstream> LeaseAuthority<U> {
@@ -74,6 +77,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             hot_keys: HotKeyDetector::default(),
             meters: Meters::default(),
             timeout: patience.min(TIMEOUT_MAX),
+            rule_changes: AtomicU64::new(0),
         }
     }
 
@@ -84,6 +88,7 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     /// Clears cached denials and returns leases after a rule change.
     pub fn rules_changed(&self) {
+        self.rule_changes.fetch_add(1, Ordering::SeqCst);
         self.holder.rules_changed();
     }
 
@@ -181,11 +186,26 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     async fn decide(&self, proposal: Proposal, deadline: Instant) -> Result<ProposalReply, ProposeError> {
+        let _outdates_limits = self.outdate_limits_if_rules_change(&proposal);
         // The `Count` demands of envoyproxy/ratelimit files are decided independently of each other.
         match self.leasable_counts(&proposal) {
             Some(counts) => Box::pin(self.decide_counts(counts, deadline)).await,
             None => self.decide_together(proposal, deadline).await,
         }
+    }
+
+    /// A check that outlasts a rule change can give the wallet an old limit, under which it would go on leasing. Dropping
+    /// the result takes that back.
+    fn outdate_limits_if_rules_change(&self, proposal: &Proposal) -> impl Drop + use<'_, U> {
+        let keys: SmallVec<[Key; 3]> = match proposal.batch.commands.first() {
+            Some(Command::Acquire(acquire)) => acquire.demands.iter().map(|demand| demand.key).collect(),
+            Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => SmallVec::new(),
+        };
+        scopeguard::guard(self.rule_changes.load(Ordering::SeqCst), move |changes_before| {
+            if self.rule_changes.load(Ordering::SeqCst) != changes_before {
+                keys.into_iter().for_each(|key| self.holder.limit_outdated(key));
+            }
+        })
     }
 
     /// Decides a command whose demands are all charged, or none.

@@ -295,6 +295,12 @@ impl<U: Upstream> Holder<U> {
         }
     }
 
+    /// As [`Self::rules_changed`], for one key.
+    pub(crate) fn limit_outdated(&self, key: Key) {
+        let now = self.now();
+        self.shared.with_stripe_of(key, now, |state| state.wallet.handle_limit_outdated(key, now));
+    }
+
     /// Returns all leases and takes no new ones. The result says whether that finished by `deadline`.
     pub(crate) async fn return_all(&self, deadline: Instant) -> bool {
         let now = self.now();

@@ -89,6 +89,7 @@ impl<L: Clone> Wallet<L> {
             events: VecDeque::new(),
             round_trip: None,
             draining: false,
+            rules_changed_at: None,
             allows_partial_charges: true,
             child_replies_to_cache: Vec::new(),
             sub_leases: 0,
@@ -309,21 +310,31 @@ impl<L: Clone> Wallet<L> {
     /// Clears cached denials after a rule change, and keeps leases. `replace` gives each key's new limit, or `None` to
     /// return all of its tokens and lease none until a check names the limit.
     pub fn handle_rules_changed(&mut self, mut replace: impl FnMut(Key, &L) -> Option<L>, now: BootTime) {
+        self.shared.rules_changed_at = Some(now);
         let keys: Vec<Key> = self.keys.keys().copied().collect();
         for key in keys {
             let entry = self.keys.get_mut(&key).expect("a review removes only its own key");
-            entry.forget_denial();
             match replace(key, &entry.limit) {
-                Some(limit) => (entry.limit, entry.is_limit_outdated) = (limit, false),
-                None => {
-                    entry.is_limit_outdated = true;
-                    entry.count_demand_and_expire(&mut self.shared, now);
-                    entry.empty_cell(now);
-                    self.shared.totals.returned += entry.leases.return_to_owner(u64::MAX, now);
+                Some(limit) => {
+                    entry.forget_denial();
+                    (entry.limit, entry.is_limit_outdated) = (limit, false);
+                    self.run_due_work(key, now);
                 }
+                None => self.handle_limit_outdated(key, now),
             }
-            self.run_due_work(key, now);
         }
+    }
+
+    /// Clears a key's cached denial, returns its tokens, and leases none until a check names its limit. Call it also after
+    /// a check that began before a rule change, because that has named the old limit.
+    pub fn handle_limit_outdated(&mut self, key: Key, now: BootTime) {
+        let Some(entry) = self.keys.get_mut(&key) else { return };
+        entry.forget_denial();
+        entry.is_limit_outdated = true;
+        entry.count_demand_and_expire(&mut self.shared, now);
+        entry.empty_cell(now);
+        self.shared.totals.returned += entry.leases.return_to_owner(u64::MAX, now);
+        self.run_due_work(key, now);
     }
 
     /// Starts draining for shutdown: returns all tokens and takes no new leases. [`Wallet::is_empty`] says when that is

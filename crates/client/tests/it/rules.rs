@@ -17,6 +17,48 @@ async fn a_refusal_is_forgotten_when_rules_change() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_denial_that_is_in_flight_during_a_raise_does_not_last() {
+    // Only a distant owner's checks wait for a lease.
+    for near in [true, false] {
+        let faults = Faults { near, delay: Duration::from_millis(50), ..Faults::default() };
+        let world = World::new("  - { name: few, per: [user], limit: 1/h }", faults);
+        assert!(allowed(&world.client(1), "a").await);
+        let client = world.client(2);
+        let raise = async {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            world.change_rules(2, "  - { name: few, per: [user], limit: 10/h }");
+        };
+        tokio::join!(allowed(&client, "a"), raise);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert!(allowed(&client, "a").await, "near: {near}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_admission_that_is_in_flight_does_not_bring_back_the_old_limit() {
+    for checks_before in 1..12 {
+        let faults = Faults { near: true, delay: Duration::from_millis(2), ..Faults::default() };
+        let world = World::new("  - { name: some, per: [user], limit: 1000/s }", faults);
+        let (client, pause) = (world.client(1), Duration::from_millis(20));
+        for _ in 0..checks_before {
+            assert!(allowed(&client, "a").await);
+            tokio::time::sleep(pause).await;
+        }
+        let lower = async {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            world.change_rules(2, "  - { name: some, per: [user], limit: 10/h }");
+        };
+        tokio::join!(allowed(&client, "a"), lower);
+        let mut admitted = 0;
+        for _ in 0..200 {
+            tokio::time::sleep(pause).await;
+            admitted += u32::from(allowed(&client, "a").await);
+        }
+        assert!(admitted <= 10, "{admitted} after {checks_before} checks");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn used_units_stay_used_when_rules_change() {
     let world = World::new("  - { name: some, per: [user], limit: 100/8760h }", Faults::default());
     let client = world.client(1);

@@ -36,6 +36,7 @@ pub(super) struct Shared {
     /// Averaged over all keys. A new key starts with this estimate.
     pub(super) round_trip: Option<Nanos>,
     pub(super) draining: bool,
+    pub(super) rules_changed_at: Option<BootTime>,
     /// Whether the owner may be asked to charge a multi-token request, which wastes tokens if it has only some.
     pub(super) allows_partial_charges: bool,
     pub(super) child_replies_to_cache: Vec<(RequestId, LeaseReply)>,

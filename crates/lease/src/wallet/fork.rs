@@ -65,6 +65,6 @@ impl<L: Hash> Hash for Wallet<L> {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let Self { shared, session, keys, send_queue, replies, .. } = self;
         (session, keys, send_queue, replies).hash(hasher);
-        (shared.edge, shared.round_trip, shared.draining).hash(hasher);
+        (shared.edge, shared.round_trip, shared.draining, shared.rules_changed_at).hash(hasher);
     }
 }

@@ -17,6 +17,8 @@ use crate::{LIFETIME_MAX, LeaseReply, edge_lifetime};
 /// The longest that a denial is cached. An exhausted daily quota is rechecked once a minute, so that changes are
 /// noticed and a flood of such keys does not fill the wallet for a day.
 const DENIED_MAX: Nanos = Nanos::from_secs(60);
+/// The longest that a denial is cached right after a rule change.
+const DENIED_AFTER_CHANGE_MAX: Nanos = Nanos::from_millis(100);
 /// The retry time if the owner gave none.
 const RETRY_UNKNOWN: Nanos = Nanos::from_millis(100);
 
@@ -112,7 +114,8 @@ impl<L> Entry<L> {
             Some(RetryAfter::In(_) | RetryAfter::Never) | None => None,
         };
         self.retry_at = empty_for.map_or(BootTime(0), |wait| after(decided_at, wait));
-        let wait = leased.gate.or(empty_for).filter(|_| refused).map(|wait| wait.min(DENIED_MAX));
+        let wait =
+            leased.gate.or(empty_for).filter(|_| refused).map(|wait| wait.min(denied_max(shared, now)));
         self.denied_until = wait.map_or(BootTime(0), |wait| after(decided_at, wait));
         self.gate_ends_at = leased.gate.and(wait).map(|wait| after(decided_at, wait));
         if self.gate_ends_at.is_some() && self.earliest_prefetch(shared) <= now {
@@ -287,7 +290,8 @@ impl<L> Entry<L> {
             // The cached denial applies to cheaper requests too.
             let wait = if cost > 1 { wait.min(decision.next_unit_after) } else { wait };
             self.retry_at = after(now, wait);
-            self.denied_until = after(now, wait.min(DENIED_MAX)).max(self.gate_ends_at.unwrap_or(now));
+            self.denied_until =
+                after(now, wait.min(denied_max(shared, now))).max(self.gate_ends_at.unwrap_or(now));
         }
     }
 
@@ -298,6 +302,12 @@ impl<L> Entry<L> {
             shared.events.push_back(self.event_without_response(&waiter, now));
         }
     }
+}
+
+/// A denial is cached for no longer than the rules have been in force. It may have been decided under the old ones, before
+/// the change or by a node that lags behind it.
+fn denied_max(shared: &Shared, now: BootTime) -> Nanos {
+    shared.rules_changed_at.map_or(DENIED_MAX, |at| now.since(at).clamp(DENIED_AFTER_CHANGE_MAX, DENIED_MAX))
 }
 
 pub(super) fn after(at: BootTime, by: Nanos) -> BootTime {

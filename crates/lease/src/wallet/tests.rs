@@ -343,6 +343,25 @@ fn denials_are_forgotten_when_rules_change() {
 }
 
 #[test]
+fn a_denial_is_cached_for_no_longer_than_the_rules_have_been_in_force() {
+    for (changed_before_ms, cached_ms) in [(0, 100), (700, 700), (90_000, 60_000)] {
+        let mut holder = new_holder();
+        holder.wallet.handle_rules_changed(|_, _| None, ms(0));
+        let _ticket = holder.queue_check(1, changed_before_ms);
+        let sent = holder.next_request(changed_before_ms);
+        let wait = Some(RetryAfter::In(Nanos::from_secs(3600)));
+        let denial = LeaseReply { retry_after: wait, remaining: 0, ..empty_reply() };
+        holder.deliver_reply(sent.id, &denial, changed_before_ms);
+        let ends = changed_before_ms + cached_ms;
+        let CheckOutcome::Answered(Answer::Denied { retry_after, .. }) = holder.check_at(1, ends - 1) else {
+            panic!("not cached for {cached_ms} ms")
+        };
+        assert!(retry_after > RetryAfter::In(Nanos::from_secs(3500)), "{retry_after:?}");
+        let _ticket = holder.queue_check(1, ends);
+    }
+}
+
+#[test]
 fn leases_outlive_a_change_of_rules_and_go_back_when_the_rule_is_gone() {
     let mut holder = new_holder();
     holder.take_lease(1, 5, 0);
