@@ -10,21 +10,18 @@ mod heat;
 mod local;
 mod policy;
 mod queued;
+mod rule_changes;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_decide::{Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError};
 use leasehold_lease::recall::Notice;
 use leasehold_lease::{CellHandle, KeyCell, LeaseReply, Settings as WalletSettings};
 use leasehold_limit::check::Source;
-
-use leasehold_limit::rules::RuleBook;
 use leasehold_limit::{Decision, Operation};
 use leasehold_model::{BootTime, Key, ShardId, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled};
-use smallvec::SmallVec;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -35,6 +32,7 @@ use crate::upstream::outlasts_deadline;
 use crate::{Clock, Counts, LeaseError, Upstream, UpstreamRequest};
 
 use heat::HotKeyDetector;
+use rule_changes::RulesSeen;
 
 /// A longer timeout counts as this one, because its deadline could overflow the clock.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -61,7 +59,7 @@ pub struct LeaseAuthority<U: Upstream> {
     hot_keys: HotKeyDetector,
     meters: Meters,
     timeout: Duration,
-    rule_changes: AtomicU64,
+    rules: RulesSeen,
 }
 
 impl<U: Upstream> LeaseAuthority<U> {
@@ -77,26 +75,13 @@ impl<U: Upstream> LeaseAuthority<U> {
             hot_keys: HotKeyDetector::default(),
             meters: Meters::default(),
             timeout: patience.min(TIMEOUT_MAX),
-            rule_changes: AtomicU64::new(0),
+            rules: RulesSeen::default(),
         }
     }
 
     /// The connection to the owners.
     pub fn upstream(&self) -> &U {
         self.holder.upstream()
-    }
-
-    /// Clears cached denials and returns leases after a rule change.
-    pub fn rules_changed(&self) {
-        self.rule_changes.fetch_add(1, Ordering::SeqCst);
-        self.holder.rules_changed();
-    }
-
-    /// As [`Self::rules_changed`]. Also empties the shares of a fallback reserve that has grown in `book`, because its owner may
-    /// have admitted those tokens already.
-    pub fn rules_changed_to(&self, book: &RuleBook) {
-        self.holder.reserves().record_rules(book, self.holder.now());
-        self.rules_changed();
     }
 
     /// Acts on an owner's notice, and returns the recalls to pass on to the children that hold sub-leases.
@@ -117,7 +102,10 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// The owner is unreachable, or this holder is full or draining.
     pub async fn sub_lease(&self, ask: UpstreamRequest, deadline: Instant) -> Result<LeaseReply, LeaseError> {
         let UpstreamRequest { id, spec, terms, ask } = ask;
-        match self.holder.sub_lease(id, &ask, &LeasePolicy { spec, terms }, deadline) {
+        let policy = LeasePolicy { spec, terms };
+        let state = self.holder.sub_lease(id, &ask, &policy, deadline);
+        self.outdate_limit_if_replaced(ask.key, &policy.spec);
+        match state {
             SubLeaseState::Answered(leased) => Ok(leased),
             SubLeaseState::Waiting(answer) => answer.await.ok().flatten().ok_or(LeaseError::Unreachable),
             SubLeaseState::NoRoom => Err(LeaseError::Overloaded),
@@ -192,20 +180,6 @@ impl<U: Upstream> LeaseAuthority<U> {
             Some(counts) => Box::pin(self.decide_counts(counts, deadline)).await,
             None => self.decide_together(proposal, deadline).await,
         }
-    }
-
-    /// A check that outlasts a rule change can give the wallet an old limit, under which it would go on leasing. Dropping
-    /// the result takes that back.
-    fn outdate_limits_if_rules_change(&self, proposal: &Proposal) -> impl Drop + use<'_, U> {
-        let keys: SmallVec<[Key; 3]> = match proposal.batch.commands.first() {
-            Some(Command::Acquire(acquire)) => acquire.demands.iter().map(|demand| demand.key).collect(),
-            Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => SmallVec::new(),
-        };
-        scopeguard::guard(self.rule_changes.load(Ordering::SeqCst), move |changes_before| {
-            if self.rule_changes.load(Ordering::SeqCst) != changes_before {
-                keys.into_iter().for_each(|key| self.holder.limit_outdated(key));
-            }
-        })
     }
 
     /// Decides a command whose demands are all charged, or none.

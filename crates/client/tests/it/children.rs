@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_client::{AuthoritySettings, LeaseAuthority, LeaseError, UpstreamRequest};
-use leasehold_decide::LeaseSettings;
+use leasehold_decide::{Authority as _, LeaseSettings, Proposal};
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseReply, LeaseRequest, MilliRate, Usage};
+use leasehold_limit::TokenRequest;
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
 use leasehold_model::{Nanos, RequestId};
-use leasehold_shard::Settled;
+use leasehold_shard::{Acquire, Batch, Command, Demand, Reply, Settled};
 use tokio::time::{Instant, sleep};
 
 use crate::owner::{Edge, Faults};
@@ -105,4 +106,27 @@ async fn a_child_learns_by_its_deadline_that_the_owner_is_unreachable() {
     assert!(asked.elapsed() < Duration::from_millis(1_100));
     sleep(Duration::from_secs(10)).await;
     assert_eq!(broker.sub_leases(), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_child_with_replaced_rules_does_not_bring_back_their_limit() {
+    let faults = Faults { delay: Duration::from_millis(5), ..Faults::default() };
+    let world = World::new("  - { name: some, per: [user], limit: 1000/s }", faults);
+    let (broker, outdated) = (broker(&world), ask(&world, 2, 1, (1, 2), Vec::new()));
+    world.change_rules(2, "  - { name: some, per: [user], limit: 10/h }");
+    broker.rules_changed_to(&world.book());
+    sub_lease(&broker, outdated).await.expect("lent");
+
+    let (key, spec) = world.counter("some", &[("user", "a")]);
+    let demands = vec![Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
+    let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
+    let check =
+        Proposal { batch: Batch { limits: vec![spec], commands, ..Batch::default() }, terms: vec![TERMS] };
+    let mut admitted = 0;
+    for _ in 0..200 {
+        sleep(Duration::from_millis(20)).await;
+        let reply = broker.propose(check.clone(), None).await.expect("an answer").reply;
+        admitted += u32::from(matches!(reply, Reply::Acquired(acquired) if acquired.admitted));
+    }
+    assert!(admitted <= 10, "{admitted}");
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leasehold_client::{AuthoritySettings, Client, KnownRules};
 use leasehold_limit::check::{Answer, Attribute, Source, Verdict};
+use leasehold_limit::rules::RuleBook;
 use leasehold_model::{Key, RulesVersion, Stamp};
 use leasehold_shard::LimitSpec;
 use tokio::sync::watch;
@@ -37,6 +38,10 @@ impl World {
         Client::over(Edge::new(&self.owner, edge), rules, clock, AuthoritySettings::default())
     }
 
+    pub(crate) fn book(&self) -> Arc<RuleBook> {
+        Arc::clone(&self.rules.borrow().as_ref().expect("rules are known").book)
+    }
+
     /// Units left of a rule's counter at its owner.
     pub(crate) fn left(&self, rule: &str, attributes: &[(&str, &str)]) -> u64 {
         let (key, spec) = self.counter(rule, attributes);
@@ -44,14 +49,14 @@ impl World {
     }
 
     pub(crate) fn counter(&self, rule: &str, attributes: &[(&str, &str)]) -> (Key, LimitSpec) {
-        let known = self.rules.borrow().clone().expect("rules are known");
+        let book = self.book();
         let attributes: Vec<_> =
             attributes.iter().map(|(name, value)| Attribute { name, value: value.as_bytes() }).collect();
-        let matched = known.book.matching("api", &attributes).expect("the domain");
+        let matched = book.matching("api", &attributes).expect("the domain");
         let matched = matched.into_iter().find(|matched| &*matched.rule.name == rule).expect("the rule");
         let spec = LimitSpec {
             tenant: matched.rule.tenant,
-            version: known.book.version,
+            version: book.version,
             since: Stamp::ZERO,
             limit: matched.limit.as_ref().clone(),
         };
