@@ -25,14 +25,13 @@ const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// For a handshake with an alternative. A load balancer may choose the silent node again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Connects to the picker's next address. While that is silent, others as near are tried too, one more every
+/// Connects to the picker's next address. While that is silent, others as good are tried too, one more every
 /// [`SILENCE_MAX`]. Returns the index of the first to complete a handshake, or that of the picked address and its error.
 pub(super) async fn connect_to_next<'a>(
     shared: &'a Arc<Shared>,
     picker: &mut NodePicker,
 ) -> (usize, Result<Connection<'a>, Ended>) {
-    let picked = picker.next(rand::random());
-    let others = picker.alternatives(rand::random()).into_iter().filter(|&index| index != picked);
+    let (picked, others) = picker.next(rand::random());
     let attempts = (1..).zip(others).map(|(turn, index)| async move {
         sleep(SILENCE_MAX * turn).await;
         (index, handshake(shared, index, Role::Primary).await)
