@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, Refusal, Reply};
 use leasehold_model::{Epoch, NodeId, ShardId};
@@ -31,6 +33,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Concurrent transfers before shutdown. They share disk syncs and the shutdown deadline.
 const TRANSFERS_MAX: usize = 16;
+/// A head start for the better of two successors: more than a round trip between regions.
+const ASK_NEXT_AFTER: Duration = Duration::from_millis(300);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many times a new preferred leader is proposed while the map keeps changing, before giving up.
 const MAP_TRIES_MAX: usize = 8;
@@ -149,8 +153,9 @@ async fn hand_over_one(context: &Context, group: GroupId) {
     best.sort_by_key(|node| {
         Reverse((stays(*node), preferred(*node), status.matched.get(node).copied().flatten()))
     });
-    for to in best {
-        if change::check_willing_to_lead(context, group, to).await.is_err() {
+    let mut answers = staggered(best, |to| change::check_willing_to_lead(context, group, to));
+    while let Some((to, willing)) = answers.next().await {
+        if willing.is_err() {
             continue;
         }
         match context.leaders.transfer_leadership(group, to, TRANSFER_TIMEOUT).await {
@@ -158,6 +163,18 @@ async fn hand_over_one(context: &Context, group: GroupId) {
             Err(error) => tracing::debug!(group = group.0, %to, %error, "a group wasn't handed over"),
         }
     }
+}
+
+/// Asks one more of the nodes every [`ASK_NEXT_AFTER`], so that a silent one does not use up the time for a shutdown.
+fn staggered<F: Future>(
+    nodes: Vec<NodeId>,
+    ask: impl Fn(NodeId) -> F + Copy,
+) -> FuturesUnordered<impl Future<Output = (NodeId, F::Output)>> {
+    let in_turn = (0..).zip(nodes).map(|(turn, node)| async move {
+        sleep(ASK_NEXT_AFTER * turn).await;
+        (node, ask(node).await)
+    });
+    in_turn.collect()
 }
 
 /// Transfers a shard's leadership to `to`, and makes that its preferred leader.
