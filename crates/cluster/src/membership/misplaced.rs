@@ -51,7 +51,15 @@ impl ClusterProbe {
                 ProbeResult { seed, responder: answer.ok().and_then(|(responder, _)| responder), address }
             });
         }
-        foreign_seeds_if_misplaced(self.me, calls.join_all().await)
+        let mut answers = Vec::new();
+        while let Some(Ok(answer)) = calls.join_next().await {
+            // One member settles it, so a silent seed need not delay the start.
+            if answer.responder.is_some_and(|other| other != self.me && other.cluster == self.me.cluster) {
+                return None;
+            }
+            answers.push(answer);
+        }
+        foreign_seeds_if_misplaced(self.me, answers)
     }
 }
 
