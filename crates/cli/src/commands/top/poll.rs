@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold_wire::proto::leasehold::v1 as pb;
 use leasehold_wire::proto::leasehold::v1::admin_client::AdminClient;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::model::{Sample, Update};
 use crate::commands::cluster::health::{self, Overview};
@@ -22,6 +22,8 @@ use leasehold_loadgen::clock::now;
 const KEYS: u32 = 20;
 const LEASES: u32 = 1;
 const EVENTS: u32 = 50;
+/// The longest that a silent server of `--also` delays the screen.
+const OTHER_SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Options {
@@ -89,7 +91,8 @@ async fn sample(servers: &[AdminServer], options: Options) -> Result<Sample, Fai
         counts(first, Some(report.overview.clone())).into_iter().collect();
     for other in others {
         let overview = async { health::overview(&other.connect().await?).await };
-        decisions_by_node.extend(counts(other, overview.await.ok()));
+        decisions_by_node
+            .extend(counts(other, timeout(OTHER_SERVER_TIMEOUT, overview).await.ok().and_then(Result::ok)));
     }
     let mut client = AdminClient::new(remote.channel.clone());
     let keys = pb::TopKeysRequest { limit: KEYS, show_values: options.show_values, ..Default::default() };
