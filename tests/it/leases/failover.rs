@@ -65,7 +65,7 @@ async fn a_new_connection_does_not_wait_for_a_silent_node_to_time_out() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let addresses = [silent.local_addr().expect("an address"), node.clients]
         .map(|address| format!("http://{address}").parse().expect("an address"));
-    // Each picks its first address at random.
+    // Each picks its first address at random. A failure would be the silent one's timeout.
     for number in 0..8 {
         let name = number.to_string();
         let stream = NodeStream::open(StreamConfig {

@@ -1,6 +1,7 @@
 //! Parses a node's address and connects to it.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use leasehold_identity::{Callee, Connector, Credentials};
 use leasehold_wire::lease::RESPONSE_BYTES_MAX;
 use leasehold_wire::proto::leasehold::v1::lease_service_client::LeaseServiceClient;
+use tokio::net::lookup_host;
 use tonic::transport::{Channel, Endpoint};
 
 /// After this timeout another address is tried.
@@ -93,7 +95,25 @@ impl Address {
     }
 
     pub(crate) async fn channel(&self, credentials: Option<&Credentials>) -> Result<Channel, ConnectFailure> {
-        let endpoint = Endpoint::from_shared(self.to_string())?
+        let named = Endpoint::from_shared(self.to_string())?;
+        // A name's addresses are tried in order until one accepts, which a frozen node does too. So begin at random.
+        if let (Self::Tls(host) | Self::Tcp(host), Some(scheme)) = (self, named.uri().scheme())
+            && let Ok(resolved) = lookup_host(host).await
+            && let Some(address) = one_of_several(resolved.collect(), rand::random())
+            && let Ok(picked) = Endpoint::from_shared(format!("{scheme}://{address}"))
+            && let Ok(channel) = self.channel_to(picked.origin(named.uri().clone()), credentials).await
+        {
+            return Ok(channel);
+        }
+        self.channel_to(named, credentials).await
+    }
+
+    async fn channel_to(
+        &self,
+        endpoint: Endpoint,
+        credentials: Option<&Credentials>,
+    ) -> Result<Channel, ConnectFailure> {
+        let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(PING_EVERY)
@@ -114,9 +134,26 @@ impl Address {
     }
 }
 
+/// One of the addresses of the resolver's preferred IP version, unless there is no choice.
+fn one_of_several(mut resolved: Vec<SocketAddr>, random: u16) -> Option<SocketAddr> {
+    let is_ipv4 = resolved.first()?.is_ipv4();
+    resolved.retain(|address| address.is_ipv4() == is_ipv4);
+    (resolved.len() > 1).then(|| resolved[usize::from(random) % resolved.len()])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn any_address_of_the_preferred_version_can_be_first() {
+        let [a, other_version, b] = ["10.0.0.1:1", "[::1]:1", "10.0.0.2:1"].map(|text| text.parse().unwrap());
+        assert_eq!(
+            [0, 1, 2].map(|random| one_of_several(vec![a, other_version, b], random)),
+            [a, b, a].map(Some)
+        );
+        assert_eq!(one_of_several(vec![other_version, a, b], 1), None);
+    }
 
     fn check(text: &str, expected: Option<Address>) {
         assert_eq!(text.parse().ok(), expected, "{text}");

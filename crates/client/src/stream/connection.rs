@@ -118,10 +118,12 @@ pub(super) async fn run(shared: &Arc<Shared>) {
     let mut picker = NodePicker::new(shared.config.region.clone(), shared.config.addresses.len());
     let mut backoff = Backoff::default();
     let mut next: Option<Connection<'_>> = None;
+    // A node that was just left because it reaches no owner. It would answer a handshake first.
+    let mut without_owner = None;
     loop {
         let (index, connected) = match next.take() {
             Some(connection) => (connection.index, Ok(connection)),
-            None => connect_to_next(shared, &mut picker).await,
+            None => connect_to_next(shared, &mut picker, without_owner).await,
         };
         let ended;
         match connected {
@@ -145,7 +147,8 @@ pub(super) async fn run(shared: &Arc<Shared>) {
             return;
         }
         let address = &shared.config.addresses[index];
-        if shared.status.should_warn() || matches!(ended, Ended::NoOwner) {
+        without_owner = matches!(ended, Ended::NoOwner).then_some(index);
+        if shared.status.should_warn() || without_owner.is_some() {
             tracing::warn!(%address, reason = %ended, "no connection to a node; retrying");
         } else {
             tracing::debug!(%address, reason = %ended, "no connection to a node");

@@ -4,7 +4,7 @@
 //! Invariant: the stream leaves its node only when the next one has completed a handshake. A pause of this process or of
 //! the whole cluster therefore moves nothing.
 
-use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use leasehold_model::NodeId;
 use leasehold_wire::lease::COPIES_LEVEL;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Shared;
 use super::backoff::jitter;
@@ -25,30 +25,42 @@ const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// For a handshake with an alternative. A load balancer may choose the silent node again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Connects to the picker's next address. While that is silent, others as good are tried too, one more every
-/// [`SILENCE_MAX`]. Returns the index of the first to complete a handshake, or that of the picked address and its error.
+/// Connects to the picker's next address. While that is silent, one more attempt begins every [`ATTEMPT_TIMEOUT`]: on the
+/// alternatives except `avoided`, and then on the same address, which may lead to several nodes. Returns the first
+/// acceptable connection, or the picked address's result, with its index.
 pub(super) async fn connect_to_next<'a>(
     shared: &'a Arc<Shared>,
     picker: &mut NodePicker,
+    avoided: Option<usize>,
 ) -> (usize, Result<Connection<'a>, Ended>) {
-    let (picked, others) = picker.next(rand::random());
-    let attempts = (1..).zip(others).map(|(turn, index)| async move {
-        sleep(SILENCE_MAX * turn).await;
+    let (picked, started) = (picker.next(rand::random()), Instant::now());
+    let others =
+        picker.untried_alternatives(rand::random()).into_iter().filter(|&index| Some(index) != avoided);
+    let begins = (1..).map(|turn| started + ATTEMPT_TIMEOUT * turn);
+    let mut unanswered: Vec<_> = others.chain([picked]).zip(begins).collect();
+    let attempt = |&(index, begins): &(usize, Instant)| async move {
+        sleep_until(begins).await;
         (index, handshake(shared, index, Role::Primary).await)
-    });
-    let is_remote = picker.is_remote();
-    let mut connected = attempts.collect::<FuturesUnordered<_>>().filter(|(_, attempt)| {
-        ready(attempt.as_ref().is_ok_and(|other| is_remote || is_local(shared, other)))
-    });
-    tokio::select! {
-        biased;
-        attempt = handshake(shared, picked, Role::Primary) => (picked, attempt),
-        Some(other) = connected.next() => other,
+    };
+    let mut attempts: FuturesUnordered<_> = unanswered.iter().map(attempt).collect();
+    let mut first = pin!(handshake(shared, picked, Role::Primary));
+    let result = loop {
+        tokio::select! {
+            biased;
+            result = &mut first => break result,
+            Some((index, result)) = attempts.next() => match result {
+                Ok(other) if picker.accept_handshake(index, other.region()) => return (index, Ok(other)),
+                Ok(_) => unanswered.retain(|&(other, _)| other != index),
+                Err(_) => picker.mark_failed(index),
+            },
+        }
+    };
+    if result.is_err() {
+        // Each silent node would otherwise take its own timeout before another region is used.
+        let silent = unanswered.into_iter().filter(|(_, begins)| begins.elapsed() >= ATTEMPT_TIMEOUT);
+        silent.for_each(|(index, _)| picker.mark_failed(index));
     }
-}
-
-fn is_local(shared: &Shared, connection: &Connection<'_>) -> bool {
-    shared.config.region.as_deref().is_none_or(|own| own == connection.region())
+    (picked, result)
 }
 
 /// Returns the connection that replaces the one to `current`, and the reason.
@@ -58,8 +70,10 @@ pub(super) async fn find_better_node<'a>(
     current: NodeId,
 ) -> (Connection<'a>, Ended) {
     let (alternatives, is_remote) = (picker.alternatives(rand::random()), picker.is_remote());
-    let is_acceptable =
-        |other: &Connection<'_>| other.node() != current && (is_remote || is_local(shared, other));
+    let is_acceptable = |other: &Connection<'_>| {
+        other.node() != current
+            && (is_remote || shared.config.region.as_deref().is_none_or(|own| own == other.region()))
+    };
     // An older node would stop sending notices on this stream if the search reached it again.
     let may_search = shared.status.peer().is_some_and(|peer| peer.feature_level >= COPIES_LEVEL);
     tokio::select! {

@@ -27,8 +27,8 @@ impl NodePicker {
         Self { region, candidates: vec![Candidate::default(); addresses], last: None }
     }
 
-    /// Picks at random among the best candidates. Also returns the others that are as good.
-    pub(super) fn next(&mut self, random: u16) -> (usize, Vec<usize>) {
+    /// Picks at random among the best candidates.
+    pub(super) fn next(&mut self, random: u16) -> usize {
         if self.candidates.iter().all(|candidate| candidate.failed) {
             self.candidates.iter_mut().for_each(|candidate| candidate.failed = false);
         }
@@ -36,13 +36,10 @@ impl NodePicker {
             (self.candidates[*index].failed, self.candidates[*index].remote, self.last == Some(*index))
         };
         let best = (0..self.candidates.len()).map(|index| rank(&index)).min();
-        let mut equals: Vec<_> =
-            (0..self.candidates.len()).filter(|index| Some(rank(index)) == best).collect();
-        let begins = usize::from(random) % equals.len();
-        equals.rotate_left(begins);
-        let next = equals.remove(0);
+        let equals: Vec<_> = (0..self.candidates.len()).filter(|index| Some(rank(index)) == best).collect();
+        let next = equals[usize::from(random) % equals.len()];
         self.last = Some(next);
-        (next, equals)
+        next
     }
 
     /// Records a handshake. Returns whether to keep the connection: `false` if it is remote and a local node may still
@@ -89,6 +86,11 @@ impl NodePicker {
         alternatives
     }
 
+    /// The [alternatives](Self::alternatives) that have not failed.
+    pub(super) fn untried_alternatives(&self, random: u16) -> Vec<usize> {
+        self.alternatives(random).into_iter().filter(|&index| !self.candidates[index].failed).collect()
+    }
+
     fn rotated(&self, random: u16, is_wanted: impl Fn(Candidate) -> bool) -> Vec<usize> {
         let mut wanted: Vec<_> =
             (0..self.candidates.len()).filter(|&index| is_wanted(self.candidates[index])).collect();
@@ -105,7 +107,7 @@ mod tests {
     fn fail_next_picks(picker: &mut NodePicker, attempts: usize) -> Vec<usize> {
         let mut tried = Vec::new();
         for random in (0..).take(attempts) {
-            let next = picker.next(random).0;
+            let next = picker.next(random);
             picker.mark_failed(next);
             tried.push(next);
         }
@@ -114,26 +116,26 @@ mod tests {
 
     #[test]
     fn without_a_region_any_node_is_first_and_each_has_its_turn() {
-        let firsts: Vec<_> = (0..3).map(|random| NodePicker::new(None, 3).next(random).0).collect();
+        let firsts: Vec<_> = (0..3).map(|random| NodePicker::new(None, 3).next(random)).collect();
         assert_eq!(firsts, [0, 1, 2]);
         let mut picker = NodePicker::new(None, 3);
         let mut tried = fail_next_picks(&mut picker, 3);
         tried.sort_unstable();
         assert_eq!(tried, [0, 1, 2]);
-        let next = picker.next(7).0;
+        let next = picker.next(7);
         assert!(picker.accept_handshake(next, "us") && picker.local_candidates(0).is_empty());
-        assert_ne!(picker.next(7).0, next, "after a lost connection another is tried first");
+        assert_ne!(picker.next(7), next, "after a lost connection another is tried first");
     }
 
     #[test]
     fn a_node_of_another_region_serves_only_when_no_other_answers() {
         let mut picker = NodePicker::new(Some("eu".to_owned()), 3);
-        assert_eq!(picker.next(0).0, 0);
+        assert_eq!(picker.next(0), 0);
         assert!(!picker.accept_handshake(0, "us"), "1 and 2 may be nearer");
         let mut tried = fail_next_picks(&mut picker, 2);
         tried.sort_unstable();
         assert_eq!(tried, [1, 2]);
-        assert_eq!(picker.next(9).0, 0);
+        assert_eq!(picker.next(9), 0);
         assert!(picker.accept_handshake(0, "us") && picker.is_remote());
         assert_eq!((picker.local_candidates(0), picker.local_candidates(1)), (vec![1, 2], vec![2, 1]));
         assert!(picker.accept_handshake(2, "eu") && !picker.is_remote());
@@ -141,12 +143,11 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_left_or_has_failed_is_not_tried_beside_the_next() {
+    fn a_node_that_has_failed_is_not_tried_beside_the_next() {
         let mut picker = NodePicker::new(None, 4);
-        assert_eq!(picker.next(1), (1, vec![2, 3, 0]));
-        assert!(picker.accept_handshake(1, ""));
         picker.mark_failed(3);
-        assert_eq!(picker.next(0), (0, vec![2]));
+        assert_eq!(picker.next(0), 0);
+        assert_eq!(picker.untried_alternatives(0), [1, 2, 0]);
     }
 
     #[test]
@@ -154,11 +155,11 @@ mod tests {
         let mut picker = NodePicker::new(Some("eu".to_owned()), 2);
         picker.accept_handshake(0, "us");
         assert!(picker.accept_handshake(1, "eu"));
-        assert_eq!(picker.next(0).0, 1, "it is still the only near one");
+        assert_eq!(picker.next(0), 1, "it is still the only near one");
         picker.mark_failed(1);
-        assert_eq!(picker.next(0).0, 0);
+        assert_eq!(picker.next(0), 0);
         assert!(picker.accept_handshake(0, "us"));
         picker.mark_failed(0);
-        assert_eq!(picker.next(1).0, 1, "all were tried: it begins anew");
+        assert_eq!(picker.next(1), 1, "all were tried: it begins anew");
     }
 }
