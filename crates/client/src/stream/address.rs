@@ -98,12 +98,14 @@ impl Address {
         let named = Endpoint::from_shared(self.to_string())?;
         // A name's addresses are tried in order until one accepts, which a frozen node does too. So begin at random.
         if let (Self::Tls(host) | Self::Tcp(host), Some(scheme)) = (self, named.uri().scheme())
-            && let Ok(resolved) = lookup_host(host).await
-            && let Some(address) = one_of_several(resolved.collect(), rand::random())
+            && let Ok(resolved) = lookup_host(host).await.map(Vec::from_iter)
+            && let Some(address) = pick_address(&resolved, rand::random())
             && let Ok(picked) = Endpoint::from_shared(format!("{scheme}://{address}"))
-            && let Ok(channel) = self.channel_to(picked.origin(named.uri().clone()), credentials).await
         {
-            return Ok(channel);
+            let result = self.channel_to(picked.origin(named.uri().clone()), credentials).await;
+            if result.is_ok() || resolved.len() == 1 {
+                return result;
+            }
         }
         self.channel_to(named, credentials).await
     }
@@ -134,11 +136,10 @@ impl Address {
     }
 }
 
-/// One of the addresses of the resolver's preferred IP version, unless there is no choice.
-fn one_of_several(mut resolved: Vec<SocketAddr>, random: u16) -> Option<SocketAddr> {
+/// One of the addresses of the resolver's preferred IP version.
+fn pick_address(resolved: &[SocketAddr], random: u8) -> Option<SocketAddr> {
     let is_ipv4 = resolved.first()?.is_ipv4();
-    resolved.retain(|address| address.is_ipv4() == is_ipv4);
-    (resolved.len() > 1).then(|| resolved[usize::from(random) % resolved.len()])
+    resolved.iter().filter(|address| address.is_ipv4() == is_ipv4).cycle().nth(random.into()).copied()
 }
 
 #[cfg(test)]
@@ -148,11 +149,8 @@ mod tests {
     #[test]
     fn any_address_of_the_preferred_version_can_be_first() {
         let [a, other_version, b] = ["10.0.0.1:1", "[::1]:1", "10.0.0.2:1"].map(|text| text.parse().unwrap());
-        assert_eq!(
-            [0, 1, 2].map(|random| one_of_several(vec![a, other_version, b], random)),
-            [a, b, a].map(Some)
-        );
-        assert_eq!(one_of_several(vec![other_version, a, b], 1), None);
+        assert_eq!([0, 1, 2].map(|random| pick_address(&[a, other_version, b], random)), [a, b, a].map(Some));
+        assert_eq!(pick_address(&[other_version, a, b], 1), Some(other_version));
     }
 
     fn check(text: &str, expected: Option<Address>) {

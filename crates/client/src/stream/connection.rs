@@ -300,6 +300,10 @@ impl Connection<'_> {
         &self.welcome.region
     }
 
+    pub(super) const fn feature_level(&self) -> u32 {
+        self.welcome.feature_level
+    }
+
     /// Sends the requests of one queue and takes the node's messages, until the stream ends.
     pub(super) async fn serve(&mut self, via: StreamChoice) -> Result<std::convert::Infallible, Ended> {
         let (shared, requests) = (self.shared, self.requests.clone());

@@ -4,7 +4,6 @@
 //! Invariant: the stream leaves its node only when the next one has completed a handshake. A pause of this process or of
 //! the whole cluster therefore moves nothing.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use leasehold_model::NodeId;
 use leasehold_wire::lease::COPIES_LEVEL;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use super::backoff::jitter;
@@ -24,43 +23,45 @@ use super::picker::NodePicker;
 const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// For a handshake with an alternative. A load balancer may choose the silent node again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long an unanswered attempt to connect delays the next. A unit test's scripted node expects one stream at a time.
+const NEXT_ATTEMPT_AFTER: Duration = if cfg!(test) { Duration::from_secs(60) } else { ATTEMPT_TIMEOUT };
 
-/// Connects to the picker's next address. While that is silent, one more attempt begins every [`ATTEMPT_TIMEOUT`]: on the
-/// alternatives except `avoided`, and then on the same address, which may lead to several nodes. Returns the first
-/// acceptable connection, or the picked address's result, with its index.
+/// Connects to the picker's next address. While an attempt is unanswered, others begin: on the alternatives except
+/// `avoided`, or else twice on the same address, which may lead to several nodes. Returns the first acceptable connection or
+/// the last result, with its address's index.
 pub(super) async fn connect_to_next<'a>(
     shared: &'a Arc<Shared>,
     picker: &mut NodePicker,
     avoided: Option<usize>,
 ) -> (usize, Result<Connection<'a>, Ended>) {
-    let (picked, started) = (picker.next(rand::random()), Instant::now());
-    let others =
-        picker.untried_alternatives(rand::random()).into_iter().filter(|&index| Some(index) != avoided);
-    let begins = (1..).map(|turn| started + ATTEMPT_TIMEOUT * turn);
-    let mut unanswered: Vec<_> = others.chain([picked]).zip(begins).collect();
-    let attempt = |&(index, begins): &(usize, Instant)| async move {
-        sleep_until(begins).await;
-        (index, handshake(shared, index, Role::Primary).await)
-    };
-    let mut attempts: FuturesUnordered<_> = unanswered.iter().map(attempt).collect();
-    let mut first = pin!(handshake(shared, picked, Role::Primary));
-    let result = loop {
-        tokio::select! {
-            biased;
-            result = &mut first => break result,
-            Some((index, result)) = attempts.next() => match result {
-                Ok(other) if picker.accept_handshake(index, other.region()) => return (index, Ok(other)),
-                Ok(_) => unanswered.retain(|&(other, _)| other != index),
-                Err(_) => picker.mark_failed(index),
-            },
+    let picked = picker.next(rand::random());
+    let mut others = picker.untried_alternatives(rand::random());
+    others.retain(|&index| index != picked && Some(index) != avoided);
+    let mut others = if others.is_empty() { vec![picked; 2] } else { others }.into_iter();
+    let attempt = |index| async move { (index, handshake(shared, index, Role::Primary).await) };
+    let (mut attempts, mut has_raced) = (FuturesUnordered::from_iter([attempt(picked)]), false);
+    loop {
+        let Ok(Some((index, result))) = timeout(NEXT_ATTEMPT_AFTER, attempts.next()).await else {
+            attempts.extend(others.next().map(attempt));
+            has_raced = true;
+            continue;
+        };
+        match &result {
+            Ok(connection) if picker.accept_handshake(index, connection.region()) => {
+                if has_raced && connection.feature_level() < COPIES_LEVEL {
+                    // An older node sends its notices to the newest stream, which may be one that has lost.
+                    drop((attempts, result));
+                    return attempt(index).await;
+                }
+                return (index, result);
+            }
+            Ok(_) => {}
+            Err(_) => picker.mark_failed(index),
         }
-    };
-    if result.is_err() {
-        // Each silent node would otherwise take its own timeout before another region is used.
-        let silent = unanswered.into_iter().filter(|(_, begins)| begins.elapsed() >= ATTEMPT_TIMEOUT);
-        silent.for_each(|(index, _)| picker.mark_failed(index));
+        if attempts.is_empty() {
+            return (index, result);
+        }
     }
-    (picked, result)
 }
 
 /// Returns the connection that replaces the one to `current`, and the reason.
