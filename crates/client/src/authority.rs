@@ -102,10 +102,8 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// The owner is unreachable, or this holder is full or draining.
     pub async fn sub_lease(&self, ask: UpstreamRequest, deadline: Instant) -> Result<LeaseReply, LeaseError> {
         let UpstreamRequest { id, spec, terms, ask } = ask;
-        let policy = LeasePolicy { spec, terms };
-        let state = self.holder.sub_lease(id, &ask, &policy, deadline);
-        self.outdate_limit_if_replaced(ask.key, &policy.spec);
-        match state {
+        let is_replaced = self.is_of_replaced_rules(&spec);
+        match self.holder.sub_lease(id, &ask, &LeasePolicy { spec, terms }, is_replaced, deadline) {
             SubLeaseState::Answered(leased) => Ok(leased),
             SubLeaseState::Waiting(answer) => answer.await.ok().flatten().ok_or(LeaseError::Unreachable),
             SubLeaseState::NoRoom => Err(LeaseError::Overloaded),

@@ -477,6 +477,12 @@ impl<L: Clone> Wallet<L> {
         self.cell_allocator.cells()
     }
 
+    /// The limit that a key's last check has named, unless that is outdated.
+    #[must_use]
+    pub fn limit(&self, key: Key) -> Option<&L> {
+        self.keys.get(&key).filter(|entry| !entry.is_limit_outdated).map(|entry| &entry.limit)
+    }
+
     /// A key's cell, if the key is held.
     #[must_use]
     pub fn cell(&self, key: Key) -> Option<KeyCell<'_>> {

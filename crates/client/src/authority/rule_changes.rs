@@ -24,8 +24,11 @@ pub(super) struct RulesSeen {
 impl<U: Upstream> LeaseAuthority<U> {
     /// Clears cached denials and returns leases after a rule change.
     pub fn rules_changed(&self) {
-        self.rules.changes.fetch_add(1, Ordering::SeqCst);
-        self.holder.rules_changed();
+        let is_first = self.rules.changes.fetch_add(1, Ordering::SeqCst) == 0;
+        // The first rules replace none, so they need not shorten cached denials.
+        if !is_first || self.counts().keys > 0 {
+            self.holder.rules_changed();
+        }
     }
 
     /// As [`Self::rules_changed`]. Also empties the shares of a fallback reserve that has grown in `book`, because its owner may
@@ -50,9 +53,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// For a child's request. A child gets new rules after its broker, and returns its leases under the old ones.
-    pub(super) fn outdate_limit_if_replaced(&self, key: Key, spec: &LimitSpec) {
-        if spec.version.0 < self.rules.version.load(Ordering::SeqCst) {
-            self.holder.limit_outdated(key);
-        }
+    pub(super) fn is_of_replaced_rules(&self, spec: &LimitSpec) -> bool {
+        spec.version.0 < self.rules.version.load(Ordering::SeqCst)
     }
 }

@@ -25,18 +25,26 @@ pub(crate) enum SubLeaseState {
 }
 
 impl<U: Upstream> Holder<U> {
-    /// Handles a child's lease request, which may be queued until `deadline`.
+    /// Handles a child's lease request, which may be queued until `deadline`. A `policy` that `is_replaced` serves only this
+    /// request, and only if the key has no current one.
     pub(crate) fn sub_lease(
         &self,
         id: RequestId,
         ask: &LeaseRequest,
         policy: &LeasePolicy,
+        is_replaced: bool,
         deadline: Instant,
     ) -> SubLeaseState {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
         self.shared.with_stripe_of(ask.key, now, |state| {
-            match state.wallet.handle_child_request(id, ask, policy, deadline, now) {
+            let current = if is_replaced { state.wallet.limit(ask.key).cloned() } else { None };
+            let outcome =
+                state.wallet.handle_child_request(id, ask, current.as_ref().unwrap_or(policy), deadline, now);
+            if is_replaced && current.is_none() {
+                state.wallet.handle_limit_outdated(ask.key, now);
+            }
+            match outcome {
                 SubLeaseOutcome::Answered(leased) => SubLeaseState::Answered(leased),
                 SubLeaseOutcome::Waiting => SubLeaseState::Waiting(state.wait_for_sub_lease(id)),
                 SubLeaseOutcome::NoRoom => SubLeaseState::NoRoom,

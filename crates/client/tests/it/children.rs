@@ -117,16 +117,38 @@ async fn a_child_with_replaced_rules_does_not_bring_back_their_limit() {
     broker.rules_changed_to(&world.book());
     sub_lease(&broker, outdated).await.expect("lent");
 
+    let admitted = admitted_of_200(&world, &broker, async |_| {}).await;
+    assert!(admitted <= 10, "{admitted}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_child_that_stays_on_old_rules_leaves_the_broker_its_lease() {
+    let limit = "  - { name: some, per: [user], limit: 1000/s }";
+    let world = World::new(limit, Faults { delay: Duration::from_millis(5), ..Faults::default() });
+    let (broker, outdated) = (broker(&world), ask(&world, 2, 0, (1, 1), Vec::new()));
+    world.change_rules(2, limit);
+    broker.rules_changed_to(&world.book());
+    let child_asks = async |seq| {
+        let again = UpstreamRequest { id: RequestId { seq, ..outdated.id }, ..outdated.clone() };
+        sub_lease(&broker, again).await.expect("lent");
+    };
+    assert_eq!(admitted_of_200(&world, &broker, child_asks).await, 200);
+    assert!(broker.counts().by_lease > 180, "{:?}", broker.counts());
+}
+
+/// Makes the broker's own checks, 50 a second, and runs `between` after each.
+async fn admitted_of_200(world: &World, broker: &LeaseAuthority<Edge>, between: impl AsyncFn(u64)) -> u32 {
     let (key, spec) = world.counter("some", &[("user", "a")]);
     let demands = vec![Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
     let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
     let check =
         Proposal { batch: Batch { limits: vec![spec], commands, ..Batch::default() }, terms: vec![TERMS] };
     let mut admitted = 0;
-    for _ in 0..200 {
+    for number in 0..200 {
         sleep(Duration::from_millis(20)).await;
         let reply = broker.propose(check.clone(), None).await.expect("an answer").reply;
         admitted += u32::from(matches!(reply, Reply::Acquired(acquired) if acquired.admitted));
+        between(number).await;
     }
-    assert!(admitted <= 10, "{admitted}");
+    admitted
 }

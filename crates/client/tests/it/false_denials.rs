@@ -97,8 +97,6 @@ async fn tokens_of_a_dead_sidecar_are_neither_reported_nor_cached_as_used_up() {
 async fn a_cached_denial_tells_the_true_retry_time() {
     for (algorithm, seconds) in [("sliding_log", 900), ("fixed_window", 900), ("token_bucket", 180)] {
         let (_world, clients) = sidecars("5/15min", algorithm, 1);
-        // Under new rules, denials are cached for less time.
-        sleep(Duration::from_secs(900)).await;
         admit(&clients[0], 5).await;
         let mut left = seconds;
         for (pause, source) in [

@@ -304,8 +304,8 @@ impl<L> Entry<L> {
     }
 }
 
-/// A denial is cached for no longer than the rules have been in force. It may have been decided under the old ones, before
-/// the change or by a node that lags behind it.
+/// A denial is cached for no longer than the time since the last rule change. It may have been decided under the old rules,
+/// before the change or by a node that lags behind it.
 fn denied_max(shared: &Shared, now: BootTime) -> Nanos {
     shared.rules_changed_at.map_or(DENIED_MAX, |at| now.since(at).clamp(DENIED_AFTER_CHANGE_MAX, DENIED_MAX))
 }
