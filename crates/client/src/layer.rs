@@ -24,7 +24,7 @@ use std::task::{Context, Poll};
 
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
-use leasehold_decide::headers::{self, RateLimitFields, XRateLimit};
+use leasehold_decide::headers;
 use leasehold_decide::{CallerLimit, CheckError, CheckOptions, Decider, Reserved};
 use leasehold_limit::check::{Answer, Attribute, Verdict};
 use tower_layer::Layer;
@@ -196,7 +196,7 @@ impl<S, D, F> RateLimit<S, D, F> {
             }
             await_turn(&answer).await;
             let mut response = inner.call(request).await?;
-            insert_rate_limit_headers(&answer, response.headers_mut());
+            headers::append(&answer, response.headers_mut());
             Ok(response.map(|body| wrap(body, slots)))
         })
     }
@@ -218,18 +218,13 @@ async fn decide(
         .await
 }
 
-/// Adds the `RateLimit` headers of IETF draft 11, without the older `X-RateLimit-*` ones.
-fn insert_rate_limit_headers(answer: &Answer, headers: &mut HeaderMap) {
-    headers::insert(answer, RateLimitFields::Draft11, &XRateLimit::Off, headers);
-}
-
 fn refusal<B, R: Default>(request: &Request<B>, answer: &Answer) -> Response<R> {
     let (code, message) = match answer.verdict {
         Verdict::Unavailable => (UNAVAILABLE, "the limit can't be decided for now"),
         Verdict::Allowed | Verdict::OverLimit => (RESOURCE_EXHAUSTED, "over the limit"),
     };
     let mut response = empty_response(request, headers::status(answer.verdict), code, message);
-    insert_rate_limit_headers(answer, response.headers_mut());
+    headers::append(answer, response.headers_mut());
     response
 }
 

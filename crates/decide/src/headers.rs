@@ -97,9 +97,18 @@ pub const fn status(verdict: Verdict) -> StatusCode {
 }
 
 /// Adds the selected rate limit headers, `Retry-After`, the degraded marker, and `Cache-Control: no-store` on a denial.
-/// `RateLimit` and `RateLimit-Policy` are lists, so items that are there already stay.
 pub fn insert(answer: &Answer, fields: RateLimitFields, x_rate_limit: &XRateLimit, headers: &mut HeaderMap) {
     insert_limits(answer, fields, x_rate_limit, headers);
+    insert_verdict(answer, headers);
+}
+
+/// As [`insert`] with the default headers, but adds to the `RateLimit` and `RateLimit-Policy` lists of an inner limiter.
+pub fn append(answer: &Answer, headers: &mut HeaderMap) {
+    draft_lists(answer, |name, list| _ = headers.append(name, list));
+    insert_verdict(answer, headers);
+}
+
+fn insert_verdict(answer: &Answer, headers: &mut HeaderMap) {
     if let Some(RetryAfter::In(wait)) = answer.retry_after() {
         insert_retry_after(headers, wait);
     }
@@ -124,7 +133,7 @@ fn insert_limits(
 ) {
     match fields {
         RateLimitFields::Off => {}
-        RateLimitFields::Draft11 => insert_draft(answer, headers),
+        RateLimitFields::Draft11 => draft_lists(answer, |name, list| _ = headers.insert(name, list)),
     }
     match x_rate_limit {
         XRateLimit::Off => {}
@@ -179,11 +188,17 @@ impl Item<'_> {
 }
 
 /// The draft's parameters: `q` quota, `qu` its unit, `w` window, `r` remaining, `t` seconds until more quota.
-fn insert_draft(answer: &Answer, headers: &mut HeaderMap) {
+fn draft_lists(answer: &Answer, mut add: impl FnMut(HeaderName, HeaderValue)) {
     let items = items(answer);
     if items.is_empty() {
         return;
     }
+    // Rule names are ASCII, so the text is a valid header; were it not, no header is better than a broken answer.
+    let mut add = |name, text: &str| {
+        if let Ok(list) = HeaderValue::from_str(text) {
+            add(name, list);
+        }
+    };
     let mut text = String::with_capacity(items.len() * ITEM_BYTES);
     for item in &items {
         let policy = Policy::of(&item.matched.limit);
@@ -195,7 +210,7 @@ fn insert_draft(answer: &Answer, headers: &mut HeaderMap) {
             push_parameter(&mut text, ";w=", policy.window.secs_ceil().max(1));
         }
     }
-    append_list(headers, RATE_LIMIT_POLICY, &text);
+    add(RATE_LIMIT_POLICY, &text);
     text.clear();
     for item in &items {
         push_name(&mut text, &item.matched.rule.name);
@@ -204,7 +219,7 @@ fn insert_draft(answer: &Answer, headers: &mut HeaderMap) {
             push_parameter(&mut text, ";t=", reset_secs);
         }
     }
-    append_list(headers, RATE_LIMIT, &text);
+    add(RATE_LIMIT, &text);
 }
 
 /// Begins an item: a separator unless it is the first, then the name as a structured string.
@@ -224,13 +239,6 @@ fn push_name(list: &mut String, name: &str) {
 fn push_parameter(list: &mut String, name: &str, value: u64) {
     list.push_str(name);
     list.push_str(itoa::Buffer::new().format(value.min(SF_INTEGER_MAX)));
-}
-
-/// Rule names are ASCII, so the text is a valid header; were it not, no header is better than a broken answer.
-fn append_list(headers: &mut HeaderMap, name: HeaderName, text: &str) {
-    if let Ok(value) = HeaderValue::from_str(text) {
-        headers.append(name, value);
-    }
 }
 
 /// `X-RateLimit-*` can describe only one limit, so they use the most restrictive. They are omitted if it has no decision.
