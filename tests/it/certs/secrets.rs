@@ -105,7 +105,8 @@ async fn trace_logs_and_admin_responses_contain_no_secrets() {
     secrets.extend(pem_lines(&node, "leasehold---test-edge-gateway-domain-shop.key"));
     secrets.extend([
         key.clone(),
-        key.rsplit('_').next().expect("a secret").to_owned(),
+        // A key is `lhk_ID_SECRET`, and its secret can contain `_`.
+        key.splitn(3, '_').nth(2).expect("a secret").to_owned(),
         node.key.record.sha256.clone(),
     ]);
     secrets.extend(encodings(&domain_secret));
