@@ -58,6 +58,11 @@ limits:
   - { name: shaped, per: [user], limit: 1/hour, algorithm: shaper, queue: 5 }
   - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1h }
 ---
+domain: stalled-budget
+limits:
+  - { name: shaped, per: [user], limit: 1/hour, algorithm: shaper, queue: 5 }
+  - { name: budget, per: [user], limit: 100/hour, algorithm: sliding_log }
+---
 domain: store
 limits:
   - { name: store, per: [user, key], limit: 3/hour, algorithm: sliding_log }

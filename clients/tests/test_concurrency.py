@@ -93,6 +93,15 @@ def test_a_disconnect_ends_the_wait_for_a_shapers_turn(app: Subject, relay: Rela
     assert relay.wait_for("settle").body["cost"] == 0
 
 
+@pytest.mark.parametrize("app", ["express", "fastify", "net-http", "grpc", "grpc-stream"], indirect=True)
+def test_with_count_if_a_cancelled_wait_returns_its_tokens_but_not_its_turn(app: Subject) -> None:
+    app.connect("stalled-budget").serve(count_if={"*": [200]})
+    app.call()
+    with app.start():
+        app.expect_remaining([4, 98])
+    app.expect_remaining([4, 99])
+
+
 @pytest.mark.parametrize("app", ["express", "fastify"], indirect=True)
 @pytest.mark.parametrize("kind", ["pipelined", "upgrade"])
 def test_a_disconnect_ends_a_wait_whose_response_gets_no_event(

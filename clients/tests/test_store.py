@@ -32,6 +32,11 @@ def test_failed_requests_are_refunded_but_denied_ones_are_not(app: Subject) -> N
     assert [app.request().status for _ in range(13)] == [200] * 3 + [429] * 10
 
 
+def test_a_denial_that_counts_as_successful_earns_no_token(app: Subject) -> None:
+    serve(app.connect("store"), skipSuccessfulRequests=True, statusCode=302)
+    assert [app.request(x_status=401).status for _ in range(13)] == [401] * 3 + [302] * 10
+
+
 def test_the_next_request_does_not_overtake_a_refund(app: Subject, relay: Relay) -> None:
     relay.delays["/v1/refund"] = 0.05
     serve(app.connect("store", addresses=[relay.address]), 1, skipSuccessfulRequests=True)

@@ -1,13 +1,17 @@
 """WebSocket handshakes, and handlers that need more than a plain response."""
 
 import asyncio
+import subprocess
+from contextlib import suppress
 from typing import Any
 
+import flask
 import pytest
 
-from harness import TIMEOUT_SECONDS, Relay, Subject
-from leasehold import AsyncClient
+from harness import HERE, TIMEOUT_SECONDS, Relay, Subject
+from leasehold import AsyncClient, Client
 from leasehold.asgi import RateLimitMiddleware
+from leasehold.flask import rate_limit
 
 UPGRADE = {"connection": "upgrade", "upgrade": "websocket"}
 NODE = ["express", "express4", "fastify"]
@@ -107,3 +111,55 @@ def test_asgi_settles_a_websocket_by_its_status_before_it_ends(client: Subject, 
 
     asyncio.run(serve())
     assert remaining == [[99, 0]] * (len(events) - 1) + [[100, 1]]
+
+
+@pytest.mark.parametrize("client", ["python-async"], indirect=True)
+@pytest.mark.parametrize("kind", ["http", "websocket"])
+@pytest.mark.parametrize("end", ["return", "raise"])
+@pytest.mark.parametrize(("disconnect", "tokens"), [(False, 100), (True, 99)])
+def test_asgi_counts_no_response_as_500_unless_the_end_user_has_gone(
+    client: Subject, kind: str, end: str, disconnect: bool, tokens: int
+) -> None:
+    async def app(scope: Any, receive: Any, send: Any) -> None:
+        if disconnect:
+            await receive()
+        if end == "raise":
+            raise ZeroDivisionError
+
+    async def receive() -> dict[str, str]:
+        return {"type": f"{kind}.disconnect"}
+
+    async def serve() -> None:
+        async with AsyncClient(client.node, domain="quotas", on_unavailable="deny", timeout=TIMEOUT_SECONDS) as limiter:
+            middleware = RateLimitMiddleware(
+                app, limiter, attributes=lambda _: {"user": client.user}, count_if={"*": lambda seen: seen != 500}
+            )
+            with suppress(ZeroDivisionError):
+                await middleware({"type": kind, "path": "/", "headers": []}, receive, asyncio.Queue[Any]().put)
+
+    asyncio.run(serve())
+    assert client.connect("quotas").call("peek")["remaining"] == [tokens, 1]
+
+
+@pytest.mark.parametrize("client", ["python-sync"], indirect=True)
+@pytest.mark.parametrize(("end", "status"), [("return", 101), ("raise", 101), ("propagate", 101), ("refuse", 401)])
+def test_flask_counts_a_websocket_as_101_however_its_view_ends(client: Subject, end: str, status: int) -> None:
+    app = flask.Flask(__name__)
+    app.config["PROPAGATE_EXCEPTIONS"] = end == "propagate"
+
+    # Flask-Sock writes the 101 to the socket inside such a view, and returns a 200 when the WebSocket has closed.
+    @app.route("/", websocket=True)
+    def view() -> tuple[str, int]:
+        if end in ("raise", "propagate"):
+            raise ZeroDivisionError
+        return "", 401 if end == "refuse" else 200
+
+    with Client(client.node, domain="quotas", on_unavailable="deny", timeout=TIMEOUT_SECONDS) as limiter:
+        rate_limit(app, limiter, attributes=lambda _: {"user": client.user}, count_if={"*": status.__eq__})
+        with suppress(ZeroDivisionError):
+            app.test_client().get("/", headers=UPGRADE, buffered=True)
+    assert client.connect("quotas").call("peek")["remaining"] == [99, 1]
+
+
+def test_express_ws_keeps_its_messages_and_matches_its_rules(node: str) -> None:
+    subprocess.run(["node", HERE / "../node/build/express-ws.js", node], check=True, timeout=TIMEOUT_SECONDS)

@@ -24,6 +24,11 @@ interface Route {
   wildcard: boolean;
 }
 
+/** express-ws completes the handshake, and then routes the request with `/.websocket` after its path. */
+export function isFromExpressWs(request: Request): boolean {
+  return "wsHandled" in request;
+}
+
 export function pathAndRoute(request: Request): { path: string[]; route?: string } {
   const { app } = request;
   const sent = request.baseUrl + request.path;
@@ -36,8 +41,9 @@ export function pathAndRoute(request: Request): { path: string[]; route?: string
     if (!chosen || !candidate.wildcard) chosen = candidate;
     if (!candidate.wildcard) break;
   }
-  const route = chosen?.template;
-  const { path, exact } = respell(sent, route);
+  const original = (path: string) => (isFromExpressWs(request) ? path.replace(/\/\.websocket$/, "") || "/" : path);
+  const route = chosen && original(chosen.template);
+  const { path, exact } = respell(original(sent), route);
   // Handlers that no route describes also ignore case and a trailing slash. Rules match either value and count by the first.
   const folded = respell(path.toLowerCase().replace(/\/$/, "")).path;
   return { path: [...new Set(exact && !chosen?.wildcard ? [path, folded] : [folded, path])], route };

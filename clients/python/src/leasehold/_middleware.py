@@ -57,6 +57,8 @@ class Admission:
     hold: Hold | None = None
     """The reservation, until it is settled. Every way out of the request must then reach `Gate.finish`."""
     response_status: int | None = None
+    upgrades_unseen: bool = False
+    """The handler writes a 101 to the socket itself. Its 200 or 500 comes only when that WebSocket has ended."""
 
     @property
     def has_slot(self) -> bool:
@@ -130,6 +132,8 @@ class Gate(Generic[R]):
 
     def respond(self, admission: Admission, status: int) -> Steps[None]:
         """Records the first status. A request without a slot is settled now, before the end user can send another."""
+        if admission.upgrades_unseen and status in (200, 500):
+            status = 101
         admission.response_status = admission.response_status or status
         if not admission.has_slot:
             yield from self.finish(admission)

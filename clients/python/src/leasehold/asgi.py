@@ -89,8 +89,14 @@ class RateLimitMiddleware:
         async def receive_and_note_disconnect() -> Message:
             nonlocal disconnected
             message = await receive()
-            disconnected |= message["type"] == "http.disconnect"
+            disconnected |= message["type"] in ("http.disconnect", "websocket.disconnect")
             return message
+
+        async def respond_as_server() -> None:
+            """The server answers 500 if the application ends without a status."""
+            # An end user can make a request fail by disconnecting, which must not make it free.
+            if not disconnected:
+                await respond(500)
 
         try:
             await self.app(scope, receive_and_note_disconnect, send_with_headers)
@@ -99,10 +105,10 @@ class RateLimitMiddleware:
                 with suppress(OSError):
                     await send(withheld)
         except Exception:
-            # An end user can make a request fail by disconnecting, which must not make it free.
-            if not disconnected:
-                await respond(500)
+            await respond_as_server()
             raise
+        else:
+            await respond_as_server()
         finally:
             await settle(self._gate.finish(admission))
 

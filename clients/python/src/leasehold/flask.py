@@ -40,6 +40,7 @@ def rate_limit(app: Flask | Blueprint, client: Client, **options: Unpack[Options
         admission = client._run(gate.admit(request, incoming))
         if admission.refusal:
             return Response(admission.refusal, admission.status, admission.headers)
+        admission.upgrades_unseen = bool(request.url_rule and request.url_rule.websocket)
         request.environ.setdefault(key, []).append(admission)
 
         @after_this_request
