@@ -28,6 +28,14 @@ fn only_a_trusted_peer_forwards_the_client() {
 }
 
 #[test]
+fn an_id_that_is_a_long_integer_keeps_every_digit() {
+    for id in ["18446744073709551615", "18446744073709551617", "-340282366920938463463374607431768211455"] {
+        check(&format!(r#"{{"ts":1772618400,"user": {id} }}"#), None, ("user", id), None);
+        check(&format!(r#"{{"ts":1772618400,"jwt":{{"user":[{id},1]}}}}"#), None, ("user", id), None);
+    }
+}
+
+#[test]
 fn a_path_without_a_slash_is_completed_or_reported() {
     check(r#"{"ts":1772618400,"reqPath":"login"}"#, None, ("path", "/login"), None);
     check(r#"{"ts":1772618400,"path":"login"}"#, None, ("path", "login"), Some("slash"));

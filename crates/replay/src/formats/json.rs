@@ -1,11 +1,18 @@
 //! Splits a line of JSON into named fields, including those of a log line that it wraps.
 
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::text;
 
 /// The members in which Docker, journald and log shippers put a program's line.
 const MESSAGES: [&str; 5] = ["log", "message", "MESSAGE", "@message", "textPayload"];
+
+/// Every integer that does not fit 64 bits is further from zero than this.
+const ROUNDED_ABOVE: f64 = 9e18;
 
 /// The fields of a line. The error says why it is unreadable.
 pub(super) fn split(line: &str) -> Result<Vec<(String, String)>, String> {
@@ -29,10 +36,11 @@ pub(super) fn split(line: &str) -> Result<Vec<(String, String)>, String> {
 }
 
 fn members(line: &str) -> Result<Vec<(String, String)>, String> {
-    let value = serde_json::from_str(line.trim_end_matches(','))
+    let line = line.trim_end_matches(',');
+    let value = serde_json::from_str(line)
         .map_err(|error| format!("invalid JSON at column {}; write one object per line", error.column()))?;
     let mut flat = Vec::new();
-    flatten(String::new(), value, &mut flat);
+    flatten(String::new(), value, &|| Some(line), &mut flat);
     let derived = flat.iter().flat_map(|(name, value)| match name.as_str() {
         // nginx's `$request`.
         "request" => text::request_line(value).collect(),
@@ -49,16 +57,32 @@ fn owned(pairs: Vec<(&str, impl Into<String>)>) -> Vec<(String, String)> {
     pairs.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect()
 }
 
-/// Nested names are joined with dots. Of a list, such as a header's values, the first item counts.
-fn flatten(path: String, value: Value, flat: &mut Vec<(String, String)>) {
+/// Nested names are joined with dots. Of a list, such as a header's values, the first item counts. `source` finds the text of `value`.
+fn flatten<'a>(
+    path: String,
+    value: Value,
+    source: &dyn Fn() -> Option<&'a str>,
+    flat: &mut Vec<(String, String)>,
+) {
     match value {
         Value::Null => {}
         Value::String(text) => flat.push((path, text)),
+        // Rounding would give different ids one counter.
+        Value::Number(number) if number.as_f64().is_some_and(|rounded| rounded.abs() > ROUNDED_ABOVE) => {
+            flat.push((path, source().map_or_else(|| number.to_string(), str::to_owned)));
+        }
         Value::Bool(_) | Value::Number(_) => flat.push((path, value.to_string())),
-        Value::Array(items) => flatten(path, items.into_iter().next().unwrap_or_default(), flat),
+        Value::Array(items) => {
+            let first =
+                || serde_json::from_str::<Vec<&RawValue>>(source()?).ok()?.first().map(|item| item.get());
+            flatten(path, items.into_iter().next().unwrap_or_default(), &first, flat);
+        }
         Value::Object(members) => {
+            let sources =
+                LazyCell::new(|| serde_json::from_str::<BTreeMap<String, &RawValue>>(source()?).ok());
             for (name, value) in members {
-                flatten(if path.is_empty() { name } else { format!("{path}.{name}") }, value, flat);
+                let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+                flatten(path, value, &|| sources.as_ref()?.get(&name).map(|member| member.get()), flat);
             }
         }
     }
