@@ -16,6 +16,7 @@ use http::Method;
 use leasehold_tests::binary::leasehold;
 use leasehold_tests::cluster::Plan;
 use leasehold_tests::example::with_addresses;
+use leasehold_tests::files::rename_over;
 use leasehold_tests::{
     Deadline, Http, Process, Reply, TestCluster, TestEdge, TestNode, Upstream, localhost_port, require,
 };
@@ -67,9 +68,7 @@ impl Service {
 fn write_files(folder: &Path, files: &[&str]) {
     fs::create_dir_all(folder).expect("a new folder");
     for (index, text) in files.iter().enumerate() {
-        let hidden = folder.join(".new");
-        fs::write(&hidden, text).expect("a new file");
-        fs::rename(hidden, folder.join(format!("{index}.yaml"))).expect("the folder is writable");
+        rename_over(&folder.join(format!("{index}.yaml")), text);
     }
 }
 

@@ -1,11 +1,11 @@
 //! Reloading rules under traffic fails no request and preserves usage. An invalid file changes nothing.
 
 use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use leasehold_tests::files::rename_over;
 use leasehold_tests::{Deadline, Http, TestNode};
 use serde_json::{Value, json};
 
@@ -18,13 +18,6 @@ fn rules(n: u64) -> String {
     format!(
         "domain: api\nlimits:\n  - {{ name: per-user, per: [user], limit: {n}/8760h, algorithm: fixed_window }}\n"
     )
-}
-
-/// Replaces a file atomically, as editors and deployment tools do.
-fn rename_over(path: &Path, text: &str) {
-    let fresh = path.with_extension("new");
-    fs::write(&fresh, text).expect("the temporary folder can be written to");
-    fs::rename(&fresh, path).expect("the temporary folder can be written to");
 }
 
 async fn matched(http: &Http, user: &str, cost: u64) -> Value {

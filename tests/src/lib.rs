@@ -11,6 +11,8 @@ pub mod cluster;
 pub mod collector;
 pub mod edge;
 pub mod example;
+pub mod files;
+pub mod grpc;
 pub mod links;
 pub mod load;
 pub mod machine;

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use hyper_util::client::legacy::Client as HyperClient;
-use hyper_util::rt::TokioExecutor;
 use leasehold_tests::Reply;
 use leasehold_tests::clock::Deadline;
 use leasehold_tests::cluster::{Plan, Status, TestCluster};
+use leasehold_tests::grpc::without_client_timeouts;
 use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::proto::leasehold::v1::limiter_client::LimiterClient;
 use serde_json::{Value, json};
@@ -179,8 +178,6 @@ async fn a_request_lost_with_its_leader_is_charged_once_when_retried() {
 
 /// One check over gRPC with a deadline of 20 ms in its metadata, which the client itself doesn't enforce.
 async fn check_within_20_ms(cluster: &TestCluster, node: usize, attribute: &str) -> v1::CheckResponse {
-    let client =
-        HyperClient::builder(TokioExecutor::new()).http2_only(true).build_http::<tonic::body::Body>();
     let origin = format!("http://{}", cluster.clients(node)).parse().expect("a valid URL");
     let attribute = v1::Attribute { name: attribute.to_owned(), value: Bytes::from_static(b"a") };
     let mut request = tonic::Request::new(v1::CheckRequest {
@@ -189,7 +186,7 @@ async fn check_within_20_ms(cluster: &TestCluster, node: usize, attribute: &str)
         ..Default::default()
     });
     request.set_timeout(Duration::from_millis(20));
-    let answer = LimiterClient::with_origin(client, origin).check(request).await;
+    let answer = LimiterClient::with_origin(without_client_timeouts(), origin).check(request).await;
     answer.expect("the failure mode returns a response, not an error").into_inner()
 }
 

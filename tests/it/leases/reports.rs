@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use hyper_util::client::legacy::Client as HyperClient;
-use hyper_util::rt::TokioExecutor;
 use leasehold_tests::cluster::{Plan, TestCluster};
+use leasehold_tests::grpc::without_client_timeouts;
 use leasehold_tests::machine::speed_goal;
 use leasehold_tests::{Deadline, Http, TestNode, Timeline};
 use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
@@ -30,11 +29,8 @@ async fn report_as_envoy(fleet: &Fleet, rule: &str, cost: u32) {
         tonic::Request::new(RateLimitRequest { domain: "llm".into(), descriptors, hits_addend: cost });
     let (timeout, timer) = (Duration::from_millis(500), Timeline::start());
     request.set_timeout(timeout);
-    // A tonic channel would enforce the timeout too, and fail if the answer at the sidecar's deadline is 100 ms late.
-    let client =
-        HyperClient::builder(TokioExecutor::new()).http2_only(true).build_http::<tonic::body::Body>();
     let origin = format!("http://{}", fleet.address(0)).parse().expect("an address");
-    let mut envoy = RateLimitServiceClient::with_origin(client, origin);
+    let mut envoy = RateLimitServiceClient::with_origin(without_client_timeouts(), origin);
     let answer = tokio::time::timeout(Duration::from_secs(3), envoy.should_rate_limit(request)).await;
     answer.expect("the sidecar does not wait out the outage").expect("an answer");
     let took = timer.elapsed();
