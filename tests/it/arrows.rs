@@ -127,6 +127,7 @@ const WORKSPACE_CRATES: &[Row] = &[
             "shard",
             "router",
             "decide",
+            "task",
             "wire",
             "identity",
         ],

@@ -1,5 +1,6 @@
 //! Connects to a running server, and turns its error statuses into messages with a next step.
 
+mod addresses;
 mod fetch;
 
 use std::time::Duration;
@@ -120,19 +121,21 @@ impl Remote {
                 format!("{flag}: {url:?} is not a URL; write http://HOST:PORT or https://HOST:PORT")
             })
             .map_err(Failure::usage)?;
-        let endpoint = endpoint.connect_timeout(timeout).tcp_nodelay(true);
         let is_tls = full.starts_with("https://");
-        let connected = match certificates.credentials()?.filter(|_| is_tls) {
-            Some(credentials) => {
-                endpoint.connect_with_connector(Connector::new(credentials, Callee::Server)).await
+        let credentials = certificates.credentials()?.filter(|_| is_tls);
+        if is_tls && credentials.is_none() {
+            return Err(Failure::usage(anyhow!("{flag}: https takes --ca FILE, the CA of its certificate")));
+        }
+        let connect = async |endpoint: Endpoint| {
+            let endpoint = endpoint.connect_timeout(timeout).tcp_nodelay(true);
+            match credentials.clone() {
+                Some(credentials) => {
+                    endpoint.connect_with_connector(Connector::new(credentials, Callee::Server)).await
+                }
+                None => endpoint.connect().await,
             }
-            None if is_tls => {
-                return Err(Failure::usage(anyhow!(
-                    "{flag}: https takes --ca FILE, the CA of its certificate"
-                )));
-            }
-            None => endpoint.connect().await,
         };
+        let connected = addresses::connect_to_name(endpoint, timeout, connect).await;
         let channel = connected.map_err(|error| {
             let next = if is_tls {
                 "check that --ca signed the server's certificate; for mTLS, add --cert and --key".to_owned()

@@ -1,6 +1,8 @@
-//! Tokio's spawn functions, compiled once.
+//! Tokio's spawn functions, compiled once, and [`Staggered`] attempts.
 //!
-//! Tokio generates about 8 kB of code for each type of task. These box the task first, at the cost of one allocation.
+//! Tokio generates about 8 kB of code for each type of task. These functions box the task first, at the cost of one allocation.
+
+mod staggered;
 
 use std::any::Any;
 
@@ -8,6 +10,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::task::TaskTracker;
+
+pub use staggered::Staggered;
 
 type AnyOutput = Box<dyn Any + Send>;
 

@@ -8,6 +8,7 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use serde_json::Value;
 use tonic::body::Body;
+use tonic::transport::Channel;
 use tower_service::Service;
 
 use super::{AdminServer, Remote};
@@ -64,7 +65,7 @@ impl Remote {
     }
 
     async fn page(&self, path: &str) -> anyhow::Result<(StatusCode, Bytes)> {
-        self.send(Request::get(path).body(Body::empty())?).await
+        send(&self.channel, Request::get(path).body(Body::empty())?).await
     }
 
     /// The status and body that `POST path` answers. The caller sets the deadline.
@@ -79,16 +80,16 @@ impl Remote {
         if let Some(key) = &self.authorization {
             request = request.header("authorization", key.as_bytes());
         }
-        self.send(request.body(Body::new(Full::new(body)))?).await
+        send(&self.channel, request.body(Body::new(Full::new(body)))?).await
     }
+}
 
-    async fn send(&self, request: Request<Body>) -> anyhow::Result<(StatusCode, Bytes)> {
-        let mut channel = self.channel.clone();
-        poll_fn(|context| channel.poll_ready(context)).await?;
-        let (parts, body) = channel.call(request).await?.into_parts();
-        let body = Limited::new(body, PAGE_BYTES_MAX).collect().await.map_err(|error| anyhow!(error))?;
-        Ok((parts.status, body.to_bytes()))
-    }
+pub(super) async fn send(channel: &Channel, request: Request<Body>) -> anyhow::Result<(StatusCode, Bytes)> {
+    let mut channel = channel.clone();
+    poll_fn(|context| channel.poll_ready(context)).await?;
+    let (parts, body) = channel.call(request).await?.into_parts();
+    let body = Limited::new(body, PAGE_BYTES_MAX).collect().await.map_err(|error| anyhow!(error))?;
+    Ok((parts.status, body.to_bytes()))
 }
 
 /// The status, and the `detail` of a problem response if there is one.

@@ -38,6 +38,12 @@ pub(crate) struct ProbeResult {
     pub(crate) responder: Option<Identity>,
 }
 
+impl ProbeResult {
+    fn is_from_peer_of(&self, me: Identity) -> bool {
+        self.responder.is_some_and(|other| other != me && other.cluster == me.cluster)
+    }
+}
+
 impl ClusterProbe {
     /// Probes all addresses concurrently. If the directory is misplaced, returns the seeds that are in another cluster.
     pub(crate) async fn find_foreign_seeds(&self, transport: &Transport) -> Option<Vec<String>> {
@@ -54,7 +60,7 @@ impl ClusterProbe {
         let mut answers = Vec::new();
         while let Some(Ok(answer)) = calls.join_next().await {
             // One member settles it, so a silent seed need not delay the start.
-            if answer.responder.is_some_and(|other| other != self.me && other.cluster == self.me.cluster) {
+            if answer.is_from_peer_of(self.me) {
                 return None;
             }
             answers.push(answer);
@@ -67,7 +73,7 @@ impl ClusterProbe {
 pub(crate) fn foreign_seeds_if_misplaced(me: Identity, answers: Vec<ProbeResult>) -> Option<Vec<String>> {
     // Ignore this node's own reply.
     let others: Vec<_> = answers.into_iter().filter(|answer| answer.responder != Some(me)).collect();
-    if others.iter().filter_map(|answer| answer.responder).any(|responder| responder.cluster == me.cluster) {
+    if others.iter().any(|answer| answer.is_from_peer_of(me)) {
         return None;
     }
     let (foreign, silent): (Vec<_>, Vec<_>) =

@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, Refusal, Reply};
 use leasehold_model::{Epoch, NodeId, ShardId};
 use leasehold_placement::{NodeState, prefer_leader};
+use leasehold_task::Staggered;
 use leasehold_wire::peer::{Change, ChangeReply, ChangeRequest, ReplicaStatus};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -153,7 +152,9 @@ async fn hand_over_one(context: &Context, group: GroupId) {
     best.sort_by_key(|node| {
         Reverse((stays(*node), preferred(*node), status.matched.get(node).copied().flatten()))
     });
-    let mut answers = staggered(best, |to| change::check_willing_to_lead(context, group, to));
+    let ask = |to| async move { (to, change::check_willing_to_lead(context, group, to).await) };
+    // A silent node must not use up the time for a shutdown.
+    let mut answers = Staggered::new(best.into_iter().map(ask), ASK_NEXT_AFTER);
     while let Some((to, willing)) = answers.next().await {
         if willing.is_err() {
             continue;
@@ -163,18 +164,6 @@ async fn hand_over_one(context: &Context, group: GroupId) {
             Err(error) => tracing::debug!(group = group.0, %to, %error, "a group wasn't handed over"),
         }
     }
-}
-
-/// Asks one more of the nodes every [`ASK_NEXT_AFTER`], so that a silent one does not use up the time for a shutdown.
-fn staggered<F: Future>(
-    nodes: Vec<NodeId>,
-    ask: impl Fn(NodeId) -> F + Copy,
-) -> FuturesUnordered<impl Future<Output = (NodeId, F::Output)>> {
-    let in_turn = (0..).zip(nodes).map(|(turn, node)| async move {
-        sleep(ASK_NEXT_AFTER * turn).await;
-        (node, ask(node).await)
-    });
-    in_turn.collect()
 }
 
 /// Transfers a shard's leadership to `to`, and makes that its preferred leader.

@@ -74,11 +74,3 @@ fn a_failed_transfer_backs_off() {
     case.timers.transfer_tried_at.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(10));
     case.check(true);
 }
-
-#[tokio::test(start_paused = true)]
-async fn the_best_successor_answers_first_unless_it_is_silent() {
-    for (best_takes_ms, first) in [(200, NodeId(1)), (3_000, NodeId(2))] {
-        let ask = |node| sleep(Duration::from_millis(if node == NodeId(1) { best_takes_ms } else { 1 }));
-        assert_eq!(staggered(vec![NodeId(1), NodeId(2)], ask).next().await, Some((first, ())));
-    }
-}
