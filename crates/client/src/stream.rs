@@ -14,6 +14,7 @@ mod pending;
 mod picker;
 mod queues;
 mod reachability;
+mod readiness;
 mod rules;
 mod status;
 
@@ -156,6 +157,12 @@ impl NodeStream {
     #[must_use]
     pub fn peer(&self) -> Option<Arc<Peer>> {
         self.shared.status.peer()
+    }
+
+    /// Whether [`Self::peer`] has been ready for a second or more, so that [`Self::rules`] are the cluster's current ones.
+    #[must_use]
+    pub fn has_current_rules(&self) -> bool {
+        self.shared.status.has_stayed_ready()
     }
 
     /// How many direct streams to shard leaders are open, besides the one to [`Self::peer`].

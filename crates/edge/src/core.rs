@@ -31,6 +31,8 @@ const DEMANDS_MAX: usize = 256;
 const FIRST_RULES_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the connection is checked meanwhile.
 const STARTUP_POLL: Duration = Duration::from_millis(10);
+/// How often a node with older rules than the cache is checked for having become ready.
+const READINESS_POLL: Duration = Duration::from_millis(250);
 
 type ActiveRules = leasehold_decide::Active<RuleMeters>;
 
@@ -152,10 +154,25 @@ impl SharedState {
         let mut rules = self.stream.rules();
         if let Some(startup) = &self.engine.host().startup {
             self.await_first_rules().await;
-            if rules.borrow().is_none() {
-                let source = if startup.is_from_files { "rules.files" } else { "rules.cache" };
+            // A node that is cut off may have missed a change. If a ready one has older rules, they were restored.
+            let mut changes = self.stream.rules();
+            let has_node_rules = || {
+                rules.borrow().as_ref().is_some_and(|known| {
+                    self.stream.has_current_rules()
+                        || !startup.cached.as_ref().is_some_and(|cached| known.is_older_than(cached))
+                })
+            };
+            if !has_node_rules() {
+                let source = if startup.cached.is_some() { "rules.cache" } else { "rules.files" };
                 tracing::warn!(source, "starting without rules from a node");
                 self.activate(&startup.book, startup.region.clone());
+            }
+            while !has_node_rules() {
+                tokio::select! {
+                    () = stop.cancelled() => return,
+                    Ok(()) = changes.changed() => {}
+                    () = sleep(READINESS_POLL) => {}
+                }
             }
         }
         loop {
@@ -283,7 +300,7 @@ impl Host for EngineHost {
     fn is_offline(&self, book: &RuleBook) -> bool {
         self.startup
             .as_ref()
-            .is_some_and(|startup| startup.is_from_files && std::ptr::eq(&*startup.book, book))
+            .is_some_and(|startup| startup.cached.is_none() && std::ptr::eq(&*startup.book, book))
             || self
                 .own_rules_without_cluster_keys
                 .load()

@@ -1,6 +1,7 @@
 //! The rules that a sidecar starts from when no node is reachable: the last set it received, or else local files.
 //!
-//! Invariant: a node's rules replace them as soon as they arrive. A missing or damaged cache never prevents a start.
+//! Invariant: a node's rules replace them as soon as they arrive, unless they are older than the cache and that node is not ready.
+//! A missing or damaged cache never prevents a start.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -23,8 +24,8 @@ use crate::config::RulesConfig;
 pub(crate) struct StartupRules {
     pub(crate) book: Arc<RuleBook>,
     pub(crate) region: Option<Region>,
-    /// They come from local files, so their counter keys are not the cluster's.
-    pub(crate) is_from_files: bool,
+    /// `None` if they come from local files, so that their counter keys are not the cluster's.
+    pub(crate) cached: Option<KnownRules>,
 }
 
 impl StartupRules {
@@ -35,8 +36,12 @@ impl StartupRules {
     pub(crate) fn load(config: &RulesConfig) -> Result<Option<Self>, FileError> {
         let local = read_files(&config.files)?;
         Ok(match config.cache.as_deref().and_then(read_cache) {
-            Some(cached) => Some(Self { book: cached.book, region: cached.region, is_from_files: false }),
-            None => local.map(|book| Self { book: Arc::new(book), region: None, is_from_files: true }),
+            Some(cached) => Some(Self {
+                book: Arc::clone(&cached.book),
+                region: cached.region.clone(),
+                cached: Some(cached),
+            }),
+            None => local.map(|book| Self { book: Arc::new(book), region: None, cached: None }),
         })
     }
 }

@@ -1,13 +1,17 @@
 //! A sidecar fails over to another node while the cluster has a quorum (P5).
 
+use std::fs;
 use std::net::TcpListener;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::Method;
 use leasehold_client::NodeStream;
 use leasehold_client::stream::StreamConfig;
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::load::Answer;
 use leasehold_tests::{Deadline, TestEdge, TestNode};
+use serde_json::json;
 
 use super::traffic::send_check;
 
@@ -81,4 +85,63 @@ async fn a_new_connection_does_not_wait_for_a_silent_node_to_time_out() {
             .expect("rules");
         assert_eq!(stream.counts().failures, 0);
     }
+}
+
+/// Three nodes. The first is cut off and has missed the rule `new`.
+async fn cluster_with_a_stale_node() -> TestCluster {
+    let mut cluster = TestCluster::start(Plan { links: true, ..Plan::of_three(RULES) }).await;
+    cluster.links().isolate(&[0]);
+    cluster.wait_until_unready(0, "no leader", FAILOVER_TIMEOUT).await;
+    let rules = Bytes::from(format!("{RULES}  - {{ name: new, per: [new], limit: blocked }}\n"));
+    let (deadline, admin) = (Deadline::after(FAILOVER_TIMEOUT), cluster.admin_http(1));
+    while admin.send(Method::PUT, "/v1/rules/shop", &[], rules.clone()).await.status != 200 {
+        assert!(!deadline.passed(), "the majority takes no rules");
+    }
+    cluster
+}
+
+async fn enforces_new_rule(edge: &TestEdge) -> bool {
+    let check = json!({ "domain": "shop", "attributes": { "new": "a" } });
+    edge.http().post("/v1/check", &check).await.json()["matched"][0]["rule"] == "new"
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holder_without_traffic_leaves_a_node_that_is_not_ready() {
+    let cluster = cluster_with_a_stale_node().await;
+    // Each picks its first address at random.
+    let addresses: Vec<_> = [0, 0, 0, 0, 0, 1]
+        .map(|node| format!("http://{}", cluster.clients(node)).parse().expect("an address"))
+        .into();
+    for number in 0..4 {
+        let (addresses, name) = (addresses.clone(), number.to_string());
+        let stream = NodeStream::open(StreamConfig { addresses, region: None, name, credentials: None });
+        let mut rules = stream.rules();
+        let newest = rules.wait_for(|known| {
+            known.as_ref().is_some_and(|known| known.book.domains["shop"].rules.len() == 3)
+        });
+        tokio::time::timeout(FAILOVER_TIMEOUT, newest).await.expect("in time").expect("rules");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_missed_a_change_does_not_replace_the_rule_cache() {
+    let cluster = cluster_with_a_stale_node().await;
+    let cache = cluster.folder().join("rules.cache");
+    let start = |node| {
+        let mut edge = TestEdge::launch(&[cluster.clients(node)], &format!("rules: {{ cache: {cache:?} }}"));
+        tokio::task::block_in_place(|| edge.wait_until_ready());
+        edge
+    };
+    let current = start(1);
+    let newest = Deadline::after(FAILOVER_TIMEOUT).poll(|| fs::read(&cache).ok()).expect("a cache");
+    assert!(enforces_new_rule(&current).await);
+    drop(current);
+
+    let mut behind = start(0);
+    tokio::task::block_in_place(|| {
+        behind.process.wait_for_text("the node's rules are in force", FAILOVER_TIMEOUT)
+    });
+
+    assert!(enforces_new_rule(&behind).await);
+    assert_eq!(fs::read(&cache).expect("a cache"), newest);
 }

@@ -13,14 +13,16 @@ use leasehold_identity::Name;
 use leasehold_model::{NodeId, RequestId};
 use leasehold_placement::ShareMap;
 use leasehold_wire::lease::{
-    Answer, COPIES_LEVEL, FEATURE_LEVEL, Hello, KeySample, LeaseProtoError, NAME_BYTES_MAX, RuleSet,
-    StreamRequest, StreamResponse, Welcome,
+    Answer, COPIES_LEVEL, FEATURE_LEVEL, Hello, KeySample, LeaseProtoError, NAME_BYTES_MAX,
+    RESPONSE_BYTES_MAX, RuleSet, StreamRequest, StreamResponse, Welcome,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
+use leasehold_wire::proto::leasehold::v1::lease_service_client::LeaseServiceClient;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
+use tonic::transport::Channel;
 
 use super::Shared;
 use super::address::ConnectFailure;
@@ -29,6 +31,7 @@ use super::failover::{connect_to_next, find_better_node};
 use super::pending::Responder;
 use super::picker::NodePicker;
 use super::queues::StreamChoice;
+use super::readiness::is_ready;
 use super::rules::{AssemblyError, KnownRules, RuleSetAssembler, activate_if_newer};
 use super::status::count;
 
@@ -76,6 +79,8 @@ pub(super) enum Ended {
     Unneeded,
     #[error("the node reaches no owner")]
     NoOwner,
+    #[error("the node is not ready")]
+    NotReady,
     #[error("the node is shutting down")]
     GoAway,
     #[error("a node of the local region answers again")]
@@ -167,6 +172,8 @@ pub(super) async fn run(shared: &Arc<Shared>) {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Role {
     Primary,
+    /// As `Primary`, but opens no stream to a node that is not ready, so that it sends no rules.
+    PrimaryIfReady,
     Direct,
 }
 
@@ -192,6 +199,7 @@ pub(super) struct Connection<'a> {
     /// When sampled keys were last reported.
     samples_sent_at: Instant,
     sent_at: Instant,
+    channel: Channel,
     requests: mpsc::Sender<proto::LeaseRequest>,
     responses: Streaming<proto::LeaseResponse>,
     /// A rule set that is still arriving.
@@ -214,10 +222,14 @@ pub(super) async fn handshake(
 async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Connection<'_>, Ended> {
     let (begun, identity) = (Instant::now(), shared.identity());
     let address = &shared.config.addresses[index];
-    let mut client = address.connect(shared.config.credentials.as_ref()).await?;
+    let channel = address.channel(shared.config.credentials.as_ref()).await?;
+    if matches!(role, Role::PrimaryIfReady) && is_ready(&channel).await != Some(true) {
+        return Err(Ended::NotReady);
+    }
+    let mut client = LeaseServiceClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let (requests, sent) = mpsc::channel(MESSAGES_WAITING_MAX);
     let hello = match role {
-        Role::Primary => StreamRequest::Hello(hello(shared)),
+        Role::Primary | Role::PrimaryIfReady => StreamRequest::Hello(hello(shared)),
         Role::Direct => StreamRequest::DirectHello(hello(shared)),
     };
     // The channel is empty, so this cannot fail.
@@ -239,6 +251,7 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
         asks_max,
         samples_sent_at: begun,
         sent_at: begun,
+        channel,
         requests,
         responses,
         share_map: None,
@@ -259,7 +272,7 @@ impl<'a> Connection<'a> {
     /// Serves the primary stream until it ends. If a better node is found first, returns the connection to that too.
     async fn serve_primary(mut self, picker: &mut NodePicker) -> (Ended, Option<Self>) {
         self.record_connected(picker.is_remote());
-        let (shared, node) = (self.shared, self.node());
+        let (shared, node, channel) = (self.shared, self.node(), self.channel.clone());
         // Each node has its own view of the leaders, and older versions send none.
         shared.pending.lock().queues.set_leaders(Vec::new());
         let (next, reason) = tokio::select! {
@@ -267,7 +280,7 @@ impl<'a> Connection<'a> {
                 let Err(ended) = served;
                 return (ended, None);
             }
-            found = find_better_node(shared, picker, node) => found,
+            found = find_better_node(shared, picker, node, &channel) => found,
         };
         if matches!(reason, Ended::Silent(_)) {
             return (reason, Some(next));

@@ -1,26 +1,30 @@
-//! Finds a node for the primary stream, and later a better one: a local one while it uses another region, or any other once
-//! its node is silent.
+//! Finds a node for the primary stream, and later a better one: a local one while it uses another region, or another once
+//! its node is silent or not ready.
 //!
 //! Invariant: the stream leaves its node only when the next one has completed a handshake. A pause of this process or of
 //! the whole cluster therefore moves nothing.
 
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use leasehold_model::NodeId;
+use leasehold_task::Staggered;
 use leasehold_wire::lease::COPIES_LEVEL;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
 
 use super::Shared;
 use super::backoff::jitter;
 use super::connection::{Connection, Ended, Role, SILENCE_MAX, handshake};
 use super::picker::NodePicker;
+use super::readiness::is_ready;
 
 /// How often to probe the local region while connected to another. All holders return within this time after it
 /// recovers.
 const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the node is asked whether it is ready and, while it is not, one alternative.
+const READINESS_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// For a handshake with an alternative. A load balancer may choose the silent node again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long an unanswered attempt to connect delays the next. A unit test's scripted node expects one stream at a time.
@@ -37,15 +41,13 @@ pub(super) async fn connect_to_next<'a>(
     let picked = picker.next(rand::random());
     let mut others = picker.untried_alternatives(rand::random());
     others.retain(|&index| index != picked && Some(index) != avoided);
-    let mut others = if others.is_empty() { vec![picked; 2] } else { others }.into_iter();
+    let others = if others.is_empty() { vec![picked; 2] } else { others };
     let attempt = |index| async move { (index, handshake(shared, index, Role::Primary).await) };
-    let (mut attempts, mut has_raced) = (FuturesUnordered::from_iter([attempt(picked)]), false);
+    let mut attempts = Staggered::new(iter::once(picked).chain(others).map(attempt), NEXT_ATTEMPT_AFTER);
+    let began = Instant::now();
     loop {
-        let Ok(Some((index, result))) = timeout(NEXT_ATTEMPT_AFTER, attempts.next()).await else {
-            attempts.extend(others.next().map(attempt));
-            has_raced = true;
-            continue;
-        };
+        let (index, result) = attempts.next().await.expect("an attempt is running");
+        let has_raced = began.elapsed() >= NEXT_ATTEMPT_AFTER;
         match &result {
             Ok(connection) if picker.accept_handshake(index, connection.region()) => {
                 if has_raced && connection.feature_level() < COPIES_LEVEL {
@@ -58,7 +60,7 @@ pub(super) async fn connect_to_next<'a>(
             Ok(_) => {}
             Err(_) => picker.mark_failed(index),
         }
-        if attempts.is_empty() {
+        if attempts.is_idle() {
             return (index, result);
         }
     }
@@ -69,18 +71,23 @@ pub(super) async fn find_better_node<'a>(
     shared: &'a Arc<Shared>,
     picker: &mut NodePicker,
     current: NodeId,
+    channel: &Channel,
 ) -> (Connection<'a>, Ended) {
-    let (alternatives, is_remote) = (picker.alternatives(rand::random()), picker.is_remote());
+    // An older node would stop sending notices on this stream if the search reached it again.
+    let may_search = shared.status.peer().is_some_and(|peer| peer.feature_level >= COPIES_LEVEL);
+    let alternatives = if may_search { picker.alternatives(rand::random()) } else { Vec::new() };
+    let is_remote = picker.is_remote();
     let is_acceptable = |other: &Connection<'_>| {
         other.node() != current
             && (is_remote || shared.config.region.as_deref().is_none_or(|own| own == other.region()))
     };
-    // An older node would stop sending notices on this stream if the search reached it again.
-    let may_search = shared.status.peer().is_some_and(|peer| peer.feature_level >= COPIES_LEVEL);
     tokio::select! {
         local = find_local_node(shared, picker) => (local, Ended::LocalNodeBack),
-        other = replace_silent_node(shared, &alternatives, is_acceptable), if may_search => {
+        other = replace_silent_node(shared, &alternatives, is_acceptable) => {
             (other, Ended::Silent(SILENCE_MAX))
+        }
+        other = replace_unready_node(shared, channel, &alternatives, is_acceptable) => {
+            (other, Ended::NotReady)
         }
     }
 }
@@ -121,5 +128,34 @@ async fn replace_silent_node<'a>(
                 return other;
             }
         }
+    }
+}
+
+/// Probes the node behind `channel`, and returns a connection to a ready alternative once that node is not ready.
+async fn replace_unready_node<'a>(
+    shared: &'a Arc<Shared>,
+    channel: &Channel,
+    alternatives: &[usize],
+    is_acceptable: impl Fn(&Connection<'_>) -> bool,
+) -> Connection<'a> {
+    let mut attempts: usize = 0;
+    loop {
+        let is_unready = is_ready(channel).await == Some(false);
+        shared.status.record_probe(!is_unready);
+        if !is_unready {
+            attempts = 0;
+        } else if let Some(turn) = attempts.checked_rem(alternatives.len()) {
+            attempts += 1;
+            if let Ok(other) = handshake(shared, alternatives[turn], Role::PrimaryIfReady).await
+                && is_acceptable(&other)
+            {
+                return other;
+            }
+            // Only the first pass is quick, because in an outage every holder searches.
+            if attempts < alternatives.len() {
+                continue;
+            }
+        }
+        sleep(jitter(READINESS_PROBE_INTERVAL, rand::random())).await;
     }
 }

@@ -110,6 +110,12 @@ impl KnownRules {
         Self { region: Region::with_shares(self.region, share_map), ..self }
     }
 
+    /// Whether `other` is a later set of the same cluster.
+    #[must_use]
+    pub fn is_older_than(&self, other: &Self) -> bool {
+        self.book.version < other.book.version && !self.supersedes(other)
+    }
+
     /// Whether this set supersedes `known`.
     fn supersedes(&self, known: &Self) -> bool {
         self.origin != known.origin

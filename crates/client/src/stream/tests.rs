@@ -425,10 +425,13 @@ async fn a_node_that_stops_is_left_for_another_after_its_answers() {
         (server, _) = first.accept_with_in_flight_max(8) => (server, second),
         (server, _) = second.accept_with_in_flight_max(8) => (server, first),
     };
-    wallet.ask([1]);
-    let tag = server.receive_asks().await.asks[0].tag;
+    wallet.ask([0, 1]);
+    let asks = server.receive_asks().await.asks;
+    let tag = asks[1].tag;
     server.send(StreamResponse::GoAway).await;
-    tokio::time::sleep(Duration::from_millis(20)).await;
+    // This answer shows that the holder has read `GoAway`.
+    server.grant(asks[0].tag, 1).await;
+    assert_eq!(wallet.granted().await, (0, 1));
     wallet.ask([2]);
     assert!(server.is_quiet().await, "nothing new is asked of it");
     server.grant(tag, 5).await;
