@@ -13,16 +13,14 @@
 //! keeps the order by shard.
 
 mod round;
+mod shapers;
 
 use futures_util::future::{FutureExt as _, join, join_all};
-use leasehold_lease::recall::PROVISIONAL;
 use leasehold_limit::late::GRACE;
 use leasehold_limit::{Decision, Operation, TokenRequest};
-use leasehold_model::Nanos;
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply, is_pending};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply};
 
-use super::arrival_order::Ticket;
 use super::request_id::{IdChosenBy, REUSED};
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
 use super::running::{RunningCheck, has_report};
@@ -34,19 +32,6 @@ use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time, late};
 pub(super) use round::may_start_early;
-
-/// Requests that take turns could not keep up with a shaper that is faster than this per token.
-const ORDERED_SHAPER_UNIT_TIME: Nanos = Nanos::from_millis(20);
-
-/// What the preview of a part shows, worst first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Outlook {
-    Refuses,
-    /// For a recall, or for other regions.
-    Waits,
-    /// Also if the preview has failed.
-    Passes,
-}
 
 /// One attempt at an acquire.
 pub(super) struct MultiShardAcquire<'a, H> {
@@ -96,60 +81,14 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         {
             self.all_at_once().await
         } else {
-            let mut _turn = None;
-            if self.parts.iter().filter(|part| part.has_shaper()).count() > 1
-                && self.router.supports_request_binding()
-            {
-                _turn = Some(Box::pin(self.await_turn_at_shapers()).await);
-                Box::pin(self.put_full_shaper_first()).await;
-            }
+            let has_later_shaper = self.parts.iter().skip(1).any(Part::has_shaper);
+            let _turn = if has_later_shaper && self.router.supports_request_binding() {
+                Box::pin(self.put_full_shaper_first()).await
+            } else {
+                None
+            };
             self.in_rounds().await
         }
-    }
-
-    /// Waits, for a part of a long timeout, for earlier requests under the shapers that are not asked first. A burst would otherwise
-    /// pass their previews together, and waste turns of the first.
-    async fn await_turn_at_shapers(&self) -> Ticket<'a> {
-        let later = self.parts.iter().filter(|part| part.has_shaper()).skip(1);
-        let slow =
-            later.flat_map(|part| part.acquire.demands.iter().filter(|demand| can_take_turns(part, demand)));
-        let (host, mut ticket) =
-            (self.router.host(), self.router.0.shaper_order.enqueue(slow.map(|demand| demand.key)));
-        if !self.has_short_timeout() {
-            timeout_at(host, host.now() + self.deadline.since(host.now()) / 4, ticket.turn()).await;
-        }
-        ticket
-    }
-
-    /// Only one shaper can be asked last, so several are previewed before any is charged.
-    async fn put_full_shaper_first(&mut self) {
-        let mut shapers = (0..self.parts.len()).filter(|&index| self.parts[index].has_shaper());
-        let Some(first) = shapers.next() else { return };
-        let previews: Vec<_> =
-            shapers.map(|index| self.outlook(index).map(move |outlook| (outlook, index))).collect();
-        match join_all(previews).await.into_iter().min() {
-            Some((Outlook::Refuses, index)) => self.parts[..=index].rotate_right(1),
-            // It may yet be charged, so it overtakes only shapers, which are known to have room.
-            Some((Outlook::Waits, index)) if self.outlook(first).await == Outlook::Passes => {
-                let overtaken = self.parts[..index].iter().rev().take_while(|part| part.has_shaper()).count();
-                self.parts[index - overtaken..=index].rotate_right(1);
-            }
-            Some(_) | None => {}
-        }
-    }
-
-    async fn outlook(&self, index: usize) -> Outlook {
-        let part = &self.parts[index];
-        let Some(denied) = self.preview(part, &part.acquire).await.filter(is_denial) else {
-            return Outlook::Passes;
-        };
-        let may_pass = part.acquire.demands.iter().zip(&denied.decisions).all(|(demand, decision)| {
-            decision.allowed
-                || demand.shadow
-                || decision.retry_after == Some(PROVISIONAL)
-                || is_pending(&part.limits, demand, decision)
-        });
-        if may_pass { Outlook::Waits } else { Outlook::Refuses }
     }
 
     /// Reads the counters of a refused request again if their uncharged state cannot be computed
@@ -415,12 +354,6 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             Batch { settled, ..single_command_batch(limits, Command::Acquire(acquire)) },
         )
     }
-}
-
-/// Whether requests can wait for each other on this counter, and still reach its rate. Calls between regions take too long.
-fn can_take_turns(part: &Part, demand: &Demand) -> bool {
-    part.limits.iter().all(|spec| spec.limit.consistency_across_regions().is_none())
-        && demand.spec(&part.limits).is_some_and(|spec| spec.limit.refill_time(1) >= ORDERED_SHAPER_UNIT_TIME)
 }
 
 /// Whether a limit of this part refused. A part that only remembers another shard's denial is not admitted either.

@@ -138,6 +138,11 @@ impl RecentRefusals {
         rounds
     }
 
+    /// Whether an enforced counter of the part has refused lately.
+    pub(super) fn expects_refusal(&self, part: &Part, now: Time) -> bool {
+        part.acquire.demands.iter().any(|demand| !demand.shadow && self.refuses(demand.key, now))
+    }
+
     fn refuses(&self, key: Key, now: Time) -> bool {
         let (known, until) = self.0[table_index(key)];
         known == key && now < until

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use leasehold_limit::Algorithm;
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_shard::{Acquire, Bounds, Command, LimitSpec, Refusal, Reset, Settled};
@@ -118,6 +119,28 @@ async fn a_caller_beyond_its_own_limit_drains_no_bucket_that_it_shares_with_othe
             router.counts().of(ROLLBACKS),
             rollbacks,
             "charges of the shared one for refused requests"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_beyond_its_own_shaper_drains_no_bucket_that_it_shares_with_others() {
+    let nodes = TestCluster::with_shards(4).await;
+    let router = nodes.router(1);
+    let shared = spec(Algorithm::TokenBucket { burst: 1_000 }, 1_000, Nanos::from_secs(1));
+    let own = spec(Algorithm::Shaper { queue: 1 }, 1, Nanos::from_secs(3_600));
+    for (user, at_once) in [(1, 1), (2, 10)] {
+        let demanded = [(key_on_shard(0, 1), shared.clone()), (key_on_shard(3, user), own.clone())];
+        let mut admitted = 0;
+        for _ in 0..30 / at_once {
+            let burst = (0..at_once).map(|_| acquire(&router, one_token_per_counter(None, &demanded)));
+            admitted += join_all(burst).await.iter().filter(|acquired| acquired.admitted).count();
+        }
+        assert_eq!(admitted, 2);
+        assert_eq!(
+            router.counts().of(ROLLBACKS),
+            user,
+            "only each caller's first refusal charges the shared one"
         );
     }
 }
