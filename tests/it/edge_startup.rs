@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
+use leasehold_client::KnownRules;
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::{Deadline, Http, Reply, TestEdge, TestNode, own_port};
 
@@ -77,6 +78,28 @@ async fn a_sidecar_starts_from_files_then_follows_a_node_then_restarts_from_its_
     let mut edge = TestEdge::launch(&[address], &config);
     assert_eq!(edge.process.wait(WITHIN).code(), Some(2));
     assert!(edge.process.printed().contains("rules.files"), "{}", edge.process.printed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ready_node_replaces_a_cache_of_a_higher_version_as_after_a_restore() {
+    let (node, folder) = (TestNode::start(RULES), tempfile::tempdir().unwrap());
+    let cache = folder.path().join("rules.cache");
+    let config = format!("rules: {{ cache: {cache:?} }}");
+    let first = TestEdge::launch(&[node.clients], &config);
+    let current = Deadline::after(WITHIN).poll(|| fs::read(&cache).ok()).expect("a cache");
+    drop(first);
+    // A protobuf field that is repeated at the end replaces the first.
+    let (format, version_99) = (b"leasehold rule cache 1\n", [8, 99]);
+    let payload = [&current[format.len() + 8..], &version_99].concat();
+    let higher = [format, &leasehold_shard::checksum(&payload).to_le_bytes()[..], &payload].concat();
+    assert_eq!(KnownRules::from_bytes(&higher).unwrap().book.version.0, 99);
+    fs::write(&cache, higher).unwrap();
+
+    let _restarted = TestEdge::launch(&[node.clients], &config);
+
+    Deadline::after(WITHIN)
+        .poll(|| (fs::read(&cache).unwrap() == current).then_some(()))
+        .expect("the node's rules");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
