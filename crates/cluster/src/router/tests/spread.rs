@@ -129,7 +129,8 @@ async fn a_caller_beyond_its_own_shaper_drains_no_bucket_that_it_shares_with_oth
     let router = nodes.router(1);
     let shared = spec(Algorithm::TokenBucket { burst: 1_000 }, 1_000, Nanos::from_secs(1));
     let own = spec(Algorithm::Shaper { queue: 1 }, 1, Nanos::from_secs(3_600));
-    for (user, at_once) in [(1, 1), (2, 10)] {
+    // In a burst, a request can find a lane free just before the shaper is known to be full.
+    for (user, at_once, rollbacks_max) in [(1, 1, 1), (2, 30, 4)] {
         let demanded = [(key_on_shard(0, 1), shared.clone()), (key_on_shard(3, user), own.clone())];
         let mut admitted = 0;
         for _ in 0..30 / at_once {
@@ -137,12 +138,27 @@ async fn a_caller_beyond_its_own_shaper_drains_no_bucket_that_it_shares_with_oth
             admitted += join_all(burst).await.iter().filter(|acquired| acquired.admitted).count();
         }
         assert_eq!(admitted, 2);
-        assert_eq!(
-            router.counts().of(ROLLBACKS),
-            user,
-            "only each caller's first refusal charges the shared one"
+        assert!(
+            router.counts().of(ROLLBACKS) <= rollbacks_max,
+            "charges of the shared one for refused requests"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_whose_shard_is_down_holds_up_nobody_under_a_shared_shaper() {
+    let (nodes, [working, leaderless]) = with_a_leaderless_shard().await;
+    let router = nodes.router(1);
+    let shared = (key_on_shard(0, 2), spec(Algorithm::Shaper { queue: 5 }, 1, Nanos::from_secs(1)));
+    let request = |own| {
+        acquire_within(&router, one_token_per_counter(None, &[own, shared.clone()]), TEST_TIMEOUT * 100)
+    };
+    let mut stuck = Box::pin(request(leaderless));
+    assert!(futures_util::poll!(&mut stuck).is_pending());
+
+    let other = tokio::time::timeout(TEST_TIMEOUT, request(working)).await;
+
+    assert!(other.unwrap().unwrap().admitted);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

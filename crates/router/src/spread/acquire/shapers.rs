@@ -5,7 +5,7 @@
 
 use futures_util::future::{FutureExt as _, join_all};
 use leasehold_lease::recall::PROVISIONAL;
-use leasehold_limit::Consistency;
+use leasehold_limit::Algorithm;
 use leasehold_model::Nanos;
 use leasehold_shard::{Demand, is_pending};
 
@@ -14,8 +14,13 @@ use crate::spread::arrival_order::Ticket;
 use crate::time::timeout_at;
 use crate::{Host, Time};
 
-/// Requests that take turns could not keep up with a shaper that is faster than this per token.
-const ORDERED_SHAPER_UNIT_TIME: Nanos = Nanos::from_millis(20);
+/// Requests that take turns could not keep up with a shaper that is faster than this per request.
+const ORDERED_SHAPER_REQUEST_TIME: Nanos = Nanos::from_millis(20);
+/// Legal callers wait for each other only if their requests take longer than this.
+const FLIGHT_TIME: Nanos = Nanos::from_millis(200);
+
+/// Bounds the search for a free lane. A burst that overfills a larger shaper lasts long enough to meet its refusals.
+const LANES_MAX: u64 = 64;
 
 /// What the preview of a part shows, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,24 +33,26 @@ enum Outlook {
 }
 
 impl<'a, H: Host> MultiShardAcquire<'a, H> {
-    /// Later requests under the same shapers wait until the result is dropped.
+    /// Later requests under the same shapers may wait until the result is dropped.
     pub(super) async fn put_full_shaper_first(&mut self) -> Option<Ticket<'a>> {
         let first = self.parts.iter().position(Part::has_shaper)?;
-        if self.advance_if_still_full(first).await {
+        // A preview takes a round trip, so the first shaper gets one only if it is likely to be full.
+        if self.expects_refusal(first) && self.advance_if_full(first).await {
             return None;
         }
-        let turn = self.await_turn(first).await;
-        // The requests before this one may have filled it.
-        if !self.advance_if_still_full(first).await {
-            self.preview_shapers_after(first).await;
+        let mut ticket = self.enqueue(first);
+        if ticket.has_to_wait() {
+            timeout_at(self.router.host(), self.quarter_of_time_left(), ticket.turn()).await;
+            if self.advance_if_full(first).await {
+                return None;
+            }
         }
-        Some(turn)
+        self.preview_shapers_after(first).await;
+        Some(ticket)
     }
 
-    /// A preview takes a round trip, so the first shaper gets one only if it has refused lately.
-    async fn advance_if_still_full(&mut self, index: usize) -> bool {
+    async fn advance_if_full(&mut self, index: usize) -> bool {
         let is_full = index > 0
-            && self.expects_refusal(index)
             && timeout_at(self.router.host(), self.quarter_of_time_left(), self.outlook(index)).await
                 == Some(Outlook::Refuses);
         if is_full {
@@ -54,25 +61,22 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         is_full
     }
 
-    /// Waits, for a part of a long timeout, for earlier requests under the shapers that are not asked first. A burst would otherwise
-    /// pass their previews together.
-    async fn await_turn(&self, first: usize) -> Ticket<'a> {
-        // A flood that another limit refuses must not delay the others under a shared shaper.
-        let skips_first = first == 0 || (0..first).any(|index| self.expects_refusal(index));
-        let later = self.parts.iter().filter(|part| part.has_shaper()).skip(skips_first.into());
-        // Calls between regions take too long.
-        let mut limits = self.parts.iter().flat_map(|part| &part.limits);
-        let is_local = limits.all(|spec| {
-            matches!(spec.limit.consistency_across_regions(), None | Some(Consistency::Eventual))
-        });
-        let slow = later.flat_map(|part| {
-            part.acquire.demands.iter().filter(|demand| is_local && can_take_turns(part, demand))
-        });
-        let mut ticket = self.router.0.shaper_order.enqueue(slow.map(|demand| demand.key));
+    /// A burst would pass its previews together. So a request waits for those in flight: for all under a later shaper, and under the first
+    /// only if they would fill it, because other callers may share it.
+    fn enqueue(&self, first: usize) -> Ticket<'a> {
+        let (order, part) = (&self.router.0.shaper_order, &self.parts[first]);
+        // A flood that another limit refuses does not reach the shaper.
+        let has_lanes = first > 0 && !(0..first).any(|index| self.expects_refusal(index));
+        let lanes = part.acquire.demands.iter().filter(|_| has_lanes);
+        let mut keys: Vec<_> =
+            lanes.filter_map(|demand| Some(order.free_lane(demand.key, room(part, demand)?))).collect();
         if !self.has_short_timeout() {
-            timeout_at(self.router.host(), self.quarter_of_time_left(), ticket.turn()).await;
+            for part in self.parts[first + 1..].iter().filter(|part| part.has_shaper()) {
+                let slow = part.acquire.demands.iter().filter(|demand| can_take_turns(part, demand));
+                keys.extend(slow.map(|demand| demand.key));
+            }
         }
-        ticket
+        order.enqueue(keys.into_iter())
     }
 
     /// Only one shaper can be asked last, so several are previewed before any is charged.
@@ -115,7 +119,18 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     }
 }
 
-/// Whether requests can wait for each other on this counter, and still reach its rate.
+/// How many such requests a shaper admits within [`FLIGHT_TIME`], if they are few.
+fn room(part: &Part, demand: &Demand) -> Option<u64> {
+    let limit = &demand.spec(&part.limits).filter(|_| !demand.shadow)?.limit;
+    let tokens = limit.cap().saturating_add(limit.refill_in(FLIGHT_TIME)?);
+    let requests = tokens.checked_div(demand.ask.max)?;
+    (matches!(limit.algorithm(), Algorithm::Shaper { .. }) && requests <= LANES_MAX).then_some(requests)
+}
+
+/// Whether requests can wait for each other on this counter, and still reach its rate. Calls between regions take too long.
 fn can_take_turns(part: &Part, demand: &Demand) -> bool {
-    demand.spec(&part.limits).is_some_and(|spec| spec.limit.refill_time(1) >= ORDERED_SHAPER_UNIT_TIME)
+    part.limits.iter().all(|spec| spec.limit.consistency_across_regions().is_none())
+        && demand
+            .spec(&part.limits)
+            .is_some_and(|spec| spec.limit.refill_time(demand.ask.max.max(1)) >= ORDERED_SHAPER_REQUEST_TIME)
 }
