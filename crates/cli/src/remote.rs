@@ -145,7 +145,7 @@ impl Remote {
                      if it has certificates"
                 )
             };
-            Failure::error(anyhow::Error::new(error).context(format!("cannot reach {full}"))).with_next_step(next)
+            Failure::error(error.context(format!("cannot reach {full}"))).with_next_step(next)
         })?;
         Ok(Self { channel, url: full, timeout, authorization: None })
     }
@@ -212,7 +212,9 @@ impl Remote {
 /// Whether the response was not gRPC, which suggests the wrong port or a TLS listener. Tonic shows this only in the
 /// message.
 fn is_not_grpc(status: &Status) -> bool {
-    ["compression flag", "transport error"].iter().any(|words| status.message().contains(words))
+    ["compression flag", "transport error", "h2 protocol error"]
+        .iter()
+        .any(|words| status.message().contains(words))
 }
 
 /// The URL of a server that `flag` named, with its scheme: `https` by default where there are certificates.

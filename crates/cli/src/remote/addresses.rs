@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use anyhow::bail;
 use http::{Request, Uri};
 use leasehold_task::Staggered;
 use tokio::net::lookup_host;
@@ -14,19 +15,20 @@ use super::fetch::send;
 /// How long a silent address delays the next.
 const NEXT_ATTEMPT_AFTER: Duration = Duration::from_millis(300);
 
-/// Connects to the first address of `named` that answers within `timeout`. If it has only one, or none answers, this is `connect(named)`.
+/// Connects to the first address of `named` that answers within `timeout`. If it has only one, or all fail, this is `connect(named)`.
 pub(super) async fn connect_to_name(
     named: Endpoint,
     timeout: Duration,
     connect: impl AsyncFn(Endpoint) -> Result<Channel, Error>,
-) -> Result<Channel, Error> {
+) -> anyhow::Result<Channel> {
     let search = async {
         let addresses = Vec::from_iter(lookup_host(named.uri().authority()?.as_str()).await.ok()?);
         if addresses.len() > 1 { first_to_answer(named.uri(), addresses, &connect).await } else { None }
     };
     match tokio::time::timeout(timeout, search).await {
         Ok(Some(channel)) => Ok(channel),
-        Ok(None) | Err(_) => connect(named).await,
+        Ok(None) => Ok(connect(named).await?),
+        Err(_) => bail!("no address answered within {timeout:?}"),
     }
 }
 
